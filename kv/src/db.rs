@@ -79,22 +79,18 @@ impl Db {
     }
 
     /// Opens an embedded database: a fjall store in `store` and a durable sequencer in `log`, below `directory`.
-    /// Missing directories are created with mode 0700. Existing data is recovered.
+    /// Missing directories are created with mode 0700. Existing data is read and verified whole, and then recovered.
     ///
     /// A commit is durable in both before it is acknowledged. The last clone to be dropped stops both cleanly.
     ///
     /// # Errors
-    /// If the directory cannot be used: another process has it open, or what is there cannot be recovered.
+    /// If the directory cannot be used: another process has it open, or synced data is damaged or missing. The source
+    /// is then a [`fjall::OpenError`](crate::store::fjall::OpenError) or the log's error, and nothing was changed.
     #[cfg(all(feature = "fjall", feature = "embedded"))]
     pub fn open(directory: impl AsRef<Path>) -> Result<Db, Error> {
         let directory = directory.as_ref();
         let failed = |source: BoxError| Error::Open { directory: directory.to_path_buf(), source };
-        crate::store::fjall::create_private(directory).map_err(|error| failed(error.into()))?;
-        let (log, store) = (directory.join("log"), directory.join("store"));
-        let is_new = !log.exists() && !store.exists();
-        let open_log = || Ok(seriatim_net::Embedded::open(&log, &seriatim_net::Options::default())?);
-        let (store, sequencer) =
-            crate::store::fjall::FjallStore::open_with_log(&store, is_new, open_log).map_err(failed)?;
+        let (store, sequencer) = crate::store::fjall::open_database(directory).map_err(failed)?;
         Ok(Db::new(store, sequencer))
     }
 

@@ -5,22 +5,45 @@
 //! value = 00                                      a tombstone
 //!       = 01, bytes                               a value
 //! ```
+//! fjall trusts the page cache, and takes damage for the end of its journal. So this store verifies fjall's files before it
+//! opens them, and records how much of them is synced.
 
-use std::os::unix::fs::DirBuilderExt;
+#[cfg(feature = "embedded")]
+mod database;
+mod durable;
+mod error;
+mod files;
+mod journal;
+mod keyspace;
+mod mark;
+mod recovery;
+mod shared_sync;
+
 use std::path::Path;
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
-use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use fjall::{Database, Keyspace, KeyspaceCreateOptions};
 use seriatim_core::WritePointer;
 
-use super::{Durability, Page, PageLimits, Row, Store, StoreError, Version, Versions};
+#[cfg(feature = "embedded")]
+pub(crate) use self::database::open_database;
+use self::durable::Durable;
+pub use self::error::OpenError;
+use self::recovery::Verified;
+use self::shared_sync::{SharedSync, SyncError};
+use super::{Durability, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions};
 use crate::box_error::BoxError;
 
 const KEYSPACE: &str = "seriatim_rows";
 const POINTER_BYTES: usize = 8;
 const TOMBSTONE: u8 = 0;
 const VALUE: u8 = 1;
+/// A key that is written with every removal, and that scans skip. Compaction drops removals, so without it the highest
+/// sequence number in the tables could fall, which would look like lost data.
+const ANCHOR: [u8; 32] = [0xff; 32];
 
+/// Maximum removals in one record of the journal.
+const REMOVALS_PER_RECORD: usize = 256;
 /// Maximum versions of a row that a scan skips one by one before it seeks.
 const STEPS_BEFORE_SEEK: usize = 16;
 
@@ -30,58 +53,35 @@ pub struct FjallStore {
     rows: Keyspace,
     durability: Durability,
     syncs: SharedSync,
+    /// Only the caller that runs a sync locks it.
+    durable: Mutex<Durable>,
     /// The process that opened the store.
     pid: u32,
 }
 
 impl FjallStore {
-    /// Opens the store in a directory, which is made with mode 0700 if it is not there.
+    /// Opens the store in a directory, which is made with mode 0700 if it is not there. Reads and verifies all its files,
+    /// drops a write that a crash has torn, and makes the rest durable.
     ///
     /// # Errors
-    /// If fjall cannot open it, for example because another process has locked it.
+    /// If another process has locked it, or synced data is damaged or missing; nothing is changed then. See [`OpenError`].
     pub fn open(directory: impl AsRef<Path>, durability: Durability) -> Result<FjallStore, StoreError> {
-        let open = || {
-            create_private(directory.as_ref())?;
-            discard_unfinished(directory.as_ref())?;
-            let database = Database::builder(&directory).open()?;
-            sync_parents(directory.as_ref())?;
-            let rows = database.keyspace(KEYSPACE, KeyspaceCreateOptions::default)?;
-            Ok((database, rows))
-        };
-        let (database, rows) =
-            open().map_err(|source: fjall::Error| StoreError::Refused { action: "open", source: source.into() })?;
-        Ok(FjallStore { database, rows, durability, syncs: SharedSync::default(), pid: std::process::id() })
+        let directory = directory.as_ref();
+        let open = || FjallStore::open_verified(directory, Verified::new(directory)?, durability);
+        open().map_err(|source| StoreError::Refused { action: "open", source })
     }
 
-    /// Opens the store of an embedded database, and calls `open_log`, whose lock decides which process owns the database.
-    ///
-    /// If the database `is_new`, both run in parallel, because fjall alone takes about 30 syncs to create its files.
-    /// Otherwise the store is not touched unless the log opens.
-    #[cfg(feature = "embedded")]
-    pub(crate) fn open_with_log<L>(
-        directory: &Path,
-        is_new: bool,
-        open_log: impl Fn() -> Result<L, BoxError>,
-    ) -> Result<(FjallStore, L), BoxError> {
-        let log = (!is_new).then(&open_log).transpose()?;
-        create_private(directory)?;
-        // Without this lock, two racing processes could get one half each and both fail. With it, the owner of the log
-        // waits until the other has closed the store. Errors are ignored: log and store have their own locks for safety.
-        let opening = std::fs::File::open(directory)?;
-        let _ = opening.lock();
-        let open_store = || FjallStore::open(directory, Durability::Sync);
-        let opened = std::thread::scope(|scope| {
-            if let Some(log) = log {
-                return Ok((open_store()?, log));
-            }
-            let store = std::thread::Builder::new().spawn_scoped(scope, open_store)?;
-            let log = open_log();
-            let store = store.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            log.and_then(|log| Ok((store?, log)))
-        });
-        // Explicitly, since a child that was forked meanwhile shares the lock.
-        let _ = opening.unlock();
-        opened
+    fn open_verified(directory: &Path, verified: Verified, durability: Durability) -> Result<FjallStore, BoxError> {
+        let mark = verified.repair()?;
+        let database = Database::builder(directory).open()?;
+        files::sync_parents(directory).map_err(error::failed_to("sync the parents of", directory))?;
+        let rows = database.keyspace(KEYSPACE, KeyspaceCreateOptions::default)?;
+        let durable = Mutex::new(Durable::new(directory, mark)?);
+        Ok(FjallStore { database, rows, durability, syncs: SharedSync::default(), durable, pid: std::process::id() })
+    }
+
+    fn sync(&self) -> Result<(), SyncError> {
+        self.syncs.run(|| self.durable.lock().unwrap_or_else(PoisonError::into_inner).sync(&self.database, &self.rows))
     }
 
     /// A forked child would read a stale copy of the memtable and write into its parent's journal.
@@ -94,46 +94,13 @@ impl FjallStore {
     }
 }
 
-/// Creates a directory and its missing parents with mode 0700. Existing directories keep their mode.
-pub(crate) fn create_private(directory: &Path) -> std::io::Result<()> {
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)
-}
-
-/// Removes the files of a creation that a crash or a full disk interrupted, which fjall would refuse forever.
-///
-/// fjall creates its journal, then its 4-byte version marker, then the first keyspace. With neither of the last two there is no data.
-fn discard_unfinished(directory: &Path) -> std::io::Result<()> {
-    use std::io::ErrorKind::NotFound;
-    let is_unfinished = || {
-        directory.join("version").metadata().map_or_else(|error| error.kind() == NotFound, |marker| marker.len() < 4)
-            && directory.join("keyspaces").read_dir().is_ok_and(|mut keyspaces| keyspaces.next().is_none())
-    };
-    // The second check holds fjall's lock: another process may have been creating the store.
-    if is_unfinished()
-        && let Ok(lock) = std::fs::File::open(directory.join("lock"))
-        && lock.try_lock().is_ok()
-    {
-        if is_unfinished() {
-            for name in ["version", "0.jnl"] {
-                // fjall reports a file that remains.
-                let _ = std::fs::remove_file(directory.join(name));
-            }
+impl Drop for FjallStore {
+    /// Leaves an exact mark on the disk. After an error the older one is still right.
+    fn drop(&mut self) {
+        if self.pid == std::process::id() && self.sync().is_ok() {
+            self.durable.get_mut().unwrap_or_else(PoisonError::into_inner).sync_mark().ok();
         }
-        lock.unlock()?;
     }
-    Ok(())
-}
-
-/// Makes the names of a directory and its parents durable; fjall syncs only what is inside it.
-fn sync_parents(directory: &Path) -> std::io::Result<()> {
-    use std::io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
-    directory.canonicalize()?.ancestors().skip(1).try_for_each(|parent| {
-        match std::fs::File::open(parent).and_then(|parent| parent.sync_all()) {
-            // This process may not open the parent, or it is read-only.
-            Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidInput) => Ok(()),
-            synced => synced,
-        }
-    })
 }
 
 impl Store for FjallStore {
@@ -141,16 +108,21 @@ impl Store for FjallStore {
 
     fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
         self.check_process("put a version")?;
-        let bytes = match value {
-            Some(value) => [&[VALUE], value].concat(),
-            None => vec![TOMBSTONE],
-        };
-        self.rows.insert(key(row, version), bytes).map_err(doubtful("put a version"))
+        self.rows.insert(key(row, version), encode(value)).map_err(doubtful("put a version"))
     }
 
     fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
+        self.remove_all(&[(row, version)])
+    }
+
+    fn remove_all(&self, versions: &[RowVersion<'_>]) -> Result<(), StoreError> {
         self.check_process("remove a version")?;
-        self.rows.remove(key(row, version)).map_err(doubtful("remove a version"))
+        versions.chunks(REMOVALS_PER_RECORD).try_for_each(|versions| {
+            let mut batch = self.database.batch();
+            versions.iter().for_each(|(row, version)| batch.remove(&self.rows, key(row, *version)));
+            batch.insert(&self.rows, ANCHOR, encode(None));
+            batch.commit().map_err(doubtful("remove a version"))
+        })
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
@@ -179,6 +151,9 @@ impl Store for FjallStore {
             let mut steps = 0;
             for entry in self.rows.range(from.as_slice()..end) {
                 let (key, value) = entry.into_inner().map_err(doubtful("scan rows"))?;
+                if *key == ANCHOR {
+                    continue;
+                }
                 let (row, pointer) = split(&key)?;
                 if row != current {
                     current = row.to_vec();
@@ -224,10 +199,7 @@ impl Store for FjallStore {
         match self.durability {
             // Every insert and remove has written its journal record to the operating system before it returns.
             Durability::Process => Ok(()),
-            Durability::Sync => {
-                let sync = || self.database.persist(PersistMode::SyncData);
-                self.syncs.run(sync).map_err(doubtful("sync the journal"))
-            }
+            Durability::Sync => self.sync().map_err(doubtful("sync the journal")),
         }
     }
 }
@@ -246,6 +218,13 @@ fn split(key: &[u8]) -> Result<(&[u8], WritePointer), StoreError> {
     Ok((row, WritePointer(!u64::from_be_bytes(*pointer))))
 }
 
+fn encode(value: Option<&[u8]>) -> Vec<u8> {
+    match value {
+        Some(value) => [&[VALUE], value].concat(),
+        None => vec![TOMBSTONE],
+    }
+}
+
 fn decode(value: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
     match value {
         [TOMBSTONE] => Ok(None),
@@ -254,112 +233,9 @@ fn decode(value: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
     }
 }
 
-/// Group commit for journal syncs: each caller waits for the first sync that starts after its request.
-#[derive(Default)]
-struct SharedSync {
-    rounds: Mutex<Rounds>,
-    ended: Condvar,
-}
-
-#[derive(Default)]
-struct Rounds {
-    started: u64,
-    ended: u64,
-    running: bool,
-    /// Callers that wait for a round to end.
-    waiting: usize,
-    /// After a failed sync the durable state is unknown, so all later calls fail.
-    failed: bool,
-}
-
-/// A sync failed, now or before.
-#[derive(Debug, thiserror::Error)]
-enum SyncError {
-    #[error("the sync failed")]
-    Failed(#[source] fjall::Error),
-    #[error("an earlier sync failed, and what was written since the one before may be lost")]
-    FailedBefore,
-}
-
-impl SharedSync {
-    fn run(&self, sync: impl FnOnce() -> Result<(), fjall::Error>) -> Result<(), SyncError> {
-        let mut rounds = self.rounds.lock().unwrap_or_else(PoisonError::into_inner);
-        let mine = rounds.started + 1;
-        while rounds.running && rounds.ended < mine {
-            rounds.waiting += 1;
-            rounds = self.ended.wait(rounds).unwrap_or_else(PoisonError::into_inner);
-            rounds.waiting -= 1;
-        }
-        if rounds.failed {
-            return Err(SyncError::FailedBefore);
-        }
-        if rounds.ended >= mine {
-            return Ok(());
-        }
-        rounds.running = true;
-        rounds.started += 1;
-        let round = rounds.started;
-        drop(rounds);
-        let result = sync();
-        let mut rounds = self.rounds.lock().unwrap_or_else(PoisonError::into_inner);
-        rounds.running = false;
-        rounds.ended = round;
-        rounds.failed |= result.is_err();
-        drop(rounds);
-        self.ended.notify_all();
-        result.map_err(SyncError::Failed)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
-    use std::sync::mpsc;
-    use std::thread;
-
     use super::*;
-
-    #[test]
-    fn waiting_callers_share_the_next_sync() {
-        const CALLERS: usize = 8;
-        let shared = SharedSync::default();
-        let syncs = AtomicU64::new(0);
-        let count = || {
-            syncs.fetch_add(1, Ordering::SeqCst);
-            Ok(())
-        };
-        let (entered, first_runs) = mpsc::channel();
-        let (release, released) = mpsc::channel::<()>();
-        thread::scope(|scope| {
-            let shared = &shared;
-            let first = scope.spawn(move || {
-                let stand_still = || {
-                    entered.send(()).unwrap();
-                    released.recv().unwrap();
-                    Ok(())
-                };
-                shared.run(stand_still)
-            });
-            first_runs.recv().unwrap();
-            // The running sync may have started before their writes, so it does not count for them.
-            let callers: Vec<_> = (0..CALLERS).map(|_| scope.spawn(|| shared.run(count))).collect();
-            while shared.rounds.lock().unwrap().waiting < CALLERS {
-                thread::yield_now();
-            }
-            assert_eq!(syncs.load(Ordering::SeqCst), 0);
-            release.send(()).unwrap();
-            first.join().unwrap().unwrap();
-            callers.into_iter().for_each(|caller| caller.join().unwrap().unwrap());
-        });
-        assert_eq!(syncs.load(Ordering::SeqCst), 1);
-    }
-
-    #[test]
-    fn failed_sync_fails_all_later_calls() {
-        let shared = SharedSync::default();
-        assert!(matches!(shared.run(|| Err(fjall::Error::Poisoned)), Err(SyncError::Failed(_))));
-        assert!(matches!(shared.run(|| Ok(())), Err(SyncError::FailedBefore)));
-    }
 
     #[test]
     fn versions_survive_a_restart() {

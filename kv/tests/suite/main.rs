@@ -6,6 +6,8 @@ mod contexts;
 mod counter_model;
 mod counters;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
+mod damage;
+#[cfg(all(feature = "fjall", feature = "embedded"))]
 mod directories;
 mod endings;
 mod isolation;

@@ -1,0 +1,90 @@
+//! Opens the two halves of an embedded database, `store` and `log`, and checks that they belong together.
+//!
+//! The log keeps the store's synced position in a bookmark, which is written in the same group as each commit. So the log
+//! shows whether the store has lost its end, also after a power cut. Both halves are verified before either is changed.
+//! Nothing is written until both exist, so a half without data is an interrupted creation.
+
+use std::cell::Cell;
+use std::fs::File;
+use std::path::Path;
+use std::sync::PoisonError;
+use std::{panic, thread};
+
+use seriatim_core::{Published, StoreName};
+use seriatim_net::{Embedded, Options, RecoveryReport, StartError};
+
+use super::FjallStore;
+use super::error::{OpenError, failed_to, missing};
+use super::files::{Lock, create_private, if_found};
+use super::mark::Mark;
+use super::recovery::Verified;
+use crate::box_error::BoxError;
+use crate::store::Durability;
+
+/// Opens or creates the store and the sequencer below `directory`.
+pub(crate) fn open_database(directory: &Path) -> Result<(FjallStore, Embedded), BoxError> {
+    create_private(directory)?;
+    // Without this lock, two racing processes could get one half each and both fail. Errors are ignored: log and store
+    // have their own locks for safety.
+    let _opening = File::open(directory).ok().filter(|directory| directory.lock().is_ok()).map(Lock);
+    let (store_path, log_path) = (directory.join("store"), directory.join("log"));
+    let open_store = |verified| FjallStore::open_verified(&store_path, verified, Durability::Sync);
+    let identity = log_path.join("identity");
+    let has_log = if_found(identity.metadata()).map_err(failed_to("read", &identity))?.is_some();
+    let (mut store, sequencer) = if has_log {
+        let verified = Cell::new(None);
+        let check = |state: &Published, report: &RecoveryReport| {
+            let store = Verified::new(&store_path)?;
+            check_halves(&store, &store_path, state, report, &log_path)?;
+            verified.set(Some(store));
+            Ok(())
+        };
+        let sequencer = Embedded::open_if(&log_path, &Options::default(), &check).map_err(|error| match error {
+            StartError::Rejected(reason) => reason,
+            error => error.into(),
+        })?;
+        (open_store(verified.take().expect("the check has passed"))?, sequencer)
+    } else {
+        let verified = Verified::new(&store_path)?;
+        if verified.has_data() {
+            return Err(missing(if log_path.exists() { &identity } else { &log_path }, STORE_HAS_DATA).into());
+        }
+        // In parallel, because fjall alone takes about 30 syncs to create its files.
+        thread::scope(|scope| {
+            let store = thread::Builder::new().spawn_scoped(scope, || open_store(verified))?;
+            let sequencer = Embedded::open(&log_path, &Options::default());
+            let store = store.join().unwrap_or_else(|panic| panic::resume_unwind(panic));
+            sequencer.map_err(BoxError::from).and_then(|sequencer| Ok((store?, sequencer)))
+        })?
+    };
+    let durable = store.durable.get_mut().unwrap_or_else(PoisonError::into_inner);
+    sequencer.track_bookmark(bookmark(&durable.mark), durable.position.clone())?;
+    Ok((store, sequencer))
+}
+
+const STORE_HAS_DATA: &str = "the store beside it has data";
+
+/// A store that was rebuilt has another ID, and starts its positions again.
+fn bookmark(mark: &Mark) -> StoreName {
+    StoreName::bookmark(&format!("fjall/{:016x}", mark.id)).expect("a short name")
+}
+
+fn check_halves(
+    store: &Verified,
+    store_path: &Path,
+    state: &Published,
+    report: &RecoveryReport,
+    log_path: &Path,
+) -> Result<(), OpenError> {
+    if report.new_store && store.has_data() {
+        return Err(missing(log_path, STORE_HAS_DATA));
+    }
+    if let Some(synced) = store.mark.and_then(|mark| state.stores().get(bookmark(&mark).as_str())) {
+        return store.require(synced.bound.0, "the log has commits whose records are invalid or missing from here on");
+    }
+    let was_used = state.csn().0 > 0 || (store.mark.is_none() && state.stores().bookmarks().len() > 0);
+    match was_used && !store.has_data() {
+        true => Err(missing(store_path, "the log beside it was used with it")),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,108 @@
+//! Verifies the files of a keyspace of fjall 3 without changing them. fjall writes these checksums, but checks only those
+//! of blocks, at their first use, and deletes what a damaged manifest does not list.
+//!
+//! ```text
+//! current     N u64 · xxh3 of the manifest u128 · 00                                                  little-endian
+//! vN          the manifest, an `sfa` archive. Its section "tables": levels u8 · (runs u8 · (tables u32 · table …) …) …
+//!             table = ID u64 · 00 · xxh3 of the file u128 · offset of its sequence numbers u64
+//! tables/ID   blocks: "LSM" 03 · kind u8 · xxh3 of the data u128 · length u32 · 8 bytes · data. The last has properties.
+//! ```
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
+
+use super::error::{OpenError, damaged, failed_to, missing};
+use super::files;
+use super::journal::number;
+
+pub(super) const CURRENT_FILE: &str = "current";
+const TABLE_ENTRY_BYTES: usize = 33;
+const BLOCK_HEADER_BYTES: usize = 33;
+/// The key of a table's highest sequence number among its properties, and the length of the value.
+const HIGHEST_NUMBER: &[u8] = b"seqno#max\x08";
+
+/// A keyspace whose manifest and tables are intact.
+pub(super) struct Keyspace {
+    /// Counts its flushes and compactions, each of which takes a sequence number.
+    pub version: u64,
+    /// One more than the highest sequence number in its tables; 0 without tables.
+    pub flushed_to: u64,
+}
+
+impl Keyspace {
+    /// Reads all files of the keyspace in `directory`.
+    pub fn verify(directory: &Path) -> Result<Keyspace, OpenError> {
+        let file = directory.join(CURRENT_FILE);
+        let current = files::read(&file)?.ok_or_else(|| missing(&file, "the store has data"))?;
+        if current.len() != 25 {
+            return Err(damaged(&file, 0, "its length is wrong"));
+        }
+        let version = number(&current[..8]);
+        let file = directory.join(format!("v{version}"));
+        let manifest = files::read(&file)?.ok_or_else(|| missing(&file, "the file `current` beside it names it"))?;
+        let is_intact = xxh3_128(&manifest).to_le_bytes() == current[8..24];
+        let tables = is_intact.then(|| tables_in(&manifest)).flatten();
+        let tables = tables.ok_or_else(|| damaged(&file, 0, "it does not match the checksum in the file `current`"))?;
+        let mut flushed_to = 0;
+        for entry in tables {
+            let file = directory.join("tables").join(number(&entry[..8]).to_string());
+            flushed_to = flushed_to.max(verify_table(&file, &entry[9..25])? + number(&entry[25..]) + 1);
+        }
+        Ok(Keyspace { version, flushed_to })
+    }
+}
+
+fn tables_in(manifest: &[u8]) -> Option<Vec<&[u8]>> {
+    let archive = sfa::Reader::from_reader(&mut io::Cursor::new(manifest)).ok()?;
+    let mut rest = manifest.get(archive.toc().section(b"tables")?.pos() as usize..)?;
+    let mut take = |length: usize| rest.split_off(..length);
+    let mut tables = Vec::new();
+    for _level in 0..number(take(1)?) {
+        for _run in 0..number(take(1)?) {
+            let count = number(take(4)?) as usize;
+            tables.extend(take(count * TABLE_ENTRY_BYTES)?.chunks(TABLE_ENTRY_BYTES));
+        }
+    }
+    Some(tables)
+}
+
+/// Returns the table's highest sequence number.
+fn verify_table(path: &Path, checksum: &[u8]) -> Result<u64, OpenError> {
+    let file = files::if_found(File::open(path)).map_err(failed_to("open", path))?;
+    let mut file = file.ok_or_else(|| missing(path, "the keyspace's manifest lists it"))?;
+    let (mut hasher, mut chunk) = (Xxh3Default::new(), vec![0; 256 << 10]);
+    while let length @ 1.. = file.read(&mut chunk).map_err(failed_to("read", path))? {
+        hasher.update(&chunk[..length]);
+    }
+    if hasher.digest128().to_le_bytes() != checksum {
+        let offset = intact_bytes(&files::read(path)?.unwrap_or_default());
+        return Err(damaged(path, offset as u64, "the table fails its checksum, here or further on"));
+    }
+    let properties = sfa::Reader::from_reader(&mut file).ok().and_then(|archive| {
+        let mut bytes = Vec::new();
+        archive.toc().section(b"meta")?.reader(path).ok()?.read_to_end(&mut bytes).ok()?;
+        Some(bytes)
+    });
+    // The last match, since the properties before it include keys.
+    let highest = properties.as_ref().and_then(|bytes| {
+        bytes.windows(HIGHEST_NUMBER.len() + 8).rev().find_map(|window| window.strip_prefix(HIGHEST_NUMBER))
+    });
+    highest.map(number).ok_or_else(|| damaged(path, 0, "the table's properties cannot be read"))
+}
+
+/// The length of the intact blocks at the start of a table.
+fn intact_bytes(table: &[u8]) -> usize {
+    let block_bytes = |block: &[u8]| {
+        let (header, rest) = block.split_at_checked(BLOCK_HEADER_BYTES)?;
+        let data = rest.get(..number(&header[21..25]) as usize)?;
+        (xxh3_128(data).to_le_bytes() == header[5..21]).then_some(header.len() + data.len())
+    };
+    let mut offset = 0;
+    while let Some(bytes) = block_bytes(&table[offset..]) {
+        offset += bytes;
+    }
+    offset
+}

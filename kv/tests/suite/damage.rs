@@ -1,0 +1,292 @@
+//! `Db::open` after torn writes, damage and lost files: it has every commit, or refuses and changes nothing.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use seriatim_kv::core::WritePointer;
+use seriatim_kv::store::fjall::OpenError;
+use seriatim_kv::{Db, Durability, Error, FjallStore, PageLimits, Store};
+use tempfile::TempDir;
+
+const JOURNAL: &str = "store/0.jnl";
+const MARK: &str = "store/synced";
+
+fn value(seed: u64, bytes: usize) -> Vec<u8> {
+    let mut value = vec![0; bytes];
+    fastrand::Rng::with_seed(seed).fill(&mut value);
+    value
+}
+
+/// A database directory whose commits have the keys `0..commits`.
+struct Directory {
+    root: TempDir,
+    commits: u64,
+}
+
+impl Directory {
+    fn with(commits: u64) -> Directory {
+        let mut directory = Directory { root: tempfile::tempdir().unwrap(), commits: 0 };
+        directory.commit(commits);
+        directory
+    }
+
+    fn commit(&mut self, commits: u64) {
+        let db = Db::open(&self.root).unwrap();
+        for key in self.commits..self.commits + commits {
+            db.run(|tx| tx.put(&db.table("rows"), &key.to_be_bytes(), &value(key, 100))).unwrap();
+        }
+        self.commits += commits;
+        drop(db);
+        // This drops the zeros at the journal's end.
+        drop(self.store());
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.root.path().join(name)
+    }
+
+    fn store(&self) -> FjallStore {
+        FjallStore::open(self.path("store"), Durability::Sync).unwrap()
+    }
+
+    fn read(&self, name: &str) -> Vec<u8> {
+        fs::read(self.path(name)).unwrap()
+    }
+
+    fn write(&self, name: &str, content: &[u8]) {
+        fs::write(self.path(name), content).unwrap();
+    }
+
+    /// Appends a record of 20 kB that the mark does not cover, as if the machine had stopped before its sync.
+    fn write_unsynced(&self, rows: &[&[u8]]) {
+        let (store, mark) = (self.store(), self.read(MARK));
+        rows.iter().for_each(|row| store.put(row, WritePointer::MAX, Some(&value(0, 20_000))).unwrap());
+        drop(store);
+        self.write(MARK, &mark);
+    }
+
+    /// Moves the journal's records into a table.
+    fn flush(&self) {
+        let database = fjall::Database::builder(self.path("store")).open().unwrap();
+        database.keyspace("seriatim_rows", Default::default).unwrap().rotate_memtable_and_wait().unwrap();
+    }
+
+    /// Every file and directory, with its content.
+    fn files(&self) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
+        let (mut files, mut paths) = (BTreeMap::new(), vec![self.root.path().to_owned()]);
+        while let Some(path) = paths.pop() {
+            paths.extend(fs::read_dir(&path).into_iter().flatten().map(|entry| entry.unwrap().path()));
+            files.insert(path.clone(), fs::read(path).ok());
+        }
+        files
+    }
+
+    #[track_caller]
+    fn assert_whole(&self) {
+        let db = Db::open(&self.root).unwrap();
+        let view = db.snapshot().unwrap();
+        let values: Vec<_> = view.scan(&db.table("rows"), ..).unwrap().map(|entry| entry.unwrap().value).collect();
+        assert!(values == (0..self.commits).map(|key| value(key, 100)).collect::<Vec<_>>(), "{} rows", values.len());
+    }
+
+    /// Asserts a refusal that changes nothing. Returns its file, and its offset unless the file is missing.
+    #[track_caller]
+    fn refusal(&self) -> (PathBuf, Option<u64>) {
+        let before = self.files();
+        let Err(Error::Open { source, .. }) = Db::open(&self.root) else { panic!("it opens") };
+        assert!(self.files() == before, "the refusal has changed files: {source}");
+        match source.downcast_ref() {
+            Some(OpenError::Damaged { file, offset, .. }) => (file.clone(), Some(*offset)),
+            Some(OpenError::Missing { file, .. }) => (file.clone(), None),
+            _ => panic!("{source}"),
+        }
+    }
+}
+
+fn overwrite(file: &Path, offset: usize, bytes: &[u8]) {
+    File::options().write(true).open(file).unwrap().write_all_at(bytes, offset as u64).unwrap();
+}
+
+#[test]
+fn damaged_or_cut_journal_is_refused_with_its_offset() {
+    let directory = Directory::with(30);
+    let (journal, path) = (directory.read(JOURNAL), directory.path(JOURNAL));
+    let ends = journal.windows(4).enumerate().filter(|(_, bytes)| bytes == b"FJL\x03").map(|(at, _)| at + 4);
+    let starts: Vec<usize> = [0].into_iter().chain(ends).collect();
+    let record_of = |offset: usize| starts.iter().rfind(|start| **start <= offset).map(|start| *start as u64);
+    for offset in (0..journal.len()).step_by(512).chain([journal.len() - 1, starts[starts.len() - 2]]) {
+        overwrite(&path, offset, &[0; 512]);
+        let changed = (offset..).find(|at| journal[*at] != 0).unwrap();
+        assert_eq!(directory.refusal(), (path.clone(), record_of(changed)), "zeros at {offset}");
+        directory.write(JOURNAL, &journal[..offset]);
+        assert_eq!(directory.refusal(), (path.clone(), record_of(offset)), "cut at {offset}");
+        directory.write(JOURNAL, &journal);
+    }
+    directory.assert_whole();
+}
+
+#[test]
+fn store_alone_refuses_any_changed_byte_of_a_record() {
+    let directory = Directory::with(3);
+    let (journal, path) = (directory.read(JOURNAL), directory.path(JOURNAL));
+    let first_end = journal.windows(4).position(|bytes| bytes == b"FJL\x03").unwrap() + 4;
+    for (offset, byte) in journal.iter().enumerate().take(first_end + 40) {
+        overwrite(&path, offset, &[byte ^ 0x40]);
+        let error = FjallStore::open(directory.path("store"), Durability::Sync).err().expect("a refusal").to_string();
+        assert!(error.contains("0.jnl is damaged at byte"), "{offset}: {error}");
+        overwrite(&path, offset, &[*byte]);
+    }
+    assert!(directory.read(JOURNAL) == journal);
+}
+
+/// After a power cut the mark is behind. An older copy of the whole store looks the same.
+#[test]
+fn log_notices_the_loss_of_the_last_commit() {
+    let mut directory = Directory::with(3);
+    let (journal, mark) = (directory.read(JOURNAL), directory.read(MARK));
+    directory.commit(1);
+    let whole = directory.read(JOURNAL);
+    directory.write(MARK, &mark);
+    directory.write(JOURNAL, &journal);
+    assert_eq!(directory.refusal(), (directory.path(JOURNAL), Some(journal.len() as u64)));
+    directory.write(JOURNAL, &whole);
+    directory.assert_whole();
+}
+
+#[test]
+fn torn_unsynced_tail_is_dropped() {
+    let mut directory = Directory::with(3);
+    for lost_page in [0, 2, 4] {
+        let synced = directory.read(JOURNAL).len();
+        directory.write_unsynced(&[b"\xfe1", b"\xfe2"]);
+        overwrite(&directory.path(JOURNAL), synced + lost_page * 4096, &[0; 4096]);
+        assert!(directory.store().versions(b"\xfe2", WritePointer::MAX, 1).unwrap().newest.is_empty());
+        directory.commit(1);
+        directory.assert_whole();
+    }
+}
+
+/// Their sync may have failed, and then only the page cache has them. `wal/powerloss.sh` shows that on a real disk.
+#[test]
+fn records_beyond_the_mark_are_copied_to_a_new_file() {
+    let directory = Directory::with(1);
+    let original = File::open(directory.path(JOURNAL)).unwrap();
+    let is_replaced = || original.metadata().unwrap().nlink() == 0;
+    directory.write_unsynced(&[b"\xfe"]);
+    assert!(!is_replaced());
+    assert_eq!(directory.store().versions(b"\xfe", WritePointer::MAX, 1).unwrap().newest.len(), 1);
+    assert!(is_replaced());
+}
+
+#[test]
+fn every_damaged_or_missing_file_is_refused_by_name() {
+    let mut directory = Directory::with(100);
+    directory.flush();
+    directory.commit(2);
+    let mut tried = 0;
+    for (path, content) in directory.files() {
+        let name = path.strip_prefix(&directory.root).unwrap().to_str().unwrap();
+        if !(name.starts_with("store") || ["log", "log/identity"].contains(&name)) || name == "store/lock" {
+            continue;
+        }
+        let aside = tempfile::tempdir().unwrap();
+        if name != MARK {
+            fs::rename(&path, aside.path().join("moved")).unwrap();
+            let (file, _) = directory.refusal();
+            assert!(file.starts_with(&path) || name == JOURNAL, "{name} is missing: {}", file.display());
+            fs::rename(aside.path().join("moved"), &path).unwrap();
+        }
+        let Some(content) = content.filter(|_| name.starts_with("store")) else { continue };
+        let middle = content.len() / 2;
+        overwrite(&path, middle, &[!content[middle]]);
+        let (file, offset) = directory.refusal();
+        // A manifest and the checksum in `current` cannot tell which of them is wrong.
+        assert!(file == path || (name.ends_with("current") && file.parent() == path.parent()), "{name}");
+        assert!((middle.saturating_sub(5_000)..=middle).contains(&(offset.unwrap() as usize)), "{name}: {offset:?}");
+        fs::write(&path, &content[..middle]).unwrap();
+        assert_eq!(directory.refusal().0, path);
+        fs::write(&path, content).unwrap();
+        tried += 1;
+    }
+    assert_eq!(tried, 9, "the journal, the mark, the version, and three files of each keyspace");
+    fs::remove_file(directory.path("store/lock")).unwrap();
+    directory.assert_whole();
+}
+
+#[test]
+fn log_without_segments_is_refused() {
+    let directory = Directory::with(1);
+    for path in directory.files().into_keys().filter(|path| path.starts_with(directory.path("log"))) {
+        if path.is_file() && !path.ends_with("identity") {
+            fs::remove_file(path).unwrap();
+        }
+    }
+    assert_eq!(directory.refusal(), (directory.path("log"), None));
+}
+
+#[test]
+fn interrupted_creation_opens() {
+    let create_store = |path: &Path| drop(FjallStore::open(path.join("store"), Durability::Sync).unwrap());
+    let create_log = |path: &Path| drop(seriatim_net::Embedded::open(path.join("log"), &Default::default()).unwrap());
+    let create_part = |path: &Path| {
+        create_log(path);
+        create_store(path);
+        [MARK, "store/keyspaces/1/current"].iter().for_each(|name| fs::remove_file(path.join(name)).unwrap());
+    };
+    for create in [&create_store as &dyn Fn(&Path), &create_log, &create_part] {
+        let mut directory = Directory { root: tempfile::tempdir().unwrap(), commits: 0 };
+        create(directory.root.path());
+        directory.commit(1);
+        directory.assert_whole();
+    }
+}
+
+/// Earlier releases wrote no mark.
+#[test]
+fn store_without_a_mark_opens_unless_records_follow_damage() {
+    let directory = Directory::with(10);
+    let journal = directory.read(JOURNAL);
+    directory.write_unsynced(&[b"\xfe"]);
+    fs::remove_file(directory.path(MARK)).unwrap();
+    overwrite(&directory.path(JOURNAL), 512, &[0; 512]);
+    assert_eq!(directory.refusal().0, directory.path(JOURNAL));
+    overwrite(&directory.path(JOURNAL), 0, &journal);
+    overwrite(&directory.path(JOURNAL), journal.len() + 8192, &[0; 4096]);
+    directory.assert_whole();
+}
+
+#[test]
+fn sealed_journal_is_verified_until_the_tables_have_it() {
+    let mut directory = Directory::with(30);
+    // As fjall seals a full one.
+    directory.write("store/1.jnl", b"");
+    let sealed = directory.read(JOURNAL);
+    let tables = directory.files().into_iter().filter(|(path, _)| path.starts_with(directory.path("store/keyspaces")));
+    let unflushed: Vec<_> = tables.filter_map(|(path, content)| Some((path, content?))).collect();
+    directory.commit(1);
+    unflushed.iter().for_each(|(path, content)| fs::write(path, content).unwrap());
+    directory.write(JOURNAL, &sealed[..sealed.len() - 1]);
+    assert_eq!(directory.refusal().0, directory.path(JOURNAL));
+    fs::remove_file(directory.path(JOURNAL)).unwrap();
+    assert_eq!(directory.refusal(), (directory.path(JOURNAL), None));
+    directory.write(JOURNAL, &sealed);
+    directory.assert_whole();
+}
+
+#[test]
+fn compacted_removals_are_not_taken_for_lost_data() {
+    let root = tempfile::tempdir().unwrap();
+    let store = FjallStore::open(&root, Durability::Sync).unwrap();
+    store.put(b"row", WritePointer(1), None).and(store.remove(b"row", WritePointer(1))).unwrap();
+    drop(store);
+    let database = fjall::Database::builder(&root).open().unwrap();
+    let rows = database.keyspace("seriatim_rows", Default::default).unwrap();
+    rows.rotate_memtable_and_wait().and_then(|()| rows.major_compact()).unwrap();
+    drop((rows, database));
+    // As fjall replaces a full journal.
+    fs::remove_file(root.path().join("0.jnl")).and(fs::write(root.path().join("1.jnl"), "")).unwrap();
+    let store = FjallStore::open(&root, Durability::Sync).unwrap();
+    assert_eq!(store.scan(b"", &[0xff; 64], WritePointer::MAX, PageLimits::default()).unwrap().rows, []);
+}
