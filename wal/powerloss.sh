@@ -5,32 +5,59 @@
 # cut would; the backing file keeps the flushed ones. Each cycle puts a server under load, cuts the power, kills the server,
 # remounts the file system, and verifies every acknowledged commit.
 #
+# With --embedded a program that calls `Db::open` takes the server's place, and each cycle also makes the disk's writes fail
+# and restarts the program without a remount. ext4 then has its journal on a second device, so that it stays writable.
+#
 # Needs root, loop devices, FUSE, and the Debian packages nbdkit, libnbd-bin and fuse3; otherwise it reports that and exits.
 # Removes its files and mounts on exit. Set SERIATIM_BIN to use an existing binary.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 
+# Starts a device. Its writes fail while the file NAME.fails exists.
+attach() {
+    local base=$POWERLOSS/$1
+    setsid nbdkit -f -U "$base.socket" --filter=error --filter=cache file "$base" cache=writeback \
+        error-pwrite=EIO error-pwrite-rate=100% error-pwrite-file="$base.fails" </dev/null >>"$POWERLOSS/log" 2>&1 &
+    echo $! >"$base.cache"
+    until [ -S "$base.socket" ]; do sleep 0.01; done
+    mkdir -p "$base.fuse"
+    setsid nbdfuse "$base.fuse" --unix "$base.socket" </dev/null >>"$POWERLOSS/log" 2>&1 &
+    until [ -e "$base.fuse/nbd" ]; do sleep 0.01; done
+    losetup --direct-io=on -f --show "$base.fuse/nbd" >"$base.loop"
+}
+
 power_on() {
-    setsid nbdkit -f -U "$POWERLOSS/socket" --filter=cache file "$POWERLOSS/disk" cache=writeback \
-        </dev/null >>"$POWERLOSS/log" 2>&1 &
-    echo $! >"$POWERLOSS/cache"
-    until [ -S "$POWERLOSS/socket" ]; do sleep 0.01; done
-    setsid nbdfuse "$POWERLOSS/device" --unix "$POWERLOSS/socket" </dev/null >>"$POWERLOSS/log" 2>&1 &
-    until [ -e "$POWERLOSS/device/nbd" ]; do sleep 0.01; done
-    losetup -f --show "$POWERLOSS/device/nbd" >"$POWERLOSS/loop"
-    mount "$(cat "$POWERLOSS/loop")" "$POWERLOSS/mount"
+    local device journal=
+    for device in $devices; do attach "$device"; done
+    if [ -e "$POWERLOSS/journal" ]; then journal=$(cat "$POWERLOSS/journal.loop"); fi
+    if ! [ -e "$POWERLOSS/formatted" ]; then
+        if [ -n "$journal" ]; then mke2fs -q -F -b 4096 -O journal_dev "$journal"; fi
+        mkfs.ext4 -q -F -b 4096 -E nodiscard ${journal:+-J device="$journal"} "$(cat "$POWERLOSS/disk.loop")"
+        : >"$POWERLOSS/formatted"
+    fi
+    mount -t ext4 -o "noinit_itable${journal:+,journal_path=$journal}" "$(cat "$POWERLOSS/disk.loop")" "$POWERLOSS/mount"
 }
 
+# The journal goes first: without its disk it would go on confirming syncs.
 power_off() {
-    kill -9 "$(cat "$POWERLOSS/cache")" 2>/dev/null || true
-    rm -f "$POWERLOSS/socket"
+    local device pid
+    for device in $devices; do
+        pid=$(cat "$POWERLOSS/$device.cache" 2>/dev/null) || continue
+        kill -9 "$pid" 2>/dev/null || true
+        wait "$pid" 2>/dev/null || true
+        rm -f "$POWERLOSS/$device.socket" "$POWERLOSS/$device.cache"
+    done
 }
 
-# Releases the mounts and the loop device after a power cut.
+# Releases the mounts and the loop devices after a power cut.
 detach() {
+    local device
     umount -l "$POWERLOSS/mount" 2>/dev/null || true
-    [ -s "$POWERLOSS/loop" ] && losetup -d "$(cat "$POWERLOSS/loop")" 2>/dev/null || true
-    fusermount3 -uz "$POWERLOSS/device" 2>/dev/null || true
+    for device in $devices; do
+        [ -s "$POWERLOSS/$device.loop" ] && losetup -d "$(cat "$POWERLOSS/$device.loop")" 2>/dev/null || true
+        rm -f "$POWERLOSS/$device.loop"
+        fusermount3 -uz "$POWERLOSS/$device.fuse" 2>/dev/null || true
+    done
 }
 
 # The check switches the power through a pipe, so that the disk's processes have a parent that outlives them.
@@ -41,6 +68,8 @@ on | off)
     [ "$answer" = done ]
     exit
     ;;
+fail) exec touch "$POWERLOSS/disk.fails" ;;
+heal) exec rm "$POWERLOSS/disk.fails" ;;
 esac
 
 answer() {
@@ -68,11 +97,16 @@ seriatim=${SERIATIM_BIN:-$root/target/release/seriatim}
 [ -n "${SERIATIM_BIN:-}" ] || cargo build --release --quiet --manifest-path "$root/Cargo.toml" -p seriatim-cli
 POWERLOSS=$(mktemp -d)
 export POWERLOSS
-mkdir "$POWERLOSS/device" "$POWERLOSS/mount"
+mkdir "$POWERLOSS/mount"
 mkfifo "$POWERLOSS/ask" "$POWERLOSS/answer"
+devices=disk
+if [[ " $* " == *" --embedded "* ]]; then
+    devices="journal disk"
+    truncate -s 128M "$POWERLOSS/journal"
+    set -- "$@" --fail-writes
+fi
 trap 'kill "$answers" 2>/dev/null || true; power_off; detach; rm -rf "$POWERLOSS"' EXIT
-truncate -s 1G "$POWERLOSS/disk"
-mkfs.ext4 -q -F "$POWERLOSS/disk"
+truncate -s 4G "$POWERLOSS/disk"
 answer 2>/dev/null &
 answers=$!
 "$root/wal/powerloss.sh" on

@@ -8,6 +8,7 @@
 //! unsynced writes, use `--storage lossy`, or `--power` with a device that can simulate power loss. With `--fill`, the
 //! disk is also filled and freed under load, and is full during each kill and restart.
 
+pub(super) mod embedded;
 mod full_disk;
 mod ledger;
 pub(super) mod load;
@@ -79,6 +80,13 @@ pub struct KillsArgs {
     /// A command that takes a snapshot or a reflink copy of --data before each fill, so that overwriting the log needs space
     #[arg(long, value_name = "COMMAND", requires = "fill")]
     snapshot: Option<PathBuf>,
+    /// Kill a program that calls `Db::open` instead of a server, and verify its rows
+    #[arg(long, conflicts_with_all = ["storage", "fill", "inject_bug"])]
+    embedded: bool,
+    /// Add a kill to each cycle, without a power cut: --power is called with "fail" before it, to make the disk's writes
+    /// fail, and with "heal" after it
+    #[arg(long, requires = "power", requires = "embedded")]
+    fail_writes: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -89,10 +97,19 @@ pub fn run(args: &KillsArgs) -> Outcome {
         note!("seriatim: --storage memory loses all data when the server is killed; use --storage disk or lossy");
         return Ok(ExitCode::from(EXIT_USAGE));
     }
-    print_report(args.common.output, check(args), |report| report.failed)
+    match args.embedded {
+        true => print_report(args.common.output, check(args, embedded::cycles, |report| report.failed), |report| {
+            report.failed
+        }),
+        false => print_report(args.common.output, check(args, cycles, |report| report.failed), |report| report.failed),
+    }
 }
 
-fn check(args: &KillsArgs) -> Result<Report, CheckError> {
+fn check<R>(
+    args: &KillsArgs,
+    cycles: impl FnOnce(&KillsArgs, u64, &Path, PathBuf, &AtomicBool) -> Result<R, CheckError>,
+    has_failed: fn(&R) -> bool,
+) -> Result<R, CheckError> {
     let interrupted = interruption()?;
     let seed = args.common.seed.announce();
     let directory = RunDirectory::prepare(None, "kills")?;
@@ -104,7 +121,7 @@ fn check(args: &KillsArgs) -> Result<Report, CheckError> {
         return Err(CheckError::DirectoryInUse(data));
     }
     let result = cycles(args, seed, directory.path(), data, &interrupted);
-    directory.keep_on_failure(&result, |report| report.failed, args.common.inject_bug.is_some());
+    directory.keep_on_failure(&result, has_failed, args.common.inject_bug.is_some());
     result
 }
 

@@ -109,6 +109,9 @@ pub enum CheckCommand {
     /// Run a client process of `check shards`
     #[command(hide = true)]
     ShardsClient(shards::ShardsClientArgs),
+    /// Run the program of `check kills --embedded`
+    #[command(hide = true)]
+    KillsProgram(kills::embedded::ProgramArgs),
     /// Serve a store over a Unix socket
     #[command(hide = true)]
     StoreHost(store_host::StoreHostArgs),
@@ -123,6 +126,7 @@ pub fn run(command: &CheckCommand) -> Outcome {
         CheckCommand::Bank(args) => bank::run(args),
         CheckCommand::Anomalies(args) => anomalies::run(args),
         CheckCommand::Kills(args) => kills::run(args),
+        CheckCommand::KillsProgram(args) => kills::embedded::run_program(args),
         CheckCommand::Once(args) => once::run(args),
         CheckCommand::Pointers(args) => pointers::run(args),
         CheckCommand::Storm(args) => storm::run(args),

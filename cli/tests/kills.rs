@@ -24,6 +24,12 @@ fn check_passes_on_every_write_path() {
 }
 
 #[test]
+fn check_passes_on_an_embedded_database() {
+    let (code, report) = kills(&["--embedded", "--seed", "1"]);
+    assert_eq!((code, &report["acknowledged_lost"]), (0, &0.into()));
+}
+
+#[test]
 fn check_detects_ack_before_sync() {
     let (code, report) = kills(&["--storage", "lossy", "--inject-bug", "ack-before-sync"]);
     assert_eq!((code, &report["failed"]), (3, &true.into()));

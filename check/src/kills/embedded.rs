@@ -1,0 +1,265 @@
+//! `check kills --embedded`: the same faults against a program that calls `Db::open`.
+//!
+//! ```text
+//! start ─▶ verify ─▶ load ─▶ writes fail ─▶ SIGKILL ─▶ start ─▶ verify ─▶ load ─▶ power cut ─▶ SIGKILL ─▶ repeat
+//! ```
+//! The start after failed writes finds them in the page cache, and only the next power cut shows whether it trusted them.
+//! Some faults strike while the database opens. Each thread of the program commits numbered rows together with their count,
+//! and prints `THREAD COUNT` for what it has read or committed.
+
+use std::fmt;
+use std::io::{BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
+use std::process::{ExitCode, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, Receiver};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+use seriatim_console::output::{Outcome, chain};
+use seriatim_kv::{BoxError, Db};
+
+use super::{KillsArgs, power};
+use crate::error::{CheckError, doing};
+use crate::harness::child_process::{ChildProcess, Restrictions};
+use crate::harness::report::{Durations, write_counts};
+
+const OPEN_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long writes fail at most, if the program does not notice.
+const FAIL_TIMEOUT: Duration = Duration::from_secs(2);
+/// One in so many starts is interrupted by its fault.
+const EARLY_EVERY: u32 = 5;
+/// Large values span many pages, and fill journals and tables.
+const VALUE_BYTES_MAX: usize = 40_000;
+const READY: &str = "ready";
+const OPENED: &str = "opened";
+
+/// Results of the run. Field names are stable JSON keys.
+#[derive(Debug, Default, Serialize)]
+pub struct Report {
+    /// True if a commit was lost.
+    pub failed: bool,
+    cycles: u32,
+    power_cuts: u64,
+    /// Times when the disk failed and the program got an error.
+    failed_writes: u64,
+    /// Starts that were interrupted by a fault.
+    interrupted_starts: u64,
+    acknowledged: u64,
+    /// Commits that were acknowledged or read, and missing later. Must be 0.
+    acknowledged_lost: u64,
+    /// From the start of the process until `Db::open` has returned, in ms.
+    recovery_ms: Durations,
+    seed: u64,
+}
+
+/// One run of the program.
+struct Program {
+    process: ChildProcess,
+    lines: Receiver<String>,
+    started: Instant,
+}
+
+impl Program {
+    fn start(args: &KillsArgs, data: &Path) -> Result<Program, CheckError> {
+        let (data, threads) = (data.display().to_string(), args.threads.to_string());
+        let arguments = ["check", "kills-program", "--data", &data, "--threads", &threads];
+        let restrictions = Restrictions { denied: args.deny, ..Restrictions::default() };
+        // Its log would only repeat the injected errors.
+        let process = ChildProcess::start_restricted(restrictions, arguments, |command| {
+            command.stdout(Stdio::piped()).stderr(Stdio::null())
+        });
+        let mut process = process.map_err(doing("start the program"))?;
+        let output = BufReader::new(process.pipes().stdout.take().expect("it is piped"));
+        let (sender, lines) = mpsc::channel();
+        thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+        Ok(Program { process, lines, started: Instant::now() })
+    }
+}
+
+/// What the check knows across runs.
+struct Observer {
+    /// For each thread, the rows that were acknowledged or read.
+    counts: Vec<u64>,
+    is_ready: bool,
+    recoveries: Vec<Duration>,
+    report: Report,
+}
+
+impl Observer {
+    /// Takes the program's lines until `is_done`, the timeout or its end. Returns its error, if it prints one.
+    fn follow(&mut self, program: &Program, timeout: Duration, is_done: fn(&Observer) -> bool) -> Option<String> {
+        let until = Instant::now() + timeout;
+        while !is_done(self) {
+            let line = program.lines.recv_timeout(until.checked_duration_since(Instant::now())?).ok()?;
+            let numbers = line.split_once(' ').and_then(|(one, other)| one.parse().ok().zip(other.parse().ok()));
+            match numbers {
+                Some::<(usize, u64)>((thread, count)) => {
+                    self.report.acknowledged += u64::from(self.is_ready);
+                    self.report.acknowledged_lost += self.counts[thread].saturating_sub(count);
+                    self.counts[thread] = count;
+                }
+                None if line == OPENED => self.recoveries.push(program.started.elapsed()),
+                None if line == READY => self.is_ready = true,
+                None => return Some(line),
+            }
+        }
+        None
+    }
+
+    /// Waits until the program has opened and verified the database, and lets it commit for a while.
+    fn run(&mut self, program: &Program, load: Duration) -> Result<(), CheckError> {
+        let error = self.follow(program, OPEN_TIMEOUT, |observer| observer.is_ready);
+        let error = error.or_else(|| (!self.is_ready).then(|| "the program ended or hangs".into()));
+        error
+            .or_else(|| self.follow(program, load, |_| false))
+            .map_or(Ok(()), |why| Err(CheckError::Client { number: 0, why }))
+    }
+
+    /// Kills the program, and takes the acknowledgements that it printed before.
+    fn kill(&mut self, mut program: Program) {
+        program.process.kill();
+        while self.follow(&program, OPEN_TIMEOUT, |_| false).is_some() {}
+        self.is_ready = false;
+    }
+}
+
+pub fn cycles(
+    args: &KillsArgs,
+    seed: u64,
+    _: &Path,
+    data: PathBuf,
+    interrupted: &AtomicBool,
+) -> Result<Report, CheckError> {
+    let mut random = fastrand::Rng::with_seed(seed);
+    let (counts, report) = (vec![0; args.threads as usize], Report { seed, ..Report::default() });
+    let mut observer = Observer { counts, is_ready: false, recoveries: Vec::new(), report };
+    let faults: &[_] = if args.fail_writes { &[("fail", "heal"), ("off", "on")] } else { &[("off", "on")] };
+    for (strike, mend) in faults.iter().cycle().take(faults.len() * args.cycles as usize) {
+        if interrupted.load(Ordering::SeqCst) {
+            return Err(CheckError::Interrupted);
+        }
+        let program = Program::start(args, &data)?;
+        if random.u32(..EARLY_EVERY) == 0 {
+            thread::sleep(observer.recoveries.last().unwrap_or(&Duration::from_millis(100)).mul_f64(random.f64()));
+            observer.report.interrupted_starts += 1;
+        } else {
+            observer.run(&program, Duration::from_millis(random.u64(args.load_ms / 10..=args.load_ms)))?;
+        }
+        power(args, strike)?;
+        if *strike == "fail" {
+            observer.report.failed_writes += u64::from(observer.follow(&program, FAIL_TIMEOUT, |_| false).is_some());
+        } else {
+            observer.report.power_cuts += u64::from(args.power.is_some());
+        }
+        observer.kill(program);
+        power(args, mend)?;
+    }
+    observer.run(&Program::start(args, &data)?, Duration::ZERO)?;
+    let Observer { mut recoveries, report, .. } = observer;
+    if report.acknowledged == 0 {
+        return Err(CheckError::Inconclusive("no commit was acknowledged"));
+    }
+    let (failed, recovery_ms) = (report.acknowledged_lost > 0, Durations::of(&mut recoveries));
+    Ok(Report { failed, cycles: args.cycles, recovery_ms, ..report })
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counts = [
+            ("cycles", u64::from(self.cycles)),
+            ("power cuts", self.power_cuts),
+            ("failed writes and syncs", self.failed_writes),
+            ("faults during a start", self.interrupted_starts),
+            ("commits acknowledged", self.acknowledged),
+            ("  of these lost", self.acknowledged_lost),
+        ];
+        write_counts(f, counts)?;
+        writeln!(f, "{:<42} {}", "recovery p50", self.recovery_ms)?;
+        write!(f, "{} (seed {})", if self.failed { "FAILED" } else { "passed" }, self.seed)
+    }
+}
+
+/// Arguments of the program under test.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ProgramArgs {
+    /// Directory of the database
+    #[arg(long)]
+    data: PathBuf,
+    /// Threads that commit
+    #[arg(long)]
+    threads: u32,
+}
+
+/// Runs until it is killed, or until all its threads have printed an error.
+pub fn run_program(args: &ProgramArgs) -> Outcome {
+    let mut noise = vec![0; 2 * VALUE_BYTES_MAX];
+    fastrand::Rng::with_seed(0).fill(&mut noise);
+    let open = || {
+        let db = Db::open(&args.data)?;
+        say(OPENED);
+        let counts = (0..args.threads).map(|thread| verify(&db, thread, &noise)).collect::<Result<Vec<_>, _>>()?;
+        say(READY);
+        Ok::<_, BoxError>((db, counts))
+    };
+    match open() {
+        Err(error) => say(chain(&*error)),
+        Ok((db, counts)) => thread::scope(|scope| {
+            for (thread, count) in (0..).zip(counts) {
+                let (db, noise) = (&db, &noise);
+                scope.spawn(move || say(chain(&commit(db, thread, count, noise))));
+            }
+        }),
+    }
+    Ok(ExitCode::FAILURE)
+}
+
+/// Prints a line in one write, so that a kill leaves no part of it.
+fn say(line: impl fmt::Display) {
+    std::io::stdout().write_all(format!("{line}\n").as_bytes()).ok();
+}
+
+/// The value of a row: mostly short, and never compressible.
+fn value(thread: u32, number: u64, noise: &[u8]) -> &[u8] {
+    let mut random = fastrand::Rng::with_seed(number << 8 | u64::from(thread));
+    let bytes_max = if random.u8(..8) == 0 { VALUE_BYTES_MAX } else { 200 };
+    &noise[random.usize(..VALUE_BYTES_MAX)..][..random.usize(..bytes_max)]
+}
+
+/// Checks that a thread's rows are complete and match their count, and returns it.
+fn verify(db: &Db, thread: u32, noise: &[u8]) -> Result<u64, BoxError> {
+    let (view, mut count) = (db.snapshot()?, 0_u64);
+    for entry in view.scan(&db.table(&format!("rows-{thread}")), ..)? {
+        let entry = entry?;
+        if entry.key != count.to_be_bytes() || entry.value != value(thread, count, noise) {
+            return Err(format!("row {count} of thread {thread} is lost or wrong").into());
+        }
+        count += 1;
+    }
+    if view.get(&db.table("counts"), &thread.to_be_bytes())? != (count > 0).then(|| count.to_be_bytes().into()) {
+        return Err(format!("the {count} rows of thread {thread} do not match their count").into());
+    }
+    say(format_args!("{thread} {count}"));
+    Ok(count)
+}
+
+/// Commits rows until that fails.
+fn commit(db: &Db, thread: u32, mut count: u64, noise: &[u8]) -> seriatim_kv::Error {
+    let (rows, counts) = (db.table(&format!("rows-{thread}")), db.table("counts"));
+    loop {
+        let committed = db.run(|tx| {
+            tx.put(&rows, &count.to_be_bytes(), value(thread, count, noise))?;
+            // Conflicts cause rollbacks.
+            if fastrand::u8(..8) == 0 {
+                tx.put(&counts, b"contended", b"")?;
+            }
+            tx.put(&counts, &thread.to_be_bytes(), &(count + 1).to_be_bytes())
+        });
+        if let Err(error) = committed {
+            return error;
+        }
+        count += 1;
+        say(format_args!("{thread} {count}"));
+    }
+}
