@@ -254,6 +254,28 @@ mod tests {
     }
 
     #[test]
+    fn syncs_follow_fjall_to_its_next_journal() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallStore::open(&directory, Durability::Sync).unwrap();
+        let mut value = vec![0; 1 << 20];
+        fastrand::fill(&mut value);
+        // Enough to fill a journal and a memtable.
+        for version in 1..=70 {
+            store.put(b"row", WritePointer(version), Some(&value)).and_then(|()| store.flush()).unwrap();
+        }
+        let mut version = 70;
+        while directory.path().join("0.jnl").exists() {
+            version += 1;
+            store.put(b"row", WritePointer(version), None).and_then(|()| store.flush()).unwrap();
+        }
+        store.put(b"last", WritePointer(1), None).and_then(|()| store.flush()).unwrap();
+        assert!(store.durable.lock().unwrap().journal.path.ends_with("1.jnl"));
+        drop(store);
+        let store = FjallStore::open(&directory, Durability::Sync).unwrap();
+        assert_eq!(store.versions(b"row", WritePointer::MAX, usize::MAX).unwrap().newest.len() as u64, version);
+    }
+
+    #[test]
     fn inherited_store_refuses_every_call() {
         let directory = tempfile::tempdir().unwrap();
         let mut store = FjallStore::open(&directory, Durability::Process).unwrap();

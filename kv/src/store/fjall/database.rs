@@ -8,6 +8,7 @@ use std::cell::Cell;
 use std::fs::File;
 use std::path::Path;
 use std::sync::PoisonError;
+use std::time::Duration;
 use std::{panic, thread};
 
 use seriatim_core::{Published, StoreName};
@@ -20,6 +21,10 @@ use super::mark::Mark;
 use super::recovery::Verified;
 use crate::box_error::BoxError;
 use crate::store::Durability;
+
+/// The log has the exact position, so commits need not pay for updating the store's own mark each time.
+const MARK_INTERVAL: Duration = Duration::from_millis(10);
+const STORE_HAS_DATA: &str = "the store beside it has data";
 
 /// Opens or creates the store and the sequencer below `directory`.
 pub(crate) fn open_database(directory: &Path) -> Result<(FjallStore, Embedded), BoxError> {
@@ -58,11 +63,10 @@ pub(crate) fn open_database(directory: &Path) -> Result<(FjallStore, Embedded), 
         })?
     };
     let durable = store.durable.get_mut().unwrap_or_else(PoisonError::into_inner);
+    durable.mark_interval = MARK_INTERVAL;
     sequencer.track_bookmark(bookmark(&durable.mark), durable.position.clone())?;
     Ok((store, sequencer))
 }
-
-const STORE_HAS_DATA: &str = "the store beside it has data";
 
 /// A store that was rebuilt has another ID, and starts its positions again.
 fn bookmark(mark: &Mark) -> StoreName {

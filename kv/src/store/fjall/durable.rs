@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use fjall::{AbstractTree, Database, Keyspace, PersistMode};
 
@@ -20,16 +21,21 @@ use crate::box_error::BoxError;
 /// What is durable, and the files that make it so.
 pub(super) struct Durable {
     directory: PathBuf,
-    journal: ActiveJournal,
+    pub journal: ActiveJournal,
     pub mark: Mark,
     mark_file: File,
+    marked_at: Instant,
+    /// The least time between two updates of the mark's file.
+    pub mark_interval: Duration,
+    /// The ID of the memtable that had the last synced record. fjall keeps the journal until that one is flushed.
+    memtable: Option<u64>,
     /// The mark's position, for the log of an embedded database.
     pub position: Arc<AtomicU64>,
 }
 
-struct ActiveJournal {
+pub(super) struct ActiveJournal {
     file: File,
-    path: PathBuf,
+    pub path: PathBuf,
     next: PathBuf,
 }
 
@@ -39,11 +45,6 @@ impl ActiveJournal {
         let (id, path) = newest.ok_or_else(|| missing(&directory.join("*.jnl"), "the store is open"))?;
         let file = File::open(&path).map_err(failed_to("open", &path))?;
         Ok(ActiveJournal { file, path, next: directory.join(format!("{}{JOURNAL_SUFFIX}", id + 1)) })
-    }
-
-    /// Whether fjall has gone on to another journal. It may have deleted this one, and the next.
-    fn is_sealed(&self, database: &Database) -> io::Result<bool> {
-        Ok((database.journal_count() > 1 && self.next.try_exists()?) || !self.path.try_exists()?)
     }
 
     fn sync(&self) -> Result<(), OpenError> {
@@ -56,19 +57,30 @@ impl Durable {
     pub fn new(directory: &Path, mark: Mark) -> Result<Durable, OpenError> {
         let directory = std::path::absolute(directory).map_err(failed_to("find", directory))?;
         let (journal, mark_file) = (ActiveJournal::open(&directory)?, mark.write(&directory)?);
-        Ok(Durable { directory, journal, mark, mark_file, position: Arc::new(mark.position.into()) })
+        let (marked_at, position) = (Instant::now(), Arc::new(mark.position.into()));
+        Ok(Durable {
+            directory,
+            journal,
+            mark,
+            mark_file,
+            marked_at,
+            mark_interval: Duration::ZERO,
+            memtable: None,
+            position,
+        })
     }
 
     /// Makes every write durable that has returned.
     pub fn sync(&mut self, database: &Database, rows: &Keyspace) -> Result<(), BoxError> {
         // A record enters the tree after it was written to the journal's file.
-        let highest = rows.tree.get_highest_memtable_seqno().or_else(|| rows.tree.get_highest_persisted_seqno());
-        let position = highest.map_or(0, |highest| highest + 1);
+        let memtable = rows.tree.active_memtable();
+        let newest = memtable.get_highest_seqno();
+        let position = newest.or_else(|| rows.tree.get_highest_seqno()).map_or(0, |highest| highest + 1);
         if position <= self.mark.position {
             return Ok(());
         }
         self.journal.sync()?;
-        if self.journal.is_sealed(database)? {
+        if self.is_journal_sealed(database, rows)? {
             self.journal = ActiveJournal::open(&self.directory)?;
             self.journal.sync()?;
             // Has the sealed journal flushed and deleted: recovery cannot always tell that one is missing.
@@ -76,15 +88,27 @@ impl Durable {
         }
         // Fails if fjall has met an error, for example while it started a journal.
         database.persist(PersistMode::Buffer)?;
-        self.mark.position = position;
-        // After an error the older mark is still right.
-        self.mark.update(&self.mark_file).ok();
+        (self.mark.position, self.memtable) = (position, newest.map(|_| memtable.id()));
+        if self.marked_at.elapsed() >= self.mark_interval {
+            // After an error the older mark is still right.
+            self.mark.update(&self.mark_file).ok();
+            self.marked_at = Instant::now();
+        }
         // Relaxed: the commit that follows the flush carries it to the log writer, through the sequencer's ring.
         self.position.store(position, Ordering::Relaxed);
         Ok(())
     }
 
+    /// Whether fjall has gone on to another journal. It may have deleted this one, and the next.
+    ///
+    /// A `stat` of the journal makes Linux give the next write an exact time, which slows its sync by a tenth.
+    fn is_journal_sealed(&self, database: &Database, rows: &Keyspace) -> io::Result<bool> {
+        Ok((database.journal_count() > 1 && self.journal.next.try_exists()?)
+            || (self.memtable != Some(rows.tree.active_memtable().id()) && !self.journal.path.try_exists()?))
+    }
+
     pub fn sync_mark(&self) -> io::Result<()> {
+        self.mark.update(&self.mark_file)?;
         self.mark_file.sync_data()
     }
 }

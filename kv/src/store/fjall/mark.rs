@@ -4,7 +4,8 @@
 //! the file `synced`:   "SRTMSYN1" · ID u64 · first journal u64 · position u64 · xxh3 of these u64      little-endian
 //! ```
 //! It is overwritten after each sync, within one sector, and is synced itself only when the store opens and closes. So it
-//! is exact after a crash of the process, and a lower bound after a power cut.
+//! is exact after a crash of the process, and a lower bound after a power cut. An embedded database updates it
+//! less often.
 
 use std::fs::File;
 use std::io;

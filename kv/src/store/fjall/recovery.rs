@@ -66,12 +66,9 @@ impl Verified {
     }
 
     /// Whether anything was ever written.
+    #[cfg(feature = "embedded")]
     pub fn has_data(&self) -> bool {
-        self.end() > 0
-    }
-
-    fn end(&self) -> u64 {
-        self.content.as_ref().map_or(0, |content| content.end)
+        self.content.as_ref().is_some_and(|content| content.end > 0)
     }
 
     /// Fails if the store ends before a position that was synced.
