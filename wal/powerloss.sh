@@ -17,11 +17,11 @@ root=$(cd "$(dirname "$0")/.." && pwd)
 attach() {
     local base=$POWERLOSS/$1
     setsid nbdkit -f -U "$base.socket" --filter=error --filter=cache file "$base" cache=writeback \
-        error-pwrite=EIO error-pwrite-rate=100% error-pwrite-file="$base.fails" </dev/null >>"$POWERLOSS/log" 2>&1 &
+        error-pwrite=EIO error-pwrite-rate=100% error-pwrite-file="$base.fails" </dev/null >>"$POWERLOSS/log" 2>&1 3>&- &
     echo $! >"$base.cache"
     until [ -S "$base.socket" ]; do sleep 0.01; done
     mkdir -p "$base.fuse"
-    setsid nbdfuse "$base.fuse" --unix "$base.socket" </dev/null >>"$POWERLOSS/log" 2>&1 &
+    setsid nbdfuse "$base.fuse" --unix "$base.socket" </dev/null >>"$POWERLOSS/log" 2>&1 3>&- &
     until [ -e "$base.fuse/nbd" ]; do sleep 0.01; done
     losetup --direct-io=on -f --show "$base.fuse/nbd" >"$base.loop"
 }
@@ -60,16 +60,24 @@ detach() {
     done
 }
 
+# If a write of its metadata failed too, ext4 turns read-only until the machine restarts.
+heal() {
+    rm "$POWERLOSS/disk.fails"
+    if ! mkdir "$POWERLOSS/mount/probe" || ! rmdir "$POWERLOSS/mount/probe"; then
+        echo "the file system has turned read-only, so this cycle has one more power cut" >&3
+        power_off && detach && power_on
+    fi
+}
+
 # The check switches the power through a pipe, so that the disk's processes have a parent that outlives them.
 case ${1:-} in
-on | off)
+on | off | heal)
     echo "$1" >"$POWERLOSS/ask"
     read -r answer <"$POWERLOSS/answer"
     [ "$answer" = done ]
     exit
     ;;
 fail) exec touch "$POWERLOSS/disk.fails" ;;
-heal) exec rm "$POWERLOSS/disk.fails" ;;
 esac
 
 answer() {
@@ -78,6 +86,7 @@ answer() {
         case $what in
         off) power_off ;;
         on) detach && power_on ;;
+        heal) heal ;;
         esac
         echo done >"$POWERLOSS/answer"
     done
@@ -107,7 +116,7 @@ if [[ " $* " == *" --embedded "* ]]; then
 fi
 trap 'kill "$answers" 2>/dev/null || true; power_off; detach; rm -rf "$POWERLOSS"' EXIT
 truncate -s 4G "$POWERLOSS/disk"
-answer 2>/dev/null &
+answer 3>&2 2>/dev/null &
 answers=$!
 "$root/wal/powerloss.sh" on
 "$seriatim" check kills --data "$POWERLOSS/mount/data" --power "$root/wal/powerloss.sh" --cycles "$cycles" \
