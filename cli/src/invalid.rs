@@ -121,7 +121,7 @@ fn blocked(args: &CommonArgs) -> Outcome {
         bounds: report.bounds.into(),
         invalid: report.invalid,
         holder: holder(&report),
-        stores: report.stores.iter().map(|(name, store)| StoreRow::of(name, store)).collect(),
+        stores: StoreRow::all(&report),
         slowest: report.slowest().map(|(name, _)| name.to_string()),
         server_time_ms: client.state()?.server_time_ms,
     };
@@ -168,6 +168,12 @@ fn blocked_text(blocked: &Blocked, out: &mut dyn Write) -> io::Result<()> {
         Holder::Applying { tx, remaining_ms } => writeln!(
             out,
             "the clean bound is blocked for {}: an applier may still be writing the committed batch {tx}",
+            duration(*remaining_ms)
+        )?,
+        Holder::Writing { tx, cause, remaining_ms, .. } if *cause == cause_name(InvalidCause::Unaccounted) => writeln!(
+            out,
+            "the clean bound is blocked for {}: a crash, restore or change of leader may have lost begins from {tx} on, whose \
+             clients may still write",
             duration(*remaining_ms)
         )?,
         Holder::Writing { tx, kind, cause, remaining_ms } => writeln!(

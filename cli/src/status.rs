@@ -11,6 +11,7 @@ use seriatim_wire::{ListKind, ListRequest};
 use crate::args::CommonArgs;
 use crate::cluster;
 use crate::format::{SequencerIdKeys, duration, kind_name};
+use crate::store::StoreRow;
 use seriatim_console::output::{Outcome, escape, quoted};
 
 #[derive(Serialize)]
@@ -41,6 +42,9 @@ struct Report {
     cluster: Option<cluster::Report>,
     /// `None` if no transaction is open, there is no leader, or the token lacks the role admin.
     oldest: Option<Oldest>,
+    /// As in `seriatim store ls`; `None` if there is no leader, or the token lacks the role admin.
+    stores: Option<Vec<StoreRow>>,
+    server_time_ms: u64,
 }
 
 /// The oldest open transaction and its owner.
@@ -68,6 +72,7 @@ pub fn run(args: &CommonArgs) -> Outcome {
     let state = client.state()?;
     let cluster = cluster::fetch_status(&args.target, &client)?;
     let oldest = if cluster.has_leader() { oldest(&client, state.server_time_ms) } else { None };
+    let pruning = if cluster.has_leader() { client.pruning().ok() } else { None };
     let report = Report {
         address,
         version: state.version,
@@ -96,6 +101,8 @@ pub fn run(args: &CommonArgs) -> Outcome {
             .collect(),
         cluster: Some(cluster).filter(cluster::Report::is_cluster),
         oldest,
+        stores: pruning.as_ref().map(StoreRow::all),
+        server_time_ms: state.server_time_ms,
     };
     args.output.print(&report, text)?;
     Ok(ExitCode::SUCCESS)
@@ -134,6 +141,11 @@ fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "oldest         {tx}, {kind}, begun {} ago by {whose}", duration(*age_ms))?;
     }
     writeln!(out, "invalid        {}", report.invalid)?;
+    if let Some(stores) = &report.stores {
+        let slowest = StoreRow::slowest_text(stores, report.server_time_ms);
+        let slowest = slowest.map_or(String::new(), |slowest| format!(", the slowest is {slowest}"));
+        writeln!(out, "stores         {}{slowest}", stores.len())?;
+    }
     writeln!(out, "read pointer   {}", report.read_pointer)?;
     writeln!(out, "next pointer   {}", report.next_pointer)?;
     writeln!(out, "window end     {}", report.window_end)?;

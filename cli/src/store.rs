@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use seriatim_core::{RegisteredStore, StoreName, WritePointer};
-use seriatim_wire::CleanBound;
+use seriatim_wire::{CleanBound, PruneReport};
 
 use crate::args::CommonArgs;
 use crate::confirm::ConfirmArgs;
@@ -20,7 +20,7 @@ pub enum StoreCommand {
     Ls(CommonArgs),
     /// Register a store: invalid transactions are then kept until it has cleaned them
     Register(NameArgs),
-    /// Unregister a store whose data no longer exists
+    /// Unregister a store whose data no longer exists, or release a hold
     Remove(RemoveArgs),
     /// Show the write pointer up to which stores may clean now
     CleanBound(CommonArgs),
@@ -67,13 +67,27 @@ pub struct StoreRow {
     registered_ms: u64,
     /// `None` if the store has never acknowledged a bound.
     acknowledged_ms: Option<u64>,
+    /// What to do about it; `None` if it has cleaned as far as it may.
+    next: Option<&'static str>,
 }
 
 impl StoreRow {
-    pub fn of(name: &StoreName, store: &RegisteredStore) -> StoreRow {
+    pub fn all(report: &PruneReport) -> Vec<StoreRow> {
+        report.stores.iter().map(|(name, store)| StoreRow::of(name, store, report.bounds.clean)).collect()
+    }
+
+    /// The store that has cleaned least, in words.
+    pub fn slowest_text(stores: &[StoreRow], now_ms: u64) -> Option<String> {
+        let slowest = stores.iter().min_by_key(|row| row.bound)?;
+        let cleaned = slowest.acknowledged_ms.map(|ms| format!("cleaned {} ago", duration(now_ms.saturating_sub(ms))));
+        Some(format!("{}, {}", quoted(&slowest.name), cleaned.as_deref().unwrap_or("never cleaned")))
+    }
+
+    fn of(name: &StoreName, store: &RegisteredStore, clean: WritePointer) -> StoreRow {
         let RegisteredStore { bound, registered_ms, acknowledged_ms } = *store;
         let acknowledged_ms = (acknowledged_ms > 0).then_some(acknowledged_ms);
-        StoreRow { name: name.to_string(), bound: bound.0, registered_ms, acknowledged_ms }
+        let next = (bound < clean || acknowledged_ms.is_none()).then(|| name.next_step());
+        StoreRow { name: name.to_string(), bound: bound.0, registered_ms, acknowledged_ms, next }
     }
 }
 
@@ -144,8 +158,7 @@ pub fn run(command: &StoreCommand) -> Outcome {
 
 fn list(args: &CommonArgs) -> Outcome {
     let client = args.target.connect()?;
-    let report = client.pruning()?;
-    let stores = report.stores.iter().map(|(name, store)| StoreRow::of(name, store)).collect();
+    let stores = StoreRow::all(&client.pruning()?);
     let list = List { stores, server_time_ms: client.state()?.server_time_ms };
     args.output.print(&list, |list, out| stores_text(&list.stores, list.server_time_ms, out))?;
     Ok(ExitCode::SUCCESS)
@@ -208,12 +221,14 @@ pub fn stores_text(stores: &[StoreRow], now_ms: u64, out: &mut dyn Write) -> io:
         return writeln!(out, "no store is registered: invalid transactions are not forgotten automatically");
     }
     let ago = |ms: u64| format!("{} ago", duration(now_ms.saturating_sub(ms)));
-    writeln!(out, "{:<24} {:<20} {:<18} acknowledged", "store", "clean up to", "registered")?;
+    // Names are untrusted and must not control the operator's terminal.
+    let width = stores.iter().map(|row| escape(&row.name).chars().count()).fold(24, usize::max);
+    writeln!(out, "{:<width$} {:<20} {:<18} acknowledged", "store", "clean up to", "registered")?;
     for row in stores {
         let acknowledged = row.acknowledged_ms.map_or("never".to_owned(), ago);
-        // Names are untrusted and must not control the operator's terminal.
         let name = escape(&row.name);
-        writeln!(out, "{name:<24} {:<20} {:<18} {acknowledged}", row.bound, ago(row.registered_ms))?;
+        writeln!(out, "{name:<width$} {:<20} {:<18} {acknowledged}", row.bound, ago(row.registered_ms))?;
     }
-    Ok(())
+    let mut behind = stores.iter().filter_map(|row| Some((quoted(&row.name), row.next?)));
+    behind.try_for_each(|(name, next)| writeln!(out, "{name} is behind: {next}"))
 }

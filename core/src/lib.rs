@@ -100,7 +100,9 @@ pub use pointer_page::{ChunkWords, chunk_start};
 pub use pointer_set::PointerSet;
 #[cfg(feature = "sequencer")]
 pub use prefetched_commits::PrefetchedCommits;
-pub use published::{Applied, ApplyError, Effect, Published, RecordedBatch};
+pub use published::{
+    Applied, ApplyError, Effect, Published, RecordedBatch, Terms, UNREGISTERED_PARTICIPANTS, Unregistered,
+};
 #[cfg(feature = "sequencer")]
 pub use publisher::Publisher;
 #[cfg(feature = "sequencer")]
@@ -109,8 +111,8 @@ pub use recovered_conflicts::RecoveredConflicts;
 pub use ring::Ticket;
 #[cfg(feature = "sequencer")]
 pub use sequencer::{
-    Advice, Begun, BulkCommitted, Checkpointing, Decision, End, LargeCommit, Owner, Resume, Sequencer, resume,
-    resume_with,
+    Admitted, Advice, Begun, BulkCommitted, Checkpointing, Decision, End, LargeCommit, Owner, Resume, Sequencer,
+    Writer, resume, resume_with,
 };
 pub use slice_record::{SliceAssembler, SliceRecord};
 pub use snapshot::{InvalidSet, Snapshot, SnapshotId};

@@ -92,6 +92,11 @@ impl Pointers {
         WritePointer(self.next.load(Ordering::Acquire))
     }
 
+    /// As [`Pointers::next`]. A thread that takes a later pointer and then fences sees what this one has written.
+    pub(crate) fn next_after_release(&self) -> WritePointer {
+        WritePointer(self.next.update().fetch_add(0, Ordering::AcqRel))
+    }
+
     pub(crate) fn end(&self) -> WritePointer {
         WritePointer(self.end.load(Ordering::Relaxed))
     }

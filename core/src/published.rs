@@ -7,14 +7,18 @@
 //! [`in_progress`] explains how the pointers in progress are tracked.
 
 mod batches;
+pub(crate) mod holds;
 mod in_progress;
 mod records;
 mod stray_ticks;
+mod terms;
 
 pub(crate) use batches::Batches;
 pub use batches::RecordedBatch;
+pub use holds::{UNREGISTERED_PARTICIPANTS, Unregistered};
 pub(crate) use in_progress::InProgress;
 pub use records::Effect;
+pub use terms::Terms;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -27,7 +31,7 @@ use crate::open_set::OpenSet;
 use crate::outcomes::Outcomes;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::snapshot::{InvalidSet, Snapshot, SnapshotId};
-use crate::stores::Stores;
+use crate::stores::{Stores, own_bookmark};
 use crate::transaction::{InvalidCause, Kind, OpenTransaction, SURVIVOR_TIMEOUT_MS_MIN, Status};
 
 /// The durable, visible state. It changes only by applying logged events.
@@ -150,6 +154,7 @@ impl Published {
         let kept = InvalidTransaction { kind: Kind::Long, cause: InvalidCause::Asked, writes_until };
         let ascending: BTreeSet<WritePointer> = invalid.collect();
         ascending.into_iter().for_each(|tx| state.invalid.insert(tx, kept, Vec::new()));
+        state.stores.register(&own_bookmark(Unregistered::Tephra.after()), 0);
         state
     }
 
@@ -461,13 +466,6 @@ impl Published {
         Ok(Applied::Nothing)
     }
 
-    /// Removes invalid transactions that every store has cleaned: no version of theirs is left to exclude.
-    fn prune(&mut self) {
-        if let Some(bound) = self.stores.cleaned_to() {
-            self.invalid.prune_to(bound);
-        }
-    }
-
     fn reset(&mut self, floor: WritePointer) -> Applied {
         let dropped: Vec<WritePointer> = self.open.iter().map(|open| open.tx).collect();
         self.open = OpenSet::default();
@@ -488,7 +486,9 @@ impl Published {
             return Err(ApplyError::Backwards { old_end: self.first_free(), new_start: first });
         }
         if self.stopped_at.take().is_none() {
-            self.exclude_unaccounted(time.plus_ms(WRITES_WITHOUT_DEADLINE_MS));
+            // A begin with a longer timeout was durable before its client heard of it.
+            let timeout_ms = self.terms().map_or(WRITES_WITHOUT_DEADLINE_MS, |terms| terms.timeout_ms);
+            self.exclude_unaccounted(time.plus_ms(timeout_ms));
         } else {
             self.account_to(self.named_to);
         }

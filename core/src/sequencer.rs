@@ -26,11 +26,13 @@
 //! A full ring is detected when the slot is reserved, before the transaction's state changes. The operation then
 //! releases its locks and returns `Overloaded`.
 
+mod admission;
 mod batches;
 mod begins;
 mod bulk;
 mod large;
 
+pub use admission::{Admitted, Writer};
 pub use bulk::BulkCommitted;
 pub use large::LargeCommit;
 
@@ -77,6 +79,7 @@ pub struct Sequencer {
     pub(crate) pending: PendingSets,
     pub(crate) held_ids: HeldIds,
     large: LargeSlot,
+    admission: admission::Admission,
 }
 
 /// The client that a transaction belongs to.
@@ -264,6 +267,8 @@ pub fn resume_with(limits: Limits, from: Resume, recovered: RecoveredConflicts) 
             kind: open.kind,
             deferred: open.deferred,
             detached: open.detached,
+            // Tephra's transactions are detached.
+            writer: if open.detached { Writer::Unknown } else { Writer::Plain },
             snapshot: open.snapshot,
             deadline: open.deadline,
             owner: 0,
@@ -294,6 +299,7 @@ pub fn resume_with(limits: Limits, from: Resume, recovered: RecoveredConflicts) 
         pending,
         held_ids,
         large: LargeSlot::default(),
+        admission: admission::Admission::new(),
     });
     let publisher = Publisher::new(sequencer.clone(), consumer, replacer);
     (sequencer, publisher)
@@ -629,6 +635,9 @@ impl Sequencer {
 
     fn push_end(&self, tx: WritePointer, held: Held<'_>, ending: Ending, event: Event) -> Result<Ticket, Full> {
         self.drop_pending(tx, &held);
+        if ending == Ending::Invalidating {
+            self.admission.note_invalid(tx, &held);
+        }
         self.ring.push(|ticket| {
             held.end(ending, ticket);
             event

@@ -11,10 +11,12 @@
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::event::Event;
 use crate::pointer::WritePointer;
 
 /// The longest name of a store: 64 bytes.
@@ -25,6 +27,10 @@ pub const STORES_MAX: usize = 1024;
 pub const BOOKMARKS_MAX: usize = 4096;
 /// The start of the names under which the databases of `seriatim-kv` register themselves.
 pub const TABLES_PREFIX: &str = "tables/";
+/// The start of the bookmarks that the sequencer keeps for itself.
+const OWN_PREFIX: &str = "\0server/";
+/// The start of the bookmark that a restore leaves.
+const RESTORED_PREFIX: &str = "\0restored/";
 
 /// The name of a registered store: 1 to 64 bytes of UTF-8.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -63,6 +69,16 @@ impl StoreName {
         self.0.strip_prefix('\0')
     }
 
+    /// The bookmark of a restore that excluded the pointers below `end`.
+    pub fn restore_bookmark(end: WritePointer) -> StoreName {
+        StoreName(format!("{RESTORED_PREFIX}{}", end.0).into())
+    }
+
+    /// Whether this is a bookmark that the sequencer keeps for itself. Clients neither see nor change those.
+    pub fn is_reserved(&self) -> bool {
+        self.0.starts_with(OWN_PREFIX)
+    }
+
     /// The bookmark that marks this store as another name of a `seriatim-kv` database. Such a store stands for no other
     /// writer.
     pub fn alias_bookmark(&self) -> StoreName {
@@ -73,6 +89,10 @@ impl StoreName {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+}
+
+pub(crate) fn own_bookmark(text: &str) -> StoreName {
+    StoreName(format!("{OWN_PREFIX}{text}").into())
 }
 
 impl fmt::Display for StoreName {
@@ -169,6 +189,33 @@ impl Stores {
         let id = store.as_str().strip_prefix(TABLES_PREFIX).and_then(|rest| rest.split('/').next());
         let prefix = id.filter(|id| !id.is_empty()).map(|id| format!("\0{TABLES_PREFIX}{id}"));
         self.bookmarks.keys().filter(move |name| prefix.as_ref().is_some_and(|prefix| name.0.starts_with(prefix)))
+    }
+
+    /// The bookmarks whose names start with `prefix`.
+    pub(crate) fn bookmarks_from(&self, prefix: &'static str) -> impl Iterator<Item = &StoreName> {
+        let from = self.bookmarks.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        from.map(|(name, _)| name).take_while(move |name| name.0.starts_with(prefix))
+    }
+
+    /// The ends of the ranges that restores have excluded.
+    pub(crate) fn restores(&self) -> impl Iterator<Item = u64> {
+        self.bookmarks_from(RESTORED_PREFIX).filter_map(|name| name.0[RESTORED_PREFIX.len()..].parse().ok())
+    }
+
+    /// The value of one of the sequencer's own bookmarks.
+    pub(crate) fn own(&self, text: &str) -> Option<WritePointer> {
+        let name = self.bookmarks_from(OWN_PREFIX).find(|name| name.0[OWN_PREFIX.len()..] == *text)?;
+        Some(self.bookmarks[name].bound)
+    }
+
+    /// The events that raise one of the sequencer's own bookmarks to `bound`, if it is lower.
+    pub(crate) fn raise_own(&self, text: &str, bound: WritePointer, at_ms: u64) -> Vec<Event> {
+        let (before, name) = (self.own(text), own_bookmark(text));
+        let created = before.is_none().then(|| Event::StoreRegistered { name: name.clone(), at_ms });
+        created
+            .into_iter()
+            .chain((before < Some(bound)).then_some(Event::StoreCleaned { name, bound, at_ms }))
+            .collect()
     }
 
     fn map_of(&mut self, name: &StoreName) -> &mut BTreeMap<StoreName, RegisteredStore> {

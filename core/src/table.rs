@@ -35,6 +35,7 @@ use std::ops::Range;
 use crate::label_id::LabelId;
 use crate::memory::{Pages, ZeroedArray, prefetch};
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
+use crate::sequencer::Writer;
 use crate::sync::{AtomicU32, AtomicU64, Ordering, SharedWord, fence, yield_now};
 use crate::transaction::{Kind, Status};
 
@@ -63,18 +64,18 @@ const INVALIDATING: u64 = 7;
 const STATE_BITS: u32 = 3;
 const STATE_MASK: u64 = (1 << STATE_BITS) - 1;
 
-/// `fields[BEGUN]`: the snapshot's commit number, three flags, and the pointer's three high bits.
+/// `fields[BEGUN]`: the snapshot's commit number, the writer, three flags, and the pointer's three high bits.
 const BEGUN: usize = 0;
 const DEADLINE: usize = 1;
 const OWNER: usize = 2;
 /// The ticket of the end, or of the refusal, plus one; 0 = none in this run.
 const TICKET: usize = 3;
 
-const CSN_BITS: u32 = 58;
-const FLAG_LONG: u64 = 1 << CSN_BITS;
-const FLAG_DEFERRED: u64 = 2 << CSN_BITS;
-const FLAG_DETACHED: u64 = 4 << CSN_BITS;
-const HIGH_SHIFT: u32 = CSN_BITS + 3;
+const CSN_BITS: u32 = 56;
+const FLAG_LONG: u64 = 4 << CSN_BITS;
+const FLAG_DEFERRED: u64 = 8 << CSN_BITS;
+const FLAG_DETACHED: u64 = 16 << CSN_BITS;
+const HIGH_SHIFT: u32 = CSN_BITS + 5;
 
 /// Maximum number of checkpoints in one transaction: 32 767.
 pub const CHECKPOINTS_MAX: u32 = (1 << 15) - 1;
@@ -100,6 +101,7 @@ pub(crate) struct NewEntry {
     pub(crate) kind: Kind,
     pub(crate) deferred: bool,
     pub(crate) detached: bool,
+    pub(crate) writer: Writer,
     pub(crate) snapshot: CommitNumber,
     pub(crate) deadline: SequencerTime,
     pub(crate) owner: u64,
@@ -285,10 +287,12 @@ impl Table {
 
     /// Enters transactions that differ only in their pointers.
     fn enter(&self, pointers: Range<u64>, new_entry: &NewEntry, state: u64) {
-        let NewEntry { kind, deferred, detached, snapshot, deadline, owner, label, checkpoints } = *new_entry;
+        let NewEntry { kind, deferred, detached, writer, snapshot, deadline, owner, label, checkpoints } = *new_entry;
         assert!(snapshot.0 < 1 << CSN_BITS, "commit number {snapshot} is out of range");
         let flags = [(kind == Kind::Long, FLAG_LONG), (deferred, FLAG_DEFERRED), (detached, FLAG_DETACHED)];
-        let begun = snapshot.0 | flags.iter().filter(|(set, _)| *set).map(|(_, flag)| flag).sum::<u64>();
+        let begun = snapshot.0
+            | (writer as u64) << CSN_BITS
+            | flags.iter().filter(|(set, _)| *set).map(|(_, flag)| flag).sum::<u64>();
         let extra = u32::from(label.0) | checkpoints << CHECKPOINTS_SHIFT;
         let entries = self.entries();
         for tx in pointers.map(WritePointer) {
@@ -440,6 +444,7 @@ mod tests {
         kind: Kind::Short,
         deferred: false,
         detached: false,
+        writer: Writer::Plain,
         snapshot: CommitNumber(3),
         deadline: SequencerTime(9),
         owner: 0,

@@ -140,6 +140,7 @@ impl Admin {
         let site = Arc::new(Site {
             registry,
             counts,
+            cleaning: server.cleaning(),
             hot_ids,
             about,
             internal,
@@ -225,6 +226,7 @@ async fn until(first: impl Future<Output = ()>, second: impl Future) {
 struct Site {
     registry: Registry,
     counts: Arc<Counts>,
+    cleaning: crate::monitoring::cleaning::SharedCleaning,
     hot_ids: Box<dyn Fn() -> Vec<HotId> + Send + Sync>,
     about: About,
     internal: InternalAccess,
@@ -312,7 +314,10 @@ impl Site {
         let (up, wall_ms) = (self.started.elapsed().as_millis() as u64, SystemClock::default().wall_ms());
         // If the pipeline does not reply, the metrics are still reported.
         let members = self.members().await.unwrap_or_default();
-        Ok(status::status(&self.about, &self.counts, up, wall_ms, members.as_ref()))
+        let mut status = status::status(&self.about, &self.counts, up, wall_ms, members.as_ref());
+        let cleaning = self.cleaning.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+        status["cleaning"] = status::cleaning(&cleaning);
+        Ok(status)
     }
 
     async fn transactions(&self) -> Result<serde_json::Value, Refused> {

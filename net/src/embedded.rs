@@ -24,9 +24,9 @@ use std::thread::{JoinHandle, yield_now};
 use std::time::{Duration, Instant};
 
 use seriatim_core::{
-    Advice, BeginError, BeginOptions, Begun, ChangeSet, Checkpointing, CommitError, CommitNumber, End, Full,
-    InvalidCause, Owner, PrefetchedCommits, Scratch, Sequencer, SequencerTime, Snapshot, Status, Submission, Ticket,
-    WritePointer,
+    Admitted, Advice, BeginError, BeginOptions, Begun, ChangeId, ChangeSet, Checkpointing, CommitError, CommitNumber,
+    End, Full, InvalidCause, LabelId, Owner, PrefetchedCommits, Scratch, Sequencer, SequencerTime, Snapshot, Status,
+    Submission, Ticket, WritePointer, Writer,
 };
 use seriatim_quorum::Activity;
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, Storage};
@@ -188,7 +188,8 @@ impl Embedded {
         Ok((Embedded { inner: Arc::new(Inner { shared, maintenance: Some(maintenance) }) }, report))
     }
 
-    /// Begins a transaction. Does not wait for the disk.
+    /// Begins a transaction. Waits for the disk only if its timeout is longer than the default one of SHORT transactions, or
+    /// if it is the first for a while whose stores may not be [registered](Embedded::begin_registered).
     ///
     /// # Errors
     /// See [`BeginError`].
@@ -196,12 +197,12 @@ impl Embedded {
         self.begin_many(options, 1)
     }
 
-    /// Begins `count` transactions on one snapshot, with consecutive pointers. Does not wait for the disk.
+    /// Begins `count` transactions on one snapshot, with consecutive pointers, as [`Embedded::begin`] does.
     ///
     /// # Errors
     /// See [`BeginError`].
     pub fn begin_many(&self, options: &BeginOptions, count: u32) -> Result<Begun, EmbeddedError<BeginError>> {
-        self.begin_for(options, count, Owner::default())
+        self.begin_for(options, Writer::Plain, count, Owner::default())
     }
 
     /// As [`Embedded::begin`], with a label: shown where it is listed, and where it wins a conflict.
@@ -210,24 +211,49 @@ impl Embedded {
     /// See [`BeginError`].
     pub fn begin_as(&self, options: &BeginOptions, label: &str) -> Result<Begun, EmbeddedError<BeginError>> {
         let label = self.inner.shared.check_process()?.core.label_id(label);
-        self.begin_for(options, 1, Owner { session: 0, label })
+        self.begin_for(options, Writer::Plain, 1, Owner { session: 0, label })
     }
 
-    fn begin_for(&self, options: &BeginOptions, count: u32, owner: Owner) -> Result<Begun, EmbeddedError<BeginError>> {
+    /// Begins a transaction that writes only to stores that are [registered](Embedded::register_store) by then, in the
+    /// [queue](Embedded::begin_queued) of a change ID if one is given. If it becomes invalid, it is forgotten as soon as the
+    /// registered stores have cleaned it. Any other is kept for the sake of stores that the sequencer does not know.
+    ///
+    /// # Errors
+    /// See [`BeginError`].
+    pub fn begin_registered(
+        &self,
+        options: &BeginOptions,
+        label: Option<&str>,
+        queue: Option<ChangeId>,
+    ) -> Result<Begun, EmbeddedError<BeginError>> {
+        match queue {
+            Some(id) => self.begin_in_queue(options, Writer::Registered, label, id),
+            None => self.begin_for(options, Writer::Registered, 1, self.inner.shared.check_process()?.owner(label)),
+        }
+    }
+
+    fn begin_for(
+        &self,
+        options: &BeginOptions,
+        writer: Writer,
+        count: u32,
+        owner: Owner,
+    ) -> Result<Begun, EmbeddedError<BeginError>> {
         let shared = self.inner.shared.check_process()?;
         if shared.is_out_of_space.load(Ordering::Relaxed) {
             return Err(EmbeddedError::Refused(BeginError::Overloaded(Full::Disk)));
         }
-        let now = || shared.now();
+        let admit = || shared.core.admit(shared.now(), options, writer, &[(count, owner)]);
         shared.tick_if_idle();
-        match shared.core.begin(now(), options, count, owner) {
+        let admitted = match admit() {
             Err(BeginError::Overloaded(_)) => {
                 // Maintenance is behind. Drain the ring here; if the retry fails too, the disk is the limit.
                 shared.write_group(Step::Append)?;
-                shared.core.begin(now(), options, count, owner).map_err(EmbeddedError::Refused)
+                admit()
             }
-            begun => begun.map_err(EmbeddedError::Refused),
-        }
+            admitted => admitted,
+        };
+        Ok(shared.await_begin(admitted.map_err(EmbeddedError::Refused)?)?)
     }
 
     /// Decides a transaction in one step, and waits until the decision is durable.
@@ -447,6 +473,20 @@ impl Shared {
     fn check_process(&self) -> Result<&Shared, Failure> {
         // A guard reports a fork only once, so check a copy.
         if self.fork.clone().detected_fork() { Err(Failure::Forked) } else { Ok(self) }
+    }
+
+    fn owner(&self, label: Option<&str>) -> Owner {
+        Owner { session: 0, label: label.map_or(LabelId::NONE, |label| self.core.label_id(label)) }
+    }
+
+    #[inline]
+    fn await_begin(&self, Admitted { begun, awaited }: Admitted) -> Result<Begun, Failure> {
+        if awaited.is_some() {
+            // The caller never learns the pointers, so it writes nothing.
+            let pointers = (0..u64::from(begun.count)).map(|place| WritePointer(begun.first.0 + place));
+            self.wait_for(awaited).inspect_err(|_| pointers.for_each(|tx| _ = self.core.abort(tx)))?;
+        }
+        Ok(begun)
     }
 
     fn now(&self) -> SequencerTime {

@@ -19,6 +19,7 @@ pub(crate) mod bounds;
 pub(crate) mod fences;
 #[cfg(feature = "cluster")]
 mod follower;
+mod holds;
 mod injected_bugs;
 pub(crate) mod maintenance;
 mod slices;
@@ -48,6 +49,7 @@ use crate::slicing::Slicing;
 use batches::Appliers;
 use bounds::Bounds;
 use fences::Fences;
+use holds::Holds;
 use maintenance::Statistics;
 use slices::LoggedSlices;
 
@@ -130,6 +132,7 @@ pub(crate) struct GroupCommit<S: Storage> {
     logged_shortage: Option<std::io::ErrorKind>,
     expired: LogLimiter,
     bounds: Bounds,
+    holds: Holds,
     pub(crate) appliers: Appliers,
     /// The ticket of the last reset, and the pointer below which it dropped everything.
     reset: Option<(Ticket, WritePointer)>,
@@ -144,9 +147,9 @@ impl<S: Storage> GroupCommit<S> {
         let Ready { run: Run { publisher, snapshot, first, following }, published, log, store, shadow_replay, .. } =
             ready;
         let csn = published.csn();
-        let acknowledged = published.stores().iter().map(|(_, store)| store.bound).max();
-        GroupCommit {
-            bounds: Bounds::new(options, acknowledged.unwrap_or_default()),
+        let mut group_commit = GroupCommit {
+            bounds: Bounds::new(options, &published),
+            holds: Holds::default(),
             core: publisher.sequencer().clone(),
             window_requested: WritePointer::at_ms(published.window_end().ms_since_epoch()),
             guard: AppendGuard::new(&published, first, shadow_replay && first.is_some()),
@@ -190,7 +193,9 @@ impl<S: Storage> GroupCommit<S> {
             tally: Tally::default(),
             shadow_replay,
             slicing: Slicing::DEFAULT,
-        }
+        };
+        group_commit.start_holds();
+        group_commit
     }
 
     /// Begins another run on the same log. Returns the decided state of the previous run.
@@ -198,8 +203,7 @@ impl<S: Storage> GroupCommit<S> {
     pub(crate) fn begin_run(&mut self, run: Run) -> Arc<Sequencer> {
         let Run { publisher, snapshot, first, following } = run;
         let csn = self.published.csn();
-        let acknowledged = self.published.stores().iter().map(|(_, store)| store.bound).max();
-        self.bounds.begin_run(acknowledged.unwrap_or_default());
+        self.bounds.begin_run(&self.published);
         let before = std::mem::replace(&mut self.core, publisher.sequencer().clone());
         (self.publisher, self.following, self.in_flight) = (publisher, following, None);
         self.recent = VecDeque::from([snapshot]);
@@ -214,6 +218,7 @@ impl<S: Storage> GroupCommit<S> {
         (self.window_requested, self.ticked_to) = (self.published.window_end(), WritePointer(0));
         self.fences = Fences::default();
         self.appliers.forget_all();
+        self.start_holds();
         before
     }
 
@@ -396,6 +401,7 @@ impl<S: Storage> GroupCommit<S> {
         self.fences.count(&self.published, self.released_to);
         let newest = self.recent.back().expect("there is always a newest snapshot");
         self.bounds.note(now.monotonic, || newest.settled());
+        self.maintain_holds(now);
         self.log_statistics(now);
     }
 
@@ -655,7 +661,7 @@ impl<S: Storage> GroupCommit<S> {
     /// Makes everything durable, accounts for every pointer, and leaves the log closed. Blocks for the disk.
     pub(crate) fn stop(&mut self, mut read_clock: impl FnMut() -> Now) -> Result<(), Failure> {
         self.drain_blocking(&mut read_clock)?;
-        if self.queue_stop() {
+        if self.queue_stop(read_clock()) {
             self.drain_blocking(&mut read_clock)?;
         }
         let now = read_clock();
@@ -668,7 +674,9 @@ impl<S: Storage> GroupCommit<S> {
     }
 
     /// Queues the stop event, which records that this run issues no further pointer. Returns false if the ring is full.
-    pub(crate) fn queue_stop(&mut self) -> bool {
+    pub(crate) fn queue_stop(&mut self, now: Now) -> bool {
+        // The next run cannot tell whose invalid transactions these are.
+        self.release_cleared(now);
         let next = self.publisher.next_pointer();
         self.has_stopped = self.publisher.push(Event::Stop { next }).is_ok();
         self.request_sync();

@@ -64,6 +64,7 @@ pub use embedded::statistics::EmbeddedStatistics;
 pub use embedded::{Embedded, EmbeddedError};
 pub use failure::{Failure, ReplayError, StartError};
 pub use group_commit::batches::BATCH_GRACE_MS;
+pub use monitoring::cleaning::CleaningAlarms;
 pub use monitoring::counts::{Count, Counts, Histogram, REFUSALS};
 pub use options::Options;
 #[cfg(feature = "cluster")]

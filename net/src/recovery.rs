@@ -142,7 +142,7 @@ impl<S: Storage> Opened<S> {
         let mut times = Times::start(clock, self.replayed.published.time());
         let now = times.look(clock);
         let mut mark = StartMark::new(&self.replayed.published, self.boot, now);
-        self.write_group(&mark.events(now), now, options)?;
+        self.write_group(&mark.events(&self.replayed.published, options, now), now, options)?;
         let now = times.look(clock);
         if mark.is_short(now) {
             mark = mark.with_longer_window(now);

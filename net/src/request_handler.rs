@@ -1,6 +1,6 @@
 //! The request handler: decides requests, and holds each reply until its decision is durable.
 //!
-//! Begins and queries are answered at once. A reply that ends or changes a transaction, including a refusal, carries
+//! Queries and ordinary begins are answered at once. A reply that ends or changes a transaction, including a refusal, carries
 //! the ticket of its event and is held until that ticket is published. Tickets mostly increase in the order of
 //! decisions, so the held replies form a queue; a reply about an earlier event waits behind those queued before it.
 //!
@@ -33,16 +33,18 @@ use std::time::Duration;
 
 use seriatim_core::{
     Advice, Checkpointing, CommitError, CommitList, End, Full, InvalidCause, Scratch, Status, Ticket, WritePointer,
+    Writer,
 };
 use seriatim_wal::Storage;
 use seriatim_wire::{
-    Alarms, BatchRequest, Checkpoints, CommitItem, ErrorCode, ErrorReply, FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_REGISTRY,
-    Frame, Op, Pointers, Queue, Request, State, reply,
+    Alarms, BatchRequest, Checkpoints, CommitItem, ErrorCode, ErrorReply, FLAG_CHAINED, FLAG_DEFER_SYNC,
+    FLAG_REGISTERED, FLAG_REGISTRY, Frame, Op, Pointers, Queue, Request, State, reply,
 };
 
 use crate::clock::Now;
 use crate::group_commit::GroupCommit;
 use crate::group_commit::batches::BatchAnswer;
+use crate::monitoring::cleaning::CleaningMonitor;
 use crate::monitoring::counts::Counts;
 use crate::monitoring::hot_spot::HotSpot;
 use crate::monitoring::large_sets::LargeSets;
@@ -76,6 +78,8 @@ pub(crate) struct Handler<L> {
     is_chained: bool,
     /// The next request has `FLAG_REGISTRY`.
     wants_registry: bool,
+    /// What the flags of the next begin say of its stores.
+    writer: Writer,
     /// The queue that the next request names.
     queue: Option<Queue>,
     pub queues: Queues<WaitingBegin>,
@@ -86,6 +90,7 @@ pub(crate) struct Handler<L> {
     unpublished: listing::UnpublishedBegins,
     slow_commits: LogLimiter,
     hot_spot: HotSpot,
+    pub cleaning: CleaningMonitor,
     images: Vec<images::HeldImage>,
     last_image: u64,
 }
@@ -159,6 +164,7 @@ impl<L: LogView> Handler<L> {
             defers_sync: false,
             is_chained: false,
             wants_registry: false,
+            writer: Writer::Plain,
             queue: None,
             queues: Queues::default(),
             queue_counts: Arc::default(),
@@ -168,6 +174,7 @@ impl<L: LogView> Handler<L> {
             unpublished: Default::default(),
             slow_commits: LogLimiter::default(),
             hot_spot: HotSpot::default(),
+            cleaning: CleaningMonitor::default(),
             images: Vec::new(),
             last_image: 0,
         }
@@ -177,6 +184,7 @@ impl<L: LogView> Handler<L> {
     pub fn set_flags(&mut self, flags: u8) {
         (self.defers_sync, self.is_chained) = (flags & FLAG_DEFER_SYNC != 0, flags & FLAG_CHAINED != 0);
         self.wants_registry = flags & FLAG_REGISTRY != 0;
+        self.writer = if flags & FLAG_REGISTERED != 0 { Writer::Registered } else { Writer::Plain };
     }
 
     /// As [`Self::set_flags`], for a frame that may be a queued begin.

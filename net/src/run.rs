@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use seriatim_core::event::Event;
 use seriatim_core::{
-    CommitNumber, Limits, Published, Publisher, RecoveredConflicts, Resume, Snapshot, WritePointer, resume_with,
+    CommitNumber, Limits, Published, Publisher, RecoveredConflicts, Resume, Snapshot, Terms, WritePointer, resume_with,
 };
 use seriatim_wal::Stamp;
 
 use crate::clock::Now;
+use crate::options::Options;
 
 /// How far the pointer window reaches ahead of the clock while pointers are in demand: 2 s, or more on a slow disk.
 pub const WINDOW_MS: u64 = 2_000;
@@ -29,7 +30,7 @@ pub(crate) struct Run {
     pub(crate) following: Option<RecoveredConflicts>,
 }
 
-/// The events that a run logs before it serves: its start and its first pointer window.
+/// The events that a run logs before it serves: its start, its first pointer window and its terms.
 #[derive(Clone, Copy)]
 pub(crate) struct StartMark {
     boot: u64,
@@ -46,8 +47,15 @@ impl StartMark {
         StartMark { boot, first, window_end, made_at: now.monotonic }
     }
 
-    pub(crate) fn events(&self, now: Now) -> Vec<Event> {
-        vec![Event::Start { boot: self.boot, first: self.first, time: now.sequencer }, self.window()]
+    pub(crate) fn events(&self, published: &Published, options: &Options, now: Now) -> Vec<Event> {
+        let terms = Terms {
+            timeout_ms: options.limits.short_timeout_ms,
+            snapshot_age_ms: options.snapshot_age_ms.into(),
+            write_delay_ms: options.write_delay_ms,
+        };
+        let mut events = vec![Event::Start { boot: self.boot, first: self.first, time: now.sequencer }, self.window()];
+        events.extend(published.terms_events(self.boot, terms, now.wall_ms));
+        events
     }
 
     pub(crate) fn window(&self) -> Event {

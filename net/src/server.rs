@@ -367,6 +367,16 @@ impl Server {
         self.pipeline.queue_counts()
     }
 
+    #[cfg(feature = "admin")]
+    pub(crate) fn cleaning(&self) -> crate::monitoring::cleaning::SharedCleaning {
+        self.pipeline.cleaning()
+    }
+
+    /// Sets the thresholds of the alarms about cleaning.
+    pub fn set_cleaning_alarms(&mut self, thresholds: crate::CleaningAlarms) {
+        self.pipeline.set_cleaning_alarms(thresholds);
+    }
+
     /// The summary of recovery.
     pub fn report(&self) -> &RecoveryReport {
         &self.report

@@ -74,6 +74,8 @@ bugs! {
     return_ignored,
     /// The reply to a begin waits until its event is durable.
     begin_waits,
+    /// A begin with a long timeout is answered before it is durable, so after a crash its client outlasts the clean bound.
+    long_begin_unlogged,
     /// Snapshot deltas are computed against a base that the client did not name.
     wrong_base,
     /// A repeated commit is answered as aborted, whatever its outcome was.

@@ -131,8 +131,8 @@ fn clean_bound_stays_below_every_possible_writer() {
     assert_eq!(harness.clean_bound(client).clean, newest);
 }
 
-/// The pointers that a crash left unaccounted for belong to no known transaction. Their holders may write for as long
-/// as a transaction without a deadline, and no client's abort can clear them.
+/// The pointers that a crash left unaccounted for belong to no known transaction. Their holders may write for the
+/// default timeout, and no client's abort can clear them.
 #[test]
 fn crash_interval_is_pruned_by_bounds_but_not_by_id() {
     let machine = Machine::new();
@@ -161,7 +161,7 @@ fn crash_interval_is_pruned_by_bounds_but_not_by_id() {
         harness.status_by(client, Op::Abort, lost);
     }
     register(&mut harness, client, "a");
-    harness.clock_only(24 * 3_600 * SECOND);
+    harness.clock_only(30 * SECOND);
     finish(&mut harness, client);
     assert_eq!(harness.clean_bound(client).clean, WritePointer(first.0 - 1), "and five minutes for late writes");
     harness.pass(302 * SECOND);

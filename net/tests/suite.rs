@@ -12,6 +12,7 @@ mod conformance_stores;
 mod embedded;
 #[cfg(feature = "cluster")]
 mod founder;
+mod holds;
 mod interleavings;
 mod interleavings_manager;
 mod interleavings_stores;
@@ -24,6 +25,7 @@ mod restarts;
 mod slices;
 mod stalls;
 mod tephra;
+mod terms;
 mod tokens;
 mod upgrade;
 mod workers;

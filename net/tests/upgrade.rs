@@ -28,7 +28,7 @@ fn golden(file: FileName) -> Vec<u8> {
     std::fs::read(path).unwrap()
 }
 
-fn machine(with_image: bool) -> Machine {
+pub fn machine(with_image: bool) -> Machine {
     let machine = Machine::new();
     for file in [FileName::Identity, FileName::Segment(1), FileName::Image(15)] {
         if with_image || file != FileName::Image(15) {

@@ -280,3 +280,30 @@ fn threads_give_every_commit_its_own_number() {
     assert!(requests.get() > COMMITS, "workers decided {} requests", requests.get());
     running.stop().unwrap();
 }
+
+#[test]
+fn worker_holds_a_begin_that_must_be_durable_first() {
+    let machine = Machine::new();
+    let mut server = with_worker(&machine);
+    let operator = server.connect(2);
+    server.ask_store(operator, seriatim_wire::StoreRequest::Register { name: "tables/01/a" });
+    let client = lent(&mut server, 1);
+    let mut send = |timeout_ms, is_registered| {
+        let begin = BeginRequest {
+            options: BeginOptions { timeout_ms, ..Default::default() },
+            count: 1,
+            base: None,
+            label: None,
+        };
+        server.send(client, |out, id| match is_registered {
+            true => request::registered(out, |out| request::begin(out, id, &begin)),
+            false => request::begin(out, id, &begin),
+        })
+    };
+    let ids = [send(None, true), send(None, false), send(Some(60_000), true)];
+    server.turn_worker(0);
+    assert_eq!(ids.map(|id| server.has_reply(client, id)), [true, false, false]);
+    server.settle_down();
+    server.turn_worker(0);
+    assert_eq!(ids.map(|id| server.has_reply(client, id)), [true; 3]);
+}

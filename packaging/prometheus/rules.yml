@@ -149,6 +149,33 @@ groups:
             blocked` shows the cause: a store that has stopped cleaning, or an old transaction. Sudden jumps mean that
             clients crash with open transactions.
 
+      - alert: SeriatimStoreNotCleaned
+        expr: seriatim_slowest_store_uncleaned_seconds and ignoring (name) seriatim_alarm{name="store_not_cleaned"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "A store of {{ $labels.instance }} has not been cleaned for {{ $value | humanizeDuration }}"
+          description: >-
+            Old versions and invalid transactions pile up. `seriatim store ls` names the store and its remedy. For a
+            database of tables, run `seriatim tables clean`.
+
+      - alert: SeriatimCleaningHeldBack
+        expr: seriatim_alarm{name="cleaning_held_back"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The stores of {{ $labels.instance }} may not clean any further"
+          description: >-
+            The clean bound or the visibility bound stands still. `seriatim invalid blocked` and `seriatim tx ls` show the
+            transaction or batch that holds it.
+
+      - alert: SeriatimInvalidPileUp
+        expr: seriatim_invalid_transactions and ignoring (name) seriatim_alarm{name="invalid_pile_up"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} invalid transactions, and no registered store"
+          description: >-
+            None is ever forgotten. Register and clean every store, or remove their versions and then use `seriatim invalid
+            truncate`.
+
       - alert: SeriatimQuarantinedBatches
         expr: seriatim_quarantined_batches > 0 and seriatim_leads == 1
         labels: {severity: warning}

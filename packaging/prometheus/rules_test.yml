@@ -209,3 +209,21 @@ tests:
           - {labels: '{alertname="SeriatimPanicked"}', value: 1}
           - {labels: '{alertname="SeriatimQuarantinedBatches"}', value: 1}
           - {labels: '{alertname="SeriatimRestarted"}', value: 1}
+
+  - name: an uncleaned store, a held bound, and invalid transactions without a store
+    interval: 15s
+    input_series:
+      - {series: 'seriatim_slowest_store_uncleaned_seconds{instance="behind"}', values: 4000x10}
+      - {series: 'seriatim_alarm{instance="behind", name="store_not_cleaned"}', values: 1x10}
+      - {series: 'seriatim_slowest_store_uncleaned_seconds{instance="held"}', values: 20x10}
+      - {series: 'seriatim_alarm{instance="held", name="store_not_cleaned"}', values: 0x10}
+      - {series: 'seriatim_alarm{instance="held", name="cleaning_held_back"}', values: 1x10}
+      - {series: 'seriatim_invalid_transactions{instance="none"}', values: 2000x10}
+      - {series: 'seriatim_alarm{instance="none", name="invalid_pile_up"}', values: 1x10}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="SeriatimStoreNotCleaned", instance="behind"}', value: 1}
+          - {labels: '{alertname="SeriatimCleaningHeldBack", instance="held"}', value: 1}
+          - {labels: '{alertname="SeriatimInvalidPileUp", instance="none"}', value: 1}

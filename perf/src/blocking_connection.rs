@@ -78,6 +78,7 @@ impl BlockingConnection {
         while left > 0 {
             let block = left.min(self.session.limits().block.max(1)).min(AT_ONCE as u32);
             left -= block;
+            self.session.set_stores_registered(true);
             self.session.begin(options, block);
             self.round_trip(&mut |answer| match answer {
                 Answer::Begun(Ok(answer)) => {

@@ -429,7 +429,11 @@ impl Connection {
                         .expect("checked at the start")
                         .request
                 }
-                Kind::Tx | Kind::Begin => self.session.begin(self.settings.options, count).request,
+                Kind::Tx | Kind::Begin => {
+                    // It writes to no store, so what it leaves invalid need not be kept for one.
+                    self.session.set_stores_registered(true);
+                    self.session.begin(self.settings.options, count).request
+                }
                 Kind::Tso => self.session.timestamps(u64::from(self.settings.block)).request,
             };
             match self.begins.back_mut() {

@@ -106,6 +106,12 @@ pub struct ServeArgs {
     /// Seconds after an invalid transaction's deadline during which its writes may still reach a store
     #[arg(long, value_name = "S", default_value_t = 300, value_parser = clap::value_parser!(u32).range(..=86_400))]
     write_delay_secs: u32,
+    /// Seconds after which a store that is not cleaned, or a bound that is held back, raises an alarm
+    #[arg(long, value_name = "S", default_value_t = 3600, value_parser = clap::value_parser!(u32).range(1..))]
+    cleaning_alarm_secs: u32,
+    /// Invalid transactions that raise no alarm while no store is registered
+    #[arg(long, value_name = "N", default_value_t = 1000)]
+    invalid_alarm: u64,
     /// Threads that decide requests, up to 64. Those beyond the first work only while it is short of time. 0 means half of the
     /// cores, at most 8
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=64))]
@@ -305,6 +311,10 @@ pub fn run(args: &ServeArgs) -> Outcome {
     options.limits.connections_max = options.limits.connections_max.min(connections_max).max(1);
     let wrap = |storage| args.disk_faults.wrap(storage);
     let mut server = Server::start_with(options, tephra.as_ref(), &wrap).map_err(not_started)?;
+    let mut alarms = seriatim_net::CleaningAlarms::default();
+    (alarms.after, alarms.invalid_max) =
+        (std::time::Duration::from_secs(args.cleaning_alarm_secs.into()), args.invalid_alarm);
+    server.set_cleaning_alarms(alarms);
     if args.threads > 0 {
         server.set_threads(args.threads.into());
     }

@@ -129,6 +129,8 @@ bugs! {
             "a write that found the disk full is synced again but not written again",
         CleanEarly, "clean-early", hook = clean_early:
             "the clean bound passes an ended transaction whose client may still write",
+        LongBeginUnlogged, "long-begin-unlogged", hook = long_begin_unlogged:
+            "a begin with a long timeout is answered before it is durable",
         CleanedBeyond, "cleaned-beyond", hook = cleaned_beyond:
             "the server records a higher clean bound than the store acknowledged",
         HalfBatch, "half-batch", batch = HalfBatch:

@@ -190,6 +190,9 @@ impl Job {
             // A queue is only advice, so any job may wait in the counter's, which makes it long.
             let key = job.reads.last().copied().filter(|_| rng.bool()).unwrap_or(PLAIN);
             job.queue = Some(draw_queue(rng, key));
+            // The checker takes the time of the reply for that of the begin, so it must not wait for the disk.
+            let usual_ms = knobs.options.limits.short_timeout_ms;
+            job.options.timeout_ms = Some(job.options.timeout_ms.map_or(usual_ms, |ms| ms.min(usual_ms)));
         }
         job
     }

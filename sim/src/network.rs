@@ -29,6 +29,8 @@ pub(crate) struct SimNetwork {
     disk: Arc<Mutex<Disk>>,
     /// The process sent data after it had received a write error.
     pub sent_after_failure: bool,
+    /// A begin with a longer timeout may wait for the disk.
+    pub short_timeout_ms: u64,
     turn: u64,
     /// Probe counts since the simulation last took them.
     pub seen: TrafficCounts,
@@ -77,6 +79,7 @@ impl SimNetwork {
             written: Vec::new(),
             poll_timeout: Duration::ZERO,
             waits: false,
+            short_timeout_ms: seriatim_core::SHORT_TIMEOUT_MS_DEFAULT,
             turn: 0,
             seen: TrafficCounts::default(),
             queue_traffic: Vec::new(),
@@ -115,7 +118,7 @@ impl SimNetwork {
             send_capacity,
             was_full: false,
             is_closed: false,
-            monitor: ReplyMonitor::new(),
+            monitor: ReplyMonitor::new(self.short_timeout_ms),
         };
         self.sockets.insert(id, socket);
         self.events.push(NetworkEvent::Opened(id));

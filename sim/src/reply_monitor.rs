@@ -1,9 +1,10 @@
 //! Decodes the traffic of one connection to match replies with requests and to count rare states.
 //!
 //! It checks that a begin, like any other query, is answered in the turn that reads it, whatever the disk does. A
-//! chained begin is exempt, and so is a queued one once it waits in its queue.
+//! chained begin is exempt, and so is a queued one once it waits in its queue, and one with a long timeout.
 
 use seriatim_core::event::take_varint;
+use seriatim_core::{BeginOptions, Kind};
 use seriatim_wire::{BODY_BYTES_MAX, FLAG_CHAINED, FrameBuffer, Op, Queue, Reply, Request, SnapshotBytes};
 
 use crate::queue_checker::QueueTraffic;
@@ -19,6 +20,8 @@ const SCANS: [Op; 3] = [Op::List, Op::Image, Op::TruncateBefore];
 
 /// The monitor of one connection.
 pub(crate) struct ReplyMonitor {
+    /// The default timeout of SHORT transactions.
+    timeout_ms: u64,
     requests: FrameBuffer,
     replies: FrameBuffer,
     /// Bytes that were already decoded here but that the socket did not accept.
@@ -57,8 +60,9 @@ pub(crate) struct TrafficCounts {
 }
 
 impl ReplyMonitor {
-    pub fn new() -> ReplyMonitor {
+    pub fn new(timeout_ms: u64) -> ReplyMonitor {
         ReplyMonitor {
+            timeout_ms,
             requests: FrameBuffer::new(BODY_BYTES_MAX),
             replies: FrameBuffer::new(BODY_BYTES_MAX),
             ahead: 0,
@@ -86,6 +90,10 @@ impl ReplyMonitor {
                     if let Some(queue) = Queue::of(&frame) {
                         self.queued.push(frame.id);
                         self.queue_traffic.push(QueueTraffic::Read(frame.id, queue));
+                    }
+                    let BeginOptions { kind, timeout_ms, .. } = begin.options;
+                    if timeout_ms.map_or(kind == Kind::Long, |ms| ms == 0 || ms > self.timeout_ms) {
+                        continue;
                     }
                     begin.base.is_some()
                 }

@@ -43,7 +43,8 @@ impl World {
         if self.server.is_some() {
             return Ok(());
         }
-        let network = SimNetwork::new(self.clock.clone(), self.rng.fork(), self.disk.clone());
+        let mut network = SimNetwork::new(self.clock.clone(), self.rng.fork(), self.disk.clone());
+        network.short_timeout_ms = self.knobs.options.limits.short_timeout_ms;
         let storage = SimStorage::new(self.disk.clone());
         let (options, limits) = (&self.knobs.options, self.knobs.limits.clone());
         let started = Pipeline::start(network, self.clock.clone(), storage, options, limits);

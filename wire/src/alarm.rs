@@ -134,12 +134,37 @@ impl AlarmInfo {
         next_step: "remove their versions from all tables, and only then use `seriatim invalid truncate --before`",
     };
 
+    /// A registered store, or a hold, has been behind the clean bound without a report for longer than the server allows.
+    pub const STORE_NOT_CLEANED: AlarmInfo = AlarmInfo {
+        bit: 11,
+        name: "store_not_cleaned",
+        what: "a store is not being cleaned: old versions and invalid transactions pile up",
+        next_step: "`seriatim store ls` names the store and its remedy; for tables, run `seriatim tables clean`",
+    };
+
+    /// The clean bound or the visibility bound has stood still for longer than the server allows.
+    pub const CLEANING_HELD_BACK: AlarmInfo = AlarmInfo {
+        bit: 12,
+        name: "cleaning_held_back",
+        what: "cleaning is held back: stores may not remove old versions or the writes of invalid transactions",
+        next_step: "`seriatim invalid blocked` and `seriatim tx ls` show the transaction or batch that holds it",
+    };
+
+    /// No store is registered, and more transactions are invalid than the server allows.
+    pub const INVALID_PILE_UP: AlarmInfo = AlarmInfo {
+        bit: 13,
+        name: "invalid_pile_up",
+        what: "invalid transactions pile up: no store is registered, so none is ever forgotten",
+        next_step: "register and clean every store, or remove their versions and then use `seriatim invalid truncate`",
+    };
+
     /// Every alarm, the most urgent first.
     pub fn all() -> impl Iterator<Item = AlarmInfo> {
         [AlarmInfo::DISK_FAILING, AlarmInfo::DISK_STALLED, AlarmInfo::REPLICATION_STALLED]
             .into_iter()
             .chain(Alarm::ALL.map(AlarmInfo::from))
             .chain([AlarmInfo::TEPHRA_INVALID_LIST])
+            .chain([AlarmInfo::STORE_NOT_CLEANED, AlarmInfo::CLEANING_HELD_BACK, AlarmInfo::INVALID_PILE_UP])
     }
 
     /// The name in metrics.

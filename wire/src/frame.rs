@@ -10,6 +10,9 @@
 use crate::constants::{BODY_BYTES_MAX, HEADER_BYTES};
 use crate::error::DecodeError;
 
+/// Offset of the flags in a header.
+pub(crate) const FLAGS_AT: usize = 5;
+
 /// Reply flag: the reply continues in the next frame. A snapshot with millions of exclusions needs several frames.
 pub const FLAG_MORE: u8 = 1;
 /// Request flag: the reply is not urgent. The change is logged with the next urgent record, or after a short delay.
@@ -23,6 +26,9 @@ pub const FLAG_QUEUED: u8 = 4;
 /// Request flag of [`Op::Pruning`]: the reply lists stores and bookmarks, and nothing else. Requires
 /// [`Features::BOOKMARKS`](crate::Features::BOOKMARKS).
 pub const FLAG_REGISTRY: u8 = 8;
+/// Request flag of a begin: every store that its transactions write to is registered before they do. Requires
+/// [`Features::REGISTERED_BEGIN`](crate::Features::REGISTERED_BEGIN).
+pub const FLAG_REGISTERED: u8 = 16;
 
 /// A request's operation. A reply carries the same code with the highest bit set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
@@ -225,7 +231,7 @@ impl<'o> FrameWriter<'o> {
     }
 
     pub(crate) fn with_flags(self, flags: u8) -> FrameWriter<'o> {
-        self.out[self.start + 5] = flags;
+        self.out[self.start + FLAGS_AT] = flags;
         self
     }
 
@@ -280,7 +286,7 @@ fn finish(out: &mut Vec<u8>, start: usize, body_max: usize) {
         out.copy_within(from..from + part_len, to);
         let mut header = header;
         header[..4].copy_from_slice(&(part_len as u32).to_le_bytes());
-        header[5] = if part + 1 < parts { FLAG_MORE } else { 0 };
+        header[FLAGS_AT] = if part + 1 < parts { FLAG_MORE } else { 0 };
         out[to - HEADER_BYTES..to].copy_from_slice(&header);
     }
 }

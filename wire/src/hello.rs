@@ -145,8 +145,12 @@ impl Features {
     pub const QUEUED_BEGIN: Features = Features(2);
     /// The server keeps bookmarks, and a pruning request may have [`FLAG_REGISTRY`](crate::FLAG_REGISTRY).
     pub const BOOKMARKS: Features = Features(4);
+    /// A begin may have [`FLAG_REGISTERED`](crate::FLAG_REGISTERED).
+    pub const REGISTERED_BEGIN: Features = Features(8);
     /// All that this crate knows.
-    pub const ALL: Features = Features(Features::CHAINED_BEGIN.0 | Features::QUEUED_BEGIN.0 | Features::BOOKMARKS.0);
+    pub const ALL: Features = Features(
+        Features::CHAINED_BEGIN.0 | Features::QUEUED_BEGIN.0 | Features::BOOKMARKS.0 | Features::REGISTERED_BEGIN.0,
+    );
 
     /// Whether all of `others` are supported.
     pub fn contains(self, others: Features) -> bool {

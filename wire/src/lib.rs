@@ -48,7 +48,10 @@ pub use constants::{BLOCK_MAX_DEFAULT, BODY_BYTES_MAX, HEADER_BYTES, HELLO_BYTES
 pub use deprecated::*;
 pub use error::{DecodeError, ErrorCode};
 pub use error_reply::ErrorReply;
-pub use frame::{FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_MORE, FLAG_QUEUED, FLAG_REGISTRY, Frame, FrameWriter, Frames, Op};
+pub use frame::{
+    FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_MORE, FLAG_QUEUED, FLAG_REGISTERED, FLAG_REGISTRY, Frame, FrameWriter, Frames,
+    Op,
+};
 pub use frame_buffer::FrameBuffer;
 pub use hello::{Features, Hello, HelloLimits, HelloReply, SequencerId};
 pub use items::{

@@ -6,7 +6,9 @@ use crate::admin::ImageRequest;
 use crate::batches::BatchRequest;
 use crate::bytes::{Reader, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
-use crate::frame::{FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_QUEUED, FLAG_REGISTRY, Frame, FrameWriter, Op};
+use crate::frame::{
+    FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_QUEUED, FLAG_REGISTERED, FLAG_REGISTRY, FLAGS_AT, Frame, FrameWriter, Op,
+};
 use crate::hello::{Hello, SequencerId};
 use crate::items::{Checkpoints, CommitItems, Pointers, put_checkpoint_item, put_commit_item};
 use crate::members::MembersChange;
@@ -122,8 +124,8 @@ impl<'a> Request<'a> {
     pub fn decode(frame: &Frame<'a>) -> Result<Request<'a>, DecodeError> {
         let op = Op::from_u8(frame.op).ok_or(DecodeError::UnknownOp(frame.op))?;
         let known = match op {
-            Op::Begin if frame.flags & FLAG_QUEUED != 0 => FLAG_DEFER_SYNC | FLAG_QUEUED,
-            Op::Begin => FLAG_DEFER_SYNC | FLAG_CHAINED,
+            Op::Begin if frame.flags & FLAG_QUEUED != 0 => FLAG_DEFER_SYNC | FLAG_QUEUED | FLAG_REGISTERED,
+            Op::Begin => FLAG_DEFER_SYNC | FLAG_CHAINED | FLAG_REGISTERED,
             Op::Pruning => FLAG_DEFER_SYNC | FLAG_REGISTRY,
             _ => FLAG_DEFER_SYNC,
         };
@@ -195,6 +197,13 @@ pub fn queued_begin(out: &mut Vec<u8>, id: u64, queue: Queue, request: &BeginReq
     put_u64(frame.body(), queue.id.0);
     put_varint(frame.body(), queue.wait_ms.into());
     put_begin(frame, request);
+}
+
+/// Appends the begin that `put` encodes, with [`FLAG_REGISTERED`] set.
+pub fn registered(out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) {
+    let start = out.len();
+    put(out);
+    out[start + FLAGS_AT] |= FLAG_REGISTERED;
 }
 
 fn put_begin(mut frame: FrameWriter<'_>, request: &BeginRequest<'_>) {

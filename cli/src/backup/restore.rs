@@ -101,17 +101,21 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     let stretches = inspection.stretches()?;
     let until = args.until.map_or(Until::End, |point| point.until(now_ms));
     let mut notes = Vec::new();
-    let state = state_at(&mut inspection, &stretches, until, &mut notes)?;
+    let mut state = state_at(&mut inspection, &stretches, until, &mut notes)?;
     // The original server's clock may have been ahead of this one. So the highest pointer comes from the end of the
     // archive, whatever the restore point.
     let reach = |state: &SavedState| state.published.first_free().max(state.published.window_end());
     let known = match until {
         Until::End => reach(&state),
-        _ => newest(&mut inspection, &stretches).map(|newest| reach(&newest)).unwrap_or_else(|error| {
-            notes.push(format!("the end of the archive is unreadable: {}", chain(error.as_ref())));
-            let last_ms = stretches.iter().map(|stretch| stretch.last_stamp.commit_time_ms).max();
-            reach(&state).max(WritePointer::at_ms(last_ms.unwrap_or(0)))
-        }),
+        _ => {
+            let newest = newest(&mut inspection, &stretches);
+            state.published.learn_from(newest.as_ref().ok().map(|newest| &newest.published));
+            newest.map(|newest| reach(&newest)).unwrap_or_else(|error| {
+                notes.push(format!("the end of the archive is unreadable: {}", chain(error.as_ref())));
+                let last_ms = stretches.iter().map(|stretch| stretch.last_stamp.commit_time_ms).max();
+                reach(&state).max(WritePointer::at_ms(last_ms.unwrap_or(0)))
+            })
+        }
     };
     drop(inspection);
     let known = WritePointer::at_ms(known.ms_since_epoch() + age_ms(&args.archive, now_ms));

@@ -42,7 +42,8 @@ impl Tx {
         // After a refusal the next transaction is aborted, which would leave a LONG one invalid.
         if options.kind != Kind::Long && caller.link().has_chained_begins() {
             // Both are queued under one hold of the link's lock, so any writer sends both, in this order.
-            let calls = [Call::Commit(tx, submission), Call::ChainedBegin(options, self.label())];
+            let calls =
+                [Call::Commit(tx, submission), Call::ChainedBegin(self.connection().declare(options), self.label())];
             let mut answers = caller.call_all(&calls, deadline).await.into_iter();
             commit = answers.next();
             match answers.next() {
@@ -60,10 +61,15 @@ impl Tx {
         let csn = outcome?;
         let next = match next {
             Some(next) => Ok(next),
-            None => call_retry::ask(caller, Call::Begin(options, self.label()), deadline, timed_out)
-                .await
-                .and_then(|reply| self.successor(reply))
-                .map_err(|cause| Error::NextBegin { tx, csn, cause: cause.into() }),
+            None => call_retry::ask(
+                caller,
+                Call::Begin(self.connection().declare(options), self.label()),
+                deadline,
+                timed_out,
+            )
+            .await
+            .and_then(|reply| self.successor(reply))
+            .map_err(|cause| Error::NextBegin { tx, csn, cause: cause.into() }),
         };
         Ok(Chained { csn, next })
     }

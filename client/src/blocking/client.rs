@@ -59,6 +59,16 @@ impl Client {
         client
     }
 
+    /// A client on the same connection whose transactions write only to stores that are
+    /// [registered](Client::register_store) by then. The server forgets such an invalid transaction as soon as the registered
+    /// stores have cleaned it, and keeps any other for the sake of stores that it does not know.
+    #[must_use]
+    pub fn with_registered_stores(&self) -> Client {
+        let mut client = self.clone();
+        client.connection.is_registered = true;
+        client
+    }
+
     /// As [`Client::with_request_timeout`], in place: for a client that a [context](crate::TransactionContext) already holds.
     /// Existing clones and transactions keep their limits.
     pub fn set_request_timeout(&self, timeout: Duration) {
@@ -151,8 +161,12 @@ impl Client {
         id: ChangeId,
     ) -> Result<Tx, Error> {
         let label = label.map(Arc::from);
-        let reply =
-            self.ask(Call::QueuedBegin(options, label.as_ref(), self.connection.queue(id, &options), unused))?;
+        let reply = self.ask(Call::QueuedBegin(
+            self.connection.declare(options),
+            label.as_ref(),
+            self.connection.queue(id, &options),
+            unused,
+        ))?;
         Tx::from_reply(reply, &self.connection, options, label.as_ref())
     }
 
@@ -162,7 +176,12 @@ impl Client {
     }
 
     fn begin_by(&self, options: BeginOptions, label: Option<&Arc<str>>) -> Result<Tx, Error> {
-        Tx::from_reply(self.ask(Call::Begin(options, label))?, &self.connection, options, label)
+        Tx::from_reply(
+            self.ask(Call::Begin(self.connection.declare(options), label))?,
+            &self.connection,
+            options,
+            label,
+        )
     }
 
     /// The newest snapshot, for reading without a transaction.

@@ -72,7 +72,7 @@ impl<'p> Pipeline<'p> {
         let Pipeline { connection, begins, commits } = self;
         let deadline = connection.deadline();
         let submissions: Vec<_> = commits.iter().map(|(tx, changes)| tx.submission(changes)).collect();
-        let begin_calls = begins.iter().map(|options| Call::Begin(*options, None));
+        let begin_calls = begins.iter().map(|options| Call::Begin(connection.declare(*options), None));
         let commit_calls = commits.iter().zip(&submissions).filter_map(|((tx, _), submission)| {
             let submission = submission.as_ref().ok()?;
             Some(Call::Commit(tx.id(), *submission))
@@ -94,9 +94,11 @@ impl<'p> Pipeline<'p> {
         for (options, begun) in begun {
             pipelined.begun.push(match begun {
                 Ok(tx) => Ok(tx),
-                Err(first) => call_retry::ask(caller, Call::Begin(options, None), deadline, Some(first))
-                    .await
-                    .and_then(|done| Tx::from_reply(done, &connection, options, None)),
+                Err(first) => {
+                    call_retry::ask(caller, Call::Begin(connection.declare(options), None), deadline, Some(first))
+                        .await
+                        .and_then(|done| Tx::from_reply(done, &connection, options, None))
+                }
             });
         }
         for ((tx, _), submission) in commits.into_iter().zip(submissions) {

@@ -15,15 +15,19 @@ use crate::error::{Cause, Error, ServerError};
 use crate::protocol::requests::AnswerPlace;
 use crate::protocol::session::{ProtocolError, Session};
 
+/// The options of a begin, and whether the stores of its transaction are registered.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Declared(pub BeginOptions, pub bool);
+
 /// A request from one caller.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Call<'c> {
-    Begin(BeginOptions, Option<&'c Arc<str>>),
+    Begin(Declared, Option<&'c Arc<str>>),
     /// A begin that waits for the commits before it. It is a plain one if a reconnect has led to a server without that
     /// feature, so the caller checks the snapshot.
-    ChainedBegin(BeginOptions, Option<&'c Arc<str>>),
+    ChainedBegin(Declared, Option<&'c Arc<str>>),
     /// A begin in a queue; a plain one if the server has none. It also aborts the given transaction, without a reply.
-    QueuedBegin(BeginOptions, Option<&'c Arc<str>>, Queue, Option<WritePointer>),
+    QueuedBegin(Declared, Option<&'c Arc<str>>, Queue, Option<WritePointer>),
     Commit(WritePointer, Submission<'c>),
     CanCommit(WritePointer, &'c ChangeSet),
     Checkpoint(WritePointer, u32),
@@ -49,12 +53,15 @@ pub(crate) enum Call<'c> {
 
 impl Call<'_> {
     pub fn put(self, session: &mut Session) -> Result<AnswerPlace, CommitError> {
+        if let Call::Begin(declared, _) | Call::ChainedBegin(declared, _) | Call::QueuedBegin(declared, ..) = self {
+            session.set_stores_registered(declared.1);
+        }
         Ok(match self {
-            Call::Begin(options, label) => session.begin_as(options, label, 1),
-            Call::ChainedBegin(options, label) => {
+            Call::Begin(Declared(options, _), label) => session.begin_as(options, label, 1),
+            Call::ChainedBegin(Declared(options, _), label) => {
                 session.begin_chained(options, label, 1).unwrap_or_else(|| session.begin_as(options, label, 1))
             }
-            Call::QueuedBegin(options, label, queue, unused) => {
+            Call::QueuedBegin(Declared(options, _), label, queue, unused) => {
                 // A write of its own would delay the commit that the queue waits for.
                 if let Some(tx) = unused {
                     session.abort_patiently(tx);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Submission, WritePointer};
 use seriatim_wire::Queue;
 
-use crate::connection::call::{Call, Done};
+use crate::connection::call::{Call, Declared, Done};
 use crate::connection::call_retry::{self, poll_once};
 use crate::connection::shared::SharedConnection;
 use crate::error::Error;
@@ -20,12 +20,14 @@ pub(crate) struct Handle {
     shared: Arc<SharedConnection>,
     /// Relaxed: it guards no other memory.
     timeout_ns: AtomicU64,
+    /// The stores of its transactions are registered.
+    pub is_registered: bool,
 }
 
 impl Handle {
     /// A handle with the request timeout of the connection's options.
     pub fn new(shared: Arc<SharedConnection>) -> Handle {
-        let handle = Handle { shared, timeout_ns: 0.into() };
+        let handle = Handle { shared, timeout_ns: 0.into(), is_registered: false };
         handle.set_timeout(handle.link().options().request_timeout);
         handle
     }
@@ -41,6 +43,10 @@ impl Handle {
     /// The deadline of a call that starts now.
     pub fn deadline(&self) -> Deadline {
         Deadline::after(self.timeout())
+    }
+
+    pub fn declare(&self, options: BeginOptions) -> Declared {
+        Declared(options, self.is_registered)
     }
 
     /// The queue for a begin with these options, which ends well before the call or its connection times out.
@@ -67,7 +73,11 @@ impl Handle {
 
 impl Clone for Handle {
     fn clone(&self) -> Handle {
-        Handle { shared: Arc::clone(&self.shared), timeout_ns: self.timeout_ns.load(Ordering::Relaxed).into() }
+        Handle {
+            shared: Arc::clone(&self.shared),
+            timeout_ns: self.timeout_ns.load(Ordering::Relaxed).into(),
+            is_registered: self.is_registered,
+        }
     }
 }
 

@@ -82,6 +82,7 @@ struct OpenBegin {
     options: BeginOptions,
     label: Option<Arc<str>>,
     after: After,
+    is_registered: bool,
     count: u32,
 }
 
@@ -103,6 +104,8 @@ pub(crate) struct Requests {
     pub greatest: WritePointer,
     /// The greatest commit number received, in a commit reply or a snapshot.
     pub greatest_commit: CommitNumber,
+    /// The next begins say that their stores are registered.
+    pub is_registered: bool,
     /// Buffers for reuse.
     spare: Vec<Vec<u8>>,
 }
@@ -139,7 +142,13 @@ impl Requests {
         limits: &HelloLimits,
         current: Option<&Arc<Snapshot>>,
     ) -> AnswerPlace {
-        let is_same = |open: &OpenBegin| open.options == options && open.label.as_ref() == label && open.after == after;
+        let is_registered = self.is_registered;
+        let is_same = |open: &OpenBegin| {
+            open.is_registered == is_registered
+                && open.options == options
+                && open.label.as_ref() == label
+                && open.after == after
+        };
         // Each queued begin has its own turn.
         if let Some(at) = self.begins.iter().position(is_same).filter(|_| !matches!(after, After::Queue(_))) {
             let open = &mut self.begins[at];
@@ -156,7 +165,7 @@ impl Requests {
             self.close_begin(&open, current);
         }
         let id = self.register(Op::Begin, 0);
-        self.begins.push(OpenBegin { id, options, label: label.cloned(), after, count });
+        self.begins.push(OpenBegin { id, options, label: label.cloned(), after, is_registered, count });
         AnswerPlace { request: id, index: 0 }
     }
 
@@ -304,14 +313,19 @@ impl Requests {
     }
 
     fn close_begin(&mut self, open: &OpenBegin, current: Option<&Arc<Snapshot>>) {
-        let OpenBegin { id, options, ref label, after, count } = *open;
+        let OpenBegin { id, options, ref label, after, is_registered, count } = *open;
         let base = self.name_base(id, u64::from(count), current);
         self.expect_above(id);
         let begin = BeginRequest { options, count, base, label: label.as_deref() };
-        match after {
-            After::Nothing => request::begin(&mut self.out, id, &begin),
-            After::Commits => request::chained_begin(&mut self.out, id, &begin),
-            After::Queue(queue) => request::queued_begin(&mut self.out, id, queue, &begin),
+        let put = |out: &mut Vec<u8>| match after {
+            After::Nothing => request::begin(out, id, &begin),
+            After::Commits => request::chained_begin(out, id, &begin),
+            After::Queue(queue) => request::queued_begin(out, id, queue, &begin),
+        };
+        if is_registered {
+            request::registered(&mut self.out, put)
+        } else {
+            put(&mut self.out)
         }
         self.closed.push(id);
     }

@@ -244,6 +244,12 @@ impl Session {
         self.requests.in_flight()
     }
 
+    /// Sets whether the next begins say that their stores are registered. They do only if the server has
+    /// [`Features::REGISTERED_BEGIN`].
+    pub fn set_stores_registered(&mut self, are_registered: bool) {
+        self.requests.is_registered = are_registered && self.features.contains(Features::REGISTERED_BEGIN);
+    }
+
     /// Begins `count` transactions. Their pointers are consecutive, starting at the returned index.
     pub fn begin(&mut self, options: BeginOptions, count: u32) -> AnswerPlace {
         self.begin_as(options, None, count)

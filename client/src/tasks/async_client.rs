@@ -111,7 +111,7 @@ impl AsyncClient {
     /// As [`Client::begin`].
     pub async fn begin(&self, options: BeginOptions) -> Result<AsyncTx, Error> {
         // There is no await between the reply and the guard, so cancellation cannot leak the transaction.
-        let reply = self.ask(Call::Begin(options, None)).await?;
+        let reply = self.ask(Call::Begin(self.client.connection().declare(options), None)).await?;
         Tx::from_reply(reply, self.client.connection(), options, None).map(AsyncTx::new)
     }
 
@@ -121,7 +121,7 @@ impl AsyncClient {
     /// As [`Client::begin`].
     pub async fn begin_as(&self, options: BeginOptions, label: &str) -> Result<AsyncTx, Error> {
         let label = label.into();
-        let reply = self.ask(Call::Begin(options, Some(&label))).await?;
+        let reply = self.ask(Call::Begin(self.client.connection().declare(options), Some(&label))).await?;
         Tx::from_reply(reply, self.client.connection(), options, Some(&label)).map(AsyncTx::new)
     }
 
@@ -136,7 +136,8 @@ impl AsyncClient {
         id: ChangeId,
     ) -> Result<AsyncTx, Error> {
         let (label, queue) = (label.map(Arc::from), self.client.connection().queue(id, &options));
-        let reply = self.ask(Call::QueuedBegin(options, label.as_ref(), queue, None)).await?;
+        let reply =
+            self.ask(Call::QueuedBegin(self.client.connection().declare(options), label.as_ref(), queue, None)).await?;
         Tx::from_reply(reply, self.client.connection(), options, label.as_ref()).map(AsyncTx::new)
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Decision, Sequencer, check};
+use super::{Decision, Sequencer, Writer, check};
 use crate::batch::Batch;
 use crate::conflict::Scratch;
 use crate::event::Event;
@@ -34,6 +34,10 @@ impl Sequencer {
         let held = self.hold_to_commit(now, tx, checkpoints)?;
         if held.kind() == Kind::Long {
             return Err(Decision::Denied(CommitError::LongWithChanges { tx }));
+        }
+        if held.writer() != Writer::Registered {
+            // Even a deferred transaction writes from here on. The reply waits for a later ticket anyway.
+            self.admit_plain().map_err(|full| Decision::Denied(CommitError::Overloaded(full)))?;
         }
         self.drop_pending(tx, &held);
         if let Err(verdict) = self.held_ids.hold(tx, batch) {

@@ -5,7 +5,7 @@
 
 use crossbeam_epoch::pin;
 
-use super::{Begun, Owner, Sequencer};
+use super::{Begun, Owner, Sequencer, Writer};
 use crate::current::Entry;
 use crate::event::{Begin, Event};
 use crate::pointer::{SequencerTime, WritePointer};
@@ -42,8 +42,19 @@ impl Sequencer {
         options: &BeginOptions,
         shares: &[(u32, Owner)],
     ) -> Result<Begun, BeginError> {
+        self.begin_as(now, options, Writer::Plain, shares)
+    }
+
+    #[inline]
+    pub(super) fn begin_as(
+        &self,
+        now: SequencerTime,
+        options: &BeginOptions,
+        writer: Writer,
+        shares: &[(u32, Owner)],
+    ) -> Result<Begun, BeginError> {
         let guard = pin();
-        self.begin_by(now, options, shares, |slot, count| {
+        self.begin_by(now, options, writer, shares, |slot, count| {
             // The snapshot must be loaded before the pointers are taken; see [`crate::pointers`].
             let entry = self.current.load(&guard);
             Ok((entry, self.pointers.take(slot, count)?))
@@ -73,6 +84,7 @@ impl Sequencer {
         &'s self,
         now: SequencerTime,
         options: &BeginOptions,
+        writer: Writer,
         shares: &[(u32, Owner)],
         load_and_take: impl FnOnce(Reserved<'s>, u32) -> Result<(&'s Entry, Block<'s>), Full>,
     ) -> Result<Begun, BeginError> {
@@ -90,8 +102,17 @@ impl Sequencer {
         let BeginOptions { kind, deferred, detached, .. } = *options;
         let mut next = block.pointers().start;
         for &(count, Owner { session: owner, label }) in shares {
-            let new_entry =
-                NewEntry { kind, deferred, detached, snapshot: snapshot.csn, deadline, owner, label, checkpoints: 0 };
+            let new_entry = NewEntry {
+                kind,
+                deferred,
+                detached,
+                writer,
+                snapshot: snapshot.csn,
+                deadline,
+                owner,
+                label,
+                checkpoints: 0,
+            };
             reservation.enter_range(next..next + u64::from(count), &new_entry);
             next += u64::from(count);
         }
@@ -126,7 +147,7 @@ impl Sequencer {
         owner: impl Into<Owner>,
     ) -> Result<Begun, BeginError> {
         let guard = pin();
-        self.begin_by(now, options, &[(count, owner.into())], |slot, count| {
+        self.begin_by(now, options, Writer::Plain, &[(count, owner.into())], |slot, count| {
             let block = self.pointers.take(slot, count)?;
             Ok((self.current.load(&guard), block))
         })

@@ -3,12 +3,13 @@
 use std::ops::Range;
 
 use super::{
-    ABORTING, BEGUN, CHECKPOINTS_SHIFT, COMMITTING, DEADLINE, DECIDING, Entries, FLAG_PENDING, INVALIDATING,
-    LABEL_MASK, NewEntry, OPEN, REFUSED, STATE_MASK, TICKET, Table, kind, snapshot,
+    ABORTING, BEGUN, CHECKPOINTS_SHIFT, COMMITTING, CSN_BITS, DEADLINE, DECIDING, Entries, FLAG_DEFERRED, FLAG_PENDING,
+    INVALIDATING, LABEL_MASK, NewEntry, OPEN, REFUSED, STATE_MASK, TICKET, Table, kind, snapshot,
 };
 use crate::label_id::LabelId;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::ring::Ticket;
+use crate::sequencer::Writer;
 use crate::sync::{AtomicU32, AtomicU64, Backoff, Ordering};
 use crate::transaction::{Full, Kind};
 
@@ -144,6 +145,14 @@ impl Held<'_> {
 
     pub(crate) fn kind(&self) -> Kind {
         kind(self.field(BEGUN))
+    }
+
+    pub(crate) fn writer(&self) -> Writer {
+        Writer::ALL[(self.field(BEGUN) >> CSN_BITS & 3) as usize]
+    }
+
+    pub(crate) fn is_deferred(&self) -> bool {
+        self.field(BEGUN) & FLAG_DEFERRED != 0
     }
 
     pub(crate) fn snapshot(&self) -> CommitNumber {

@@ -14,11 +14,11 @@ use super::{BeginFailure, Begun, CommitFailure, Coordinator, StoreFailure, Trans
 
 impl Coordinator for Client {
     fn begin(&self, options: BeginOptions) -> Result<Begun, BeginFailure> {
-        begun(Client::begin(self, options))
+        begun(Client::begin(&self.with_registered_stores(), options))
     }
 
     fn begin_labeled(&self, options: BeginOptions, label: &str) -> Result<Begun, BeginFailure> {
-        begun(self.begin_as(options, label))
+        begun(self.with_registered_stores().begin_as(options, label))
     }
 
     fn has_queues(&self) -> bool {
@@ -32,7 +32,7 @@ impl Coordinator for Client {
         id: ChangeId,
         unused: Option<WritePointer>,
     ) -> Result<Begun, BeginFailure> {
-        begun(self.begin_queued_instead_of(unused, options, label, id))
+        begun(self.with_registered_stores().begin_queued_instead_of(unused, options, label, id))
     }
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {

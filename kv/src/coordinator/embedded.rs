@@ -14,11 +14,11 @@ use super::{BeginFailure, Begun, CommitFailure, Coordinator, StoreFailure, Trans
 
 impl Coordinator for Embedded {
     fn begin(&self, options: BeginOptions) -> Result<Begun, BeginFailure> {
-        begun(Embedded::begin(self, &options))
+        begun(self.begin_registered(&options, None, None))
     }
 
     fn begin_labeled(&self, options: BeginOptions, label: &str) -> Result<Begun, BeginFailure> {
-        begun(self.begin_as(&options, label))
+        begun(self.begin_registered(&options, Some(label), None))
     }
 
     fn has_queues(&self) -> bool {
@@ -33,7 +33,7 @@ impl Coordinator for Embedded {
         unused: Option<WritePointer>,
     ) -> Result<Begun, BeginFailure> {
         unused.inspect(|tx| self.abandon(*tx, false));
-        begun(Embedded::begin_queued(self, &options, label, id))
+        begun(self.begin_registered(&options, label, Some(id)))
     }
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {

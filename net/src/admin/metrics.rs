@@ -1,7 +1,7 @@
 //! Prometheus export of the server's metrics. `docs/metrics.md` lists them, and a test compares the two.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
@@ -15,6 +15,7 @@ use seriatim_tephra::Method;
 use seriatim_wire::{AlarmInfo, Alarms};
 
 use crate::clock::{Clock, SystemClock};
+use crate::monitoring::cleaning::SharedCleaning;
 use crate::monitoring::counts::{Count, Counts, Histogram, REFUSALS};
 use crate::monitoring::rejections::{REASONS, RejectionCounts};
 use crate::queues::QueueCounts;
@@ -38,6 +39,7 @@ pub(super) fn registry(server: &Server, revision: &str, dropped_log_lines: fn() 
         counts,
         worker_requests,
         queues: server.queue_counts(),
+        cleaning: server.cleaning(),
         tephra: server.tephra_counts(),
         rejections,
         dropped_log_lines,
@@ -66,6 +68,7 @@ struct ServerMetrics {
     counts: Arc<Counts>,
     worker_requests: Arc<Count>,
     queues: Arc<QueueCounts>,
+    cleaning: SharedCleaning,
     tephra: Option<Arc<TephraCounts>>,
     rejections: RejectionCounts,
     dropped_log_lines: fn() -> u64,
@@ -81,6 +84,7 @@ impl fmt::Debug for ServerMetrics {
 impl Collector for ServerMetrics {
     fn encode(&self, mut out: DescriptorEncoder<'_>) -> fmt::Result {
         let counts = &*self.counts;
+        let cleaning = self.cleaning.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for (name, help, value) in [
             ("begun_transactions", "Transactions begun since the start", counts.begun.get()),
             ("refused_begins", "Begins refused since the start", counts.begins_refused.get()),
@@ -127,6 +131,7 @@ impl Collector for ServerMetrics {
                 "Atomic batches that could not be applied and need an operator",
                 counts.batches_aside.get(),
             ),
+            ("stores", "Registered stores and holds; 0 on a follower", cleaning.uncleaned_ms.len() as u64),
             ("waiting_begins", "Begins in the queues of hot keys", self.queues.waiting.get()),
             ("known_outcomes", "Ended transactions whose outcome is known", counts.outcomes.get()),
             ("connections", "Open client connections", counts.connections.get()),
@@ -153,6 +158,21 @@ impl Collector for ServerMetrics {
                 "window_left",
                 "Time until the pointer range reserved in the log is used up",
                 seconds(counts.window_left_ms.get()),
+            ),
+            (
+                "slowest_store_uncleaned",
+                "The longest time for which a store or hold has been behind the clean bound without a report",
+                seconds(cleaning.uncleaned_ms.values().copied().max().unwrap_or(0)),
+            ),
+            (
+                "clean_bound_held",
+                "Time for which the clean bound has stood still below the newest finished transaction",
+                seconds(cleaning.clean_held_ms),
+            ),
+            (
+                "visibility_bound_held",
+                "Time for which the visibility bound has stood still below the newest finished transaction",
+                seconds(cleaning.visible_held_ms),
             ),
             ("start_time", "Unix time at which this server started", self.started_s as f64),
             (
@@ -277,6 +297,7 @@ mod tests {
             dropped_log_lines: || 0,
             tephra: None,
             queues: Arc::default(),
+            cleaning: Arc::default(),
             started_s: 0,
         };
         let mut registry = Registry::with_prefix("seriatim");

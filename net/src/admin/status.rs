@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use seriatim_core::{Status, WritePointer};
 use seriatim_wire::{AlarmInfo, Alarms, Members, TransactionInfo};
 
+use crate::monitoring::cleaning::CleaningReport;
 use crate::monitoring::counts::{Counts, Histogram, REFUSALS};
 
 /// Properties of a server that are fixed while it runs.
@@ -70,6 +71,19 @@ pub(super) fn status(about: &About, counts: &Counts, uptime_ms: u64, wall_ms: u6
             "group_bytes": histogram(&counts.group_bytes),
         },
         "cluster": members.map(|members| cluster(members, counts)),
+    })
+}
+
+/// The part `cleaning` of `/status`, with the stores that have been uncleaned longest first.
+pub(super) fn cleaning(report: &CleaningReport) -> Value {
+    let mut stores = Vec::from_iter(&report.uncleaned_ms);
+    stores.sort_by_key(|(_, ms)| std::cmp::Reverse(**ms));
+    let stores =
+        stores.iter().map(|(name, ms)| json!({ "name": name.as_str(), "uncleaned_ms": ms, "next": name.next_step() }));
+    json!({
+        "clean_bound_held_ms": report.clean_held_ms,
+        "visibility_bound_held_ms": report.visible_held_ms,
+        "stores": stores.collect::<Vec<_>>(),
     })
 }
 

@@ -99,14 +99,17 @@ impl Embedded {
         Ok(ticket.is_some())
     }
 
-    /// Unregisters a store whose data is gone or is no longer read in transactions. Returns false if it was not
-    /// registered. Waits until that is durable.
+    /// Unregisters a store whose data is gone or is no longer read in transactions. The name of a
+    /// [hold](seriatim_core::Unregistered::name) releases that. Returns false if there was neither. Waits until that is durable.
     ///
     /// # Errors
     /// See [`StoreReportError`].
     pub fn remove_store(&self, name: &StoreName) -> Result<bool, EmbeddedError<StoreReportError>> {
         let shared = &self.inner.shared;
-        let ticket = refused(self.lock_for_store()?.group_commit.remove_store(name.clone()).map(Ok))?;
+        let mut writer = self.lock_for_store()?;
+        let now = writer.now();
+        let ticket = refused(writer.group_commit.remove_store(name.clone(), now).map(Ok))?;
+        drop(writer);
         shared.wait_for(ticket)?;
         Ok(ticket.is_some())
     }

@@ -9,7 +9,7 @@ use std::sync::mpsc::{self, SyncSender};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use seriatim_core::{BeginError, BeginOptions, Begun, ChangeId, LabelId, Owner, Status, WritePointer};
+use seriatim_core::{Admitted, BeginError, BeginOptions, Begun, ChangeId, Owner, Status, WritePointer, Writer};
 
 use super::log_writer::LogWriter;
 use super::{Embedded, EmbeddedError, Shared};
@@ -26,7 +26,8 @@ pub(super) struct SharedQueues {
 struct Waiter {
     options: BeginOptions,
     owner: Owner,
-    begun: SyncSender<Begun>,
+    writer: Writer,
+    begun: SyncSender<Admitted>,
 }
 
 impl SharedQueues {
@@ -53,14 +54,25 @@ impl Embedded {
         label: Option<&str>,
         id: ChangeId,
     ) -> Result<Begun, EmbeddedError<BeginError>> {
+        self.begin_in_queue(options, Writer::Plain, label, id)
+    }
+
+    pub(super) fn begin_in_queue(
+        &self,
+        options: &BeginOptions,
+        writer: Writer,
+        label: Option<&str>,
+        id: ChangeId,
+    ) -> Result<Begun, EmbeddedError<BeginError>> {
         let shared = self.inner.shared.check_process()?;
-        let owner = Owner { session: 0, label: label.map_or(LabelId::NONE, |label| shared.core.label_id(label)) };
+        let owner = shared.owner(label);
         let (begun, received) = mpsc::sync_channel(1);
         let times = (shared.started.0.elapsed(), Duration::from_millis(options.queue_wait_ms()));
         shared.tick_if_idle();
         let mut queues = shared.queues.lock();
         shared.queues.is_used.store(true, Ordering::Relaxed);
-        queues.join(id, Waiter { options: *options, owner, begun }, times, |waiter| shared.begin_waiter(waiter));
+        queues
+            .join(id, Waiter { options: *options, owner, writer, begun }, times, |waiter| shared.begin_waiter(waiter));
         drop(queues);
         let begun = received.recv_timeout(times.1).or_else(|_| {
             // The log writer may be waiting for a stalled disk.
@@ -68,8 +80,11 @@ impl Embedded {
             shared.queues.lock().advance(now, counts, |_| Status::Deciding, |waiter| shared.begin_waiter(waiter));
             received.recv()
         });
-        // An ordinary begin reports what went wrong.
-        begun.or_else(|_| self.begin_for(options, 1, owner))
+        match begun {
+            Ok(admitted) => Ok(shared.await_begin(admitted)?),
+            // An ordinary begin reports what went wrong.
+            Err(_) => self.begin_for(options, writer, 1, owner),
+        }
     }
 }
 
@@ -88,8 +103,8 @@ impl Shared {
         if self.is_out_of_space.load(Ordering::Relaxed) {
             return None;
         }
-        let begun = self.core.begin(self.now(), &waiter.options, 1, waiter.owner).ok()?;
-        let tx = begun.first;
-        waiter.begun.send(begun).ok().map(|()| tx)
+        let admitted = self.core.admit(self.now(), &waiter.options, waiter.writer, &[(1, waiter.owner)]).ok()?;
+        let tx = admitted.begun.first;
+        waiter.begun.send(admitted).ok().map(|()| tx)
     }
 }

@@ -95,10 +95,10 @@ impl<S: Storage> GroupCommit<S> {
     }
 
     /// Proposes the start mark of this newly elected member. `None` if the quorum accepts no group now.
-    pub(crate) fn propose_mark(&mut self, now: Now) -> Result<Option<StartMark>, Failure> {
+    pub(crate) fn propose_mark(&mut self, options: &Options, now: Now) -> Result<Option<StartMark>, Failure> {
         let boot = self.random().max(1);
         let mark = StartMark::new(&self.published, boot, now);
-        Ok(self.prepare_events(&mark.events(now), now)?.then_some(mark))
+        Ok(self.prepare_events(&mark.events(&self.published, options, now), now)?.then_some(mark))
     }
 
     /// Proposes a group of events that no sequencer decided. Returns false, and discards them, if it is not accepted.

@@ -260,7 +260,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                     let _ = group_commit.member_mut().hand_over(None);
                     return Ok(());
                 }
-                match group_commit.propose_mark(self.now)? {
+                match group_commit.propose_mark(&cluster.options, self.now)? {
                     Some(mark) => cluster.role = Role::TakingOver(mark, term),
                     // A member without disk space must not lead.
                     None => drop(group_commit.member_mut().hand_over(None).is_ok()),
@@ -563,7 +563,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             return Ok(false);
         }
         let next = match step {
-            Leaving::Draining if group_commit.queue_stop() => Leaving::LoggingStop,
+            Leaving::Draining if group_commit.queue_stop(self.now) => Leaving::LoggingStop,
             Leaving::HandingOver => return Ok(true),
             _ if group_commit.member_mut().hand_over(None).is_ok() => Leaving::HandingOver,
             _ => return Ok(true),

@@ -166,6 +166,16 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.handler.counts.clone()
     }
 
+    /// Sets the thresholds of the alarms about cleaning.
+    pub fn set_cleaning_alarms(&mut self, thresholds: crate::CleaningAlarms) {
+        self.handler.cleaning.thresholds = thresholds;
+    }
+
+    #[cfg(feature = "admin")]
+    pub(crate) fn cleaning(&self) -> crate::monitoring::cleaning::SharedCleaning {
+        self.handler.cleaning.report.clone()
+    }
+
     #[cfg(feature = "admin")]
     pub(crate) fn queue_counts(&self) -> Arc<crate::queues::QueueCounts> {
         self.handler.queue_counts.clone()

@@ -28,8 +28,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     pub(super) fn begin_tephra_run(&mut self) {
-        let group_commit = &self.handler.group_commit;
+        let group_commit = &mut self.handler.group_commit;
         if let Some(gateway) = &mut self.tephra {
+            group_commit.admit_tephra(self.now);
             let run = (group_commit.next_pointer(), group_commit.published().outcomes());
             gateway.begin_run(group_commit.following.is_none().then_some(run), self.now);
         }

@@ -14,6 +14,8 @@
 //!   unchanged until the first new commit moves it far up.
 //! - [`Event::Invalidated`] for each open transaction. It may have committed since and its client may retry, but the
 //!   data for its conflict check is gone. So its writes are excluded too.
+//! - The [terms](seriatim_core::Terms) of that run, with the longest timeout that the log has ever seen. Stores may not
+//!   clean the excluded pointers until it has passed.
 //! - The bookmark `restored/END`, at the settled pointer of the restore point. A store that has seen pointers below `END`
 //!   still fits this sequencer, unless it was cleaned beyond that bookmark.
 //!
@@ -226,14 +228,11 @@ fn close_log<S: Storage>(log: &mut Log<S>, stamp: &Stamp) -> Result<(), StartErr
 /// The events that let a sequencer continue from `state`, although it has run beyond it.
 pub(super) fn abandon_future<Ids>(state: &Published, known: WritePointer, boot: u64, now_ms: u64) -> Vec<Event<Ids>> {
     let (first, end) = excluded(state, known, now_ms);
-    let name = StoreName::bookmark(&format!("restored/{}", end.0)).expect("20 digits fit");
-    let settled = state.clone().next_snapshot().settled();
-    let mut events = vec![
-        Event::Start { boot, first, time: state.time() },
-        Event::Window { end },
-        Event::StoreRegistered { name: name.clone(), at_ms: now_ms },
-        Event::StoreCleaned { name, bound: settled, at_ms: now_ms },
-    ];
+    let (name, settled) = (StoreName::restore_bookmark(end), state.clone().next_snapshot().settled());
+    let mut events = vec![Event::Start { boot, first, time: state.time() }, Event::Window { end }];
+    events.extend(state.abandoned_terms_events(boot, now_ms));
+    events.push(Event::StoreRegistered { name: name.clone(), at_ms: now_ms });
+    events.push(Event::StoreCleaned { name, bound: settled, at_ms: now_ms });
     events.extend(state.iter_open().map(|open| Event::Invalidated { tx: open.tx, cause: InvalidCause::Asked }));
     events
 }

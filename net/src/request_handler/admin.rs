@@ -48,7 +48,7 @@ impl<S: Storage> RequestHandler<S> {
                     StoreReply::Registered(is_new)
                 })
             }
-            StoreRequest::Remove { name } => self.group_commit.remove_store(store_name(name)).map(|ticket| {
+            StoreRequest::Remove { name } => self.group_commit.remove_store(store_name(name), now).map(|ticket| {
                 ticket.into_iter().for_each(|ticket| latest.note(ticket));
                 StoreReply::Removed(ticket.is_some())
             }),
@@ -101,6 +101,7 @@ impl<S: Storage> RequestHandler<S> {
     pub fn maintain(&mut self, now: Now) {
         self.group_commit.count(&self.counts, now);
         self.counts.waiting_commits_bytes.set(self.waiting_bytes as u64);
+        self.cleaning.update(&mut self.group_commit, &self.counts, now);
         alarms::update(&self.counts, now);
         let core = self.group_commit.core();
         self.hot_spot.sample(&self.counts, now, || core.hot_ids(now.wall_ms).into_iter().next());

@@ -9,11 +9,11 @@
 
 use std::time::Duration;
 
-use seriatim_core::{BeginError, BeginOptions, Begun, Full, Owner, Snapshot, SnapshotId, WritePointer};
+use seriatim_core::{Admitted, BeginError, BeginOptions, Begun, Full, Owner, SnapshotId, WritePointer, Writer};
 use seriatim_wal::Storage;
 use seriatim_wire::{BeginRequest, Block, Queue, reply};
 
-use super::{Handler, LogView, RequestHandler};
+use super::{Handler, LatestTicket, LogView, PendingReply, RequestHandler};
 use crate::clock::Now;
 use crate::transport::connection::{Connection, OUTPUT_BYTES_MAX, Phase};
 use crate::transport::network::ConnectionId;
@@ -27,6 +27,7 @@ pub(crate) struct WaitingBegin {
     pub connection: ConnectionId,
     pub id: u64,
     pub(super) options: BeginOptions,
+    pub(super) writer: Writer,
     pub(super) count: u32,
     pub(super) base: Option<SnapshotId>,
     pub(super) owner: Owner,
@@ -38,9 +39,14 @@ impl<L: LogView> Handler<L> {
         connection: &Connection,
         request: &BeginRequest<'_>,
         now: Now,
-    ) -> Result<Begun, BeginError> {
+    ) -> Result<Admitted, BeginError> {
         // The request was read before this point, so the snapshot that the begin loads is no older than the request.
-        self.group_commit.core().begin(now.sequencer, &request.options, request.count, self.owner(connection, request))
+        let share = (request.count, self.owner(connection, request));
+        self.group_commit.core().admit(now.sequencer, &request.options, self.writer, &[share])
+    }
+
+    pub(super) fn admit_waiting(&self, begin: &WaitingBegin, now: Now) -> Result<Admitted, BeginError> {
+        self.group_commit.core().admit(now.sequencer, &begin.options, begin.writer, &[(begin.count, begin.owner)])
     }
 
     pub(super) fn owner(&self, connection: &Connection, request: &BeginRequest<'_>) -> Owner {
@@ -68,22 +74,30 @@ impl<L: LogView> Handler<L> {
 
     pub(super) fn waiting_begin(&self, connection: &Connection, id: u64, request: &BeginRequest<'_>) -> WaitingBegin {
         let BeginRequest { options, count, base, .. } = *request;
-        WaitingBegin { connection: connection.id, id, options, count, base, owner: self.owner(connection, request) }
+        WaitingBegin {
+            connection: connection.id,
+            id,
+            options,
+            writer: self.writer,
+            count,
+            base,
+            owner: self.owner(connection, request),
+        }
     }
 
-    /// Replies at once.
+    /// Replies, at once unless the begin has to be durable first.
     pub(super) fn answer_begin(
         &mut self,
         connection: &mut Connection,
         id: u64,
         base: Option<SnapshotId>,
-        begun: Result<Begun, BeginError>,
+        admitted: Result<Admitted, BeginError>,
     ) {
-        match begun {
-            Ok(begun) => {
-                self.note_begun(&begun);
-                let block = Block { first: begun.first, count: u64::from(begun.count) };
-                self.write_begin(connection, id, block, &begun.snapshot, base);
+        match admitted {
+            Ok(admitted) => {
+                self.note_begun(&admitted.begun);
+                let block = Block { first: admitted.begun.first, count: u64::from(admitted.begun.count) };
+                self.write_begin(connection, id, block, &admitted, base);
             }
             Err(error) => {
                 self.begins += 1;
@@ -104,13 +118,24 @@ impl<L: LogView> Handler<L> {
         connection: &mut Connection,
         id: u64,
         block: Block,
-        snapshot: &Snapshot,
+        admitted: &Admitted,
         base: Option<SnapshotId>,
     ) {
         self.begins += 1;
         connection.has_begun = true;
-        self.group_commit
-            .with_base(base, snapshot, |base| reply::begin(&mut connection.output, id, block, snapshot, base));
+        let snapshot = &admitted.begun.snapshot;
+        let write = |output| {
+            self.group_commit.with_base(base, snapshot, |base| reply::begin(output, id, block, snapshot, base))
+        };
+        if admitted.awaited.is_none() {
+            return write(&mut connection.output);
+        }
+        let mut bytes = Vec::new();
+        write(&mut bytes);
+        // The flags may be those of another request by now.
+        self.defers_sync = false;
+        let cost = (bytes.len(), None);
+        self.answer_with_cost(connection, LatestTicket(admitted.awaited), PendingReply::Ready(bytes), cost);
     }
 
     /// Queues a chained begin, or returns it if its connection waits for nothing.
@@ -193,10 +218,10 @@ impl<S: Storage> RequestHandler<S> {
             Some(full) => Err(BeginError::Overloaded(full)),
             None => {
                 self.group_commit.tick(now);
-                self.group_commit.core().begin(now.sequencer, &begin.options, begin.count, begin.owner)
+                self.admit_waiting(&begin, now)
             }
         };
-        let first = begun.as_ref().ok().map(|begun| begun.first);
+        let first = begun.as_ref().ok().map(|admitted| admitted.begun.first);
         self.answer_begin(connection, begin.id, begin.base, begun);
         first
     }

@@ -2,7 +2,7 @@
 //!
 //! They rewrite a request, falsify its answers, or send a held reply early.
 
-use seriatim_core::{CommitError, Kind, Status, WritePointer};
+use seriatim_core::{Admitted, CommitError, Kind, Status, WritePointer};
 use seriatim_wal::Storage;
 use seriatim_wire::{BeginRequest, Block, CommitItems, Frames, Op, Pointers, Request, StoreRequest, reply, request};
 
@@ -124,13 +124,11 @@ impl<S: Storage> RequestHandler<S> {
         if bugs.on.wrong_base && request.base.is_some_and(|base| self.group_commit.recent(base).is_some()) {
             request.base = Some(self.group_commit.oldest_snapshot());
         }
-        let begun = self.begin(connection, &request, now).map(bugs.begun);
-        let (start, ticket) = (connection.output.len(), begun.as_ref().ok().map(|begun| begun.ticket));
+        let begun = self.begin(connection, &request, now).map(|Admitted { begun, awaited }| {
+            let awaited = if bugs.on.begin_waits { Some(begun.ticket) } else { awaited };
+            Admitted { begun: (bugs.begun)(begun), awaited: awaited.filter(|_| !bugs.on.long_begin_unlogged) }
+        });
         self.answer_begin(connection, id, request.base, begun);
-        if bugs.on.begin_waits {
-            let reply = PendingReply::Ready(connection.output.split_off(start));
-            self.answer(connection, LatestTicket(ticket), reply);
-        }
     }
 
     fn report_statuses(&self, connection: &mut Connection, op: Op, id: u64, all: Pointers<'_>, on: &BugFlags) {

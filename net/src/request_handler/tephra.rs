@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use seriatim_core::{
     Advice, BeginError, BeginOptions, ChangeSet, Changes, Checkpointing, CommitError, Decision, Full, Kind, Owner,
-    Status, Submission, WritePointer,
+    Status, Submission, WritePointer, Writer,
 };
 use seriatim_tephra::{Call, Envelope, Keys, REPLY_BYTES_MAX, Reply, Start, Transaction};
 use seriatim_wal::Storage;
@@ -186,8 +186,8 @@ impl<S: Storage> RequestHandler<S> {
         let options = BeginOptions { kind: start.kind, timeout_ms, deferred: false, detached: true };
         let core = self.group_commit.core();
         let owner = Owner { session: 0, label: core.label_id(&String::from_utf8_lossy(client)) };
-        let begun = match core.begin(context.now.sequencer, &options, 1, owner) {
-            Ok(begun) => begun,
+        let begun = match core.admit(context.now.sequencer, &options, Writer::Tephra, &[(1, owner)]) {
+            Ok(admitted) => admitted.begun,
             Err(error) => {
                 self.counts.begins_refused.add(1);
                 return match error {

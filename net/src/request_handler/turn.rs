@@ -254,28 +254,24 @@ impl<L: LogView> Handler<L> {
         if !due.is_empty() {
             self.group_commit.core().tick(now.wall_ms);
         }
-        for alike in due.chunk_by(|one, next| one.options == next.options) {
+        for alike in due.chunk_by(|one, next| (one.options, one.writer) == (next.options, next.writer)) {
             shares.clear();
             shares.extend(alike.iter().map(|begin| (begin.count, begin.owner)));
-            let Ok(begun) = self.group_commit.core().begin_bulk(now.sequencer, &alike[0].options, shares) else {
+            let Ok(admitted) =
+                self.group_commit.core().admit(now.sequencer, &alike[0].options, alike[0].writer, shares)
+            else {
                 for begin in alike {
-                    let begun = self.group_commit.core().begin(now.sequencer, &begin.options, begin.count, begin.owner);
+                    let begun = self.admit_waiting(begin, now);
                     self.answer_begin(connection_of(connections, begin.connection), begin.id, begin.base, begun);
                 }
                 continue;
             };
-            self.note_begun(&begun);
-            let mut first = begun.first;
+            self.note_begun(&admitted.begun);
+            let mut first = admitted.begun.first;
             for begin in alike {
                 let block = Block { first, count: begin.count.into() };
                 first = WritePointer(first.0 + block.count);
-                self.write_begin(
-                    connection_of(connections, begin.connection),
-                    begin.id,
-                    block,
-                    &begun.snapshot,
-                    begin.base,
-                );
+                self.write_begin(connection_of(connections, begin.connection), begin.id, block, &admitted, begin.base);
             }
         }
         due.clear();

@@ -451,6 +451,31 @@ impl<P: BugHooks> Harness<P> {
         bounds
     }
 
+    /// Registers a store if necessary, commits a transaction, and acknowledges the clean bound.
+    pub fn clean(&mut self, client: ConnectionId, name: &str) {
+        self.ask_store(client, StoreRequest::Register { name });
+        let tx = self.begin_registered(client, BeginOptions::default());
+        self.commit(client, tx, &[]).expect("it commits");
+        let bound = self.clean_bound(client).clean;
+        assert_eq!(self.ask_store(client, StoreRequest::Cleaned { name, bound }), StoreReply::Cleaned(Ok(())));
+    }
+
+    /// Begins a transaction whose stores are registered.
+    pub fn begin_registered(&mut self, connection: ConnectionId, options: BeginOptions) -> WritePointer {
+        let begin = BeginRequest { options, count: 1, base: None, label: None };
+        let id = self.send(connection, |out, id| request::registered(out, |out| request::begin(out, id, &begin)));
+        self.turn();
+        self.begun(connection, id).expect("a reply")
+    }
+
+    /// The pointer in the reply to a begin, if the server has sent it.
+    pub fn begun(&mut self, connection: ConnectionId, id: u64) -> Option<WritePointer> {
+        self.reply(connection, id, |reply| match reply {
+            Reply::Begin(Ok((block, _))) => block.first,
+            other => panic!("{other:?}"),
+        })
+    }
+
     pub fn pruning(&mut self, client: ConnectionId) -> PruneReport {
         let StoreReply::Pruning(report) = self.ask_store(client, StoreRequest::Pruning) else { panic!() };
         *report

@@ -257,3 +257,30 @@ fn only_the_leader_serves_and_its_successor_knows_all() {
     cluster.pass_ms(4_000);
     assert!(cluster.members[1].is_closed(client) && cluster.members[1].answer(client).is_none());
 }
+
+#[test]
+fn cleaning_other_stores_never_forgets_tephras_invalid() {
+    let machine = Machine::new();
+    let (mut server, client) = gateway(&machine);
+    let native = server.connect(7);
+    let (other, _) = server.begin(native);
+    server.settle_down();
+    server.clock_only(Duration::from_millis(5));
+    let tx = WritePointer(server.invalidated(client) as u64);
+    let invalid_after_cleaning = |server: &mut Harness| {
+        let native = server.connect(7);
+        server.clock_only(Duration::from_secs(400));
+        server.settle_down();
+        server.clean(native, "by hand");
+        let invalid = server.snapshot(native).invalid.clone();
+        (invalid.contains(other), invalid.contains(tx))
+    };
+    assert_eq!(invalid_after_cleaning(&mut server), (false, true));
+    drop(server);
+    // Without the listener.
+    let mut server = machine.start();
+    assert_eq!(invalid_after_cleaning(&mut server), (false, true));
+    let operator = server.connect(8);
+    server.ask_store(operator, seriatim_wire::StoreRequest::Remove { name: "tephra clients" });
+    assert_eq!(server.pruning(operator).invalid, 0);
+}

@@ -140,7 +140,8 @@ impl Cluster {
         }
         let process_time = member.clock.process_time().clone();
         process_time.advance_to(now);
-        let network = SimNetwork::new(process_time.clone(), self.rng.fork(), member.disk.clone());
+        let mut network = SimNetwork::new(process_time.clone(), self.rng.fork(), member.disk.clone());
+        network.short_timeout_ms = self.knobs.options.limits.short_timeout_ms;
         let mut options = self.knobs.options.clone();
         if let Some(cluster) = &mut options.cluster {
             cluster.birth = member.start_as;

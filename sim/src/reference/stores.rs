@@ -60,6 +60,9 @@ impl Reference {
     /// Validates and applies a store event or a truncation.
     pub(super) fn maintenance_event(&mut self, event: &Event<IdBytes<'_>>, effects: &mut GroupEffects) -> CheckResult {
         match event {
+            // The sequencer's own bookmarks. Every store here is registered by hand, so they hold nothing.
+            Event::StoreRegistered { name, .. } | Event::StoreCleaned { name, .. } | Event::StoreRemoved { name }
+                if name.is_reserved() => {}
             Event::TruncateBefore { bound } => {
                 let was_asked = self.maintenance.asked_before.contains(bound);
                 ensure(was_asked, invariants::ROLLED_BACK, || {

@@ -9,7 +9,7 @@ use crate::job::Stage;
 use crate::knobs::JobKind;
 use crate::probes::Probe;
 use crate::recorder::Observed;
-use crate::reference::Write;
+use crate::reference::{TxState, Write};
 use crate::store::range_id;
 use crate::violation::{CheckResult, ensure, violation};
 use crate::world::{Phase, World};
@@ -36,9 +36,14 @@ impl World {
                 let requested_us = self.worker(client, worker).requested_us;
                 let limits = &self.knobs.options.limits;
                 let (short_ms, long_ms) = (limits.short_timeout_ms, limits.long_timeout_ms);
+                let is_logged = self.reference.tx_state(tx) != Some(TxState::Issued);
                 let job = self.job(client, worker);
                 let usual_ms = if job.options.kind == Kind::Long { long_ms } else { short_ms };
                 let timeout_ms = job.options.timeout_ms.unwrap_or(usual_ms);
+                // After a crash the clean bound allows only for the default timeout.
+                ensure(is_logged || timeout_ms <= short_ms, invariants::CLEAN, || {
+                    format!("{tx} may write for {timeout_ms} ms, but its begin is not durable")
+                })?;
                 job.writes_to_us = requested_us + timeout_ms.saturating_sub(DEADLINE_MARGIN_MS) * 1_000;
                 if !matches!(job.kind, JobKind::Bulk | JobKind::Late) {
                     let observed = Observed::new(&snapshot, job.is_serializable, (requested_us, now));

@@ -3,8 +3,8 @@
 
     alarms.py --seriatim target/debug/seriatim
 
-Starts servers with a panic, a full disk, a hung disk, a lost quorum and an expired certificate, and opens each page in
-Chromium. The full disk needs root and a loop device; without root it is reported as skipped.
+Starts servers with a panic, a full disk, a hung disk, a lost quorum, an expired certificate and an uncleaned store, and opens
+each page in Chromium. The full disk needs root and a loop device; without root it is reported as skipped.
 """
 
 from __future__ import annotations
@@ -67,6 +67,9 @@ def expect(browser: Browser, server: Server, alarm: str) -> None:
     browser.call("POST", "/url", {"url": f"http://{server.admin}/"})
     shown = 'return document.querySelector("#alarms").textContent.toLowerCase()'
     wait_for(f"{what!r} on the page", lambda: what.lower() in browser.run(shown))
+    if alarm == "store_not_cleaned":
+        panel = 'return document.querySelector("#cleaning").textContent'
+        wait_for("the store and its remedy in the panel", lambda: "orders: run its cleaner" in browser.run(panel))
     print(f"ok      {alarm}: {what}")
 
 
@@ -142,12 +145,20 @@ def certificate(binary: str, directory: Path, stack: ExitStack) -> Server:
     return Server(binary, directory, "certificate", *files)
 
 
+def uncleaned_store(binary: str, directory: Path, stack: ExitStack) -> Server:
+    server = Server(binary, directory, "uncleaned", "--dev", "--cleaning-alarm-secs", "1")
+    subprocess.run([binary, "store", "register", "orders", "--addr", server.client], capture_output=True, check=True)
+    urllib.request.urlopen(f"http://{server.admin}/readyz?write=1", timeout=10).close()
+    return server
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seriatim", required=True, help="the program")
     binary = str(Path(parser.parse_args().seriatim).resolve())
     cases = {"panicked": panic, "certificate_expired": certificate, "no_quorum": lost_quorum, "disk_full": full_disk}
     cases["disk_stalled"] = hung_disk
+    cases["store_not_cleaned"] = uncleaned_store
     if os.geteuid() != 0:
         print("skipped: the full disk needs root")
         del cases["disk_full"]

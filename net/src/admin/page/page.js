@@ -297,6 +297,11 @@ const MEMBERS = {
   ],
 };
 
+const STORES = {
+  key: ({ name }) => name,
+  texts: ({ name, uncleaned_ms }) => [name, uncleaned_ms > 0 ? span(uncleaned_ms) : "–"],
+};
+
 /** Shows a range if the count may be too high by more than 5 %. */
 function atMost(count, overestimate) {
   const [least, greatest] = [count - overestimate, count].map((value) => value.toLocaleString("en"));
@@ -389,6 +394,18 @@ function showCluster(cluster) {
   fillTable(byId("cluster"), cluster.members, MEMBERS);
 }
 
+/** The stores that have been uncleaned longest, and the remedy for the first while that is an alarm. */
+function showCleaning({ cleaning, cluster, alarms }) {
+  const follows = cluster && !cluster.leads;
+  const held = (name, ms) => (ms > 0 ? `${name} bound held for ${span(ms)}` : `${name} bound not held`);
+  const bounds = `${held("clean", cleaning.clean_bound_held_ms)}, ${held("visibility", cleaning.visibility_bound_held_ms)}`;
+  setText(byId("bounds"), follows ? "" : bounds);
+  const none = follows ? "Only the leader reports on cleaning." : "No store is registered: no invalid transaction is forgotten.";
+  showList(byId("cleaning"), cleaning.stores, STORES, none);
+  const slowest = alarms.some(({ name }) => name === "store_not_cleaned") && cleaning.stores[0];
+  setText(byId("remedy"), slowest ? `${slowest.name}: ${slowest.next}` : "");
+}
+
 /** A failed poll adds an empty data point: a gap in every line. */
 function showMoment(moment) {
   const now = Date.now() / 1000;
@@ -433,6 +450,7 @@ function showStatus(status) {
   showFacts(status);
   showAlarms(status.alarms);
   showCluster(status.cluster);
+  showCleaning(status);
   byId("abort-token").hidden = !status.asks_for_tokens;
   showMoment(measure(before, status));
   before = status;

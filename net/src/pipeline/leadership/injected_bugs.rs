@@ -66,7 +66,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 self.now = self.times.look(&self.clock);
                 let boot = group_commit.random().max(1);
                 let mark = StartMark::new(&group_commit.published, boot, self.now);
-                let mut events = mark.events(self.now);
+                let mut events = mark.events(&group_commit.published, &cluster.options, self.now);
                 events.insert(0, Event::Stop { next: mark.first });
                 if group_commit.prepare_events(&events, self.now)? {
                     cluster.role = Role::TakingOver(mark, term);
