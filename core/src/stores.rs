@@ -79,6 +79,20 @@ impl StoreName {
         self.0.starts_with(OWN_PREFIX)
     }
 
+    /// The name under which only the sequencer's run `boot` raises this bookmark. Any other run refuses the report.
+    ///
+    /// # Errors
+    /// If the name has more than 47 bytes.
+    pub fn in_run(&self, boot: u64) -> Result<StoreName, StoreNameError> {
+        StoreName::new(&format!("{}\0{boot:016x}", self.0))
+    }
+
+    /// The bookmark and the run in a name from [`StoreName::in_run`].
+    pub fn split_run(&self) -> Option<(StoreName, u64)> {
+        let (text, boot) = self.bookmark_text()?.split_once('\0')?;
+        Some((StoreName::bookmark(text).ok()?, u64::from_str_radix(boot, 16).ok()?))
+    }
+
     /// The bookmark that marks this store as another name of a `seriatim-kv` database. Such a store stands for no other
     /// writer.
     pub fn alias_bookmark(&self) -> StoreName {

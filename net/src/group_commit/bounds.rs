@@ -268,6 +268,10 @@ impl<S: Storage> GroupCommit<S> {
         now: Now,
     ) -> Result<Result<Ticket, StoreRefusal>, Full> {
         let GroupCommit { published, bounds, .. } = self;
+        let (name, run) = name.split_run().unwrap_or((name, published.boot()));
+        if run != published.boot() {
+            return Ok(Err(StoreRefusal::NotHandedOut { bound, greatest: WritePointer(0) }));
+        }
         if published.stores().get(name.as_str()).is_none() || name.is_reserved() {
             return Ok(Err(StoreRefusal::Unknown));
         }
