@@ -130,7 +130,9 @@ impl Embedded {
     /// # Errors
     /// If the limits contradict each other.
     pub fn in_memory(options: &Options) -> Result<Embedded, StartError> {
-        Embedded::over(Box::new(MemoryStorage::new()), options).map(|(embedded, _)| embedded)
+        // A random seed gives each its own sequencer ID, by which stores tell sequencers apart.
+        let storage = MemoryStorage::with_seed(u64::from_le_bytes(crate::peers::random()));
+        Embedded::over(Box::new(storage), options).map(|(embedded, _)| embedded)
     }
 
     /// Opens a sequencer over any storage, and also returns the recovery report.
