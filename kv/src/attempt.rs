@@ -10,27 +10,33 @@ use std::time::{Duration, Instant};
 use seriatim_core::{BeginOptions, ChangeId, SHORT_TIMEOUT_MS_DEFAULT, Snapshot, WritePointer};
 
 use crate::backend::Backend;
-use crate::coordinator::BeginFailure;
 use crate::error::Error;
 use crate::finish::Open;
 use crate::hot_keys::CallSite;
-use crate::read::Lifetime;
+use crate::read::{Holder, Lifetime};
 use crate::row;
 
 /// What a transaction reads from and writes under.
-pub(crate) struct Started {
-    pub tx: WritePointer,
+pub(crate) struct Started<'a> {
+    pub holder: Holder<'a>,
     pub snapshot: Arc<Snapshot>,
-    pub lifetime: Lifetime,
+    taken: Instant,
+    age_max: Duration,
+}
+
+impl Started<'_> {
+    pub fn lifetime(&self) -> Lifetime<'_> {
+        Lifetime { taken: self.taken, age_max: self.age_max, holder: Some(&self.holder) }
+    }
 }
 
 /// The source of a [`Tx`](crate::Tx)'s transaction.
 pub(crate) trait Source: Sync {
     /// The transaction, which no longer changes after this call.
-    fn started(&self) -> &Started;
+    fn started(&self) -> &Started<'_>;
 
     /// As [`Source::started`], for a read of this row.
-    fn started_for(&self, row: &[u8]) -> &Started;
+    fn started_for(&self, row: &[u8]) -> &Started<'_>;
 }
 
 /// How the attempts of one run begin.
@@ -44,16 +50,16 @@ pub(crate) struct Beginning<'a> {
 
 pub(crate) struct Attempt<'a> {
     beginning: Beginning<'a>,
-    first: Started,
-    queued: OnceLock<Started>,
+    first: Started<'a>,
+    queued: OnceLock<Started<'a>>,
     /// Relaxed: only the closure's thread uses it.
     is_fixed: AtomicBool,
     /// The guard of the current transaction, or why there is none.
-    open: Mutex<Result<Open<'a>, BeginFailure>>,
+    open: Mutex<Result<Open<'a>, Error>>,
 }
 
 impl<'a> Beginning<'a> {
-    pub fn attempt(self, queue: Option<ChangeId>) -> Result<Attempt<'a>, BeginFailure> {
+    pub fn attempt(self, queue: Option<ChangeId>) -> Result<Attempt<'a>, Error> {
         let (first, open) = self.begin(queue, None)?;
         Ok(Attempt {
             beginning: self,
@@ -64,7 +70,7 @@ impl<'a> Beginning<'a> {
         })
     }
 
-    fn begin(self, queue: Option<ChangeId>, unused: Option<WritePointer>) -> Result<(Started, Open<'a>), BeginFailure> {
+    fn begin(self, queue: Option<ChangeId>, unused: Option<WritePointer>) -> Result<(Started<'a>, Open<'a>), Error> {
         let (coordinator, options) = (&*self.backend.coordinator, self.options);
         let timeout = Duration::from_millis(options.timeout_ms.unwrap_or(SHORT_TIMEOUT_MS_DEFAULT));
         // Taken before the begin is sent, so that the client times out no later than the sequencer.
@@ -76,9 +82,10 @@ impl<'a> Beginning<'a> {
         };
         // From here on an error or a panic ends the transaction.
         let open = Open::new(coordinator, begun.tx, taken, timeout);
-        // Versions are kept while the transaction is open, and in any case for the maximum snapshot age.
-        let lifetime = Lifetime { taken, age_max: timeout.max(coordinator.snapshot_age_max()) };
-        Ok((Started { tx: begun.tx, snapshot: begun.snapshot, lifetime }, open))
+        let age_max = coordinator.snapshot_age_max();
+        self.backend.store.admit(&begun.snapshot, taken)?;
+        let holder = Holder { coordinator, tx: begun.tx, timeout, has_doubtful_read: false.into() };
+        Ok((Started { holder, snapshot: begun.snapshot, taken, age_max }, open))
     }
 }
 
@@ -90,14 +97,22 @@ impl<'a> Attempt<'a> {
 
     /// The transaction to finish.
     pub fn into_open(self) -> Result<Open<'a>, Error> {
-        Ok(self.open.into_inner().unwrap_or_else(PoisonError::into_inner)?)
+        self.open.into_inner().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The error to return for the closure's. One that may rest on a read of collected versions is not the user's to handle.
+    pub fn fail(self, error: Error) -> Error {
+        if !self.started().holder.has_doubtful_read.load(Ordering::Relaxed) || error.is_retryable() {
+            return error;
+        }
+        self.into_open().and_then(|mut open| open.confirm_snapshot()).err().unwrap_or(error)
     }
 
     fn move_to_queue(&self, id: ChangeId) {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(first) = open.as_mut().ok().filter(|first| first.check_process().is_ok()) else { return };
         // After a failure the closure goes on with the first snapshot, and the attempt fails when it returns.
-        *open = self.beginning.begin(Some(id), Some(self.first.tx)).map(|(started, next)| {
+        *open = self.beginning.begin(Some(id), Some(self.first.holder.tx)).map(|(started, next)| {
             first.set_ended();
             self.queued.get_or_init(|| started);
             next
@@ -106,12 +121,12 @@ impl<'a> Attempt<'a> {
 }
 
 impl Source for Attempt<'_> {
-    fn started(&self) -> &Started {
+    fn started(&self) -> &Started<'_> {
         self.is_fixed.store(true, Ordering::Relaxed);
         self.queued.get().unwrap_or(&self.first)
     }
 
-    fn started_for(&self, row: &[u8]) -> &Started {
+    fn started_for(&self, row: &[u8]) -> &Started<'_> {
         let Beginning { backend, site, .. } = self.beginning;
         if !self.is_fixed.load(Ordering::Relaxed)
             && let Some(id) = backend.hot_keys.find(site, || row::change_id(row))

@@ -4,23 +4,28 @@
 //!
 //! 1. Read the bounds, then take a snapshot. It lists every invalid transaction up to the clean bound, and no client
 //!    can still write under a pointer up to that bound.
-//! 2. Remove versions. Remove a tombstone only after the removal of the versions below it is durable, and an add only
+//! 2. Note the visibility bound in each store, so that a sequencer that is restored to an earlier point refuses it.
+//! 3. Remove versions. Remove a tombstone only after the removal of the versions below it is durable, and an add only
 //!    after its fold is.
-//! 3. Flush, then report to the sequencer. Snapshots stop excluding what every registered store has cleaned, so a
+//! 4. Flush, and note the clean bound in each store, so that a copy that still has the versions is refused.
+//! 5. Report to the sequencer. Snapshots stop excluding what every registered store has cleaned, so a
 //!    version that came back after a power failure would look committed.
 //!
 //! A pass may be interrupted, repeated, or run by several clients at once: it removes nothing that a reader needs, and
 //! removals are idempotent.
 
+use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-use seriatim_core::{BeginOptions, CleanBound, Snapshot, StoreName, WritePointer};
+use seriatim_core::{CleanBound, Snapshot, StoreName, WritePointer};
 
-use crate::coordinator::Coordinator;
+use crate::coordinator::registry::Entries;
 use crate::counter::rows::key_row;
 use crate::error::Error;
+use crate::identity::records::Field;
 use crate::read::{Lifetime, Reader};
 use crate::row::Table;
+use crate::shards::Shards;
 use crate::store::{DynStore, PageLimits, RowVersion, StoreError, Version};
 
 /// Rows read at once, and versions of each.
@@ -33,7 +38,7 @@ const END: [u8; 1] = [0xff];
 /// The result of one cleaning pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Cleaned {
-    /// The bounds that the pass used and reported.
+    /// The bounds that the pass used and reported; 0 if it was stopped before its end.
     pub bounds: CleanBound,
     /// Rows examined.
     pub rows: u64,
@@ -43,29 +48,51 @@ pub struct Cleaned {
     pub outdated: u64,
 }
 
-/// One pass; see [`Db::clean_with`](crate::Db::clean_with).
+/// One pass; see [`Db::clean_pass`](crate::Db::clean_pass). It also reports under `alias`.
 pub(crate) fn clean(
-    store: &dyn DynStore,
-    coordinator: &dyn Coordinator,
-    name: &StoreName,
+    store: &Shards,
+    alias: Option<&StoreName>,
     expiring: &[Table],
+    progress: &mut dyn FnMut(&Cleaned) -> ControlFlow<()>,
 ) -> Result<Cleaned, Error> {
-    coordinator.register_store(name)?;
+    let coordinator = store.sequencer();
+    let registration = &store.establish()?.registration;
+    store.all().iter().try_for_each(|shard| shard.verify().map(drop))?;
+    if let Some(alias) = alias {
+        if Entries::of(coordinator).map_err(Error::Transport)?.is_some() {
+            // Otherwise the name would count as a promise to clean up after other writers.
+            coordinator.register_store(&alias.alias_bookmark())?;
+        }
+        coordinator.register_store(alias)?;
+    }
     // The bounds stop at the newest ended transaction. Ending a new one moves them past the latest invalid
     // transactions.
-    let newest = coordinator.begin(BeginOptions { deferred: true, ..BeginOptions::default() })?;
-    coordinator.abort(newest.tx).map_err(Error::Transport)?;
+    let newest = store.new_pointer()?;
     let bounds = coordinator.clean_bound().map_err(Error::Transport)?;
-    let snapshot = coordinator.snapshot().map_err(Error::Transport)?;
+    let (taken, snapshot) = (Instant::now(), coordinator.snapshot().map_err(Error::Transport)?);
+    store.admit(&snapshot, taken)?;
+    expiring.iter().try_for_each(|table| store.check_kind(table, &snapshot).map(drop))?;
+    for shard in store.all() {
+        shard.stamp(newest, coordinator)?;
+        shard.note(Field::Collected, bounds.visible)?;
+    }
 
     let cleaned = Cleaned { bounds, ..Cleaned::default() };
     let mut pass = Pass { store, snapshot: &snapshot, expiring, cleaned, folded: None, must_flush: false };
     let mut next = Some(Vec::new());
     while let Some(start) = next {
+        store.keep_following()?;
         next = pass.clean_page(&start)?;
+        if progress(&pass.cleaned).is_break() && next.is_some() {
+            return Ok(Cleaned { bounds: CleanBound::default(), ..pass.cleaned });
+        }
     }
     store.flush()?;
-    coordinator.store_cleaned(name, bounds.clean)?;
+    for shard in store.all() {
+        shard.note(Field::Cleaned, bounds.clean)?;
+        shard.stamp(newest, coordinator)?;
+    }
+    alias.into_iter().chain([registration]).try_for_each(|name| coordinator.store_cleaned(name, bounds.clean))?;
     Ok(pass.cleaned)
 }
 
@@ -142,7 +169,7 @@ impl Pass<'_> {
         if self.folded.as_ref().is_some_and(|(last, _)| *last == counter) {
             return Ok(false);
         }
-        let lifetime = Lifetime { taken: Instant::now(), age_max: Duration::MAX };
+        let lifetime = Lifetime { taken: Instant::now(), age_max: Duration::MAX, holder: None };
         let up_to = Reader { store: self.store, snapshot: self.snapshot, lifetime }
             .fold(&counter, self.cleaned.bounds.visible)?;
         self.folded = Some((counter, up_to));

@@ -4,6 +4,7 @@
 mod client;
 #[cfg(feature = "embedded")]
 mod embedded;
+pub(crate) mod registry;
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use seriatim_core::{
 
 use seriatim_wire::BatchInfo;
 
+use self::registry::Registry;
 use crate::box_error::BoxError;
 
 /// The default lifetime of a view: 60 s. After that its versions may be collected.
@@ -156,6 +158,12 @@ pub trait Coordinator: Send + Sync + 'static {
     /// # Errors
     /// If the report was refused or not answered. An unanswered report may have arrived.
     fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), StoreFailure>;
+
+    /// The sequencer's ID and registry. A coordinator that wraps another should return that one's. With the default, `None`, a
+    /// database still refuses another sequencer and another list of shards, but not an older copy of either side.
+    fn registry_access(&self) -> Option<Registry<'_>> {
+        None
+    }
 }
 
 fn no_batches() -> TransportError {
@@ -309,5 +317,9 @@ impl<C: Coordinator> Coordinator for Arc<C> {
 
     fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), StoreFailure> {
         (**self).store_cleaned(name, bound)
+    }
+
+    fn registry_access(&self) -> Option<Registry<'_>> {
+        (**self).registry_access()
     }
 }

@@ -1,5 +1,6 @@
 //! A database: a store and a sequencer, and transactions over both.
 
+use std::ops::ControlFlow;
 use std::panic::Location;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 use std::path::Path;
@@ -20,12 +21,13 @@ use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::finish::{Open, finish};
 use crate::hot_keys::HotKeys;
+use crate::identity::{Identity, StoreIdentity};
 use crate::options::RunOptions;
 use crate::read::Lifetime;
 use crate::recorded::{Replayed, StoreBackoff, record, replay};
 use crate::row::Table;
 use crate::shards::Shards;
-use crate::store::{AnyStore, DynStore};
+use crate::store::AnyStore;
 use crate::tx::{Touched, Tx};
 use crate::view::View;
 
@@ -55,13 +57,16 @@ pub struct Done<T> {
 }
 
 impl Db {
-    /// A database over a store and a sequencer. All writers of the store must use the same sequencer.
+    /// A database over a store and a sequencer.
+    ///
+    /// The first write records the sequencer in the store, and registers the store with it. From then on, a use with another
+    /// sequencer, or with an older copy of either, fails with [`Error::Mismatch`]. [`Db::verify`] checks that at once.
     pub fn new<C: Coordinator>(store: impl Into<AnyStore>, coordinator: C) -> Db {
-        Db::over(Shards::one(store.into()), coordinator)
+        Db::over(coordinator, |sequencer| Shards::one(store.into(), sequencer))
     }
 
-    /// A database sharded over several stores. Every client must list all stores under the same names, because the
-    /// names and the key determine a row's shard. To mix kinds of stores, convert each to an [`AnyStore`].
+    /// A database sharded over several stores. The names and the key determine a row's shard, so
+    /// each store records them, and another list fails with [`Error::Mismatch`]. To mix kinds of stores, convert each to an [`AnyStore`].
     ///
     /// # Panics
     /// If there is no store, or two have the same name.
@@ -70,12 +75,14 @@ impl Db {
         coordinator: C,
     ) -> Db {
         let shards = shards.into_iter().map(|(name, store)| (name, store.into()));
-        Db::over(Shards::new(shards.collect()), coordinator)
+        Db::over(coordinator, |sequencer| Shards::new(shards.collect(), sequencer))
     }
 
-    fn over<C: Coordinator>(store: Shards, coordinator: C) -> Db {
+    fn over(coordinator: impl Coordinator, shards: impl FnOnce(Arc<dyn Coordinator>) -> Shards) -> Db {
+        let coordinator: Arc<dyn Coordinator> = Arc::new(coordinator);
+        let store = shards(Arc::clone(&coordinator));
         let (backoff, hot_keys) = (StoreBackoff::default(), HotKeys::default());
-        Db { backend: Arc::new(Backend { store, coordinator: Box::new(coordinator), backoff, hot_keys }), label: None }
+        Db { backend: Arc::new(Backend { store, coordinator, backoff, hot_keys }), label: None }
     }
 
     /// Opens an embedded database: a fjall store in `store` and a durable sequencer in `log`, below `directory`.
@@ -91,7 +98,9 @@ impl Db {
         let directory = directory.as_ref();
         let failed = |source: BoxError| Error::Open { directory: directory.to_path_buf(), source };
         let (store, sequencer) = crate::store::fjall::open_database(directory).map_err(failed)?;
-        Ok(Db::new(store, sequencer))
+        let db = Db::new(store, sequencer);
+        db.snapshot().map_err(|error| failed(error.into()))?;
+        Ok(db)
     }
 
     /// A database in memory, with a sequencer in this process: for tests and first steps. Nothing survives it.
@@ -154,9 +163,12 @@ impl Db {
         loop {
             attempts += 1;
             let mut was_queued = queue.is_some();
-            let result = beginning.attempt(queue).map_err(Error::from).and_then(|attempt| {
-                let mut tx = Tx::new(self.store(), &attempt, options.isolation);
-                let (value, touched) = (closure(&mut tx)?, tx.into_touched());
+            let result = beginning.attempt(queue).and_then(|attempt| {
+                let mut tx = Tx::new(&backend.store, &attempt, options.isolation);
+                let (value, touched) = match closure(&mut tx) {
+                    Ok(value) => (value, tx.into_touched()?),
+                    Err(error) => return Err(attempt.fail(error)),
+                };
                 was_queued |= attempt.has_moved();
                 self.commit(attempt.into_open()?, value, touched, &options)
             });
@@ -180,23 +192,22 @@ impl Db {
     /// A read-only view of everything committed so far.
     ///
     /// # Errors
-    /// If the sequencer does not answer.
+    /// If the sequencer does not answer, or does not [belong](Error::Mismatch) to the stores.
     pub fn snapshot(&self) -> Result<View, Error> {
         let taken = Instant::now();
         let snapshot = self.backend.coordinator.snapshot().map_err(Error::Transport)?;
-        let lifetime = Lifetime { taken, age_max: self.backend.coordinator.snapshot_age_max() };
+        let lifetime = Lifetime { taken, age_max: self.backend.coordinator.snapshot_age_max(), holder: None };
+        self.backend.store.admit(&snapshot, taken)?;
         Ok(View::new(Arc::clone(&self.backend), snapshot, lifetime))
     }
 
     /// Collects garbage in one pass: versions of invalid transactions that can no longer write, and old versions and
     /// tombstones that no reader needs. It also folds the [adds](Tx::add) that all readers see into one version. The pass
-    /// reads every version once, while transactions and views continue. It registers the store as `name` and reports its
-    /// progress. The sequencer then forgets an invalid transaction only when every registered store has cleaned it.
+    /// reads every version once, while transactions and views continue. The sequencer forgets an invalid transaction only when every
+    /// database has reported that it has cleaned it.
     ///
-    /// All clients must use the same name for a store. If the sequencer has other stores, clean a new store once right
-    /// away: until it is registered, the sequencer does not wait for it. The report relies on
-    /// [`Store::flush`](crate::Store::flush). If that does not survive a power failure, versions of forgotten
-    /// transactions can come back.
+    /// A database registers itself, and the pass reports for it. It also registers `name` and reports under that, as earlier
+    /// releases did. The report relies on [`Store::flush`](crate::Store::flush).
     ///
     /// # Errors
     /// If the store fails, or the sequencer does not answer or has too many registered stores. Completed removals stay;
@@ -211,7 +222,16 @@ impl Db {
     /// # Errors
     /// As for [`Db::clean`].
     pub fn clean_with(&self, name: &StoreName, expiring: &[Table]) -> Result<Cleaned, Error> {
-        clean(self.store(), &*self.backend.coordinator, name, expiring)
+        clean(&self.backend.store, Some(name), expiring, &mut |_| ControlFlow::Continue(()))
+    }
+
+    /// As [`Db::clean`], without a further name. It also removes expired values, by the stored times to live. `progress` is called
+    /// after each page of rows, and can stop the pass, which then reports nothing to the sequencer.
+    ///
+    /// # Errors
+    /// As for [`Db::clean`].
+    pub fn clean_pass(&self, progress: &mut dyn FnMut(&Cleaned) -> ControlFlow<()>) -> Result<Cleaned, Error> {
+        clean(&self.backend.store, None, &self.tables()?, progress)
     }
 
     /// Applies pending [atomic batches](RunOptions::recorded) of any client to these stores, as many as one lease
@@ -219,13 +239,63 @@ impl Db {
     /// so that it does not delay the others.
     ///
     /// # Errors
-    /// If the sequencer does not answer. A store's failure is no error: the batch is offered again later.
+    /// If the sequencer does not answer, or a store does not [belong](Error::Mismatch) to it. A store's failure is no error: the
+    /// batch is offered again later. A batch whose keys are no rows of tables is quarantined.
     pub fn replay(&self) -> Result<Replayed, Error> {
         replay(&self.backend.store, &*self.backend.coordinator, &self.backend.backoff)
     }
 
-    fn store(&self) -> &dyn DynStore {
-        &self.backend.store
+    /// Checks now that all stores and the sequencer belong together. Empty stores become a new database, and those of an earlier
+    /// release are adopted. Every transaction checks this too; a program can call it at its start to fail early.
+    ///
+    /// # Errors
+    /// [`Error::Mismatch`], or if a store or the sequencer does not answer.
+    pub fn verify(&self) -> Result<Identity, Error> {
+        self.backend.store.verify(true).cloned()
+    }
+
+    /// The identity record of each store, by the name under which it is listed. Checks and changes nothing.
+    ///
+    /// # Errors
+    /// If a store does not answer, or its record cannot be read.
+    pub fn identities(&self) -> Result<Vec<(StoreName, Option<StoreIdentity>)>, Error> {
+        self.backend.store.all().iter().map(|shard| Ok((shard.name.clone(), shard.record()?))).collect()
+    }
+
+    /// Binds the stores, as they are, to this sequencer and this list of shards. It overrides every [`Mismatch`](crate::Mismatch)
+    /// and repairs none: keys may be absent afterwards, and writes that never committed may be visible.
+    ///
+    /// # Errors
+    /// If a store or the sequencer fails; call it again.
+    pub fn attach(&self) -> Result<Identity, Error> {
+        self.backend.store.attach().cloned()
+    }
+
+    /// Marks the stores as incomplete, so that every client refuses them until [`Db::attach`].
+    ///
+    /// # Errors
+    /// If a store fails; call it again.
+    pub fn detach(&self) -> Result<(), Error> {
+        self.backend.store.detach(None)
+    }
+
+    /// The tables that this release has written to, each with its stored kind.
+    ///
+    /// # Errors
+    /// If the first store does not answer, or as for [`Db::snapshot`].
+    pub fn tables(&self) -> Result<Vec<Table>, Error> {
+        self.snapshot()?;
+        self.backend.store.tables()
+    }
+
+    /// Changes the stored kind of a table: its time to live, or whether it has adds. Clients that use it as before fail from then
+    /// on. The call waits a second for them to notice. A longer time to live brings back expired values that were not cleaned yet.
+    ///
+    /// # Errors
+    /// [`Error::UnfoldedAdds`], or as for [`Db::verify`].
+    pub fn alter_table(&self, table: &Table) -> Result<(), Error> {
+        self.verify()?;
+        self.backend.store.alter_kind(table)
     }
 
     fn commit<T>(&self, open: Open<'_>, value: T, touched: Touched, options: &RunOptions) -> Result<Done<T>, Error> {

@@ -9,6 +9,7 @@ use seriatim_core::{BeginError, CommitError, CommitNumber, InvalidCause, StoreRe
 
 pub use crate::box_error::BoxError;
 use crate::coordinator::{BeginFailure, StoreFailure, TransportError};
+use crate::identity::Mismatch;
 use crate::store::StoreError;
 
 /// The known outcome of a transaction that returned an error.
@@ -130,7 +131,19 @@ pub enum Error {
     },
     /// The store failed.
     #[error("{0}")]
-    Store(#[from] StoreError),
+    Store(#[source] StoreError),
+    /// Stores, sequencer and program do not belong together. Nothing was read or committed.
+    #[error("{0}")]
+    Mismatch(#[source] Box<Mismatch>),
+    /// A table cannot stop having adds while some are not folded: they would no longer count.
+    #[error(
+        "table {} still has adds: stop adding, and clean it once they are older than the snapshot age",
+        quote(table)
+    )]
+    UnfoldedAdds {
+        /// Name of the table.
+        table: String,
+    },
     /// The sequencer refused the store's registration or cleaning report. Completed removals stay; clean again.
     #[error("the sequencer refused the store's request: {0}")]
     StoreRefused(#[from] StoreRefusal),
@@ -220,6 +233,24 @@ fn cause_of_doubt(source: Option<&TransportError>) -> String {
     source.map_or_else(|| "the sequencer did not report an outcome".to_owned(), TransportError::to_string)
 }
 
+impl From<Mismatch> for Error {
+    fn from(mismatch: Mismatch) -> Error {
+        Error::Mismatch(Box::new(mismatch))
+    }
+}
+
+/// The checks of a store's identity report through its calls.
+impl From<StoreError> for Error {
+    fn from(error: StoreError) -> Error {
+        match error {
+            StoreError::Refused { source, .. } | StoreError::Doubtful { source, .. } if source.is::<Error>() => {
+                *source.downcast().expect("it has this type")
+            }
+            error => Error::Store(error),
+        }
+    }
+}
+
 impl From<BeginFailure> for Error {
     fn from(failure: BeginFailure) -> Error {
         match failure {
@@ -296,6 +327,15 @@ impl Error {
             Error::RetriesExhausted { .. } | Error::SnapshotTooOld { .. } => true,
             Error::StoreRefused(refusal) => !matches!(refusal, StoreRefusal::TooMany { .. }),
             _ => false,
+        }
+    }
+
+    /// The mismatch, if that is the error, or the reason why a database did not open.
+    pub fn mismatch(&self) -> Option<&Mismatch> {
+        match self {
+            Error::Mismatch(mismatch) => Some(mismatch),
+            Error::Open { source, .. } => source.downcast_ref::<Error>()?.mismatch(),
+            _ => None,
         }
     }
 

@@ -86,6 +86,24 @@ impl<'a> Open<'a> {
         Err(Error::Unknown { tx: self.tx, source: Some(TransportError::new(why, false)) })
     }
 
+    /// Ends a transaction without writes, and fails unless it was open until now. An empty commit verifies that.
+    pub fn confirm_snapshot(&mut self) -> Result<(), Error> {
+        self.check_process()?;
+        let tx = self.tx;
+        self.coordinator.commit(tx, ChangeSet::default()).map_err(|failure| match failure {
+            CommitFailure::Refused(CommitError::NotInProgress { ended: Status::Invalid(cause), .. }) => {
+                Error::Invalidated { tx, cause }
+            }
+            CommitFailure::Refused(CommitError::NotInProgress { ended: Status::Aborted, .. }) => {
+                Error::AbortedByOther { tx }
+            }
+            CommitFailure::Refused(refusal) => Error::Refused(refusal),
+            CommitFailure::Unknown(transport) | CommitFailure::Transport(transport) => Error::Transport(transport),
+        })?;
+        self.written = Written::Ended;
+        Ok(())
+    }
+
     /// True once its deadline has passed.
     fn is_late(&self) -> bool {
         self.since.elapsed() >= self.timeout
@@ -114,16 +132,9 @@ pub(crate) fn finish(mut open: Open<'_>, store: &Shards, touched: Touched, polic
     let (tx, coordinator) = (open.tx, open.coordinator);
     if writes.is_empty() {
         // A read-only transaction needs no commit; dropping it aborts. But past the maximum snapshot age, its versions
-        // were kept only if it stayed open. An empty commit verifies that.
+        // were kept only if it stayed open.
         if open.since.elapsed() > coordinator.snapshot_age_max() {
-            coordinator.commit(tx, ChangeSet::default()).map_err(|failure| match failure {
-                CommitFailure::Refused(CommitError::NotInProgress { ended: Status::Invalid(cause), .. }) => {
-                    Error::Invalidated { tx, cause }
-                }
-                CommitFailure::Refused(refusal) => Error::Refused(refusal),
-                CommitFailure::Unknown(transport) | CommitFailure::Transport(transport) => Error::Transport(transport),
-            })?;
-            open.written = Written::Ended;
+            open.confirm_snapshot()?;
         }
         return Ok(End { csn: None, settled: false, pending: false });
     }
@@ -291,8 +302,9 @@ mod tests {
 
     #[test]
     fn forked_child_neither_writes_nor_ends_a_transaction() {
-        let sequencer: &dyn Coordinator = &Embedded::in_memory(&Options::default()).unwrap();
-        let shards = Shards::new(vec![(StoreName::new("a").unwrap(), MemoryStore::new().into())]);
+        let sequencer = std::sync::Arc::new(Embedded::in_memory(&Options::default()).unwrap());
+        let shards = Shards::new(vec![(StoreName::new("a").unwrap(), MemoryStore::new().into())], sequencer);
+        let sequencer = shards.sequencer();
         let (tx, options) = (sequencer.begin(BeginOptions::default()).unwrap().tx, RunOptions::default());
         let inherited = |written| {
             let mut open = Open::new(sequencer, tx, Instant::now(), Duration::MAX);

@@ -58,6 +58,7 @@ mod embedded_service;
 mod error;
 mod finish;
 mod hot_keys;
+mod identity;
 mod key_range;
 mod options;
 mod predicate;
@@ -74,6 +75,7 @@ mod tx;
 mod view;
 
 pub use clean::Cleaned;
+pub use coordinator::registry::Registry;
 pub use coordinator::{
     BeginFailure, Begun, CommitFailure, Coordinator, SNAPSHOT_AGE_MAX, StoreFailure, TransportError,
 };
@@ -81,6 +83,7 @@ pub use db::{Db, Done};
 #[cfg(all(feature = "client", feature = "embedded"))]
 pub use embedded_service::EmbeddedService;
 pub use error::{BoxError, Error, Outcome};
+pub use identity::{Identity, Mismatch, Progress, StoreIdentity};
 pub use key_range::KeyRange;
 pub use options::RunOptions;
 pub use read::{Entry, Scan};
@@ -95,7 +98,9 @@ pub use store::memory::MemoryStore;
 pub use store::postgres::PostgresStore;
 #[cfg(feature = "redis")]
 pub use store::redis::RedisStore;
-pub use store::{AnyStore, Durability, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions, Write};
+pub use store::{
+    AnyStore, Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions, Write,
+};
 pub use tx::{Checkpoint, TX_BYTES_MAX, Tx, VALUE_BYTES_MAX};
 pub use view::View;
 

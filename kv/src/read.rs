@@ -1,11 +1,13 @@
 //! Reading through a snapshot: the newest version of a row that the snapshot holds.
 
 use std::collections::{BTreeMap, btree_map};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::vec;
 
-use seriatim_core::{Snapshot, WritePointer};
+use seriatim_core::{Snapshot, Status, WritePointer};
 
+use crate::coordinator::Coordinator;
 use crate::counter::scan::CounterScan;
 use crate::error::Error;
 use crate::row::{self, Table};
@@ -32,16 +34,51 @@ pub struct Entry {
 
 /// The lifetime of a snapshot. After it, the snapshot's versions may have been collected.
 #[derive(Clone, Copy)]
-pub(crate) struct Lifetime {
+pub(crate) struct Lifetime<'a> {
     /// A time before the snapshot was requested, so that its age is never underestimated.
     pub taken: Instant,
     pub age_max: Duration,
+    /// The transaction that keeps the versions beyond `age_max`, for as long as it is open.
+    pub holder: Option<&'a Holder<'a>>,
 }
 
-impl Lifetime {
+/// A transaction, as the holder of its snapshot.
+pub(crate) struct Holder<'a> {
+    pub coordinator: &'a dyn Coordinator,
+    pub tx: WritePointer,
+    pub timeout: Duration,
+    /// Whether a read has ended after the snapshot age, and the transaction was not known to be open afterwards. Relaxed: the
+    /// closure's end orders it.
+    pub has_doubtful_read: AtomicBool,
+}
+
+impl Lifetime<'_> {
     /// Call it after the store has answered: a read that finished in time missed no version.
     fn check(&self) -> Result<(), Error> {
-        check_age(self.taken.elapsed(), self.age_max)
+        let age = self.taken.elapsed();
+        check_age(age, self.age_max).or_else(|too_old| match self.holder {
+            Some(holder) => holder.check(age, too_old),
+            None => Err(too_old),
+        })
+    }
+}
+
+impl Holder<'_> {
+    /// Anybody can end a transaction at any time, so only the sequencer knows whether it is still open.
+    #[cold]
+    fn check(&self, age: Duration, too_old: Error) -> Result<(), Error> {
+        let checked = match self.coordinator.registry_access() {
+            _ if age > self.timeout => Err(too_old),
+            Some(registry) => match registry.0.status(self.tx) {
+                Ok(Status::Open) => return Ok(()),
+                Ok(_) => Err(too_old),
+                Err(transport) => Err(Error::Transport(transport)),
+            },
+            // The end of the transaction shows it.
+            None => Ok(()),
+        };
+        self.has_doubtful_read.store(true, Ordering::Relaxed);
+        checked
     }
 }
 
@@ -58,7 +95,7 @@ fn check_age(age: Duration, max: Duration) -> Result<(), Error> {
 pub(crate) struct Reader<'a> {
     pub store: &'a dyn DynStore,
     pub snapshot: &'a Snapshot,
-    pub lifetime: Lifetime,
+    pub lifetime: Lifetime<'a>,
 }
 
 impl Reader<'_> {

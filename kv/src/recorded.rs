@@ -14,9 +14,12 @@ use seriatim_wire::{BatchInfo, Writes, put_write};
 use crate::coordinator::{CommitFailure, Coordinator};
 use crate::error::Error;
 use crate::finish::{End, Open, changes_of, refused, settle};
+use crate::identity::guard::Guarded;
+use crate::identity::{Identity, StoreIdentity};
 use crate::options::RunOptions;
 use crate::read::Buffer;
-use crate::shards::Shards;
+use crate::row::is_of_a_table;
+use crate::shards::{Shards, placement};
 use crate::store::{DynStore, ROWS_PER_DEADLINE_CHECK, StoreError, Write};
 use crate::tx::Touched;
 
@@ -31,6 +34,8 @@ pub struct Replayed {
     pub failed: u64,
 }
 
+/// The start of an address row. No table's name starts with it, as it is not UTF-8.
+const ADDRESS: &[u8] = b"\xfedatabase";
 /// How long an applier may write after it requested a lease.
 const LEASE: Duration = Duration::from_millis(BATCH_LEASE_MS_MAX);
 /// A store that takes `SLOW` or longer to fail is skipped for `BACKOFF_FACTOR` times as long. So it delays the other
@@ -57,7 +62,7 @@ pub(crate) fn record(
     let changes = changes_of(&writes, marks, &reads)?;
     let by_store = by_store(shards, &writes);
     let asked = Instant::now();
-    let recorded = match coordinator.record(tx, changes, parts_of(&by_store)) {
+    let recorded = match coordinator.record(tx, changes, parts_of(&by_store, shards.establish()?)) {
         Ok(()) => Status::Recorded,
         // Another client recorded different writes. Ours would become visible when those commit.
         Err(CommitFailure::Refused(refusal @ CommitError::NotInProgress { ended: Status::Recorded, .. })) => {
@@ -97,8 +102,8 @@ pub(crate) fn record(
 fn check_available(shards: &Shards, writes: &Buffer) -> Result<(), Error> {
     let mut asked = BTreeMap::new();
     for row in writes.keys() {
-        let (name, store) = shards.of(row);
-        asked.entry(name).or_insert_with(|| store.versions(row, WritePointer(0), 1).is_ok());
+        let store = shards.of(row);
+        asked.entry(&store.name).or_insert_with(|| store.versions(row, WritePointer(0), 1).is_ok());
     }
     let stores: Vec<String> = asked.iter().filter(|(_, is_up)| !**is_up).map(|(name, _)| name.to_string()).collect();
     if stores.is_empty() { Ok(()) } else { Err(Error::StoresDown { stores }) }
@@ -108,14 +113,21 @@ fn check_available(shards: &Shards, writes: &Buffer) -> Result<(), Error> {
 fn by_store<'w>(shards: &'w Shards, writes: &'w Buffer) -> BTreeMap<&'w StoreName, Vec<Write<'w>>> {
     let mut by_store: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (row, value) in writes {
-        by_store.entry(shards.of(row).0).or_default().push((&row[..], value.as_deref()));
+        by_store.entry(&shards.of(row).name).or_default().push((&row[..], value.as_deref()));
     }
     by_store
 }
 
-fn parts_of(by_store: &BTreeMap<&StoreName, Vec<Write<'_>>>) -> Vec<BatchPart> {
+/// The row by which a part names its database, since the shards of two databases may have the same names. It is no table's. An
+/// applier of an earlier release stores it as a tombstone, which the next cleaning removes.
+fn address_row(identity: &Identity) -> Vec<u8> {
+    [ADDRESS, &identity.database.to_be_bytes()].concat()
+}
+
+fn parts_of(by_store: &BTreeMap<&StoreName, Vec<Write<'_>>>, identity: &Identity) -> Vec<BatchPart> {
     let part = |(store, rows): (&&StoreName, &Vec<Write<'_>>)| {
         let mut writes = Vec::new();
+        put_write(&mut writes, &address_row(identity), None);
         rows.iter().for_each(|(row, value)| put_write(&mut writes, row, *value));
         BatchPart { store: (*store).clone(), writes: writes.into() }
     };
@@ -166,9 +178,52 @@ enum Part {
 struct Pass<'s> {
     backoff: &'s StoreBackoff,
     logged: BTreeSet<&'s StoreName>,
+    /// For each store that has been checked: its record if it has one, or the result for all its parts.
+    records: BTreeMap<&'s StoreName, Result<Option<StoreIdentity>, Part>>,
+    mismatch: Option<Error>,
 }
 
 impl<'s> Pass<'s> {
+    /// Writes one part. An applier may have only some of a database's stores, so each is checked alone.
+    fn apply(&mut self, store: &'s Guarded, version: WritePointer, writes: &[u8], asked: Instant) -> Part {
+        let Some((address, rows)) = read(writes) else { return Part::Unreadable };
+        if !self.records.contains_key(&store.name) {
+            let checked = self.check(store);
+            self.records.insert(&store.name, checked);
+        }
+        let record = match &self.records[&store.name] {
+            Ok(record) => record.as_ref(),
+            Err(part) => return *part,
+        };
+        let is_misplaced = |record: &StoreIdentity| {
+            rows.iter().any(|(row, _)| placement(row) % record.identity.shards.len() as u64 != record.place as u64)
+        };
+        if address.is_some() && address != record.map(|record| address_row(&record.identity)).as_deref() {
+            if self.logged.insert(&store.name) {
+                tracing::warn!("{}", warning(&store.name, &"it is for a store of that name in another database"));
+            }
+            Part::Untried
+        } else if record.is_some_and(is_misplaced) {
+            Part::Unreadable
+        } else if asked.elapsed() >= LEASE {
+            Part::Untried
+        } else {
+            self.ask(&store.name, || put_in_time(store, version, &rows, asked))
+        }
+    }
+
+    fn check(&mut self, store: &'s Guarded) -> Result<Option<StoreIdentity>, Part> {
+        let mut checked = None;
+        let part = self.ask(&store.name, || match store.verify() {
+            Err(Error::Store(error)) => Err(error),
+            other => Ok(checked.replace(other).is_none()),
+        });
+        checked.ok_or(part)?.map_err(|error| {
+            self.mismatch.get_or_insert(error);
+            Part::Untried
+        })
+    }
+
     fn ask(&mut self, store: &'s StoreName, ask: impl FnOnce() -> Result<bool, StoreError>) -> Part {
         if self.backoff.has(store) {
             return Part::Untried;
@@ -191,7 +246,7 @@ impl<'s> Pass<'s> {
 }
 
 /// The name and the server's reply may contain line breaks and terminal escapes.
-fn warning(store: &StoreName, error: &StoreError) -> String {
+fn warning(store: &StoreName, error: &dyn std::fmt::Display) -> String {
     format!("cannot apply an atomic batch to store {store}: {error}").escape_debug().to_string()
 }
 
@@ -206,22 +261,17 @@ pub(crate) fn replay(
     }
     let asked = Instant::now();
     let names: Vec<&str> =
-        shards.iter().map(|(name, _)| name).filter(|name| !backoff.has(name)).map(StoreName::as_str).collect();
+        shards.all().iter().map(|shard| &shard.name).filter(|name| !backoff.has(name)).map(StoreName::as_str).collect();
     if names.is_empty() {
         return Ok(Replayed::default());
     }
     let batches = coordinator.lease_batches(&names).map_err(Error::Transport)?;
     let mut tried: Vec<(&BatchInfo, Vec<(usize, Part)>)> = Vec::new();
-    let mut pass = Pass { backoff, logged: BTreeSet::new() };
+    let mut pass = Pass { backoff, logged: BTreeSet::new(), records: BTreeMap::new(), mismatch: None };
     for batch in &batches {
         let parts = batch.parts.iter().enumerate().filter_map(|(number, part)| {
             let (writes, store) = (part.writes.as_ref()?, shards.named(&part.store)?);
-            let result = match read(writes) {
-                None => Part::Unreadable,
-                Some(_) if asked.elapsed() >= LEASE => Part::Untried,
-                Some(rows) => pass.ask(&part.store, || put_in_time(store, batch.version, &rows, asked)),
-            };
-            Some((number, result))
+            Some((number, pass.apply(store, batch.version, writes, asked)))
         });
         tried.push((batch, parts.collect()));
     }
@@ -253,12 +303,15 @@ pub(crate) fn replay(
             coordinator.batch_failed(batch.tx, is_unreadable).map_err(Error::Transport)?;
         }
     }
-    Ok(replayed)
+    pass.mismatch.map_or(Ok(replayed), Err)
 }
 
-/// Decodes the writes of a part. If a key occurs twice, the last write wins.
-fn read(writes: &[u8]) -> Option<Vec<Write<'_>>> {
-    Some(Writes::new(writes).ok()?.collect::<BTreeMap<_, _>>().into_iter().collect())
+/// Decodes a part into its address row, if it has one, and its rows. If a row occurs twice, the last write wins. `None` if a key is
+/// no row of a table: no client would ever read it.
+fn read(writes: &[u8]) -> Option<(Option<&[u8]>, Vec<Write<'_>>)> {
+    let mut rows: Vec<_> = Writes::new(writes).ok()?.collect::<BTreeMap<_, _>>().into_iter().collect();
+    let address = rows.pop_if(|(row, _)| row.starts_with(ADDRESS)).map(|(row, _)| row);
+    rows.iter().all(|(row, _)| is_of_a_table(row)).then_some((address, rows))
 }
 
 #[cfg(test)]

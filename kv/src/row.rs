@@ -39,6 +39,8 @@ pub struct Table {
     prefix: Arc<[u8]>,
     time_to_live: Option<Duration>,
     has_adds: bool,
+    /// A hash of name and kind, so that a call need not compare them.
+    fingerprint: u64,
 }
 
 impl Table {
@@ -55,26 +57,79 @@ impl Table {
         let mut prefix = Vec::with_capacity(name.len() + 2);
         escape(name.as_bytes(), &mut prefix);
         prefix.extend_from_slice(&END);
-        Table { name: name.into(), prefix: prefix.into(), time_to_live: None, has_adds: false }
+        let fingerprint = ChangeId::of(&prefix).0;
+        Table { name: name.into(), prefix: prefix.into(), time_to_live: None, has_adds: false, fingerprint }
     }
 
-    /// Makes values expire `time` after the begin of the transaction that wrote them. All users of the table must set
-    /// the same time.
+    /// The plain table whose rows start with `prefix`.
+    pub(crate) fn of_prefix(prefix: &[u8]) -> Result<Table, StoreError> {
+        let name = unescape(prefix).and_then(|(name, _)| String::from_utf8(name).ok());
+        let name = name.filter(|name| name.len() <= TABLE_BYTES_MAX);
+        name.map(|name| Table::new(&name)).ok_or_else(|| StoreError::Corrupt { what: "table", bytes: prefix.to_vec() })
+    }
+
+    /// Makes values expire `time` after the begin of the transaction that wrote them. The time is stored with the table,
+    /// and a use with another fails; [`Db::alter_table`](crate::Db::alter_table) changes it.
     ///
     /// Age is measured at the settled pointer of the reader's snapshot, so reads are repeatable. Values therefore live
     /// longer while older transactions are open or nothing commits. Expired values use space until
     /// [`Db::clean_with`](crate::Db::clean_with) removes them.
     pub fn with_time_to_live(self, time: Duration) -> Table {
-        Table { time_to_live: Some(time), ..self }
+        Table { time_to_live: Some(time), ..self }.fingerprinted()
     }
 
     /// Makes the table's values counters, to which transactions can [add](crate::Tx::add) without conflicts. A counter is a
-    /// big-endian `i64`. All users of the table must open it this way: the others would not see the adds.
+    /// big-endian `i64`. That is stored with the table, and a use without adds fails.
     ///
     /// A read then takes two calls to the store instead of one. A deleted counter keeps an empty row. The table cannot have a
     /// time to live.
     pub fn with_adds(self) -> Table {
-        Table { has_adds: true, ..self }
+        Table { has_adds: true, ..self }.fingerprinted()
+    }
+
+    fn fingerprinted(self) -> Table {
+        Table { fingerprint: ChangeId::of(&self.prefix).0 ^ ChangeId::of(&self.encode_kind()).0, ..self }
+    }
+
+    pub(crate) fn fingerprint(&self) -> u64 {
+        self.fingerprint
+    }
+
+    pub(crate) fn prefix(&self) -> &[u8] {
+        &self.prefix
+    }
+
+    /// The stored form of the kind: `u8`, 1 for adds · \[time to live: seconds `u64` · nanoseconds `u32`\], big-endian.
+    pub(crate) fn encode_kind(&self) -> Vec<u8> {
+        let time = self
+            .time_to_live
+            .map(|time| [&time.as_secs().to_be_bytes()[..], &time.subsec_nanos().to_be_bytes()].concat());
+        [vec![self.has_adds.into()], time.unwrap_or_default()].concat()
+    }
+
+    /// The table of this name with a stored kind.
+    pub(crate) fn with_stored_kind(&self, kind: &[u8]) -> Result<Table, StoreError> {
+        let plain = Table::new(&self.name);
+        let time = |bytes: &[u8]| {
+            let (seconds, nanoseconds) = bytes.split_first_chunk()?;
+            let nanoseconds = Duration::from_nanos(u32::from_be_bytes(nanoseconds.try_into().ok()?).into());
+            Duration::from_secs(u64::from_be_bytes(*seconds)).checked_add(nanoseconds)
+        };
+        match kind {
+            [0] => Ok(plain),
+            [1] => Ok(plain.with_adds()),
+            [0, rest @ ..] if let Some(time) = time(rest) => Ok(plain.with_time_to_live(time)),
+            _ => Err(StoreError::Corrupt { what: "kind of table", bytes: kind.to_vec() }),
+        }
+    }
+
+    /// The kind, as the end of a sentence: "with adds".
+    pub fn kind(&self) -> String {
+        match self.time_to_live {
+            Some(time) => format!("with a time to live of {time:?}"),
+            None if self.has_adds => "with adds".to_owned(),
+            None => "without adds or a time to live".to_owned(),
+        }
     }
 
     /// Whether the values are counters.
@@ -163,6 +218,11 @@ impl Table {
 /// The change ID of an encoded row or predicate.
 pub(crate) fn change_id(row: &[u8]) -> ChangeId {
     ChangeId::of(row)
+}
+
+/// Whether a row is a key's, or one of a counter's adds.
+pub(crate) fn is_of_a_table(row: &[u8]) -> bool {
+    split(row).is_ok() || crate::counter::rows::key_row(row).is_some()
 }
 
 /// The position of the byte that ends the table's name in a row, after its zero.

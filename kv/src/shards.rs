@@ -3,58 +3,89 @@
 
 use std::cmp::Ordering;
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use seriatim_core::{ChangeId, StoreName, WritePointer};
 
+use crate::coordinator::Coordinator;
 use crate::counter::rows::{all_of, key_row};
+use crate::identity::binding::Binding;
+use crate::identity::guard::Guarded;
+use crate::identity::kinds::Kinds;
 use crate::store::{AnyStore, DynStore, Page, PageLimits, RowVersion, StoreError, Versions, Write};
 
 /// The placeholder name of an unnamed store.
 const UNNAMED: &str = "store";
 
-/// The stores of a database, and whether the user named them. Several databases of one sequencer can each have an
-/// unnamed store, so a batch could not identify it.
-pub(crate) struct Shards(Vec<(StoreName, AnyStore)>, bool);
+/// The stores of a database, with the sequencer that they are checked against.
+pub(crate) struct Shards {
+    all: Vec<Arc<Guarded>>,
+    /// Whether the user named the stores. Several databases of one sequencer can each have an unnamed store, so a batch could not
+    /// identify it.
+    are_named: bool,
+    sequencer: Arc<dyn Coordinator>,
+    pub binding: Binding,
+    pub kinds: Kinds,
+    /// The process that opened the database.
+    pub pid: u32,
+}
+
+/// The hash that places a row: it lies in the shard whose position is this modulo their number.
+pub(crate) fn placement(row: &[u8]) -> u64 {
+    ChangeId::of(key_row(row).as_deref().unwrap_or(row)).0
+}
 
 impl Shards {
-    pub fn one(store: AnyStore) -> Shards {
-        Shards(vec![(StoreName::new(UNNAMED).expect("a name"), store)], false)
+    pub fn one(store: AnyStore, sequencer: Arc<dyn Coordinator>) -> Shards {
+        let mut shards = Shards::new(vec![(StoreName::new(UNNAMED).expect("a name"), store)], sequencer);
+        shards.are_named = false;
+        shards
     }
 
     /// # Panics
     /// If there is none, or two have the same name.
-    pub fn new(mut shards: Vec<(StoreName, AnyStore)>) -> Shards {
+    pub fn new(mut shards: Vec<(StoreName, AnyStore)>, sequencer: Arc<dyn Coordinator>) -> Shards {
         assert!(!shards.is_empty(), "a database needs a store");
         // Sorted, so that clients may list the stores in any order.
         shards.sort_by(|(one, _), (other, _)| one.cmp(other));
         assert!(shards.windows(2).all(|pair| pair[0].0 != pair[1].0), "two stores of a database have the same name");
-        Shards(shards, true)
+        let all = shards.into_iter().map(|(name, store)| Guarded::new(name, store, Arc::clone(&sequencer))).collect();
+        let (binding, kinds) = Default::default();
+        Shards { all, are_named: true, sequencer, binding, kinds, pid: std::process::id() }
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&StoreName, &dyn DynStore)> {
-        self.0.iter().map(|(name, store)| (name, &*store.0))
+    /// The stores, in the order of their names.
+    pub fn all(&self) -> &[Arc<Guarded>] {
+        &self.all
+    }
+
+    pub fn names(&self) -> Vec<StoreName> {
+        self.all.iter().map(|shard| shard.name.clone()).collect()
+    }
+
+    pub fn sequencer(&self) -> &dyn Coordinator {
+        &*self.sequencer
     }
 
     /// True if the stores have names, which atomic batches need.
     pub fn are_named(&self) -> bool {
-        self.1
+        self.are_named
     }
 
     /// The store with this name.
-    pub fn named(&self, name: &StoreName) -> Option<&dyn DynStore> {
-        self.iter().find(|(known, _)| *known == name).map(|(_, store)| store)
+    pub fn named(&self, name: &StoreName) -> Option<&Guarded> {
+        self.all.iter().find(|shard| shard.name == *name).map(|shard| &**shard)
     }
 
-    /// The store that a row is in, and its name.
-    pub fn of(&self, row: &[u8]) -> (&StoreName, &dyn DynStore) {
-        let (name, store) = &self.0[self.place(row)];
-        (name, &*store.0)
+    /// The store that a row is in.
+    pub fn of(&self, row: &[u8]) -> &Guarded {
+        &self.all[self.place(row)]
     }
 
     fn place(&self, row: &[u8]) -> usize {
-        match self.0.len() {
+        match self.all.len() {
             1 => 0,
-            count => (ChangeId::of(key_row(row).as_deref().unwrap_or(row)).0 % count as u64) as usize,
+            count => (placement(row) % count as u64) as usize,
         }
     }
 
@@ -65,19 +96,25 @@ impl Shards {
         row: impl Fn(&T) -> &'r [u8],
         mut act: impl FnMut(&dyn DynStore, &[T]) -> Result<(), E>,
     ) -> Result<(), E> {
-        if let [(_, store)] = &self.0[..] {
-            return act(&*store.0, all);
+        if let [store] = &self.all[..] {
+            return act(&**store, all);
         }
-        let mut parts = vec![Vec::new(); self.0.len()];
+        let mut parts = vec![Vec::new(); self.all.len()];
         all.iter().for_each(|one| parts[self.place(row(one))].push(*one));
-        let mut parts = self.0.iter().zip(&parts).filter(|(_, part)| !part.is_empty());
-        parts.try_for_each(|((_, store), part)| act(&*store.0, part))
+        let mut parts = self.all.iter().zip(&parts).filter(|(_, part)| !part.is_empty());
+        parts.try_for_each(|(store, part)| act(&**store, part))
+    }
+}
+
+impl Drop for Shards {
+    fn drop(&mut self) {
+        self.close();
     }
 }
 
 impl DynStore for Shards {
     fn row_bytes_max(&self) -> usize {
-        self.iter().map(|(_, store)| store.row_bytes_max()).min().expect("a database has a store")
+        self.all.iter().map(|store| store.row_bytes_max()).min().expect("a database has a store")
     }
 
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
@@ -102,19 +139,19 @@ impl DynStore for Shards {
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        self.of(row).1.versions(row, at_most, limit)
+        self.of(row).versions(row, at_most, limit)
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        if let [(_, store)] = &self.0[..] {
-            return store.0.scan(start, end, at_most, limits);
+        if let [store] = &self.all[..] {
+            return store.scan(start, end, at_most, limits);
         }
         if let Some(counter) = key_row(start).filter(|counter| end <= &all_of(counter).end[..]) {
-            return self.of(&counter).1.scan(start, end, at_most, limits);
+            return self.of(&counter).scan(start, end, at_most, limits);
         }
         let (mut page, mut next) = (Page::default(), None);
-        for (_, store) in &self.0 {
-            let part = store.0.scan(start, end, at_most, limits)?;
+        for store in &self.all {
+            let part = store.scan(start, end, at_most, limits)?;
             // The merged page is complete only up to the lowest continuation row.
             next = match (next, part.next) {
                 (Some(one), Some(other)) => Some(std::cmp::min::<Vec<u8>>(one, other)),
@@ -133,6 +170,6 @@ impl DynStore for Shards {
     }
 
     fn flush(&self) -> Result<(), StoreError> {
-        self.iter().try_for_each(|(_, store)| store.flush())
+        self.all.iter().try_for_each(|store| store.flush())
     }
 }

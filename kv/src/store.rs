@@ -88,7 +88,60 @@ pub trait Store: Send + Sync + 'static {
     /// # Errors
     /// If it is not known whether all of it is durable.
     fn flush(&self) -> Result<(), StoreError>;
+
+    /// Writes one version and makes it durable. A database keeps its identity this way, in rows that start with `0xff`.
+    ///
+    /// # Errors
+    /// As for `put` and `flush`.
+    fn put_and_flush(&self, row: &[u8], version: WritePointer, value: &[u8]) -> Result<(), StoreError> {
+        self.put(row, version, Some(value)).and_then(|()| self.flush())
+    }
+
+    /// Where the rows are. A database recognises a wiped store by it. Default: unknown.
+    fn store_location(&self) -> Location {
+        Location::Unknown
+    }
+
+    /// Makes every later call fail, except for rows that start with `0xff`, while the store has no version of `row` at or above
+    /// `at_least`. This replaces an earlier requirement. The error's source is [`RequiredVersionMissing`].
+    ///
+    /// Returns true if the store does that, or cannot lose rows while it is open. Default false: the database then looks for the
+    /// version itself, in a read of its own, at intervals and after each read that finds nothing.
+    fn require_version(&self, row: &[u8], at_least: WritePointer) -> bool {
+        let _ = (row, at_least);
+        false
+    }
 }
+
+/// Where a store keeps its rows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Location {
+    /// The store does not say.
+    Unknown,
+    /// In this process, and nowhere else.
+    Memory {
+        /// Whether the rows outlive this value, because it is one of several handles.
+        is_shared: bool,
+    },
+    /// At a place that no other store of the same sequencer has. Only a hash of the text leaves the process.
+    At(String),
+}
+
+impl Location {
+    /// A place such as a host and a database, or a path. Paths and loopback addresses are unique only with this machine's name.
+    #[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
+    fn of(place: &str) -> Location {
+        let is_local = ["/", "localhost", "127.", "::1", "[::1]"].iter().any(|start| place.starts_with(start));
+        let machine = is_local.then(|| std::fs::read_to_string("/proc/sys/kernel/hostname").ok()).flatten();
+        Location::At(machine.unwrap_or_default() + place)
+    }
+}
+
+/// The cause of a failed call when the store lacks the version of [`Store::require_version`].
+#[derive(Debug, thiserror::Error)]
+#[error("the store has lost rows that it had")]
+pub struct RequiredVersionMissing;
 
 /// The guarantee of [`Store::flush`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -193,6 +246,10 @@ impl StoreError {
         matches!(self, StoreError::Refused { .. })
     }
 
+    pub(crate) fn lacks_required_version(&self) -> bool {
+        matches!(self, StoreError::Refused { source, .. } | StoreError::Doubtful { source, .. } if source.is::<RequiredVersionMissing>())
+    }
+
     /// True if no part of the request can take effect later, so that removing its versions undoes it for good.
     pub(crate) fn is_final(&self) -> bool {
         self.is_definite() || matches!(self, StoreError::Doubtful { source, .. } if source.is::<PartlyDone>())
@@ -235,6 +292,21 @@ impl<S: Store> Store for Arc<S> {
     fn flush(&self) -> Result<(), StoreError> {
         (**self).flush()
     }
+
+    fn put_and_flush(&self, row: &[u8], version: WritePointer, value: &[u8]) -> Result<(), StoreError> {
+        (**self).put_and_flush(row, version, value)
+    }
+
+    fn store_location(&self) -> Location {
+        match (**self).store_location() {
+            Location::Memory { is_shared } => Location::Memory { is_shared: is_shared || Arc::strong_count(self) > 1 },
+            location => location,
+        }
+    }
+
+    fn require_version(&self, row: &[u8], at_least: WritePointer) -> bool {
+        (**self).require_version(row, at_least)
+    }
 }
 
 /// [`Store`] without its constant, so that transactions need not name the type of their store.
@@ -245,6 +317,18 @@ pub(crate) trait DynStore: Send + Sync {
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError>;
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError>;
     fn flush(&self) -> Result<(), StoreError>;
+
+    fn put_and_flush(&self, row: &[u8], version: WritePointer, value: &[u8]) -> Result<(), StoreError> {
+        self.put_all(version, &[(row, Some(value))]).and_then(|()| self.flush())
+    }
+
+    fn location(&self) -> Location {
+        Location::Unknown
+    }
+
+    fn require_version(&self, _row: &[u8], _at_least: WritePointer) -> bool {
+        false
+    }
 }
 
 impl<S: Store> DynStore for S {
@@ -270,5 +354,17 @@ impl<S: Store> DynStore for S {
 
     fn flush(&self) -> Result<(), StoreError> {
         Store::flush(self)
+    }
+
+    fn put_and_flush(&self, row: &[u8], version: WritePointer, value: &[u8]) -> Result<(), StoreError> {
+        Store::put_and_flush(self, row, version, value)
+    }
+
+    fn location(&self) -> Location {
+        self.store_location()
+    }
+
+    fn require_version(&self, row: &[u8], at_least: WritePointer) -> bool {
+        Store::require_version(self, row, at_least)
     }
 }

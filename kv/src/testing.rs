@@ -1,10 +1,16 @@
-//! A store wrapper that lets tests and checks observe, delay or fail calls. Not a stable API.
+//! For tests and checks: a store wrapper that observes, delays or fails calls, and injected bugs. Not a stable API.
 
 use std::ops::Deref;
+use std::sync::OnceLock;
 
 use seriatim_core::WritePointer;
 
-use crate::store::{Page, PageLimits, Store, StoreError, Versions, Write};
+use crate::identity::Mismatch;
+use crate::identity::records::is_reserved;
+use crate::store::{Location, Page, PageLimits, Store, StoreError, Versions, Write};
+
+/// An injected bug: every database of this process overlooks the mismatches for which the function is true.
+pub static OVERLOOKED: OnceLock<fn(&Mismatch) -> bool> = OnceLock::new();
 
 /// A call to a [`Store`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +27,7 @@ pub enum StoreCall {
     Flush,
 }
 
-/// Code that runs around every call to a store.
+/// Code that runs around every call to a store, except those for its identity.
 pub trait Interceptor: Send + Sync + 'static {
     /// Whether `put_all` becomes one `put` for each row, so that a fault can fall between two rows.
     const SPLITS_PUT_ALL: bool = true;
@@ -54,6 +60,17 @@ impl<S, I> Deref for Intercepted<S, I> {
     }
 }
 
+impl<S, I: Interceptor> Intercepted<S, I> {
+    fn call<T>(
+        &self,
+        row: &[u8],
+        call: StoreCall,
+        forward: impl FnOnce() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        if is_reserved(row) { forward() } else { self.intercept(call, forward) }
+    }
+}
+
 impl<S: Store, I: Interceptor> Store for Intercepted<S, I> {
     const VERSIONED: bool = S::VERSIONED;
     const ROW_BYTES_MAX: usize = S::ROW_BYTES_MAX;
@@ -70,18 +87,30 @@ impl<S: Store, I: Interceptor> Store for Intercepted<S, I> {
     }
 
     fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
-        self.intercept(StoreCall::Remove, || self.store.remove(row, version))
+        self.call(row, StoreCall::Remove, || self.store.remove(row, version))
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        self.intercept(StoreCall::Versions, || self.store.versions(row, at_most, limit))
+        self.call(row, StoreCall::Versions, || self.store.versions(row, at_most, limit))
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        self.intercept(StoreCall::Scan, || self.store.scan(start, end, at_most, limits))
+        self.call(start, StoreCall::Scan, || self.store.scan(start, end, at_most, limits))
     }
 
     fn flush(&self) -> Result<(), StoreError> {
         self.intercept(StoreCall::Flush, || self.store.flush())
+    }
+
+    fn put_and_flush(&self, row: &[u8], version: WritePointer, value: &[u8]) -> Result<(), StoreError> {
+        self.store.put_and_flush(row, version, value)
+    }
+
+    fn store_location(&self) -> Location {
+        self.store.store_location()
+    }
+
+    fn require_version(&self, row: &[u8], at_least: WritePointer) -> bool {
+        self.store.require_version(row, at_least)
     }
 }

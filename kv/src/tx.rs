@@ -14,6 +14,7 @@ use crate::key_range::KeyRange;
 use crate::predicate::{Predicate, mark};
 use crate::read::{Buffer, Entry, Reader, Scan};
 use crate::row::{self, Table};
+use crate::shards::Shards;
 use crate::store::DynStore;
 
 /// The longest value: 16 MiB.
@@ -29,7 +30,7 @@ type Overwritten = Option<Option<Vec<u8>>>;
 ///
 /// Nothing it writes reaches the store before the closure has returned.
 pub struct Tx<'a> {
-    store: &'a dyn DynStore,
+    store: &'a Shards,
     source: &'a dyn Source,
     isolation: Isolation,
     writes: Buffer,
@@ -43,6 +44,8 @@ pub struct Tx<'a> {
     /// Predicates of what was written, if it is serializable.
     marks: BTreeSet<ChangeId>,
     reads: RefCell<Reads>,
+    /// Written tables whose kind may not be stored yet.
+    unknown_kinds: Vec<Table>,
 }
 
 /// A savepoint in a transaction. See [`Tx::checkpoint`].
@@ -72,7 +75,7 @@ pub(crate) struct Touched {
 }
 
 impl<'a> Tx<'a> {
-    pub(crate) fn new(store: &'a dyn DynStore, source: &'a dyn Source, isolation: Isolation) -> Tx<'a> {
+    pub(crate) fn new(store: &'a Shards, source: &'a dyn Source, isolation: Isolation) -> Tx<'a> {
         Tx {
             store,
             source,
@@ -85,12 +88,13 @@ impl<'a> Tx<'a> {
             last_checkpoint: 0,
             marks: BTreeSet::new(),
             reads: RefCell::default(),
+            unknown_kinds: Vec::new(),
         }
     }
 
     /// The transaction's ID, and the version of its writes.
     pub fn write_pointer(&self) -> WritePointer {
-        self.source.started().tx
+        self.source.started().holder.tx
     }
 
     /// The snapshot that this transaction reads.
@@ -123,7 +127,7 @@ impl<'a> Tx<'a> {
                 false => {}
             }
         }
-        self.reader(self.source.started_for(&row)).entry(table, key, &row, &self.writes)
+        self.reader(self.source.started_for(&row), table)?.entry(table, key, &row, &self.writes)
     }
 
     /// The value of a counter, with this transaction's own adds; 0 if the key is absent.
@@ -149,7 +153,7 @@ impl<'a> Tx<'a> {
         if table.has_adds()? && rows.0 < rows.1 {
             self.reads.borrow_mut().note_counters(rows.0.clone()..rows.1.clone())?;
         }
-        Scan::new(self.reader(self.source.started()), table, &self.writes, rows)
+        Scan::new(self.reader(self.source.started(), table)?, table, &self.writes, rows)
     }
 
     /// Writes a value.
@@ -277,6 +281,9 @@ impl<'a> Tx<'a> {
         if self.isolation == Isolation::Serializable {
             mark(table, key, &mut self.marks)?;
         }
+        if !self.store.knows_kind(table) && !self.unknown_kinds.contains(table) {
+            self.unknown_kinds.push(table.clone());
+        }
         (self.writes_bytes, self.undo_bytes) = (writes_bytes, undo_bytes);
         if self.checkpoints.is_empty() {
             self.writes.insert(row, value);
@@ -287,18 +294,28 @@ impl<'a> Tx<'a> {
         Ok(())
     }
 
-    pub(crate) fn into_touched(self) -> Touched {
+    /// What to commit. If that is anything, the database and the kinds of its tables are stored first.
+    pub(crate) fn into_touched(self) -> Result<Touched, Error> {
+        if !self.writes.is_empty() {
+            self.store.establish()?;
+            for table in &self.unknown_kinds {
+                if !self.store.check_kind(table, self.snapshot())? {
+                    self.store.store_kind(table)?;
+                }
+            }
+        }
         let mut reads = self.reads.into_inner();
         if !reads.counters.is_empty() {
             let added = self.writes.keys().filter_map(|row| rows::key_row(row)).collect::<BTreeSet<_>>();
             let read = reads.counters.iter().flat_map(|(start, end)| added.range(start.clone()..end.clone()));
             reads.adds.extend(read.cloned());
         }
-        Touched { writes: self.writes, marks: self.marks, reads }
+        Ok(Touched { writes: self.writes, marks: self.marks, reads })
     }
 
-    fn reader(&self, started: &'a Started) -> Reader<'a> {
-        Reader { store: self.store, snapshot: &started.snapshot, lifetime: started.lifetime }
+    fn reader(&self, started: &'a Started<'a>, table: &Table) -> Result<Reader<'a>, Error> {
+        self.store.check_kind(table, &started.snapshot)?;
+        Ok(Reader { store: self.store, snapshot: &started.snapshot, lifetime: started.lifetime() })
     }
 }
 

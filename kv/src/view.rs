@@ -16,11 +16,11 @@ use crate::row::Table;
 pub struct View {
     backend: Arc<Backend>,
     snapshot: Arc<Snapshot>,
-    lifetime: Lifetime,
+    lifetime: Lifetime<'static>,
 }
 
 impl View {
-    pub(crate) fn new(backend: Arc<Backend>, snapshot: Arc<Snapshot>, lifetime: Lifetime) -> View {
+    pub(crate) fn new(backend: Arc<Backend>, snapshot: Arc<Snapshot>, lifetime: Lifetime<'static>) -> View {
         View { backend, snapshot, lifetime }
     }
 
@@ -42,7 +42,7 @@ impl View {
     /// # Errors
     /// As for [`View::get`].
     pub fn entry(&self, table: &Table, key: &[u8]) -> Result<Option<Entry>, Error> {
-        self.reader().entry(table, key, &table.row(key)?, &NO_WRITES)
+        self.reader(table)?.entry(table, key, &table.row(key)?, &NO_WRITES)
     }
 
     /// The value of a counter; 0 if the key is absent.
@@ -58,10 +58,11 @@ impl View {
     /// # Errors
     /// If a bound is too long. The iterator reports an expired view and store failures.
     pub fn scan(&self, table: &Table, range: impl KeyRange) -> Result<Scan<'_>, Error> {
-        Scan::new(self.reader(), table, &NO_WRITES, table.rows(&range)?)
+        Scan::new(self.reader(table)?, table, &NO_WRITES, table.rows(&range)?)
     }
 
-    fn reader(&self) -> Reader<'_> {
-        Reader { store: &self.backend.store, snapshot: &self.snapshot, lifetime: self.lifetime }
+    fn reader(&self, table: &Table) -> Result<Reader<'_>, Error> {
+        self.backend.store.check_kind(table, &self.snapshot)?;
+        Ok(Reader { store: &self.backend.store, snapshot: &self.snapshot, lifetime: self.lifetime })
     }
 }

@@ -232,6 +232,10 @@ impl<C: Coordinator> Coordinator for Reporting<C> {
         Ok(status)
     }
 
+    fn registry_access(&self) -> Option<seriatim_kv::Registry<'_>> {
+        self.coordinator.registry_access()
+    }
+
     fn snapshot(&self) -> Result<Arc<Snapshot>, TransportError> {
         self.coordinator.snapshot()
     }

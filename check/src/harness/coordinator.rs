@@ -8,7 +8,7 @@ use seriatim_core::{
     BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status, StoreName,
     WritePointer,
 };
-use seriatim_kv::{BeginFailure, Begun, CommitFailure, Coordinator, StoreFailure, TransportError};
+use seriatim_kv::{BeginFailure, Begun, CommitFailure, Coordinator, Registry, StoreFailure, TransportError};
 use seriatim_wire::BatchInfo;
 
 /// What a wrapper does besides passing calls on. By default it only counts.
@@ -121,5 +121,9 @@ impl<C: Coordinator> Coordinator for Wrapped<C> {
 
     fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), StoreFailure> {
         self.inner.store_cleaned(name, bound)
+    }
+
+    fn registry_access(&self) -> Option<Registry<'_>> {
+        self.inner.registry_access()
     }
 }

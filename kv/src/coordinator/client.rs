@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use seriatim_client::{Client, Error};
 use seriatim_core::{
-    BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot,
-    Status, StoreName, WritePointer,
+    BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber,
+    RegisteredStore, Snapshot, Status, StoreName, WritePointer,
 };
-use seriatim_wire::{BatchInfo, RecordRequest};
+use seriatim_wire::{BatchInfo, RecordRequest, SequencerId};
 
+use super::registry::{self, Registry};
 use super::{BeginFailure, Begun, CommitFailure, Coordinator, StoreFailure, TransportError};
 
 impl Coordinator for Client {
@@ -91,6 +92,36 @@ impl Coordinator for Client {
 
     fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), StoreFailure> {
         Ok(Client::store_cleaned(self, name, bound)?)
+    }
+
+    fn registry_access(&self) -> Option<Registry<'_>> {
+        Some(Registry(self))
+    }
+}
+
+impl registry::RegistryCalls for Client {
+    fn sequencer(&self) -> SequencerId {
+        self.hello().store
+    }
+
+    fn entries(&self) -> Result<Option<Vec<(StoreName, RegisteredStore)>>, TransportError> {
+        Ok(self.registry()?)
+    }
+
+    fn limited_to(&self, limit: Duration) -> Option<Box<dyn Coordinator>> {
+        Some(Box::new(self.with_request_timeout(limit)))
+    }
+
+    fn try_remove(&self, name: &StoreName) {
+        drop(self.remove_store(name));
+    }
+
+    fn status(&self, tx: WritePointer) -> Result<Status, TransportError> {
+        Ok(Client::status(self, tx)?)
+    }
+
+    fn outcomes(&self) -> Result<u64, TransportError> {
+        Ok(self.state()?.outcomes)
     }
 }
 

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{
-    BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot,
-    Status, StoreName, WritePointer,
+    BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber,
+    RegisteredStore, Snapshot, Status, StoreName, WritePointer,
 };
 use seriatim_net::{Embedded, EmbeddedError, StoreReportError};
-use seriatim_wire::{BatchInfo, BatchReply, BatchRequest, RecordRequest};
+use seriatim_wire::{BatchInfo, BatchReply, BatchRequest, RecordRequest, SequencerId};
 
+use super::registry::{self, Registry};
 use super::{BeginFailure, Begun, CommitFailure, Coordinator, StoreFailure, TransportError};
 
 impl Coordinator for Embedded {
@@ -108,6 +109,37 @@ impl Coordinator for Embedded {
 
     fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), StoreFailure> {
         Ok(Embedded::store_cleaned(self, name, bound)?)
+    }
+
+    fn registry_access(&self) -> Option<Registry<'_>> {
+        Some(Registry(self))
+    }
+}
+
+impl registry::RegistryCalls for Embedded {
+    fn sequencer(&self) -> SequencerId {
+        self.sequencer_id()
+    }
+
+    fn entries(&self) -> Result<Option<Vec<(StoreName, RegisteredStore)>>, TransportError> {
+        self.registry().map(Some).map_err(|failure| TransportError::new(failure, false))
+    }
+
+    fn limited_to(&self, _: Duration) -> Option<Box<dyn Coordinator>> {
+        None
+    }
+
+    fn try_remove(&self, name: &StoreName) {
+        drop(self.remove_store(name));
+    }
+
+    fn status(&self, tx: WritePointer) -> Result<Status, TransportError> {
+        self.check_process().map_err(|failure| TransportError::new(failure, false))?;
+        Ok(Embedded::status(self, tx))
+    }
+
+    fn outcomes(&self) -> Result<u64, TransportError> {
+        Ok(self.statistics().map_err(|failure| TransportError::new(failure, false))?.outcomes)
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use std::{io, mem, process};
 
 use super::socket::TIMEOUT;
-use super::{PartlyDone, StoreError};
+use super::{PartlyDone, RequiredVersionMissing, StoreError};
 use crate::box_error::BoxError;
 
 /// A connection that was idle for longer is pinged before a put: a firewall or a reboot may have ended it silently.
@@ -44,7 +44,7 @@ pub(super) enum Fault {
     Unavailable,
     /// The server may have executed the request, or may still.
     Lost,
-    /// As `Lost`, and another attempt would only double the wait.
+    /// As `Lost`, and another attempt is pointless.
     TimedOut,
 }
 
@@ -62,6 +62,11 @@ impl Failure {
 
     pub fn unavailable(source: impl Into<BoxError>) -> Failure {
         Failure::new(Fault::Unavailable, source)
+    }
+
+    /// The request ran, in a store without the version of [`Store::require_version`](super::Store::require_version).
+    pub fn lacks_required_version(request: Request) -> Failure {
+        Failure::new(if request == Request::Read { Fault::Refused } else { Fault::TimedOut }, RequiredVersionMissing)
     }
 
     pub fn timed_out() -> Failure {

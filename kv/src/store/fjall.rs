@@ -31,7 +31,7 @@ use self::durable::Durable;
 pub use self::error::OpenError;
 use self::recovery::Verified;
 use self::shared_sync::{SharedSync, SyncError};
-use super::{Durability, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions};
+use super::{Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions};
 use crate::box_error::BoxError;
 
 const KEYSPACE: &str = "seriatim_rows";
@@ -57,6 +57,7 @@ pub struct FjallStore {
     durable: Mutex<Durable>,
     /// The process that opened the store.
     pid: u32,
+    location: Location,
 }
 
 impl FjallStore {
@@ -77,7 +78,16 @@ impl FjallStore {
         files::sync_parents(directory).map_err(error::failed_to("sync the parents of", directory))?;
         let rows = database.keyspace(KEYSPACE, KeyspaceCreateOptions::default)?;
         let durable = Mutex::new(Durable::new(directory, mark)?);
-        Ok(FjallStore { database, rows, durability, syncs: SharedSync::default(), durable, pid: std::process::id() })
+        let location = Location::of(&directory.canonicalize()?.to_string_lossy());
+        Ok(FjallStore {
+            database,
+            rows,
+            durability,
+            syncs: SharedSync::default(),
+            durable,
+            pid: std::process::id(),
+            location,
+        })
     }
 
     fn sync(&self) -> Result<(), SyncError> {
@@ -192,6 +202,15 @@ impl Store for FjallStore {
             break;
         }
         Ok(page)
+    }
+
+    fn store_location(&self) -> Location {
+        self.location.clone()
+    }
+
+    /// The open files stay the same, whatever happens to their names.
+    fn require_version(&self, _: &[u8], _: WritePointer) -> bool {
+        true
     }
 
     fn flush(&self) -> Result<(), StoreError> {

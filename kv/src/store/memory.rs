@@ -7,7 +7,7 @@ use std::sync::{PoisonError, RwLock};
 
 use seriatim_core::WritePointer;
 
-use super::{Page, PageLimits, Row, Store, StoreError, Version, Versions};
+use super::{Location, Page, PageLimits, Row, Store, StoreError, Version, Versions};
 
 /// Versions of one row: newest first.
 type RowVersions = BTreeMap<Reverse<WritePointer>, Option<Vec<u8>>>;
@@ -24,9 +24,9 @@ impl MemoryStore {
         MemoryStore::default()
     }
 
-    /// Number of versions in the store, tombstones counted.
+    /// Number of versions in the store's tables, tombstones counted.
     pub fn version_count(&self) -> usize {
-        self.rows.read().unwrap_or_else(PoisonError::into_inner).values().map(RowVersions::len).sum()
+        self.rows.read().unwrap_or_else(PoisonError::into_inner).range(..vec![0xff]).map(|(_, row)| row.len()).sum()
     }
 }
 
@@ -82,6 +82,14 @@ impl Store for MemoryStore {
 
     fn flush(&self) -> Result<(), StoreError> {
         Ok(())
+    }
+
+    fn store_location(&self) -> Location {
+        Location::Memory { is_shared: false }
+    }
+
+    fn require_version(&self, _: &[u8], _: WritePointer) -> bool {
+        true
     }
 }
 

@@ -15,15 +15,18 @@
 mod hosts;
 mod session;
 
+use std::sync::Arc;
 use std::time::Instant;
 
+use arc_swap::ArcSwapOption;
 use seriatim_core::WritePointer;
 use tokio_postgres::Row as SqlRow;
 use tokio_postgres::types::Type;
 
 use self::session::{Parameters, Session};
 use super::connections::{Connections, Failure, Request, in_chunks};
-use super::{Durability, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions, Write};
+use super::{Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions, Write};
+use crate::identity::records::is_reserved;
 
 /// Versions that one statement puts or removes.
 const CHUNK_LEN: usize = 1024;
@@ -59,6 +62,9 @@ const SCAN: &str = "WITH RECURSIVE keys AS (
 /// A store in a PostgreSQL database. The [module documentation](self) shows the schema.
 pub struct PostgresStore {
     connections: Connections<Session>,
+    location: Location,
+    /// The row and the version of [`Store::require_version`].
+    required: ArcSwapOption<(Vec<u8>, i64)>,
 }
 
 impl PostgresStore {
@@ -72,22 +78,32 @@ impl PostgresStore {
     pub fn connect(address: &str, durability: Durability) -> Result<PostgresStore, StoreError> {
         let refused = |Failure { source, .. }| StoreError::Refused { action: "connect", source };
         let config = hosts::parse(address).map_err(refused)?;
+        let hosts = hosts::names(&config);
         let open = move || hosts::open(&config, durability);
         // Only the first connection creates the table: one that disappears later is an error, not an empty store.
         let mut first = open().map_err(refused)?;
         first.create_table().map_err(refused)?;
         first.warn();
-        Ok(PostgresStore { connections: Connections::new(SPARE_MAX, first, open) })
+        let location = Location::of(&format!("{hosts}/{}", first.place().map_err(refused)?));
+        Ok(PostgresStore {
+            connections: Connections::new(SPARE_MAX, first, open),
+            location,
+            required: ArcSwapOption::empty(),
+        })
     }
 
+    /// Runs a statement for `row` and the rows after it.
     fn ask(
         &self,
         action: &'static str,
         request: Request,
+        row: &[u8],
         statement: &'static str,
         with: &Parameters<'_>,
     ) -> Result<Vec<SqlRow>, StoreError> {
-        self.connections.ask(action, request, |session| session.query(request, statement, with))
+        let required = self.required.load();
+        let required = required.as_deref().filter(|_| !is_reserved(row));
+        self.connections.ask(action, request, |session| session.query(request, statement, with, required))
     }
 }
 
@@ -123,7 +139,7 @@ impl Store for PostgresStore {
             let (rows, values): (Vec<&[u8]>, Vec<Option<&[u8]>>) = writes.iter().copied().unzip();
             let with: &Parameters<'_> =
                 &[(&number(version), Type::INT8), (&rows, Type::BYTEA_ARRAY), (&values, Type::BYTEA_ARRAY)];
-            self.ask("put a version", Request::Put(Instant::now()), PUT, with).map(drop)
+            self.ask("put a version", Request::Put(Instant::now()), rows[0], PUT, with).map(drop)
         })
     }
 
@@ -135,14 +151,14 @@ impl Store for PostgresStore {
         in_chunks(versions, CHUNK_LEN, |versions| {
             let (rows, versions): (Vec<&[u8]>, Vec<i64>) = versions.iter().map(|(row, at)| (*row, number(*at))).unzip();
             let with: &Parameters<'_> = &[(&rows, Type::BYTEA_ARRAY), (&versions, Type::INT8_ARRAY)];
-            self.ask("remove a version", Request::Remove, REMOVE, with).map(drop)
+            self.ask("remove a version", Request::Remove, rows[0], REMOVE, with).map(drop)
         })
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
         let with: &Parameters<'_> =
             &[(&row, Type::BYTEA), (&number(at_most), Type::INT8), (&one_more(limit), Type::INT8)];
-        let lines = self.ask("read a row", Request::Read, READ, with)?;
+        let lines = self.ask("read a row", Request::Read, row, READ, with)?;
         let newest = lines.iter().take(limit).map(|line| version(line, 0)).collect::<Result<_, _>>()?;
         Ok(Versions { newest, more: lines.len() > limit })
     }
@@ -156,7 +172,7 @@ impl Store for PostgresStore {
             (&number(at_most), Type::INT8),
             (&one_more(versions), Type::INT8),
         ];
-        let lines = self.ask("scan rows", Request::Read, SCAN, with)?;
+        let lines = self.ask("scan rows", Request::Read, start, SCAN, with)?;
         let (mut page, mut seen) = (Page::default(), 0);
         for of_row in lines.chunk_by(|one, other| one.get::<_, &[u8]>(0) == other.get::<_, &[u8]>(0)) {
             let row = of_row[0].get::<_, &[u8]>(0).to_vec();
@@ -178,5 +194,14 @@ impl Store for PostgresStore {
     /// Nothing is left to do: each statement is synced before it is answered.
     fn flush(&self) -> Result<(), StoreError> {
         Ok(())
+    }
+
+    fn store_location(&self) -> Location {
+        self.location.clone()
+    }
+
+    fn require_version(&self, row: &[u8], at_least: WritePointer) -> bool {
+        self.required.store(Some(Arc::new((row.to_vec(), number(at_least)))));
+        true
     }
 }

@@ -10,14 +10,17 @@
 mod session;
 mod transport;
 
+use std::sync::Arc;
 use std::time::Instant;
 
+use arc_swap::ArcSwapOption;
 use redis::{Cmd, ConnectionInfo, FromRedisValue, Pipeline, cmd, pipe};
 use seriatim_core::WritePointer;
 
 use self::session::Session;
 use super::connections::{Connections, Request, in_chunks};
-use super::{Durability, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions, Write};
+use super::{Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions, Write};
+use crate::identity::records::is_reserved;
 
 const ROWS: &[u8] = b"rows";
 const TOMBSTONE: u8 = 0;
@@ -33,9 +36,16 @@ const REMOVE: &str = "for i = 1, #KEYS - 1 do \
                           if redis.call('EXISTS', KEYS[i + 1]) == 0 then redis.call('ZREM', KEYS[1], ARGV[3 * i]) end \
                       end";
 
+/// Puts one version. A full server runs it too, because its first write frees memory.
+const PUT_RECORD: &str = "redis.call('ZREMRANGEBYLEX', KEYS[2], ARGV[1], ARGV[2]) \
+                          redis.call('ZADD', KEYS[2], 0, ARGV[3]) redis.call('ZADD', KEYS[1], 0, ARGV[4])";
+
 /// A store in a Redis server. The [module documentation](self) shows the key layout.
 pub struct RedisStore {
     connections: Connections<Session>,
+    location: Location,
+    /// The command that finds the version of [`Store::require_version`].
+    required: ArcSwapOption<Cmd>,
 }
 
 impl RedisStore {
@@ -51,23 +61,38 @@ impl RedisStore {
         let invalid = "invalid address: use redis://USER:PASSWORD@HOST:PORT/DB or redis+unix:///PATH, without TLS, \
                        and percent-encode the password";
         let info: ConnectionInfo = address.parse().map_err(|_| refused(invalid.into()))?;
+        let location = Location::of(&format!("{}/{}", info.addr(), info.redis_settings().db()));
         let open = move || Session::open(&info, durability);
         let mut first = open().map_err(|failure| refused(failure.source))?;
         first.warn().map_err(|failure| refused(failure.source))?;
-        Ok(RedisStore { connections: Connections::new(SPARE_MAX, first, open) })
+        Ok(RedisStore {
+            connections: Connections::new(SPARE_MAX, first, open),
+            location,
+            required: ArcSwapOption::empty(),
+        })
     }
 
-    fn ask<T: FromRedisValue>(&self, action: &'static str, request: Request, command: Cmd) -> Result<T, StoreError> {
-        Ok(self.ask_all(action, request, pipe().add_command(command))?.remove(0))
+    fn ask<T: FromRedisValue>(
+        &self,
+        action: &'static str,
+        request: Request,
+        row: &[u8],
+        command: Cmd,
+    ) -> Result<T, StoreError> {
+        Ok(self.ask_all(action, request, row, pipe().add_command(command))?.remove(0))
     }
 
+    /// Runs commands for `row` and the rows after it.
     fn ask_all<T: FromRedisValue>(
         &self,
         action: &'static str,
         request: Request,
+        row: &[u8],
         commands: &Pipeline,
     ) -> Result<Vec<T>, StoreError> {
-        self.connections.ask(action, request, |session| session.run(request, commands))
+        let required = self.required.load();
+        let required = required.as_deref().filter(|_| !is_reserved(row));
+        self.connections.ask(action, request, |session| session.run(request, commands, required))
     }
 }
 
@@ -110,12 +135,15 @@ fn read(members: Vec<Vec<u8>>, limit: usize) -> Result<Versions, StoreError> {
     Ok(Versions { newest: newest.collect::<Result<_, _>>()?, more })
 }
 
-fn put_into(change: &mut Pipeline, version: WritePointer, (row, value): Write<'_>) {
+fn member(version: WritePointer, value: Option<&[u8]>) -> Vec<u8> {
     let kind = [if value.is_some() { VALUE } else { TOMBSTONE }];
-    let member = [&place(version)[..], &kind, value.unwrap_or_default()].concat();
+    [&place(version)[..], &kind, value.unwrap_or_default()].concat()
+}
+
+fn put_into(change: &mut Pipeline, version: WritePointer, (row, value): Write<'_>) {
     let (key, (from, to)) = (key_of(row), range_of(version));
     change.cmd("ZREMRANGEBYLEX").arg(&key).arg(from).arg(to);
-    change.cmd("ZADD").arg(&key).arg(0).arg(member);
+    change.cmd("ZADD").arg(&key).arg(0).arg(member(version, value));
     change.cmd("ZADD").arg(ROWS).arg(0).arg(row);
 }
 
@@ -135,7 +163,7 @@ impl Store for RedisStore {
                 let mut change = pipe();
                 change.cmd("MULTI");
                 writes.iter().for_each(|write| put_into(&mut change, version, *write));
-                self.ask_all::<()>("put a version", request, change.cmd("EXEC")).map(drop)
+                self.ask_all::<()>("put a version", request, writes[0].0, change.cmd("EXEC")).map(drop)
             })
         })
     }
@@ -155,12 +183,12 @@ impl Store for RedisStore {
                 let (from, to) = range_of(*version);
                 script.arg(from).arg(to).arg(*row);
             }
-            self.ask("remove a version", Request::Remove, script)
+            self.ask("remove a version", Request::Remove, versions[0].0, script)
         })
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        read(self.ask("read a row", Request::Read, newest(row, at_most, limit))?, limit)
+        read(self.ask("read a row", Request::Read, row, newest(row, at_most, limit))?, limit)
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
@@ -171,7 +199,7 @@ impl Store for RedisStore {
         let mut names = cmd("ZRANGEBYLEX");
         names.arg(ROWS).arg([b"[", start].concat()).arg([b"(", end].concat()).arg("LIMIT").arg(0);
         names.arg(i64::try_from(rows).unwrap_or(i64::MAX).saturating_add(1));
-        let mut names: Vec<Vec<u8>> = self.ask("scan rows", Request::Read, names)?;
+        let mut names: Vec<Vec<u8>> = self.ask("scan rows", Request::Read, start, names)?;
         let next = (names.len() > rows).then(|| names.pop()).flatten();
         let mut content = pipe();
         for row in &names {
@@ -179,7 +207,7 @@ impl Store for RedisStore {
         }
         let content: Vec<Vec<Vec<u8>>> = match names.is_empty() {
             true => Vec::new(),
-            false => self.ask_all("scan rows", Request::Read, &content)?,
+            false => self.ask_all("scan rows", Request::Read, start, &content)?,
         };
         let rows =
             names.into_iter().zip(content).map(|(row, members)| Ok(Row { row, versions: read(members, versions)? }));
@@ -191,5 +219,24 @@ impl Store for RedisStore {
     /// Nothing is left to do: a server that syncs does so before it answers.
     fn flush(&self) -> Result<(), StoreError> {
         Ok(())
+    }
+
+    /// A cleaner writes its progress first, and must be able to free a full server.
+    fn put_and_flush(&self, row: &[u8], version: WritePointer, value: &[u8]) -> Result<(), StoreError> {
+        let (mut script, (from, to)) = (cmd("EVAL"), range_of(version));
+        script.arg(PUT_RECORD).arg(2).arg(ROWS).arg(key_of(row));
+        script.arg(from).arg(to).arg(member(version, Some(value))).arg(row);
+        self.ask("put a version", Request::Put(Instant::now()), row, script)
+    }
+
+    fn store_location(&self) -> Location {
+        self.location.clone()
+    }
+
+    fn require_version(&self, row: &[u8], at_least: WritePointer) -> bool {
+        let mut find = cmd("ZRANGEBYLEX");
+        find.arg(key_of(row)).arg("-").arg(range_of(at_least).1).arg("LIMIT").arg(0).arg(1);
+        self.required.store(Some(Arc::new(find)));
+        true
     }
 }

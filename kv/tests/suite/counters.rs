@@ -205,10 +205,11 @@ fn misuse_gets_typed_errors_and_writes_nothing() {
     assert!(matches!(db.run(|tx| tx.put(&table(), b"n", b"")), Err(Error::NotACounter { len: 0, .. })));
     assert_eq!(harness.versions(), 0);
     harness.set(&plain, b"n", b"text");
+    db.alter_table(&table()).unwrap();
     add(db, b"n", 1);
     clean(db).unwrap();
     assert!(matches!(db.snapshot().unwrap().get(&table(), b"n"), Err(Error::NotACounter { len: 4, .. })));
-    assert_eq!(harness.now(&plain, b"n").as_deref(), Some(b"text".as_slice()));
+    assert_eq!(harness.versions(), 2, "neither the text nor the add was removed");
 }
 
 #[test]
@@ -234,11 +235,12 @@ fn stock_sells_every_piece_and_none_twice() {
 fn counter_is_read_and_cleaned_within_its_shard() {
     let (shards, sequencer) = ([(); 3].map(|()| Arc::new(hooked(MemoryStore::new()))), Arc::new(Sequencer::default()));
     let names = ["a", "b", "c"].map(|name| StoreName::new(name).unwrap());
-    let db = Db::sharded(names.into_iter().zip(shards.iter().cloned()), sequencer.clone());
+    let db = Db::sharded(names.into_iter().zip(shards.iter().cloned()), sequencer);
     (0..20).for_each(|_| add(&db, b"n", 1));
     let (used, unused): (Vec<_>, Vec<_>) = shards.iter().partition(|shard| shard.take_ops().contains(&Op::Put));
     assert_eq!(used.len(), 1);
-    assert_eq!(clean(&Db::new(used[0].clone(), sequencer)).unwrap().outdated, 20);
+    assert_eq!(clean(&db).unwrap().outdated, 20);
+    assert!(unused.iter().all(|shard| shard.take_ops().iter().all(|op| *op == Op::Flush)));
     unused.iter().for_each(|shard| shard.fail_reads(true));
     assert_eq!(now(&db), 20);
 }

@@ -381,11 +381,10 @@ fn rollback_to_checkpoint_restores_writes(store: impl Store) {
 
 fn value_expires_after_time_to_live(store: impl Store) {
     let harness = Harness::new(store);
-    let lasting = Table::new("t");
     // The sequencer here counts one by one, and a pointer stands for a nanosecond.
-    let passing = lasting.clone().with_time_to_live(Duration::from_nanos(2));
-    harness.set(&lasting, b"k", b"old");
-    harness.set(&lasting, b"k", b"new");
+    let passing = Table::new("t").with_time_to_live(Duration::from_nanos(2));
+    harness.set(&passing, b"k", b"old");
+    harness.set(&passing, b"k", b"new");
     for passed in 0..4 {
         let wanted = (passed <= 2).then(|| b"new".to_vec());
         assert_eq!(harness.now(&passing, b"k"), wanted, "after {passed}");
@@ -393,11 +392,6 @@ fn value_expires_after_time_to_live(store: impl Store) {
         assert_eq!(view.scan(&passing, ..).unwrap().count(), usize::from(wanted.is_some()), "after {passed}");
         harness.set(&Table::new("another"), b"k", b"");
     }
-    assert_eq!(
-        harness.now(&lasting, b"k").as_deref(),
-        Some(&b"new"[..]),
-        "it is a matter of the table, not of the value"
-    );
     // A rewrite renews the value, and a transaction's own writes never expire.
     let seen = harness.db.run(|tx| {
         assert_eq!(tx.get(&passing, b"k")?, None);

@@ -10,6 +10,8 @@ mod damage;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 mod directories;
 mod endings;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod identity;
 mod isolation;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod messages;

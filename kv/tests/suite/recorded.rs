@@ -119,7 +119,7 @@ fn undecodable_batch_is_set_aside() {
     let harness = harness();
     let tx = harness.sequencer.begin(&BeginOptions { deferred: true, ..BeginOptions::default() }).unwrap().first;
     let mut writes = Vec::new();
-    put_write(&mut writes, b"key", Some(b"value"));
+    put_write(&mut writes, b"t\0\x01key\0\x01", Some(b"value"));
     let changes = ChangeSet::of_writes([b"key".as_slice()]);
     let parts = vec![("a", &writes[..]), ("b", &writes[..writes.len() - 1])];
     let request = RecordRequest { tx, blind: false, checkpoints: 0, changes, parts };

@@ -35,6 +35,16 @@ pub(super) fn parse(address: &str) -> Result<Config, Failure> {
     Ok(config)
 }
 
+/// The hosts and ports of an address.
+pub(super) fn names(config: &Config) -> String {
+    let hosts = config.get_hosts().iter().map(|host| match host {
+        Host::Tcp(name) => name.clone(),
+        Host::Unix(directory) => directory.display().to_string(),
+    });
+    let hosts: Vec<_> = hosts.chain(config.get_hostaddrs().iter().map(ToString::to_string)).collect();
+    format!("{}:{}", hosts.join(","), config.get_ports().first().unwrap_or(&PORT_DEFAULT))
+}
+
 fn host_count(config: &Config) -> usize {
     config.get_hosts().len().max(config.get_hostaddrs().len())
 }

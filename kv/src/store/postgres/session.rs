@@ -33,6 +33,9 @@ const STATE: &str = "SELECT pg_is_in_recovery(), current_setting('transaction_re
 const FSYNC_GUARD: &str =
     ", CASE WHEN current_setting('fsync') = 'off' THEN set_config('transaction_read_only', 'on', true) END";
 const READ_ONLY: &str = "SHOW transaction_read_only";
+/// As `READ_ONLY`, and whether a row has a version at or above a pointer.
+const REQUIRED: &str = "SELECT current_setting('transaction_read_only'),
+    EXISTS (SELECT FROM seriatim_versions WHERE key = $1 AND version >= $2)";
 const READ_ONLY_LOGIN: &str = "SELECT FROM pg_settings
     WHERE name = 'default_transaction_read_only' AND source IN ('user', 'database user', 'client')";
 const FIND: &str = "SELECT (SELECT relpersistence = 'p' FROM pg_class WHERE oid = to_regclass('seriatim_versions')),
@@ -41,6 +44,8 @@ const FIND: &str = "SELECT (SELECT relpersistence = 'p' FROM pg_class WHERE oid 
 const WRITE_SETTINGS: &str = "; SET LOCAL synchronous_commit = on; SET LOCAL client_min_messages = warning";
 const UNCONFIRMED: &str = "no synchronous standby has confirmed the write, because the wait was cancelled: \
     check that the standbys are connected";
+const PLACE: &str = "SELECT current_database() || '/' || relnamespace::regnamespace FROM pg_class
+    WHERE oid = 'seriatim_versions'::regclass";
 /// The lock keeps two clients from creating the table at once.
 const MAKE: &str = "SELECT pg_advisory_xact_lock(hashtext('seriatim_versions'));
     CREATE TABLE IF NOT EXISTS seriatim_versions
@@ -121,7 +126,7 @@ impl Session {
 
     /// True if the role or the address makes this session read-only, as it would on any other server.
     pub fn is_read_only_login(&mut self) -> Result<bool, Failure> {
-        Ok(!self.query(Request::Read, READ_ONLY_LOGIN, &[])?.is_empty())
+        Ok(!self.query(Request::Read, READ_ONLY_LOGIN, &[], None)?.is_empty())
     }
 
     /// Creates the table only if it is missing: a role that may use it need not be allowed to create it.
@@ -132,38 +137,48 @@ impl Session {
         Ok(())
     }
 
+    /// The database and the schema of the table.
+    pub fn place(&mut self) -> Result<String, Failure> {
+        Ok(first(&self.query(Request::Read, PLACE, &[], None)?)?.try_get(0)?)
+    }
+
+    /// Runs a statement. The store must have the `required` version, which is looked up in the same round trip.
     pub fn query(
         &mut self,
         request: Request,
         statement: &'static str,
         with: &Parameters<'_>,
+        required: Option<&(Vec<u8>, i64)>,
     ) -> Result<Vec<Row>, Failure> {
         let writes = request != Request::Read;
-        let prepared = self.prepare(statement)?;
-        let values: Vec<_> = with.iter().map(|(value, _)| *value).collect();
-        if !writes && let (Some(statement), Some(read_only)) = (&prepared, self.prepare(READ_ONLY)?) {
+        let required = required.map(|(row, at_least)| [(row as _, Type::BYTEA), (at_least as _, Type::INT8)]);
+        let (check, check_with) = required.as_ref().map_or((READ_ONLY, &[][..]), |with| (REQUIRED, &with[..]));
+        let (prepared, prepared_check) = (self.prepare(statement)?, self.prepare(check)?);
+        let has_required = |found: &[Row]| match required.is_none() || first(found)?.try_get(1)? {
+            true => Ok(()),
+            false => Err(Failure::lacks_required_version(request)),
+        };
+        let rows = run(&self.client, prepared.as_ref(), statement, with);
+        let found = run(&self.client, prepared_check.as_ref(), check, check_with);
+        if !writes && prepared.is_some() {
             // A backend cannot become a standby's, so only this check is left.
-            let both = join(self.client.query_one(&read_only, &[]), self.client.query(statement, &values));
-            let (read_only, rows) = self.driver.run(both)?;
-            self.verify_writable(read_only?.try_get::<_, &str>(0)? == "on")?;
-            return rows.map_err(|error| match is_rejection(&error) {
+            let (rows, found) = self.driver.run(join(rows, found))?;
+            let failed = |error| match is_rejection(&error) {
                 true => Failure { fault: Fault::Unavailable, ..error.into() },
                 false => error.into(),
-            });
+            };
+            let found = found.map_err(failed)?;
+            self.verify_writable(first(&found)?.try_get::<_, &str>(0)? == "on")?;
+            return has_required(&found).and(rows.map_err(failed));
         }
         let guard = if writes && self.durability == Durability::Sync { FSYNC_GUARD } else { "" };
         let (begin, client) = (format!("{}; {STATE}{guard}", begin(writes)), &self.client);
-        let rows = async {
-            match &prepared {
-                Some(prepared) => client.query(prepared, &values).await,
-                None => client.query_typed(statement, with).await,
-            }
-        };
+        let found = async { if required.is_some() { found.await } else { Ok(Vec::new()) } };
         self.in_flight = true;
         self.unconfirmed.store(false, Ordering::Relaxed);
         // The client sends requests in the order in which they are first polled.
-        let all = join3(client.simple_query(&begin), rows, client.batch_execute("COMMIT"));
-        let (state, rows, commit) = self.driver.run(all)?;
+        let all = join3(client.simple_query(&begin), join(rows, found), client.batch_execute("COMMIT"));
+        let (state, (rows, found), commit) = self.driver.run(all)?;
         self.in_flight = commit.is_err();
         let (is_rejected, is_begun) = (rows.as_ref().is_err_and(is_rejection), state.is_ok());
         let checked = state.map_err(Failure::from).and_then(|state| self.verify(&state));
@@ -177,6 +192,7 @@ impl Session {
         };
         checked.map_err(|failure| Failure { fault, ..failure })?;
         let rows = rows.and_then(|rows| commit.map(|()| rows)).map_err(|error| Failure { fault, ..error.into() })?;
+        has_required(&found?)?;
         match self.unconfirmed.load(Ordering::Relaxed) {
             true => Err(Failure::new(Fault::Lost, UNCONFIRMED)),
             false => Ok(rows),
@@ -220,8 +236,9 @@ impl Session {
 
     /// Makes the checks of a write and looks for the table. Returns the backend's process ID.
     fn check(&mut self) -> Result<i32, Failure> {
-        let found = self.query(Request::Remove, FIND, &[]).map_err(|failure| Failure::unavailable(failure.source))?;
-        let found = found.first().ok_or_else(|| Failure::unavailable("the server returned no row for a SELECT"))?;
+        let found =
+            self.query(Request::Remove, FIND, &[], None).map_err(|failure| Failure::unavailable(failure.source))?;
+        let found = first(&found)?;
         let is_logged: Option<bool> = found.try_get(0)?;
         self.has_table = is_logged.is_some();
         self.has_full_page_writes = found.try_get(2)?;
@@ -251,6 +268,22 @@ impl Drop for Session {
             self.socket.set_linger(None).ok();
         }
     }
+}
+
+async fn run(
+    client: &Client,
+    prepared: Option<&Statement>,
+    text: &str,
+    with: &Parameters<'_>,
+) -> Result<Vec<Row>, Error> {
+    match prepared {
+        Some(prepared) => client.query(prepared, &with.iter().map(|(value, _)| *value).collect::<Vec<_>>()).await,
+        None => client.query_typed(text, with).await,
+    }
+}
+
+fn first(rows: &[Row]) -> Result<&Row, Failure> {
+    rows.first().ok_or_else(|| Failure::unavailable("the server returned no row for a SELECT"))
 }
 
 /// Starts a transaction that the server gives up when the client does.

@@ -91,19 +91,31 @@ impl Session {
         Ok(())
     }
 
-    /// Runs commands and checks in one round trip. A put is `MULTI` to `EXEC`; a removal is one script.
-    pub fn run<T: FromRedisValue>(&mut self, request: Request, commands: &Pipeline) -> Result<Vec<T>, Failure> {
+    /// Runs commands and checks in one round trip. A put is `MULTI` to `EXEC`; a removal is one script. `required` must
+    /// find something. It comes last, so that it also covers a wipe in between.
+    pub fn run<T: FromRedisValue>(
+        &mut self,
+        request: Request,
+        commands: &Pipeline,
+        required: Option<&Cmd>,
+    ) -> Result<Vec<T>, Failure> {
         let settings = if request == Request::Read { &[] } else { &self.settings[..] };
-        let mut checks = self.transport.exchange(self.role.iter().chain(settings).chain(commands.cmd_iter()))?;
+        let mut checks =
+            self.transport.exchange(self.role.iter().chain(settings).chain(commands.cmd_iter()).chain(required))?;
+        let found = required.and_then(|_| checks.pop());
         let replies = checks.split_off(checks.len() - commands.len());
         let did_nothing = request == Request::Read || did_nothing(&replies);
         let fault = if did_nothing { Fault::Unavailable } else { Fault::Lost };
         self.verify(checks).map_err(|failure| Failure { fault, ..failure })?;
         let decode = |reply: Value| Ok(T::from_redis_value(reply.extract_error()?)?);
-        replies.into_iter().map(decode).collect::<Result<_, RedisError>>().map_err(|error| {
+        let answers = replies.into_iter().map(decode).collect::<Result<_, RedisError>>().map_err(|error| {
             let is_full = did_nothing && error.code() == Some("OOM");
             Failure::new(if is_full { Fault::Refused } else { fault }, error)
-        })
+        })?;
+        match found.map(Value::extract_error).transpose().map_err(|error| Failure::new(fault, error))? {
+            Some(Value::Array(members)) if members.is_empty() => Err(Failure::lacks_required_version(request)),
+            _ => Ok(answers),
+        }
     }
 
     fn verify(&self, mut replies: Vec<Value>) -> Result<(), Failure> {

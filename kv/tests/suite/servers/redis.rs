@@ -27,7 +27,8 @@ fn full_server_rolls_back_and_cleaning_frees_memory() {
     let write = |rows: u32| db.run(|tx| (0..rows).try_for_each(|row| tx.put(&table, &row.to_be_bytes(), &[0; 7000])));
     let Err(Error::Store(error)) = write(1000) else { panic!("7 MB fit") };
     assert_doubtful(Err::<(), _>(error), "only some of the rows");
-    assert_eq!((sequencer.last_status(), server.query("DBSIZE").unwrap()), (Status::Aborted, 0));
+    let keys_of_the_table: Vec<Vec<u8>> = server.query("KEYS v:t*").unwrap();
+    assert_eq!((sequencer.last_status(), keys_of_the_table), (Status::Aborted, vec![]));
     assert!((0..100).any(|_| write(20).is_err()));
     server.run("CONFIG SET maxmemory 4mb");
     assert!(write(1).is_err());

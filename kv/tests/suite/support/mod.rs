@@ -90,6 +90,7 @@ pub type Case<S> = (&'static str, fn(S));
 macro_rules! on_every_store {
     ($($case:ident),* $(,)?) => {
         #[cfg(all(feature = "postgres", feature = "redis"))]
+        #[allow(dead_code, reason = "some cases need a real sequencer, and meet no faults")]
         pub fn cases<S: seriatim_kv::Store>() -> Vec<$crate::support::Case<S>> {
             vec![$((stringify!($case), $case)),*]
         }

@@ -1,0 +1,73 @@
+//! The checks of stores without an identity record: new ones, wiped ones, and those of earlier releases.
+//!
+//! They rest on a sample of the rows. They can prove that stores do not belong together, but not that they do.
+
+use std::collections::BTreeSet;
+
+use seriatim_core::{OUTCOMES_MAX_DEFAULT, POINTERS_PER_MS, Snapshot, Status, WritePointer};
+
+use super::{Mismatch, location_suffix};
+use crate::coordinator::registry::Entries;
+use crate::error::Error;
+use crate::shards::{Shards, placement};
+use crate::store::PageLimits;
+
+const SAMPLE: PageLimits = PageLimits { rows: 256, versions: 1 };
+/// So many keys fall into one of two shards by chance in one of eight million cases.
+const KEYS_TELLING: usize = 24;
+/// The numbers of shards by which a list may be too short: each number up to 36 has one of them as a factor.
+const FACTORS: [u64; 11] = [2, 3, 5, 7, 11, 13, 17, 19, 23, 29, 31];
+/// Versions of a store whose outcome is asked for.
+const VERSIONS_ASKED: usize = 8;
+/// The pointers of 2020. No sequencer has issued lower ones, so such versions were loaded by other means.
+const FIRST_ISSUED: WritePointer = WritePointer(1_577_836_800_000 * POINTERS_PER_MS);
+
+/// Checks stores of which none has a record. Returns whether they have rows.
+pub(super) fn check(shards: &Shards, entries: Option<&Entries>, snapshot: &Snapshot) -> Result<bool, Error> {
+    let count = shards.all().len() as u64;
+    let mut keys = Vec::new();
+    for (place, shard) in (0..).zip(shards.all()) {
+        let (store, suffix) = (shard.name.clone(), location_suffix(&shard.unguarded().location()));
+        let is_here =
+            |name: &str| name.starts_with("tables/") && suffix.as_ref().is_some_and(|end| name.ends_with(end));
+        if let Some(registration) = entries.and_then(|entries| entries.names().find(|name| is_here(name.as_str()))) {
+            shard.refuse_as_missing(registration)?;
+        }
+        let mut rows = shard.unguarded().scan(&[], &[0xff], WritePointer::MAX, SAMPLE)?.rows;
+        rows.retain(|row| crate::row::is_of_a_table(&row.row));
+        let hashes: BTreeSet<u64> = rows.iter().map(|row| placement(&row.row)).collect();
+        let share_a_shard_of = |count: u64| hashes.iter().map(|hash| hash % count).collect::<BTreeSet<_>>().len() == 1;
+        let is_list_short = hashes.len() >= KEYS_TELLING && FACTORS.iter().any(|more| share_a_shard_of(more * count));
+        if is_list_short || hashes.iter().any(|hash| hash % count != place) {
+            Mismatch::Placement { store: store.clone(), listed: shards.names() }.refuse()?;
+        }
+        keys.push(hashes.len());
+        let versions = rows.iter().filter_map(|row| Some(row.versions.newest.first()?.pointer));
+        check_versions(shards, versions.filter(|version| *version >= FIRST_ISSUED).collect(), snapshot)?
+            .map_or(Ok(()), |(version, found)| Err(Mismatch::UnknownVersions { store, version, found }))?;
+    }
+    let all: usize = keys.iter().sum();
+    match keys.iter().position(|keys| *keys == 0).filter(|_| all >= KEYS_TELLING * (keys.len() - 1).max(1)) {
+        Some(empty) => {
+            Err(Mismatch::Placement { store: shards.all()[empty].name.clone(), listed: shards.names() }.into())
+        }
+        None => Ok(all > 0),
+    }
+}
+
+/// One of the versions, if the sequencer cannot have issued them: it knows none, although it has forgotten no outcome yet.
+fn check_versions(
+    shards: &Shards,
+    versions: BTreeSet<WritePointer>,
+    snapshot: &Snapshot,
+) -> Result<Option<(WritePointer, seriatim_wire::SequencerId)>, Error> {
+    let Some((registry, newest)) = shards.sequencer().registry_access().zip(versions.last()) else { return Ok(None) };
+    for version in versions.iter().rev().take(VERSIONS_ASKED) {
+        if registry.0.status(*version).map_err(Error::Transport)? != Status::Forgotten {
+            return Ok(None);
+        }
+    }
+    let outcomes = registry.0.outcomes().map_err(Error::Transport)?;
+    let has_all = (snapshot.csn.0..OUTCOMES_MAX_DEFAULT as u64).contains(&outcomes);
+    Ok(has_all.then(|| (*newest, registry.0.sequencer())))
+}

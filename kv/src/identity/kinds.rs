@@ -1,0 +1,198 @@
+//! The kind of each table: plain, with adds, or with a time to live.
+//!
+//! The first commit that writes to a table stores its kind: the first store decides it, and the others get copies, so that no
+//! transaction depends on one store. A use as another kind is refused. Tables of earlier releases have no stored kind until their
+//! next write; only their adds give them away.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use seriatim_core::{Snapshot, WritePointer};
+
+use super::{Mismatch, records};
+use crate::counter::rows::beside;
+use crate::error::Error;
+use crate::row::Table;
+use crate::shards::Shards;
+use crate::store::{DynStore, PageLimits};
+
+const TAG: u8 = b't';
+const SLOTS: usize = 1024;
+/// The slots in which a table is looked for.
+const PROBES: usize = 8;
+/// A slot has a table's fingerprint in its upper bits, then its state, then the second in which that was read.
+const STATE_SHIFT: u32 = 16;
+const FINGERPRINT_SHIFT: u32 = 18;
+/// The time after which running clients have read a changed kind.
+const NOTICED_AFTER: Duration = Duration::from_millis(1100);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// The stored kind is the one in use.
+    Stored = 1,
+    /// The table has rows of an earlier release, and no stored kind.
+    Inherited = 2,
+    /// The table has no rows. Any commit may give it some, and a kind.
+    Empty = 3,
+}
+
+/// The tables that have passed the check within this second. Each slot is complete in itself, so all accesses are relaxed, and a
+/// lost update costs one more read.
+pub(crate) struct Kinds {
+    slots: Box<[AtomicU64; SLOTS]>,
+    /// For an empty table, its fingerprint combined with the commit number at which it had no kind.
+    empty_at: [AtomicU64; 64],
+}
+
+impl Default for Kinds {
+    fn default() -> Kinds {
+        Kinds { slots: Box::new([const { AtomicU64::new(0) }; SLOTS]), empty_at: [const { AtomicU64::new(0) }; 64] }
+    }
+}
+
+impl Kinds {
+    /// The slot that has the table, or else one to replace.
+    #[inline]
+    fn slot(&self, table: &Table) -> &AtomicU64 {
+        let (id, at) = (table.fingerprint(), |probe| &self.slots[(table.fingerprint() as usize + probe) % SLOTS]);
+        let fits = |word: u64| word == 0 || (word ^ id) >> FINGERPRINT_SHIFT == 0;
+        let found = (0..PROBES).map(at).find(|slot| fits(slot.load(Ordering::Relaxed)));
+        found.unwrap_or_else(|| at(fastrand::usize(..PROBES)))
+    }
+}
+
+fn word(table: &Table, state: State, second: u64) -> u64 {
+    table.fingerprint() >> FINGERPRINT_SHIFT << FINGERPRINT_SHIFT
+        | (state as u64) << STATE_SHIFT
+        | u64::from(second as u16)
+}
+
+fn row_of(table: &Table) -> Vec<u8> {
+    records::row(TAG, table.prefix())
+}
+
+fn compare(stored: Table, used: &Table) -> Result<(), Error> {
+    if stored == *used { Ok(()) } else { Mismatch::TableKind { stored, used: used.clone() }.refuse() }
+}
+
+impl Shards {
+    /// Whether the table has passed the check within this second, and its kind is stored.
+    #[inline]
+    pub fn knows_kind(&self, table: &Table) -> bool {
+        self.kinds.slot(table).load(Ordering::Relaxed) == word(table, State::Stored, self.binding.second())
+    }
+
+    /// Checks the kind of a table that is used at `snapshot`. Returns false if none is stored yet.
+    #[inline]
+    pub fn check_kind(&self, table: &Table, snapshot: &Snapshot) -> Result<bool, Error> {
+        if self.knows_kind(table) { Ok(true) } else { self.read_kind(table, snapshot) }
+    }
+
+    #[cold]
+    fn read_kind(&self, table: &Table, snapshot: &Snapshot) -> Result<bool, Error> {
+        let (slot, second) = (self.kinds.slot(table), self.binding.second());
+        table.has_adds()?;
+        let known = slot.load(Ordering::Relaxed);
+        let (is, was) =
+            (|state| known == word(table, state, second), |state| (known ^ word(table, state, 0)) >> STATE_SHIFT == 0);
+        let empty_at = &self.kinds.empty_at[table.fingerprint() as usize % self.kinds.empty_at.len()];
+        let now = table.fingerprint() ^ snapshot.csn.0;
+        if is(State::Inherited) || is(State::Empty) && empty_at.load(Ordering::Relaxed) == now {
+            return Ok(false);
+        }
+        let read = || match self.stored_kind(table)? {
+            Some(stored) => compare(stored, table).map(|()| State::Stored),
+            None if is(State::Empty) => Ok(State::Empty),
+            None => self.inspect_rows(table),
+        };
+        let state = match read() {
+            // A store that is down must not stop transactions on the others.
+            Err(Error::Store(_)) if was(State::Stored) => State::Stored,
+            Err(Error::Store(_)) if was(State::Inherited) => State::Inherited,
+            state => state?,
+        };
+        if state == State::Empty {
+            empty_at.store(now, Ordering::Relaxed);
+        }
+        slot.store(word(table, state, second), Ordering::Relaxed);
+        Ok(state == State::Stored)
+    }
+
+    fn stored_kind(&self, table: &Table) -> Result<Option<Table>, Error> {
+        let mut shards: Vec<_> = self.all().iter().enumerate().collect();
+        shards.sort_by_key(|(_, shard)| shard.has_failed());
+        let mut failure = None;
+        for (place, shard) in shards {
+            match records::agreed(&**shard, &row_of(table)) {
+                Ok(Some(kind)) => return Ok(Some(table.with_stored_kind(&kind)?)),
+                Ok(None) if place == 0 => return Ok(None),
+                Ok(None) => {}
+                Err(error) => failure = Some(error),
+            }
+        }
+        Err(failure.expect("the first store has failed").into())
+    }
+
+    /// Checks a table without a stored kind against its rows.
+    fn inspect_rows(&self, table: &Table) -> Result<State, Error> {
+        let (start, end) = table.rows(&..)?;
+        if self.has_rows(&beside(&start), &beside(&end))? {
+            return compare(Table::new(table.name()).with_adds(), table).map(|()| State::Inherited);
+        }
+        // The rows may be those of a client that has stored the kind since it was read.
+        match self.has_rows(&start, &end)? {
+            true => self
+                .stored_kind(table)?
+                .map_or(Ok(State::Inherited), |kind| compare(kind, table).map(|()| State::Stored)),
+            false => Ok(State::Empty),
+        }
+    }
+
+    /// Stores the kind of a table, unless it has one. Call it before the first write to the table.
+    pub fn store_kind(&self, table: &Table) -> Result<(), Error> {
+        let _turn = self.binding.take_turn();
+        let (row, slot) = (row_of(table), self.kinds.slot(table));
+        if (slot.load(Ordering::Relaxed) ^ word(table, State::Stored, 0)) >> STATE_SHIFT == 0 {
+            return Ok(());
+        }
+        let kind = records::agree(&*self.all()[0], &row, &table.encode_kind())?;
+        compare(table.with_stored_kind(&kind)?, table)?;
+        for shard in self.all()[1..].iter().filter(|shard| !shard.has_failed()) {
+            // A reader that finds no copy asks the first store.
+            drop(records::agree(&**shard, &row, &kind));
+        }
+        slot.store(word(table, State::Stored, self.binding.second()), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Replaces the kind of a table, and returns when running clients have noticed.
+    pub fn alter_kind(&self, table: &Table) -> Result<(), Error> {
+        let stored = self.stored_kind(table)?;
+        let (start, end) = table.rows(&..)?;
+        if !table.has_adds()? && self.has_rows(&beside(&start), &beside(&end))? {
+            return Err(Error::UnfoldedAdds { table: table.name().to_owned() });
+        }
+        self.all().iter().try_for_each(|shard| records::overrule(&**shard, &row_of(table), &table.encode_kind()))?;
+        if stored.is_some_and(|stored| stored != *table) {
+            thread::sleep(NOTICED_AFTER);
+        }
+        Ok(())
+    }
+
+    fn has_rows(&self, start: &[u8], end: &[u8]) -> Result<bool, Error> {
+        let page = self.scan(start, end, WritePointer::MAX, PageLimits { rows: 1, versions: 1 })?;
+        Ok(!page.rows.is_empty() || page.next.is_some())
+    }
+
+    /// The tables whose kind is stored.
+    pub fn tables(&self) -> Result<Vec<Table>, Error> {
+        let first = &*self.all()[0];
+        let mut tables = Vec::new();
+        for row in records::rows(first, TAG)? {
+            let table = Table::of_prefix(&row[records::row(TAG, &[]).len()..])?;
+            tables.extend(records::agreed(first, &row)?.map(|kind| table.with_stored_kind(&kind)).transpose()?);
+        }
+        Ok(tables)
+    }
+}

@@ -1,0 +1,200 @@
+//! The ways in which stores, sequencer and program may not belong together.
+
+use seriatim_core::text::quote;
+use seriatim_core::{StoreName, WritePointer};
+use seriatim_wire::SequencerId;
+
+use crate::row::Table;
+
+const ATTACH: &str = "`seriatim tables attach` accepts the stores as they are";
+
+/// A store that does not fit the sequencer, the other stores or the program. Using it would give wrong values.
+///
+/// `store` is the name under which the program lists the store, or `store` for [`Db::new`](crate::Db::new).
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Mismatch {
+    /// The store was written with another sequencer.
+    #[error(
+        "store {} belongs to sequencer {stored}, but this is sequencer {found}: connect to the right one, or restore its \
+         data directory; {ATTACH}",
+        name(store)
+    )]
+    Sequencer {
+        /// The store.
+        store: StoreName,
+        /// The sequencer in its record.
+        stored: SequencerId,
+        /// The sequencer in use.
+        found: SequencerId,
+    },
+    /// The store belongs to another database than the other stores, or than the one that this `Db` has used so far.
+    #[error(
+        "store {} belongs to database {stored:016x}, but is used in database {expected:016x}: correct its address",
+        name(store)
+    )]
+    Database {
+        /// The store.
+        store: StoreName,
+        /// The database in its record.
+        stored: u64,
+        /// The database in use.
+        expected: u64,
+    },
+    /// The list of shards is not the one under which the rows were placed.
+    #[error(
+        "store {} is shard {} of {}, but is listed as one of {}: list all its shards under their names",
+        name(store),
+        name(stored_name),
+        list(stored),
+        list(listed)
+    )]
+    Shards {
+        /// The store.
+        store: StoreName,
+        /// Its name in its record.
+        stored_name: StoreName,
+        /// The shards in its record.
+        stored: Vec<StoreName>,
+        /// The shards in use.
+        listed: Vec<StoreName>,
+    },
+    /// The store has no record, although the database exists: it was wiped, or is another store.
+    #[error(
+        "store {} has no identity record, but should be a part of {}: correct its address, or use `seriatim tables \
+         restore` if it was wiped; {ATTACH}",
+        name(store),
+        name(registration)
+    )]
+    Missing {
+        /// The store.
+        store: StoreName,
+        /// The database's name in the sequencer.
+        registration: StoreName,
+    },
+    /// The sequencer does not know the database, and may have forgotten invalid transactions that wrote to it.
+    #[error(
+        "the stores belong to {}, which the sequencer has not registered: it was removed, or the sequencer is another one \
+         or an older copy. Use the right sequencer; {ATTACH}",
+        name(registration)
+    )]
+    Unregistered {
+        /// The database's name in the sequencer.
+        registration: StoreName,
+    },
+    /// The store lacks changes that it once had.
+    #[error(
+        "store {} is an older copy: it has reached {stored}, but the sequencer has seen it at {expected}. Use the current \
+         store, or restore both with `seriatim tables restore`; {ATTACH}",
+        name(store)
+    )]
+    StoreBehind {
+        /// The store.
+        store: StoreName,
+        /// Its stamp, or how far it has been cleaned.
+        stored: WritePointer,
+        /// The same according to the sequencer.
+        expected: WritePointer,
+    },
+    /// The sequencer lacks decisions about versions in the store.
+    #[error(
+        "the sequencer is an older copy: it has seen store {} at {found}, but has acknowledged {stored} to that store. Use \
+         the current data directory, or one made by `seriatim backup restore`; {ATTACH}",
+        name(store)
+    )]
+    SequencerBehind {
+        /// The store.
+        store: StoreName,
+        /// The stamp that the sequencer once acknowledged.
+        stored: WritePointer,
+        /// The stamp that it has.
+        found: WritePointer,
+    },
+    /// The sequencer was restored to a point whose versions the store has removed since.
+    #[error(
+        "store {} was cleaned up to {collected}, but the sequencer was restored to {restored}, and needs versions that are \
+         gone. Restore it to a later point, or both with `seriatim tables restore`; {ATTACH}",
+        name(store)
+    )]
+    CleanedBeyondRestore {
+        /// The store.
+        store: StoreName,
+        /// The pointer up to which old versions were removed.
+        collected: WritePointer,
+        /// The settled pointer at the restore point.
+        restored: WritePointer,
+    },
+    /// A restore into the store has begun and not ended.
+    #[error("store {} is incomplete: let `seriatim tables restore` finish, or repeat it", name(store))]
+    Incomplete {
+        /// The store.
+        store: StoreName,
+    },
+    /// The store was set up by a later release.
+    #[error("store {} has format {format}, but this release reads formats up to {supported}: upgrade it", name(store))]
+    Format {
+        /// The store.
+        store: StoreName,
+        /// The format of its record.
+        format: u64,
+        /// The newest format that this release reads.
+        supported: u64,
+    },
+    /// The rows of a store without a record were not placed under this list of shards.
+    #[error(
+        "store {} has no identity record, and its rows do not fit the shards {}: list all shards under the names that they \
+         were written with; {ATTACH}",
+        name(store),
+        list(listed)
+    )]
+    Placement {
+        /// The store.
+        store: StoreName,
+        /// The shards in use.
+        listed: Vec<StoreName>,
+    },
+    /// The versions of a store without a record were not written with this sequencer.
+    #[error(
+        "store {} has no identity record, and holds version {version}, which sequencer {found} has never issued: connect to \
+         the right one, or restore its data directory; {ATTACH}",
+        name(store)
+    )]
+    UnknownVersions {
+        /// The store.
+        store: StoreName,
+        /// One of the versions.
+        version: WritePointer,
+        /// The sequencer in use.
+        found: SequencerId,
+    },
+    /// The table is used as another kind than it was written as.
+    #[error(
+        "table {} is stored {}, but is used {}: open it as it is stored, or change it with Db::alter_table",
+        quote(stored.name()), stored.kind(), used.kind()
+    )]
+    TableKind {
+        /// The table as it is stored.
+        stored: Table,
+        /// The table as the program uses it.
+        used: Table,
+    },
+}
+
+impl Mismatch {
+    /// Fails with this mismatch, unless a check has injected the bug of overlooking it.
+    pub(crate) fn refuse(self) -> Result<(), crate::Error> {
+        if crate::testing::OVERLOOKED.get().is_some_and(|is_overlooked| is_overlooked(&self)) {
+            Ok(())
+        } else {
+            Err(self.into())
+        }
+    }
+}
+
+fn name(name: &StoreName) -> String {
+    quote(name.as_str()).to_string()
+}
+
+fn list(names: &[StoreName]) -> String {
+    format!("[{}]", names.iter().map(name).collect::<Vec<_>>().join(", "))
+}

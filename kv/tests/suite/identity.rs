@@ -1,0 +1,461 @@
+//! Stores, sequencers and programs that do not belong together are refused; those that do are not.
+
+use std::path::Path;
+use std::sync::{Arc, Barrier, RwLock};
+use std::thread;
+use std::time::Duration;
+
+use seriatim_core::{BeginOptions, ChangeSet, Status, StoreName, WritePointer};
+use seriatim_kv::{
+    AnyStore, Db, Error, MemoryStore, Mismatch, Page, PageLimits, RunOptions, Store, StoreError, Table, Versions,
+};
+use seriatim_net::{Embedded, Options};
+use seriatim_wire::{BatchAction, BatchReply, BatchRequest, RecordRequest, put_write};
+
+use crate::support::serving::{Serving, embedded, small};
+use crate::support::{hooked, once, wait_until};
+
+crate::on_every_store!(
+    another_sequencer_is_refused,
+    table_of_another_kind_is_refused,
+    store_that_goes_back_under_a_running_client_is_refused,
+    clients_that_start_at_once_create_one_database,
+);
+
+/// A store of one's own, with only the required calls. Its contents can be exchanged.
+#[derive(Clone, Default)]
+struct Own(Arc<RwLock<MemoryStore>>);
+
+impl Store for Own {
+    const VERSIONED: bool = true;
+
+    fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
+        self.0.read().unwrap().put(row, version, value)
+    }
+
+    fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
+        self.0.read().unwrap().remove(row, version)
+    }
+
+    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        self.0.read().unwrap().versions(row, at_most, limit)
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
+        self.0.read().unwrap().scan(start, end, at_most, limits)
+    }
+
+    fn flush(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+}
+
+const ALL: &[u8] = &[0xff; 16];
+/// The end of the rows of tables. A copy up to here is what an earlier release would have written.
+const TABLES: &[u8] = &[0xff];
+
+fn versions_of(store: &impl Store, end: &[u8]) -> Vec<(Vec<u8>, seriatim_kv::Version)> {
+    let rows = store.scan(&[], end, WritePointer::MAX, PageLimits { rows: 9999, versions: 9999 }).unwrap().rows;
+    rows.into_iter()
+        .flat_map(|row| row.versions.newest.into_iter().map(move |version| (row.row.clone(), version)))
+        .collect()
+}
+
+fn copy(store: &impl Store, end: &[u8]) -> Own {
+    let copy = Own::default();
+    versions_of(store, end).iter().for_each(|(row, at)| copy.put(row, at.pointer, at.value.as_deref()).unwrap());
+    copy
+}
+
+fn name(name: &str) -> StoreName {
+    StoreName::new(name).unwrap()
+}
+
+fn sharded(sequencer: &Embedded, shards: &[(&str, &Own)]) -> Db {
+    Db::sharded(shards.iter().map(|(shard, store)| (name(shard), (*store).clone())), sequencer.clone())
+}
+
+fn accounts() -> Table {
+    Table::new("accounts")
+}
+
+fn set(db: &Db, coins: u8) -> Result<(), Error> {
+    db.run(|tx| (0..60).try_for_each(|key| tx.put(&accounts(), &[key], &[coins])))
+}
+
+fn sum(db: &Db) -> Result<u32, Error> {
+    let view = db.snapshot()?;
+    (0..60).map(|key| Ok(view.get(&accounts(), &[key])?.map_or(0, |coins| u32::from(coins[0])))).sum()
+}
+
+/// Reads, writes and cleaning must all fail with this mismatch.
+macro_rules! assert_refused {
+    ($db:expr, $mismatch:pat) => {{
+        let db = &$db;
+        for result in [sum(db).map(drop), set(db, 9), db.clean(&name("bank")).map(drop)] {
+            assert!(matches!(result.as_ref().map_err(Error::mismatch), Err(Some($mismatch))), "{result:?}");
+        }
+    }};
+}
+
+/// Leaves half a transaction in the store, past its deadline. Returns its pointer.
+fn die_halfway(store: &Own, sequencer: &Embedded) -> WritePointer {
+    let (store, mut dead) = (Arc::new(hooked(store.clone())), WritePointer(0));
+    store.leave_versions_from(30);
+    let failed = Db::new(store, sequencer.clone()).run_with(RunOptions { timeout_ms: Some(300), ..once() }, |tx| {
+        dead = tx.write_pointer();
+        (0..60).try_for_each(|key| tx.put(&accounts(), &[key], &[0]))
+    });
+    assert!(failed.is_err());
+    dead
+}
+
+fn without_delays() -> Options {
+    Options { write_delay_ms: 0, snapshot_age_ms: 500, ..small() }
+}
+
+fn clean_past(db: &Db, tx: WritePointer) {
+    wait_until("the bound has passed it", || db.clean(&name("bank")).unwrap().bounds.clean >= tx);
+}
+
+fn another_sequencer_is_refused(store: impl Store) {
+    let (store, right, wrong) = (Arc::new(store), embedded(), embedded());
+    set(&Db::new(store.clone(), right.clone()), 1).unwrap();
+    let (before, db) = (versions_of(&store, ALL), Db::new(store.clone(), wrong.clone()));
+    assert_refused!(db, Mismatch::Sequencer { .. });
+    let message = sum(&db).unwrap_err().to_string();
+    assert!([&right, &wrong].iter().all(|side| message.contains(&side.sequencer_id().to_string())), "{message}");
+    assert_eq!((versions_of(&store, ALL), wrong.registry().unwrap()), (before, vec![]));
+    assert_eq!(sum(&Db::new(store.clone(), right.clone())).unwrap(), 60);
+
+    db.attach().unwrap();
+    set(&db, 2).unwrap();
+    assert_eq!(sum(&db).unwrap(), 120);
+    assert_refused!(Db::new(store, right), Mismatch::Sequencer { .. });
+}
+
+#[test]
+fn another_server_is_refused() {
+    let (store, right, wrong) = (Own::default(), Serving::start(), Serving::start());
+    set(&Db::new(store.clone(), right.client()), 1).unwrap();
+    assert_refused!(Db::new(store.clone(), wrong.client()), Mismatch::Sequencer { .. });
+    assert_eq!(sum(&Db::new(store, right.client())).unwrap(), 60);
+}
+
+#[test]
+fn coordinator_of_ones_own_refuses_another_sequencer() {
+    let (store, right) = (Own::default(), Arc::new(crate::support::Sequencer::default()));
+    set(&Db::new(store.clone(), right.clone()), 1).unwrap();
+    assert_refused!(Db::new(store.clone(), crate::support::Sequencer::default()), Mismatch::Unregistered { .. });
+    assert_eq!(sum(&Db::new(store, right)).unwrap(), 60);
+}
+
+#[test]
+fn another_list_of_shards_is_refused() {
+    let (sequencer, [a, b, c, other_a, other_b]) = (embedded(), std::array::from_fn(|_| Own::default()));
+    set(&sharded(&sequencer, &[("a", &a), ("b", &b)]), 1).unwrap();
+    set(&sharded(&sequencer, &[("a", &other_a), ("b", &other_b)]), 2).unwrap();
+    assert_refused!(sharded(&sequencer, &[("a", &a), ("b", &b), ("c", &c)]), Mismatch::Shards { .. });
+    assert_refused!(sharded(&sequencer, &[("a", &b), ("b", &a)]), Mismatch::Shards { .. });
+    assert_refused!(sharded(&sequencer, &[("a", &a), ("b", &a)]), Mismatch::Shards { .. });
+    assert_refused!(sharded(&sequencer, &[("a", &a), ("z", &b)]), Mismatch::Shards { .. });
+    assert_refused!(sharded(&sequencer, &[("a", &a)]), Mismatch::Shards { .. });
+    assert_refused!(Db::new(b.clone(), sequencer.clone()), Mismatch::Shards { .. });
+    assert_refused!(sharded(&sequencer, &[("a", &a), ("b", &other_b)]), Mismatch::Database { .. });
+    assert_refused!(sharded(&sequencer, &[("a", &c), ("b", &b)]), Mismatch::Missing { .. });
+    assert_eq!(versions_of(&c, ALL), []);
+    assert_eq!(sum(&sharded(&sequencer, &[("b", &b), ("a", &a)])).unwrap(), 60);
+}
+
+#[test]
+fn single_store_may_have_any_name() {
+    let (sequencer, store) = (embedded(), Own::default());
+    set(&Db::new(store.clone(), sequencer.clone()), 1).unwrap();
+    assert_eq!(sum(&sharded(&sequencer, &[("bank", &store)])).unwrap(), 60);
+}
+
+fn clients_that_start_at_once_create_one_database(store: impl Store) {
+    let (sequencer, store, second, start) = (embedded(), Arc::new(store), Own::default(), Barrier::new(6));
+    let views = Table::new("views").with_adds();
+    let open = || {
+        let shards = [(name("a"), AnyStore::from(store.clone())), (name("b"), second.clone().into())];
+        Db::sharded(shards, sequencer.clone())
+    };
+    thread::scope(|scope| {
+        for _ in 0..6 {
+            scope.spawn(|| {
+                let db = open();
+                start.wait();
+                db.run(|tx| tx.add(&views, b"home", 1)).unwrap();
+            });
+        }
+    });
+    assert_eq!(open().snapshot().unwrap().counter(&views, b"home").unwrap(), 6);
+    assert_eq!(sequencer.pruning().unwrap().stores.len(), 1);
+}
+
+#[test]
+fn reader_of_an_empty_store_leaves_no_trace() {
+    let (sequencer, store) = (embedded(), Own::default());
+    let reader = Db::new(store.clone(), sequencer.clone());
+    assert_eq!(sum(&reader).unwrap(), 0);
+    assert_eq!((versions_of(&store, ALL), sequencer.registry().unwrap()), (vec![], vec![]));
+    set(&sharded(&sequencer, &[("a", &store), ("b", &Own::default())]), 1).unwrap();
+    assert_refused!(reader, Mismatch::Shards { .. });
+}
+
+#[test]
+fn database_in_memory_unregisters_with_its_store() {
+    let (sequencer, shared) = (embedded(), Arc::new(MemoryStore::new()));
+    set(&Db::new(MemoryStore::new(), sequencer.clone()), 1).unwrap();
+    assert_eq!(sequencer.pruning().unwrap().stores, []);
+    set(&Db::new(shared.clone(), sequencer.clone()), 1).unwrap();
+    assert_eq!(sum(&Db::new(shared, sequencer)).unwrap(), 60);
+}
+
+#[test]
+fn database_that_never_cleans_keeps_its_invalid_transactions() {
+    let (sequencer, store) = (Embedded::in_memory(&without_delays()).unwrap(), Own::default());
+    let (bank, shop) = (Db::new(store.clone(), sequencer.clone()), Db::new(Own::default(), sequencer.clone()));
+    set(&bank, 1).unwrap();
+    let dead = die_halfway(&store, &sequencer);
+    clean_past(&shop, dead);
+    assert_eq!(sum(&bank).unwrap(), 60);
+
+    sequencer.remove_store(&bank.verify().unwrap().registration).unwrap();
+    assert_refused!(Db::new(store, sequencer), Mismatch::Unregistered { .. });
+}
+
+#[test]
+fn copy_from_before_a_cleaning_is_refused() {
+    let (sequencer, store) = (Embedded::in_memory(&without_delays()).unwrap(), Own::default());
+    let db = Db::new(store.clone(), sequencer.clone());
+    set(&db, 1).unwrap();
+    let dead = die_halfway(&store, &sequencer);
+    let old = Db::new(copy(&store, ALL), sequencer.clone());
+    clean_past(&db, dead);
+    assert_eq!(sequencer.status(dead), Status::Forgotten);
+    assert_refused!(old, Mismatch::StoreBehind { .. });
+    assert_eq!(sum(&Db::new(copy(&store, ALL), sequencer)).unwrap(), 60, "a current copy is a move");
+    old.attach().unwrap();
+    old.verify().unwrap();
+}
+
+#[test]
+fn copy_that_lacks_a_commit_is_refused_without_any_cleaning() {
+    let (sequencer, a, b) = (embedded(), Own::default(), Own::default());
+    let db = sharded(&sequencer, &[("a", &a), ("b", &b)]);
+    set(&db, 1).unwrap();
+    let (old_a, old_b) = (copy(&a, ALL), copy(&b, ALL));
+    set(&db, 2).unwrap();
+    wait_until("the running client has stamped it", || sum(&sharded(&sequencer, &[("a", &a), ("b", &old_b)])).is_err());
+    drop(db);
+    assert_refused!(sharded(&sequencer, &[("a", &old_a), ("b", &b)]), Mismatch::StoreBehind { .. });
+    assert_refused!(sharded(&sequencer, &[("a", &old_a), ("b", &old_b)]), Mismatch::StoreBehind { .. });
+}
+
+/// The stores of this process cannot change under it, so for them this uses a store of one's own.
+fn store_that_goes_back_under_a_running_client_is_refused(store: impl Store) {
+    fn check(store: Arc<impl Store>) {
+        let db = Db::new(store.clone(), embedded());
+        set(&db, 1).unwrap();
+        let old = versions_of(&store, ALL);
+        set(&db, 2).unwrap();
+        db.clean(&name("bank")).unwrap();
+        let view = db.snapshot().unwrap();
+        // Back to front, so that the stamps go first.
+        versions_of(&store, ALL).iter().rev().for_each(|(row, at)| drop(store.remove(row, at.pointer)));
+        let read = view.get(&Table::new("accounts"), &[99]);
+        assert!(matches!(read.as_ref().map_err(Error::mismatch), Err(Some(Mismatch::Missing { .. }))), "{read:?}");
+        assert_refused!(db, Mismatch::Missing { .. });
+        old.iter().for_each(|(row, at)| drop(store.put(row, at.pointer, at.value.as_deref())));
+        assert_refused!(db, Mismatch::StoreBehind { .. });
+    }
+    match std::any::type_name_of_val(&store).rsplit("::").next() {
+        Some("MemoryStore" | "FjallStore") => check(Arc::new(Own::default())),
+        _ => check(Arc::new(store)),
+    }
+}
+
+#[cfg(feature = "redis")]
+#[test]
+fn wiped_store_is_recognised_by_its_address() {
+    let Some(server) = crate::support::redis::RedisServer::start() else { return };
+    let sequencer = embedded();
+    set(&Db::new(server.store(), sequencer.clone()), 1).unwrap();
+    server.run("FLUSHALL");
+    let db = Db::new(server.store(), sequencer);
+    assert_refused!(db, Mismatch::Missing { .. });
+    db.attach().unwrap();
+    assert_eq!(sum(&db).unwrap(), 0);
+}
+
+fn copy_directory(from: &Path) -> tempfile::TempDir {
+    let to = tempfile::tempdir().unwrap();
+    for file in from.read_dir().unwrap().map(Result::unwrap) {
+        std::fs::copy(file.path(), to.path().join(file.file_name())).unwrap();
+    }
+    to
+}
+
+#[test]
+fn older_copy_of_the_sequencer_is_refused() {
+    let (directory, store) = (tempfile::tempdir().unwrap(), Own::default());
+    let open = |directory: &Path| Db::new(store.clone(), Embedded::open(directory, &small()).unwrap());
+    set(&open(directory.path()), 1).unwrap();
+    let old = copy_directory(directory.path());
+    set(&open(directory.path()), 2).unwrap();
+    assert_refused!(open(old.path()), Mismatch::SequencerBehind { .. });
+    assert_eq!(sum(&open(directory.path())).unwrap(), 120);
+}
+
+/// A stamp in flight must not make an older copy look current that has taken the sequencer's place.
+#[test]
+fn bookmark_is_raised_only_by_the_named_run() {
+    let (sequencer, bookmark) = (embedded(), StoreName::bookmark("tables/1/0").unwrap());
+    let boot = sequencer.snapshot().id.boot;
+    sequencer.register_store(&bookmark).unwrap();
+    sequencer.store_cleaned(&bookmark.in_run(boot).unwrap(), WritePointer(5)).unwrap();
+    sequencer.store_cleaned(&bookmark.in_run(boot ^ 1).unwrap(), WritePointer(6)).unwrap_err();
+    assert_eq!(sequencer.registry().unwrap()[0].1.bound, WritePointer(5));
+}
+
+#[test]
+fn detached_stores_are_refused_until_attached() {
+    let (sequencer, store) = (embedded(), Own::default());
+    let db = Db::new(store.clone(), sequencer.clone());
+    set(&db, 1).unwrap();
+    let identity = db.verify().unwrap();
+    db.detach().unwrap();
+    assert_refused!(Db::new(store, sequencer), Mismatch::Incomplete { .. });
+    assert_eq!((db.attach().unwrap(), sum(&db).unwrap()), (identity, 60));
+}
+
+#[test]
+fn stores_without_a_record_are_checked_and_adopted() {
+    let (sequencer, a, b) = (embedded(), Own::default(), Own::default());
+    set(&sharded(&sequencer, &[("a", &a), ("b", &b)]), 1).unwrap();
+    let (a, b, empty) = (copy(&a, TABLES), copy(&b, TABLES), Own::default());
+    assert_refused!(sharded(&sequencer, &[("a", &b), ("b", &a)]), Mismatch::Placement { .. });
+    assert_refused!(sharded(&sequencer, &[("a", &a), ("b", &b), ("c", &empty)]), Mismatch::Placement { .. });
+    assert_refused!(sharded(&sequencer, &[("a", &a), ("b", &empty)]), Mismatch::Placement { .. });
+    assert_refused!(sharded(&sequencer, &[("a", &a)]), Mismatch::Placement { .. });
+    assert_refused!(sharded(&embedded(), &[("a", &a), ("b", &b)]), Mismatch::UnknownVersions { .. });
+    assert_eq!(sum(&sharded(&sequencer, &[("a", &a), ("b", &b)])).unwrap(), 60);
+    assert_refused!(sharded(&embedded(), &[("a", &a), ("b", &b)]), Mismatch::Sequencer { .. });
+}
+
+fn is_wrong_kind<T>(result: Result<T, Error>) -> bool {
+    matches!(result.err().as_ref().and_then(Error::mismatch), Some(Mismatch::TableKind { .. }))
+}
+
+fn table_of_another_kind_is_refused(store: impl Store) {
+    let (sequencer, store, hour) = (embedded(), Arc::new(store), Duration::from_secs(3600));
+    let (writer, db) = (Db::new(store.clone(), sequencer.clone()), Db::new(store.clone(), sequencer.clone()));
+    let (views, sessions) = (Table::new("views").with_adds(), Table::new("sessions").with_time_to_live(hour));
+    set(&writer, 1).unwrap();
+    assert_eq!(db.snapshot().unwrap().counter(&Table::new("views"), b"home").unwrap(), 0, "no kind is stored yet");
+    writer.run(|tx| tx.add(&views, b"home", 5).and_then(|()| tx.put(&sessions, b"key", b"value"))).unwrap();
+    let shorter = Table::new("sessions").with_time_to_live(Duration::from_nanos(1));
+    for wrong in [Table::new("views"), Table::new("sessions"), shorter.clone(), accounts().with_adds()] {
+        assert!(is_wrong_kind(db.snapshot().unwrap().counter(&wrong, b"home")), "{wrong:?}");
+        assert!(is_wrong_kind(db.snapshot().unwrap().scan(&wrong, ..)));
+        assert!(is_wrong_kind(db.run(|tx| tx.get(&wrong, b"home"))));
+        assert!(is_wrong_kind(db.run(|tx| tx.delete(&wrong, b"home"))));
+        assert!(is_wrong_kind(db.clean_with(&name("bank"), &[wrong])));
+    }
+    assert_eq!(db.tables().unwrap(), [accounts(), sessions, views.clone()]);
+
+    let inherited = Db::new(copy(&store, TABLES), sequencer);
+    assert!(is_wrong_kind(inherited.snapshot().unwrap().counter(&Table::new("views"), b"home")));
+    assert_eq!(inherited.snapshot().unwrap().counter(&views, b"home").unwrap(), 5);
+}
+
+#[test]
+fn altered_table_is_refused_under_its_old_kind() {
+    let (sequencer, store) = (embedded(), Own::default());
+    let (running, db) = (Db::new(store.clone(), sequencer.clone()), Db::new(store, sequencer));
+    let (plain, views) = (Table::new("views"), Table::new("views").with_adds());
+    running.run(|tx| tx.put(&plain, b"home", &2_i64.to_be_bytes())).unwrap();
+    db.alter_table(&views).unwrap();
+    db.run(|tx| tx.add(&views, b"home", 3)).unwrap();
+    assert!(is_wrong_kind(running.snapshot().unwrap().counter(&plain, b"home")));
+    assert!(matches!(db.alter_table(&plain), Err(Error::UnfoldedAdds { .. })));
+    assert_eq!(running.snapshot().unwrap().counter(&views, b"home").unwrap(), 5);
+}
+
+fn release(sequencer: &Embedded, tx: WritePointer) {
+    sequencer.batch(BatchRequest::Manage { tx, act: BatchAction::Retry }).unwrap();
+}
+
+#[test]
+fn batch_whose_keys_are_no_rows_is_quarantined() {
+    let (sequencer, store, mut writes) = (embedded(), Own::default(), Vec::new());
+    put_write(&mut writes, b"alice", Some(b"10"));
+    let tx = sequencer.begin(&BeginOptions::default()).unwrap().first;
+    let (changes, parts) = (ChangeSet::of_writes([b"alice".as_slice()]), vec![("bern", &writes[..])]);
+    let request = RecordRequest { tx, blind: false, checkpoints: 0, changes, parts };
+    sequencer.batch(BatchRequest::Record(Box::new(request))).unwrap();
+    release(&sequencer, tx);
+    let replayed = sharded(&sequencer, &[("bern", &store)]).replay().unwrap();
+    assert_eq!((replayed.committed, replayed.failed, versions_of(&store, ALL)), (0, 1, vec![]));
+    let listed = sequencer.batch(BatchRequest::List { after: WritePointer(0), max: 1, with_writes: false }).unwrap();
+    assert!(matches!(listed, BatchReply::Listed(batches) if batches[0].is_aside));
+}
+
+#[test]
+fn batch_is_applied_only_to_its_own_stores() {
+    let sequencer = Embedded::in_memory(&Options { replay_bytes_s: u64::MAX, ..small() }).unwrap();
+    let [a, b, other_a, other_b] = std::array::from_fn(|_| Own::default());
+    let other = sharded(&sequencer, &[("a", &other_a), ("b", &other_b)]);
+    set(&other, 2).unwrap();
+    let failing = [("a", &a), ("b", &b)].map(|(shard, store)| (name(shard), Arc::new(hooked(store.clone()))));
+    failing.iter().for_each(|(_, store)| store.leave_versions_from(1));
+    let (db, recorded) = (Db::sharded(failing, sequencer.clone()), RunOptions { recorded: true, ..once() });
+    let done = db.run_with(recorded, |tx| (0..60).try_for_each(|key| tx.put(&accounts(), &[key], &[1]))).unwrap();
+    release(&sequencer, done.tx);
+
+    assert_eq!(other.replay().unwrap().committed, 0);
+    assert_eq!(sharded(&sequencer, &[("a", &Own::default()), ("b", &Own::default())]).replay().unwrap().committed, 0);
+    let swapped = sharded(&sequencer, &[("a", &b), ("b", &a)]).replay().unwrap_err();
+    assert!(matches!(swapped.mismatch(), Some(Mismatch::Shards { .. })), "{swapped}");
+    assert_eq!(sharded(&sequencer, &[("a", &a)]).replay().unwrap().partly, 1);
+    assert_eq!(sharded(&sequencer, &[("b", &b)]).replay().unwrap().committed, 1);
+    assert_eq!((sum(&db).unwrap(), sum(&other).unwrap()), (60, 120));
+}
+
+/// The cleaner of the first release removes adds from the wrong shard, and then reports success under its name.
+#[test]
+fn report_of_an_earlier_cleaner_does_not_make_the_sequencer_forget() {
+    let (sequencer, store) = (Embedded::in_memory(&without_delays()).unwrap(), Own::default());
+    let db = Db::new(store.clone(), sequencer.clone());
+    set(&db, 1).unwrap();
+    db.clean(&name("bank")).unwrap();
+    let dead = die_halfway(&store, &sequencer);
+    set(&db, 1).unwrap();
+    wait_until("the bound has passed it", || sequencer.clean_bound().unwrap().clean >= dead);
+    sequencer.store_cleaned(&name("bank"), dead).unwrap();
+    assert!(!sequencer.snapshot().is_visible(dead));
+}
+
+#[test]
+fn read_of_an_ended_transaction_fails_once_it_may_be_cleaned() {
+    let sequencer = Embedded::in_memory(&without_delays()).unwrap();
+    let db = Db::new(Own::default(), sequencer.clone());
+    set(&db, 1).unwrap();
+    let report = db.run_with(RunOptions { timeout_ms: Some(3_600_000), ..once() }, |tx| {
+        let started = std::time::Instant::now();
+        wait_until("the snapshot age has passed", || started.elapsed() > sequencer.snapshot_age_max());
+        assert_eq!(tx.get(&accounts(), &[0])?, Some(vec![1]), "an open transaction keeps its versions");
+        sequencer.invalidate(tx.write_pointer()).unwrap();
+        set(&db, 2).unwrap();
+        wait_until("the version is gone", || db.clean(&name("bank")).unwrap().outdated > 0);
+        let read = tx.get(&accounts(), &[0]);
+        assert!(matches!(read, Err(Error::SnapshotTooOld { .. })), "{read:?}");
+        read.ok().flatten().ok_or_else(|| Error::abort("no such account"))
+    });
+    assert!(
+        matches!(&report, Err(Error::RetriesExhausted { last, .. }) if matches!(**last, Error::Invalidated { .. })),
+        "{report:?}"
+    );
+}
