@@ -19,6 +19,7 @@ mod hostile;
 pub mod hot;
 mod idle;
 mod kills;
+mod mistakes;
 mod once;
 mod perf;
 mod pointers;
@@ -92,6 +93,10 @@ pub enum CheckCommand {
     /// Starts its own Redis servers, sequencer and clients. Exits with 0 if every acknowledged transfer was applied
     /// completely and exactly once, and with 3 otherwise.
     Shards(shards::ShardsArgs),
+    /// Make an operator's mistakes under load, and verify that clients get a refusal or right values
+    ///
+    /// Starts its own Redis servers and sequencers. Exits with 0 if no client read a wrong value, and with 3 otherwise.
+    Mistakes(mistakes::MistakesArgs),
     /// The standard workloads, each a subcommand
     #[command(flatten)]
     Workload(WorkloadCommand),
@@ -137,6 +142,7 @@ pub fn run(command: &CheckCommand) -> Outcome {
         CheckCommand::Idle(args) => idle::run(args),
         CheckCommand::Hostile(args) => hostile::run(args),
         CheckCommand::Shards(args) => shards::run(args),
+        CheckCommand::Mistakes(args) => mistakes::run(args),
         CheckCommand::ShardsClient(args) => shards::run_client(args),
         CheckCommand::Workload(command) => workload::run(command),
         CheckCommand::History(args) => history::run(args),

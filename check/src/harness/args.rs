@@ -3,6 +3,7 @@
 use std::fmt;
 
 use seriatim_console::output::{OutputArgs, note, parse_id};
+use seriatim_kv::Mismatch;
 
 /// Flags of every check that can run against a server with an injected bug.
 #[derive(Clone, Debug, clap::Args)]
@@ -69,11 +70,45 @@ pub enum InjectedBug {
     FoldDropsAdd,
     /// The queue of a hot key is never passed on to its next transaction. For `check hot`
     LeaseOutlivesHolder,
+    /// A database accepts another sequencer. For `check mistakes`
+    SequencerUnchecked,
+    /// A database accepts another list of shards. For `check mistakes`
+    ShardsUnchecked,
+    /// A database accepts a store that has lost its identity record. For `check mistakes`
+    WipeUnchecked,
+    /// A database accepts an older copy of a store. For `check mistakes`
+    OldStoreUnchecked,
+    /// A database accepts an older copy of the sequencer. For `check mistakes`
+    OldSequencerUnchecked,
+    /// A database accepts a sequencer that was restored to before the last cleaning. For `check mistakes`
+    RestoreUnchecked,
+    /// A database accepts a sequencer that has not registered it. For `check mistakes`
+    RegistrationUnchecked,
+    /// A database accepts a table as another kind. For `check mistakes`
+    TableKindUnchecked,
 }
 
 impl InjectedBug {
+    /// The mismatches that a bug lets pass. Some mistakes meet several guards.
+    pub fn overlooked(self) -> Option<fn(&Mismatch) -> bool> {
+        use Mismatch::*;
+        Some(match self {
+            InjectedBug::SequencerUnchecked => {
+                |found| matches!(found, Sequencer { .. } | Unregistered { .. } | SequencerBehind { .. })
+            }
+            InjectedBug::ShardsUnchecked => |found| matches!(found, Shards { .. }),
+            InjectedBug::WipeUnchecked => |found| matches!(found, Missing { .. }),
+            InjectedBug::OldStoreUnchecked => |found| matches!(found, StoreBehind { .. }),
+            InjectedBug::OldSequencerUnchecked => |found| matches!(found, SequencerBehind { .. }),
+            InjectedBug::RestoreUnchecked => |found| matches!(found, CleanedBeyondRestore { .. }),
+            InjectedBug::RegistrationUnchecked => |found| matches!(found, Unregistered { .. } | SequencerBehind { .. }),
+            InjectedBug::TableKindUnchecked => |found| matches!(found, TableKind { .. }),
+            _ => return None,
+        })
+    }
+
     pub fn is_in_server(self) -> bool {
-        !matches!(self, InjectedBug::AddOverlooksWrite | InjectedBug::FoldDropsAdd)
+        !matches!(self, InjectedBug::AddOverlooksWrite | InjectedBug::FoldDropsAdd) && self.overlooked().is_none()
     }
 }
 

@@ -1,6 +1,8 @@
 //! A Redis server on a Unix socket, which can be killed and restarted.
 
 use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -57,6 +59,17 @@ impl Redis {
 
     fn log(&self) -> Result<File, CheckError> {
         open_log(&self.directory.join("log"))
+    }
+
+    /// Runs a command whose reply is one line.
+    pub fn run(&self, words: &[&str]) -> Result<(), CheckError> {
+        let run = || {
+            let (mut socket, mut reply) = (UnixStream::connect(self.directory.join("socket"))?, String::new());
+            writeln!(socket, "{}", words.iter().map(|word| format!("\"{word}\" ")).collect::<String>())?;
+            BufReader::new(socket).read_line(&mut reply)?;
+            if reply.is_empty() || reply.starts_with('-') { Err(io::Error::other(reply)) } else { Ok(()) }
+        };
+        run().map_err(doing("run a Redis command"))
     }
 
     pub fn address(&self) -> String {

@@ -1,0 +1,248 @@
+//! The bank of `check mistakes`: its clients, and the audit that tells right values from wrong ones.
+//!
+//! A transfer moves coins, raises its teller's count and adds to one counter. So in every snapshot the coins are all there, the
+//! counter is the sum of the counts, and no count is below what its teller has seen acknowledged.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::SeqCst};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread::{self, Scope};
+use std::time::Duration;
+
+use seriatim_client::{Client, ClientOptions};
+use seriatim_core::WritePointer;
+use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
+use seriatim_kv::{
+    AnyStore, Db, Durability, Error, RedisStore, RetryPolicy, RunOptions, StoreError, StoreName, Table, TransportError,
+    Tx,
+};
+
+use crate::error::{CheckError, running};
+use crate::harness::Harness;
+use crate::harness::redis::Redis;
+
+const ACCOUNTS: u8 = 24;
+const COINS: i64 = 100;
+const TELLERS: usize = 3;
+/// The pause of a client after an error, and between cleaning passes.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// What a client is configured with.
+#[derive(Clone)]
+pub struct Site {
+    pub sequencer: String,
+    /// Names and addresses.
+    pub shards: Vec<(String, String)>,
+}
+
+impl Site {
+    /// The harness's sequencer, and one numbered database of each Redis server.
+    pub fn of(harness: &Harness, stores: &[Redis], database: u8) -> Site {
+        let shard = |(number, store): (usize, &Redis)| {
+            (format!("shard-{number}"), format!("{}?db={database}", store.address()))
+        };
+        Site { sequencer: harness.servers.addresses().into(), shards: stores.iter().enumerate().map(shard).collect() }
+    }
+
+    pub fn client(&self) -> Result<Client, Error> {
+        let options = ClientOptions { request_timeout: Duration::from_secs(3), ..ClientOptions::default() };
+        Client::connect(self.sequencer.as_str(), options).map_err(|error| Error::Transport(TransportError::from(error)))
+    }
+
+    pub fn open(&self) -> Result<Db, Error> {
+        self.open_with(AnyStore::from)
+    }
+
+    fn open_with(&self, wrap: impl Fn(RedisStore) -> AnyStore) -> Result<Db, Error> {
+        let mut shards = Vec::new();
+        for (name, address) in &self.shards {
+            shards.push((
+                StoreName::new(name).expect("a short name"),
+                wrap(RedisStore::connect(address, Durability::Sync)?),
+            ));
+        }
+        Ok(Db::sharded(shards, self.client()?))
+    }
+}
+
+/// Makes a client leave its first row behind, as if it had died.
+struct Dies;
+
+impl Interceptor for Dies {
+    fn intercept<T>(&self, call: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        let died = || StoreError::Doubtful { action: "go on", source: "the client has died".into() };
+        match call {
+            StoreCall::Put(_) => forward().and_then(|_| Err(died())),
+            StoreCall::Remove => Err(died()),
+            _ => forward(),
+        }
+    }
+}
+
+pub struct Bank {
+    pub site: Site,
+    pub is_neglected: AtomicBool,
+    tellers: [Teller; TELLERS],
+    audits: AtomicU64,
+    refusals: AtomicU64,
+    findings: Mutex<Vec<String>>,
+}
+
+#[derive(Default)]
+struct Teller {
+    acknowledged: AtomicI64,
+    attempts: AtomicU64,
+}
+
+fn accounts() -> Table {
+    Table::new("accounts")
+}
+
+fn counts() -> Table {
+    Table::new("counts")
+}
+
+pub fn transfers() -> Table {
+    Table::new("transfers").with_adds()
+}
+
+fn change(tx: &mut Tx<'_>, table: &Table, key: u8, by: i64) -> Result<i64, Error> {
+    let value = tx.counter(table, &[key])? + by;
+    tx.put(table, &[key], &value.to_be_bytes()).map(|()| value)
+}
+
+impl Bank {
+    pub fn open(site: Site) -> Result<Bank, CheckError> {
+        let (is_neglected, tellers, audits, refusals, findings) = Default::default();
+        let bank = Bank { site, is_neglected, tellers, audits, refusals, findings };
+        bank.site.open().and_then(|db| bank.fill(&db)).map_err(running("open the accounts"))?;
+        Ok(bank)
+    }
+
+    pub fn fill(&self, db: &Db) -> Result<(), Error> {
+        db.run(|tx| (0..ACCOUNTS).try_for_each(|key| tx.put(&accounts(), &[key], &COINS.to_be_bytes())))
+    }
+
+    /// Starts the tellers, a cleaner, and clients that die.
+    pub fn start_load<'s>(&'s self, scope: &'s Scope<'s, '_>, stop: &'s AtomicBool) {
+        for number in 0..TELLERS {
+            scope.spawn(move || self.serve(stop, |db| self.work(db, number)));
+        }
+        scope.spawn(|| self.clean_until(stop));
+        scope.spawn(|| {
+            while !stop.load(SeqCst) {
+                drop(self.die_halfway());
+                thread::sleep(5 * PAUSE);
+            }
+        });
+    }
+
+    pub fn clean_until(&self, stop: &AtomicBool) {
+        self.serve(stop, |db| {
+            thread::sleep(4 * PAUSE);
+            if self.is_neglected.load(SeqCst) {
+                Ok(())
+            } else {
+                db.clean_pass(&mut |_| std::ops::ControlFlow::Continue(())).map(drop)
+            }
+        });
+    }
+
+    /// Repeats `step` on one `Db`. After an error that is no refusal, the client starts anew.
+    fn serve(&self, stop: &AtomicBool, step: impl Fn(&Db) -> Result<(), Error>) {
+        let mut open = None;
+        while !stop.load(SeqCst) {
+            let Ok(db) = open.take().map_or_else(|| self.site.open(), Ok).inspect_err(|_| thread::sleep(PAUSE)) else {
+                continue;
+            };
+            let error = step(&db).err().inspect(|_| thread::sleep(PAUSE));
+            let is_refused = error.as_ref().is_some_and(|error| error.mismatch().is_some());
+            self.refusals.fetch_add(is_refused.into(), SeqCst);
+            open = (error.is_none() || is_refused).then_some(db);
+        }
+    }
+
+    fn work(&self, db: &Db, number: usize) -> Result<(), Error> {
+        let teller = &self.tellers[number];
+        if teller.attempts.fetch_add(1, SeqCst).is_multiple_of(8) {
+            return self.audit(db, &transfers(), "a running client").map(drop);
+        }
+        let (payer, payee, coins) = (fastrand::u8(..ACCOUNTS), fastrand::u8(..ACCOUNTS), fastrand::i64(1..10));
+        let count = db.run_with(RunOptions { timeout_ms: Some(2000), ..RunOptions::default() }, |tx| {
+            change(tx, &accounts(), payer, -coins)?;
+            change(tx, &accounts(), payee, coins)?;
+            tx.add(&transfers(), b"all", 1)?;
+            change(tx, &counts(), number as u8, 1)
+        })?;
+        teller.acknowledged.store(count.value, SeqCst);
+        Ok(())
+    }
+
+    /// Leaves a version of a transaction that never commits. Returns its pointer if it got that far.
+    pub fn die_halfway(&self) -> Result<Option<WritePointer>, Error> {
+        let db = self.site.open_with(|store| Intercepted::<_, Dies>::new(store, Dies).into())?;
+        let (options, mut dead) =
+            (RunOptions { timeout_ms: Some(500), retry: RetryPolicy::once(), ..RunOptions::default() }, None);
+        let failed = db.run_with(options, |tx| {
+            dead = Some(tx.write_pointer());
+            change(tx, &accounts(), fastrand::u8(..ACCOUNTS), 1000)
+        });
+        Ok(dead.filter(|_| matches!(failed, Err(Error::Store(StoreError::Doubtful { action: "go on", .. })))))
+    }
+
+    /// Reads everything at one snapshot, and notes a finding if a value is wrong. Returns whether all are right.
+    pub fn audit(&self, db: &Db, transfers: &Table, client: &str) -> Result<bool, Error> {
+        let acknowledged = self.tellers.each_ref().map(|teller| teller.acknowledged.load(SeqCst));
+        let view = db.snapshot()?;
+        let read =
+            |table: Table, keys: u8| (0..keys).map(|key| view.counter(&table, &[key])).collect::<Result<Vec<_>, _>>();
+        let (coins, counts) = (read(accounts(), ACCOUNTS)?.iter().sum::<i64>(), read(counts(), TELLERS as u8)?);
+        let (counter, expected) = (view.counter(transfers, b"all")?, i64::from(ACCOUNTS) * COINS);
+        let is_right = coins == expected
+            && counter == counts.iter().sum::<i64>()
+            && counts.iter().zip(acknowledged).all(|(count, acknowledged)| *count >= acknowledged);
+        if !is_right {
+            let transfers = format!("{counter} transfers, by teller {counts:?}; acknowledged: {acknowledged:?}");
+            self.note(format!("{client} read {coins} of {expected} coins, and {transfers}"));
+        }
+        self.audits.fetch_add(1, SeqCst);
+        Ok(is_right)
+    }
+
+    /// Waits until each teller has begun another attempt, and ended the one before.
+    pub fn wait_for_attempts(&self, harness: &Harness) -> Result<(), CheckError> {
+        self.wait_for(harness, |teller| teller.attempts.load(SeqCst))
+    }
+
+    /// Waits until each teller commits again.
+    pub fn wait_for_recovery(&self, harness: &Harness) -> Result<(), CheckError> {
+        self.wait_for(harness, |teller| teller.acknowledged.load(SeqCst).cast_unsigned())
+    }
+
+    fn wait_for(&self, harness: &Harness, count: impl Fn(&Teller) -> u64) -> Result<(), CheckError> {
+        let before = self.tellers.each_ref().map(&count);
+        let has_moved = || self.tellers.iter().zip(before).all(|(teller, before)| count(teller) > before);
+        harness.wait_until("the bank does not work, although all is right", || has_moved() || self.has_findings())
+    }
+
+    /// Transfers, audits and refusals.
+    pub fn counts(&self) -> (u64, u64, u64) {
+        let transfers: i64 = self.tellers.iter().map(|teller| teller.acknowledged.load(SeqCst)).sum();
+        (transfers.cast_unsigned(), self.audits.load(SeqCst), self.refusals.load(SeqCst))
+    }
+
+    pub fn note(&self, finding: String) {
+        self.findings().push(finding);
+    }
+
+    pub fn has_findings(&self) -> bool {
+        !self.findings().is_empty()
+    }
+
+    pub fn take_findings(&self) -> Vec<String> {
+        std::mem::take(&mut self.findings())
+    }
+
+    fn findings(&self) -> MutexGuard<'_, Vec<String>> {
+        self.findings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

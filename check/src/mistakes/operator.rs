@@ -1,0 +1,214 @@
+//! The mistakes of `check mistakes`. Each is undone afterwards, so that the bank goes on with all its commits.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::Ordering::SeqCst;
+use std::thread;
+use std::time::Duration;
+
+use seriatim_core::WritePointer;
+use seriatim_kv::{Error, Progress, Table, TransportError};
+
+use super::bank::{Bank, Site, transfers};
+use super::{Mistake, SERVER_FLAGS, Trials};
+use crate::error::{CheckError, doing, running};
+use crate::harness::Harness;
+use crate::harness::redis::Redis;
+use crate::harness::server::{Server, ServerSetup};
+use seriatim_console::output::chain;
+
+/// Copies database 0 of a Redis server to database 1, atomically.
+const COPY: &str = "for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('COPY', key, key, 'DB', 1) end";
+const EMPTY_SPARE: &str = "redis.call('SELECT', 1) redis.call('FLUSHDB')";
+/// The time within which a running client learns the stamps of the others.
+const STAMPS_KNOWN_AFTER: Duration = Duration::from_secs(1);
+/// Attempts of a new client, which a busy machine can make fail for other reasons.
+const ATTEMPTS: usize = 5;
+
+pub struct Operator<'a> {
+    harness: &'a Harness,
+    stores: &'a [Redis],
+    bank: &'a Bank,
+    shop: &'a Bank,
+    random: fastrand::Rng,
+}
+
+impl<'a> Operator<'a> {
+    pub fn new(harness: &'a Harness, stores: &'a [Redis], bank: &'a Bank, shop: &'a Bank) -> Operator<'a> {
+        Operator { harness, stores, bank, shop, random: fastrand::Rng::with_seed(!harness.seed) }
+    }
+
+    pub fn make(&mut self, mistake: Mistake, trials: &mut Trials) -> Result<(), CheckError> {
+        let (bank, scratch) =
+            (self.bank, tempfile::tempdir_in(&self.harness.directory).map_err(doing("create a directory"))?);
+        let mut try_with =
+            |bank: &Bank, site: &Site, transfers: &Table| try_new_client(bank, site, transfers, mistake, trials);
+        let mut try_at = |site: &Site| try_with(bank, site, &transfers());
+        bank.wait_for_recovery(self.harness)?;
+        match mistake {
+            Mistake::WrongSequencer => try_at(&self.at(&other_server(scratch.path())?)),
+            Mistake::WrongShards => self.wrong_lists().iter().for_each(try_at),
+            Mistake::WipedStore | Mistake::OldStore => {
+                let first = self.random.usize(..=self.stores.len());
+                let stores = self.stores.get(first..=first).unwrap_or(self.stores);
+                stores.iter().try_for_each(|store| store.run(&["EVAL", EMPTY_SPARE, "0"]))?;
+                if mistake == Mistake::OldStore {
+                    stores.iter().try_for_each(|store| store.run(&["EVAL", COPY, "0"]))?;
+                    self.wait_for_stamps()?;
+                    thread::sleep(STAMPS_KNOWN_AFTER);
+                    bank.wait_for_attempts(self.harness)?;
+                }
+                let swap = || stores.iter().try_for_each(|store| store.run(&["SWAPDB", "0", "1"]));
+                swap()?;
+                try_at(&bank.site);
+                bank.wait_for_attempts(self.harness).and_then(|()| bank.wait_for_attempts(self.harness))?;
+                swap()?;
+            }
+            Mistake::OldSequencer => {
+                let (data, copy) = (self.data(), scratch.path().join("copy"));
+                self.while_down(|| copy_directory(&data, &copy))?;
+                self.wait_for_stamps()?;
+                let spare = scratch.path().join("spare");
+                let swap = || fs::rename(&data, &spare).and(fs::rename(&copy, &data)).and(fs::rename(&spare, &copy));
+                self.while_down(swap)?;
+                try_at(&bank.site);
+                bank.wait_for_attempts(self.harness).and_then(|()| bank.wait_for_attempts(self.harness))?;
+                self.while_down(swap)?;
+            }
+            Mistake::EarlyRestore => {
+                let (archive, restored) = (scratch.path().join("archive"), scratch.path().join("data"));
+                seriatim(&["backup", "create", "--data"], &self.data(), &archive)?;
+                self.wait_for_stamps()?;
+                let later = self.progress(bank)?[0].stamp;
+                self.wait_for(bank, |progress| progress.collected > later)?;
+                seriatim(&["backup", "restore"], &archive, &restored)?;
+                try_at(&self.at(&other_server(scratch.path())?));
+            }
+            Mistake::UncleanedDatabase => self.neglect(&mut |site| try_with(self.shop, site, &transfers()))?,
+            Mistake::WrongTableKind => try_with(bank, &bank.site, &Table::new(transfers().name())),
+        }
+        Ok(())
+    }
+
+    /// A client of the shop dies, and only the bank is cleaned. Then the operator removes the shop's registration.
+    fn neglect(&self, try_at: &mut dyn FnMut(&Site)) -> Result<(), CheckError> {
+        let (shop, mut dead) = (self.shop, None);
+        shop.is_neglected.store(true, SeqCst);
+        while dead.is_none() {
+            self.harness.check_interrupted()?;
+            dead = shop.die_halfway().map_err(running("leave half a transaction"))?;
+        }
+        self.wait_for(self.bank, |progress| Some(progress.cleaned) > dead)?;
+        // The report follows the bound in the stores.
+        let cleaned = self.progress(self.bank)?[0].cleaned;
+        self.wait_for(self.bank, |progress| progress.cleaned > cleaned)?;
+        try_at(&shop.site);
+        let remove = || {
+            let registration = shop.site.open()?.verify()?.registration;
+            shop.site
+                .client()?
+                .remove_store(&registration)
+                .map_err(|error| Error::Transport(TransportError::from(error)))
+        };
+        remove().map_err(running("remove a registration"))?;
+        try_at(&shop.site);
+        shop.site.open().and_then(|db| db.attach().and_then(|_| shop.fill(&db))).map_err(running("attach a store"))?;
+        shop.is_neglected.store(false, SeqCst);
+        Ok(())
+    }
+
+    fn wrong_lists(&mut self) -> Vec<Site> {
+        let mut lists = vec![self.bank.site.shards.clone(); 6];
+        let (one, other) = (self.random.usize(..2), 2);
+        self.random.shuffle(&mut lists[0]);
+        (lists[1][one].1, lists[1][other].1) = (lists[1][other].1.clone(), lists[1][one].1.clone());
+        lists[2].pop();
+        lists[3].push(("shard-9".into(), format!("{}?db=3", self.stores[one].address())));
+        lists[4][one].0 = "renamed".into();
+        lists[5][0].1.clone_from(&self.shop.site.shards[0].1);
+        lists.into_iter().map(|shards| Site { shards, ..self.bank.site.clone() }).collect()
+    }
+
+    fn at(&self, server: &Server) -> Site {
+        Site { sequencer: server.address().into(), ..self.bank.site.clone() }
+    }
+
+    fn data(&self) -> PathBuf {
+        ServerSetup::within(&self.harness.directory).data
+    }
+
+    fn while_down(&self, change: impl FnOnce() -> std::io::Result<()>) -> Result<(), CheckError> {
+        let server = &self.harness.servers.all()[0];
+        server.kill();
+        change().map_err(doing("change the data directory"))?;
+        server.restart()
+    }
+
+    fn progress(&self, bank: &Bank) -> Result<Vec<Progress>, CheckError> {
+        let records = bank.site.open().and_then(|db| db.identities()).map_err(running("read the identity records"))?;
+        Ok(records.into_iter().map(|(_, record)| record.map(|record| record.progress).unwrap_or_default()).collect())
+    }
+
+    fn wait_for(&self, bank: &Bank, holds: impl Fn(&Progress) -> bool) -> Result<(), CheckError> {
+        self.harness.wait_until("the stores make no progress", || {
+            thread::sleep(Duration::from_millis(50));
+            self.progress(bank).is_ok_and(|all| all.iter().all(&holds))
+        })
+    }
+
+    /// Waits for further commits, and until the sequencer has stamps from after them.
+    fn wait_for_stamps(&self) -> Result<(), CheckError> {
+        self.bank.wait_for_recovery(self.harness).and_then(|()| self.bank.wait_for_recovery(self.harness))?;
+        let before = self.progress(self.bank)?.iter().map(|progress| progress.stamp).max().unwrap_or(WritePointer(0));
+        self.wait_for(self.bank, |progress| progress.confirmed > before)
+    }
+}
+
+/// A new client must be refused, reading and writing alike, or read right values.
+fn try_new_client(bank: &Bank, site: &Site, transfers: &Table, mistake: Mistake, trials: &mut Trials) {
+    let (client, mut unclear) = (format!("after {mistake}, a new client"), String::new());
+    for _ in 0..ATTEMPTS {
+        let is_right = site.open().and_then(|db| {
+            bank.audit(&db, transfers, &client).or_else(|refusal| match refusal.mismatch() {
+                Some(_) => db.run(|tx| (0..32).try_for_each(|key| tx.delete(transfers, &[key]))).map(|()| {
+                    bank.note(format!("{client} could write, but not read: {refusal}"));
+                    false
+                }),
+                None => Err(refusal),
+            })
+        });
+        match is_right {
+            Ok(is_right) => return trials.right += u64::from(is_right),
+            Err(error) if error.mismatch().is_some() => return trials.refused += 1,
+            Err(error) => unclear = chain(&error),
+        }
+    }
+    bank.note(format!("{client} failed without a clear refusal: {unclear}"));
+}
+
+/// A server on the data directory in `directory`.
+fn other_server(directory: &Path) -> Result<Server, CheckError> {
+    Server::start(ServerSetup {
+        arguments: SERVER_FLAGS.iter().map(ToString::to_string).collect(),
+        ..ServerSetup::within(directory)
+    })
+}
+
+fn seriatim(command: &[&str], from: &Path, to: &Path) -> Result<(), CheckError> {
+    let run = || {
+        let output = Command::new(std::env::current_exe()?).args(command).arg(from).arg("--to").arg(to).output()?;
+        if output.status.success() {
+            Ok(())
+        } else {
+            Err(std::io::Error::other(String::from_utf8_lossy(&output.stderr)))
+        }
+    };
+    run().map_err(doing("back up and restore the log"))
+}
+
+fn copy_directory(from: &Path, to: &Path) -> std::io::Result<()> {
+    fs::create_dir(to)?;
+    from.read_dir()?
+        .try_for_each(|file| file.and_then(|file| fs::copy(file.path(), to.join(file.file_name()))).map(drop))
+}
