@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import inspect
 import itertools
 import json
@@ -29,6 +30,7 @@ Json = dict[str, Any]
 KINDS: list[tuple[type[BaseException], str]] = [
     (seriatim.Conflict, "conflict"),
     (seriatim.TooOld, "too-old"),
+    (seriatim.SnapshotTooOld, "snapshot-too-old"),
     (seriatim.Held, "held"),
     (seriatim.Expired, "expired"),
     (seriatim.NotInProgress, "not-in-progress"),
@@ -103,8 +105,8 @@ def finish(coroutine: Coroutine[Any, Any, None]) -> None:
 class Store:
     """A participant that leaves everything to the driver."""
 
-    def __init__(self, adapter: Adapter, name: str) -> None:
-        self._adapter, self._name = adapter, name
+    def __init__(self, adapter: Adapter, name: str, store: Optional[str] = None) -> None:
+        self._adapter, self._name, self.store_name = adapter, name, store
 
     def _call(self, method: str, tx: Any) -> object:
         return self._adapter.call(tx, method=method, participant=self._name)
@@ -166,7 +168,7 @@ class Adapter:
         """Waits for the driver's answer, or returns an awaitable if the transaction `about` is asyncio's."""
         number = next(self._numbers)
         answer = self._calls[number] = Future()
-        self._write({"call": number, "pointer": str(about.write_pointers[0]), **fields})
+        self._write({"call": number, "pointer": str(about.id), **fields})
         return asyncio.wrap_future(answer) if isinstance(about, aio.Transaction) else answer.result()
 
     async def _execute_as_task(self, step: Json) -> None:
@@ -209,11 +211,21 @@ class Adapter:
             )
         self._named[step["tx"]] = await enter(tx)
         self._enlist(tx, step)
-        return {"pointer": str(tx.write_pointer)}
+        return {"pointer": str(tx.id)}
 
     def _enlist(self, tx: Any, step: Json) -> None:
         for name in step.get("participants", ()):
-            tx.enlist(Store(self, name))
+            tx.enlist(Store(self, name, step.get("store")))
+        for name in step.get("undo", ()):
+            tx.on_rollback(functools.partial(Store(self, name).rollback, tx))
+        with contextlib.suppress(seriatim.Expired):
+            _ = tx.write_pointer  # The driver may write.
+
+    async def do_pointer(self, step: Json) -> Json:
+        return {"pointer": str(self._named[step["tx"]].write_pointer)}
+
+    async def do_invalid(self, step: Json) -> Json:
+        return {"invalid": self._named[step["tx"]].is_invalid(int(step["pointer"]))}
 
     async def do_change(self, step: Json) -> None:
         tx = self._named[step["tx"]]
@@ -228,9 +240,12 @@ class Adapter:
     async def do_checkpoint(self, step: Json) -> Json:
         return {"pointer": str(await done(self._named[step["tx"]].checkpoint()))}
 
+    def _take(self, step: Json) -> Any:
+        return self._named[step["tx"]] if step.get("keep") else self._named.pop(step["tx"])
+
     async def _last(self, step: Json, action: Callable[[Any], Any]) -> Any:
         """The last statement of a `with` block."""
-        tx = self._named.pop(step["tx"])
+        tx = self._take(step)
         try:
             result = await done(action(tx))
         except BaseException as error:
@@ -253,7 +268,7 @@ class Adapter:
         await self._last(step, lambda tx: tx.invalidate())
 
     async def do_end(self, step: Json) -> None:
-        ended = self._named.pop(step["tx"])
+        ended = self._take(step)
         if not isinstance(ended, seriatim.Snapshot):
             await leave(ended, Failed("only an exception leaves a block without a commit"))
 
@@ -326,7 +341,7 @@ class Adapter:
             try:
                 with self._named[step["client"]] as client, client.transaction() as tx:
                     tx.write(step["key"])
-                os.write(writing, json.dumps({"pointer": str(tx.write_pointer), "csn": str(tx.csn)}).encode())
+                os.write(writing, json.dumps({"pointer": str(tx.id), "csn": str(tx.csn)}).encode())
             finally:
                 os._exit(0)
         os.close(writing)

@@ -19,12 +19,13 @@ from .chain import BaseChain
 from .errors import Interrupted, Late, Lost, SeriatimError, Unavailable, WrongType, closed
 from .hot_keys import Attempts, HotKeys, bind
 from .interrupts import from_handler, reraise_interrupt
-from .messages import Batch, Begin, CleanBound, HotId, ServerState, Status, begin_options
+from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, Status, begin_options
+from .participant import Participant
 from .session import Ask, Pause, Session, Steps, pauses
 from .snapshot import Snapshot
 from .tls import Tls
 from .transaction import Changes, Key
-from .wire import Reader
+from .wire import Reader, text
 
 if TYPE_CHECKING:
     from typing_extensions import Concatenate, ParamSpec
@@ -41,7 +42,7 @@ class Transaction(Changes):
     """A transaction in an `async with` block: committed at its end, rolled back if the block raises."""
 
     def __init__(self, client: Client, options: Begin) -> None:
-        super().__init__(client._first_session, options)
+        super().__init__(client._first_session, client._stores, options)
         self._client = client
 
     async def __aenter__(self) -> Transaction:
@@ -52,7 +53,9 @@ class Transaction(Changes):
         self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
     ) -> None:
         try:
-            if error is None and self._commits_at_its_end():
+            if error is not None:
+                self._block_failed(error)
+            elif self._commits_at_its_end():
                 await self.commit()
         except BaseException as failure:
             if self._must_end(failure):
@@ -60,19 +63,37 @@ class Transaction(Changes):
             raise
         if self._must_end(error):
             await self._roll_back()
+        self._check_reads(error)
+
+    def on_rollback(self, function: Callable[[], Any]) -> Awaitable[None]:
+        """As in the blocking client. Await the result before the write: it waits until the store is registered."""
+        self._add_rollback(function)
+        return self._start_registration(None)
+
+    def enlist(self, participant: Participant) -> Awaitable[None]:
+        """As in the blocking client. A participant that writes before its flush awaits the result, as for `on_rollback`."""
+        name = self._enlist(participant)
+        return _Registration(self) if name is None else self._start_registration(name)
+
+    def _start_registration(self, name: Optional[str]) -> Awaitable[None]:
+        missing = self._stores.missing(name)
+        if missing is not None:  # For a caller who does not wait, the request leaves now.
+            self._session.clean_up(Ask(Op.REGISTER_STORE, text(missing)))
+            self._client._send_cleanups()
+        return _Registration(self)
 
     async def commit(self, timeout: Optional[float] = None) -> int:
         """Commits now and returns the commit number. A refused transaction can still be rolled back and aborted."""
-        if not self._participants:
+        if not self._participants and not self._store_names:
             return await self._client._run(self._commit(), timeout)
-        await self._flush()
+        await self._flush(timeout)
         csn = await self._client._run(self._commit(), timeout)
         await self._announce_commit()
         return csn
 
     async def checkpoint(self, timeout: Optional[float] = None) -> int:
         """Flushes the participants, and returns a new `write_pointer`. The writes under the earlier ones stay its own."""
-        await self._flush()
+        await self._flush(timeout)
         return await self._client._run(self._checkpoint(), timeout)
 
     async def record(self, writes: Mapping[str, bytes], timeout: Optional[float] = None) -> None:
@@ -84,13 +105,13 @@ class Transaction(Changes):
         writes. If this process stops or dies first, an applier gets the batch from `client.lease_batches`. Begin
         the transaction with `deferred=True`.
         """
-        await self._flush()
+        await self._flush(timeout)
         await self._client._run(self._record(writes), timeout)
 
     async def abort(self, timeout: Optional[float] = None) -> Status:
         """Aborts the transaction and returns its final status. None of its writes may remain in any store.
 
-        With participants, it first rolls back as the end of a failed block does.
+        With participants or undo functions, it first rolls back as the end of a failed block does.
         """
         if self._must_undo_before_abort():
             await self._roll_back(timeout)
@@ -101,8 +122,8 @@ class Transaction(Changes):
         """Ends the transaction and keeps its writes invisible. Returns False if it had already ended."""
         return await self._client._run(self._invalidate(), timeout)
 
-    async def _flush(self) -> None:
-        with contextlib.closing(self._flushes()) as results:
+    async def _flush(self, timeout: Optional[float]) -> None:
+        with contextlib.closing(self._flushes(lambda: self._client._run(self._register(), timeout))) as results:
             for result in results:
                 await _awaited(result)
 
@@ -120,7 +141,8 @@ class Transaction(Changes):
             if not await self._client._run(self._may_roll_back(), timeout):
                 await self._announce_commit()
                 return
-            rollbacks, undone = self._start_rollback()
+            rollbacks = self._start_rollback()
+            undone = bool(rollbacks)
             for function in reversed(rollbacks):
                 try:
                     await _awaited(function())
@@ -133,6 +155,17 @@ class Transaction(Changes):
         finally:
             self._abandon()
             self._client._send_cleanups()
+
+
+class _Registration:
+    """Unlike a coroutine, it need not be awaited: the next flush registers what is missing."""
+
+    def __init__(self, tx: Transaction) -> None:
+        self._tx = tx
+
+    def __await__(self) -> Generator[Any, None, None]:
+        if self._tx._store_names:
+            yield from self._tx._client._run(self._tx._register()).__await__()
 
 
 async def _awaited(result: object) -> None:
@@ -397,11 +430,11 @@ class Client(BaseClient[_Loops]):
         """Makes the server keep invalid transactions until this store has cleaned them. False if already
         registered.
         """
-        return await self._run(self._session.register_store(name), timeout)
+        return await self._run(self._stores.register(self._session, name), timeout)
 
     async def remove_store(self, name: str, *, timeout: Optional[float] = None) -> bool:
         """Unregisters a store whose data is gone. Returns False if it was not registered."""
-        return await self._run(self._session.remove_store(name), timeout)
+        return await self._run(self._stores.remove(self._session, name), timeout)
 
     async def clean_bound(self, *, timeout: Optional[float] = None) -> CleanBound:
         """The bounds up to which a store may clean, using a snapshot taken after this call."""

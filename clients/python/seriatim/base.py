@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import errno
 import functools
 import logging
@@ -19,6 +20,7 @@ from .fork import process
 from .hot_keys import HotKeys
 from .route import Route
 from .session import Session
+from .stores import Stores
 from .tls import Tls, context
 
 C = TypeVar("C")
@@ -55,6 +57,7 @@ class BaseClient(Generic[C]):
         self._missing: set[str] = set()
         self._closed = False
         self._hot_keys: HotKeys = {}
+        self._stores = Stores()
         session = Session(arguments.label(label), arguments.store_id(store), arguments.token(token))
         self._first_session = session
         # The entries of ancestors stay untouched, so that a child runs none of their finalizers.
@@ -78,7 +81,7 @@ class BaseClient(Generic[C]):
             token=session._token,
             tls=self._tls_argument,
         )
-        return create, (self._route.given,)
+        return create, (self._route.given,), {"_stores": copy.deepcopy(self._stores)}
 
     def _new_connections(self) -> C:
         raise NotImplementedError

@@ -14,6 +14,7 @@ from typing import NoReturn, Optional
 from . import messages
 from .errors import SeriatimError, WrongType
 from .interrupts import reraise_interrupt
+from .lifetime import Lifetime
 from .messages import Begin, Op
 from .session import Ask, Session, Steps, abort_late
 from .snapshot import Mismatch, Snapshot
@@ -30,7 +31,8 @@ class Spare:
         self._session = session
         self._base, self._pointer_before, self._csn_before = session.known()
         self._body = messages.begin(options, self._base)
-        self._stale_at = time.monotonic() + min(_SPARE_SECONDS_MAX, (options.timeout or _SPARE_SECONDS_MAX * 2) / 2)
+        self._options, self._asked = options, time.monotonic()
+        self._stale_at = self._asked + min(_SPARE_SECONDS_MAX, (options.timeout or _SPARE_SECONDS_MAX * 2) / 2)
         # The reply, or None once it is given up. `setdefault` decides atomically which of the two came first.
         self._slot: dict[str, Optional[Reader]] = {}
         self.after = 0
@@ -66,8 +68,8 @@ class Spare:
                 if not isinstance(error, SeriatimError):  # Such an error would look like that of the last commit.
                     raise
 
-    def use(self) -> Optional[tuple[int, Snapshot]]:
-        """Its write pointer and snapshot, if it has begun recently and sees the commit. Otherwise discards it."""
+    def use(self) -> Optional[tuple[int, Snapshot, Lifetime]]:
+        """As `Session.begin`, if it has begun recently and sees the commit. Otherwise discards it."""
         reply = self._take()
         if reply is None or messages.read_refusal(reply) is not None:
             return None
@@ -76,7 +78,7 @@ class Spare:
             snapshot = self._session.read_snapshot(reply, self._base, self._csn_before)
             # It lacks the commit if that succeeded only when it was resent.
             if snapshot.csn >= self.after and time.monotonic() < self._stale_at:
-                return pointer, snapshot
+                return pointer, snapshot, self._session.lifetime(self._asked, self._options)
         except Mismatch:
             pass
         self._session.clean_up(abort_late(reply.from_start()))
@@ -124,7 +126,7 @@ class BaseChain:
         else:
             spare.discard()
 
-    def _begin(self, session: Session, options: Begin) -> Steps[tuple[int, Snapshot]]:
+    def _begin(self, session: Session, options: Begin) -> Steps[tuple[int, Snapshot, Lifetime]]:
         spare = self._pop()
         if spare is not None and options.queue is not None:
             spare.discard()  # It has begun outside the queue.

@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Callable, Optional, TypeVar, Union
+from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
 
 from . import arguments
 from .base import BaseClient, log
@@ -19,6 +19,7 @@ from .hot_keys import Attempts, HotKeys, bind
 from .interrupts import from_handler, reraise_interrupt
 from .link import Link
 from .messages import Batch, Begin, CleanBound, HotId, ServerState, Status, begin_options
+from .participant import Participant
 from .session import Ask, Pause, Session, Steps, pauses
 from .snapshot import Snapshot
 from .tls import Tls
@@ -40,7 +41,7 @@ class Transaction(Changes):
     """A transaction in a `with` block: committed at its end, rolled back if the block raises."""
 
     def __init__(self, client: Client, options: Begin) -> None:
-        super().__init__(client._first_session, options)
+        super().__init__(client._first_session, client._stores, options)
         self._client = client
 
     def __enter__(self) -> Transaction:
@@ -51,7 +52,9 @@ class Transaction(Changes):
         self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
     ) -> None:
         try:
-            if error is None and self._commits_at_its_end():
+            if error is not None:
+                self._block_failed(error)
+            elif self._commits_at_its_end():
                 self.commit()
         except BaseException as failure:
             if self._must_end(failure):
@@ -59,19 +62,40 @@ class Transaction(Changes):
             raise
         if self._must_end(error):
             self._roll_back()
+        self._check_reads(error)
+
+    def on_rollback(self, function: Callable[[], Any]) -> None:
+        """Registers an undo function. Without a commit they run in reverse order, and together must undo all writes.
+
+        The function must raise if a write may still arrive. Unless `client.register_store` was
+        called, this registers the placeholder for unnamed stores.
+        """
+        self._add_rollback(function)
+        if self._store_names:
+            self._client._run(self._register())
+
+    def enlist(self, participant: Participant) -> None:
+        """Makes a store take part: it is flushed before each checkpoint and the commit, and rolled back without a commit.
+
+        This registers the participant's `store_name`, once for each client. For a participant without one, the client
+        registers a placeholder before the flush, unless `client.register_store` was called.
+        """
+        name = self._enlist(participant)
+        if name is not None and name in self._store_names:
+            self._client._run(self._stores.ensure(self._session, name))
 
     def commit(self, timeout: Optional[float] = None) -> int:
         """Commits now and returns the commit number. A refused transaction can still be rolled back and aborted."""
-        if not self._participants:
+        if not self._participants and not self._store_names:
             return self._client._run(self._commit(), timeout)
-        self._flush()
+        self._flush(timeout)
         csn = self._client._run(self._commit(), timeout)
         self._announce_commit()
         return csn
 
     def checkpoint(self, timeout: Optional[float] = None) -> int:
         """Flushes the participants, and returns a new `write_pointer`. The writes under the earlier ones stay its own."""
-        self._flush()
+        self._flush(timeout)
         return self._client._run(self._checkpoint(), timeout)
 
     def record(self, writes: Mapping[str, bytes], timeout: Optional[float] = None) -> None:
@@ -83,13 +107,13 @@ class Transaction(Changes):
         writes. If this process stops or dies first, an applier gets the batch from `client.lease_batches`. Begin
         the transaction with `deferred=True`.
         """
-        self._flush()
+        self._flush(timeout)
         self._client._run(self._record(writes), timeout)
 
     def abort(self, timeout: Optional[float] = None) -> Status:
         """Aborts the transaction and returns its final status. None of its writes may remain in any store.
 
-        With participants, it first rolls back as the end of a failed block does.
+        With participants or undo functions, it first rolls back as the end of a failed block does.
         """
         if self._must_undo_before_abort():
             self._roll_back(timeout)
@@ -100,8 +124,8 @@ class Transaction(Changes):
         """Ends the transaction and keeps its writes invisible. Returns False if it had already ended."""
         return self._client._run(self._invalidate(), timeout)
 
-    def _flush(self) -> None:
-        with contextlib.closing(self._flushes()) as results:
+    def _flush(self, timeout: Optional[float]) -> None:
+        with contextlib.closing(self._flushes(lambda: self._client._run(self._register(), timeout))) as results:
             for result in results:
                 _not_async(result)
 
@@ -119,7 +143,8 @@ class Transaction(Changes):
             if not self._client._run(self._may_roll_back(), timeout):
                 self._announce_commit()
                 return
-            rollbacks, undone = self._start_rollback()
+            rollbacks = self._start_rollback()
+            undone = bool(rollbacks)
             for function in reversed(rollbacks):
                 try:
                     _not_async(function())
@@ -352,11 +377,11 @@ class Client(BaseClient[_Connection]):
         """Makes the server keep invalid transactions until this store has cleaned them. False if already
         registered.
         """
-        return self._run(self._session.register_store(name), timeout)
+        return self._run(self._stores.register(self._session, name), timeout)
 
     def remove_store(self, name: str, *, timeout: Optional[float] = None) -> bool:
         """Unregisters a store whose data is gone. Returns False if it was not registered."""
-        return self._run(self._session.remove_store(name), timeout)
+        return self._run(self._stores.remove(self._session, name), timeout)
 
     def clean_bound(self, *, timeout: Optional[float] = None) -> CleanBound:
         """The bounds up to which a store may clean, using a snapshot taken after this call."""

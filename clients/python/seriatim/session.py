@@ -33,6 +33,7 @@ from .errors import (
 )
 from .fork import process
 from .interrupts import reraise_interrupt
+from .lifetime import EndedPointer, Lifetime
 from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, State, Status, Welcome
 from .snapshot import Mismatch, Snapshot, read_snapshot
 from .wire import CHAINED, QUEUED, Reader, frame, text, u64, varint
@@ -179,19 +180,23 @@ class Session:
         """The newest snapshot, pointer and commit number, against which the reply to a request made now is read."""
         return self._base, self._pointer, self._csn
 
-    def begin(self, options: Begin) -> Steps[tuple[int, Snapshot]]:
-        """The write pointer of a new transaction, and its snapshot."""
+    def begin(self, options: Begin) -> Steps[tuple[int, Snapshot, Lifetime]]:
+        """The write pointer of a new transaction, its snapshot and its time limits."""
         queued = None if options.queue is None else options
         for base in (self._base, None):
-            pointer_before, csn_before = self._pointer, self._csn
+            asked, pointer_before, csn_before = time.monotonic(), self._pointer, self._csn
             reply = yield from self._request_pointers(Ask(Op.BEGIN, messages.begin(options, base), abort_late, queued=queued))
             pointer = self.read_pointers(reply, 1, pointer_before)
             try:
-                return pointer, self.read_snapshot(reply, base, csn_before)
+                return pointer, self.read_snapshot(reply, base, csn_before), self.lifetime(asked, options)
             except Mismatch:
                 # A later snapshot would not be this transaction's.
                 yield from self.abort(pointer)
         raise ProtocolError("a full snapshot does not match its digest")
+
+    def lifetime(self, asked: float, options: Begin) -> Lifetime:
+        assert self.server is not None
+        return Lifetime(asked, options, self.server.snapshot_age_ms / 1000)
 
     def snapshot(self) -> Steps[Snapshot]:
         """A current snapshot, valid for the server's maximum snapshot age."""
@@ -355,6 +360,8 @@ class Session:
             raise
 
     def abort(self, pointer: int) -> Steps[Status]:
+        if isinstance(pointer, EndedPointer):  # A caller who has removed the writes under this number has removed none.
+            return (yield from self.settle(pointer))
         return messages.read_status((yield from self.ask(Op.ABORT, _pointer(pointer))))
 
     def invalidate(self, pointer: int) -> Steps[bool]:
@@ -452,7 +459,7 @@ class Session:
 
 
 def _pointer(pointer: int) -> bytes:
-    return u64(arguments.unsigned("pointer", pointer))
+    return u64(pointer.id if isinstance(pointer, EndedPointer) else arguments.unsigned("pointer", pointer))
 
 
 def _name(store: str) -> bytes:

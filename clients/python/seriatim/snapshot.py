@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from typing import NamedTuple, Optional
+from typing import Any, Callable, NamedTuple, Optional
 
 from . import arguments
 from .errors import ProtocolError, SnapshotTooOld
@@ -98,25 +98,49 @@ class Snapshot:
         self.intervals: tuple[tuple[int, int], ...] = ()
         """Half-open ranges of write pointers that a crash left unaccounted for."""
         self._invalid_version = 0
-        self._until: Optional[float] = None
+        self._until: Optional[Callable[[], float]] = None
+        """The monotonic time at which it expires. The end of its transaction brings that forward."""
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Another machine has another monotonic clock, so the expiry travels as a time of day."""
+        state = {name: getattr(self, name) for name in self.__slots__}
+        if self._until is not None:
+            state["_until"] = self._until() - time.monotonic() + time.time()
+        return state
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        for name, value in state.items():
+            setattr(self, name, value)
+        if state["_until"] is not None:
+            moment = state["_until"] - time.time() + time.monotonic()
+            self._until = lambda: moment
 
     def is_visible(self, version: int) -> bool:
         """Whether writes with this version are visible in the snapshot."""
         if type(version) is not int:
             version = arguments.integer("version", version)
-        if self._until is not None and time.monotonic() > self._until:
+        self._check_age()
+        return version <= self.read_pointer and version not in self.in_progress and not self._names_invalid(version)
+
+    def is_invalid(self, version: int) -> bool:
+        """Whether this version belongs to an invalid transaction, also one that a crash left. Cleaning removes those."""
+        self._check_age()
+        return self._names_invalid(arguments.integer("version", version))
+
+    def _names_invalid(self, version: int) -> bool:
+        return version in self.invalid or any(first <= version < end for first, end in self.intervals)
+
+    def _check_age(self) -> None:
+        if self._until is not None and time.monotonic() > self._until():
             raise SnapshotTooOld("the snapshot has expired: take a new one")
-        return (
-            version <= self.read_pointer
-            and version not in self.in_progress
-            and version not in self.invalid
-            and not any(first <= version < end for first, end in self.intervals)
-        )
 
     def until(self, moment: float) -> Snapshot:
         """A copy that expires at this monotonic time."""
+        return self._expiring(lambda: moment)
+
+    def _expiring(self, until: Callable[[], float]) -> Snapshot:
         copy = self._copy()
-        copy._until = moment
+        copy._until = until
         return copy
 
     def _copy(self) -> Snapshot:

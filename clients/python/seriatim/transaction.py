@@ -2,12 +2,17 @@
 
 A transaction is marked as in doubt before its commit can be sent, and the mark is cleared only after the result is stored. An
 exception at any point therefore leaves `outcome` right or unknown, and nothing is rolled back while it is unknown.
+
+"How a transaction ends" in PROTOCOL.md has the rules for aborts, deadlines and snapshots.
 """
 
 from __future__ import annotations
 
+import asyncio
 import functools
-from collections.abc import Generator, Mapping
+import threading
+import time
+from collections.abc import Generator, Iterable, Mapping
 from typing import Any, Callable, NoReturn, Optional, Union
 
 from . import arguments
@@ -15,35 +20,74 @@ from .chain import BaseChain
 from .errors import (
     CommitRefused,
     Conflict,
+    Expired,
+    InvalidArgument,
     NotInProgress,
     Outcome,
     SeriatimError,
+    SnapshotTooOld,
     Unavailable,
     UnknownOutcome,
     WrongType,
 )
 from .interrupts import from_handler, reraise_interrupt
+from .lifetime import EndedPointer, Lifetime
 from .messages import Begin, Op, State, Status
 from .participant import Participant, check_participant
 from .session import Ask, Session, Steps
 from .snapshot import Snapshot
+from .stores import Stores
 from .wire import u64
 from .xxh3 import adds_id, change_id
 
 Key = Union[bytes, str]
+Caller = Union[threading.Thread, "asyncio.Task[Any]"]
+
+
+def _caller() -> Caller:
+    loop = asyncio._get_running_loop()
+    return loop and asyncio.current_task(loop) or threading.current_thread()
+
+
+def _is_running(caller: Caller) -> bool:
+    return caller.is_alive() if isinstance(caller, threading.Thread) else not caller.done()
+
+
+def _cuts_off(error: BaseException) -> bool:
+    """Whether it may have ended the wait for a store, and left the write under way."""
+    if isinstance(error, SeriatimError):
+        return from_handler(error)
+    return not isinstance(error, Exception) or isinstance(error, (TimeoutError, asyncio.TimeoutError)) or from_handler(error)
 
 
 class Changes:
     """The base class of the blocking and the asyncio transaction."""
 
-    def __init__(self, session: Session, options: Begin) -> None:
+    _lifetime: Lifetime
+    _owner: Caller
+
+    def __init__(self, session: Session, stores: Stores, options: Begin) -> None:
         self._session = session  # Replaced at the begin, which may be in another process.
+        self._stores = stores
         self._options = options
         self._chain: Optional[BaseChain] = None
         self._pointer: Optional[int] = None
         self._checkpoints: list[int] = []
         self._snapshot: Optional[Snapshot] = None
+        self._own_snapshot: Optional[Snapshot] = None
         self._pointer_was_read = False
+        self._writers: set[Caller] = set()
+        """Those that have taken the pointer outside a flush, and may not have finished their writes."""
+        self._in_flight = False
+        """A write may remain or still arrive, whatever the rollbacks report, so it must never be aborted."""
+        self._pointer_was_hidden = False
+        self._telling: Optional[Caller] = None
+        """The caller that runs the rollbacks, or the participants' `committed`."""
+        self._leaving = False
+        self._rolled_back = False
+        self._age_checked = False
+        self._stale = False
+        """Another party ended it, and the snapshot age has passed: its reads may have missed cleaned versions."""
         self._ended = False
         self._refused = False
         self._flushing = False
@@ -62,6 +106,7 @@ class Changes:
         """The change ID of the conflict that refused its commit."""
         self._rollbacks: list[Callable[[], Any]] = []
         self._participants: list[Participant] = []
+        self._store_names: list[Optional[str]] = []
         self.csn: Optional[int] = None
         """The commit number, once it is committed."""
 
@@ -84,32 +129,56 @@ class Changes:
 
     @property
     def write_pointer(self) -> int:
-        """The version for this transaction's writes. Once it is read, the client assumes that a store was written
-        to.
+        """The version for this transaction's writes. Once it is read, the client assumes that a store was written to.
+
+        After the deadline it raises `Expired`. After any end but a record it is a version that no snapshot sees: use `id`.
         """
-        if not self._ended and not self._options.long and not self._pointer_was_read:
-            self._check_process()  # The parent would not know of the writes, and its abort would make them visible.
-        self._pointer_was_read = True
-        return self._checkpoints[-1] if self._checkpoints else self._begun()
+        if self._telling not in (None, caller := _caller()):
+            self._in_flight = True  # Somebody still writes, during the rollback.
+        return self._hand_out(caller)[-1]
 
     @property
     def write_pointers(self) -> tuple[int, ...]:
-        """All its versions, oldest first: one more for each checkpoint."""
-        latest = self.write_pointer
-        return (self._begun(), *self._checkpoints) if self._checkpoints else (latest,)
+        """All its versions, oldest first: one more for each checkpoint. It ends as `write_pointer` does."""
+        return self._hand_out(_caller())
+
+    def _hand_out(self, caller: Caller) -> tuple[int, ...]:
+        pointers = (self._begun(), *self._checkpoints)
+        decided = self._committed or self._in_doubt
+        if self._telling is caller or (self._parts is not None if decided else self._telling is not None):
+            return pointers  # For a rollback, or to apply a batch.
+        if decided or self._ended or self._leaving:
+            self._pointer_was_hidden = True
+            return (EndedPointer.of(pointers[0]),)
+        if not self._options.long and not self._pointer_was_read:
+            self._check_process()  # The parent would not know of the writes, and its abort would make them visible.
+        if self._lifetime.open:  # After a refused commit, the caller needs them to remove its writes.
+            self._check_deadline()
+        self._pointer_was_read = True
+        if not self._flushing:
+            self._writers.add(caller)
+        # Another thread may have begun to end it, before it could see this read.
+        return self._hand_out(caller) if self._leaving else pointers
+
+    def _check_deadline(self) -> None:
+        """An invalid transaction is forgotten some time after its deadline, and a later write would look committed."""
+        if self._lifetime.expired():
+            raise Expired(f"transaction {self._pointer} has passed its deadline, and may write no more: raise its timeout")
 
     @property
     def snapshot(self) -> Snapshot:
-        """The snapshot taken when the transaction began."""
-        self._begun()
-        assert self._snapshot is not None
-        return self._snapshot
+        """The snapshot taken at the begin. After the transaction's end or deadline, it expires with the snapshot age."""
+        if self._own_snapshot is None:
+            self._begun()
+            assert self._snapshot is not None
+            self._own_snapshot = self._snapshot._expiring(self._lifetime.readable_until)
+        return self._own_snapshot
 
     def is_visible(self, version: int) -> bool:
         """Whether a version is visible in the transaction's snapshot, or is its own."""
         if type(version) is not int:
             version = arguments.integer("version", version)
-        return version == self._begun() or version in self._checkpoints or self.snapshot.is_visible(version)
+        return self.snapshot.is_visible(version) or version == self._pointer or version in self._checkpoints
 
     def write(self, key: Key) -> None:
         """Declares a write to a key. Of two overlapping transactions that write the same key, only one commits."""
@@ -141,36 +210,55 @@ class Changes:
         """
         self._change(self._checked_adds, key)
 
-    def on_rollback(self, function: Callable[[], Any]) -> None:
-        """Registers an undo function. Without a commit they run in reverse order, and together must undo all
-        writes.
-        """
-        self._check_process()
+    def _add_rollback(self, function: Callable[[], Any]) -> None:
+        self._check_changeable()
         arguments.function(function)
         self._rollbacks.append(function)
+        self._add_store(None)
 
-    def enlist(self, participant: Participant) -> None:
-        """Makes a store take part: it is flushed before each checkpoint and the commit, and rolled back without a commit."""
+    def _enlist(self, participant: Participant) -> Optional[str]:
+        """Returns the name of its store."""
         self._check_changeable()
-        check_participant(participant)
+        name = check_participant(participant)
         if not any(participant is enlisted for enlisted in self._participants):
+            self._add_store(name)
             self._rollbacks.append(functools.partial(participant.rollback, self))
             self._participants.append(participant)
+        return name
 
-    def _flushes(self) -> Generator[Any, None, None]:
+    def _add_store(self, name: Optional[str]) -> None:
+        if self._stores.missing(name) is not None and name not in self._store_names:
+            self._store_names.append(name)
+
+    def _register(self) -> Steps[None]:
+        """Registers the stores that it may write to."""
+        for name in list(self._store_names):
+            yield from self._stores.ensure(self._session, name)
+            self._store_names = [other for other in self._store_names if other != name]
+
+    def _flushes(self, register: Callable[[], Any]) -> Generator[Any, None, None]:
         """Calls each participant's `flush`, and yields its result for the asyncio client to await. Close it after an error."""
-        if self._participants and not (self._ended or self._in_doubt):
+        if (self._participants or self._store_names) and not (self._ended or self._in_doubt):
             self._check_process()
             self._check_not_doomed()
             # After a failed flush, the end of the block must not commit, even if the caller has caught the error.
             refused, self._refused = self._refused, True
-            self._flushing = True
             try:
-                for participant in self._participants:
-                    yield participant.flush(self)
-                    self._check_not_doomed()  # Its block may have ended meanwhile.
+                participants: Iterable[Optional[Participant]] = self._participants if self._participants else (None,)
+                for participant in participants:
+                    if self._store_names:  # A flush may have enlisted another participant.
+                        self._check_deadline()
+                        yield register()
+                        self._check_not_doomed()
+                    if participant is not None:
+                        self._check_deadline()
+                        self._flushing = True
+                        yield participant.flush(self)
+                        self._flushing = False
+                        self._check_not_doomed()  # Its block may have ended meanwhile.
             except BaseException:
                 self._doomed = True
+                self._in_flight |= self._flushing
                 raise
             finally:
                 self._flushing = False
@@ -180,19 +268,25 @@ class Changes:
         if self._doomed:
             raise RuntimeError("the transaction cannot commit: a flush has failed, or its rollback has begun")
 
-    def _start_rollback(self) -> tuple[list[Callable[[], Any]], bool]:
-        """Takes the undo functions, and says whether they cover all writes: a running flush may write after them."""
-        self._refused = self._doomed = True
-        self._pointer_was_read |= self._flushing
+    def _start_rollback(self) -> list[Callable[[], Any]]:
+        """Takes the undo functions. A flush or a task that still runs may write after them."""
+        self._telling = _caller()
+        self._refused = self._doomed = self._leaving = True
+        self._in_flight |= self._flushing or self._others_write()
         rollbacks, self._rollbacks = self._rollbacks, []
-        return rollbacks, bool(rollbacks) and not self._flushing
+        self._rolled_back |= bool(rollbacks)
+        return rollbacks
 
-    def _commit_listeners(self) -> list[Callable[[], Any]]:
+    def _commit_listeners(self) -> Generator[Callable[[], Any], None, None]:
         """The participants' `committed` methods, at most once, and only after a commit."""
         if not self._participants or self.csn is None or self._parts is not None:
-            return []
+            return
         participants, self._participants = self._participants, []
-        return [functools.partial(each.committed, self) for each in participants if hasattr(each, "committed")]
+        self._telling = _caller()
+        try:
+            yield from [functools.partial(each.committed, self) for each in participants if hasattr(each, "committed")]
+        finally:
+            self._telling = None
 
     def _checkpoint(self) -> Steps[int]:
         self._check_changeable()
@@ -205,7 +299,8 @@ class Changes:
         changes[change_id(key)] = key
 
     def _check_changeable(self) -> None:
-        if self._ended:
+        if self._ended or self._leaving:
+            self._in_flight |= self._telling is not None  # Somebody still writes, during the rollback.
             raise RuntimeError("the transaction has ended: it takes no more changes")
         self._check_process()
         if self._in_doubt:
@@ -243,7 +338,9 @@ class Changes:
             raise RuntimeError("a transaction begins only once")
         self._session = session
         steps = session.begin(self._options) if self._chain is None else self._chain._begin(session, self._options)
-        self._pointer, self._snapshot = yield from steps
+        self._owner = _caller()
+        pointer, self._snapshot, self._lifetime = yield from steps
+        self._pointer = pointer
 
     def _commit(self) -> Steps[int]:
         # An interrupted record is repeated: a plain commit in its place would drop the writes.
@@ -272,7 +369,7 @@ class Changes:
                     "cannot record after a checkpoint: the transaction's later versions would hide the batch's"
                 )
             return (yield from self._decide(arguments.writes(parts)))
-        except (CommitRefused, Unavailable) as error:  # These leave the transaction open.
+        except (CommitRefused, Unavailable, WrongType, InvalidArgument) as error:  # These leave the transaction open.
             self._failed_record = error
             raise
 
@@ -301,6 +398,9 @@ class Changes:
         reads, marks = self._reads_and_marks()
         changes = list(self._writes), list(reads), list(marks)
         self._parts = parts
+        if self._writers:  # With the commit, the program declares its writes complete. A task that still runs refutes that.
+            self._writers = {each for each in self._writers - {self._owner} if isinstance(each, asyncio.Task)}
+        self._lifetime.open = False
         self._in_doubt = True
         try:
             if parts is None:
@@ -316,6 +416,7 @@ class Changes:
                 self._store_result(error.status)
             # After these errors the transaction is still open, and the commit can be retried.
             self._refused = not isinstance(error, (CommitRefused, Unavailable))
+            self._lifetime.open = not self._refused
             self._in_doubt = False
             if isinstance(error, Conflict):
                 error.key = self._writes.get(error.change_id, reads.get(error.change_id, marks.get(error.change_id)))
@@ -346,7 +447,38 @@ class Changes:
                 self._store_result((yield from self._session.settle(self._begun())))
             except SeriatimError as error:
                 reraise_interrupt(error)
-        return self.outcome is Outcome.NOT_COMMITTED
+        if self.outcome is not Outcome.NOT_COMMITTED:
+            return False
+        yield from self._check_age()
+        return True
+
+    def _check_age(self) -> Steps[None]:
+        """Before its end. Past the snapshot age, only an open transaction has kept its versions from being cleaned."""
+        self._lifetime.open = False
+        if not self._age_checked and time.monotonic() > self._lifetime.aged_at:
+            self._stale = True
+            try:
+                self._stale = (yield from self._session.status(self._begun())).state not in (State.OPEN, State.REFUSED)
+            except SeriatimError as error:
+                reraise_interrupt(error)
+        self._age_checked = True
+
+    def _block_failed(self, error: BaseException) -> None:
+        self._in_flight |= bool(self._writers) and not self._options.deferred and _cuts_off(error)
+
+    def _check_reads(self, error: Optional[BaseException]) -> None:
+        """After its block, whose result or error may rest on a read of cleaned versions."""
+        if self._stale and self.outcome is Outcome.NOT_COMMITTED:
+            if (
+                error is None
+                or isinstance(error, Exception)
+                and not isinstance(error, SeriatimError)
+                and not from_handler(error)
+            ):
+                raise SnapshotTooOld(
+                    f"transaction {self._pointer} outlived the snapshot age and did not stay open, so its reads may be wrong: "
+                    "run it again"
+                ) from error
 
     def _store_result(self, status: Status) -> None:
         if status.state in (State.COMMITTED, State.RECORDED):
@@ -358,31 +490,41 @@ class Changes:
 
     def _abort(self) -> Steps[Status]:
         self._check_process()
-        self._refused = True  # If this call is interrupted, the end of the block must not commit.
-        status = yield from self._session.abort(self._begun())
+        pointer = self._begun()
+        self._refused = self._leaving = True  # If this call is interrupted, the end of the block must not commit.
+        yield from self._check_age()
+        status = yield from self._session.abort(pointer)
         self._store_result(status)
         return status
 
     def _must_undo_before_abort(self) -> bool:
-        """Whether participants may have flushed writes, which an abort would make visible, even once it is invalid."""
+        """False if the caller alone answers for the writes, which an abort makes visible even once it is invalid."""
         self._check_process()
-        return bool(self._participants)
+        unremoved = self._pointer_was_hidden and self._pointer_was_read
+        return bool(self._rollbacks or self._rolled_back or self._in_flight or unremoved or self._others_write())
+
+    def _others_write(self) -> bool:
+        others = self._writers.copy() - {self._owner, _caller()} if self._writers and not self._options.deferred else ()
+        return any(map(_is_running, others))
 
     def _invalidate(self) -> Steps[bool]:
         self._check_process()
-        self._refused = True
-        ended = yield from self._session.invalidate(self._begun())
+        pointer = self._begun()
+        self._refused = self._leaving = True
+        yield from self._check_age()
+        ended = yield from self._session.invalidate(pointer)
         self._ended = True
         return ended
 
     def _wrote_nothing(self) -> bool:
         # A participant's flush comes before the commit, whatever `deferred` has promised.
-        return self._options.deferred and not self._participants or not self._pointer_was_read
+        return not self._in_flight and (self._options.deferred and not self._participants or not self._pointer_was_read)
 
     def _leave(self, undone: bool) -> Steps[None]:
         """Aborts the transaction if none of its writes can remain in a store, and otherwise invalidates it."""
+        self._telling = None
         try:
-            if undone or self._wrote_nothing():
+            if undone and not self._in_flight or self._wrote_nothing():
                 yield from self._abort()
             else:
                 yield from self._invalidate()
@@ -392,6 +534,7 @@ class Changes:
 
     def _abandon(self) -> None:
         """Ends it without waiting, after a rollback that did not finish. Neither request can undo a commit."""
+        self._telling = None
         if not self._ended and not self._session.inherited():
-            self._ended = True
+            self._ended, self._lifetime.open = True, False
             self._session.clean_up(Ask(Op.ABORT if self._wrote_nothing() else Op.SETTLE, u64(self._begun())))

@@ -43,7 +43,7 @@ class Arguments(WithServer):
         committed = client.run(lambda tx: tx.write_pointer)
         with client.transaction() as other, client.transaction(deferred=True) as tx:
             self.assertTrue(tx.is_visible(Decimal(committed)))
-            self.assertFalse(tx.is_visible(Decimal(other.write_pointer)))
+            self.assertFalse(tx.is_visible(Decimal(other.id)))
             self.assertRaises(WrongType, tx.is_visible, Decimal("1.5"))
             tx.record({"store": array("B", b"writes")})
         client.batch_applied(tx.write_pointer)
@@ -82,6 +82,7 @@ class Arguments(WithServer):
                 self.assertRaises(seriatim.BeginRefused, client.timestamps, count)
             self.assertRaises(seriatim.BeginRefused, client.transaction(timeout=1e15).__enter__)
             client.ping(timeout=math.inf)
+            tx.commit()  # After a failed record, the end of the block would not.
         self.assertIsNone(link.lost)
 
     def test_options_are_explicit_and_equal_in_both_clients(self) -> None:

@@ -52,7 +52,7 @@ class Participants(unittest.TestCase):
             with self.assertRaises(OSError):
                 tx.commit()
             tx.commit()
-        self.assertIs(self.client.status(tx.write_pointer).state, State.ABORTED)
+        self.assertIs(self.client.status(tx.write_pointer).state, State.INVALID)
 
     def test_a_second_abort_keeps_remaining_writes_invisible(self) -> None:
         for deferred in (False, True):

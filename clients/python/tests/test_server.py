@@ -114,7 +114,7 @@ class Transactions(WithServer):
                 with self.assertRaises(seriatim.Conflict) as caught:
                     tx.commit()
                 self.assertEqual((caught.exception.key, caught.exception.label), ("alice", "thief"))
-                self.assertEqual(caught.exception.winner, other.write_pointer)
+                self.assertEqual(caught.exception.winner, other.id)
                 raise caught.exception
             return len(runs)
 
@@ -254,9 +254,9 @@ class AtomicBatches(WithServer):
         with self.assertRaises(seriatim.Held), client.transaction() as other:
             other.write("both")
         self.assertEqual(client.batch_applied(tx.write_pointer, [0]).state, State.RECORDED)
-        self.assertFalse(client.snapshot().is_visible(tx.write_pointer))
+        self.assertFalse(client.snapshot().is_visible(tx.id))
         self.assertEqual(client.batch_applied(tx.write_pointer).state, State.COMMITTED)
-        self.assertTrue(client.snapshot().is_visible(tx.write_pointer))
+        self.assertTrue(client.snapshot().is_visible(tx.id))
 
     def test_abandoned_batch_can_be_leased(self) -> None:
         client = self.connect()
@@ -340,10 +340,10 @@ class Faults(WithServer):
             self.server.kill()
             again = threading.Thread(target=self.server.start)
             again.start()
-            self.assertFalse(client.snapshot().is_visible(open_over_the_kill.write_pointer))
+            self.assertFalse(client.snapshot().is_visible(open_over_the_kill.id))
             again.join()
-        self.assertTrue(client.snapshot().is_visible(open_over_the_kill.write_pointer))
-        self.assertTrue(client.snapshot().is_visible(tx.write_pointer))
+        self.assertTrue(client.snapshot().is_visible(open_over_the_kill.id))
+        self.assertTrue(client.snapshot().is_visible(tx.id))
 
     def test_outcome_is_unknown_until_the_server_is_back(self) -> None:
         def passes(reply: Frame) -> bool:

@@ -1,0 +1,131 @@
+"""How a transaction ends, in the cases that the conformance suite cannot express."""
+
+import asyncio
+import contextlib
+import pickle
+import threading
+import time
+import unittest
+from typing import Any
+from unittest import mock
+
+import seriatim
+from seriatim import State, aio
+from seriatim.session import Session
+
+from .server import Server
+
+
+def later(seconds: float) -> Any:
+    """Moves the client's clock."""
+    now = time.monotonic
+    return mock.patch("time.monotonic", lambda: now() + seconds)
+
+
+class Ends(unittest.TestCase):
+    def setUp(self) -> None:
+        self.server = Server("--dev")
+        self.addCleanup(self.server.close)
+        self.client = seriatim.connect(self.server.address)
+        self.addCleanup(self.client.close)
+
+    def test_a_block_cut_off_in_a_write_is_invalid(self) -> None:
+        for error, state in ((TimeoutError, State.INVALID), (KeyboardInterrupt, State.INVALID), (KeyError, State.ABORTED)):
+            with self.assertRaises(error), self.client.transaction() as tx:
+                tx.on_rollback(lambda: None)
+                raise error(tx.write_pointer)
+            self.assertIs(self.client.status(tx.id).state, state)
+
+    def test_a_cancelled_flush_is_invalid(self) -> None:
+        class Slow:
+            async def flush(self, tx: Any) -> None:
+                asyncio.current_task().cancel()
+                await asyncio.Event().wait()
+
+            def rollback(self, tx: Any) -> None:
+                pass
+
+        async def main() -> int:
+            async with aio.connect(self.server.address) as client:
+                with self.assertRaises(asyncio.CancelledError):
+                    async with client.transaction() as tx:
+                        tx.enlist(Slow())
+            return tx.id
+
+        self.assertIs(self.client.status(asyncio.run(main())).state, State.INVALID)
+
+    def test_a_task_that_outlasts_its_block_stays_invisible(self) -> None:
+        async def write(tx: aio.Transaction, arrives: asyncio.Event) -> int:
+            version = tx.write_pointer
+            await arrives.wait()
+            return version
+
+        async def fail() -> None:
+            raise KeyError
+
+        async def main() -> int:
+            arrives = asyncio.Event()
+            async with aio.connect(self.server.address) as client:
+                with self.assertRaises(KeyError):
+                    async with client.transaction() as tx:
+                        await tx.on_rollback(lambda: None)
+                        late = asyncio.ensure_future(write(tx, arrives))
+                        await asyncio.gather(late, fail())
+            arrives.set()
+            return await late
+
+        version = asyncio.run(main())
+        self.client.run(lambda tx: tx.write("other"))
+        self.assertFalse(self.client.snapshot().is_visible(version))
+
+    def test_a_thread_that_outlasts_an_abort_stays_invisible(self) -> None:
+        taken, arrives = threading.Event(), threading.Event()
+        with self.client.transaction() as tx:
+            writer = threading.Thread(target=lambda: (tx.write_pointer, taken.set(), arrives.wait()))
+            writer.start()
+            taken.wait()
+            status = tx.abort()
+        arrives.set()
+        writer.join()
+        self.assertIs(status.state, State.INVALID)
+
+    def test_an_ended_pointer_still_names_its_transaction(self) -> None:
+        with self.client.transaction() as tx:
+            tx.write("alice")
+        self.assertIs(self.client.status(tx.write_pointer).state, State.COMMITTED)
+        self.assertIs(self.client.settle(pickle.loads(pickle.dumps(tx.write_pointer))).state, State.COMMITTED)
+        self.assertFalse(self.client.snapshot().is_visible(tx.write_pointer))
+
+    def test_a_removal_under_an_ended_pointer_allows_no_abort(self) -> None:
+        with self.client.transaction() as tx:
+            versions = {tx.write_pointer: 1}
+            tx.invalidate()
+            versions.pop(tx.write_pointer, None)
+            self.assertIs(self.client.abort(tx.write_pointer).state, State.INVALID)
+            self.assertIs(tx.abort().state, State.INVALID)
+
+    def test_a_caught_argument_error_of_record_is_no_commit(self) -> None:
+        with self.assertRaises(seriatim.WrongType), self.client.transaction(deferred=True) as tx:
+            with contextlib.suppress(seriatim.WrongType):
+                tx.record({"bern": "text"})
+        self.assertIs(self.client.status(tx.id).state, State.ABORTED)
+
+    def test_a_result_after_an_own_abort_may_be_too_old(self) -> None:
+        with self.assertRaises(seriatim.SnapshotTooOld), contextlib.ExitStack() as clock, self.client.transaction() as tx:
+            self.client.invalidate(tx.id)
+            clock.enter_context(later(61))
+            tx.abort()
+
+    def test_a_pickled_snapshot_expires(self) -> None:
+        with self.client.transaction() as tx:
+            pass
+        copy = pickle.loads(pickle.dumps(tx.snapshot))
+        self.assertTrue(copy.is_visible(0))
+        with later(61):
+            self.assertRaises(seriatim.SnapshotTooOld, copy.is_visible, 0)
+
+    def test_a_pickled_client_needs_no_placeholder(self) -> None:
+        self.client.register_store("bern")
+        with pickle.loads(pickle.dumps(self.client)) as copy, mock.patch.object(Session, "register_store") as register:
+            copy.run(lambda tx: tx.on_rollback(lambda: None))
+        register.assert_not_called()
