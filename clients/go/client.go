@@ -28,6 +28,7 @@ type Client struct {
 	route    *route
 	session  session
 	hotKeys  hotKeys
+	stores   registrations
 
 	conn     atomic.Pointer[conn]
 	features atomic.Uint64 // of the latest connection

@@ -20,7 +20,10 @@ func (tx *Tx) commit(ctx context.Context, parts []Part) error {
 	if _, err := tx.current(); err != nil {
 		return err
 	}
-	if tx.recording = parts != nil; tx.recording && (len(tx.checkpoints) > 0 || tx.checkpointUnsure) {
+	tx.mu.Lock()
+	tx.recording, tx.writing = parts != nil, false
+	tx.mu.Unlock()
+	if tx.recording && (len(tx.checkpoints) > 0 || tx.checkpointUnsure) {
 		return errorf(ErrCommitRefused, "a transaction with checkpoints cannot be recorded: its later versions would hide the batch's")
 	}
 	if err := tx.prepare(ctx); err != nil {
@@ -65,7 +68,7 @@ func (tx *Tx) prepare(ctx context.Context) (err error) {
 		tx.mu.Lock()
 		ready := tx.phase == phaseOpen && flushed == len(tx.participants) // Another goroutine may have changed either.
 		if ready {
-			tx.phase = phaseInDoubt
+			tx.phase, tx.writing = phaseInDoubt, false
 		}
 		tx.mu.Unlock()
 		if ready {

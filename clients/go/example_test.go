@@ -23,15 +23,22 @@ func Example() {
 	defer client.Close()
 
 	balances := map[uint64]int{} // your store: it keeps every version of a key
+	if _, err := client.RegisterStore(ctx, "balances"); err != nil {
+		log.Fatal(err)
+	}
 	err = client.Run(ctx, func(tx *seriatim.Tx) error {
 		var newest uint64
 		for version := range balances {
-			if tx.IsVisible(version) {
+			if visible, err := tx.Sees(version); err != nil {
+				return err
+			} else if visible {
 				newest = max(newest, version)
 			}
 		}
-		balances[tx.WritePointer()] = balances[newest] + 10
-		return tx.Write("alice")
+		version := tx.WritePointer()
+		balances[version] = balances[newest] + 10
+		undo := func(context.Context) error { delete(balances, version); return nil }
+		return errors.Join(tx.OnRollback(undo), tx.Write("alice"))
 	})
 	fmt.Println(seriatim.OutcomeOf(err))
 }

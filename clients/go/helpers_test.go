@@ -150,6 +150,8 @@ func (f *fake) serve(socket net.Conn) {
 			a.reply(appendU64(b, featureChained|featureQueued)...)
 		case a.op == opPing:
 			a.reply(a.body...)
+		case a.op == opRegisterStore && string(a.body[1:]) == placeholderStore:
+			a.reply(0, 1)
 		default:
 			f.requests <- a
 		}

@@ -14,10 +14,11 @@ var errFlushPanicked error = &failure{message: "a participant panicked in its fl
 // A Participant is a store that takes part in a transaction. See [Tx.Enlist].
 type Participant interface {
 	// Flush makes the buffered writes durable. It runs before each checkpoint and before the commit or record, in the order of
-	// enlisting, and may still declare keys. After an error or a panic the transaction cannot commit.
+	// enlisting, and may still declare keys. None begins after the transaction's [Lifetime]. After an error or a panic
+	// the transaction becomes invalid, because the writes may still arrive.
 	Flush(ctx context.Context, tx *Tx) error
-	// Rollback durably removes all writes of the transaction. It must fail if a write may still arrive, as after a Flush that timed
-	// out. It runs once, in reverse order, and only when the transaction is known not to commit. Its context has the client's
+	// Rollback durably removes all writes of the transaction. It must fail if a write made outside Flush may still
+	// arrive. It runs once, in reverse order, and only when the transaction is known not to commit. Its context has the client's
 	// timeout, and is not cancelled with the caller's.
 	Rollback(ctx context.Context, tx *Tx) error
 }
@@ -29,15 +30,34 @@ type CommitObserver interface {
 	Committed(ctx context.Context, tx *Tx)
 }
 
+// A StoreNamer is a [Participant] that names its store, as [Client.RegisterStore] and [Client.StoreCleaned] do.
+type StoreNamer interface {
+	StoreName() string
+}
+
 // Enlist adds a store to the transaction. Call it before the store's first write, and do not write if it fails. Enlisting the same
 // pointer, or another value that is equal by ==, again has no effect.
+//
+// The first Enlist of a client for a [StoreNamer]'s store registers it, and waits for that. For any other participant, the client
+// registers a placeholder before the flush, unless [Client.RegisterStore] was called. That keeps every invalid transaction.
 func (tx *Tx) Enlist(p Participant) error {
 	if p == nil {
 		return errorf(ErrInvalidArgument, "the participant is nil")
 	}
+	if err := tx.enlist(p); err != nil {
+		return err
+	}
+	switch p.(type) {
+	case StoreNamer, undoFunc: // They may write at once.
+		return tx.client.ensureStore(context.Background(), p)
+	}
+	return nil
+}
+
+func (tx *Tx) enlist(p Participant) error {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	if err := tx.notOpen(); err != nil {
+	if err := tx.takesChanges(); err != nil {
 		return err
 	}
 	if !reflect.ValueOf(p).Comparable() || !slices.Contains(tx.participants, p) {
@@ -47,6 +67,7 @@ func (tx *Tx) Enlist(p Participant) error {
 }
 
 // OnRollback enlists a function that undoes a write, as a [Participant] with nothing to flush.
+// It registers the placeholder of [Tx.Enlist] at once.
 func (tx *Tx) OnRollback(undo func(ctx context.Context) error) error {
 	if undo == nil {
 		return errorf(ErrInvalidArgument, "the function is nil")
@@ -76,10 +97,25 @@ func (tx *Tx) flush(ctx context.Context, flushed int) (int, error) {
 }
 
 func (tx *Tx) flushOne(ctx context.Context, p Participant) (failed error) {
+	if _, nothingToFlush := p.(undoFunc); nothingToFlush {
+		return tx.client.ensureStore(ctx, p)
+	}
+	if err := tx.mayFlush(); err != nil {
+		return err
+	}
+	if err := tx.client.ensureStore(ctx, p); err != nil {
+		return err
+	}
+	if err := tx.mayFlush(); err != nil { // The registration has taken time.
+		return err
+	}
 	failed = errFlushPanicked // unless it returns
 	defer func() {
 		if failed != nil {
 			tx.ruleOutCommit(failed)
+			tx.mu.Lock()
+			defer tx.mu.Unlock()
+			tx.inFlight = true
 		}
 	}()
 	if err := p.Flush(ctx, tx); err != nil {
@@ -88,6 +124,18 @@ func (tx *Tx) flushOne(ctx context.Context, p Participant) (failed error) {
 		return e
 	}
 	return nil
+}
+
+func (tx *Tx) mayFlush() error {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	return tx.mayWrite()
+}
+
+func (tx *Tx) setTelling(telling bool) {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	tx.telling = telling
 }
 
 func (tx *Tx) committed(ctx context.Context, csn uint64) {
@@ -106,6 +154,8 @@ func (tx *Tx) committed(ctx context.Context, csn uint64) {
 }
 
 func (tx *Tx) tell(ctx context.Context, observer CommitObserver) {
+	tx.setTelling(true)
+	defer tx.setTelling(false)
 	defer func() {
 		if value := recover(); value != nil {
 			tx.warn(ctx, "a participant panicked after the commit", "panic", value, "stack", string(debug.Stack()))
@@ -127,12 +177,19 @@ func (tx *Tx) warn(ctx context.Context, message string, details ...any) {
 // while the outcome is unknown it only returns that error.
 //
 // It rolls the participants back. It then aborts the transaction if there was one and all succeeded, or if nothing can have been
-// written: the transaction is [Deferred], or its pointer was never read. Otherwise the transaction becomes invalid, and its writes
-// stay in the store, invisible, until that is cleaned.
+// written: the transaction is [Deferred] without participants, or its pointer was never read. Otherwise, and whenever a write may
+// still arrive, the transaction becomes invalid: its writes stay in the store, invisible, until that is cleaned.
+//
+// [ErrSnapshotTooOld] means that what the transaction has read may be wrong.
 //
 // Rollback also works with a context that has ended. It then does not wait for the server.
-func (tx *Tx) Rollback(ctx context.Context) error {
-	undo, end := tx.leave(ctx, ctx, 0)
+func (tx *Tx) Rollback(ctx context.Context) error { return tx.leaveAs(ctx, 0) }
+
+func (tx *Tx) leaveAs(ctx context.Context, op opcode) error {
+	undo, end := tx.leave(ctx, ctx, op)
+	if end == nil && ctx.Err() == nil {
+		end = tx.staleReads()
+	}
 	if undo == nil {
 		return end
 	}
@@ -140,13 +197,11 @@ func (tx *Tx) Rollback(ctx context.Context) error {
 }
 
 // Abort is [Tx.Rollback] for a caller who has removed the writes that no participant covers. It aborts the transaction unless a
-// participant fails. A write that remains in a store becomes visible.
-func (tx *Tx) Abort(ctx context.Context) error { return errors.Join(tx.leave(ctx, ctx, opAbort)) }
+// flush or a rollback has failed. A write that remains in a store becomes visible.
+func (tx *Tx) Abort(ctx context.Context) error { return tx.leaveAs(ctx, opAbort) }
 
 // Invalidate is [Tx.Rollback] for a caller who cannot be sure that all writes are removed. It always makes the transaction invalid.
-func (tx *Tx) Invalidate(ctx context.Context) error {
-	return errors.Join(tx.leave(ctx, ctx, opInvalidate))
-}
+func (tx *Tx) Invalidate(ctx context.Context) error { return tx.leaveAs(ctx, opInvalidate) }
 
 // leave rolls back and ends the transaction with op or, if that is 0, as Rollback does. It waits for the server while patience lasts.
 func (tx *Tx) leave(ctx, patience context.Context, op opcode) (undoErr, endErr error) {
@@ -159,13 +214,18 @@ func (tx *Tx) leave(ctx, patience context.Context, op opcode) (undoErr, endErr e
 		defer tx.mu.Unlock()
 		return nil, tx.notOpen()
 	}
-	tx.phase = phaseEnded
+	tx.phase, tx.telling = phaseEnded, len(tx.participants) > 0
 	all := tx.participants
 	tx.mu.Unlock()
+	if op == 0 && ctx.Err() != nil {
+		tx.noteCutOff()
+	}
 
 	undone := false
 	defer func() { // also if a participant panics
-		if op != opInvalidate && tx.decideAbort(undone && (op == opAbort || len(all) > 0)) {
+		clean := tx.noWriteRemains(undone, op == opAbort)
+		tx.checkReads(patience)
+		if clean && op != opInvalidate {
 			endErr = tx.end(patience, opAbort)
 		} else {
 			endErr = tx.end(patience, opInvalidate)
@@ -176,12 +236,20 @@ func (tx *Tx) leave(ctx, patience context.Context, op opcode) (undoErr, endErr e
 	return undoErr, nil
 }
 
-// decideAbort reports whether no write can remain in a store. If so, WritePointer keeps it that way.
-func (tx *Tx) decideAbort(undone bool) bool {
+// noWriteRemains ends the rollback. With vouched, the caller has removed the writes that no participant covers.
+func (tx *Tx) noWriteRemains(undone, vouched bool) bool {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	tx.aborted = undone || tx.options.deferred || !tx.pointerRead
-	return tx.aborted
+	tx.telling = false
+	switch {
+	case tx.inFlight:
+		return false
+	case !tx.pointerRead:
+		return true
+	case len(tx.participants) > 0:
+		return undone
+	}
+	return tx.options.deferred || vouched && !tx.hidden
 }
 
 func (tx *Tx) undo(ctx context.Context, all []Participant) error {

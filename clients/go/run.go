@@ -10,7 +10,8 @@ import (
 
 // Run runs fn in a transaction, and commits if fn returns nil. If fn returns an error or panics, Run rolls back, and the error or
 // the panic reaches the caller unchanged. fn may end the transaction itself, as with [Tx.Record]. Its error is wrapped only if
-// [OutcomeOf] would otherwise be wrong for this transaction.
+// [OutcomeOf] would otherwise be wrong for this transaction. If fn may have read from an expired snapshot, [ErrSnapshotTooOld]
+// replaces its error.
 //
 // After a conflict or another retryable error, Run rolls back and calls fn with a new transaction, up to [Retries] times. So the
 // side effects of fn may happen several times. Run never retries while the outcome is unknown, nor after [ErrUnavailable].
@@ -88,8 +89,14 @@ func (tx *Tx) runOnce(ctx context.Context, fn func(*Tx) error) (err error) {
 			patience, cancel = context.WithCancel(ctx)
 			cancel()
 		}
+		if cutsOff(err) {
+			tx.noteCutOff()
+		}
 		if undoErr, _ := tx.leave(ctx, patience, 0); undoErr != nil {
 			tx.warn(ctx, "a rollback failed", "error", undoErr)
+		}
+		if stale := tx.staleReads(); stale != nil && err != nil && !errors.Is(err, ctx.Err()) && !errors.As(err, new(verdict)) {
+			err = stale
 		}
 	}()
 	if err = fn(tx); err == nil {

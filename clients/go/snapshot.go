@@ -10,7 +10,8 @@ import (
 // A Snapshot decides which versions a reader may see. It is immutable.
 type Snapshot struct {
 	view    *view
-	expires time.Time // zero if a transaction holds it
+	expires time.Time // unless it is a transaction's
+	tx      *Tx
 }
 
 // Snapshot returns a current snapshot, for reads outside a transaction. It expires after 60 s with the server's default settings.
@@ -25,7 +26,11 @@ func (c *Client) Snapshot(ctx context.Context) (*Snapshot, error) {
 
 // IsVisible reports whether writes with this version are visible. It fails with [ErrSnapshotTooOld] once the snapshot has expired.
 func (s *Snapshot) IsVisible(version uint64) (bool, error) {
-	if !s.expires.IsZero() && time.Until(s.expires) < 0 {
+	if s.tx != nil {
+		if err := s.tx.checkSnapshot(); err != nil {
+			return false, err
+		}
+	} else if !s.expires.IsZero() && time.Until(s.expires) < 0 {
 		return false, errorf(ErrSnapshotTooOld, "take a new one")
 	}
 	return s.view.isVisible(version), nil

@@ -38,17 +38,23 @@ type Tx struct {
 	options beginOptions
 	pointer uint64
 	view    *view
+	life    lifetime
 
 	busy             sync.Mutex // held by the methods that take a context
 	checkpointUnsure bool       // the server may have one checkpoint more; under busy
-	recording        bool       // its last attempt to commit was a record; under busy
 
 	mu           sync.Mutex // never held while waiting, or while a participant runs
 	phase        phase
 	why          error // in doubt or failed: the error to repeat
 	csn          uint64
 	pointerRead  bool
-	aborted      bool     // or about to be: a write under its pointers would be visible
+	writing      bool     // the pointer was read, and no commit has declared the writes complete
+	inFlight     bool     // a write may still arrive, whatever the rollbacks report
+	hidden       bool     // a caller got neverVisible, and so has removed no write under it
+	lapsed       bool     // it failed by passing its deadline
+	telling      bool     // its participants are learning the outcome
+	recording    bool     // its last attempt to commit was a record; written under busy too
+	stale        error    // see checkReads
 	recordErr    error    // of the last Record
 	checkpoints  []uint64 // ascending
 	changes      changeSet
@@ -75,7 +81,7 @@ func (c *Client) begin(ctx context.Context, options beginOptions) (*Tx, error) {
 }
 
 func (c *Client) newTx(begun *request) *Tx {
-	tx := &Tx{client: c, options: begun.options, pointer: begun.pointer, view: begun.view}
+	tx := &Tx{client: c, options: begun.options, pointer: begun.pointer, view: begun.view, life: newLifetime(begun)}
 	tx.changes.all = tx.firstChange[:0]
 	return tx
 }
@@ -83,15 +89,15 @@ func (c *Client) newTx(begun *request) *Tx {
 // WritePointer returns the version for the transaction's writes: its first pointer, or that of its latest checkpoint. From this
 // call on, the client assumes that a store was written to.
 //
-// A write under the pointer of an aborted transaction would be visible. So after an abort, a goroutine that comes too late gets
-// [math.MaxInt64], which no snapshot sees.
+// After the transaction's end or its [Lifetime], a write could become visible unchecked. So a goroutine that comes too late gets
+// [math.MaxInt64], which no snapshot sees. Participants still get the pointer while they learn the outcome, and so does the
+// caller of [Tx.Record].
 func (tx *Tx) WritePointer() uint64 {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	if tx.aborted {
+	if !tx.handOut() {
 		return neverVisible
 	}
-	tx.pointerRead = true
 	return tx.latestPointer()
 }
 
@@ -100,18 +106,34 @@ func (tx *Tx) WritePointer() uint64 {
 func (tx *Tx) WritePointers() []uint64 {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	if tx.aborted {
+	if !tx.handOut() {
 		return []uint64{neverVisible}
 	}
-	tx.pointerRead = true
 	return append([]uint64{tx.pointer}, tx.checkpoints...)
 }
 
 // ID returns the first write pointer. Only that one names the transaction in [Client.Status], [Client.Settle] and similar calls.
-// Since it is also a version, this counts as a call of [Tx.WritePointer].
+// Since it is also a version, the client assumes from this call on that a store was written to.
 func (tx *Tx) ID() uint64 {
-	tx.WritePointer()
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	tx.pointerRead = true
 	return tx.pointer
+}
+
+// handOut reports whether a caller may have the write pointers. The caller holds mu.
+func (tx *Tx) handOut() bool {
+	switch {
+	case tx.mayWrite() == nil:
+		tx.writing = true
+	case tx.telling, tx.phase == phaseFailed && !tx.lapsed: // to remove writes
+	case tx.recording && (tx.phase == phaseCommitted || tx.phase == phaseInDoubt): // to apply the batch
+	default:
+		tx.hidden = true
+		return false
+	}
+	tx.pointerRead = true
+	return true
 }
 
 func (tx *Tx) latestPointer() uint64 {
@@ -121,7 +143,16 @@ func (tx *Tx) latestPointer() uint64 {
 	return tx.pointer
 }
 
-// IsVisible reports whether a version is in the transaction's snapshot, or is one of its own.
+// Sees reports whether a version is in the transaction's snapshot, or is one of its own. Call it after reading the store. It
+// fails as [Tx.Snapshot] does.
+func (tx *Tx) Sees(version uint64) (bool, error) {
+	if err := tx.checkSnapshot(); err != nil {
+		return false, err
+	}
+	return tx.IsVisible(version), nil
+}
+
+// IsVisible is [Tx.Sees] for a transaction that is still open, whose end then reports an expired snapshot.
 func (tx *Tx) IsVisible(version uint64) bool {
 	if version <= tx.pointer {
 		return version == tx.pointer || tx.view.isVisible(version)
@@ -132,9 +163,9 @@ func (tx *Tx) IsVisible(version uint64) bool {
 	return own
 }
 
-// Snapshot returns the snapshot on which the transaction began. It excludes the transaction's own versions, and may be used for as
-// long as the transaction is open.
-func (tx *Tx) Snapshot() *Snapshot { return &Snapshot{view: tx.view} }
+// Snapshot returns the snapshot on which the transaction began. It excludes the transaction's own versions. Once the
+// transaction has ended or passed its [Lifetime], the snapshot expires as one of [Client.Snapshot] does.
+func (tx *Tx) Snapshot() *Snapshot { return &Snapshot{view: tx.view, tx: tx} }
 
 // CSN returns the commit number, or 0 if the transaction is not committed or only recorded.
 func (tx *Tx) CSN() uint64 {
@@ -181,13 +212,19 @@ func (tx *Tx) CheckAdds(keys ...string) error { return tx.declare(keys, useCheck
 func (tx *Tx) declare(keys []string, how use) error {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	if err := tx.notOpen(); err != nil {
+	if err := tx.takesChanges(); err != nil {
 		return err
 	}
 	for _, key := range keys {
 		tx.changes.declare(key, how)
 	}
 	return nil
+}
+
+// takesChanges is notOpen for a declaration. One that arrives during the rollback shows that somebody still writes.
+func (tx *Tx) takesChanges() error {
+	tx.inFlight = tx.inFlight || tx.telling
+	return tx.notOpen()
 }
 
 // notOpen returns why the transaction is not open, or nil. The caller holds mu.
@@ -251,7 +288,11 @@ func (tx *Tx) Checkpoint(ctx context.Context) (uint64, error) {
 	if err := tx.checkpoint(ctx); err != nil {
 		return 0, err
 	}
-	return tx.WritePointer(), nil
+	pointer := tx.WritePointer()
+	if _, err := tx.current(); err != nil {
+		return 0, err
+	}
+	return pointer, nil
 }
 
 // checkpoint asks for the next checkpoint by its number, so a repeated request gets the same pointer.

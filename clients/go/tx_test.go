@@ -67,7 +67,7 @@ func TestACommitFirstRepeatsAnUnansweredCheckpoint(t *testing.T) {
 	equal(t, commit.body[8:], []byte{4, 1, 0})
 	commit.reply(0, 2)
 	check(t, <-result)
-	equal(t, tx.WritePointers(), []uint64{1000, 2000})
+	equal(t, tx.checkpoints, []uint64{2000})
 }
 
 func TestAChainDiscardsASpareThatLacksItsCommit(t *testing.T) {
@@ -197,4 +197,36 @@ func TestOutcomesAreRightInRaces(t *testing.T) {
 	for _, result := range callers {
 		check(t, <-result)
 	}
+}
+
+func TestAFunctionCutOffInAWriteLeavesItInvalid(t *testing.T) {
+	client := connect(t, realServer(t))
+	for failure, want := range map[error]State{context.DeadlineExceeded: StateInvalid, errors.New("no funds"): StateAborted} {
+		var id uint64
+		is(t, client.Run(ctx, func(tx *Tx) error {
+			id = tx.WritePointer()
+			check(t, tx.Enlist(new(journal)))
+			return failure
+		}), failure)
+		equal(t, must(client.Status(ctx, id)).State, want)
+	}
+}
+
+func TestAWithheldPointerAllowsNeitherCommitNorAbort(t *testing.T) {
+	client := connect(t, realServer(t))
+	tx := must(client.Begin(ctx))
+	tx.WritePointer()
+	tx.life.length = 0 // The client's deadline comes before the server's.
+	equal(t, tx.WritePointer(), neverVisible)
+	is(t, tx.Commit(ctx), ErrExpired)
+	check(t, tx.Abort(ctx))
+	equal(t, must(client.Status(ctx, tx.ID())).State, StateInvalid)
+}
+
+func TestARollbackReportsStaleReads(t *testing.T) {
+	client := connect(t, realServer(t))
+	tx := must(client.Begin(ctx))
+	must(client.Invalidate(ctx, tx.pointer))
+	tx.life.snapshotAge = 0
+	is(t, tx.Rollback(ctx), ErrSnapshotTooOld)
 }

@@ -17,6 +17,7 @@ var kinds = []struct {
 	{seriatim.ErrUnknownOutcome, "unknown-outcome"},
 	{seriatim.ErrConflict, "conflict"},
 	{seriatim.ErrTooOld, "too-old"},
+	{seriatim.ErrSnapshotTooOld, "snapshot-too-old"},
 	{seriatim.ErrHeld, "held"},
 	{seriatim.ErrExpired, "expired"},
 	{seriatim.ErrNotInProgress, "not-in-progress"},

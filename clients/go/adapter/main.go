@@ -37,13 +37,13 @@ type step struct {
 	Op, Client, Tx, Chain, Store                          string
 	Label, Token, Queue, Fail                             *string
 	Addresses, Participants, Stores, Writes, Reads, Marks []string
-	Adds                                                  []string
+	Adds, Undo                                            []string
 	CheckAdds                                             []string `json:"check_adds"`
 	CAFile                                                *string  `json:"ca_file"`
 	TimeoutMS                                             *float64 `json:"timeout_ms"`
 	ReplyTimeoutMS                                        *float64 `json:"reply_timeout_ms"`
 	LifetimeMS                                            *float64 `json:"lifetime_ms"`
-	Async, Stoppable, Long, Deferred, Detached            bool
+	Async, Keep, Stoppable, Long, Deferred, Detached      bool
 	Pointer, Bound                                        number
 	Versions                                              []number
 	Parts                                                 map[string]string

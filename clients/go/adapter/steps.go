@@ -59,11 +59,17 @@ func (a *adapter) do(ctx context.Context, s *step) (object, error) {
 		return nil, change(tx, s)
 	case "visible":
 		return visible(tx, lookUp[*seriatim.Snapshot](a, s.Tx), s.Versions)
+	case "invalid":
+		return object{"invalid": lookUp[*seriatim.Snapshot](a, s.Tx).IsInvalid(uint64(s.Pointer))}, nil
+	case "pointer":
+		return object{"pointer": number(tx.WritePointer())}, nil
 	case "checkpoint":
 		pointer, err := tx.Checkpoint(ctx)
 		return object{"pointer": number(pointer)}, err
 	case "commit", "record", "abort", "invalidate", "end":
-		a.named.Delete(s.Tx)
+		if !s.Keep {
+			a.named.Delete(s.Tx)
+		}
 		if tx == nil { // a snapshot
 			return nil, nil
 		}
@@ -176,12 +182,28 @@ func (a *adapter) begin(ctx context.Context, s *step) (result object, err error)
 		return nil, err
 	}
 	a.named.Store(s.Tx, tx)
-	return object{"pointer": number(tx.WritePointer())}, a.enlist(tx, s)
+	tx.WritePointer()
+	return object{"pointer": number(tx.ID())}, a.enlist(tx, s)
 }
+
+type namedStore struct {
+	store
+	registered string
+}
+
+func (s namedStore) StoreName() string { return s.registered }
 
 func (a *adapter) enlist(tx *seriatim.Tx, s *step) (err error) {
 	for _, name := range s.Participants {
-		err = errors.Join(err, tx.Enlist(store{a, name}))
+		var p seriatim.Participant = store{a, name}
+		if s.Store != "" {
+			p = namedStore{store{a, name}, s.Store}
+		}
+		err = errors.Join(err, tx.Enlist(p))
+	}
+	for _, name := range s.Undo {
+		undo := store{a, name}
+		err = errors.Join(err, tx.OnRollback(func(ctx context.Context) error { return undo.Rollback(ctx, tx) }))
 	}
 	return err
 }
@@ -215,8 +237,11 @@ func visible(tx *seriatim.Tx, snapshot *seriatim.Snapshot, versions []number) (r
 	answers := make([]bool, len(versions))
 	for i, version := range versions {
 		if tx != nil {
-			answers[i] = tx.IsVisible(uint64(version))
-		} else if answers[i], err = snapshot.IsVisible(uint64(version)); err != nil {
+			answers[i], err = tx.Sees(uint64(version))
+		} else {
+			answers[i], err = snapshot.IsVisible(uint64(version))
+		}
+		if err != nil {
 			return nil, err
 		}
 	}

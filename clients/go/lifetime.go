@@ -1,0 +1,90 @@
+package seriatim
+
+import (
+	"context"
+	"errors"
+	"math"
+	"os"
+	"time"
+)
+
+// The server's defaults.
+const (
+	shortLifetime = 30 * time.Second
+	longLifetime  = 24 * time.Hour
+)
+
+// A lifetime counts from before the begin was sent, so the client stops no later than the server.
+type lifetime struct {
+	asked       time.Time
+	length      time.Duration
+	snapshotAge time.Duration
+}
+
+func newLifetime(begun *request) lifetime {
+	l := lifetime{asked: begun.sentAt, length: shortLifetime, snapshotAge: begun.conn.server.snapshotAge}
+	switch o := begun.options; {
+	case o.hasLifetime && o.lifetime == 0:
+		l.length = math.MaxInt64
+	case o.hasLifetime:
+		l.length = o.lifetime
+	case o.long:
+		l.length = longLifetime
+	}
+	return l
+}
+
+func (l *lifetime) expired() bool { return time.Since(l.asked) >= l.length }
+func (l *lifetime) aged() bool    { return time.Since(l.asked) > l.snapshotAge }
+
+// mayWrite returns why no write may begin, or nil. An invalid transaction is forgotten some time after its deadline, and a later
+// write would look committed. The caller holds mu.
+func (tx *Tx) mayWrite() error {
+	if tx.phase == phaseOpen && tx.life.expired() {
+		tx.phase, tx.lapsed = phaseFailed, true
+		tx.why = errorf(ErrExpired, "it may write no more: raise its lifetime")
+	}
+	return tx.notOpen()
+}
+
+// checkSnapshot fails if versions that the snapshot needs may have been cleaned.
+func (tx *Tx) checkSnapshot() error {
+	if !tx.life.aged() {
+		return nil
+	}
+	if phase, _ := tx.current(); phase == phaseOpen && !tx.life.expired() {
+		return nil
+	}
+	return errorf(ErrSnapshotTooOld, "transaction %d has ended: begin a new one", tx.pointer)
+}
+
+// checkReads precedes an end without a commit. Past the snapshot age, only an open transaction has kept its versions.
+func (tx *Tx) checkReads(ctx context.Context) {
+	if !tx.life.aged() {
+		return
+	}
+	if status, err := tx.client.Status(ctx, tx.pointer); err != nil || status.State != StateOpen && status.State != StateRefused {
+		tx.mu.Lock()
+		defer tx.mu.Unlock()
+		tx.stale = errorf(ErrSnapshotTooOld, "transaction %d outlived it and did not stay open, so its reads may be wrong", tx.pointer)
+	}
+}
+
+// staleReads returns the finding of checkReads.
+func (tx *Tx) staleReads() error {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	return tx.stale
+}
+
+// cutsOff reports whether err may have ended the wait for a store, and left the write under way.
+func cutsOff(err error) bool {
+	return errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)
+}
+
+// noteCutOff keeps a transaction from being aborted if it may have been writing.
+func (tx *Tx) noteCutOff() {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	tx.inFlight = tx.inFlight || tx.writing && !tx.options.deferred
+}
