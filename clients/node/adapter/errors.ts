@@ -9,6 +9,7 @@ export class Failed extends Error {}
 const KINDS: [abstract new (...args: never[]) => Error, string][] = [
   [seriatim.ConflictError, "conflict"],
   [seriatim.TooOldError, "too-old"],
+  [seriatim.SnapshotTooOldError, "snapshot-too-old"],
   [seriatim.HeldError, "held"],
   [seriatim.ExpiredError, "expired"],
   [seriatim.NotInProgressError, "not-in-progress"],

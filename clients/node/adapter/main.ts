@@ -5,7 +5,7 @@ import * as seriatim from "../src/index.js";
 import { describe, Failed } from "./errors.js";
 
 /** The fields of all steps. The driver sends those that the op requires. */
-interface Step extends Partial<Record<"writes" | "reads" | "marks" | "adds" | "check_adds" | "participants", string[]>> {
+interface Step extends Partial<Record<"writes" | "reads" | "marks" | "adds" | "check_adds" | "participants" | "undo", string[]>> {
   id: number;
   op: string;
   client: string;
@@ -24,6 +24,7 @@ interface Step extends Partial<Record<"writes" | "reads" | "marks" | "adds" | "c
   detached?: boolean;
   queue?: string;
   stoppable?: boolean;
+  keep?: boolean;
   retries?: number;
   versions: string[];
   parts: Record<string, string>;
@@ -80,8 +81,9 @@ async function callDriver(tx: seriatim.Transaction, fields: object): Promise<voi
 function enlist(tx: seriatim.Transaction, step: Step): void {
   for (const participant of step.participants ?? []) {
     const forward = (method: string) => (tx: seriatim.Transaction) => callDriver(tx, { method, participant });
-    tx.enlist({ flush: forward("flush"), rollback: forward("rollback"), committed: forward("committed") });
+    tx.enlist({ storeName: step.store, flush: forward("flush"), rollback: forward("rollback"), committed: forward("committed") });
   }
+  for (const participant of step.undo ?? []) tx.onRollback(() => callDriver(tx, { method: "rollback", participant }));
 }
 
 function keyOf(text: string): seriatim.Key {
@@ -105,7 +107,7 @@ function callOptions(step: Step): seriatim.CallOptions {
 
 /** The last statement in the scope of a transaction. */
 async function last<T>(step: Step, action: (tx: seriatim.Transaction) => Promise<T>): Promise<T> {
-  const tx = transactions.take(step.tx);
+  const tx = step.keep ? transactions.need(step.tx) : transactions.take(step.tx);
   try {
     await using scoped = tx;
     return await action(scoped);
@@ -133,8 +135,10 @@ const OPS: Record<string, (step: Step) => unknown> = {
       : chains.need(step.chain).begin(callOptions(step)));
     transactions.set(step.tx, tx);
     enlist(tx, step);
-    return { pointer: tx.writePointer };
+    return { pointer: tx.id };
   },
+  pointer: (step) => ({ pointer: transactions.need(step.tx).writePointer }),
+  invalid: (step) => ({ invalid: snapshots.need(step.tx).isInvalid(BigInt(step.pointer)) }),
   change(step) {
     const tx = transactions.need(step.tx);
     for (const key of step.writes ?? []) tx.write(keyOf(key));

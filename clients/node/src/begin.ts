@@ -34,6 +34,8 @@ export interface Terms {
 export interface Begun {
   readonly pointer: bigint;
   readonly view: View;
+  /** A time before the request was sent. */
+  readonly askedAt: number;
 }
 
 const DEFAULT_TERMS: Terms = { flags: 0, lifetimeMs: undefined, label: undefined, queue: undefined };
@@ -89,7 +91,7 @@ export class BeginCall extends ViewCall<Begun> {
     const queue = connection.server?.queues ? terms.queue : undefined;
     const shares = queue === undefined && this.withBase && !this.alone;
     if (shares && connection.shared instanceof BeginRequest && connection.shared.join(this, connection)) return;
-    const request = new BeginRequest(dispatcher, this, dispatcher.session.known(this.withBase));
+    const request = new BeginRequest(dispatcher, this, dispatcher.session.known(this.withBase), now);
     const out = connection.start(request, queue === undefined ? 0 : QUEUED);
     if (queue !== undefined) {
       // The wait ends well before the call, the connection or the transaction would time out.
@@ -110,8 +112,10 @@ class BeginRequest implements Request {
   readonly #dispatcher: Dispatcher;
   readonly #terms: Terms;
   readonly #calls: BeginCall[];
+  readonly #askedAt: number;
 
-  constructor(dispatcher: Dispatcher, first: BeginCall, known: Known) {
+  constructor(dispatcher: Dispatcher, first: BeginCall, known: Known, askedAt: number) {
+    this.#askedAt = askedAt;
     this.#dispatcher = dispatcher;
     this.#terms = first.terms;
     this.#calls = [first];
@@ -144,7 +148,7 @@ class BeginRequest implements Request {
       // Without the abort it would expire, and stay in the invalid set. A later snapshot would not be this transaction's.
       if (call.done || view === undefined) dispatcher.cleanUp(Op.abort, pointer);
       if (view === undefined) call.mismatched();
-      else call.succeed({ pointer, view });
+      else call.succeed({ pointer, view, askedAt: this.#askedAt });
       pointer++;
     }
   }
@@ -179,6 +183,6 @@ export class SnapshotCall extends ViewCall<Snapshot> implements Request {
   replied(reader: Reader): void {
     const view = this.dispatcher.session.readView(reader, this.#known);
     if (view === undefined) this.mismatched();
-    else this.succeed(new Snapshot(view, this.#expiresAt));
+    else this.succeed(new Snapshot(view, () => this.#expiresAt));
   }
 }

@@ -5,6 +5,7 @@ import { InvalidStateError } from "./errors.js";
 import { endQuietly } from "./requests.js";
 import type { Runner } from "./run.js";
 import { type Link, Spare } from "./spare.js";
+import type { Stores } from "./stores.js";
 import { Transaction } from "./transaction.js";
 import type { CallOptions, RetryOptions } from "./types.js";
 import { Op } from "./wire.js";
@@ -16,6 +17,7 @@ import { Op } from "./wire.js";
 export class Chain {
   readonly #dispatcher: Dispatcher;
   readonly #runner: Runner;
+  readonly #stores: Stores;
   readonly #terms: Terms;
   #spare: Spare | undefined;
   #open = true;
@@ -23,9 +25,10 @@ export class Chain {
   #csn = 0n;
 
   /** @internal */
-  constructor(dispatcher: Dispatcher, runner: Runner, terms: Terms) {
+  constructor(dispatcher: Dispatcher, runner: Runner, stores: Stores, terms: Terms) {
     this.#dispatcher = dispatcher;
     this.#runner = runner;
+    this.#stores = stores;
     this.#terms = terms;
   }
 
@@ -59,8 +62,10 @@ export class Chain {
     const link: Link = terms.queue === undefined ? this.#link : { committed: this.#link.committed };
     if (terms.queue !== undefined || options.signal?.aborted || dispatcher.closed) this.#spare?.discard();
     const spare = this.#spare?.take(this.#csn);
-    if (spare !== undefined) return new Transaction(dispatcher, terms, spare, link);
-    return dispatcher.submit(new BeginCall(dispatcher, terms), options).then((begun) => new Transaction(dispatcher, terms, begun, link));
+    if (spare !== undefined) return new Transaction(dispatcher, this.#stores, terms, spare, link);
+    return dispatcher
+      .submit(new BeginCall(dispatcher, terms), options)
+      .then((begun) => new Transaction(dispatcher, this.#stores, terms, begun, link));
   };
 
   readonly #link: Link = {

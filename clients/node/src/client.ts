@@ -9,6 +9,7 @@ import { Route } from "./route.js";
 import { Runner } from "./run.js";
 import { Session } from "./session.js";
 import type { Snapshot } from "./snapshot.js";
+import { Stores } from "./stores.js";
 import { Transaction } from "./transaction.js";
 import { secureContext } from "./trust.js";
 import type {
@@ -62,11 +63,13 @@ export async function connect(address: string | readonly string[], options: Conn
 export class Client {
   readonly #dispatcher: Dispatcher;
   readonly #runner: Runner;
+  readonly #stores: Stores;
 
   /** @internal */
   constructor(dispatcher: Dispatcher) {
     this.#dispatcher = dispatcher;
     this.#runner = new Runner(dispatcher);
+    this.#stores = new Stores(dispatcher);
   }
 
   /** Begins a transaction. `timeoutMs` and `signal` apply to the begin only. */
@@ -76,7 +79,8 @@ export class Client {
 
   /**
    * Runs `work` in a transaction, commits, and returns the result of `work`. After a conflict or another retryable error it rolls
-   * back and runs `work` again, so side effects may happen several times. Any other error comes back unchanged, after the rollback.
+   * back and runs `work` again, so side effects may happen several times. Any other error comes back unchanged, after the rollback,
+   * unless `work` may have read from an expired snapshot: that is a `SnapshotTooOldError`.
    */
   async run<T>(work: (tx: Transaction) => T | PromiseLike<T>, options: RunOptions = check.NO_OPTIONS): Promise<T> {
     return await this.#runner.run(this.#begin, termsOf(options), work, options);
@@ -86,7 +90,7 @@ export class Client {
   chain(options: ChainOptions = check.NO_OPTIONS): Chain {
     check.options(options as CallOptions);
     const { label, lifetimeMs, deferred } = options;
-    return new Chain(this.#dispatcher, this.#runner, termsOf({ label, lifetimeMs, deferred }));
+    return new Chain(this.#dispatcher, this.#runner, this.#stores, termsOf({ label, lifetimeMs, deferred }));
   }
 
   /** A current snapshot, for reads outside a transaction. */
@@ -148,11 +152,8 @@ export class Client {
   /** Makes the server keep invalid transactions until this store has cleaned them. Returns false if it was registered already. */
   async registerStore(store: string, options: CallOptions = check.NO_OPTIONS): Promise<boolean> {
     check.storeName(store);
-    const read = (reader: Reader): boolean => {
-      readStoreResult(reader);
-      return reader.flag();
-    };
-    return this.#ask(Op.registerStore, options, (out) => out.text(store), read);
+    check.options(options);
+    return this.#stores.register(store, options);
   }
 
   /** The bounds up to which a store may clean, using a snapshot taken after this call. */
@@ -214,7 +215,9 @@ export class Client {
 
   readonly #begin = (terms: Terms, options: CallOptions): Promise<Transaction> => {
     const dispatcher = this.#dispatcher;
-    return dispatcher.submit(new BeginCall(dispatcher, terms), options).then((begun) => new Transaction(dispatcher, terms, begun));
+    return dispatcher
+      .submit(new BeginCall(dispatcher, terms), options)
+      .then((begun) => new Transaction(dispatcher, this.#stores, terms, begun));
   };
 
   #ask<T>(op: number, options: CallOptions, write: (out: Writer) => void, read: (reader: Reader) => T): Promise<T> {

@@ -1,9 +1,17 @@
 import * as check from "./arguments.js";
+import type { Lifetime } from "./lifetime.js";
+import type { Stores } from "./stores.js";
 import type { Transaction } from "./transaction.js";
+import type { CallOptions } from "./types.js";
 
 /** A store that takes part in transactions. Each method may return a promise, which is awaited. */
 export interface Participant {
-  /** Makes buffered writes durable, before each checkpoint and the commit or record. It may still declare keys. */
+  /** The name under which the client registers the store. See `Transaction.enlist`. */
+  readonly storeName?: string | undefined;
+  /**
+   * Makes buffered writes durable, before each checkpoint and the commit or record, and never after the deadline. It may still declare
+   * keys. If it fails, the transaction becomes invalid, because the writes may still arrive.
+   */
   flush?(tx: Transaction): unknown;
   /** Removes the transaction's writes durably. It is called once, and only if the transaction is known not to commit. */
   rollback(tx: Transaction): unknown;
@@ -15,6 +23,10 @@ export interface Participant {
 export class Participants {
   /** Whether the code that is running was called by `flush` or `rollback`, and has not awaited anything yet. */
   calling = false;
+  /** Whether they are learning the outcome. */
+  telling = false;
+  /** A write may still arrive, whatever the rollbacks report. */
+  flushFailed = false;
   readonly #tx: Transaction;
   readonly #pointer: bigint;
   readonly #all = new Set<Participant>();
@@ -29,6 +41,7 @@ export class Participants {
     check.callable("participant.rollback", participant?.rollback);
     if (participant.flush !== undefined) check.callable("participant.flush", participant.flush);
     if (participant.committed !== undefined) check.callable("participant.committed", participant.committed);
+    if (participant.storeName !== undefined) check.storeName(participant.storeName);
     this.#all.add(participant);
   }
 
@@ -38,14 +51,27 @@ export class Participants {
   }
 
   /** Includes those that are enlisted meanwhile. */
-  async flush(): Promise<void> {
-    for (const participant of this.#all) await this.#call(participant, "flush");
+  async flush(lifetime: Lifetime, stores: Stores, options: CallOptions): Promise<void> {
+    for (const participant of this.#all) {
+      if (participant.flush !== undefined) lifetime.checkDeadline();
+      const registration = stores.ensure(participant.storeName, options);
+      if (registration !== undefined) await registration;
+      if (participant.flush === undefined) continue;
+      lifetime.checkDeadline();
+      try {
+        await this.#call(participant, "flush");
+      } catch (error) {
+        this.flushFailed = true;
+        throw error;
+      }
+    }
     this.#flushed = this.#all.size;
   }
 
   /** Returns whether there was a rollback, and all succeeded. */
   async rollback(): Promise<boolean> {
     let undone = this.#all.size > 0;
+    this.telling = true;
     for (const participant of [...this.#all].reverse()) {
       try {
         await this.#call(participant, "rollback");
@@ -54,10 +80,12 @@ export class Participants {
         warn(`a rollback of transaction ${this.#pointer} failed, so its writes stay in the store until that is cleaned`, cause);
       }
     }
+    this.telling = false;
     return undone;
   }
 
   async committed(): Promise<void> {
+    this.telling = true;
     for (const participant of this.#all) {
       try {
         await participant.committed?.(this.#tx);
@@ -65,6 +93,7 @@ export class Participants {
         warn(`transaction ${this.#pointer} is committed, but a participant's committed() failed`, cause);
       }
     }
+    this.telling = false;
   }
 
   #call(participant: Participant, method: "flush" | "rollback"): unknown {

@@ -39,11 +39,15 @@ export class Runner {
         tx = await begin(queue === terms.queue ? terms : { ...terms, queue }, options);
         returned = { result: await work(tx) };
         await tx.finish(options);
-        if (tx.outcome !== "committed") await tx.closeWithin(options);
-        else if (this.#hot.size > 0) this.#succeeded(work, tx);
+        if (tx.outcome !== "committed") {
+          await tx.closeWithin(options);
+          if (tx.staleReads !== undefined) throw tx.staleReads;
+        } else if (this.#hot.size > 0) this.#succeeded(work, tx);
         return returned.result;
-      } catch (error) {
+      } catch (thrown) {
+        if (cutsOff(thrown) || options.signal?.aborted) tx?.noteCutOff();
         await tx?.closeWithin(options);
+        const error = thrown instanceof SeriatimError || options.signal?.aborted ? thrown : (tx?.staleReads ?? thrown);
         if (returned !== undefined && error instanceof AbortError) {
           // Closing has asked the server what became of the cancelled commit.
           if (tx?.outcome === "committed") return returned.result;
@@ -96,6 +100,11 @@ export class Runner {
       this.#dispatcher.watch(task, ms, signal);
     });
   }
+}
+
+/** Whether it may have ended the wait for a store, and left the write under way. */
+function cutsOff(error: unknown): boolean {
+  return error instanceof Error && !(error instanceof SeriatimError) && (error.name === "AbortError" || error.name === "TimeoutError");
 }
 
 /** What all closures of one function share: its source text. A wrong guess only costs a wait in a queue. */

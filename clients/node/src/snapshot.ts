@@ -3,17 +3,17 @@ import * as check from "./arguments.js";
 import { SnapshotTooOldError } from "./errors.js";
 import { isInvalid, isVisible, type View } from "./view.js";
 
-/** The versions that one reader may see. One from `client.snapshot()` expires after the server's limit, by default 60 s. */
+/** The versions that one reader may see. Unless an open transaction holds it, it expires at the server's age limit, by default 60 s. */
 export class Snapshot {
   /** No higher version is visible. */
   readonly readPointer: bigint;
   /** The snapshot holds exactly the commits up to this commit number. */
   readonly csn: bigint;
   readonly #view: View;
-  readonly #expiresAt: number | undefined;
+  readonly #expiresAt: (() => number) | undefined;
 
   /** @internal */
-  constructor(view: View, expiresAt?: number) {
+  constructor(view: View, expiresAt?: () => number) {
     this.readPointer = view.readPointer;
     this.csn = view.csn;
     this.#view = view;
@@ -31,7 +31,7 @@ export class Snapshot {
   }
 
   #fresh(): View {
-    if (this.#expiresAt !== undefined && performance.now() > this.#expiresAt) {
+    if (this.#expiresAt !== undefined && performance.now() > this.#expiresAt()) {
       throw new SnapshotTooOldError("the snapshot has expired: take a new one");
     }
     return this.#view;

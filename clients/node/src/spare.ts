@@ -27,6 +27,7 @@ export class Spare implements Request {
   readonly #terms: Terms;
   #known: Known | undefined;
   #begun: Begun | undefined;
+  #askedAt = 0;
   #staleAt = 0;
   #wanted = true;
   /** Whether the commit before it has succeeded. */
@@ -41,6 +42,7 @@ export class Spare implements Request {
   send(connection: Connection, now: number): void {
     if (this.#known !== undefined || !this.#wanted || !connection.server?.chains) return;
     this.#known = this.#dispatcher.session.known();
+    this.#askedAt = now;
     this.#staleAt = now + Math.min(AGE_MS_MAX, (this.#terms.lifetimeMs ?? Infinity) / 2);
     writeBegin(connection.start(this, CHAINED), this.#terms, this.#known.base);
   }
@@ -76,7 +78,7 @@ export class Spare implements Request {
     const { session } = this.#dispatcher;
     const pointer = session.readPointers(reader, 1, this.#known);
     const view = session.readView(reader, this.#known);
-    if (view !== undefined && this.#wanted) this.#begun = { pointer, view };
+    if (view !== undefined && this.#wanted) this.#begun = { pointer, view, askedAt: this.#askedAt };
     else this.#dispatcher.cleanUp(Op.abort, pointer);
   }
 

@@ -9,20 +9,24 @@ import {
   InvalidStateError,
   NotInProgressError,
   SeriatimError,
+  SnapshotTooOldError,
   UnavailableError,
   withOutcome,
 } from "./errors.js";
+import { Lifetime } from "./lifetime.js";
 import { type Participant, Participants } from "./participant.js";
 import { askStatus, checkpoint, endQuietly, invalidate } from "./requests.js";
 import type { Known } from "./session.js";
 import { Snapshot } from "./snapshot.js";
 import type { Link, Spare } from "./spare.js";
+import type { Stores } from "./stores.js";
 import type { CallOptions, Key, Outcome, Status } from "./types.js";
-import { isVisible, type View } from "./view.js";
+import type { View } from "./view.js";
 import { Op } from "./wire.js";
 
 /** How long `close` waits for a server after a call was cancelled or ran out of time. */
 const HURRIED_MS = 500;
+const DONE = Promise.resolve();
 
 /**
  * - open: takes changes and a commit.
@@ -47,6 +51,8 @@ const STATES: Record<State, string> = {
  */
 export class Transaction {
   readonly #dispatcher: Dispatcher;
+  readonly #stores: Stores;
+  readonly #lifetime: Lifetime;
   readonly #flags: number;
   readonly #pointer: bigint;
   readonly #view: View;
@@ -60,6 +66,12 @@ export class Transaction {
   #checkpointKnown: Known | undefined;
   #participants: Participants | undefined;
   #pointerWasRead = false;
+  /** The pointer was read, and no commit has declared the writes complete. */
+  #writing = false;
+  /** A write may still arrive, whatever the rollbacks report. */
+  #inFlight = false;
+  #readsChecked = false;
+  #staleReads: SnapshotTooOldError | undefined;
   #recording = false;
   #busy = false;
   /** The rollbacks have run, so a write that starts now would stay in its store. */
@@ -72,7 +84,14 @@ export class Transaction {
   #closed: Promise<void> | undefined;
 
   /** @internal */
-  constructor(dispatcher: Dispatcher, terms: Terms, begun: Begun, link?: Link) {
+  constructor(dispatcher: Dispatcher, stores: Stores, terms: Terms, begun: Begun, link?: Link) {
+    this.#stores = stores;
+    this.#lifetime = new Lifetime(
+      begun.askedAt,
+      (terms.flags & LONG) !== 0,
+      terms.lifetimeMs,
+      dispatcher.session.server?.snapshotAgeMs ?? 0,
+    );
     this.#dispatcher = dispatcher;
     this.#flags = terms.flags;
     this.#pointer = begun.pointer;
@@ -82,29 +101,29 @@ export class Transaction {
 
   /**
    * The version for this transaction's writes. Once it is read, the client assumes that a store was written to.
-   * It throws after the rollback, because a write under an aborted pointer would be visible.
+   * It throws after the deadline and after any end but a record, because a write could then become visible unchecked.
+   * Participants can still read it while they learn the outcome.
    */
   get writePointer(): bigint {
-    if (this.#undone)
-      throw new InvalidStateError("the transaction is rolled back and takes no more writes: use tx.id to name it", this.outcome);
-    this.#pointerWasRead = true;
+    this.#handOut();
     return this.#checkpoints?.at(-1) ?? this.#pointer;
   }
 
   /** Its first write pointer and those of its checkpoints, oldest first. Reading them counts as reading `writePointer`. */
   get writePointers(): readonly bigint[] {
-    return [this.id, ...(this.#checkpoints ?? [])];
+    this.#handOut();
+    return [this.#pointer, ...(this.#checkpoints ?? [])];
   }
 
-  /** The first write pointer, which `client.status` and `client.settle` take. Reading it counts as reading `writePointer`. */
+  /** The first write pointer, which `client.status` and `client.settle` take. It counts as reading `writePointer`, but never throws. */
   get id(): bigint {
     this.#pointerWasRead = true;
     return this.#pointer;
   }
 
-  /** The snapshot taken at the begin. It excludes the transaction's own versions. */
+  /** The snapshot taken at the begin. It excludes the transaction's own versions. After the end or the deadline, it expires. */
   get snapshot(): Snapshot {
-    this.#snapshot ??= new Snapshot(this.#view);
+    this.#snapshot ??= new Snapshot(this.#view, () => this.#lifetime.readableUntil(this.#state === "open"));
     return this.#snapshot;
   }
 
@@ -120,9 +139,7 @@ export class Transaction {
 
   /** Whether a version is visible in the snapshot, or is one of this transaction's own. */
   isVisible(version: bigint): boolean {
-    return (
-      isVisible(this.#view, check.u64("version", version)) || version === this.#pointer || this.#checkpoints?.includes(version) === true
-    );
+    return this.snapshot.isVisible(version) || version === this.#pointer || this.#checkpoints?.includes(version) === true;
   }
 
   /** Declares a write. Of two overlapping transactions that write the same key, only one commits. */
@@ -151,17 +168,29 @@ export class Transaction {
     this.#declare("checkedAdds", key);
   }
 
-  /** Makes a store take part in the commit and the rollback. Enlisting it again has no effect. */
-  enlist(participant: Participant): void {
-    if (this.#state !== "open") throw this.#misuse();
+  /**
+   * Makes a store take part in the commit and the rollback. Enlisting it again has no effect.
+   *
+   * The client registers the participant's `storeName` once. Without a name it registers a placeholder, which keeps every invalid
+   * transaction, unless `client.registerStore` was called. A flush waits for that. Before any other write, await the result.
+   */
+  enlist(participant: Participant): Promise<void> {
+    this.#checkChangeable();
     this.#participants ??= new Participants(this, this.#pointer);
     this.#participants.add(participant);
+    if (participant.storeName === undefined && participant.flush !== undefined) return DONE;
+    const registration = this.#stores.ensure(participant.storeName)?.then(() => {});
+    registration?.catch(() => {}); // It need not be awaited: the commit tries again.
+    return registration ?? DONE;
   }
 
-  /** Registers an undo function. Without a commit they run in reverse order, and together must undo all writes. */
-  onRollback(undo: () => unknown): void {
+  /**
+   * Registers an undo function. Without a commit they run in reverse order, and together must undo all writes. Await the result
+   * before the write, as for `enlist`. The function must fail if that write may still arrive.
+   */
+  onRollback(undo: () => unknown): Promise<void> {
     check.callable("undo", undo);
-    this.enlist({ rollback: () => undo() });
+    return this.enlist({ rollback: () => undo() });
   }
 
   /** Flushes the participants and returns a new `writePointer`. The earlier ones stay visible to this transaction. */
@@ -208,14 +237,15 @@ export class Transaction {
   }
 
   /**
-   * Rolls the participants back and aborts, which declares that no write remains in any store. If a rollback fails, it
-   * invalidates the transaction instead. Returns the final status.
+   * Rolls the participants back and aborts, which declares that no write remains in any store. If a flush or a rollback has
+   * failed, it invalidates the transaction instead. Returns the final status.
    */
   async abort(options: CallOptions = check.NO_OPTIONS): Promise<Status> {
     this.#enter(options, this.outcome === "not-committed");
     try {
       this.#giveUp();
-      const clean = (await this.#rollBack()) || this.#participants === undefined;
+      const clean = (await this.#rollBack()) || (this.#participants === undefined && !this.#inFlight);
+      await this.#checkReads(options);
       if (!clean) await invalidate(this.#dispatcher, this.#pointer, options);
       const status = await askStatus(this.#dispatcher, clean ? Op.abort : Op.status, this.#pointer, options);
       this.#state = "ended";
@@ -233,6 +263,7 @@ export class Transaction {
     this.#enter(options, this.outcome === "not-committed");
     try {
       this.#giveUp();
+      await this.#checkReads(options);
       const ended = await invalidate(this.#dispatcher, this.#pointer, options);
       this.#state = "ended";
       return ended;
@@ -281,6 +312,22 @@ export class Transaction {
     return this.close();
   }
 
+  /**
+   * After an end without a commit: the error, if its reads may have missed cleaned versions.
+   * @internal
+   */
+  get staleReads(): SnapshotTooOldError | undefined {
+    return this.outcome === "not-committed" ? this.#staleReads : undefined;
+  }
+
+  /**
+   * Its function has stopped waiting, perhaps for a write.
+   * @internal
+   */
+  noteCutOff(): void {
+    this.#inFlight ||= this.#writing && (this.#flags & DEFERRED) === 0;
+  }
+
   /** @internal */
   report(error: unknown): unknown {
     return withOutcome(error, this.outcome, this.#pointer);
@@ -292,8 +339,38 @@ export class Transaction {
   }
 
   #declare(kind: Kind, key: Key): void {
-    if (this.#state !== "open") throw this.#misuse();
+    this.#checkChangeable();
     this.#changes.declare(kind, key);
+  }
+
+  #checkChangeable(): void {
+    if (this.#state === "open") return;
+    this.#inFlight ||= this.#participants?.telling === true; // Somebody still writes, during the rollback.
+    throw this.#misuse();
+  }
+
+  #handOut(): void {
+    const toRemove = this.#state === "failed" && !this.#undone;
+    const toApply = this.#recording && this.outcome !== "not-committed";
+    if (this.#state === "open") {
+      this.#lifetime.checkDeadline();
+      this.#writing = true;
+    } else if (!toRemove && !toApply && !this.#participants?.telling) {
+      throw new InvalidStateError("the transaction is over and takes no more writes: use tx.id to name it", this.outcome);
+    }
+    this.#pointerWasRead = true;
+  }
+
+  /** Precedes an end without a commit. Past the snapshot age, only an open transaction has kept its versions. */
+  async #checkReads(options: CallOptions): Promise<void> {
+    if (this.#readsChecked) return;
+    this.#readsChecked = true;
+    if (!this.#lifetime.aged) return;
+    const status = await askStatus(this.#dispatcher, Op.status, this.#pointer, options).catch(() => undefined);
+    if (status?.state === "open" || status?.state === "refused") return;
+    this.#staleReads = new SnapshotTooOldError(
+      `transaction ${this.#pointer} outlived the snapshot age and did not stay open, so its reads may be wrong: run it again`,
+    );
   }
 
   #misuse(): InvalidStateError {
@@ -328,6 +405,7 @@ export class Transaction {
   async #decide(parts: Uint8Array | undefined, options: CallOptions): Promise<bigint | undefined> {
     this.#enter(options, this.#state === "open");
     let spare: Spare | undefined;
+    this.#writing = false;
     try {
       // The commit must state the server's number of checkpoints.
       if (this.#checkpointKnown !== undefined) await this.#checkpoint(options);
@@ -345,6 +423,7 @@ export class Transaction {
         spare,
       });
       this.#state = "sent";
+      this.#writing = false;
       this.#recording = parts !== undefined;
       this.#csn = await this.#dispatcher.submit(call, options);
       this.#state = "committed";
@@ -360,10 +439,10 @@ export class Transaction {
     }
   }
 
-  async #flush({ signal }: CallOptions): Promise<void> {
-    if (signal?.aborted) throw new AbortError(signal.reason);
+  async #flush(options: CallOptions): Promise<void> {
+    if (options.signal?.aborted) throw new AbortError(options.signal.reason);
     try {
-      await this.#participants?.flush();
+      await this.#participants?.flush(this.#lifetime, this.#stores, options);
     } catch (error) {
       this.#state = "failed";
       throw error;
@@ -416,9 +495,9 @@ export class Transaction {
   }
 
   async #undo(): Promise<boolean> {
-    const removed = this.#participants !== undefined && (await this.#participants.rollback());
+    const removed = this.#participants === undefined ? (this.#flags & DEFERRED) !== 0 : await this.#participants.rollback();
     this.#undone = true;
-    return removed || (this.#flags & DEFERRED) !== 0 || !this.#pointerWasRead;
+    return !this.#inFlight && !this.#participants?.flushFailed && (removed || !this.#pointerWasRead);
   }
 
   #patience(): CallOptions {
@@ -440,6 +519,7 @@ export class Transaction {
     this.#busy = true; // Refuses an abort from a rollback.
     const clean = await this.#rollBack();
     this.#leave();
+    if (mustTell && this.#lifetime.aged) await this.#checkReads(this.#patience());
     if (mustTell) await endQuietly(dispatcher, clean ? Op.abort : Op.invalidate, this.#pointer, this.#patience());
   }
 }

@@ -80,7 +80,7 @@ test("a reply with the wrong op fails only its call", async () => {
 });
 
 test("a read snapshot expires", async () => {
-  await using server = await Scripted.start();
+  await using server = await Scripted.start({}, 1, 0);
   const pending = server.client.snapshot();
   (await server.next(Op.snapshot)).reply(emptySnapshot);
   const snapshot = await pending;

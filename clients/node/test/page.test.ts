@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { copyFileSync, writeFileSync } from "node:fs";
+import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { promisify } from "node:util";
@@ -35,7 +35,8 @@ test("every program compiles, runs and commits", async () => {
     const before = await client.state();
     const { stderr } = await run(process.execPath, [file.replace(/ts$/, "js")], { cwd: directory.path, timeout: 30_000 });
     const after = await client.state();
-    assert.deepEqual([stderr, after.csn > before.csn, after.open], ["", true, 0], file);
+    const cleans = readFileSync(join(directory.path, file), "utf8").includes("storeCleaned");
+    assert.deepEqual([stderr, after.csn > before.csn, after.open, after.invalid], ["", !cleans, 0, 0], file);
   }
 });
 

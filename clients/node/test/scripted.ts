@@ -1,4 +1,4 @@
-// A server that answers hellos and pings, and leaves every other request to the test.
+// A server that answers hellos, pings and registrations, and leaves every other request to the test.
 
 import assert from "node:assert/strict";
 import { EventEmitter, on, once } from "node:events";
@@ -38,8 +38,8 @@ export function emptySnapshot(out: Writer): void {
   out.u8(2).u64(7n).varint(0).u8(0).varint(0).varint(200).u8(0);
 }
 
-function welcome(out: Writer): void {
-  const limits = new Uint32Array([16 << 20, 1 << 20, 4, 0, 5000]); // 4 in a begin; snapshots expire at once.
+function welcome(out: Writer, snapshotAgeMs: number): void {
+  const limits = new Uint32Array([16 << 20, 1 << 20, 4, snapshotAgeMs, 5000]); // 4 in a begin.
   out.u8(1).u8(0).bytes(new Uint8Array(16)).u64(7n).u64(0n).bytes(new Uint8Array(limits.buffer)).u64(3n);
 }
 
@@ -50,12 +50,14 @@ export class Scripted {
   readonly #server = createServer({ noDelay: true }, (socket) => this.#serve(socket));
   #client: Client | undefined;
   #pointer = 1000n;
-  /** The ops received, other than hello and ping. */
+  #snapshotAgeMs = 0;
+  /** The ops received, other than those that it answers itself. */
   readonly ops: number[] = [];
 
   /** With several `members`, the client takes it for a cluster. */
-  static async start(options: ConnectOptions = {}, members = 1): Promise<Scripted> {
+  static async start(options: ConnectOptions = {}, members = 1, snapshotAgeMs = 60_000): Promise<Scripted> {
     const scripted = new Scripted();
+    scripted.#snapshotAgeMs = snapshotAgeMs;
     await once(scripted.#server.listen(0, "127.0.0.1"), "listening");
     scripted.#client = await connect(Array(members).fill(scripted.address), options);
     return scripted;
@@ -98,8 +100,9 @@ export class Scripted {
         const end = 16 + data.readUInt32LE();
         const request = new Received(socket, data.readUInt8(4), data.readUInt8(5), data.readUInt32LE(8), data.subarray(16, end));
         data = data.subarray(end);
-        if (request.op === Op.hello) request.reply(welcome);
+        if (request.op === Op.hello) request.reply((out) => welcome(out, this.#snapshotAgeMs));
         else if (request.op === Op.ping) request.reply(() => {});
+        else if (request.op === Op.registerStore) request.reply((out) => out.u8(0).u8(1));
         else {
           this.ops.push(request.op);
           this.#events.emit("request", request);
