@@ -12,6 +12,7 @@ import seriatim.NotInProgressException;
 import seriatim.Outcome;
 import seriatim.SeriatimException;
 import seriatim.ServerException;
+import seriatim.SnapshotTooOldException;
 import seriatim.Status;
 import seriatim.StoreRefusedException;
 import seriatim.TooOldException;
@@ -34,6 +35,7 @@ final class Results {
             Map.ofEntries(
                     Map.entry(ConflictException.class, "conflict"),
                     Map.entry(TooOldException.class, "too-old"),
+                    Map.entry(SnapshotTooOldException.class, "snapshot-too-old"),
                     Map.entry(HeldException.class, "held"),
                     Map.entry(ExpiredException.class, "expired"),
                     Map.entry(NotInProgressException.class, "not-in-progress"),

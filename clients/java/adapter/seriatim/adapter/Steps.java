@@ -39,9 +39,16 @@ final class Steps {
     /** A participant that leaves everything to the driver. */
     private final class Store implements Participant {
         private final String name;
+        private final String storeName;
 
-        Store(String name) {
+        Store(String name, String storeName) {
             this.name = name;
+            this.storeName = storeName;
+        }
+
+        @Override
+        public String storeName() {
+            return storeName;
         }
 
         @Override
@@ -103,6 +110,9 @@ final class Steps {
         }
         if (step.text("op").equals("visible")) {
             return visible(step, ((Snapshot) target)::isVisible);
+        }
+        if (step.text("op").equals("invalid")) {
+            return Map.of("invalid", ((Snapshot) target).isInvalid(step.unsigned("pointer")));
         }
         named.remove(subject);
         return NOTHING;
@@ -268,11 +278,12 @@ final class Steps {
 
     private Map<String, Object> begun(Step step, Transaction tx, boolean async) {
         name(step.text("tx"), enlist(step, tx), async);
-        return Map.of("pointer", Results.unsigned(tx.writePointer()));
+        return Map.of("pointer", Results.unsigned(tx.id()));
     }
 
     private Transaction enlist(Step step, Transaction tx) {
-        step.texts("participants").forEach(name -> tx.enlist(new Store(name)));
+        step.texts("participants").forEach(name -> tx.enlist(new Store(name, step.text("store"))));
+        step.texts("undo").forEach(name -> tx.onRollback(() -> new Store(name, null).rollback(tx)));
         return tx;
     }
 
@@ -315,6 +326,8 @@ final class Steps {
                 return NOTHING;
             case "visible":
                 return visible(step, tx::isVisible);
+            case "pointer":
+                return Map.of("pointer", Results.unsigned(tx.writePointer()));
             case "checkpoint":
                 return Map.of(
                         "pointer",
@@ -323,8 +336,10 @@ final class Steps {
                 try {
                     return finish(step, tx, async);
                 } finally {
-                    named.remove(step.text("tx"));
-                    asynchronous.remove(step.text("tx"));
+                    if (!step.flag("keep")) {
+                        named.remove(step.text("tx"));
+                        asynchronous.remove(step.text("tx"));
+                    }
                     if (async) {
                         tx.closeAsync().join();
                     } else {

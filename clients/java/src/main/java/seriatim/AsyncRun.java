@@ -82,13 +82,18 @@ final class AsyncRun<T> {
                 .<T>thenCompose(function::apply)
                 .thenCompose(value -> commit(tx).thenApply(csn -> value))
                 .whenComplete(
-                        (value, error) ->
-                                tx.closeAsync()
-                                        .whenComplete((closed, unused) -> ended(tx, value, error)));
+                        (value, error) -> {
+                            tx.lifecycle().functionFailed(error);
+                            tx.closeAsync()
+                                    .whenComplete((closed, unused) -> ended(tx, value, error));
+                        });
     }
 
     private void ended(Transaction tx, T value, Throwable error) {
-        if (error == null) {
+        SeriatimException tooOld = tx.lifecycle().staleReads(unwrapped(error));
+        if (tooOld != null) {
+            failed(tx, tooOld);
+        } else if (error == null) {
             attempts.succeeded(tx);
             result.complete(value);
         } else {
@@ -102,11 +107,14 @@ final class AsyncRun<T> {
                 : CompletableFuture.completedFuture(null);
     }
 
+    private static Throwable unwrapped(Throwable failure) {
+        return failure instanceof CompletionException && failure.getCause() != null
+                ? failure.getCause()
+                : failure;
+    }
+
     private void failed(Transaction tx, Throwable failure) {
-        Throwable error =
-                failure instanceof CompletionException && failure.getCause() != null
-                        ? failure.getCause()
-                        : failure;
+        Throwable error = unwrapped(failure);
         long pause =
                 error instanceof SeriatimException
                         ? attempts.failed(tx, (SeriatimException) error)

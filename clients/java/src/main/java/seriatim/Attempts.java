@@ -39,13 +39,10 @@ final class Attempts {
     <T, E extends Exception> T run(TransactionFunction<T, E> work) throws E {
         while (true) {
             Transaction attempt = null;
-            try (Transaction tx = next().await()) {
-                attempt = tx;
-                T result = work.apply(tx);
-                if (tx.lifecycle().needsCommit()) {
-                    tx.commit();
-                }
-                succeeded(tx);
+            try {
+                attempt = next().await();
+                T result = runOnce(attempt, work);
+                succeeded(attempt);
                 return result;
             } catch (SeriatimException e) {
                 long pause = failed(attempt, e);
@@ -54,6 +51,34 @@ final class Attempts {
                 }
                 sleep(pause);
             }
+        }
+    }
+
+    private static <T, E extends Exception> T runOnce(
+            Transaction tx, TransactionFunction<T, E> work) throws E {
+        T result;
+        try (tx) {
+            try {
+                result = work.apply(tx);
+            } catch (Exception e) {
+                tx.lifecycle().functionFailed(e);
+                throw e;
+            }
+            if (tx.lifecycle().needsCommit()) {
+                tx.commit();
+            }
+        } catch (Exception e) {
+            checkReads(tx, e);
+            throw e;
+        }
+        checkReads(tx, null);
+        return result;
+    }
+
+    private static void checkReads(Transaction tx, Exception error) {
+        SeriatimException tooOld = tx.lifecycle().staleReads(error);
+        if (tooOld != null) {
+            throw tooOld;
         }
     }
 

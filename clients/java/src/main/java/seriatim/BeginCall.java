@@ -12,14 +12,20 @@ final class BeginCall extends Call<BeginCall.Begun> {
     static final class Begun {
         private final long pointer;
         private final View view;
+        private final Lifetime lifetime;
 
-        private Begun(long pointer, View view) {
+        private Begun(long pointer, View view, Lifetime lifetime) {
+            this.lifetime = lifetime;
             this.pointer = pointer;
             this.view = view;
         }
 
         long pointer() {
             return pointer;
+        }
+
+        Lifetime lifetime() {
+            return lifetime;
         }
 
         View view() {
@@ -85,6 +91,7 @@ final class BeginCall extends Call<BeginCall.Begun> {
             return;
         }
         long first = exchange.known().readPointers(in, calls.size());
+        Lifetime lifetime = new Lifetime(exchange.sentAt(), options, engine().session().server());
         View view = null;
         try {
             view = exchange.known().readView(in);
@@ -93,7 +100,8 @@ final class BeginCall extends Call<BeginCall.Begun> {
                 // Without its caller or its own snapshot, a transaction would expire and stay
                 // invalid.
                 if (view == null
-                        || !((BeginCall) calls.get(i)).succeed(new Begun(first + i, view))) {
+                        || !((BeginCall) calls.get(i))
+                                .succeed(new Begun(first + i, view, lifetime))) {
                     engine().abortUnused(first + i);
                 }
             }

@@ -32,6 +32,7 @@ final class Engine {
     private final ClientOptions options;
     private final Route route;
     private final Session session;
+    private final Stores stores = new Stores();
     private final Selector selector;
     private final Thread thread = Threads.daemon("seriatim-io", this::run);
     private final long createdAt = Time.now();
@@ -79,6 +80,10 @@ final class Engine {
 
     ClientOptions options() {
         return options;
+    }
+
+    Stores stores() {
+        return stores;
     }
 
     Session session() {

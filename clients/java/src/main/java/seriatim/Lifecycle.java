@@ -1,11 +1,14 @@
 package seriatim;
 
+import java.io.InterruptedIOException;
 import java.io.Serializable;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.OptionalLong;
+import java.util.concurrent.CancellationException;
 import java.util.concurrent.ExecutionException;
+import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.ReentrantLock;
@@ -22,11 +25,14 @@ import java.util.function.Function;
  * function can overlap. Nothing waits or runs the user's code while it is held.
  */
 final class Lifecycle {
+    private static final int CAUSES_MAX = 8;
+
     private final Transaction tx;
     private final Engine engine;
     private final TransactionOptions options;
     private final Chain chain;
     private final long pointer;
+    private final Lifetime lifetime;
     private final ChangeSet changes = new ChangeSet();
     private final Participants participants = new Participants();
 
@@ -42,6 +48,19 @@ final class Lifecycle {
     private volatile long[] pointers;
     private volatile boolean pointerWasRead;
     private volatile boolean aborted;
+
+    /** The pointer was read, and no commit has declared the writes complete. */
+    private volatile boolean writing;
+
+    /** A write may still arrive, whatever the rollbacks report. */
+    private volatile boolean inFlight;
+
+    /** The participants are learning the outcome. */
+    private volatile boolean telling;
+
+    /** Its reads may have missed cleaned versions. */
+    private volatile boolean stale;
+
     private volatile boolean triedRecord;
     private volatile boolean flushing;
     private volatile ParticipantException flushFailure;
@@ -54,13 +73,14 @@ final class Lifecycle {
             Engine engine,
             long timeout,
             TransactionOptions options,
-            long pointer,
+            BeginCall.Begun begun,
             Chain chain) {
         this.tx = tx;
         this.engine = engine;
         this.timeout = timeout;
         this.options = options;
-        this.pointer = pointer;
+        pointer = begun.pointer();
+        lifetime = begun.lifetime();
         this.chain = chain;
         pointers = new long[] {pointer};
         engine.countOpen(1);
@@ -70,13 +90,96 @@ final class Lifecycle {
         timeout = nanos;
     }
 
-    /** After an abort, a write under these pointers would be visible. */
+    /** After its end, a write under these pointers could become visible unchecked. */
     synchronized long[] handOutPointers() {
-        if (aborted) {
-            throw new IllegalStateException("the transaction is aborted: write nothing more");
+        if (isOpen()) {
+            lifetime.checkDeadline();
+            writing |= !flushing;
+        } else if (!telling && !needsPointersAfterCommit()) {
+            throw new IllegalStateException(
+                    "the transaction is over and takes no more writes: name it by id()");
         }
         handOutId();
         return pointers;
+    }
+
+    /** To remove its writes after a refusal, or to apply its batch. */
+    private boolean needsPointersAfterCommit() {
+        if (outcome() == Outcome.NOT_COMMITTED) {
+            return !ending.get() && (decision == null || decision.isDone());
+        }
+        return decision != null && decision.isRecord();
+    }
+
+    private boolean isOpen() {
+        Decision last = decision;
+        return flushing && !aborted
+                || !ending.get() && settled == null && (last == null || last.leftOpen());
+    }
+
+    boolean isSnapshotExpired() {
+        return lifetime.isAged() && (!isOpen() || lifetime.isExpired());
+    }
+
+    /**
+     * Precedes an end without a commit. Past the snapshot age, only an open transaction has kept
+     * its versions.
+     */
+    private void noteStaleReads() {
+        if (!lifetime.isAged()) {
+            return;
+        }
+        try {
+            Status.State state = askStatus().state();
+            stale = state != Status.State.OPEN && state != Status.State.REFUSED;
+        } catch (SeriatimException e) {
+            stale = true;
+        }
+    }
+
+    private Status askStatus() {
+        return Operation.of(SimpleCall.about(engine, timeout, Op.STATUS, pointer)).await();
+    }
+
+    /** What replaces the result or the error of a function once it is closed, or null. */
+    SnapshotTooOldException staleReads(Throwable error) {
+        if (!stale
+                || outcome() != Outcome.NOT_COMMITTED
+                || error instanceof SeriatimException
+                || error instanceof Error
+                || isCancellation(error)) {
+            return null;
+        }
+        SnapshotTooOldException tooOld =
+                new SnapshotTooOldException(
+                        this
+                                + " outlived the snapshot age and did not stay open, so its reads"
+                                + " may be wrong: run it again");
+        if (error != null) {
+            tooOld.addSuppressed(error);
+        }
+        return tooOld;
+    }
+
+    private static boolean isCancellation(Throwable error) {
+        return error instanceof InterruptedException || error instanceof CancellationException;
+    }
+
+    /** A function that has stopped waiting for a store may have left a write under way. */
+    void functionFailed(Throwable error) {
+        Throwable cause = error;
+        for (int depth = 0; cause != null && depth < CAUSES_MAX; depth++) {
+            if (isCancellation(cause)
+                    || cause instanceof TimeoutException
+                    || cause instanceof InterruptedIOException) {
+                noteCutOff();
+            }
+            cause = cause.getCause();
+        }
+    }
+
+    private synchronized void noteCutOff() {
+        inFlight |= writing && !options.isDeferred();
     }
 
     synchronized long handOutId() {
@@ -99,7 +202,7 @@ final class Lifecycle {
     }
 
     synchronized void declare(ChangeSet.Kind kind, long id, Serializable key) {
-        checkOpen();
+        checkChangeable();
         if (kind == ChangeSet.Kind.ADD && options.isLong()) {
             throw new CommitRefusedException(
                     "a long transaction cannot add to a counter, because it has no conflict"
@@ -108,9 +211,20 @@ final class Lifecycle {
         changes.declare(kind, id, key);
     }
 
-    synchronized void enlist(Participant participant) {
+    void enlist(Participant participant) {
+        String store = participant.storeName();
+        synchronized (this) {
+            checkChangeable();
+            participants.enlist(participant);
+        }
+        if (store != null || participant instanceof Participants.Undo) {
+            engine.stores().ensure(engine, timeout, store); // It may write at once.
+        }
+    }
+
+    private void checkChangeable() {
+        inFlight |= telling; // Somebody still writes, during the rollback.
         checkOpen();
-        participants.enlist(participant);
     }
 
     Outcome outcome() {
@@ -192,7 +306,7 @@ final class Lifecycle {
             flushing = true;
             int index = 0;
             while (hasMoreToFlush(call, index)) {
-                participants.flush(index++, tx);
+                flush(index++);
             }
             then.run();
         } catch (ParticipantException e) {
@@ -207,6 +321,18 @@ final class Lifecycle {
             flushing = false;
             callbacks.unlock();
         }
+    }
+
+    private void flush(int index) {
+        Participant participant = participants.get(index);
+        if (participant instanceof Participants.Undo) {
+            engine.stores().ensure(engine, timeout, null);
+            return;
+        }
+        lifetime.checkDeadline();
+        engine.stores().ensure(engine, timeout, participant.storeName());
+        lifetime.checkDeadline(); // The registration has taken time.
+        participants.flush(index, tx);
     }
 
     /** A flush may enlist another participant, or end the transaction. */
@@ -230,6 +356,7 @@ final class Lifecycle {
                             if (checkpoint == call) {
                                 pointers = after;
                                 pointerWasRead = true;
+                                writing = true;
                                 checkpoint = null;
                             }
                             return after[before.length];
@@ -252,6 +379,7 @@ final class Lifecycle {
         synchronized (this) {
             checkIdle();
             decision = call;
+            writing = false;
         }
         // After a queued transaction the next one probably queues too, and could not use a spare.
         Chain.Spare spare =
@@ -305,8 +433,10 @@ final class Lifecycle {
         }
         callbacks.lock();
         try {
+            telling = true;
             participants.committed(tx);
         } finally {
+            telling = false;
             callbacks.unlock();
         }
     }
@@ -369,14 +499,17 @@ final class Lifecycle {
     private Exception rollBack() {
         callbacks.lock();
         try {
+            telling = true;
             return participants.rollBack(tx);
         } finally {
+            telling = false;
             callbacks.unlock();
         }
     }
 
     private synchronized void chooseAbort(EndCall call, boolean undone, boolean ifUnwritten) {
-        if (undone || ifUnwritten && (options.isDeferred() || !pointerWasRead)) {
+        boolean unwritten = options.isDeferred() && participants.isEmpty() || !pointerWasRead;
+        if (!inFlight && flushFailure == null && (undone || ifUnwritten && unwritten)) {
             aborted = true;
             call.noWritesRemain();
         }
@@ -401,13 +534,15 @@ final class Lifecycle {
                                         "a rollback failed, so the transaction becomes invalid",
                                         failure.get());
                             }
-                            settled = resultOfCleanup(call);
+                            Status status = resultOfCleanup(call);
+                            settled = status == null ? askStatus() : status;
                             return settled;
                         })
                 .preparedBy(
                         () -> {
                             failure.set(rollBack());
                             chooseAbort(call, failure.get() == null, false);
+                            noteStaleReads();
                         });
     }
 
@@ -421,13 +556,16 @@ final class Lifecycle {
                                 new Encoder().u64(pointer),
                                 Decoder::flag)
                         .asCleanup();
-        return new Operation<>(call, () -> resultOfCleanup(call));
+        return new Operation<>(call, () -> resultOfCleanup(call)).preparedBy(this::noteStaleReads);
     }
 
     /** Null if there is nothing to do. */
     Operation<Void> close() {
         if (!claimEnd()) {
             return null;
+        }
+        if (Thread.currentThread().isInterrupted()) {
+            noteCutOff();
         }
         EndCall call = new EndCall(engine, timeout, pointer);
         return new Operation<Void>(
@@ -440,9 +578,10 @@ final class Lifecycle {
                             return null;
                         })
                 .preparedBy(
-                        () ->
-                                chooseAbort(
-                                        call, rollBack() == null && !participants.isEmpty(), true));
+                        () -> {
+                            chooseAbort(call, rollBack() == null && !participants.isEmpty(), true);
+                            noteStaleReads();
+                        });
     }
 
     @Override

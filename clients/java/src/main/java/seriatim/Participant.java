@@ -9,8 +9,16 @@ package seriatim;
 @FunctionalInterface
 public interface Participant {
     /**
+     * The name under which the client registers the store, or null. See {@link Transaction#enlist}.
+     */
+    default String storeName() {
+        return null;
+    }
+
+    /**
      * Makes buffered writes durable, before each checkpoint and before the commit or record. It may
-     * still declare keys. If it throws, the transaction cannot commit.
+     * still declare keys. It never begins after the deadline. If it throws, the transaction becomes
+     * invalid, because the writes may still arrive.
      */
     default void flush(Transaction tx) throws Exception {}
 

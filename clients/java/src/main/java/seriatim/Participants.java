@@ -8,6 +8,9 @@ import java.util.Set;
 
 /** The participants of one transaction. They learn its outcome at most once. */
 final class Participants {
+    /** A participant with nothing to flush: its writes come first. */
+    interface Undo extends Participant {}
+
     private final List<Participant> enlisted = new ArrayList<>();
     private Set<Participant> known;
     private boolean told;
@@ -29,7 +32,7 @@ final class Participants {
         return size() == 0;
     }
 
-    private synchronized Participant get(int index) {
+    synchronized Participant get(int index) {
         return enlisted.get(index);
     }
 

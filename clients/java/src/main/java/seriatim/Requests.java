@@ -59,13 +59,7 @@ final class Requests {
     }
 
     Operation<Boolean> registerStore(String name) {
-        return simple(
-                Op.REGISTER_STORE,
-                new Encoder().text(Arguments.storeName(name)),
-                in -> {
-                    Refusals.checkStore(in);
-                    return in.flag();
-                });
+        return engine.stores().register(engine, timeout, name, true);
     }
 
     Operation<CleanBound> cleanBound() {

@@ -1,20 +1,22 @@
 package seriatim;
 
+import java.util.function.BooleanSupplier;
+
 /** The versions that one reader may see. It is immutable, and threads may share it. */
 public final class Snapshot {
     private final View view;
-    private final long expiry;
+    private final BooleanSupplier expired;
 
-    Snapshot(View view, long expiry) {
+    Snapshot(View view, BooleanSupplier expired) {
         this.view = view;
-        this.expiry = expiry;
+        this.expired = expired;
     }
 
     /**
      * Whether writes with this version are visible.
      *
-     * @throws SnapshotTooOldException if it was taken outside a transaction, and has passed the
-     *     server's age limit
+     * @throws SnapshotTooOldException if it has passed the server's age limit, and no open
+     *     transaction holds it
      */
     public boolean isVisible(long version) {
         checkAge();
@@ -43,7 +45,7 @@ public final class Snapshot {
     }
 
     private void checkAge() {
-        if (expiry != Time.NEVER && Time.now() > expiry) {
+        if (expired.getAsBoolean()) {
             throw new SnapshotTooOldException("the snapshot has expired: take a new one");
         }
     }

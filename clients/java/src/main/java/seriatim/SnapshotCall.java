@@ -27,9 +27,8 @@ final class SnapshotCall extends Call<Snapshot> {
     void reply(Decoder in, Exchange exchange) {
         View view = exchange.known().readView(in);
         if (view != null) {
-            succeed(
-                    new Snapshot(
-                            view, exchange.sentAt() + engine().session().server().snapshotAge()));
+            long expiry = exchange.sentAt() + engine().session().server().snapshotAge();
+            succeed(new Snapshot(view, () -> Time.now() > expiry));
             return;
         }
         SeriatimException error =

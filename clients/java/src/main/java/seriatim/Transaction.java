@@ -24,8 +24,8 @@ public final class Transaction implements AutoCloseable {
             TransactionOptions options,
             BeginCall.Begun begun,
             Chain chain) {
-        lifecycle = new Lifecycle(this, engine, timeout, options, begun.pointer(), chain);
-        snapshot = new Snapshot(begun.view(), Time.NEVER);
+        lifecycle = new Lifecycle(this, engine, timeout, options, begun, chain);
+        snapshot = new Snapshot(begun.view(), lifecycle::isSnapshotExpired);
     }
 
     Lifecycle lifecycle() {
@@ -36,7 +36,9 @@ public final class Transaction implements AutoCloseable {
      * The version for this transaction's writes; a checkpoint changes it. Once it is read, the
      * client assumes that a store was written to.
      *
-     * @throws IllegalStateException after an abort, when a write under it would be visible
+     * @throws IllegalStateException after any end but a record, when a write could become visible
+     *     unchecked. Participants can still read it while they learn the outcome.
+     * @throws ExpiredException after the transaction's deadline
      */
     public long writePointer() {
         long[] pointers = lifecycle.handOutPointers();
@@ -60,7 +62,10 @@ public final class Transaction implements AutoCloseable {
         return lifecycle.handOutPointers().clone();
     }
 
-    /** The snapshot taken at the begin. It excludes the transaction's own versions. */
+    /**
+     * The snapshot taken at the begin. It excludes the transaction's own versions. After the
+     * transaction's end or deadline, it expires as one of {@link Client#snapshot} does.
+     */
     public Snapshot snapshot() {
         return snapshot;
     }
@@ -148,16 +153,24 @@ public final class Transaction implements AutoCloseable {
     /**
      * Adds a store, unless it takes part already. Together, the participants' rollbacks must undo
      * all of the transaction's writes.
+     *
+     * <p>The first call of a client for a {@linkplain Participant#storeName store name} registers
+     * it, and waits for that. For a participant without one, the client registers a placeholder
+     * before the flush, unless {@link Client#registerStore} was called. That keeps every invalid
+     * transaction.
      */
     public Transaction enlist(Participant participant) {
         lifecycle.enlist(Objects.requireNonNull(participant, "participant"));
         return this;
     }
 
-    /** Adds a participant that only rolls back. */
+    /**
+     * Adds a participant that only rolls back, and registers the placeholder of {@link #enlist} at
+     * once. The rollback must throw if a write may still arrive.
+     */
     public Transaction onRollback(Rollback rollback) {
         Objects.requireNonNull(rollback, "rollback");
-        return enlist(tx -> rollback.run());
+        return enlist((Participants.Undo) tx -> rollback.run());
     }
 
     /**
@@ -221,7 +234,7 @@ public final class Transaction implements AutoCloseable {
 
     /**
      * Rolls the participants back, aborts, and returns the final status. No other write may remain
-     * in any store, because it would become visible.
+     * in any store, because it would become visible. After a failed flush it invalidates instead.
      *
      * @throws ParticipantException if a rollback failed; the transaction is then invalidated
      * @throws IllegalStateException if it has ended, or may have committed
@@ -279,9 +292,10 @@ public final class Transaction implements AutoCloseable {
      * Ends the transaction, unless it has committed or its outcome is unknown.
      *
      * <p>The participants roll back in reverse order. The transaction is aborted if there was at
-     * least one and all succeeded, or if it is deferred, or if its write pointer was never read.
-     * Otherwise it becomes invalid. Failures are logged and not thrown. An interrupted thread rolls
-     * back too, but does not wait for the server.
+     * least one and all succeeded, or if it is deferred without participants, or if its write
+     * pointer was never read. Otherwise, and whenever a write may still arrive, it becomes invalid.
+     * Failures are logged and not thrown. An interrupted thread rolls back too, but does not wait
+     * for the server.
      */
     @Override
     public void close() {

@@ -118,6 +118,15 @@ public final class TransactionOptions {
         return retries;
     }
 
+    /** The lifetime that the server applies, with its defaults. */
+    long lifetimeNanos() {
+        if ((flags & LIFETIME) == 0) {
+            return isLong() ? TimeUnit.HOURS.toNanos(24) : TimeUnit.SECONDS.toNanos(30);
+        }
+        long nanos = TimeUnit.MILLISECONDS.toNanos(lifetimeMillis);
+        return nanos == 0 ? Time.FOREVER : Math.min(nanos, Time.FOREVER);
+    }
+
     /** The limit in nanoseconds, or half the lifetime if that is less. */
     long atMostHalfLifetime(long limit) {
         return lifetimeMillis == 0

@@ -48,6 +48,10 @@ final class Peer implements AutoCloseable {
         accept();
         reply(expect(Op.PING), new byte[0]);
         client = connecting.join();
+        // Otherwise the first participant would register the placeholder.
+        CompletableFuture<Boolean> registering = client.registerStoreAsync("bern");
+        reply(expect(Op.REGISTER_STORE), new byte[] {0, 1});
+        registering.join();
     }
 
     Client client() {

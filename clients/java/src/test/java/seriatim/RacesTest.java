@@ -91,6 +91,19 @@ public final class RacesTest {
         }
     }
 
+    /** The write that it waited for may arrive after the rollback. */
+    @Test
+    public void threadInterruptedInAWriteLeavesItInvalid() throws IOException {
+        try (Peer peer = new Peer()) {
+            Transaction tx = peer.begin().onRollback(() -> {});
+            tx.writePointer();
+            Thread.currentThread().interrupt();
+            tx.close();
+            assertTrue(Thread.interrupted());
+            peer.reply(peer.expect(Op.INVALIDATE), new byte[] {1});
+        }
+    }
+
     /** It rolls back with the flag cleared, and the connection survives its write. */
     @Test
     public void interruptedThreadCommitsNothing() throws IOException {
