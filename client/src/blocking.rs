@@ -3,6 +3,7 @@
 pub(crate) mod batch;
 pub(crate) mod chained;
 pub(crate) mod client;
+pub(crate) mod lifetime;
 pub(crate) mod pipeline;
 pub(crate) mod read_snapshot;
 pub(crate) mod stores;

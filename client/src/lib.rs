@@ -9,17 +9,18 @@
 //!
 //! ```no_run
 //! use seriatim_client::{Client, ClientOptions};
-//! use seriatim_core::{BeginOptions, ChangeSet};
+//! use seriatim_core::{BeginOptions, ChangeSet, StoreName};
 //!
-//! # fn main() -> Result<(), seriatim_client::Error> {
+//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let client = Client::connect("127.0.0.1:7600", ClientOptions::default())?;
+//! client.register_store(&StoreName::new("accounts")?)?; // before the store's first write
 //! let tx = client.begin(BeginOptions::default())?;
-//! // Read the newest version of each key for which `tx.is_visible(version)`; write under `tx.write_pointer()`.
+//! // Read the newest version of each key for which `tx.sees(version)?`; write under `tx.write_pointer()`.
 //! let version = tx.write_pointer();
 //! match tx.commit(&ChangeSet::of_writes([b"accounts/7".as_slice()])) {
 //!     Ok(csn) => println!("{version} committed as number {csn}"),
-//!     Err(error) if error.is_retryable() => { /* roll back the writes, then */ tx.abort()?; }
-//!     Err(error) => return Err(error),
+//!     Err(error) if error.is_conflict() => { /* remove the writes under `version`, then */ tx.abort()?; }
+//!     Err(error) => return Err(error.into()),
 //! }
 //! # Ok(()) }
 //! ```
@@ -34,7 +35,7 @@
 //! use std::sync::{Arc, Mutex};
 //!
 //! use seriatim_client::*;
-//! use seriatim_core::{TransactionView, WritePointer};
+//! use seriatim_core::{CommitNumber, StoreName, TransactionView, WritePointer};
 //!
 //! /// A client of some store that keeps versions, with a buffer in front.
 //! struct Accounts {
@@ -54,6 +55,10 @@
 //! impl Participant for Accounts {
 //!     fn name(&self) -> Cow<'_, str> {
 //!         self.city.into()
+//!     }
+//!
+//!     fn store_name(&self) -> Option<StoreName> {
+//!         StoreName::new(self.city).ok()
 //!     }
 //!
 //!     fn start(&self, view: &TransactionView) -> Result<(), BoxError> {
@@ -77,7 +82,13 @@
 //!         self.buffer.lock().unwrap().iter().try_for_each(|((key, version), coins)| self.store.put(key, *version, *coins))
 //!     }
 //!
+//!     fn after_commit(&self, _: CommitNumber) -> Result<(), BoxError> {
+//!         *self.view.lock().unwrap() = None;
+//!         Ok(())
+//!     }
+//!
 //!     fn rollback(&self) -> Result<Rollback, BoxError> {
+//!         *self.view.lock().unwrap() = None;
 //!         self.buffer.lock().unwrap().keys().try_for_each(|(key, version)| self.store.remove(key, *version))?;
 //!         Ok(Rollback::Clean)
 //!     }
@@ -122,7 +133,7 @@
 //! | `error` | errors of calls |
 //! | `protocol` | the protocol state machine, without I/O |
 //! | `config` | addresses, options, tokens, TLS settings |
-//! | `util` | backoff, clock, fork detection, caught panics |
+//! | `util` | backoff, clock, fork detection, caught panics, registered stores |
 //!
 //! # Trade-offs
 //!
@@ -181,4 +192,7 @@ pub use util::clock::{Clock, SystemClock};
 pub use util::panic::Panic;
 
 // The core types of an ordinary transaction, so that a program needs no second dependency.
-pub use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Isolation, TransactionView, WritePointer};
+pub use seriatim_core::{
+    BeginOptions, ChangeId, ChangeSet, CommitNumber, Isolation, StoreName, TransactionView, WritePointer,
+};
+pub use util::registrations::UNREGISTERED_PARTICIPANTS;

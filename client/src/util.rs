@@ -4,3 +4,4 @@ pub(crate) mod backoff;
 pub(crate) mod clock;
 pub(crate) mod fork;
 pub(crate) mod panic;
+pub(crate) mod registrations;

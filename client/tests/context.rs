@@ -8,8 +8,8 @@
 //! |---|---|
 //! | 69 | `commit_calls_participants_in_order` |
 //! | 70 | `failure_after_commit_is_reported_without_rollback` |
-//! | 71 | `failed_flush_rolls_back_all_and_aborts` |
-//! | 72 | `declined_flush_aborts` |
+//! | 71 | `failed_flush_rolls_back_all_and_invalidates` |
+//! | 72 | `declined_flush_invalidates` |
 //! | 73 | `failed_rollback_invalidates_and_reports_flush_error` |
 //! | 74 | `declined_flush_and_dirty_rollback_invalidate` |
 //! | 75 | `conflict_at_commit_rolls_back_all_and_aborts` |
@@ -84,24 +84,30 @@ fn failure_after_commit_is_reported_without_rollback() {
 }
 
 #[test]
-fn failed_flush_rolls_back_all_and_aborts() {
+fn failed_flush_rolls_back_all_and_invalidates() {
     let harness = Harness::planned(Plan { flush: Act::Fail("flush"), ..plan() });
     let error = finish(&harness).unwrap_err();
     assert_eq!(step_and_message(error.failure()), (Step::Flush, "flush".into()));
-    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, abort"));
-    assert_eq!((error.state(), harness.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
+    assert_eq!(
+        (error.state(), harness.service.last_status()),
+        (TransactionState::Invalidated, Status::Invalid(InvalidCause::Asked))
+    );
     assert!(error.suppressed().is_empty() && !error.is_retryable());
     assert_eq!(error.to_string(), "participant d1: flush failed: flush");
     assert_eq!(error.failure().source().unwrap().to_string(), "flush");
 }
 
 #[test]
-fn declined_flush_aborts() {
+fn declined_flush_invalidates() {
     let harness = Harness::planned(Plan { flush: Act::Decline, ..plan() });
     let error = finish(&harness).unwrap_err();
     assert!(error.failure().source().unwrap().is::<Declined>());
-    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, abort"));
-    assert_eq!((error.state(), harness.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
+    assert_eq!(
+        (error.state(), harness.service.last_status()),
+        (TransactionState::Invalidated, Status::Invalid(InvalidCause::Asked))
+    );
 }
 
 #[test]
@@ -200,8 +206,8 @@ fn participant_added_while_active_can_fail_the_commit() {
     context.add(harness.d2.clone()).unwrap();
     let error = context.finish().unwrap_err();
     assert_eq!(step_and_message(error.failure()), (Step::Flush, "flush".into()));
-    assert!(harness.journal.take_text().ends_with(&format!("{FLUSHED}, {ROLLED_BACK}, abort")));
-    assert_eq!(error.state(), TransactionState::Aborted);
+    assert!(harness.journal.take_text().ends_with(&format!("{FLUSHED}, {ROLLED_BACK}, invalidate")));
+    assert_eq!(error.state(), TransactionState::Invalidated);
 }
 
 #[test]
@@ -227,7 +233,7 @@ fn remove_succeeds_after_failed_finish() {
     context.start(StartOptions::default()).unwrap();
     context.finish().unwrap_err();
     assert!(context.remove(&d1).unwrap());
-    assert_eq!(harness.service.last_status(), Status::Aborted);
+    assert_eq!(harness.service.last_status(), Status::Invalid(InvalidCause::Asked));
     context.start(StartOptions::default()).unwrap();
     context.finish().unwrap();
 }

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | 84 | `success_returns_the_value_and_its_commit` |
 //! | 85 | `failure_after_commit_is_never_retried` |
-//! | 86 | `failed_flush_aborts_without_retry` |
+//! | 86 | `failed_flush_invalidates_without_retry` |
 //! | 87 | `declined_flush_is_not_retried` |
 //! | 88 | `a_failed_flush_and_a_failed_rollback_invalidate` |
 //! | 89 | `declined_flush_and_dirty_rollback_invalidate` |
@@ -69,21 +69,21 @@ fn failure_after_commit_is_never_retried() {
 }
 
 #[test]
-fn failed_flush_aborts_without_retry() {
+fn failed_flush_invalidates_without_retry() {
     let harness = Harness::planned(Plan { flush: Act::Fail("flush"), ..plan() });
     let gave_up = square(&harness).unwrap_err();
     assert_eq!((gave_up.attempts, step_and_message(gave_up.last.failure())), (1, (Step::Flush, "flush".into())));
-    assert_eq!(gave_up.last.state(), TransactionState::Aborted);
-    assert_eq!(harness.journal.take_text(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, abort"));
+    assert_eq!(gave_up.last.state(), TransactionState::Invalidated);
+    assert_eq!(harness.journal.take_text(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
 }
 
 #[test]
 fn declined_flush_is_not_retried() {
     let harness = Harness::planned(Plan { flush: Act::Decline, ..plan() });
     let gave_up = square(&harness).unwrap_err();
-    assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::Aborted));
+    assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::Invalidated));
     assert!(gave_up.last.failure().source().unwrap().is::<Declined>());
-    assert_eq!(harness.journal.take_text(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, abort"));
+    assert_eq!(harness.journal.take_text(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
 }
 
 #[test]

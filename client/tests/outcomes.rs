@@ -203,11 +203,11 @@ fn commit_by_another_client_prevents_rollback() {
 
 #[test]
 fn unanswered_abort_is_reported_and_resent() {
-    let harness = Harness::planned(Plan { flush: Act::Fail("flush"), ..plan() });
+    let harness = Harness::planned(Plan { changes: Act::Fail("changes"), ..plan() });
     let mut context = started(&harness);
     harness.service.script("abort", Script::Instead(lost()));
     let error = context.finish().unwrap_err();
-    assert_eq!(step_and_message(error.failure()), (Step::Flush, "flush".into()));
+    assert_eq!(step_and_message(error.failure()), (Step::Changes, "changes".into()));
     assert!(matches!(error.suppressed(), [Failure::Sequencer { step: Step::Abort, .. }]));
     assert_eq!(error.state(), TransactionState::Unfinished);
     // All rollbacks were clean, so abandoning aborts.
@@ -263,7 +263,8 @@ fn participant_panic_is_a_resumable_failure() {
         // The transaction was ended first.
         let committed = step == Step::AfterCommit;
         assert_eq!(matches!(harness.service.status(TX), Status::Committed(_)), committed);
-        assert_eq!(harness.service.status(TX) == Status::Aborted, !committed);
+        assert_eq!(harness.service.status(TX) == Status::Aborted, !committed && step != Step::Flush);
+        assert_eq!(matches!(harness.service.status(TX), Status::Invalid(_)), step == Step::Flush);
         assert!(!error.is_retryable());
         let resume = std::panic::AssertUnwindSafe(|| error.resume_panic());
         let panic = std::panic::catch_unwind(resume).unwrap_err();

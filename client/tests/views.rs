@@ -51,7 +51,7 @@ fn checkpoint_flushes_then_updates_participants() {
 }
 
 #[test]
-fn a_checkpoint_that_fails_anywhere_aborts() {
+fn a_checkpoint_that_fails_anywhere_ends_it() {
     type Break = fn(&Harness);
     let cases: [(Step, Break, String); 4] = [
         (Step::Flush, |harness| harness.d2.plan(Plan { flush: Act::Fail("flush"), ..Plan::default() }), FLUSHED.into()),
@@ -75,8 +75,12 @@ fn a_checkpoint_that_fails_anywhere_aborts() {
         assert!(
             matches!(error.failure(), Failure::Participant { step: at, .. } | Failure::Sequencer { step: at, .. } if *at == step)
         );
-        assert_eq!(harness.journal.take_text(), format!("{STARTED}, {told}, {ROLLED_BACK}, abort"));
-        assert_eq!((error.state(), harness.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+        let (request, ended) = match step {
+            Step::Flush => ("invalidate", (TransactionState::Invalidated, Status::Invalid(InvalidCause::Asked))),
+            _ => ("abort", (TransactionState::Aborted, Status::Aborted)),
+        };
+        assert_eq!(harness.journal.take_text(), format!("{STARTED}, {told}, {ROLLED_BACK}, {request}"));
+        assert_eq!((error.state(), harness.service.last_status()), ended);
         assert!(context.current().is_none());
     }
 }

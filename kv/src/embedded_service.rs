@@ -1,13 +1,15 @@
 //! A sequencer in the same process, for transactions over participants.
 
-use std::sync::Arc;
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
-use seriatim_client::{Error, TransactionService};
+use seriatim_client::{Error, TransactionService, UNREGISTERED_PARTICIPANTS};
 use seriatim_core::{
-    BeginOptions, ChangeId, ChangeSet, Changes, CommitError, CommitNumber, Full, Status, Submission, TransactionView,
-    WritePointer,
+    BeginOptions, ChangeId, ChangeSet, Changes, CommitError, CommitNumber, Full, Status, StoreName, Submission,
+    TABLES_PREFIX, TransactionView, WritePointer,
 };
-use seriatim_net::{Embedded, EmbeddedError};
+use seriatim_net::{Embedded, EmbeddedError, StoreReportError};
 
 /// An embedded sequencer for a [`TransactionContext`](seriatim_client::TransactionContext). Clones share it.
 ///
@@ -17,12 +19,14 @@ use seriatim_net::{Embedded, EmbeddedError};
 pub struct EmbeddedService {
     sequencer: Embedded,
     label: Option<Arc<str>>,
+    /// The store names of the participants that may write.
+    registered: Arc<Mutex<HashSet<Option<StoreName>>>>,
 }
 
 impl EmbeddedService {
     /// A service without a default label.
     pub fn new(sequencer: Embedded) -> EmbeddedService {
-        EmbeddedService { sequencer, label: None }
+        EmbeddedService { sequencer, label: None, registered: Arc::default() }
     }
 
     /// Sets the default label of transactions. It is cut to 64 bytes.
@@ -34,6 +38,17 @@ impl EmbeddedService {
     /// The sequencer.
     pub fn sequencer(&self) -> &Embedded {
         &self.sequencer
+    }
+
+    /// What stands for participants without a store name. The program registers its stores with the sequencer itself.
+    fn placeholder(&self, for_participants: &HashSet<Option<StoreName>>) -> Result<Option<StoreName>, Error> {
+        let registry = self.sequencer.registry().map_err(|failure| Error::Service(Arc::new(failure)))?;
+        let has = |wanted: &StoreName| registry.iter().any(|(name, _)| name == wanted);
+        let is_told = registry.iter().any(|(name, _)| {
+            let is_tables = name.as_str().starts_with(TABLES_PREFIX) || has(&name.alias_bookmark());
+            name.bookmark_text().is_none() && !is_tables && !for_participants.contains(&Some(name.clone()))
+        });
+        Ok(StoreName::new(UNREGISTERED_PARTICIPANTS).ok().filter(|_| !is_told))
     }
 
     fn submit(&self, tx: WritePointer, changes: Changes<'_>, checkpoints: u32) -> Result<CommitNumber, Error> {
@@ -95,6 +110,27 @@ impl TransactionService for EmbeddedService {
 
     fn abandon(&self, tx: WritePointer, may_have_written: bool) {
         self.sequencer.abandon(tx, may_have_written);
+    }
+
+    fn register_participant(&self, store: Option<&StoreName>) -> Result<(), Error> {
+        // Held over the registration: other participants of this store must wait for it too.
+        let mut registered = self.registered.lock().unwrap_or_else(PoisonError::into_inner);
+        if registered.contains(&store.cloned()) {
+            return Ok(());
+        }
+        if let Some(name) = if store.is_some() { store.cloned() } else { self.placeholder(&registered)? } {
+            let refusal = |refusal| match refusal {
+                StoreReportError::Refused(refusal) => Error::Store(refusal),
+                StoreReportError::Overloaded(resource) => full(resource),
+            };
+            self.sequencer.register_store(&name).map_err(|error| convert(error, refusal))?;
+        }
+        registered.insert(store.cloned());
+        Ok(())
+    }
+
+    fn snapshot_age_limit(&self) -> Duration {
+        self.sequencer.snapshot_age_max()
     }
 }
 

@@ -222,7 +222,7 @@ impl Tx {
     }
 
     fn record(&self, writes: &Writes, blind: bool) -> Result<RecordedBatch, Error> {
-        self.check_process()?;
+        self.check_committable()?;
         let tx = self.id();
         if self.options().kind == Kind::Long {
             return Err(Error::Commit(CommitError::LongWithChanges { tx }));
@@ -232,12 +232,12 @@ impl Tx {
         let request = RecordRequest { tx, blind, checkpoints, changes, parts };
         match self.record_once(writes.digest(), |was_sent| send_record(self.connection(), request, was_sent)) {
             Ok(recorded) => {
-                self.set_ended();
+                self.hand_over();
                 let (version, lease_ms) = (recorded.version, recorded.lease_ms);
                 Ok(RecordedBatch { tx, version, lease_ms, committed: None, parts: writes.parts.len() })
             }
             Err(error) if let Outcome::Committed(csn) = error.outcome() => {
-                self.set_ended();
+                self.hand_over();
                 Ok(RecordedBatch { tx, version: tx, lease_ms: 0, committed: Some(csn), parts: writes.parts.len() })
             }
             Err(error) => {

@@ -1,5 +1,7 @@
 //! A commit and the next begin in one round trip.
 
+use std::time::Instant;
+
 use seriatim_core::{ChangeSet, CommitNumber, Kind};
 
 use crate::blocking::tx::Tx;
@@ -38,6 +40,7 @@ impl Tx {
     ) -> Result<Chained<Tx>, Error> {
         let submission = self.submission(changes)?;
         let (tx, options, deadline) = (self.id(), self.options(), self.connection().deadline());
+        let asked = Instant::now();
         let (mut commit, mut next, mut timed_out) = (None, None, None);
         // After a refusal the next transaction is aborted, which would leave a LONG one invalid.
         if options.kind != Kind::Long && caller.link().has_chained_begins() {
@@ -48,7 +51,7 @@ impl Tx {
             commit = answers.next();
             match answers.next() {
                 // Guarded before the next await, so that cancellation cannot leak it.
-                Some(Ok(begun @ Done::Begun { .. })) => next = self.successor(begun).ok(),
+                Some(Ok(begun @ Done::Begun { .. })) => next = self.successor(begun, asked).ok(),
                 Some(late @ Err(Failure::TimedOut { .. })) => timed_out = Some(late),
                 // A plain begin follows the commit, and reports a failure that persists.
                 _ => {}
@@ -61,15 +64,18 @@ impl Tx {
         let csn = outcome?;
         let next = match next {
             Some(next) => Ok(next),
-            None => call_retry::ask(
-                caller,
-                Call::Begin(self.connection().declare(options), self.label()),
-                deadline,
-                timed_out,
-            )
-            .await
-            .and_then(|reply| self.successor(reply))
-            .map_err(|cause| Error::NextBegin { tx, csn, cause: cause.into() }),
+            None => {
+                let asked = Instant::now();
+                call_retry::ask(
+                    caller,
+                    Call::Begin(self.connection().declare(options), self.label()),
+                    deadline,
+                    timed_out,
+                )
+                .await
+                .and_then(|reply| self.successor(reply, asked))
+                .map_err(|cause| Error::NextBegin { tx, csn, cause: cause.into() })
+            }
         };
         Ok(Chained { csn, next })
     }

@@ -11,6 +11,7 @@ use seriatim_wire::{
     Block, Fenced, HelloReply, ImageRequest, ListRequest, Members, MembersChange, Op, SequencerId, State, Truncated,
 };
 
+use crate::blocking::lifetime::about;
 use crate::blocking::pipeline::Pipeline;
 use crate::blocking::read_snapshot::ReadSnapshot;
 use crate::blocking::tx::Tx;
@@ -160,14 +161,14 @@ impl Client {
         label: Option<&str>,
         id: ChangeId,
     ) -> Result<Tx, Error> {
-        let label = label.map(Arc::from);
+        let (label, asked) = (label.map(Arc::from), Instant::now());
         let reply = self.ask(Call::QueuedBegin(
             self.connection.declare(options),
             label.as_ref(),
             self.connection.queue(id, &options),
             unused,
         ))?;
-        Tx::from_reply(reply, &self.connection, options, label.as_ref())
+        Tx::from_reply(reply, &self.connection, options, label.as_ref(), asked)
     }
 
     /// Whether the server has queues for hot keys.
@@ -176,11 +177,13 @@ impl Client {
     }
 
     fn begin_by(&self, options: BeginOptions, label: Option<&Arc<str>>) -> Result<Tx, Error> {
+        let asked = Instant::now();
         Tx::from_reply(
             self.ask(Call::Begin(self.connection.declare(options), label))?,
             &self.connection,
             options,
             label,
+            asked,
         )
     }
 
@@ -350,7 +353,8 @@ impl Client {
     /// # Errors
     /// Connection and server errors.
     pub fn invalidate(&self, tx: WritePointer) -> Result<bool, Error> {
-        self.ask(Call::Name(Op::Invalidate, &[tx]))?.ended()
+        let (op, tx) = about(Op::Invalidate, tx);
+        self.ask(Call::Name(op, &tx))?.ended()
     }
 
     /// The status of a transaction. This changes nothing, so `Open` may be out of date on return; see
@@ -481,7 +485,8 @@ impl Client {
     }
 
     fn status_of(&self, op: Op, tx: WritePointer) -> Result<Status, Error> {
-        self.ask(Call::Name(op, &[tx]))?.status()
+        let (op, tx) = about(op, tx);
+        self.ask(Call::Name(op, &tx))?.status()
     }
 
     pub(crate) fn ask(&self, call: Call<'_>) -> Result<Done, Error> {

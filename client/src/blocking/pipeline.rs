@@ -1,5 +1,7 @@
 //! Pipelines: many begins and commits in one round trip.
 
+use std::time::Instant;
+
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber};
 
 use crate::blocking::tx::Tx;
@@ -70,7 +72,7 @@ impl<'p> Pipeline<'p> {
     /// Sends the first attempts together, then retries each unanswered request as a single call.
     pub(crate) async fn send_by(self, caller: &impl Caller) -> Pipelined<Tx> {
         let Pipeline { connection, begins, commits } = self;
-        let deadline = connection.deadline();
+        let (deadline, asked) = (connection.deadline(), Instant::now());
         let submissions: Vec<_> = commits.iter().map(|(tx, changes)| tx.submission(changes)).collect();
         let begin_calls = begins.iter().map(|options| Call::Begin(connection.declare(*options), None));
         let commit_calls = commits.iter().zip(&submissions).filter_map(|((tx, _), submission)| {
@@ -85,7 +87,7 @@ impl<'p> Pipeline<'p> {
             .zip(answers.by_ref())
             .map(|(options, answer)| match answer {
                 Ok(Done::Begun { pointer, snapshot }) => {
-                    (options, Ok(Tx::new(connection.clone(), pointer, snapshot, options)))
+                    (options, Ok(Tx::new(connection.clone(), pointer, snapshot, options, asked)))
                 }
                 other => (options, Err(other)),
             })
@@ -97,7 +99,7 @@ impl<'p> Pipeline<'p> {
                 Err(first) => {
                     call_retry::ask(caller, Call::Begin(connection.declare(options), None), deadline, Some(first))
                         .await
-                        .and_then(|done| Tx::from_reply(done, &connection, options, None))
+                        .and_then(|done| Tx::from_reply(done, &connection, options, None, asked))
                 }
             });
         }

@@ -54,6 +54,14 @@ impl ReadSnapshot {
         Ok(self.get()?.is_visible(version))
     }
 
+    /// True if the version belongs to an invalid transaction, also one that a crash left. Cleaning removes those.
+    ///
+    /// # Errors
+    /// [`Error::SnapshotTooOld`] after it has expired.
+    pub fn is_invalid(&self, version: WritePointer) -> Result<bool, Error> {
+        Ok(self.get()?.invalid.contains(version))
+    }
+
     /// The number of the last commit that the snapshot includes. Available after expiry too.
     pub fn csn(&self) -> CommitNumber {
         self.snapshot.csn

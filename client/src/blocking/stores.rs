@@ -16,6 +16,12 @@ impl Client {
     /// # Errors
     /// [`Error::Store`] if the limit of registered stores is reached.
     pub fn register_store(&self, name: &StoreName) -> Result<bool, Error> {
+        let is_new = self.ask_to_register(name)?;
+        self.connection().registrations().add_by_program(name.clone());
+        Ok(is_new)
+    }
+
+    pub(crate) fn ask_to_register(&self, name: &StoreName) -> Result<bool, Error> {
         match self.ask_store(StoreRequest::Register { name: name.as_str() })? {
             StoreReply::Registered(registered) => Ok(registered?),
             other => unreachable!("a session answers a request with its own kind of reply, not {other:?}"),
@@ -28,6 +34,7 @@ impl Client {
     /// # Errors
     /// Connection and server errors.
     pub fn remove_store(&self, name: &StoreName) -> Result<bool, Error> {
+        self.connection().registrations().remove(name);
         match self.ask_store(StoreRequest::Remove { name: name.as_str() })? {
             StoreReply::Removed(was_there) => Ok(was_there),
             other => unreachable!("a session answers a request with its own kind of reply, not {other:?}"),

@@ -3,13 +3,14 @@
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use seriatim_core::{
     BeginOptions, ChangeSet, Changes, CommitError, CommitNumber, Kind, Snapshot, Status, Submission, WritePointer,
 };
 use seriatim_wire::Op;
 
+use crate::blocking::lifetime::{Lifetime, Stage, withheld};
 use crate::connection::background::Ending;
 use crate::connection::call::{Call, Done};
 use crate::connection::handle::Handle;
@@ -34,6 +35,9 @@ pub struct Tx {
     label: Option<Arc<str>>,
     /// The write pointer was read, so stores may hold writes.
     dirty: AtomicBool,
+    /// A caller got a withheld pointer, and so has removed no write under it.
+    hidden: AtomicBool,
+    lifetime: Lifetime,
     /// The transaction is known to have ended.
     ended: AtomicBool,
     /// The checkpoint pointers, ascending.
@@ -41,6 +45,9 @@ pub struct Tx {
     /// The highest number of a checkpoint that a task has asked for.
     #[cfg(feature = "tokio")]
     pub(crate) checkpoint_asked: std::sync::atomic::AtomicU32,
+    /// Whether it was still open when a task ended it after the snapshot age.
+    #[cfg(feature = "tokio")]
+    pub(crate) stayed_open: std::sync::OnceLock<bool>,
     /// The request that the server may have accepted: [`NOTHING`], [`PLAIN_COMMIT`] or the digest of an atomic
     /// batch. Relaxed: it guards no other memory.
     submitted: AtomicU64,
@@ -51,7 +58,13 @@ const NOTHING: u64 = 0;
 const PLAIN_COMMIT: u64 = 1;
 
 impl Tx {
-    pub(crate) fn new(connection: Handle, pointer: WritePointer, snapshot: Arc<Snapshot>, options: BeginOptions) -> Tx {
+    pub(crate) fn new(
+        connection: Handle,
+        pointer: WritePointer,
+        snapshot: Arc<Snapshot>,
+        options: BeginOptions,
+        asked: Instant,
+    ) -> Tx {
         Tx {
             connection,
             pointer,
@@ -59,10 +72,14 @@ impl Tx {
             options,
             label: None,
             dirty: AtomicBool::new(false),
+            hidden: AtomicBool::new(false),
+            lifetime: Lifetime::new(&options, asked),
             ended: AtomicBool::new(false),
             checkpoints: Mutex::default(),
             #[cfg(feature = "tokio")]
             checkpoint_asked: 0.into(),
+            #[cfg(feature = "tokio")]
+            stayed_open: std::sync::OnceLock::new(),
             submitted: NOTHING.into(),
             creator: Creator::default(),
         }
@@ -73,16 +90,17 @@ impl Tx {
         connection: &Handle,
         options: BeginOptions,
         label: Option<&Arc<str>>,
+        asked: Instant,
     ) -> Result<Tx, Error> {
         let Done::Begun { pointer, snapshot } = reply else { return Err(reply.unexpected()) };
-        let mut tx = Tx::new(connection.clone(), pointer, snapshot, options);
+        let mut tx = Tx::new(connection.clone(), pointer, snapshot, options, asked);
         tx.label = label.cloned();
         Ok(tx)
     }
 
     /// The transaction in the reply to a begin with this one's options and label.
-    pub(crate) fn successor(&self, reply: Done) -> Result<Tx, Error> {
-        Tx::from_reply(reply, &self.connection, self.options, self.label())
+    pub(crate) fn successor(&self, reply: Done, asked: Instant) -> Result<Tx, Error> {
+        Tx::from_reply(reply, &self.connection, self.options, self.label(), asked)
     }
 
     pub(crate) fn label(&self) -> Option<&Arc<str>> {
@@ -90,9 +108,21 @@ impl Tx {
     }
 
     /// The version to write under: the newest pointer. Calling this marks the transaction as having possibly written.
+    ///
+    /// After a commit, an abort, an invalidation or the deadline, a write could become visible unchecked. The result is
+    /// then a version above `i64::MAX`, which no snapshot sees: name the transaction by its [`id`](Tx::id). A refused or recorded
+    /// transaction keeps its pointer, to remove or apply the writes.
     pub fn write_pointer(&self) -> WritePointer {
+        if !self.lifetime.hands_out_pointer() {
+            self.hidden.store(true, Ordering::Relaxed);
+            return withheld(self.pointer);
+        }
         // Relaxed: the drop needs exclusive access, which orders it after this store.
         self.dirty.store(true, Ordering::Relaxed);
+        self.newest_pointer()
+    }
+
+    fn newest_pointer(&self) -> WritePointer {
         self.checkpoints().last().copied().unwrap_or(self.pointer)
     }
 
@@ -154,7 +184,26 @@ impl Tx {
         self.options
     }
 
-    /// True if the version is the transaction's own or in its snapshot.
+    /// True if the version is the transaction's own or in its snapshot. Call it after reading the store.
+    ///
+    /// # Errors
+    /// [`Error::SnapshotTooOld`] if the transaction has ended or passed its deadline, and is older than a
+    /// [`ReadSnapshot`](crate::ReadSnapshot) may be.
+    pub fn sees(&self, version: WritePointer) -> Result<bool, Error> {
+        if !self.lifetime.is(&[Stage::Open]) || self.lifetime.is_expired() {
+            self.check_snapshot_age()?;
+        }
+        Ok(self.is_visible(version))
+    }
+
+    /// Fails once only the open transaction keeps its snapshot's versions from being cleaned.
+    pub(crate) fn check_snapshot_age(&self) -> Result<(), Error> {
+        let max = Duration::from_millis(u64::from(self.link().hello().limits.snapshot_age_ms));
+        let age = self.lifetime.asked.elapsed();
+        if age > max { Err(Error::SnapshotTooOld { age, max }) } else { Ok(()) }
+    }
+
+    /// As [`sees`](Tx::sees), for reads that a commit follows: it fails if the snapshot may have been cleaned.
     pub fn is_visible(&self, version: WritePointer) -> bool {
         version == self.pointer
             || self.snapshot.is_visible(version)
@@ -182,12 +231,19 @@ impl Tx {
         result
     }
 
+    pub(crate) fn check_committable(&self) -> Result<(), Error> {
+        self.check_process()?;
+        if self.lifetime.is(&[Stage::Lapsed]) { Err(CommitError::Expired { tx: self.pointer }.into()) } else { Ok(()) }
+    }
+
     /// The contents of the commit request.
     pub(crate) fn submission<'c>(&self, changes: &'c ChangeSet) -> Result<Submission<'c>, Error> {
-        self.check_process()?;
+        self.check_committable()?;
         if self.options.kind == Kind::Long && !changes.is_empty() {
             return Err(Error::Commit(CommitError::LongWithChanges { tx: self.pointer }));
         }
+        self.lifetime.go(&[Stage::Open], Stage::Committing);
+        self.check_committable()?; // Another thread may have found the deadline passed.
         Ok(Submission { changes: Changes::Given(changes), checkpoints: self.checkpoints().len() as u32 })
     }
 
@@ -225,6 +281,13 @@ impl Tx {
         if may_have_committed(result) {
             self.submitted.fetch_max(PLAIN_COMMIT, Ordering::Relaxed);
         }
+        match result.as_ref().map_err(Error::outcome) {
+            Err(Outcome::NotCommitted) => self.lifetime.go(&[Stage::Open, Stage::Committing], Stage::Refused),
+            Err(Outcome::Undecided) if self.submitted.load(Ordering::Relaxed) == NOTHING => {
+                self.lifetime.go(&[Stage::Committing], Stage::Open);
+            }
+            _ => {}
+        }
         match result {
             Ok(_) => self.set_ended(),
             Err(error) => match (error.outcome(), error) {
@@ -242,15 +305,27 @@ impl Tx {
     }
 
     /// Aborts, and returns the final status. Call it only if no store holds any of the writes. `Committed` means that
-    /// the abort came too late, so never roll back while a commit is in doubt.
+    /// the abort came too late, so never roll back while a commit is in doubt. If [`write_pointer`](Tx::write_pointer) has
+    /// withheld the pointer, the caller may have missed writes, and the transaction is invalidated instead.
     ///
     /// # Errors
     /// As [`Client::abort`](crate::Client::abort).
     pub fn abort(&self) -> Result<Status, Error> {
         self.check_process()?;
-        let status = self.connection.ask(Call::Name(Op::Abort, &[self.pointer]))?.status()?;
+        let status = self.connection.ask(Call::Name(self.start_abort(), &[self.pointer]))?.status()?;
         self.learn_status(status);
         Ok(status)
+    }
+
+    /// The request for an abort. Settling invalidates an open transaction.
+    pub(crate) fn start_abort(&self) -> Op {
+        self.leave();
+        let unremoved = self.hidden.load(Ordering::Relaxed) && self.dirty.load(Ordering::Relaxed);
+        if unremoved && !self.options.deferred { Op::Settle } else { Op::Abort }
+    }
+
+    pub(crate) fn leave(&self) {
+        self.lifetime.go(&[Stage::Open, Stage::Committing, Stage::Refused], Stage::Left);
     }
 
     /// Updates the local state from the result of an abort.
@@ -267,6 +342,7 @@ impl Tx {
     /// As [`Client::invalidate`](crate::Client::invalidate).
     pub fn invalidate(&self) -> Result<bool, Error> {
         self.check_process()?;
+        self.leave();
         let ended = self.connection.ask(Call::Name(Op::Invalidate, &[self.pointer]))?.ended()?;
         self.set_ended();
         Ok(ended)
@@ -275,8 +351,14 @@ impl Tx {
     /// Releases the handle and leaves the transaction open. End it by its pointer, for example with [`Client::commit`](crate::Client::commit)
     /// or [`Client::abort`](crate::Client::abort). The caller must then track whether it wrote.
     pub fn leave_open(self) -> WritePointer {
+        self.hand_over()
+    }
+
+    /// Leaves the pointer usable, and returns it.
+    pub(crate) fn hand_over(&self) -> WritePointer {
         self.set_ended();
-        self.write_pointer()
+        self.lifetime.go(&[Stage::Open], Stage::HandedOver);
+        self.newest_pointer()
     }
 
     pub(crate) fn set_ended(&self) {

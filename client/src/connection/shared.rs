@@ -1,8 +1,8 @@
 //! The connection that a client, its clones and its transactions share. Dropping the last reference closes it.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use once_cell::race::OnceBox;
@@ -18,12 +18,14 @@ use crate::connection::link::Link;
 use crate::connection::timestamp_cache::{self, TimestampCache};
 use crate::error::{Cause, Error};
 use crate::util::clock::Deadline;
+use crate::util::registrations::Registrations;
 
 /// Owns a link, its threads and a timestamp cache. A forked process replaces all of them on first use.
 #[derive(Debug)]
 pub(crate) struct SharedConnection {
     link: Arc<Link>,
     timestamps: TimestampCache,
+    registrations: Mutex<Registrations>,
     /// Async callers use the link. Relaxed: read only by a process that was forked later.
     serves_tasks: AtomicBool,
     /// In a forked process: the connection that replaces this one.
@@ -40,7 +42,13 @@ impl SharedConnection {
     /// Returns the connection, and whether its threads have started.
     fn start(link: Link, serves_tasks: bool) -> (Arc<Self>, io::Result<()>) {
         let (link, timestamps) = (Arc::new(link), TimestampCache::default());
-        let this = Arc::new(Self { link, timestamps, serves_tasks: serves_tasks.into(), replacement: OnceBox::new() });
+        let this = Arc::new(Self {
+            link,
+            timestamps,
+            registrations: Mutex::default(),
+            serves_tasks: serves_tasks.into(),
+            replacement: OnceBox::new(),
+        });
         let started = this.link.background().start(Arc::downgrade(&this));
         let started = started.and_then(|()| if serves_tasks { this.link.start_io_threads() } else { Ok(()) });
         (this, started)
@@ -59,7 +67,14 @@ impl SharedConnection {
     #[cold]
     fn replacement(&self) -> &Self {
         // Without threads, blocking calls still work, and dropped transactions are left to their deadlines.
-        let start = || Self::start(self.link.for_forked_process(), self.serves_tasks.load(Ordering::Relaxed)).0;
+        let start = || {
+            let child = Self::start(self.link.for_forked_process(), self.serves_tasks.load(Ordering::Relaxed)).0;
+            // A thread of the parent may have held the lock at the fork.
+            if let Ok(inherited) = self.registrations.try_lock() {
+                *child.registrations() = inherited.clone();
+            }
+            child
+        };
         self.replacement.get_or_init(|| Box::new(start()))
     }
 
@@ -98,6 +113,10 @@ impl SharedConnection {
 
     pub fn timestamp_block_len(&self) -> u64 {
         u64::from(self.link().hello().limits.block.clamp(1, timestamp_cache::BLOCK))
+    }
+
+    pub fn registrations(&self) -> MutexGuard<'_, Registrations> {
+        self.local().registrations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn timestamp_cache(&self) -> &TimestampCache {

@@ -3,10 +3,11 @@
 //! Participants are rolled back only when the transaction certainly cannot commit: before the commit is sent, after a
 //! refusal, or after settling. Settling invalidates an open transaction, so a delayed commit is refused.
 
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use seriatim_core::{ChangeId, CommitError, CommitNumber, Kind, Status, TransactionView, WritePointer};
+use seriatim_core::{ChangeId, ChangeSet, CommitError, CommitNumber, Kind, Status, TransactionView, WritePointer};
 
 use crate::context::failure::{Conflict, ConflictKey, ContextError, Failure, Step, TransactionState};
 use crate::context::hot_key::HotKey;
@@ -50,6 +51,8 @@ pub(super) struct Active {
     /// Nothing may be written after this time. It counts from before the begin was sent, so the client stops no later
     /// than the sequencer.
     pub deadline: Option<Instant>,
+    /// A time before the begin was sent.
+    pub asked: Instant,
 }
 
 /// Guard of a transaction that is not known to have ended. Dropping it abandons the transaction.
@@ -112,6 +115,24 @@ impl Committer {
                 Outcome::Unknown => self.settle(tx, refusal, failures),
             },
         }
+    }
+
+    /// Registers the stores of the participants from the index `first` on.
+    pub(super) fn register(&self, first: usize, failures: &mut Vec<Failure>) -> bool {
+        (first..self.participants.len()).all(|place| {
+            let store = self.participants.call(place, Step::Start, failures, |one| Ok(one.store_name()));
+            store.is_some_and(|store| {
+                let registered = self.service.register_participant(store.as_ref());
+                registered.map_err(|source| failures.push(Failure::Sequencer { step: Step::Start, source })).is_ok()
+            })
+        })
+    }
+
+    /// Precedes an abort. Past the snapshot age, only an open transaction has kept its versions from being cleaned.
+    pub(super) fn stale_reads(&self, active: &Active) -> Option<Failure> {
+        let (age, max) = (self.clock.now().saturating_duration_since(active.asked), self.service.snapshot_age_limit());
+        let is_stale = age > max && self.service.can_commit(active.open.tx, &ChangeSet::default()).is_err();
+        is_stale.then_some(Failure::Sequencer { step: Step::Abort, source: Error::SnapshotTooOld { age, max } })
     }
 
     /// Flushes the participants in order, and stops at a failure or at the deadline. An invalid transaction is
@@ -198,8 +219,8 @@ impl Committer {
     /// Rolls back every participant, then aborts or invalidates.
     pub(super) fn undo(&mut self, active: Active, failures: &mut Vec<Failure>) -> TransactionState {
         let state = match self.participants.roll_back(failures) {
-            Rollback::Clean => self.end_clean(active.open, failures),
-            Rollback::Dirty => self.end_dirty(active.open, failures),
+            Rollback::Clean if !failures.iter().any(may_be_in_flight) => self.end_clean(active.open, failures),
+            Rollback::Clean | Rollback::Dirty => self.end_dirty(active.open, failures),
         };
         self.remember(state)
     }
@@ -266,6 +287,26 @@ impl Committer {
             }
             Status::Forgotten | Status::Recorded => TransactionState::Unfinished,
         }
+    }
+}
+
+/// Whether a write may arrive after the rollback: that of a failed flush, or one that the caller stopped waiting for.
+fn may_be_in_flight(failure: &Failure) -> bool {
+    match failure {
+        Failure::Participant { step: Step::Flush, .. } => true,
+        Failure::Caller(reason) => {
+            let reason: &(dyn std::error::Error + 'static) = reason.as_ref();
+            std::iter::successors(Some(reason), |error| error.source())
+                .take(16)
+                .filter_map(|error| error.downcast_ref::<io::Error>())
+                .any(|error| {
+                    matches!(
+                        error.kind(),
+                        io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
+                    )
+                })
+        }
+        _ => false,
     }
 }
 

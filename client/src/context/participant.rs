@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use seriatim_core::{CommitNumber, TransactionView};
+use seriatim_core::{CommitNumber, StoreName, TransactionView};
 
 use crate::context::keyed_changes::KeyedChanges;
 
@@ -41,6 +41,14 @@ pub trait Participant: Send + Sync {
     /// A name for error messages. It should be unique within a context.
     fn name(&self) -> Cow<'_, str>;
 
+    /// The name under which its store is cleaned. The context registers it before `start`, once for each client.
+    ///
+    /// For a participant without one, it registers [`UNREGISTERED_PARTICIPANTS`](crate::UNREGISTERED_PARTICIPANTS),
+    /// unless the program has registered a store itself.
+    fn store_name(&self) -> Option<StoreName> {
+        None
+    }
+
     /// Starts a transaction: discard the state of the previous one and keep the view. Write nothing yet, because a
     /// failed start aborts without a rollback.
     ///
@@ -63,10 +71,11 @@ pub trait Participant: Send + Sync {
     fn changes(&self, changes: &mut KeyedChanges) -> Result<(), BoxError>;
 
     /// Makes the buffered writes durable in the store, each under the pointer that was current when it was buffered. A
-    /// durable commit must never lack its writes. Called at every checkpoint and before the commit.
+    /// durable commit must never lack its writes. Called at every checkpoint and before the commit, and
+    /// never after the deadline.
     ///
     /// # Errors
-    /// Ends the transaction.
+    /// Makes the transaction invalid whatever the rollback reports, because the writes may still arrive.
     fn flush(&self) -> Result<(), BoxError>;
 
     /// Undoes everything written under any of the [pointers](TransactionView::pointers), durably, whether it was flushed
@@ -76,7 +85,8 @@ pub trait Participant: Send + Sync {
     /// Counts as [`Rollback::Dirty`].
     fn rollback(&self) -> Result<Rollback, BoxError>;
 
-    /// Called after the commit, to release resources. It cannot change the outcome.
+    /// Called after the commit, to release resources. Drop the view here and in `rollback`, so that no later write
+    /// takes its pointer. It cannot change the outcome.
     ///
     /// # Errors
     /// Reported after all other participants have been called.

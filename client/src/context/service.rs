@@ -1,9 +1,11 @@
 //! The sequencer interface of a transaction context, and its implementation by the blocking client.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use seriatim_core::{
-    BeginOptions, ChangeId, ChangeSet, Changes, CommitNumber, Status, Submission, TransactionView, WritePointer,
+    BeginOptions, ChangeId, ChangeSet, Changes, CommitNumber, Status, StoreName, Submission, TransactionView,
+    WritePointer,
 };
 
 use crate::blocking::client::Client;
@@ -87,6 +89,22 @@ pub trait TransactionService: Send + Sync {
     /// Ends a dropped transaction: invalidates it if it may have written, and otherwise aborts it. Should neither block
     /// nor panic. If the request fails, the transaction expires at its deadline.
     fn abandon(&self, tx: WritePointer, may_have_written: bool);
+
+    /// Registers the store of a participant, as [`Participant::store_name`](crate::Participant::store_name) describes;
+    /// durable when it returns. It is called for every transaction, so remember what is done. The default does nothing:
+    /// a service that wraps another must forward it.
+    ///
+    /// # Errors
+    /// If the store may not be registered. The participant then writes nothing.
+    fn register_participant(&self, store: Option<&StoreName>) -> Result<(), Error> {
+        let _ = store;
+        Ok(())
+    }
+
+    /// For how long a snapshot may be read if no open transaction holds it. Default 60 s, as on a server.
+    fn snapshot_age_limit(&self) -> Duration {
+        Duration::from_secs(60)
+    }
 }
 
 impl TransactionService for Client {
@@ -136,6 +154,17 @@ impl TransactionService for Client {
     fn abandon(&self, tx: WritePointer, may_have_written: bool) {
         let ending = if may_have_written { Ending::Invalidate } else { Ending::Abort };
         self.link().background().push(tx, ending);
+    }
+
+    fn register_participant(&self, store: Option<&StoreName>) -> Result<(), Error> {
+        let Some(name) = self.connection().registrations().missing(store) else { return Ok(()) };
+        self.ask_to_register(&name)?;
+        self.connection().registrations().add_for_participant(name);
+        Ok(())
+    }
+
+    fn snapshot_age_limit(&self) -> Duration {
+        Duration::from_millis(u64::from(self.hello().limits.snapshot_age_ms))
     }
 }
 

@@ -1,9 +1,8 @@
 //! Options of one transaction in a context.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use seriatim_core::{BeginOptions, Isolation, Kind, LONG_TIMEOUT_MS_DEFAULT, SHORT_TIMEOUT_MS_DEFAULT, Visibility};
+use seriatim_core::{BeginOptions, Isolation, Kind, Visibility};
 
 use crate::context::keyed_changes::KEY_BYTES_MAX_DEFAULT;
 
@@ -63,17 +62,5 @@ impl StartOptions {
     /// The options to send to the sequencer.
     pub(crate) fn begin(&self) -> BeginOptions {
         BeginOptions { kind: self.kind, timeout_ms: self.timeout_ms, detached: self.detached, deferred: false }
-    }
-
-    /// The deadline of a transaction that begins now, if it has one.
-    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
-        let timeout_ms = match (self.kind, self.timeout_ms) {
-            (Kind::Long, Some(0)) => return None,
-            (Kind::Short, None) => SHORT_TIMEOUT_MS_DEFAULT,
-            (Kind::Long, None) => LONG_TIMEOUT_MS_DEFAULT,
-            (_, Some(timeout_ms)) => timeout_ms,
-        };
-        // A deadline that overflows the clock never arrives.
-        now.checked_add(Duration::from_millis(timeout_ms))
     }
 }

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use seriatim_core::{ChangeId, CommitNumber, TransactionView, Visibility, WritePointer};
 
+use crate::blocking::lifetime::deadline;
 use crate::context::committer::{Active, Committer, Decision, Open, error};
 use crate::context::failure::{ContextError, Failure, Step, TransactionState};
 use crate::context::hot_key::HotKey;
@@ -95,7 +96,9 @@ impl TransactionContext {
         let Some(active) = &mut self.active else { return Ok(true) };
         let (mut failures, newest) = (Vec::new(), self.committer.participants.len() - 1);
         let started = |place, one: &dyn Participant| if place < newest { Ok(()) } else { one.start(&active.view) };
-        if self.committer.participants.each(Step::Start, &mut failures, started) {
+        if self.committer.register(newest, &mut failures)
+            && self.committer.participants.each(Step::Start, &mut failures, started)
+        {
             active.open.may_have_written = true;
             return Ok(true);
         }
@@ -112,7 +115,7 @@ impl TransactionContext {
         Ok(self.committer.participants.remove(participant))
     }
 
-    /// Begins a transaction and starts every participant.
+    /// Registers the participants' stores, begins a transaction and starts every participant.
     ///
     /// # Errors
     /// [`Failure::Active`] if a transaction is active; it is not affected. If a participant fails, the transaction is
@@ -135,7 +138,12 @@ impl TransactionContext {
         options: StartOptions,
     ) -> Result<&TransactionView, ContextError> {
         self.refuse_if_active()?;
-        let deadline = options.deadline(self.committer.clock.now());
+        let mut failures = Vec::new();
+        if !self.committer.register(0, &mut failures) {
+            return Err(error(None, TransactionState::None, failures));
+        }
+        let asked = self.committer.clock.now();
+        let deadline = deadline(&options.begin(), asked);
         let (service, label) = (&self.committer.service, options.label.as_deref());
         let begun = match queue {
             None => service.begin(options.begin(), label),
@@ -149,10 +157,9 @@ impl TransactionContext {
         let service = Arc::clone(&self.committer.service);
         let mut open =
             Open { service, tx: view.id(), may_have_written: false, ended: false, creator: Creator::default() };
-        let mut failures = Vec::new();
         if self.committer.participants.each(Step::Start, &mut failures, |_, one| one.start(&view)) {
             open.may_have_written = self.committer.participants.len() > 0;
-            return Ok(&self.active.insert(Active { open, view, options, deadline }).view);
+            return Ok(&self.active.insert(Active { open, view, options, deadline, asked }).view);
         }
         let (tx, state) = (open.tx, self.committer.end_clean(open, &mut failures));
         Err(error(Some(tx), state, failures))
@@ -220,15 +227,17 @@ impl TransactionContext {
     /// A LONG transaction always becomes invalid. Returns [`TransactionState::None`] if no transaction is active.
     ///
     /// # Errors
-    /// If a rollback or the sequencer failed. The transaction is no longer active.
+    /// If a rollback or the sequencer failed. The transaction is no longer active. [`Error::SnapshotTooOld`] means that
+    /// what it has read may be wrong: it outlived the snapshot age, and did not stay open.
     pub fn abort(&mut self) -> Result<TransactionState, ContextError> {
         let Some(active) = self.take_active()? else { return Ok(TransactionState::None) };
-        let (tx, mut failures) = (active.open.tx, Vec::new());
+        let (tx, mut failures) = (active.open.tx, Vec::from_iter(self.committer.stale_reads(&active)));
         let state = self.committer.undo(active, &mut failures);
         if failures.is_empty() { Ok(state) } else { Err(error(Some(tx), state, failures)) }
     }
 
     /// As [`abort`](TransactionContext::abort). Returns an error for `reason`, with any failures of the abort attached.
+    /// The reason may rest on a wrong read, so [`Error::SnapshotTooOld`] comes before it.
     pub fn abort_because(&mut self, reason: impl Into<BoxError>) -> ContextError {
         let mut failures = vec![Failure::Caller(reason.into())];
         let active = match self.take_active() {
@@ -236,6 +245,7 @@ impl TransactionContext {
             Ok(None) => return error(None, TransactionState::None, failures),
             Err(forked) => return forked,
         };
+        failures.splice(..0, self.committer.stale_reads(&active));
         let (tx, state) = (active.open.tx, self.committer.undo(active, &mut failures));
         error(Some(tx), state, failures)
     }

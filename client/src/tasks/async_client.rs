@@ -9,6 +9,7 @@ use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber
 use seriatim_wire::{Block, HelloReply, Op};
 
 use crate::blocking::client::Client;
+use crate::blocking::lifetime::about;
 use crate::blocking::pipeline::{Pipeline, Pipelined};
 use crate::blocking::read_snapshot::ReadSnapshot;
 use crate::blocking::tx::Tx;
@@ -32,19 +33,18 @@ use crate::tasks::async_tx::AsyncTx;
 /// expires at its deadline.
 ///
 /// ```no_run
-/// use seriatim_client::{AsyncClient, AsyncTx, ClientOptions, Error};
-/// use seriatim_core::ChangeSet;
+/// use seriatim_client::{AsyncClient, ClientOptions, Error};
+/// use seriatim_core::{BeginOptions, ChangeSet};
 ///
 /// # async fn example() -> Result<(), Error> {
 /// let client = AsyncClient::connect("127.0.0.1:7600", ClientOptions::default()).await?;
-/// let coins = client
-///     .run(async |tx: AsyncTx| {
-///         // Read what `tx.is_visible(version)`, write under `tx.write_pointer()`, and say which keys.
-///         println!("writes as {}", tx.write_pointer());
-///         Ok::<_, Error>((70, ChangeSet::of_writes([b"accounts/7".as_slice()])))
-///     })
-///     .await?;
-/// println!("committed, and {coins} coins are left");
+/// let tx = client.begin(BeginOptions::default()).await?;
+/// // Read what `tx.sees(version)?`, and write under `tx.write_pointer()` to a store that is registered.
+/// match tx.commit(&ChangeSet::of_writes([b"accounts/7".as_slice()])).await {
+///     Ok(csn) => println!("committed as number {csn}"),
+///     Err(error) if error.is_conflict() => { /* remove the writes, then */ tx.abort().await?; }
+///     Err(error) => return Err(error),
+/// }
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
@@ -111,8 +111,9 @@ impl AsyncClient {
     /// As [`Client::begin`].
     pub async fn begin(&self, options: BeginOptions) -> Result<AsyncTx, Error> {
         // There is no await between the reply and the guard, so cancellation cannot leak the transaction.
+        let asked = Instant::now();
         let reply = self.ask(Call::Begin(self.client.connection().declare(options), None)).await?;
-        Tx::from_reply(reply, self.client.connection(), options, None).map(AsyncTx::new)
+        Tx::from_reply(reply, self.client.connection(), options, None, asked).map(AsyncTx::new)
     }
 
     /// As [`Client::begin_as`].
@@ -120,9 +121,9 @@ impl AsyncClient {
     /// # Errors
     /// As [`Client::begin`].
     pub async fn begin_as(&self, options: BeginOptions, label: &str) -> Result<AsyncTx, Error> {
-        let label = label.into();
+        let (label, asked) = (label.into(), Instant::now());
         let reply = self.ask(Call::Begin(self.client.connection().declare(options), Some(&label))).await?;
-        Tx::from_reply(reply, self.client.connection(), options, Some(&label)).map(AsyncTx::new)
+        Tx::from_reply(reply, self.client.connection(), options, Some(&label), asked).map(AsyncTx::new)
     }
 
     /// As [`Client::begin_queued`].
@@ -136,9 +137,10 @@ impl AsyncClient {
         id: ChangeId,
     ) -> Result<AsyncTx, Error> {
         let (label, queue) = (label.map(Arc::from), self.client.connection().queue(id, &options));
+        let asked = Instant::now();
         let reply =
             self.ask(Call::QueuedBegin(self.client.connection().declare(options), label.as_ref(), queue, None)).await?;
-        Tx::from_reply(reply, self.client.connection(), options, label.as_ref()).map(AsyncTx::new)
+        Tx::from_reply(reply, self.client.connection(), options, label.as_ref(), asked).map(AsyncTx::new)
     }
 
     /// Runs a closure in a transaction and commits the change set that it returns with its value. Conflicts and
@@ -158,8 +160,8 @@ impl AsyncClient {
 
     /// As [`AsyncClient::run`], with begin options and a retry policy. `Ok` means that the commit is durable.
     ///
-    /// Each attempt is a new transaction. A failed attempt is dropped like a [`Tx`], so its writes stay
-    /// excluded from every snapshot. The closure is either `async |tx: AsyncTx| …`, which borrows, or `|tx| { let mine
+    /// Each attempt is a new transaction. A failed attempt is dropped like a [`Tx`], so it becomes invalid
+    /// if it took the write pointer: to undo writes instead, use [`begin`](AsyncClient::begin). The closure is either `async |tx: AsyncTx| …`, which borrows, or `|tx| { let mine
     /// = mine.clone(); async move { … } }`. It may run several times, so it should return its results and have no side
     /// effects.
     ///
@@ -167,7 +169,8 @@ impl AsyncClient {
     /// first attempt while the transactions of this closure keep changing that key.
     ///
     /// # Errors
-    /// The closure's error, without a retry. An error of begin or commit that is permanent or outlasts the retries. If
+    /// The closure's error, without a retry; [`Error::SnapshotTooOld`] replaces it if it may rest on a wrong read. An
+    /// error of begin or commit that is permanent or outlasts the retries. If
     /// [`Error::outcome`] is unknown, the transaction is not retried.
     pub async fn run_with<T, E, F, Fut>(&self, options: BeginOptions, retries: Retries, mut closure: F) -> Result<T, E>
     where
@@ -185,7 +188,10 @@ impl AsyncClient {
             };
             let error = match begun {
                 Ok(tx) => {
-                    let (value, changes) = closure(tx.clone()).await?;
+                    let (value, changes) = match closure(tx.clone()).await {
+                        Ok(done) => done,
+                        Err(own) => return Err(tx.check_reads().await.map_or_else(E::from, |()| own)),
+                    };
                     match tx.commit(&changes).await {
                         // An earlier copy of this commit may have succeeded.
                         Err(error) if !matches!(error.outcome(), Outcome::Committed(_)) => error,
@@ -247,7 +253,7 @@ impl AsyncClient {
     /// # Errors
     /// As [`Client::abort`].
     pub async fn abort(&self, tx: WritePointer) -> Result<Status, Error> {
-        self.ask(Call::Name(Op::Abort, &[tx])).await?.status()
+        self.ask_about(Op::Abort, tx).await?.status()
     }
 
     /// As [`Client::invalidate`].
@@ -255,7 +261,7 @@ impl AsyncClient {
     /// # Errors
     /// As [`Client::invalidate`].
     pub async fn invalidate(&self, tx: WritePointer) -> Result<bool, Error> {
-        self.ask(Call::Name(Op::Invalidate, &[tx])).await?.ended()
+        self.ask_about(Op::Invalidate, tx).await?.ended()
     }
 
     /// As [`Client::status`].
@@ -263,7 +269,7 @@ impl AsyncClient {
     /// # Errors
     /// As [`Client::status`].
     pub async fn status(&self, tx: WritePointer) -> Result<Status, Error> {
-        self.ask(Call::Name(Op::Status, &[tx])).await?.status()
+        self.ask_about(Op::Status, tx).await?.status()
     }
 
     /// As [`Client::settle`].
@@ -271,7 +277,7 @@ impl AsyncClient {
     /// # Errors
     /// As [`Client::settle`].
     pub async fn settle(&self, tx: WritePointer) -> Result<Status, Error> {
-        self.ask(Call::Name(Op::Settle, &[tx])).await?.status()
+        self.ask_about(Op::Settle, tx).await?.status()
     }
 
     /// As [`Client::snapshot`].
@@ -308,6 +314,11 @@ impl AsyncClient {
     /// As [`Client::pipeline`].
     pub fn pipeline<'p>(&self) -> AsyncPipeline<'p> {
         AsyncPipeline { client: self.clone(), pipeline: self.client.pipeline(), committing: Vec::new() }
+    }
+
+    async fn ask_about(&self, op: Op, tx: WritePointer) -> Result<Done, Error> {
+        let (op, tx) = about(op, tx);
+        self.ask(Call::Name(op, &tx)).await
     }
 
     async fn ask(&self, call: Call<'_>) -> Result<Done, Error> {

@@ -9,7 +9,7 @@ use seriatim_wire::Op;
 
 use crate::blocking::chained::Chained;
 use crate::blocking::tx::Tx;
-use crate::connection::call::Call;
+use crate::connection::call::{Call, Done};
 use crate::error::Error;
 use crate::tasks::async_caller::AsyncCaller;
 
@@ -58,6 +58,14 @@ impl AsyncTx {
     /// As [`Tx::set_request_timeout`], for all clones.
     pub fn set_request_timeout(&self, timeout: Duration) {
         self.tx.set_request_timeout(timeout);
+    }
+
+    /// As [`Tx::sees`].
+    ///
+    /// # Errors
+    /// As [`Tx::sees`].
+    pub fn sees(&self, version: WritePointer) -> Result<bool, Error> {
+        self.tx.sees(version)
     }
 
     /// As [`Tx::is_visible`].
@@ -130,13 +138,26 @@ impl AsyncTx {
         Ok(Chained { csn, next: next.map(AsyncTx::new) })
     }
 
+    /// Fails if its reads may have missed cleaned versions: it has outlived the snapshot age, and did not stay open.
+    pub(crate) async fn check_reads(&self) -> Result<(), Error> {
+        let Err(too_old) = self.tx.check_snapshot_age() else { return Ok(()) };
+        if self.tx.stayed_open.get().is_none() {
+            let status = self.caller().ask(Call::Name(Op::Status, &[self.id()])).await.and_then(Done::status);
+            let _ =
+                self.tx.stayed_open.set(matches!(status, Ok(Status::Open | Status::Refused | Status::Committed(_))));
+        }
+        if self.tx.stayed_open.get() == Some(&true) { Ok(()) } else { Err(too_old) }
+    }
+
     /// As [`Tx::abort`].
     ///
     /// # Errors
     /// As [`Tx::abort`].
     pub async fn abort(&self) -> Result<Status, Error> {
         self.tx.check_process()?;
-        let status = self.caller().ask(Call::Name(Op::Abort, &[self.id()])).await?.status()?;
+        let op = self.tx.start_abort();
+        let _ = self.check_reads().await; // For `run`: afterwards the server could not tell.
+        let status = self.caller().ask(Call::Name(op, &[self.id()])).await?.status()?;
         self.tx.learn_status(status);
         Ok(status)
     }
@@ -147,6 +168,8 @@ impl AsyncTx {
     /// As [`Tx::invalidate`].
     pub async fn invalidate(&self) -> Result<bool, Error> {
         self.tx.check_process()?;
+        self.tx.leave();
+        let _ = self.check_reads().await; // As in `abort`.
         let ended = self.caller().ask(Call::Name(Op::Invalidate, &[self.id()])).await?.ended()?;
         self.tx.set_ended();
         Ok(ended)
@@ -154,7 +177,6 @@ impl AsyncTx {
 
     /// As [`Tx::leave_open`], for all clones.
     pub fn leave_open(self) -> WritePointer {
-        self.tx.set_ended();
-        self.tx.write_pointer()
+        self.tx.hand_over()
     }
 }

@@ -102,15 +102,26 @@ impl Adapter {
                 let pointer = self.transactions.with(name, |tx| tx.checkpoint(tasks))??;
                 return Ok(json!({"pointer": pointer.to_string()}));
             }
-            "commit" => return self.transactions.take(name)?.commit(step, tasks),
-            "record" => self.transactions.take(name)?.record(step)?,
-            "abort" => self.transactions.take(name)?.abort(tasks)?,
-            "invalidate" => self.transactions.take(name)?.invalidate(tasks)?,
-            "end" => self.transactions.take(name)?.end()?,
+            "pointer" => {
+                return Ok(json!({"pointer": self.transactions.with(name, |tx| tx.write_pointer())??.to_string()}));
+            }
+            "invalid" => {
+                return Ok(json!({"invalid": self.transactions.with(name, |tx| tx.is_invalid(step.pointer.0))??}));
+            }
+            "commit" => return self.last(step, |tx| tx.commit(step, tasks)),
+            "record" => self.last(step, |tx| tx.record(step))?,
+            "abort" => self.last(step, |tx| tx.abort(tasks))?,
+            "invalidate" => self.last(step, |tx| tx.invalidate(tasks))?,
+            "end" => self.last(step, Transaction::end)?,
             "run" => self.run(step)?,
             _ => return call(&self.client(step)?, step, tasks),
         }
         Ok(json!({}))
+    }
+
+    /// The last step in a transaction's scope. It drops the transaction, unless the driver keeps it.
+    fn last<R>(&self, step: &Step, work: impl FnOnce(&mut Transaction) -> Result<R, Failed>) -> Result<R, Failed> {
+        if step.keep { self.transactions.with(&step.tx, work)? } else { work(&mut self.transactions.take(&step.tx)?) }
     }
 
     /// The step's client, with the step's deadline.
@@ -133,14 +144,16 @@ impl Adapter {
                 (None, Some(label)) => tasks.run(client.begin_as(options, label)),
                 (None, None) => tasks.run(client.begin(options)),
             }??;
-            (tx.write_pointer(), Form::Async(tx))
+            tx.write_pointer(); // The driver may write.
+            (tx.id(), Form::Async(tx))
         } else {
             let tx = match (queue, label) {
                 (Some(id), _) => client.blocking.begin_queued(options, label, id),
                 (None, Some(label)) => client.blocking.begin_as(options, label),
                 (None, None) => client.blocking.begin(options),
             }?;
-            (tx.write_pointer(), Form::Blocking(tx))
+            tx.write_pointer(); // The driver may write.
+            (tx.id(), Form::Blocking(tx))
         };
         self.transactions.put(&step.tx, form.into());
         Ok(json!({"pointer": pointer.to_string()}))
@@ -161,9 +174,8 @@ impl Adapter {
         }
         let Connected { blocking, settle_for, .. } = self.client(step)?;
         let (client, keys) = (Arc::new(blocking), Arc::default());
-        let mut context =
-            TransactionContext::new(client.clone(), participants(&step.participants, &keys, &self.driver))
-                .with_settle_for(settle_for);
+        let mut context = TransactionContext::new(client.clone(), participants(step, &keys, &self.driver))
+            .with_settle_for(settle_for);
         let view = match &step.queue {
             Some(key) => context.start_queued(start_options(step), ChangeId::of(&key.0))?,
             None => context.start(start_options(step))?,
@@ -177,7 +189,7 @@ impl Adapter {
         let Connected { blocking, settle_for, .. } = self.client(step)?;
         let (client, keys) = (Arc::new(blocking), Arc::default());
         let retries = Retries::default().on_retryable();
-        let mut executor = TransactionExecutor::new(client, participants(&step.participants, &keys, &self.driver))
+        let mut executor = TransactionExecutor::new(client, participants(step, &keys, &self.driver))
             .with_settle_for(settle_for)
             .with_options(start_options(step))
             .with_retries(Retries { retries_max: step.retries.unwrap_or(retries.retries_max), ..retries });

@@ -98,6 +98,7 @@ fn of_error(error: &Error) -> Value {
         | Error::TimedOut { .. }
         | Error::QueueFull { .. } => kind("unavailable"),
         Error::Commit(_) | Error::KeysTooLarge { .. } | Error::OtherWrites { .. } => kind("commit-refused"),
+        Error::SnapshotTooOld { .. } => kind("snapshot-too-old"),
         Error::Begin(_) => kind("begin-refused"),
         Error::Store(_) => kind("store-refused"),
         Error::Unknown { tx, .. } => unknown(*tx),

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::json;
 use seriatim_client::{BoxError, KeyedChanges, Participant, Rollback};
-use seriatim_core::{CommitNumber, TransactionView, WritePointer};
+use seriatim_core::{CommitNumber, StoreName, TransactionView, WritePointer};
 
 use crate::driver::Driver;
 use crate::step::{Key, Step};
@@ -40,20 +40,29 @@ impl Keys {
 struct Reporter {
     keys: Arc<Keys>,
     rollback: Rollback,
+    store: Option<StoreName>,
 }
 
 /// A store whose work the driver does.
 struct Store {
     name: String,
+    store: Option<StoreName>,
     driver: Arc<Driver>,
     tx: Mutex<WritePointer>,
 }
 
-pub fn participants(names: &[String], keys: &Arc<Keys>, driver: &Arc<Driver>) -> Vec<Arc<dyn Participant>> {
+pub fn participants(step: &Step, keys: &Arc<Keys>, driver: &Arc<Driver>) -> Vec<Arc<dyn Participant>> {
+    let (names, store) = (&step.participants, StoreName::new(&step.store).ok());
     let rollback = if names.is_empty() { Rollback::Dirty } else { Rollback::Clean };
-    let mut all: Vec<Arc<dyn Participant>> = vec![Arc::new(Reporter { keys: Arc::clone(keys), rollback })];
+    let mut all: Vec<Arc<dyn Participant>> =
+        vec![Arc::new(Reporter { keys: Arc::clone(keys), rollback, store: store.clone() })];
     for name in names {
-        all.push(Arc::new(Store { name: name.clone(), driver: Arc::clone(driver), tx: Mutex::default() }));
+        all.push(Arc::new(Store {
+            name: name.clone(),
+            store: store.clone(),
+            driver: Arc::clone(driver),
+            tx: Mutex::default(),
+        }));
     }
     all
 }
@@ -61,6 +70,10 @@ pub fn participants(names: &[String], keys: &Arc<Keys>, driver: &Arc<Driver>) ->
 impl Participant for Reporter {
     fn name(&self) -> Cow<'_, str> {
         "keys".into()
+    }
+
+    fn store_name(&self) -> Option<StoreName> {
+        self.store.clone()
     }
 
     fn start(&self, _: &TransactionView) -> Result<(), BoxError> {
@@ -96,6 +109,10 @@ impl Store {
 impl Participant for Store {
     fn name(&self) -> Cow<'_, str> {
         Cow::from(&self.name)
+    }
+
+    fn store_name(&self) -> Option<StoreName> {
+        self.store.clone()
     }
 
     fn start(&self, view: &TransactionView) -> Result<(), BoxError> {

@@ -18,6 +18,7 @@ pub struct Step {
     pub chain: Option<String>,
     pub timeout_ms: Option<u64>,
     pub stoppable: bool,
+    pub keep: bool,
     pub step: u64,
 
     pub addresses: Vec<String>,

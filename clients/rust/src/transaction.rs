@@ -39,14 +39,30 @@ impl From<Form> for Transaction {
 impl Transaction {
     pub fn is_visible(&self, version: WritePointer) -> Result<bool, Failed> {
         Ok(match &self.form {
-            Form::Blocking(tx) | Form::Chained(tx, _) => tx.is_visible(version),
-            Form::Async(tx) => tx.is_visible(version),
+            Form::Blocking(tx) | Form::Chained(tx, _) => tx.sees(version)?,
+            Form::Async(tx) => tx.sees(version)?,
             Form::Context(context, _) => {
                 context.current().ok_or_else(|| Failed::other("it has ended"))?.is_visible(version)
             }
             Form::Attempt(view) => view.is_visible(version),
             Form::Snapshot(snapshot) => snapshot.is_visible(version)?,
         })
+    }
+
+    pub fn is_invalid(&self, version: WritePointer) -> Result<bool, Failed> {
+        let Form::Snapshot(snapshot) = &self.form else { return Err(unsupported()) };
+        Ok(snapshot.is_invalid(version)?)
+    }
+
+    pub fn write_pointer(&self) -> Result<WritePointer, Failed> {
+        match &self.form {
+            Form::Blocking(tx) | Form::Chained(tx, _) => Ok(tx.write_pointer()),
+            Form::Async(tx) => Ok(tx.write_pointer()),
+            Form::Context(context, _) => {
+                Ok(context.current().ok_or_else(|| Failed::other("it has ended"))?.write_pointer())
+            }
+            Form::Attempt(_) | Form::Snapshot(_) => Err(unsupported()),
+        }
     }
 
     pub fn checkpoint(&mut self, tasks: Tasks<'_>) -> Result<WritePointer, Failed> {
@@ -58,7 +74,7 @@ impl Transaction {
         }
     }
 
-    pub fn commit(mut self, step: &Step, tasks: Tasks<'_>) -> Result<Value, Failed> {
+    pub fn commit(&mut self, step: &Step, tasks: Tasks<'_>) -> Result<Value, Failed> {
         let keyed = self.keyed_changes();
         let changes = keyed.to_change_set();
         match (&self.form, step.timeout()) {
@@ -81,7 +97,7 @@ impl Transaction {
         Ok(json!({"csn": committed.map_err(|error| with_key(error, &keyed))?.to_string()}))
     }
 
-    pub fn record(self, step: &Step) -> Result<(), Failed> {
+    pub fn record(&self, step: &Step) -> Result<(), Failed> {
         let (Form::Blocking(tx) | Form::Chained(tx, _)) = &self.form else { return Err(unsupported()) };
         let (keyed, mut writes) = (self.keyed_changes(), Writes::new());
         *writes.changes_mut() = keyed.to_change_set()?;
@@ -91,30 +107,30 @@ impl Transaction {
         tx.commit_with(&writes).map(drop).map_err(|error| with_key(error, &keyed))
     }
 
-    pub fn abort(self, tasks: Tasks<'_>) -> Result<(), Failed> {
-        match self.form {
+    pub fn abort(&mut self, tasks: Tasks<'_>) -> Result<(), Failed> {
+        match &mut self.form {
             Form::Blocking(tx) | Form::Chained(tx, _) => _ = tx.abort()?,
             Form::Async(tx) => _ = tasks.run(tx.abort())??,
-            Form::Context(mut context, _) => _ = context.abort()?,
+            Form::Context(context, _) => _ = context.abort()?,
             Form::Attempt(_) | Form::Snapshot(_) => return Err(unsupported()),
         }
         Ok(())
     }
 
-    pub fn invalidate(self, tasks: Tasks<'_>) -> Result<(), Failed> {
-        match self.form {
+    pub fn invalidate(&mut self, tasks: Tasks<'_>) -> Result<(), Failed> {
+        match &mut self.form {
             Form::Blocking(tx) | Form::Chained(tx, _) => _ = tx.invalidate()?,
             Form::Async(tx) => _ = tasks.run(tx.invalidate())??,
             // Dropping a context invalidates its transaction, without a rollback.
-            Form::Context(context, _) => drop(context),
+            Form::Context(context, client) => **context = TransactionContext::new(client.clone(), []),
             Form::Attempt(_) | Form::Snapshot(_) => return Err(unsupported()),
         }
         Ok(())
     }
 
     /// A drop never calls participants, so a program ends the scope of a context with `abort`.
-    pub fn end(self) -> Result<(), Failed> {
-        if let Form::Context(mut context, _) = self.form {
+    pub fn end(&mut self) -> Result<(), Failed> {
+        if let Form::Context(context, _) = &mut self.form {
             context.abort()?;
         }
         Ok(())

@@ -4,6 +4,7 @@ mod bank;
 mod batches;
 mod commits;
 mod doubts;
+mod ends;
 mod harness;
 mod proxy;
 mod remote;

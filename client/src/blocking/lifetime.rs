@@ -1,0 +1,89 @@
+//! The stages in which a transaction may write and read. "How a transaction ends" in `PROTOCOL.md` has the rules.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::{Duration, Instant};
+
+use seriatim_core::{BeginOptions, Kind, LONG_TIMEOUT_MS_DEFAULT, SHORT_TIMEOUT_MS_DEFAULT, WritePointer};
+use seriatim_wire::Op;
+
+/// No pointer that a sequencer issues has this bit.
+const WITHHELD: u64 = 1 << 63;
+
+/// What stands for the write pointer of an ended transaction: a version that no snapshot sees.
+pub(crate) fn withheld(tx: WritePointer) -> WritePointer {
+    WritePointer(tx.0 | WITHHELD)
+}
+
+/// The request about a transaction that a program names by its ID, or by its withheld pointer. A program that has
+/// removed the writes under a withheld pointer has removed none, so its abort only settles.
+pub(crate) fn about(op: Op, tx: WritePointer) -> (Op, [WritePointer; 1]) {
+    let op = if op == Op::Abort && tx.0 & WITHHELD != 0 { Op::Settle } else { op };
+    (op, [WritePointer(tx.0 & !WITHHELD)])
+}
+
+/// The deadline of a transaction whose begin was sent after `asked`, so the client stops no later than the sequencer.
+pub(crate) fn deadline(options: &BeginOptions, asked: Instant) -> Option<Instant> {
+    let timeout_ms = match (options.kind, options.timeout_ms) {
+        (Kind::Long, Some(0)) => return None,
+        (Kind::Short, None) => SHORT_TIMEOUT_MS_DEFAULT,
+        (Kind::Long, None) => LONG_TIMEOUT_MS_DEFAULT,
+        (_, Some(timeout_ms)) => timeout_ms,
+    };
+    // A deadline that overflows the clock never arrives.
+    asked.checked_add(Duration::from_millis(timeout_ms))
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Stage {
+    Open,
+    /// Its commit was sent, and may have succeeded.
+    Committing,
+    /// It cannot commit. The caller needs the pointer to remove the writes.
+    Refused,
+    /// Its pointer is for a batch, or for a caller who ends it by its ID.
+    HandedOver,
+    /// A caller wanted its pointer after the deadline, so a commit would lack that write.
+    Lapsed,
+    /// An abort or an invalidation was sent.
+    Left,
+}
+
+#[derive(Debug)]
+pub(crate) struct Lifetime {
+    pub asked: Instant,
+    deadline: Option<Instant>,
+    /// Relaxed: it guards no other memory.
+    stage: AtomicU8,
+}
+
+impl Lifetime {
+    pub fn new(options: &BeginOptions, asked: Instant) -> Lifetime {
+        Lifetime { asked, deadline: deadline(options, asked), stage: AtomicU8::new(Stage::Open as u8) }
+    }
+
+    pub fn is(&self, stages: &[Stage]) -> bool {
+        among(self.stage.load(Ordering::Relaxed), stages)
+    }
+
+    /// Enters the stage `to` if it is in one of the stages `from`.
+    pub fn go(&self, from: &[Stage], to: Stage) {
+        let next = |stage| among(stage, from).then_some(to as u8);
+        let _ = self.stage.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+    }
+
+    pub fn is_expired(&self) -> bool {
+        self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
+    }
+
+    /// Whether a caller may have the write pointer.
+    pub fn hands_out_pointer(&self) -> bool {
+        if self.is_expired() {
+            self.go(&[Stage::Open], Stage::Lapsed);
+        }
+        self.is(&[Stage::Open, Stage::Refused, Stage::HandedOver])
+    }
+}
+
+fn among(stage: u8, stages: &[Stage]) -> bool {
+    stages.iter().any(|each| *each as u8 == stage)
+}
