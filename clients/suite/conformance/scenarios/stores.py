@@ -74,7 +74,7 @@ async def participants_that_fail(stage: Stage) -> None:
     tx = await client.writing("k", participants=stores.names)
     await fails(tx.commit(), "failed", outcome="not-committed")
     equal(stores.calls, ["flush a", *_rollbacks(stage)], "calls after a failed flush")
-    await server.reaches(tx.pointer, "aborted")
+    await server.reaches(tx.pointer, "invalid")
 
     stores = Stores(client, "a", "b", failing=["committed a"])
     tx = await client.writing("k", participants=stores.names)
