@@ -1,6 +1,12 @@
 //! A counter that never goes below zero, in shares that concurrent transactions take from independently.
 
+use std::ops::Bound;
+
+use seriatim_core::ChangeId;
+
 use crate::error::Error;
+use crate::identity::Mismatch;
+use crate::read::Scan;
 use crate::row::Table;
 use crate::tx::Tx;
 use crate::view::View;
@@ -29,9 +35,14 @@ pub struct Stock {
     shares: u8,
 }
 
+/// A key for each stock and each number of shares that it was filled with. They are counters, so that fills do not conflict.
+fn shares_table() -> Table {
+    Table::new("seriatim.shares").with_adds()
+}
+
 impl Stock {
     /// The stock of this name in a table [with adds](Table::with_adds). Its shares are the keys `key` plus one byte. Choose a few
-    /// times as many as there are concurrent takers. The number may grow later, but must never shrink.
+    /// times as many as there are concurrent takers. The number may grow later; a smaller one is then refused.
     ///
     /// # Panics
     /// If `shares` is 0.
@@ -47,6 +58,7 @@ impl Stock {
     pub fn add(&self, tx: &mut Tx<'_>, amount: u32) -> Result<(), Error> {
         let (each, rest) = (amount / u32::from(self.shares), amount % u32::from(self.shares));
         let parts = (0..).map(|place| each + u32::from(place < rest)).take_while(|part| *part > 0);
+        tx.add(&shares_table(), &self.shares_key(self.shares), 0)?;
         self.keys().zip(parts).try_for_each(|(key, part)| tx.add(&self.table, &key, part.into()))
     }
 
@@ -58,7 +70,9 @@ impl Stock {
         let (mut missing, mut parts) = (i64::from(amount), Vec::new());
         let mut keys = self.keys();
         while missing > 0 {
-            let Some(key) = keys.next() else { return Ok(false) };
+            let Some(key) = keys.next() else {
+                return self.check_shares(tx.scan(&shares_table(), self.more_shares())?).map(|()| false);
+            };
             let part = tx.counter(&self.table, &key)?.clamp(0, missing);
             missing -= part;
             parts.extend((part > 0).then_some((key, part)));
@@ -72,6 +86,7 @@ impl Stock {
     /// # Errors
     /// As for [`Tx::counter`].
     pub fn count(&self, tx: &Tx<'_>) -> Result<i64, Error> {
+        self.check_shares(tx.scan(&shares_table(), self.more_shares())?)?;
         self.keys().map(|key| tx.counter(&self.table, &key)).sum()
     }
 
@@ -80,7 +95,22 @@ impl Stock {
     /// # Errors
     /// As for [`View::counter`].
     pub fn count_in(&self, view: &View) -> Result<i64, Error> {
+        self.check_shares(view.scan(&shares_table(), self.more_shares())?)?;
         self.keys().map(|key| view.counter(&self.table, &key)).sum()
+    }
+
+    fn shares_key(&self, shares: u8) -> Vec<u8> {
+        let name = ChangeId::of(&[self.table.prefix(), &self.key].concat());
+        [&name.0.to_be_bytes()[..], &[shares]].concat()
+    }
+
+    fn more_shares(&self) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
+        (Bound::Excluded(self.shares_key(self.shares)), Bound::Included(self.shares_key(u8::MAX)))
+    }
+
+    fn check_shares(&self, more: Scan<'_>) -> Result<(), Error> {
+        let Some(stored) = more.last().transpose()?.and_then(|mut entry| entry.key.pop()) else { return Ok(()) };
+        Mismatch::Shares { key: self.key.clone(), stored, used: self.shares }.refuse()
     }
 
     /// The keys of all shares, from a random one on.

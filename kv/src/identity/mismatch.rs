@@ -178,6 +178,16 @@ pub enum Mismatch {
         /// The table as the program uses it.
         used: Table,
     },
+    /// A [`Stock`](crate::Stock) is used with fewer shares than it was filled with.
+    #[error("stock {} has up to {stored} shares, but is used with {used}: use at least {stored}", quote(key))]
+    Shares {
+        /// The stock's key.
+        key: Vec<u8>,
+        /// The greatest number of shares that it was filled with.
+        stored: u8,
+        /// The number in use.
+        used: u8,
+    },
 }
 
 impl Mismatch {

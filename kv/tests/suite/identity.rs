@@ -18,7 +18,7 @@ use crate::support::{hooked, once, wait_until};
 crate::on_every_store!(
     another_sequencer_is_refused,
     table_of_another_kind_is_refused,
-    store_that_goes_back_under_a_running_client_is_refused,
+    store_replaced_under_a_client_is_refused,
     clients_that_start_at_once_create_one_database,
 );
 
@@ -214,7 +214,7 @@ fn database_in_memory_unregisters_with_its_store() {
 }
 
 #[test]
-fn database_that_never_cleans_keeps_its_invalid_transactions() {
+fn uncleaned_database_keeps_its_invalid_transactions() {
     let (sequencer, store) = (Embedded::in_memory(&without_delays()).unwrap(), Own::default());
     let (bank, shop) = (Db::new(store.clone(), sequencer.clone()), Db::new(Own::default(), sequencer.clone()));
     set(&bank, 1).unwrap();
@@ -255,7 +255,7 @@ fn copy_that_lacks_a_commit_is_refused_without_any_cleaning() {
 }
 
 /// The stores of this process cannot change under it, so for them this uses a store of one's own.
-fn store_that_goes_back_under_a_running_client_is_refused(store: impl Store) {
+fn store_replaced_under_a_client_is_refused(store: impl Store) {
     fn check(store: Arc<impl Store>) {
         let db = Db::new(store.clone(), embedded());
         set(&db, 1).unwrap();
@@ -384,6 +384,21 @@ fn altered_table_is_refused_under_its_old_kind() {
     assert_eq!(running.snapshot().unwrap().counter(&views, b"home").unwrap(), 5);
 }
 
+#[test]
+fn stock_with_fewer_shares_is_refused() {
+    let (db, table) = (Db::new(Own::default(), embedded()), Table::new("stock").with_adds());
+    let [few, many, more] = [2, 8, 9].map(|shares| seriatim_kv::Stock::new(&table, b"bolts", shares));
+    db.run(|tx| few.add(tx, 2).and_then(|()| many.add(tx, 8))).unwrap();
+    let view = db.snapshot().unwrap();
+    for result in [few.count_in(&view), db.run(|tx| few.count(tx)), db.run(|tx| few.take(tx, 9).map(i64::from))] {
+        assert!(
+            matches!(result.as_ref().map_err(Error::mismatch), Err(Some(Mismatch::Shares { stored: 8, .. }))),
+            "{result:?}"
+        );
+    }
+    assert_eq!([many, more].map(|stock| stock.count_in(&view).unwrap()), [10, 10]);
+}
+
 fn release(sequencer: &Embedded, tx: WritePointer) {
     sequencer.batch(BatchRequest::Manage { tx, act: BatchAction::Retry }).unwrap();
 }
@@ -426,7 +441,7 @@ fn batch_is_applied_only_to_its_own_stores() {
 
 /// The cleaner of the first release removes adds from the wrong shard, and then reports success under its name.
 #[test]
-fn report_of_an_earlier_cleaner_does_not_make_the_sequencer_forget() {
+fn report_of_an_earlier_cleaner_prunes_nothing() {
     let (sequencer, store) = (Embedded::in_memory(&without_delays()).unwrap(), Own::default());
     let db = Db::new(store.clone(), sequencer.clone());
     set(&db, 1).unwrap();
@@ -439,7 +454,7 @@ fn report_of_an_earlier_cleaner_does_not_make_the_sequencer_forget() {
 }
 
 #[test]
-fn read_of_an_ended_transaction_fails_once_it_may_be_cleaned() {
+fn read_of_an_ended_transaction_fails_as_too_old() {
     let sequencer = Embedded::in_memory(&without_delays()).unwrap();
     let db = Db::new(Own::default(), sequencer.clone());
     set(&db, 1).unwrap();
