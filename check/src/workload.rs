@@ -25,14 +25,15 @@ use serde::Serialize;
 use seriatim_client::Client;
 use seriatim_core::WritePointer;
 use seriatim_kv::{
-    AnyStore, Db, Durability, Error, FjallStore, Isolation, MemoryStore, RunOptions, StoreError, StoreName, Table,
+    AnyStore, Db, Durability, Error, FjallStore, Isolation, MemoryStore, Mismatch, RunOptions, StoreError, StoreName,
+    Table,
 };
 use seriatim_net::{Embedded, Options};
 
 use crate::harness::args::SeedArgs;
 use crate::harness::coordinator::Wrapper;
 use crate::harness::report::EXAMPLES_MAX;
-use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain};
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, note};
 use seriatim_console::target::ServerArgs;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -310,14 +311,53 @@ impl<C: Default + AddAssign> Totals<C> {
     }
 }
 
+/// The database of a run. If the run has created it, a server forgets it afterwards: no cleaner will come, so it would stop the
+/// pruning of all others.
+struct RunDb {
+    db: Db,
+    registration: Option<(Client, StoreName)>,
+}
+
+impl std::ops::Deref for RunDb {
+    type Target = Db;
+
+    fn deref(&self) -> &Db {
+        &self.db
+    }
+}
+
+impl Drop for RunDb {
+    fn drop(&mut self) {
+        if let Some((client, name)) = &self.registration
+            && let Err(error) = client.remove_store(name)
+        {
+            note!(
+                "the store {:?} stays registered, and stops pruning until it is removed: {}",
+                name.as_str(),
+                chain(&error)
+            );
+        }
+    }
+}
+
 /// Opens the database, in which `tables` must be empty.
 fn open(
     args: &SetupArgs,
     temporary: &Path,
     wrapper: &Wrapper,
     tables: &[&Table],
-) -> Result<Db, Box<dyn std::error::Error>> {
-    let db = open_stores(args, args.dir.as_deref().unwrap_or(temporary), wrapper)?;
+) -> Result<RunDb, Box<dyn std::error::Error>> {
+    let (db, is_empty) = open_stores(args, args.dir.as_deref().unwrap_or(temporary), wrapper)?;
+    let is_new = is_empty && db.identities()?.iter().all(|(_, record)| record.is_none());
+    let (identity, is_own) = match db.verify() {
+        // An earlier run has left it.
+        Err(error) if matches!(error.mismatch(), Some(Mismatch::Unregistered { registration }) if registration.as_str().contains("/store-0")) => {
+            (db.attach()?, true)
+        }
+        identity => (identity?, is_new),
+    };
+    let client = args.addr.as_ref().filter(|_| is_own).map(|address| connect(address, args)).transpose()?;
+    let db = RunDb { db, registration: client.map(|client| (client, identity.registration)) };
     for table in tables {
         if db.snapshot()?.scan(table, ..)?.next().transpose()?.is_some() {
             return Err(format!("the table {:?} is not empty; use an empty store", table.name()).into());
@@ -326,7 +366,17 @@ fn open(
     Ok(db)
 }
 
-fn open_stores(args: &SetupArgs, directory: &Path, wrapper: &Wrapper) -> Result<Db, Box<dyn std::error::Error>> {
+fn connect(address: &str, args: &SetupArgs) -> Result<Client, Box<dyn std::error::Error>> {
+    let server = ServerArgs::new(address, args.token_file.clone(), args.tls_ca.clone());
+    Ok(Client::connect(address, server.options(REQUEST_TIMEOUT)?)?)
+}
+
+/// Also returns whether the stores have no rows.
+fn open_stores(
+    args: &SetupArgs,
+    directory: &Path,
+    wrapper: &Wrapper,
+) -> Result<(Db, bool), Box<dyn std::error::Error>> {
     let name = |number: usize| StoreName::new(&format!("store-{number}")).expect("a short name");
     if !args.url.is_empty() {
         if args.url.iter().collect::<BTreeSet<_>>().len() < args.url.len() {
@@ -352,25 +402,22 @@ fn over<S: Into<AnyStore>>(
     args: &SetupArgs,
     wrapper: &Wrapper,
     log: Option<&Path>,
-) -> Result<Db, Box<dyn std::error::Error>> {
+) -> Result<(Db, bool), Box<dyn std::error::Error>> {
     let stores: Vec<(StoreName, AnyStore)> = stores.into_iter().map(|(name, store)| (name, store.into())).collect();
+    let is_empty = stores.iter().try_fold(true, |all, (_, store)| store.is_empty().map(|one| all && one))?;
     if let Some(address) = &args.addr {
-        let server = ServerArgs::new(address, args.token_file.clone(), args.tls_ca.clone());
-        let client = Client::connect(address.as_str(), server.options(REQUEST_TIMEOUT)?)?;
-        return Ok(Db::sharded(stores, wrapper.around(client)));
+        return Ok((Db::sharded(stores, wrapper.around(connect(address, args)?)), is_empty));
     }
     // A new sequencer knows none of the earlier transactions, so their rows would be invisible.
-    for (_, store) in &stores {
-        if !store.is_empty()? {
-            return Err("the store is not empty; use an empty store".into());
-        }
+    if !is_empty {
+        return Err("the store is not empty; use an empty store".into());
     }
     let options = Options::default();
     let sequencer = match log {
         Some(directory) => Embedded::open(directory.join("log"), &options)?,
         None => Embedded::in_memory(&options)?,
     };
-    Ok(Db::sharded(stores, wrapper.around(sequencer)))
+    Ok((Db::sharded(stores, wrapper.around(sequencer)), true))
 }
 
 impl fmt::Display for Report {
