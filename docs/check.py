@@ -30,7 +30,8 @@ OTHERS = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "wire/PROTOCOL.md",
 MESSAGES = """net/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
     client/src/context/failure.rs client/src/context/executor.rs client/src/config/tls.rs
     core/src/transaction.rs core/src/stores.rs core/src/limits.rs
-    kv/src/error.rs kv/src/store.rs kv/src/store/fjall/error.rs wire/src/members.rs quorum/src/raft/bootstrap.rs quorum/src/raft/persistent_state.rs
+    kv/src/error.rs kv/src/identity/mismatch.rs
+    kv/src/store.rs kv/src/store/fjall/error.rs wire/src/members.rs quorum/src/raft/bootstrap.rs quorum/src/raft/persistent_state.rs
     quorum/src/two_phase.rs kv/src/coordinator.rs wal/src/archive.rs cli/src/time_arg.rs
     tephra/src/snapshot.rs discovery/src/error.rs""".split()
 SETTINGS = "packaging/seriatim.toml"

@@ -15,6 +15,7 @@ mod hostile;
 mod hot;
 mod kills;
 mod manage;
+mod mistakes;
 mod outcomes;
 mod pictures;
 mod process;
