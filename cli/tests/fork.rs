@@ -136,6 +136,24 @@ fn embedded_sequencer_refuses_the_child() {
     assert_eq!(open().status(tx), Status::Committed(csn));
 }
 
+fn child_needs_no_cleaner_of_the_parent(client: &Client) {
+    let mut db = Some(Db::new(MemoryStore::new(), client.clone()));
+    let registration = db.as_ref().unwrap().verify().unwrap().registration;
+    let cleaned_to = || client.pruning().unwrap().stores.iter().find(|store| store.0 == registration).unwrap().1.bound;
+    let clean = |db: &Db| {
+        let now = client.timestamp().unwrap();
+        db.clean_in_background().unwrap();
+        common::until("a pass has ended", || (cleaned_to() > now).then_some(()));
+    };
+    clean(db.as_ref().unwrap());
+    for starts_its_own in [false, true] {
+        fork(&mut || {
+            db.take().filter(|_| starts_its_own).inspect(clean);
+            Vec::new()
+        })();
+    }
+}
+
 #[test]
 fn forked_process_shares_nothing_with_its_parent() {
     let served = Served::start(&[]);
@@ -144,4 +162,5 @@ fn forked_process_shares_nothing_with_its_parent() {
     child_ends_no_inherited_transaction(&client);
     bulk_connection_reconnects_unless_it_has_requests(&client);
     embedded_sequencer_refuses_the_child();
+    child_needs_no_cleaner_of_the_parent(&client);
 }

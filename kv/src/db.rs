@@ -17,6 +17,7 @@ use crate::backend::Backend;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 use crate::box_error::BoxError;
 use crate::clean::{Cleaned, clean};
+use crate::cleaner::Cleaner;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::finish::{Open, finish};
@@ -36,6 +37,7 @@ use crate::view::View;
 pub struct Db {
     backend: Arc<Backend>,
     label: Option<Arc<str>>,
+    cleaner: Arc<Cleaner>,
 }
 
 /// The result of a successful transaction.
@@ -82,7 +84,7 @@ impl Db {
         let coordinator: Arc<dyn Coordinator> = Arc::new(coordinator);
         let store = shards(Arc::clone(&coordinator));
         let (backoff, hot_keys) = (StoreBackoff::default(), HotKeys::default());
-        Db { backend: Arc::new(Backend { store, coordinator, backoff, hot_keys }), label: None }
+        Db { backend: Arc::new(Backend { store, coordinator, backoff, hot_keys }), label: None, cleaner: Arc::default() }
     }
 
     /// Opens an embedded database: a fjall store in `store` and a durable sequencer in `log`, below `directory`.
@@ -118,7 +120,7 @@ impl Db {
     /// in the errors of transactions that lose a conflict to them. It is cut to 64 bytes.
     #[must_use]
     pub fn with_label(&self, label: impl Into<Arc<str>>) -> Db {
-        Db { backend: Arc::clone(&self.backend), label: Some(label.into()) }
+        Db { label: Some(label.into()), ..self.clone() }
     }
 
     /// The table of this name; see [`Table::new`].
@@ -234,6 +236,21 @@ impl Db {
         clean(&self.backend.store, None, &self.tables()?, progress)
     }
 
+    /// Repeats [`Db::clean_pass`] on a thread, until the last clone of this database is dropped. That drop waits for the call
+    /// that the thread is making, so a directory is unlocked afterwards.
+    ///
+    /// The first pass starts at once. A pause is nine times as long as the pass before it, from 10 s to 10 min. A pass that fails is
+    /// logged as a warning, and repeated after 1 s to 1 min. A second call does nothing, except in a forked child, which inherits no
+    /// thread.
+    ///
+    /// # Errors
+    /// If the thread cannot be started.
+    pub fn clean_in_background(&self) -> std::io::Result<()> {
+        // With a cleaner of its own, so that it does not count as a clone.
+        let db = Db { cleaner: Arc::default(), ..self.clone() };
+        self.cleaner.start(move |progress| db.clean_pass(progress))
+    }
+
     /// Applies pending [atomic batches](RunOptions::recorded) of any client to these stores, as many as one lease
     /// returns. Call it periodically; several clients may do so at once. A store that times out is skipped for a while,
     /// so that it does not delay the others.
@@ -252,6 +269,14 @@ impl Db {
     /// [`Error::Mismatch`], or if a store or the sequencer does not answer.
     pub fn verify(&self) -> Result<Identity, Error> {
         self.backend.store.verify(true).cloned()
+    }
+
+    /// As [`Db::verify`], but writes nothing. `None` if the stores have no identity yet.
+    ///
+    /// # Errors
+    /// As for [`Db::verify`].
+    pub fn examine(&self) -> Result<Option<Identity>, Error> {
+        Ok(self.backend.store.examine()?.cloned())
     }
 
     /// The identity record of each store, by the name under which it is listed. Checks and changes nothing.
@@ -296,6 +321,10 @@ impl Db {
     pub fn alter_table(&self, table: &Table) -> Result<(), Error> {
         self.verify()?;
         self.backend.store.alter_kind(table)
+    }
+
+    pub(crate) fn shards(&self) -> &Shards {
+        &self.backend.store
     }
 
     fn commit<T>(&self, open: Open<'_>, value: T, touched: Touched, options: &RunOptions) -> Result<Done<T>, Error> {

@@ -42,14 +42,18 @@
 //!   between, the transaction becomes invalid, and its versions stay in the store, excluded from snapshots.
 //! - Calls block. From async code use `spawn_blocking`: everything here is `Send + Sync + 'static`.
 //!
-//! - Obsolete versions stay until [`Db::clean`] removes them. Call it periodically, like a compaction. It reads the
-//!   whole store once.
+//! - Obsolete versions stay until they are cleaned, by [`Db::clean_in_background`] or by `seriatim tables clean`. Each pass
+//!   reads the whole store once.
 #![forbid(unsafe_code)]
 
 mod attempt;
 mod backend;
+#[doc(hidden)]
+pub mod backup;
 mod box_error;
 mod clean;
+#[doc(hidden)]
+pub mod cleaner;
 mod coordinator;
 mod counter;
 mod db;

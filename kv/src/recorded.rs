@@ -124,6 +124,18 @@ fn address_row(identity: &Identity) -> Vec<u8> {
     [ADDRESS, &identity.database.to_be_bytes()].concat()
 }
 
+/// Makes a part for the database `from` one for the database `to`.
+pub(crate) fn readdress(part: &mut BatchPart, from: u64, to: u64) {
+    let [from, to] = [from, to].map(|database| {
+        let mut write = Vec::new();
+        put_write(&mut write, &[ADDRESS, &database.to_be_bytes()].concat(), None);
+        write
+    });
+    if part.writes.starts_with(&from) {
+        part.writes[..to.len()].copy_from_slice(&to);
+    }
+}
+
 fn parts_of(by_store: &BTreeMap<&StoreName, Vec<Write<'_>>>, identity: &Identity) -> Vec<BatchPart> {
     let part = |(store, rows): (&&StoreName, &Vec<Write<'_>>)| {
         let mut writes = Vec::new();

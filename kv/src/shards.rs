@@ -82,7 +82,8 @@ impl Shards {
         &self.all[self.place(row)]
     }
 
-    fn place(&self, row: &[u8]) -> usize {
+    /// The position of the store that a row is in.
+    pub fn place(&self, row: &[u8]) -> usize {
         match self.all.len() {
             1 => 0,
             count => (placement(row) % count as u64) as usize,

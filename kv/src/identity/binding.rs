@@ -157,6 +157,15 @@ impl Shards {
         Ok(self.binding.identity().expect("the check has found the database"))
     }
 
+    /// Runs the full check, and writes nothing. Every store must answer.
+    pub fn examine(&self) -> Result<Option<&Identity>, Error> {
+        let snapshot = self.sequencer().snapshot().map_err(Error::Transport)?;
+        match self.check(&snapshot)? {
+            Found::Database => self.verify(true).map(Some),
+            Found::Nothing { .. } => Ok(None),
+        }
+    }
+
     /// The full check. A store that does not answer is checked at its next call, unless the others cannot name the database.
     fn check(&self, snapshot: &Snapshot) -> Result<Found, Error> {
         self.binding.verified_in.store(0, Ordering::Relaxed);

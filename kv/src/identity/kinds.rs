@@ -17,7 +17,7 @@ use crate::row::Table;
 use crate::shards::Shards;
 use crate::store::{DynStore, PageLimits};
 
-const TAG: u8 = b't';
+pub(crate) const TAG: u8 = b't';
 const SLOTS: usize = 1024;
 /// The slots in which a table is looked for.
 const PROBES: usize = 8;
@@ -68,7 +68,7 @@ fn word(table: &Table, state: State, second: u64) -> u64 {
         | u64::from(second as u16)
 }
 
-fn row_of(table: &Table) -> Vec<u8> {
+pub(crate) fn row_of(table: &Table) -> Vec<u8> {
     records::row(TAG, table.prefix())
 }
 

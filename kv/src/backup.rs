@@ -1,0 +1,169 @@
+//! The stores' part of `seriatim tables backup` and `restore`: copies the versions that one snapshot sees, and loads them.
+//!
+//! Versions keep their pointers, and tombstones and adds are copied as they are. So times to live run on, and an atomic batch
+//! that is applied after the restore finds its place among them.
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use seriatim_core::event::Event;
+use seriatim_core::{Published, Snapshot, StoreName, WritePointer};
+use seriatim_wire::SequencerId;
+
+use crate::coordinator::registry::Entries;
+use crate::counter::rows::{self, Kind, beside, key_row};
+use crate::db::Db;
+use crate::error::Error;
+use crate::identity::{Identity, kinds, records};
+use crate::read::{Lifetime, Reader};
+use crate::recorded::readdress;
+use crate::row::{self, Table};
+use crate::store::{DynStore, PageLimits, Row, RowVersion, StoreError, Version, Write};
+
+/// Sorts after the rows of all tables, and before the reserved ones.
+const END: [u8; 1] = [0xff];
+const PAGE: PageLimits = PageLimits { rows: 256, versions: 2 };
+/// A store takes one pointer for each request, and syncs it. Concurrent requests share those syncs.
+const LOADERS: usize = 8;
+
+/// Calls `each` with the newest version of every row that `snapshot` sees, and then with the kinds of the tables. The result is
+/// right only if a transaction that began before the snapshot is still open afterwards.
+///
+/// # Errors
+/// If a store or `each` fails.
+pub fn copy<E: From<Error>>(
+    db: &Db,
+    snapshot: &Snapshot,
+    mut each: impl FnMut(&[u8], &Version) -> Result<(), E>,
+) -> Result<(), E> {
+    let reader = Reader {
+        store: db.shards(),
+        snapshot,
+        lifetime: Lifetime { taken: Instant::now(), age_max: Duration::MAX, holder: None },
+    };
+    let mut next = Some(Vec::new());
+    while let Some(start) = next {
+        let page = reader.store.scan(&start, &END, snapshot.read_pointer, PageLimits { rows: 1, versions: 1 });
+        let page = page.map_err(Error::from)?;
+        let Some(Row { row: first, .. }) = page.rows.first() else {
+            next = page.next;
+            continue;
+        };
+        let Ok((table, _)) = row::split(key_row(first).as_ref().unwrap_or(first)) else {
+            // No table can read it.
+            next = Some([&first[..], &[0]].concat());
+            continue;
+        };
+        let (start, end) = Table::new(&table).rows(&..)?;
+        // In the order of a counter's read: an add that a fold removes meanwhile is part of the plain version.
+        copy_range(reader, beside(&start), &beside(&end), &mut each)?;
+        copy_range(reader, start, &end, &mut each)?;
+        next = Some(beside(&end));
+    }
+    db.tables()?.iter().try_for_each(|table| {
+        each(&kinds::row_of(table), &Version { pointer: WritePointer(0), value: Some(table.encode_kind()) })
+    })
+}
+
+fn copy_range<E: From<Error>>(
+    reader: Reader<'_>,
+    start: Vec<u8>,
+    end: &[u8],
+    each: &mut impl FnMut(&[u8], &Version) -> Result<(), E>,
+) -> Result<(), E> {
+    let (snapshot, mut next) = (reader.snapshot, Some(start));
+    while let Some(start) = next {
+        let page = reader.store.scan(&start, end, snapshot.read_pointer, PAGE).map_err(Error::from)?;
+        // A total holds only within one run of the sequencer.
+        let is_total = |row: &[u8]| rows::kind(row) == Kind::Total && key_row(row).is_some();
+        for Row { row, versions } in page.rows.into_iter().filter(|found| !is_total(&found.row)) {
+            let visible = match versions.newest.into_iter().find(|version| snapshot.is_visible(version.pointer)) {
+                None if versions.more => reader.newest_version(&row, snapshot.read_pointer)?,
+                visible => visible,
+            };
+            visible.map(|version| each(&row, &version)).transpose()?;
+        }
+        next = page.next;
+    }
+    Ok(())
+}
+
+/// The identity for a restore into these stores. It is a new one, because the history of the original goes on differently: no
+/// copy of the original stores or sequencer may pass for a part of the restored database.
+pub fn new_identity(db: &Db, sequencer: SequencerId) -> Identity {
+    let shards = db.shards();
+    Identity::new(Some(sequencer), shards.names(), &shards.all()[0].unguarded().location())
+}
+
+/// Prepares a sequencer's state for `restored`, which takes the place of the database `original`.
+pub fn replace_database(state: &mut Published, original: u64, restored: &Identity) {
+    // A copy has no version of a pending batch, not even of the parts that the original stores had.
+    state.reopen_batches(|part| readdress(part, original, restored.database));
+    let prefix = format!("tables/{original:016x}/");
+    let entries = state.stores().iter().chain(state.stores().bookmarks()).map(|(name, _)| name.clone());
+    let own: Vec<_> =
+        entries.filter(|name| name.bookmark_text().unwrap_or(name.as_str()).starts_with(&prefix)).collect();
+    for name in own {
+        state.apply(&Event::StoreRemoved { name }).expect("a removal can follow any event");
+    }
+}
+
+/// The bound of each registered store, and the value of each bookmark.
+///
+/// # Errors
+/// If the sequencer does not answer.
+pub fn registry(db: &Db) -> Result<Vec<(StoreName, WritePointer)>, Error> {
+    let entries = Entries::of(db.shards().sequencer()).map_err(Error::Transport)?;
+    Ok(entries.iter().flat_map(|all| all.names().filter_map(|name| Some((name.clone(), all.get(name)?)))).collect())
+}
+
+/// Makes the stores incomplete parts of `identity`, and then **removes all their rows**.
+///
+/// # Errors
+/// If a store fails.
+pub fn clear(db: &Db, identity: Identity) -> Result<(), Error> {
+    db.shards().detach(Some(identity))?;
+    for store in db.shards().all().iter().map(|shard| shard.unguarded()) {
+        remove_range(store, Vec::new(), &END)?;
+        remove_range(store, records::row(kinds::TAG, &[]), &records::row(kinds::TAG + 1, &[]))?;
+    }
+    Ok(())
+}
+
+fn remove_range(store: &dyn DynStore, start: Vec<u8>, end: &[u8]) -> Result<(), StoreError> {
+    let mut next = Some(start);
+    while let Some(start) = next {
+        let page = store.scan(&start, end, WritePointer::MAX, PAGE)?;
+        let versions = page.rows.iter().flat_map(|it| it.versions.newest.iter().map(|one| (&it.row[..], one.pointer)));
+        store.remove_all(&versions.collect::<Vec<RowVersion<'_>>>())?;
+        next = if page.rows.iter().any(|row| row.versions.more) { Some(start) } else { page.next };
+    }
+    store.flush()
+}
+
+/// Durably writes a part of what [`copy`] gave, between [`clear`] and [`Db::attach`].
+///
+/// # Errors
+/// If a store fails.
+pub fn load(db: &Db, versions: &[(Vec<u8>, Version)]) -> Result<(), Error> {
+    let shards = db.shards();
+    let mut requests: BTreeMap<(WritePointer, usize), Vec<Write<'_>>> = BTreeMap::new();
+    for (row, Version { pointer, value }) in versions {
+        match value.as_deref().filter(|_| records::is_reserved(row)) {
+            Some(kind) => shards.all().iter().try_for_each(|shard| records::overrule(shard.unguarded(), row, kind))?,
+            None => requests.entry((*pointer, shards.place(row))).or_default().push((row, value.as_deref())),
+        }
+    }
+    let put_share = |first: usize| {
+        let mut share = requests.iter().skip(first).step_by(LOADERS);
+        share.try_for_each(|((pointer, place), writes)| shards.all()[*place].unguarded().put_all(*pointer, writes))
+    };
+    thread::scope(|scope| {
+        let loaders: Vec<_> = (0..LOADERS).map(|first| scope.spawn(move || put_share(first))).collect();
+        loaders
+            .into_iter()
+            .try_for_each(|loader| loader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })?;
+    Ok(shards.flush()?)
+}

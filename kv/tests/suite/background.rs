@@ -1,0 +1,60 @@
+//! Cleaning in the background, and copies beside a cleaner.
+
+use std::sync::Arc;
+
+use seriatim_kv::{Db, Error, MemoryStore, StoreError, Table, backup};
+
+use crate::support::{Harness, Op, wait_until};
+
+#[test]
+fn cleaner_outlives_an_error_and_ends_with_the_last_clone() {
+    let (harness, table) = (Harness::new(MemoryStore::new()), Table::new("t"));
+    (1..=3).for_each(|value| harness.set(&table, b"a", &[value]));
+    let mut has_failed = false;
+    harness.store.before(move |op| match op == Op::Remove && !std::mem::replace(&mut has_failed, true) {
+        true => Err(StoreError::Refused { action: "write", source: "injected".into() }),
+        false => Ok(()),
+    });
+    for _ in 0..2 {
+        harness.db.with_label("dropped at once").clean_in_background().unwrap();
+    }
+    wait_until("the old versions are removed", || harness.versions() == 1);
+    assert_eq!(harness.now(&table, b"a"), Some(vec![3]));
+    drop(harness.db);
+    assert_eq!(Arc::strong_count(&harness.store), 1);
+}
+
+#[cfg(all(feature = "fjall", feature = "embedded"))]
+#[test]
+fn directory_is_unlocked_when_a_cleaning_db_is_dropped() {
+    let (directory, table) = (tempfile::tempdir().unwrap(), Table::new("t"));
+    for round in 0..3 {
+        let db = Db::open(&directory).unwrap();
+        db.run(|tx| (0..2_000u32).try_for_each(|key| tx.put(&table, &key.to_be_bytes(), &[round]))).unwrap();
+        db.clean_in_background().unwrap();
+    }
+}
+
+#[test]
+fn copy_beside_a_fold_keeps_every_add() {
+    let (harness, table) = (Harness::new(MemoryStore::new()), Table::new("t").with_adds());
+    harness.set(&table, b"a", &100i64.to_be_bytes());
+    for key in [b"a", b"a", b"b"] {
+        harness.db.run(|tx| tx.add(&table, key, 5)).unwrap();
+    }
+    let snapshot = Arc::clone(harness.db.snapshot().unwrap().snapshot());
+    harness.sequencer.add_reader(&snapshot);
+    harness.db.run(|tx| tx.add(&table, b"a", 1_000)).unwrap();
+    let (mut copied, mut folded) = (Vec::new(), 0);
+    backup::copy(&harness.db, &snapshot, |row, version| {
+        folded += harness.db.clean_pass(&mut |_| std::ops::ControlFlow::Continue(()))?.outdated;
+        copied.push((row.to_vec(), version.clone()));
+        Ok::<(), Error>(())
+    })
+    .unwrap();
+    assert!(folded >= 3);
+    let restored = Db::new(MemoryStore::new(), Arc::clone(&harness.sequencer));
+    backup::load(&restored, &copied).unwrap();
+    restored.attach().unwrap();
+    assert_eq!([b"a", b"b"].map(|key| restored.snapshot().unwrap().counter(&table, key).unwrap()), [110, 5]);
+}
