@@ -1,6 +1,6 @@
 //! `seriatim backup`: online incremental backup of a data directory, and point-in-time restore.
 
-mod restore;
+pub mod restore;
 
 use std::error::Error;
 use std::fmt;

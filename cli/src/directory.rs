@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use seriatim_console::output::OutputArgs;
 use seriatim_core::Published;
-use seriatim_net::{SavedState, StartError};
+use seriatim_net::SavedState;
 use seriatim_server::serve::tephra::RESTORED_MARK;
 use seriatim_wal::{DiskOptions, DiskStorage, FileName, Inspection, OpenError};
 
@@ -42,6 +42,11 @@ pub fn open_directory(directory: &Path) -> Result<Inspection, Box<dyn Error>> {
 
 /// Refuses a directory with content: a restore or an import never overwrites.
 pub fn check_empty(directory: &Path) -> Result<(), Box<dyn Error>> {
+    check_empty_except(directory, |_| false)
+}
+
+/// As [`check_empty`], but the files that `is_ignored` names do not count.
+pub fn check_empty_except(directory: &Path, is_ignored: impl Fn(&str) -> bool) -> Result<(), Box<dyn Error>> {
     let named = |error: io::Error| format!("read {}: {error}", directory.display());
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -51,7 +56,10 @@ pub fn check_empty(directory: &Path) -> Result<(), Box<dyn Error>> {
         // A mount point contains `lost+found`, and a failed restore leaves its mark.
         let name = entry.map_err(named)?.file_name();
         let name = name.to_string_lossy();
-        if name.starts_with("restore-") && name.ends_with(".part") {
+        if is_ignored(&name) {
+            continue;
+        }
+        if is_part(&name) {
             let why =
                 format!("{} contains {name} from an interrupted restore: remove it and try again", directory.display());
             return Err(why.into());
@@ -63,11 +71,21 @@ pub fn check_empty(directory: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
+/// Whether this is the name of a temporary directory of [`write_directory`].
+pub fn is_part(name: &str) -> bool {
+    name.starts_with("restore-") && name.ends_with(".part")
+}
+
+/// The storage for a new log in a directory.
+pub fn storage_in(directory: &Path) -> DiskStorage {
+    DiskStorage::new(directory, DiskOptions::default())
+}
+
 /// Has `write` fill a temporary directory, checks the state that a server would recover from it, and moves the files into
 /// place. The identity file goes last, so that a server refuses an incomplete directory.
 pub fn write_directory<T>(
     to: &Path,
-    write: impl FnOnce(DiskStorage) -> Result<T, StartError>,
+    write: impl FnOnce(&Path) -> Result<T, Box<dyn Error>>,
     is_right: impl FnOnce(&Published) -> bool,
 ) -> Result<T, Box<dyn Error>> {
     let named = |error: io::Error| format!("write {}: {error}", to.display());
@@ -75,7 +93,7 @@ pub fn write_directory<T>(
     let part = tempfile::Builder::new().prefix("restore-").suffix(".part").tempdir_in(to).map_err(named)?;
     // No other host knows this directory.
     File::create(part.path().join(seriatim_wal::NETWORK_MARKER)).map_err(named)?;
-    let written = write(DiskStorage::new(part.path(), DiskOptions::default()))?;
+    let written = write(part.path())?;
     let replayed = SavedState::replay(&Inspection::open(part.path())?.recover()?, |_| {})?.published;
     if !is_right(&replayed) {
         return Err("the new directory failed verification: report this as a bug".into());

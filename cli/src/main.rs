@@ -27,6 +27,7 @@ mod name_service;
 mod replay;
 mod status;
 mod store;
+mod tables;
 mod tephra;
 mod time_arg;
 mod token;
@@ -101,6 +102,12 @@ enum Command {
     /// Register stores (the clients' databases) and track their cleanup
     #[command(subcommand, after_help = "Examples:\n  seriatim store ls\n  seriatim store remove old-cache --dry-run")]
     Store(store::StoreCommand),
+    /// Clean, back up, restore and check the tables that seriatim-kv keeps in stores
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  seriatim tables status --stores bank.toml\n  seriatim tables clean --stores bank.toml\n  seriatim tables backup --stores bank.toml --to /backup/monday"
+    )]
+    Tables(tables::TablesCommand),
     /// Inspect, retry and discard pending atomic batches
     #[command(
         subcommand,
@@ -178,7 +185,7 @@ fn main() -> ExitCode {
 }
 
 fn run(Arguments { command }: Arguments) -> Outcome {
-    if matches!(command, Command::Replay(_)) {
+    if matches!(command, Command::Replay(_) | Command::Tables(tables::TablesCommand::Clean(_))) {
         entry::log_in_background()?;
     }
     // A server logs its activity; other commands log only problems.
@@ -197,6 +204,7 @@ fn run(Arguments { command }: Arguments) -> Outcome {
         Command::Ts(command) => ts::run(&command),
         Command::Invalid(command) => invalid::run(&command),
         Command::Store(command) => store::run(&command),
+        Command::Tables(command) => tables::run(&command),
         Command::Batch(command) => batch::run(&command),
         Command::Replay(args) => replay::run(&args),
         Command::Cluster(command) => cluster::run(&command),

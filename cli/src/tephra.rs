@@ -13,7 +13,7 @@ use seriatim_net::{Clock, START_AHEAD_MS_MAX, SavedState, SystemClock};
 use seriatim_server::serve::tephra::check_not_restored;
 use seriatim_tephra::SnapshotFile;
 
-use crate::directory::{check_empty, open_directory, write_directory};
+use crate::directory::{check_empty, open_directory, storage_in, write_directory};
 use crate::format::{SequencerIdKeys, utc};
 use seriatim_console::output::{Outcome, OutputArgs, escape, print_note};
 use seriatim_console::target::TargetArgs;
@@ -100,7 +100,7 @@ fn import(args: &ImportArgs) -> Outcome {
     let state = file.to_published();
     let id = write_directory(
         &args.data,
-        |storage| SavedState::create(storage, &state, now_ms),
+        |part| Ok(SavedState::create(storage_in(part), &state, now_ms)?),
         |replayed| {
             replayed.invalid().pointers == state.invalid().pointers && replayed.first_free() > file.write_pointer
         },

@@ -20,6 +20,7 @@ mod outcomes;
 mod pictures;
 mod process;
 mod records;
+mod tables;
 mod tephra;
 mod tidy;
 mod wal;

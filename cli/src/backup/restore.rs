@@ -17,7 +17,7 @@ use seriatim_server::serve::tephra::RESTORED_MARK;
 use seriatim_wal::{FileName, Inspection, LogRange, Lsn, OpenError};
 
 use super::{Part, open_archive, utc};
-use crate::directory::{check_empty, write_directory};
+use crate::directory::{check_empty, storage_in, write_directory};
 use crate::format::SequencerIdKeys;
 use crate::time_arg::{TimeArg, TimeArgError};
 use seriatim_console::output::{Outcome, OutputArgs, chain, escape, parse_id};
@@ -104,7 +104,6 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     let mut state = state_at(&mut inspection, &stretches, until, &mut notes)?;
     // The original server's clock may have been ahead of this one. So the highest pointer comes from the end of the
     // archive, whatever the restore point.
-    let reach = |state: &SavedState| state.published.first_free().max(state.published.window_end());
     let known = match until {
         Until::End => reach(&state),
         _ => {
@@ -124,7 +123,7 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     } else {
         mark_restored(&args.to).map_err(|error| format!("write {}: {error}", args.to.display()))?;
         let is_right = |replayed: &Published| replayed.csn() == state.published.csn() && replayed.open_len() == 0;
-        Some(write_directory(&args.to, |storage| state.restore(storage, known, now_ms), is_right)?)
+        Some(write_directory(&args.to, |part| Ok(state.restore(storage_in(part), known, now_ms)?), is_right)?)
     };
     let published = &state.published;
     let report = Report {
@@ -141,8 +140,13 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     Ok(ExitCode::SUCCESS)
 }
 
+/// The lowest pointer that was not issued in this state.
+pub fn reach(state: &SavedState) -> WritePointer {
+    state.published.first_free().max(state.published.window_end())
+}
+
 /// Comes before the log, whose directory sync covers it.
-fn mark_restored(directory: &Path) -> io::Result<()> {
+pub fn mark_restored(directory: &Path) -> io::Result<()> {
     seriatim_wal::create_directory(directory)?;
     seriatim_wal::create_private_file(&directory.join(RESTORED_MARK))?.write_all(
         b"This directory was restored from a backup. `seriatim serve --tephra` refuses it while this file exists.\n",

@@ -1,0 +1,49 @@
+//! `seriatim tables`: the data that `seriatim-kv` keeps in stores.
+
+mod attach;
+mod backup;
+mod clean;
+mod files;
+mod progress;
+mod restore;
+mod status;
+pub mod stores;
+
+use clap::Subcommand;
+use seriatim_console::output::Outcome;
+
+#[derive(Subcommand)]
+pub enum TablesCommand {
+    /// Show each store's identity record and the kinds of tables; exit code 3 if stores and sequencer do not match
+    #[command(after_help = "Example: seriatim tables status --stores bank.toml")]
+    Status(status::StatusArgs),
+    /// Remove obsolete versions, so that the sequencer can forget invalid transactions; exit code 3 if stores and
+    /// sequencer do not match
+    #[command(after_help = "Examples:\n  seriatim tables clean --stores bank.toml\n  \
+        seriatim tables clean --data bank --once")]
+    Clean(clean::CleanArgs),
+    /// Copy the sequencer and the tables as of one moment, while transactions go on
+    #[command(after_help = "Example: seriatim tables backup --stores bank.toml --stores shop.toml --to /backup/monday")]
+    Backup(backup::BackupArgs),
+    /// Restore such a copy into a new data directory and empty stores
+    #[command(
+        after_help = "Stop the original server permanently before you start a server on the restored directory.\n\n\
+        Examples:\n  seriatim tables restore /backup/monday --dry-run\n  \
+        seriatim tables restore /backup/monday --stores bank.toml --stores shop.toml --to restored"
+    )]
+    Restore(restore::RestoreArgs),
+    /// Accept stores as they are, although they do not match the sequencer or each other
+    #[command(after_help = "Example: seriatim tables attach --stores bank.toml --dry-run")]
+    Attach(attach::AttachArgs),
+}
+
+/// Runs a command.
+pub fn run(command: &TablesCommand) -> Outcome {
+    match command {
+        TablesCommand::Status(args) => status::run(args),
+        TablesCommand::Clean(args) => clean::run(args),
+        TablesCommand::Backup(args) => backup::run(args),
+        TablesCommand::Restore(args) => restore::run(args),
+        TablesCommand::Attach(args) => attach::run(args),
+    }
+}

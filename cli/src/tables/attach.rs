@@ -1,0 +1,82 @@
+//! `seriatim tables attach`: the operator's override of a mismatch.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use serde::Serialize;
+use seriatim_console::output::{Outcome, OutputArgs, escape, quoted};
+
+use super::status::Status;
+use super::stores::DatabaseArgs;
+use crate::confirm::ConfirmArgs;
+
+#[derive(Args)]
+pub struct AttachArgs {
+    #[command(flatten)]
+    database: DatabaseArgs,
+    /// Also remove the registration that the stores had, if they get another. Nothing would clean under it, and the
+    /// sequencer would keep invalid transactions for good. Leave it if other stores still belong to that database
+    #[arg(long)]
+    remove_replaced: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+#[derive(Serialize)]
+struct Report {
+    /// False if the stores needed no override.
+    changed: bool,
+    overridden: Option<String>,
+    sequencer_id: String,
+    registration: Option<String>,
+    /// The registrations that the stores no longer belong to, and whether they were removed.
+    replaced: Vec<String>,
+    removed: bool,
+}
+
+/// Runs the command.
+pub fn run(args: &AttachArgs) -> Outcome {
+    let (db, sequencer) = args.database.place()?.open_unchecked(args.confirm.yes)?;
+    let Status { mismatch, sequencer_id, mut registrations, .. } = Status::of(&db, &sequencer)?;
+    let mut registration = None;
+    if let Some(mismatch) = &mismatch {
+        let mut what = format!(
+            "the stores would be attached to sequencer {sequencer_id} as they are. Committed rows may then be absent or \
+             old, and writes that never committed may be visible. This overrides: {mismatch}"
+        );
+        if args.remove_replaced && !registrations.is_empty() {
+            let names: Vec<String> = registrations.iter().map(|name| quoted(name.as_str())).collect();
+            what += &format!(". Unless the stores keep it, this registration would be removed: {}", names.join(", "));
+        }
+        if let Some(outcome) = args.confirm.unless_confirmed(&what, args.output) {
+            return outcome;
+        }
+        registration = Some(db.attach()?.registration);
+    }
+    registrations.retain(|name| registration.as_ref().is_some_and(|kept| kept != name));
+    if args.remove_replaced {
+        registrations.iter().try_for_each(|name| sequencer.remove(name))?;
+    }
+    let report = Report {
+        changed: mismatch.is_some(),
+        overridden: mismatch,
+        sequencer_id,
+        registration: registration.map(|name| name.to_string()),
+        removed: args.remove_replaced && !registrations.is_empty(),
+        replaced: registrations.iter().map(ToString::to_string).collect(),
+    };
+    args.output.print(&report, |report, out| {
+        let Some((mismatch, name)) = report.overridden.as_ref().zip(report.registration.as_ref()) else {
+            return writeln!(out, "nothing was done: clients accept these stores with this sequencer");
+        };
+        writeln!(out, "attached the stores to sequencer ID {} as {}", report.sequencer_id, quoted(name))?;
+        writeln!(out, "overridden: {}", escape(mismatch))?;
+        report.replaced.iter().map(|name| quoted(name)).try_for_each(|name| match report.removed {
+            true => writeln!(out, "removed {name}"),
+            false => writeln!(out, "next:  if no store belongs to it any more: seriatim store remove {name} --yes"),
+        })
+    })?;
+    Ok(ExitCode::SUCCESS)
+}

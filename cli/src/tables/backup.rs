@@ -1,0 +1,149 @@
+//! `seriatim tables backup`: an image of the sequencer, and the versions that the image's snapshot sees.
+//!
+//! A transaction begins before the image is taken. While it is open, no cleaner removes a version that this snapshot or a later
+//! one reads. So the copy is right if that transaction is still open at the end, however long it took.
+
+use std::error::Error;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Args;
+use serde::Serialize;
+use seriatim_client::Client;
+use seriatim_console::output::{Outcome, escape};
+use seriatim_core::event::Event;
+use seriatim_core::{BeginOptions, Status, WritePointer};
+use seriatim_kv::Db;
+use seriatim_net::SavedState;
+
+use super::files::{self, Database, FORMAT, IMAGE, MANIFEST, Manifest, rows_file};
+use super::progress::Progress;
+use super::stores::{DurabilityArgs, Stores};
+use crate::args::CommonArgs;
+use crate::format::utc;
+
+#[derive(Args)]
+pub struct BackupArgs {
+    /// TOML file with the stores of a database, one per line. Repeat it for each database of the sequencer
+    #[arg(long, value_name = "FILE", required = true)]
+    stores: Vec<PathBuf>,
+    /// Directory to create; it must be missing or empty
+    #[arg(long, value_name = "DIR")]
+    to: PathBuf,
+    /// Seconds after which the backup fails. No cleaning advances while it runs
+    #[arg(long, value_name = "S", default_value_t = 86_400, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    deadline_secs: u64,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+#[derive(Serialize)]
+struct Report {
+    #[serde(flatten)]
+    manifest: Manifest,
+    /// Stores that the sequencer has registered, and that are not in the backup.
+    not_copied: Vec<String>,
+}
+
+/// Runs the command.
+pub fn run(args: &BackupArgs) -> Outcome {
+    if fs::read_dir(&args.to).is_ok_and(|mut all| all.any(|entry| entry.is_ok_and(|it| it.file_name() != "lost+found")))
+    {
+        return Err(format!("{} is not empty: choose a new directory", args.to.display()).into());
+    }
+    let client = args.common.target.connect()?;
+    let mut databases = Vec::new();
+    for (name, file) in files::database_names(&args.stores)?.into_iter().zip(&args.stores) {
+        // A reader relies on no durability.
+        let stores = Stores::in_file(file, DurabilityArgs { accept_volatile: true })?;
+        databases.push((name, Db::sharded(stores.connect()?, client.clone()), stores));
+    }
+    seriatim_wal::create_directory(&args.to).map_err(|error| format!("write {}: {error}", args.to.display()))?;
+    let report = copy(args, &client, &databases).inspect_err(|_| {
+        let names = (0..databases.len()).map(rows_file).chain([MANIFEST, IMAGE].map(String::from));
+        names.for_each(|name| drop(fs::remove_file(args.to.join(name))));
+    })?;
+    args.common.output.print(&report, |Report { manifest, not_copied }, out| {
+        let (Manifest { sequencer_id, commit, .. }, time) = (manifest, utc(manifest.as_of_ms));
+        writeln!(out, "copied sequencer ID {sequencer_id} as of {time}, with {commit} commits")?;
+        for Database { name, rows, digest, .. } in &manifest.databases {
+            writeln!(out, "  database {}: {rows} rows, {:.1} MB", escape(name), digest.bytes as f64 / 1e6)?;
+        }
+        not_copied
+            .iter()
+            .try_for_each(|name| writeln!(out, "note: the registered store {} was not copied", escape(name)))
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn copy(args: &BackupArgs, client: &Client, databases: &[(String, Db, Stores)]) -> Result<Report, Box<dyn Error>> {
+    let identities = databases.iter().map(|(_, db, _)| db.verify()).collect::<Result<Vec<_>, _>>()?;
+    if let Some(at) = (1..identities.len()).find(|at| identities[..*at].contains(&identities[*at])) {
+        return Err(format!("{} names a database that is listed already", args.stores[at].display()).into());
+    }
+    let options = BeginOptions { timeout_ms: Some(args.deadline_secs * 1000), deferred: true, ..Default::default() };
+    let holder = client.begin_as(options, "seriatim tables backup")?;
+    let mut image = Vec::new();
+    client.dump_image(&mut image)?;
+    let mut state = SavedState::read(&image)?;
+    let snapshot = state.published.next_snapshot();
+    // A restore would make it invalid, and so block cleaning until its deadline.
+    if state.published.open_transaction(holder.id()).is_some() {
+        state.published.apply(&Event::Aborted { tx: holder.id() })?;
+    }
+    let mut manifest = Manifest {
+        format: FORMAT,
+        sequencer_id: state.store.to_string(),
+        commit: snapshot.csn.0,
+        as_of_ms: state.written_ms,
+        image: files::write(&args.to.join(IMAGE), |out| Ok(state.write(out)?))?,
+        databases: Vec::new(),
+    };
+    let mut progress = Progress::new();
+    for (at, ((name, db, stores), identity)) in databases.iter().zip(&identities).enumerate() {
+        let mut rows = 0;
+        let digest = files::write(&args.to.join(rows_file(at)), |out| {
+            seriatim_kv::backup::copy(db, &snapshot, |row, version| {
+                rows += 1;
+                if progress.is_due() {
+                    progress.draw(&format!("database {name}: copied {rows} rows"));
+                    // Fails early. Without an answer, the check at the end decides.
+                    if client.status(holder.id()).is_ok_and(|status| status != Status::Open) {
+                        return Err(ended(holder.id()).into());
+                    }
+                }
+                Ok(files::put_version(out, row, version)?)
+            })
+        })?;
+        let database_id = format!("{:016x}", identity.database);
+        let stores = stores.names().map(|name| name.as_str().to_owned()).collect();
+        manifest.databases.push(Database { name: name.clone(), stores, database_id, rows, digest });
+    }
+    if client.status(holder.id())? != Status::Open {
+        return Err(ended(holder.id()).into());
+    }
+    databases.iter().try_for_each(|(_, db, _)| db.verify().map(drop))?;
+    // Otherwise the server ends it, some seconds after this process.
+    let _ = holder.abort();
+    seal(&args.to, &manifest)?;
+    let is_copied = |name: &str| identities.iter().any(|identity| identity.registration.as_str() == name);
+    let registered = state.published.stores().iter().map(|(name, _)| name.as_str());
+    Ok(Report { not_copied: registered.filter(|name| !is_copied(name)).map(String::from).collect(), manifest })
+}
+
+fn ended(holder: WritePointer) -> String {
+    format!(
+        "transaction {holder}, which holds back cleaning, has ended before the backup: it passed --deadline-secs, lost its \
+         connection, or was ended by an operator. Run the backup again"
+    )
+}
+
+/// Writes the manifest, once the names of the other files are durable.
+fn seal(directory: &Path, manifest: &Manifest) -> Result<(), Box<dyn Error>> {
+    let named = |error| format!("write {}: {error}", directory.display());
+    let sync = || File::open(directory).and_then(|directory| directory.sync_all()).map_err(named);
+    sync()?;
+    files::write(&directory.join(MANIFEST), |out| Ok(writeln!(out, "{}", serde_json::to_string_pretty(manifest)?)?))?;
+    Ok(sync()?)
+}

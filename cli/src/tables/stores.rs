@@ -1,0 +1,223 @@
+//! The stores of a database: how a command is told of them, and connects to them.
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use clap::Args;
+use clap::error::ErrorKind;
+use seriatim_client::Client;
+use seriatim_console::output::{chain, escape};
+use seriatim_console::small_file;
+use seriatim_console::target::TargetArgs;
+use seriatim_kv::{AnyStore, Db, Durability, FjallStore, StoreName};
+use seriatim_net::{Embedded, Options};
+use signal_hook::consts::{SIGINT, SIGTERM};
+
+/// The stores of one database.
+#[derive(Args)]
+#[command(group = clap::ArgGroup::new("which").required(true).multiple(true))]
+pub struct StoresArgs {
+    /// A store, under the name that clients give it: NAME=redis://HOST:PORT or NAME=postgres://USER@HOST/DATABASE; may be
+    /// repeated. Arguments show in the process list, so use --stores for a URL with a password
+    #[arg(long = "store", value_name = "NAME=URL", group = "which")]
+    given: Vec<String>,
+    /// TOML file with one store per line, such as bern = "redis://127.0.0.1:6379"
+    #[arg(long = "stores", value_name = "FILE", group = "which")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    durability: DurabilityArgs,
+}
+
+#[derive(Args, Clone, Copy)]
+pub struct DurabilityArgs {
+    /// Accept stores that may lose acknowledged writes in a power failure
+    #[arg(long)]
+    pub accept_volatile: bool,
+}
+
+/// One database: stores and a server, or an embedded one.
+#[derive(Args)]
+pub struct DatabaseArgs {
+    #[command(flatten)]
+    stores: StoresArgs,
+    /// Directory of an embedded database, in place of stores and a server. No program may have it open
+    #[arg(long, value_name = "DIR", group = "which", conflicts_with_all = ["given", "file", "addr"])]
+    data: Option<PathBuf>,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+/// Names and addresses, in the order of the names.
+pub struct Stores {
+    all: Vec<(StoreName, String)>,
+    durability: Durability,
+}
+
+/// Where a database is.
+pub enum Place<'a> {
+    Embedded(&'a Path),
+    Served(Stores, &'a TargetArgs),
+}
+
+/// The sequencer of a database.
+pub enum Sequencer {
+    Embedded(Arc<Embedded>),
+    Served(Client),
+}
+
+impl StoresArgs {
+    /// Reads the file. A usage error exits the process.
+    pub fn read(&self) -> Result<Stores, Box<dyn Error>> {
+        // Not a value parser: clap would quote the value, and with it a password.
+        let given: Result<Vec<_>, _> = self.given.iter().map(|text| parse(text)).collect();
+        let mut all = given
+            .unwrap_or_else(|why| clap::Error::raw(ErrorKind::ValueValidation, format!("--store: {why}\n")).exit());
+        if let Some(file) = &self.file {
+            all.extend(stores_in(file)?);
+        }
+        if all.iter().map(|(name, _)| name).collect::<BTreeSet<_>>().len() < all.len() {
+            let why = "two stores have the same name: store names must be unique\n";
+            clap::Error::raw(ErrorKind::ArgumentConflict, why).exit();
+        }
+        Ok(Stores::new(all, self.durability))
+    }
+}
+
+impl DatabaseArgs {
+    pub fn place(&self) -> Result<Place<'_>, Box<dyn Error>> {
+        match &self.data {
+            // Opening it would create a database.
+            Some(data) if !data.join("store").is_dir() => {
+                Err(format!("there is no embedded database in {}: it has no directory `store`", data.display()).into())
+            }
+            Some(data) => Ok(Place::Embedded(data)),
+            None => Ok(Place::Served(self.stores.read()?, &self.target)),
+        }
+    }
+}
+
+impl Place<'_> {
+    /// Opens the database as a program does.
+    pub fn open(&self) -> Result<Db, Box<dyn Error>> {
+        match self {
+            Place::Embedded(data) => Ok(Db::open(data)?),
+            Place::Served(..) => Ok(self.open_unchecked(false)?.0),
+        }
+    }
+
+    /// Opens it whether or not its parts belong together. A missing log is created only with `may_create`.
+    pub fn open_unchecked(&self, may_create: bool) -> Result<(Db, Sequencer), Box<dyn Error>> {
+        match self {
+            Place::Embedded(data) => {
+                let log = data.join("log");
+                // Only the log can tell a store's damaged end from a torn one, which opening the store alone would cut off.
+                if let Err(error) = Db::open(data)
+                    && error.mismatch().is_none()
+                    && log.exists()
+                {
+                    return Err(error.into());
+                }
+                let store = FjallStore::open(data.join("store"), Durability::Sync)?;
+                let embedded = Arc::new(match may_create || log.exists() {
+                    true => Embedded::open(log, &Options::default())?,
+                    false => Embedded::in_memory(&Options::default())?,
+                });
+                Ok((Db::new(store, Arc::clone(&embedded)), Sequencer::Embedded(embedded)))
+            }
+            Place::Served(stores, target) => {
+                let client = target.connect()?;
+                Ok((Db::sharded(stores.connect()?, client.clone()), Sequencer::Served(client)))
+            }
+        }
+    }
+}
+
+impl Sequencer {
+    pub fn id(&self) -> String {
+        match self {
+            Sequencer::Embedded(embedded) => embedded.sequencer_id().to_string(),
+            Sequencer::Served(client) => client.hello().store.to_string(),
+        }
+    }
+
+    /// Removes a registration.
+    pub fn remove(&self, name: &StoreName) -> Result<(), Box<dyn Error>> {
+        match self {
+            Sequencer::Embedded(embedded) => Ok(embedded.remove_store(name).map(drop)?),
+            Sequencer::Served(client) => Ok(client.remove_store(name).map(drop)?),
+        }
+    }
+}
+
+impl Stores {
+    fn new(mut all: Vec<(StoreName, String)>, DurabilityArgs { accept_volatile }: DurabilityArgs) -> Stores {
+        all.sort();
+        Stores { all, durability: if accept_volatile { Durability::Process } else { Durability::Sync } }
+    }
+
+    pub fn in_file(file: &Path, durability: DurabilityArgs) -> Result<Stores, Box<dyn Error>> {
+        Ok(Stores::new(stores_in(file)?, durability))
+    }
+
+    pub fn names(&self) -> impl ExactSizeIterator<Item = &StoreName> {
+        self.all.iter().map(|(name, _)| name)
+    }
+
+    /// Connects to one store after the other.
+    pub fn connect_each(&self) -> impl Iterator<Item = Result<(StoreName, AnyStore), String>> {
+        self.all.iter().map(|(name, address)| match AnyStore::connect(address, self.durability) {
+            Ok(store) => Ok((name.clone(), store)),
+            // Omit the address: it may contain a password.
+            Err(error) => Err(escape(&format!("store {name}: {}", chain(&error))).into_owned()),
+        })
+    }
+
+    /// Connects to all stores, or fails.
+    pub fn connect(&self) -> Result<Vec<(StoreName, AnyStore)>, String> {
+        self.connect_each().collect()
+    }
+}
+
+/// Parses a value of `--store`.
+fn parse(text: &str) -> Result<(StoreName, String), String> {
+    let (name, address) = text
+        .split_once('=')
+        .filter(|(name, _)| !name.contains("://"))
+        .ok_or("a store is given as NAME=URL, as in bern=redis://127.0.0.1:6379")?;
+    Ok((StoreName::new(name).map_err(|error| error.to_string())?, address.to_owned()))
+}
+
+/// Reads the file of `--stores`. Errors do not quote it, because it may contain a password.
+fn stores_in(file: &Path) -> Result<Vec<(StoreName, String)>, Box<dyn Error>> {
+    let text =
+        small_file::read_text(file).map_err(|error| format!("read the stores in {}: {error}", file.display()))?;
+    let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
+        let line = error.span().and_then(|span| text.get(..span.start)).map_or(1, |before| before.split('\n').count());
+        format!("the stores in {}, line {line}: {}", file.display(), error.message())
+    })?;
+    if table.is_empty() {
+        return Err(format!("{} names no store", file.display()).into());
+    }
+    let store = |(name, address): (String, toml::Value)| match (StoreName::new(&name), address) {
+        (Ok(name), toml::Value::String(address)) => Ok((name, address)),
+        (Err(error), _) => Err(format!("{}: {error}", file.display()).into()),
+        (Ok(_), _) => {
+            let like = format!("{} = \"redis://127.0.0.1:6379\"", escape(&name));
+            Err(format!("{}: a store is a name and its address, as in {like}", file.display()).into())
+        }
+    };
+    table.into_iter().map(store).collect()
+}
+
+/// A flag that SIGINT and SIGTERM set, so that a command can finish its call to a store.
+pub fn stop_on_signals() -> io::Result<Arc<AtomicBool>> {
+    let stop = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register(signal, Arc::clone(&stop))?;
+    }
+    Ok(stop)
+}

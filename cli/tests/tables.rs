@@ -1,0 +1,192 @@
+//! `seriatim tables`, with real servers and Redis.
+
+mod backups;
+mod cleaning;
+mod mismatches;
+
+use std::collections::BTreeMap;
+use std::io::{self, Read, Write};
+use std::net::Shutdown;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use serde_json::Value;
+use seriatim_kv::{AnyStore, Db, Durability, StoreName, Table};
+
+use crate::common::{Served, until};
+
+/// Settings under which cleaning catches up within seconds.
+const QUICK: [&str; 6] = ["--snapshot-age-secs", "1", "--write-delay-secs", "1", "--conflict-index-mb", "4"];
+
+/// A Redis server that syncs, and a directory for the test's files. Each of its numbered databases is a store.
+struct Site {
+    redis: Child,
+    directory: tempfile::TempDir,
+}
+
+/// Stores by name, each with the number of its Redis database.
+type List<'a> = &'a [(&'a str, u8)];
+
+impl Site {
+    /// `None` where Redis is not installed.
+    fn start() -> Option<Site> {
+        let directory = tempfile::tempdir().unwrap();
+        Some(Site { redis: Site::redis(directory.path())?, directory })
+    }
+
+    fn redis(directory: &Path) -> Option<Child> {
+        let mut command = Command::new("redis-server");
+        command.args("--port 0 --unixsocket redis --appendonly yes --appendfsync always --dir".split(' '));
+        let Ok(redis) = command.arg(directory).stdout(Stdio::null()).spawn() else {
+            println!("skipped: redis-server is not installed (Debian package redis-server)");
+            return None;
+        };
+        let address = format!("redis+unix://{}/redis", directory.display());
+        until("Redis answers", || AnyStore::connect(&address, Durability::Sync).ok()?.is_empty().ok());
+        Some(redis)
+    }
+
+    fn kill_redis(&mut self) {
+        self.redis.kill().unwrap();
+        self.redis.wait().unwrap();
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn address(&self, socket: &str, number: u8) -> String {
+        format!("redis+unix://{}?db={number}", self.path(socket).display())
+    }
+
+    /// Writes a stores file whose addresses lead through this socket.
+    fn list(&self, file: &str, socket: &str, stores: List<'_>) {
+        let lines = stores.iter().map(|(name, number)| format!("{name} = {:?}\n", self.address(socket, *number)));
+        std::fs::write(self.path(file), lines.collect::<String>()).unwrap();
+    }
+
+    fn store(&self, number: u8) -> AnyStore {
+        AnyStore::connect(&self.address("redis", number), Durability::Sync).unwrap()
+    }
+
+    fn db(&self, stores: List<'_>, served: &Served) -> Db {
+        let stores = stores.iter().map(|(name, number)| (StoreName::new(name).unwrap(), self.store(*number)));
+        Db::sharded(stores, served.connect())
+    }
+
+    /// Forwards the socket `proxy` to Redis, and calls `before` ahead of each request.
+    fn proxy(&self, before: impl Fn() + Send + Sync + 'static) {
+        let (listener, redis) = (UnixListener::bind(self.path("proxy")).unwrap(), self.path("redis"));
+        let forward = move |mut client: UnixStream, before: &dyn Fn()| {
+            let (mut server, mut request) = (UnixStream::connect(&redis)?, vec![0; 1 << 16]);
+            let (mut from, mut to) = (server.try_clone()?, client.try_clone()?);
+            thread::spawn(move || io::copy(&mut from, &mut to));
+            while let Ok(len @ 1..) = client.read(&mut request) {
+                before();
+                server.write_all(&request[..len])?;
+            }
+            server.shutdown(Shutdown::Both)
+        };
+        let shared = Arc::new((forward, before));
+        thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                let shared = Arc::clone(&shared);
+                thread::spawn(move || (shared.0)(client, &shared.1));
+            }
+        });
+    }
+
+    /// Starts `seriatim tables`, in this directory.
+    fn spawn(&self, line: &str) -> Child {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
+        command.arg("tables").args(line.split(' ')).args(["-o", "json"]).current_dir(&self.directory);
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+    }
+
+    fn run(&self, line: &str) -> Ended {
+        Ended::of(self.spawn(line))
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        let _ = self.redis.kill();
+        let _ = self.redis.wait();
+    }
+}
+
+#[derive(Debug)]
+struct Ended {
+    code: Option<i32>,
+    /// The last line of the output.
+    json: Value,
+    errors: String,
+}
+
+impl Ended {
+    fn of(child: Child) -> Ended {
+        let output = child.wait_with_output().unwrap();
+        let last = String::from_utf8(output.stdout).unwrap().lines().last().map(serde_json::from_str::<Value>);
+        let errors = String::from_utf8(output.stderr).unwrap();
+        Ended { code: output.status.code(), json: last.transpose().unwrap().unwrap_or_default(), errors }
+    }
+
+    #[track_caller]
+    fn ok(self) -> Value {
+        assert_eq!(self.code, Some(0), "{self:?}");
+        self.json
+    }
+
+    #[track_caller]
+    fn fails(self, code: i32, why: &str) {
+        assert!(self.code == Some(code) && format!("{}{}", self.errors, self.json).contains(why), "{self:?}");
+    }
+}
+
+const BANK: List<'_> = &[("bern", 0), ("rome", 1)];
+
+fn tables() -> [Table; 3] {
+    let day = Duration::from_secs(86_400);
+    [Table::new("accounts"), Table::new("sessions").with_time_to_live(day), Table::new("visits").with_adds()]
+}
+
+/// Overwrites some keys, deletes some, and adds to every counter.
+fn write(db: &Db, round: u8) {
+    let [accounts, sessions, visits] = &tables();
+    db.run(|tx| {
+        (0..12).try_for_each(|key| {
+            match (key + round) % 3 {
+                0 => tx.delete(accounts, &[key])?,
+                _ => tx.put(accounts, &[key], &[round])?,
+            }
+            tx.put(sessions, &[key % 2, round], &[key])?;
+            tx.add(visits, &[key], round.into())
+        })
+    })
+    .unwrap();
+}
+
+/// Every value, by table and key.
+fn contents(db: &Db) -> BTreeMap<(String, Vec<u8>), Vec<u8>> {
+    let read = db.run(|tx| {
+        let mut all = BTreeMap::new();
+        for table in tables() {
+            for entry in tx.scan(&table, ..)? {
+                let entry = entry?;
+                all.insert((table.name().to_owned(), entry.key), entry.value);
+            }
+        }
+        Ok(all)
+    });
+    read.unwrap()
+}
+
+/// Makes a transaction invalid, which the sequencer forgets once every database has cleaned it.
+fn leave_invalid(served: &Served) {
+    let options = seriatim_core::BeginOptions { timeout_ms: Some(500), deferred: true, ..Default::default() };
+    served.connect().begin(options).unwrap().invalidate().unwrap();
+}

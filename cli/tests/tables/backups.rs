@@ -1,0 +1,271 @@
+//! `seriatim tables backup` and `restore`.
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Instant;
+
+use seriatim_client::Client;
+use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
+use seriatim_kv::{RedisStore, RunOptions, StoreError};
+
+use super::*;
+
+const RESTORED: List<'_> = &[("bern", 2), ("rome", 3)];
+
+/// Starts a backup whose requests crawl from its image on, until the returned function is called.
+fn slow_backup(site: &Site, served: &Served) -> impl FnOnce() -> Ended + use<> {
+    let (image, is_released) = (site.path("backup/sequencer.img"), Arc::new(AtomicBool::new(false)));
+    let (seen, released) = (image.clone(), Arc::clone(&is_released));
+    site.proxy(move || {
+        // Within the timeout of a store.
+        let give_up = Instant::now() + Duration::from_secs(3);
+        let goes_on = || !seen.exists() || released.load(Ordering::SeqCst) || Instant::now() > give_up;
+        until("the request may go on", || goes_on().then_some(()));
+    });
+    site.list("bank.toml", "proxy", BANK);
+    let backup = site.spawn(&format!("backup --stores bank.toml --to backup --addr {}", served.address));
+    until("the backup has its image", || image.exists().then_some(()));
+    move || {
+        is_released.store(true, Ordering::SeqCst);
+        Ended::of(backup)
+    }
+}
+
+fn back_up(site: &Site, served: &Served, to: &str) -> Value {
+    site.list("bank.toml", "redis", BANK);
+    site.run(&format!("backup --stores bank.toml --to {to} --addr {}", served.address)).ok()
+}
+
+/// Starts a server on the directory `restored`.
+fn serve_restored(site: &Site) -> Served {
+    let directory = tempfile::tempdir().unwrap();
+    fs::rename(site.path("restored"), directory.path().join("data")).unwrap();
+    Served::start_in(directory, &QUICK)
+}
+
+fn restore(site: &Site) -> Served {
+    site.list("new.toml", "redis", RESTORED);
+    site.run("restore backup --stores new.toml --to restored").ok();
+    serve_restored(site)
+}
+
+fn clean(db: &Db) -> seriatim_kv::Cleaned {
+    db.clean_pass(&mut |_| std::ops::ControlFlow::Continue(())).unwrap()
+}
+
+#[track_caller]
+fn assert_refused(db: &Db) {
+    let refused = db.snapshot().map(drop).unwrap_err();
+    assert!(refused.mismatch().is_some(), "{refused}");
+}
+
+#[test]
+fn backup_outlasts_writes_cleaning_and_the_snapshot_age() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&QUICK);
+    let db = site.db(BANK, &served);
+    (1..=2).for_each(|round| write(&db, round));
+    let (before, finish) = (contents(&db), slow_backup(&site, &served));
+    write(&db, 3);
+    // Beyond the snapshot age and its margin, only the backup's transaction keeps the old versions.
+    let written = Instant::now();
+    until("a pass has begun after the snapshot age", || {
+        let is_late = written.elapsed() > Duration::from_millis(2_500);
+        clean(&db);
+        is_late.then_some(())
+    });
+    let copied = finish().ok();
+    assert_eq!((&copied["commit"], &copied["not_copied"]), (&2.into(), &serde_json::json!([])));
+
+    let restored = restore(&site);
+    let new = site.db(RESTORED, &restored);
+    assert_eq!((contents(&new), new.tables().unwrap()), (before, tables().to_vec()));
+    write(&new, 3);
+    assert_eq!(contents(&new), contents(&db));
+    assert_refused(&site.db(BANK, &restored));
+    assert_refused(&site.db(RESTORED, &served));
+    assert_refused(&site.db(&[BANK[0], RESTORED[1]], &restored));
+    // Neither the original's registration nor the backup's transaction is left to block cleaning.
+    let (client, registration) = (restored.connect(), new.verify().unwrap().registration);
+    let stores = client.pruning().unwrap().stores;
+    assert_eq!(stores.iter().map(|(name, _)| name).collect::<Vec<_>>(), [&registration]);
+    assert!(client.snapshot().unwrap().get().unwrap().invalid.pointers.is_empty());
+}
+
+#[test]
+fn backup_fails_if_its_transaction_was_ended() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&QUICK);
+    write(&site.db(BANK, &served), 1);
+    let finish = slow_backup(&site, &served);
+    let holder = served.json(&["tx", "ls"]).1["transactions"][0]["tx_str"].as_str().unwrap().parse().unwrap();
+    assert!(served.connect().invalidate(seriatim_core::WritePointer(holder)).unwrap());
+    finish().fails(1, "has ended before the backup");
+    assert_eq!(fs::read_dir(site.path("backup")).unwrap().count(), 0);
+}
+
+/// Refuses writes while it is true.
+struct Outage(Arc<AtomicBool>);
+
+impl Interceptor for Outage {
+    fn intercept<T>(&self, call: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        match call {
+            StoreCall::Put(_) if self.0.load(Ordering::SeqCst) => {
+                Err(StoreError::Refused { action: "write", source: "injected".into() })
+            }
+            _ => forward(),
+        }
+    }
+}
+
+/// Records a batch, of which only the store `bern` gets its part.
+fn leave_half_applied_batch(site: &Site, client: &Client) {
+    let is_down = Arc::new(AtomicBool::new(false));
+    let rome = RedisStore::connect(&site.address("redis", 1), Durability::Sync).unwrap();
+    let stores = [site.store(0), AnyStore::from(Intercepted::<_, Outage>::new(rome, Outage(Arc::clone(&is_down))))];
+    let db =
+        Db::sharded(["bern", "rome"].map(|name| StoreName::new(name).unwrap()).into_iter().zip(stores), client.clone());
+    db.verify().unwrap();
+    is_down.store(true, Ordering::SeqCst);
+    let [accounts, _, visits] = &tables();
+    let batch = db.run_with(RunOptions { recorded: true, ..RunOptions::default() }, |tx| {
+        (0..12)
+            .try_for_each(|key| tx.put(accounts, &[100 + key], b"batch").and_then(|()| tx.add(visits, &[key], 1_000)))
+    });
+    assert_eq!(client.batch_applied(batch.unwrap().tx, 0b01).unwrap(), None);
+}
+
+#[test]
+fn half_applied_batch_is_whole_after_the_restore() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&QUICK);
+    let db = site.db(BANK, &served);
+    write(&db, 1);
+    leave_half_applied_batch(&site, &served.connect());
+    // These adds are visible, and lie above those of the batch.
+    write(&db, 2);
+    let before = contents(&db);
+    back_up(&site, &served, "backup");
+    let restored = restore(&site);
+    let new = site.db(RESTORED, &restored);
+    assert_eq!(contents(&new), before);
+    for db in [&db, &new] {
+        until("the batch is applied", || (db.replay().unwrap().committed == 1).then_some(()));
+    }
+    assert_eq!(new.run(|tx| tx.counter(&tables()[2], &[0])).unwrap(), 1_003);
+    assert_eq!(contents(&new), contents(&db));
+}
+
+#[test]
+fn restore_refuses_parts_that_do_not_belong_together() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&QUICK);
+    let db = site.db(BANK, &served);
+    write(&db, 1);
+    back_up(&site, &served, "earlier");
+    write(&db, 2);
+    back_up(&site, &served, "backup");
+    let before = contents(&db);
+    site.run(&format!("backup --stores bank.toml --to backup --addr {}", served.address)).fails(1, "is not empty");
+    let restore = |stores: List<'_>, more: &str| {
+        site.list("new.toml", "redis", stores);
+        site.run(&format!("restore backup --stores new.toml --to restored{more}"))
+    };
+    for file in ["sequencer.img", "0.rows"] {
+        let path = site.path("backup").join(file);
+        let intact = fs::read(&path).unwrap();
+        let flip = |at: usize| [&intact[..at], &[!intact[at]], &intact[at + 1..]].concat();
+        let foreign = fs::read(site.path("earlier").join(file)).unwrap();
+        for wrong in [foreign, intact[1..].to_vec(), flip(0), flip(6), flip(intact.len() - 1)] {
+            fs::write(&path, wrong).unwrap();
+            restore(RESTORED, "").fails(1, &format!("{file} is damaged, or belongs to another backup"));
+        }
+        site.run("restore backup --dry-run").fails(1, "is damaged");
+        fs::write(&path, intact).unwrap();
+    }
+    fs::remove_file(site.path("earlier/manifest.json")).unwrap();
+    site.run("restore earlier --dry-run").fails(1, "has no manifest.json");
+    restore(&RESTORED[..1], "").fails(1, "under their original names");
+    restore(&[("bern", 2), ("oslo", 3)], "").fails(1, "under their original names");
+    restore(&[("bern", 2), ("rome", 1)], "").fails(1, "store rome belongs to the database");
+    restore(RESTORED, " --stores bank.toml").fails(1, "give one file for each");
+    let foreign = RedisStore::connect(&site.address("redis", 4), Durability::Sync).unwrap();
+    seriatim_kv::Store::put(&foreign, b"t\0\x01k\0\x01", seriatim_core::WritePointer(1), Some(b"1")).unwrap();
+    restore(&[("bern", 2), ("rome", 4)], " --dry-run").fails(1, "store rome has rows");
+    assert_eq!(restore(RESTORED, " --dry-run").ok()["written"], false);
+    assert!(!site.path("restored").exists());
+    assert!(site.db(RESTORED, &served).identities().unwrap().iter().all(|(_, record)| record.is_none()));
+
+    restore(&[("bern", 2), ("rome", 2)], "").fails(1, "is listed twice");
+    restore(RESTORED, "").ok();
+    restore(RESTORED, "").fails(1, "restored is not empty");
+    let restored = serve_restored(&site);
+    restore(RESTORED, "").fails(1, "store bern belongs to the database");
+    assert_eq!((contents(&site.db(RESTORED, &restored)), contents(&db)), (before.clone(), before));
+}
+
+#[test]
+fn databases_of_one_backup_are_matched_by_name() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&QUICK);
+    for (file, number) in [("bank.toml", 0), ("shop.toml", 1)] {
+        site.list(file, "redis", &[("main", number)]);
+        write(&site.db(&[("main", number)], &served), number + 1);
+    }
+    let backup = |line: &str| site.run(&format!("backup --stores bank.toml {line} --addr {}", served.address));
+    assert_eq!(backup("--to half").ok()["not_copied"].as_array().unwrap().len(), 1);
+    backup("--stores shop.toml --to backup").ok();
+    site.list("bank.toml", "redis", &[("main", 2)]);
+    site.list("shop.toml", "redis", &[("main", 3)]);
+    site.run("restore backup --stores bank.toml --to restored").fails(1, "give one file for each");
+    site.run("restore backup --stores shop.toml --stores bank.toml --to restored").ok();
+    let restored = serve_restored(&site);
+    for number in [0, 1] {
+        let (old, new) = (site.db(&[("main", number)], &served), site.db(&[("main", number + 2)], &restored));
+        assert_eq!(contents(&new), contents(&old));
+    }
+}
+
+#[test]
+fn killed_restore_leaves_refused_stores_and_is_repeated() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&QUICK);
+    let db = site.db(BANK, &served);
+    write(&db, 1);
+    let before = contents(&db);
+    back_up(&site, &served, "backup");
+    write(&db, 2);
+    back_up(&site, &served, "later");
+    // The process to kill, and the requests that it may still make.
+    let victim = Arc::new([0, 0].map(AtomicU32::new));
+    let shared = Arc::clone(&victim);
+    site.proxy(move || {
+        let [pid, requests] = &*shared;
+        if requests.fetch_sub(1, Ordering::SeqCst) == 1 {
+            let pid = until("the restore has started", || Some(pid.load(Ordering::SeqCst)).filter(|pid| *pid != 0));
+            drop(Command::new("kill").args(["-s", "KILL", &pid.to_string()]).status());
+        }
+    });
+    site.list("new.toml", "proxy", RESTORED);
+    // Each attempt gets further, until one has attached the stores. Their rows are not those of the last attempt.
+    for requests in (1..).step_by(7) {
+        victim[0].store(0, Ordering::SeqCst);
+        victim[1].store(requests, Ordering::SeqCst);
+        let attempt = site.spawn("restore later --stores new.toml --to restored");
+        victim[0].store(attempt.id(), Ordering::SeqCst);
+        assert_eq!(Ended::of(attempt).code, None, "no attempt was killed after it had attached the stores");
+        let left = site.db(RESTORED, &served);
+        let records: Vec<_> = left.identities().unwrap().into_iter().filter_map(|(_, record)| record).collect();
+        match records.is_empty() {
+            true => assert!(RESTORED.iter().all(|(_, number)| site.store(*number).is_empty().unwrap())),
+            false => assert_refused(&left),
+        }
+        if records.iter().any(|record| record.is_complete) {
+            break;
+        }
+    }
+    let restored = restore(&site);
+    assert_eq!(contents(&site.db(RESTORED, &restored)), before);
+    let copied = site.run("restore backup --dry-run").ok()["databases"][0]["rows"].as_u64().unwrap();
+    assert_eq!(clean(&site.db(RESTORED, &restored)).rows + 3, copied, "the rows and three kinds of tables");
+}
