@@ -195,4 +195,3 @@ pub use util::panic::Panic;
 pub use seriatim_core::{
     BeginOptions, ChangeId, ChangeSet, CommitNumber, Isolation, StoreName, TransactionView, WritePointer,
 };
-pub use util::registrations::UNREGISTERED_PARTICIPANTS;

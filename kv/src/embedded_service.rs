@@ -4,10 +4,10 @@ use std::collections::HashSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use seriatim_client::{Error, TransactionService, UNREGISTERED_PARTICIPANTS};
+use seriatim_client::{Error, TransactionService};
 use seriatim_core::{
     BeginOptions, ChangeId, ChangeSet, Changes, CommitError, CommitNumber, Full, Status, StoreName, Submission,
-    TABLES_PREFIX, TransactionView, WritePointer,
+    TABLES_PREFIX, TransactionView, UNREGISTERED_PARTICIPANTS, WritePointer,
 };
 use seriatim_net::{Embedded, EmbeddedError, StoreReportError};
 

@@ -43,7 +43,7 @@ pub trait Participant: Send + Sync {
 
     /// The name under which its store is cleaned. The context registers it before `start`, once for each client.
     ///
-    /// For a participant without one, it registers [`UNREGISTERED_PARTICIPANTS`](crate::UNREGISTERED_PARTICIPANTS),
+    /// For a participant without one, it registers [`UNREGISTERED_PARTICIPANTS`](seriatim_core::UNREGISTERED_PARTICIPANTS),
     /// unless the program has registered a store itself.
     fn store_name(&self) -> Option<StoreName> {
         None

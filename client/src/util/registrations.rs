@@ -2,11 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use seriatim_core::{StoreName, TABLES_PREFIX};
-
-/// Stands for the stores of participants that name none. Nobody cleans it, so the sequencer forgets no invalid
-/// transaction while it is registered.
-pub const UNREGISTERED_PARTICIPANTS: &str = "unregistered participants";
+use seriatim_core::{StoreName, TABLES_PREFIX, UNREGISTERED_PARTICIPANTS};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Registrations {

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use seriatim_client::{
     AsyncClient, AsyncTx, ClientOptions, Error, Failure, StartOptions, TransactionService, TransactionState,
-    UNREGISTERED_PARTICIPANTS,
 };
 use seriatim_kv::EmbeddedService;
-use seriatim_kv::core::{BeginOptions, ChangeSet, CommitError, InvalidCause, Status, StoreName};
+use seriatim_kv::core::{
+    BeginOptions, ChangeSet, CommitError, InvalidCause, Status, StoreName, UNREGISTERED_PARTICIPANTS,
+};
 use seriatim_net::{Embedded, Options};
 
 use super::harness::{Harness, context, until};
