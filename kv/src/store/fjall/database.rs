@@ -24,6 +24,7 @@ use crate::store::Durability;
 
 /// The log has the exact position, so commits need not pay for updating the store's own mark each time.
 const MARK_INTERVAL: Duration = Duration::from_millis(10);
+const BOOKMARK_PREFIX: &str = "fjall/";
 const STORE_HAS_DATA: &str = "the store beside it has data";
 
 /// Opens or creates the store and the sequencer below `directory`.
@@ -70,7 +71,7 @@ pub(crate) fn open_database(directory: &Path) -> Result<(FjallStore, Embedded), 
 
 /// A store that was rebuilt has another ID, and starts its positions again.
 fn bookmark(mark: &Mark) -> StoreName {
-    StoreName::bookmark(&format!("fjall/{:016x}", mark.id)).expect("a short name")
+    StoreName::bookmark(&format!("{BOOKMARK_PREFIX}{:016x}", mark.id)).expect("a short name")
 }
 
 fn check_halves(
@@ -86,7 +87,10 @@ fn check_halves(
     if let Some(synced) = store.mark.and_then(|mark| state.stores().get(bookmark(&mark).as_str())) {
         return store.require(synced.bound.0, "the log has commits whose records are invalid or missing from here on");
     }
-    let was_used = state.csn().0 > 0 || (store.mark.is_none() && state.stores().bookmarks().len() > 0);
+    // The bookmark is created after the store's mark.
+    let is_of_store = |name: &StoreName| name.bookmark_text().is_some_and(|text| text.starts_with(BOOKMARK_PREFIX));
+    let had_store = state.stores().bookmarks().any(|(name, _)| is_of_store(name));
+    let was_used = state.csn().0 > 0 || (store.mark.is_none() && had_store);
     match was_used && !store.has_data() {
         true => Err(missing(store_path, "the log beside it was used with it")),
         false => Ok(()),
