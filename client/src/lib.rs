@@ -8,7 +8,7 @@
 //! ```
 //!
 //! ```no_run
-//! use seriatim_client::{Client, ClientOptions};
+//! use seriatim_client::{Client, ClientOptions, Outcome};
 //! use seriatim_core::{BeginOptions, ChangeSet, StoreName};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -19,7 +19,7 @@
 //! let version = tx.write_pointer();
 //! match tx.commit(&ChangeSet::of_writes([b"accounts/7".as_slice()])) {
 //!     Ok(csn) => println!("{version} committed as number {csn}"),
-//!     Err(error) if error.is_conflict() => { /* remove the writes under `version`, then */ tx.abort()?; }
+//!     Err(error) if error.outcome() == Outcome::NotCommitted => { /* remove the writes, then */ tx.abort()?; }
 //!     Err(error) => return Err(error.into()),
 //! }
 //! # Ok(()) }

@@ -33,7 +33,7 @@ use crate::tasks::async_tx::AsyncTx;
 /// expires at its deadline.
 ///
 /// ```no_run
-/// use seriatim_client::{AsyncClient, ClientOptions, Error};
+/// use seriatim_client::{AsyncClient, ClientOptions, Error, Outcome};
 /// use seriatim_core::{BeginOptions, ChangeSet};
 ///
 /// # async fn example() -> Result<(), Error> {
@@ -42,7 +42,7 @@ use crate::tasks::async_tx::AsyncTx;
 /// // Read what `tx.sees(version)?`, and write under `tx.write_pointer()` to a store that is registered.
 /// match tx.commit(&ChangeSet::of_writes([b"accounts/7".as_slice()])).await {
 ///     Ok(csn) => println!("committed as number {csn}"),
-///     Err(error) if error.is_conflict() => { /* remove the writes, then */ tx.abort().await?; }
+///     Err(error) if error.outcome() == Outcome::NotCommitted => { /* remove the writes, then */ tx.abort().await?; }
 ///     Err(error) => return Err(error),
 /// }
 /// # Ok(()) }
