@@ -28,7 +28,6 @@ use seriatim_wire::{CleanBound, CleanHolder, PruneReport, StoreRefusal};
 
 use super::GroupCommit;
 use crate::clock::Now;
-use crate::monitoring::cleaning::CleaningSample;
 use crate::options::Options;
 use crate::transaction_info::describe_open;
 
@@ -38,6 +37,18 @@ const SAMPLE_EVERY: Duration = Duration::from_millis(250);
 const AGE_MARGIN: Duration = Duration::from_secs(1);
 /// With more open transactions than this, a scan takes about a millisecond and runs at most four times a second.
 const OPEN_SCAN_MAX: usize = 1 << 16;
+
+/// The state of cleaning at one moment.
+pub(crate) struct CleaningSample {
+    /// Where both bounds end up if nothing holds them.
+    pub newest: WritePointer,
+    pub clean: WritePointer,
+    pub visible: Option<WritePointer>,
+    pub write_delay_ms: u64,
+    pub snapshot_age_ms: u64,
+    pub invalid: u64,
+    pub stores: Vec<(StoreName, RegisteredStore)>,
+}
 
 /// The state from which the bounds are computed.
 pub(crate) struct Bounds {

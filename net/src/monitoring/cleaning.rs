@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use seriatim_core::{RegisteredStore, StoreName, WritePointer};
+use seriatim_core::StoreName;
 use seriatim_wal::Storage;
 use seriatim_wire::{AlarmInfo, Alarms};
 
 use crate::clock::Now;
 use crate::group_commit::GroupCommit;
+use crate::group_commit::bounds::CleaningSample;
 use crate::monitoring::counts::Counts;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
@@ -34,18 +35,6 @@ impl Default for CleaningAlarms {
     fn default() -> CleaningAlarms {
         CleaningAlarms { after: Duration::from_secs(3600), invalid_max: 1_000 }
     }
-}
-
-/// The state of cleaning at one moment.
-pub(crate) struct CleaningSample {
-    /// Where both bounds end up if nothing holds them.
-    pub newest: WritePointer,
-    pub clean: WritePointer,
-    pub visible: Option<WritePointer>,
-    pub write_delay_ms: u64,
-    pub snapshot_age_ms: u64,
-    pub invalid: u64,
-    pub stores: Vec<(StoreName, RegisteredStore)>,
 }
 
 /// The metrics of cleaning, in ms.
