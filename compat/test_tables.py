@@ -63,6 +63,8 @@ class Tables(Case):
         def is_clean() -> bool:
             run(NEW_PROGRAM, "clean", *self.place)
             self.assert_whole(NEW_PROGRAM)
+            # The server cannot know where the old clients wrote. The operator does.
+            run(NEW, "store", "remove", "unregistered writers", "--yes", "--addr", server.address)
             return bool(run_json(NEW, "status", "--addr", server.address)["invalid"] == 0)
 
         wait_until("the invalid transactions are forgotten", is_clean)

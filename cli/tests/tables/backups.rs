@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Instant;
 
 use seriatim_client::Client;
+use seriatim_core::WritePointer;
 use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
-use seriatim_kv::{RedisStore, RunOptions, StoreError};
+use seriatim_kv::{PageLimits, RedisStore, RunOptions, Store, StoreError};
 
 use super::*;
 
@@ -99,7 +100,7 @@ fn backup_fails_if_its_transaction_was_ended() {
     write(&site.db(BANK, &served), 1);
     let finish = slow_backup(&site, &served);
     let holder = served.json(&["tx", "ls"]).1["transactions"][0]["tx_str"].as_str().unwrap().parse().unwrap();
-    assert!(served.connect().invalidate(seriatim_core::WritePointer(holder)).unwrap());
+    assert!(served.connect().invalidate(WritePointer(holder)).unwrap());
     finish().fails(1, "has ended before the backup");
     assert_eq!(fs::read_dir(site.path("backup")).unwrap().count(), 0);
 }
@@ -190,7 +191,7 @@ fn restore_refuses_parts_that_do_not_belong_together() {
     restore(&[("bern", 2), ("rome", 1)], "").fails(1, "store rome belongs to the database");
     restore(RESTORED, " --stores bank.toml").fails(1, "give one file for each");
     let foreign = RedisStore::connect(&site.address("redis", 4), Durability::Sync).unwrap();
-    seriatim_kv::Store::put(&foreign, b"t\0\x01k\0\x01", seriatim_core::WritePointer(1), Some(b"1")).unwrap();
+    foreign.put(b"t\0\x01k\0\x01", WritePointer(1), Some(b"1")).unwrap();
     restore(&[("bern", 2), ("rome", 4)], " --dry-run").fails(1, "store rome has rows");
     assert_eq!(restore(RESTORED, " --dry-run").ok()["written"], false);
     assert!(!site.path("restored").exists());
@@ -267,5 +268,10 @@ fn killed_restore_leaves_refused_stores_and_is_repeated() {
     let restored = restore(&site);
     assert_eq!(contents(&site.db(RESTORED, &restored)), before);
     let copied = site.run("restore backup --dry-run").ok()["databases"][0]["rows"].as_u64().unwrap();
-    assert_eq!(clean(&site.db(RESTORED, &restored)).rows + 3, copied, "the rows and three kinds of tables");
+    let versions_in = |(_, number): &(&str, u8)| {
+        let store = RedisStore::connect(&site.address("redis", *number), Durability::Sync).unwrap();
+        let page = store.scan(&[], &[0xff], WritePointer::MAX, PageLimits::default()).unwrap();
+        page.rows.iter().map(|row| row.versions.newest.len() as u64).sum::<u64>()
+    };
+    assert_eq!(RESTORED.iter().map(versions_in).sum::<u64>() + 3, copied, "the rows and three kinds of tables");
 }
