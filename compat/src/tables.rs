@@ -22,8 +22,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let [step, place, stores @ ..] = &arguments[..] else { return Err("usage: old-tables STEP PLACE".into()) };
     let db = match (step.as_str(), stores) {
         ("die", []) => {
-            let sequencer = Embedded::open(&Path::new(place).join("log"), &Options::default())?;
-            Db::new(FjallStore::open(&Path::new(place).join("store"), Durability::Sync)?, Dying(sequencer))
+            let sequencer = Embedded::open(Path::new(place).join("log"), &Options::default())?;
+            Db::new(FjallStore::open(Path::new(place).join("store"), Durability::Sync)?, Dying(sequencer))
         }
         (_, []) => Db::open(place)?,
         ("die", _) => over(stores, Dying(Client::connect(place.as_str(), ClientOptions::default())?))?,

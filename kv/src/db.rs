@@ -84,7 +84,11 @@ impl Db {
         let coordinator: Arc<dyn Coordinator> = Arc::new(coordinator);
         let store = shards(Arc::clone(&coordinator));
         let (backoff, hot_keys) = (StoreBackoff::default(), HotKeys::default());
-        Db { backend: Arc::new(Backend { store, coordinator, backoff, hot_keys }), label: None, cleaner: Arc::default() }
+        Db {
+            backend: Arc::new(Backend { store, coordinator, backoff, hot_keys }),
+            label: None,
+            cleaner: Arc::default(),
+        }
     }
 
     /// Opens an embedded database: a fjall store in `store` and a durable sequencer in `log`, below `directory`.

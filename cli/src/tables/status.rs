@@ -142,7 +142,7 @@ impl Status {
 /// A pointer with its time. A new store's are too small to have one.
 fn time(pointer: u64) -> String {
     match seriatim_core::WritePointer(pointer).ms_since_epoch() {
-        0 => "none".to_owned(),
+        0 => pointer.to_string(),
         ms => format!("{pointer} ({})", utc(ms)),
     }
 }
