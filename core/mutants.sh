@@ -114,6 +114,8 @@ mutant "a pointer is seen before its slot" a_taken_pointer_has_its_ticket pointe
     'fetch_add(u64::from(count), Ordering::Release);' 'fetch_add(u64::from(count), Ordering::Relaxed);'
 mutant "a refused transaction is settled" settle_and_refusal_have_one_order sequencer.rs \
     'Hold::Held(held) if held.was_refused() => None,' 'Hold::Held(held) if held.was_refused() && false => None,'
+mutant "a plain begin does not look again after its pointer" plain_begin_is_covered_by_the_log_or_waits sequencer/admission.rs \
+    'let mut awaited = admit_plain()?;' 'let mut awaited = None;'
 mutant "a doorbell is rung before its news is seen" doorbell_loses_no_news doorbell.rs \
     'swap(RUNG, Ordering::Release)' 'swap(RUNG, Ordering::Relaxed)'
 mutant "a thread sleeps although its doorbell was rung" doorbell_loses_no_news doorbell.rs \

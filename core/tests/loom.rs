@@ -123,6 +123,32 @@ fn injected_pointer_before_snapshot_is_found() {
     model_fails(2, "is not above its read pointer", begin_against_publish(faulty));
 }
 
+/// Never: a plain begin that is answered at once, although the log says that plain begins ended below its pointer.
+#[test]
+fn plain_begin_is_covered_by_the_log_or_waits() {
+    model(2, &["is covered", "waits"], || {
+        let (sequencer, mut harness) = harness(Limits { event_ring_slots: 16, ..limits() });
+        let terms = harness.published.terms_events(harness.published.boot(), Terms::default(), 0);
+        terms.into_iter().for_each(|event| harness.apply(event));
+        harness.publisher.start_admission(&harness.published);
+        let admit = |sequencer: &Sequencer| {
+            sequencer.admit(NOW, &BeginOptions::default(), Writer::Plain, &[(1, Owner::from(0))]).unwrap()
+        };
+        admit(&sequencer);
+        let beginner = thread::spawn({
+            let sequencer = sequencer.clone();
+            move || admit(&sequencer)
+        });
+        harness.publisher.sample_plain_begins(0);
+        harness.publisher.close_plain_begins(0).unwrap();
+        let admitted = beginner.join().unwrap();
+        harness.publish();
+        let (tx, covered) = (admitted.begun.first, harness.published.unregistered(Unregistered::Plain).unwrap());
+        ensure(covered.contains(&tx), || format!("the log does not allow for the plain begin {tx}"))?;
+        Ok(if admitted.awaited.is_some() { "waits" } else { "is covered" })
+    });
+}
+
 /// Begins and commits a transaction, and returns its pointer.
 fn begin_and_commit(sequencer: &Sequencer) -> WritePointer {
     let begun = begin(sequencer);
