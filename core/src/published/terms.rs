@@ -108,6 +108,14 @@ impl Published {
         events
     }
 
+    /// The events that precede the start of such a run. A pointer whose begin was logged after this state may have any timeout.
+    pub fn abandoning_events<Ids>(&self, at_ms: u64) -> Vec<Event<Ids>> {
+        let timeout_ms = self.longest_timeout_ms();
+        let Some(terms) = self.terms().filter(|terms| terms.timeout_ms < timeout_ms) else { return Vec::new() };
+        let (old, new) = (terms.name(self.boot), Terms { timeout_ms, ..terms }.name(self.boot));
+        vec![Event::StoreRemoved { name: old }, Event::StoreRegistered { name: new, at_ms }]
+    }
+
     fn longest_timeout_ms(&self) -> u64 {
         let logged = self.stores.own(LONGEST_TIMEOUT).unwrap_or_default().0;
         if self.terms().is_some() { logged } else { logged.max(WRITES_WITHOUT_DEADLINE_MS) }
@@ -131,5 +139,24 @@ impl Published {
         for (name, bound) in learnt {
             self.stores.insert(name, RegisteredStore { bound, ..RegisteredStore::default() });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::harness::{apply, begin_record, started};
+    use crate::pointer::SequencerTime;
+
+    #[test]
+    fn restore_gives_a_lost_pointer_the_longest_timeout() {
+        let mut state = started(16, SequencerTime(0), 100, 1000);
+        let mut events = state.terms_events(state.boot(), Terms { timeout_ms: 30_000, ..Terms::default() }, 0);
+        events.extend(state.timeout_events(3_600_000, 0));
+        events.push(Event::Begin(begin_record(101, 1)));
+        events.into_iter().for_each(|event| drop(apply(&mut state, event)));
+        state.abandoning_events(0).into_iter().for_each(|event| drop(apply(&mut state, event)));
+        apply(&mut state, Event::Start { boot: 9, first: WritePointer(1000), time: SequencerTime(0) });
+        assert_eq!(state.invalid_transaction(WritePointer(100)).unwrap().writes_until, SequencerTime(3_600_000));
     }
 }

@@ -229,7 +229,8 @@ fn close_log<S: Storage>(log: &mut Log<S>, stamp: &Stamp) -> Result<(), StartErr
 pub(super) fn abandon_future<Ids>(state: &Published, known: WritePointer, boot: u64, now_ms: u64) -> Vec<Event<Ids>> {
     let (first, end) = excluded(state, known, now_ms);
     let (name, settled) = (StoreName::restore_bookmark(end), state.clone().next_snapshot().settled());
-    let mut events = vec![Event::Start { boot, first, time: state.time() }, Event::Window { end }];
+    let mut events = state.abandoning_events(now_ms);
+    events.extend([Event::Start { boot, first, time: state.time() }, Event::Window { end }]);
     events.extend(state.abandoned_terms_events(boot, now_ms));
     events.push(Event::StoreRegistered { name: name.clone(), at_ms: now_ms });
     events.push(Event::StoreCleaned { name, bound: settled, at_ms: now_ms });
