@@ -78,6 +78,7 @@ pub fn run(args: &BackupArgs) -> Outcome {
 }
 
 fn copy(args: &BackupArgs, client: &Client, databases: &[(String, Db, Stores)]) -> Result<Report, Box<dyn Error>> {
+    databases.iter().try_for_each(|(_, db, _)| super::stores::require_database(db))?;
     let identities = databases.iter().map(|(_, db, _)| db.verify()).collect::<Result<Vec<_>, _>>()?;
     if let Some(at) = (1..identities.len()).find(|at| identities[..*at].contains(&identities[*at])) {
         return Err(format!("{} names a database that is listed already", args.stores[at].display()).into());

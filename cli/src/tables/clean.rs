@@ -93,7 +93,10 @@ fn clean(args: &CleanArgs) -> Outcome {
         let started = Instant::now();
         // A client refuses another sequencer at its address for good. A new one shows that as a mismatch.
         let opened = db.take().map_or_else(|| place.open(), Ok);
-        let pause = match opened.and_then(|opened| Ok((pass(&opened, &stop, args.output)?, opened))) {
+        let pause = match opened.and_then(|opened| {
+            super::stores::require_database(&opened)?;
+            Ok((pass(&opened, &stop, args.output)?, opened))
+        }) {
             Ok((report, opened)) => {
                 let interrupted = if report.done { "" } else { "; interrupted" };
                 args.output.print(&report, |report, out| writeln!(out, "{report}{interrupted}"))?;

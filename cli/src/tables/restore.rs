@@ -128,7 +128,7 @@ fn check_targets(to: &Path, targets: &[Stores], sequencer: SequencerId) -> Resul
         identities.push(backup::new_identity(&db, sequencer));
         for ((name, record), is_empty) in db.identities()?.into_iter().zip(empty) {
             let holds = match record {
-                Some(record) if !record.is_complete || is_noted(&record.identity) => continue,
+                Some(record) if is_noted(&record.identity) => continue,
                 None if is_empty => continue,
                 Some(record) => format!("belongs to the database {}", record.identity.registration),
                 None => "has rows".to_owned(),

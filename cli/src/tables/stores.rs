@@ -100,6 +100,16 @@ impl DatabaseArgs {
     }
 }
 
+/// Refuses empty stores: their address is probably wrong, and a command that went on would register a database in them.
+pub fn require_database(db: &Db) -> Result<(), Box<dyn Error>> {
+    // This adopts the stores of an earlier release.
+    db.snapshot()?;
+    match db.identities()?.iter().any(|(_, record)| record.is_some()) {
+        true => Ok(()),
+        false => Err("the stores hold no database: check their addresses, or let a program write to them first".into()),
+    }
+}
+
 impl Place<'_> {
     /// Opens the database as a program does.
     pub fn open(&self) -> Result<Db, Box<dyn Error>> {

@@ -28,6 +28,17 @@ fn status_shows_records_and_kinds_and_writes_nothing() {
 }
 
 #[test]
+fn empty_stores_are_neither_cleaned_nor_backed_up() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&QUICK);
+    site.list("bank.toml", "redis", BANK);
+    for command in ["clean --once", "backup --to copy"] {
+        site.run(&format!("{command} --stores bank.toml --addr {}", served.address)).fails(1, "hold no database");
+    }
+    assert!(registered(&served).is_empty());
+}
+
+#[test]
 fn attach_overrides_a_mismatch_only_when_confirmed() {
     let Some(site) = Site::start() else { return };
     let served = Served::start(&QUICK);
