@@ -117,8 +117,8 @@ pub use sequencer::{
 pub use slice_record::{SliceAssembler, SliceRecord};
 pub use snapshot::{InvalidSet, Snapshot, SnapshotId};
 pub use stores::{
-    BOOKMARKS_MAX, CleanBound, RegisteredStore, STORE_NAME_BYTES_MAX, STORES_MAX, StoreName, StoreNameError,
-    StoreRefusal, Stores, TABLES_PREFIX,
+    BOOKMARKS_MAX, CleanBound, IN_MEMORY_SUFFIX, RegisteredStore, STORE_NAME_BYTES_MAX, STORES_MAX, StoreName,
+    StoreNameError, StoreRefusal, Stores, TABLES_PREFIX,
 };
 #[cfg(feature = "sequencer")]
 pub use table::{CHECKPOINTS_MAX, OpenView};

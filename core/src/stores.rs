@@ -27,6 +27,8 @@ pub const STORES_MAX: usize = 1024;
 pub const BOOKMARKS_MAX: usize = 4096;
 /// The start of the names under which the databases of `seriatim-kv` register themselves.
 pub const TABLES_PREFIX: &str = "tables/";
+/// The end of such a name if the database lives in its client's memory. The role client may remove it.
+pub const IN_MEMORY_SUFFIX: &str = "@memory";
 /// The start of the bookmarks that the sequencer keeps for itself.
 const OWN_PREFIX: &str = "\0server/";
 /// The start of the bookmark that a restore leaves.

@@ -82,10 +82,9 @@ impl<'a> Beginning<'a> {
         };
         // From here on an error or a panic ends the transaction.
         let open = Open::new(coordinator, begun.tx, taken, timeout);
-        let age_max = coordinator.snapshot_age_max();
         self.backend.store.admit(&begun.snapshot, taken)?;
         let holder = Holder { coordinator, tx: begun.tx, timeout, has_doubtful_read: false.into() };
-        Ok((Started { holder, snapshot: begun.snapshot, taken, age_max }, open))
+        Ok((Started { holder, snapshot: begun.snapshot, taken, age_max: open.age_max }, open))
     }
 }
 

@@ -3,7 +3,7 @@
 //! Versions keep their pointers, and tombstones and adds are copied as they are. So times to live run on, and an atomic batch
 //! that is applied after the restore finds its place among them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -42,9 +42,11 @@ pub fn copy<E: From<Error>>(
         snapshot,
         lifetime: Lifetime { taken: Instant::now(), age_max: Duration::MAX, holder: None },
     };
-    let mut next = Some(Vec::new());
+    let (mut next, tables) = (Some(Vec::new()), db.tables()?);
+    // Known tables need no search, from which a concurrent fold can hide one that has only adds.
+    let mut names: BTreeSet<String> = tables.iter().map(|table| table.name().to_owned()).collect();
     while let Some(start) = next {
-        let page = reader.store.scan(&start, &END, snapshot.read_pointer, PageLimits { rows: 1, versions: 1 });
+        let page = reader.store.scan(&start, &END, WritePointer::MAX, PageLimits { rows: 1, versions: 1 });
         let page = page.map_err(Error::from)?;
         let Some(Row { row: first, .. }) = page.rows.first() else {
             next = page.next;
@@ -55,13 +57,16 @@ pub fn copy<E: From<Error>>(
             next = Some([&first[..], &[0]].concat());
             continue;
         };
-        let (start, end) = Table::new(&table).rows(&..)?;
+        next = Some(beside(&Table::new(&table).rows(&..)?.1));
+        names.insert(table);
+    }
+    for name in names {
+        let (start, end) = Table::new(&name).rows(&..)?;
         // In the order of a counter's read: an add that a fold removes meanwhile is part of the plain version.
         copy_range(reader, beside(&start), &beside(&end), &mut each)?;
         copy_range(reader, start, &end, &mut each)?;
-        next = Some(beside(&end));
     }
-    db.tables()?.iter().try_for_each(|table| {
+    tables.iter().try_for_each(|table| {
         each(&kinds::row_of(table), &Version { pointer: WritePointer(0), value: Some(table.encode_kind()) })
     })
 }

@@ -17,7 +17,7 @@
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-use seriatim_core::{CleanBound, Snapshot, StoreName, WritePointer};
+use seriatim_core::{CleanBound, Snapshot, StoreName, Unregistered, WritePointer};
 
 use crate::coordinator::registry::Entries;
 use crate::counter::rows::key_row;
@@ -91,6 +91,10 @@ pub(crate) fn clean(
     for shard in store.all() {
         shard.note(Field::Cleaned, bounds.clean)?;
         shard.stamp(newest, coordinator)?;
+    }
+    if let Some(registry) = coordinator.registry_access().filter(|_| store.owns_sequencer) {
+        // What an earlier release or an early crash has left invalid can be in no other store.
+        registry.0.try_remove(&StoreName::new(Unregistered::Plain.name()).expect("a short name"));
     }
     alias.into_iter().chain([registration]).try_for_each(|name| coordinator.store_cleaned(name, bounds.clean))?;
     Ok(pass.cleaned)

@@ -104,7 +104,11 @@ impl Db {
         let directory = directory.as_ref();
         let failed = |source: BoxError| Error::Open { directory: directory.to_path_buf(), source };
         let (store, sequencer) = crate::store::fjall::open_database(directory).map_err(failed)?;
-        let db = Db::new(store, sequencer);
+        let db = Db::over(sequencer, |sequencer| {
+            let mut shards = Shards::one(store.into(), sequencer);
+            shards.owns_sequencer = true;
+            shards
+        });
         db.snapshot().map_err(|error| failed(error.into()))?;
         Ok(db)
     }
@@ -318,10 +322,11 @@ impl Db {
     }
 
     /// Changes the stored kind of a table: its time to live, or whether it has adds. Clients that use it as before fail from then
-    /// on. The call waits a second for them to notice. A longer time to live brings back expired values that were not cleaned yet.
+    /// on. The call waits a second for them to notice, and up to 40 s for open transactions to end.
+    /// A longer time to live brings back expired values that were not cleaned yet.
     ///
     /// # Errors
-    /// [`Error::UnfoldedAdds`], or as for [`Db::verify`].
+    /// [`Error::UnfoldedAdds`] and [`Error::TableInUse`], which leave the old kind; or as for [`Db::verify`].
     pub fn alter_table(&self, table: &Table) -> Result<(), Error> {
         self.verify()?;
         self.backend.store.alter_kind(table)

@@ -144,6 +144,14 @@ pub enum Error {
         /// Name of the table.
         table: String,
     },
+    /// A table's kind was not changed, because a transaction that may use the old one has not ended.
+    #[error("cannot change table {} while transaction {tx} is open: end it, or wait for it", quote(table))]
+    TableInUse {
+        /// Name of the table.
+        table: String,
+        /// The oldest open transaction.
+        tx: WritePointer,
+    },
     /// The sequencer refused the store's registration or cleaning report. Completed removals stay; clean again.
     #[error("the sequencer refused the store's request: {0}")]
     StoreRefused(#[from] StoreRefusal),

@@ -44,6 +44,8 @@ pub(crate) struct Open<'a> {
     /// A time before the begin was sent.
     since: Instant,
     timeout: Duration,
+    /// The maximum age of its snapshot. A later run of the sequencer may announce another.
+    pub age_max: Duration,
     written: Written,
     /// The process that began the transaction. Only that one may write or end it.
     pid: u32,
@@ -61,7 +63,8 @@ enum Written {
 
 impl<'a> Open<'a> {
     pub fn new(coordinator: &'a dyn Coordinator, tx: WritePointer, since: Instant, timeout: Duration) -> Open<'a> {
-        Open { coordinator, tx, since, timeout, written: Written::Nothing, pid: process::id() }
+        let age_max = coordinator.snapshot_age_max();
+        Open { coordinator, tx, since, timeout, age_max, written: Written::Nothing, pid: process::id() }
     }
 
     pub fn tx(&self) -> WritePointer {
@@ -133,7 +136,7 @@ pub(crate) fn finish(mut open: Open<'_>, store: &Shards, touched: Touched, polic
     if writes.is_empty() {
         // A read-only transaction needs no commit; dropping it aborts. But past the maximum snapshot age, its versions
         // were kept only if it stayed open.
-        if open.since.elapsed() > coordinator.snapshot_age_max() {
+        if open.since.elapsed() > open.age_max {
             open.confirm_snapshot()?;
         }
         return Ok(End { csn: None, settled: false, pending: false });

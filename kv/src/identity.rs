@@ -20,7 +20,7 @@ mod mismatch;
 pub(crate) mod records;
 pub(crate) mod stamper;
 
-use seriatim_core::{ChangeId, StoreName, WritePointer};
+use seriatim_core::{ChangeId, IN_MEMORY_SUFFIX, StoreName, WritePointer};
 use seriatim_wire::{SequencerId, Writes, put_write};
 
 pub use self::mismatch::Mismatch;
@@ -79,7 +79,8 @@ impl Identity {
         let database = records::random();
         let first = shards[0].as_str();
         let name = format!("tables/{database:016x}/{}", &first[..first.floor_char_boundary(23)]);
-        let name = name + &location_suffix(location).unwrap_or_default();
+        let in_memory = matches!(location, Location::Memory { .. }).then(|| IN_MEMORY_SUFFIX.to_owned());
+        let name = name + &location_suffix(location).or(in_memory).unwrap_or_default();
         Identity { database, sequencer, shards, registration: StoreName::new(&name).expect("at most 64 bytes") }
     }
 

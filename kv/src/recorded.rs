@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use seriatim_core::{BATCH_LEASE_MS_MAX, BatchPart, CommitError, Status, StoreName, WritePointer};
 use seriatim_wire::{BatchInfo, Writes, put_write};
 
+use crate::coordinator::registry::Entries;
 use crate::coordinator::{CommitFailure, Coordinator};
 use crate::error::Error;
 use crate::finish::{End, Open, changes_of, refused, settle};
@@ -136,6 +137,13 @@ pub(crate) fn readdress(part: &mut BatchPart, from: u64, to: u64) {
     }
 }
 
+/// Whether the database of an address row is known to be no longer registered.
+fn is_unregistered(sequencer: &dyn Coordinator, address: &[u8]) -> bool {
+    let id: String = address[ADDRESS.len()..].iter().map(|byte| format!("{byte:02x}")).collect();
+    let is_its = |name: &StoreName| name.as_str().starts_with(&format!("tables/{id}/"));
+    Entries::of(sequencer).is_ok_and(|entries| entries.is_some_and(|entries| !entries.names().any(is_its)))
+}
+
 fn parts_of(by_store: &BTreeMap<&StoreName, Vec<Write<'_>>>, identity: &Identity) -> Vec<BatchPart> {
     let part = |(store, rows): (&&StoreName, &Vec<Write<'_>>)| {
         let mut writes = Vec::new();
@@ -188,6 +196,7 @@ enum Part {
 
 /// Makes the store calls of one pass, and logs each store's first failure.
 struct Pass<'s> {
+    sequencer: &'s dyn Coordinator,
     backoff: &'s StoreBackoff,
     logged: BTreeSet<&'s StoreName>,
     /// For each store that has been checked: its record if it has one, or the result for all its parts.
@@ -214,7 +223,12 @@ impl<'s> Pass<'s> {
             if self.logged.insert(&store.name) {
                 tracing::warn!("{}", warning(&store.name, &"it is for a store of that name in another database"));
             }
-            Part::Untried
+            // Failures lead to quarantine, where an operator sees a batch that no applier can take.
+            if address.is_some_and(|address| is_unregistered(self.sequencer, address)) {
+                Part::Failed
+            } else {
+                Part::Untried
+            }
         } else if record.is_some_and(is_misplaced) {
             Part::Unreadable
         } else if asked.elapsed() >= LEASE {
@@ -279,7 +293,8 @@ pub(crate) fn replay(
     }
     let batches = coordinator.lease_batches(&names).map_err(Error::Transport)?;
     let mut tried: Vec<(&BatchInfo, Vec<(usize, Part)>)> = Vec::new();
-    let mut pass = Pass { backoff, logged: BTreeSet::new(), records: BTreeMap::new(), mismatch: None };
+    let mut pass =
+        Pass { sequencer: coordinator, backoff, logged: BTreeSet::new(), records: BTreeMap::new(), mismatch: None };
     for batch in &batches {
         let parts = batch.parts.iter().enumerate().filter_map(|(number, part)| {
             let (writes, store) = (part.writes.as_ref()?, shards.named(&part.store)?);

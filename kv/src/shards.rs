@@ -24,6 +24,8 @@ pub(crate) struct Shards {
     /// identify it.
     are_named: bool,
     sequencer: Arc<dyn Coordinator>,
+    /// Whether the sequencer serves this database alone.
+    pub owns_sequencer: bool,
     pub binding: Binding,
     pub kinds: Kinds,
     /// The process that opened the database.
@@ -51,7 +53,7 @@ impl Shards {
         assert!(shards.windows(2).all(|pair| pair[0].0 != pair[1].0), "two stores of a database have the same name");
         let all = shards.into_iter().map(|(name, store)| Guarded::new(name, store, Arc::clone(&sequencer))).collect();
         let (binding, kinds) = Default::default();
-        Shards { all, are_named: true, sequencer, binding, kinds, pid: std::process::id() }
+        Shards { all, are_named: true, sequencer, owns_sequencer: false, binding, kinds, pid: std::process::id() }
     }
 
     /// The stores, in the order of their names.

@@ -43,8 +43,11 @@ pub(super) fn check(shards: &Shards, entries: Option<&Entries>, snapshot: &Snaps
         }
         keys.push(hashes.len());
         let versions = rows.iter().filter_map(|row| Some(row.versions.newest.first()?.pointer));
-        check_versions(shards, versions.filter(|version| *version >= FIRST_ISSUED).collect(), snapshot)?
-            .map_or(Ok(()), |(version, found)| Err(Mismatch::UnknownVersions { store, version, found }))?;
+        if let Some((version, found)) =
+            check_versions(shards, versions.filter(|version| *version >= FIRST_ISSUED).collect(), snapshot)?
+        {
+            Mismatch::UnknownVersions { store, version, found }.refuse()?;
+        }
     }
     let all: usize = keys.iter().sum();
     match keys.iter().position(|keys| *keys == 0).filter(|_| all >= KEYS_TELLING * (keys.len() - 1).max(1)) {

@@ -33,8 +33,10 @@ pub(crate) struct Binding {
     opened: Instant,
     /// The run of the sequencer in which the full check passed, plus 1; or 0. Release and acquire, as it publishes the guards.
     verified_in: AtomicU64,
-    /// The second, counted from `opened`, in which the registry was last read. Relaxed: it only spaces the reads.
+    /// The second, counted from `opened`, in which a caller last set out to read the registry. Relaxed: it only spaces the reads.
     second: AtomicU64,
+    /// The last second in which that has succeeded. Release and acquire, as it publishes the floors.
+    followed: AtomicU64,
     has_tried_adoption: AtomicBool,
     /// Spares the stores a contest among this process's threads. Nothing depends on it, as a forked child may find it locked.
     turn: Mutex<()>,
@@ -56,6 +58,7 @@ impl Default for Binding {
             opened: Instant::now(),
             verified_in: AtomicU64::new(0),
             second: AtomicU64::new(0),
+            followed: AtomicU64::new(0),
             has_tried_adoption: AtomicBool::new(false),
             turn: Mutex::new(()),
         }
@@ -90,14 +93,17 @@ impl Shards {
     pub fn admit(&self, snapshot: &Snapshot, now: Instant) -> Result<(), Error> {
         let (binding, second) = (&self.binding, now.saturating_duration_since(self.binding.opened).as_secs());
         let is_verified = binding.verified_in.load(Ordering::Acquire) == snapshot.id.boot.wrapping_add(1).max(1);
-        if is_verified && binding.second() >= second { Ok(()) } else { self.refresh(snapshot, second, is_verified) }
+        let is_current = is_verified && binding.followed.load(Ordering::Acquire) >= second;
+        if is_current { Ok(()) } else { self.refresh(snapshot, second, is_verified) }
     }
 
     #[cold]
     fn refresh(&self, snapshot: &Snapshot, second: u64, is_verified: bool) -> Result<(), Error> {
         let binding = &self.binding;
         let is_first = binding.second.fetch_max(second, Ordering::Relaxed) < second;
-        if is_verified && (!is_first || self.follow()?) {
+        // One caller reads for all, unless they would go on with floors from before a pause.
+        let can_go_on = !is_first && binding.followed.load(Ordering::Acquire) + 1 >= second;
+        if is_verified && (can_go_on || self.follow(second)?) {
             return Ok(());
         }
         let (run, _turn) = (snapshot.id.boot.wrapping_add(1).max(1), binding.take_turn());
@@ -115,6 +121,7 @@ impl Shards {
             }
             Found::Nothing { .. } | Found::Database => {}
         }
+        binding.followed.fetch_max(second, Ordering::Release);
         binding.verified_in.store(run, Ordering::Release);
         Ok(())
     }
@@ -122,18 +129,21 @@ impl Shards {
     /// Keeps the guards current during a long task, whose snapshot was admitted before.
     pub fn keep_following(&self) -> Result<(), Error> {
         let second = self.binding.opened.elapsed().as_secs();
-        if self.binding.second.fetch_max(second, Ordering::Relaxed) < second && !self.follow()? {
+        self.binding.second.fetch_max(second, Ordering::Relaxed);
+        if self.binding.followed.load(Ordering::Acquire) < second && !self.follow(second)? {
             self.verify(true)?;
         }
         Ok(())
     }
 
     /// Passes the sequencer's stamps to the guards. Returns false if the full check is needed.
-    fn follow(&self) -> Result<bool, Error> {
+    fn follow(&self, second: u64) -> Result<bool, Error> {
         let Some(identity) = self.binding.identity() else { return Ok(false) };
         let entries = Entries::of(self.sequencer()).map_err(Error::Transport)?;
         self.all().iter().for_each(|shard| shard.follow(entries.as_ref()));
-        Ok(entries.is_none_or(|entries| entries.get(&identity.registration).is_some()))
+        let is_registered = entries.is_none_or(|entries| entries.get(&identity.registration).is_some());
+        self.binding.followed.fetch_max(if is_registered { second } else { 0 }, Ordering::Release);
+        Ok(is_registered)
     }
 
     /// The database, which is created if there is none. Call it before the first write.
@@ -222,7 +232,7 @@ impl Shards {
         Ok(Found::Database)
     }
 
-    /// Whether a sequencer that cannot list its stores has this one. A report of the bound 0 changes nothing.
+    /// Whether a sequencer that cannot list its stores has this one. A report of the bound 0 changes only the time of the last report.
     fn probe_registration(&self, identity: &Identity) -> Result<bool, Error> {
         match self.sequencer().store_cleaned(&identity.registration, WritePointer(0)) {
             Err(StoreFailure::Refused(StoreRefusal::Unknown)) => Ok(false),

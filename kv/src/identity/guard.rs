@@ -258,14 +258,14 @@ impl Guarded {
         let Some(expected) = self.expected.get() else { return Ok(()) };
         let (rows, from) = (self.rows_of(expected), self.checked_stamp(expected, sequencer)?);
         let (run, to) = (self.stamped_in.load(Ordering::Relaxed), at_least.max(WritePointer(from.0 + 1)));
-        if run == 0 {
-            return Ok(());
-        }
         if !rows.raise_from(Field::Stamp, from, to)? {
             return Mismatch::StoreBehind { store: self.name.clone(), stored: rows.get(Field::Stamp)?, expected: from }
                 .refuse();
         }
         self.raise_floor(to);
+        if run == 0 {
+            return Ok(());
+        }
         registry::raise(sequencer, run, &expected.identity.bookmark(expected.place), to)?;
         Ok(rows.raise(Field::Confirmed, to)?)
     }

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use seriatim_core::{Snapshot, WritePointer};
 
@@ -26,6 +26,8 @@ const STATE_SHIFT: u32 = 16;
 const FINGERPRINT_SHIFT: u32 = 18;
 /// The time after which running clients have read a changed kind.
 const NOTICED_AFTER: Duration = Duration::from_millis(1100);
+/// The time for which a change of kind waits for older transactions: more than their default timeout.
+const EARLIER_END_WITHIN: Duration = Duration::from_secs(40);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -72,6 +74,11 @@ pub(crate) fn row_of(table: &Table) -> Vec<u8> {
     records::row(TAG, table.prefix())
 }
 
+fn has_rows(store: &dyn DynStore, start: &[u8], end: &[u8]) -> Result<bool, Error> {
+    let page = store.scan(start, end, WritePointer::MAX, PageLimits { rows: 1, versions: 1 })?;
+    Ok(!page.rows.is_empty() || page.next.is_some())
+}
+
 fn compare(stored: Table, used: &Table) -> Result<(), Error> {
     if stored == *used { Ok(()) } else { Mismatch::TableKind { stored, used: used.clone() }.refuse() }
 }
@@ -106,8 +113,9 @@ impl Shards {
             None if is(State::Empty) => Ok(State::Empty),
             None => self.inspect_rows(table),
         };
-        let state = match read() {
-            // A store that is down must not stop transactions on the others.
+        // A store that is down must neither stop nor delay transactions on the others.
+        let is_undecided = was(State::Inherited) && self.all()[0].has_failed();
+        let state = match if is_undecided { Ok(State::Inherited) } else { read() } {
             Err(Error::Store(_)) if was(State::Stored) => State::Stored,
             Err(Error::Store(_)) if was(State::Inherited) => State::Inherited,
             state => state?,
@@ -137,11 +145,11 @@ impl Shards {
     /// Checks a table without a stored kind against its rows.
     fn inspect_rows(&self, table: &Table) -> Result<State, Error> {
         let (start, end) = table.rows(&..)?;
-        if self.has_rows(&beside(&start), &beside(&end))? {
+        if self.has_answering_rows(&beside(&start), &beside(&end))? {
             return compare(Table::new(table.name()).with_adds(), table).map(|()| State::Inherited);
         }
         // The rows may be those of a client that has stored the kind since it was read.
-        match self.has_rows(&start, &end)? {
+        match self.has_answering_rows(&start, &end)? {
             true => self
                 .stored_kind(table)?
                 .map_or(Ok(State::Inherited), |kind| compare(kind, table).map(|()| State::Stored)),
@@ -166,23 +174,50 @@ impl Shards {
         Ok(())
     }
 
-    /// Replaces the kind of a table, and returns when running clients have noticed.
+    /// Replaces the kind of a table, and returns when no transaction uses the old one. After a failure the old one is put back.
     pub fn alter_kind(&self, table: &Table) -> Result<(), Error> {
-        let stored = self.stored_kind(table)?;
         let (start, end) = table.rows(&..)?;
-        if !table.has_adds()? && self.has_rows(&beside(&start), &beside(&end))? {
-            return Err(Error::UnfoldedAdds { table: table.name().to_owned() });
-        }
-        self.all().iter().try_for_each(|shard| records::overrule(&**shard, &row_of(table), &table.encode_kind()))?;
-        if stored.is_some_and(|stored| stored != *table) {
-            thread::sleep(NOTICED_AFTER);
-        }
-        Ok(())
+        let keeps_adds = || match !table.has_adds()? && has_rows(self, &beside(&start), &beside(&end))? {
+            true => Err(Error::UnfoldedAdds { table: table.name().to_owned() }),
+            false => Ok(()),
+        };
+        let store = |kind: &Table| {
+            self.all().iter().try_for_each(|shard| records::overrule(&**shard, &row_of(kind), &kind.encode_kind()))
+        };
+        keeps_adds()?;
+        let old = self.stored_kind(table)?;
+        store(table)?;
+        let Some(old) = old.filter(|old| old != table) else { return Ok(()) };
+        thread::sleep(NOTICED_AFTER);
+        self.wait_for_earlier(table)
+            .and_then(|()| keeps_adds())
+            .or_else(|error| store(&old).map_err(Error::from).and(Err(error)))
     }
 
-    fn has_rows(&self, start: &[u8], end: &[u8]) -> Result<bool, Error> {
-        let page = self.scan(start, end, WritePointer::MAX, PageLimits { rows: 1, versions: 1 })?;
-        Ok(!page.rows.is_empty() || page.next.is_some())
+    /// Waits until all transactions that have begun have ended.
+    fn wait_for_earlier(&self, table: &Table) -> Result<(), Error> {
+        let (now, give_up) = (self.new_pointer()?, Instant::now() + EARLIER_END_WITHIN);
+        loop {
+            let settled = self.sequencer().snapshot().map_err(Error::Transport)?.settled();
+            if settled >= now {
+                return Ok(());
+            } else if Instant::now() >= give_up {
+                return Err(Error::TableInUse { table: table.name().to_owned(), tx: WritePointer(settled.0 + 1) });
+            }
+            thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    /// Whether one of the stores that answer has rows in the range. The rows of the others cannot be used anyway.
+    fn has_answering_rows(&self, start: &[u8], end: &[u8]) -> Result<bool, Error> {
+        for shard in self.all().iter().filter(|shard| self.all().len() == 1 || !shard.has_failed()) {
+            match has_rows(&**shard, start, end) {
+                Ok(false) => {}
+                Err(Error::Store(_)) if self.all().len() > 1 => {}
+                found => return found,
+            }
+        }
+        Ok(false)
     }
 
     /// The tables whose kind is stored.

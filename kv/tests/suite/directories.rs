@@ -58,3 +58,16 @@ fn only_an_unfinished_store_is_created_again() {
         assert!(FjallStore::open(&root, Durability::Sync).is_err());
     }
 }
+
+/// Transactions of earlier releases do not say that their store is registered, and no operator can reach this sequencer.
+#[test]
+fn cleaning_releases_the_hold_on_a_private_sequencer() {
+    let root = tempfile::tempdir().unwrap();
+    let log = || seriatim_net::Embedded::open(root.path().join("log"), &seriatim_net::Options::default()).unwrap();
+    drop(Db::open(&root).unwrap());
+    let sequencer = log();
+    sequencer.invalidate(sequencer.begin(&Default::default()).unwrap().first).unwrap();
+    drop(sequencer);
+    Db::open(&root).unwrap().clean_pass(&mut |_| std::ops::ControlFlow::Continue(())).unwrap();
+    assert!(!log().remove_store(&seriatim_kv::StoreName::new("unregistered writers").unwrap()).unwrap());
+}

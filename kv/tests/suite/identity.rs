@@ -385,6 +385,34 @@ fn altered_table_is_refused_under_its_old_kind() {
 }
 
 #[test]
+fn add_of_an_open_transaction_keeps_its_table_unchanged() {
+    let (db, views) = (Db::new(Own::default(), embedded()), Table::new("views").with_adds());
+    db.run(|tx| tx.put(&views, b"home", &2_i64.to_be_bytes())).unwrap();
+    thread::scope(|scope| {
+        let alter = db.run_with(once(), |tx| {
+            tx.counter(&views, b"other")?;
+            tx.add(&views, b"home", 3)?;
+            let alter = scope.spawn(|| db.alter_table(&Table::new("views")));
+            wait_until("the kind is changed", || db.tables().unwrap() == [Table::new("views")]);
+            Ok(alter)
+        });
+        assert!(matches!(alter.unwrap().value.join().unwrap(), Err(Error::UnfoldedAdds { .. })));
+    });
+    assert_eq!(db.snapshot().unwrap().counter(&views, b"home").unwrap(), 5);
+}
+
+#[test]
+fn store_in_memory_is_cleaned_on_a_restored_sequencer() {
+    let (sequencer, restored) =
+        (Embedded::in_memory(&without_delays()).unwrap(), StoreName::restore_bookmark(WritePointer(9)));
+    sequencer.register_store(&restored).unwrap();
+    let db = Db::new(MemoryStore::new(), sequencer);
+    set(&db, 1).unwrap();
+    wait_until("old versions may go", || db.clean(&name("bank")).unwrap().bounds.visible.0 > 0);
+    db.verify().unwrap();
+}
+
+#[test]
 fn stock_with_fewer_shares_is_refused() {
     let (db, table) = (Db::new(Own::default(), embedded()), Table::new("stock").with_adds());
     let [few, many, more] = [2, 8, 9].map(|shares| seriatim_kv::Stock::new(&table, b"bolts", shares));

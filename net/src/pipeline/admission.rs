@@ -279,6 +279,12 @@ fn role_of(request: &Request<'_>) -> Role {
         | Request::Store(StoreRequest::Register { .. } | StoreRequest::CleanBound | StoreRequest::Cleaned { .. }) => {
             Role::Client
         }
+        // A database in memory ends with its client.
+        Request::Store(StoreRequest::Remove { name })
+            if name.starts_with(seriatim_core::TABLES_PREFIX) && name.ends_with(seriatim_core::IN_MEMORY_SUFFIX) =>
+        {
+            Role::Client
+        }
         Request::List(_)
         | Request::Reset { .. }
         | Request::Truncate(_)
