@@ -5,3 +5,4 @@ pub(crate) mod clock;
 pub(crate) mod fork;
 pub(crate) mod panic;
 pub(crate) mod registrations;
+pub(crate) mod withheld;

@@ -113,7 +113,8 @@ fn lost_checkpoint_is_resent_with_the_same_number() {
     assert_eq!(tx.checkpoint().unwrap(), WritePointer(id.0 + 2));
     assert_eq!(tx.checkpoint_pointers(), [WritePointer(id.0 + 1), WritePointer(id.0 + 2)]);
     assert_eq!(tx.write_pointer(), WritePointer(id.0 + 2));
-    tx.leave_open();
+    tx.abort().unwrap();
+    assert!(tx.checkpoint_pointers().iter().all(|pointer| pointer.0 >= 1 << 62));
 }
 
 /// Serves an image in pages of three bytes; from some page on it is another one.

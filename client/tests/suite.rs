@@ -7,6 +7,7 @@ mod context;
 mod deadlines;
 mod double;
 mod drops;
+mod ends;
 mod executor;
 mod fake;
 mod lost;

@@ -513,7 +513,7 @@ fn commit_counts_a_checkpoint_whose_future_was_dropped() {
         let tx = connect(&fake).await.begin(SHORT).await.unwrap();
         assert!(pin!(tx.checkpoint()).poll(&mut Context::from_waker(Waker::noop())).is_pending());
         tx.commit(&changes()).await.unwrap();
-        assert_eq!(tx.checkpoint_pointers(), [WritePointer(tx.id().0 + 1_000)]);
+        assert_eq!(tx.checkpoint_pointers(), [WritePointer((tx.id().0 + 1_000) | 1 << 62)], "one, withheld");
     });
 }
 

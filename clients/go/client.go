@@ -21,17 +21,19 @@ var errClientClosed error = errorf(ErrClosed, "the client takes no more calls")
 // A Client is a session with one sequencer. It reconnects by itself, and is safe for concurrent use: all callers share one
 // connection, and none waits for another's reply.
 type Client struct {
-	settings settings
-	id       uint64       // of the session
-	expected *SequencerID // used by one dial at a time
-	nextDial time.Time    // likewise
-	route    *route
-	session  session
-	hotKeys  hotKeys
-	stores   registrations
+	settings  settings
+	id        uint64       // of the session
+	expected  *SequencerID // used by one dial at a time
+	nextDial  time.Time    // likewise
+	route     *route
+	session   session
+	hotKeys   hotKeys
+	stores    registrations
+	unremoved unremoved
 
 	conn     atomic.Pointer[conn]
 	features atomic.Uint64 // of the latest connection
+	boot     atomic.Uint64 // likewise
 
 	life       context.Context // ends at Close
 	endLife    context.CancelFunc
@@ -163,8 +165,11 @@ func (c *Client) Settle(ctx context.Context, id uint64) (Status, error) {
 }
 
 // Abort ends a transaction of which no write remains in any store, and returns its final status. [StateCommitted] means that the
-// abort came too late.
+// abort came too late. If [Tx.WritePointer] has withheld its pointer, the caller may have missed writes, and Abort only settles it.
 func (c *Client) Abort(ctx context.Context, id uint64) (Status, error) {
+	if c.unremoved.contains(id) {
+		return c.Settle(ctx, id)
+	}
 	return statusIn(c.ask(ctx, opAbort, appendU64(nil, id)))
 }
 

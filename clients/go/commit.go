@@ -57,7 +57,7 @@ func (tx *Tx) commit(ctx context.Context, parts []Part) error {
 // prepare flushes all participants, and then puts the transaction in doubt, which fixes them and the change set.
 func (tx *Tx) prepare(ctx context.Context) (err error) {
 	for flushed := 0; ; {
-		if flushed, err = tx.flush(ctx, flushed); err != nil {
+		if flushed, err = tx.flush(ctx, flushed, tx.recording); err != nil {
 			return err
 		}
 		if tx.checkpointUnsure { // The commit must state the server's count.

@@ -76,6 +76,7 @@ func (c *Client) runDial(attempt *dial) {
 		attempt.conn = opened
 		c.conn.Store(opened)
 		c.features.Store(opened.server.features)
+		c.boot.Store(opened.server.boot)
 		c.spawn(opened.writeRequests)
 		c.spawn(func() { opened.readReplies(frames) })
 	}

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"math"
 	"os"
+	"slices"
+	"sync"
 	"time"
 )
 
@@ -87,4 +89,31 @@ func (tx *Tx) noteCutOff() {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 	tx.inFlight = tx.inFlight || tx.writing && !tx.options.deferred
+}
+
+const unremovedMax = 4096
+
+// unremoved holds the transactions that may have written, and whose pointer was then withheld.
+type unremoved struct {
+	mu    sync.Mutex
+	ids   []uint64 // ascending
+	floor uint64   // bounds the memory: all transactions below it count
+}
+
+func (u *unremoved) add(id uint64) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if at, found := slices.BinarySearch(u.ids, id); !found {
+		u.ids = slices.Insert(u.ids, at, id)
+	}
+	if len(u.ids) > unremovedMax {
+		u.floor, u.ids = max(u.floor, u.ids[0]+1), u.ids[1:]
+	}
+}
+
+func (u *unremoved) contains(id uint64) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	_, found := slices.BinarySearch(u.ids, id)
+	return found || id < u.floor
 }

@@ -28,6 +28,7 @@ func helloBody(session uint64, expected *SequencerID, label, token string) []byt
 // A welcome is the reply to a hello.
 type welcome struct {
 	sequencer    SequencerID
+	boot         uint64
 	bodyBytesMax uint32
 	beginsMax    uint32
 	snapshotAge  time.Duration
@@ -40,7 +41,8 @@ func decodeWelcome(body []byte) (w welcome, err error) {
 		d.fail("the server chose version %d", version)
 	}
 	copy(w.sequencer[:], d.take(16))
-	d.take(16) // boot token, server time
+	w.boot = d.u64()
+	d.u64() // server time
 	w.bodyBytesMax = d.u32()
 	d.u32() // change set limit
 	w.beginsMax = d.u32()

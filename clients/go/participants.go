@@ -11,6 +11,8 @@ import (
 
 var errFlushPanicked error = &failure{message: "a participant panicked in its flush"}
 
+var errDeferredFlush error = errorf(ErrCommitRefused, "a deferred transaction must not write in a flush: omit Deferred, or do not read its pointer")
+
 // A Participant is a store that takes part in a transaction. See [Tx.Enlist].
 type Participant interface {
 	// Flush makes the buffered writes durable. It runs before each checkpoint and before the commit or record, in the order of
@@ -38,7 +40,7 @@ type StoreNamer interface {
 // Enlist adds a store to the transaction. Call it before the store's first write, and do not write if it fails. Enlisting the same
 // pointer, or another value that is equal by ==, again has no effect.
 //
-// The first Enlist of a client for a [StoreNamer]'s store registers it, and waits for that. For any other participant, the client
+// Enlist registers a [StoreNamer]'s store and waits for that, unless the client has just done so. For any other participant, the client
 // registers a placeholder before the flush, unless [Client.RegisterStore] was called. That keeps every invalid transaction.
 func (tx *Tx) Enlist(p Participant) error {
 	if p == nil {
@@ -82,7 +84,7 @@ func (f undoFunc) Rollback(ctx context.Context, _ *Tx) error { return f(ctx) }
 
 // flush runs the participants from the first unflushed one on, and returns their number. It fails unless the transaction is open.
 // A participant may enlist another.
-func (tx *Tx) flush(ctx context.Context, flushed int) (int, error) {
+func (tx *Tx) flush(ctx context.Context, flushed int, forRecord bool) (int, error) {
 	for ; ; flushed++ {
 		tx.mu.Lock()
 		all, err := tx.participants, tx.notOpen()
@@ -90,27 +92,29 @@ func (tx *Tx) flush(ctx context.Context, flushed int) (int, error) {
 		if err != nil || flushed == len(all) {
 			return flushed, err
 		}
-		if err := tx.flushOne(ctx, all[flushed]); err != nil {
+		if err := tx.flushOne(ctx, all[flushed], forRecord); err != nil {
 			return flushed, err
 		}
 	}
 }
 
-func (tx *Tx) flushOne(ctx context.Context, p Participant) (failed error) {
+func (tx *Tx) flushOne(ctx context.Context, p Participant, forRecord bool) (failed error) {
 	if _, nothingToFlush := p.(undoFunc); nothingToFlush {
 		return tx.client.ensureStore(ctx, p)
 	}
-	if err := tx.mayFlush(); err != nil {
+	if err := tx.mayFlush(forRecord); err != nil {
 		return err
 	}
 	if err := tx.client.ensureStore(ctx, p); err != nil {
 		return err
 	}
-	if err := tx.mayFlush(); err != nil { // The registration has taken time.
+	if err := tx.mayFlush(forRecord); err != nil { // The registration has taken time.
 		return err
 	}
 	failed = errFlushPanicked // unless it returns
+	tx.setFlushing(true)
 	defer func() {
+		tx.setFlushing(false)
 		if failed != nil {
 			tx.ruleOutCommit(failed)
 			tx.mu.Lock()
@@ -126,10 +130,20 @@ func (tx *Tx) flushOne(ctx context.Context, p Participant) (failed error) {
 	return nil
 }
 
-func (tx *Tx) mayFlush() error {
+func (tx *Tx) mayFlush(forRecord bool) error {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
+	// If this process died, the server would abort, and a flushed write would be visible.
+	if tx.options.deferred && tx.handedOut && !forRecord && tx.phase == phaseOpen {
+		tx.phase, tx.why = phaseFailed, errDeferredFlush
+	}
 	return tx.mayWrite()
+}
+
+func (tx *Tx) setFlushing(flushing bool) {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	tx.flushing = flushing
 }
 
 func (tx *Tx) setTelling(telling bool) {
@@ -247,7 +261,7 @@ func (tx *Tx) noWriteRemains(undone, vouched bool) bool {
 	case !tx.pointerRead:
 		return true
 	case len(tx.participants) > 0:
-		return undone
+		return undone && (tx.options.deferred || !tx.hidden)
 	}
 	return tx.options.deferred || vouched && !tx.hidden
 }

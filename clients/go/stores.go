@@ -3,27 +3,46 @@ package seriatim
 import (
 	"context"
 	"sync"
-	"sync/atomic"
+	"time"
 )
 
 // placeholderStore stands for the stores that have no name. Nobody cleans it.
 const placeholderStore = "unregistered participants"
 
-// registrations are the stores that a client has registered. Goroutines may register one name twice, which is harmless.
-type registrations struct {
-	names sync.Map
-	told  atomic.Bool // the program registers its stores itself
+// trustedFor is how long a registration is trusted. An operator may remove it, and a restore may lose it.
+const trustedFor = 5 * time.Second
+
+// A moment is a time in one run of the server.
+type moment struct {
+	boot uint64
+	time time.Time
 }
 
-// ensureStore registers the store of a participant, unless that is done.
-func (c *Client) ensureStore(ctx context.Context, p Participant) error {
-	name := placeholderStore
+// registrations are the stores that a client has registered. Goroutines may register one name twice, which is harmless.
+type registrations struct {
+	asked     sync.Map // for each name, the moment before the latest request that succeeded
+	byProgram sync.Map // the names given to RegisterStore
+}
+
+// ensureStore registers the stores that a participant may write to, unless that has just been done.
+func (c *Client) ensureStore(ctx context.Context, p Participant) (err error) {
 	if named, ok := p.(StoreNamer); ok {
-		name = named.StoreName()
-	} else if c.stores.told.Load() {
-		return nil
+		return c.renew(ctx, named.StoreName())
 	}
-	if _, done := c.stores.names.Load(name); done {
+	told := false
+	c.stores.byProgram.Range(func(name, _ any) bool {
+		told, err = true, c.renew(ctx, name.(string))
+		return err == nil
+	})
+	if told {
+		return err
+	}
+	return c.renew(ctx, placeholderStore)
+}
+
+func (c *Client) renew(ctx context.Context, name string) error {
+	known, _ := c.stores.asked.Load(name)
+	if asked, ok := known.(moment); ok && asked.boot == c.boot.Load() && time.Since(asked.time) < trustedFor {
 		return nil
 	}
 	_, err := c.register(ctx, name)
@@ -42,7 +61,7 @@ type CleanBound struct {
 // write. It returns false if the store was already registered.
 func (c *Client) RegisterStore(ctx context.Context, name string) (isNew bool, err error) {
 	if isNew, err = c.register(ctx, name); err == nil {
-		c.stores.told.Store(true)
+		c.stores.byProgram.Store(name, nil)
 	}
 	return isNew, err
 }
@@ -51,6 +70,7 @@ func (c *Client) register(ctx context.Context, name string) (isNew bool, err err
 	if err := checkStoreName(name); err != nil {
 		return false, err
 	}
+	asked := moment{c.boot.Load(), time.Now()}
 	d, err := c.ask(ctx, opRegisterStore, appendText(nil, name))
 	if err != nil {
 		return false, err
@@ -59,7 +79,7 @@ func (c *Client) register(ctx context.Context, name string) (isNew bool, err err
 		isNew = d.flag()
 	}
 	if err = d.endWith(err); err == nil {
-		c.stores.names.Store(name, nil)
+		c.stores.asked.Store(name, asked)
 	}
 	return isNew, err
 }

@@ -51,7 +51,9 @@ type Tx struct {
 	writing      bool     // the pointer was read, and no commit has declared the writes complete
 	inFlight     bool     // a write may still arrive, whatever the rollbacks report
 	hidden       bool     // a caller got neverVisible, and so has removed no write under it
-	lapsed       bool     // it failed by passing its deadline
+	handedOut    bool     // a caller got the pointer to write under
+	flushing     bool     // a participant is in its Flush
+	lapsed       bool     // it failed because its pointer had to be withheld
 	telling      bool     // its participants are learning the outcome
 	recording    bool     // its last attempt to commit was a record; written under busy too
 	stale        error    // see checkReads
@@ -91,7 +93,7 @@ func (c *Client) newTx(begun *request) *Tx {
 //
 // After the transaction's end or its [Lifetime], a write could become visible unchecked. So a goroutine that comes too late gets
 // [math.MaxInt64], which no snapshot sees. Participants still get the pointer while they learn the outcome, and so does the
-// caller of [Tx.Record].
+// caller of [Tx.Record]. The flush of a [Deferred] transaction does not get it, and the commit then fails.
 func (tx *Tx) WritePointer() uint64 {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
@@ -123,13 +125,19 @@ func (tx *Tx) ID() uint64 {
 
 // handOut reports whether a caller may have the write pointers. The caller holds mu.
 func (tx *Tx) handOut() bool {
+	if tx.flushing && tx.options.deferred && tx.phase == phaseOpen {
+		tx.phase, tx.lapsed, tx.why = phaseFailed, true, errDeferredFlush
+	}
 	switch {
 	case tx.mayWrite() == nil:
-		tx.writing = true
+		tx.writing, tx.handedOut = true, true
 	case tx.telling, tx.phase == phaseFailed && !tx.lapsed: // to remove writes
 	case tx.recording && (tx.phase == phaseCommitted || tx.phase == phaseInDoubt): // to apply the batch
 	default:
 		tx.hidden = true
+		if tx.pointerRead && !tx.options.deferred && tx.phase != phaseCommitted {
+			tx.client.unremoved.add(tx.pointer)
+		}
 		return false
 	}
 	tx.pointerRead = true
@@ -282,7 +290,7 @@ func (tx *Tx) Checkpoint(ctx context.Context) (uint64, error) {
 		return 0, err
 	}
 	defer tx.busy.Unlock()
-	if _, err := tx.flush(ctx, 0); err != nil {
+	if _, err := tx.flush(ctx, 0, false); err != nil {
 		return 0, err
 	}
 	if err := tx.checkpoint(ctx); err != nil {

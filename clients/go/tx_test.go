@@ -230,3 +230,22 @@ func TestARollbackReportsStaleReads(t *testing.T) {
 	tx.life.snapshotAge = 0
 	is(t, tx.Rollback(ctx), ErrSnapshotTooOld)
 }
+
+func TestAWithheldPointerAllowsNoAbortByIDOrByParticipants(t *testing.T) {
+	client := connect(t, realServer(t))
+	for name, abort := range map[string]func(*Tx) error{
+		"by ID":           func(tx *Tx) error { return errOf(client.Abort(ctx, tx.ID())) },
+		"by participants": func(tx *Tx) error { return tx.Abort(ctx) },
+	} {
+		abort := abort
+		t.Run(name, func(t *testing.T) {
+			tx := must(client.Begin(ctx))
+			check(t, tx.Enlist(new(journal)))
+			tx.WritePointer()
+			tx.life.length = 0
+			equal(t, tx.WritePointer(), neverVisible)
+			check(t, abort(tx))
+			equal(t, must(client.Status(ctx, tx.ID())).State, StateInvalid)
+		})
+	}
+}

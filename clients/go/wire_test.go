@@ -72,7 +72,7 @@ func TestCallsMatchTheProtocol(t *testing.T) {
 
 func TestRepliesMatchTheProtocol(t *testing.T) {
 	server := must(decodeWelcome(exampleReply("hello reply").rest))
-	equal(t, server, welcome{SequencerID{0xcd, 0xab}, 16 << 20, 1024, 60e9, 0})
+	equal(t, server, welcome{SequencerID{0xcd, 0xab}, 77, 16 << 20, 1024, 60e9, 0})
 
 	base := &view{boot: 77, number: 41, readPointer: examplePointer - 1}
 	var s session

@@ -1,8 +1,8 @@
 //! A sequencer in the same process, for transactions over participants.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use seriatim_client::{Error, TransactionService};
 use seriatim_core::{
@@ -10,6 +10,9 @@ use seriatim_core::{
     TABLES_PREFIX, TransactionView, UNREGISTERED_PARTICIPANTS, WritePointer,
 };
 use seriatim_net::{Embedded, EmbeddedError, StoreReportError};
+
+/// For how long a registration is trusted, as in a client: it may be removed.
+const TRUSTED_FOR: Duration = Duration::from_secs(5);
 
 /// An embedded sequencer for a [`TransactionContext`](seriatim_client::TransactionContext). Clones share it.
 ///
@@ -19,8 +22,8 @@ use seriatim_net::{Embedded, EmbeddedError, StoreReportError};
 pub struct EmbeddedService {
     sequencer: Embedded,
     label: Option<Arc<str>>,
-    /// The store names of the participants that may write.
-    registered: Arc<Mutex<HashSet<Option<StoreName>>>>,
+    /// The store names of the participants that may write, and when each was registered.
+    registered: Arc<Mutex<HashMap<Option<StoreName>, Instant>>>,
 }
 
 impl EmbeddedService {
@@ -41,12 +44,12 @@ impl EmbeddedService {
     }
 
     /// What stands for participants without a store name. The program registers its stores with the sequencer itself.
-    fn placeholder(&self, for_participants: &HashSet<Option<StoreName>>) -> Result<Option<StoreName>, Error> {
+    fn placeholder(&self, for_participants: &HashMap<Option<StoreName>, Instant>) -> Result<Option<StoreName>, Error> {
         let registry = self.sequencer.registry().map_err(|failure| Error::Service(Arc::new(failure)))?;
         let has = |wanted: &StoreName| registry.iter().any(|(name, _)| name == wanted);
         let is_told = registry.iter().any(|(name, _)| {
             let is_tables = name.as_str().starts_with(TABLES_PREFIX) || has(&name.alias_bookmark());
-            name.bookmark_text().is_none() && !is_tables && !for_participants.contains(&Some(name.clone()))
+            name.bookmark_text().is_none() && !is_tables && !for_participants.contains_key(&Some(name.clone()))
         });
         Ok(StoreName::new(UNREGISTERED_PARTICIPANTS).ok().filter(|_| !is_told))
     }
@@ -115,7 +118,8 @@ impl TransactionService for EmbeddedService {
     fn register_participant(&self, store: Option<&StoreName>) -> Result<(), Error> {
         // Held over the registration: other participants of this store must wait for it too.
         let mut registered = self.registered.lock().unwrap_or_else(PoisonError::into_inner);
-        if registered.contains(&store.cloned()) {
+        let now = Instant::now();
+        if registered.get(&store.cloned()).is_some_and(|asked| now - *asked < TRUSTED_FOR) {
             return Ok(());
         }
         if let Some(name) = if store.is_some() { store.cloned() } else { self.placeholder(&registered)? } {
@@ -125,7 +129,7 @@ impl TransactionService for EmbeddedService {
             };
             self.sequencer.register_store(&name).map_err(|error| convert(error, refusal))?;
         }
-        registered.insert(store.cloned());
+        registered.insert(store.cloned(), now);
         Ok(())
     }
 

@@ -11,7 +11,6 @@ use seriatim_wire::{
     Block, Fenced, HelloReply, ImageRequest, ListRequest, Members, MembersChange, Op, SequencerId, State, Truncated,
 };
 
-use crate::blocking::lifetime::about;
 use crate::blocking::pipeline::Pipeline;
 use crate::blocking::read_snapshot::ReadSnapshot;
 use crate::blocking::tx::Tx;
@@ -337,7 +336,8 @@ impl Client {
 
     /// Aborts a transaction. Call it only if no store holds any of its writes. Returns `Aborted`, or the status with
     /// which it ended earlier. An invalid SHORT transaction becomes `Aborted`; a LONG one becomes invalid. Durable when
-    /// it returns.
+    /// it returns. If [`Tx::write_pointer`] has withheld its pointer, the caller may have missed writes, and it is
+    /// [settled](Client::settle) instead.
     ///
     /// # Errors
     /// Connection and server errors.
@@ -353,7 +353,7 @@ impl Client {
     /// # Errors
     /// Connection and server errors.
     pub fn invalidate(&self, tx: WritePointer) -> Result<bool, Error> {
-        let (op, tx) = about(Op::Invalidate, tx);
+        let (op, tx) = self.connection.about(Op::Invalidate, tx);
         self.ask(Call::Name(op, &tx))?.ended()
     }
 
@@ -485,7 +485,7 @@ impl Client {
     }
 
     fn status_of(&self, op: Op, tx: WritePointer) -> Result<Status, Error> {
-        let (op, tx) = about(op, tx);
+        let (op, tx) = self.connection.about(op, tx);
         self.ask(Call::Name(op, &tx))?.status()
     }
 

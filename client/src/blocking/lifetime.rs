@@ -3,23 +3,7 @@
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-use seriatim_core::{BeginOptions, Kind, LONG_TIMEOUT_MS_DEFAULT, SHORT_TIMEOUT_MS_DEFAULT, WritePointer};
-use seriatim_wire::Op;
-
-/// No pointer that a sequencer issues has this bit.
-const WITHHELD: u64 = 1 << 63;
-
-/// What stands for the write pointer of an ended transaction: a version that no snapshot sees.
-pub(crate) fn withheld(tx: WritePointer) -> WritePointer {
-    WritePointer(tx.0 | WITHHELD)
-}
-
-/// The request about a transaction that a program names by its ID, or by its withheld pointer. A program that has
-/// removed the writes under a withheld pointer has removed none, so its abort only settles.
-pub(crate) fn about(op: Op, tx: WritePointer) -> (Op, [WritePointer; 1]) {
-    let op = if op == Op::Abort && tx.0 & WITHHELD != 0 { Op::Settle } else { op };
-    (op, [WritePointer(tx.0 & !WITHHELD)])
-}
+use seriatim_core::{BeginOptions, Kind, LONG_TIMEOUT_MS_DEFAULT, SHORT_TIMEOUT_MS_DEFAULT};
 
 /// The deadline of a transaction whose begin was sent after `asked`, so the client stops no later than the sequencer.
 pub(crate) fn deadline(options: &BeginOptions, asked: Instant) -> Option<Instant> {
@@ -51,14 +35,16 @@ pub(crate) enum Stage {
 #[derive(Debug)]
 pub(crate) struct Lifetime {
     pub asked: Instant,
+    /// The limit at the begin. A later, greater one brings no cleaned version back.
+    pub snapshot_age: Duration,
     deadline: Option<Instant>,
     /// Relaxed: it guards no other memory.
     stage: AtomicU8,
 }
 
 impl Lifetime {
-    pub fn new(options: &BeginOptions, asked: Instant) -> Lifetime {
-        Lifetime { asked, deadline: deadline(options, asked), stage: AtomicU8::new(Stage::Open as u8) }
+    pub fn new(options: &BeginOptions, asked: Instant, snapshot_age: Duration) -> Lifetime {
+        Lifetime { asked, snapshot_age, deadline: deadline(options, asked), stage: AtomicU8::new(Stage::Open as u8) }
     }
 
     pub fn is(&self, stages: &[Stage]) -> bool {

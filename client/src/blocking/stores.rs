@@ -1,11 +1,14 @@
 //! Client calls for garbage collection: registering stores, reading the clean bound and reporting progress.
 
+use std::time::Instant;
+
 use seriatim_core::{RegisteredStore, StoreName, WritePointer};
 use seriatim_wire::{CleanBound, PruneReport, StoreReply, StoreRequest};
 
 use crate::blocking::client::Client;
 use crate::connection::call::{Call, Done};
 use crate::error::Error;
+use crate::util::registrations::Moment;
 
 impl Client {
     /// Registers a store. The server then keeps each invalid transaction until this store reports it as cleaned.
@@ -22,10 +25,19 @@ impl Client {
     }
 
     pub(crate) fn ask_to_register(&self, name: &StoreName) -> Result<bool, Error> {
-        match self.ask_store(StoreRequest::Register { name: name.as_str() })? {
-            StoreReply::Registered(registered) => Ok(registered?),
+        let asked = self.moment();
+        let is_new = match self.ask_store(StoreRequest::Register { name: name.as_str() })? {
+            StoreReply::Registered(registered) => registered?,
             other => unreachable!("a session answers a request with its own kind of reply, not {other:?}"),
+        };
+        if name.bookmark_text().is_none() {
+            self.connection().registrations().add(name.clone(), asked);
         }
+        Ok(is_new)
+    }
+
+    pub(crate) fn moment(&self) -> Moment {
+        Moment { boot: self.hello().boot, time: Instant::now() }
     }
 
     /// Unregisters a store whose data is gone or no longer read by transactions. Returns false if it was not

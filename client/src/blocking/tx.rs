@@ -10,13 +10,14 @@ use seriatim_core::{
 };
 use seriatim_wire::Op;
 
-use crate::blocking::lifetime::{Lifetime, Stage, withheld};
+use crate::blocking::lifetime::{Lifetime, Stage};
 use crate::connection::background::Ending;
 use crate::connection::call::{Call, Done};
 use crate::connection::handle::Handle;
 use crate::connection::link::Link;
 use crate::error::{Error, Outcome};
 use crate::util::fork::Creator;
+use crate::util::withheld::withheld;
 
 /// An open transaction. If it is dropped before it has ended:
 ///
@@ -65,6 +66,7 @@ impl Tx {
         options: BeginOptions,
         asked: Instant,
     ) -> Tx {
+        let lifetime = Lifetime::new(&options, asked, connection.link().snapshot_age());
         Tx {
             connection,
             pointer,
@@ -73,7 +75,7 @@ impl Tx {
             label: None,
             dirty: AtomicBool::new(false),
             hidden: AtomicBool::new(false),
-            lifetime: Lifetime::new(&options, asked),
+            lifetime,
             ended: AtomicBool::new(false),
             checkpoints: Mutex::default(),
             #[cfg(feature = "tokio")]
@@ -110,16 +112,32 @@ impl Tx {
     /// The version to write under: the newest pointer. Calling this marks the transaction as having possibly written.
     ///
     /// After a commit, an abort, an invalidation or the deadline, a write could become visible unchecked. The result is
-    /// then a version above `i64::MAX`, which no snapshot sees: name the transaction by its [`id`](Tx::id). A refused or recorded
-    /// transaction keeps its pointer, to remove or apply the writes.
+    /// then a version from 2^62 to `i64::MAX`, which no snapshot sees: name the transaction by its [`id`](Tx::id). A refused
+    /// or recorded transaction keeps its pointer, to remove or apply the writes.
     pub fn write_pointer(&self) -> WritePointer {
+        self.hand_out(self.newest_pointer())
+    }
+
+    pub(crate) fn hand_out(&self, pointer: WritePointer) -> WritePointer {
         if !self.lifetime.hands_out_pointer() {
-            self.hidden.store(true, Ordering::Relaxed);
-            return withheld(self.pointer);
+            return self.withhold(self.pointer);
         }
         // Relaxed: the drop needs exclusive access, which orders it after this store.
         self.dirty.store(true, Ordering::Relaxed);
-        self.newest_pointer()
+        pointer
+    }
+
+    fn withhold(&self, pointer: WritePointer) -> WritePointer {
+        self.hidden.store(true, Ordering::Relaxed);
+        let is_committed = self.lifetime.is(&[Stage::Committing]) && self.ended.load(Ordering::Relaxed);
+        if self.has_unremoved_writes() && !is_committed {
+            self.connection.unremoved().add(self.pointer);
+        }
+        withheld(pointer)
+    }
+
+    fn has_unremoved_writes(&self) -> bool {
+        self.hidden.load(Ordering::Relaxed) && self.dirty.load(Ordering::Relaxed) && !self.options.deferred
     }
 
     fn newest_pointer(&self) -> WritePointer {
@@ -127,7 +145,7 @@ impl Tx {
     }
 
     /// Takes a new write pointer for all further writes. Reads can distinguish earlier from later writes, and all
-    /// commit or abort together. Durable when it returns.
+    /// commit or abort together. Durable when it returns. It counts as a call of [`write_pointer`](Tx::write_pointer).
     ///
     /// # Errors
     /// As [`Client::checkpoint`](crate::Client::checkpoint). After a lost reply it may be called again.
@@ -138,12 +156,16 @@ impl Tx {
         let pointer =
             self.connection.ask(Call::Checkpoint(self.pointer, checkpoints.len() as u32 + 1))?.checkpoint()?;
         checkpoints.push(pointer);
-        Ok(pointer)
+        Ok(self.hand_out(pointer))
     }
 
-    /// The checkpoint pointers, ascending.
+    /// The checkpoint pointers, ascending. They are withheld whenever the [`write_pointer`](Tx::write_pointer) is.
     pub fn checkpoint_pointers(&self) -> Vec<WritePointer> {
-        self.checkpoints().clone()
+        let mut pointers = self.checkpoints().clone();
+        if !pointers.is_empty() && !self.lifetime.hands_out_pointer() {
+            pointers.iter_mut().for_each(|pointer| *pointer = self.withhold(*pointer));
+        }
+        pointers
     }
 
     pub(crate) fn checkpoints(&self) -> MutexGuard<'_, Vec<WritePointer>> {
@@ -196,10 +218,24 @@ impl Tx {
         Ok(self.is_visible(version))
     }
 
+    /// Confirms the reads so far. Call it before you act on them without a commit, and before the abort: an operator may
+    /// have ended the transaction, which [`sees`](Tx::sees) cannot know. It asks the server only past the snapshot age.
+    ///
+    /// # Errors
+    /// [`Error::SnapshotTooOld`] if it has outlived the snapshot age, and is not known to have stayed open.
+    pub fn check_reads(&self) -> Result<(), Error> {
+        self.check_snapshot_age().or_else(|too_old| {
+            if stayed_open(self.connection.ask(Call::Name(Op::Status, &[self.pointer]))) {
+                Ok(())
+            } else {
+                Err(too_old)
+            }
+        })
+    }
+
     /// Fails once only the open transaction keeps its snapshot's versions from being cleaned.
     pub(crate) fn check_snapshot_age(&self) -> Result<(), Error> {
-        let max = Duration::from_millis(u64::from(self.link().hello().limits.snapshot_age_ms));
-        let age = self.lifetime.asked.elapsed();
+        let (age, max) = (self.lifetime.asked.elapsed(), self.lifetime.snapshot_age);
         if age > max { Err(Error::SnapshotTooOld { age, max }) } else { Ok(()) }
     }
 
@@ -306,7 +342,8 @@ impl Tx {
 
     /// Aborts, and returns the final status. Call it only if no store holds any of the writes. `Committed` means that
     /// the abort came too late, so never roll back while a commit is in doubt. If [`write_pointer`](Tx::write_pointer) has
-    /// withheld the pointer, the caller may have missed writes, and the transaction is invalidated instead.
+    /// withheld the pointer, the caller may have missed writes, and the transaction is invalidated instead. An abort
+    /// does not confirm the reads: see [`check_reads`](Tx::check_reads).
     ///
     /// # Errors
     /// As [`Client::abort`](crate::Client::abort).
@@ -320,8 +357,7 @@ impl Tx {
     /// The request for an abort. Settling invalidates an open transaction.
     pub(crate) fn start_abort(&self) -> Op {
         self.leave();
-        let unremoved = self.hidden.load(Ordering::Relaxed) && self.dirty.load(Ordering::Relaxed);
-        if unremoved && !self.options.deferred { Op::Settle } else { Op::Abort }
+        if self.has_unremoved_writes() { Op::Settle } else { Op::Abort }
     }
 
     pub(crate) fn leave(&self) {
@@ -349,9 +385,21 @@ impl Tx {
     }
 
     /// Releases the handle and leaves the transaction open. End it by its pointer, for example with [`Client::commit`](crate::Client::commit)
-    /// or [`Client::abort`](crate::Client::abort). The caller must then track whether it wrote.
+    /// or [`Client::abort`](crate::Client::abort). The caller must then track whether it wrote. After an end or the
+    /// deadline, the pointer is withheld as by [`write_pointer`](Tx::write_pointer).
     pub fn leave_open(self) -> WritePointer {
-        self.hand_over()
+        self.release()
+    }
+
+    pub(crate) fn release(&self) -> WritePointer {
+        // The caller may repeat a commit that is in doubt.
+        let is_in_doubt = self.lifetime.is(&[Stage::Committing]) && !self.ended.load(Ordering::Relaxed);
+        if is_in_doubt || self.lifetime.hands_out_pointer() {
+            return self.hand_over();
+        }
+        let pointer = self.withhold(self.pointer);
+        self.set_ended();
+        pointer
     }
 
     /// Leaves the pointer usable, and returns it.
@@ -365,6 +413,11 @@ impl Tx {
         // Relaxed: as in `write_pointer`.
         self.ended.store(true, Ordering::Relaxed);
     }
+}
+
+/// Whether the reply to a status request shows that the transaction has kept its versions from being cleaned.
+pub(crate) fn stayed_open(reply: Result<Done, Error>) -> bool {
+    matches!(reply.and_then(Done::status), Ok(Status::Open | Status::Refused))
 }
 
 fn may_have_committed<T>(result: &Result<T, Error>) -> bool {

@@ -23,6 +23,7 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
+use seriatim_core::WritePointer;
 use seriatim_wire::{ErrorCode, Features, HelloReply};
 
 use crate::config::address::{Address, Addresses};
@@ -51,6 +52,8 @@ pub(crate) struct Link {
     reply_timeout_ns: AtomicU64,
     /// Calls are repeated after an overload. Outside the lock and relaxed, likewise.
     retries_overloads: AtomicBool,
+    /// That of the latest hello, so that a begin needs no lock to read it. Relaxed, likewise.
+    snapshot_age_ms: AtomicU64,
     background: Arc<BackgroundQueue>,
     state: Mutex<State>,
     /// Notified when a connect succeeds or fails.
@@ -179,6 +182,7 @@ impl Link {
             creator,
             reply_timeout_ns,
             retries_overloads: false.into(),
+            snapshot_age_ms: u64::from(hello.limits.snapshot_age_ms).into(),
             background,
             state,
             connected,
@@ -279,6 +283,16 @@ impl Link {
     /// The server's reply to the latest handshake.
     pub fn hello(&self) -> HelloReply {
         self.lock().hello
+    }
+
+    pub fn snapshot_age(&self) -> Duration {
+        Duration::from_millis(self.snapshot_age_ms.load(Ordering::Relaxed))
+    }
+
+    /// About as far as the sequencer's pointers have come.
+    pub fn recent_pointer(&self) -> WritePointer {
+        let state = self.lock();
+        state.session.greatest_pointer().max(WritePointer::at_ms(state.hello.server_time_ms))
     }
 
     /// True if the server of the latest handshake accepts chained begins.
@@ -414,6 +428,7 @@ impl Link {
                 session.set_current_snapshot(snapshot);
                 session.set_greatest_pointer(state.session.greatest_pointer());
                 session.set_greatest_commit(state.session.greatest_commit());
+                self.snapshot_age_ms.store(hello.limits.snapshot_age_ms.into(), Ordering::Relaxed);
                 (state.session, state.hello, state.stream) = (session, hello, Some(Arc::new(stream)));
                 (state.writing, state.reading) = (false, false);
                 state.generation += 1;

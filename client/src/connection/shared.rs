@@ -19,6 +19,7 @@ use crate::connection::timestamp_cache::{self, TimestampCache};
 use crate::error::{Cause, Error};
 use crate::util::clock::Deadline;
 use crate::util::registrations::Registrations;
+use crate::util::withheld::{Unremoved, WITHHELD};
 
 /// Owns a link, its threads and a timestamp cache. A forked process replaces all of them on first use.
 #[derive(Debug)]
@@ -26,6 +27,7 @@ pub(crate) struct SharedConnection {
     link: Arc<Link>,
     timestamps: TimestampCache,
     registrations: Mutex<Registrations>,
+    unremoved: Mutex<Unremoved>,
     /// Async callers use the link. Relaxed: read only by a process that was forked later.
     serves_tasks: AtomicBool,
     /// In a forked process: the connection that replaces this one.
@@ -46,6 +48,7 @@ impl SharedConnection {
             link,
             timestamps,
             registrations: Mutex::default(),
+            unremoved: Mutex::default(),
             serves_tasks: serves_tasks.into(),
             replacement: OnceBox::new(),
         });
@@ -117,6 +120,18 @@ impl SharedConnection {
 
     pub fn registrations(&self) -> MutexGuard<'_, Registrations> {
         self.local().registrations.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The request about a transaction that a program names by its ID, or by its withheld pointer. A program that has
+    /// removed the writes under a withheld pointer has removed none, so its abort only settles.
+    pub fn about(&self, op: Op, tx: WritePointer) -> (Op, [WritePointer; 1]) {
+        let is_withheld = tx.0 & WITHHELD != 0 && self.link().recent_pointer().0 < WITHHELD;
+        let settles = op == Op::Abort && (is_withheld || self.unremoved().contains(tx));
+        (if settles { Op::Settle } else { op }, [if is_withheld { WritePointer(tx.0 & !WITHHELD) } else { tx }])
+    }
+
+    pub fn unremoved(&self) -> MutexGuard<'_, Unremoved> {
+        self.local().unremoved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn timestamp_cache(&self) -> &TimestampCache {

@@ -53,6 +53,8 @@ pub(super) struct Active {
     pub deadline: Option<Instant>,
     /// A time before the begin was sent.
     pub asked: Instant,
+    /// The limit at the begin. A later, greater one brings no cleaned version back.
+    pub snapshot_age: Duration,
 }
 
 /// Guard of a transaction that is not known to have ended. Dropping it abandons the transaction.
@@ -130,7 +132,7 @@ impl Committer {
 
     /// Precedes an abort. Past the snapshot age, only an open transaction has kept its versions from being cleaned.
     pub(super) fn stale_reads(&self, active: &Active) -> Option<Failure> {
-        let (age, max) = (self.clock.now().saturating_duration_since(active.asked), self.service.snapshot_age_limit());
+        let (age, max) = (self.clock.now().saturating_duration_since(active.asked), active.snapshot_age);
         let is_stale = age > max && self.service.can_commit(active.open.tx, &ChangeSet::default()).is_err();
         is_stale.then_some(Failure::Sequencer { step: Step::Abort, source: Error::SnapshotTooOld { age, max } })
     }
@@ -138,8 +140,12 @@ impl Committer {
     /// Flushes the participants in order, and stops at a failure or at the deadline. An invalid transaction is
     /// forgotten some time after its deadline, and later writes would then look committed.
     pub(super) fn flush(&self, active: &Active, failures: &mut Vec<Failure>) -> bool {
+        let is_expired = || active.deadline.is_some_and(|deadline| self.clock.now() >= deadline);
+        if !is_expired() && !self.register(0, failures) {
+            return false;
+        }
         (0..self.participants.len()).all(|place| {
-            if active.deadline.is_some_and(|deadline| self.clock.now() >= deadline) {
+            if is_expired() {
                 let source = CommitError::Expired { tx: active.open.tx }.into();
                 failures.push(Failure::Sequencer { step: Step::Flush, source });
                 return false;

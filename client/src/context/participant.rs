@@ -41,7 +41,8 @@ pub trait Participant: Send + Sync {
     /// A name for error messages. It should be unique within a context.
     fn name(&self) -> Cow<'_, str>;
 
-    /// The name under which its store is cleaned. The context registers it before `start`, once for each client.
+    /// The name under which its store is cleaned. The context registers it before `start` and `flush`, unless the
+    /// client has just done so.
     ///
     /// For a participant without one, it registers [`UNREGISTERED_PARTICIPANTS`](seriatim_core::UNREGISTERED_PARTICIPANTS),
     /// unless the program has registered a store itself.

@@ -91,8 +91,8 @@ pub trait TransactionService: Send + Sync {
     fn abandon(&self, tx: WritePointer, may_have_written: bool);
 
     /// Registers the store of a participant, as [`Participant::store_name`](crate::Participant::store_name) describes;
-    /// durable when it returns. It is called for every transaction, so remember what is done. The default does nothing:
-    /// a service that wraps another must forward it.
+    /// durable when it returns. It is called several times in every transaction, so remember for a few seconds what is
+    /// done. The default does nothing: a service that wraps another must forward it.
     ///
     /// # Errors
     /// If the store may not be registered. The participant then writes nothing.
@@ -157,19 +157,17 @@ impl TransactionService for Client {
     }
 
     fn register_participant(&self, store: Option<&StoreName>) -> Result<(), Error> {
-        let Some(name) = self.connection().registrations().missing(store) else { return Ok(()) };
-        self.ask_to_register(&name)?;
-        self.connection().registrations().add_for_participant(name);
-        Ok(())
+        let now = self.moment();
+        let missing = self.connection().registrations().missing(store, now);
+        missing.iter().try_for_each(|name| self.ask_to_register(name).map(drop))
     }
 
     fn snapshot_age_limit(&self) -> Duration {
-        Duration::from_millis(u64::from(self.hello().limits.snapshot_age_ms))
+        self.link().snapshot_age()
     }
 }
 
 /// The caller then tracks the writes, and ends the transaction by its pointer.
 fn into_view(tx: Tx) -> TransactionView {
-    let snapshot = Arc::clone(tx.snapshot());
-    TransactionView::new(tx.leave_open(), snapshot)
+    TransactionView::new(tx.hand_over(), Arc::clone(tx.snapshot()))
 }

@@ -157,9 +157,13 @@ impl TransactionContext {
         let service = Arc::clone(&self.committer.service);
         let mut open =
             Open { service, tx: view.id(), may_have_written: false, ended: false, creator: Creator::default() };
-        if self.committer.participants.each(Step::Start, &mut failures, |_, one| one.start(&view)) {
+        let snapshot_age = self.committer.service.snapshot_age_limit();
+        // The begin may have been the first to reach a restored server.
+        if self.committer.register(0, &mut failures)
+            && self.committer.participants.each(Step::Start, &mut failures, |_, one| one.start(&view))
+        {
             open.may_have_written = self.committer.participants.len() > 0;
-            return Ok(&self.active.insert(Active { open, view, options, deadline, asked }).view);
+            return Ok(&self.active.insert(Active { open, view, options, deadline, asked, snapshot_age }).view);
         }
         let (tx, state) = (open.tx, self.committer.end_clean(open, &mut failures));
         Err(error(Some(tx), state, failures))

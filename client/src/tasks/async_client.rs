@@ -9,7 +9,6 @@ use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber
 use seriatim_wire::{Block, HelloReply, Op};
 
 use crate::blocking::client::Client;
-use crate::blocking::lifetime::about;
 use crate::blocking::pipeline::{Pipeline, Pipelined};
 use crate::blocking::read_snapshot::ReadSnapshot;
 use crate::blocking::tx::Tx;
@@ -190,7 +189,7 @@ impl AsyncClient {
                 Ok(tx) => {
                     let (value, changes) = match closure(tx.clone()).await {
                         Ok(done) => done,
-                        Err(own) => return Err(tx.check_reads().await.map_or_else(E::from, |()| own)),
+                        Err(own) => return Err(tx.check_reads_at_end().await.map_or_else(E::from, |()| own)),
                     };
                     match tx.commit(&changes).await {
                         // An earlier copy of this commit may have succeeded.
@@ -317,7 +316,7 @@ impl AsyncClient {
     }
 
     async fn ask_about(&self, op: Op, tx: WritePointer) -> Result<Done, Error> {
-        let (op, tx) = about(op, tx);
+        let (op, tx) = self.client.connection().about(op, tx);
         self.ask(Call::Name(op, &tx)).await
     }
 

@@ -8,7 +8,7 @@ use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Snapshot, Status, Wri
 use seriatim_wire::Op;
 
 use crate::blocking::chained::Chained;
-use crate::blocking::tx::Tx;
+use crate::blocking::tx::{Tx, stayed_open};
 use crate::connection::call::{Call, Done};
 use crate::error::Error;
 use crate::tasks::async_caller::AsyncCaller;
@@ -93,7 +93,7 @@ impl AsyncTx {
             // Another task may have requested the same number and received this pointer first. Then take the next.
             if checkpoints.len() == known {
                 checkpoints.push(pointer);
-                return Ok(pointer);
+                return Ok(self.tx.hand_out(pointer));
             }
         }
     }
@@ -138,8 +138,17 @@ impl AsyncTx {
         Ok(Chained { csn, next: next.map(AsyncTx::new) })
     }
 
-    /// Fails if its reads may have missed cleaned versions: it has outlived the snapshot age, and did not stay open.
-    pub(crate) async fn check_reads(&self) -> Result<(), Error> {
+    /// As [`Tx::check_reads`].
+    ///
+    /// # Errors
+    /// As [`Tx::check_reads`].
+    pub async fn check_reads(&self) -> Result<(), Error> {
+        let Err(too_old) = self.tx.check_snapshot_age() else { return Ok(()) };
+        if stayed_open(self.caller().ask(Call::Name(Op::Status, &[self.id()])).await) { Ok(()) } else { Err(too_old) }
+    }
+
+    /// As [`check_reads`](AsyncTx::check_reads), but a commit counts too, and the first answer stands.
+    pub(crate) async fn check_reads_at_end(&self) -> Result<(), Error> {
         let Err(too_old) = self.tx.check_snapshot_age() else { return Ok(()) };
         if self.tx.stayed_open.get().is_none() {
             let status = self.caller().ask(Call::Name(Op::Status, &[self.id()])).await.and_then(Done::status);
@@ -156,7 +165,7 @@ impl AsyncTx {
     pub async fn abort(&self) -> Result<Status, Error> {
         self.tx.check_process()?;
         let op = self.tx.start_abort();
-        let _ = self.check_reads().await; // For `run`: afterwards the server could not tell.
+        let _ = self.check_reads_at_end().await; // For `run`: afterwards the server could not tell.
         let status = self.caller().ask(Call::Name(op, &[self.id()])).await?.status()?;
         self.tx.learn_status(status);
         Ok(status)
@@ -169,7 +178,7 @@ impl AsyncTx {
     pub async fn invalidate(&self) -> Result<bool, Error> {
         self.tx.check_process()?;
         self.tx.leave();
-        let _ = self.check_reads().await; // As in `abort`.
+        let _ = self.check_reads_at_end().await; // As in `abort`.
         let ended = self.caller().ask(Call::Name(Op::Invalidate, &[self.id()])).await?.ended()?;
         self.tx.set_ended();
         Ok(ended)
@@ -177,6 +186,6 @@ impl AsyncTx {
 
     /// As [`Tx::leave_open`], for all clones.
     pub fn leave_open(self) -> WritePointer {
-        self.tx.hand_over()
+        self.tx.release()
     }
 }

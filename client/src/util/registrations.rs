@@ -1,23 +1,37 @@
 //! The stores that one client has registered.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use seriatim_core::{StoreName, TABLES_PREFIX, UNREGISTERED_PARTICIPANTS};
 
+/// For how long a registration is trusted. An operator may remove it, and a restore may lose it.
+const TRUSTED_FOR: Duration = Duration::from_secs(5);
+
+/// A time in one run of the server.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Moment {
+    pub boot: u64,
+    pub time: Instant,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Registrations {
-    for_participants: BTreeSet<StoreName>,
+    /// From before the latest request that succeeded.
+    asked: BTreeMap<StoreName, Moment>,
     by_program: BTreeSet<StoreName>,
 }
 
 impl Registrations {
     /// What must be registered before a participant with this store name writes.
-    pub fn missing(&self, store: Option<&StoreName>) -> Option<StoreName> {
-        let is_done = |name: &StoreName| self.for_participants.contains(name) || self.by_program.contains(name);
+    pub fn missing(&self, store: Option<&StoreName>, now: Moment) -> Vec<StoreName> {
+        let is_trusted = |asked: &Moment| asked.boot == now.boot && now.time - asked.time < TRUSTED_FOR;
+        let is_missing = |name: &StoreName| !self.asked.get(name).is_some_and(is_trusted);
+        let mut own = self.by_program.iter().filter(|name| self.is_own_store(name)).peekable();
         match store {
-            Some(name) => (!is_done(name)).then(|| name.clone()),
-            None if self.by_program.iter().any(|name| self.is_own_store(name)) => None,
-            None => StoreName::new(UNREGISTERED_PARTICIPANTS).ok().filter(|name| !is_done(name)),
+            Some(name) => Vec::from_iter(is_missing(name).then(|| name.clone())),
+            None if own.peek().is_some() => own.filter(|name| is_missing(name)).cloned().collect(),
+            None => Vec::from_iter(StoreName::new(UNREGISTERED_PARTICIPANTS).ok().filter(is_missing)),
         }
     }
 
@@ -28,8 +42,8 @@ impl Registrations {
             && !self.by_program.contains(&name.alias_bookmark())
     }
 
-    pub fn add_for_participant(&mut self, name: StoreName) {
-        self.for_participants.insert(name);
+    pub fn add(&mut self, name: StoreName, asked: Moment) {
+        self.asked.insert(name, asked);
     }
 
     pub fn add_by_program(&mut self, name: StoreName) {
@@ -37,7 +51,7 @@ impl Registrations {
     }
 
     pub fn remove(&mut self, name: &StoreName) {
-        self.for_participants.remove(name);
+        self.asked.remove(name);
         self.by_program.remove(name);
     }
 }

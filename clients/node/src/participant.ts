@@ -1,5 +1,4 @@
 import * as check from "./arguments.js";
-import type { Lifetime } from "./lifetime.js";
 import type { Stores } from "./stores.js";
 import type { Transaction } from "./transaction.js";
 import type { CallOptions } from "./types.js";
@@ -25,6 +24,8 @@ export class Participants {
   calling = false;
   /** Whether they are learning the outcome. */
   telling = false;
+  /** Whether one is in its `flush`. */
+  flushing = false;
   /** A write may still arrive, whatever the rollbacks report. */
   flushFailed = false;
   readonly #tx: Transaction;
@@ -51,18 +52,21 @@ export class Participants {
   }
 
   /** Includes those that are enlisted meanwhile. */
-  async flush(lifetime: Lifetime, stores: Stores, options: CallOptions): Promise<void> {
+  async flush(checkFlush: () => void, stores: Stores, options: CallOptions): Promise<void> {
     for (const participant of this.#all) {
-      if (participant.flush !== undefined) lifetime.checkDeadline();
+      if (participant.flush !== undefined) checkFlush();
       const registration = stores.ensure(participant.storeName, options);
       if (registration !== undefined) await registration;
       if (participant.flush === undefined) continue;
-      lifetime.checkDeadline();
+      checkFlush();
       try {
+        this.flushing = true;
         await this.#call(participant, "flush");
       } catch (error) {
         this.flushFailed = true;
         throw error;
+      } finally {
+        this.flushing = false;
       }
     }
     this.#flushed = this.#all.size;

@@ -22,6 +22,7 @@ import { malformed, type Reader } from "./wire.js";
 /** The reply to a hello. */
 export interface Welcome {
   readonly sequencerId: Uint8Array;
+  readonly boot: bigint;
   readonly bodyBytesMax: number;
   readonly beginsMax: number;
   readonly snapshotAgeMs: number;
@@ -33,14 +34,15 @@ export function readWelcome(reader: Reader): Welcome {
   const version = reader.u16();
   if (version !== 1) throw malformed(`the version ${version}, which the client did not offer`);
   const sequencerId = reader.bytes(16);
-  reader.skip(16); // Boot token and time.
+  const boot = reader.u64();
+  reader.skip(8); // Time.
   const bodyBytesMax = reader.u32();
   reader.skip(4); // The change set limit, which the server enforces without closing the connection.
   const beginsMax = reader.u32();
   const snapshotAgeMs = reader.u32();
   reader.skip(4); // Grace period.
   const features = reader.remaining >= 8 ? reader.u8() : 0;
-  return { sequencerId, bodyBytesMax, beginsMax, snapshotAgeMs, chains: (features & 1) !== 0, queues: (features & 2) !== 0 };
+  return { sequencerId, boot, bodyBytesMax, beginsMax, snapshotAgeMs, chains: (features & 1) !== 0, queues: (features & 2) !== 0 };
 }
 
 /** An error frame. */

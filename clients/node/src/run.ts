@@ -103,8 +103,16 @@ export class Runner {
 }
 
 /** Whether it may have ended the wait for a store, and left the write under way. */
-function cutsOff(error: unknown): boolean {
-  return error instanceof Error && !(error instanceof SeriatimError) && (error.name === "AbortError" || error.name === "TimeoutError");
+function cutsOff(thrown: unknown): boolean {
+  const errors = new Set([thrown]);
+  for (const error of errors) {
+    // The causes of the client's own errors concern the sequencer.
+    if (!(error instanceof Error) || error instanceof SeriatimError) continue;
+    if (error.name === "AbortError" || error.name === "TimeoutError" || ("code" in error && error.code === "ETIMEDOUT")) return true;
+    errors.add(error.cause);
+    if (error instanceof AggregateError) for (const each of error.errors) errors.add(each);
+  }
+  return false;
 }
 
 /** What all closures of one function share: its source text. A wrong guess only costs a wait in a queue. */

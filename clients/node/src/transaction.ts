@@ -27,6 +27,7 @@ import { Op } from "./wire.js";
 /** How long `close` waits for a server after a call was cancelled or ran out of time. */
 const HURRIED_MS = 500;
 const DONE = Promise.resolve();
+const DEFERRED_FLUSH = "a deferred transaction must not write in a flush: begin it without deferred, or leave writePointer unread";
 
 /**
  * - open: takes changes and a commit.
@@ -66,6 +67,8 @@ export class Transaction {
   #checkpointKnown: Known | undefined;
   #participants: Participants | undefined;
   #pointerWasRead = false;
+  /** A caller got the pointer to write under. */
+  #handedOut = false;
   /** The pointer was read, and no commit has declared the writes complete. */
   #writing = false;
   /** A write may still arrive, whatever the rollbacks report. */
@@ -171,7 +174,7 @@ export class Transaction {
   /**
    * Makes a store take part in the commit and the rollback. Enlisting it again has no effect.
    *
-   * The client registers the participant's `storeName` once. Without a name it registers a placeholder, which keeps every invalid
+   * The client registers the participant's `storeName`. Without a name it registers a placeholder, which keeps every invalid
    * transaction, unless `client.registerStore` was called. A flush waits for that. Before any other write, await the result.
    */
   enlist(participant: Participant): Promise<void> {
@@ -354,7 +357,9 @@ export class Transaction {
     const toApply = this.#recording && this.outcome !== "not-committed";
     if (this.#state === "open") {
       this.#lifetime.checkDeadline();
+      if (this.#flags & DEFERRED && this.#participants?.flushing) throw new CommitRefusedError(DEFERRED_FLUSH);
       this.#writing = true;
+      this.#handedOut = true;
     } else if (!toRemove && !toApply && !this.#participants?.telling) {
       throw new InvalidStateError("the transaction is over and takes no more writes: use tx.id to name it", this.outcome);
     }
@@ -410,7 +415,7 @@ export class Transaction {
       // The commit must state the server's number of checkpoints.
       if (this.#checkpointKnown !== undefined) await this.#checkpoint(options);
       if (this.#participants !== undefined) {
-        do await this.#flush(options);
+        do await this.#flush(options, parts !== undefined);
         while (this.#participants.unflushed);
       }
       if (parts === undefined) spare = this.#link?.newSpare?.();
@@ -439,10 +444,15 @@ export class Transaction {
     }
   }
 
-  async #flush(options: CallOptions): Promise<void> {
+  async #flush(options: CallOptions, forRecord = false): Promise<void> {
+    const checkFlush = (): void => {
+      this.#lifetime.checkDeadline();
+      // If this process died, the server would abort, and a flushed write would be visible.
+      if (this.#flags & DEFERRED && this.#handedOut && !forRecord) throw new CommitRefusedError(DEFERRED_FLUSH);
+    };
     if (options.signal?.aborted) throw new AbortError(options.signal.reason);
     try {
-      await this.#participants?.flush(this.#lifetime, this.#stores, options);
+      await this.#participants?.flush(checkFlush, this.#stores, options);
     } catch (error) {
       this.#state = "failed";
       throw error;

@@ -119,3 +119,25 @@ test("a participant that is enlisted at any moment of a commit is flushed or ref
     assert.deepEqual(calls, open ? ["flush"] : [], `after ${ticks} ticks`);
   }
 });
+
+test("a function that wraps a timeout leaves its transaction invalid", async () => {
+  await using server = await startServer();
+  await using client = await connect(server.address);
+  const timeout = new DOMException("no reply", "TimeoutError");
+  const circular = new Error("no funds");
+  circular.cause = circular;
+  for (const [cause, state] of [
+    [new Error("the store failed", { cause: timeout }), "invalid"],
+    [new AggregateError([new RangeError(), timeout]), "invalid"],
+    [circular, "aborted"],
+  ] as const) {
+    let pointer = 0n;
+    const run = client.run(async (tx) => {
+      await tx.onRollback(() => {});
+      pointer = tx.writePointer;
+      throw new RangeError("mine", { cause });
+    });
+    await assert.rejects(run, RangeError);
+    assert.equal((await client.status(pointer)).state, state);
+  }
+});

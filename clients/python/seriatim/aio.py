@@ -76,8 +76,7 @@ class Transaction(Changes):
         return _Registration(self) if name is None else self._start_registration(name)
 
     def _start_registration(self, name: Optional[str]) -> Awaitable[None]:
-        missing = self._stores.missing(name)
-        if missing is not None:  # For a caller who does not wait, the request leaves now.
+        for missing in self._stores.missing(self._session, name):  # For a caller who does not wait, the request leaves now.
             self._session.clean_up(Ask(Op.REGISTER_STORE, text(missing)))
             self._client._send_cleanups()
         return _Registration(self)
@@ -105,7 +104,7 @@ class Transaction(Changes):
         writes. If this process stops or dies first, an applier gets the batch from `client.lease_batches`. Begin
         the transaction with `deferred=True`.
         """
-        await self._flush(timeout)
+        await self._flush(timeout, for_record=True)
         await self._client._run(self._record(writes), timeout)
 
     async def abort(self, timeout: Optional[float] = None) -> Status:
@@ -122,8 +121,8 @@ class Transaction(Changes):
         """Ends the transaction and keeps its writes invisible. Returns False if it had already ended."""
         return await self._client._run(self._invalidate(), timeout)
 
-    async def _flush(self, timeout: Optional[float]) -> None:
-        with contextlib.closing(self._flushes(lambda: self._client._run(self._register(), timeout))) as results:
+    async def _flush(self, timeout: Optional[float], for_record: bool = False) -> None:
+        with contextlib.closing(self._flushes(lambda: self._client._run(self._register(), timeout), for_record)) as results:
             for result in results:
                 await _awaited(result)
 

@@ -77,7 +77,7 @@ class Transaction(Changes):
     def enlist(self, participant: Participant) -> None:
         """Makes a store take part: it is flushed before each checkpoint and the commit, and rolled back without a commit.
 
-        This registers the participant's `store_name`, once for each client. For a participant without one, the client
+        This registers the participant's `store_name`, unless the client has just done so. For a participant without one, it
         registers a placeholder before the flush, unless `client.register_store` was called.
         """
         name = self._enlist(participant)
@@ -107,7 +107,7 @@ class Transaction(Changes):
         writes. If this process stops or dies first, an applier gets the batch from `client.lease_batches`. Begin
         the transaction with `deferred=True`.
         """
-        self._flush(timeout)
+        self._flush(timeout, for_record=True)
         self._client._run(self._record(writes), timeout)
 
     def abort(self, timeout: Optional[float] = None) -> Status:
@@ -124,8 +124,8 @@ class Transaction(Changes):
         """Ends the transaction and keeps its writes invisible. Returns False if it had already ended."""
         return self._client._run(self._invalidate(), timeout)
 
-    def _flush(self, timeout: Optional[float]) -> None:
-        with contextlib.closing(self._flushes(lambda: self._client._run(self._register(), timeout))) as results:
+    def _flush(self, timeout: Optional[float], for_record: bool = False) -> None:
+        with contextlib.closing(self._flushes(lambda: self._client._run(self._register(), timeout), for_record)) as results:
             for result in results:
                 _not_async(result)
 

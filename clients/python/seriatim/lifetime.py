@@ -9,6 +9,7 @@ from .messages import Begin
 
 _SHORT_SECONDS_DEFAULT = 30.0
 _LONG_SECONDS_DEFAULT = 24 * 3600.0
+_UNREMOVED_MAX = 4096
 _NEVER_VISIBLE = 2**63 - 1
 """Above every read pointer, and still fits a store's signed column."""
 
@@ -45,3 +46,22 @@ class EndedPointer(int):
         ended = EndedPointer(_NEVER_VISIBLE)
         ended.id = pointer
         return ended
+
+
+class Unremoved:
+    """The transactions that may have written, and then gave a caller an `EndedPointer`."""
+
+    def __init__(self) -> None:
+        self._ids: set[int] = set()
+        self._floor = -1
+        """Bounds the memory: all transactions up to this one count."""
+
+    def add(self, pointer: int) -> None:
+        self._ids.add(pointer)
+        if len(self._ids) > _UNREMOVED_MAX:
+            oldest = sorted(self._ids.copy())[: _UNREMOVED_MAX // 2]
+            self._floor = max([self._floor, *oldest])
+            self._ids.difference_update(oldest)
+
+    def __contains__(self, pointer: int) -> bool:
+        return pointer in self._ids or pointer <= self._floor

@@ -33,7 +33,7 @@ from .errors import (
 )
 from .fork import process
 from .interrupts import reraise_interrupt
-from .lifetime import EndedPointer, Lifetime
+from .lifetime import EndedPointer, Lifetime, Unremoved
 from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, State, Status, Welcome
 from .snapshot import Mismatch, Snapshot, read_snapshot
 from .wire import CHAINED, QUEUED, Reader, frame, text, u64, varint
@@ -123,6 +123,7 @@ class Session:
         """Those of the latest connection."""
         self.reached_server = False
         self.process = process()
+        self.unremoved = Unremoved()
         self.cleanups: deque[Ask] = deque(maxlen=_CLEANUPS_MAX)
         """Requests that end abandoned transactions, sent with the next call. If one is lost, its transaction expires."""
 
@@ -360,9 +361,11 @@ class Session:
             raise
 
     def abort(self, pointer: int) -> Steps[Status]:
-        if isinstance(pointer, EndedPointer):  # A caller who has removed the writes under this number has removed none.
+        body = _pointer(pointer)
+        # A caller who has removed the writes under an ended pointer has removed none.
+        if isinstance(pointer, EndedPointer) or pointer in self.unremoved:
             return (yield from self.settle(pointer))
-        return messages.read_status((yield from self.ask(Op.ABORT, _pointer(pointer))))
+        return messages.read_status((yield from self.ask(Op.ABORT, body)))
 
     def invalidate(self, pointer: int) -> Steps[bool]:
         return bool((yield from self.ask(Op.INVALIDATE, _pointer(pointer))).u8())

@@ -2,43 +2,58 @@
 
 from __future__ import annotations
 
+import time
 from typing import Optional
 
 from .session import Session, Steps
 
 PLACEHOLDER = "unregistered participants"
 """Stands for the stores that have no name. Nobody cleans it."""
+_TRUSTED_SECONDS = 5.0
+"""For how long a registration is trusted. An operator may remove it, and a restore may lose it."""
+
+
+def _boot(session: Session) -> Optional[int]:
+    return None if session.server is None else session.server.boot
 
 
 class Stores:
     """Threads may register one name twice, which is harmless."""
 
     def __init__(self) -> None:
-        self._registered: set[str] = set()
-        self._told = False
-        """The program registers its stores itself."""
+        self._asked: dict[str, tuple[Optional[int], float]] = {}
+        """The boot token, and the time before the latest request that succeeded."""
+        self._by_program: set[str] = set()
 
-    def missing(self, name: Optional[str]) -> Optional[str]:
+    def missing(self, session: Session, name: Optional[str]) -> list[str]:
         """What must be registered before a participant with this store name writes."""
-        if name is None and self._told:
-            return None
-        name = PLACEHOLDER if name is None else name
-        return None if name in self._registered else name
+        names = [name] if name is not None else sorted(self._by_program.copy()) or [PLACEHOLDER]
+        return [each for each in names if not self._is_trusted(session, each)]
+
+    def _is_trusted(self, session: Session, name: str) -> bool:
+        asked = self._asked.get(name)
+        # A pickled client may come from a machine with another clock.
+        return asked is not None and asked[0] == _boot(session) and 0 <= time.monotonic() - asked[1] < _TRUSTED_SECONDS
 
     def ensure(self, session: Session, name: Optional[str]) -> Steps[None]:
-        missing = self.missing(name)
-        if missing is not None:
-            yield from session.register_store(missing)
-            self._registered.add(missing)
+        for missing in self.missing(session, name):
+            yield from self._ask(session, missing)
 
     def register(self, session: Session, name: str) -> Steps[bool]:
+        new = yield from self._ask(session, name)
+        self._by_program.add(name)
+        return new
+
+    def _ask(self, session: Session, name: str) -> Steps[bool]:
+        asked = _boot(session), time.monotonic()
         new = yield from session.register_store(name)
-        self._registered.add(name)
-        self._told = True
+        self._asked[name] = asked
         return new
 
     def remove(self, session: Session, name: str) -> Steps[bool]:
         try:
             return (yield from session.remove_store(name))
         finally:
-            self._registered = {each for each in self._registered.copy() if each != name}
+            if isinstance(name, str):
+                self._by_program.discard(name)
+                self._asked.pop(name, None)

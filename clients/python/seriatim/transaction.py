@@ -9,7 +9,9 @@ exception at any point therefore leaves `outcome` right or unknown, and nothing 
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import functools
+import socket
 import threading
 import time
 from collections.abc import Generator, Iterable, Mapping
@@ -43,6 +45,9 @@ from .xxh3 import adds_id, change_id
 Key = Union[bytes, str]
 Caller = Union[threading.Thread, "asyncio.Task[Any]"]
 
+_TIMEOUTS = (TimeoutError, asyncio.TimeoutError, socket.timeout, concurrent.futures.TimeoutError)
+_DEFERRED_FLUSH = "a deferred transaction must not write in a flush: begin it without deferred, or leave write_pointer unread"
+
 
 def _caller() -> Caller:
     loop = asyncio._get_running_loop()
@@ -55,9 +60,19 @@ def _is_running(caller: Caller) -> bool:
 
 def _cuts_off(error: BaseException) -> bool:
     """Whether it may have ended the wait for a store, and left the write under way."""
-    if isinstance(error, SeriatimError):
-        return from_handler(error)
-    return not isinstance(error, Exception) or isinstance(error, (TimeoutError, asyncio.TimeoutError)) or from_handler(error)
+    errors = [error]
+    for each in errors:
+        if from_handler(each):
+            return True
+        if isinstance(each, (Unavailable, UnknownOutcome)):  # Its causes concern the sequencer.
+            continue
+        if not isinstance(each, Exception) or isinstance(each, _TIMEOUTS):
+            return True
+        grouped = getattr(each, "exceptions", None)
+        for cause in (each.__cause__, each.__context__, *(grouped if isinstance(grouped, tuple) else ())):
+            if isinstance(cause, BaseException) and not any(cause is seen for seen in errors):
+                errors.append(cause)
+    return False
 
 
 class Changes:
@@ -149,7 +164,11 @@ class Changes:
             return pointers  # For a rollback, or to apply a batch.
         if decided or self._ended or self._leaving:
             self._pointer_was_hidden = True
+            if self._has_unremoved_writes() and not self._committed:
+                self._session.unremoved.add(pointers[0])
             return (EndedPointer.of(pointers[0]),)
+        if self._flushing and self._options.deferred:
+            raise CommitRefused(_DEFERRED_FLUSH)
         if not self._options.long and not self._pointer_was_read:
             self._check_process()  # The parent would not know of the writes, and its abort would make them visible.
         if self._lifetime.open:  # After a refused commit, the caller needs them to remove its writes.
@@ -159,6 +178,10 @@ class Changes:
             self._writers.add(caller)
         # Another thread may have begun to end it, before it could see this read.
         return self._hand_out(caller) if self._leaving else pointers
+
+    def _has_unremoved_writes(self) -> bool:
+        """A caller who has removed the writes under an ended pointer has removed none."""
+        return self._pointer_was_hidden and self._pointer_was_read and not self._options.deferred
 
     def _check_deadline(self) -> None:
         """An invalid transaction is forgotten some time after its deadline, and a later write would look committed."""
@@ -227,7 +250,7 @@ class Changes:
         return name
 
     def _add_store(self, name: Optional[str]) -> None:
-        if self._stores.missing(name) is not None and name not in self._store_names:
+        if name not in self._store_names and self._stores.missing(self._session, name):
             self._store_names.append(name)
 
     def _register(self) -> Steps[None]:
@@ -236,7 +259,7 @@ class Changes:
             yield from self._stores.ensure(self._session, name)
             self._store_names = [other for other in self._store_names if other != name]
 
-    def _flushes(self, register: Callable[[], Any]) -> Generator[Any, None, None]:
+    def _flushes(self, register: Callable[[], Any], for_record: bool) -> Generator[Any, None, None]:
         """Calls each participant's `flush`, and yields its result for the asyncio client to await. Close it after an error."""
         if (self._participants or self._store_names) and not (self._ended or self._in_doubt):
             self._check_process()
@@ -246,6 +269,11 @@ class Changes:
             try:
                 participants: Iterable[Optional[Participant]] = self._participants if self._participants else (None,)
                 for participant in participants:
+                    if participant is not None:
+                        # If this process died, the server would abort, and a flushed write would be visible.
+                        if self._options.deferred and self._pointer_was_read and not for_record:
+                            raise CommitRefused(_DEFERRED_FLUSH)
+                        self._add_store(check_participant(participant))
                     if self._store_names:  # A flush may have enlisted another participant.
                         self._check_deadline()
                         yield register()
@@ -500,7 +528,7 @@ class Changes:
     def _must_undo_before_abort(self) -> bool:
         """False if the caller alone answers for the writes, which an abort makes visible even once it is invalid."""
         self._check_process()
-        unremoved = self._pointer_was_hidden and self._pointer_was_read
+        unremoved = self._has_unremoved_writes()
         return bool(self._rollbacks or self._rolled_back or self._in_flight or unremoved or self._others_write())
 
     def _others_write(self) -> bool:
@@ -524,7 +552,7 @@ class Changes:
         """Aborts the transaction if none of its writes can remain in a store, and otherwise invalidates it."""
         self._telling = None
         try:
-            if undone and not self._in_flight or self._wrote_nothing():
+            if undone and not self._in_flight and not self._has_unremoved_writes() or self._wrote_nothing():
                 yield from self._abort()
             else:
                 yield from self._invalidate()

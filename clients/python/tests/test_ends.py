@@ -1,8 +1,10 @@
 """How a transaction ends, in the cases that the conformance suite cannot express."""
 
 import asyncio
+import concurrent.futures
 import contextlib
 import pickle
+import socket
 import threading
 import time
 import unittest
@@ -35,6 +37,31 @@ class Ends(unittest.TestCase):
                 tx.on_rollback(lambda: None)
                 raise error(tx.write_pointer)
             self.assertIs(self.client.status(tx.id).state, state)
+
+    def test_a_wrapped_timeout_is_invalid(self) -> None:
+        for timeout in (TimeoutError, socket.timeout, concurrent.futures.TimeoutError):
+            for link in ("__cause__", "__context__"):
+                with self.assertRaises(KeyError), self.client.transaction() as tx:
+                    tx.on_rollback(lambda: None)
+                    error = KeyError(tx.write_pointer)
+                    setattr(error, link, timeout())
+                    raise error
+                self.assertIs(self.client.status(tx.id).state, State.INVALID)
+
+    def test_an_ended_pointer_allows_no_abort_by_id_or_by_rollbacks(self) -> None:
+        for abort in (lambda tx: self.client.abort(tx.id), lambda tx: tx.abort()):
+            with self.client.transaction() as tx:
+                tx.on_rollback(lambda: None)
+                versions = {tx.write_pointer: 1}
+                tx.invalidate()
+                versions.pop(tx.write_pointer, None)
+                self.assertIs(abort(tx).state, State.INVALID)
+
+    def test_a_removed_store_is_not_registered_again(self) -> None:
+        self.client.register_store("bern")
+        self.client.remove_store("bern")
+        self.client.run(lambda tx: tx.on_rollback(lambda: None))
+        self.assertEqual([self.client.remove_store(name) for name in ("bern", "unregistered participants")], [False, True])
 
     def test_a_cancelled_flush_is_invalid(self) -> None:
         class Slow:

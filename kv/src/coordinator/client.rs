@@ -128,9 +128,10 @@ impl registry::RegistryCalls for Client {
 fn begun(result: Result<seriatim_client::Tx, Error>) -> Result<Begun, BeginFailure> {
     match result {
         Ok(tx) => {
-            let snapshot = tx.snapshot().clone();
+            let begun = Begun { tx: tx.id(), snapshot: tx.snapshot().clone() };
             // The database now tracks the writes, and ends the transaction by its pointer.
-            Ok(Begun { tx: tx.leave_open(), snapshot })
+            tx.leave_open();
+            Ok(begun)
         }
         Err(Error::Begin(refusal)) => Err(BeginFailure::Refused(refusal)),
         Err(error) => Err(BeginFailure::Transport(error.into())),

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import time
 from typing import Optional
 
 from seriatim.messages import Op
-from seriatim.wire import Reader, u64, varint
+from seriatim.wire import Reader, text, u64, varint
 
 from ..adapter import StepError
 from ..handles import Client, Stores, Transaction
@@ -15,25 +17,60 @@ from ..scenario import Stage, equal, expect, fails, scenario
 from ..servers import Server, until
 
 WITH_UNDO_FUNCTIONS = ("python", "java", "go", "node")
-NEVER_VISIBLE = 2**63 - 1
+NEVER_VISIBLE = 2**62
 PLACEHOLDER = "unregistered participants"
+REGISTRATION_SECONDS = 5
+REGISTRATIONS: tuple[tuple[bool, dict[str, str], str], ...] = (
+    (False, {"store": "bern"}, "bern"),
+    (False, {}, PLACEHOLDER),
+    (True, {}, "rome"),
+)
+"""Whether the program registers the store, the options of the begin, and the name that the server must get."""
 
 
 @scenario()
 async def failed_flush_leaves_invalid(stage: Stage) -> None:
     """The write may arrive after the rollback has found nothing to remove."""
     server, client = await stage.direct()
-    # A Rust context cannot be deferred, and ends the transaction with the failed checkpoint.
-    for options in ({}, {"deferred": stage.language != "rust"}):
-        for end in ("commit", "abort", "end"):
-            stores = Stores(client, "a", failing=["flush a"])
-            tx = await client.writing("k", participants=stores.names, **options)
-            await fails(tx.step("commit" if end == "commit" else "checkpoint"), "failed")
-            if end != "commit":
-                with contextlib.suppress(StepError):
-                    await tx.step(end)
-            equal(stores.calls, ["flush a", "rollback a"], f"calls of {end}")
-            await server.reaches(tx.pointer, "invalid")
+    for end in ("commit", "abort", "end"):
+        stores = Stores(client, "a", failing=["flush a"])
+        tx = await client.writing("k", participants=stores.names)
+        await fails(tx.step("commit" if end == "commit" else "checkpoint"), "failed")
+        if end != "commit":
+            with contextlib.suppress(StepError):  # A Rust context ends the transaction with the failed checkpoint.
+                await tx.step(end)
+        equal(stores.calls, ["flush a", "rollback a"], f"calls of {end}")
+        await server.reaches(tx.pointer, "invalid")
+
+
+@scenario(WITH_UNDO_FUNCTIONS)
+async def deferred_flush_cannot_write(stage: Stage) -> None:
+    """If the client died after the flush, the server would abort. A Rust context cannot be deferred."""
+    server, client = await stage.direct()
+    for call in ("commit", "checkpoint"):
+        stores = Stores(client, "a")
+        tx = await client.writing("k", participants=stores.names, deferred=True)
+        await tx.step("pointer")
+        await fails(tx.step(call), "commit-refused", retryable=False)
+        expect("flush a" not in stores.calls, f"no flush for a {call}")
+
+    stores = Stores(client, "a")
+    tx = await client.writing("k", participants=stores.names, deferred=True)
+    await tx.step("record", parts={"bern": "k=1"})
+    equal((stores.calls, await server.status(tx.pointer)), (["flush a"], "recorded"), "a batch with a participant")
+
+    stores = Stores(client, "a")
+    tx = await client.writing("other", participants=stores.names, deferred=True)
+    taken: list[Optional[int]] = []
+
+    async def take_pointer() -> None:
+        if stores.calls == ["flush a"]:
+            taken.append(await _usable_pointer(tx))
+
+    stores.before_answer = take_pointer
+    with contextlib.suppress(StepError):
+        await tx.step("record", parts={"bern": "other=1"}, keep=True)
+    equal(taken, [None], "the pointer in a flush")
 
 
 @scenario()
@@ -89,7 +126,7 @@ async def _usable_pointer(tx: Transaction) -> Optional[int]:
     try:
         pointer = int((await tx.step("pointer"))["pointer"])
     except StepError as error:
-        expect(error.kind in ("expired", "other"), f"a refusal of the pointer: {error}")
+        expect(error.kind in ("expired", "commit-refused", "other"), f"a refusal of the pointer: {error}")
         return None
     return None if pointer >= NEVER_VISIBLE else pointer
 
@@ -185,10 +222,11 @@ def _registered(proxy: Proxy) -> list[str]:
 
 @scenario()
 async def participants_are_registered(stage: Stage) -> None:
-    for told, options, name in ((False, {"store": "bern"}, "bern"), (False, {}, PLACEHOLDER), (True, {}, "rome")):
+    for told, options, name in REGISTRATIONS:
         _, proxy, client = await stage.proxied()
         await client.committed("k")
         equal(_registered(proxy), [], "registrations without participants")
+        start = time.monotonic()
         if told:
             await client.step("register_store", store="rome")
         stores, replies = Stores(client, "a"), list[int]()
@@ -201,7 +239,41 @@ async def participants_are_registered(stage: Stage) -> None:
         first = _registered(proxy)
         equal((set(first), replies[0] > 0), ({name}, True), "registered, and answered before the flush")
         await client.committed("k", participants=stores.names, **options)
-        equal(_registered(proxy), first, "registrations after a second transaction")
+        if time.monotonic() - start < REGISTRATION_SECONDS:
+            equal(_registered(proxy), first, "registrations after a second transaction")
+
+
+async def _loses_registration(stage: Stage, told: bool, options: dict[str, str], name: str, restart: bool) -> None:
+    server, client = await stage.direct()
+    if told:
+        await client.step("register_store", store=name)
+
+    async def remove() -> bool:
+        return bool((await server.ask(Op.REMOVE_STORE, text(name))).u8())
+
+    async def write_registers() -> bool:
+        await client.committed("k", participants=Stores(client, "a").names, **options)
+        return await remove()
+
+    expect(await write_registers(), f"{name} is registered")
+    if restart:
+        await server.kill()
+        await server.start()
+        expect(await write_registers(), f"{name} is registered with the first write after a restart")
+    else:
+        await until(f"{name} is registered again", write_registers)
+
+
+@scenario()
+async def registered_after_a_restart(stage: Stage) -> None:
+    """The server may have been restored to before the registration."""
+    for each in REGISTRATIONS:
+        await _loses_registration(stage, *each, restart=True)
+
+
+@scenario()
+async def registered_after_a_removal(stage: Stage) -> None:
+    await asyncio.gather(*(_loses_registration(stage, *each, restart=False) for each in REGISTRATIONS[1:]))
 
 
 @scenario(WITH_UNDO_FUNCTIONS)

@@ -69,6 +69,17 @@ fn embedded_service_registers_a_named_store() {
 }
 
 #[test]
+fn embedded_service_registers_a_removed_store_again() {
+    let service = EmbeddedService::new(embedded());
+    for _ in 0..2 {
+        until("it is registered", || {
+            service.register_participant(None).unwrap();
+            service.sequencer().remove_store(&name(UNREGISTERED_PARTICIPANTS)).unwrap()
+        });
+    }
+}
+
+#[test]
 fn embedded_context_reports_stale_reads() {
     let sequencer = Embedded::in_memory(&without_snapshot_age()).unwrap();
     let service: Arc<dyn TransactionService> = Arc::new(EmbeddedService::new(sequencer));

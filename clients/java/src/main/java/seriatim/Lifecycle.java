@@ -49,6 +49,9 @@ final class Lifecycle {
     private volatile boolean pointerWasRead;
     private volatile boolean aborted;
 
+    /** A caller got the pointer to write under. */
+    private volatile boolean handedOut;
+
     /** The pointer was read, and no commit has declared the writes complete. */
     private volatile boolean writing;
 
@@ -94,13 +97,26 @@ final class Lifecycle {
     synchronized long[] handOutPointers() {
         if (isOpen()) {
             lifetime.checkDeadline();
+            if (flushing) {
+                checkNotDeferred();
+            }
             writing |= !flushing;
+            handedOut = true;
         } else if (!telling && !needsPointersAfterCommit()) {
             throw new IllegalStateException(
                     "the transaction is over and takes no more writes: name it by id()");
         }
         handOutId();
         return pointers;
+    }
+
+    /** If this process died, the server would abort, and a flushed write would be visible. */
+    private void checkNotDeferred() {
+        if (options.isDeferred()) {
+            throw new CommitRefusedException(
+                    "a deferred transaction must not write in a flush: begin it without"
+                            + " withDeferred, or do not call writePointer()");
+        }
     }
 
     /** To remove its writes after a refusal, or to apply its batch. */
@@ -306,7 +322,7 @@ final class Lifecycle {
             flushing = true;
             int index = 0;
             while (hasMoreToFlush(call, index)) {
-                flush(index++);
+                flush(index++, call == decision && decision.isRecord());
             }
             then.run();
         } catch (ParticipantException e) {
@@ -323,13 +339,16 @@ final class Lifecycle {
         }
     }
 
-    private void flush(int index) {
+    private void flush(int index, boolean forRecord) {
         Participant participant = participants.get(index);
         if (participant instanceof Participants.Undo) {
             engine.stores().ensure(engine, timeout, null);
             return;
         }
         lifetime.checkDeadline();
+        if (handedOut && !forRecord) {
+            checkNotDeferred();
+        }
         engine.stores().ensure(engine, timeout, participant.storeName());
         lifetime.checkDeadline(); // The registration has taken time.
         participants.flush(index, tx);
@@ -357,6 +376,7 @@ final class Lifecycle {
                                 pointers = after;
                                 pointerWasRead = true;
                                 writing = true;
+                                handedOut = true;
                                 checkpoint = null;
                             }
                             return after[before.length];

@@ -1,5 +1,6 @@
 package seriatim;
 
+import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 
@@ -11,20 +12,44 @@ final class Stores {
     /** Stands for the stores that have no name. Nobody cleans it. */
     private static final String PLACEHOLDER = "unregistered participants";
 
-    private final Set<String> registered = ConcurrentHashMap.newKeySet();
+    /** For how long a registration is trusted. It may be removed, or lost in a restore. */
+    private static final long TRUSTED = 5 * Time.SECOND;
 
-    /** Whether the program registers its stores itself. */
-    private volatile boolean told;
+    /** For each name, the moment before the latest request that succeeded. */
+    private final Map<String, Moment> asked = new ConcurrentHashMap<>();
 
-    /** Waits until the store of a participant is registered. Its name may be null. */
+    private final Set<String> ofProgram = ConcurrentHashMap.newKeySet();
+
+    /** A time in one run of the server. */
+    private static final class Moment {
+        private final long boot;
+        private final long time = Time.now();
+
+        Moment(Engine engine) {
+            Welcome server = engine.session().server();
+            boot = server == null ? 0 : server.boot();
+        }
+    }
+
+    /** Waits until the stores of a participant are registered. Its store name may be null. */
     void ensure(Engine engine, long timeout, String storeName) {
-        String name = storeName == null ? PLACEHOLDER : storeName;
-        if (!(storeName == null && told) && !registered.contains(name)) {
+        if (storeName != null || ofProgram.isEmpty()) {
+            renew(engine, timeout, storeName == null ? PLACEHOLDER : storeName);
+        } else {
+            ofProgram.forEach(name -> renew(engine, timeout, name));
+        }
+    }
+
+    private void renew(Engine engine, long timeout, String name) {
+        Moment then = asked.get(name);
+        Moment now = new Moment(engine);
+        if (then == null || then.boot != now.boot || now.time - then.time >= TRUSTED) {
             register(engine, timeout, name, false).await();
         }
     }
 
     Operation<Boolean> register(Engine engine, long timeout, String name, boolean byProgram) {
+        Moment now = new Moment(engine);
         return Operation.of(
                 new SimpleCall<>(
                         engine,
@@ -33,8 +58,10 @@ final class Stores {
                         new Encoder().text(Arguments.storeName(name)),
                         in -> {
                             Refusals.checkStore(in);
-                            registered.add(name);
-                            told |= byProgram;
+                            asked.put(name, now);
+                            if (byProgram) {
+                                ofProgram.add(name);
+                            }
                             return in.flag();
                         }));
     }

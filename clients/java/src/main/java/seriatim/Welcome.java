@@ -7,6 +7,7 @@ final class Welcome {
     static final int VERSION = 1;
 
     private final byte[] sequencerId;
+    private final long boot;
     private final long bodyLimit;
     private final long beginLimit;
     private final long snapshotAge;
@@ -19,7 +20,7 @@ final class Welcome {
             throw Decoder.malformed("protocol version " + version);
         }
         sequencerId = in.bytes(16);
-        in.u64(); // boot token
+        boot = in.u64();
         in.u64(); // server time
         bodyLimit = Math.min(in.u32(), Frames.BODY_MAX);
         in.u32(); // change set limit
@@ -27,6 +28,10 @@ final class Welcome {
         snapshotAge = in.u32() * Time.MILLISECOND;
         gracePeriod = in.u32() * Time.MILLISECOND;
         features = in.remaining() >= 8 ? in.u64() : 0;
+    }
+
+    long boot() {
+        return boot;
     }
 
     static byte[] hello(long session, byte[] sequencerId, ClientOptions options) {

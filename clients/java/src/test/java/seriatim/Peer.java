@@ -80,6 +80,10 @@ final class Peer implements AutoCloseable {
                 ByteBuffer.wrap(in.readNBytes(Frames.HEADER)).order(ByteOrder.LITTLE_ENDIAN);
         Request request =
                 new Request(header.get(4), header.getLong(8), in.readNBytes(header.getInt(0)));
+        if (op != Op.REGISTER_STORE && request.op == Op.REGISTER_STORE.code()) {
+            reply(request, new byte[] {0, 0}); // A slow test outlasts the registration.
+            return expect(op);
+        }
         assertEquals(op.code(), request.op);
         return request;
     }
