@@ -41,8 +41,8 @@ impl<S: Store> Store for CleanerStore<S> {
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
         let mut page = self.store.scan(start, end, at_most, limits)?;
-        // Only a fold asks for single versions. Its last row is the oldest add; a total would precede that.
-        if self.drops_add && limits.versions == 1 {
+        // Only a fold asks for single versions of a table. Its last row is the oldest add; a total would precede that.
+        if self.drops_add && limits.versions == 1 && !start.starts_with(&[0xff]) {
             page.rows.pop();
         }
         Ok(page)
@@ -50,5 +50,10 @@ impl<S: Store> Store for CleanerStore<S> {
 
     fn flush(&self) -> Result<(), StoreError> {
         self.store.flush()
+    }
+
+    /// Records of progress are no folds.
+    fn put_and_flush(&self, row: &[u8], version: WritePointer, value: &[u8]) -> Result<(), StoreError> {
+        self.store.put_and_flush(row, version, value)
     }
 }
