@@ -1,4 +1,4 @@
-//! Cleaning in the background: the thread of [`Db::clean_in_background`], and the pauses between passes.
+//! Cleaning in the background: the thread of `Db::clean_in_background`, and the pauses between passes.
 //!
 //! The thread shares no lock with the handles, only a flag. So a `fork()` at any moment leaves the child nothing to wait for.
 
