@@ -7,6 +7,7 @@
 //! All scores are equal, so members sort by their bytes. Each change is one Redis transaction or one script.
 //! Other keys are not touched.
 
+mod reply;
 mod session;
 mod transport;
 

@@ -1,18 +1,18 @@
 //! Sends commands to a Redis server and reads the replies.
 //!
-//! The `redis` crate encodes and parses. Its connection hides the socket, which is needed to see that an idle connection was closed.
+//! The `redis` crate encodes them. Its connection hides the socket, which is needed to see that an idle connection was closed.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::time::{Duration, Instant};
 
-use redis::{Client, Cmd, ConnectionInfo, Parser, RedisConnectionInfo, RedisError, Value, cmd};
+use redis::{Client, Cmd, ConnectionInfo, RedisConnectionInfo, RedisError, Value, cmd};
 use socket2::{SockAddr, Socket};
 
 use crate::store::connections::{Failure, Fault};
 use crate::store::socket::{self, TIMEOUT};
 
 pub(super) enum Transport {
-    Plain(Socket, Parser),
+    Plain(Socket),
     /// For programs that enable a TLS feature of the `redis` crate.
     Tls(Box<redis::Connection>),
 }
@@ -23,7 +23,7 @@ impl Transport {
         let socket = socket::connect(address, TIMEOUT)?;
         socket.set_read_timeout(Some(TIMEOUT))?;
         socket.set_write_timeout(Some(TIMEOUT))?;
-        let mut transport = Transport::Plain(socket, Parser::new());
+        let mut transport = Transport::Plain(socket);
         if let Some(password) = login.password() {
             let mut reply = transport.call(cmd("AUTH").arg(login.username()).arg(password))?;
             // Redis 5 has no user names.
@@ -55,7 +55,7 @@ impl Transport {
 
     pub fn is_open(&mut self) -> bool {
         match self {
-            Transport::Plain(socket, _) => socket::is_quiet(socket),
+            Transport::Plain(socket) => socket::is_quiet(socket),
             Transport::Tls(_) => self.call(&cmd("PING")).is_ok(),
         }
     }
@@ -81,10 +81,11 @@ impl Transport {
             count += 1;
         }
         match self {
-            Transport::Plain(socket, parser) => {
+            Transport::Plain(socket) => {
                 let mut stream = Timed { socket, send_by: Instant::now() + SEND_MAX };
                 stream.write_all(&bytes)?;
-                (0..count).map(|_| Ok(parser.parse_value(&mut stream)?)).collect()
+                let mut stream = BufReader::new(stream);
+                (0..count).map(|_| super::reply::read(&mut stream, &mut bytes)).collect()
             }
             Transport::Tls(connection) => {
                 connection.send_packed_command(&bytes)?;
