@@ -43,6 +43,16 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// s.
 const USER_TIMEOUT: Duration = Duration::from_secs(45);
 
+/// Removes a socket that a killed server has left, on which nothing listens. Binding reports whatever remains.
+fn remove_stale_socket(path: &Path) {
+    use std::os::unix::fs::FileTypeExt;
+    if path.symlink_metadata().is_ok_and(|file| file.file_type().is_socket())
+        && UnixStream::connect(path).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+    {
+        let _ = std::fs::remove_file(path);
+    }
+}
+
 /// TCP and Unix sockets over mio.
 pub struct Sockets {
     poll: Poll,
@@ -138,6 +148,7 @@ impl Sockets {
         sockets.tcp = Some(tcp);
         if let Some(path) = unix {
             let failed = |source| StartError::Listen { address: format!("unix:{}", path.display()), source };
+            remove_stale_socket(path);
             let mut listener = UnixListener::bind(path).map_err(failed)?;
             sockets.poll.registry().register(&mut listener, UNIX, Interest::READABLE).map_err(failed)?;
             sockets.unix = Some((listener, path.to_owned()));
@@ -539,6 +550,17 @@ impl Stream {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_stale_unix_socket_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let (socket, file) = (directory.path().join("socket"), directory.path().join("file"));
+        let listen = |path| Sockets::listen(SocketAddr::from(([127, 0, 0, 1], 0)), Some(path));
+        drop(std::os::unix::net::UnixListener::bind(&socket).unwrap());
+        std::fs::write(&file, "").unwrap();
+        let _serving = listen(&socket).unwrap();
+        assert!(listen(&socket).is_err() && listen(&file).is_err());
+    }
 
     #[test]
     fn a_peer_that_vanishes_is_noticed_within_a_minute() {
