@@ -91,6 +91,8 @@ fn backup_outlasts_writes_cleaning_and_the_snapshot_age() {
     let stores = client.pruning().unwrap().stores;
     assert_eq!(stores.iter().map(|(name, _)| name).collect::<Vec<_>>(), [&registration]);
     assert!(client.snapshot().unwrap().get().unwrap().invalid.pointers.is_empty());
+    let holder = client.pruning().unwrap().holder;
+    assert!(!matches!(holder, seriatim_wire::CleanHolder::Writing { remaining_ms: 600_000.., .. }), "{holder:?}");
 }
 
 #[test]

@@ -136,7 +136,8 @@ impl Sequencer {
         if begun.deadline > now.plus_ms(self.limits.short_timeout_ms) {
             let has_none = begun.deadline == SequencerTime::NEVER;
             let timeout_ms = if has_none { WRITES_WITHOUT_DEADLINE_MS } else { begun.deadline.0 - now.0 };
-            self.admission.longest_ms.fetch_max(timeout_ms, Ordering::Relaxed);
+            // A deferred transaction writes only as a batch, within a lease.
+            self.admission.longest_ms.fetch_max(if options.deferred { 0 } else { timeout_ms }, Ordering::Relaxed);
             awaited = awaited.max(Some(begun.ticket));
         }
         Ok(Admitted { begun, awaited })
