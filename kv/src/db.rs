@@ -299,7 +299,8 @@ impl Db {
     /// and repairs none: keys may be absent afterwards, and writes that never committed may be visible.
     ///
     /// # Errors
-    /// If a store or the sequencer fails; call it again.
+    /// If a store or the sequencer fails; call it again. The call reads all rows, and waits up to 150 s for the sequencer's pointers
+    /// to pass their versions; beyond that it fails with [`Error::VersionsAhead`].
     pub fn attach(&self) -> Result<Identity, Error> {
         self.backend.store.attach().cloned()
     }

@@ -144,6 +144,16 @@ pub enum Error {
         /// Name of the table.
         table: String,
     },
+    /// The stores were not attached, because they hold a version far above the sequencer's pointers.
+    #[error(
+        "the stores hold version {version}, which is {ahead:.0?} ahead of the sequencer: correct its clock, or wait that long"
+    )]
+    VersionsAhead {
+        /// The newest version.
+        version: WritePointer,
+        /// The time until the sequencer reaches it.
+        ahead: Duration,
+    },
     /// A table's kind was not changed, because a transaction that may use the old one has not ended.
     #[error("cannot change table {} while transaction {tx} is open: end it, or wait for it", quote(table))]
     TableInUse {

@@ -15,7 +15,7 @@ use crate::identity::kinds::Kinds;
 use crate::store::{AnyStore, DynStore, Page, PageLimits, RowVersion, StoreError, Versions, Write};
 
 /// The placeholder name of an unnamed store.
-const UNNAMED: &str = "store";
+pub(crate) const UNNAMED: &str = "store";
 
 /// The stores of a database, with the sequencer that they are checked against.
 pub(crate) struct Shards {

@@ -64,6 +64,12 @@ impl Entries {
         Ok(sequencer.registry_access().map(|registry| registry.0.entries()).transpose()?.flatten().map(Entries))
     }
 
+    #[cfg(all(feature = "fjall", feature = "embedded"))]
+    pub fn in_state(state: &seriatim_core::Published) -> Entries {
+        let stores = state.stores();
+        Entries(stores.bookmarks().chain(stores.iter()).map(|(name, entry)| (name.clone(), *entry)).collect())
+    }
+
     /// The bound of a store, or the value of a bookmark.
     pub fn get(&self, name: &StoreName) -> Option<WritePointer> {
         self.0.iter().find(|(known, _)| known == name).map(|(_, entry)| entry.bound)

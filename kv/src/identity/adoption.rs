@@ -58,7 +58,8 @@ pub(super) fn check(shards: &Shards, entries: Option<&Entries>, snapshot: &Snaps
     }
 }
 
-/// One of the versions, if the sequencer cannot have issued them: it knows none, although it has forgotten no outcome yet.
+/// One of the versions, if the sequencer cannot have issued them: it knows none, although it has forgotten no outcome yet,
+/// or has not come so far.
 fn check_versions(
     shards: &Shards,
     versions: BTreeSet<WritePointer>,
@@ -72,5 +73,6 @@ fn check_versions(
     }
     let outcomes = registry.0.outcomes().map_err(Error::Transport)?;
     let has_all = (snapshot.csn.0..OUTCOMES_MAX_DEFAULT as u64).contains(&outcomes);
-    Ok(has_all.then(|| (*newest, registry.0.sequencer())))
+    let is_ahead = *newest > shards.sequencer().snapshot().map_err(Error::Transport)?.read_pointer;
+    Ok((has_all || is_ahead).then(|| (*newest, registry.0.sequencer())))
 }

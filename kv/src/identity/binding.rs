@@ -23,10 +23,13 @@ use crate::coordinator::StoreFailure;
 use crate::coordinator::registry::{self, Entries, briefly};
 use crate::error::Error;
 use crate::shards::Shards;
-use crate::store::Location;
+use crate::store::{Location, PageLimits};
 
 /// How long a thread waits for another to finish what it would otherwise do itself.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// How long `attach` waits for the sequencer to pass the stores. A restored sequencer is a minute ahead of the clock.
+const POINTERS_PASS_WITHIN: Duration = Duration::from_secs(150);
 
 pub(crate) struct Binding {
     identity: OnceLock<Identity>,
@@ -294,6 +297,7 @@ impl Shards {
     /// Binds the stores as they are to this sequencer and list. Until the last step, they are refused as before or as incomplete.
     pub fn attach(&self) -> Result<&Identity, Error> {
         let (identity, sequencer) = (self.kept_identity()?, self.sequencer());
+        self.wait_for_pointers()?;
         sequencer.register_store(&identity.registration)?;
         let run = sequencer.snapshot().map_err(Error::Transport)?.id.boot;
         let (now, entries) = (self.new_pointer()?, Entries::of(sequencer).map_err(Error::Transport)?);
@@ -312,6 +316,32 @@ impl Shards {
         }
         records().try_for_each(|(shard, record)| records::replace(shard.unguarded(), &record))?;
         self.verify(true)
+    }
+
+    /// Waits until the sequencer has passed every version in the stores. One above its pointers would be hidden for now, and later
+    /// appear on top of newer commits.
+    fn wait_for_pointers(&self) -> Result<(), Error> {
+        let (mut newest, limits) = (WritePointer(0), PageLimits { rows: 1024, versions: 1 });
+        for shard in self.all() {
+            let mut next = Some(Vec::new());
+            while let Some(start) = next {
+                let page = shard.unguarded().scan(&start, &[0xff], WritePointer::MAX, limits)?;
+                let versions = page.rows.iter().flat_map(|row| &row.versions.newest);
+                (newest, next) = (versions.map(|version| version.pointer).fold(newest, Ord::max), page.next);
+            }
+        }
+        let give_up = Instant::now() + POINTERS_PASS_WITHIN;
+        loop {
+            let now = self.new_pointer()?;
+            // A pointer is about a nanosecond of the clock.
+            let ahead = Duration::from_nanos(newest.0.saturating_sub(now.0));
+            if now > newest {
+                return Ok(());
+            } else if Instant::now() + ahead > give_up {
+                return Err(Error::VersionsAhead { version: newest, ahead });
+            }
+            thread::sleep(ahead.max(Duration::from_millis(10)));
+        }
     }
 
     /// A pointer above all that have been issued. Its transaction has ended.

@@ -76,6 +76,52 @@ impl Around {
     }
 }
 
+/// Compares the progress of a registered store with the registry before and after its record was read.
+fn check_progress(
+    store: &StoreName,
+    record: &StoreIdentity,
+    before: Option<&Entries>,
+    after: Option<&Entries>,
+) -> Result<(), Error> {
+    let Progress { stamp, confirmed, cleaned, collected } = record.progress;
+    let (store, bookmark) = (store.clone(), record.identity.bookmark(record.place));
+    let stamp_in = |entries: &Entries| entries.get(&bookmark).unwrap_or_default().max(FIRST_STAMP);
+    // After a restore of both sides, the sequencer's stamp is lower than the floor.
+    let floor = before.map_or(FIRST_STAMP, stamp_in);
+    let bound = before.and_then(|entries| entries.get(&record.identity.registration));
+    for (stored, expected) in [(stamp, floor), (cleaned, bound.unwrap_or_default())] {
+        if stored < expected {
+            Mismatch::StoreBehind { store: store.clone(), stored, expected }.refuse()?;
+        }
+    }
+    if let Some(entries) = after {
+        // A restored sequencer excludes everything after its restore point, so the store may be ahead of it.
+        let restored = entries.restores().filter(|(_, end)| stamp < *end).map(|(settled, _)| settled).min();
+        match (restored, stamp_in(entries)) {
+            (Some(restored), _) if collected > restored => {
+                Mismatch::CleanedBeyondRestore { store, collected, restored }.refuse()?;
+            }
+            (None, found) if confirmed > found => {
+                Mismatch::SequencerBehind { store, stored: confirmed, found }.refuse()?;
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Checks an only store against a sequencer that has not started yet, so that a refusal leaves its log as it is.
+#[cfg(all(feature = "fjall", feature = "embedded"))]
+pub(crate) fn check_before_start(store: &dyn DynStore, state: &seriatim_core::Published) -> Result<(), Error> {
+    let (name, entries) = (StoreName::new(crate::shards::UNNAMED).expect("a name"), Entries::in_state(state));
+    let is_created = |record: &StoreIdentity| record.is_complete && record.progress.confirmed.0 > 0;
+    let Some(record) = records::identity(store, &name)?.filter(is_created) else { return Ok(()) };
+    match entries.get(&record.identity.registration) {
+        Some(_) => check_progress(&name, &record, Some(&entries), Some(&entries)),
+        None => Mismatch::Unregistered { registration: record.identity.registration }.refuse(),
+    }
+}
+
 impl Guarded {
     pub fn new(name: StoreName, store: AnyStore, sequencer: Arc<dyn Coordinator>) -> Arc<Guarded> {
         Arc::new_cyclic(|this| Guarded {
@@ -183,30 +229,8 @@ impl Guarded {
 
     /// Checks the progress of a registered store against the sequencer's, and lets calls through.
     pub(super) fn accept(&self, record: &StoreIdentity, around: &Around) -> Result<(), Error> {
-        let Progress { stamp, confirmed, cleaned, collected } = record.progress;
-        let (store, bookmark) = (self.name.clone(), record.identity.bookmark(record.place));
-        let stamp_in = |entries: &Entries| entries.get(&bookmark).unwrap_or_default().max(FIRST_STAMP);
-        // After a restore of both sides, the sequencer's stamp is lower than the floor.
-        let floor = around.before.as_ref().map_or(FIRST_STAMP, stamp_in);
-        let bound = around.before.as_ref().and_then(|entries| entries.get(&record.identity.registration));
-        for (stored, expected) in [(stamp, floor), (cleaned, bound.unwrap_or_default())] {
-            if stored < expected {
-                Mismatch::StoreBehind { store: store.clone(), stored, expected }.refuse()?;
-            }
-        }
-        if let Some(entries) = &around.after {
-            // A restored sequencer excludes everything after its restore point, so the store may be ahead of it.
-            let restored = entries.restores().filter(|(_, end)| stamp < *end).map(|(settled, _)| settled).min();
-            match (restored, stamp_in(entries)) {
-                (Some(restored), _) if collected > restored => {
-                    Mismatch::CleanedBeyondRestore { store, collected, restored }.refuse()?;
-                }
-                (None, found) if confirmed > found => {
-                    Mismatch::SequencerBehind { store, stored: confirmed, found }.refuse()?;
-                }
-                _ => {}
-            }
-        }
+        check_progress(&self.name, record, around.before.as_ref(), around.after.as_ref())?;
+        let stamp = record.progress.stamp;
         self.expected.get_or_init(|| record.clone());
         let is_stamped = around.after.is_some() && !matches!(self.unguarded().location(), Location::Memory { .. });
         self.stamped_in.store(if is_stamped { around.run } else { 0 }, Ordering::Relaxed);

@@ -43,10 +43,11 @@ pub enum Mismatch {
     },
     /// The list of shards is not the one under which the rows were placed.
     #[error(
-        "store {} is shard {} of {}, but is listed as one of {}: list all its shards under their names",
+        "store {} holds shard {} of {}, but is listed as {} of {}: list all its shards under their names",
         name(store),
         name(stored_name),
         list(stored),
+        name(store),
         list(listed)
     )]
     Shards {

@@ -321,6 +321,40 @@ fn bookmark_is_raised_only_by_the_named_run() {
 }
 
 #[test]
+fn attach_waits_for_versions_that_are_ahead() {
+    let (sequencer, store) = (embedded(), Own::default());
+    let write_ahead = |ms: u64| {
+        let version = WritePointer(sequencer.timestamps(1).unwrap().0 + ms * seriatim_core::POINTERS_PER_MS);
+        store.put(b"accounts\0\x01\x01\0\x01", version, Some(&[7])).unwrap();
+    };
+    let db = Db::new(store.clone(), sequencer.clone());
+    write_ahead(400);
+    db.attach().unwrap();
+    assert_eq!(sum(&db).unwrap(), 7);
+    write_ahead(3_600_000);
+    assert!(matches!(db.attach(), Err(Error::VersionsAhead { .. })));
+}
+
+#[cfg(feature = "fjall")]
+#[test]
+fn refused_open_leaves_an_older_log_unchanged() {
+    let root = tempfile::tempdir().unwrap();
+    let log = root.path().join("log");
+    set(&Db::open(&root).unwrap(), 1).unwrap();
+    let old = copy_directory(&log);
+    set(&Db::open(&root).unwrap(), 2).unwrap();
+    std::fs::remove_dir_all(&log).unwrap();
+    std::fs::rename(&old, &log).unwrap();
+    let files = || {
+        let paths = log.read_dir().unwrap().map(|file| file.unwrap().path());
+        paths.map(|path| (std::fs::read(&path).unwrap(), path)).collect::<std::collections::BTreeSet<_>>()
+    };
+    let (before, refusal) = (files(), Db::open(&root).err().unwrap());
+    assert!(matches!(refusal.mismatch(), Some(Mismatch::SequencerBehind { .. })), "{refusal}");
+    assert!(files() == before);
+}
+
+#[test]
 fn detached_stores_are_refused_until_attached() {
     let (sequencer, store) = (embedded(), Own::default());
     let db = Db::new(store.clone(), sequencer.clone());

@@ -20,6 +20,7 @@ use super::files::{Lock, create_private, if_found};
 use super::mark::Mark;
 use super::recovery::Verified;
 use crate::box_error::BoxError;
+use crate::identity::guard::check_before_start;
 use crate::store::Durability;
 
 /// The log has the exact position, so commits need not pay for updating the store's own mark each time.
@@ -38,18 +39,21 @@ pub(crate) fn open_database(directory: &Path) -> Result<(FjallStore, Embedded), 
     let identity = log_path.join("identity");
     let has_log = if_found(identity.metadata()).map_err(failed_to("read", &identity))?.is_some();
     let (mut store, sequencer) = if has_log {
-        let verified = Cell::new(None);
+        let opened = Cell::new(None);
         let check = |state: &Published, report: &RecoveryReport| {
             let store = Verified::new(&store_path)?;
             check_halves(&store, &store_path, state, report, &log_path)?;
-            verified.set(Some(store));
+            // Only the store's rows show that the log has lost its end, as with a missing last segment.
+            let store = open_store(store)?;
+            check_before_start(&store, state)?;
+            opened.set(Some(store));
             Ok(())
         };
         let sequencer = Embedded::open_if(&log_path, &Options::default(), &check).map_err(|error| match error {
             StartError::Rejected(reason) => reason,
             error => error.into(),
         })?;
-        (open_store(verified.take().expect("the check has passed"))?, sequencer)
+        (opened.take().expect("the check has passed"), sequencer)
     } else {
         let verified = Verified::new(&store_path)?;
         if verified.has_data() {
