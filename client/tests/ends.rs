@@ -11,7 +11,7 @@ fn connect(fake: &Fake) -> Client {
 }
 
 #[test]
-fn withheld_pointer_fits_a_signed_column_and_names_its_transaction() {
+fn withheld_pointer_fits_an_i64_and_names_its_transaction() {
     let fake = Fake::tcp();
     let client = connect(&fake);
     let tx = client.begin(BeginOptions::default()).unwrap();

@@ -52,8 +52,8 @@ fn attach_overrides_a_mismatch_only_when_confirmed() {
     site.list("bank.toml", "redis", &BANK[..1]);
     run("attach", &served).fails(1, "Confirm with --yes");
     let would = run("attach --dry-run --remove-replaced", &served).ok()["would"].to_string();
-    assert!(["may be visible", "is listed as one of", &original[0]].iter().all(|text| would.contains(text)), "{would}");
-    run("clean --once", &served).fails(3, "is listed as one of");
+    assert!(["may be visible", "but is listed as", &original[0]].iter().all(|text| would.contains(text)), "{would}");
+    run("clean --once", &served).fails(3, "but is listed as");
     let attached = run("attach --yes --remove-replaced", &served).ok();
     assert_eq!(attached["replaced"], serde_json::json!(original));
     assert_eq!(registered(&served), [attached["registration"].as_str().unwrap()]);
