@@ -37,6 +37,10 @@ fn leaving_an_ended_transaction_open_withholds_its_pointer() {
     let tx = client.begin(BeginOptions { timeout_ms: Some(1), ..BeginOptions::default() }).unwrap();
     until("its deadline passes", || tx.write_pointer() != tx.id());
     assert_eq!(tx.write_pointer(), tx.leave_open());
+    let untouched = client.begin(BeginOptions { timeout_ms: Some(1), ..BeginOptions::default() }).unwrap();
+    let begun = std::time::Instant::now();
+    until("its deadline passes", || begun.elapsed().as_millis() > 1);
+    assert_eq!(untouched.id(), untouched.leave_open(), "the caller names it by this from now on");
 }
 
 #[test]

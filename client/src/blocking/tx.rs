@@ -385,8 +385,8 @@ impl Tx {
     }
 
     /// Releases the handle and leaves the transaction open. End it by its pointer, for example with [`Client::commit`](crate::Client::commit)
-    /// or [`Client::abort`](crate::Client::abort). The caller must then track whether it wrote. After an end or the
-    /// deadline, the pointer is withheld as by [`write_pointer`](Tx::write_pointer).
+    /// or [`Client::abort`](crate::Client::abort). The caller must then track whether it wrote, and its deadline. After an
+    /// end, or once [`write_pointer`](Tx::write_pointer) has withheld the pointer, this withholds it too.
     pub fn leave_open(self) -> WritePointer {
         self.release()
     }
@@ -394,7 +394,7 @@ impl Tx {
     pub(crate) fn release(&self) -> WritePointer {
         // The caller may repeat a commit that is in doubt.
         let is_in_doubt = self.lifetime.is(&[Stage::Committing]) && !self.ended.load(Ordering::Relaxed);
-        if is_in_doubt || self.lifetime.hands_out_pointer() {
+        if is_in_doubt || self.lifetime.is(&[Stage::Open]) || self.lifetime.hands_out_pointer() {
             return self.hand_over();
         }
         let pointer = self.withhold(self.pointer);
