@@ -338,6 +338,9 @@ impl Cluster {
         *context = CallContext { csn: self.checker.acked_csn, pointer: self.checker.issued_pointer, reported };
         let answer = match call {
             Call::Begin if self.has_hot_keys && !is_over && self.rng.bool() => {
+                // The checker takes the time of the reply for that of the begin, so it must not wait for the disk.
+                let timeout_ms = timeout_ms.map(|ms| ms.min(self.knobs.options.limits.short_timeout_ms));
+                let options = BeginOptions { timeout_ms, ..options };
                 let queued = session.begin_queued(options, None, draw_queue(&mut self.rng, PLAIN));
                 queued.unwrap_or_else(|| session.begin(options, 1))
             }
