@@ -28,7 +28,7 @@ use crate::harness::report::{Durations, write_counts};
 const OPEN_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long writes fail at most, if the program does not notice.
 const FAIL_TIMEOUT: Duration = Duration::from_secs(2);
-/// One in so many starts is interrupted by its fault.
+/// A start is interrupted by its fault with a chance of one in this number.
 const EARLY_EVERY: u32 = 5;
 /// Large values span many pages, and fill journals and tables.
 const VALUE_BYTES_MAX: usize = 40_000;

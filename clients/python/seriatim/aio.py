@@ -76,7 +76,7 @@ class Transaction(Changes):
         return _Registration(self) if name is None else self._start_registration(name)
 
     def _start_registration(self, name: Optional[str]) -> Awaitable[None]:
-        for missing in self._stores.missing(self._session, name):  # For a caller who does not wait, the request leaves now.
+        for missing in self._stores.missing(self._session, name):  # If the caller does not wait, the request leaves now.
             self._session.clean_up(Ask(Op.REGISTER_STORE, text(missing)))
             self._client._send_cleanups()
         return _Registration(self)

@@ -362,7 +362,7 @@ class Session:
 
     def abort(self, pointer: int) -> Steps[Status]:
         body = _pointer(pointer)
-        # A caller who has removed the writes under an ended pointer has removed none.
+        # A caller that has removed the writes under an ended pointer has removed none.
         if isinstance(pointer, EndedPointer) or pointer in self.unremoved:
             return (yield from self.settle(pointer))
         return messages.read_status((yield from self.ask(Op.ABORT, body)))

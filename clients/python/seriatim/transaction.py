@@ -180,7 +180,7 @@ class Changes:
         return self._hand_out(caller) if self._leaving else pointers
 
     def _has_unremoved_writes(self) -> bool:
-        """A caller who has removed the writes under an ended pointer has removed none."""
+        """A caller that has removed the writes under an ended pointer has removed none."""
         return self._pointer_was_hidden and self._pointer_was_read and not self._options.deferred
 
     def _check_deadline(self) -> None:

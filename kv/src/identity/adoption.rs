@@ -13,7 +13,7 @@ use crate::shards::{Shards, placement};
 use crate::store::PageLimits;
 
 const SAMPLE: PageLimits = PageLimits { rows: 256, versions: 1 };
-/// So many keys fall into one of two shards by chance in one of eight million cases.
+/// The smallest sample that counts as evidence: it falls into one of two shards by chance once in eight million cases.
 const KEYS_TELLING: usize = 24;
 /// The numbers of shards by which a list may be too short: each number up to 36 has one of them as a factor.
 const FACTORS: [u64; 11] = [2, 3, 5, 7, 11, 13, 17, 19, 23, 29, 31];

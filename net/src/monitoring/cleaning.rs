@@ -25,7 +25,7 @@ const SCAN_EVERY: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct CleaningAlarms {
-    /// How long a store may stay uncleaned, and a bound may stand still beyond its usual delay. Default 1 h.
+    /// How long a store may stay uncleaned, and a bound may stay unchanged beyond its usual delay. Default 1 h.
     pub after: Duration,
     /// How many transactions may be invalid while no store is registered. Default 1 000.
     pub invalid_max: u64,
