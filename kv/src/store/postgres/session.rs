@@ -3,8 +3,8 @@
 //! A pooler may run each transaction on another backend, or another server. So every request is one transaction with its own
 //! settings, checks and unnamed statement, pipelined into one round trip.
 //!
-//! Planning a read costs more than running it. So a connection that is known to own its backend prepares its statements, and
-//! reads under session settings.
+//! Planning a read costs more than running it. So a connection that is known to own its backend prepares its statements, has
+//! session settings, and makes the checks of a read within its statement.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -20,7 +20,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{AsyncMessage, Client, Config, Error, NoTls, Row, SimpleQueryMessage, Statement};
+use tokio_postgres::{AsyncMessage, Client, Config, Error, NoTls, Row, Statement};
 
 use crate::store::Durability;
 use crate::store::connections::{Connection, Failure, Fault, Request};
@@ -28,20 +28,11 @@ use crate::store::socket::{self, TIMEOUT};
 
 /// Under READ COMMITTED the server refuses no statement because of concurrent ones.
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
-const STATE: &str = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')";
-/// One more column of `STATE`. The write is already on its way, so the server itself has to reject it.
-const FSYNC_GUARD: &str =
-    ", CASE WHEN current_setting('fsync') = 'off' THEN set_config('transaction_read_only', 'on', true) END";
-const READ_ONLY: &str = "SHOW transaction_read_only";
-/// As `READ_ONLY`, and whether a row has a version at or above a pointer.
-const REQUIRED: &str = "SELECT current_setting('transaction_read_only'),
-    EXISTS (SELECT FROM seriatim_versions WHERE key = $1 AND version >= $2)";
+const IS_READ_ONLY: &str = "current_setting('transaction_read_only') = 'on'";
 const READ_ONLY_LOGIN: &str = "SELECT FROM pg_settings
     WHERE name = 'default_transaction_read_only' AND source IN ('user', 'database user', 'client')";
 const FIND: &str = "SELECT (SELECT relpersistence = 'p' FROM pg_class WHERE oid = to_regclass('seriatim_versions')),
     pg_backend_pid(), current_setting('full_page_writes') = 'on'";
-/// A commit waits for synchronous standbys, and the server reports an interrupted wait only as a warning.
-const WRITE_SETTINGS: &str = "; SET LOCAL synchronous_commit = on; SET LOCAL client_min_messages = warning";
 const UNCONFIRMED: &str = "no synchronous standby has confirmed the write, because the wait was cancelled: \
     check that the standbys are connected";
 const PLACE: &str = "SELECT current_database() || '/' || relnamespace::regnamespace FROM pg_class
@@ -67,7 +58,7 @@ pub(super) struct Session {
     /// that waits for the reply.
     unconfirmed: Arc<AtomicBool>,
     /// Prepared statements by their text; `None` behind a pooler.
-    prepared: Option<HashMap<&'static str, Statement>>,
+    prepared: Option<HashMap<String, Statement>>,
     /// From this time on, the next request has to look for the primary again.
     pub expires: Option<Instant>,
     /// True from sending a request until the server has ended its transaction.
@@ -101,9 +92,7 @@ impl Session {
         };
         // A pooler announces a process ID of its own making.
         if Some(session.check()?) == session.driver.run(announced_pid(&session.client))? {
-            let ms = TIMEOUT.as_millis();
-            let settings =
-                format!("SET statement_timeout = {ms}; SET default_transaction_isolation = 'read committed'");
+            let settings = format!("SET default_transaction_isolation = 'read committed'{}", settings("SESSION", true));
             session.driver.run(session.client.batch_execute(&settings))??;
             session.prepared = Some(HashMap::new());
         }
@@ -132,7 +121,7 @@ impl Session {
     /// Creates the table only if it is missing: a role that may use it need not be allowed to create it.
     pub fn create_table(&mut self) -> Result<(), Failure> {
         if !self.has_table {
-            self.driver.run(self.client.batch_execute(&format!("{}; {MAKE}; COMMIT", begin(true))))??;
+            self.driver.run(self.client.batch_execute(&format!("{}; {MAKE}; COMMIT", self.begin(true))))??;
         }
         Ok(())
     }
@@ -152,36 +141,31 @@ impl Session {
     ) -> Result<Vec<Row>, Failure> {
         let writes = request != Request::Read;
         let required = required.map(|(row, at_least)| [(row as _, Type::BYTEA), (at_least as _, Type::INT8)]);
-        let (check, check_with) = required.as_ref().map_or((READ_ONLY, &[][..]), |with| (REQUIRED, &with[..]));
-        let (prepared, prepared_check) = (self.prepare(statement)?, self.prepare(check)?);
-        let has_required = |found: &[Row]| match required.is_none() || first(found)?.try_get(1)? {
-            true => Ok(()),
-            false => Err(Failure::lacks_required_version(request)),
-        };
-        let rows = run(&self.client, prepared.as_ref(), statement, with);
-        let found = run(&self.client, prepared_check.as_ref(), check, check_with);
-        if !writes && prepared.is_some() {
-            // A backend cannot become a standby's, so only this check is left.
-            let (rows, found) = self.driver.run(join(rows, found))?;
-            let failed = |error| match is_rejection(&error) {
-                true => Failure { fault: Fault::Unavailable, ..error.into() },
-                false => error.into(),
-            };
-            let found = found.map_err(failed)?;
-            self.verify_writable(first(&found)?.try_get::<_, &str>(0)? == "on")?;
-            return has_required(&found).and(rows.map_err(failed));
+        let (required, prepared) = (required.as_ref().map_or(&[][..], |with| with), self.prepare(statement)?);
+        if let Some(prepared) = prepared.as_ref().filter(|_| !writes)
+            && let Some(rows) = self.read_if_all_is_well(statement, prepared.columns().len(), with, required)?
+        {
+            return Ok(rows);
         }
-        let guard = if writes && self.durability == Durability::Sync { FSYNC_GUARD } else { "" };
-        let (begin, client) = (format!("{}; {STATE}{guard}", begin(writes)), &self.client);
-        let found = async { if required.is_some() { found.await } else { Ok(Vec::new()) } };
+        // A write is checked before it changes anything. A read is checked afterwards, as the rows may vanish in between.
+        let (before, after) = if writes { (required, &[][..]) } else { (&[][..], required) };
+        let state = state(writes && self.durability == Durability::Sync, !before.is_empty());
+        let (prepared_state, begin, client) = (self.prepare(&state)?, self.begin(writes), &self.client);
+        let state = join(client.batch_execute(&begin), run(client, prepared_state.as_ref(), &state, before));
+        let rows = run(client, prepared.as_ref(), statement, with);
+        let has_required = async {
+            let check = format!("SELECT {}", has_version(1));
+            Ok::<_, Failure>(after.is_empty() || first(&client.query_typed(&check, after).await?)?.try_get(0)?)
+        };
         self.in_flight = true;
         self.unconfirmed.store(false, Ordering::Relaxed);
         // The client sends requests in the order in which they are first polled.
-        let all = join3(client.simple_query(&begin), join(rows, found), client.batch_execute("COMMIT"));
-        let (state, (rows, found), commit) = self.driver.run(all)?;
+        let all = join3(state, join(rows, has_required), client.batch_execute("COMMIT"));
+        let ((begun, state), (rows, has_required), commit) = self.driver.run(all)?;
+        let state = begun.and(state);
         self.in_flight = commit.is_err();
         let (is_rejected, is_begun) = (rows.as_ref().is_err_and(is_rejection), state.is_ok());
-        let checked = state.map_err(Failure::from).and_then(|state| self.verify(&state));
+        let checked = state.map_err(Failure::from).and_then(|state| self.verify(first(&state)?, request));
         let fault = match &rows {
             Err(error) if is_rejected && checked.is_ok() && !self.in_flight && !is_server_fault(error) => {
                 Fault::Refused
@@ -192,44 +176,69 @@ impl Session {
         };
         checked.map_err(|failure| Failure { fault, ..failure })?;
         let rows = rows.and_then(|rows| commit.map(|()| rows)).map_err(|error| Failure { fault, ..error.into() })?;
-        has_required(&found?)?;
+        if !has_required? {
+            return Err(Failure::lacks_required_version(request));
+        }
         match self.unconfirmed.load(Ordering::Relaxed) {
             true => Err(Failure::new(Fault::Lost, UNCONFIRMED)),
             false => Ok(rows),
         }
     }
 
-    fn verify(&mut self, state: &[SimpleQueryMessage]) -> Result<(), Failure> {
-        let column = |number: usize| {
-            state.iter().find_map(|message| match message {
-                SimpleQueryMessage::Row(row) if number < row.len() => row.try_get(number).ok()?,
-                _ => None,
-            })
-        };
-        let why = if column(0) != Some("f") {
+    /// Reads with one statement and no transaction block. `None` if a check fails, and the caller has to find out why.
+    ///
+    /// A backend cannot become a standby's, so that check is left out.
+    fn read_if_all_is_well(
+        &mut self,
+        statement: &str,
+        columns: usize,
+        with: &Parameters<'_>,
+        required: &Parameters<'_>,
+    ) -> Result<Option<Vec<Row>>, Failure> {
+        let is_fenced = if self.is_read_only() { "false" } else { IS_READ_ONLY };
+        let has_required = if required.is_empty() { "true".into() } else { has_version(with.len() + 1) };
+        let text = format!(
+            "SELECT *, false FROM ({statement}) AS found UNION ALL SELECT {}true WHERE {is_fenced} OR NOT {has_required}",
+            "NULL, ".repeat(columns)
+        );
+        let prepared = self.prepare(&text)?;
+        let rows = self.driver.run(run(&self.client, prepared.as_ref(), &text, &[with, required].concat()))?;
+        let rows = rows.map_err(|error| match is_rejection(&error) {
+            true => Failure { fault: Fault::Unavailable, ..error.into() },
+            false => error.into(),
+        })?;
+        Ok(Some(rows).filter(|rows| rows.iter().all(|row| matches!(row.try_get(columns), Ok(false)))))
+    }
+
+    fn begin(&self, writes: bool) -> String {
+        if self.prepared.is_some() { BEGIN.into() } else { format!("{BEGIN}{}", settings("LOCAL", writes)) }
+    }
+
+    /// Checks the result of [`state`].
+    fn verify(&mut self, state: &Row, request: Request) -> Result<(), Failure> {
+        let is_read_only = state.try_get(1)?;
+        let why = if state.try_get(0)? {
             "the server is a standby, whose rows may be stale: use the address of the primary"
-        } else if column(2).is_some() {
+        } else if state.try_get(2)? {
             "the server's fsync is off, so it may lose acknowledged writes: set it to on, or choose a lower durability"
+        } else if !*self.read_only.get_or_insert(is_read_only) && is_read_only {
+            // A switchover may fence the old primary that way.
+            "the server has become read-only"
+        } else if state.try_get(3)? {
+            return Err(Failure::lacks_required_version(request));
         } else {
-            return self.verify_writable(column(1) == Some("on"));
+            return Ok(());
         };
         Err(Failure::unavailable(why))
     }
 
-    /// A switchover may fence the old primary by making it read-only.
-    fn verify_writable(&mut self, is_read_only: bool) -> Result<(), Failure> {
-        match !*self.read_only.get_or_insert(is_read_only) && is_read_only {
-            true => Err(Failure::unavailable("the server has become read-only")),
-            false => Ok(()),
-        }
-    }
-
     /// Prepares a statement at its first use; `None` behind a pooler.
-    fn prepare(&mut self, text: &'static str) -> Result<Option<Statement>, Failure> {
+    fn prepare(&mut self, text: &str) -> Result<Option<Statement>, Failure> {
         let Some(prepared) = &mut self.prepared else { return Ok(None) };
         if !prepared.contains_key(text) {
             let statement = self.driver.run(self.client.prepare(text))?;
-            prepared.insert(text, statement.map_err(|error| Failure { fault: Fault::Unavailable, ..error.into() })?);
+            prepared
+                .insert(text.into(), statement.map_err(|error| Failure { fault: Fault::Unavailable, ..error.into() })?);
         }
         Ok(prepared.get(text).cloned())
     }
@@ -286,10 +295,32 @@ fn first(rows: &[Row]) -> Result<&Row, Failure> {
     rows.first().ok_or_else(|| Failure::unavailable("the server returned no row for a SELECT"))
 }
 
-/// Starts a transaction that the server gives up when the client does.
-fn begin(writes: bool) -> String {
-    let (ms, sync) = (TIMEOUT.as_millis(), if writes { WRITE_SETTINGS } else { "" });
-    format!("{BEGIN}; SET LOCAL statement_timeout = {ms}; SET LOCAL idle_in_transaction_session_timeout = {ms}{sync}")
+/// Whether the server is a standby, is read-only, does not sync, and lacks the required version. The write is already on its way, so
+/// in the last two cases the server itself has to reject it.
+fn state(needs_sync: bool, needs_version: bool) -> String {
+    let reject_if = |is_checked: bool, condition: &str| match is_checked {
+        true => format!("CASE WHEN {condition} THEN set_config('transaction_read_only', 'on', true) END IS NOT NULL"),
+        false => "false".into(),
+    };
+    let is_volatile = reject_if(needs_sync, "current_setting('fsync') = 'off'");
+    let lacks_version = reject_if(needs_version, &format!("NOT {}", has_version(1)));
+    format!("SELECT pg_is_in_recovery(), {IS_READ_ONLY}, {is_volatile}, {lacks_version}")
+}
+
+/// The condition that a row, in parameter `at`, has a version at or above the next parameter.
+fn has_version(at: usize) -> String {
+    format!("EXISTS (SELECT FROM seriatim_versions WHERE key = ${at} AND version >= ${})", at + 1)
+}
+
+/// The server gives up when the client does. A commit waits for synchronous standbys, and the server reports an interrupted wait
+/// only as a warning.
+fn settings(scope: &str, writes: bool) -> String {
+    let timeouts = ["statement_timeout", "idle_in_transaction_session_timeout"];
+    let timeouts = timeouts.map(|name| format!("; SET {scope} {name} = {}", TIMEOUT.as_millis())).concat();
+    match writes {
+        true => format!("{timeouts}; SET {scope} synchronous_commit = on; SET {scope} client_min_messages = warning"),
+        false => timeouts,
+    }
 }
 
 async fn log_in(

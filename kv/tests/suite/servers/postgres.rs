@@ -3,8 +3,9 @@
 use std::os::unix::fs::symlink;
 use std::thread;
 
+use seriatim_core::WritePointer;
 use seriatim_kv::Durability::{Process, Sync};
-use seriatim_kv::{PostgresStore, StoreError};
+use seriatim_kv::{PostgresStore, Store, StoreError};
 
 use super::{assert_doubtful, assert_refused, connect, put, read, remove};
 use crate::support::postgres::Server;
@@ -156,6 +157,28 @@ fn full_page_writes_off_is_warned_about() {
     assert_eq!(warnings_of(|| server.store("tester")), "");
     server.set("full_page_writes", "off");
     assert!(warnings_of(|| server.store("tester")).contains("full_page_writes is off"));
+}
+
+#[test]
+fn store_without_the_required_version_is_left_unchanged() {
+    let Some(server) = Server::shared() else { return };
+    let role = server.new_role();
+    let pooler = server.pooler(&role);
+    for store in [server.store(&role)].into_iter().chain(pooler.as_ref().map(|pooler| pooler.store(&role))) {
+        server.run(&format!("TRUNCATE {role}.seriatim_versions"));
+        store.put(b"stamp", WritePointer(5), None).unwrap();
+        assert!(store.require_version(b"stamp", WritePointer(6)));
+        let read = store.versions(b"absent", WritePointer::MAX, 1).map(drop);
+        let scan = store.scan(b"a", b"z", WritePointer::MAX, Default::default()).map(drop);
+        for result in [read, scan, put(&store, 1), store.remove(b"stamp", WritePointer(5))] {
+            let Err(StoreError::Refused { source, .. }) = &result else { panic!("{result:?}") };
+            assert!(source.is::<seriatim_kv::store::RequiredVersionMissing>(), "{result:?}");
+        }
+        assert_eq!(server.run(&format!("SELECT version FROM {role}.seriatim_versions")), "5");
+        store.require_version(b"stamp", WritePointer(5));
+        put(&store, 1).unwrap();
+        assert_eq!(store.scan(b"a", b"z", WritePointer::MAX, Default::default()).unwrap().rows.len(), 2);
+    }
 }
 
 #[test]
