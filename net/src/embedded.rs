@@ -23,6 +23,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError, TryLockError};
 use std::thread::{JoinHandle, yield_now};
 use std::time::{Duration, Instant};
 
+use seriatim_core::text::with_causes;
 use seriatim_core::{
     Admitted, Advice, BeginError, BeginOptions, Begun, ChangeId, ChangeSet, Checkpointing, CommitError, CommitNumber,
     End, Full, InvalidCause, LabelId, Owner, PrefetchedCommits, Scratch, Sequencer, SequencerTime, Snapshot, Status,
@@ -643,7 +644,7 @@ impl Shared {
                 // Relaxed: a thread that misses this hint takes a pointer a few milliseconds behind the clock.
                 self.is_idle.store(writer.group_commit.is_idle(), Ordering::Relaxed);
                 if let Err(failure) = self.write_group_as(&mut writer, Step::Start) {
-                    tracing::error!("{failure}");
+                    tracing::error!("{}", with_causes(&failure));
                 }
             }
             stopping = self.stopping.lock().unwrap_or_else(PoisonError::into_inner);
@@ -653,7 +654,7 @@ impl Shared {
             let LogWriter { group_commit, times, clock, .. } = &mut *writer;
             match group_commit.stop(|| times.look(clock)) {
                 Ok(()) => group_commit.finish_image(),
-                Err(failure) => tracing::error!("stop: {failure}"),
+                Err(failure) => tracing::error!("stop: {}", with_causes(&failure)),
             }
         }
     }

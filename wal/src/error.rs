@@ -135,7 +135,7 @@ impl std::fmt::Display for Successor {
 /// A write or sync of the log failed. The disk's content is now unknown, so the log retries and acknowledges nothing
 /// more. Stop the process, check the disk, and restart.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("the log is poisoned: a write to segment {segment} at byte {offset} failed: {error}")]
+#[error("the log is poisoned: a write to segment {segment} at byte {offset} failed")]
 pub struct Poisoned {
     /// The segment.
     pub segment: u64,

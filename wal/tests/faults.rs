@@ -411,7 +411,8 @@ fn failed_write_poisons_the_log_permanently() {
         assert_eq!((poisoned.segment, poisoned.offset), (1, fails_at * 4096));
         assert_eq!(poisoned.error.raw_os_error(), Some(5));
         assert!(poisoned.to_string().contains("poisoned"), "{poisoned}");
-        assert!(poisoned.to_string().ends_with("(os error 5)"), "{poisoned}");
+        let cause = std::error::Error::source(&poisoned).unwrap().to_string();
+        assert!(cause.ends_with("(os error 5)") && !poisoned.to_string().contains(&cause), "{poisoned}");
         let durable = writer.log.durable();
         assert_eq!(durable.0, fails_at - 1);
         // Every later call fails, and nothing is written.
