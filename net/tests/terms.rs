@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use seriatim_core::event::Event;
 use seriatim_core::{BeginOptions, ChangeId, Kind, Status, Unregistered, WritePointer};
 use seriatim_net::{ConnectionId, Embedded, SavedState, Until};
 use seriatim_wal::{Log, MemoryStorage};
@@ -111,6 +112,21 @@ fn embedded_begin_with_a_long_timeout_is_durable() {
         let crashed = Machine { disk: disk.fork(), ..Machine::new() };
         assert_eq!(state_of(&crashed).published.status(tx), Status::Open);
     }
+}
+
+#[test]
+fn restore_allows_a_lost_begin_the_longest_timeout() {
+    let machine = Machine::new();
+    let (mut server, client) = start(&machine);
+    let (bulk, _) = server.begin_as(client, LONG);
+    server.commit(client, bulk, &[]).unwrap();
+    server.pass(3 * SECOND);
+    // A later pointer is logged before the restore point, and this one after it.
+    let (mut state, lost) = (state_of(&machine), WritePointer(bulk.0 + 1));
+    state.published.apply(&Event::Finished { first: WritePointer(lost.0 + 1), count: 1 }).unwrap();
+    let published = state_of(&restored(&state)).published;
+    let writes_until = published.invalid_transaction(lost).unwrap().writes_until;
+    assert_eq!(writes_until, state.published.time().plus_ms(24 * 3_600_000));
 }
 
 #[test]
