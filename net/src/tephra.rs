@@ -22,10 +22,11 @@ use std::time::Duration;
 
 use seriatim_core::{Outcomes, SHORT_TIMEOUT_MS_DEFAULT, Sequencer, WritePointer};
 use seriatim_tephra::Method;
-use seriatim_wire::{AlarmInfo, Alarms};
+use seriatim_wire::AlarmInfo;
 
 use crate::clock::Now;
 use crate::failure::StartError;
+use crate::monitoring::alarms;
 use crate::monitoring::counts::{Count, Counts};
 use crate::monitoring::log_limiter::LogLimiter;
 use crate::transport::network::ConnectionId;
@@ -140,13 +141,6 @@ impl Gateway {
     /// Forgets the checks of ended transactions, and raises or clears the alarm.
     pub fn maintain(&mut self, core: &Sequencer, counts: &Counts, now: Now) {
         self.checks.sweep(now.monotonic, |tx| core.look(tx).is_some());
-        let (alarm, alarms) = (AlarmInfo::TEPHRA_INVALID_LIST, Alarms(counts.alarms.get()));
-        let is_long = counts.invalid.get() >= INVALID_ALARM;
-        match (alarms.contains(alarm), is_long) {
-            (false, true) => tracing::error!(alarm = alarm.name(), "{alarm}; {}", alarm.next_step()),
-            (true, false) => tracing::info!(alarm = alarm.name(), "cleared: {alarm}"),
-            _ => return,
-        }
-        counts.alarms.set(alarms.set(alarm, is_long).0);
+        alarms::set(counts, AlarmInfo::TEPHRA_INVALID_LIST, counts.invalid.get() >= INVALID_ALARM);
     }
 }

@@ -134,7 +134,7 @@ impl AlarmInfo {
         next_step: "remove their versions from all tables, and only then use `seriatim invalid truncate --before`",
     };
 
-    /// A registered store, or a hold, has been behind the clean bound without a report for longer than the server allows.
+    /// A registered store, or a hold, has been behind the clean bound without progress for longer than the server allows.
     pub const STORE_NOT_CLEANED: AlarmInfo = AlarmInfo {
         bit: 11,
         name: "store_not_cleaned",

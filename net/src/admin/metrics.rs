@@ -161,7 +161,7 @@ impl Collector for ServerMetrics {
             ),
             (
                 "slowest_store_uncleaned",
-                "The longest time for which a store or hold has been behind the clean bound without a report",
+                "The longest time for which a store or hold has been behind the clean bound without progress",
                 seconds(cleaning.uncleaned_ms.values().copied().max().unwrap_or(0)),
             ),
             (

@@ -53,19 +53,22 @@ impl StallAlarm {
 
 /// Updates the active alarms and logs the changes.
 pub(crate) fn update(counts: &Counts, now: Now) {
-    let (before, active) = (Alarms(counts.alarms.get()), active(counts, now.wall_ms));
-    if before == active {
-        return;
+    let active = active(counts, now.wall_ms);
+    if active.0 != counts.alarms.get() {
+        Alarm::ALL.into_iter().for_each(|alarm| set(counts, alarm.into(), active.has(alarm)));
     }
-    for alarm in Alarm::ALL {
-        match (before.has(alarm), active.has(alarm)) {
-            (false, true) => tracing::error!(alarm = alarm.name(), "{alarm}; {}", alarm.next_step()),
-            (true, false) => tracing::info!(alarm = alarm.name(), "cleared: {alarm}"),
-            _ => {}
-        }
+}
+
+/// Raises or clears an alarm, and logs a change.
+pub(crate) fn set(counts: &Counts, alarm: AlarmInfo, is_active: bool) {
+    let alarms = Alarms(counts.alarms.get());
+    match (alarms.contains(alarm), is_active) {
+        (false, true) => tracing::error!(alarm = alarm.name(), "{alarm}; {}", alarm.next_step()),
+        (true, false) => tracing::info!(alarm = alarm.name(), "cleared: {alarm}"),
+        _ => return,
     }
     // Set after logging, so that an alarm seen in the metrics is already in the log.
-    counts.alarms.set(active.0);
+    counts.alarms.set(alarms.set(alarm, is_active).0);
 }
 
 fn active(counts: &Counts, wall_ms: u64) -> Alarms {

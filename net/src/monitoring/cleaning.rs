@@ -1,7 +1,7 @@
 //! Watches whether stores are cleaned and the bounds move, for metrics and alarms. Only a leader reports.
 //!
-//! The server sees no store's size. A store counts as uncleaned from the moment when it could clean further until its next
-//! report, so one that is idle, or whose cleaner only waits for the bound, raises no alarm.
+//! The server sees no store's size. A store counts as uncleaned from the moment when it could clean further until its bound
+//! rises, so one that is idle, or whose cleaner only waits for the bound, raises no alarm.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use seriatim_core::StoreName;
 use seriatim_wal::Storage;
-use seriatim_wire::{AlarmInfo, Alarms};
+use seriatim_wire::AlarmInfo;
 
 use crate::clock::Now;
 use crate::group_commit::GroupCommit;
 use crate::group_commit::bounds::CleaningSample;
+use crate::monitoring::alarms;
 use crate::monitoring::counts::Counts;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
@@ -70,7 +71,7 @@ pub(crate) struct CleaningMonitor {
     scanned_at: Duration,
     clean: Standstill,
     visible: Standstill,
-    /// The time of each store's last report, and for how long it was uncleaned before this run, in ms.
+    /// Each store's bound, and for how long it was uncleaned before this run, in ms.
     stores: BTreeMap<StoreName, (Standstill, u64)>,
 }
 
@@ -115,10 +116,10 @@ impl CleaningMonitor {
             let inherited_ms = if self.sampled_at.is_none() { now.wall_ms.saturating_sub(reported_ms) } else { 0 };
             let (mut standstill, mut earlier_ms) = before.remove(name).unwrap_or((Standstill::default(), inherited_ms));
             let is_behind = store.bound < sample.clean;
-            if !is_behind || standstill.0.is_some_and(|(known_ms, _)| known_ms != reported_ms) {
+            if !is_behind || standstill.0.is_some_and(|(known, _)| known != store.bound.0) {
                 earlier_ms = 0;
             }
-            uncleaned_ms.insert(name.clone(), earlier_ms + standstill.note(reported_ms, is_behind, at));
+            uncleaned_ms.insert(name.clone(), earlier_ms + standstill.note(store.bound.0, is_behind, at));
             self.stores.insert(name.clone(), (standstill, earlier_ms));
         }
         let visible = sample.visible.map(|visible| visible.0).or(self.visible.0.map(|(before, _)| before));
@@ -133,14 +134,6 @@ impl CleaningMonitor {
     fn publish(&self, report: CleaningReport, active: [bool; 3], counts: &Counts) {
         *self.report.lock().unwrap_or_else(PoisonError::into_inner) = report;
         let all = [AlarmInfo::STORE_NOT_CLEANED, AlarmInfo::CLEANING_HELD_BACK, AlarmInfo::INVALID_PILE_UP];
-        for (alarm, is_active) in all.into_iter().zip(active) {
-            let alarms = Alarms(counts.alarms.get());
-            match (alarms.contains(alarm), is_active) {
-                (false, true) => tracing::error!(alarm = alarm.name(), "{alarm}; {}", alarm.next_step()),
-                (true, false) => tracing::info!(alarm = alarm.name(), "cleared: {alarm}"),
-                _ => continue,
-            }
-            counts.alarms.set(alarms.set(alarm, is_active).0);
-        }
+        all.into_iter().zip(active).for_each(|(alarm, is_active)| alarms::set(counts, alarm, is_active));
     }
 }
