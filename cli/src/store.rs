@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use seriatim_core::{RegisteredStore, StoreName, WritePointer};
+use seriatim_core::{RegisteredStore, StoreName, UNREGISTERED_PARTICIPANTS, Unregistered, WritePointer};
 use seriatim_wire::{CleanBound, PruneReport};
 
 use crate::args::CommonArgs;
@@ -19,7 +19,7 @@ pub enum StoreCommand {
     /// List the registered stores
     Ls(CommonArgs),
     /// Register a store: invalid transactions are then kept until it has cleaned them
-    Register(NameArgs),
+    Register(RegisterArgs),
     /// Unregister a store whose data no longer exists, or release a hold
     Remove(RemoveArgs),
     /// Show the write pointer up to which stores may clean now
@@ -35,6 +35,16 @@ pub struct NameArgs {
     name: StoreName,
     #[command(flatten)]
     common: CommonArgs,
+}
+
+#[derive(Args)]
+pub struct RegisterArgs {
+    #[command(flatten)]
+    store: NameArgs,
+    /// Let it vouch for no writer that may also use other stores: their invalid transactions are held until you release them.
+    /// This is permanent for the name
+    #[arg(long)]
+    strict: bool,
 }
 
 #[derive(Args)]
@@ -131,8 +141,12 @@ fn name(text: &str) -> Result<StoreName, String> {
 pub fn run(command: &StoreCommand) -> Outcome {
     match command {
         StoreCommand::Ls(args) => list(args),
-        StoreCommand::Register(args) => {
-            let changed = args.common.target.connect()?.register_store(&args.name)?;
+        StoreCommand::Register(RegisterArgs { store: args, strict }) => {
+            let client = args.common.target.connect()?;
+            if *strict && client.registry()?.is_none() {
+                return Err("this server is too old for --strict".into());
+            }
+            let changed = if *strict { client.with_registered_stores() } else { client }.register_store(&args.name)?;
             let report = Changed { name: args.name.to_string(), changed };
             args.common.output.print(&report, |report, out| match report.changed {
                 true => {
@@ -142,6 +156,7 @@ pub fn run(command: &StoreCommand) -> Outcome {
                         quoted(&report.name)
                     )
                 }
+                false if *strict => writeln!(out, "{} was registered already, and is strict", quoted(&report.name)),
                 false => writeln!(out, "{} is already registered", quoted(&report.name)),
             })?;
             Ok(ExitCode::SUCCESS)
@@ -166,10 +181,13 @@ fn list(args: &CommonArgs) -> Outcome {
 
 fn remove(args: &RemoveArgs) -> Outcome {
     let (name, common) = (&args.store.name, &args.store.common);
-    let what = format!(
-        "uncleaned writes of invalid transactions in {} could become visible; this is safe if its data is gone",
-        quoted(name.as_str())
-    );
+    let is_hold = Unregistered::named(name.as_str()).is_some() || name.as_str() == UNREGISTERED_PARTICIPANTS;
+    let (place, safe) = match is_hold {
+        true => ("every store that is not registered".to_owned(), "none remain"),
+        false => (quoted(name.as_str()), "its data is gone"),
+    };
+    let what =
+        format!("uncleaned writes of invalid transactions in {place} could become visible; this is safe if {safe}");
     if let Some(outcome) = args.confirm.unless_confirmed(&what, common.output) {
         return outcome;
     }

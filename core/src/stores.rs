@@ -95,8 +95,8 @@ impl StoreName {
         Some((StoreName::bookmark(text).ok()?, u64::from_str_radix(boot, 16).ok()?))
     }
 
-    /// The bookmark that marks this store as another name of a `seriatim-kv` database. Such a store stands for no other
-    /// writer.
+    /// The bookmark which says that this store stands for no plain writer, as another name of a `seriatim-kv` database does
+    /// not. Register it before the store.
     pub fn alias_bookmark(&self) -> StoreName {
         StoreName(format!("\0alias/{:016x}", xxh3_64(self.0.as_bytes())).into())
     }

@@ -131,6 +131,27 @@ fn tables_alone_resume_pruning_after_a_crash() {
 }
 
 #[test]
+fn strict_store_resumes_pruning_after_a_crash() {
+    for has_plain_begin in [false, true] {
+        let machine = Machine::new();
+        let (mut server, client) = start(&machine);
+        let mark = StoreName::new("orders").unwrap().alias_bookmark();
+        for name in [mark.as_str(), "orders"] {
+            server.ask_store(client, StoreRequest::Register { name });
+        }
+        if has_plain_begin {
+            let (plain, _) = server.begin(client);
+            server.commit(client, plain, &[]).unwrap();
+            server.pass(3 * SECOND);
+        }
+        drop(server);
+        let (mut server, client) = start(&machine);
+        assert_eq!(clean_late(&mut server, client, "orders"), ["orders"]);
+        assert_eq!(server.pruning(client).invalid, 0);
+    }
+}
+
+#[test]
 fn crash_is_held_if_it_may_have_lost_a_plain_begin() {
     let machine = Machine::new();
     let (mut server, client) = with_tables(&machine);
@@ -246,6 +267,8 @@ fn alarms_follow_stores_bounds_and_invalid_transactions() {
     server.commit(client, tx, &["a"]).unwrap();
     assert_eq!(alarms_after(&mut server, 590), []);
     assert_eq!(alarms_after(&mut server, 20), [AlarmInfo::STORE_NOT_CLEANED]);
+    server.ask_store(client, StoreRequest::Cleaned { name: TABLES, bound: WritePointer(1) });
+    assert_eq!(alarms_after(&mut server, 2), [AlarmInfo::STORE_NOT_CLEANED], "a report without progress");
     server.begin_registered(client, BeginOptions { timeout_ms: Some(3_000_000), ..BeginOptions::default() });
     server.clean(client, TABLES);
     assert_eq!(alarms_after(&mut server, 600), []);

@@ -49,6 +49,34 @@ fn forgetting_an_uncleaned_transaction_takes_force() {
 }
 
 #[test]
+fn strict_store_vouches_for_no_plain_writer() {
+    for by_operator in [false, true] {
+        let served = Served::start(&["--dev", "--write-delay-secs", "0"]);
+        let (first, second) = (served.connect().with_registered_stores(), served.connect());
+        let bern = StoreName::new("bern").unwrap();
+        if by_operator {
+            assert_eq!(ask(&served, "store register bern --strict").0, 0);
+        } else {
+            first.register_store(&bern).unwrap();
+        }
+        // A cleaner may register it too.
+        served.connect().register_store(&bern).unwrap();
+        let [_, plain] = [&first, &second].map(|client| {
+            let tx =
+                client.begin(BeginOptions { timeout_ms: Some(1), ..BeginOptions::default() }).unwrap().leave_open();
+            client.invalidate(tx).unwrap();
+            tx
+        });
+        first.begin(BeginOptions::default()).unwrap().commit(&changes("k")).unwrap();
+        let bound = until("the bound", || Some(first.clean_bound().unwrap().clean).filter(|bound| *bound >= plain));
+        first.store_cleaned(&bern, bound).unwrap();
+        assert_eq!(Vec::from_iter(first.snapshot().unwrap().get().unwrap().invalid.pointers.iter()), [plain]);
+        let (_, text) = served.ask(&["store", "remove", "unregistered writers", "--dry-run"]);
+        assert!(String::from_utf8(text.stdout).unwrap().contains("in every store that is not registered"));
+    }
+}
+
+#[test]
 fn aborting_an_open_writer_names_the_stores() {
     let served = Served::start(&["--dev"]);
     let client = served.connect();

@@ -61,7 +61,8 @@ impl Client {
 
     /// A client on the same connection whose transactions write only to stores that are
     /// [registered](Client::register_store) by then. The server forgets such an invalid transaction as soon as the registered
-    /// stores have cleaned it, and keeps any other for the sake of stores that it does not know.
+    /// stores have cleaned it, and keeps any other for the sake of stores that it does not know. Register the stores
+    /// through this client: they then vouch for no other writer.
     #[must_use]
     pub fn with_registered_stores(&self) -> Client {
         let mut client = self.clone();

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use seriatim_core::{RegisteredStore, StoreName, WritePointer};
+use seriatim_core::{RegisteredStore, StoreName, TABLES_PREFIX, UNREGISTERED_PARTICIPANTS, WritePointer};
 use seriatim_wire::{CleanBound, PruneReport, StoreReply, StoreRequest};
 
 use crate::blocking::client::Client;
@@ -13,6 +13,9 @@ use crate::util::registrations::Moment;
 impl Client {
     /// Registers a store. The server then keeps each invalid transaction until this store reports it as cleaned.
     /// Returns false if the store was already registered. Durable when it returns.
+    ///
+    /// The store stands for every writer that does not say that its stores are registered, so register all their stores before
+    /// you clean one. A client [that says so](Client::with_registered_stores) registers a store that stands for no such writer.
     ///
     /// The request is resent after a lost connection, so false can also mean that the first attempt succeeded.
     ///
@@ -26,6 +29,12 @@ impl Client {
 
     pub(crate) fn ask_to_register(&self, name: &StoreName) -> Result<bool, Error> {
         let asked = self.moment();
+        let may_stand_for_others = name.bookmark_text().is_none()
+            && !name.as_str().starts_with(TABLES_PREFIX)
+            && name.as_str() != UNREGISTERED_PARTICIPANTS;
+        if self.connection().is_registered && may_stand_for_others && self.registry()?.is_some() {
+            self.ask_to_register(&name.alias_bookmark())?;
+        }
         let is_new = match self.ask_store(StoreRequest::Register { name: name.as_str() })? {
             StoreReply::Registered(registered) => registered?,
             other => unreachable!("a session answers a request with its own kind of reply, not {other:?}"),

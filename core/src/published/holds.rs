@@ -57,8 +57,8 @@ impl StoreName {
     pub fn next_step(&self) -> &'static str {
         match Unregistered::named(self.as_str()) {
             Some(Unregistered::Plain) => {
-                "an invalid transaction, or a crash, may have left writes in a store that is not registered: register that store \
-                 and clean it, or, if no such writes remain, run `seriatim store remove 'unregistered writers'`"
+                "an invalid transaction, or a crash, may have left writes in stores that are not registered: register all of \
+                 them and then clean them, or, if no such writes remain, run `seriatim store remove 'unregistered writers'`"
             }
             Some(Unregistered::Tephra) => {
                 "Tephra's clients may have left writes: remove them from all tables, then use `seriatim invalid truncate --force` \
@@ -109,13 +109,20 @@ impl Published {
         single.into_iter().chain(interval.filter(|first| first <= range.end())).min()
     }
 
+    /// Whether the writers of this store say that their stores are registered, so that it stands for no plain writer.
+    pub fn has_registered_writers(&self, name: &StoreName) -> bool {
+        name.as_str().starts_with(TABLES_PREFIX) || self.stores.get(name.alias_bookmark().as_str()).is_some()
+    }
+
     /// As [`Published::first_unregistered`], unless a registered store stands for these writers.
+    ///
+    /// A begin does not name its stores, and programs of earlier releases may leave the registration to a cleaner. So a store
+    /// that is registered as they do it has to stand for every plain writer.
     pub fn first_held(&self, writers: Unregistered, is_cleared: impl Fn(WritePointer) -> bool) -> Option<WritePointer> {
         let is_by_hand = |name: &StoreName| {
-            !name.as_str().starts_with(TABLES_PREFIX)
+            !self.has_registered_writers(name)
                 && name.as_str() != UNREGISTERED_PARTICIPANTS
                 && Unregistered::named(name.as_str()).is_none()
-                && self.stores.get(name.alias_bookmark().as_str()).is_none()
         };
         let first = self.first_unregistered(writers, is_cleared)?;
         (writers == Unregistered::Tephra || !self.stores.iter().any(|(name, _)| is_by_hand(name))).then_some(first)

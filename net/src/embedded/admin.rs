@@ -87,6 +87,8 @@ impl Embedded {
     /// Registers a store, which then reports how far it has cleaned. While it is registered, no invalid transaction
     /// that it may still hold is forgotten. Returns false if it was already registered. Waits until that is durable.
     ///
+    /// The store stands for all plain writers, unless its [`StoreName::alias_bookmark`] is registered first.
+    ///
     /// # Errors
     /// See [`StoreReportError`].
     pub fn register_store(&self, name: &StoreName) -> Result<bool, EmbeddedError<StoreReportError>> {

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use seriatim_core::event::Event;
-use seriatim_core::{Decided, Full, RegisteredStore, StoreName, TABLES_PREFIX, Ticket, Unregistered, WritePointer};
+use seriatim_core::{Decided, Full, RegisteredStore, StoreName, Ticket, Unregistered, WritePointer};
 use seriatim_wal::Storage;
 
 use super::GroupCommit;
@@ -67,8 +67,8 @@ impl<S: Storage> GroupCommit<S> {
         }
         self.holds.narrowed_at = now.monotonic;
         let is_used = self.publisher.sample_plain_begins(self.released_to);
-        // Without a database of tables nothing would be gained, and no plain begin ever waits.
-        if !is_used && self.published.stores().iter().any(|(name, _)| name.as_str().starts_with(TABLES_PREFIX)) {
+        // Without a store of registered writers nothing would be gained, and no plain begin ever waits.
+        if !is_used && self.published.stores().iter().any(|(name, _)| self.published.has_registered_writers(name)) {
             // If the ring is full, the next interval tries again.
             let _ = self.publisher.close_plain_begins(now.wall_ms);
         }
@@ -79,9 +79,9 @@ impl<S: Storage> GroupCommit<S> {
         self.drop_lapsed_terms(now);
     }
 
-    /// Ends plain begins before a database of tables registers, so that even a crash right after it holds nothing.
+    /// Ends plain begins before a store of registered writers is added, so that even a crash right after it holds nothing.
     pub(super) fn prepare_registration(&mut self, name: &StoreName, now: Now) -> Result<(), Full> {
-        if !name.as_str().starts_with(TABLES_PREFIX) {
+        if !self.published.has_registered_writers(name) {
             return Ok(());
         }
         self.publisher.sample_plain_begins(self.released_to);
