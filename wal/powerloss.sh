@@ -7,6 +7,7 @@
 #
 # With --embedded a program that calls `Db::open` takes the server's place, and each cycle also makes the disk's writes fail
 # and restarts the program without a remount. ext4 then has its journal on a second device, so that it stays writable.
+# Some cycles fill the store's journal, so that faults also strike its rotation and the flush to tables.
 #
 # Needs root, loop devices, FUSE, and the Debian packages nbdkit, libnbd-bin and fuse3; otherwise it reports that and exits.
 # Removes its files and mounts on exit. Set SERIATIM_BIN to use an existing binary.

@@ -6,6 +6,9 @@
 //! The start after failed writes finds them in the page cache, and only the next power cut shows whether it trusted them.
 //! Some faults strike while the database opens. Each thread of the program commits numbered rows together with their count,
 //! and prints `THREAD COUNT` for what it has read or committed.
+//!
+//! The load alone takes minutes to fill a journal. So with `--power`, some runs add ballast until the store has gone on to its
+//! next journal. The first fault waits until the sealed journal is flushed and deleted; the others strike meanwhile.
 
 use std::fmt;
 use std::io::{BufRead, BufReader, Write};
@@ -32,6 +35,12 @@ const FAIL_TIMEOUT: Duration = Duration::from_secs(2);
 const EARLY_EVERY: u32 = 5;
 /// Large values span many pages, and fill journals and tables.
 const VALUE_BYTES_MAX: usize = 40_000;
+/// Every this many faults, one follows ballast. It is odd, so that both kinds of fault do.
+const BALLAST_EVERY: usize = 3;
+/// Three runs have ballast, and one more for this many cycles. Every opening reads it.
+const CYCLES_PER_BALLAST: usize = 50;
+const BALLAST_BYTES: usize = 1 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const READY: &str = "ready";
 const OPENED: &str = "opened";
 
@@ -46,6 +55,12 @@ pub struct Report {
     failed_writes: u64,
     /// Starts that were interrupted by a fault.
     interrupted_starts: u64,
+    /// Times when the store went on to its next journal.
+    journal_rotations: u64,
+    /// Faults that left a sealed journal.
+    faults_while_sealed: u64,
+    /// Faults after which some rows were only in tables.
+    faults_after_flush: u64,
     acknowledged: u64,
     /// Commits that were acknowledged or read, and missing later. Must be 0.
     acknowledged_lost: u64,
@@ -62,9 +77,10 @@ struct Program {
 }
 
 impl Program {
-    fn start(args: &KillsArgs, data: &Path) -> Result<Program, CheckError> {
+    fn start(args: &KillsArgs, data: &Path, has_ballast: bool) -> Result<Program, CheckError> {
         let (data, threads) = (data.display().to_string(), args.threads.to_string());
         let arguments = ["check", "kills-program", "--data", &data, "--threads", &threads];
+        let arguments = arguments.into_iter().chain(has_ballast.then_some("--ballast"));
         let restrictions = Restrictions { denied: args.deny, ..Restrictions::default() };
         // Its log would only repeat the injected errors.
         let process = ChildProcess::start_restricted(restrictions, arguments, |command| {
@@ -117,12 +133,42 @@ impl Observer {
             .map_or(Ok(()), |why| Err(CheckError::Client { number: 0, why }))
     }
 
+    /// Lets the program commit until the store's journals are as wanted.
+    fn run_until(
+        &mut self,
+        program: &Program,
+        data: &Path,
+        is_done: impl Fn(&[u64]) -> bool,
+    ) -> Result<(), CheckError> {
+        let give_up = Instant::now() + OPEN_TIMEOUT;
+        while !is_done(&journals(data)) {
+            self.run(program, POLL_INTERVAL)?;
+            if Instant::now() > give_up {
+                return Err(CheckError::Inconclusive("the store did not replace its journal"));
+            }
+        }
+        Ok(())
+    }
+
     /// Kills the program, and takes the acknowledgements that it printed before.
     fn kill(&mut self, mut program: Program) {
         program.process.kill();
         while self.follow(&program, OPEN_TIMEOUT, |_| false).is_some() {}
         self.is_ready = false;
     }
+}
+
+/// The IDs of the store's journals, in ascending order.
+fn journals(data: &Path) -> Vec<u64> {
+    let files = data.join("store").read_dir().into_iter().flatten().flatten();
+    let mut ids: Vec<_> =
+        files.filter_map(|file| file.file_name().to_str()?.strip_suffix(".jnl")?.parse().ok()).collect();
+    ids.sort_unstable();
+    ids
+}
+
+fn newest(journals: &[u64]) -> u64 {
+    journals.last().copied().unwrap_or(0)
 }
 
 pub fn cycles(
@@ -136,12 +182,17 @@ pub fn cycles(
     let (counts, report) = (vec![0; args.threads as usize], Report { seed, ..Report::default() });
     let mut observer = Observer { counts, is_ready: false, recoveries: Vec::new(), report };
     let faults: &[_] = if args.fail_writes { &[("fail", "heal"), ("off", "on")] } else { &[("off", "on")] };
-    for (strike, mend) in faults.iter().cycle().take(faults.len() * args.cycles as usize) {
+    let ballasts = if args.power.is_some() { 3 + args.cycles as usize / CYCLES_PER_BALLAST } else { 0 };
+    for (number, (strike, mend)) in faults.iter().cycle().take(faults.len() * args.cycles as usize).enumerate() {
         if interrupted.load(Ordering::SeqCst) {
             return Err(CheckError::Interrupted);
         }
-        let program = Program::start(args, &data)?;
-        if random.u32(..EARLY_EVERY) == 0 {
+        let has_ballast = number % BALLAST_EVERY == 0 && number / BALLAST_EVERY < ballasts;
+        let (active, program) = (newest(&journals(&data)), Program::start(args, &data, has_ballast)?);
+        if has_ballast {
+            observer.run_until(&program, &data, |ids| newest(ids) > active && (number > 0 || ids[0] > active))?;
+            observer.run(&program, Duration::from_millis(random.u64(..=args.load_ms / 10)))?;
+        } else if random.u32(..EARLY_EVERY) == 0 {
             thread::sleep(observer.recoveries.last().unwrap_or(&Duration::from_millis(100)).mul_f64(random.f64()));
             observer.report.interrupted_starts += 1;
         } else {
@@ -155,11 +206,18 @@ pub fn cycles(
         }
         observer.kill(program);
         power(args, mend)?;
+        let (left, report) = (journals(&data), &mut observer.report);
+        report.journal_rotations = newest(&left);
+        report.faults_while_sealed += u64::from(left.len() > 1);
+        report.faults_after_flush += u64::from(left.first().is_some_and(|oldest| *oldest > 0));
     }
-    observer.run(&Program::start(args, &data)?, Duration::ZERO)?;
+    observer.run(&Program::start(args, &data, false)?, Duration::ZERO)?;
     let Observer { mut recoveries, report, .. } = observer;
     if report.acknowledged == 0 {
         return Err(CheckError::Inconclusive("no commit was acknowledged"));
+    }
+    if ballasts > 0 && report.faults_after_flush == 0 && report.acknowledged_lost == 0 {
+        return Err(CheckError::Inconclusive("no fault came after a flush"));
     }
     let (failed, recovery_ms) = (report.acknowledged_lost > 0, Durations::of(&mut recoveries));
     Ok(Report { failed, cycles: args.cycles, recovery_ms, ..report })
@@ -172,6 +230,9 @@ impl fmt::Display for Report {
             ("power cuts", self.power_cuts),
             ("failed writes and syncs", self.failed_writes),
             ("faults during a start", self.interrupted_starts),
+            ("journal rotations", self.journal_rotations),
+            ("faults that left a sealed journal", self.faults_while_sealed),
+            ("faults after a flush to tables", self.faults_after_flush),
             ("commits acknowledged", self.acknowledged),
             ("  of these lost", self.acknowledged_lost),
         ];
@@ -190,6 +251,9 @@ pub struct ProgramArgs {
     /// Threads that commit
     #[arg(long)]
     threads: u32,
+    /// Also commit large values, until the store has gone on to its next journal
+    #[arg(long)]
+    ballast: bool,
 }
 
 /// Runs until it is killed, or until all its threads have printed an error.
@@ -209,6 +273,11 @@ pub fn run_program(args: &ProgramArgs) -> Outcome {
             for (thread, count) in (0..).zip(counts) {
                 let (db, noise) = (&db, &noise);
                 scope.spawn(move || say(chain(&commit(db, thread, count, noise))));
+            }
+            if args.ballast
+                && let Err(error) = add_ballast(&db, &args.data)
+            {
+                say(chain(&error));
             }
         }),
     }
@@ -242,6 +311,15 @@ fn verify(db: &Db, thread: u32, noise: &[u8]) -> Result<u64, BoxError> {
     }
     say(format_args!("{thread} {count}"));
     Ok(count)
+}
+
+fn add_ballast(db: &Db, data: &Path) -> Result<(), seriatim_kv::Error> {
+    let (active, mut value) = (newest(&journals(data)), vec![0; BALLAST_BYTES]);
+    fastrand::fill(&mut value);
+    while newest(&journals(data)) == active {
+        db.run(|tx| tx.put(&db.table("ballast"), b"", &value))?;
+    }
+    Ok(())
 }
 
 /// Commits rows until that fails.
