@@ -16,13 +16,16 @@ mod files;
 mod journal;
 mod keyspace;
 mod mark;
+#[cfg(feature = "embedded")]
+mod preview;
 mod recovery;
 mod shared_sync;
 
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
-use fjall::{Database, Keyspace, KeyspaceCreateOptions};
+use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use seriatim_core::WritePointer;
 
 #[cfg(feature = "embedded")]
@@ -39,7 +42,7 @@ const POINTER_BYTES: usize = 8;
 const TOMBSTONE: u8 = 0;
 const VALUE: u8 = 1;
 /// A key that is written with every removal, and that scans skip. Compaction drops removals, so without it the highest
-/// sequence number in the tables could fall, which would look like lost data.
+/// sequence number in the tables could fall, which would look like lost data. It also carries the witnesses of syncs.
 const ANCHOR: [u8; 32] = [0xff; 32];
 
 /// Maximum removals in one record of the journal.
@@ -73,11 +76,15 @@ impl FjallStore {
     }
 
     fn open_verified(directory: &Path, verified: Verified, durability: Durability) -> Result<FjallStore, BoxError> {
+        let is_adopted = verified.mark.is_none() && verified.has_data();
         let mark = verified.repair()?;
         let database = Database::builder(directory).open()?;
         files::sync_parents(directory).map_err(error::failed_to("sync the parents of", directory))?;
         let rows = database.keyspace(KEYSPACE, KeyspaceCreateOptions::default)?;
-        let durable = Mutex::new(Durable::new(directory, mark)?);
+        if is_adopted {
+            anchor_in_tables(&database, &rows)?;
+        }
+        let durable = Mutex::new(Durable::new(directory, &rows, mark)?);
         let location = Location::of(&directory.canonicalize()?.to_string_lossy());
         Ok(FjallStore {
             database,
@@ -223,6 +230,18 @@ impl Store for FjallStore {
     }
 }
 
+/// Flushes an anchor behind all records. An earlier release wrote none, so its last records may be removals that compaction drops.
+fn anchor_in_tables(database: &Database, rows: &Keyspace) -> fjall::Result<()> {
+    rows.insert(ANCHOR, encode(None))?;
+    rows.rotate_memtable()?;
+    while rows.tree.sealed_memtable_count() > 0 {
+        // Fails if the flush has, where fjall's own wait would never end.
+        database.persist(PersistMode::Buffer)?;
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    Ok(())
+}
+
 fn doubtful<E: Into<BoxError>>(action: &'static str) -> impl FnOnce(E) -> StoreError {
     move |source| StoreError::Doubtful { action, source: source.into() }
 }
@@ -276,6 +295,8 @@ mod tests {
     fn syncs_follow_fjall_to_its_next_journal() {
         let directory = tempfile::tempdir().unwrap();
         let store = FjallStore::open(&directory, Durability::Sync).unwrap();
+        let kept = directory.path().join("kept");
+        std::fs::hard_link(directory.path().join("0.jnl"), &kept).unwrap();
         let mut value = vec![0; 1 << 20];
         fastrand::fill(&mut value);
         // Enough to fill a journal and a memtable.
@@ -289,9 +310,32 @@ mod tests {
         }
         store.put(b"last", WritePointer(1), None).and_then(|()| store.flush()).unwrap();
         assert!(store.durable.lock().unwrap().journal.path.ends_with("1.jnl"));
+        let mark = mark::Mark::read(directory.path()).unwrap().unwrap();
+        let next = journal::Journal::read(1, directory.path().join("1.jnl"), None).unwrap();
+        let sealed = journal::Journal::read(0, kept, None).unwrap();
+        assert_eq!(journal::sealed_position(&std::fs::File::open(&sealed.path).unwrap()).unwrap(), sealed.position());
+        assert!(
+            mark.journal == 1 && (sealed.position()..=next.numbers.unwrap().0).contains(&mark.sealed[0]),
+            "{mark:?}"
+        );
+        assert!(store.rows.tree.get_highest_persisted_seqno() >= Some(sealed.position() - 1));
         drop(store);
         let store = FjallStore::open(&directory, Durability::Sync).unwrap();
         assert_eq!(store.versions(b"row", WritePointer::MAX, usize::MAX).unwrap().newest.len() as u64, version);
+    }
+
+    #[test]
+    fn flush_syncs_while_a_new_memtable_gets_its_first_record() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallStore::open(&directory, Durability::Sync).unwrap();
+        store.put(b"row", WritePointer(1), None).and_then(|()| store.flush()).unwrap();
+        store.put(b"row", WritePointer(2), None).unwrap();
+        let written = store.rows.tree.get_highest_seqno().unwrap();
+        store.rows.tree.rotate_memtable().unwrap();
+        // As another thread leaves the memtable between inserting a record and noting its number.
+        store.rows.tree.insert(key(b"other", WritePointer(3)), encode(None), 0);
+        store.flush().unwrap();
+        assert!(store.durable.lock().unwrap().mark.position > written);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use seriatim_kv::core::WritePointer;
 use seriatim_kv::store::fjall::OpenError;
-use seriatim_kv::{Db, Durability, Error, FjallStore, PageLimits, Store};
+use seriatim_kv::{Db, Durability, Error, FjallStore, Mismatch, PageLimits, Store};
 use tempfile::TempDir;
 
 const JOURNAL: &str = "store/0.jnl";
@@ -73,6 +73,17 @@ impl Directory {
         database.keyspace("seriatim_rows", Default::default).unwrap().rotate_memtable_and_wait().unwrap();
     }
 
+    /// Starts the journal `id` as fjall does after a full one, and commits to it. No table gets the sealed journals' records.
+    fn seal(&mut self, id: u64, commits: u64) {
+        let is_kept =
+            |path: &Path| path.starts_with(self.path("store/keyspaces")) || path.extension() == Some("jnl".as_ref());
+        let kept = self.files().into_iter().filter_map(|(path, content)| Some((path, content?)));
+        let kept: Vec<_> = kept.filter(|(path, _)| is_kept(path)).collect();
+        self.write(&format!("store/{id}.jnl"), b"");
+        self.commit(commits);
+        kept.iter().for_each(|(path, content)| fs::write(path, content).unwrap());
+    }
+
     /// Every file and directory, with its content.
     fn files(&self) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
         let (mut files, mut paths) = (BTreeMap::new(), vec![self.root.path().to_owned()]);
@@ -105,6 +116,12 @@ impl Directory {
     }
 }
 
+/// The offsets at which the records of a journal start, and its end.
+fn record_starts(journal: &[u8]) -> Vec<usize> {
+    let ends = journal.windows(4).enumerate().filter(|(_, bytes)| bytes == b"FJL\x03").map(|(at, _)| at + 4);
+    [0].into_iter().chain(ends).collect()
+}
+
 fn overwrite(file: &Path, offset: usize, bytes: &[u8]) {
     File::options().write(true).open(file).unwrap().write_all_at(bytes, offset as u64).unwrap();
 }
@@ -113,8 +130,7 @@ fn overwrite(file: &Path, offset: usize, bytes: &[u8]) {
 fn damaged_or_cut_journal_is_refused_with_its_offset() {
     let directory = Directory::with(30);
     let (journal, path) = (directory.read(JOURNAL), directory.path(JOURNAL));
-    let ends = journal.windows(4).enumerate().filter(|(_, bytes)| bytes == b"FJL\x03").map(|(at, _)| at + 4);
-    let starts: Vec<usize> = [0].into_iter().chain(ends).collect();
+    let starts = record_starts(&journal);
     let record_of = |offset: usize| starts.iter().rfind(|start| **start <= offset).map(|start| *start as u64);
     for offset in (0..journal.len()).step_by(512).chain([journal.len() - 1, starts[starts.len() - 2]]) {
         overwrite(&path, offset, &[0; 512]);
@@ -131,7 +147,7 @@ fn damaged_or_cut_journal_is_refused_with_its_offset() {
 fn store_alone_refuses_any_changed_byte_of_a_record() {
     let directory = Directory::with(3);
     let (journal, path) = (directory.read(JOURNAL), directory.path(JOURNAL));
-    let first_end = journal.windows(4).position(|bytes| bytes == b"FJL\x03").unwrap() + 4;
+    let first_end = record_starts(&journal)[1];
     for (offset, byte) in journal.iter().enumerate().take(first_end + 40) {
         overwrite(&path, offset, &[byte ^ 0x40]);
         let error = FjallStore::open(directory.path("store"), Durability::Sync).err().expect("a refusal").to_string();
@@ -195,7 +211,7 @@ fn every_damaged_or_missing_file_is_refused_by_name() {
         if name != MARK {
             fs::rename(&path, aside.path().join("moved")).unwrap();
             let (file, _) = directory.refusal();
-            assert!(file.starts_with(&path) || name == JOURNAL, "{name} is missing: {}", file.display());
+            assert!(file.starts_with(&path), "{name} is missing: {}", file.display());
             fs::rename(aside.path().join("moved"), &path).unwrap();
         }
         let Some(content) = content.filter(|_| name.starts_with("store")) else { continue };
@@ -253,6 +269,8 @@ fn store_without_a_mark_opens_unless_records_follow_damage() {
     overwrite(&directory.path(JOURNAL), 512, &[0; 512]);
     assert_eq!(directory.refusal().0, directory.path(JOURNAL));
     overwrite(&directory.path(JOURNAL), 0, &journal);
+    // Nor did they write a witness behind the last record.
+    directory.write(JOURNAL, &directory.read(JOURNAL)[..journal.len() + 20_000]);
     overwrite(&directory.path(JOURNAL), journal.len() + 8192, &[0; 4096]);
     directory.assert_whole();
 }
@@ -260,19 +278,135 @@ fn store_without_a_mark_opens_unless_records_follow_damage() {
 #[test]
 fn sealed_journal_is_verified_until_the_tables_have_it() {
     let mut directory = Directory::with(30);
-    // As fjall seals a full one.
-    directory.write("store/1.jnl", b"");
-    let sealed = directory.read(JOURNAL);
-    let tables = directory.files().into_iter().filter(|(path, _)| path.starts_with(directory.path("store/keyspaces")));
-    let unflushed: Vec<_> = tables.filter_map(|(path, content)| Some((path, content?))).collect();
+    directory.seal(1, 1);
+    let (sealed, path) = (directory.read(JOURNAL), directory.path(JOURNAL));
+    let last = *record_starts(&sealed).iter().nth_back(1).unwrap();
+    let zeroed = [&sealed[..last], &vec![0; sealed.len() - last]].concat();
+    for damaged in [&sealed[..sealed.len() - 1], &sealed[..last], &zeroed] {
+        directory.write(JOURNAL, damaged);
+        assert_eq!(directory.refusal(), (path.clone(), Some(last as u64)));
+    }
+    directory.write(JOURNAL, &sealed);
+    directory.assert_whole();
+}
+
+/// fjall seals a journal just after a memtable, so it is usually kept for only a few records.
+#[test]
+fn lost_journal_is_refused_however_little_the_tables_lack() {
+    let mut directory = Directory::with(30);
+    directory.flush();
+    directory.store().put(b"\xfe", WritePointer(1), None).unwrap();
+    directory.seal(1, 1);
+    for name in [JOURNAL, "store/1.jnl"] {
+        let (journal, path) = (directory.read(name), directory.path(name));
+        fs::remove_file(&path).unwrap();
+        assert_eq!(directory.refusal(), (path.clone(), None));
+        directory.write(name, b"");
+        assert_eq!(directory.refusal().0, path);
+        directory.write(name, &journal);
+    }
+    directory.assert_whole();
+}
+
+/// The mark has not reached the disk since the store opened. Only the log knows of the last commits.
+#[test]
+fn power_cut_while_sealing_does_not_hide_a_lost_journal() {
+    let mut directory = Directory::with(3);
+    directory.flush();
+    let mark = directory.read(MARK);
     directory.commit(1);
-    unflushed.iter().for_each(|(path, content)| fs::write(path, content).unwrap());
-    directory.write(JOURNAL, &sealed[..sealed.len() - 1]);
-    assert_eq!(directory.refusal().0, directory.path(JOURNAL));
+    let (sealed, synced) = (directory.read(JOURNAL), directory.read(JOURNAL).len());
+    directory.write_unsynced(&[b"\xfe"]);
+    directory.write("store/1.jnl", &directory.read(JOURNAL)[synced..]);
+    directory.write(MARK, &mark);
     fs::remove_file(directory.path(JOURNAL)).unwrap();
     assert_eq!(directory.refusal(), (directory.path(JOURNAL), None));
     directory.write(JOURNAL, &sealed);
     directory.assert_whole();
+}
+
+#[test]
+fn lowered_number_of_a_journals_first_record_is_refused() {
+    let mut directory = Directory::with(3);
+    directory.flush();
+    fs::remove_file(directory.path(JOURNAL)).unwrap();
+    directory.write("store/1.jnl", b"");
+    directory.commit(1);
+    let path = directory.path("store/1.jnl");
+    overwrite(&path, 5, &[directory.read("store/1.jnl")[5] - 1]);
+    assert_eq!(directory.refusal(), (path, Some(0)));
+}
+
+#[test]
+fn older_copy_of_any_file_is_refused_or_harmless() {
+    let mut directory = Directory::with(3);
+    directory.flush();
+    directory.commit(1);
+    let older = directory.files();
+    directory.commit(1);
+    directory.seal(1, 1);
+    directory.commit(1);
+    let (newer, mut refused) = (directory.files(), Vec::new());
+    for (old_path, old) in older.iter().filter(|(path, content)| newer.get(*path) != Some(content)) {
+        fs::remove_dir_all(&directory.root).unwrap();
+        for (path, content) in newer.iter().chain([(old_path, old)]) {
+            content.as_ref().map_or_else(|| fs::create_dir_all(path), |content| fs::write(path, content)).unwrap();
+        }
+        let before = directory.files();
+        if Db::open(&directory.root).is_ok() {
+            directory.assert_whole();
+        } else {
+            assert!(directory.files() == before, "the refusal of {} has changed files", old_path.display());
+            refused.push(old_path.clone());
+        }
+    }
+    assert!(refused.contains(&directory.path("store/keyspaces/1/current")), "{refused:?}");
+}
+
+/// After a power cut the mark is behind, and a store beside a server has no log to ask.
+#[test]
+fn store_alone_notices_damage_before_its_last_sync() {
+    let directory = Directory { root: tempfile::tempdir().unwrap(), commits: 0 };
+    let (store, mark) = (directory.store(), directory.read(MARK));
+    for version in 1..=4 {
+        store.put(b"row", WritePointer(version), Some(&value(version, 100))).and_then(|()| store.flush()).unwrap();
+    }
+    drop(store);
+    // This drops the zeros at the journal's end.
+    drop(directory.store());
+    directory.write(MARK, &mark);
+    let (journal, path) = (directory.read(JOURNAL), directory.path(JOURNAL));
+    let offset_of = |version| journal.windows(100).position(|bytes| bytes == value(version, 100)).unwrap();
+    for offset in (1..=3).map(offset_of) {
+        overwrite(&path, offset, &[!journal[offset]]);
+        let before = directory.files();
+        let error = FjallStore::open(directory.path("store"), Durability::Sync).err().expect("a refusal").to_string();
+        assert!(error.contains("0.jnl is damaged at byte") && directory.files() == before, "{error}");
+        directory.write(JOURNAL, &journal);
+    }
+    // The power cut may have torn the last sync.
+    overwrite(&path, offset_of(4), &[0; 50]);
+    assert_eq!(directory.store().versions(b"row", WritePointer::MAX, 10).unwrap().newest.len(), 3);
+}
+
+#[test]
+fn refusal_of_an_older_log_leaves_the_store_unchanged() {
+    for is_flushed in [false, true] {
+        let mut directory = Directory::with(1);
+        let log = directory.path("log");
+        let older: Vec<_> = directory.files().into_iter().filter(|(path, _)| path.parent() == Some(&log)).collect();
+        directory.commit(1);
+        if is_flushed {
+            directory.flush();
+        }
+        fs::remove_dir_all(&log).and_then(|()| fs::create_dir(&log)).unwrap();
+        older.into_iter().for_each(|(path, content)| fs::write(path, content.unwrap()).unwrap());
+        // A torn tail, which opening would drop.
+        directory.write(JOURNAL, &[directory.read(JOURNAL), vec![1; 9]].concat());
+        let (before, error) = (directory.files(), Db::open(&directory.root).err().expect("a refusal"));
+        assert!(matches!(error.mismatch(), Some(Mismatch::SequencerBehind { .. })), "{error}");
+        assert!(directory.files() == before, "flushed: {is_flushed}");
+    }
 }
 
 #[test]
@@ -281,6 +415,21 @@ fn compacted_removals_are_not_taken_for_lost_data() {
     let store = FjallStore::open(&root, Durability::Sync).unwrap();
     store.put(b"row", WritePointer(1), None).and(store.remove(b"row", WritePointer(1))).unwrap();
     drop(store);
+    assert_opens_empty_after_compaction(root);
+}
+
+#[test]
+fn removals_of_an_earlier_release_are_not_taken_for_lost() {
+    let root = tempfile::tempdir().unwrap();
+    let database = fjall::Database::builder(&root).open().unwrap();
+    let rows = database.keyspace("seriatim_rows", Default::default).unwrap();
+    rows.insert([7; 9], [0]).and_then(|()| rows.remove([7; 9])).unwrap();
+    drop((rows, database));
+    drop(FjallStore::open(&root, Durability::Sync).unwrap());
+    assert_opens_empty_after_compaction(root);
+}
+
+fn assert_opens_empty_after_compaction(root: TempDir) {
     let database = fjall::Database::builder(&root).open().unwrap();
     let rows = database.keyspace("seriatim_rows", Default::default).unwrap();
     rows.rotate_memtable_and_wait().and_then(|()| rows.major_compact()).unwrap();

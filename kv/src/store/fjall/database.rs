@@ -8,7 +8,6 @@ use std::cell::Cell;
 use std::fs::File;
 use std::path::Path;
 use std::sync::PoisonError;
-use std::time::Duration;
 use std::{panic, thread};
 
 use seriatim_core::{Published, StoreName};
@@ -18,13 +17,12 @@ use super::FjallStore;
 use super::error::{OpenError, failed_to, missing};
 use super::files::{Lock, create_private, if_found};
 use super::mark::Mark;
+use super::preview::reserved_rows;
 use super::recovery::Verified;
 use crate::box_error::BoxError;
 use crate::identity::guard::check_before_start;
 use crate::store::Durability;
 
-/// The log has the exact position, so commits need not pay for updating the store's own mark each time.
-const MARK_INTERVAL: Duration = Duration::from_millis(10);
 const BOOKMARK_PREFIX: &str = "fjall/";
 const STORE_HAS_DATA: &str = "the store beside it has data";
 
@@ -44,7 +42,11 @@ pub(crate) fn open_database(directory: &Path) -> Result<(FjallStore, Embedded), 
             let store = Verified::new(&store_path)?;
             check_halves(&store, &store_path, state, report, &log_path)?;
             // Only the store's rows show that the log has lost its end, as with a missing last segment.
+            if let Some(rows) = reserved_rows(&store, &store_path) {
+                check_before_start(&rows, state)?;
+            }
             let store = open_store(store)?;
+            // Without a preview, as on a full disk, at least the log is still unchanged.
             check_before_start(&store, state)?;
             opened.set(Some(store));
             Ok(())
@@ -68,7 +70,7 @@ pub(crate) fn open_database(directory: &Path) -> Result<(FjallStore, Embedded), 
         })?
     };
     let durable = store.durable.get_mut().unwrap_or_else(PoisonError::into_inner);
-    durable.mark_interval = MARK_INTERVAL;
+    durable.has_log = true;
     sequencer.track_bookmark(bookmark(&durable.mark), durable.position.clone())?;
     Ok((store, sequencer))
 }

@@ -7,25 +7,35 @@
 //! ```
 //! Zeros may follow the last record.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read, Seek, SeekFrom};
-use std::path::PathBuf;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::error::{OpenError, damaged, failed_to};
+use crate::identity::records::is_reserved;
 
 pub(super) const JOURNAL_SUFFIX: &str = ".jnl";
 const START: u8 = 1;
 const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
+/// The kind and compression of an item that inserts a short value.
+const PLAIN_VALUE: [u8; 2] = [0, 0];
 const TRAILER: &[u8] = b"FJL\x03";
 const START_BYTES: usize = 13;
 /// More sequence numbers than flushes, compactions and a dropped tail take between two records.
 const GAP_MAX: u64 = 1 << 26;
 const CHUNK_BYTES: usize = 64 << 10;
+/// More than the zeros at the end of a sealed journal.
+const TAIL_BYTES: u64 = 4 << 20;
+
+pub(super) fn journal_path(directory: &Path, id: u64) -> PathBuf {
+    directory.join(format!("{id}{JOURNAL_SUFFIX}"))
+}
 
 /// The valid records at the start of a journal.
 pub(super) struct Journal {
@@ -37,13 +47,16 @@ pub(super) struct Journal {
     pub numbers: Option<(u64, u64)>,
     /// The keyspaces that they change.
     pub keyspaces: BTreeSet<u64>,
+    /// The last change of each key of a reserved row: its sequence number, and its value unless it is removed or long.
+    #[cfg_attr(not(feature = "embedded"), expect(dead_code))]
+    pub reserved: BTreeMap<Vec<u8>, (u64, Option<Vec<u8>>)>,
 }
 
 impl Journal {
     /// Reads up to the first invalid record. `previous` is the last sequence number of the journals before.
     pub fn read(id: u64, path: PathBuf, mut previous: Option<u64>) -> Result<Journal, OpenError> {
         let mut input = BufReader::with_capacity(CHUNK_BYTES, File::open(&path).map_err(failed_to("open", &path))?);
-        let (mut end, mut numbers, mut keyspaces) = (0, None, BTreeSet::new());
+        let (mut end, mut numbers, mut keyspaces, mut reserved) = (0, None, BTreeSet::new(), BTreeMap::new());
         let mut record = Record::default();
         while let Some(number) = record.read(&mut input).map_err(failed_to("read", &path))? {
             // The checksum does not cover the number, and a torn write cannot change only that.
@@ -52,10 +65,21 @@ impl Journal {
             }
             previous = Some(number);
             numbers = Some((numbers.map_or(number, |(first, _)| first), number));
-            keyspaces.extend(&record.keyspaces);
+            for item in &record.items {
+                keyspaces.insert(item.keyspace);
+                let (key, value) = record.bytes[item.bytes.clone()].split_at(item.key_bytes);
+                if is_reserved(key) {
+                    reserved.insert(key.to_vec(), (number, item.is_plain_value.then(|| value.to_vec())));
+                }
+            }
             end += record.bytes.len() as u64;
         }
-        Ok(Journal { id, path, end, numbers, keyspaces })
+        Ok(Journal { id, path, end, numbers, keyspaces, reserved })
+    }
+
+    /// The position after its last valid record; 0 if it has none.
+    pub fn position(&self) -> u64 {
+        self.numbers.map_or(0, |(_, last)| last + 1)
     }
 
     /// What follows the valid records, without chunks of zeros at its end. Empty if there are only zeros.
@@ -79,16 +103,53 @@ impl Journal {
 
 /// Whether a valid record starts anywhere in these bytes.
 pub(super) fn holds_record(bytes: &[u8]) -> bool {
+    records_in(bytes).next().is_some()
+}
+
+/// The sequence number and the end of each valid record that starts anywhere in these bytes, also within a value.
+fn records_in(bytes: &[u8]) -> impl DoubleEndedIterator<Item = (u64, usize)> {
     let mut record = Record::default();
     let may_start = |at: &usize| matches!(bytes[*at..], [START, _, _, 0, 0, _, _, _, _, _, _, 0, 0, ITEM, ..]);
-    (0..bytes.len()).filter(may_start).any(|at| matches!(record.read(&mut &bytes[at..]), Ok(Some(_))))
+    let read = move |at| Some((record.read(&mut &bytes[at..]).ok()??, at + record.bytes.len()));
+    (0..bytes.len()).filter(may_start).filter_map(read)
+}
+
+/// The sequence number of a journal's first record, if that is complete.
+pub(super) fn first_number(mut file: &File) -> io::Result<Option<u64>> {
+    file.rewind()?;
+    Record::default().read(&mut file)
+}
+
+/// The position at which a sealed journal ends. It reads only the end of the file, since commits wait meanwhile.
+pub(super) fn sealed_position(mut file: &File) -> io::Result<u64> {
+    let (length, mut tail_bytes) = (file.metadata()?.len(), TAIL_BYTES);
+    loop {
+        let mut tail = Vec::new();
+        file.seek(SeekFrom::Start(length.saturating_sub(tail_bytes)))?;
+        file.read_to_end(&mut tail)?;
+        let end = tail.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        match records_in(&tail[..end]).rfind(|record| record.1 == end) {
+            Some((number, _)) => return Ok(number + 1),
+            None if tail_bytes < length => tail_bytes *= 4,
+            None => return Err(io::Error::new(ErrorKind::InvalidData, "its last record is invalid")),
+        }
+    }
 }
 
 /// Buffers for one record.
 #[derive(Default)]
 struct Record {
     bytes: Vec<u8>,
-    keyspaces: Vec<u64>,
+    items: Vec<Item>,
+}
+
+#[derive(Default)]
+struct Item {
+    keyspace: u64,
+    is_plain_value: bool,
+    /// The place of key and value in the record.
+    bytes: Range<usize>,
+    key_bytes: usize,
 }
 
 impl Record {
@@ -102,23 +163,26 @@ impl Record {
 
     fn parse(&mut self, input: &mut impl Read) -> io::Result<Option<u64>> {
         self.bytes.clear();
-        self.keyspaces.clear();
+        self.items.clear();
         let start = self.take(input, START_BYTES as u64)?;
         let (items, sequence_number) = (number(&start[1..5]), number(&start[5..]));
         if start[0] != START || items == 0 {
             return Ok(None);
         }
         for _ in 0..items {
-            let (keyspace, length) = match self.take(input, 1)?[0] {
+            let item = match self.take(input, 1)?[0] {
                 ITEM => {
                     let header = self.take(input, 20)?;
-                    (number(&header[2..10]), number(&header[10..12]) + number(&header[16..]))
+                    let (keyspace, is_plain_value) = (number(&header[2..10]), header[..2] == PLAIN_VALUE);
+                    let (key_bytes, value_bytes) = (number(&header[10..12]), number(&header[16..]));
+                    let from = self.bytes.len();
+                    self.take(input, key_bytes + value_bytes)?;
+                    Item { keyspace, is_plain_value, bytes: from..self.bytes.len(), key_bytes: key_bytes as usize }
                 }
-                CLEAR => (number(self.take(input, 8)?), 0),
+                CLEAR => Item { keyspace: number(self.take(input, 8)?), ..Item::default() },
                 _ => return Ok(None),
             };
-            self.keyspaces.push(keyspace);
-            self.take(input, length)?;
+            self.items.push(item);
         }
         let checksum = xxh3_64(&self.bytes[START_BYTES..]);
         let end = self.take(input, 13)?;

@@ -24,35 +24,25 @@ const BLOCK_HEADER_BYTES: usize = 33;
 /// The key of a table's highest sequence number among its properties, and the length of the value.
 const HIGHEST_NUMBER: &[u8] = b"seqno#max\x08";
 
-/// A keyspace whose manifest and tables are intact.
-pub(super) struct Keyspace {
-    /// Counts its flushes and compactions, each of which takes a sequence number.
-    pub version: u64,
-    /// One more than the highest sequence number in its tables; 0 without tables.
-    pub flushed_to: u64,
-}
-
-impl Keyspace {
-    /// Reads all files of the keyspace in `directory`.
-    pub fn verify(directory: &Path) -> Result<Keyspace, OpenError> {
-        let file = directory.join(CURRENT_FILE);
-        let current = files::read(&file)?.ok_or_else(|| missing(&file, "the store has data"))?;
-        if current.len() != 25 {
-            return Err(damaged(&file, 0, "its length is wrong"));
-        }
-        let version = number(&current[..8]);
-        let file = directory.join(format!("v{version}"));
-        let manifest = files::read(&file)?.ok_or_else(|| missing(&file, "the file `current` beside it names it"))?;
-        let is_intact = xxh3_128(&manifest).to_le_bytes() == current[8..24];
-        let tables = is_intact.then(|| tables_in(&manifest)).flatten();
-        let tables = tables.ok_or_else(|| damaged(&file, 0, "it does not match the checksum in the file `current`"))?;
-        let mut flushed_to = 0;
-        for entry in tables {
-            let file = directory.join("tables").join(number(&entry[..8]).to_string());
-            flushed_to = flushed_to.max(verify_table(&file, &entry[9..25])? + number(&entry[25..]) + 1);
-        }
-        Ok(Keyspace { version, flushed_to })
+/// Reads all files of the keyspace in `directory`. Returns the position after the last record in its tables; 0 without tables.
+pub(super) fn verify_keyspace(directory: &Path) -> Result<u64, OpenError> {
+    let file = directory.join(CURRENT_FILE);
+    let current = files::read(&file)?.ok_or_else(|| missing(&file, "the store has data"))?;
+    if current.len() != 25 {
+        return Err(damaged(&file, 0, "its length is wrong"));
     }
+    let version = number(&current[..8]);
+    let file = directory.join(format!("v{version}"));
+    let manifest = files::read(&file)?.ok_or_else(|| missing(&file, "the file `current` beside it names it"))?;
+    let is_intact = xxh3_128(&manifest).to_le_bytes() == current[8..24];
+    let tables = is_intact.then(|| tables_in(&manifest)).flatten();
+    let tables = tables.ok_or_else(|| damaged(&file, 0, "it does not match the checksum in the file `current`"))?;
+    let mut flushed_to = 0;
+    for entry in tables {
+        let file = directory.join("tables").join(number(&entry[..8]).to_string());
+        flushed_to = flushed_to.max(verify_table(&file, &entry[9..25])? + number(&entry[25..]) + 1);
+    }
+    Ok(flushed_to)
 }
 
 fn tables_in(manifest: &[u8]) -> Option<Vec<&[u8]>> {

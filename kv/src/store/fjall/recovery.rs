@@ -1,7 +1,7 @@
 //! What happens before fjall opens a directory: a verification that changes nothing, and then the repair of a crash.
 //!
 //! A *position* is one more than a record's sequence number. The [mark](super::mark), and the log of an embedded
-//! database, name a position that was synced. A store that ends before it is damaged. Beyond it a crash may have torn any
+//! database, name positions that were synced. A store that lacks one is damaged. Beyond them a crash may have torn any
 //! record, and the journal is cut there.
 //!
 //! After a failed sync Linux marks the pages clean: they read as written, and no later sync writes them. So a journal with
@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use super::error::{OpenError, damaged, failed_to, missing};
 use super::files::{self, Lock, if_found, numbered};
-use super::journal::{JOURNAL_SUFFIX, Journal, holds_record};
-use super::keyspace::{CURRENT_FILE, Keyspace};
+use super::journal::{JOURNAL_SUFFIX, Journal, holds_record, journal_path};
+use super::keyspace::{CURRENT_FILE, verify_keyspace};
 use super::mark::Mark;
 
 const KEYSPACES: &str = "keyspaces";
@@ -24,8 +24,6 @@ const VERSION_FILE: &str = "version";
 const LOCK_FILE: &str = "lock";
 /// The keyspace in which fjall keeps the names and options of the others.
 const META_KEYSPACE: u64 = 0;
-/// The most sequence numbers that the creation of a keyspace takes.
-const CREATION_NUMBERS_MAX: u64 = 8;
 /// How often the lock is tried, as fjall does: a process that was killed holds it for a moment.
 const LOCK_ATTEMPTS: u32 = 3;
 const LOCK_PAUSE: Duration = Duration::from_millis(100);
@@ -35,17 +33,61 @@ pub(super) struct Verified {
     directory: PathBuf,
     pub mark: Option<Mark>,
     /// `None` if the store's creation has not finished, so that nothing was ever written.
-    content: Option<Content>,
+    pub content: Option<Content>,
     lock: Option<Lock>,
 }
 
-struct Content {
-    /// The newest journal.
-    active: Journal,
-    /// The position after the last valid record, in a journal or a table.
-    end: u64,
+pub(super) struct Content {
+    /// Oldest first; at least one.
+    pub journals: Vec<Journal>,
+    /// The position after the last record in a table.
+    pub flushed_to: u64,
     /// The directories of the keyspaces with rows.
-    keyspaces: Vec<PathBuf>,
+    pub keyspaces: Vec<PathBuf>,
+}
+
+impl Content {
+    fn active(&self) -> &Journal {
+        self.journals.last().expect("a store has a journal")
+    }
+
+    /// The position after the last valid record, in a journal or a table.
+    fn end(&self) -> u64 {
+        self.journals.iter().map(Journal::position).fold(self.flushed_to, u64::max)
+    }
+
+    fn journal(&self, id: u64) -> Option<&Journal> {
+        self.journals.iter().find(|journal| journal.id == id)
+    }
+
+    /// Fails unless a table or a journal has the record before `position`, which was written to the journal `id`.
+    fn require(&self, id: u64, position: u64, reason: &'static str) -> Result<(), OpenError> {
+        let has =
+            |journal: &Journal| journal.numbers.is_some_and(|(first, last)| (first..=last).contains(&(position - 1)));
+        if position <= self.flushed_to || self.journals.iter().any(has) {
+            return Ok(());
+        }
+        Err(match self.journal(id) {
+            Some(journal) => damaged(&journal.path, journal.end, reason),
+            None => {
+                missing(&journal_path(&self.active().path.with_file_name(""), id), "the tables do not have its records")
+            }
+        })
+    }
+
+    /// Fails unless everything is there that the mark and its witnesses know to be synced.
+    fn require_marked(&self, mark: &Mark) -> Result<(), OpenError> {
+        const REASON: &str = "synced records are invalid or missing from here on";
+        for (id, end) in (0..mark.journal).rev().zip(mark.sealed) {
+            self.require(id, end, REASON)?;
+            // No checksum covers the number, and fjall would skip a record whose number is in the tables.
+            if let Some(next) = self.journal(id + 1).filter(|next| next.numbers.is_some_and(|(first, _)| first < end)) {
+                return Err(damaged(&next.path, 0, "this record and the one before are out of sequence"));
+            }
+        }
+        self.require(mark.journal, mark.position, REASON)?;
+        self.require(self.active().id, mark.witnessed_in(&self.active().rest()?), REASON)
+    }
 }
 
 impl Verified {
@@ -60,23 +102,21 @@ impl Verified {
         }
         let is_unfinished = mark.is_none() && is_blank(directory, &journals)?;
         let content = if is_unfinished { None } else { Some(verify(directory, journals, mark)?) };
-        let verified = Verified { directory: directory.into(), mark, content, lock };
-        verified.require(mark.map_or(0, |mark| mark.position), "synced records are invalid or missing from here on")?;
-        Ok(verified)
+        Ok(Verified { directory: directory.into(), mark, content, lock })
     }
 
     /// Whether anything was ever written.
-    #[cfg(feature = "embedded")]
     pub fn has_data(&self) -> bool {
-        self.content.as_ref().is_some_and(|content| content.end > 0)
+        self.content.as_ref().is_some_and(|content| content.end() > 0)
     }
 
-    /// Fails if the store ends before a position that was synced.
+    /// Fails if the store lacks a position that was synced.
+    #[cfg(feature = "embedded")]
     pub fn require(&self, position: u64, reason: &'static str) -> Result<(), OpenError> {
-        match &self.content {
-            Some(Content { active, end, .. }) if *end < position => Err(damaged(&active.path, active.end, reason)),
-            _ => Ok(()),
-        }
+        self.content
+            .as_ref()
+            .zip(self.mark)
+            .map_or(Ok(()), |(content, mark)| content.require(mark.journal, position, reason))
     }
 
     /// Drops a torn tail or an unfinished creation, makes the rest durable, and unlocks the directory for fjall.
@@ -90,21 +130,21 @@ impl Verified {
             // Another process may have been at work meanwhile.
             return Verified::new(directory)?.repair();
         }
-        let first_journal = self.content.as_ref().map_or(0, |content| content.active.id);
-        let mark = self.mark.unwrap_or_else(|| Mark { id: fastrand::u64(..), first_journal, position: 0 });
-        let Some(Content { active, end, keyspaces }) = &self.content else {
+        let mark = self.mark.unwrap_or_else(|| Mark { id: fastrand::u64(..), ..Mark::default() });
+        let Some(content) = &self.content else {
             discard(directory).map_err(failed_to("remove the unfinished store in", directory))?;
             return Ok(mark);
         };
-        let journal = File::options().read(true).write(true).open(&active.path);
-        journal
-            .and_then(|journal| match *end > mark.position {
-                true => files::replace(&active.path, journal.take(active.end)),
-                false => journal.set_len(active.end).and_then(|()| journal.sync_all()),
+        for journal in &content.journals {
+            let file = File::options().read(true).write(true).open(&journal.path);
+            file.and_then(|file| match journal.position() > mark.position {
+                true => files::replace(&journal.path, file.take(journal.end)),
+                false => file.set_len(journal.end).and_then(|()| file.sync_all()),
             })
-            .map_err(failed_to("rewrite", &active.path))?;
+            .map_err(failed_to("rewrite", &journal.path))?;
+        }
         // fjall is about to delete what only an older manifest lists, and the switch to this one may have failed to sync.
-        for file in keyspaces.iter().map(|keyspace| keyspace.join(CURRENT_FILE)) {
+        for file in content.keyspaces.iter().map(|keyspace| keyspace.join(CURRENT_FILE)) {
             match File::open(&file).and_then(|current| files::replace(&file, current)) {
                 // A store on a full disk can still be read.
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => files::sync_directory_of(&file),
@@ -112,7 +152,7 @@ impl Verified {
             }
             .map_err(failed_to("rewrite", &file))?;
         }
-        Ok(Mark { position: *end, ..mark })
+        Ok(Mark { position: content.end(), ..mark })
     }
 }
 
@@ -159,43 +199,47 @@ fn discard(directory: &Path) -> io::Result<()> {
     [VERSION_FILE, "0.jnl"].iter().try_for_each(|name| if_found(fs::remove_file(directory.join(name))).map(drop))
 }
 
-fn verify(directory: &Path, mut journals: Vec<Journal>, mark: Option<Mark>) -> Result<Content, OpenError> {
+fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>) -> Result<Content, OpenError> {
     let file = directory.join(VERSION_FILE);
     if !files::read(&file)?.ok_or_else(|| missing(&file, "the store has data"))?.starts_with(b"FJL\x03") {
         return Err(damaged(&file, 0, "it does not name format 3 of fjall"));
     }
-    let (keyspaces, flushed) = verify_keyspaces(&directory.join(KEYSPACES), &journals)?;
-    let journal_path = |id: u64| directory.join(format!("{id}{JOURNAL_SUFFIX}"));
+    let (keyspaces, flushed_to) = verify_keyspaces(&directory.join(KEYSPACES), &journals)?;
     for (sealed, next) in journals.iter().zip(journals.iter().skip(1)) {
         if next.id != sealed.id + 1 {
-            return Err(missing(&journal_path(sealed.id + 1), "there are journals before and after it"));
+            return Err(missing(&journal_path(directory, sealed.id + 1), "there are journals before and after it"));
         }
         // fjall syncs a journal before it starts the next.
         if !sealed.rest()?.is_empty() {
             return Err(damaged(&sealed.path, sealed.end, "a record of a sealed journal is invalid"));
         }
+        if sealed.numbers.is_none() {
+            return Err(missing(&sealed.path, "only a full journal is followed by another"));
+        }
     }
-    // fjall deletes a journal once the tables have its last record.
-    if let (Some(Journal { id, numbers: Some((first, _)), .. }), Some(mark)) = (journals.first(), mark)
-        && *id > mark.first_journal
-        && *first > flushed.flushed_to + flushed.version + CREATION_NUMBERS_MAX
-    {
-        return Err(missing(&journal_path(id - 1), "the tables do not have its records"));
+    if let Some(mark) = mark.filter(|mark| journals.last().is_none_or(|newest| newest.id < mark.journal)) {
+        return Err(missing(&journal_path(directory, mark.journal), "the file `synced` names it"));
     }
-    let last = journals.iter().rev().find_map(|journal| journal.numbers);
-    let end = last.map_or(0, |(_, last)| last + 1).max(flushed.flushed_to);
-    let active = journals.pop().ok_or_else(|| missing(&directory.join("*.jnl"), "the store has keyspaces"))?;
-    // Without a mark it is unknown what was synced, and a valid record may be a later commit.
-    if mark.is_none() && holds_record(&active.rest()?) {
-        return Err(damaged(&active.path, active.end, "a record is invalid, yet valid ones follow it"));
+    if journals.is_empty() {
+        return Err(missing(&directory.join("*.jnl"), "the store has keyspaces"));
     }
-    Ok(Content { active, end, keyspaces })
+    let content = Content { journals, flushed_to, keyspaces };
+    let active = content.active();
+    match mark {
+        Some(mark) => content.require_marked(&mark)?,
+        // Without a mark it is unknown what was synced, and a valid record may be a later commit.
+        None if holds_record(&active.rest()?) => {
+            return Err(damaged(&active.path, active.end, "a record is invalid, yet valid ones follow it"));
+        }
+        None => {}
+    }
+    Ok(content)
 }
 
-/// Returns the directories of the keyspaces with rows, and their state taken together.
-fn verify_keyspaces(directory: &Path, journals: &[Journal]) -> Result<(Vec<PathBuf>, Keyspace), OpenError> {
+/// Returns the directories of the keyspaces with rows, and the position that their tables have reached.
+fn verify_keyspaces(directory: &Path, journals: &[Journal]) -> Result<(Vec<PathBuf>, u64), OpenError> {
     let meta = directory.join(META_KEYSPACE.to_string());
-    if Keyspace::verify(&meta)?.flushed_to == 0 {
+    if verify_keyspace(&meta)? == 0 {
         return Err(missing(&meta, "the store has data"));
     }
     let mut ids: Vec<u64> = journals.iter().flat_map(|journal| &journal.keyspaces).copied().collect();
@@ -211,10 +255,6 @@ fn verify_keyspaces(directory: &Path, journals: &[Journal]) -> Result<(Vec<PathB
         return Err(missing(&directory.join("1"), "the store was created with it"));
     }
     let paths: Vec<PathBuf> = ids.iter().map(|id| directory.join(id.to_string())).collect();
-    let mut all = Keyspace { version: 0, flushed_to: 0 };
-    for path in &paths {
-        let Keyspace { version, flushed_to } = Keyspace::verify(path)?;
-        all = Keyspace { version: all.version + version, flushed_to: all.flushed_to.max(flushed_to) };
-    }
-    Ok((paths, all))
+    let flushed_to = paths.iter().try_fold(0, |highest, path| verify_keyspace(path).map(|to| to.max(highest)))?;
+    Ok((paths, flushed_to))
 }
