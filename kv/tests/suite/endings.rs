@@ -245,3 +245,27 @@ fn oversized_write_fails_and_transaction_continues<S: Store>(store: S) {
     done.unwrap();
     assert_eq!(harness.now(&table, &vec![0; key_bytes_max]).as_deref(), Some(&b"longest key"[..]));
 }
+
+/// A restarted sequencer may announce a greater age, which brings no cleaned version back.
+#[test]
+fn transaction_keeps_the_snapshot_age_of_its_begin() {
+    for is_ended in [false, true] {
+        let harness = Harness::new(seriatim_kv::MemoryStore::new());
+        harness.set(&table(), b"a", b"old");
+        let sequencer = &harness.sequencer;
+        *sequencer.snapshot_age.lock().unwrap() = Some(Duration::ZERO);
+        let read = harness.db.run_with(once(), |tx| {
+            if is_ended {
+                sequencer.abort_externally(tx.write_pointer());
+            }
+            *sequencer.snapshot_age.lock().unwrap() = Some(Duration::from_secs(3600));
+            tx.get(&table(), b"a")
+        });
+        match read {
+            Err(Error::RetriesExhausted { last, .. }) if is_ended => {
+                assert!(matches!(*last, Error::AbortedByOther { .. }), "{last}");
+            }
+            read => assert!(!is_ended && read.is_ok(), "{read:?}"),
+        }
+    }
+}

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use seriatim_kv::core::{
     BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, InvalidCause, InvalidSet, PointerSet,
@@ -29,6 +30,8 @@ pub struct Sequencer {
     pub unreachable: AtomicBool,
     /// While it is set no store's acknowledgement arrives.
     pub drops_store_reports: AtomicBool,
+    /// Replaces the default maximum age of a snapshot.
+    pub snapshot_age: Mutex<Option<Duration>>,
 }
 
 #[derive(Default)]
@@ -197,6 +200,10 @@ impl Coordinator for Sequencer {
     /// Always replies that different writes are already recorded.
     fn record(&self, tx: WritePointer, _: ChangeSet, _: Vec<seriatim_core::BatchPart>) -> Result<(), CommitFailure> {
         Err(CommitError::NotInProgress { tx, ended: Status::Recorded }.into())
+    }
+
+    fn snapshot_age_max(&self) -> Duration {
+        self.snapshot_age.lock().unwrap().unwrap_or(seriatim_kv::SNAPSHOT_AGE_MAX)
     }
 
     fn begin(&self, _: BeginOptions) -> Result<Begun, BeginFailure> {
