@@ -75,4 +75,12 @@ func TestTheBlocksOfThePagesRun(t *testing.T) {
 		}
 		equal(t, run(filepath.Join(dir, "page"), fmt.Sprint(i)), want)
 	}
+	t.Run("the first leaves nothing invalid after a refused commit", func(t *testing.T) {
+		client := connect(t, address)
+		rival := must(client.Begin(ctx, Deferred()))
+		check(t, rival.Write("alice"))
+		must(rival.Record(ctx, map[string][]byte{"bern": []byte("holds the key until it is applied")}))
+		equal(t, strings.HasPrefix(run(filepath.Join(dir, "page"), "0"), NotCommitted.String()), true)
+		equal(t, must(client.State(ctx)).Invalid, 0)
+	})
 }

@@ -12,7 +12,7 @@ import { ROOT, readText, startServer, temporaryDirectory } from "./support.js";
 const run = promisify(execFile);
 const PACKAGE = join(ROOT, "clients/node");
 
-test("every program compiles, runs and commits", async () => {
+test("every program compiles, runs and commits", async (t) => {
   using directory = temporaryDirectory();
   await using server = await startServer();
   await using client = await connect(server.address);
@@ -38,6 +38,14 @@ test("every program compiles, runs and commits", async () => {
     const cleans = readFileSync(join(directory.path, file), "utf8").includes("storeCleaned");
     assert.deepEqual([stderr, after.csn > before.csn, after.open, after.invalid], ["", !cleans, 0, 0], file);
   }
+
+  await t.test("the first one leaves nothing invalid after a refused commit", async () => {
+    await using rival = await client.begin({ deferred: true });
+    rival.write("alice");
+    await rival.record({ bern: Buffer.from("holds the key until it is applied") });
+    await assert.rejects(run(process.execPath, ["block0.mjs"], { cwd: directory.path }), /HeldError/);
+    assert.equal((await client.state()).invalid, 0);
+  });
 });
 
 test("the package at the root of the repository matches this one", () => {

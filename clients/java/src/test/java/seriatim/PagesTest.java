@@ -1,6 +1,7 @@
 package seriatim;
 
 import static org.junit.Assert.assertEquals;
+import static org.junit.Assert.assertThrows;
 import static org.junit.Assert.assertTrue;
 
 import org.junit.ClassRule;
@@ -8,12 +9,14 @@ import org.junit.Test;
 import org.junit.rules.TemporaryFolder;
 
 import java.io.IOException;
+import java.lang.reflect.Method;
 import java.net.URL;
 import java.net.URLClassLoader;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
@@ -69,6 +72,21 @@ public final class PagesTest {
                         .getMethod("main", String[].class)
                         .invoke(null, (Object) new String[0]);
             }
+            refusedCommitLeavesNothingInvalid(loader.loadClass(names.get(0)));
+        }
+    }
+
+    private static void refusedCommitLeavesNothingInvalid(Class<?> example)
+            throws ReflectiveOperationException {
+        Method main = example.getMethod("main", String[].class);
+        try (Client client = Client.connect(((Server) SERVER).address());
+                Transaction rival = client.begin()) {
+            // A batch holds its keys until it is applied.
+            rival.write("alice").record(Map.of("bern", new byte[1]));
+            Exception refused =
+                    assertThrows(Exception.class, () -> main.invoke(null, (Object) new String[0]));
+            assertEquals(HeldException.class, refused.getCause().getClass());
+            assertEquals(Long.valueOf(0), client.state().numbers().get("invalid"));
         }
     }
 }
