@@ -4,6 +4,7 @@ pub(crate) mod change_key;
 pub(crate) mod committer;
 pub(crate) mod executor;
 pub(crate) mod failure;
+pub(crate) mod guard;
 pub(crate) mod hot_key;
 pub(crate) mod keyed_changes;
 pub(crate) mod participant;

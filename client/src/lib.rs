@@ -35,7 +35,7 @@
 //! use std::sync::{Arc, Mutex};
 //!
 //! use seriatim_client::*;
-//! use seriatim_core::{CommitNumber, StoreName, TransactionView, WritePointer};
+//! use seriatim_core::{StoreName, TransactionView, WritePointer};
 //!
 //! /// A client of some store that keeps versions, with a buffer in front.
 //! struct Accounts {
@@ -82,13 +82,7 @@
 //!         self.buffer.lock().unwrap().iter().try_for_each(|((key, version), coins)| self.store.put(key, *version, *coins))
 //!     }
 //!
-//!     fn after_commit(&self, _: CommitNumber) -> Result<(), BoxError> {
-//!         *self.view.lock().unwrap() = None;
-//!         Ok(())
-//!     }
-//!
 //!     fn rollback(&self) -> Result<Rollback, BoxError> {
-//!         *self.view.lock().unwrap() = None;
 //!         self.buffer.lock().unwrap().keys().try_for_each(|(key, version)| self.store.remove(key, *version))?;
 //!         Ok(Rollback::Clean)
 //!     }

@@ -1,9 +1,16 @@
 //! What a transaction hands out and sees after its end.
 
-use std::sync::Arc;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Barrier};
+use std::time::Duration;
+use std::{io, thread};
 
+use crate::double::{Harness, TestClock};
 use crate::fake::{Fake, until};
-use seriatim_client::{Client, ClientOptions, Error, StartOptions, TransactionContext};
+use seriatim_client::{
+    AsyncClient, AsyncTx, BoxError, Client, ClientOptions, Error, Retries, StartOptions, TransactionContext,
+    TransactionState,
+};
 use seriatim_core::*;
 
 fn connect(fake: &Fake) -> Client {
@@ -68,4 +75,140 @@ fn check_reads_reports_an_end_by_somebody_else() {
     tx.check_reads().unwrap();
     client.invalidate(tx.id()).unwrap();
     assert!(matches!(tx.check_reads(), Err(Error::SnapshotTooOld { .. })));
+}
+
+fn panics(read: impl FnOnce() -> bool) -> bool {
+    catch_unwind(AssertUnwindSafe(read)).is_err()
+}
+
+#[test]
+fn is_visible_panics_where_sees_fails() {
+    let fake = Fake::tcp();
+    fake.sequencer.lock().unwrap().hello.limits.snapshot_age_ms = 0;
+    let tx = connect(&fake).begin(BeginOptions::default()).unwrap();
+    assert!(tx.is_visible(tx.id()));
+    tx.abort().unwrap();
+    assert!(panics(|| tx.is_visible(tx.id())));
+}
+
+#[test]
+fn is_visible_panics_only_after_an_async_run() {
+    let fake = Fake::tcp();
+    fake.sequencer.lock().unwrap().hello.limits.snapshot_age_ms = 0;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let client = runtime.block_on(AsyncClient::connect(fake.address(), ClientOptions::default())).unwrap();
+    let kept = std::sync::OnceLock::new();
+    let read = async |tx: AsyncTx| {
+        until("its deadline passes", || tx.sees(tx.id()).is_err());
+        client.invalidate(tx.id()).await?;
+        assert!(kept.get_or_init(|| tx.clone()).is_visible(tx.id()));
+        Err::<((), ChangeSet), _>(Error::OtherWrites { tx: tx.id() })
+    };
+    let options = BeginOptions { timeout_ms: Some(1), ..BeginOptions::default() };
+    let error = runtime.block_on(client.run_with(options, Retries::default(), read)).unwrap_err();
+    assert!(matches!(error, Error::SnapshotTooOld { .. }), "{error}");
+    assert!(panics(|| kept.get().unwrap().is_visible(WritePointer(1))));
+}
+
+const ENDS: [fn(TransactionContext); 3] =
+    [|mut context| _ = context.finish().unwrap(), |mut context| _ = context.abort().unwrap(), drop];
+
+#[test]
+fn kept_view_has_no_usable_pointer_after_any_end() {
+    for end in ENDS {
+        let harness = Harness::new();
+        let mut context = harness.context();
+        let first = context.start(StartOptions::default()).unwrap().clone();
+        context.checkpoint().unwrap();
+        end(context);
+        for view in [first, harness.d1.view()] {
+            let all = view.pointers().chain([view.write_pointer()]).chain(view.checkpoints().iter().copied());
+            assert_eq!(all.filter(|pointer| pointer.0 < 1 << 62).count(), 0);
+        }
+    }
+}
+
+#[test]
+fn kept_view_expires_after_any_end() {
+    for end in ENDS {
+        let harness = Harness::new();
+        let mut context = harness.context();
+        let view = context.start(StartOptions::default()).unwrap().clone();
+        end(context);
+        assert!(view.is_visible(view.id()));
+        harness.clock.pass(Duration::from_secs(61));
+        assert!(panics(|| view.is_visible(view.id())));
+    }
+}
+
+#[test]
+fn pointer_withheld_by_a_view_allows_no_commit() {
+    let harness = Harness::new();
+    let mut context = TransactionContext::new(harness.service.clone(), []).with_clock(harness.clock.clone());
+    let view = context.start(StartOptions::default()).unwrap().clone();
+    harness.clock.pass(Duration::from_secs(30));
+    assert_ne!(view.write_pointer(), view.id());
+    assert_eq!(context.finish().unwrap_err().state(), TransactionState::Invalidated);
+}
+
+#[test]
+fn pointer_withheld_by_a_view_allows_no_abort_by_id() {
+    let (fake, clock) = (Fake::tcp(), TestClock::new());
+    let client = Arc::new(connect(&fake));
+    let mut context = TransactionContext::new(client.clone(), []).with_clock(clock.clone());
+    let view = context.start(StartOptions::default()).unwrap().clone();
+    view.write_pointer();
+    clock.pass(Duration::from_secs(30));
+    view.write_pointer();
+    assert!(matches!(client.abort(view.id()).unwrap(), Status::Invalid(_)));
+}
+
+#[test]
+fn taken_pointer_without_participants_invalidates() {
+    let ends: [fn(TransactionContext); 2] = [|mut context| _ = context.abort_because("no funds"), drop];
+    for end in ends {
+        let harness = Harness::new();
+        let mut context = TransactionContext::new(harness.service.clone(), []);
+        context.start(StartOptions::default()).unwrap().write_pointer();
+        end(context);
+        assert!(matches!(harness.service.last_status(), Status::Invalid(_)));
+    }
+}
+
+#[test]
+fn thread_that_outlasts_a_failed_closure_invalidates() {
+    for (is_joined, state) in [(false, TransactionState::Invalidated), (true, TransactionState::Aborted)] {
+        let harness = Harness::new();
+        let (step, mut writer) = (Arc::new(Barrier::new(2)), None);
+        let join = |writer: thread::JoinHandle<()>| {
+            step.wait();
+            writer.join().unwrap();
+        };
+        let failed = harness.executor().execute::<()>(|_| {
+            let (view, own_step) = (harness.d1.view(), Arc::clone(&step));
+            writer = Some(thread::spawn(move || {
+                view.write_pointer();
+                own_step.wait();
+                own_step.wait();
+            }));
+            step.wait();
+            writer.take_if(|_| is_joined).map(join);
+            Err("no funds".into())
+        });
+        writer.map(join);
+        assert_eq!(failed.unwrap_err().last.state(), state);
+    }
+}
+
+#[test]
+fn drivers_timeout_or_lost_connection_invalidates() {
+    let errors: [fn() -> BoxError; 3] = [
+        || std::sync::mpsc::RecvTimeoutError::Timeout.into(),
+        || "deadline has elapsed".into(),
+        || io::Error::from(io::ErrorKind::ConnectionReset).into(),
+    ];
+    for error in errors {
+        let failed = Harness::new().executor().execute::<()>(|_| Err(error()));
+        assert_eq!(failed.unwrap_err().last.state(), TransactionState::Invalidated, "{}", error());
+    }
 }

@@ -123,4 +123,4 @@ pub use stores::{
 #[cfg(feature = "sequencer")]
 pub use table::{CHECKPOINTS_MAX, OpenView};
 pub use transaction::*;
-pub use view::{TransactionView, Visibility};
+pub use view::{TransactionView, ViewGuard, Visibility};

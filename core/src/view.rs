@@ -4,6 +4,8 @@
 //!  visible(v) = in the snapshot(v)  or  own(v) and not (the level excludes the current pointer and v is that one)
 //! ```
 
+use std::fmt::Debug;
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
 use crate::pointer::WritePointer;
@@ -30,7 +32,17 @@ impl Visibility {
     }
 }
 
-/// A transaction's pointers, snapshot and visibility level. Clones share the snapshot.
+/// Tells every clone of a [`TransactionView`] that its transaction has ended.
+pub trait ViewGuard: Debug + Send + Sync + RefUnwindSafe {
+    /// The pointer, or a version that no snapshot sees if the caller must not have it. `to_write` is false for a caller
+    /// that lists the pointers.
+    fn hand_out(&self, pointer: WritePointer, to_write: bool) -> WritePointer;
+
+    /// Panics if the snapshot may have been cleaned, and no later call would report that.
+    fn check_read(&self);
+}
+
+/// A transaction's pointers, snapshot and visibility level. Clones share the snapshot and the guard.
 ///
 /// All of its pointers are above the snapshot's read pointer, so the snapshot neither contains nor excludes them.
 #[derive(Clone, Debug)]
@@ -39,18 +51,24 @@ pub struct TransactionView {
     snapshot: Arc<Snapshot>,
     checkpoints: Vec<WritePointer>,
     visibility: Visibility,
+    guard: Option<Arc<dyn ViewGuard>>,
 }
 
 impl TransactionView {
     /// A transaction that has just begun, without checkpoints.
     pub fn new(id: WritePointer, snapshot: Arc<Snapshot>) -> TransactionView {
-        TransactionView { id, snapshot, checkpoints: Vec::new(), visibility: Visibility::default() }
+        TransactionView { id, snapshot, checkpoints: Vec::new(), visibility: Visibility::default(), guard: None }
     }
 
     /// A view in which every version is visible, for tools that read whatever is there. It writes nothing.
     pub fn all_visible() -> TransactionView {
         let snapshot = Snapshot { read_pointer: WritePointer::MAX, ..Snapshot::default() };
         TransactionView::new(WritePointer::MAX, Arc::new(snapshot))
+    }
+
+    /// The same transaction, under a guard. The views of a transaction context have one.
+    pub fn with_guard(self, guard: Arc<dyn ViewGuard>) -> TransactionView {
+        TransactionView { guard: Some(guard), ..self }
     }
 
     /// The same transaction at another level.
@@ -63,7 +81,7 @@ impl TransactionView {
     /// # Panics
     /// If the pointer is not greater than those before it: it was never issued to this transaction.
     pub fn with_checkpoint(mut self, pointer: WritePointer) -> TransactionView {
-        let newest = self.write_pointer();
+        let newest = self.newest();
         assert!(pointer > newest, "checkpoint {pointer} does not come after {newest}");
         self.checkpoints.push(pointer);
         self
@@ -74,19 +92,32 @@ impl TransactionView {
         self.id
     }
 
-    /// The version to write under: its newest pointer.
+    /// The version to write under: its newest pointer. In a context, after the transaction's end or deadline, it is a
+    /// version that no snapshot sees. Participants still get the pointer while they learn the outcome.
     pub fn write_pointer(&self) -> WritePointer {
+        self.hand_out(self.newest(), true)
+    }
+
+    fn newest(&self) -> WritePointer {
         self.checkpoints.last().copied().unwrap_or(self.id)
     }
 
-    /// Its checkpoint pointers, ascending.
-    pub fn checkpoints(&self) -> &[WritePointer] {
-        &self.checkpoints
+    fn hand_out(&self, pointer: WritePointer, to_write: bool) -> WritePointer {
+        self.guard.as_ref().map_or(pointer, |guard| guard.hand_out(pointer, to_write))
     }
 
-    /// All of its pointers, ascending. Each of its writes has one of them as its version.
+    /// Its checkpoint pointers, ascending. After its end in a context, one version that no snapshot sees stands for them.
+    pub fn checkpoints(&self) -> &[WritePointer] {
+        match self.checkpoints.last() {
+            Some(&last) if self.hand_out(last, false) != last => &[WritePointer::MAX],
+            _ => &self.checkpoints,
+        }
+    }
+
+    /// All of its pointers, ascending. Each of its writes has one of them as its version. After its end in a context,
+    /// they are versions that no snapshot sees.
     pub fn pointers(&self) -> impl Iterator<Item = WritePointer> + '_ {
-        std::iter::once(self.id).chain(self.checkpoints.iter().copied())
+        std::iter::once(self.id).chain(self.checkpoints.iter().copied()).map(|pointer| self.hand_out(pointer, false))
     }
 
     /// The snapshot that it began on.
@@ -110,18 +141,24 @@ impl TransactionView {
     }
 
     /// True if it may read the version.
+    ///
+    /// # Panics
+    /// If its transaction has ended in a context, and is older than the snapshot age: versions may have been cleaned.
     pub fn is_visible(&self, version: WritePointer) -> bool {
+        if let Some(guard) = &self.guard {
+            guard.check_read();
+        }
         if self.snapshot.is_visible(version) {
             return true;
         }
-        let hidden = self.visibility == Visibility::SnapshotExcludeCurrent && version == self.write_pointer();
+        let hidden = self.visibility == Visibility::SnapshotExcludeCurrent && version == self.newest();
         self.is_own(version) && !hidden
     }
 
     /// The greatest version that it may read: where a scan of versions from the newest down may start. Inclusive, so
     /// that it is a version itself and no sum can overflow.
     pub fn version_max(&self) -> WritePointer {
-        self.write_pointer().max(self.snapshot.read_pointer)
+        self.newest().max(self.snapshot.read_pointer)
     }
 
     /// The greatest version that is settled for it: every transaction at or below that version has ended.

@@ -49,6 +49,9 @@ pub struct Tx {
     /// Whether it was still open when a task ended it after the snapshot age.
     #[cfg(feature = "tokio")]
     pub(crate) stayed_open: std::sync::OnceLock<bool>,
+    /// The closure of a run has it. Relaxed: it guards no other memory.
+    #[cfg(feature = "tokio")]
+    pub(crate) in_run: AtomicBool,
     /// The request that the server may have accepted: [`NOTHING`], [`PLAIN_COMMIT`] or the digest of an atomic
     /// batch. Relaxed: it guards no other memory.
     submitted: AtomicU64,
@@ -82,6 +85,8 @@ impl Tx {
             checkpoint_asked: 0.into(),
             #[cfg(feature = "tokio")]
             stayed_open: std::sync::OnceLock::new(),
+            #[cfg(feature = "tokio")]
+            in_run: false.into(),
             submitted: NOTHING.into(),
             creator: Creator::default(),
         }
@@ -215,7 +220,7 @@ impl Tx {
         if !self.lifetime.is(&[Stage::Open]) || self.lifetime.is_expired() {
             self.check_snapshot_age()?;
         }
-        Ok(self.is_visible(version))
+        Ok(self.includes(version))
     }
 
     /// Confirms the reads so far. Call it before you act on them without a commit, and before the abort: an operator may
@@ -239,8 +244,21 @@ impl Tx {
         if age > max { Err(Error::SnapshotTooOld { age, max }) } else { Ok(()) }
     }
 
-    /// As [`sees`](Tx::sees), for reads that a commit follows: it fails if the snapshot may have been cleaned.
+    /// As [`sees`](Tx::sees), without an error.
+    ///
+    /// # Panics
+    /// Where `sees` fails, because the answer could lead to a wrong value.
     pub fn is_visible(&self, version: WritePointer) -> bool {
+        self.sees(version).unwrap_or_else(|too_old| panic!("{too_old}"))
+    }
+
+    /// Whether a run will end it, and then report a snapshot that may have been cleaned.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn run_checks_reads(&self) -> bool {
+        self.in_run.load(Ordering::Relaxed) && self.lifetime.is(&[Stage::Open, Stage::Lapsed])
+    }
+
+    pub(crate) fn includes(&self, version: WritePointer) -> bool {
         version == self.pointer
             || self.snapshot.is_visible(version)
             || self.checkpoints().binary_search(&version).is_ok()

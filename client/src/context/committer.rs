@@ -5,11 +5,12 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use seriatim_core::{ChangeId, ChangeSet, CommitError, CommitNumber, Kind, Status, TransactionView, WritePointer};
 
 use crate::context::failure::{Conflict, ConflictKey, ContextError, Failure, Step, TransactionState};
+use crate::context::guard::{Guard, Stage};
 use crate::context::hot_key::HotKey;
 use crate::context::keyed_changes::KeyedChanges;
 use crate::context::participant::{Participant, Rollback};
@@ -48,13 +49,6 @@ pub(super) struct Active {
     pub open: Open,
     pub view: TransactionView,
     pub options: StartOptions,
-    /// Nothing may be written after this time. It counts from before the begin was sent, so the client stops no later
-    /// than the sequencer.
-    pub deadline: Option<Instant>,
-    /// A time before the begin was sent.
-    pub asked: Instant,
-    /// The limit at the begin. A later, greater one brings no cleaned version back.
-    pub snapshot_age: Duration,
 }
 
 /// Guard of a transaction that is not known to have ended. Dropping it abandons the transaction.
@@ -64,12 +58,19 @@ pub(super) struct Open {
     pub may_have_written: bool,
     pub ended: bool,
     pub creator: Creator,
+    pub guard: Arc<Guard>,
 }
 
 impl Drop for Open {
     fn drop(&mut self) {
-        if !self.ended && !self.creator.is_other_process() {
-            self.service.abandon(self.tx, self.may_have_written);
+        // In a forked process, a thread that no longer exists may hold the guard's lock.
+        if self.creator.is_other_process() {
+            return;
+        }
+        let may_have_written = self.may_have_written || self.guard.is_taken();
+        self.guard.enter(Stage::Ended);
+        if !self.ended {
+            self.service.abandon(self.tx, may_have_written);
         }
     }
 }
@@ -77,7 +78,7 @@ impl Drop for Open {
 impl Committer {
     /// Runs the commit until its outcome is known or settling times out.
     pub(super) fn decide(&mut self, active: &Active, failures: &mut Vec<Failure>) -> Decision {
-        let Active { open: Open { tx, .. }, view, options, .. } = active;
+        let Active { open: Open { tx, guard, .. }, view, options, .. } = active;
         let (tx, checkpoints) = (*tx, view.checkpoints().len() as u32);
         let mut keyed = KeyedChanges::new(options.isolation).with_key_bytes_max(options.key_bytes_max);
         let collect = |place, one: &dyn Participant| {
@@ -98,6 +99,10 @@ impl Committer {
         }
         if !self.flush(active, failures) {
             return Decision::NotCommitted;
+        }
+        guard.enter(Stage::Committing);
+        if guard.has_lapsed() {
+            return self.refused(Step::Commit, CommitError::Expired { tx }.into(), None, tx, failures);
         }
         let answer = match two_steps {
             true => self.service.commit_checked(tx, &changes, checkpoints),
@@ -132,15 +137,15 @@ impl Committer {
 
     /// Precedes an abort. Past the snapshot age, only an open transaction has kept its versions from being cleaned.
     pub(super) fn stale_reads(&self, active: &Active) -> Option<Failure> {
-        let (age, max) = (self.clock.now().saturating_duration_since(active.asked), active.snapshot_age);
-        let is_stale = age > max && self.service.can_commit(active.open.tx, &ChangeSet::default()).is_err();
-        is_stale.then_some(Failure::Sequencer { step: Step::Abort, source: Error::SnapshotTooOld { age, max } })
+        let source = active.open.guard.check_snapshot_age().err()?;
+        let is_stale = self.service.can_commit(active.open.tx, &ChangeSet::default()).is_err();
+        is_stale.then_some(Failure::Sequencer { step: Step::Abort, source })
     }
 
     /// Flushes the participants in order, and stops at a failure or at the deadline. An invalid transaction is
     /// forgotten some time after its deadline, and later writes would then look committed.
     pub(super) fn flush(&self, active: &Active, failures: &mut Vec<Failure>) -> bool {
-        let is_expired = || active.deadline.is_some_and(|deadline| self.clock.now() >= deadline);
+        let is_expired = || active.open.guard.is_expired();
         if !is_expired() && !self.register(0, failures) {
             return false;
         }
@@ -224,8 +229,15 @@ impl Committer {
 
     /// Rolls back every participant, then aborts or invalidates.
     pub(super) fn undo(&mut self, active: Active, failures: &mut Vec<Failure>) -> TransactionState {
-        let state = match self.participants.roll_back(failures) {
-            Rollback::Clean if !failures.iter().any(may_be_in_flight) => self.end_clean(active.open, failures),
+        let guard = &active.open.guard;
+        // Without participants nothing is undone. Only the caller of a plain abort vouches for the stores.
+        let remains = self.participants.len() == 0 && !failures.is_empty() && guard.is_taken();
+        guard.enter(Stage::RollingBack);
+        let rollback = self.participants.roll_back(failures);
+        guard.enter(Stage::Ended);
+        let in_flight = guard.may_be_in_flight() || failures.iter().any(may_be_in_flight);
+        let state = match rollback {
+            Rollback::Clean if !in_flight && !remains => self.end_clean(active.open, failures),
             Rollback::Clean | Rollback::Dirty => self.end_dirty(active.open, failures),
         };
         self.remember(state)
@@ -302,18 +314,21 @@ fn may_be_in_flight(failure: &Failure) -> bool {
         Failure::Participant { step: Step::Flush, .. } => true,
         Failure::Caller(reason) => {
             let reason: &(dyn std::error::Error + 'static) = reason.as_ref();
-            std::iter::successors(Some(reason), |error| error.source())
-                .take(16)
-                .filter_map(|error| error.downcast_ref::<io::Error>())
-                .any(|error| {
-                    matches!(
-                        error.kind(),
-                        io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
-                    )
-                })
+            std::iter::successors(Some(reason), |error| error.source()).take(16).any(cuts_off)
         }
         _ => false,
     }
+}
+
+/// Whether it reports a timeout or a lost connection. Drivers have their own types for a timeout, so the text counts too.
+fn cuts_off(error: &(dyn std::error::Error + 'static)) -> bool {
+    use io::ErrorKind::{
+        BrokenPipe, ConnectionAborted, ConnectionReset, Interrupted, TimedOut, UnexpectedEof, WouldBlock,
+    };
+    let kinds = [TimedOut, WouldBlock, Interrupted, ConnectionReset, ConnectionAborted, BrokenPipe, UnexpectedEof];
+    let text = error.to_string().to_lowercase();
+    error.downcast_ref::<io::Error>().is_some_and(|error| kinds.contains(&error.kind()))
+        || !error.is::<Error>() && ["timeout", "timed out", "deadline"].iter().any(|word| text.contains(word))
 }
 
 /// The first failure, with the others attached.

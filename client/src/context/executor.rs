@@ -150,7 +150,7 @@ impl TransactionExecutor {
             Ok(Err(reason)) => Err(failed(context, reason)),
             Err(panic) => {
                 // The panic matters more than a failure of the abort.
-                let _ = context.abort();
+                context.abort_because("the closure panicked");
                 panic.resume()
             }
         }

@@ -86,8 +86,7 @@ pub trait Participant: Send + Sync {
     /// Counts as [`Rollback::Dirty`].
     fn rollback(&self) -> Result<Rollback, BoxError>;
 
-    /// Called after the commit, to release resources. Drop the view here and in `rollback`, so that no later write
-    /// takes its pointer. It cannot change the outcome.
+    /// Called after the commit, to release resources. It cannot change the outcome.
     ///
     /// # Errors
     /// Reported after all other participants have been called.

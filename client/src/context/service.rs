@@ -101,6 +101,12 @@ pub trait TransactionService: Send + Sync {
         Ok(())
     }
 
+    /// Notes that a view has withheld the pointer. Its caller has removed no write, so a later abort must leave the
+    /// transaction invalid. The default does nothing: a service that wraps another must forward it.
+    fn pointer_withheld(&self, tx: WritePointer) {
+        let _ = tx;
+    }
+
     /// For how long a snapshot may be read if no open transaction holds it. Default 60 s, as on a server.
     fn snapshot_age_limit(&self) -> Duration {
         Duration::from_secs(60)
@@ -160,6 +166,10 @@ impl TransactionService for Client {
         let now = self.moment();
         let missing = self.connection().registrations().missing(store, now);
         missing.iter().try_for_each(|name| self.ask_to_register(name).map(drop))
+    }
+
+    fn pointer_withheld(&self, tx: WritePointer) {
+        self.connection().unremoved().add(tx);
     }
 
     fn snapshot_age_limit(&self) -> Duration {

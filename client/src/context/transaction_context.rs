@@ -19,6 +19,7 @@ use seriatim_core::{ChangeId, CommitNumber, TransactionView, Visibility, WritePo
 use crate::blocking::lifetime::deadline;
 use crate::context::committer::{Active, Committer, Decision, Open, error};
 use crate::context::failure::{ContextError, Failure, Step, TransactionState};
+use crate::context::guard::{Guard, Stage};
 use crate::context::hot_key::HotKey;
 use crate::context::participant::{BoxError, Participant};
 use crate::context::service::TransactionService;
@@ -44,7 +45,7 @@ pub struct Committed {
 /// Runs transactions over its participants, one at a time. [`Participant`] shows the order of the calls.
 ///
 /// Finish or abort each transaction. Dropping the context abandons an active transaction without waiting or calling the
-/// participants. The transaction becomes invalid, or is aborted if there were no participants.
+/// participants. The transaction becomes invalid, or is aborted if there were no participants and nobody took its pointer.
 pub struct TransactionContext {
     committer: Committer,
     active: Option<Active>,
@@ -155,15 +156,16 @@ impl TransactionContext {
             })?
             .with_visibility(options.visibility);
         let service = Arc::clone(&self.committer.service);
+        let guard = Arc::new(Guard::new(view.id(), &service, Arc::clone(&self.committer.clock), asked, deadline));
+        let view = view.with_guard(guard.clone());
         let mut open =
-            Open { service, tx: view.id(), may_have_written: false, ended: false, creator: Creator::default() };
-        let snapshot_age = self.committer.service.snapshot_age_limit();
+            Open { service, tx: view.id(), may_have_written: false, ended: false, creator: Creator::default(), guard };
         // The begin may have been the first to reach a restored server.
         if self.committer.register(0, &mut failures)
             && self.committer.participants.each(Step::Start, &mut failures, |_, one| one.start(&view))
         {
             open.may_have_written = self.committer.participants.len() > 0;
-            return Ok(&self.active.insert(Active { open, view, options, deadline, asked, snapshot_age }).view);
+            return Ok(&self.active.insert(Active { open, view, options }).view);
         }
         let (tx, state) = (open.tx, self.committer.end_clean(open, &mut failures));
         Err(error(Some(tx), state, failures))
@@ -185,7 +187,7 @@ impl TransactionContext {
                 .service
                 .checkpoint(active.open.tx, number)
                 .map_err(|refusal| committer.refused(Step::Checkpoint, refusal, None, active.open.tx, failures))?;
-            let newest = active.view.write_pointer();
+            let newest = active.view.checkpoints().last().copied().unwrap_or(active.open.tx);
             if pointer <= newest {
                 failures.push(Failure::StaleCheckpoint { pointer, newest });
                 return Err(Decision::NotCommitted);
@@ -213,9 +215,12 @@ impl TransactionContext {
     pub fn finish(&mut self) -> Result<Committed, ContextError> {
         let mut active = self.take_active()?.ok_or_else(not_active)?;
         let (tx, mut failures) = (active.open.tx, Vec::new());
-        match self.committer.decide(&active, &mut failures) {
+        let decision = self.committer.decide(&active, &mut failures);
+        active.open.guard.declare_writes_complete();
+        match decision {
             Decision::Committed { csn, settled } => {
                 active.open.ended = true;
+                active.open.guard.enter(Stage::Committed);
                 let state = self.committer.remember(TransactionState::Committed(csn));
                 self.committer.participants.all(Step::AfterCommit, &mut failures, |one| one.after_commit(csn));
                 match failures.is_empty() {

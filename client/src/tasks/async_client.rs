@@ -187,7 +187,7 @@ impl AsyncClient {
             };
             let error = match begun {
                 Ok(tx) => {
-                    let (value, changes) = match closure(tx.clone()).await {
+                    let (value, changes) = match tx.run(&mut closure).await {
                         Ok(done) => done,
                         Err(own) => return Err(tx.check_reads_at_end().await.map_or_else(E::from, |()| own)),
                     };

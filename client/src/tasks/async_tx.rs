@@ -69,8 +69,26 @@ impl AsyncTx {
     }
 
     /// As [`Tx::is_visible`].
+    ///
+    /// # Panics
+    /// As [`Tx::is_visible`], but not while the closure of a [`run`](crate::AsyncClient::run) leaves the transaction open:
+    /// the run fails instead.
     pub fn is_visible(&self, version: WritePointer) -> bool {
-        self.tx.is_visible(version)
+        if self.tx.run_checks_reads() { self.tx.includes(version) } else { self.tx.is_visible(version) }
+    }
+
+    /// Awaits the closure of a run.
+    pub(crate) async fn run<Fut: Future>(&self, closure: impl FnOnce(AsyncTx) -> Fut) -> Fut::Output {
+        /// A clone may outlive the run, also a cancelled one.
+        struct InRun<'a>(&'a Tx);
+        impl Drop for InRun<'_> {
+            fn drop(&mut self) {
+                self.0.in_run.store(false, Ordering::Relaxed);
+            }
+        }
+        self.tx.in_run.store(true, Ordering::Relaxed);
+        let _in_run = InRun(&self.tx);
+        closure(self.clone()).await
     }
 
     /// As [`Tx::checkpoint_pointers`].
