@@ -21,7 +21,7 @@ func (tx *Tx) commit(ctx context.Context, parts []Part) error {
 		return err
 	}
 	tx.mu.Lock()
-	tx.recording, tx.writing = parts != nil, false
+	tx.recording, tx.writing, tx.shared, tx.caller = parts != nil, false, false, 0
 	tx.mu.Unlock()
 	if tx.recording && (len(tx.checkpoints) > 0 || tx.checkpointUnsure) {
 		return errorf(ErrCommitRefused, "a transaction with checkpoints cannot be recorded: its later versions would hide the batch's")

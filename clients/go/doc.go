@@ -2,7 +2,7 @@
 //
 // [Connect] returns a [Client], which all goroutines share. [Client.Run] runs a function in a transaction, commits, and
 // retries after a conflict. [Client.Begin] starts a transaction that the caller ends. A store writes its versions under
-// [Tx.WritePointer], and reads those for which [Tx.IsVisible] is true.
+// [Tx.WritePointer], and reads those for which [Tx.Sees] is true.
 //
 // # Deadlines
 //

@@ -3,8 +3,11 @@ package seriatim
 import (
 	"context"
 	"errors"
+	"io"
 	"math"
-	"os"
+	"net"
+	"regexp"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -79,9 +82,35 @@ func (tx *Tx) staleReads() error {
 	return tx.stale
 }
 
+// Drivers have their own types for a timeout, so the message counts.
+var timeoutText = regexp.MustCompile("(?i)timeout|timed out|deadline")
+
 // cutsOff reports whether err may have ended the wait for a store, and left the write under way.
 func cutsOff(err error) bool {
-	return errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)
+	return errors.Is(err, context.Canceled) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
+		errors.As(err, new(net.Error)) || timeoutText.MatchString(err.Error())
+}
+
+// goroutine returns the caller's ID, which Go shows only in a stack trace. That takes microseconds.
+func goroutine() (id uint64) {
+	var trace [32]byte
+	runtime.Stack(trace[:], false)
+	for _, digit := range trace[len("goroutine "):] {
+		if digit < '0' || digit > '9' {
+			break
+		}
+		id = id*10 + uint64(digit-'0')
+	}
+	return id
+}
+
+// noteCaller finds out whether several goroutines write. Nothing shows when another has finished. That matters only if
+// rollbacks could lead to an abort. The caller holds mu.
+func (tx *Tx) noteCaller() {
+	if len(tx.participants) > 0 && !tx.flushing && !tx.options.deferred {
+		id := goroutine()
+		tx.shared, tx.caller = tx.shared || tx.caller != 0 && tx.caller != id, id
+	}
 }
 
 // noteCutOff keeps a transaction from being aborted if it may have been writing.

@@ -65,6 +65,7 @@ func (tx *Tx) enlist(p Participant) error {
 	if !reflect.ValueOf(p).Comparable() || !slices.Contains(tx.participants, p) {
 		tx.participants = append(tx.participants, p)
 	}
+	tx.noteCaller()
 	return nil
 }
 
@@ -146,10 +147,10 @@ func (tx *Tx) setFlushing(flushing bool) {
 	tx.flushing = flushing
 }
 
-func (tx *Tx) setTelling(telling bool) {
+func (tx *Tx) setTeller(teller uint64) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	tx.telling = telling
+	tx.teller = teller
 }
 
 func (tx *Tx) committed(ctx context.Context, csn uint64) {
@@ -168,8 +169,8 @@ func (tx *Tx) committed(ctx context.Context, csn uint64) {
 }
 
 func (tx *Tx) tell(ctx context.Context, observer CommitObserver) {
-	tx.setTelling(true)
-	defer tx.setTelling(false)
+	tx.setTeller(goroutine())
+	defer tx.setTeller(0)
 	defer func() {
 		if value := recover(); value != nil {
 			tx.warn(ctx, "a participant panicked after the commit", "panic", value, "stack", string(debug.Stack()))
@@ -228,10 +229,15 @@ func (tx *Tx) leave(ctx, patience context.Context, op opcode) (undoErr, endErr e
 		defer tx.mu.Unlock()
 		return nil, tx.notOpen()
 	}
-	tx.phase, tx.telling = phaseEnded, len(tx.participants) > 0
-	all := tx.participants
+	if tx.inRun && tx.writing {
+		tx.noteCaller()
+	}
+	all, shared := tx.participants, tx.shared
+	if tx.phase = phaseEnded; len(all) > 0 {
+		tx.teller = goroutine()
+	}
 	tx.mu.Unlock()
-	if op == 0 && ctx.Err() != nil {
+	if shared || op == 0 && ctx.Err() != nil {
 		tx.noteCutOff()
 	}
 
@@ -254,7 +260,7 @@ func (tx *Tx) leave(ctx, patience context.Context, op opcode) (undoErr, endErr e
 func (tx *Tx) noWriteRemains(undone, vouched bool) bool {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	tx.telling = false
+	tx.teller = 0
 	switch {
 	case tx.inFlight:
 		return false

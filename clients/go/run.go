@@ -82,6 +82,7 @@ func (c *Client) lostKey(tx *Tx) (uint64, bool) {
 
 // runOnce returns an error whose outcome is that of the transaction.
 func (tx *Tx) runOnce(ctx context.Context, fn func(*Tx) error) (err error) {
+	tx.inRun = true
 	defer func() {
 		patience := ctx
 		if err != nil && errors.Is(err, ErrUnavailable) { // One deadline has passed already.
@@ -89,7 +90,7 @@ func (tx *Tx) runOnce(ctx context.Context, fn func(*Tx) error) (err error) {
 			patience, cancel = context.WithCancel(ctx)
 			cancel()
 		}
-		if cutsOff(err) {
+		if err != nil && cutsOff(err) {
 			tx.noteCutOff()
 		}
 		if undoErr, _ := tx.leave(ctx, patience, 0); undoErr != nil {

@@ -50,11 +50,14 @@ type Tx struct {
 	pointerRead  bool
 	writing      bool     // the pointer was read, and no commit has declared the writes complete
 	inFlight     bool     // a write may still arrive, whatever the rollbacks report
+	shared       bool     // several goroutines have enlisted or read the pointer since the last attempt to commit
+	caller       uint64   // the last of them
+	inRun        bool     // Run will end it
 	hidden       bool     // a caller got neverVisible, and so has removed no write under it
 	handedOut    bool     // a caller got the pointer to write under
 	flushing     bool     // a participant is in its Flush
 	lapsed       bool     // it failed because its pointer had to be withheld
-	telling      bool     // its participants are learning the outcome
+	teller       uint64   // the goroutine that is telling its participants the outcome, or 0
 	recording    bool     // its last attempt to commit was a record; written under busy too
 	stale        error    // see checkReads
 	recordErr    error    // of the last Record
@@ -97,7 +100,7 @@ func (c *Client) newTx(begun *request) *Tx {
 func (tx *Tx) WritePointer() uint64 {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	if !tx.handOut() {
+	if !tx.handOut(true) {
 		return neverVisible
 	}
 	return tx.latestPointer()
@@ -108,7 +111,7 @@ func (tx *Tx) WritePointer() uint64 {
 func (tx *Tx) WritePointers() []uint64 {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	if !tx.handOut() {
+	if !tx.handOut(false) {
 		return []uint64{neverVisible}
 	}
 	return append([]uint64{tx.pointer}, tx.checkpoints...)
@@ -123,15 +126,21 @@ func (tx *Tx) ID() uint64 {
 	return tx.pointer
 }
 
-// handOut reports whether a caller may have the write pointers. The caller holds mu.
-func (tx *Tx) handOut() bool {
+// handOut reports whether a caller may have the write pointers. A rollback may list them in any goroutine. The caller holds mu.
+func (tx *Tx) handOut(toWrite bool) bool {
 	if tx.flushing && tx.options.deferred && tx.phase == phaseOpen {
 		tx.phase, tx.lapsed, tx.why = phaseFailed, true, errDeferredFlush
 	}
 	switch {
 	case tx.mayWrite() == nil:
 		tx.writing, tx.handedOut = true, true
-	case tx.telling, tx.phase == phaseFailed && !tx.lapsed: // to remove writes
+		tx.noteCaller()
+	case tx.phase == phaseFailed && !tx.lapsed: // to remove writes
+		tx.noteCaller()
+		tx.writing = tx.writing || tx.shared && toWrite
+	case tx.teller != 0 && (!toWrite || tx.teller == goroutine()):
+	case tx.teller != 0 && tx.phase == phaseEnded: // Somebody still writes, during the rollback.
+		tx.inFlight = tx.inFlight || !tx.options.deferred
 	case tx.recording && (tx.phase == phaseCommitted || tx.phase == phaseInDoubt): // to apply the batch
 	default:
 		tx.hidden = true
@@ -157,11 +166,21 @@ func (tx *Tx) Sees(version uint64) (bool, error) {
 	if err := tx.checkSnapshot(); err != nil {
 		return false, err
 	}
-	return tx.IsVisible(version), nil
+	return tx.includes(version), nil
 }
 
-// IsVisible is [Tx.Sees] for a transaction that is still open, whose end then reports an expired snapshot.
+// IsVisible is [Tx.Sees] without an error. Where that fails, it panics with [ErrSnapshotTooOld], because the answer could lead to
+// a wrong value. It does not while [Client.Run] has yet to end the transaction: Run fails instead.
 func (tx *Tx) IsVisible(version uint64) bool {
+	if err := tx.checkSnapshot(); err != nil {
+		if phase, _ := tx.current(); !tx.inRun || phase != phaseOpen && phase != phaseFailed {
+			panic(err)
+		}
+	}
+	return tx.includes(version)
+}
+
+func (tx *Tx) includes(version uint64) bool {
 	if version <= tx.pointer {
 		return version == tx.pointer || tx.view.isVisible(version)
 	}
@@ -231,7 +250,7 @@ func (tx *Tx) declare(keys []string, how use) error {
 
 // takesChanges is notOpen for a declaration. One that arrives during the rollback shows that somebody still writes.
 func (tx *Tx) takesChanges() error {
-	tx.inFlight = tx.inFlight || tx.telling
+	tx.inFlight = tx.inFlight || tx.teller != 0
 	return tx.notOpen()
 }
 
@@ -296,6 +315,9 @@ func (tx *Tx) Checkpoint(ctx context.Context) (uint64, error) {
 	if err := tx.checkpoint(ctx); err != nil {
 		return 0, err
 	}
+	tx.mu.Lock()
+	tx.caller = 0 // These calls come one at a time, so another goroutine has taken the transaction over.
+	tx.mu.Unlock()
 	pointer := tx.WritePointer()
 	if _, err := tx.current(); err != nil {
 		return 0, err

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand"
+	"net"
 	"testing"
 	"time"
 )
@@ -210,6 +212,54 @@ func TestAFunctionCutOffInAWriteLeavesItInvalid(t *testing.T) {
 		}), failure)
 		equal(t, must(client.Status(ctx, id)).State, want)
 	}
+}
+
+func TestADriversTimeoutOrLostConnectionLeavesItInvalid(t *testing.T) {
+	client := connect(t, realServer(t))
+	for _, failure := range []error{errors.New("pool: Timeout"), io.ErrUnexpectedEOF, &net.OpError{Op: "read", Err: errors.New("reset")}} {
+		var id uint64
+		is(t, client.Run(ctx, func(tx *Tx) error {
+			id = tx.WritePointer()
+			return errors.Join(tx.Enlist(new(journal)), failure)
+		}), failure)
+		equal(t, must(client.Status(ctx, id)).State, StateInvalid)
+	}
+}
+
+func TestAGoroutineThatTookThePointerPreventsAnAbort(t *testing.T) {
+	client, own := connect(t, realServer(t)), errors.New("no funds")
+	for _, inRollback := range []bool{false, true} {
+		var id uint64
+		is(t, client.Run(ctx, func(tx *Tx) error {
+			write := func(context.Context) error {
+				return <-inBackground(func() error { id = tx.WritePointer(); return nil })
+			}
+			if inRollback {
+				return errors.Join(tx.OnRollback(write), own)
+			}
+			return errors.Join(tx.Enlist(new(journal)), write(ctx), own)
+		}), own)
+		equal(t, must(client.Status(ctx, id)).State, StateInvalid)
+	}
+}
+
+func TestIsVisiblePanicsWhereSeesFails(t *testing.T) {
+	client := connect(t, realServer(t))
+	tx := must(client.Begin(ctx))
+	tx.life.snapshotAge = 0
+	equal(t, tx.IsVisible(tx.ID()), true)
+	check(t, tx.Commit(ctx))
+	err, _ := recovered(func() { tx.IsVisible(1) }).(error)
+	is(t, err, ErrSnapshotTooOld)
+
+	is(t, client.Run(ctx, func(own *Tx) error {
+		tx, own.life.snapshotAge, own.life.length = own, 0, 0
+		must(client.Invalidate(ctx, own.ID()))
+		own.IsVisible(1) // Run reports it.
+		return errors.New("no such account")
+	}, Retries(0)), ErrSnapshotTooOld)
+	err, _ = recovered(func() { tx.IsVisible(1) }).(error)
+	is(t, err, ErrSnapshotTooOld)
 }
 
 func TestAWithheldPointerAllowsNeitherCommitNorAbort(t *testing.T) {

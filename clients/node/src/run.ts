@@ -12,6 +12,8 @@ const DEFAULT_RETRIES = 10;
 /** Consecutive commits of one key after which the next transaction is expected to change it too. */
 const COMMITS_MIN = 2;
 const FUNCTIONS_MAX = 1024;
+/** Drivers have their own errors for a timeout or a lost connection, so names, codes and messages count. */
+const CUT_OFF = /AbortError|timeout|timed ?out|deadline|ECONNRESET|ECONNABORTED|EPIPE/i;
 
 export type Work<T> = (tx: Transaction) => T | PromiseLike<T>;
 export type Begin = (terms: Terms, options: RetryOptions) => Transaction | Promise<Transaction>;
@@ -37,7 +39,8 @@ export class Runner {
       let returned: { result: T } | undefined;
       try {
         tx = await begin(queue === terms.queue ? terms : { ...terms, queue }, options);
-        returned = { result: await work(tx) };
+        returned = { result: await tx.callFunction(work) };
+        tx.functionEnded(false);
         await tx.finish(options);
         if (tx.outcome !== "committed") {
           await tx.closeWithin(options);
@@ -45,6 +48,7 @@ export class Runner {
         } else if (this.#hot.size > 0) this.#succeeded(work, tx);
         return returned.result;
       } catch (thrown) {
+        tx?.functionEnded(true);
         if (cutsOff(thrown) || options.signal?.aborted) tx?.noteCutOff();
         await tx?.closeWithin(options);
         const error = thrown instanceof SeriatimError || options.signal?.aborted ? thrown : (tx?.staleReads ?? thrown);
@@ -108,7 +112,7 @@ function cutsOff(thrown: unknown): boolean {
   for (const error of errors) {
     // The causes of the client's own errors concern the sequencer.
     if (!(error instanceof Error) || error instanceof SeriatimError) continue;
-    if (error.name === "AbortError" || error.name === "TimeoutError" || ("code" in error && error.code === "ETIMEDOUT")) return true;
+    if (CUT_OFF.test(`${error.name} ${"code" in error ? String(error.code) : ""} ${error.message}`)) return true;
     errors.add(error.cause);
     if (error instanceof AggregateError) for (const each of error.errors) errors.add(each);
   }

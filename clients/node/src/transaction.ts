@@ -15,6 +15,7 @@ import {
 } from "./errors.js";
 import { Lifetime } from "./lifetime.js";
 import { type Participant, Participants } from "./participant.js";
+import { Pending } from "./pending.js";
 import { askStatus, checkpoint, endQuietly, invalidate } from "./requests.js";
 import type { Known } from "./session.js";
 import { Snapshot } from "./snapshot.js";
@@ -73,6 +74,10 @@ export class Transaction {
   #writing = false;
   /** A write may still arrive, whatever the rollbacks report. */
   #inFlight = false;
+  /** Set while the function of a run has it. */
+  #pending: Pending | undefined;
+  /** Tells the rollbacks from other callers while they run. */
+  #rollbacks: Pending | undefined;
   #readsChecked = false;
   #staleReads: SnapshotTooOldError | undefined;
   #recording = false;
@@ -109,6 +114,7 @@ export class Transaction {
    */
   get writePointer(): bigint {
     this.#handOut();
+    this.#inFlight ||= this.#rollbacks?.isRunning === false; // Somebody still writes, during the rollback.
     return this.#checkpoints?.at(-1) ?? this.#pointer;
   }
 
@@ -181,6 +187,7 @@ export class Transaction {
     this.#checkChangeable();
     this.#participants ??= new Participants(this, this.#pointer);
     this.#participants.add(participant);
+    if (participant.flush === undefined || this.#writing) this.#watch();
     if (participant.storeName === undefined && participant.flush !== undefined) return DONE;
     const registration = this.#stores.ensure(participant.storeName)?.then(() => {});
     registration?.catch(() => {}); // It need not be awaited: the commit tries again.
@@ -293,6 +300,25 @@ export class Transaction {
   }
 
   /**
+   * Calls the function of `run`. `functionEnded` must follow.
+   * @internal
+   */
+  callFunction<T>(work: (tx: Transaction) => T): T {
+    this.#pending = new Pending();
+    return this.#pending.call(() => work(this));
+  }
+
+  /**
+   * A promise that a failed function leaves behind may be a write, or may begin one during the rollback.
+   * @internal
+   */
+  functionEnded(failed: boolean): void {
+    const outlasted = this.#pending?.stop() === true;
+    this.#pending = undefined;
+    this.#inFlight ||= failed && outlasted && this.#state === "open";
+  }
+
+  /**
    * Commits at the end of the function of `run`, unless that has committed or ended the transaction. If the function has caught
    * an error that prevents the commit, this throws it again: a run that returns must not hide it.
    * @internal
@@ -360,10 +386,16 @@ export class Transaction {
       if (this.#flags & DEFERRED && this.#participants?.flushing) throw new CommitRefusedError(DEFERRED_FLUSH);
       this.#writing = true;
       this.#handedOut = true;
+      this.#watch();
     } else if (!toRemove && !toApply && !this.#participants?.telling) {
       throw new InvalidStateError("the transaction is over and takes no more writes: use tx.id to name it", this.outcome);
     }
     this.#pointerWasRead = true;
+  }
+
+  /** Only rollbacks could lead to an abort, and the client itself sees a flush end. */
+  #watch(): void {
+    if (this.#participants?.flushing === false && (this.#flags & DEFERRED) === 0) this.#pending?.watch();
   }
 
   /** Precedes an end without a commit. Past the snapshot age, only an open transaction has kept its versions. */
@@ -505,9 +537,23 @@ export class Transaction {
   }
 
   async #undo(): Promise<boolean> {
-    const removed = this.#participants === undefined ? (this.#flags & DEFERRED) !== 0 : await this.#participants.rollback();
+    const removed = this.#participants === undefined ? (this.#flags & DEFERRED) !== 0 : await this.#runRollbacks(this.#participants);
     this.#undone = true;
     return !this.#inFlight && !this.#participants?.flushFailed && (removed || !this.#pointerWasRead);
+  }
+
+  async #runRollbacks(participants: Participants): Promise<boolean> {
+    // A program that has tried to commit has finished its writes.
+    if (this.#failure !== undefined || this.#flags & DEFERRED) return participants.rollback();
+    const rollbacks = new Pending();
+    this.#rollbacks = rollbacks;
+    const removed = await rollbacks.call(() => {
+      rollbacks.watch();
+      return participants.rollback();
+    });
+    rollbacks.stop();
+    this.#rollbacks = undefined;
+    return removed;
   }
 
   #patience(): CallOptions {

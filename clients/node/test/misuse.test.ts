@@ -2,7 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { connect, InvalidStateError, type Transaction, UnavailableError, UnknownOutcomeError } from "../src/index.js";
+import { setImmediate } from "node:timers/promises";
+import { type Client, connect, InvalidStateError, type Transaction, UnavailableError, UnknownOutcomeError } from "../src/index.js";
 import { startServer } from "./support.js";
 
 const BATCH = { bern: Buffer.from("a=1") };
@@ -140,4 +141,56 @@ test("a function that wraps a timeout leaves its transaction invalid", async () 
     await assert.rejects(run, RangeError);
     assert.equal((await client.status(pointer)).state, state);
   }
+});
+
+/** The status after a run that fails with an error of its own, once `work` has returned. */
+async function stateAfter(client: Client, work: (tx: Transaction) => unknown, error = new Error("no funds")): Promise<string> {
+  let id = 0n;
+  const run = client.run(async (tx) => {
+    id = tx.id;
+    await work(tx);
+    throw error;
+  });
+  await assert.rejects(run, error);
+  return (await client.status(id)).state;
+}
+
+test("a driver's timeout or lost connection leaves a run invalid", async () => {
+  await using server = await startServer();
+  await using client = await connect(server.address);
+  for (const error of [new Error("Command timed out"), Object.assign(new Error("read"), { code: "ECONNRESET" })]) {
+    assert.equal(await stateAfter(client, (tx) => tx.onRollback(() => {}).then(() => tx.writePointer), error), "invalid");
+  }
+});
+
+test("a promise that outlasts a failed run prevents the abort", async () => {
+  await using server = await startServer();
+  await using client = await connect(server.address);
+  const { promise: arrives, resolve } = signalled();
+  const put = async (_version: bigint, done: Promise<unknown>) => void (await done);
+  const works: ((tx: Transaction) => Promise<unknown>)[] = [
+    async (tx) => {
+      const version = tx.writePointer;
+      await tx.onRollback(() => {});
+      await setImmediate();
+      await Promise.all([put(version, arrives), Promise.reject(new RangeError())]).catch(() => {});
+    },
+    async (tx) => {
+      await tx.enlist({ flush() {}, rollback() {} });
+      void put(tx.writePointer, arrives);
+    },
+    async (tx) => {
+      const rollsBack = signalled();
+      await tx.onRollback(() => setImmediate(rollsBack.resolve()));
+      void rollsBack.promise.then(() => put(tx.writePointer, arrives));
+    },
+    async (tx) => {
+      await tx.onRollback(() => setImmediate().then(() => tx.writePointer));
+      await Promise.all([put(tx.writePointer, setImmediate()), put(tx.writePointer, setImmediate())]);
+    },
+  ];
+  const states = await Promise.all(works.map((work) => stateAfter(client, work)));
+  resolve();
+  assert.deepEqual(states, ["invalid", "invalid", "invalid", "aborted"]);
+  assert.equal(await stateAfter(client, works[3] ?? assert.fail()), "aborted");
 });

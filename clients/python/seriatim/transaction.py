@@ -9,9 +9,10 @@ exception at any point therefore leaves `outcome` right or unknown, and nothing 
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
+import contextvars
 import functools
-import socket
+import gc
+import re
 import threading
 import time
 from collections.abc import Generator, Iterable, Mapping
@@ -45,7 +46,10 @@ from .xxh3 import adds_id, change_id
 Key = Union[bytes, str]
 Caller = Union[threading.Thread, "asyncio.Task[Any]"]
 
-_TIMEOUTS = (TimeoutError, asyncio.TimeoutError, socket.timeout, concurrent.futures.TimeoutError)
+_TIMEOUT = re.compile("timeout|timed out|deadline", re.IGNORECASE)
+"""Drivers have their own types for a timeout, so names and messages count."""
+_TAKEN: contextvars.ContextVar[tuple[int, int]] = contextvars.ContextVar("seriatim_taken")
+"""The `id` of the last task that took a pointer, and that pointer. The tasks that it then creates inherit this."""
 _DEFERRED_FLUSH = "a deferred transaction must not write in a flush: begin it without deferred, or leave write_pointer unread"
 
 
@@ -58,6 +62,17 @@ def _is_running(caller: Caller) -> bool:
     return caller.is_alive() if isinstance(caller, threading.Thread) else not caller.done()
 
 
+def _inherited(task: asyncio.Task[Any]) -> tuple[int, int]:
+    # Before Python 3.12, only the garbage collector shows a task's context.
+    parts = [task.get_context()] if hasattr(task, "get_context") else gc.get_referents(task)
+    return next((part.get(_TAKEN, (0, 0)) for part in parts if isinstance(part, contextvars.Context)), (0, 0))
+
+
+def _is_timeout(error: Exception) -> bool:
+    texts = [kind.__name__ for kind in type(error).__mro__] + [text for text in error.args if isinstance(text, str)]
+    return not isinstance(error, SeriatimError) and any(map(_TIMEOUT.search, texts))
+
+
 def _cuts_off(error: BaseException) -> bool:
     """Whether it may have ended the wait for a store, and left the write under way."""
     errors = [error]
@@ -66,7 +81,7 @@ def _cuts_off(error: BaseException) -> bool:
             return True
         if isinstance(each, (Unavailable, UnknownOutcome)):  # Its causes concern the sequencer.
             continue
-        if not isinstance(each, Exception) or isinstance(each, _TIMEOUTS):
+        if not isinstance(each, Exception) or isinstance(each, (ConnectionError, EOFError)) or _is_timeout(each):
             return True
         grouped = getattr(each, "exceptions", None)
         for cause in (each.__cause__, each.__context__, *(grouped if isinstance(grouped, tuple) else ())):
@@ -176,6 +191,8 @@ class Changes:
         self._pointer_was_read = True
         if not self._flushing:
             self._writers.add(caller)
+            if not isinstance(caller, threading.Thread):
+                _TAKEN.set((id(caller), pointers[0]))
         # Another thread may have begun to end it, before it could see this read.
         return self._hand_out(caller) if self._leaving else pointers
 
@@ -532,8 +549,14 @@ class Changes:
         return bool(self._rollbacks or self._rolled_back or self._in_flight or unremoved or self._others_write())
 
     def _others_write(self) -> bool:
-        others = self._writers.copy() - {self._owner, _caller()} if self._writers and not self._options.deferred else ()
-        return any(map(_is_running, others))
+        if not self._writers or self._options.deferred:
+            return False
+        writers = self._writers.copy()
+        takers = {id(each) for each in writers}
+        if asyncio._get_running_loop():  # A task may have been given the pointer as a number.
+            inherited = ((task, *_inherited(task)) for task in asyncio.all_tasks())
+            writers.update(task for task, taker, pointer in inherited if taker in takers and pointer >= self._begun())
+        return any(map(_is_running, writers - {self._owner, _caller()}))
 
     def _invalidate(self) -> Steps[bool]:
         self._check_process()

@@ -4,10 +4,12 @@ import asyncio
 import concurrent.futures
 import contextlib
 import pickle
+import re
 import socket
 import threading
 import time
 import unittest
+from pathlib import Path
 from typing import Any
 from unittest import mock
 
@@ -37,6 +39,53 @@ class Ends(unittest.TestCase):
                 tx.on_rollback(lambda: None)
                 raise error(tx.write_pointer)
             self.assertIs(self.client.status(tx.id).state, state)
+
+    def test_first_example_leaves_nothing_after_a_conflict(self) -> None:
+        page = (Path(__file__).parents[3] / "docs/python.md").read_text()
+        code = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[0]
+        example: dict[str, Any] = {"print": lambda *_: None}
+        exec(code.replace("127.0.0.1:7600", self.server.address), example)
+        self.addCleanup(example["client"].close)
+        attempts, write = [], seriatim.Transaction.write
+
+        def lose_once(tx: seriatim.Transaction, key: str) -> None:
+            write(tx, key)
+            attempts.append(tx.id)
+            if len(attempts) == 1:
+                self.client.run(lambda winner: write(winner, key))
+
+        with mock.patch.object(seriatim.Transaction, "write", lose_once):
+            example["pay"]("alice", 1)
+        self.assertEqual([self.client.status(each).state for each in attempts], [State.ABORTED, State.COMMITTED])
+        self.assertEqual(list(example["rows"]["alice"].values()), [10, 11])
+        self.assertFalse(self.client.register_store("coins"), "the example has registered its store")
+
+    def test_a_drivers_timeout_or_lost_connection_is_invalid(self) -> None:
+        for error in (type("ReadTimeout", (Exception,), {})(), RuntimeError("Command timed out"), ConnectionResetError()):
+            with self.subTest(error=error):
+                with self.assertRaises(type(error)), self.client.transaction() as tx:
+                    tx.on_rollback({tx.write_pointer: 1}.clear)
+                    raise error
+                self.assertIs(self.client.status(tx.id).state, State.INVALID)
+
+    def test_a_task_that_was_given_the_pointer_prevents_an_abort(self) -> None:
+        async def main(is_awaited: bool) -> int:
+            arrives = asyncio.Event()
+            unrelated = asyncio.ensure_future(asyncio.Event().wait())
+            async with aio.connect(self.server.address) as client:
+                with self.assertRaises(KeyError):
+                    async with client.transaction() as tx:
+                        await tx.on_rollback({tx.write_pointer: 1}.clear)
+                        write = asyncio.ensure_future(arrives.wait())
+                        if is_awaited:
+                            arrives.set()
+                            await write
+                        raise KeyError
+            unrelated.cancel()
+            return tx.id
+
+        states = [self.client.status(asyncio.run(main(is_awaited))).state for is_awaited in (False, True)]
+        self.assertEqual(states, [State.INVALID, State.ABORTED])
 
     def test_a_wrapped_timeout_is_invalid(self) -> None:
         for timeout in (TimeoutError, socket.timeout, concurrent.futures.TimeoutError):

@@ -122,6 +122,17 @@ async def write_during_the_rollback(stage: Stage) -> None:
     await server.reaches(tx.pointer, "invalid")
 
 
+@scenario(WITH_UNDO_FUNCTIONS)
+async def pointer_during_the_rollback(stage: Stage) -> None:
+    """Another task takes the pointer, so its write may follow the removal."""
+    server, client = await stage.direct()
+    stores = Stores(client, "a")
+    tx = await client.writing("k", participants=stores.names)
+    stores.before_answer = lambda: tx.step("pointer")
+    await tx.step("end", keep=True)
+    await server.reaches(tx.pointer, "invalid")
+
+
 async def _usable_pointer(tx: Transaction) -> Optional[int]:
     try:
         pointer = int((await tx.step("pointer"))["pointer"])

@@ -78,6 +78,7 @@ final class AsyncRun<T> {
      * writes.
      */
     private void work(Transaction tx) {
+        tx.lifecycle().noteCaller();
         CompletableFuture.completedFuture(tx)
                 .<T>thenCompose(function::apply)
                 .thenCompose(value -> commit(tx).thenApply(csn -> value))

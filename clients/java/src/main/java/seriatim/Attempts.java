@@ -57,6 +57,7 @@ final class Attempts {
     private static <T, E extends Exception> T runOnce(
             Transaction tx, TransactionFunction<T, E> work) throws E {
         T result;
+        tx.lifecycle().noteCaller();
         try (tx) {
             try {
                 result = work.apply(tx);

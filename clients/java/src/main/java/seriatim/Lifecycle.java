@@ -1,6 +1,6 @@
 package seriatim;
 
-import java.io.InterruptedIOException;
+import java.io.IOException;
 import java.io.Serializable;
 import java.util.Arrays;
 import java.util.List;
@@ -8,11 +8,11 @@ import java.util.Map;
 import java.util.OptionalLong;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.ExecutionException;
-import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Function;
+import java.util.regex.Pattern;
 
 /**
  * The state of a transaction, and its operations for the blocking and the asynchronous API.
@@ -26,6 +26,9 @@ import java.util.function.Function;
  */
 final class Lifecycle {
     private static final int CAUSES_MAX = 8;
+
+    /** Drivers have their own types for a timeout, so names and messages count. */
+    private static final Pattern TIMEOUT = Pattern.compile("(?i)timeout|timed out|deadline");
 
     private final Transaction tx;
     private final Engine engine;
@@ -57,6 +60,12 @@ final class Lifecycle {
 
     /** A write may still arrive, whatever the rollbacks report. */
     private volatile boolean inFlight;
+
+    /** The last thread that ran its function, enlisted or took the pointer. Under the monitor. */
+    private Thread caller;
+
+    /** There were several since the last commit, and nothing shows when another has finished. */
+    private boolean shared;
 
     /** The participants are learning the outcome. */
     private volatile boolean telling;
@@ -93,8 +102,12 @@ final class Lifecycle {
         timeout = nanos;
     }
 
-    /** After its end, a write under these pointers could become visible unchecked. */
-    synchronized long[] handOutPointers() {
+    /**
+     * After its end, a write under these pointers could become visible unchecked. A participant
+     * that learns the outcome may list them in any thread.
+     */
+    synchronized long[] handOutPointers(boolean toWrite) {
+        boolean stray = toWrite && !callbacks.isHeldByCurrentThread();
         if (isOpen()) {
             lifetime.checkDeadline();
             if (flushing) {
@@ -102,12 +115,22 @@ final class Lifecycle {
             }
             writing |= !flushing;
             handedOut = true;
-        } else if (!telling && !needsPointersAfterCommit()) {
+            noteCaller();
+        } else if (telling && outcome() == Outcome.NOT_COMMITTED) {
+            inFlight |= stray && !options.isDeferred(); // Somebody writes during the rollback.
+        } else if ((!telling || stray) && !needsPointersAfterCommit()) {
             throw new IllegalStateException(
                     "the transaction is over and takes no more writes: name it by id()");
         }
         handOutId();
         return pointers;
+    }
+
+    synchronized void noteCaller() {
+        if (!flushing) {
+            shared |= caller != null && caller != Thread.currentThread();
+            caller = Thread.currentThread();
+        }
     }
 
     /** If this process died, the server would abort, and a flushed write would be visible. */
@@ -186,8 +209,9 @@ final class Lifecycle {
         Throwable cause = error;
         for (int depth = 0; cause != null && depth < CAUSES_MAX; depth++) {
             if (isCancellation(cause)
-                    || cause instanceof TimeoutException
-                    || cause instanceof InterruptedIOException) {
+                    || cause instanceof IOException
+                    || !(cause instanceof SeriatimException)
+                            && TIMEOUT.matcher(cause.toString()).find()) {
                 noteCutOff();
             }
             cause = cause.getCause();
@@ -232,6 +256,7 @@ final class Lifecycle {
         synchronized (this) {
             checkChangeable();
             participants.enlist(participant);
+            noteCaller();
         }
         if (store != null || participant instanceof Participants.Undo) {
             engine.stores().ensure(engine, timeout, store); // It may write at once.
@@ -400,6 +425,7 @@ final class Lifecycle {
             checkIdle();
             decision = call;
             writing = false;
+            shared = false;
         }
         // After a queued transaction the next one probably queues too, and could not use a spare.
         Chain.Spare spare =
@@ -502,6 +528,9 @@ final class Lifecycle {
         cancelCalls();
         uncount();
         synchronized (this) {
+            if (shared) {
+                noteCutOff();
+            }
             return outcome() == Outcome.NOT_COMMITTED && !ending.getAndSet(true);
         }
     }

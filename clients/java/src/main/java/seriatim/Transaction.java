@@ -41,7 +41,7 @@ public final class Transaction implements AutoCloseable {
      * @throws ExpiredException after the transaction's deadline
      */
     public long writePointer() {
-        long[] pointers = lifecycle.handOutPointers();
+        long[] pointers = lifecycle.handOutPointers(true);
         return pointers[pointers.length - 1];
     }
 
@@ -59,7 +59,7 @@ public final class Transaction implements AutoCloseable {
      * @throws IllegalStateException as {@link #writePointer} does
      */
     public long[] writePointers() {
-        return lifecycle.handOutPointers().clone();
+        return lifecycle.handOutPointers(false).clone();
     }
 
     /**

@@ -12,6 +12,7 @@ import org.junit.rules.ExternalResource;
 import org.junit.rules.Timeout;
 
 import java.io.IOException;
+import java.net.SocketException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -41,6 +42,44 @@ public final class MisuseTest {
             @Override
             public void rollback(Transaction tx) {}
         };
+    }
+
+    private static Status.State stateAfter(Consumer<Transaction> work, Exception error) {
+        try (Client client = connect()) {
+            long[] id = {0};
+            TransactionFunction<Void, Exception> function =
+                    tx -> {
+                        id[0] = tx.id();
+                        work.accept(tx);
+                        throw error;
+                    };
+            assertSame(error, assertThrows(Exception.class, () -> client.run(function)));
+            return client.status(id[0]).state();
+        }
+    }
+
+    /** The write may arrive after the rollback. */
+    @Test
+    public void driversTimeoutOrLostConnectionInvalidates() {
+        Consumer<Transaction> write = tx -> tx.onRollback(() -> {}).writePointer();
+        assertEquals(Status.State.ABORTED, stateAfter(write, new Exception("no funds")));
+        for (Exception error :
+                List.of(new Exception("Command timed out"), new SocketException("reset"))) {
+            assertEquals(Status.State.INVALID, stateAfter(write, error));
+        }
+    }
+
+    /** Nothing shows when its write has arrived. */
+    @Test
+    public void threadThatTookThePointerPreventsAnAbort() {
+        Consumer<Transaction> write = tx -> CompletableFuture.runAsync(tx::writePointer).join();
+        List<Consumer<Transaction>> works =
+                List.of(
+                        tx -> write.accept(tx.onRollback(() -> {})),
+                        tx -> tx.onRollback(() -> write.accept(tx)));
+        for (Consumer<Transaction> work : works) {
+            assertEquals(Status.State.INVALID, stateAfter(work, new Exception("no funds")));
+        }
     }
 
     /** A task that outlives its transaction would write visibly. */
