@@ -236,7 +236,7 @@ impl Store for RedisStore {
 
     fn require_version(&self, row: &[u8], at_least: WritePointer) -> bool {
         let mut find = cmd("ZRANGEBYLEX");
-        find.arg(key_of(row)).arg("-").arg(range_of(at_least).1).arg("LIMIT").arg(0).arg(1);
+        find.arg(key_of(row)).arg("-").arg(range_of(at_least).1);
         self.required.store(Some(Arc::new(find)));
         true
     }

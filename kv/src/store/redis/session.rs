@@ -4,8 +4,6 @@
 //! every write under [`Durability::Sync`] for its settings. The role comes first: a server that is the primary after the reader took
 //! its snapshot has every version of that snapshot.
 
-use std::collections::HashMap;
-
 use redis::{Cmd, ConnectionAddr, ConnectionInfo, FromRedisValue, Pipeline, RedisError, Value, cmd};
 use socket2::SockAddr;
 
@@ -71,7 +69,7 @@ impl Session {
             }
         }
         let settings = match durability {
-            Durability::Sync => SYNC_SETTINGS.map(|(name, _)| cmd("CONFIG").arg("GET").arg(name).clone()).into(),
+            Durability::Sync => settings_queries(&mut transport)?,
             Durability::Process => Vec::new(),
         };
         let mut session = Session { transport, role, settings };
@@ -131,9 +129,12 @@ impl Session {
                 return Err(Failure::unavailable(format!("the server is {kind}: use the address of the primary")));
             }
         }
-        for ((setting, wanted), reply) in SYNC_SETTINGS.into_iter().zip(replies) {
-            let values = if_enabled(reply)?.and_then(|reply| HashMap::<String, String>::from_redis_value(reply).ok());
-            let why = match values.as_ref().and_then(|values| values.get(setting)) {
+        if replies.is_empty() {
+            return Ok(());
+        }
+        let replies = replies.into_iter().map(if_enabled).collect::<Result<Vec<_>, _>>()?;
+        for (setting, wanted) in SYNC_SETTINGS {
+            let why = match replies.iter().flatten().find_map(|reply| field(reply, setting)) {
                 Some(value) if value == wanted => continue,
                 Some(value) => {
                     format!("the server's {setting} is {value}, so it may lose acknowledged writes: set it to {wanted}")
@@ -163,6 +164,20 @@ impl Connection for Session {
     }
 }
 
+/// From Redis 7 on, one query names all settings.
+fn settings_queries(transport: &mut Transport) -> Result<Vec<Cmd>, Failure> {
+    let names = SYNC_SETTINGS.map(|(name, _)| name);
+    let query = |names: &[&str]| cmd("CONFIG").arg("GET").arg(names).clone();
+    let reply = transport.call(&query(&names))?;
+    let has_all = names.iter().all(|name| field(&reply, name).is_some());
+    Ok(names.chunks(if has_all { names.len() } else { 1 }).map(query).collect())
+}
+
+/// A text in a reply of names and values.
+fn field<'r>(reply: &'r Value, name: &str) -> Option<&'r str> {
+    text(reply.as_map_iter()?.find(|(found, _)| text(found) == Some(name))?.1)
+}
+
 fn code(reply: &Value) -> Option<&str> {
     match reply {
         Value::ServerError(error) => Some(error.code()),
@@ -181,15 +196,10 @@ fn if_enabled(reply: Value) -> Result<Option<Value>, Failure> {
 
 /// The role in a reply to `ROLE`, `HELLO` or `INFO`.
 fn role_in(reply: &Value) -> Option<&str> {
-    if let Some(mut fields) = reply.as_map_iter()
-        && let Some((_, role)) = fields.find(|(name, _)| text(name) == Some("role"))
-    {
-        return text(role);
-    }
-    match reply {
+    field(reply, "role").or_else(|| match reply {
         Value::Array(fields) => text(fields.first()?).filter(|first| *first != "server"),
         info => text(info)?.lines().find_map(|line| line.strip_prefix("role:")),
-    }
+    })
 }
 
 fn text(value: &Value) -> Option<&str> {
