@@ -2,7 +2,7 @@
 """All clients transfer money on one store of accounts, while cluster members and the clients' processes are killed.
 
 Every snapshot must have the right sum. Every outcome that a client reports, and every rollback, must agree with the server's
-final status. Exit code 3 for a violation. SERIATIM_BIN names the server's binary.
+final status. No call may outlast its deadline. Exit code 3 for a violation. SERIATIM_BIN names the server's binary.
 """
 
 from __future__ import annotations
@@ -15,13 +15,16 @@ import random
 import signal
 import sys
 import tempfile
+import time
 from collections import Counter
+from collections.abc import Awaitable, Iterator
 from pathlib import Path
-from typing import Optional
+from typing import Callable, Optional
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "python"))  # The driver uses its encoders.
 
 from conformance.adapter import BOTH_APIS, LANGUAGES, Adapter, AdapterExited, Failure, Json, StepError, build
+from conformance.bad_network import BadNetwork
 from conformance.handles import PATIENT, Client, Transaction
 from conformance.ledger import OPENING_BALANCE, Ledger, Transfer
 from conformance.servers import Cluster, until
@@ -32,29 +35,39 @@ from seriatim.wire import u64
 ACCOUNTS = 48
 DEADLINES_MS = (400, 400, 20_000)
 """One for each caller of a language. The short ones pass during an election, which leaves commits in doubt."""
+BAD_NETWORK_DEADLINES_MS = (1500, 4000, 20_000)
+"""A frozen address alone takes a second."""
 PASSING = ("conflict", "too-old", "expired", "not-in-progress", "unavailable", "unknown-outcome")
-COLUMNS = ("committed", "rolled back", "in doubt", "settled", "killed", "snapshots")
+COLUMNS = ("committed", "rolled back", "in doubt", "settled", "killed", "snapshots", "timed out", "late by, ms")
+
+Attempt = Callable[[Transaction], Awaitable[Optional[str]]]
 
 
 class Bank:
-    def __init__(self, cluster: Cluster, languages: list[str], undeclared_write: bool) -> None:
-        self._cluster, self._languages, self._undeclared_write = cluster, languages, undeclared_write
+    def __init__(self, cluster: Cluster, network: Optional[BadNetwork], arguments: argparse.Namespace) -> None:
+        self._cluster, self._network, self._addresses = cluster, network, (network or cluster).addresses
+        self._languages: list[str] = arguments.clients
+        self._undeclared_write = arguments.inject_bug is not None
+        self._lateness_max_ms: float = arguments.lateness_max_ms
         self._ledger = Ledger(ACCOUNTS)
         self._adapters: dict[str, Adapter] = {}
         self._finished: list[Transfer] = []
         self._stopping = False
-        self.counts = {language: Counter[str]() for language in languages}
+        self.counts = {language: Counter[str]() for language in self._languages}
         self.faults = Counter[str]()
 
     async def run(self, seconds: float, pause: float) -> None:
         tasks = [asyncio.create_task(self._process(language)) for language in self._languages]
         tasks.append(asyncio.create_task(self._inject_faults(seconds, pause)))
+        work = asyncio.gather(*tasks)
+        if self._network is not None:
+            tasks.append(asyncio.create_task(self._network.disturb()))
         try:
-            await asyncio.wait_for(asyncio.gather(*tasks), seconds + 180)
+            await asyncio.wait_for(work, seconds + 180)
             await self._judge()
             for language, adapter in self._adapters.items():
                 client = await Client.connect(adapter, self._cluster.addresses, timeout_ms=PATIENT)
-                if await self._audit(language, client) != self._ledger.expected:
+                if await self._audit(language, client, PATIENT) != self._ledger.expected:
                     raise Failure(f"{language}: the final balances differ from the sum of the committed transfers")
         finally:
             for task in tasks:
@@ -73,23 +86,42 @@ class Bank:
                 return
 
     async def _caller(self, language: str, adapter: Adapter, number: int) -> None:
-        options = {"label": language, "timeout_ms": DEADLINES_MS[number], "async": language in BOTH_APIS and number == 1}
+        deadline_ms = (BAD_NETWORK_DEADLINES_MS if self._network else DEADLINES_MS)[number]
+        options = {"label": language, "timeout_ms": deadline_ms, "async": language in BOTH_APIS and number == 1}
         client: Optional[Client] = None
         for turn in itertools.takewhile(lambda _: not self._stopping, itertools.count()):
             try:
-                client = client or await Client.connect(adapter, self._cluster.addresses, **options)
-                await (self._transfer(language, client) if turn % 4 else self._audit(language, client))
+                if client is None:
+                    with self._within(language, "connect", deadline_ms):
+                        client = await Client.connect(adapter, self._addresses, **options)
+                if turn % 4:
+                    await self._transfer(language, client, deadline_ms if turn % 4 == 1 else None)
+                else:
+                    await self._audit(language, client, deadline_ms)
             except StepError as error:
                 if error.kind not in PASSING:
                     raise Failure(f"{language}: {error}") from None
+                self.counts[language]["timed out"] += error.kind == "unavailable"
             except AdapterExited as error:
                 if self._adapters.get(language) is adapter:
                     raise Failure(f"{language}: the adapter exited: {error}") from None
                 return
 
-    async def _audit(self, language: str, client: Client) -> list[int]:
+    @contextlib.contextmanager
+    def _within(self, language: str, call: str, deadline_ms: int) -> Iterator[None]:
+        start, counts = time.monotonic(), self.counts[language]
+        try:
+            yield
+        finally:
+            late_ms = round((time.monotonic() - start) * 1000) - deadline_ms
+            counts["late by, ms"] = max(counts["late by, ms"], late_ms)
+            if late_ms > self._lateness_max_ms:
+                raise Failure(f"{language}: a {call} ends {late_ms} ms after its deadline of {deadline_ms} ms")
+
+    async def _audit(self, language: str, client: Client, deadline_ms: int) -> list[int]:
         with self._ledger.reading():
-            snapshot = await client.snapshot()
+            with self._within(language, "snapshot", deadline_ms):
+                snapshot = await client.snapshot()
             balances = [balance for _, balance in await self._ledger.read(snapshot, range(ACCOUNTS))]
         await snapshot.end()
         if sum(balances) != ACCOUNTS * OPENING_BALANCE:
@@ -97,7 +129,16 @@ class Bank:
         self.counts[language]["snapshots"] += 1
         return balances
 
-    async def _transfer(self, language: str, client: Client) -> None:
+    async def _call_by_call(self, language: str, client: Client, deadline_ms: int, attempt: Attempt, store: str) -> None:
+        with self._within(language, "begin", deadline_ms):
+            tx = await client.begin(participants=[store])
+        await attempt(tx)
+        # The step also leaves the transaction's scope, which may take an abort.
+        with self._within(language, "commit", 2 * deadline_ms):
+            await tx.commit()
+
+    async def _transfer(self, language: str, client: Client, timed_ms: Optional[int]) -> None:
+        """By the client's `run`; or by single calls, each of which must end within `timed_ms`."""
         accounts, amount = random.sample(range(ACCOUNTS), 2), random.randint(1, 50)
         attempts: dict[int, Transfer] = {}
         counts, store = self.counts[language], f"ledger-{client.adapter.number()}"
@@ -132,7 +173,10 @@ class Bank:
         client.adapter.callees[store] = participant
         try:
             with self._ledger.reading():
-                await client.run(attempt, participants=[store])
+                if timed_ms is None:
+                    await client.run(attempt, participants=[store])
+                else:
+                    await self._call_by_call(language, client, timed_ms, attempt, store)
             attempts[max(attempts)].claims.add(True)
             self._ledger.acknowledged(attempts[max(attempts)])
             counts["committed"] += 1
@@ -197,17 +241,21 @@ class Bank:
 
 
 async def check(arguments: argparse.Namespace, directory: Path) -> int:
-    cluster = Cluster(directory)
-    bank = Bank(cluster, arguments.clients, arguments.inject_bug is not None)
+    cluster, network = Cluster(directory), BadNetwork()
     try:
         await cluster.start()
+        if arguments.bad_network:
+            await network.start(cluster)
+        bank = Bank(cluster, network if arguments.bad_network else None, arguments)
         try:
             await bank.run(arguments.secs, arguments.kill_every)
         except Failure as failure:
             print(f"violation: {failure}")
             return 3
     finally:
+        await network.kill()
         await cluster.kill()
+    bank.faults += Counter({"cut connection": network.cuts})
     print(f"{'':8}" + "".join(f"{column:>13}" for column in COLUMNS))
     for language, counts in bank.counts.items():
         print(f"{language:8}" + "".join(f"{counts[column]:13}" for column in COLUMNS))
@@ -224,6 +272,8 @@ def main() -> int:
     parser.add_argument("--clients", nargs="+", choices=LANGUAGES, default=list(LANGUAGES))
     parser.add_argument("--secs", type=float, default=600)
     parser.add_argument("--kill-every", type=float, default=2, metavar="SECS", help="the mean pause between faults")
+    parser.add_argument("--bad-network", action="store_true", help="slow lookups, frozen first addresses, cut connections")
+    parser.add_argument("--lateness-max-ms", type=float, default=1000, help="what a busy machine may add to a deadline")
     parser.add_argument("--inject-bug", choices=["undeclared-write"], help="to see that the check finds it")
     parser.add_argument("--no-build", action="store_true", help="use the adapters that are in target/clients")
     arguments = parser.parse_args()

@@ -6,10 +6,13 @@ import asyncio
 import contextlib
 import itertools
 import json
+import os
 import subprocess
 from collections.abc import Awaitable
 from pathlib import Path
 from typing import Any, Callable, Optional
+
+from .network import name_service
 
 ROOT = Path(__file__).resolve().parents[3]
 LANGUAGES = ("rust", "python", "java", "go", "node")
@@ -55,9 +58,8 @@ class Adapter:
     @staticmethod
     async def start(language: str) -> Adapter:
         program = ROOT / "target/clients" / language / "adapter"
-        return Adapter(
-            await asyncio.create_subprocess_exec(program, stdin=subprocess.PIPE, stdout=subprocess.PIPE, limit=1 << 24)
-        )
+        pipe, environment = subprocess.PIPE, {**os.environ, **name_service()}
+        return Adapter(await asyncio.create_subprocess_exec(program, stdin=pipe, stdout=pipe, limit=1 << 24, env=environment))
 
     def number(self) -> int:
         """A new step ID, or a part of a new name."""

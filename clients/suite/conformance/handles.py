@@ -105,7 +105,7 @@ class Client:
         await until(f"the client ends transaction {pointer}", ended, 15)
         return await self.status(pointer, timeout_ms=PATIENT)
 
-    async def run(self, function: Callable[[Transaction], Awaitable[Optional[str]]], **options: object) -> None:
+    async def run(self, function: Callable[[Transaction], Awaitable[Optional[str]]], **options: object) -> Json:
         """The client's retrying loop. If `function` returns a text, the attempt fails with it. What it raises is raised here."""
         step = self.adapter.number()
         raised: list[Exception] = []
@@ -121,7 +121,7 @@ class Client:
 
         self.adapter.callees[step] = attempt
         try:
-            await self.step("run", id=step, **options)
+            return await self.step("run", id=step, **options)
         finally:
             del self.adapter.callees[step]
             if raised:

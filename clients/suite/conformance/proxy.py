@@ -9,7 +9,7 @@ from typing import Callable, NamedTuple, Optional
 
 from seriatim.wire import ERROR, text, varint
 
-from .servers import Server, own_host
+from .servers import Listener, Server, own_host
 
 _HEADER = struct.Struct("<IBBHQ")
 REPLY = 0x80
@@ -37,6 +37,10 @@ class Connection:
         writer = self._client if frame.op >= REPLY else self._server
         if not writer.is_closing():
             writer.write(frame.encode())
+
+    @property
+    def is_open(self) -> bool:
+        return not self._client.is_closing()
 
     def close(self) -> None:
         self._client.close()
@@ -101,20 +105,22 @@ class Trap:
             connection.send(frame)
 
 
-class Proxy:
+class Proxy(Listener):
     def __init__(self, server: Server) -> None:
         self.server = server
         self.address = ""
         self.down = False
         """Whether requests are lost, and new connections are closed at once."""
+        self.accepted = 0
+        """The number of connections, with those that were closed at once."""
         self.connections: list[Connection] = []
         self.frames: list[Frame] = []
         """All that arrived, from both sides."""
         self._traps: list[Trap] = []
         self._listener: Optional[asyncio.AbstractServer] = None
 
-    async def start(self) -> Proxy:
-        listener = self._listener = await asyncio.start_server(self._serve, own_host(), 0)
+    async def start(self, port: int = 0) -> Proxy:
+        listener = self._listener = await asyncio.start_server(self._serve, own_host(), port)
         self.address = "{}:{}".format(*listener.sockets[0].getsockname())
         return self
 
@@ -153,9 +159,9 @@ class Proxy:
 
     async def _serve(self, requests: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
         with contextlib.closing(client), contextlib.suppress(OSError, asyncio.CancelledError):
+            self.accepted += 1
             if not self.down:
-                host, port = self.server.address.split(":")
-                replies, server = await asyncio.open_connection(host, int(port))
+                replies, server = await asyncio.open_connection(self.server.host, self.server.port)
                 connection = Connection(client, server)
                 self.connections.append(connection)
                 await asyncio.gather(self._forward(requests, connection), self._forward(replies, connection))

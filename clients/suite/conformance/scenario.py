@@ -10,8 +10,9 @@ from typing import Any, Callable, NamedTuple, Optional, Union
 
 from .adapter import LANGUAGES, Adapter, AdapterExited, Failure, Json, StepError
 from .handles import PATIENT, Client, patiently
+from .network import Impostor, Manner
 from .proxy import Proxy
-from .servers import Cluster, Server
+from .servers import Cluster, Server, command, own_host
 
 
 class Stage:
@@ -22,7 +23,7 @@ class Stage:
         self._futures = futures
         self._numbers = itertools.count()
         self._clients: list[Client] = []
-        self._started: list[Union[Server, Cluster, Proxy]] = []
+        self._started: list[Union[Server, Cluster, Proxy, Impostor]] = []
 
     async def server(self, *options: str, host: Optional[str] = None) -> Server:
         server = Server(self.directory / f"server-{next(self._numbers)}", *options, host=host)
@@ -34,6 +35,22 @@ class Stage:
         self._started.append(cluster)
         return await cluster.start()
 
+    async def proxy(self, server: Server, port: int = 0) -> Proxy:
+        proxy = Proxy(server)
+        self._started.append(proxy)
+        return await proxy.start(port)
+
+    async def impostor(self, manner: Manner, port: int = 0) -> Impostor:
+        impostor = Impostor(manner, own_host(), port)
+        self._started.append(impostor)
+        return await impostor.start()
+
+    async def token(self) -> Json:
+        """A new `token`, and its `line` for a server's file."""
+        made = await command("token", "new", "--name", "suite")
+        assert made is not None
+        return made
+
     async def connect(self, *addresses: str, **options: object) -> Client:
         self._clients.append(await Client.connect(self.adapter, addresses, **{"async": self._futures, **options}))
         return self._clients[-1]
@@ -43,9 +60,7 @@ class Stage:
         return server, await self._connect_patiently(server.address, options)
 
     async def proxied(self, **options: object) -> tuple[Server, Proxy, Client]:
-        proxy = Proxy(await self.server())
-        self._started.append(proxy)
-        await proxy.start()
+        proxy = await self.proxy(await self.server())
         return proxy.server, proxy, await self._connect_patiently(proxy.address, options)
 
     async def _connect_patiently(self, address: str, options: Json) -> Client:

@@ -21,6 +21,7 @@ from seriatim.wire import Frames, Reader, frame, u64
 from .adapter import ROOT, Failure, Json
 
 BINARY = os.environ.get("SERIATIM_BIN", str(ROOT / "target/debug/seriatim"))
+CERTIFICATES = ROOT / "cli/tests/certificates"
 _MEMBERS = 26
 _HOSTS = itertools.count(secrets.randbelow(1 << 22) + (1 << 16))
 
@@ -29,6 +30,11 @@ def own_host() -> str:
     """A loopback address that nothing else uses, so that no other socket takes the port of a killed server."""
     high, low = divmod(next(_HOSTS), 254)
     return f"127.{high >> 8}.{high & 255}.{low + 1}"
+
+
+def tls(certificate: str = "first.pem") -> list[str]:
+    """A server's options. `names.pem` is for db.test and my_db.test; the others are for localhost and 127.0.0.1."""
+    return ["--tls-cert", str(CERTIFICATES / certificate), "--tls-key", str(CERTIFICATES / "key.pem")]
 
 
 async def until(what: str, condition: Callable[[], Awaitable[object]], seconds: float = 30) -> None:
@@ -50,7 +56,19 @@ async def command(*arguments: str) -> Optional[Json]:
     return dict(json.loads(output)) if process.returncode == 0 else None
 
 
-class Server:
+class Listener:
+    address: str
+
+    @property
+    def host(self) -> str:
+        return self.address.split(":")[0]
+
+    @property
+    def port(self) -> int:
+        return int(self.address.split(":")[1])
+
+
+class Server(Listener):
     """`seriatim serve`. After a kill it starts again at the same addresses."""
 
     def __init__(self, directory: Path, *options: str, host: Optional[str] = None) -> None:
@@ -92,8 +110,7 @@ class Server:
 
     async def ask(self, op: int, body: bytes = b"") -> Reader:
         """One request on a new connection, which no client under test has a part in."""
-        host, port = self.address.split(":")
-        reader, writer = await asyncio.open_connection(host, int(port))
+        reader, writer = await asyncio.open_connection(self.host, self.port)
         try:
             writer.write(frame(Op.HELLO, 1, messages.hello(1, None, "driver")) + frame(op, 2, body))
             frames = Frames()

@@ -1,5 +1,5 @@
 """Importing a module registers its scenarios."""
 
-from . import access, deadlines, ends, failover, lost, stores, transactions, unsound
+from . import access, callers, deadlines, ends, failover, finding, lost, stores, transactions, unsound
 
-__all__ = ["access", "deadlines", "ends", "failover", "lost", "stores", "transactions", "unsound"]
+__all__ = ["access", "callers", "deadlines", "ends", "failover", "finding", "lost", "stores", "transactions", "unsound"]

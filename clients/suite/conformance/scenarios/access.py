@@ -1,36 +1,20 @@
-"""Ways to a server: Unix sockets, TLS and tokens."""
+"""TLS and tokens."""
 
 from __future__ import annotations
 
 import asyncio
 import ssl
 
-from ..adapter import ROOT
 from ..scenario import Stage, equal, expect, fails, scenario
-from ..servers import Server, command
+from ..servers import CERTIFICATES, Server, tls
 
-CERTIFICATES = ROOT / "cli/tests/certificates"
 CERTIFICATE = CERTIFICATES / "first.pem"
-"""For localhost and 127.0.0.1."""
-
-
-def _tls() -> list[str]:
-    return ["--tls-cert", str(CERTIFICATE), "--tls-key", str(CERTIFICATES / "key.pem")]
 
 
 async def _with_tokens(stage: Stage) -> tuple[Server, str]:
-    made = await command("token", "new", "--name", "suite")
-    assert made is not None
+    made = await stage.token()
     (stage.directory / "tokens").write_text(made["line"] + "\n")
-    return await stage.server("--tokens", str(stage.directory / "tokens"), *_tls(), host="127.0.0.1"), made["token"]
-
-
-@scenario()
-async def unix_socket(stage: Stage) -> None:
-    path = str(stage.directory / "socket")
-    server = await stage.server("--unix", path)
-    tx = await (await stage.connect(path)).committed("a")
-    equal(await server.status(tx.pointer), "committed", "on the server")
+    return await stage.server("--tokens", str(stage.directory / "tokens"), *tls(), host="127.0.0.1"), made["token"]
 
 
 @scenario()
@@ -56,6 +40,6 @@ async def wrong_tokens(stage: Stage) -> None:
 
 @scenario()
 async def untrusted_certificates(stage: Stage) -> None:
-    server, other_host = await stage.server(*_tls(), host="127.0.0.1"), await stage.server(*_tls())
+    server, other_host = await stage.server(*tls(), host="127.0.0.1"), await stage.server(*tls())
     await fails(stage.connect(server.address, ca_file=str(CERTIFICATES / "second.pem")), "untrusted", retryable=False)
     await fails(stage.connect(other_host.address, ca_file=str(CERTIFICATE)), "untrusted", retryable=False)
