@@ -188,7 +188,7 @@ class Adapter:
     async def do_connect(self, step: Json) -> None:
         connect: Any = aio.connect if step.get("async") else seriatim.connect
         client = connect(
-            step["addresses"],
+            ",".join(step["addresses"]),
             label=step.get("label", ""),
             timeout=seconds(step, "timeout_ms"),
             reply_timeout=seconds(step, "reply_timeout_ms") or 5.0,
@@ -261,6 +261,9 @@ class Adapter:
     async def do_record(self, step: Json) -> None:
         await self._last(step, lambda tx: tx.record({store: text.encode() for store, text in step["parts"].items()}))
 
+    async def do_try_record(self, step: Json) -> None:
+        await done(self._named[step["tx"]].record({store: text.encode() for store, text in step["parts"].items()}))
+
     async def do_abort(self, step: Json) -> None:
         await self._last(step, lambda tx: tx.abort())
 
@@ -272,8 +275,23 @@ class Adapter:
         if not isinstance(ended, seriatim.Snapshot):
             await leave(ended, Failed("only an exception leaves a block without a commit"))
 
-    async def do_run(self, step: Json) -> None:
+    async def do_run(self, step: Json) -> Json:
         attempts: dict[str, Any] = {}
+        wrapped: list[Exception] = []
+
+        async def commit_and_wrap(tx: Any) -> None:
+            await done(attempt(tx))
+            try:
+                await done(tx.commit())
+            except seriatim.SeriatimError as error:
+                wrapped.append(error)
+                raise Failed("the function's commit failed") from error
+
+        def wrapping(tx: Any) -> object:
+            if isinstance(tx, aio.Transaction):
+                return commit_and_wrap(tx)
+            finish(commit_and_wrap(tx))
+            return None
 
         def attempt(tx: Any) -> object:
             name = f"run-{step['id']}-{len(attempts)}"
@@ -283,7 +301,8 @@ class Adapter:
 
         options = {option: step[option] for option in ("retries", "label") if option in step}
         try:
-            await done(self._named[step["client"]].run(attempt, **options))
+            await done(self._named[step["client"]].run(wrapping if step.get("commit_and_wrap") else attempt, **options))
+            return {"wrapped": len(wrapped)} if step.get("commit_and_wrap") else {}
         except BaseException as error:
             self._outcomes[step["id"]] = getattr(error, "outcome", seriatim.Outcome.NOT_COMMITTED)
             raise

@@ -4,23 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import copy
 import functools
 import inspect
+import ssl
 import time
 from collections.abc import AsyncGenerator, Awaitable, Coroutine, Generator, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
 
 from . import arguments
-from .aio_link import Link, open_link
+from .aio_link import BLOCKED_SECONDS, Link
 from .base import BaseClient, log
 from .chain import BaseChain
-from .errors import Interrupted, Late, Lost, SeriatimError, Unavailable, WrongType, closed
+from .errors import Late, Released, SeriatimError, Unavailable, WrongType
 from .hot_keys import Attempts, HotKeys, bind
 from .interrupts import from_handler, reraise_interrupt
+from .keeper import TICK_SECONDS, Keeper
 from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, Status, begin_options
 from .participant import Participant
+from .route import Route
 from .session import Ask, Pause, Session, Steps, pauses
 from .snapshot import Snapshot
 from .tls import Tls
@@ -34,8 +36,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_CONNECT_GAP_SECONDS = 0.01
-"""The pause after a failed attempt to connect. Each caller pauses too, but among thousands one is always due."""
+_ATTACH_SECONDS_MAX = 2.0
 
 
 class Transaction(Changes):
@@ -104,8 +105,9 @@ class Transaction(Changes):
         writes. If this process stops or dies first, an applier gets the batch from `client.lease_batches`. Begin
         the transaction with `deferred=True`.
         """
-        await self._flush(timeout, for_record=True)
-        await self._client._run(self._record(writes), timeout)
+        with self._recording():
+            await self._flush(timeout, for_record=True)
+            await self._client._run(self._record(writes), timeout)
 
     async def abort(self, timeout: Optional[float] = None) -> Status:
         """Aborts the transaction and returns its final status. None of its writes may remain in any store.
@@ -215,7 +217,7 @@ async def _retry(
                 result = await pending
             attempts.succeeded(tx)
             return result
-        except SeriatimError as error:
+        except Exception as error:
             pause = attempts.failed(tx, longest)
             if not tx._may_retry(error) or attempt >= retries:
                 raise
@@ -227,12 +229,11 @@ async def _retry(
 class _Connection:
     """The connection of one event loop."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.loop = loop
+    def __init__(self, loop: asyncio.AbstractEventLoop, keeper: Keeper) -> None:
+        self.loop, self._keeper = loop, keeper
         self.link: Optional[Link] = None
-        self.connecting: Optional[asyncio.Task[Link]] = None
-        self.connecting_until = 0.0
-        self.next_attempt_at = 0.0
+        self.connecting: Optional[asyncio.Task[None]] = None
+        self._overdue_at = 0.0
         self.waiters = 0
         self.lifetime = self._lifetime()
 
@@ -254,11 +255,63 @@ class _Connection:
         if self.connecting is not None:
             self.connecting.cancel()
             self.connecting = None
+        self._keeper.withdraw()
         if self.link is not None:
-            self.link.close(ConnectionError("the client closed the connection"))
+            self.link.close(Released())
+
+    async def wait(self, deadline: float) -> None:
+        """Waits for a connection, the end of a round or a tick, in a task that the cancellation of one caller leaves alone."""
+        connecting = self.connecting
+        # An interrupt inside the event loop can lose a task's wake-up, so an overdue task is replaced.
+        if connecting is None or connecting.done() or self.loop.time() > self._overdue_at:
+            if connecting is not None:
+                connecting.cancel()
+            self._overdue_at = self.loop.time() + _ATTACH_SECONDS_MAX
+            connecting = self.connecting = self.loop.create_task(self._connect(deadline))
+            # Retrieve the exception, so that asyncio does not log it if all callers have left.
+            connecting.add_done_callback(lambda task: task.cancelled() or task.exception())
+        self.waiters += 1
+        try:
+            await asyncio.wait([connecting], timeout=max(min(deadline - time.monotonic(), _ATTACH_SECONDS_MAX), 0))
+        finally:
+            self.waiters -= 1
+        if connecting.done() and not connecting.cancelled():
+            connecting.result()
+
+    async def _connect(self, deadline: float) -> None:
+        keeper, news = self._keeper, self.loop.create_future()
+
+        def notify() -> None:
+            with contextlib.suppress(RuntimeError):  # The loop is closed.
+                self.loop.call_soon_threadsafe(news.cancel)  # Unlike a result, this may be repeated.
+
+        greeted = keeper.take()
+        if greeted is None:
+            try:
+                keeper.want(notify, deadline)
+                await asyncio.wait([news], timeout=TICK_SECONDS)
+            finally:
+                keeper.forget(notify)
+            greeted = keeper.take()
+        if greeted is not None:
+            link = Link(keeper.session, greeted, keeper.route.reply_timeout)
+            keeper.adopted(link)
+            try:
+                await link.attach()
+            except BaseException as error:
+                link.close(error if isinstance(error, OSError) else Released())
+                reraise_interrupt(error)
+                if not isinstance(error, OSError):
+                    raise
+            self.link = link
 
 
-_Loops = dict[asyncio.AbstractEventLoop, _Connection]
+class _Keeper(Keeper):
+    FOR_LOOPS = True
+
+    def __init__(self, session: Session, route: Route, tls: Optional[ssl.SSLContext], client: Callable[[], object]) -> None:
+        super().__init__(session, route, tls, client)
+        self.loops: dict[asyncio.AbstractEventLoop, _Connection] = {}
 
 
 def _running_loop() -> Optional[asyncio.AbstractEventLoop]:
@@ -269,16 +322,15 @@ def _running_loop() -> Optional[asyncio.AbstractEventLoop]:
         return None
 
 
-class Client(BaseClient[_Loops]):
+class Client(BaseClient[_Keeper]):
     """As the blocking `seriatim.Client`. Each event loop that uses it gets its own connection, under the same session."""
 
-    def _new_connections(self) -> _Loops:
-        return {}
+    _KEEPER = _Keeper
 
     @property
     def _connection(self) -> Optional[_Connection]:
         loop = _running_loop()
-        return None if loop is None else self._local()[1].get(loop)
+        return None if loop is None else self._keeper().loops.get(loop)
 
     @property
     def _link(self) -> Optional[Link]:
@@ -310,11 +362,15 @@ class Client(BaseClient[_Loops]):
         clients.
         """
         self._closed = True
-        for connection in self._local()[1].copy().values():
+        keeper, until = self._keeper(), time.monotonic() + TICK_SECONDS
+        keeper.close()
+        for connection in keeper.loops.copy().values():
             connection.close()
         if self._connection is not None:
             await self._connection.lifetime.aclose()
             await asyncio.sleep(0)  # The loop closes the socket in its next turn.
+        while keeper.running and time.monotonic() < until:
+            await asyncio.sleep(0.001)
 
     def transaction(
         self,
@@ -473,16 +529,17 @@ class Client(BaseClient[_Loops]):
     async def _run(self, steps: Steps[T], timeout: Optional[float] = None) -> T:
         start = time.monotonic()
         deadline = self._deadline(start, timeout)
-        session, loops = self._local()
+        keeper = self._keeper()
         answered: Optional[tuple[Ask, Reader]] = None
         try:
             step = next(steps)
             while True:
                 try:
-                    reply = await self._do(session, loops, step, deadline)
+                    reply = await self._do(keeper, step, start, deadline, timeout)
                 except SeriatimError as error:
                     reraise_interrupt(error)
-                    self._fail_if_missing(error, start, timeout)
+                    if isinstance(error, Late) and (over := time.monotonic() - max(start, deadline)) > BLOCKED_SECONDS:
+                        error.args = (f"the event loop was blocked until {over:.1f} s after the deadline of the call",)
                     step = steps.throw(error)
                 else:
                     answered = (step, reply) if isinstance(step, Ask) else None
@@ -499,95 +556,44 @@ class Client(BaseClient[_Loops]):
             raise error.with_traceback(None) from (None if isinstance(error, Unavailable) else error.__cause__)
         except BaseException:
             if answered is not None and answered[0].late is not None:
-                session.clean_up(answered[0].late(answered[1].from_start()))
+                keeper.session.clean_up(answered[0].late(answered[1].from_start()))
             raise
         finally:
             steps.close()  # Later, in the garbage collector, its code could swallow another interrupt.
 
-    async def _do(self, session: Session, loops: _Loops, step: Union[Ask, Pause], deadline: float) -> Reader:
+    async def _do(
+        self, keeper: _Keeper, step: Union[Ask, Pause], start: float, deadline: float, timeout: Optional[float]
+    ) -> Reader:
         now = time.monotonic()
         if isinstance(step, Pause):
             if now + step.seconds > deadline:
                 raise Late(sent=False)
             await asyncio.sleep(step.seconds)
             return Reader(b"")
-        connection = loops.get(asyncio.get_running_loop())
+        connection = keeper.loops.get(asyncio.get_running_loop())
         link = None if connection is None else connection.link
         if link is None or link.lost is not None or self._closed:
-            link = await self._connected(session, loops, deadline - now)
+            link = await self._connected(keeper, start, deadline, timeout)
         seconds = deadline - time.monotonic()
         if seconds <= 0:
             raise Late(sent=False)
-        try:
-            reply = await link.ask(step, min(seconds, self._reply_timeout))
-            self._route.answered()
-            return reply
-        except Late as late:
-            reraise_interrupt(late)
-            if seconds <= self._reply_timeout:
-                raise
-            link.close(late)
-            raise Lost(f"no reply in {self._reply_timeout} s", sent=True) from None
+        return await link.ask(step, seconds)
 
-    async def _connected(self, session: Session, loops: _Loops, seconds: float) -> Link:
-        """Connects in a task that all callers share, so that cancelling one caller does not cancel the attempt."""
-        session.check_process()
-        if self._closed:
-            raise closed()
+    async def _connected(self, keeper: _Keeper, start: float, deadline: float, timeout: Optional[float]) -> Link:
+        self._check_open(keeper)
         loop = asyncio.get_running_loop()
-        connection = loops.get(loop)
+        connection = keeper.loops.get(loop)
         if connection is None:
-            for other in loops.copy():
-                if other.is_closed() and (ended := loops.pop(other, None)) is not None:
+            for other in keeper.loops.copy():
+                if other.is_closed() and (ended := keeper.loops.pop(other, None)) is not None:
                     ended.close()
-            connection = loops[loop] = _Connection(loop)
+            connection = keeper.loops[loop] = _Connection(loop, keeper)
             await connection.lifetime.asend(None)
-        connecting = connection.connecting
-        # An interrupt inside the event loop can lose a task's wake-up, so an overdue attempt is replaced.
-        if connecting is None or connecting.done() or loop.time() > connection.connecting_until:
-            if connecting is not None:
-                connecting.cancel()
-            connection.connecting_until = loop.time() + 3 * self._reply_timeout
-            connecting = connection.connecting = loop.create_task(self._connect(session, connection))
-            # Retrieve the exception, so that asyncio does not log it if all callers have left.
-            connecting.add_done_callback(lambda task: task.cancelled() or task.exception())
-        connection.waiters += 1
-        try:
-            done, _ = await asyncio.wait([connecting], timeout=max(seconds, 0))
-        finally:
-            connection.waiters -= 1
-        if not done:
-            raise Late(sent=False)
-        if connecting.cancelled():
-            raise Lost("the attempt to connect was cancelled", sent=False)
-        error = connecting.exception()
-        if isinstance(error, SeriatimError):
-            raise copy.copy(error)  # Each waiter gets its own traceback.
-        return connecting.result()
-
-    async def _connect(self, session: Session, connection: _Connection) -> Link:
-        link, connection.link = connection.link, None
-        if link is not None:
-            link.close(Interrupted())
-            self._route.failed(link.address, link.lost)
-        if (gap := connection.next_attempt_at - connection.loop.time()) > 0:
-            await asyncio.sleep(gap)
-        address, (seconds, silence) = self._route.address, self._connect_limits()
-        try:
-            link = await open_link(session, address, seconds, self._tls, silence, self._reply_timeout)
-            link.features = session.welcome(await link.ask(session.hello(), seconds))
-            if self._closed:
-                raise closed()
-            connection.link = link
-            return link
-        except BaseException as error:
-            if link is not None:
-                link.close(Interrupted())
-            reraise_interrupt(error)
-            if not isinstance(error, (OSError, SeriatimError)):
-                raise
-            connection.next_attempt_at = connection.loop.time() + _CONNECT_GAP_SECONDS
-            raise self._connect_error(address, error) from None
+        while connection.link is None or connection.link.lost is not None:
+            self._check_route(keeper, start, timeout)
+            await connection.wait(deadline)
+            self._check_open(keeper)
+        return connection.link
 
 
 def connect(

@@ -7,22 +7,19 @@ import contextlib
 import itertools
 import math
 import os
+import select
 import socket
-import ssl
-from collections.abc import Awaitable
-from typing import Any, Callable, Optional, TypeVar, cast
+from typing import Callable, Optional, cast
 
-from .errors import Interrupted, Late, Lost, SeriatimError
-from .fork import private_socket
+from . import link as blocking
+from .errors import Interrupted, Late, Lost, Released, SeriatimError
 from .interrupts import reraise_interrupt
 from .messages import Op, read_error
-from .route import parse_address, resolve
 from .session import Ask, Session
-from .tls import Cipher
 from .wire import ERROR, Frame, Frames, Reader, frame
 
-T = TypeVar("T")
-
+BLOCKED_SECONDS = 0.1
+"""A loop that runs a callback this late was blocked. The server then gets as long again to answer."""
 _READ_BYTES = 1 << 16
 _FLUSH_SECONDS_MAX = 0.001
 _TIMER_SECONDS_MIN = 0.001
@@ -33,25 +30,21 @@ _CONSUMED = b"\xfe" + os.urandom(15)
 class Link(asyncio.BufferedProtocol):
     """One connection. Replies are matched to callers by request ID."""
 
-    def __init__(
-        self,
-        session: Session,
-        address: str,
-        connection: socket.socket,
-        cipher: Optional[Cipher],
-        silence: Optional[float],
-        reply_timeout: float,
-    ) -> None:
-        """`silence`: seconds without data after which a server that owes a reply is pinged."""
-        self.address = address
-        self.features = 0
+    def __init__(self, session: Session, greeted: blocking.Link, reply_timeout: float) -> None:
+        """Takes over a connection whose hello was answered."""
+        self.candidate, self.features = greeted.candidate, greeted.features
+        self.replied: set[Op] = set()
         self._session = session
-        self._socket = connection
-        self._cipher = cipher
+        self._socket, self._cipher = greeted.detach()
+        self._queued_at = 0.0
+        self._unblocked_at = -math.inf
+        self._excused = False
+        """The last check of the deadlines was put off for a blocked loop, so the next one is not."""
+        self._probe: Optional[asyncio.Future[Frame]] = None
         self._buffer = bytearray(_CONSUMED.ljust(_READ_BYTES))
         self._flush_due = 0.0
         self._flushing = False
-        self._silence = silence
+        self.silence = greeted.silence
         self._silent_since = 0.0
         self._pinged = False
         self._reply_timeout = reply_timeout
@@ -62,14 +55,53 @@ class Link(asyncio.BufferedProtocol):
         self._timer_at = math.inf
         self._loop = asyncio.get_running_loop()
         self._frames = Frames()
-        self._ids = itertools.count(1)
+        self._ids = itertools.count(2)  # The hello was the first.
         self._callers: dict[int, asyncio.Future[Frame]] = {}
-        self._deadlines: dict[asyncio.Future[Frame], float] = {}
+        self._deadlines: dict[asyncio.Future[Frame], tuple[float, float]] = {}
+        """When each request was sent, and the deadline of its call."""
         self._abandoned: dict[int, Callable[[Reader], Optional[Ask]]] = {}
-        self._cleanups: dict[int, Ask] = {}
+        self.cleanups: dict[int, Ask] = {}
         self._unsent: list[bytes] = []
         self._transport: Optional[asyncio.Transport] = None
         self.lost: Optional[BaseException] = None
+
+    async def attach(self) -> None:
+        """From here on the loop's transport closes the socket."""
+        create = self._loop.create_unix_connection if self.candidate.host is None else self._loop.create_connection
+        await create(lambda: self, sock=self._socket)
+
+    def quiet_seconds(self) -> float:
+        return self._loop.time() - self._silent_since
+
+    def is_served(self) -> bool:
+        return self._loop.is_running()
+
+    def is_connected(self) -> bool:
+        """For the keeper's thread, which must not read. Only Linux shows a close behind unread data."""
+        if self.lost is not None or self._loop.is_closed():
+            return False
+        if not hasattr(select, "POLLRDHUP"):
+            return True
+        poll = select.poll()
+        poll.register(self._socket, select.POLLRDHUP)
+        return not poll.poll(0)
+
+    def probe(self, ask: Ask) -> None:
+        """For the keeper's thread."""
+        if self.is_served():
+            self._loop.call_soon_threadsafe(self._start_probe, ask)
+
+    def _start_probe(self, ask: Ask) -> None:
+        """Without a task, which the program would find among its own."""
+
+        def done(caller: asyncio.Future[Frame]) -> None:
+            del self._callers[request_id], self._deadlines[caller]
+            if caller.exception() is None and caller.result().op != ERROR:
+                self.replied.add(ask.op)
+
+        if self.lost is None and (self._probe is None or self._probe.done()):
+            request_id, self._probe = self._request(ask, math.inf)
+            self._probe.add_done_callback(done)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -81,7 +113,7 @@ class Link(asyncio.BufferedProtocol):
     def close(self, why: BaseException) -> None:
         if self.lost is None:
             self.lost = why
-        self._session.requeue_cleanups(self._cleanups)
+        self._session.requeue_cleanups(self.cleanups)
         if self._session.inherited() or self._loop.is_closed():  # A child shares the selector of the parent's loop.
             return
         if self._timer is not None:
@@ -97,6 +129,8 @@ class Link(asyncio.BufferedProtocol):
     def disconnect(self) -> None:
         """Ends the connection without its loop, which is stopped or closed."""
         if not self._session.inherited():
+            if self._loop.is_closed():
+                self.close(Released())
             with contextlib.suppress(OSError):
                 self._socket.shutdown(socket.SHUT_RDWR)
             if self._loop.is_closed():
@@ -109,11 +143,11 @@ class Link(asyncio.BufferedProtocol):
     def _set_timer(self, deadline: float, now: float) -> None:
         """Makes the timer fire by this deadline, and by those of the connection."""
         at = min(deadline, self._dead_at)
-        if self._silence is not None:
-            at = min(at, self._silent_since + self._silence)
+        if self.silence is not None:
+            at = min(at, self._silent_since + self.silence)
         if now > self._timer_at:
             at = now  # An interrupt may have lost the overdue timer. It is not cancelled, or a busy loop would never run it.
-        elif at >= self._timer_at or now + _TIMER_SECONDS_MIN >= self._timer_at:
+        elif self._excused or at >= self._timer_at or now + _TIMER_SECONDS_MIN >= self._timer_at:
             return
         at = max(at, now + _TIMER_SECONDS_MIN)
         replaced = self._timer if at < self._timer_at else None
@@ -124,10 +158,15 @@ class Link(asyncio.BufferedProtocol):
 
     def _on_timer(self) -> None:
         try:
-            self._timer_at = math.inf
+            now, due, self._timer_at = self._loop.time(), self._timer_at, math.inf
             if self._timer is not None:
                 self._timer.cancel()
-            self._check_deadlines(self._loop.time())
+            self._excused = not self._excused and (now - due > BLOCKED_SECONDS or now - self._unblocked_at < BLOCKED_SECONDS)
+            if self._excused:
+                self._timer = self._loop.call_at(now + BLOCKED_SECONDS, self._on_timer)
+                self._timer_at = now + BLOCKED_SECONDS
+            else:
+                self._check_deadlines(now)
         except BaseException:
             self.close(Interrupted())
             raise
@@ -135,15 +174,17 @@ class Link(asyncio.BufferedProtocol):
     def _check_deadlines(self, now: float) -> None:
         """Fails late requests, pings a silent server, and closes a dead connection."""
         deadlines = self._deadlines.copy()  # The garbage collector may end an abandoned call meanwhile.
-        for caller, deadline in deadlines.items():
+        for caller, (_, deadline) in deadlines.items():
             if deadline <= now:
                 _time_out(caller)
-        waiting = [deadline for caller, deadline in deadlines.items() if not caller.done()]
+        waiting = [
+            min(at + self._reply_timeout, deadline) for caller, (at, deadline) in deadlines.items() if not caller.done()
+        ]
         # Only a waiting caller would reconnect, and a session without connections loses its transactions.
         if self.lost is not None or not waiting:
             return
-        silent = self._silence is not None and now >= self._silent_since + self._silence
-        if now >= self._dead_at or silent and self._pinged:
+        silent = self.silence is not None and now >= self._silent_since + self.silence
+        if now >= min(self._dead_at, *waiting) or silent and self._pinged:
             self.close(TimeoutError("the server stopped responding"))
             return
         if silent:
@@ -178,11 +219,12 @@ class Link(asyncio.BufferedProtocol):
             caller.set_result(reply)
         elif caller is None or caller.cancelled() or caller.exception() is not None:  # Else the reply is a repetition.
             self._follow_up(reply)
+        cleanup = self.cleanups.pop(reply.id, None)
         if reply.op == ERROR:
             error = read_error(Reader(reply.body))
+            self._session.deny(cleanup, error)
             if error.closes or reply.id == 0:
                 self.close(error)
-        self._cleanups.pop(reply.id, None)
 
     def _follow_up(self, reply: Frame) -> None:
         """Cleans up after a reply to an abandoned request."""
@@ -193,7 +235,7 @@ class Link(asyncio.BufferedProtocol):
 
     def send_cleanups(self) -> None:
         if self.lost is None and not self._loop.is_closed():
-            for data in self._session.cleanup_frames(self._ids, self._cleanups):
+            for data in self._session.cleanup_frames(self._ids, self.cleanups):
                 self._send(data, self._loop.time())
 
     def _send(self, data: bytes, now: float) -> None:
@@ -201,6 +243,8 @@ class Link(asyncio.BufferedProtocol):
         if not self._unsent or now > self._flush_due:
             self._loop.call_soon(self._flush)
             self._flush_due = now + _FLUSH_SECONDS_MAX
+            if not self._unsent:
+                self._queued_at = now
         self._unsent.append(data)
 
     def _flush(self) -> None:
@@ -210,16 +254,27 @@ class Link(asyncio.BufferedProtocol):
             self._flushing = True
             data, self._unsent = b"".join(self._unsent), []
             if data and self.lost is None and self._transport is not None:
+                if (now := self._loop.time()) - self._queued_at > BLOCKED_SECONDS:
+                    self._restart_timeouts(now)
                 self._transport.write(data if self._cipher is None else self._cipher.encrypt(data))
             self._flushing = False
         except BaseException:
             self.close(Interrupted())
             raise
 
-    async def ask(self, ask: Ask, seconds: float) -> Reader:
-        if self.lost is not None:
-            raise Lost(self.lost, sent=False)
-        if self._session.cleanups and ask.op is not Op.HELLO:
+    def _restart_timeouts(self, now: float) -> None:
+        """The server does not answer for the time that requests have spent in a blocked loop."""
+        self._unblocked_at = now
+        for caller, (at, deadline) in self._deadlines.copy().items():
+            if at >= self._queued_at:
+                self._deadlines[caller] = now, deadline
+        if self._silent_since >= self._queued_at:
+            self._silent_since = now
+        if self._dead_at >= self._queued_at + self._reply_timeout:
+            self._dead_at = max(self._dead_at, now + self._reply_timeout)
+
+    def _request(self, ask: Ask, seconds: float) -> tuple[int, asyncio.Future[Frame]]:
+        if self._session.cleanups:
             self.send_cleanups()
         request_id, now = next(self._ids), self._loop.time()
         if self._dead_at == math.inf:
@@ -229,10 +284,18 @@ class Link(asyncio.BufferedProtocol):
         caller = self._callers[request_id] = self._loop.create_future()
         if ask.late is not None:
             self._abandoned[request_id] = ask.late
-        self._deadlines[caller] = now + seconds
+        self._deadlines[caller] = now, now + seconds
+        seconds = min(seconds, self._reply_timeout)
         self._set_timer(now + seconds, now)
         data = ask.own_frame(self.features, request_id, seconds)
         self._send(data + ask.chained_frame(self.features, self._ids, self._abandoned), now)
+        return request_id, caller
+
+    async def ask(self, ask: Ask, seconds: float) -> Reader:
+        """`seconds`: until the deadline of the call."""
+        if self.lost is not None:
+            raise Lost(self.lost, sent=False)
+        request_id, caller = self._request(ask, seconds)
         answered = False
         try:
             reply = await caller
@@ -246,6 +309,7 @@ class Link(asyncio.BufferedProtocol):
                 self._follow_up(caller.result())
         if reply.op == ERROR:
             raise read_error(Reader(reply.body))
+        self.replied.add(ask.op)
         return Reader(reply.body)
 
 
@@ -253,81 +317,3 @@ def _time_out(caller: asyncio.Future[Frame]) -> None:
     if not caller.done():
         caller.set_exception(Late(sent=True))
         caller.exception()
-
-
-async def open_link(
-    session: Session,
-    address: str,
-    seconds: float,
-    tls: Optional[ssl.SSLContext],
-    silence: Optional[float],
-    reply_timeout: float,
-) -> Link:
-    """Connects with a socket of the client's own, which a forked child can close without touching the parent's loop."""
-    loop, place = asyncio.get_running_loop(), parse_address(address)
-    until = loop.time() + seconds
-    try:
-        targets = resolve(place, socket.AI_NUMERICHOST)
-    except socket.gaierror:
-        targets = await _within(seconds, loop.run_in_executor(None, resolve, place))
-    connection = await _connect(targets, until)
-    try:
-        cipher = None
-        if tls is not None and not isinstance(place, str):
-            cipher = Cipher(tls, place[0])
-            await _within(until - loop.time(), _handshake(connection, cipher))
-        link = Link(session, address, connection, cipher, silence, reply_timeout)
-    except BaseException:
-        connection.close()
-        raise
-    # From here on the transport closes the socket.
-    if isinstance(place, str):
-        await loop.create_unix_connection(lambda: link, sock=connection)
-    else:
-        await loop.create_connection(lambda: link, sock=connection)
-    return link
-
-
-async def _within(seconds: float, operation: Awaitable[T]) -> T:
-    """As `asyncio.wait_for`, which before Python 3.12 can swallow a cancellation."""
-    task = asyncio.ensure_future(operation)
-    task.add_done_callback(lambda _: task.cancelled() or task.exception())
-    try:
-        await asyncio.wait([task], timeout=max(seconds, 0.001))
-    except asyncio.CancelledError:
-        task.cancel()
-        await asyncio.wait([task])  # The loop must forget the socket before it is closed.
-        raise
-    if task.cancel():
-        await asyncio.wait([task])
-        raise Late(sent=False)
-    return task.result()
-
-
-async def _connect(targets: list[tuple[int, Any]], until: float) -> socket.socket:
-    """Connects to the first address of a host that accepts. Each gets an equal share of the remaining time."""
-    loop = asyncio.get_running_loop()
-    while True:
-        share = (until - loop.time()) / len(targets)
-        (family, target), connection = targets.pop(0), None
-        try:
-            connection = private_socket(family)
-            await _within(share, loop.sock_connect(connection, target))
-            return connection
-        except BaseException as error:
-            if connection is not None:
-                connection.close()
-            reraise_interrupt(error)
-            if not targets or not isinstance(error, OSError):
-                raise
-
-
-async def _handshake(connection: socket.socket, cipher: Cipher) -> None:
-    loop, received = asyncio.get_running_loop(), None
-    while True:
-        try:
-            if cipher.handshake(received):
-                return
-        finally:
-            await loop.sock_sendall(connection, cipher.output())
-        received = await loop.sock_recv(connection, _READ_BYTES)

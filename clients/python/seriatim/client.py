@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
-import threading
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from types import TracebackType
@@ -14,13 +13,14 @@ from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
 from . import arguments
 from .base import BaseClient, log
 from .chain import BaseChain
-from .errors import Late, Lost, SeriatimError, Unavailable, WrongType, closed
+from .errors import Late, Lost, SeriatimError, Unavailable, WrongType
 from .hot_keys import Attempts, HotKeys, bind
 from .interrupts import from_handler, reraise_interrupt
+from .keeper import TICK_SECONDS, Alarm, Keeper
 from .link import Link
 from .messages import Batch, Begin, CleanBound, HotId, ServerState, Status, begin_options
 from .participant import Participant
-from .session import Ask, Pause, Session, Steps, pauses
+from .session import Ask, Pause, Steps, pauses
 from .snapshot import Snapshot
 from .tls import Tls
 from .transaction import Changes, Key
@@ -32,9 +32,6 @@ if TYPE_CHECKING:
     P = ParamSpec("P")
 
 T = TypeVar("T")
-
-_CONNECT_ALONE_SECONDS = 0.25
-"""How long other threads wait for a thread that connects. It may have been interrupted, so then the next one tries too."""
 
 
 class Transaction(Changes):
@@ -107,8 +104,9 @@ class Transaction(Changes):
         writes. If this process stops or dies first, an applier gets the batch from `client.lease_batches`. Begin
         the transaction with `deferred=True`.
         """
-        self._flush(timeout, for_record=True)
-        self._client._run(self._record(writes), timeout)
+        with self._recording():
+            self._flush(timeout, for_record=True)
+            self._client._run(self._record(writes), timeout)
 
     def abort(self, timeout: Optional[float] = None) -> Status:
         """Aborts the transaction and returns its final status. None of its writes may remain in any store.
@@ -207,7 +205,7 @@ def _retry(new: Callable[[], Transaction], function: Callable[[Transaction], T],
                 result = _not_async(function(tx))
             attempts.succeeded(tx)
             return result
-        except SeriatimError as error:
+        except Exception as error:
             pause = attempts.failed(tx, longest)
             if not tx._may_retry(error) or attempt >= retries:
                 raise
@@ -216,19 +214,7 @@ def _retry(new: Callable[[], Transaction], function: Callable[[Transaction], T],
     raise AssertionError("unreachable: pauses() is infinite")
 
 
-class _Connection:
-    """The connection of one process."""
-
-    link: Optional[Link] = None
-    failed: Optional[Link] = None
-    """The last link whose loss was reported to the route."""
-    connecting = (0, 0.0)
-    """The thread that connects, and until when others wait for it."""
-    interrupted_seconds = 0.0
-    """The time spent in consecutive attempts to connect that were interrupted."""
-
-
-class Client(BaseClient[_Connection]):
+class Client(BaseClient[Keeper]):
     """A client that reconnects automatically.
 
     Every call has a deadline: its own `timeout`, else the client's, else 10 s. Until then the client repeats
@@ -240,8 +226,7 @@ class Client(BaseClient[_Connection]):
     follows failovers. It pings a member that sends nothing for `silence_timeout` seconds while a reply is pending.
     """
 
-    def _new_connections(self) -> _Connection:
-        return _Connection()
+    _KEEPER = Keeper
 
     def __enter__(self) -> Client:
         return self
@@ -252,9 +237,10 @@ class Client(BaseClient[_Connection]):
     def close(self) -> None:
         """Closes the connection. The server ends open transactions after its grace period for disconnected clients."""
         self._closed = True
-        link = self._local()[1].link
-        if link is not None:
-            link.close()
+        keeper, until = self._keeper(), time.monotonic() + TICK_SECONDS
+        keeper.close()
+        while keeper.running and time.monotonic() < until:
+            time.sleep(0.0005)
 
     def transaction(
         self,
@@ -416,16 +402,15 @@ class Client(BaseClient[_Connection]):
     def _run(self, steps: Steps[T], timeout: Optional[float] = None) -> T:
         start = time.monotonic()
         deadline = self._deadline(start, timeout)
-        session, connection = self._local()
+        keeper = self._keeper()
         answered: Optional[tuple[Ask, Reader]] = None
         try:
             step = next(steps)
             while True:
                 try:
-                    reply = self._do(session, connection, step, deadline)
+                    reply = self._do(keeper, step, start, deadline, timeout)
                 except SeriatimError as error:
                     reraise_interrupt(error)
-                    self._fail_if_missing(error, start, timeout)
                     step = steps.throw(error)
                 else:
                     answered = (step, reply) if isinstance(step, Ask) else None
@@ -442,28 +427,26 @@ class Client(BaseClient[_Connection]):
             raise error.with_traceback(None) from (None if isinstance(error, Unavailable) else error.__cause__)
         except BaseException:
             if answered is not None and answered[0].late is not None:
-                session.clean_up(answered[0].late(answered[1].from_start()))
+                keeper.session.clean_up(answered[0].late(answered[1].from_start()))
             raise
         finally:
             steps.close()  # Later, in the garbage collector, its code could swallow another interrupt.
 
-    def _do(self, session: Session, connection: _Connection, step: Union[Ask, Pause], deadline: float) -> Reader:
+    def _do(self, keeper: Keeper, step: Union[Ask, Pause], start: float, deadline: float, timeout: Optional[float]) -> Reader:
         now = time.monotonic()
         if isinstance(step, Pause):
             if now + step.seconds > deadline:
                 raise Late(sent=False)
             time.sleep(step.seconds)
             return Reader(b"")
+        link = keeper.link
+        if link is None or not link.usable() or self._closed:
+            link, now = self._connected(keeper, start, deadline, timeout), time.monotonic()
         if now >= deadline:
             raise Late(sent=False)
-        link = connection.link
-        if link is None or not link.usable() or self._closed:
-            link = self._connected(session, connection, deadline)
-        until = min(deadline, time.monotonic() + self._reply_timeout)
+        until = min(deadline, now + self._reply_timeout)
         try:
-            reply = link.ask(step, until)
-            self._route.answered()
-            return reply
+            return link.ask(step, until)
         except Late as late:
             reraise_interrupt(late)
             if until == deadline:
@@ -471,59 +454,21 @@ class Client(BaseClient[_Connection]):
             link.close(late)
             raise Lost(f"no reply in {self._reply_timeout} s", sent=True) from None
 
-    def _connected(self, session: Session, connection: _Connection, deadline: float) -> Link:
-        """The connection that all threads share. No lock is taken: if two threads connect, one connection is discarded."""
-        while True:
-            session.check_process()
-            link, now = connection.link, time.monotonic()
-            if self._closed:
-                self.close()
-                raise closed()
-            if link is not None and link.usable():
-                return link
-            if now >= deadline:
-                raise Late(sent=False)
-            thread, until = connection.connecting
-            if now < until and thread != threading.get_ident():
-                time.sleep(0.002)
-                continue
-            try:
-                connection.connecting = threading.get_ident(), now + _CONNECT_ALONE_SECONDS
-                if link is not None and link is not connection.failed:
-                    connection.failed = link
-                    self._route.failed(link.address, link.lost)
-                new = self._connect(session, connection, deadline)
-                if connection.link is link:
-                    connection.link = new
-                    if link is not None:
-                        link.close()
-                    if not self._closed:
-                        return new
-                else:
-                    new.close()
-            finally:
-                connection.connecting = 0, 0.0
-
-    def _connect(self, session: Session, connection: _Connection, deadline: float) -> Link:
-        address, (seconds, silence) = self._route.address, self._connect_limits()
-        link, start = None, time.monotonic()
-        spent, connection.interrupted_seconds = connection.interrupted_seconds, 0.0
+    def _connected(self, keeper: Keeper, start: float, deadline: float, timeout: Optional[float]) -> Link:
+        """Waits for the connection that all threads share."""
+        alarm = Alarm()
         try:
-            if spent >= seconds and self._route.has_others:  # Short time limits must not keep it at a member that hangs.
-                raise Late(sent=False)
-            link = Link(session, address, min(deadline, time.monotonic() + seconds), self._tls, silence, self._reply_timeout)
-            session.check_process()
-            link.features = session.welcome(link.ask(session.hello(), min(deadline, time.monotonic() + seconds)))
-            return link
-        except BaseException as error:
-            connection.interrupted_seconds = spent + time.monotonic() - start
-            if link is not None:
-                link.close()
-            reraise_interrupt(error)
-            if not isinstance(error, (OSError, SeriatimError)):
-                raise
-            connection.interrupted_seconds = 0.0
-            raise self._connect_error(address, error) from None
+            while True:
+                self._check_open(keeper)
+                link = keeper.link
+                if link is not None and link.usable():
+                    return link
+                self._check_route(keeper, start, timeout)
+                keeper.want(alarm.ring, deadline)
+                if keeper.link is link:
+                    alarm.wait(deadline - time.monotonic())
+        finally:
+            keeper.forget(alarm.ring)
 
 
 def connect(

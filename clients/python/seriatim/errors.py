@@ -70,6 +70,11 @@ class Conflict(SeriatimError):
         whose = f" of {self.label!r}" if self.label else ""
         return f"conflict over {what} with commit {self.csn}{whose}"
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """A key may be any buffer or object with `__bytes__`, which need not be picklable."""
+        key = self.key if self.key is None else str.__str__(self.key) if isinstance(self.key, str) else bytes(self.key)
+        return _restore, (type(self), self.args), {**self.__dict__, "key": key}
+
 
 class TooOld(SeriatimError):
     """The transaction is too old for conflict detection. Roll back and retry."""
@@ -218,3 +223,10 @@ class Interrupted(Exception):
 
     def __str__(self) -> str:
         return "a call on the connection was interrupted"
+
+
+class Released(Interrupted):
+    """The reason for a close that is no fault of the server either."""
+
+    def __str__(self) -> str:
+        return "the client closed the connection"

@@ -6,6 +6,10 @@ An `except` clause that took it for the result of the interrupted operation woul
 
 from __future__ import annotations
 
+import _thread
+import sys
+from typing import Callable
+
 
 def from_handler(error: BaseException) -> bool:
     """Whether the traceback passes through a signal handler: a function that received its caller's frame as an argument."""
@@ -26,3 +30,15 @@ def reraise_interrupt(error: BaseException) -> None:
     """
     if getattr(error, "_reported", False) or type(error) is TimeoutError and error.errno is None or from_handler(error):
         raise error
+
+
+def start_thread(function: Callable[..., None], *arguments: object) -> bool:
+    """False if the system has no thread to give. `threading` takes locks that an interrupt could leave held."""
+    if sys.is_finalizing():
+        return False
+    try:
+        _thread.start_new_thread(function, arguments)
+    except (RuntimeError, MemoryError) as error:
+        reraise_interrupt(error)
+        return False
+    return True

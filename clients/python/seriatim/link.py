@@ -17,24 +17,20 @@ An I/O thread would be safe from signals too, but costs two thread switches for 
 
 from __future__ import annotations
 
-import _thread
 import contextlib
 import itertools
 import math
-import os
 import select
 import socket
-import ssl
 import threading
 import time
 from collections import deque
-from typing import Any, Callable, Optional
+from typing import Callable, Optional
 
-from .errors import Interrupted, Late, Lost, SeriatimError
-from .fork import private_socket
-from .interrupts import reraise_interrupt
+from .address import Candidate
+from .errors import Interrupted, Late, Lost, Released, SeriatimError
+from .interrupts import reraise_interrupt, start_thread
 from .messages import Op, read_error
-from .route import parse_address, resolve
 from .session import Ask, Session
 from .tls import Cipher
 from .wire import ERROR, Frame, Frames, Reader, frame
@@ -70,16 +66,11 @@ class _Call:
 
 class Link:
     def __init__(
-        self,
-        session: Session,
-        address: str,
-        until: float,
-        tls: Optional[ssl.SSLContext],
-        silence: Optional[float],
-        reply_timeout: float,
+        self, session: Session, candidate: Candidate, connection: socket.socket, cipher: Optional[Cipher], reply_timeout: float
     ) -> None:
-        """`silence`: seconds without data after which a server that owes a reply is pinged."""
-        self.address = address
+        self.candidate = candidate
+        self.replied: set[Op] = set()
+        """The requests that the server has answered on this connection."""
         self.features = 0
         self.lost: Optional[BaseException] = None
         self._session = session
@@ -94,15 +85,42 @@ class Link:
         self._frames = Frames()
         # For each abandoned request, the function that makes a cleanup request from its reply.
         self._abandoned: dict[int, Callable[[Reader], Optional[Ask]]] = {}
-        self._cleanups: dict[int, Ask] = {}
+        self.cleanups: dict[int, Ask] = {}
         self._shut_down = False
-        self._silence = silence
+        self.silence: Optional[float] = None
+        """Seconds without data after which a server that owes a reply is pinged."""
         self._silent_since = 0.0
         self._pinged = False
         self._reply_timeout = reply_timeout
         self._dead_at = math.inf
         """The reply timeout of the first request since the last received byte. It outlasts a caller that gives up."""
-        self._socket, self._cipher = _open(address, until, tls)
+        self._socket, self._cipher = connection, cipher
+
+    def detach(self) -> tuple[socket.socket, Optional[Cipher]]:
+        """Hands the socket to an event loop, right after the hello."""
+        return self._socket, self._cipher
+
+    def quiet_seconds(self) -> float:
+        return time.monotonic() - self._silent_since
+
+    def probe(self, ask: Ask) -> None:
+        try:
+            self.ask(ask, time.monotonic() + self._reply_timeout)
+        except Late as late:
+            self.close(late)
+        except SeriatimError:
+            pass  # `lost` tells whether the connection has ended.
+
+    def read_if_idle(self) -> None:
+        """Notices late replies and a closed connection while no caller reads."""
+        if not self._calls:
+            call_id, call = next(self._ids), _Call()
+            try:
+                self._calls[call_id] = call
+                if self.lost is None:
+                    self._receive(call)
+            finally:
+                self._leave(call_id, call)
 
     def usable(self) -> bool:
         # The owner is checked again, because it may have left its section and returned since the copy.
@@ -117,12 +135,12 @@ class Link:
     def _give_up(self, why: BaseException) -> None:
         if self.lost is None:
             self.lost = why
-        self._session.requeue_cleanups(self._cleanups)
+        self._session.requeue_cleanups(self.cleanups)
         for call in self._calls.copy().values():
             call.wake()
 
     def close(self, why: Optional[BaseException] = None) -> None:
-        self._give_up(why or ConnectionError("the client closed the connection"))
+        self._give_up(why or Released())
         call_id, call = next(self._ids), _Call()
         self._calls[call_id] = call
         try:
@@ -145,7 +163,7 @@ class Link:
             if self.lost is not None:
                 raise Lost(self.lost, sent=False)
             if self._session.cleanups and ask.op is not Op.HELLO:
-                self._queue.extend(self._session.cleanup_frames(self._ids, self._cleanups))
+                self._queue.extend(self._session.cleanup_frames(self._ids, self.cleanups))
             data = ask.own_frame(self.features, request_id, until - call.active_at)
             self._queue.append(data + ask.chained_frame(self.features, self._ids, self._abandoned))
             reply = self._wait(call, until)
@@ -161,17 +179,12 @@ class Link:
             if call.reply is not None:
                 self._follow_up(call.reply)
             if ask.queued is not None and self.lost is None:
-                self._start_watch(request_id)
+                start_thread(self._watch, request_id)  # Without a thread, later calls clean up.
             raise
         if reply.op == ERROR:
             raise read_error(Reader(reply.body))
+        self.replied.add(ask.op)
         return Reader(reply.body)
-
-    def _start_watch(self, request_id: int) -> None:
-        try:
-            _thread.start_new_thread(self._watch, (request_id,))  # `threading` takes locks that an interrupt could leave held.
-        except RuntimeError as error:  # Without a thread, later calls clean up.
-            reraise_interrupt(error)
 
     def _watch(self, request_id: int) -> None:
         """Aborts the transaction of an abandoned queued begin, which holds up its queue, even if no other call follows.
@@ -216,7 +229,7 @@ class Link:
                 raise Lost(self.lost, sent=True)
             if now >= until:
                 raise Late(sent=True)
-            if self._silence is not None and now - self._silent_since >= self._silence:
+            if self.silence is not None and now - self._silent_since >= self.silence:
                 self._ping_or_close()
             if not others_send:
                 self._answered.clear()  # Its entries may be stale, and this call sends for all.
@@ -292,11 +305,12 @@ class Link:
             if call.alarm is not None:
                 self._answered.add(reply.id)  # Before the reply, with which the call may leave.
             call.reply = reply
+        cleanup = self.cleanups.pop(reply.id, None)
         if reply.op == ERROR:
             error = read_error(Reader(reply.body))
+            self._session.deny(cleanup, error)
             if error.closes or reply.id == 0:
                 self.close(error)
-        self._cleanups.pop(reply.id, None)
         if call is not None and call.alarm is not None:
             call.wake()
         if self._abandoned:
@@ -316,61 +330,3 @@ def _ready(connection: socket.socket, seconds: float, *, read: bool, write: bool
     poll = select.poll()
     poll.register(connection, select.POLLIN * read | select.POLLOUT * write)
     return bool(poll.poll(seconds * 1000))
-
-
-def _wait_for(connection: socket.socket, until: float, *, write: bool) -> None:
-    while not _ready(connection, min(max(until - time.monotonic(), 0.001), 60), read=not write, write=write):
-        if time.monotonic() >= until:
-            raise Late(sent=False)
-
-
-def _open(address: str, until: float, tls: Optional[ssl.SSLContext]) -> tuple[socket.socket, Optional[Cipher]]:
-    place = parse_address(address)
-    connection = _connect(resolve(place), until)
-    try:
-        if tls is None or isinstance(place, str):
-            return connection, None
-        cipher, received = Cipher(tls, place[0]), None
-        while True:
-            try:
-                if cipher.handshake(received):
-                    return connection, cipher
-            finally:
-                output = cipher.output()
-                while output:
-                    _wait_for(connection, until, write=True)
-                    output = output[connection.send(output) :]
-            _wait_for(connection, until, write=False)
-            received = connection.recv(_READ_BYTES)
-    except BaseException:
-        connection.close()
-        raise
-
-
-def _connect(targets: list[tuple[int, Any]], until: float) -> socket.socket:
-    """Connects to the first address of a host that accepts. Each gets an equal share of the remaining time."""
-    while True:
-        now = time.monotonic()
-        share = (until - now) / len(targets)
-        try:
-            return _connect_to(*targets.pop(0), now + share)
-        except OSError as error:
-            reraise_interrupt(error)
-            if not targets:
-                raise
-
-
-def _connect_to(family: int, target: Any, until: float) -> socket.socket:
-    connection = private_socket(family)
-    try:
-        try:
-            connection.connect(target)
-        except BlockingIOError:
-            _wait_for(connection, until, write=True)
-        code = connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-        if code:
-            raise OSError(code, os.strerror(code))
-        return connection
-    except BaseException:
-        connection.close()
-        raise

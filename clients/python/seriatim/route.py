@@ -1,92 +1,205 @@
-"""Chooses the server to connect to: a standalone server, or the leader of a cluster."""
+"""Whose turn it is, when to pause, and what each candidate said: "Finding a server" in PROTOCOL.md, without sockets."""
 
 from __future__ import annotations
 
-import encodings.idna  # Imported here: on first use, a fork or an interrupt could leave its import lock held.
+import copy
+import errno
 import os
-import re
 import socket
-from collections.abc import Iterable
-from typing import Any, Union
+import ssl
+import time
+from typing import Callable, NamedTuple, Optional
 
-from . import arguments
-from .errors import Interrupted, InvalidArgument, ServerError
-from .fork import without_fork
+from .address import Candidate, Name, redirect
+from .errors import Interrupted, Late, SeriatimError, ServerError, Unavailable, Untrusted
+from .session import jitter
 
-_FOUND_MAX = 8
-"""At most 8 leader addresses learned from redirects are kept, besides the configured ones."""
-_HOST_AND_PORT = re.compile(r"\[?([\w.:%-]+)\]?:([0-9]{1,5})")
-
-
-def parse_address(address: str) -> Union[str, tuple[str, int]]:
-    """`host:port`, or the path of a Unix socket, which has a slash."""
-    if "/" in address and "://" not in address and address.isprintable():
-        return address
-    match = _HOST_AND_PORT.fullmatch(address)
-    if match is None or int(match[2]) > 0xFFFF:
-        # Without the text: a URL may contain credentials.
-        raise InvalidArgument("address must be host:port, as in localhost:7600, or the path of a Unix socket, and not a URL")
-    try:
-        encodings.idna.Codec().encode(match[1])
-    except UnicodeError:
-        raise InvalidArgument("the host name in address has an empty or overlong part") from None
-    return match[1], int(match[2])
+_LEARNED_MAX = 8
+_TURN_SECONDS = 1.0
+_PAUSE_SECONDS_MIN = 0.01
+_PAUSE_SECONDS_MAX = 0.5
+_FRESH_ANSWER_SECONDS = 1.0
+"""How long a refused call waits for a new lookup: the name may have moved away from the server that refuses."""
+_MISSING = (errno.ECONNREFUSED, errno.ENOENT, errno.EADDRNOTAVAIL, errno.ENETUNREACH, errno.EAFNOSUPPORT)
 
 
-def resolve(place: Union[str, tuple[str, int]], flags: int = 0) -> list[tuple[int, Any]]:
-    """The socket addresses to try, each with its family."""
-    if isinstance(place, str):
-        return [(socket.AF_UNIX, os.path.expanduser(place))]
-    return [(found[0], found[4]) for found in without_fork(socket.getaddrinfo, *place, 0, socket.SOCK_STREAM, 0, flags)]
+class _Said(NamedTuple):
+    """The result of a candidate's last turn."""
+
+    at: float
+    text: str
+    missing: bool = False
+    """Nothing listens there."""
+    refusal: Optional[SeriatimError] = None
+
+
+_NOTHING = _Said(0.0, "no answer yet")
+
+
+def _said(why: BaseException, greeted: bool) -> _Said:
+    now = time.monotonic()
+    if isinstance(why, ssl.SSLCertVerificationError):
+        return _Said(now, why.verify_message, refusal=Untrusted())
+    if isinstance(why, SeriatimError):
+        passes = greeted or isinstance(why, Unavailable) or isinstance(why, ServerError) and why.passes
+        return _Said(
+            now, "no answer in time" if isinstance(why, Late) else str(why), refusal=None if passes else copy.copy(why)
+        )
+    if isinstance(why, OSError) and why.errno is not None and why.errno in _MISSING and not isinstance(why, ssl.SSLError):
+        return _Said(now, f"{os.strerror(why.errno)} (check the address, or start a server with `seriatim serve`)", True)
+    return _Said(now, str(why) or type(why).__name__)
+
+
+def _said_of_lookup(name: Name) -> _Said:
+    why = name.failure
+    if isinstance(why, socket.gaierror):
+        return _Said(name.looked_at, f"{why.strerror} (check the host name)", why.errno != socket.EAI_AGAIN)
+    return _Said(0.0, "the lookup has no answer yet" if why is None else f"the lookup failed: {why!r}")
 
 
 class Route:
-    """Shared without a lock: every combination of its fields is valid, and a lost update costs one more redirect."""
+    """Only the keeper changes it. Callers read it without a lock, for their errors."""
 
-    def __init__(self, addresses: Union[str, Iterable[str]]) -> None:
-        """Takes a comma-separated string or a collection of addresses."""
-        if isinstance(addresses, bytes) or not isinstance(addresses, Iterable):
-            raise arguments.wrong_type("address", "a str or a list of str", addresses)
-        given = addresses.split(",") if isinstance(addresses, str) else list(addresses)
-        for address in given:
-            arguments.utf8("an address (host:port)", address)
-        self.given = [address.strip() for address in given if address.strip()] or [""]
-        for address in self.given:
-            parse_address(address)
-        self._known = self.given
-        self._at = 0
-        self._redirect = ""
+    def __init__(self, given: list[str], silence_timeout: float, reply_timeout: float) -> None:
+        self._names = [Name(text) for text in dict.fromkeys(given)]
+        self._given = len(self._names)
+        self._silence_timeout, self.reply_timeout = silence_timeout, reply_timeout
+        self._said: dict[Candidate, _Said] = {}
+        self._current: Optional[Candidate] = None
+        """It has answered a hello, and has not failed since."""
+        self._leader = ""
+        """The address in the last redirect, whose candidates go first."""
+        self._left: Optional[Candidate] = None
+        """The last one that failed in service, which goes last."""
+        self._tried: set[Candidate] = set()
+        self._followed: set[str] = set()
+        self._ran_out = False
+        self._start_afresh()
+
+    def _start_afresh(self) -> None:
+        self._in_round = False
+        self._redirects = 0
+        self._pause = _PAUSE_SECONDS_MIN
+        self._turn = min(_TURN_SECONDS, self._silence_timeout, self.reply_timeout)
+        self.resume_at = 0.0
 
     def __str__(self) -> str:
-        return ", ".join(self._known)
+        return ", ".join(name.text for name in self._names)
 
-    @property
-    def address(self) -> str:
-        """The address of the current server."""
-        known = self._known
-        return self._redirect or known[self._at % len(known)]
+    def for_child(self) -> Route:
+        """The same names and answers, without the lookups that run: their threads stay in the parent."""
+        child = Route([name.text for name in self._names], self._silence_timeout, self.reply_timeout)
+        child._given, child._current = self._given, self._current
+        answers = {name.text: name.candidates for name in self._names}
+        for name in child._names:
+            name.candidates = answers.get(name.text, name.candidates)
+        return child
 
-    @property
-    def has_others(self) -> bool:
-        return len(self._known) > 1 or self._redirect != ""
+    def _candidates(self) -> list[Candidate]:
+        return [candidate for name in self._names for candidate in name.candidates]
 
-    def answered(self) -> None:
-        """Remembers the current server if a redirect led to it."""
-        named, known = self._redirect, self._known
-        if named:
-            if named not in known:
-                known = self._known = self.given + [*known[len(self.given) :], named][-_FOUND_MAX:]
-            self._at, self._redirect = known.index(named), ""
+    def silence(self) -> Optional[float]:
+        """The silence timeout of a new connection. With one candidate there is nowhere else to go."""
+        return self._silence_timeout if len(self._names) > 1 or len(self._candidates()) > 1 else None
 
-    def failed(self, address: str, why: object) -> None:
-        """As `go_on`, unless the server is not at fault, or another caller has left it already."""
-        if address == self.address and not isinstance(why, Interrupted):
-            self.go_on(why)
+    def turn_seconds(self) -> float:
+        alone = not any(name.looking for name in self._names) and self.silence() is None
+        return self.reply_timeout if alone else self._turn
 
-    def go_on(self, why: object) -> None:
-        """Leaves a server that failed or is not the leader: follows its redirect, or else tries the next address."""
-        leader = why.text if isinstance(why, ServerError) and why.name == "NotLeader" else ""
-        if _HOST_AND_PORT.fullmatch(leader):
-            self._redirect = leader
+    def next(self, answered: Callable[[], None]) -> Optional[Candidate]:
+        """The candidate whose turn it is, or None until `resume_at`. A lookup that ends calls `answered`."""
+        if self._current is not None:
+            return self._current
+        if time.monotonic() < self.resume_at and (self._in_round or all(each in self._said for each in self._candidates())):
+            return None
+        if not self._in_round:
+            self._start_round(answered)
+        for name in self._names:
+            if not name.looked_at and name.text == self._leader:
+                name.look_up(answered)
+        waiting = [each for each in self._candidates() if each not in self._tried]
+        if waiting:
+            return min(waiting, key=lambda each: (each.name != self._leader, each == self._left))
+        self._in_round = False
+        if self._ran_out:
+            self._turn = min(2 * self._turn, self.reply_timeout)
+        self._back_off()
+        return None
+
+    def _start_round(self, answered: Callable[[], None]) -> None:
+        self._in_round, self._ran_out, self.resume_at = True, False, 0.0
+        self._tried, self._followed = set(), set()
+        self._said = {each: self._said[each] for each in self._candidates() if each in self._said}
+        for name in self._names:
+            name.look_up(answered)
+
+    def _back_off(self) -> None:
+        self.resume_at = time.monotonic() + self._pause / 2 + jitter(self._pause / 2)
+        self._pause = min(2 * self._pause, _PAUSE_SECONDS_MAX)
+
+    def greeted(self, candidate: Candidate) -> None:
+        self._current, self._said[candidate] = candidate, _Said(time.monotonic(), "answered the hello")
+
+    def lost(self, candidate: Candidate, why: BaseException, served: bool) -> None:
+        """A connection has ended. `served`: it carried the reply to a request other than a hello or a ping."""
+        if candidate == self._current:  # Otherwise another connection has reported this.
+            if served:
+                self._start_afresh()
+            if not isinstance(why, Interrupted):
+                self._left = candidate
+                self.failed(candidate, why, greeted=True)
+
+    def failed(self, candidate: Candidate, why: BaseException, greeted: bool = False) -> None:
+        self._current, self._said[candidate] = None, _said(why, greeted)
+        self._tried.add(candidate)
+        self._ran_out |= isinstance(why, TimeoutError) and not greeted
+        leader = redirect(why.text) if isinstance(why, ServerError) and why.name == "NotLeader" else None
+        if leader is None:
+            self._redirects = 0
+            if greeted:
+                self._leader = ""
         else:
-            self._redirect, self._at = "", (self._at + 1) % len(self._known)
+            self._follow(leader)
+
+    def _follow(self, leader: Name) -> None:
+        self._leader = leader.text
+        if all(name.text != leader.text for name in self._names):
+            self._names = self._names[: self._given] + [*self._names[self._given :], leader][-_LEARNED_MAX:]
+        if leader.text not in self._followed:  # Once a round, or members that name each other would starve the rest.
+            self._followed.add(leader.text)
+            self._tried = {each for each in self._tried if each.name != leader.text}
+        self._redirects += 1
+        if self._redirects >= 2:
+            self._redirects = 0
+            self._back_off()
+
+    def error(self, start: float, *, late: bool, new: bool, impatient: bool) -> Optional[SeriatimError]:
+        """The error of a call that has waited for a connection since `start`, or None if it must wait on.
+
+        `late`: its deadline has passed. `new`: no server has ever answered a hello. `impatient`: a new client may give up.
+        """
+        results: list[tuple[str, _Said]] = []
+        refused = True
+        for name in self._names:
+            candidates = name.candidates
+            refused &= bool(candidates) and (name.looked_at >= start or time.monotonic() - start >= _FRESH_ANSWER_SECONDS)
+            if not candidates:
+                results.append((name.text, _said_of_lookup(name)))
+            for each in candidates:
+                said = self._said.get(each, _NOTHING)
+                refused &= said.at >= start and (said.refusal is not None or said.missing and each.target[0] == "::1")
+                results.append((str(each), said))
+        refusal = next((said.refusal for _, said in results if said.refusal is not None), None)
+        gives_up = new and impatient and all(said.at >= start and (said.missing or said.refusal) for _, said in results)
+        error: SeriatimError
+        if refusal is not None and (refused or gives_up or late and new):
+            error, advice = copy.copy(refusal), ""
+        elif late:
+            error, advice = Late(sent=False), "; the deadline has passed"
+        elif gives_up:
+            error, advice = Unavailable(), "; pass timeout=SECONDS to wait for a server that is starting"
+        else:
+            return None
+        listed = "; ".join(f"{who}: {said.text}" for who, said in results)
+        error.args = (f"cannot connect to {listed}{advice}",)
+        return error

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections import deque
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
-from typing import Callable, NamedTuple, Optional, TypeVar, Union
+from typing import Any, Callable, NamedTuple, Optional, TypeVar, Union
 
 from . import arguments, messages
 from .errors import (
@@ -33,14 +32,13 @@ from .errors import (
 )
 from .fork import process
 from .interrupts import reraise_interrupt
-from .lifetime import EndedPointer, Lifetime, Unremoved
+from .lifetime import SHORT_SECONDS_DEFAULT, EndedPointer, Lifetime, Unremoved
 from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, State, Status, Welcome
 from .snapshot import Mismatch, Snapshot, read_snapshot
 from .wire import CHAINED, QUEUED, Reader, frame, text, u64, varint
 
 T = TypeVar("T")
 
-_CLEANUPS_MAX = 4096
 _LEASE_STORES_MAX = 1024
 
 
@@ -55,6 +53,8 @@ class Ask(NamedTuple):
     """A chained begin for the same write, if the server accepts one. Its reply goes to its `late`."""
     queued: Optional[Begin] = None
     """The options of a begin that waits in a queue, if the server has queues."""
+    until: Optional[float] = None
+    """The deadline of the transaction that a cleanup ends. After it, the cleanup is not repeated."""
 
     def own_frame(self, features: int, request_id: int, seconds: float) -> bytes:
         """The frame of this request, whose caller waits `seconds` for the reply."""
@@ -99,11 +99,15 @@ def jitter(longest: float) -> float:
 
 def _pause(seconds: float, why: SeriatimError) -> Steps[None]:
     """Waits before a retry. If the deadline leaves no time for one, reports the previous attempt's error."""
+    if isinstance(why, ServerError) and why.closes and why.name == "NotLeader":
+        return  # The route decides when the next member is asked.
     try:
         yield Pause(jitter(seconds))
     except Late as late:
         reraise_interrupt(late)
-        raise why if isinstance(why, Unavailable) else Unavailable(str(why)) from why
+        if isinstance(why, Unavailable):
+            raise why from None
+        raise Unavailable(str(why)) from why
 
 
 class Session:
@@ -124,8 +128,14 @@ class Session:
         self.reached_server = False
         self.process = process()
         self.unremoved = Unremoved()
-        self.cleanups: deque[Ask] = deque(maxlen=_CLEANUPS_MAX)
-        """Requests that end abandoned transactions, sent with the next call. If one is lost, its transaction expires."""
+        self.open: dict[int, float] = {}
+        """The deadlines of the transactions that the grace period would end."""
+        self.cleanups: dict[tuple[Op, bytes], Ask] = {}
+        """Requests that end abandoned transactions. The next call sends them, or else the keeper."""
+        self.denied: dict[tuple[Op, bytes], Ask] = {}
+        """Cleanups that wait for the keeper's next tick."""
+        self.wake: Callable[[], object] = lambda: None
+        """Starts the keeper."""
 
     def for_child(self) -> Session:
         """A new session that expects the same store, and no older state than this one has seen."""
@@ -140,26 +150,40 @@ class Session:
         if self.process != process():
             raise Forked("this transaction or call began before fork() and belongs to the parent process: begin a new one")
 
+    def has_duties(self) -> bool:
+        """Whether a transaction needs a connection, to stay open or to end."""
+        now = time.monotonic()
+        for pointer, deadline in self.open.copy().items():
+            if deadline <= now:
+                self.open.pop(pointer, None)
+        return bool(self.open or self.denied) or any(now < (ask.until or 0) for ask in self.cleanups.copy().values())
+
     def clean_up(self, ask: Optional[Ask]) -> None:
         if ask is not None:
-            self.cleanups.append(ask)
+            self.cleanups[ask.op, ask.body] = ask._replace(until=ask.until or time.monotonic() + SHORT_SECONDS_DEFAULT)
+            self.wake()
+
+    def deny(self, cleanup: Optional[Ask], error: ServerError) -> None:
+        if cleanup is not None and error.retryable:
+            self.denied[cleanup.op, cleanup.body] = cleanup
+            self.wake()
 
     def cleanup_frames(self, ids: Iterator[int], unanswered: dict[int, Ask]) -> list[bytes]:
         """Takes the queued cleanups as frames, and notes each in `unanswered` under its request ID."""
         frames = []
-        try:
-            while self.cleanups:
-                ask, request_id = self.cleanups.popleft(), next(ids)
-                unanswered[request_id] = ask
-                frames.append(frame(ask.op, request_id, ask.body))
-        except IndexError as error:  # Another thread took the last one.
-            reraise_interrupt(error)
+        for key, ask in self.cleanups.copy().items():
+            request_id = next(ids)
+            unanswered[request_id] = ask  # First, so that an interrupt repeats it rather than loses it.
+            self.cleanups.pop(key, None)
+            frames.append(frame(ask.op, request_id, ask.body))
         return frames
 
-    def requeue_cleanups(self, unanswered: dict[int, Ask]) -> None:
-        """Queues the cleanups of a lost connection again. Repeating one is harmless."""
-        for request_id in list(unanswered):
-            self.clean_up(unanswered.pop(request_id, None))
+    def requeue_cleanups(self, unanswered: dict[Any, Ask]) -> None:
+        """Queues cleanups again that were lost or denied. Repeating one is harmless."""
+        for key, ask in unanswered.copy().items():
+            if time.monotonic() < (ask.until or 0):
+                self.clean_up(ask)
+            unanswered.pop(key, None)
 
     def hello(self) -> Ask:
         """The first request of every connection."""
@@ -360,15 +384,25 @@ class Session:
             error.outcome, error.retryable = Outcome.UNKNOWN, False  # The doubt remains.
             raise
 
-    def abort(self, pointer: int) -> Steps[Status]:
+    def abort(self, pointer: int, until: Optional[float] = None) -> Steps[Status]:
         body = _pointer(pointer)
         # A caller that has removed the writes under an ended pointer has removed none.
         if isinstance(pointer, EndedPointer) or pointer in self.unremoved:
             return (yield from self.settle(pointer))
-        return messages.read_status((yield from self.ask(Op.ABORT, body)))
+        return messages.read_status((yield from self._end(Ask(Op.ABORT, body, until=until))))
 
-    def invalidate(self, pointer: int) -> Steps[bool]:
-        return bool((yield from self.ask(Op.INVALIDATE, _pointer(pointer))).u8())
+    def invalidate(self, pointer: int, until: Optional[float] = None) -> Steps[bool]:
+        return bool((yield from self._end(Ask(Op.INVALIDATE, _pointer(pointer), until=until))).u8())
+
+    def _end(self, ask: Ask) -> Steps[Reader]:
+        """An end that is denied or unanswered goes on in the background."""
+        try:
+            return (yield from self._ask(ask))
+        except (Unavailable, ServerError) as error:
+            reraise_interrupt(error)
+            if error.retryable:
+                self.clean_up(ask)
+            raise
 
     def state(self) -> Steps[ServerState]:
         return messages.read_state((yield from self.ask(Op.STATE, b"")))

@@ -9,13 +9,14 @@ exception at any point therefore leaves `outcome` right or unknown, and nothing 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 import functools
 import gc
 import re
 import threading
 import time
-from collections.abc import Generator, Iterable, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from typing import Any, Callable, NoReturn, Optional, Union
 
 from . import arguments
@@ -24,7 +25,6 @@ from .errors import (
     CommitRefused,
     Conflict,
     Expired,
-    InvalidArgument,
     NotInProgress,
     Outcome,
     SeriatimError,
@@ -50,6 +50,8 @@ _TIMEOUT = re.compile("timeout|timed out|deadline", re.IGNORECASE)
 """Drivers have their own types for a timeout, so names and messages count."""
 _TAKEN: contextvars.ContextVar[tuple[int, int]] = contextvars.ContextVar("seriatim_taken")
 """The `id` of the last task that took a pointer, and that pointer. The tasks that it then creates inherit this."""
+_WRAPPERS_MAX = 16
+"""A chain of causes may be a cycle."""
 _DEFERRED_FLUSH = "a deferred transaction must not write in a flush: begin it without deferred, or leave write_pointer unread"
 
 
@@ -126,7 +128,7 @@ class Changes:
         self._in_doubt = False
         self._committed = False
         self._parts: Optional[dict[str, bytes]] = None
-        self._failed_record: Optional[SeriatimError] = None
+        self._failed_record: Optional[Exception] = None
         self._writes: dict[int, Key] = {}
         self._reads: dict[int, Key] = {}
         self._marks: dict[int, Key] = {}
@@ -386,6 +388,13 @@ class Changes:
         self._owner = _caller()
         pointer, self._snapshot, self._lifetime = yield from steps
         self._pointer = pointer
+        if not self._options.long and not self._options.detached:
+            session.open[pointer] = self._lifetime.deadline
+            session.wake()
+
+    def _end(self) -> None:
+        self._ended = True
+        self._session.open.pop(self._pointer or 0, None)
 
     def _commit(self) -> Steps[int]:
         # An interrupted record is repeated: a plain commit in its place would drop the writes.
@@ -407,16 +416,21 @@ class Changes:
             spare.discard()
             raise
 
-    def _record(self, parts: Mapping[str, bytes]) -> Steps[int]:
+    @contextlib.contextmanager
+    def _recording(self) -> Iterator[None]:
+        """Around all of `record`. However that fails, the end of the block must not commit in its place."""
+        self._failed_record = RuntimeError("the transaction cannot commit: its record was interrupted")
         try:
-            if self._checkpoints:
-                raise CommitRefused(
-                    "cannot record after a checkpoint: the transaction's later versions would hide the batch's"
-                )
-            return (yield from self._decide(arguments.writes(parts)))
-        except (CommitRefused, Unavailable, WrongType, InvalidArgument) as error:  # These leave the transaction open.
-            self._failed_record = error
+            yield
+        except Exception as error:
+            if not from_handler(error):
+                self._failed_record = error
             raise
+
+    def _record(self, parts: Mapping[str, bytes]) -> Steps[int]:
+        if self._checkpoints:
+            raise CommitRefused("cannot record after a checkpoint: the transaction's later versions would hide the batch's")
+        return (yield from self._decide(arguments.writes(parts)))
 
     def _commits_at_its_end(self) -> bool:
         """Whether a block that raised nothing must commit. After a failed record, that would drop the batch's writes."""
@@ -455,7 +469,7 @@ class Changes:
         except SeriatimError as error:
             reraise_interrupt(error)
             if isinstance(error, UnknownOutcome):
-                self._ended = True
+                self._end()
                 raise
             if isinstance(error, NotInProgress) and error.status.state in (State.COMMITTED, State.RECORDED):
                 self._store_result(error.status)
@@ -468,7 +482,7 @@ class Changes:
                 self._lost = error.change_id
             raise
         self._committed = True
-        self._ended = True
+        self._end()
         self._in_doubt = False
         return self.csn or 0
 
@@ -476,7 +490,14 @@ class Changes:
         """Whether the end of a block has work to do. In a forked child it raises rather than look like a commit."""
         return not self._ended and not self._committed and (error is None or not self._session.inherited())
 
-    def _may_retry(self, error: SeriatimError) -> bool:
+    def _may_retry(self, error: BaseException, depth: int = 0) -> bool:
+        """Looks through the program's wrappers: an explicit cause, or a group all of whose errors allow it."""
+        if not isinstance(error, SeriatimError):
+            if not isinstance(error, Exception) or from_handler(error) or depth >= _WRAPPERS_MAX:
+                return False
+            grouped = getattr(error, "exceptions", None)
+            causes = grouped if isinstance(grouped, tuple) and grouped else (error.__cause__,)
+            return all(isinstance(cause, Exception) and self._may_retry(cause, depth + 1) for cause in causes)
         if self.outcome is not Outcome.NOT_COMMITTED and not from_handler(error):
             # The function has committed by itself, and a later call failed. The caller must not run it again.
             error.outcome, error.retryable = self.outcome, False
@@ -531,14 +552,14 @@ class Changes:
             self._committed = True
         elif status.outcome is Outcome.NOT_COMMITTED:
             self._in_doubt = False
-        self._ended = True
+        self._end()
 
     def _abort(self) -> Steps[Status]:
         self._check_process()
         pointer = self._begun()
         self._refused = self._leaving = True  # If this call is interrupted, the end of the block must not commit.
         yield from self._check_age()
-        status = yield from self._session.abort(pointer)
+        status = yield from self._session.abort(pointer, self._lifetime.deadline)
         self._store_result(status)
         return status
 
@@ -563,8 +584,8 @@ class Changes:
         pointer = self._begun()
         self._refused = self._leaving = True
         yield from self._check_age()
-        ended = yield from self._session.invalidate(pointer)
-        self._ended = True
+        ended = yield from self._session.invalidate(pointer, self._lifetime.deadline)
+        self._end()
         return ended
 
     def _wrote_nothing(self) -> bool:
@@ -587,5 +608,7 @@ class Changes:
         """Ends it without waiting, after a rollback that did not finish. Neither request can undo a commit."""
         self._telling = None
         if not self._ended and not self._session.inherited():
-            self._ended, self._lifetime.open = True, False
-            self._session.clean_up(Ask(Op.ABORT if self._wrote_nothing() else Op.SETTLE, u64(self._begun())))
+            self._lifetime.open = False
+            self._end()
+            op = Op.ABORT if self._wrote_nothing() else Op.SETTLE
+            self._session.clean_up(Ask(op, u64(self._begun()), until=self._lifetime.deadline))

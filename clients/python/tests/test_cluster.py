@@ -10,7 +10,6 @@ from typing import Any, Callable, Optional
 import seriatim
 from seriatim import aio, messages
 from seriatim.messages import Op
-from seriatim.route import Route
 from seriatim.wire import ERROR, Frames, frame, text, varint
 
 from .server import Proxy, Server, refusing
@@ -157,19 +156,7 @@ class Cluster(unittest.TestCase):
 
     def test_error_lists_all_unreachable_servers(self) -> None:
         def check(commit: Callable[..., Optional[int]]) -> None:
-            with refusing() as one, refusing() as other, self.assertRaisesRegex(seriatim.Unavailable, f"{one}, {other}"):
+            with refusing() as one, refusing() as other, self.assertRaisesRegex(seriatim.Unavailable, f"{one}: .*; {other}: "):
                 commit(f"{one},{other}", timeout=0.2)
 
         self.each(check)
-
-
-class Routes(unittest.TestCase):
-    def test_route_keeps_given_addresses_and_recent_leaders(self) -> None:
-        route = Route("a:1, b:1")
-        for n in range(20):
-            route.go_on(seriatim.ServerError(11, True, 0, 0, f"x{n}:1"))
-            self.assertEqual(route.address, f"x{n}:1")
-            route.answered()
-        self.assertEqual(str(route), "a:1, b:1, " + ", ".join(f"x{n}:1" for n in range(12, 20)))
-        route.go_on(ConnectionError())
-        self.assertEqual(route.address, "a:1")

@@ -186,6 +186,25 @@ class Ends(unittest.TestCase):
                 tx.record({"bern": "text"})
         self.assertIs(self.client.status(tx.id).state, State.ABORTED)
 
+    def test_a_caught_wrong_timeout_of_record_is_no_commit(self) -> None:
+        async def main() -> None:
+            async with aio.connect(self.server.address) as client, client.transaction(deferred=True) as tx:
+                with contextlib.suppress(seriatim.WrongType):
+                    await tx.record({"bern": b""}, timeout="1")
+
+        self.assertRaises(seriatim.WrongType, asyncio.run, main())
+        with self.assertRaises(seriatim.WrongType), self.client.transaction(deferred=True) as tx:
+            with contextlib.suppress(seriatim.WrongType):
+                tx.record({"bern": b""}, timeout="1")
+        self.assertEqual(self.client.state().numbers["csn"], 0)
+
+    def test_a_caught_error_of_the_writes_is_no_commit(self) -> None:
+        released = memoryview(b"writes")
+        released.release()
+        with self.assertRaises(ValueError), self.client.transaction(deferred=True) as tx, contextlib.suppress(ValueError):
+            tx.record({"bern": released})
+        self.assertIs(self.client.status(tx.id).state, State.ABORTED)
+
     def test_a_result_after_an_own_abort_may_be_too_old(self) -> None:
         with self.assertRaises(seriatim.SnapshotTooOld), contextlib.ExitStack() as clock, self.client.transaction() as tx:
             self.client.invalidate(tx.id)

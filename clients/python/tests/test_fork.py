@@ -50,7 +50,7 @@ class Forks(WithServer):
         server = Server("--dev", *TLS_OPTIONS)
         self.addCleanup(server.close)
         client = self.connect(server.address, tls=CA_FILE)
-        session, link = client._session, client._local()[1].link
+        session, link = client._session, client._keeper().link
 
         def child() -> None:
             self.assertEqual(link._socket.fileno(), -1)

@@ -50,7 +50,7 @@ class Arguments(WithServer):
 
     def test_wrong_arguments_do_not_cost_the_connection(self) -> None:
         client = self.connect(label="x" * 20_000)
-        link = client._local()[1].link
+        link = client._keeper().link
         with client.transaction() as tx:
             cases: list[tuple[Any, list[Any], list[Any]]] = [
                 (client.timestamps, ["1", 1.0, True, None], [-1]),
@@ -97,7 +97,7 @@ class Arguments(WithServer):
 
     def test_request_larger_than_the_socket_buffer(self) -> None:
         client = self.connect()
-        client._local()[1].link._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 16)
+        client._keeper().link._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 16)
         self.assertEqual(len(client._run(client._session.ask(Op.STATUS, u64(1) * 200_000)).rest()), 200_000)
 
 
@@ -118,20 +118,14 @@ class Addresses(WithServer):
         for call in (self.connect().ping, lambda: self.connect(timeout=30), lambda: commit_in_a_task(address, timeout=30)):
             self.server.kill()
             pauses = iter([list, list, self.server.start])  # The server starts during the third pause.
-            with mock.patch("seriatim.session.jitter", lambda _, pauses=pauses: next(pauses, list)() or 0):
+            with mock.patch("seriatim.route.jitter", lambda _, pauses=pauses: next(pauses, list)() or 0):
                 with mock.patch("seriatim.base.MISSING_SERVER_SECONDS", 0):
                     call()
 
     def test_every_address_of_a_host_name_is_tried(self) -> None:
         with refusing() as refused:
             found = [socket.getaddrinfo(*address.split(":"))[0] for address in (refused, self.server.address)]
-
-            def lookup(*given: Any) -> Any:
-                if given[-1] & socket.AI_NUMERICHOST:
-                    raise socket.gaierror(socket.EAI_NONAME, "not numeric")
-                return found
-
-            with mock.patch("socket.getaddrinfo", lookup):
+            with mock.patch("socket.getaddrinfo", return_value=found):
                 for commit in (commit_blocking, commit_in_a_task):
                     self.assertIsNotNone(commit(self.server.address.replace("127.0.0.1", "localhost")))
 
@@ -156,9 +150,14 @@ class Texts(unittest.TestCase):
 
     def test_text_from_others_is_escaped_in_errors(self) -> None:
         text = "a\n\x1b[31m\u202e:1"
-        redirect, route = seriatim.ServerError(11, True, 0, 0, text), seriatim.route.Route("a:1")
-        route.go_on(redirect)
-        for shown in (seriatim.Conflict(1, 1, None, text), redirect, route.address):
+        redirect, route = seriatim.ServerError(11, True, 0, 0, text), seriatim.route.Route(["127.0.0.1:1"], 1, 1)
+        route.failed(route.next(list), redirect)
+        for shown in (
+            seriatim.Conflict(1, 1, None, text),
+            redirect,
+            route,
+            route.error(0, late=True, new=True, impatient=False),
+        ):
             self.assertTrue(str(shown).isprintable(), shown)
 
     def load(self, content: bytes, size: int = 0) -> int:

@@ -27,7 +27,7 @@ from .attempt import Attempt
 from .server import CA_FILE, TLS_OPTIONS, Observer, Server
 
 PACKAGE = os.path.dirname(seriatim.__file__)
-STATEFUL = ("client", "link", "transaction", "session", "base", "route", "tls", "fork")
+STATEFUL = ("client", "link", "transaction", "session", "base", "route", "keeper", "tls", "fork")
 EXHAUSTIVE = bool(os.environ.get("SERIATIM_EVERY_OPCODE"))
 """Bytecodes instead of lines in all tests."""
 
@@ -70,6 +70,13 @@ class Sweep:
 
 
 class Interrupts(unittest.TestCase):
+    def run(self, result: Any = None) -> Any:
+        """A trace function that raises inside an `except` clause can leave its exception as the one being handled.
+
+        It would become the context of every later error of the thread. A generator has that state for itself.
+        """
+        return next(run(result) for run in [super().run])
+
     def start(self, tls: Optional[ssl.SSLContext] = None) -> None:
         self.server = Server("--dev", *(TLS_OPTIONS if tls else ()))
         stack = contextlib.ExitStack()
@@ -80,8 +87,7 @@ class Interrupts(unittest.TestCase):
         warnings.simplefilter("ignore", ResourceWarning)
         warnings.filterwarnings("ignore", "coroutine .* was never awaited")
         stack.callback(gc.collect)
-        for limit in ("link._WAIT_SECONDS_MAX", "client._CONNECT_ALONE_SECONDS"):
-            stack.enter_context(mock.patch(f"seriatim.{limit}", 0.001))
+        stack.enter_context(mock.patch("seriatim.link._WAIT_SECONDS_MAX", 0.001))
         self.observer = stack.enter_context(contextlib.closing(Observer(self.server.address, tls)))
         self.client = stack.enter_context(seriatim.connect(self.server.address, tls=tls))
         self.other_thread = stack.enter_context(ThreadPoolExecutor(1))
@@ -101,7 +107,7 @@ class Interrupts(unittest.TestCase):
             attempt, self.raised = Attempt(chain or self.client, next(self.keys)), None
             sweep.phase = lambda attempt=attempt: not reconnect and attempt.pointer is None
             if reconnect:
-                self.client._local()[1].link.close()
+                self.client._keeper().link.close()
             caught = None
             try:
                 with sweep, attempt.tx:
@@ -142,7 +148,7 @@ class Interrupts(unittest.TestCase):
 
     def test_interrupt_anywhere_in_a_tls_reconnect(self) -> None:
         self.start(ssl.create_default_context(cafile=CA_FILE))
-        modules = STATEFUL if EXHAUSTIVE else ("client", "link", "tls", "fork")
+        modules = STATEFUL if EXHAUSTIVE else ("client", "keeper", "link", "tls", "fork")
         self.sweep(Sweep(self.raising(lambda: OSError(errno.ETIMEDOUT, "time limit")), modules), reconnect=True)
 
     def test_client_recovers_when_no_cleanup_runs(self) -> None:
@@ -162,15 +168,15 @@ class Interrupts(unittest.TestCase):
 
         self.start()
         self.sweep(Sweep(handler, ("link",)))
-        self.sweep(Sweep(handler, ("client",)), reconnect=True)
+        self.sweep(Sweep(handler, ("client", "keeper")), reconnect=True)
 
     def test_interrupted_wait_leaves_nothing_open(self) -> None:
         self.start()
-        link = self.client._local()[1].link
+        link = self.client._keeper().link
         with mock.patch("seriatim.link._ready", side_effect=KeyboardInterrupt), self.assertRaises(KeyboardInterrupt):
             self.client.transaction().__enter__()
         self.assertTrue(any(self.client.state().numbers["open"] == 0 for _ in range(10_000)))
-        self.assertIs(self.client._local()[1].link, link)
+        self.assertIs(self.client._keeper().link, link)
 
     def test_failed_repeat_of_a_commit_stays_in_doubt(self) -> None:
         self.start()

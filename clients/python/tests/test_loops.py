@@ -13,7 +13,7 @@ from typing import Any
 from unittest import mock
 
 import seriatim
-from seriatim import Outcome, State, aio
+from seriatim import Outcome, State, aio, keeper
 
 from .attempt import Attempt
 from .server import refusing
@@ -59,7 +59,7 @@ class Loops(WithServer):
         for _ in range(3):
             tx = asyncio.run(client.transaction().__aenter__())
             self.assertGreater(asyncio.run(tx.commit()), 0)
-        self.assertEqual(len(client._local()[1]), 1)
+        self.assertEqual(len(client._keeper().loops), 1)
         self.eventually(self.connect(), "connections", 1)
         asyncio.run(client.close())
 
@@ -81,7 +81,7 @@ class Loops(WithServer):
             await client.close()
             return time.monotonic() - start
 
-        with refusing() as address, mock.patch.object(aio, "open_link", wraps=aio.open_link) as attempts:
+        with refusing() as address, mock.patch.object(keeper, "dial", wraps=keeper.dial) as attempts:
             seconds = asyncio.run(main(address))
         self.assertIn(attempts.call_count, range(1, 2 + int(100 * seconds)))
 

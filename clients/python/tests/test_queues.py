@@ -151,7 +151,7 @@ class AbandonedWaits(WithQueues):
         asyncio.run(main())
 
     def test_lost_connection_joins_the_queue_again(self) -> None:
-        ready, doomed = link._ready, [self.client._local()[1].link._socket]
+        ready, doomed = link._ready, [self.client._keeper().link._socket]
 
         def disconnect(*arguments: Any, **events: bool) -> bool:
             if doomed:

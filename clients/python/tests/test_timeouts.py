@@ -4,13 +4,15 @@ import asyncio
 import contextlib
 import select
 import socket
+import threading
 import time
 from typing import Any, Callable, Optional
 from unittest import mock
 
 import seriatim
 from seriatim import aio
-from seriatim.link import _RECEIVE, _ready
+from seriatim.keeper import Alarm
+from seriatim.link import _RECEIVE
 from seriatim.messages import Op
 from seriatim.wire import Frame
 
@@ -61,18 +63,18 @@ class Timeouts(WithServer):
                 loop.run_until_complete(client.close())
 
     def test_interrupted_connects_leave_a_hung_member(self) -> None:
-        def time_limit(connection: socket.socket, _: float, **events: bool) -> bool:
-            if not _ready(connection, 0.03, **events):
+        def time_limit(alarm: Alarm, seconds: float, wait: Any = Alarm.wait) -> None:
+            wait(alarm, min(seconds, 0.03))
+            if threading.get_ident() == threading.main_thread().ident:
                 raise TimeoutError
-            return True
 
-        with socket.create_server(("127.0.0.1", 0), backlog=1024) as hung, mock.patch("seriatim.link._ready", time_limit):
+        with socket.create_server(("127.0.0.1", 0), backlog=1024) as hung, mock.patch.object(Alarm, "wait", time_limit):
             with seriatim.Client([f"127.0.0.1:{hung.getsockname()[1]}", self.server.address], silence_timeout=0.2) as client:
                 self.recovers(client.ping)
 
     def test_unread_reply_keeps_an_idle_connection(self) -> None:
         client = self.connect()
-        link = client._local()[1].link
+        link = client._keeper().link
         with mock.patch("seriatim.link._ready", side_effect=KeyboardInterrupt):
             self.assertRaises(KeyboardInterrupt, client.ping)
         select.select([link._socket], [], [], 30)
@@ -92,7 +94,7 @@ class Timeouts(WithServer):
         asyncio.run(asyncio.wait_for(main(), 20))
 
     def test_thread_that_just_returned_is_not_interrupted(self) -> None:
-        link = self.connect()._local()[1].link
+        link = self.connect()._keeper().link
         # The other thread leaves its section and returns while this one examines it.
         link._sections[_RECEIVE] = mock.Mock(stalled=lambda _: link._sections.pop(_RECEIVE))
         self.assertTrue(link.usable())

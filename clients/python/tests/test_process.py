@@ -1,0 +1,224 @@
+"""The client in a program that blocks its event loop, runs out of threads or memory, and wraps, logs and pickles errors."""
+
+import asyncio
+import contextlib
+import pickle
+import socket
+import subprocess
+import sys
+import threading
+import time
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, Callable, Optional
+from unittest import mock
+
+import seriatim
+from seriatim import State, aio, keeper
+from seriatim.messages import Op
+from seriatim.wire import Frame
+
+from .server import Proxy, refusing
+from .test_cluster import commit_blocking, commit_in_a_task
+from .test_server import WithServer
+
+
+class WithProxy(WithServer):
+    def proxy(self, passes: Callable[[Frame], Optional[bool]] = lambda _: True) -> Proxy:
+        self.hellos = threading.Semaphore(0)
+
+        def count(reply: Frame) -> Optional[bool]:
+            if reply.op == Op.HELLO + 0x80:
+                self.hellos.release()
+            return passes(reply)
+
+        proxy = Proxy(self.server, count)
+        self.addCleanup(proxy.close)
+        return proxy
+
+    def by_name(self) -> str:
+        return self.server.address.replace("127.0.0.1", "localhost")
+
+
+class BlockedLoops(WithProxy):
+    def test_blocked_loop_does_not_cost_the_connection(self) -> None:
+        async def main() -> None:
+            async with aio.connect(self.server.address, reply_timeout=0.5) as client:
+                link, call = client._link, asyncio.ensure_future(client.timestamps(1))
+                asyncio.get_running_loop().call_soon(time.sleep, 0.6)  # Between the request and its write.
+                await call
+                self.assertIsNone(link.lost)
+
+        asyncio.run(main())
+
+    def test_deadline_in_a_blocked_loop_names_the_loop(self) -> None:
+        async def main(address: str) -> None:
+            async with aio.connect(address) as client:
+                call = asyncio.ensure_future(client.state(timeout=0.1))
+                asyncio.get_running_loop().call_soon(time.sleep, 0.3)
+                with self.assertRaisesRegex(seriatim.Unavailable, "the event loop was blocked"):
+                    await call
+
+        asyncio.run(main(self.proxy(lambda reply: reply.op != Op.STATE + 0x80 or None).address))
+
+    @unittest.skipUnless(sys.platform == "linux", "needs POLLRDHUP")
+    def test_blocked_loop_keeps_its_transactions_connected(self) -> None:
+        async def main(proxy: Proxy) -> None:
+            async with aio.connect(proxy.address) as client, client.transaction():
+                self.hellos.acquire()
+                proxy._sockets[1].shutdown(socket.SHUT_RDWR)
+                self.assertTrue(self.hellos.acquire(timeout=5))
+
+        asyncio.run(main(self.proxy()))
+
+    def test_lookup_needs_no_thread_of_the_loops_executor(self) -> None:
+        async def main() -> None:
+            loop, release = asyncio.get_running_loop(), threading.Event()
+            loop.set_default_executor(ThreadPoolExecutor(1))
+            loop.run_in_executor(None, release.wait)
+            try:
+                async with aio.connect(self.by_name(), timeout=5):
+                    pass
+            finally:
+                release.set()
+
+        asyncio.run(main())
+
+
+class Threads(WithProxy):
+    def test_client_connects_without_any_thread(self) -> None:
+        with refusing() as refused, mock.patch("_thread.start_new_thread", side_effect=RuntimeError("can't start new thread")):
+            for commit in (commit_blocking, commit_in_a_task):
+                self.assertIsNotNone(commit([refused, self.by_name()]))
+
+    def test_lack_of_memory_while_connecting_passes(self) -> None:
+        real = socket.socket.connect
+        for commit in (commit_blocking, commit_in_a_task):
+            errors = [MemoryError] * 2
+
+            def connect(*arguments: Any, errors: Any = errors) -> None:
+                if errors:
+                    raise errors.pop()
+                real(*arguments)
+
+            with mock.patch.object(socket.socket, "connect", connect):
+                self.assertIsNotNone(commit(self.server.address))
+
+    def test_deadline_holds_while_a_lookup_hangs(self) -> None:
+        release = threading.Event()
+        self.addCleanup(release.set)
+        with mock.patch("socket.getaddrinfo", lambda *_: (release.wait(5), [])[1]):
+            for commit in (commit_blocking, commit_in_a_task):
+                start = time.monotonic()
+                self.assertRaisesRegex(seriatim.Unavailable, "localhost", commit, self.by_name(), timeout=0.1)
+                self.assertLess(time.monotonic() - start, 4)
+
+    @mock.patch("seriatim.client.TICK_SECONDS", 30)
+    def test_close_ends_the_thread_in_a_turn(self) -> None:
+        with socket.create_server(("127.0.0.1", 0)) as frozen:
+            client = seriatim.Client(f"127.0.0.1:{frozen.getsockname()[1]}", reply_timeout=600)
+            self.assertRaises(seriatim.Unavailable, client.ping, timeout=0.05)
+            self.assertTrue(client._keeper().running)
+            client.close()
+            self.assertFalse(client._keeper().running)
+
+    @mock.patch.object(keeper, "_IDLE_SECONDS", 0.01)
+    def test_thread_runs_only_for_open_transactions(self) -> None:
+        client = self.connect()
+        for _ in range(2):
+            with client.transaction():
+                self.assertTrue(eventually(lambda: client._keeper().running))
+            self.assertTrue(eventually(lambda: not client._keeper().running))
+
+    def test_open_transaction_does_not_keep_the_process(self) -> None:
+        program = f"import seriatim; tx = seriatim.connect({self.server.address!r}).transaction(timeout=600).__enter__()"
+        subprocess.run([sys.executable, "-c", program], cwd=Path(__file__).parents[1], timeout=60, check=True)
+
+    def test_idle_transaction_leaves_a_frozen_member(self) -> None:
+        frozen = threading.Event()
+        first = Proxy(self.server, lambda _: not frozen.is_set() or None)
+        self.addCleanup(first.close)
+        with self.connect([first.address, self.proxy().address], silence_timeout=0.3).transaction():
+            frozen.set()
+            self.assertTrue(self.hellos.acquire(timeout=10))
+
+    def test_unanswered_abort_is_sent_again_without_a_call(self) -> None:
+        client, observer = self.connect(), self.connect()
+        tx = client.transaction().__enter__()
+        self.assertRaises(seriatim.Unavailable, tx.abort, timeout=0)
+        self.assertTrue(eventually(lambda: observer.status(tx.id).state is State.ABORTED))
+
+
+class Errors(WithServer):
+    def attempts(self, wrap: Callable[[Exception], None]) -> int:
+        client, attempts = self.connect(), []
+
+        def lose_once(tx: seriatim.Transaction) -> None:
+            attempts.append(tx)
+            tx.write("hot")
+            if len(attempts) == 1:
+                client.run(lambda winner: winner.write("hot"))
+            try:
+                tx.commit()
+            except seriatim.Conflict as conflict:
+                wrap(conflict)
+
+        with contextlib.suppress(Wrapper):
+            client.run(lose_once)
+        return len(attempts)
+
+    def test_conflict_is_retried_as_a_cause_or_in_a_group(self) -> None:
+        def caused(conflict: Exception) -> None:
+            raise Wrapper from conflict
+
+        def replaced(conflict: Exception) -> None:
+            raise Wrapper
+
+        def grouped(*errors: Exception) -> None:
+            raise Wrapper(*errors)
+
+        wraps = caused, grouped, replaced, lambda conflict: grouped(conflict, KeyError())
+        self.assertEqual([self.attempts(wrap) for wrap in wraps], [2, 2, 1, 1])
+
+    def test_conflict_over_a_buffer_can_be_pickled(self) -> None:
+        client = self.connect()
+        with self.assertRaises(seriatim.Conflict) as caught, client.transaction() as tx:
+            tx.write(memoryview(b"hot"))
+            client.run(lambda winner: winner.write("hot"))
+        self.assertEqual(pickle.loads(pickle.dumps(caught.exception)).key, b"hot")
+
+    def test_chain_of_causes_ends(self) -> None:
+        """Error trackers walk it."""
+        proxy = Proxy(self.server, lambda reply: reply.op != Op.COMMIT + 0x80)
+        self.addCleanup(proxy.close)
+        with mock.patch("seriatim.session.jitter", return_value=600), self.assertRaises(seriatim.UnknownOutcome) as caught:
+            self.connect(proxy.address).run(lambda tx: tx.write("a"))
+        cause = caught.exception.__cause__
+        self.assertIsInstance(cause, seriatim.Unavailable)
+        self.assertIsNone(cause.__cause__)
+
+    def test_errors_of_connecting_can_be_pickled(self) -> None:
+        with refusing() as refused:
+            for address, options in ((refused, {"timeout": 0.05}), (self.server.address, {"store": bytes(16)})):
+                with self.assertRaisesRegex(seriatim.SeriatimError, address) as caught:
+                    seriatim.connect(address, **options)
+                error, copy = caught.exception, pickle.loads(pickle.dumps(caught.exception))
+                self.assertEqual((type(copy), str(copy), vars(copy)), (type(error), str(error), vars(error)))
+
+
+class Wrapper(Exception):
+    """With arguments, it stands for `ExceptionGroup`, which Python 3.9 lacks."""
+
+    @property
+    def exceptions(self) -> tuple[Any, ...]:
+        return self.args
+
+
+def eventually(condition: Callable[[], object]) -> bool:
+    until = time.monotonic() + 10
+    while not condition():
+        if time.monotonic() > until:
+            return False
+        time.sleep(0.005)
+    return True
