@@ -26,6 +26,7 @@ interface Step extends Partial<Record<"writes" | "reads" | "marks" | "adds" | "c
   stoppable?: boolean;
   keep?: boolean;
   retries?: number;
+  commit_and_wrap?: boolean;
   versions: string[];
   parts: Record<string, string>;
   pointer: string;
@@ -90,6 +91,10 @@ function keyOf(text: string): seriatim.Key {
   return text.startsWith("hex:") ? Buffer.from(text.slice(4), "hex") : text;
 }
 
+function partsOf(step: Step): Map<string, Uint8Array> {
+  return new Map(Object.entries(step.parts).map(([store, text]) => [store, Buffer.from(text)]));
+}
+
 function statusOf(status: seriatim.Status): object {
   return { status: status.state, csn: status.state === "committed" ? status.csn : undefined };
 }
@@ -122,7 +127,7 @@ async function last<T>(step: Step, action: (tx: seriatim.Transaction) => Promise
 const OPS: Record<string, (step: Step) => unknown> = {
   async connect(step) {
     const { label, token, ca_file: tls, timeout_ms: timeoutMs, reply_timeout_ms: replyTimeoutMs } = step;
-    clients.set(step.client, await seriatim.connect(step.addresses, { label, token, tls, timeoutMs, replyTimeoutMs }));
+    clients.set(step.client, await seriatim.connect(step.addresses.join(","), { label, token, tls, timeoutMs, replyTimeoutMs }));
     if (step.async) direct.add(step.client);
   },
   close: (step) => clients.need(step.client).close(),
@@ -153,21 +158,29 @@ const OPS: Record<string, (step: Step) => unknown> = {
   },
   checkpoint: async (step) => ({ pointer: await transactions.need(step.tx).checkpoint() }),
   commit: async (step) => ({ csn: await last(step, (tx) => tx.commit(callOptions(step))) }),
-  record: (step) => last(step, (tx) => tx.record(new Map(Object.entries(step.parts).map(([store, text]) => [store, Buffer.from(text)])))),
+  record: (step) => last(step, (tx) => tx.record(partsOf(step))),
+  try_record: (step) => transactions.need(step.tx).record(partsOf(step)),
   abort: (step) => last(step, async (tx) => void (await tx.abort())),
   invalidate: (step) => last(step, async (tx) => void (await tx.invalidate())),
   end: (step) => (snapshots.delete(step.tx) ? undefined : last(step, async () => {})),
   async run(step) {
     const names: string[] = [];
-    const attempt = (tx: seriatim.Transaction) => {
+    let wrapped = 0;
+    const attempt = async (tx: seriatim.Transaction) => {
       const name = `run-${step.id}-${names.length}`;
       names.push(name);
       transactions.set(name, tx);
       enlist(tx, step);
-      return callDriver(tx, { method: "attempt", step: step.id, tx: name });
+      await callDriver(tx, { method: "attempt", step: step.id, tx: name });
+      if (!step.commit_and_wrap) return;
+      await tx.commit().catch((cause) => {
+        wrapped++;
+        throw new Failed("the commit failed", { cause });
+      });
     };
     try {
       await clients.need(step.client).run(attempt, { retries: step.retries, label: step.label });
+      return step.commit_and_wrap ? { wrapped } : {};
     } catch (error) {
       outcomes.set(step.id, error instanceof seriatim.SeriatimError ? error.outcome : "not-committed");
       throw error;

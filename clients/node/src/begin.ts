@@ -5,6 +5,7 @@ import { Call } from "./call.js";
 import type { Connection, Request } from "./connection.js";
 import type { Dispatcher } from "./dispatcher.js";
 import { ProtocolError, type SeriatimError } from "./errors.js";
+import { deadlineOf } from "./lifetime.js";
 import { type Refusal, readBeginRefusal } from "./replies.js";
 import type { Known } from "./session.js";
 import { Snapshot } from "./snapshot.js";
@@ -15,7 +16,7 @@ import { changeId } from "./xxh3.js";
 
 export const LONG = 1;
 export const DEFERRED = 2;
-const DETACHED = 4;
+export const DETACHED = 4;
 const LIFETIME = 8;
 const BASE = 16;
 const LABEL = 32;
@@ -95,7 +96,7 @@ export class BeginCall extends ViewCall<Begun> {
     const out = connection.start(request, queue === undefined ? 0 : QUEUED);
     if (queue !== undefined) {
       // The wait ends well before the call, the connection or the transaction would time out.
-      const limit = Math.min(this.deadline - now, dispatcher.settings.replyTimeoutMs, terms.lifetimeMs || Infinity);
+      const limit = Math.min(this.deadline - now, dispatcher.replyMs, terms.lifetimeMs || Infinity);
       out.u64(queue).varint(Math.floor(Math.min(QUEUE_MS_MAX, limit / 2)));
     }
     request.countAt = out.size + 1;
@@ -146,7 +147,9 @@ class BeginRequest implements Request {
     const view = dispatcher.session.readView(reader, this.known);
     for (const call of calls) {
       // Without the abort it would expire, and stay in the invalid set. A later snapshot would not be this transaction's.
-      if (call.done || view === undefined) dispatcher.cleanUp(Op.abort, pointer);
+      if (call.done || view === undefined) {
+        dispatcher.cleanUp(Op.abort, pointer, deadlineOf(this.#askedAt, (call.terms.flags & LONG) !== 0, call.terms.lifetimeMs));
+      }
       if (view === undefined) call.mismatched();
       else call.succeed({ pointer, view, askedAt: this.#askedAt });
       pointer++;

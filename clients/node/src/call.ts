@@ -2,7 +2,7 @@
 
 import type { Connection, Request } from "./connection.js";
 import type { Dispatcher } from "./dispatcher.js";
-import { OverloadedError, type SeriatimError, UnavailableError } from "./errors.js";
+import { OverloadedError, rejection, type SeriatimError, UnavailableError } from "./errors.js";
 import type { Refusal } from "./replies.js";
 import type { Reader, Writer } from "./wire.js";
 
@@ -13,23 +13,24 @@ export function backoff(failures: number): number {
 
 export abstract class Call<T> {
   readonly promise: Promise<T>;
+  startedAt = 0;
   deadline = Infinity;
+  /** For how much of its time the event loop was blocked. */
+  blockedMs = 0;
   /** The end of the pause before its next request. */
   resumeAt = Infinity;
   signal: AbortSignal | undefined;
   /** The caller has its result. A request may still be in flight. */
   done = false;
   protected readonly dispatcher: Dispatcher;
-  #resolve!: (value: T) => void;
-  #reject!: (error: SeriatimError) => void;
+  #resolve!: (value: T | Promise<T>) => void;
   #failures = 0;
   #why: SeriatimError | undefined;
 
   constructor(dispatcher: Dispatcher) {
     this.dispatcher = dispatcher;
-    this.promise = new Promise((resolve, reject) => {
+    this.promise = new Promise((resolve) => {
       this.#resolve = resolve;
-      this.#reject = reject;
     });
   }
 
@@ -41,7 +42,7 @@ export abstract class Call<T> {
   }
 
   fail(error: SeriatimError): void {
-    if (this.#finish()) this.#reject(error);
+    if (this.#finish()) this.#resolve(rejection(error));
   }
 
   /** Sends again after a pause. */
@@ -50,17 +51,19 @@ export abstract class Call<T> {
     if (!this.done) this.dispatcher.resume(this, backoff(this.#failures++));
   }
 
-  /** The deadline has passed. `offline` says why there is no connection. */
-  expire(offline: SeriatimError | undefined): void {
-    const cause = offline ?? this.#why;
+  /** The deadline has passed. `reason` is the error, if the client knows one that is not peculiar to this call. */
+  expire(reason: SeriatimError | undefined): void {
+    const cause = this.#why;
     if (cause instanceof OverloadedError) this.fail(cause);
+    else if (reason !== undefined) this.fail(reason);
     else if (cause === undefined) this.fail(new UnavailableError("no reply before the deadline: check the server, or raise timeoutMs"));
     else this.fail(new UnavailableError(`no reply before the deadline; the last attempt failed with: ${cause.message}`, { cause }));
   }
 
   refused(refusal: Refusal): void {
-    if (refusal.transient) this.retry(refusal.error);
-    else this.fail(refusal.error);
+    if (!refusal.transient) this.fail(refusal.error);
+    else if (refusal.closes) this.#resend(refusal.error);
+    else this.retry(refusal.error);
   }
 
   failed(error: SeriatimError): void {
@@ -69,7 +72,13 @@ export abstract class Call<T> {
   }
 
   lost(why: SeriatimError): void {
-    this.retry(why);
+    this.#resend(why);
+  }
+
+  /** Sends again without a pause of its own: those between connections are the client's. */
+  #resend(why: SeriatimError): void {
+    this.#why = why;
+    if (!this.done) this.dispatcher.enqueue(this);
   }
 
   #finish(): boolean {
@@ -77,6 +86,15 @@ export abstract class Call<T> {
     this.done = true;
     this.dispatcher.finished(this);
     return true;
+  }
+}
+
+/** A wait that needs no server. It resolves at its deadline, and like any call fails on its signal or when the client closes. */
+export class Pause extends Call<undefined> {
+  send(): void {}
+
+  override expire(): void {
+    this.succeed(undefined);
   }
 }
 

@@ -47,8 +47,9 @@ export class Chain {
   /** Aborts the transaction that the last commit began. It never rejects. */
   async close(): Promise<void> {
     this.#open = false;
-    const pointer = this.#spare?.release();
-    if (pointer !== undefined) await endQuietly(this.#dispatcher, Op.abort, pointer, check.NO_OPTIONS);
+    const spare = this.#spare;
+    const pointer = spare?.release();
+    if (spare && pointer !== undefined) await endQuietly(this.#dispatcher, Op.abort, pointer, spare.deadline, check.NO_OPTIONS);
   }
 
   [Symbol.asyncDispose](): Promise<void> {

@@ -1,29 +1,87 @@
+import { performance } from "node:perf_hooks";
+import { backoff } from "./call.js";
 import type { Connection, Request } from "./connection.js";
-import type { Refusal } from "./replies.js";
 import type { Op } from "./wire.js";
 
 /** One signal can cancel many begins, whose replies then arrive together. */
 const CLEANUPS_MAX = 1 << 18;
+/** How many are sent after each pause, while the server denies them. */
+const DENIED_MAX = 64;
 
 export type EndOp = typeof Op.abort | typeof Op.invalidate;
 
-/** Requests that end abandoned transactions. Nobody waits for them; if one is dropped, its transaction expires. */
+export interface Cleanup {
+  readonly op: EndOp;
+  readonly pointer: bigint;
+  /** The transaction's deadline. After it, the request is not repeated. */
+  readonly until: number;
+}
+
+/** Requests that end transactions. Nobody waits for them, and they are repeated until the server takes them. */
 export class Cleanups {
-  #waiting: { op: EndOp; pointer: bigint }[] = [];
+  readonly #waiting: Cleanup[] = [];
+  readonly #changed: () => void;
+  #inFlight = 0;
+  #until = 0;
+  #denials = 0;
+  #resumeAt = 0;
+
+  /** @param changed Called when there is more to send. */
+  constructor(changed: () => void) {
+    this.#changed = changed;
+  }
 
   get size(): number {
     return this.#waiting.length;
   }
 
-  add(op: EndOp, pointer: bigint): void {
-    if (this.#waiting.length < CLEANUPS_MAX) this.#waiting.push({ op, pointer });
+  /** When `send` has something to do. */
+  get dueAt(): number {
+    return this.#waiting.length > 0 ? this.#resumeAt : Infinity;
   }
 
-  send(connection: Connection): void {
-    for (const { op, pointer } of this.#waiting.splice(0)) {
-      const again = () => this.add(op, pointer);
-      const request: Request = { op, replied() {}, failed() {}, refused: (refusal: Refusal) => refusal.transient && again(), lost: again };
-      connection.start(request).u64(pointer).endFrame();
+  /** Whether one is worth a new connection. */
+  needConnection(now: number): boolean {
+    return this.#waiting.length + this.#inFlight > 0 && now < this.#until;
+  }
+
+  add(cleanup: Cleanup): void {
+    if (this.#waiting.length >= CLEANUPS_MAX) return;
+    this.#until = Math.max(this.#waiting.length + this.#inFlight > 0 ? this.#until : 0, cleanup.until);
+    this.#waiting.push(cleanup);
+    this.#changed();
+  }
+
+  send(connection: Connection, now: number): void {
+    if (now < this.dueAt) return;
+    for (const cleanup of this.#waiting.splice(0, this.#denials > 0 ? DENIED_MAX : CLEANUPS_MAX)) {
+      const ended = (again: boolean): void => {
+        if (again && performance.now() < cleanup.until) this.add(cleanup);
+        this.#inFlight--;
+      };
+      const request: Request = {
+        op: cleanup.op,
+        replied: () => {
+          this.#denials = 0;
+          this.#resumeAt = 0;
+          if (this.#waiting.length > 0) this.#changed();
+          ended(false);
+        },
+        refused: ({ error, closes }) => {
+          if (error.retryable && !closes) this.#pause();
+          ended(error.retryable);
+        },
+        failed: () => ended(false),
+        lost: () => ended(true),
+      };
+      this.#inFlight++;
+      connection.start(request).u64(cleanup.pointer).endFrame();
     }
+    if (this.#denials > 0) this.#pause();
+  }
+
+  #pause(): void {
+    const now = performance.now();
+    if (this.#resumeAt <= now) this.#resumeAt = now + backoff(this.#denials++);
   }
 }

@@ -1,11 +1,13 @@
+import { performance } from "node:perf_hooks";
+import { parseAddresses } from "./address.js";
 import * as check from "./arguments.js";
 import { BeginCall, SnapshotCall, type Terms, termsOf } from "./begin.js";
+import { Pause } from "./call.js";
 import { Chain } from "./chain.js";
 import { Dispatcher } from "./dispatcher.js";
 import { BeginRefusedError, InvalidArgumentError, ServerError, UnavailableError, UnknownOutcomeError } from "./errors.js";
 import { readBatches, readBeginRefusal, readState, readStatus, readStoreResult } from "./replies.js";
-import { ask, askStatus, invalidate } from "./requests.js";
-import { Route } from "./route.js";
+import { abort, ask, askStatus, invalidate } from "./requests.js";
 import { Runner } from "./run.js";
 import { Session } from "./session.js";
 import type { Snapshot } from "./snapshot.js";
@@ -33,10 +35,10 @@ const LEASE_STORES_MAX = 1024;
 
 /**
  * Connects to a server, or to the leader of a cluster, and resolves once a server has answered.
- * @param address `host:port` or the path of a Unix socket. Several are an array, or are separated by commas.
+ * @param address `host:port`, `unix:PATH`, or a path with a slash. Several are an array, or are separated by commas.
  */
 export async function connect(address: string | readonly string[], options: ConnectOptions = check.NO_OPTIONS): Promise<Client> {
-  const route = new Route(address);
+  const places = parseAddresses(address);
   check.options(options);
   const { label = "", token = "", timeoutMs, replyTimeoutMs = 5000, silenceTimeoutMs = 1000, sequencerId, signal } = options;
   if (sequencerId !== undefined && check.bytes("sequencerId", sequencerId).length !== 16) {
@@ -47,15 +49,33 @@ export async function connect(address: string | readonly string[], options: Conn
     timeoutMs,
     replyTimeoutMs: check.positiveWait("replyTimeoutMs", replyTimeoutMs),
     silenceTimeoutMs: check.positiveWait("silenceTimeoutMs", silenceTimeoutMs),
-    context: await secureContext(options.tls),
   };
-  const client = new Client(new Dispatcher(session, route, settings));
+  const dispatcher = new Dispatcher(session, places, settings);
+  const client = new Client(dispatcher);
   try {
-    await client.ping({ signal });
+    const startedAt = performance.now();
+    const fromFile = typeof options.tls === "string";
+    const context = secureContext(options.tls);
+    dispatcher.context = await (fromFile ? readInTime(dispatcher, context, signal) : context);
+    await client.ping({ signal, timeoutMs: dispatcher.timeoutMs - (fromFile ? performance.now() - startedAt : 0) });
     return client;
   } catch (error) {
     await client.close();
     throw error;
+  }
+}
+
+/** A file can take for ever: on a network file system, or while the program keeps Node's thread pool busy. */
+async function readInTime<T>(dispatcher: Dispatcher, read: Promise<T>, signal: AbortSignal | undefined): Promise<T> {
+  const pause = new Pause(dispatcher);
+  dispatcher.watch(pause, dispatcher.timeoutMs, signal);
+  const late = pause.promise.then(() => {
+    throw new UnavailableError("the CA file was not read before the deadline: its file system is slow, or the event loop was blocked");
+  });
+  try {
+    return await Promise.race([read, late]);
+  } finally {
+    pause.succeed(undefined);
   }
 }
 
@@ -79,8 +99,8 @@ export class Client {
 
   /**
    * Runs `work` in a transaction, commits, and returns the result of `work`. After a conflict or another retryable error it rolls
-   * back and runs `work` again, so side effects may happen several times. Any other error comes back unchanged, after the rollback,
-   * unless `work` may have read from an expired snapshot: that is a `SnapshotTooOldError`.
+   * back and runs `work` again, also if `work` has wrapped that error. So side effects may happen several times. Any other error comes
+   * back unchanged, after the rollback, unless `work` may have read from an expired snapshot: that is a `SnapshotTooOldError`.
    */
   async run<T>(work: (tx: Transaction) => T | PromiseLike<T>, options: RunOptions = check.NO_OPTIONS): Promise<T> {
     return await this.#runner.run(this.#begin, termsOf(options), work, options);
@@ -129,14 +149,15 @@ export class Client {
   }
 
   /** Aborts a transaction and returns its final status. None of its writes may remain in any store. */
-  abort(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
-    return this.#askStatus(Op.abort, pointer, options);
+  async abort(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
+    check.options(options);
+    return abort(this.#dispatcher, check.u64("pointer", pointer), Infinity, options);
   }
 
   /** Ends a transaction and keeps its writes invisible. Returns false if it had already ended. */
   async invalidate(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<boolean> {
     check.options(options);
-    return invalidate(this.#dispatcher, check.u64("pointer", pointer), options);
+    return invalidate(this.#dispatcher, check.u64("pointer", pointer), Infinity, options);
   }
 
   /** Resolves once the server has answered. */

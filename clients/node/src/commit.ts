@@ -132,7 +132,7 @@ export class CommitCall extends Call<bigint | undefined> implements Request {
 
   override lost(why: SeriatimError): void {
     this.#inDoubt = true;
-    this.retry(why);
+    super.lost(why);
   }
 
   override fail(error: SeriatimError): void {

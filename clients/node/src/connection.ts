@@ -3,15 +3,15 @@
 import * as net from "node:net";
 import { performance } from "node:perf_hooks";
 import * as tls from "node:tls";
+import type { Place } from "./address.js";
 import { ProtocolError, SeriatimError, UnavailableError, UntrustedError } from "./errors.js";
 import { type Refusal, readRefusal, readWelcome, type Welcome } from "./replies.js";
-import { parseAddress } from "./route.js";
 import type { Session } from "./session.js";
 import { ERROR, Frames, malformed, Op, REPLY, type Reader, Writer } from "./wire.js";
 
 const HELLO_ID = 1;
 const BACKLOG_BYTES_MAX = 256 << 10;
-const MISSING = ["ECONNREFUSED", "ENOENT", "EADDRNOTAVAIL", "ENETUNREACH", "ENOTFOUND"];
+const MISSING = ["ECONNREFUSED", "ENOENT", "EADDRNOTAVAIL", "ENETUNREACH", "EAFNOSUPPORT"];
 
 /** All connections share it: `Frames` has copied its content when a read returns. */
 const received = Buffer.allocUnsafeSlow(64 << 10);
@@ -30,15 +30,30 @@ export interface Request {
 /** Why a connection ended. */
 export interface Loss {
   readonly error: SeriatimError;
-  /** Another attempt to connect would fail in the same way. */
-  readonly final?: boolean;
-  /** Nothing listens at the address. */
-  readonly missing?: boolean;
+  /**
+   * - refused: another attempt would fail in the same way.
+   * - missing: nothing listens at the address.
+   * - silent: its time ran out.
+   * - cut: it was closed or broke, and the server gave no reason.
+   */
+  readonly kind?: "refused" | "missing" | "silent" | "cut" | undefined;
   readonly leader?: string | undefined;
+}
+
+export interface Target {
+  /** An IP address or a path. */
+  readonly place: Place;
+  /** The host name for TLS, or an empty string. */
+  readonly servername: string;
 }
 
 export interface ConnectionOwner {
   readonly session: Session;
+  readonly replyMs: number;
+  /** Infinite if there is no other server to move to. */
+  readonly silenceMs: number;
+  /** The limit for connect, TLS and hello together. */
+  readonly turnMs: number;
   /** The connection takes requests: the server has answered the hello, or has read the backlog. */
   writable(): void;
   /** Some replies were delivered. */
@@ -46,53 +61,46 @@ export interface ConnectionOwner {
   lost(loss: Loss): void;
 }
 
-export interface Patience {
-  readonly replyMs: number;
-  /** Infinite if there is no other server to move to. */
-  readonly silenceMs: number;
-}
-
 export class Connection {
   readonly out = new Writer();
   /** Set once the server has answered the hello. Nothing else is sent before, so a refused hello leaves no commit in doubt. */
   server: Welcome | undefined;
-  /** Whether the server has answered a request with anything but an error. */
+  /** Whether the server has answered a request, other than a ping, with anything but an error. */
   served = false;
+  /** Whether it has carried a request that only a leader answers. */
+  askedLeader = false;
   /** The latest request in `out` that others may join. */
   shared: Request | undefined;
   readonly #owner: ConnectionOwner;
-  readonly #address: string;
-  readonly #patience: Patience;
   readonly #socket: net.Socket;
   readonly #frames = new Frames((op, id, body) => this.#deliver(op, id, body));
   readonly #requests = new Map<number, { readonly request: Request; readonly sentAt: number }>();
   #nextId = HELLO_ID + 1;
   #open = false;
   #ended = false;
-  /** Since when the server has owed a reply and sent nothing. It outlasts a caller that gives up. */
+  /** The start of the turn; then since when the server has owed a reply and sent nothing. It outlasts a caller that gives up. */
   #silentSince = performance.now();
   #pingedAt: number | undefined;
   /** No request in flight is older. Other replies, and those to pings, must not excuse one that stays unanswered. */
   #oldestAt = Infinity;
 
-  constructor(owner: ConnectionOwner, address: string, context: tls.SecureContext | undefined, patience: Patience) {
+  constructor(owner: ConnectionOwner, { place, servername }: Target, context: tls.SecureContext | undefined) {
     this.#owner = owner;
-    this.#address = address;
-    this.#patience = patience;
-    const place = parseAddress(address);
-    const options = { ...place, autoSelectFamily: true, onread: { buffer: received, callback: (count: number) => this.#read(count) } };
+    const options = { ...place, onread: { buffer: received, callback: (count: number) => this.#read(count) } };
     if (context === undefined || "path" in place) {
       this.#socket = net.connect(options).once("connect", () => this.#greet());
     } else {
-      const name = net.isIP(place.host) === 0 ? { servername: place.host } : {};
-      this.#socket = tls.connect({ ...options, ...name, secureContext: context, rejectUnauthorized: true });
+      this.#socket = tls.connect({ ...options, servername, secureContext: context, rejectUnauthorized: true });
       this.#socket.once("secureConnect", () => this.#greet());
     }
     // The dispatcher's timer keeps the process alive, and only while a call is pending.
     this.#socket.unref();
     this.#socket.on("drain", () => owner.writable());
     this.#socket.on("error", (error) => this.end(this.#explain(error)));
-    const closed = () => this.#fail(`the server closed the connection${this.server ? "" : " (check that both sides use TLS, or neither)"}`);
+    const closed = () => {
+      const advice = this.server ? "" : " (check that both sides use TLS, or neither)";
+      this.end({ error: new UnavailableError(`the server closed the connection${advice}`), kind: "cut" });
+    };
     this.#socket.on("end", closed).on("close", closed);
   }
 
@@ -106,14 +114,19 @@ export class Connection {
     return this.server === undefined || this.#socket.writableLength > 0;
   }
 
+  /** Whether the system is still connecting, which only the end of the socket can cancel. */
+  get connecting(): boolean {
+    return this.#socket.connecting;
+  }
+
   get inFlight(): number {
     return this.#requests.size;
   }
 
   /** When `watch` has something to do, if the server stays silent. */
   get dueAt(): number {
-    const { replyMs, silenceMs } = this.#patience;
-    if (this.server === undefined) return this.#silentSince + Math.min(replyMs, this.#open ? 2 * silenceMs : silenceMs);
+    const { replyMs, silenceMs } = this.#owner;
+    if (this.server === undefined) return this.#silentSince + Math.min(replyMs, this.#owner.turnMs);
     return Math.min(Math.min(this.#silentSince, this.#oldestAt) + replyMs, (this.#pingedAt ?? this.#silentSince) + silenceMs);
   }
 
@@ -122,6 +135,7 @@ export class Connection {
     const id = this.#nextId++;
     const sentAt = performance.now();
     if (this.#requests.size === 0) this.#oldestAt = sentAt;
+    this.askedLeader ||= request.op !== Op.ping && request.op !== Op.state;
     this.#requests.set(id, { request, sentAt });
     return this.out.startFrame(request.op, id, flags);
   }
@@ -133,18 +147,26 @@ export class Connection {
     this.#socket.write(this.out.take());
   }
 
+  /** Takes time in which the event loop was blocked off the server's account. */
+  excuse(ms: number, now: number): void {
+    const later = (at: number): number => (at === Infinity ? at : Math.min(at + ms, now));
+    this.#silentSince = later(this.#silentSince);
+    this.#oldestAt = later(this.#oldestAt);
+    this.#pingedAt &&= later(this.#pingedAt);
+  }
+
   /** Pings a silent server, or gives up on it. */
   watch(now: number): void {
     const [oldest] = this.#requests.values();
     // A long reply that is still arriving holds up the others.
     this.#oldestAt = oldest === undefined ? Infinity : this.#frames.incomplete ? now : Math.max(this.#oldestAt, oldest.sentAt);
     if (now < this.dueAt) return;
-    const overdue = now >= Math.min(this.#silentSince, this.#oldestAt) + this.#patience.replyMs;
+    const overdue = now >= Math.min(this.#silentSince, this.#oldestAt) + this.#owner.replyMs;
     if (this.server === undefined || this.#pingedAt !== undefined || overdue) {
-      this.#fail("the server does not respond");
+      this.end({ error: new UnavailableError("the server does not respond"), kind: "silent" });
       return;
     }
-    this.#pingedAt = now;
+    this.#pingedAt = performance.now();
     this.out.startFrame(Op.ping, this.#nextId++).endFrame();
     this.flush(now);
   }
@@ -160,7 +182,6 @@ export class Connection {
 
   #greet(): void {
     this.#open = true;
-    this.#silentSince = performance.now();
     this.#socket.setNoDelay(true);
     this.#owner.session.writeHello(this.out.startFrame(Op.hello, HELLO_ID));
     this.out.endFrame();
@@ -172,10 +193,10 @@ export class Connection {
       this.#frames.feed(received, count);
     } catch (thrown) {
       const error = typed(thrown);
-      this.end({ error, final: this.server === undefined });
+      this.end({ error, kind: this.server === undefined ? "refused" : undefined });
     }
     this.#pingedAt = undefined;
-    this.#silentSince = this.#requests.size > 0 || this.server === undefined ? performance.now() : Infinity;
+    if (this.server !== undefined) this.#silentSince = this.#requests.size > 0 ? performance.now() : Infinity;
     this.#owner.delivered();
     return true;
   }
@@ -189,7 +210,7 @@ export class Connection {
       this.#requests.delete(id);
       request?.refused(refusal);
       if (refusal.closes || id === 0 || greeting)
-        this.end({ error: refusal.error, final: greeting && !refusal.transient, leader: refusal.leader });
+        this.end({ error: refusal.error, kind: greeting && !refusal.transient ? "refused" : undefined, leader: refusal.leader });
     } else if (this.server === undefined) {
       if (op !== Op.hello + REPLY || id !== HELLO_ID) throw malformed("something else in place of the hello");
       const server = readWelcome(body);
@@ -201,37 +222,25 @@ export class Connection {
       try {
         if (op !== request.op + REPLY) throw malformed(`the op ${op} for a request with the op ${request.op}`);
         request.replied(body);
-        this.served = true;
+        this.served ||= op !== Op.ping + REPLY;
       } catch (thrown) {
         request.failed(typed(thrown));
       }
     }
   }
 
-  #fail(reason: string): void {
-    this.end({ error: this.#unavailable(reason) });
-  }
-
-  #unavailable(reason: string, options?: ErrorOptions): UnavailableError {
-    return new UnavailableError(`${this.server ? "lost the connection to" : "cannot connect to"} ${this.#address}: ${reason}`, options);
-  }
-
   #explain(cause: NodeJS.ErrnoException): Loss {
     if (this.#socket instanceof tls.TLSSocket && this.#socket.authorizationError) {
       const advice = "pass its CA file as tls, and connect to a name that the certificate has";
-      return {
-        error: new UntrustedError(`the certificate of ${this.#address} is refused: ${cause.message} (${advice})`, { cause }),
-        final: true,
-      };
+      return { error: new UntrustedError(`the certificate is refused: ${cause.message} (${advice})`, { cause }), kind: "refused" };
     }
     if (!this.#open && cause.code?.startsWith("ERR_SSL_")) {
-      return { error: this.#unavailable(`${cause.code} (check that both sides use TLS, or neither)`, { cause }) };
+      return { error: new UnavailableError(`${cause.code} (check that both sides use TLS, or neither)`, { cause }) };
     }
-    const missing = !this.#open && MISSING.includes(cause.code ?? "");
-    const reason = missing
-      ? `${cause.code} (check the address, or start a server with \`seriatim serve\`)`
-      : cause.message || `${cause.code}`;
-    return { error: this.#unavailable(reason, { cause }), missing };
+    if (!this.#open && MISSING.includes(cause.code ?? "")) {
+      return { error: new UnavailableError(`nothing listens (${cause.code})`, { cause }), kind: "missing" };
+    }
+    return { error: new UnavailableError(cause.message || `${cause.code}`, { cause }), kind: "cut" };
   }
 }
 

@@ -3,58 +3,82 @@
 import { performance } from "node:perf_hooks";
 import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 import type { SecureContext } from "node:tls";
-import { backoff, type Call } from "./call.js";
+import type { Place } from "./address.js";
+import type { Call } from "./call.js";
 import { Cleanups, type EndOp } from "./cleanup.js";
-import { Connection, type ConnectionOwner, type Loss } from "./connection.js";
+import { Connection, type ConnectionOwner, type Loss, type Request } from "./connection.js";
 import { AbortError, InvalidArgumentError, type SeriatimError, UnavailableError } from "./errors.js";
-import type { Route } from "./route.js";
+import { Route } from "./route.js";
 import type { Session } from "./session.js";
 import type { CallOptions } from "./types.js";
+import { Op } from "./wire.js";
 
 const DEFAULT_TIMEOUT_MS = 10_000;
 /** How long a client that has never reached a server retries while nothing listens, unless it was given a timeout. */
 const MISSING_SERVER_MS = 1000;
 /** How long `close` waits for the server to end abandoned transactions. */
 const LINGER_MS = 250;
-const TIMER_MS_MAX = 60_000;
+const TURN_MS = 1000;
+/** The longest wait of the timer. Its delays show for how long the event loop was blocked. */
+const TICK_MS = 100;
+/** A shorter delay of the timer is ordinary. */
+const BLOCKED_MS_MIN = 50;
+/** A socket that is connecting keeps the process alive. Between turns that nobody awaits, the process gets this long to end. */
+const EXIT_MS = 10;
+/** Makes a follower name the leader, which alone keeps the session's transactions open. */
+const PROBE: Request = { op: Op.status, replied() {}, refused() {}, failed() {}, lost() {} };
 
 export interface Settings {
   readonly timeoutMs: number | undefined;
   readonly replyTimeoutMs: number;
   readonly silenceTimeoutMs: number;
-  readonly context: SecureContext | undefined;
 }
 
-/** What the dispatcher needs of a `Call`, or of a pause. */
-export type Task = Pick<Call<never>, "deadline" | "resumeAt" | "signal" | "done" | "send" | "expire" | "fail">;
+type Task = Omit<Call<never>, "promise" | "succeed">;
 
 export class Dispatcher implements ConnectionOwner {
   readonly timeoutMs: number;
+  readonly replyMs: number;
+  /** For TLS. It is set before the first call. */
+  context: SecureContext | undefined;
+  readonly #route: Route;
   readonly #tasks = new Set<Task>();
   #unsent: Task[] = [];
-  readonly #cleanups = new Cleanups();
+  readonly #cleanups = new Cleanups(() => this.#scheduleFlush());
   /** One listener for each signal: Node warns of a leak when a signal has more than ten. */
   readonly #signals = new Map<AbortSignal, { tasks: Set<Task>; listener: () => void }>();
   #flushScheduled = false;
   #timer: NodeJS.Timeout | undefined;
   #timerAt = Infinity;
+  #checkedAt = 0;
+  /** When the tasks that the timer does not cover yet need it. */
+  #newDueAt = Infinity;
   #connection: Connection | undefined;
-  #connectAt = 0;
-  #connectFailures = 0;
-  #redirected = false;
-  /** Why there is no connection. */
-  #offline: SeriatimError | undefined;
-  readonly #missing = new Set<string>();
+  #lostAt = -Infinity;
+  /** The number of transactions that need a connection to stay open, and the latest of their deadlines. */
+  #held = 0;
+  #heldUntil = 0;
   readonly #createdAt = performance.now();
   #closing: Promise<void> | undefined;
   #drained: (() => void) | undefined;
 
   constructor(
     readonly session: Session,
-    readonly route: Route,
+    places: readonly Place[],
     readonly settings: Settings,
   ) {
     this.timeoutMs = settings.timeoutMs ?? DEFAULT_TIMEOUT_MS;
+    this.replyMs = settings.replyTimeoutMs;
+    this.#route = new Route(places, Math.min(TURN_MS, settings.silenceTimeoutMs), () => this.#scheduleFlush());
+  }
+
+  get silenceMs(): number {
+    return this.#route.hasOthers ? this.settings.silenceTimeoutMs : Infinity;
+  }
+
+  get turnMs(): number {
+    const delaysExit = this.#tasks.size === 0 && this.#connection?.connecting;
+    return Math.min(this.#route.turnMs, delaysExit ? TURN_MS : Infinity);
   }
 
   get closed(): boolean {
@@ -63,8 +87,13 @@ export class Dispatcher implements ConnectionOwner {
 
   /** Starts a call. The options have been checked. */
   submit<T>(call: Call<T>, options: CallOptions): Promise<T> {
-    const timeoutMs = options.timeoutMs ?? this.timeoutMs;
-    if (this.watch(call, timeoutMs, options.signal)) this.enqueue(call);
+    try {
+      if (this.watch(call, options.timeoutMs ?? this.timeoutMs, options.signal)) this.enqueue(call);
+    } catch (error) {
+      // The caller's stack is full, or its signal throws. Nobody would handle a later rejection.
+      call.done = true;
+      throw error;
+    }
     return call.promise;
   }
 
@@ -74,9 +103,12 @@ export class Dispatcher implements ConnectionOwner {
     else if (this.#closing !== undefined) task.fail(closedError());
     else if (timeoutMs <= 0) task.expire(undefined);
     if (task.done) return false;
-    task.deadline = performance.now() + timeoutMs;
-    if (this.#tasks.add(task).size === 1) this.#timer?.ref();
-    this.#wakeBy(task.deadline);
+    task.startedAt = performance.now();
+    task.deadline = task.startedAt + timeoutMs;
+    // The flush sets the timer: a stack that overflows inside Node's timers breaks them for the whole process.
+    this.#scheduleFlush();
+    this.#newDueAt = Math.min(this.#newDueAt, task.deadline, task.startedAt + TICK_MS);
+    this.#tasks.add(task);
     if (signal !== undefined) this.#listen(task, signal);
     return true;
   }
@@ -102,10 +134,19 @@ export class Dispatcher implements ConnectionOwner {
     }
   }
 
-  /** Ends a transaction without waiting: now if there is a connection, and otherwise with the next call. */
-  cleanUp(op: EndOp, pointer: bigint): void {
-    this.#cleanups.add(op, pointer);
-    this.#scheduleFlush();
+  /** Ends a transaction in the background. `until` is its deadline. */
+  cleanUp(op: EndOp, pointer: bigint, until: number): void {
+    this.#cleanups.add({ op, pointer, until });
+  }
+
+  /** Stays connected for an open transaction: until `release`, or its deadline if the program abandons it. */
+  hold(until: number): void {
+    if (this.#held++ === 0 || until > this.#heldUntil) this.#heldUntil = until;
+    if (this.#connection === undefined) this.#scheduleFlush();
+  }
+
+  release(): void {
+    this.#held--;
   }
 
   close(): Promise<void> {
@@ -114,8 +155,7 @@ export class Dispatcher implements ConnectionOwner {
   }
 
   writable(): void {
-    this.#offline = undefined;
-    this.route.answered();
+    this.#route.welcomed();
     this.#scheduleFlush();
   }
 
@@ -124,32 +164,11 @@ export class Dispatcher implements ConnectionOwner {
   }
 
   lost(loss: Loss): void {
-    const now = performance.now();
-    if (this.#connection?.served) this.#connectFailures = 0;
+    this.#lostAt = performance.now();
+    this.#route.lost(loss, this.#connection?.served === true, this.#lostAt);
     this.#connection = undefined;
-    this.#offline = loss.error;
     this.#drained?.();
-    if (loss.missing) this.#missing.add(this.route.address);
-    else this.#missing.delete(this.route.address);
-    // A redirect is followed at once, unless members keep naming each other.
-    const redirected = this.route.moveOn(loss.leader);
-    this.#connectAt = redirected && !this.#redirected ? now : now + backoff(this.#connectFailures++);
-    this.#redirected = redirected;
-    if (loss.final) {
-      for (const task of this.#unsent.splice(0)) task.fail(loss.error);
-    } else if (this.#looksMistyped(now)) {
-      const error = new UnavailableError(`${loss.error.message}; pass timeoutMs to wait for a server that is starting`, {
-        cause: loss.error.cause,
-      });
-      for (const task of this.#unsent.splice(0)) task.fail(error);
-    }
     this.#scheduleFlush();
-  }
-
-  /** A server that has answered before is probably restarting. */
-  #looksMistyped(now: number): boolean {
-    const patient = this.session.server !== undefined || this.settings.timeoutMs !== undefined;
-    return !patient && now - this.#createdAt >= MISSING_SERVER_MS && this.route.given.every((address) => this.#missing.has(address));
   }
 
   #listen(task: Task, signal: AbortSignal): void {
@@ -160,8 +179,8 @@ export class Dispatcher implements ConnectionOwner {
         for (const each of tasks) each.fail(new AbortError(signal.reason));
       };
       entry = { tasks, listener };
-      this.#signals.set(signal, entry);
       signal.addEventListener("abort", listener);
+      this.#signals.set(signal, entry);
     }
     entry.tasks.add(task);
     task.signal = signal;
@@ -170,81 +189,154 @@ export class Dispatcher implements ConnectionOwner {
   /** The requests of one turn of the event loop leave in one write. */
   #scheduleFlush(): void {
     if (this.#flushScheduled) return;
-    this.#flushScheduled = true;
     setImmediate(this.#flush);
+    this.#flushScheduled = true; // Last, in case the caller's stack overflows.
   }
 
   readonly #flush = (): void => {
     this.#flushScheduled = false;
     const now = performance.now();
+    if (this.#tasks.size > 0) {
+      // If that time has passed, the event loop was blocked, and the check must see it.
+      if (this.#newDueAt < this.#timerAt) this.#setTimer(this.#newDueAt, now);
+      this.#timer?.ref();
+    }
+    this.#newDueAt = Infinity;
     const connection = this.#connection ?? this.#connect(now);
     if (connection === undefined) return;
-    if (connection.writable) {
-      if (this.#cleanups.size > 0) this.#cleanups.send(connection);
-      const tasks = this.#unsent;
-      let sent = 0;
-      for (; sent < tasks.length && connection.writable; sent++) {
-        const task = tasks[sent] as Task;
-        if (task.deadline <= now) task.expire(undefined);
-        else if (!task.done) task.send(connection, now);
-      }
-      this.#unsent = sent === tasks.length ? [] : tasks.slice(sent);
-      connection.flush(now);
-      if (this.#unsent.length > 0 && connection.writable) this.#scheduleFlush();
-    }
-    if (this.#tasks.size > 0 || connection.stuck) this.#wakeBy(connection.dueAt);
+    if (connection.writable) this.#send(connection, now);
+    const dueAt = Math.min(
+      this.#watches(connection, now) ? connection.dueAt : Infinity,
+      connection.writable ? this.#cleanups.dueAt : Infinity,
+    );
+    if (dueAt < Infinity) this.#wakeBy(dueAt);
   };
 
+  #send(connection: Connection, now: number): void {
+    const tasks = this.#unsent;
+    let sent = 0;
+    try {
+      this.#cleanups.send(connection, now);
+      for (; sent < tasks.length && connection.writable; sent++) {
+        const task = tasks[sent] as Task;
+        if (task.done) continue;
+        if (task.deadline > now) task.send(connection, now);
+        else this.#expire(task, now - Math.max(task.startedAt, this.#checkedAt), this.#offline());
+      }
+      this.#unsent = sent === tasks.length ? [] : tasks.slice(sent);
+      if (!connection.askedLeader && this.#holds(now)) connection.start(PROBE).u64(this.session.known().pointer).endFrame();
+      connection.flush(now);
+    } catch (cause) {
+      // There is no memory for a buffer. Thrown from here, that would end the process. The half-written frame must not be sent.
+      const error = new UnavailableError(`this process cannot encode a request: ${cause}`, { cause });
+      tasks[sent]?.fail(error);
+      this.#unsent = tasks.slice(sent);
+      connection.end({ error });
+    }
+    if (this.#unsent.length > 0 && connection.writable) this.#scheduleFlush();
+  }
+
+  #holds(now: number): boolean {
+    return this.#held > 0 && now < this.#heldUntil;
+  }
+
+  /** Whether there is a reason to be connected without a caller. */
+  #staysConnected(now: number): boolean {
+    return this.#holds(now) || this.#cleanups.needConnection(now);
+  }
+
+  /** A silent connection that would not be replaced is kept, as its replies may still come. */
+  #watches(connection: Connection, now: number): boolean {
+    return this.#tasks.size > 0 || connection.stuck || this.#staysConnected(now);
+  }
+
   #connect(now: number): Connection | undefined {
-    if (this.#unsent.every((task) => task.done)) return undefined;
-    if (now < this.#connectAt) {
-      this.#wakeBy(this.#connectAt);
+    if (this.closed) return undefined;
+    // A server that has answered before is probably restarting.
+    const patient = this.session.server !== undefined || this.settings.timeoutMs !== undefined;
+    const verdict = this.#route.verdict(!patient && now - this.#createdAt >= MISSING_SERVER_MS);
+    if (verdict !== undefined) for (const task of this.#unsent.splice(0)) task.fail(verdict);
+    const awaited = this.#unsent.some((task) => !task.done);
+    if (!awaited && !this.#staysConnected(now)) return undefined;
+    const next = !awaited && now < this.#lostAt + EXIT_MS ? this.#lostAt + EXIT_MS : this.#route.next(now, awaited);
+    if (typeof next === "number") {
+      this.#wakeBy(next);
       return undefined;
     }
-    const { context, replyTimeoutMs, silenceTimeoutMs } = this.settings;
-    const patience = { replyMs: replyTimeoutMs, silenceMs: this.route.hasOthers ? silenceTimeoutMs : Infinity };
     try {
-      this.#connection = new Connection(this, this.route.address, context, patience);
+      this.#connection = new Connection(this, next, this.context);
     } catch (cause) {
       // Thrown from here, it would end the process.
-      this.lost({ error: new InvalidArgumentError("Node refuses the address or the TLS context: check them", { cause }), final: true });
+      this.lost({ error: new InvalidArgumentError("Node refuses the address or the TLS context: check them", { cause }), kind: "refused" });
     }
     return this.#connection;
   }
 
   #wakeBy(at: number): void {
-    if (at >= this.#timerAt && this.#timer !== undefined) return;
-    clearTimeout(this.#timer);
+    if (at >= this.#timerAt) return;
     const now = performance.now();
-    this.#timerAt = Math.min(at, now + TIMER_MS_MAX);
-    // The check follows the loop's next poll: after a blocked loop, replies that have arrived must not count as missing.
-    this.#timer = setTimeout(() => setImmediate(this.#check), Math.max(1, Math.ceil(this.#timerAt - now)));
-    if (this.#tasks.size === 0) this.#timer.unref();
+    const dueAt = Math.min(Math.max(at, now), now + TICK_MS);
+    if (dueAt < this.#timerAt) this.#setTimer(dueAt, now);
   }
 
-  readonly #check = (): void => {
+  #setTimer(dueAt: number, now: number): void {
+    // The check follows the loop's next poll, and judges the time before it: replies that have arrived must not count as missing.
+    const timer = setTimeout(() => setImmediate(this.#check, dueAt, performance.now()), Math.max(1, Math.ceil(dueAt - now)));
+    if (this.#tasks.size === 0) timer.unref();
+    clearTimeout(this.#timer);
+    this.#timer = timer;
+    this.#timerAt = dueAt;
+  }
+
+  readonly #check = (dueAt: number, polledAt: number): void => {
     clearTimeout(this.#timer);
     this.#timer = undefined;
+    this.#timerAt = Infinity;
     const now = performance.now();
+    this.#checkedAt = now;
+    this.#newDueAt = Infinity;
+    const delayMs = now - dueAt < BLOCKED_MS_MIN ? 0 : now - dueAt;
+    let offline: SeriatimError | undefined;
     let next = Infinity;
     for (const task of this.#tasks) {
-      if (task.deadline <= now) {
-        task.expire(this.#offline);
-        continue;
+      const blockedMs = Math.min(delayMs, now - task.startedAt);
+      if (task.done) this.finished(task);
+      else if (task.deadline <= polledAt) {
+        offline ??= this.#offline();
+        this.#expire(task, blockedMs, offline);
+      } else {
+        task.blockedMs += blockedMs;
+        if (task.resumeAt <= now) {
+          task.resumeAt = Infinity;
+          this.#unsent.push(task);
+        }
+        next = Math.min(next, task.deadline, task.resumeAt);
       }
-      if (task.resumeAt <= now) {
-        task.resumeAt = Infinity;
-        this.#unsent.push(task);
-      }
-      next = Math.min(next, task.deadline, task.resumeAt);
     }
     this.#unsent = this.#unsent.filter((task) => !task.done);
-    // Only a waiting caller would reconnect, and a session without a connection loses its transactions.
-    if (this.#tasks.size === 0 && !this.#connection?.stuck) return;
-    this.#connection?.watch(now);
-    this.#wakeBy(next);
+    const connection = this.#connection;
+    connection?.excuse(delayMs, now);
+    if (connection !== undefined && this.#watches(connection, now)) connection.watch(polledAt);
+    if (this.#tasks.size > 0) this.#wakeBy(Math.min(next, now + TICK_MS));
     this.#flush();
   };
+
+  /** What the candidates said, unless one of them serves the client. */
+  #offline(): SeriatimError | undefined {
+    if (this.#connection?.served) return undefined;
+    return (this.session.server === undefined ? this.#route.refusal() : undefined) ?? this.#route.unavailable();
+  }
+
+  /** Blames the event loop if it was blocked for most of the call's time, unless the client was refused. */
+  #expire(task: Task, latelyBlockedMs: number, offline: SeriatimError | undefined): void {
+    const blockedMs = task.blockedMs + latelyBlockedMs;
+    if (2 * blockedMs < task.deadline - task.startedAt || offline?.retryable === false) task.expire(offline);
+    else {
+      const blocked = `this process's event loop was blocked for about ${Math.ceil(blockedMs)} ms, and the deadline passed`;
+      const besides = offline === undefined || this.#connection?.server !== undefined ? "" : `. Meanwhile: ${offline.message}`;
+      task.expire(new UnavailableError(`${blocked}: move long computations to a worker, or raise timeoutMs${besides}`));
+    }
+  }
 
   async #close(): Promise<void> {
     const error = closedError();

@@ -7,6 +7,18 @@ export class SeriatimError extends Error {
   readonly retryable: boolean = false;
   /** For an error of `commit`, `record` or `run`: whether the transaction has committed. */
   readonly outcome: Outcome = "not-committed";
+
+  /** For `JSON.stringify`: the message, the fields and the cause. Pointers and other bigints become decimal strings. */
+  toJSON(): Record<string, unknown> {
+    const { message, cause } = this;
+    // The other fields of a foreign error may be circular.
+    const plain = cause instanceof Error ? { name: cause.name, message: cause.message } : undefined;
+    return withoutBigints({ ...this, message, cause: cause instanceof SeriatimError ? cause.toJSON() : plain });
+  }
+}
+
+function withoutBigints(fields: object): Record<string, unknown> {
+  return JSON.parse(JSON.stringify(fields, (_, value) => (typeof value === "bigint" ? value.toString() : value)));
 }
 
 /** An argument has the wrong type or an impossible value. Nothing was sent. */
@@ -197,8 +209,28 @@ export function withOutcome(error: unknown, outcome: Outcome, pointer: bigint): 
   if (outcome === "unknown") return new UnknownOutcomeError(pointer, { cause: error });
   const message = `${error.message} (from another call: the outcome of this transaction is "${outcome}")`;
   if (foreign) return Object.assign(new SeriatimError(message, { cause: error }), { outcome });
-  const copy: SeriatimError = Reflect.construct(Error, [message, { cause: error.cause }], error.constructor);
-  return Object.assign(copy, error, { outcome, retryable: false });
+  return Object.assign(copyOf(error, message), { outcome, retryable: false });
+}
+
+/**
+ * An error of the same class with the same fields, and with the stack of the running code.
+ * @internal
+ */
+export function copyOf(error: SeriatimError, message = error.message): SeriatimError {
+  const copy = new Error(message, "cause" in error ? { cause: error.cause } : undefined);
+  return Object.assign(Object.setPrototypeOf(copy, Object.getPrototypeOf(error)), error);
+}
+
+/**
+ * Rejects with a copy whose stack names the functions that await the result. The original comes from a socket or a timer, and may
+ * be shared. Recording the stack when a call starts would slow those that succeed.
+ * @internal
+ */
+export async function rejection(error: SeriatimError): Promise<never> {
+  // The first step lets the caller's promise adopt this one, and V8 then follows the chain.
+  await undefined;
+  await undefined;
+  throw copyOf(error);
 }
 
 function settleAdvice(pointer: bigint): string {

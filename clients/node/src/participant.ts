@@ -1,4 +1,5 @@
 import * as check from "./arguments.js";
+import { rejection } from "./errors.js";
 import type { Stores } from "./stores.js";
 import type { Transaction } from "./transaction.js";
 import type { CallOptions } from "./types.js";
@@ -56,7 +57,7 @@ export class Participants {
     for (const participant of this.#all) {
       if (participant.flush !== undefined) checkFlush();
       const registration = stores.ensure(participant.storeName, options);
-      if (registration !== undefined) await registration;
+      if (registration !== undefined) await registration.catch(rejection); // Callers share it.
       if (participant.flush === undefined) continue;
       checkFlush();
       try {

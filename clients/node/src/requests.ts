@@ -3,6 +3,7 @@
 import { SimpleCall } from "./call.js";
 import type { EndOp } from "./cleanup.js";
 import type { Dispatcher } from "./dispatcher.js";
+import { AbortError } from "./errors.js";
 import { readFailure, readStatus } from "./replies.js";
 import type { Known } from "./session.js";
 import type { CallOptions, Status } from "./types.js";
@@ -18,19 +19,32 @@ export function ask<T>(
   return dispatcher.submit(new SimpleCall(dispatcher, op, write, read), options);
 }
 
-/** Status, Settle or Abort. */
+/** Status or Settle. */
 export function askStatus(dispatcher: Dispatcher, op: number, pointer: bigint, options: CallOptions): Promise<Status> {
   return ask(dispatcher, op, options, (out) => out.u64(pointer), readStatus);
 }
 
-export function invalidate(dispatcher: Dispatcher, pointer: bigint, options: CallOptions): Promise<boolean> {
-  return ask(
-    dispatcher,
-    Op.invalidate,
-    options,
-    (out) => out.u64(pointer),
-    (reader) => reader.flag(),
-  );
+/** Unless the caller cancels, a request that fails goes on in the background. `until` is the transaction's deadline. */
+function end<T>(
+  dispatcher: Dispatcher,
+  op: EndOp,
+  pointer: bigint,
+  until: number,
+  options: CallOptions,
+  read: (reader: Reader) => T,
+): Promise<T> {
+  return ask(dispatcher, op, options, (out) => out.u64(pointer), read).catch((error) => {
+    if (!(error instanceof AbortError)) dispatcher.cleanUp(op, pointer, until);
+    throw error;
+  });
+}
+
+export function abort(dispatcher: Dispatcher, pointer: bigint, until: number, options: CallOptions): Promise<Status> {
+  return end(dispatcher, Op.abort, pointer, until, options, readStatus);
+}
+
+export function invalidate(dispatcher: Dispatcher, pointer: bigint, until: number, options: CallOptions): Promise<boolean> {
+  return end(dispatcher, Op.invalidate, pointer, until, options, (reader) => reader.flag());
 }
 
 /** `known` dates from before the first request with this number, because a repeated one returns the same pointer. */
@@ -45,11 +59,11 @@ export function checkpoint(dispatcher: Dispatcher, pointer: bigint, number: numb
   return ask(dispatcher, Op.checkpoint, options, (out) => out.u64(pointer).varint(number), read);
 }
 
-/** Ends a transaction and never rejects, so that it cannot mask another error. Without a reply it leaves a cleanup behind. */
-export async function endQuietly(dispatcher: Dispatcher, op: EndOp, pointer: bigint, options: CallOptions): Promise<void> {
+/** Ends a transaction and never rejects, so that it cannot mask another error. Not even a cancellation drops the request. */
+export async function endQuietly(dispatcher: Dispatcher, op: EndOp, pointer: bigint, until: number, options: CallOptions): Promise<void> {
   try {
-    await (op === Op.abort ? askStatus(dispatcher, op, pointer, options) : invalidate(dispatcher, pointer, options));
-  } catch {
-    dispatcher.cleanUp(op, pointer);
+    await (op === Op.abort ? abort : invalidate)(dispatcher, pointer, until, options);
+  } catch (error) {
+    if (error instanceof AbortError) dispatcher.cleanUp(op, pointer, until);
   }
 }

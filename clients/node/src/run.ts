@@ -2,8 +2,8 @@
 
 import * as check from "./arguments.js";
 import type { Terms } from "./begin.js";
-import { backoff } from "./call.js";
-import type { Dispatcher, Task } from "./dispatcher.js";
+import { backoff, Pause } from "./call.js";
+import type { Dispatcher } from "./dispatcher.js";
 import { AbortError, ConflictError, SeriatimError, UnavailableError } from "./errors.js";
 import type { Transaction } from "./transaction.js";
 import type { RetryOptions } from "./types.js";
@@ -49,7 +49,7 @@ export class Runner {
         return returned.result;
       } catch (thrown) {
         tx?.functionEnded(true);
-        if (cutsOff(thrown) || options.signal?.aborted) tx?.noteCutOff();
+        if (causesOf(thrown).some(cutsOff) || options.signal?.aborted) tx?.noteCutOff();
         await tx?.closeWithin(options);
         const error = thrown instanceof SeriatimError || options.signal?.aborted ? thrown : (tx?.staleReads ?? thrown);
         if (returned !== undefined && error instanceof AbortError) {
@@ -57,9 +57,10 @@ export class Runner {
           if (tx?.outcome === "committed") return returned.result;
           if (tx?.outcome === "not-committed" && error.outcome === "unknown") throw new AbortError(error.cause);
         }
+        const reasons = causesOf(error).filter((each) => each instanceof SeriatimError);
         // After an UnavailableError the client has already retried until the deadline.
-        const retryable = error instanceof SeriatimError && error.retryable && !(error instanceof UnavailableError);
-        const lost = error instanceof ConflictError && this.#dispatcher.session.server?.queues ? error.changeId : undefined;
+        const retryable = reasons.length > 0 && reasons.every((each) => each.retryable && !(each instanceof UnavailableError));
+        const lost = this.#dispatcher.session.server?.queues ? reasons.find((each) => each instanceof ConflictError)?.changeId : undefined;
         if (lost !== undefined) this.#conflicted(work, lost);
         if (!retryable || attempt >= retries || (tx !== undefined && tx.outcome !== "not-committed")) throw tx?.report(error) ?? error;
         // A queued attempt loses only to transactions outside the queue, and a pause still helps against those.
@@ -85,38 +86,26 @@ export class Runner {
   }
 
   #pause(ms: number, signal: AbortSignal | undefined): Promise<void> {
-    return new Promise((resolve, reject) => {
-      const end = (error?: SeriatimError): void => {
-        task.done = true;
-        this.#dispatcher.finished(task);
-        if (error === undefined) resolve();
-        else reject(error);
-      };
-      const task: Task = {
-        deadline: Infinity,
-        resumeAt: Infinity,
-        signal: undefined,
-        done: false,
-        send() {},
-        expire: () => end(),
-        fail: end,
-      };
-      this.#dispatcher.watch(task, ms, signal);
-    });
+    const pause = new Pause(this.#dispatcher);
+    this.#dispatcher.watch(pause, ms, signal);
+    return pause.promise;
   }
 }
 
-/** Whether it may have ended the wait for a store, and left the write under way. */
-function cutsOff(thrown: unknown): boolean {
+/** The error and all that it wraps. The causes of the client's own errors are left out: they concern the sequencer. */
+function causesOf(thrown: unknown): Error[] {
   const errors = new Set([thrown]);
   for (const error of errors) {
-    // The causes of the client's own errors concern the sequencer.
     if (!(error instanceof Error) || error instanceof SeriatimError) continue;
-    if (CUT_OFF.test(`${error.name} ${"code" in error ? String(error.code) : ""} ${error.message}`)) return true;
     errors.add(error.cause);
     if (error instanceof AggregateError) for (const each of error.errors) errors.add(each);
   }
-  return false;
+  return [...errors].filter((error) => error instanceof Error);
+}
+
+/** Whether it may have ended the wait for a store, and left the write under way. */
+function cutsOff(error: Error): boolean {
+  return !(error instanceof SeriatimError) && CUT_OFF.test(`${error.name} ${"code" in error ? String(error.code) : ""} ${error.message}`);
 }
 
 /** What all closures of one function share: its source text. A wrong guess only costs a wait in a queue. */

@@ -2,6 +2,7 @@ import { performance } from "node:perf_hooks";
 import { type Begun, type Terms, writeBegin } from "./begin.js";
 import type { Connection, Request } from "./connection.js";
 import type { Dispatcher } from "./dispatcher.js";
+import { deadlineOf } from "./lifetime.js";
 import { readBeginRefusal } from "./replies.js";
 import type { Known } from "./session.js";
 import { CHAINED, Op, type Reader } from "./wire.js";
@@ -38,6 +39,11 @@ export class Spare implements Request {
     this.#terms = terms;
   }
 
+  /** The deadline of its transaction. */
+  get deadline(): number {
+    return deadlineOf(this.#askedAt, false, this.#terms.lifetimeMs);
+  }
+
   /** Follows the commit's first request only. */
   send(connection: Connection, now: number): void {
     if (this.#known !== undefined || !this.#wanted || !connection.server?.chains) return;
@@ -55,14 +61,15 @@ export class Spare implements Request {
   take(csn: bigint): Begun | undefined {
     const begun = this.#begun;
     const usable = begun !== undefined && this.#followsCommit && begun.view.csn >= csn && performance.now() < this.#staleAt;
-    if (usable) this.#begun = undefined;
-    this.discard();
+    if (usable) this.release();
+    else this.discard();
     return usable ? begun : undefined;
   }
 
   /** Returns the pointer that the caller must abort, if it has begun. A reply that comes later is aborted. */
   release(): bigint | undefined {
     const pointer = this.#begun?.pointer;
+    if (pointer !== undefined) this.#dispatcher.release();
     this.#begun = undefined;
     this.#wanted = false;
     return pointer;
@@ -70,7 +77,7 @@ export class Spare implements Request {
 
   discard(): void {
     const pointer = this.release();
-    if (pointer !== undefined) this.#dispatcher.cleanUp(Op.abort, pointer);
+    if (pointer !== undefined) this.#dispatcher.cleanUp(Op.abort, pointer, this.deadline);
   }
 
   replied(reader: Reader): void {
@@ -78,8 +85,10 @@ export class Spare implements Request {
     const { session } = this.#dispatcher;
     const pointer = session.readPointers(reader, 1, this.#known);
     const view = session.readView(reader, this.#known);
-    if (view !== undefined && this.#wanted) this.#begun = { pointer, view, askedAt: this.#askedAt };
-    else this.#dispatcher.cleanUp(Op.abort, pointer);
+    if (view !== undefined && this.#wanted) {
+      this.#begun = { pointer, view, askedAt: this.#askedAt };
+      this.#dispatcher.hold(this.deadline);
+    } else this.#dispatcher.cleanUp(Op.abort, pointer, this.deadline);
   }
 
   refused(): void {}

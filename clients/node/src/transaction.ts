@@ -1,5 +1,5 @@
 import * as check from "./arguments.js";
-import { type Begun, DEFERRED, LONG, type Terms } from "./begin.js";
+import { type Begun, DEFERRED, DETACHED, LONG, type Terms } from "./begin.js";
 import { Changes, type Kind } from "./changes.js";
 import { CommitCall, encodeParts } from "./commit.js";
 import type { Dispatcher } from "./dispatcher.js";
@@ -16,7 +16,7 @@ import {
 import { Lifetime } from "./lifetime.js";
 import { type Participant, Participants } from "./participant.js";
 import { Pending } from "./pending.js";
-import { askStatus, checkpoint, endQuietly, invalidate } from "./requests.js";
+import { abort, askStatus, checkpoint, endQuietly, invalidate } from "./requests.js";
 import type { Known } from "./session.js";
 import { Snapshot } from "./snapshot.js";
 import type { Link, Spare } from "./spare.js";
@@ -61,6 +61,8 @@ export class Transaction {
   readonly #link: Link | undefined;
   readonly #changes = new Changes();
   #state: State = "open";
+  /** The client stays connected for it. The grace period ends no long or detached transaction. */
+  #held: boolean;
   #csn: bigint | undefined;
   #snapshot: Snapshot | undefined;
   #checkpoints: bigint[] | undefined;
@@ -105,6 +107,8 @@ export class Transaction {
     this.#pointer = begun.pointer;
     this.#view = begun.view;
     this.#link = link;
+    this.#held = (terms.flags & (LONG | DETACHED)) === 0;
+    if (this.#held) dispatcher.hold(this.#lifetime.deadline);
   }
 
   /**
@@ -256,8 +260,10 @@ export class Transaction {
       this.#giveUp();
       const clean = (await this.#rollBack()) || (this.#participants === undefined && !this.#inFlight);
       await this.#checkReads(options);
-      if (!clean) await invalidate(this.#dispatcher, this.#pointer, options);
-      const status = await askStatus(this.#dispatcher, clean ? Op.abort : Op.status, this.#pointer, options);
+      if (!clean) await invalidate(this.#dispatcher, this.#pointer, this.#lifetime.deadline, options);
+      const status = await (clean
+        ? abort(this.#dispatcher, this.#pointer, this.#lifetime.deadline, options)
+        : askStatus(this.#dispatcher, Op.status, this.#pointer, options));
       this.#state = "ended";
       if (status.outcome === "committed") await this.#learn(status);
       return status;
@@ -274,7 +280,7 @@ export class Transaction {
     try {
       this.#giveUp();
       await this.#checkReads(options);
-      const ended = await invalidate(this.#dispatcher, this.#pointer, options);
+      const ended = await invalidate(this.#dispatcher, this.#pointer, this.#lifetime.deadline, options);
       this.#state = "ended";
       return ended;
     } catch (error) {
@@ -423,7 +429,13 @@ export class Transaction {
     this.#busy = true;
   }
 
+  #release(): void {
+    if (this.#held) this.#dispatcher.release();
+    this.#held = false;
+  }
+
   #leave(): void {
+    if (this.#state === "committed" || this.#state === "ended") this.#release();
     this.#busy = false;
     this.#whenIdle?.();
     this.#whenIdle = undefined;
@@ -569,14 +581,14 @@ export class Transaction {
       const status = await askStatus(dispatcher, Op.settle, this.#pointer, this.#patience()).catch(() => undefined);
       if (status !== undefined) await this.#learn(status);
     }
-    if (this.outcome !== "not-committed") return;
+    if (this.outcome !== "not-committed") return this.#release();
     const mustTell = this.#state !== "ended";
     this.#state = "ended";
     this.#busy = true; // Refuses an abort from a rollback.
     const clean = await this.#rollBack();
     this.#leave();
     if (mustTell && this.#lifetime.aged) await this.#checkReads(this.#patience());
-    if (mustTell) await endQuietly(dispatcher, clean ? Op.abort : Op.invalidate, this.#pointer, this.#patience());
+    if (mustTell) await endQuietly(dispatcher, clean ? Op.abort : Op.invalidate, this.#pointer, this.#lifetime.deadline, this.#patience());
   }
 }
 

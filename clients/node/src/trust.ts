@@ -4,9 +4,9 @@ import { X509Certificate } from "node:crypto";
 import { createReadStream } from "node:fs";
 import { buffer } from "node:stream/consumers";
 import { createSecureContext, type SecureContext } from "node:tls";
+import { expandHome } from "./address.js";
 import { wrongType } from "./arguments.js";
 import { InvalidArgumentError } from "./errors.js";
-import { expandHome } from "./route.js";
 
 const FILE_BYTES_MAX = 4 << 20;
 const BEGIN = "-----BEGIN CERTIFICATE-----";

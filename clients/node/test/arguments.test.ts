@@ -7,7 +7,6 @@ import { createSecureContext, rootCertificates } from "node:tls";
 import { inspect } from "node:util";
 import * as check from "../src/arguments.js";
 import { CommitRefusedError, connect, InvalidArgumentError } from "../src/index.js";
-import { parseAddress, Route } from "../src/route.js";
 import { secureContext } from "../src/trust.js";
 import { Op } from "../src/wire.js";
 import { Scripted } from "./scripted.js";
@@ -71,21 +70,6 @@ test("nothing shows the token", async () => {
 test("tokens are trimmed, and labels are cut between characters", () => {
   for (const token of [" abc\r\n", "\ufeffabc", "\xef\xbb\xbfabc\n"]) assert.equal(check.token(token), "abc");
   assert.equal(check.label(`a${"ä".repeat(40)}`), `a${"ä".repeat(31)}`);
-});
-
-test("addresses", () => {
-  assert.deepEqual(parseAddress("[::1]:7600"), { host: "::1", port: 7600 });
-  assert.deepEqual(parseAddress("./socket"), { path: "./socket" });
-  assert.deepEqual(new Route("a:1, b:2,").given, ["a:1", "b:2"]);
-  for (const address of ["", [], "host", "host:65536", 7600]) assert.throws(() => new Route(address), InvalidArgumentError);
-});
-
-test("a redirect is followed and remembered, but never to a path", () => {
-  const route = new Route("a:1,b:2");
-  assert.deepEqual([route.moveOn("./socket"), route.address], [false, "b:2"]);
-  assert.deepEqual([route.moveOn("c:3"), route.address], [true, "c:3"]);
-  route.answered();
-  assert.equal(String(route), "a:1, b:2, c:3");
 });
 
 test("CA files", async () => {

@@ -146,7 +146,7 @@ test("a member that answers pings but not a request is left", async () => {
 });
 
 test("every one of thousands of abandoned transactions is ended", () => {
-  const cleanups = new Cleanups();
-  for (let pointer = 0n; pointer < 10_000n; pointer++) cleanups.add(Op.abort, pointer);
+  const cleanups = new Cleanups(() => {});
+  for (let pointer = 0n; pointer < 10_000n; pointer++) cleanups.add({ op: Op.abort, pointer, until: Infinity });
   assert.equal(cleanups.size, 10_000);
 });

@@ -67,6 +67,11 @@ export class Scripted {
     return `127.0.0.1:${(this.#server.address() as AddressInfo).port}`;
   }
 
+  /** How many it has accepted. */
+  get connections(): number {
+    return this.#sockets.length;
+  }
+
   get client(): Client {
     assert.ok(this.#client);
     return this.#client;
@@ -84,8 +89,14 @@ export class Scripted {
     return tx;
   }
 
-  async [Symbol.asyncDispose](): Promise<void> {
+  /** Closes every connection, also the later ones. */
+  goDown(): void {
     for (const socket of this.#sockets) socket.destroy();
+    this.#server.on("connection", (socket) => socket.destroy());
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.goDown();
     await this.#client?.close();
     await once(this.#server.close(), "close");
   }

@@ -1,0 +1,63 @@
+// The forms of a server's address, and the lookup of host names.
+
+import { lookup } from "node:dns";
+import { isIPv6 } from "node:net";
+import { homedir } from "node:os";
+import * as check from "./arguments.js";
+import { InvalidArgumentError } from "./errors.js";
+
+const HOST_AND_PORT = /^(?:\[([^\]]+)\]|([\w.-]+)):([0-9]{1,5})$/;
+const UNIX = "unix:";
+
+export type Tcp = { readonly host: string; readonly port: number };
+export type Place = Tcp | { readonly path: string };
+
+export function expandHome(path: string): string {
+  return path.startsWith("~/") ? homedir() + path.slice(1) : path;
+}
+
+export function parseTcp(address: string): Tcp | undefined {
+  const [, bracketed, name, port] = HOST_AND_PORT.exec(address) ?? [];
+  const host = bracketed !== undefined && isIPv6(bracketed) ? bracketed : name;
+  return host === undefined || Number(port) > 0xffff ? undefined : { host, port: Number(port) };
+}
+
+function parseUnix(address: string): Place | undefined {
+  const path = address.startsWith(UNIX) ? address.slice(UNIX.length) : address.includes("/") && !address.includes("://") ? address : "";
+  return path === "" || /\p{C}/u.test(path) ? undefined : { path: expandHome(path) };
+}
+
+function parseAddress(address: string): Place {
+  const place = parseUnix(address) ?? parseTcp(address);
+  if (place !== undefined) return place;
+  // Without the text: a URL may contain credentials.
+  throw new InvalidArgumentError("address must be host:port, as in localhost:7600 or [::1]:7600, or unix:PATH, and not a URL");
+}
+
+/** The places in an array of addresses, or in a list with commas. There is at least one. */
+export function parseAddresses(addresses: unknown): Place[] {
+  if (typeof addresses !== "string" && !Array.isArray(addresses))
+    throw check.wrongType("address", "a string or an array of strings", addresses);
+  const list: unknown[] = typeof addresses === "string" ? addresses.split(",") : addresses;
+  const texts = list.map((address) => check.text("an address", address).trim()).filter((address) => address !== "");
+  return (texts.length > 0 ? texts : [""]).map(parseAddress);
+}
+
+export function formatAddress(place: Place): string {
+  if ("path" in place) return UNIX + place.path;
+  return `${place.host.includes(":") ? `[${place.host}]` : place.host}:${place.port}`;
+}
+
+/** A process runs only two lookups at once and cannot cancel one. With one for each client, a single slow name would block all others. */
+const running = new Map<string, Promise<string[]>>();
+
+/** The IP addresses of a host, from the system's resolver. */
+export function lookUp(host: string): Promise<string[]> {
+  const answer =
+    running.get(host) ??
+    new Promise<string[]>((resolve, reject) => {
+      lookup(host, { all: true }, (error, found) => (error ? reject(error) : resolve([...new Set(found.map((each) => each.address))])));
+    }).finally(() => running.delete(host));
+  running.set(host, answer);
+  return answer;
+}
