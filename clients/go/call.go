@@ -2,31 +2,31 @@ package seriatim
 
 import (
 	"context"
+	"errors"
 	"math/rand"
-	"sync"
 	"time"
 )
 
-// missingServerWait is how long Connect tries while nothing listens, unless it was given a deadline or a timeout.
-const missingServerWait = time.Second
+// contextLag bounds the wait for a context whose deadline has passed to say why.
+const contextLag = 100 * time.Millisecond
 
 // A call is the attempts of one public method, under one deadline.
 type call struct {
-	client          *Client
-	ctx             context.Context
-	start, deadline time.Time
-	impatient       bool // see missingServerWait
-	pauses          backoff
-	last            error // why the previous attempt failed
+	client   *Client
+	ctx      context.Context
+	deadline time.Time
+	pauses   backoff
+	conn     *conn // of the previous attempt
+	last     error // why that failed
+	searched bool  // it has had to wait for a connection
 }
 
 func (c *Client) newCall(ctx context.Context) call {
-	start := time.Now()
 	deadline, ok := ctx.Deadline()
 	if !ok {
-		deadline = start.Add(c.settings.timeout)
+		deadline = time.Now().Add(c.settings.timeout)
 	}
-	return call{client: c, ctx: ctx, start: start, deadline: deadline}
+	return call{client: c, ctx: ctx, deadline: deadline}
 }
 
 // ask returns the reply to a request that is safe to repeat.
@@ -64,7 +64,7 @@ func (c *call) withSnapshot(op opcode, options beginOptions) (*request, error) {
 		}
 		// A later snapshot would not be this transaction's.
 		if op == opBegin {
-			if _, err = c.end(opAbort, req.pointer); err != nil {
+			if _, err = c.end(opAbort, req.pointer, newLifetime(req)); err != nil {
 				return nil, err
 			}
 		}
@@ -75,12 +75,11 @@ func (c *call) withSnapshot(op opcode, options beginOptions) (*request, error) {
 	}
 }
 
-// end aborts or invalidates a transaction. If it cannot wait for the reply, the client sends the request in the background.
-func (c *call) end(op opcode, pointer uint64) (decoder, error) {
-	body := appendU64(nil, pointer)
-	d, err := c.ask(op, body)
-	if _, refused := err.(*ServerError); err != nil && !refused {
-		c.client.cleanUp(question{op: op, body: body})
+// end aborts or invalidates a transaction. If the server cannot take that now, the client repeats it in the background.
+func (c *call) end(op opcode, pointer uint64, life lifetime) (decoder, error) {
+	d, err := c.ask(op, appendU64(nil, pointer))
+	if mayPass(err) {
+		c.client.cleanUp(cleanup{ending{op, pointer}, life})
 	}
 	return d, err
 }
@@ -90,25 +89,34 @@ func (c *call) attempt(q question) (*request, error) {
 	if c.ctx.Err() != nil || time.Until(c.deadline) <= 0 {
 		return nil, c.stopped()
 	}
-	conn, dial, err := c.client.connecting()
-	if dial != nil {
-		if !wait(c.ctx, dial.done, c.deadline) {
-			return nil, c.stopped()
+	conn, search := c.client.connection()
+	if search != nil {
+		if err := c.await(search); err != nil {
+			return nil, err
 		}
-		conn, err = dial.conn, dial.err
+		conn = search.conn
 	}
-	if err != nil {
-		return nil, err
-	}
+	c.conn = conn
 	req := &request{question: q, deadline: c.deadline, awaited: true, done: make(chan struct{})}
 	if err := conn.submit(req); err != nil {
 		return nil, err
 	}
-	if !wait(c.ctx, req.done, c.deadline) && req.abandon() {
+	if !c.client.wait(c.ctx, req.done, c.deadline) && req.abandon() {
 		return req, c.stopped()
 	}
 	conn.waking.Add(-1)
 	return req, req.err
+}
+
+func (c *call) await(s *search) error {
+	c.searched = true
+	s.callers.Add(1)
+	defer s.callers.Add(-1)
+	c.client.wake()
+	if !c.client.wait(c.ctx, s.done, c.deadline) {
+		return c.stopped()
+	}
+	return s.err
 }
 
 // retry pauses and returns nil if the request should be repeated after err. Otherwise it returns the error of the call.
@@ -116,20 +124,15 @@ func (c *call) retry(err error) error {
 	if !isTransient(err) {
 		return err
 	}
-	// Two members that name each other must not make the client spin.
-	redirected := leaderIn(err) != "" && leaderIn(c.last) == ""
 	c.last = err
-	if redirected {
-		return nil
-	}
-	if c.impatient && time.Since(c.start) >= missingServerWait && c.client.route.allMissing() {
-		return errorf(ErrUnavailable, "%v; to wait for a server that is starting, give the context a deadline", err)
+	if c.conn.broken.Load() && !c.conn.served.Load() {
+		return nil // The keeper's backoff goes on.
 	}
 	until := time.Now().Add(c.pauses.next())
 	if until.After(c.deadline) {
 		until = c.deadline
 	}
-	if wait(c.ctx, c.client.life.Done(), until) {
+	if c.client.wait(c.ctx, c.client.life.Done(), until) {
 		return errClientClosed
 	}
 	return nil
@@ -147,14 +150,24 @@ func isTransient(err error) bool {
 
 // stopped returns the error of a call that was cancelled or has reached its deadline.
 func (c *call) stopped() error {
-	if c.ctx.Err() == context.Canceled {
-		return &failure{message: "the call was cancelled", cause: context.Canceled}
+	if _, ok := c.ctx.Deadline(); ok && c.ctx.Done() != nil {
+		c.client.wait(c.ctx, nil, time.Now().Add(contextLag)) // The call's timer can fire before the context's.
 	}
-	before := ""
+	why := interruptionOf(c.ctx)
+	if why.err == context.Canceled {
+		return &failure{message: "the call was cancelled" + why.note(), cause: why}
+	}
+	message := "no reply before the deadline" + why.note()
 	if c.last != nil {
-		before = "; the last failure: " + describe(c.last)
+		message += "; the last failure: " + describe(c.last)
 	}
-	return errorf(ErrUnavailable, "no reply before the deadline%s", before).causedBy(context.DeadlineExceeded)
+	if c.searched {
+		report, refusal := c.client.route.explain()
+		if message += "; " + report; refusal != nil {
+			return &failure{message: message, cause: errors.Join(refusal, why)}
+		}
+	}
+	return errorf(ErrUnavailable, "%s", message).causedBy(why)
 }
 
 // backoff is the number of pauses so far. They are random, up to a limit that doubles from 2 ms to 250 ms.
@@ -166,11 +179,9 @@ func (b *backoff) next() time.Duration {
 	return time.Duration(rand.Int63n(int64(longest)))
 }
 
-var timers sync.Pool
-
-// wait reports whether done was closed before the deadline and the end of the context.
-func wait(ctx context.Context, done <-chan struct{}, deadline time.Time) (ok bool) {
-	timer, _ := timers.Get().(*time.Timer)
+// wait reports whether done was ready before the deadline and the end of the context.
+func (c *Client) wait(ctx context.Context, done <-chan struct{}, deadline time.Time) (ok bool) {
+	timer, _ := c.timers.Get().(*time.Timer)
 	if timer == nil {
 		timer = time.NewTimer(time.Until(deadline))
 	} else {
@@ -184,7 +195,7 @@ func wait(ctx context.Context, done <-chan struct{}, deadline time.Time) (ok boo
 	}
 	// Before Go 1.23, a timer that has fired may still deliver its tick.
 	if timer.Stop() {
-		timers.Put(timer)
+		c.timers.Put(timer)
 	}
 	return ok
 }

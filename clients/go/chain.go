@@ -54,7 +54,7 @@ func (ch *Chain) Run(ctx context.Context, fn func(tx *Tx) error) error {
 func (ch *Chain) Close(ctx context.Context) {
 	if spare, _, _ := ch.take(true); arrived(ctx, spare) {
 		call := ch.client.newCall(ctx)
-		call.end(opAbort, spare.pointer) // An error would look like that of the last commit.
+		call.end(opAbort, spare.pointer, newLifetime(spare)) // An error would look like that of the last commit.
 	}
 }
 
@@ -129,7 +129,7 @@ func arrived(ctx context.Context, spare *request) bool {
 	if spare == nil {
 		return false
 	}
-	if spare.stage.Load() != stageFinished && !wait(ctx, spare.done, time.Now().Add(spareWait)) && spare.abandon() {
+	if spare.stage.Load() != stageFinished && !spare.conn.client.wait(ctx, spare.done, time.Now().Add(spareWait)) && spare.abandon() {
 		return false
 	}
 	if spare.err != nil {

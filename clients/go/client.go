@@ -11,20 +11,13 @@ import (
 	"time"
 )
 
-const (
-	cleanupsMax = 4096
-	closeWait   = 250 * time.Millisecond
-)
-
 var errClientClosed error = errorf(ErrClosed, "the client takes no more calls")
 
 // A Client is a session with one sequencer. It reconnects by itself, and is safe for concurrent use: all callers share one
 // connection, and none waits for another's reply.
 type Client struct {
 	settings  settings
-	id        uint64       // of the session
-	expected  *SequencerID // used by one dial at a time
-	nextDial  time.Time    // likewise
+	id        uint64 // of the session
 	route     *route
 	session   session
 	hotKeys   hotKeys
@@ -35,24 +28,27 @@ type Client struct {
 	features atomic.Uint64 // of the latest connection
 	boot     atomic.Uint64 // likewise
 
+	openTxs atomic.Int64 // the transactions that the grace period would end
+	timers  sync.Pool    // not shared between clients: a timer belongs to its bubble of testing/synctest
+
 	life       context.Context // ends at Close
 	endLife    context.CancelFunc
+	wakeUp     chan struct{} // for the keeper
 	goroutines sync.WaitGroup
 	closeOnce  sync.Once
 
-	mu       sync.Mutex
-	closed   bool
-	dial     *dial
-	cleanups []*request // for the next connection
+	mu        sync.Mutex
+	search    *search
+	postponed map[ending]lifetime // the cleanups to send again
 }
 
-// Connect returns a client once a server has answered. The address is host:port or the path of a Unix socket. For a cluster, list
-// its members with commas between them.
+// Connect returns a client once a server has answered. The address is host:port, unix:PATH or a path with a slash. For a cluster,
+// list its members with commas between them, or give a name that has all their addresses.
 //
 // If nothing listens at any address, Connect gives up after 1 s. To wait for a server that is starting, give ctx a deadline or
 // pass [WithTimeout]. The context has no effect on the client after Connect has returned.
 func Connect(ctx context.Context, address string, options ...Option) (*Client, error) {
-	route, err := newRoute(address)
+	given, err := parseAddresses(address)
 	if err != nil {
 		return nil, err
 	}
@@ -64,12 +60,15 @@ func Connect(ctx context.Context, address string, options ...Option) (*Client, e
 	if _, err := rand.Read(id[:]); err != nil {
 		return nil, fmt.Errorf("seriatim: cannot choose a session ID: %w", err)
 	}
-	c := &Client{settings: settings, id: le.Uint64(id[:]), expected: settings.sequencer, route: route}
+	c := &Client{settings: settings, id: le.Uint64(id[:]), route: newRoute(given, &settings)}
+	c.wakeUp, c.search, c.postponed = make(chan struct{}, 1), newSearch(), map[ending]lifetime{}
 	c.life, c.endLife = context.WithCancel(context.Background())
-	call := c.newCall(ctx)
-	_, hasDeadline := ctx.Deadline()
-	call.impatient = !hasDeadline && !settings.patient
-	if _, err := call.ask(opPing, nil); err != nil {
+	k := &keeper{Client: c, expected: settings.sequencer}
+	if _, hasDeadline := ctx.Deadline(); !hasDeadline && !settings.patient {
+		k.giveUpAt = time.Now().Add(missingServerWait)
+	}
+	c.spawn(k.run)
+	if _, err := c.ask(ctx, opPing, nil); err != nil {
 		c.Close()
 		return nil, err
 	}
@@ -83,41 +82,19 @@ func Connect(ctx context.Context, address string, options ...Option) (*Client, e
 func (c *Client) Close() error {
 	c.closeOnce.Do(func() {
 		c.flushCleanups()
-		c.mu.Lock()
-		c.closed = true
-		c.mu.Unlock()
 		c.endLife()
-		if current := c.conn.Load(); current != nil {
-			current.fail(errClientClosed)
-		}
 		c.goroutines.Wait()
 	})
 	return nil
 }
 
 // String returns the client's addresses.
-func (c *Client) String() string { return "seriatim.Client(" + strings.Join(c.route.given, ",") + ")" }
-
-// cleanUp sends a request that nobody waits for, now or on the next connection. If it is lost, its transaction expires.
-func (c *Client) cleanUp(q question) {
-	q.cleanup = true
-	req := &request{question: q}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if current := c.conn.Load(); (current == nil || current.submit(req) != nil) && len(c.cleanups) < cleanupsMax {
-		c.cleanups = append(c.cleanups, req)
+func (c *Client) String() string {
+	var texts []string
+	for _, given := range c.route.given {
+		texts = append(texts, given.text)
 	}
-}
-
-// flushCleanups pings twice at most: for the replies to abandoned begins, and then to know that their aborts were read.
-func (c *Client) flushCleanups() {
-	current, until := c.conn.Load(), time.Now().Add(closeWait)
-	for round := 0; round < 2 && current != nil && current.hasLooseEnds(); round++ {
-		ping := &request{question: question{op: opPing}, done: make(chan struct{})}
-		if current.submit(ping) != nil || !wait(c.life, ping.done, until) {
-			return
-		}
-	}
+	return "seriatim.Client(" + strings.Join(texts, ",") + ")"
 }
 
 // Ping returns once the server has answered.
@@ -170,12 +147,18 @@ func (c *Client) Abort(ctx context.Context, id uint64) (Status, error) {
 	if c.unremoved.contains(id) {
 		return c.Settle(ctx, id)
 	}
-	return statusIn(c.ask(ctx, opAbort, appendU64(nil, id)))
+	return statusIn(c.endByID(ctx, opAbort, id))
+}
+
+// endByID does not know the transaction's lifetime, and assumes a long one.
+func (c *Client) endByID(ctx context.Context, op opcode, id uint64) (decoder, error) {
+	call := c.newCall(ctx)
+	return call.end(op, id, lifetime{asked: time.Now(), length: longLifetime})
 }
 
 // Invalidate ends a transaction and keeps its writes invisible. It returns false if the transaction had already ended.
 func (c *Client) Invalidate(ctx context.Context, id uint64) (ended bool, err error) {
-	d, err := c.ask(ctx, opInvalidate, appendU64(nil, id))
+	d, err := c.endByID(ctx, opInvalidate, id)
 	if err != nil {
 		return false, err
 	}

@@ -94,8 +94,10 @@ func (tx *Tx) refuse(err error) {
 		tx.phase, tx.why = phaseFailed, err
 	case Unknown:
 		tx.phase, tx.why = phaseInDoubt, err
+		tx.release() // Settling would end it as the grace period does.
 	case Committed: // by another holder of its pointer
 		tx.phase = phaseCommitted
+		tx.release()
 		if ended, ok := err.(*NotInProgressError); ok {
 			tx.csn = ended.Status.CSN
 		}

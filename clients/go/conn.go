@@ -13,16 +13,19 @@ import (
 
 // A conn is one connection, which all callers share. One goroutine writes and one reads, so that no caller blocks on the socket.
 type conn struct {
-	client    *Client
-	address   string
-	socket    net.Conn // closed directly, since closing TLS may block on a write
-	stream    net.Conn // the socket, or TLS over it
-	server    welcome
-	hasOthers bool
-	opened    time.Time
-	heardAt   atomic.Int64 // when the last bytes arrived, since opened
-	broken    atomic.Bool
-	waking    atomic.Int64 // the callers whose requests have finished, and who have not run since
+	client  *Client
+	address string
+	socket  net.Conn // closed directly, since closing TLS may block on a write
+	stream  net.Conn // the socket, or TLS over it
+	frames  *frameReader
+	server  welcome
+	opened  time.Time
+	heardAt atomic.Int64 // when the last bytes arrived, since opened
+	broken  atomic.Bool
+	failed  chan struct{} // closed after broken and why are set
+	why     error
+	served  atomic.Bool  // it has brought a reply to something other than a ping
+	waking  atomic.Int64 // the callers whose requests have finished, and who have not run since
 
 	mu       sync.Mutex
 	work     sync.Cond // wakes the writer
@@ -33,6 +36,14 @@ type conn struct {
 	watchdog *time.Timer
 	watching bool
 	pingedAt time.Time
+}
+
+func newConn(client *Client, address string, socket, stream net.Conn) *conn {
+	c := &conn{client: client, address: address, socket: socket, stream: stream, opened: time.Now(), failed: make(chan struct{})}
+	c.frames, c.work.L, c.pending, c.lastID = newFrameReader(c), &c.mu, map[uint64]*request{}, 1
+	c.watchdog = time.AfterFunc(time.Hour, c.watch)
+	c.watchdog.Stop()
+	return c
 }
 
 // submit queues a request. After an error it was not sent.
@@ -80,9 +91,9 @@ func (c *conn) fail(why error) {
 		return
 	}
 	lost := &setback{fmt.Errorf("lost the connection to %s: %s", c.address, describe(why))}
-	c.client.route.leave(why) // before anyone can reconnect
-	c.failure = lost
+	c.failure, c.why = lost, why
 	c.broken.Store(true)
+	close(c.failed)
 	requests := c.queue
 	for _, req := range c.pending {
 		for ; req != nil; req = req.shared {
@@ -96,9 +107,6 @@ func (c *conn) fail(why error) {
 
 	c.socket.Close()
 	for _, req := range requests {
-		if req.cleanup {
-			c.client.cleanUp(req.question)
-		}
 		req.finish(lost)
 	}
 }
@@ -110,9 +118,9 @@ func (c *conn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func (c *conn) readReplies(frames *frameReader) {
+func (c *conn) readReplies() {
 	for {
-		reply, err := frames.next()
+		reply, err := c.frames.next()
 		if err == nil {
 			err = c.deliver(reply)
 		}
@@ -129,6 +137,9 @@ func (c *conn) deliver(reply frame) error {
 		return c.deliverError(reply)
 	}
 	req := c.take(reply.id)
+	if !c.served.Load() && req != nil && req.op != opPing {
+		c.served.Store(true)
+	}
 	d := decoder{rest: reply.body}
 	switch {
 	case req == nil: // late or repeated
@@ -168,9 +179,6 @@ func (c *conn) deliverError(reply frame) error {
 	req := c.take(reply.id)
 	if refusal.closes || reply.id == 0 {
 		c.fail(refusal) // first, so that the caller's next attempt does not find this connection
-		if req != nil && req.cleanup && refusal.transient() {
-			c.client.cleanUp(req.question)
-		}
 		err = refusal
 	}
 	finishAll(req, refusal)
@@ -197,12 +205,12 @@ func (c *conn) hasLooseEnds() bool {
 	defer c.mu.Unlock()
 	for _, req := range c.pending {
 		for ; req != nil; req = req.shared {
-			if req.cleanup || req.op == opBegin && req.stage.Load() == stageAbandoned {
+			if req.cleanup != nil || req.op == opBegin && req.stage.Load() == stageAbandoned {
 				return true
 			}
 		}
 	}
-	return slices.ContainsFunc(c.queue, func(req *request) bool { return req.cleanup })
+	return slices.ContainsFunc(c.queue, func(req *request) bool { return req.cleanup != nil })
 }
 
 // watch runs on the watchdog's timer, which is set only while requests are pending.
@@ -226,9 +234,9 @@ func (c *conn) checkTimeouts(now time.Time) error {
 	}
 	next := s.replyTimeout - now.Sub(oldest)
 	if next <= 0 {
-		return fmt.Errorf("no reply in %v", s.replyTimeout)
+		return noReplyIn(s.replyTimeout)
 	}
-	if c.hasOthers {
+	if c.client.route.several.Load() {
 		heard := c.opened.Add(time.Duration(c.heardAt.Load()))
 		silent, pinged := min(now.Sub(heard), now.Sub(oldest)), c.pingedAt.After(heard)
 		if pinged {
@@ -236,7 +244,7 @@ func (c *conn) checkTimeouts(now time.Time) error {
 		}
 		if silent >= s.silenceTimeout {
 			if pinged {
-				return errors.New("the server stopped responding")
+				return silence("the server stopped responding")
 			}
 			c.queue, c.pingedAt, silent = append(c.queue, &request{question: question{op: opPing}}), now, 0
 			c.work.Signal()

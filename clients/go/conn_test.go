@@ -2,8 +2,6 @@ package seriatim
 
 import (
 	"context"
-	"io"
-	"net"
 	"runtime"
 	"strings"
 	"testing"
@@ -69,23 +67,6 @@ func TestEqualBeginsShareAFrameAndRetryAlone(t *testing.T) {
 	equal(t, len(distinct), cap(ids))
 }
 
-func TestAnAbortSurvivesItsContextAndItsConnection(t *testing.T) {
-	f, client := fakeAndClient(t)
-	tx := f.begin(client)
-	cancelled, cancel := context.WithCancel(ctx)
-	cancel()
-	check(t, tx.OnRollback(func(ctx context.Context) error { return ctx.Err() }))
-	check(t, tx.Rollback(cancelled))
-	f.next(opAbort).socket.Close()
-	eventually(t, "the abort to be kept", func() bool {
-		client.mu.Lock()
-		defer client.mu.Unlock()
-		return len(client.cleanups) == 1
-	})
-	check(t, client.Ping(ctx))
-	equal(t, f.next(opAbort).body, appendU64(nil, tx.ID()))
-}
-
 func TestAConnectionIsReplacedThoughItsCallerHasLeft(t *testing.T) {
 	f, client := fakeAndClient(t, WithReplyTimeout(200*time.Millisecond))
 	leaving, leave := context.WithCancel(ctx)
@@ -129,25 +110,4 @@ func TestCloseEndsCallsAndGoroutines(t *testing.T) {
 		stacks := make([]byte, 1<<20)
 		return !strings.Contains(string(stacks[:runtime.Stack(stacks, true)]), "seriatim.(*Client)")
 	})
-}
-
-func TestManyCallersDoNotMultiplyTheAttemptsToConnect(t *testing.T) {
-	_, client := fakeAndClient(t)
-	refusing := must(net.Listen("tcp", "127.0.0.1:0"))
-	defer refusing.Close()
-	client.route.known = []string{refusing.Addr().String()}
-	client.conn.Load().fail(io.EOF)
-	stoppable, stop := context.WithCancel(ctx)
-	defer stop()
-	start := time.Now()
-	go func() { // as if a caller were always ready
-		for stoppable.Err() == nil {
-			call := client.newCall(stoppable)
-			call.attempt(question{op: opPing})
-		}
-	}()
-	for i := 0; i < 12; i++ {
-		must(refusing.Accept()).Close()
-	}
-	equal(t, time.Since(start) >= 11*dialGap, true)
 }

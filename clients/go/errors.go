@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 )
 
 // The kinds of errors, for [errors.Is].
@@ -83,10 +84,13 @@ type failure struct {
 	cause     error
 	mayRetry  bool
 	committed bool
+	isKind    bool
 }
 
-func retryableKind(message string) error { return &failure{message: message, mayRetry: true} }
-func finalKind(message string) error     { return &failure{message: message} }
+func retryableKind(message string) error {
+	return &failure{message: message, mayRetry: true, isKind: true}
+}
+func finalKind(message string) error { return &failure{message: message, isKind: true} }
 
 func errorf(kind error, format string, args ...any) *failure {
 	of := kind.(*failure)
@@ -130,6 +134,40 @@ func (e withoutDoubt) Is(target error) bool {
 func (e withoutDoubt) As(target any) bool {
 	_, doubt := target.(**UnknownOutcomeError)
 	return !doubt && errors.As(e.error, target)
+}
+
+// An interruption is the end of a context. It matches the context's error and its [context.Cause]. That cause may be the error of
+// another transaction, as in an errgroup, so it lends none of this package's kinds and types.
+type interruption struct{ err, cause error }
+
+// interruptionOf takes a context that has not ended for one whose call has reached the client's timeout.
+func interruptionOf(ctx context.Context) *interruption {
+	if err := ctx.Err(); err != nil {
+		return &interruption{err, context.Cause(ctx)}
+	}
+	return &interruption{err: context.DeadlineExceeded}
+}
+
+func (e *interruption) Error() string { return e.err.Error() + e.note() }
+
+// note returns what the cause adds to a message.
+func (e *interruption) note() string {
+	if e.cause == nil || e.cause == e.err {
+		return ""
+	}
+	return " (" + e.cause.Error() + ")"
+}
+
+func (e *interruption) Unwrap() error { return e.err }
+
+func (e *interruption) Is(target error) bool {
+	own, ok := target.(*failure)
+	return !(ok && own.isKind) && errors.Is(e.cause, target)
+}
+
+func (e *interruption) As(target any) bool {
+	own := reflect.TypeOf(target).Elem().Implements(reflect.TypeOf(new(verdict)).Elem())
+	return !own && errors.As(e.cause, target)
 }
 
 // describe returns the text of an error for use inside another.
@@ -194,10 +232,17 @@ func (e *UnknownOutcomeError) Error() string {
 	return message
 }
 
-// Is matches [ErrUnknownOutcome], and the error of the context if that ended the call. It matches no other cause, since those
-// would mean that the transaction did not commit.
+// Is matches [ErrUnknownOutcome], and the error and the [context.Cause] of the context if that ended the call. It matches no other
+// cause, since those would mean that the transaction did not commit.
 func (e *UnknownOutcomeError) Is(target error) bool {
-	return target == ErrUnknownOutcome || (target == context.Canceled || target == context.DeadlineExceeded) && errors.Is(e.cause, target)
+	var why *interruption
+	return target == ErrUnknownOutcome || errors.As(e.cause, &why) && errors.Is(why, target)
+}
+
+// As finds the [context.Cause] of the context that ended the call.
+func (e *UnknownOutcomeError) As(target any) bool {
+	var why *interruption
+	return errors.As(e.cause, &why) && errors.As(why, target)
 }
 
 func (e *UnknownOutcomeError) retryable() bool  { return false }
@@ -209,6 +254,7 @@ type ServerError struct {
 	Asked, Limit uint64
 	Message      string
 	closes       bool
+	report       string // what each candidate said, if this is the refusal of a hello
 }
 
 const (
@@ -234,6 +280,8 @@ func (e *ServerError) Error() string { return "seriatim: " + e.describe() }
 func (e *ServerError) describe() string {
 	name, known := codeNames[e.Code]
 	switch {
+	case e.report != "":
+		return "cannot connect: " + e.report
 	case !known:
 		name = fmt.Sprintf("error %d", e.Code)
 	case e.Code == codeNotLeader && e.Message == "":
@@ -261,7 +309,7 @@ func (e *ServerError) transient() bool {
 func (e *ServerError) retryable() bool  { return e.transient() || e.Code == codeDiskFull }
 func (e *ServerError) outcome() Outcome { return NotCommitted }
 
-// A setback ends one attempt, and the call repeats its request: a lost connection, a failed attempt to connect, or an overload.
+// A setback ends one attempt, and the call repeats its request: a lost connection or an overload.
 type setback struct {
 	cause error
 }

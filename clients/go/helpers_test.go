@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -107,6 +108,8 @@ type fake struct {
 	requests chan asked
 	deaf     sync.RWMutex // while it is locked, the server reads no further request
 	pointer  uint64
+	down     atomic.Bool // it closes each new connection
+	accepted atomic.Int64
 }
 
 type asked struct {
@@ -134,6 +137,9 @@ func fakeAndClient(t *testing.T, options ...Option) (*fake, *Client) {
 
 func (f *fake) serve(socket net.Conn) {
 	defer socket.Close()
+	if f.accepted.Add(1); f.down.Load() {
+		return
+	}
 	for header := make([]byte, headerBytes); errOf(io.ReadFull(socket, header)) == nil; {
 		f.deaf.RLock()
 		a := asked{frame{opcode(header[4]), le.Uint64(header[8:]), make([]byte, le.Uint32(header))}, header[5], socket}
@@ -159,6 +165,10 @@ func (f *fake) serve(socket net.Conn) {
 }
 
 func (a asked) reply(body ...byte) { a.socket.Write(appendFrame(nil, a.op+opReply, 0, a.id, body)) }
+
+func (a asked) refuse(code byte) {
+	a.socket.Write(appendFrame(nil, opError, 0, a.id, []byte{code, 0, 0, 0, 0, 0}))
+}
 
 func (f *fake) next(op opcode) asked {
 	f.t.Helper()

@@ -1,9 +1,11 @@
 package seriatim
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"log/slog"
+	"net"
 	"strings"
 	"time"
 	"unicode"
@@ -29,11 +31,13 @@ type settings struct {
 	tls            *tls.Config
 	roots          *x509.CertPool
 	logger         *slog.Logger
+	lookUp         func(ctx context.Context, host string) ([]net.IPAddr, error)
 }
 
 func newSettings(options []Option) (settings, error) {
 	s := settings{timeout: 10 * time.Second, replyTimeout: 5 * time.Second, silenceTimeout: time.Second}
 	s.token = func() string { return "" }
+	s.lookUp = lookUp
 	for _, option := range options {
 		if option == nil {
 			return s, errorf(ErrInvalidArgument, "an option is nil")
@@ -46,6 +50,15 @@ func newSettings(options []Option) (settings, error) {
 		s.tls.RootCAs = s.roots
 	}
 	return s, nil
+}
+
+// lookUp uses a copy of the default resolver, which itself would make the lookup wait for another client's of the same name.
+func lookUp(ctx context.Context, host string) ([]net.IPAddr, error) {
+	var own net.Resolver
+	if shared := net.DefaultResolver; shared != nil {
+		own.PreferGo, own.StrictErrors, own.Dial = shared.PreferGo, shared.StrictErrors, shared.Dial
+	}
+	return own.LookupIPAddr(ctx, host)
 }
 
 // WithLabel names the client in conflicts and in the server's lists. The server keeps 64 bytes.

@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"encoding/pem"
-	"errors"
 	"fmt"
 	"math/big"
 	"os"
@@ -13,36 +12,6 @@ import (
 	"strings"
 	"testing"
 )
-
-func TestAddresses(t *testing.T) {
-	for _, good := range []string{"localhost:7600", "[::1]:7600", "./s.sock", " a:1, b:2,"} {
-		check(t, errOf(newRoute(good)))
-	}
-	for _, bad := range []string{"", ",", "localhost", ":7600", "a:65536", "a:http", "tcp://u:secret@a:1", "u:secret@a:1", "a:1,b"} {
-		err := errOf(newRoute(bad))
-		is(t, err, ErrInvalidArgument)
-		equal(t, strings.Contains(err.Error(), "secret"), false)
-	}
-}
-
-func TestARouteFollowsRedirectsAndForgetsOldOnes(t *testing.T) {
-	r := must(newRoute("a:1,b:1"))
-	goesTo := func(why error, want string) {
-		t.Helper()
-		r.leave(why)
-		got, _ := r.current()
-		equal(t, got, want)
-	}
-	goesTo(errors.New("lost"), "b:1")
-	goesTo(&ServerError{Code: codeNotLeader, Message: "/a/socket"}, "a:1")
-	for i := 0; i < 20; i++ {
-		leader := fmt.Sprint("c:", i)
-		goesTo(&ServerError{Code: codeNotLeader, Message: leader}, leader)
-		r.answered()
-	}
-	equal(t, len(r.known), 2+foundMax)
-	goesTo(errors.New("lost"), "a:1")
-}
 
 func TestBadArgumentsSendNothing(t *testing.T) {
 	f, client := fakeAndClient(t)

@@ -42,6 +42,7 @@ type StoreNamer interface {
 //
 // Enlist registers a [StoreNamer]'s store and waits for that, unless the client has just done so. For any other participant, the client
 // registers a placeholder before the flush, unless [Client.RegisterStore] was called. That keeps every invalid transaction.
+// In a [Client.Run], the wait ends with its context.
 func (tx *Tx) Enlist(p Participant) error {
 	if p == nil {
 		return errorf(ErrInvalidArgument, "the participant is nil")
@@ -51,6 +52,9 @@ func (tx *Tx) Enlist(p Participant) error {
 	}
 	switch p.(type) {
 	case StoreNamer, undoFunc: // They may write at once.
+		if tx.run != nil {
+			return tx.client.ensureStore(tx.run, p)
+		}
 		return tx.client.ensureStore(context.Background(), p)
 	}
 	return nil
@@ -156,6 +160,7 @@ func (tx *Tx) setTeller(teller uint64) {
 func (tx *Tx) committed(ctx context.Context, csn uint64) {
 	tx.mu.Lock()
 	tx.phase, tx.csn = phaseCommitted, csn
+	tx.release()
 	all := tx.participants
 	tx.mu.Unlock()
 	if tx.chain != nil {
@@ -229,7 +234,7 @@ func (tx *Tx) leave(ctx, patience context.Context, op opcode) (undoErr, endErr e
 		defer tx.mu.Unlock()
 		return nil, tx.notOpen()
 	}
-	if tx.inRun && tx.writing {
+	if tx.run != nil && tx.writing {
 		tx.noteCaller()
 	}
 	all, shared := tx.participants, tx.shared
@@ -291,7 +296,10 @@ func (tx *Tx) undoOne(ctx context.Context, p Participant) error {
 
 func (tx *Tx) end(ctx context.Context, op opcode) error {
 	call, background := tx.client.newCall(ctx), ctx.Err() != nil
-	d, err := call.end(op, tx.pointer)
+	d, err := call.end(op, tx.pointer, tx.life)
+	tx.mu.Lock()
+	tx.release()
+	tx.mu.Unlock()
 	switch {
 	case background:
 		return nil

@@ -44,7 +44,7 @@ type question struct {
 	alone   bool         // a begin that shares no frame
 	noBase  bool
 	chained *request // a begin to send right after this commit
-	cleanup bool     // it ends an abandoned transaction, and is repeated on the next connection if necessary
+	cleanup *cleanup // the job that it does, if nobody waits for it
 }
 
 // wasSent reports whether the server may have executed a request that is finished or abandoned.
@@ -53,6 +53,9 @@ func (r *request) wasSent() bool { return r != nil && !r.sentAt.IsZero() }
 // finish publishes the results.
 func (r *request) finish(err error) {
 	r.err = err
+	if r.cleanup != nil && mayPass(err) && !r.cleanup.life.expired() {
+		r.conn.client.postpone(*r.cleanup)
+	}
 	if r.stage.Swap(stageFinished) == stageAbandoned {
 		r.abortUnused()
 		return
@@ -68,7 +71,7 @@ func (r *request) finish(err error) {
 // abortUnused aborts the transaction of a finished begin, which would otherwise expire and stay invalid.
 func (r *request) abortUnused() {
 	if r.op == opBegin && (r.err == nil || r.err == errMismatch) {
-		r.conn.client.cleanUp(question{op: opAbort, body: appendU64(nil, r.pointer)})
+		r.conn.client.cleanUp(cleanup{ending{opAbort, r.pointer}, newLifetime(r)})
 	}
 }
 

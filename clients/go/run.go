@@ -59,7 +59,7 @@ func (c *Client) run(ctx context.Context, begin func(context.Context, beginOptio
 		}
 		// A queued attempt loses only to transactions outside the queue, and a pause still helps against those.
 		if pause := pauses.next(); next.hasQueue || !hasLost {
-			wait(ctx, c.life.Done(), time.Now().Add(pause))
+			c.wait(ctx, c.life.Done(), time.Now().Add(pause))
 		}
 		if !o.hasQueue {
 			next.hasQueue, next.queue = hasLost, lost
@@ -82,7 +82,7 @@ func (c *Client) lostKey(tx *Tx) (uint64, bool) {
 
 // runOnce returns an error whose outcome is that of the transaction.
 func (tx *Tx) runOnce(ctx context.Context, fn func(*Tx) error) (err error) {
-	tx.inRun = true
+	tx.run = ctx
 	defer func() {
 		patience := ctx
 		if err != nil && errors.Is(err, ErrUnavailable) { // One deadline has passed already.

@@ -16,12 +16,12 @@ type Snapshot struct {
 
 // Snapshot returns a current snapshot, for reads outside a transaction. It expires after 60 s with the server's default settings.
 func (c *Client) Snapshot(ctx context.Context) (*Snapshot, error) {
-	call := c.newCall(ctx)
+	call, start := c.newCall(ctx), time.Now()
 	req, err := call.withSnapshot(opSnapshot, beginOptions{})
 	if err != nil {
 		return nil, err
 	}
-	return &Snapshot{view: req.view, expires: call.start.Add(req.conn.server.snapshotAge)}, nil
+	return &Snapshot{view: req.view, expires: start.Add(req.conn.server.snapshotAge)}, nil
 }
 
 // IsVisible reports whether writes with this version are visible. It fails with [ErrSnapshotTooOld] once the snapshot has expired.

@@ -39,6 +39,7 @@ type Tx struct {
 	pointer uint64
 	view    *view
 	life    lifetime
+	run     context.Context // of the Run that will end it, or nil
 
 	busy             sync.Mutex // held by the methods that take a context
 	checkpointUnsure bool       // the server may have one checkpoint more; under busy
@@ -52,7 +53,7 @@ type Tx struct {
 	inFlight     bool     // a write may still arrive, whatever the rollbacks report
 	shared       bool     // several goroutines have enlisted or read the pointer since the last attempt to commit
 	caller       uint64   // the last of them
-	inRun        bool     // Run will end it
+	counted      bool     // in the client's openTxs
 	hidden       bool     // a caller got neverVisible, and so has removed no write under it
 	handedOut    bool     // a caller got the pointer to write under
 	flushing     bool     // a participant is in its Flush
@@ -88,7 +89,21 @@ func (c *Client) begin(ctx context.Context, options beginOptions) (*Tx, error) {
 func (c *Client) newTx(begun *request) *Tx {
 	tx := &Tx{client: c, options: begun.options, pointer: begun.pointer, view: begun.view, life: newLifetime(begun)}
 	tx.changes.all = tx.firstChange[:0]
+	if tx.counted = !tx.options.detached; tx.counted {
+		c.openTxs.Add(1)
+		if begun.conn.broken.Load() { // The keeper may have looked at the count already.
+			c.wake()
+		}
+	}
 	return tx
+}
+
+// release ends the need to stay connected for this transaction. The caller holds mu.
+func (tx *Tx) release() {
+	if tx.counted {
+		tx.counted = false
+		tx.client.openTxs.Add(-1)
+	}
 }
 
 // WritePointer returns the version for the transaction's writes: its first pointer, or that of its latest checkpoint. From this
@@ -173,7 +188,7 @@ func (tx *Tx) Sees(version uint64) (bool, error) {
 // a wrong value. It does not while [Client.Run] has yet to end the transaction: Run fails instead.
 func (tx *Tx) IsVisible(version uint64) bool {
 	if err := tx.checkSnapshot(); err != nil {
-		if phase, _ := tx.current(); !tx.inRun || phase != phaseOpen && phase != phaseFailed {
+		if phase, _ := tx.current(); tx.run == nil || phase != phaseOpen && phase != phaseFailed {
 			panic(err)
 		}
 	}

@@ -47,7 +47,7 @@ func TestACancelledCommitIsRolledBackOnlyAfterItIsSettled(t *testing.T) {
 }
 
 func TestAnUnknownOutcomeDoesNotLookRetryable(t *testing.T) {
-	cause := errorf(ErrUnavailable, "no reply").causedBy(context.DeadlineExceeded)
+	cause := errorf(ErrUnavailable, "no reply").causedBy(interruptionOf(ctx))
 	err := fmt.Errorf("paying: %w", &UnknownOutcomeError{ID: 1, cause: cause})
 	is(t, err, ErrUnknownOutcome, context.DeadlineExceeded)
 	equal(t, errors.Is(err, ErrUnavailable) || IsRetryable(err) || IsRetryable(errors.Join(ErrConflict, err)), false)
@@ -146,8 +146,8 @@ func TestWithAServer(t *testing.T) {
 	t.Run("the state names the sequencer", func(t *testing.T) {
 		state := must(client.State(ctx))
 		equal(t, state.Durable && state.Connections == 1, true)
-		connect(t, client.route.given[0], WithSequencerID(state.SequencerID))
-		is(t, errOf(Connect(ctx, client.route.given[0], WithSequencerID(SequencerID{1}))), ErrWrongStore)
+		connect(t, client.route.given[0].text, WithSequencerID(state.SequencerID))
+		is(t, errOf(Connect(ctx, client.route.given[0].text, WithSequencerID(SequencerID{1}))), ErrWrongStore)
 	})
 	t.Run("a function that keeps its hot key queues at once", func(t *testing.T) {
 		var queued []bool

@@ -44,6 +44,7 @@ type step struct {
 	ReplyTimeoutMS                                        *float64 `json:"reply_timeout_ms"`
 	LifetimeMS                                            *float64 `json:"lifetime_ms"`
 	Async, Keep, Stoppable, Long, Deferred, Detached      bool
+	CommitAndWrap                                         bool `json:"commit_and_wrap"`
 	Pointer, Bound                                        number
 	Versions                                              []number
 	Parts                                                 map[string]string

@@ -74,6 +74,8 @@ func (a *adapter) do(ctx context.Context, s *step) (object, error) {
 			return nil, nil
 		}
 		return finish(ctx, tx, s)
+	case "try_record":
+		return nil, record(ctx, tx, s)
 	case "end_chain":
 		lookUp[*seriatim.Chain](a, s.Chain).Close(ctx)
 		return nil, nil
@@ -91,7 +93,7 @@ func (a *adapter) doWithClient(ctx context.Context, client *seriatim.Client, s *
 	case "close":
 		return nil, client.Close()
 	case "run":
-		return nil, a.run(ctx, client, s)
+		return a.run(ctx, client, s)
 	case "chain":
 		chain, err := client.NewChain(seriatim.Deferred())
 		a.named.Store(s.Chain, chain)
@@ -208,9 +210,9 @@ func (a *adapter) enlist(tx *seriatim.Tx, s *step) (err error) {
 	return err
 }
 
-func (a *adapter) run(ctx context.Context, client *seriatim.Client, s *step) error {
-	attempts := 0
-	return client.Run(ctx, func(tx *seriatim.Tx) error {
+func (a *adapter) run(ctx context.Context, client *seriatim.Client, s *step) (object, error) {
+	attempts, wrapped := 0, 0
+	err := client.Run(ctx, func(tx *seriatim.Tx) error {
 		attempts++
 		name := fmt.Sprintf("run-%d-%d", s.ID, attempts)
 		a.named.Store(name, tx)
@@ -218,8 +220,28 @@ func (a *adapter) run(ctx context.Context, client *seriatim.Client, s *step) err
 		if err := a.enlist(tx, s); err != nil {
 			return err
 		}
-		return a.call(tx, object{"method": "attempt", "step": s.ID, "tx": name})
+		if err := a.call(tx, object{"method": "attempt", "step": s.ID, "tx": name}); err != nil || !s.CommitAndWrap {
+			return err
+		}
+		if err := tx.Commit(ctx); err != nil {
+			wrapped++
+			return fmt.Errorf("the adapter could not commit: %w", err)
+		}
+		return nil
 	}, txOptions(s)...)
+	if s.CommitAndWrap {
+		return object{"wrapped": wrapped}, err
+	}
+	return nil, err
+}
+
+func record(ctx context.Context, tx *seriatim.Tx, s *step) error {
+	writes := map[string][]byte{}
+	for name, text := range s.Parts {
+		writes[name] = []byte(text)
+	}
+	_, err := tx.Record(ctx, writes)
+	return err
 }
 
 func change(tx *seriatim.Tx, s *step) error {
@@ -256,12 +278,7 @@ func finish(ctx context.Context, tx *seriatim.Tx, s *step) (object, error) {
 		err := tx.Commit(ctx)
 		return object{"csn": number(tx.CSN())}, err
 	case "record":
-		writes := map[string][]byte{}
-		for name, text := range s.Parts {
-			writes[name] = []byte(text)
-		}
-		_, err := tx.Record(ctx, writes)
-		return nil, err
+		return nil, record(ctx, tx, s)
 	case "abort":
 		return nil, tx.Abort(ctx)
 	case "invalidate":
