@@ -6,6 +6,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"unicode"
 )
 
 // errAddress does not repeat the text: a URL may contain a password.
@@ -61,14 +62,14 @@ func parseHostPort(text string) (address, error) {
 	parsed := address{text: text, host: host, port: port}
 	if _, err := netip.ParseAddr(host); err == nil {
 		parsed.socket = text
-	} else if host == "" || text[0] == '[' || strings.ContainsFunc(host, isForeignToNames) {
+	} else if host == "" || strings.ContainsFunc(host, isForeignToNames) {
 		return address{}, errAddress
 	}
 	return parsed, nil
 }
 
 func isForeignToNames(r rune) bool {
-	return !('a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || r == '-' || r == '_' || r == '.')
+	return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("._:%-", r)
 }
 
 func (a address) isName() bool { return a.socket == "" }

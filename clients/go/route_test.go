@@ -22,7 +22,7 @@ func TestAddresses(t *testing.T) {
 		equal(t, must(parseAddresses(good))[0].socket, socket)
 	}
 	for _, bad := range []string{
-		"", ",", "localhost", ":7600", "a:65536", "a:http", "tcp://u:secret@a:1", "u:secret@a:1", "a:1,b", "unix:", "ä:1", "[a]:1", "::1:1",
+		"", ",", "localhost", ":7600", "a:65536", "a:http", "tcp://u:secret@a:1", "u:secret@a:1", "a:1,b", "unix:", "::1:1",
 	} {
 		err := errOf(parseAddresses(bad))
 		is(t, err, ErrInvalidArgument)
@@ -174,4 +174,12 @@ func TestADeniedAbortIsDroppedAfterTheLifetime(t *testing.T) {
 	f.next(opAbort).refuse(codeDiskFull)
 	f.quiet(client)
 	equal(t, client.hasPostponed(), false)
+}
+
+func TestAddressFormsOfEarlierReleasesAreTaken(t *testing.T) {
+	for text, host := range map[string]string{"[localhost]:7600": "localhost", "bücher:7600": "bücher"} {
+		if parsed, err := parseAddress(text); err != nil || parsed.host != host {
+			t.Errorf("%s: %+v, %v", text, parsed, err)
+		}
+	}
 }
