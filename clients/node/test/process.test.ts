@@ -173,10 +173,11 @@ test("an abort that is sent again lets the process end", LIMIT, async () => {
 test("reconnects with slow lookups let the process end", LIMIT, async () => {
   await using server = await Scripted.start();
   const body = `
-    let failing = false;
+    let failing = false, freeAt = 0;
     require("node:dns").lookup = (host, options, answer) => {
-      if (failing) setTimeout(answer, host === "a.test" ? 700 : 1100, Object.assign(new Error(), { code: "EAI_AGAIN" }));
-      else setImmediate(answer, null, [{ address: "127.0.0.1", family: 4 }]);
+      if (!failing) return setImmediate(answer, null, [{ address: "127.0.0.1", family: 4 }]);
+      freeAt = Math.max(freeAt, Date.now()) + 300; // They wait for each other, as in Node's thread pool.
+      setTimeout(answer, freeAt - Date.now(), Object.assign(new Error(), { code: "EAI_AGAIN" }));
     };
     const client = await connect(["a.test", "b.test", "c.test"].map((host) => address.replace("127.0.0.1", host)));
     await client.begin();
