@@ -99,7 +99,12 @@ final class Results {
     static Map<String, Object> of(Throwable error, Outcome outcome) {
         Map<String, Object> result = new HashMap<>();
         boolean failed = error instanceof Failed || error.getCause() instanceof Failed;
-        result.put("kind", failed ? "failed" : KINDS.getOrDefault(error.getClass(), "other"));
+        // Where the function of a run has caught an error, the client names it as the cause.
+        Throwable typed =
+                error instanceof IllegalStateException && error.getCause() != null
+                        ? error.getCause()
+                        : error;
+        result.put("kind", failed ? "failed" : KINDS.getOrDefault(typed.getClass(), "other"));
         result.put("message", error.toString());
         result.put(
                 "retryable",

@@ -10,6 +10,7 @@ import seriatim.Participant;
 import seriatim.SeriatimException;
 import seriatim.Snapshot;
 import seriatim.Transaction;
+import seriatim.TransactionFunction;
 import seriatim.TransactionOptions;
 
 import java.nio.file.Path;
@@ -21,6 +22,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Function;
 import java.util.function.Predicate;
 import java.util.stream.Collectors;
@@ -297,12 +299,43 @@ final class Steps {
                     return adapter.call(
                             "attempt", tx, Map.of("step", step.number("id"), "tx", name));
                 };
+        boolean wraps = step.flag("commit_and_wrap");
+        AtomicInteger wrapped = new AtomicInteger();
+        Function<Throwable, RuntimeException> wrap =
+                error -> {
+                    wrapped.incrementAndGet();
+                    return new RuntimeException("the order failed", error);
+                };
+        TransactionFunction<Void, RuntimeException> blocking =
+                tx -> {
+                    await(attempt.apply(tx));
+                    try {
+                        if (wraps) {
+                            tx.commit();
+                        }
+                        return null;
+                    } catch (SeriatimException e) {
+                        throw wrap.apply(e);
+                    }
+                };
+        Function<Transaction, CompletableFuture<Void>> commit =
+                tx ->
+                        tx.commitAsync()
+                                .handle(
+                                        (csn, error) -> {
+                                            if (error != null) {
+                                                throw wrap.apply(error);
+                                            }
+                                            return null;
+                                        });
+        Function<Transaction, CompletableFuture<Void>> withFutures =
+                wraps ? tx -> attempt.apply(tx).thenCompose(done -> commit.apply(tx)) : attempt;
         try {
             step.perform(
                     async,
-                    () -> client.run(options(step), tx -> await(attempt.apply(tx))),
-                    () -> client.runAsync(options(step), attempt));
-            return NOTHING;
+                    () -> client.run(options(step), blocking),
+                    () -> client.runAsync(options(step), withFutures));
+            return wraps ? Map.of("wrapped", wrapped.get()) : NOTHING;
         } catch (RuntimeException e) {
             step.setOutcome(
                     e instanceof SeriatimException
@@ -328,6 +361,9 @@ final class Steps {
                 return visible(step, tx::isVisible);
             case "pointer":
                 return Map.of("pointer", Results.unsigned(tx.writePointer()));
+            case "try_record":
+                step.call(async, () -> tx.record(step.parts()), () -> tx.recordAsync(step.parts()));
+                return NOTHING;
             case "checkpoint":
                 return Map.of(
                         "pointer",

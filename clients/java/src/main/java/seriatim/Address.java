@@ -6,16 +6,25 @@ import java.net.InetSocketAddress;
 import java.net.ProtocolFamily;
 import java.net.SocketAddress;
 import java.net.StandardProtocolFamily;
+import java.net.UnknownHostException;
 import java.nio.channels.SocketChannel;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.List;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
+import java.util.stream.Collectors;
 
 /** Where a server listens: a host and a port, or the path of a Unix socket. */
 final class Address {
-    private static final Pattern HOST_AND_PORT = Pattern.compile("\\[?([\\w.:%-]+)]?:([0-9]{1,5})");
+    private static final Pattern HOST_AND_PORT =
+            Pattern.compile(
+                    "(?:([\\w.-]+)|(\\[[0-9A-Fa-f.]*:[0-9A-Fa-f:.]*)(%[\\w.-]+)?]):([0-9]{1,5})");
+    private static final Pattern IPV4 =
+            Pattern.compile("((25[0-5]|(2[0-4]|1[0-9]|[1-9])?[0-9])(\\.(?!$)|$)){4}");
+    private static final String UNIX = "unix:";
     private static final int UNIX_SOCKETS_SINCE = 16;
 
     private final String text;
@@ -28,38 +37,77 @@ final class Address {
         this.port = port;
     }
 
-    static Address parse(String text) {
-        if (text.contains("/")
-                && !text.contains("://")
-                && text.chars().noneMatch(Character::isISOControl)) {
-            Arguments.require(
-                    Runtime.version().feature() >= UNIX_SOCKETS_SINCE,
-                    "a Unix socket needs Java 16 or later: connect to host:port instead");
-            return new Address(text, null, 0);
-        }
+    /** The distinct addresses of a list. */
+    static List<Address> parseAll(String list) {
+        List<Address> all =
+                Arrays.stream(Objects.requireNonNull(list, "addresses").split(","))
+                        .filter(text -> !text.isBlank())
+                        .map(text -> parse(text.strip()))
+                        .distinct()
+                        .collect(Collectors.toList());
+        Arguments.require(!all.isEmpty(), "give at least one address, as in localhost:7600");
+        return all;
+    }
+
+    private static Address parse(String text) {
         // Without the text: a URL may contain credentials.
-        return tcp(text)
+        return (text.startsWith(UNIX) || text.contains("/") && !text.contains("://")
+                        ? unix(text)
+                        : tcp(text))
                 .orElseThrow(
                         () ->
                                 new IllegalArgumentException(
-                                        "an address must be host:port, as in localhost:7600, or the"
-                                                + " path of a Unix socket, and not a URL"));
+                                        "an address must be host:port, as in localhost:7600 or"
+                                                + " [::1]:7600, or unix:PATH, and not a URL"));
+    }
+
+    private static Optional<Address> unix(String text) {
+        if (text.equals(UNIX) || text.chars().anyMatch(Character::isISOControl)) {
+            return Optional.empty();
+        }
+        Arguments.require(
+                Runtime.version().feature() >= UNIX_SOCKETS_SINCE,
+                "a Unix socket needs Java 16 or later: connect to host:port instead");
+        return Optional.of(new Address(text, null, 0));
     }
 
     static Optional<Address> tcp(String text) {
         Matcher match = HOST_AND_PORT.matcher(text);
-        if (!match.matches() || Integer.parseInt(match.group(2)) > 0xFFFF) {
+        if (!match.matches() || Integer.parseInt(match.group(4)) > 0xFFFF) {
             return Optional.empty();
         }
-        return Optional.of(new Address(text, match.group(1), Integer.parseInt(match.group(2))));
+        String host = match.group(1);
+        if (host == null) {
+            try {
+                InetAddress.getByName(match.group(2) + "]"); // In brackets it is only parsed.
+            } catch (UnknownHostException e) {
+                return Optional.empty();
+            }
+            host = match.group(2).substring(1) + Objects.toString(match.group(3), "");
+        }
+        return Optional.of(new Address(text, host, Integer.parseInt(match.group(4))));
     }
 
     boolean isUnix() {
         return host == null;
     }
 
+    /** Whether resolving it takes the name service. */
+    boolean isName() {
+        return !isUnix() && !host.contains(":") && !IPV4.matcher(host).matches();
+    }
+
+    private String path() {
+        String path = text.startsWith(UNIX) ? text.substring(UNIX.length()) : text;
+        return path.startsWith("~/")
+                ? System.getenv().getOrDefault("HOME", System.getProperty("user.home"))
+                        + path.substring(1)
+                : path;
+    }
+
+    /** As a certificate names it: a final dot is only for the lookup. */
     String host() {
-        return host;
+        return host.endsWith(".") ? host.substring(0, host.length() - 1) : host;
     }
 
     int port() {
@@ -72,7 +120,10 @@ final class Address {
             return List.of(
                     (SocketAddress)
                             sinceJava16(
-                                    "java.net.UnixDomainSocketAddress", "of", String.class, text));
+                                    "java.net.UnixDomainSocketAddress",
+                                    "of",
+                                    String.class,
+                                    path()));
         }
         List<SocketAddress> found = new ArrayList<>();
         for (InetAddress address : InetAddress.getAllByName(host)) {

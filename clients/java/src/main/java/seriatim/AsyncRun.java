@@ -1,10 +1,11 @@
 package seriatim;
 
+import java.util.Objects;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.CompletionStage;
-import java.util.concurrent.TimeUnit;
+import java.util.function.BiConsumer;
 import java.util.function.Function;
 import java.util.function.Supplier;
 
@@ -17,6 +18,7 @@ final class AsyncRun<T> {
     private final Function<Transaction, ? extends CompletionStage<T>> function;
     private final CompletableFuture<T> result = new CompletableFuture<>();
     private volatile CompletableFuture<?> current;
+    private volatile Transaction open;
 
     AsyncRun(Attempts attempts, Function<Transaction, ? extends CompletionStage<T>> function) {
         this.attempts = attempts;
@@ -58,19 +60,48 @@ final class AsyncRun<T> {
         return future;
     }
 
+    /** No error of a step may go unseen: the result would never complete. */
+    private <R> void then(CompletionStage<R> stage, BiConsumer<R, Throwable> step) {
+        stage.whenComplete(
+                (value, error) -> {
+                    try {
+                        step.accept(value, error);
+                    } catch (RuntimeException | Error e) {
+                        abandon(e);
+                    }
+                });
+    }
+
+    private void abandon(Throwable error) {
+        Threads.fail(result, error);
+        Transaction tx = open;
+        if (tx != null) {
+            tx.lifecycle().noteCutOff(); // The function may still be writing.
+            tx.closeAsync();
+        }
+    }
+
     private void attempt() {
-        cancellable(attempts::next)
-                .whenCompleteAsync(
-                        (tx, error) -> {
-                            if (error != null) {
-                                failed(null, error);
-                            } else if (result.isDone()) {
-                                tx.closeAsync();
-                            } else {
-                                work(tx);
-                            }
-                        },
-                        attempts.executor());
+        then(
+                cancellable(attempts::next),
+                (tx, error) -> {
+                    open = tx;
+                    attempts.executor().execute(() -> begun(tx, error));
+                });
+    }
+
+    private void begun(Transaction tx, Throwable error) {
+        try {
+            if (error != null) {
+                failed(null, error);
+            } else if (result.isDone()) {
+                tx.closeAsync();
+            } else {
+                work(tx);
+            }
+        } catch (RuntimeException | Error e) {
+            abandon(e);
+        }
     }
 
     /**
@@ -79,15 +110,27 @@ final class AsyncRun<T> {
      */
     private void work(Transaction tx) {
         tx.lifecycle().noteCaller();
-        CompletableFuture.completedFuture(tx)
-                .<T>thenCompose(function::apply)
-                .thenCompose(value -> commit(tx).thenApply(csn -> value))
-                .whenComplete(
-                        (value, error) -> {
-                            tx.lifecycle().functionFailed(error);
-                            tx.closeAsync()
-                                    .whenComplete((closed, unused) -> ended(tx, value, error));
-                        });
+        CompletionStage<T> stage;
+        try {
+            stage = Objects.requireNonNull(function.apply(tx), "the function's stage");
+        } catch (Exception | Error e) {
+            close(tx, null, e);
+            return;
+        }
+        then(
+                stage,
+                (value, error) -> {
+                    if (error != null) {
+                        close(tx, null, error);
+                    } else {
+                        then(commit(tx), (csn, refusal) -> close(tx, value, refusal));
+                    }
+                });
+    }
+
+    private void close(Transaction tx, T value, Throwable error) {
+        tx.lifecycle().functionFailed(error);
+        then(tx.closeAsync(), (closed, unused) -> ended(tx, value, error));
     }
 
     private void ended(Transaction tx, T value, Throwable error) {
@@ -103,9 +146,13 @@ final class AsyncRun<T> {
     }
 
     private CompletableFuture<Long> commit(Transaction tx) {
-        return tx.lifecycle().needsCommit()
-                ? cancellable(tx.lifecycle()::commit)
-                : CompletableFuture.completedFuture(null);
+        try {
+            return tx.lifecycle().needsCommit()
+                    ? cancellable(tx.lifecycle()::commit)
+                    : CompletableFuture.completedFuture(null);
+        } catch (RuntimeException e) {
+            return CompletableFuture.failedFuture(e);
+        }
     }
 
     private static Throwable unwrapped(Throwable failure) {
@@ -116,18 +163,13 @@ final class AsyncRun<T> {
 
     private void failed(Transaction tx, Throwable failure) {
         Throwable error = unwrapped(failure);
-        long pause =
-                error instanceof SeriatimException
-                        ? attempts.failed(tx, (SeriatimException) error)
-                        : Attempts.GIVE_UP;
-        if (pause == Attempts.GIVE_UP) {
+        if (attempts.retriesAfter(tx, error)) {
+            attempt();
+        } else {
             result.completeExceptionally(
                     error instanceof SeriatimException
                             ? Attempts.reported(tx, (SeriatimException) error)
                             : error);
-        } else {
-            CompletableFuture.delayedExecutor(pause, TimeUnit.NANOSECONDS, attempts.executor())
-                    .execute(this::attempt);
         }
     }
 }

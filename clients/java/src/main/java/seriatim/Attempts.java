@@ -2,13 +2,10 @@ package seriatim;
 
 import java.util.Objects;
 import java.util.concurrent.Executor;
-import java.util.concurrent.locks.LockSupport;
 import java.util.function.Function;
 
 /** The attempts of one {@code run}: whether to try again, after which pause, and in which queue. */
 final class Attempts {
-    static final long GIVE_UP = -1;
-
     private final Engine engine;
     private final HotKeys hotKeys;
     private final Class<?> function;
@@ -16,6 +13,7 @@ final class Attempts {
     private final Function<TransactionOptions, Operation<Transaction>> begin;
     private Long queue;
     private int failures;
+    private long pause;
 
     Attempts(
             Engine engine,
@@ -32,8 +30,9 @@ final class Attempts {
     }
 
     /** After an {@link UnavailableException}, the client has already retried until the deadline. */
-    static boolean mayRetry(SeriatimException error) {
-        return error.retryable() && !(error instanceof UnavailableException);
+    static boolean mayRetry(Throwable failure) {
+        SeriatimException error = SeriatimException.within(failure);
+        return error != null && error.retryable() && !(error instanceof UnavailableException);
     }
 
     <T, E extends Exception> T run(TransactionFunction<T, E> work) throws E {
@@ -45,11 +44,13 @@ final class Attempts {
                 succeeded(attempt);
                 return result;
             } catch (SeriatimException e) {
-                long pause = failed(attempt, e);
-                if (pause == GIVE_UP) {
+                if (!retriesAfter(attempt, e)) {
                     throw reported(attempt, e);
                 }
-                sleep(pause);
+            } catch (Exception e) {
+                if (!retriesAfter(attempt, e)) {
+                    throw e;
+                }
             }
         }
     }
@@ -97,23 +98,15 @@ final class Attempts {
                 : new FunctionException(outcome, error);
     }
 
-    /** An interrupt ends the pause, and then cancels the next begin. */
-    private static void sleep(long nanos) {
-        long until = Time.now() + nanos;
-        while (Time.now() < until && !Thread.currentThread().isInterrupted()) {
-            LockSupport.parkNanos(until - Time.now());
-        }
-    }
-
     Executor executor() {
-        return engine.options().executor();
+        return engine.executor();
     }
 
     Operation<Transaction> next() {
         if (options.queue() != null) {
             queue = options.queue();
         }
-        return begin.apply(queue == null ? options : options.withQueueId(queue));
+        return begin.apply(queue == null ? options : options.withQueueId(queue)).delayedBy(pause);
     }
 
     void succeeded(Transaction tx) {
@@ -122,11 +115,8 @@ final class Attempts {
         }
     }
 
-    /**
-     * The pause before the next attempt, or {@link #GIVE_UP}. {@code tx} is null if the begin
-     * failed.
-     */
-    long failed(Transaction tx, SeriatimException error) {
+    /** Whether another attempt follows. {@code tx} is null if the begin failed. */
+    boolean retriesAfter(Transaction tx, Throwable error) {
         SeriatimException refusal = tx == null ? null : tx.lifecycle().refusal();
         Long lost = null;
         if (refusal instanceof ConflictException && engine.session().server().hasQueues()) {
@@ -136,13 +126,14 @@ final class Attempts {
         if (failures >= options.retries()
                 || !mayRetry(error)
                 || tx != null && tx.outcome() != Outcome.NOT_COMMITTED) {
-            return GIVE_UP;
+            return false;
         }
         // A queued attempt loses only to transactions outside the queue, and a pause still helps
         // against those.
         boolean joinsQueue = queue == null && lost != null;
         queue = lost;
-        long pause = Time.pause(failures++);
-        return joinsQueue ? 0 : pause;
+        pause = joinsQueue ? 0 : Time.pause(failures);
+        failures++;
+        return true;
     }
 }

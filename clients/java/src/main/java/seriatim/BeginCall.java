@@ -92,6 +92,7 @@ final class BeginCall extends Call<BeginCall.Begun> {
         }
         long first = exchange.known().readPointers(in, calls.size());
         Lifetime lifetime = new Lifetime(exchange.sentAt(), options, engine().session().server());
+        engine().began(lifetime);
         View view = null;
         try {
             view = exchange.known().readView(in);
@@ -102,7 +103,7 @@ final class BeginCall extends Call<BeginCall.Begun> {
                 if (view == null
                         || !((BeginCall) calls.get(i))
                                 .succeed(new Begun(first + i, view, lifetime))) {
-                    engine().abortUnused(first + i);
+                    engine().abortUnused(first + i, lifetime);
                 }
             }
         }

@@ -1,21 +1,24 @@
 package seriatim;
 
+import java.util.concurrent.locks.LockSupport;
+
 /**
  * One call to the server, with its retries. It ends exactly once. Once it is submitted, it changes
  * only under the engine's lock, and no code of the user's runs there.
  */
-abstract class Call<T> {
+abstract class Call<T> extends Calls.Node {
     private final Engine engine;
     private final long timeout;
+    private long delay;
     private long deadline;
     private long notBefore;
     private int pauses;
     private Exception setback;
-    private boolean cleanup;
     private T value;
     private SeriatimException error;
     private volatile boolean done;
     private volatile Runnable listener;
+    private volatile Thread blocked;
 
     Call(Engine engine, long timeout) {
         this.engine = engine;
@@ -46,7 +49,7 @@ abstract class Call<T> {
     /** Its request is in a connection's buffer, and from now on may be executed. */
     void sent() {}
 
-    /** The connection ended before the reply. The engine pauses before it reconnects. */
+    /** The connection has ended. The engine pauses before it reconnects. */
     void lost(Exception why) {
         retry(why, 0);
     }
@@ -86,18 +89,8 @@ abstract class Call<T> {
         return setback != null;
     }
 
-    final void expire(Exception connectionTrouble) {
-        Exception why = connectionTrouble != null ? connectionTrouble : setback;
-        String detail = why == null ? "" : "; the last attempt failed with: " + why.getMessage();
-        giveUp(
-                new UnavailableException(
-                        "no reply from "
-                                + engine
-                                + " within "
-                                + timeout / Time.MILLISECOND
-                                + " ms"
-                                + detail,
-                        why));
+    final void expire() {
+        giveUp(engine.timedOut(timeout, setback));
     }
 
     /** Returns false if the call had ended. */
@@ -115,8 +108,8 @@ abstract class Call<T> {
         }
         value = result;
         error = failure;
+        engine.ended(this); // First, because it can fail.
         done = true;
-        engine.ended(this);
         return true;
     }
 
@@ -124,8 +117,14 @@ abstract class Call<T> {
         return engine;
     }
 
+    /** Makes it pause once it is submitted. Its timeout counts from the end of the pause. */
+    final void delay(long pause) {
+        delay = pause;
+    }
+
     final void startClock(long now) {
-        deadline = now + timeout;
+        notBefore = delay == 0 ? 0 : now + delay;
+        deadline = now + delay + timeout;
     }
 
     final long deadline() {
@@ -136,14 +135,9 @@ abstract class Call<T> {
         return notBefore;
     }
 
-    /** Makes it go on when its caller leaves, and briefly when the client closes. */
-    final Call<T> asCleanup() {
-        cleanup = true;
-        return this;
-    }
-
-    final boolean isCleanup() {
-        return cleanup;
+    /** Whether it goes on when its caller leaves, and briefly when the client closes. */
+    boolean isCleanup() {
+        return false;
     }
 
     final boolean isDone() {
@@ -168,7 +162,25 @@ abstract class Call<T> {
         listener = whenDone;
     }
 
-    final void tellListener() {
+    /** Blocks until it ends, or the thread is interrupted. */
+    final void await() {
+        Thread caller = Thread.currentThread();
+        blocked = caller;
+        while (!done && !caller.isInterrupted()) {
+            LockSupport.park(this);
+            if (!done && Time.now() >= deadline) {
+                engine.locked(this::expire); // The I/O thread may lack the memory to do it.
+            }
+        }
+        blocked = null;
+    }
+
+    final void wakeCaller() {
+        LockSupport.unpark(blocked);
+    }
+
+    final void tellCaller() {
+        wakeCaller();
         Runnable whenDone = listener;
         if (whenDone != null) {
             whenDone.run();

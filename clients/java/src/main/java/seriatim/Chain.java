@@ -128,7 +128,7 @@ public final class Chain implements AutoCloseable {
     private void discard(Spare spare) {
         BeginCall.Begun begun = spare == null ? null : spare.take();
         if (begun != null) {
-            client.engine().abortUnused(begun.pointer());
+            client.engine().abortUnused(begun.pointer(), begun.lifetime());
         }
     }
 
@@ -151,11 +151,11 @@ public final class Chain implements AutoCloseable {
                 .map(Spare::take)
                 .map(
                         begun ->
-                                SimpleCall.about(
+                                new EndCall(
                                         client.engine(),
                                         client.timeout(),
-                                        Op.ABORT,
-                                        begun.pointer()))
-                .map(abort -> new Operation<>(abort.asCleanup(), () -> null));
+                                        begun.pointer(),
+                                        begun.lifetime()))
+                .map(abort -> new Operation<>(abort.noWritesRemain(), () -> null));
     }
 }

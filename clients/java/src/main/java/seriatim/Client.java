@@ -47,8 +47,8 @@ public final class Client implements AutoCloseable {
     /**
      * Returns a client once a server has answered.
      *
-     * @param addresses {@code host:port}, or from Java 16 on the path of a Unix socket. For a
-     *     cluster, its members' addresses, separated by commas
+     * @param addresses {@code host:port}, or from Java 16 on {@code unix:PATH} or a path with a
+     *     slash. For a cluster, its members' addresses, separated by commas
      */
     public static Client connect(String addresses, ClientOptions options) {
         Client client =
@@ -56,7 +56,7 @@ public final class Client implements AutoCloseable {
         try {
             client.ping();
             return client;
-        } catch (RuntimeException e) {
+        } catch (RuntimeException | Error e) {
             client.close();
             throw e;
         }
@@ -113,10 +113,10 @@ public final class Client implements AutoCloseable {
      * Runs a function in a transaction, commits unless the function has ended it, and returns the
      * function's result.
      *
-     * <p>After a retryable error it rolls back and runs the function again, by default at most 10
-     * times. After a conflict it waits in the key's queue instead of pausing. So does every first
-     * attempt while this function's transactions keep changing that key. A transaction that may
-     * have committed is never run again.
+     * <p>After a retryable error, also as the cause of another, it rolls back and runs the function
+     * again, by default at most 10 times. After a conflict it waits in the key's queue instead of
+     * pausing. So does every first attempt while this function's transactions keep changing that
+     * key. A transaction that may have committed is never run again.
      *
      * @throws E the function's own exception, unchanged, after the rollback
      * @throws SeriatimException whose outcome is that of the last attempt; see {@link

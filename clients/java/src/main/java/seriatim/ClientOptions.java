@@ -21,7 +21,7 @@ public final class ClientOptions {
         private long silenceTimeout = Time.SECOND;
         private byte[] sequencerId;
         private Tls tls;
-        private Executor executor = Threads.CALLBACKS;
+        private Executor executor;
     }
 
     private final Values values;
@@ -81,8 +81,8 @@ public final class ClientOptions {
     }
 
     /**
-     * A cluster member that owes a reply is pinged after this much silence, and left after twice as
-     * much. The default is 1 s.
+     * If there are other candidates, a server that owes a reply is pinged after this much silence,
+     * and left after twice as much. The default is 1 s.
      */
     public ClientOptions withSilenceTimeout(Duration timeout) {
         return with(
@@ -123,13 +123,10 @@ public final class ClientOptions {
 
     /**
      * Completes futures and runs the functions and participants of asynchronous calls. The default
-     * is a shared pool of daemon threads, which grows as needed.
+     * is the client's own pool of daemon threads, which grows as needed.
      */
     public ClientOptions withExecutor(Executor executor) {
-        return with(
-                copy ->
-                        copy.executor =
-                                Threads.guard(Objects.requireNonNull(executor, "executor")));
+        return with(copy -> copy.executor = Objects.requireNonNull(executor, "executor"));
     }
 
     String label() {
@@ -164,6 +161,7 @@ public final class ClientOptions {
         return values.tls;
     }
 
+    /** Null unless the user has set one. */
     Executor executor() {
         return values.executor;
     }

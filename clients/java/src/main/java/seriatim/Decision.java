@@ -127,19 +127,19 @@ final class Decision extends Call<Long> {
 
     @Override
     void lost(Exception why) {
-        inDoubt = true;
+        inDoubt |= unanswered;
         super.lost(why);
     }
 
     @Override
     void refused(ServerException refusal) {
-        unanswered = false;
         // A server that is going down may have executed the request. A member that is not the
         // leader has not.
         inDoubt |=
                 refusal.isTransient()
                         && refusal.closes()
                         && refusal.code() != ServerException.NOT_LEADER;
+        unanswered = false;
         if (inDoubt && !refusal.isTransient() && !settling) {
             settle(refusal); // This error says nothing about the earlier request.
         } else {

@@ -12,37 +12,41 @@ import java.nio.channels.SocketChannel;
 import java.nio.channels.UnsupportedAddressTypeException;
 import java.security.InvalidAlgorithmParameterException;
 import java.security.cert.CertificateException;
-import java.util.List;
-import java.util.Objects;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.CompletionException;
 
 import javax.net.ssl.SSLEngine;
 
 /**
- * One attempt to connect, up to the reply to the Hello. It has its own thread, because the name
- * service and a trust manager can block.
+ * One candidate's turn: connect, TLS and Hello. It has its own thread, because a trust manager can
+ * block.
  */
 final class Dial {
     private final Address address;
+    private final SocketAddress target;
     private final Tls tls;
     private final byte[] hello;
     private final long deadline;
-    private final CompletableFuture<Link> result = new CompletableFuture<>();
-    private final Thread thread = Threads.daemon("seriatim-connect", this::run);
+    private Thread thread;
     private volatile boolean missing;
+    private volatile boolean abandoned;
     private Selector selector;
-    private SocketChannel channel;
 
-    Dial(Address address, Tls tls, byte[] hello, long deadline) {
-        this.address = address;
+    /** Hands the fields below to the engine. Unlike a future, it needs no memory for that. */
+    private volatile boolean done;
+
+    private SocketChannel channel;
+    private Link link;
+    private Throwable failure;
+
+    Dial(Candidate candidate, Tls tls, byte[] hello, long deadline) {
+        address = candidate.address();
+        target = candidate.target();
         this.tls = address.isUnix() ? null : tls;
         this.hello = hello;
         this.deadline = deadline;
     }
 
-    void start(Runnable whenDone) {
-        result.whenComplete((link, error) -> whenDone.run());
+    void start(Threads threads, Runnable whenDone) {
+        thread = threads.daemon("seriatim-connect", () -> run(whenDone));
         thread.start();
     }
 
@@ -51,7 +55,7 @@ final class Dial {
     }
 
     boolean isDone() {
-        return result.isDone();
+        return done;
     }
 
     /** Whether it failed because nothing listens at the address. */
@@ -59,55 +63,65 @@ final class Dial {
         return missing;
     }
 
-    /**
-     * The connection, if it is ready. Otherwise it throws, and an attempt that is still running is
-     * given up.
-     */
+    /** The connection, if it is ready. Otherwise it throws. */
     Link finish() throws IOException {
-        if (!result.isDone() && result.completeExceptionally(timeout())) {
-            thread.interrupt();
+        if (!done) {
+            throw timeout();
         }
-        try {
-            return result.join();
-        } catch (CompletionException e) {
-            if (e.getCause() instanceof SeriatimException) {
-                throw (SeriatimException) e.getCause();
-            }
-            String advice =
-                    missing ? " (check the address, or start a server with `seriatim serve`)" : "";
-            String reason = Objects.toString(e.getCause().getMessage(), e.getCause().toString());
-            throw new IOException(
-                    "cannot connect to " + address + ": " + reason + advice, e.getCause());
+        if (failure == null) {
+            return link;
         }
+        if (isAboutCertificate(failure)) {
+            throw new UntrustedException(failure);
+        }
+        if (failure instanceof SeriatimException) {
+            throw (SeriatimException) failure;
+        }
+        throw failure instanceof IOException ? (IOException) failure : new IOException(failure);
     }
 
-    /** Gives it up, and closes the connection if there is one. */
+    /** Gives it up. Whichever thread comes second closes the connection. */
     void abandon() {
-        result.cancel(false);
-        result.thenAccept(Link::close);
-        thread.interrupt();
+        abandoned = true;
+        if (done) {
+            Link.closeQuietly(channel);
+        } else if (thread != null) {
+            thread.interrupt();
+        }
     }
 
     private static IOException timeout() {
         return new SocketTimeoutException("no answer in time");
     }
 
-    private void run() {
-        try {
-            Link link;
-            try (Selector own = Selector.open()) {
-                selector = own;
-                connect();
-                link = greet();
-            }
-            if (result.complete(link)) {
-                return;
-            }
-        } catch (IOException | RuntimeException e) {
-            result.completeExceptionally(
-                    isAboutCertificate(e) ? new UntrustedException(address, e) : e);
+    private void run(Runnable whenDone) {
+        try (Selector own = Selector.open()) {
+            selector = own;
+            link = open();
+        } catch (IOException | RuntimeException | Error e) {
+            failure = e;
         }
-        Link.closeQuietly(channel);
+        done = true;
+        whenDone.run();
+        if (abandoned) {
+            Link.closeQuietly(channel);
+        }
+    }
+
+    private Link open() throws IOException {
+        boolean ownCheck = tls != null && !HostNames.runtimeCanCheck(address);
+        if (ownCheck && tls.isUsers()) {
+            // Its trust manager may have its own idea of names, and then that one counts.
+            try {
+                return greet(false);
+            } catch (IOException e) {
+                if (!isAboutCertificate(e)) {
+                    throw e;
+                }
+                Link.closeQuietly(channel);
+            }
+        }
+        return greet(ownCheck);
     }
 
     private static boolean isAboutCertificate(Throwable error) {
@@ -119,33 +133,7 @@ final class Dial {
                         || isAboutCertificate(error.getCause()));
     }
 
-    /**
-     * Connects to the first of a host's addresses that accepts. Each gets an equal share of the
-     * remaining time.
-     */
     private void connect() throws IOException {
-        try {
-            List<SocketAddress> targets = address.resolve();
-            for (int i = 0; ; i++) {
-                try {
-                    connect(
-                            targets.get(i),
-                            Time.now() + (deadline - Time.now()) / (targets.size() - i));
-                    return;
-                } catch (IOException e) {
-                    Link.closeQuietly(channel);
-                    if (i + 1 == targets.size()) {
-                        throw e;
-                    }
-                }
-            }
-        } catch (IOException e) {
-            missing = !(e instanceof SocketTimeoutException);
-            throw e;
-        }
-    }
-
-    private void connect(SocketAddress target, long until) throws IOException {
         channel = address.openChannel();
         channel.configureBlocking(false);
         if (!address.isUnix()) {
@@ -154,20 +142,25 @@ final class Dial {
         }
         try {
             channel.connect(target);
+            while (!channel.finishConnect()) {
+                await(SelectionKey.OP_CONNECT);
+            }
         } catch (UnsupportedAddressTypeException e) {
+            missing = true;
             throw new IOException("IPv6 is turned off", e);
-        }
-        while (!channel.finishConnect()) {
-            await(SelectionKey.OP_CONNECT, until);
+        } catch (IOException e) {
+            missing = !(e instanceof SocketTimeoutException);
+            throw e;
         }
     }
 
-    private Link greet() throws IOException {
+    private Link greet(boolean ownCheck) throws IOException {
+        connect();
         Frames frames = new Frames();
-        Transport transport = tls == null ? new Transport(channel) : secure(frames);
+        Transport transport = tls == null ? new Transport(channel) : secure(frames, ownCheck);
         ByteBuffer unsent = ByteBuffer.wrap(hello);
         while (!transport.write(unsent)) {
-            await(SelectionKey.OP_WRITE, deadline);
+            await(SelectionKey.OP_WRITE);
         }
         Frames.Reply reply = firstReply(transport, frames);
         if (reply.isError()) {
@@ -185,7 +178,7 @@ final class Dial {
                     return reply;
                 }
                 if (!more) {
-                    await(SelectionKey.OP_READ, deadline);
+                    await(SelectionKey.OP_READ);
                 }
             }
         } catch (EOFException e) {
@@ -197,28 +190,31 @@ final class Dial {
         }
     }
 
-    private Transport secure(Frames frames) throws IOException {
-        SSLEngine engine = tls.engineFor(address);
+    private Transport secure(Frames frames, boolean ownCheck) throws IOException {
+        SSLEngine engine = tls.engineFor(address, ownCheck);
         TlsTransport transport = new TlsTransport(channel, engine);
         try {
             for (int wanted = transport.handshake(frames.space());
                     wanted != 0;
                     wanted = transport.handshake(frames.space())) {
-                await(wanted, deadline);
+                await(wanted);
             }
         } catch (EOFException e) {
             throw new IOException(
                     e.getMessage() + " during the TLS handshake (check that it uses TLS)", e);
         }
         tls.checkDates(engine);
+        if (ownCheck) {
+            HostNames.check(address.host(), engine.getSession());
+        }
         return transport;
     }
 
-    private void await(int operation, long until) throws IOException {
-        if (Time.now() >= until || result.isDone()) {
+    private void await(int operation) throws IOException {
+        if (Time.now() >= deadline || abandoned) {
             throw timeout();
         }
         channel.register(selector, operation);
-        selector.select(key -> {}, Time.millisUntil(until));
+        selector.select(key -> {}, Time.millisUntil(deadline));
     }
 }

@@ -4,14 +4,16 @@ import java.io.IOException;
 import java.nio.channels.Selector;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
+import java.util.Comparator;
 import java.util.List;
 import java.util.Objects;
+import java.util.PriorityQueue;
 import java.util.Queue;
 import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
-import java.util.concurrent.locks.ReentrantLock;
-import java.util.function.Consumer;
+import java.util.concurrent.locks.LockSupport;
 
 /**
  * Drives the calls of one client: connects, sends, receives, retries, and keeps the deadlines.
@@ -20,39 +22,60 @@ import java.util.function.Consumer;
  * Only when few requests are in flight does a caller write its own, which saves a thread switch.
  * Otherwise it leaves the call in the inbox, and the I/O thread sends all that have gathered with
  * one write.
+ *
+ * <p>An {@link Error} can strike any thread at any point. So the lock is a monitor, which is always
+ * released, and only the I/O thread tells callers. After an error, nothing more is sent until that
+ * thread has replaced the connection and the queues, from the list of {@link Calls}.
  */
 final class Engine {
     private static final int DIRECT_BELOW = 4;
     private static final long LINGER = 250 * Time.MILLISECOND;
-    private static final long MISSING_SERVER = Time.SECOND;
-    private static final int IMMEDIATE_REDIRECTS = 3;
     private static final int SHARERS_MAX = 256;
     private static final int LOOK_AHEAD = 64;
 
+    /** Bounds the harm if a caller's stack overflows just as it wakes the I/O thread. */
+    private static final long SLEEP_MAX = Time.SECOND;
+
+    private static final long CLOSE_WAIT_MILLIS = 2000;
+    private static final long WARNING_INTERVAL = 10 * Time.SECOND;
+
     private final ClientOptions options;
+    private final Threads threads = new Threads();
+    private final Executor executor;
     private final Route route;
     private final Session session;
     private final Stores stores = new Stores();
-    private final Selector selector;
-    private final Thread thread = Threads.daemon("seriatim-io", this::run);
-    private final long createdAt = Time.now();
+    private final Thread thread = threads.daemon("seriatim-io", this::run);
     private final Queue<Call<?>> inbox = new ConcurrentLinkedQueue<>();
     private final AtomicBoolean asleep = new AtomicBoolean();
     private final AtomicInteger openTransactions = new AtomicInteger();
+    private final Runnable sendInbox =
+            () -> {
+                admit();
+                send();
+            };
+    private volatile Selector selector;
+
+    /** The lock is free, and few requests are in flight. */
     private volatile boolean quiet;
+
     private volatile boolean closed;
 
-    private final ReentrantLock lock = new ReentrantLock();
-    private final ArrayDeque<Call<?>> waiting = new ArrayDeque<>();
-    private final List<Call<?>> paused = new ArrayList<>();
-    private List<Call<?>> ended = new ArrayList<>();
+    /** The error that has interrupted a change of the state, or null. */
+    private volatile Throwable damage;
+
+    private final Object lock = new Object();
+    private final Calls calls = new Calls();
+    private ArrayDeque<Call<?>> waiting = new ArrayDeque<>();
+    private Queue<Call<?>> paused = newPaused();
     private Link link;
     private Dial dial;
-    private long dialAt;
-    private int failures;
-    private Exception trouble;
-    private long graceEnd;
+
+    /** By then every transaction has passed its deadline, even one that was never closed. */
+    private long openUntil;
+
     private long lingerEnd;
+    private long nextWarning;
     private boolean stopped;
 
     /** No timer is due before this moment. It may be too early, which costs one scan. */
@@ -60,22 +83,38 @@ final class Engine {
 
     private boolean mustWake;
 
-    private Engine(Route route, ClientOptions options) throws IOException {
-        this.route = route;
+    private Engine(List<Address> addresses, ClientOptions options) throws IOException {
         this.options = options;
+        executor = threads.executor(options.executor());
+        route = new Route(addresses, options, threads, this::wakeNow);
         session = new Session(options);
         selector = Selector.open();
     }
 
     static Engine start(String addresses, ClientOptions options) {
+        Preload.classes();
         try {
             Engine engine =
-                    new Engine(new Route(addresses), Objects.requireNonNull(options, "options"));
+                    new Engine(
+                            Address.parseAll(addresses),
+                            Objects.requireNonNull(options, "options"));
             engine.thread.start();
             return engine;
         } catch (IOException e) {
             throw new UnavailableException("cannot open a selector: " + e.getMessage(), e);
         }
+    }
+
+    private static Queue<Call<?>> newPaused() {
+        return new PriorityQueue<>(Comparator.comparingLong(Call::notBefore));
+    }
+
+    Executor executor() {
+        return executor;
+    }
+
+    boolean isClosed() {
+        return closed;
     }
 
     ClientOptions options() {
@@ -98,76 +137,85 @@ final class Engine {
         openTransactions.addAndGet(change);
     }
 
+    void began(Lifetime lifetime) {
+        openUntil = Math.max(openUntil, lifetime.deadline());
+    }
+
     void submit(Call<?> call) {
         call.startClock(Time.now());
         inbox.add(call);
         if (closed) {
             locked(this::admit);
             wake();
-        } else if (quiet && !lock.isHeldByCurrentThread() && lock.tryLock()) {
-            try {
-                admit();
-                send();
-            } finally {
-                unlock();
-            }
+        } else if (quiet) {
+            locked(sendInbox);
         } else {
             wake();
         }
     }
 
     /** Aborts a transaction that no caller has seen, without waiting. */
-    void abortUnused(long pointer) {
-        submit(SimpleCall.about(this, options.timeout(), Op.ABORT, pointer).asCleanup());
+    void abortUnused(long pointer, Lifetime lifetime) {
+        submit(new EndCall(this, options.timeout(), pointer, lifetime).noWritesRemain());
     }
 
     void locked(Runnable action) {
-        lock.lock();
+        boolean wake = true;
         try {
-            action.run();
+            synchronized (lock) {
+                quiet = false;
+                try {
+                    action.run();
+                } catch (RuntimeException | Error e) {
+                    damage = e;
+                    throw e;
+                }
+                wake = mustWake;
+                release();
+            }
         } finally {
-            unlock();
+            if (wake) {
+                wakeNow();
+            }
         }
     }
 
-    /**
-     * Tells the callers only now, so that they find the lock free, and a chained begin's reply
-     * read.
-     */
-    private void unlock() {
-        if (lock.getHoldCount() > 1) {
-            lock.unlock();
-            return;
-        }
-        quiet = link != null && !link.isBlocked() && link.awaited().size() < DIRECT_BELOW;
-        boolean wake = mustWake && Thread.currentThread() != thread;
+    private void release() {
         mustWake = false;
-        List<Call<?>> calls = List.of();
-        if (!ended.isEmpty()) {
-            calls = ended;
-            ended = new ArrayList<>();
-        }
-        lock.unlock();
-        if (wake) {
-            selector.wakeup();
-        }
-        calls.forEach(Call::tellListener);
+        quiet =
+                damage == null
+                        && link != null
+                        && !link.isBlocked()
+                        && link.awaited().size() < DIRECT_BELOW;
     }
 
     private void wake() {
         if (asleep.compareAndSet(true, false)) {
-            selector.wakeup();
+            try {
+                wakeNow();
+            } catch (Error e) {
+                asleep.set(true); // The next caller must try again.
+                throw e;
+            }
         }
     }
 
+    private void wakeNow() {
+        selector.wakeup();
+    }
+
+    /** Once the I/O thread has stopped, a call ends before its submit returns. */
     void ended(Call<?> call) {
-        ended.add(call);
+        if (!stopped) {
+            mustWake = true;
+            calls.end(call);
+        }
     }
 
     void requeue(Call<?> call) {
-        if (call.notBefore() > Time.now()) {
+        if (call.notBefore() != 0 && call.notBefore() > Time.now()) {
             paused.add(call);
-            dueAt(call.notBefore());
+            mustWake = true;
         } else {
             waiting.add(call);
         }
@@ -188,68 +236,154 @@ final class Engine {
                         closed = true;
                         lingerEnd = Time.now() + LINGER;
                         admit();
-                        forEachCall(
+                        calls.forEach(
                                 call -> {
                                     if (!call.isCleanup()) {
-                                        call.giveUp(UnavailableException.closed(null));
+                                        call.giveUp(UnavailableException.closed());
                                     }
                                 });
                         dueAt(0);
                     }
                 });
         try {
-            thread.join();
+            thread.join(CLOSE_WAIT_MILLIS);
         } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
         }
     }
 
     private void run() {
-        Throwable crash = null;
-        try {
-            boolean readable = false;
-            for (long until = turn(false); until >= 0; until = turn(readable)) {
-                Thread.interrupted(); // A stray interrupt would turn every select into a poll.
-                asleep.set(true);
-                int ready =
-                        inbox.isEmpty()
-                                ? selector.select(key -> {}, Time.millisUntil(until))
-                                : selector.selectNow(key -> {});
-                asleep.set(false);
-                readable = ready > 0;
+        long until = 0;
+        while (true) {
+            try {
+                Thread.interrupted(); // A stray interrupt would turn every wait into a poll.
+                if (damage != null) {
+                    recover();
+                    until = 0;
+                }
+                until = turn(until);
+                // Only now, so that callers find the lock free, and a chained begin's reply read.
+                calls.tell();
+                threads.callbacks().resume();
+                if (until < 0) {
+                    threads.close();
+                    return;
+                }
+            } catch (IOException | RuntimeException | Error e) {
+                damage = e;
             }
-        } catch (IOException | RuntimeException | Error e) {
-            crash = e;
-        }
-        SeriatimException why = UnavailableException.closed(crash);
-        locked(() -> stop(why));
-        if (crash != null) {
-            Log.warn("the I/O thread failed, and the client is closed", crash);
         }
     }
 
-    /** Does all that is due. Returns the moment until which the thread may sleep, or -1 to stop. */
-    private long turn(boolean readable) {
-        lock.lock();
-        try {
-            long now = Time.now();
-            if (readable && link != null) {
-                receive(now);
+    /**
+     * Sleeps at most until a moment, and does all that is due. Returns the next such moment, or -1
+     * to stop.
+     */
+    private long turn(long until) throws IOException {
+        asleep.set(true);
+        boolean sleeps = until > 0 && inbox.isEmpty();
+        boolean readable = sleeps && selector.select(key -> {}, Time.millisUntil(until)) > 0;
+        asleep.set(false);
+        long now = Time.now();
+        // After the clock was read: if this process was stopped, a reply that is there still
+        // counts.
+        if (!readable && (!sleeps || now >= until)) {
+            readable = selector.selectNow(key -> {}) > 0;
+        }
+        synchronized (lock) {
+            quiet = false;
+            try {
+                long next = damage == null ? work(readable, now) : 0;
+                calls.collectEnded();
+                release();
+                return next;
+            } catch (RuntimeException | Error e) {
+                damage = e; // Before a caller can take the lock.
+                throw e;
             }
+        }
+    }
+
+    private long work(boolean readable, long now) {
+        if (readable && link != null) {
+            receive(now);
+        }
+        admit();
+        while (!paused.isEmpty() && paused.peek().notBefore() <= now) {
+            waiting.add(paused.remove());
+        }
+        if (now >= nextTimer) {
+            runTimers(now);
+        }
+        send();
+        if (closed && (link == null || now >= lingerEnd || !isCleaningUp())) {
+            stop();
+            return -1;
+        }
+        long until = Math.min(now + SLEEP_MAX, closed ? lingerEnd : Time.NEVER);
+        if (link == null) {
+            until = Math.min(until, connect(now));
+        }
+        until = Math.min(until, nextTimer);
+        return paused.isEmpty() ? until : Math.min(until, paused.peek().notBefore());
+    }
+
+    /** Keeps the deadlines with whatever memory there is, and then rebuilds the state. */
+    private void recover() throws IOException {
+        LockSupport.parkNanos(Threads.BREATHER);
+        synchronized (lock) {
             admit();
-            if (now >= nextTimer) {
-                runTimers(now);
-            }
-            if (link == null && !closed) {
-                connect(now);
-            }
-            send();
-            if (closed && (link == null || now >= lingerEnd || !isCleaningUp())) {
-                return -1;
-            }
-            return closed ? Math.min(nextTimer, lingerEnd) : nextTimer;
-        } finally {
-            unlock();
+            calls.wakeOverdue(Time.now());
+        }
+        tellAll();
+        synchronized (lock) {
+            expire(Time.now());
+        }
+        tellAll();
+        synchronized (lock) {
+            rebuild();
+        }
+    }
+
+    private void tellAll() {
+        calls.tell();
+        synchronized (lock) {
+            calls.collectEnded();
+        }
+        calls.tell();
+    }
+
+    private void rebuild() throws IOException {
+        Throwable cause = damage;
+        IOException why = new IOException("an error in this process: " + cause, cause);
+        waiting = new ArrayDeque<>();
+        paused = newPaused();
+        // The old one may be stuck with a channel that was only half closed.
+        Selector old = selector;
+        selector = Selector.open();
+        Link.closeQuietly(old);
+        boolean wasConnected = link != null;
+        disconnect();
+        if (wasConnected) {
+            route.connectionLost(why);
+        }
+        calls.forEach(call -> call.lost(why));
+        nextTimer = 0;
+        damage = null;
+        if (Time.now() >= nextWarning) {
+            nextWarning = Time.now() + WARNING_INTERVAL;
+            threads.callbacks().execute(() -> Log.warn("reconnecting after an error", cause));
+        }
+    }
+
+    private void disconnect() {
+        if (dial != null) {
+            dial.abandon();
+            dial = null;
+        }
+        if (link != null) {
+            link.close();
+            link = null;
         }
     }
 
@@ -263,57 +397,57 @@ final class Engine {
                                                 || exchange.calls().get(0).isCleanup());
     }
 
-    private void stop(SeriatimException why) {
-        closed = true;
-        stopped = true;
+    private void stop() {
         admit();
-        forEachCall(call -> call.giveUp(why));
-        waiting.clear();
-        paused.clear();
-        if (dial != null) {
-            dial.abandon();
-        }
-        if (link != null) {
-            link.close();
-        }
-        link = null;
+        failAll(UnavailableException.closed());
+        disconnect();
         Link.closeQuietly(selector);
+        stopped = true;
     }
 
+    /** A call leaves the inbox only when it is safe in {@link #calls}. */
     private void admit() {
-        for (Call<?> call = inbox.poll(); call != null; call = inbox.poll()) {
+        for (Call<?> call = inbox.peek(); call != null; call = inbox.peek()) {
             if (stopped || closed && !call.isCleanup()) {
-                call.giveUp(UnavailableException.closed(null));
-            } else {
-                waiting.add(call);
+                call.giveUp(UnavailableException.closed());
+            } else if (!call.isDone()) {
+                calls.add(call);
+                if (damage == null) {
+                    requeue(call);
+                }
                 dueAt(call.deadline());
                 mustWake |= link == null || closed;
             }
+            inbox.remove();
         }
     }
 
-    private void forEachCall(Consumer<Call<?>> action) {
-        waiting.forEach(action);
-        paused.forEach(action);
-        if (link != null) {
-            link.awaited().forEach(exchange -> exchange.calls().forEach(action));
+    private void expire(long now) {
+        calls.forEach(
+                call -> {
+                    if (now >= call.deadline()) {
+                        call.expire();
+                    } else {
+                        dueAt(call.deadline());
+                    }
+                });
+    }
+
+    /** The error of a call at its deadline. {@code setback} made it retry last, and may be null. */
+    SeriatimException timedOut(long timeout, Exception setback) {
+        String within = " within " + timeout / Time.MILLISECOND + " ms";
+        if (link == null) {
+            return route.failure("no reply" + within);
         }
+        String detail =
+                setback == null ? "" : "; the last attempt failed with: " + Text.reason(setback);
+        return new UnavailableException("no reply from " + route + within + detail, setback);
     }
 
     private void runTimers(long now) {
         nextTimer = Time.NEVER;
-        forEachCall(
-                call -> {
-                    if (!call.isDone() && now >= call.deadline()) {
-                        call.expire(link == null ? trouble : null);
-                    } else if (!call.isDone()) {
-                        dueAt(call.deadline());
-                    }
-                });
+        expire(now);
         waiting.removeIf(Call::isDone);
-        List<Call<?>> resting = new ArrayList<>(paused);
-        paused.clear();
-        resting.stream().filter(call -> !call.isDone()).forEach(this::requeue);
         if (link != null) {
             try {
                 dueAt(link.checkHealth(now, options.replyTimeout(), silenceTimeout()));
@@ -336,7 +470,7 @@ final class Engine {
     private void receive(long now) {
         try {
             if (link.receive(now)) {
-                failures = 0;
+                route.served();
             }
         } catch (IOException | SeriatimException e) {
             lose(e);
@@ -344,7 +478,7 @@ final class Engine {
     }
 
     private void send() {
-        if (link == null) {
+        if (link == null || damage != null) {
             return;
         }
         long now = Time.now();
@@ -368,15 +502,16 @@ final class Engine {
         if (call.isDone()) {
             return;
         }
-        List<Call<?>> calls = List.of(call);
+        List<Call<?>> sharers = List.of(call);
         if (!waiting.isEmpty() && call.shares(call)) {
-            calls = gather(call);
+            sharers = gather(call);
         }
-        link.send(calls, session.known(), now);
+        link.send(sharers, session.known(), now);
         dueAt(now + patience());
         Call<?> follower = call.takeFollower(link.server());
-        if (follower != null) {
+        if (follower != null && !follower.isDone()) {
             follower.startClock(now);
+            calls.add(follower);
             link.send(List.of(follower), session.known(), now);
         }
     }
@@ -386,95 +521,85 @@ final class Engine {
      * linear.
      */
     private List<Call<?>> gather(Call<?> first) {
-        List<Call<?>> calls = new ArrayList<>();
-        calls.add(first);
+        List<Call<?>> sharers = new ArrayList<>();
+        sharers.add(first);
         ArrayDeque<Call<?>> others = new ArrayDeque<>();
         while (!waiting.isEmpty()
-                && calls.size() < Math.min(link.server().beginLimit(), SHARERS_MAX)
+                && sharers.size() < Math.min(link.server().beginLimit(), SHARERS_MAX)
                 && others.size() < LOOK_AHEAD) {
             Call<?> next = waiting.remove();
             if (!next.isDone() && first.shares(next)) {
-                calls.add(next);
+                sharers.add(next);
             } else {
                 others.push(next);
             }
         }
         others.forEach(waiting::push);
-        return calls;
+        return sharers;
     }
 
     private void lose(Exception why) {
         Link lost = link;
-        link = null;
-        lost.close();
-        graceEnd = Time.now() + lost.server().gracePeriod();
+        disconnect();
         lost.awaited().forEach(exchange -> exchange.calls().forEach(call -> call.lost(why)));
-        moveOn(why);
+        route.connectionLost(why);
+        mustWake = true;
     }
 
-    private void moveOn(Exception why) {
-        trouble = why;
-        // Members that name each other during an election must not be chased without a pause.
-        boolean immediately = route.leave(why) && failures < IMMEDIATE_REDIRECTS;
-        dialAt = Time.now() + (immediately ? 0 : Time.pause(failures));
-        failures = Math.min(failures + 1, Byte.MAX_VALUE);
-        dueAt(dialAt);
+    private boolean hasOpenTransactions(long now) {
+        return openTransactions.get() > 0 && now < openUntil;
     }
 
-    private void connect(long now) {
+    /** Returns when it must run again. */
+    private long connect(long now) {
         if (dial != null && (dial.isDone() || now >= dial.deadline())) {
             finishDial(now);
-        }
-        boolean needed = !waiting.isEmpty() || now < graceEnd && openTransactions.get() > 0;
-        if (link == null && dial == null && needed && now >= dialAt) {
-            dial = new Dial(route.current(), options.tls(), session.hello(), now + patience());
-            dial.start(selector::wakeup);
+            return 0;
         }
         if (dial != null) {
-            dueAt(dial.deadline());
-        } else if (link == null && needed) {
-            dueAt(dialAt);
+            return dial.deadline();
         }
+        if (waiting.isEmpty() && !hasOpenTransactions(now)) {
+            route.suspend();
+            return Time.NEVER;
+        }
+        Candidate next = route.next(now);
+        if (next != null) {
+            dial = new Dial(next, options.tls(), session.hello(), now + route.turnLimit());
+            dial.start(threads, this::wakeNow);
+            return dial.deadline();
+        }
+        SeriatimException verdict = route.takeVerdict();
+        if (verdict != null) {
+            failAll(verdict);
+        }
+        return route.resumeAt();
     }
 
     private void finishDial(long now) {
-        Dial finished = dial;
-        dial = null;
         try {
-            Link fresh = finished.finish();
+            Link fresh = dial.finish();
             session.welcome(fresh.server());
             fresh.register(selector);
             link = fresh;
-            route.answered();
-            // What came with the Hello's reply has left the socket, so no selector would report it.
-            receive(now);
-        } catch (IOException e) {
-            finished.abandon();
-            boolean nothingListens = route.allMissing(finished.foundNothing());
-            // A server that has answered before is probably restarting.
-            if (nothingListens
-                    && session.server() == null
-                    && !options.hasTimeout()
-                    && now - createdAt >= MISSING_SERVER) {
-                failWaiting(
-                        new UnavailableException(
-                                e.getMessage()
-                                        + "; set a timeout to wait for a server that is starting",
-                                e));
-            }
-            moveOn(e);
-        } catch (SeriatimException e) {
-            finished.abandon();
-            if (!(e instanceof ServerException && ((ServerException) e).isTransient())) {
-                failWaiting(e);
-            }
-            moveOn(e);
+        } catch (IOException | SeriatimException e) {
+            route.turnFailed(e, dial.foundNothing());
+            disconnect();
+            return;
         }
+        dial = null;
+        route.answered();
+        // A follower answers Hello and Ping too, and only the leader keeps transactions open.
+        if (hasOpenTransactions(now)
+                && waiting.stream().allMatch(call -> call.isDone() || call.op() == Op.PING)) {
+            submit(SimpleCall.about(this, options.replyTimeout(), Op.STATUS, session.pointer()));
+        }
+        // What came with the Hello's reply has left the socket, so no selector would report it.
+        receive(now);
     }
 
-    private void failWaiting(SeriatimException why) {
-        graceEnd = 0;
-        forEachCall(call -> call.giveUp(why));
+    private void failAll(SeriatimException why) {
+        calls.forEach(call -> call.giveUp(why));
         waiting.clear();
         paused.clear();
     }

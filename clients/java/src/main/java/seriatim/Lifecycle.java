@@ -25,8 +25,6 @@ import java.util.regex.Pattern;
  * function can overlap. Nothing waits or runs the user's code while it is held.
  */
 final class Lifecycle {
-    private static final int CAUSES_MAX = 8;
-
     /** Drivers have their own types for a timeout, so names and messages count. */
     private static final Pattern TIMEOUT = Pattern.compile("(?i)timeout|timed out|deadline");
 
@@ -74,6 +72,7 @@ final class Lifecycle {
     private volatile boolean stale;
 
     private volatile boolean triedRecord;
+    private volatile RuntimeException badRecord;
     private volatile boolean flushing;
     private volatile ParticipantException flushFailure;
     private volatile CheckpointCall checkpoint;
@@ -207,7 +206,7 @@ final class Lifecycle {
     /** A function that has stopped waiting for a store may have left a write under way. */
     void functionFailed(Throwable error) {
         Throwable cause = error;
-        for (int depth = 0; cause != null && depth < CAUSES_MAX; depth++) {
+        for (int depth = 0; cause != null && depth < SeriatimException.CAUSES_MAX; depth++) {
             if (isCancellation(cause)
                     || cause instanceof IOException
                     || !(cause instanceof SeriatimException)
@@ -218,7 +217,7 @@ final class Lifecycle {
         }
     }
 
-    private synchronized void noteCutOff() {
+    synchronized void noteCutOff() {
         inFlight |= writing && !options.isDeferred();
     }
 
@@ -309,7 +308,7 @@ final class Lifecycle {
         }
         if (triedRecord) {
             throw new IllegalStateException(
-                    "the record failed, and a commit would lack its writes");
+                    "the record failed, and a commit would lack its writes", badRecord);
         }
         return true;
     }
@@ -415,7 +414,13 @@ final class Lifecycle {
 
     Operation<Batch> record(Map<String, byte[]> writes) {
         triedRecord = true;
-        List<Batch.Part> parts = Batch.partsOf(writes);
+        List<Batch.Part> parts;
+        try {
+            parts = Batch.partsOf(writes);
+        } catch (RuntimeException e) {
+            badRecord = e;
+            throw e;
+        }
         return decide(parts, version -> new Batch(pointer, version, parts));
     }
 
@@ -573,7 +578,7 @@ final class Lifecycle {
 
     Operation<Status> abort() {
         requireEnd();
-        EndCall call = new EndCall(engine, timeout, pointer);
+        EndCall call = new EndCall(engine, timeout, pointer, lifetime);
         AtomicReference<Exception> failure = new AtomicReference<>();
         return new Operation<>(
                         call,
@@ -597,15 +602,14 @@ final class Lifecycle {
 
     Operation<Boolean> invalidate() {
         requireEnd();
-        Call<Boolean> call =
-                new SimpleCall<>(
-                                engine,
-                                timeout,
-                                Op.INVALIDATE,
-                                new Encoder().u64(pointer),
-                                Decoder::flag)
-                        .asCleanup();
-        return new Operation<>(call, () -> resultOfCleanup(call)).preparedBy(this::noteStaleReads);
+        EndCall call = new EndCall(engine, timeout, pointer, lifetime);
+        return new Operation<>(
+                        call,
+                        () -> {
+                            resultOfCleanup(call);
+                            return call.wasOpen();
+                        })
+                .preparedBy(this::noteStaleReads);
     }
 
     /** Null if there is nothing to do. */
@@ -616,13 +620,12 @@ final class Lifecycle {
         if (Thread.currentThread().isInterrupted()) {
             noteCutOff();
         }
-        EndCall call = new EndCall(engine, timeout, pointer);
+        EndCall call = new EndCall(engine, timeout, pointer, lifetime);
         return new Operation<Void>(
                         call,
                         () -> {
                             if (call.error() != null) {
-                                Log.debug(
-                                        "cannot end " + this + ", so it will expire", call.error());
+                                Log.debug("cannot end " + this + " yet", call.error());
                             }
                             return null;
                         })

@@ -13,6 +13,10 @@ final class Lifetime {
         agedAt = askedAt + server.snapshotAge();
     }
 
+    long deadline() {
+        return deadline;
+    }
+
     /** Whether only the open transaction keeps its snapshot's versions in the stores. */
     boolean isAged() {
         return Time.now() > agedAt;

@@ -103,7 +103,7 @@ final class Link {
 
     /**
      * Hands the replies that have arrived to their calls. Returns whether the server served a
-     * request.
+     * request other than a ping.
      *
      * @throws SeriatimException if the server ends the connection with an error, or breaks the
      *     framing
@@ -154,7 +154,7 @@ final class Link {
             exchange.calls().forEach(call -> call.giveUp(e));
         }
         awaited.remove(reply.id());
-        return true;
+        return exchange.op() != Op.PING;
     }
 
     /**

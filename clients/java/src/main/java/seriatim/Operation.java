@@ -3,7 +3,6 @@ package seriatim;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.concurrent.locks.LockSupport;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
 
@@ -42,9 +41,14 @@ final class Operation<T> {
         return this;
     }
 
+    /** Sends the call only after a pause. */
+    Operation<T> delayedBy(long pause) {
+        call.delay(pause);
+        return this;
+    }
+
     T await() {
         Thread caller = Thread.currentThread();
-        call.listen(() -> LockSupport.unpark(caller));
         if (caller.isInterrupted()) {
             leave();
         }
@@ -52,11 +56,12 @@ final class Operation<T> {
         if (caller.isInterrupted()) {
             leave();
         }
-        submit();
-        while (!call.isDone() && !caller.isInterrupted()) {
-            LockSupport.park(this);
+        try {
+            submit();
+            call.await();
+        } finally {
+            leave();
         }
-        leave();
         return after.get();
     }
 
@@ -64,31 +69,39 @@ final class Operation<T> {
     CompletableFuture<T> start() {
         CompletableFuture<T> future = new CompletableFuture<>();
         future.whenComplete((result, error) -> leave());
-        Executor executor = call.engine().options().executor();
-        if (before == null) {
-            submitFor(future, executor);
-        } else {
-            executor.execute(
-                    () -> {
-                        try {
-                            prepare();
-                            submitFor(future, executor);
-                        } catch (RuntimeException | Error e) {
-                            future.completeExceptionally(e);
-                        }
-                    });
+        Executor executor = call.engine().executor();
+        try {
+            if (before == null) {
+                submitFor(future, executor);
+            } else {
+                executor.execute(() -> prepareAndSubmit(future, executor));
+            }
+        } catch (Error e) {
+            leave();
+            throw e;
         }
         return future;
     }
 
+    private void prepareAndSubmit(CompletableFuture<T> future, Executor executor) {
+        try {
+            prepare();
+            submitFor(future, executor);
+        } catch (RuntimeException | Error e) {
+            Threads.fail(future, e);
+        }
+    }
+
     private void submitFor(CompletableFuture<T> future, Executor executor) {
         AtomicBoolean told = new AtomicBoolean();
-        Runnable listener =
+        Runnable completion =
                 () -> {
                     if (!told.getAndSet(true)) {
-                        executor.execute(() -> complete(future));
+                        complete(future);
                     }
                 };
+        // It may run twice: here, and again if an error interrupts it.
+        Runnable listener = () -> executor.execute(completion);
         call.listen(listener);
         submit();
         if (call.isDone()) {
@@ -103,7 +116,7 @@ final class Operation<T> {
                 ifUnwanted.accept(result);
             }
         } catch (RuntimeException | Error e) {
-            future.completeExceptionally(e);
+            Threads.fail(future, e);
         }
     }
 

@@ -8,10 +8,6 @@ public final class ParticipantException extends SeriatimException {
     private static final long serialVersionUID = 1L;
 
     ParticipantException(String message, Exception cause) {
-        super(
-                message + ": " + cause,
-                cause,
-                cause instanceof SeriatimException && Attempts.mayRetry((SeriatimException) cause),
-                Outcome.NOT_COMMITTED);
+        super(message + ": " + cause, cause, Attempts.mayRetry(cause), Outcome.NOT_COMMITTED);
     }
 }

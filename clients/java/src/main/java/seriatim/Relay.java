@@ -11,10 +11,14 @@ import java.util.concurrent.atomic.AtomicBoolean;
  */
 final class Relay implements Executor {
     private final Executor pool;
+    private final Runnable worker = this::work;
     private final Queue<Runnable> tasks = new ConcurrentLinkedQueue<>();
 
     /** A worker has been called for, and has not started yet. */
     private final AtomicBoolean called = new AtomicBoolean();
+
+    /** The last call for a worker failed. */
+    private volatile boolean stalled;
 
     Relay(Executor pool) {
         this.pool = pool;
@@ -26,22 +30,37 @@ final class Relay implements Executor {
         callWorker();
     }
 
+    /** Calls for a worker again, if there was no memory or no thread for the last one. */
+    void resume() {
+        if (stalled) {
+            callWorker();
+        }
+    }
+
     private void callWorker() {
         if (!tasks.isEmpty() && called.compareAndSet(false, true)) {
             try {
-                pool.execute(this::work);
-            } catch (OutOfMemoryError e) {
-                called.set(false); // The tasks stay for a running worker, or for the next call.
-                Log.warn("cannot start a thread for callbacks", e);
+                pool.execute(worker);
+            } catch (VirtualMachineError e) {
+                boolean known = stalled;
+                stalled = true;
+                called.set(false);
+                if (!known && e instanceof OutOfMemoryError) {
+                    Log.warn("cannot start a thread for callbacks", e);
+                }
             }
         }
     }
 
     private void work() {
+        stalled = false;
         called.set(false);
         for (Runnable task = tasks.poll(); task != null; task = tasks.poll()) {
-            callWorker();
-            task.run();
+            try {
+                callWorker();
+            } finally {
+                task.run();
+            }
             Thread.interrupted(); // It must not cancel the calls of the next task.
         }
     }

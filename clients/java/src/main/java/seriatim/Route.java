@@ -1,81 +1,256 @@
 package seriatim;
 
-import java.util.ArrayList;
-import java.util.HashSet;
+import java.net.SocketTimeoutException;
+import java.util.LinkedHashMap;
 import java.util.List;
-import java.util.Objects;
-import java.util.Set;
+import java.util.Map;
 import java.util.stream.Collectors;
+import java.util.stream.Stream;
 
-/** Chooses the server to connect to: a standalone server, or the leader of a cluster. */
+/**
+ * Decides which candidate has the next turn, when, and for how long, as "Finding a server" in
+ * wire/PROTOCOL.md says. The engine's lock guards it.
+ */
 final class Route {
     private static final int LEARNED_MAX = 8;
+    private static final int REDIRECTS_BEFORE_PAUSE = 2;
+    private static final long MISSING_SERVER = Time.SECOND;
 
-    private final List<Address> given = new ArrayList<>();
-    private final List<Address> known = new ArrayList<>();
-    private final Set<Address> missing = new HashSet<>();
-    private int at;
-    private Address redirect;
+    private final List<Address> given;
+    private final ClientOptions options;
+    private final Threads threads;
+    private final Runnable wake;
+    private final long createdAt = Time.now();
 
-    Route(String addresses) {
-        for (String address : Objects.requireNonNull(addresses, "addresses").split(",")) {
-            if (!address.isBlank()) {
-                given.add(Address.parse(address.strip()));
-            }
-        }
-        Arguments.require(!given.isEmpty(), "give at least one address, as in localhost:7600");
-        known.addAll(given);
+    /** Those that were given, and then those from redirects. */
+    private final Map<Address, Name> names = new LinkedHashMap<>();
+
+    private Candidate current;
+
+    /** The target of the last redirect, which goes first. */
+    private Name leader;
+
+    /** The candidate whose working connection was cut, which goes first too. */
+    private Candidate favorite;
+
+    private boolean hasOthers;
+    private boolean served;
+    private long round;
+    private boolean betweenRounds = true;
+    private long nextRound;
+    private long nextTurn;
+    private int pauses;
+    private int redirects;
+    private long turnLimit;
+    private boolean ranOut;
+
+    /** The round was suspended, so its first results may be old. */
+    private boolean suspended;
+
+    private Exception trouble;
+    private SeriatimException refusal;
+    private boolean everAnswered;
+    private SeriatimException verdict;
+
+    /** {@code wake} runs on another thread when a lookup ends. */
+    Route(List<Address> given, ClientOptions options, Threads threads, Runnable wake) {
+        this.given = given;
+        this.options = options;
+        this.threads = threads;
+        this.wake = wake;
+        given.forEach(address -> names.put(address, new Name(address)));
+        turnLimit = firstLimit();
     }
 
-    Address current() {
-        return redirect != null ? redirect : known.get(at);
+    private long firstLimit() {
+        return Math.min(Time.SECOND, options.silenceTimeout());
+    }
+
+    private Stream<Candidate> candidates() {
+        return names.values().stream().flatMap(Name::candidates);
+    }
+
+    /** The candidate whose turn starts now. If null, ask again at {@link #resumeAt} or a wake. */
+    Candidate next(long now) {
+        if (now < nextTurn) {
+            return null;
+        }
+        // A name's late answer does not wait for the next round.
+        Candidate next = untried();
+        if (betweenRounds && now >= nextRound) {
+            startRound();
+            next = untried();
+        }
+        if (next != null) {
+            next.takeTurn(round);
+            current = next;
+            favorite = null;
+            betweenRounds = false;
+        } else if (!betweenRounds) {
+            betweenRounds = true;
+            nextRound = now + pause();
+            verdict = suspended ? null : judge(now);
+        }
+        return next;
+    }
+
+    long resumeAt() {
+        return betweenRounds ? Math.max(nextTurn, nextRound) : nextTurn;
+    }
+
+    private long pause() {
+        pauses = Math.min(pauses + 1, Byte.MAX_VALUE);
+        return Time.pause(pauses - 1);
+    }
+
+    private Candidate untried() {
+        names.values().forEach(Name::refresh);
+        hasOthers = names.size() > 1 || candidates().count() > 1;
+        return Stream.of(
+                        leader == null ? Stream.<Candidate>empty() : leader.candidates(),
+                        candidates().filter(candidate -> candidate == favorite),
+                        candidates())
+                .flatMap(some -> some)
+                .filter(candidate -> !candidate.hadTurn(round))
+                .findFirst()
+                .orElse(null);
+    }
+
+    private void startRound() {
+        round++;
+        betweenRounds = false;
+        suspended = false;
+        if (ranOut) {
+            turnLimit = Math.min(2 * turnLimit, options.replyTimeout());
+            ranOut = false;
+        }
+        names.values().forEach(name -> name.lookUp(threads, wake));
+    }
+
+    /** Nobody needs a connection now. The round will go on where it is. */
+    void suspend() {
+        suspended = true;
     }
 
     boolean hasOthers() {
-        return known.size() > 1 || redirect != null;
+        return hasOthers;
     }
 
-    /** Remembers the current server if a redirect led to it. */
+    long turnLimit() {
+        return Math.min(hasOthers ? turnLimit : Time.FOREVER, options.replyTimeout());
+    }
+
+    /** The current candidate has answered the Hello. */
     void answered() {
-        if (redirect == null) {
+        everAnswered = true;
+    }
+
+    /** It has answered a request that only a leader answers. */
+    void served() {
+        served = true;
+    }
+
+    void turnFailed(Exception why, boolean nothingListens) {
+        ranOut |= why instanceof SocketTimeoutException;
+        if (why instanceof SeriatimException && !((SeriatimException) why).retryable()) {
+            refusal = (SeriatimException) why;
+            leave(Candidate.Result.REFUSED, why);
+        } else {
+            leave(nothingListens ? Candidate.Result.NOTHING_LISTENS : Candidate.Result.OTHER, why);
+        }
+    }
+
+    void connectionLost(Exception why) {
+        if (served) {
+            served = false;
+            pauses = 0;
+            redirects = 0;
+            ranOut = false;
+            turnLimit = firstLimit();
+            startRound();
+            if (why instanceof SocketTimeoutException || why instanceof ServerException) {
+                current.takeTurn(round); // It is silent, or has sent the client away.
+            } else {
+                favorite = current;
+            }
+        }
+        leave(Candidate.Result.OTHER, why);
+    }
+
+    private void leave(Candidate.Result result, Exception why) {
+        current.ended(result, why);
+        trouble = why;
+        String named = why instanceof ServerException ? ((ServerException) why).leader() : "";
+        Address target = Address.tcp(named).orElse(null);
+        if (target == null) {
+            redirects = 0;
+            if (leader != null && leader.candidates().allMatch(each -> each.hadTurn(round))) {
+                leader = null;
+            }
             return;
         }
-        if (!known.contains(redirect)) {
-            if (known.size() == given.size() + LEARNED_MAX) {
-                known.remove(given.size());
-            }
-            known.add(redirect);
+        leader = names.containsKey(target) ? names.get(target) : learn(target);
+        // Members that name each other during an election must not be chased without a pause.
+        if (++redirects >= REDIRECTS_BEFORE_PAUSE) {
+            redirects = 0;
+            nextTurn = Time.now() + pause();
         }
-        at = known.indexOf(redirect);
-        redirect = null;
     }
 
-    /**
-     * Leaves the current server: follows its redirect, or else tries the next address. True for a
-     * redirect.
-     */
-    boolean leave(Exception why) {
-        redirect =
-                why instanceof ServerException
-                        ? Address.tcp(((ServerException) why).leader()).orElse(null)
-                        : null;
-        if (redirect == null) {
-            at = (at + 1) % known.size();
+    private Name learn(Address address) {
+        if (names.size() == given.size() + LEARNED_MAX) {
+            names.remove(names.keySet().stream().skip(given.size()).findFirst().orElseThrow());
         }
-        return redirect != null;
+        Name name = new Name(address);
+        names.put(address, name);
+        name.lookUp(threads, wake);
+        return name;
     }
 
-    /**
-     * Notes whether anything listens at the current address, and returns whether nothing does at
-     * any.
-     */
-    boolean allMissing(boolean currentIsMissing) {
-        if (currentIsMissing && given.contains(current())) {
-            missing.add(current());
-        } else {
-            missing.remove(current());
+    /** Why calls fail at the end of this round, or null if they wait on. */
+    private SeriatimException judge(long now) {
+        if (names.values().stream().allMatch(Name::hasAnswer)
+                && candidates().anyMatch(Route::refused)
+                && candidates().allMatch(each -> refused(each) || each.isUnusedLoopback())) {
+            return listedRefusal();
         }
-        return missing.containsAll(given);
+        // A server that has answered before is probably restarting.
+        if (everAnswered
+                || options.hasTimeout()
+                || now - createdAt < MISSING_SERVER
+                || names.values().stream().anyMatch(Name::isPending)
+                || candidates().anyMatch(each -> each.result() == Candidate.Result.OTHER)) {
+            return null;
+        }
+        return failure(
+                "cannot connect (check the address, start a server with `seriatim serve`, or set a"
+                        + " timeout to wait for one that is starting)");
+    }
+
+    private static boolean refused(Candidate candidate) {
+        return candidate.result() == Candidate.Result.REFUSED;
+    }
+
+    /** The error for all waiting calls if the round that has just ended was final, or null. */
+    SeriatimException takeVerdict() {
+        SeriatimException taken = verdict;
+        verdict = null;
+        return taken;
+    }
+
+    /** The error of a call that gives up without a connection. */
+    SeriatimException failure(String summary) {
+        return refusal != null && !everAnswered
+                ? listedRefusal()
+                : new UnavailableException(summary + ": " + report(), trouble);
+    }
+
+    private SeriatimException listedRefusal() {
+        return refusal.withMessage(report());
+    }
+
+    private String report() {
+        return names.values().stream().flatMap(Name::report).collect(Collectors.joining("; "));
     }
 
     @Override

@@ -2,11 +2,17 @@ package seriatim;
 
 /** The base class of this client's errors. Later versions may add subclasses. */
 public abstract class SeriatimException extends RuntimeException implements Cloneable {
+    /** How far to follow causes, which can form a cycle. */
+    static final int CAUSES_MAX = 32;
+
     private static final long serialVersionUID = 1L;
 
     private final boolean retryable;
     private final Outcome outcome;
     private final transient Object identity = new Object();
+
+    /** Replaces the message, unless it is null. */
+    private String fullMessage;
 
     SeriatimException(String message, Throwable cause, boolean retryable, Outcome outcome) {
         super(message, cause);
@@ -25,6 +31,30 @@ public abstract class SeriatimException extends RuntimeException implements Clon
      */
     public final Outcome outcome() {
         return outcome;
+    }
+
+    @Override
+    public String getMessage() {
+        return fullMessage == null ? super.getMessage() : fullMessage;
+    }
+
+    /** A copy of the same type that says more. */
+    final SeriatimException withMessage(String message) {
+        SeriatimException copy = here();
+        copy.fullMessage = message;
+        return copy;
+    }
+
+    /** The outermost error of this client among an error and its causes, or null. */
+    static SeriatimException within(Throwable error) {
+        Throwable cause = error;
+        for (int depth = 0; cause != null && depth < CAUSES_MAX; depth++) {
+            if (cause instanceof SeriatimException) {
+                return (SeriatimException) cause;
+            }
+            cause = cause.getCause();
+        }
+        return null;
     }
 
     final boolean isCopyOf(SeriatimException other) {

@@ -87,6 +87,11 @@ final class Session {
         return server;
     }
 
+    /** The highest pointer seen. */
+    long pointer() {
+        return pointer;
+    }
+
     Known known() {
         return new Known();
     }

@@ -30,4 +30,8 @@ final class Text {
         }
         return out.toString();
     }
+
+    static String reason(Throwable error) {
+        return error.getMessage() == null ? error.toString() : error.getMessage();
+    }
 }

@@ -14,6 +14,7 @@ import java.security.cert.CertificateException;
 import java.security.cert.CertificateFactory;
 import java.security.cert.X509Certificate;
 import java.util.Base64;
+import java.util.List;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
@@ -33,11 +34,11 @@ final class Tls {
             Pattern.compile(BEGIN + "([A-Za-z0-9+/=\\s]+)-----END CERTIFICATE-----");
 
     private final SSLContext context;
-    private final boolean checksDates;
+    private final boolean isUsers;
 
-    private Tls(SSLContext context, boolean checksDates) {
+    private Tls(SSLContext context, boolean isUsers) {
         this.context = context;
-        this.checksDates = checksDates;
+        this.isUsers = isUsers;
     }
 
     static Tls of(SSLContext context) {
@@ -47,12 +48,12 @@ final class Tls {
             throw new IllegalArgumentException(
                     "the SSLContext is not ready: call its init first", e);
         }
-        return new Tls(context, false);
+        return new Tls(context, true);
     }
 
     static Tls system() {
         try {
-            return new Tls(SSLContext.getDefault(), true);
+            return new Tls(SSLContext.getDefault(), false);
         } catch (GeneralSecurityException e) {
             throw new IllegalStateException(
                     "the runtime's TLS settings are unusable: check the javax.net.ssl properties",
@@ -89,7 +90,7 @@ final class Tls {
             trust.init(roots);
             SSLContext context = SSLContext.getInstance("TLS");
             context.init(null, trust.getTrustManagers(), null);
-            return new Tls(context, true);
+            return new Tls(context, false);
         } catch (GeneralSecurityException | IOException e) {
             throw new IllegalArgumentException(
                     "the CA file " + file + " contains no valid certificate in PEM or DER format");
@@ -120,18 +121,27 @@ final class Tls {
         return der.size() > 0 ? der.toByteArray() : data;
     }
 
-    SSLEngine engineFor(Address address) {
+    /** Whether the context is the user's own. */
+    boolean isUsers() {
+        return isUsers;
+    }
+
+    /** With {@code ownCheck}, the caller must call {@link HostNames#check} after the handshake. */
+    SSLEngine engineFor(Address address, boolean ownCheck) {
         SSLEngine engine = context.createSSLEngine(address.host(), address.port());
         engine.setUseClientMode(true);
         SSLParameters parameters = engine.getSSLParameters();
-        parameters.setEndpointIdentificationAlgorithm("HTTPS");
+        parameters.setEndpointIdentificationAlgorithm(ownCheck ? null : "HTTPS");
+        if (ownCheck) {
+            parameters.setServerNames(List.of(HostNames.serverName(address.host())));
+        }
         engine.setSSLParameters(parameters);
         return engine;
     }
 
     /** The runtime ignores the dates of a certificate that is itself a trusted root. */
     void checkDates(SSLEngine engine) throws SSLException {
-        if (!checksDates) {
+        if (isUsers) {
             return;
         }
         try {

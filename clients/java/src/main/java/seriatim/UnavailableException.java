@@ -12,7 +12,7 @@ public final class UnavailableException extends SeriatimException {
         super(message, cause, retryable, Outcome.NOT_COMMITTED);
     }
 
-    static UnavailableException closed(Throwable cause) {
-        return new UnavailableException("the client is closed", cause, false);
+    static UnavailableException closed() {
+        return new UnavailableException("the client is closed", null, false);
     }
 }

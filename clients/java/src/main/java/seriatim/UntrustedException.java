@@ -4,11 +4,9 @@ package seriatim;
 public final class UntrustedException extends SeriatimException {
     private static final long serialVersionUID = 1L;
 
-    UntrustedException(Address address, Throwable cause) {
+    UntrustedException(Throwable cause) {
         super(
-                "the certificate of "
-                        + address
-                        + " is not trusted; check the CA file and the host name: "
+                "the certificate is not trusted; check the CA file and the host name: "
                         + cause.getMessage(),
                 cause,
                 false,

@@ -44,14 +44,21 @@ public final class ArgumentsTest {
                         "localhost",
                         "localhost:65536",
                         "a b:1",
+                        "unix:",
+                        "::1:7600",
+                        "[a]:1",
+                        "[1:2]:1",
+                        "[::1:7600",
                         "tcp://user:secret@localhost:7600")) {
-            assertFalse(refused(() -> new Route(address)).contains("secret"));
+            assertFalse(refused(() -> Address.parseAll(address)).contains("secret"));
         }
-        assertEquals("::1", new Route(" [::1]:7600, b:1").current().host());
+        assertEquals("::1", Address.parseAll(" [::1]:7600, b:1").get(0).host());
+        assertFalse(Address.parseAll("127.0.0.1:1").get(0).isName());
+        assertTrue(Address.parseAll("127.0.0.256:1").get(0).isName());
         if (Runtime.version().feature() < 16) {
-            assertTrue(refused(() -> new Route("./socket")).contains("Java 16"));
+            assertTrue(refused(() -> Address.parseAll("./socket")).contains("Java 16"));
         } else {
-            assertTrue(new Route("./socket").current().isUnix());
+            assertTrue(Address.parseAll("./socket").get(0).isUnix());
         }
     }
 

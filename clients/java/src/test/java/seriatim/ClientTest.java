@@ -208,7 +208,7 @@ public final class ClientTest {
                                         }
                                     }
                                 },
-                                Threads.CALLBACKS));
+                                client.engine().executor()));
             }
             callers.forEach(CompletableFuture::join);
             assertEquals(Integer.valueOf(4 + 4 * 5 + 1), client.run(increment::apply));

@@ -245,7 +245,7 @@ public final class MisuseTest {
                                                             .onRollback(rollbacks::incrementAndGet);
                                                 }
                                             },
-                                            Threads.CALLBACKS))
+                                            client.engine().executor()))
                     .collect(Collectors.toList())
                     .forEach(CompletableFuture::join);
             assertEquals(80_000, tx.lifecycle().changes().writes().size());

@@ -152,6 +152,17 @@ final class Peer implements AutoCloseable {
         ping.join();
     }
 
+    /** Answers pings on this connection and the next ones, until the peer is closed. */
+    Void answerPings() throws IOException {
+        while (true) {
+            try {
+                reply(expect(Op.PING), new byte[0]);
+            } catch (IOException | IndexOutOfBoundsException e) {
+                accept();
+            }
+        }
+    }
+
     static <E extends Throwable> E failure(Class<E> type, CompletableFuture<?> future) {
         Throwable error = assertThrows(CompletionException.class, future::join).getCause();
         assertEquals(String.valueOf(error), type, error.getClass());

@@ -1,7 +1,9 @@
 package seriatim;
 
 import static org.junit.Assert.assertEquals;
+import static org.junit.Assert.assertFalse;
 import static org.junit.Assert.assertThrows;
+import static org.junit.Assert.assertTrue;
 
 import org.junit.ClassRule;
 import org.junit.Test;
@@ -10,11 +12,11 @@ import org.junit.rules.Timeout;
 
 import java.io.InputStream;
 import java.io.OutputStream;
-import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.KeyStore;
 import java.security.cert.CertificateFactory;
+import java.util.List;
 import java.util.Map;
 
 import javax.net.ssl.SSLContext;
@@ -26,6 +28,8 @@ public final class TlsTest {
 
     /** Its certificate does not name 127.0.0.1. */
     @ClassRule public static final TemporaryFolder MISNAMED = serving("ca.pem");
+
+    @ClassRule public static final TemporaryFolder NAMED = serving("names.pem");
 
     @ClassRule public static final Timeout TIMEOUT = Timeout.seconds(120);
 
@@ -104,19 +108,47 @@ public final class TlsTest {
         try (OutputStream out = Files.newOutputStream(store)) {
             roots("ca-ip.pem").store(out, "secret".toCharArray());
         }
-        Process child =
-                new ProcessBuilder(
-                                Path.of(System.getProperty("java.home"), "bin", "java").toString(),
-                                "-XX:TieredStopAtLevel=1",
-                                "-Djavax.net.ssl.trustStore=" + store,
-                                "-cp",
-                                System.getProperty("java.class.path"),
-                                TlsTest.Child.class.getName(),
-                                address())
-                        .redirectErrorStream(true)
-                        .start();
-        String output = new String(child.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
-        assertEquals(output, 0, child.waitFor());
+        Jvm.run("-Djavax.net.ssl.trustStore=" + store, Child.class, address());
+    }
+
+    /** The runtime refuses to check such a name, so the client does. */
+    @Test
+    public void hostWithUnderscoreIsChecked() throws Exception {
+        Path hosts = NAMED.getRoot().toPath().resolve("hosts");
+        Files.writeString(hosts, "127.0.0.1 my_db.test other_db.test\n");
+        String port = ((Server) NAMED).address().split(":")[1];
+        Jvm.run("-Djdk.net.hosts.file=" + hosts, Underscores.class, port);
+    }
+
+    /** Connects under a name that the certificate has, and under one that it lacks. */
+    public static final class Underscores {
+        private Underscores() {}
+
+        /** Takes the port. */
+        public static void main(String[] arguments) throws Exception {
+            String named = "my_db.test:" + arguments[0];
+            for (ClientOptions options :
+                    List.of(
+                            ClientOptions.defaults().withTls(file("names.pem")),
+                            trusting("TLS", "names.pem"))) {
+                Client.connect(named, options).close();
+                assertThrows(
+                        UntrustedException.class,
+                        () -> Client.connect("other_db.test:" + arguments[0], options));
+            }
+            assertThrows(
+                    UntrustedException.class,
+                    () -> Client.connect(named, trusting("TLS", "second.pem")));
+        }
+    }
+
+    /** For the names that the client checks itself. */
+    @Test
+    public void wildcardStandsForOneLabel() {
+        assertTrue(HostNames.matches("*.DB.test", "my_a.db.test"));
+        assertFalse(HostNames.matches("*.db.test", "my_a.b.db.test"));
+        assertFalse(HostNames.matches("*.test", "my_db.test"));
+        assertFalse(HostNames.matches("*", "my_db"));
     }
 
     /** Commits with the runtime's trust store. */

@@ -1,0 +1,284 @@
+package seriatim;
+
+import static org.junit.Assert.assertEquals;
+import static org.junit.Assert.assertFalse;
+import static org.junit.Assert.assertSame;
+import static org.junit.Assert.assertThrows;
+import static org.junit.Assert.assertTrue;
+
+import org.junit.ClassRule;
+import org.junit.Test;
+import org.junit.rules.ExternalResource;
+import org.junit.rules.Timeout;
+
+import java.io.IOException;
+import java.io.UncheckedIOException;
+import java.net.URL;
+import java.net.URLClassLoader;
+import java.time.Duration;
+import java.util.List;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.locks.LockSupport;
+import java.util.function.Function;
+import java.util.stream.Collectors;
+
+/** A client in a process that runs out of memory or stack, stalls, or hosts other applications. */
+public final class ProcessTest {
+    @ClassRule public static final ExternalResource SERVER = new Server();
+    @ClassRule public static final Timeout TIMEOUT = Timeout.seconds(240);
+
+    private static final int PATIENCE_SECONDS = 20;
+
+    private static String address() {
+        return ((Server) SERVER).address();
+    }
+
+    private static Set<Thread> clientThreads() {
+        return Thread.getAllStackTraces().keySet().stream()
+                .filter(thread -> thread.getName().startsWith("seriatim"))
+                .collect(Collectors.toSet());
+    }
+
+    private static Thread start(Runnable work) {
+        Thread thread = new Thread(null, work, "caller", 256 << 10);
+        thread.setDaemon(true);
+        thread.start();
+        return thread;
+    }
+
+    /** A blocked caller leaves even while the heap is full. A future fails once it is not. */
+    @Test
+    public void fullHeapKeepsDeadlinesAndIsSurvived() throws Exception {
+        Jvm.run("-Xmx16m", FullHeap.class);
+    }
+
+    /** Fills its heap while two calls wait for a silent server. */
+    public static final class FullHeap {
+        private static volatile Object[] hoard;
+
+        private FullHeap() {}
+
+        private static void fill() {
+            for (int size = 1 << 20; size > 0; size /= 4) {
+                try {
+                    while (true) {
+                        hoard = new Object[] {hoard, new byte[size]};
+                    }
+                } catch (OutOfMemoryError e) {
+                    continue;
+                }
+            }
+        }
+
+        /** Takes no arguments. */
+        public static void main(String[] arguments) throws Exception {
+            Peer peer = new Peer();
+            Client hasty = peer.client().withTimeout(Duration.ofSeconds(1));
+            CompletableFuture<Void> future = hasty.pingAsync();
+            Thread caller = start(hasty::ping);
+            peer.expect(Op.PING);
+            peer.expect(Op.PING);
+            caller.join(1); // Links the method while there is memory.
+            fill();
+            caller.join(PATIENCE_SECONDS * 1000);
+            hoard = null;
+            assertFalse("the caller outlasts its deadline", caller.isAlive());
+            assertThrows(
+                    ExecutionException.class, () -> future.get(PATIENCE_SECONDS, TimeUnit.SECONDS));
+            CompletableFuture<Void> later = peer.client().pingAsync();
+            start(new FutureTask<>(peer::answerPings));
+            later.get(PATIENCE_SECONDS, TimeUnit.SECONDS);
+        }
+    }
+
+    /** Wherever in a call it strikes. */
+    @Test
+    public void stackOverflowHarmsNoOtherCaller() throws Exception {
+        Jvm.run("-Xint", FullStack.class, address());
+    }
+
+    /** Makes calls with every amount of stack that is too little. */
+    public static final class FullStack {
+        private FullStack() {}
+
+        private static void descend(Runnable call) {
+            try {
+                descend(call);
+            } catch (StackOverflowError e) {
+                call.run();
+            }
+        }
+
+        /** Takes the address. */
+        public static void main(String[] arguments) throws Exception {
+            Client client = Client.connect(arguments[0]);
+            Runnable commit = () -> client.run(tx -> tx.write("stack"));
+            commit.run();
+            for (Runnable call : List.<Runnable>of(client::ping, client::pingAsync, commit)) {
+                FutureTask<Void> deep = new FutureTask<>(() -> descend(call), null);
+                start(deep);
+                deep.get(PATIENCE_SECONDS, TimeUnit.SECONDS);
+                FutureTask<Void> other = new FutureTask<>(commit, null);
+                start(other);
+                other.get(PATIENCE_SECONDS, TimeUnit.SECONDS);
+                client.pingAsync().get(PATIENCE_SECONDS, TimeUnit.SECONDS);
+            }
+        }
+    }
+
+    /** A reply that has arrived in time counts, although the client reads it too late. */
+    @Test
+    public void stallIsNotBlamedOnTheServer() throws Exception {
+        Set<Thread> others = clientThreads();
+        try (Peer peer = new Peer()) {
+            Thread io =
+                    clientThreads().stream()
+                            .filter(thread -> thread.getName().equals("seriatim-io"))
+                            .filter(thread -> !others.contains(thread))
+                            .findAny()
+                            .orElseThrow();
+            Duration timeout = Duration.ofSeconds(2);
+            CompletableFuture<Void> ping = peer.client().withTimeout(timeout).pingAsync();
+            long deadline = Time.now() + timeout.toNanos();
+            Peer.Request request = peer.expect(Op.PING);
+            Runnable stall =
+                    () -> {
+                        peer.client().pingAsync(); // Makes the I/O thread wait for the lock.
+                        while (io.getState() == Thread.State.RUNNABLE) {
+                            Thread.yield();
+                        }
+                        try {
+                            peer.reply(request, new byte[0]);
+                        } catch (IOException e) {
+                            throw new UncheckedIOException(e);
+                        }
+                        while (Time.now() <= deadline) {
+                            LockSupport.parkNanos(deadline - Time.now());
+                        }
+                    };
+            peer.client().engine().locked(stall);
+            ping.join();
+        }
+    }
+
+    /** Makes the first attempt lose a conflict. */
+    private static Transaction loseOnce(Client client, Transaction tx, AtomicInteger attempts) {
+        if (attempts.getAndIncrement() == 0) {
+            client.run(winner -> winner.write("hot"));
+        }
+        return tx.write("hot");
+    }
+
+    /** The JDK has one timer thread, and a handler of orTimeout can block it. */
+    @Test
+    public void retryNeedsNoTimerOfTheRuntime() throws Exception {
+        CompletableFuture<Void> blocked = new CompletableFuture<>();
+        CompletableFuture<Void> release = new CompletableFuture<>();
+        CompletableFuture<Void> late = new CompletableFuture<>();
+        late.whenComplete(
+                (none, error) -> {
+                    blocked.complete(null);
+                    release.join();
+                });
+        late.orTimeout(1, TimeUnit.MILLISECONDS);
+        blocked.join();
+        try (Client client = Client.connect(address())) {
+            AtomicInteger attempts = new AtomicInteger();
+            client.runAsync(tx -> CompletableFuture.completedFuture(loseOnce(client, tx, attempts)))
+                    .get(PATIENCE_SECONDS, TimeUnit.SECONDS);
+            assertEquals(2, attempts.get());
+        } finally {
+            release.complete(null);
+        }
+    }
+
+    /** As in a container with two applications. */
+    @Test
+    public void functionsGetTheirOwnClassLoader() throws Exception {
+        Thread thread = Thread.currentThread();
+        ClassLoader own = thread.getContextClassLoader();
+        Function<Transaction, CompletableFuture<ClassLoader>> look =
+                tx ->
+                        CompletableFuture.completedFuture(
+                                Thread.currentThread().getContextClassLoader());
+        for (int i = 0; i < 2; i++) {
+            try (URLClassLoader loader = new URLClassLoader(new URL[0], own)) {
+                thread.setContextClassLoader(loader);
+                try (Client client = Client.connect(address())) {
+                    thread.setContextClassLoader(own);
+                    assertSame(loader, client.runAsync(look).join());
+                }
+            }
+        }
+    }
+
+    /** Its futures still complete. */
+    @Test
+    public void closedClientLeavesNoThread() throws Exception {
+        Client client = Client.connect(address());
+        Thread worker =
+                client.runAsync(tx -> CompletableFuture.completedFuture(Thread.currentThread()))
+                        .join();
+        Set<Thread> others = clientThreads();
+        client.close();
+        Peer.failure(UnavailableException.class, client.pingAsync());
+        Set<Thread> own = clientThreads();
+        own.removeAll(others);
+        own.add(worker);
+        for (Thread thread : own) {
+            thread.join(PATIENCE_SECONDS * 1000);
+            assertFalse(thread.getName(), thread.isAlive());
+        }
+    }
+
+    /** By join, by get, and by both. */
+    @Test
+    public void wrappedConflictIsRetried() throws Exception {
+        try (Client client = Client.connect(address())) {
+            AtomicInteger joins = new AtomicInteger();
+            client.run(tx -> loseOnce(client, tx, joins).commitAsync().join());
+            AtomicInteger gets = new AtomicInteger();
+            client.run(tx -> loseOnce(client, tx, gets).commitAsync().get());
+            AtomicInteger both = new AtomicInteger();
+            client.runAsync(
+                            tx -> {
+                                try {
+                                    loseOnce(client, tx, both).commitAsync().get();
+                                    return CompletableFuture.completedFuture(null);
+                                } catch (ExecutionException | InterruptedException e) {
+                                    throw new CompletionException(e);
+                                }
+                            })
+                    .join();
+            assertEquals(List.of(2, 2, 2), List.of(joins.get(), gets.get(), both.get()));
+        }
+    }
+
+    /** After the last attempt, and after the function's own commit, it comes back unchanged. */
+    @Test
+    public void wrappedConflictIsNotAlwaysRetried() {
+        try (Client client = Client.connect(address())) {
+            IOException wrapped = new IOException(new ConflictException(1, "a", 1, 1, ""));
+            for (boolean commits : List.of(false, true)) {
+                AtomicInteger attempts = new AtomicInteger();
+                TransactionFunction<Void, IOException> function =
+                        tx -> {
+                            attempts.incrementAndGet();
+                            assertTrue(!commits || tx.write("a").commit() > 0);
+                            throw wrapped;
+                        };
+                TransactionOptions twice = TransactionOptions.defaults().withRetries(1);
+                assertSame(
+                        wrapped,
+                        assertThrows(IOException.class, () -> client.run(twice, function)));
+                assertEquals(commits ? 1 : 2, attempts.get());
+            }
+        }
+    }
+}
