@@ -1,12 +1,11 @@
 // The forms of a server's address, and the lookup of host names.
 
 import { lookup } from "node:dns";
-import { isIPv6 } from "node:net";
 import { homedir } from "node:os";
 import * as check from "./arguments.js";
 import { InvalidArgumentError } from "./errors.js";
 
-const HOST_AND_PORT = /^(?:\[([^\]]+)\]|([\w.-]+)):([0-9]{1,5})$/;
+const HOST_AND_PORT = /^(?:\[([\w.:%-]+)\]|([\p{L}\p{N}_.:%-]+)):([0-9]{1,5})$/u;
 const UNIX = "unix:";
 
 export type Tcp = { readonly host: string; readonly port: number };
@@ -18,7 +17,7 @@ export function expandHome(path: string): string {
 
 export function parseTcp(address: string): Tcp | undefined {
   const [, bracketed, name, port] = HOST_AND_PORT.exec(address) ?? [];
-  const host = bracketed !== undefined && isIPv6(bracketed) ? bracketed : name;
+  const host = bracketed ?? name;
   return host === undefined || Number(port) > 0xffff ? undefined : { host, port: Number(port) };
 }
 

@@ -33,7 +33,9 @@ test("the forms of an address", () => {
     { path: "./socket" },
     { path: "socket" },
   ]);
-  for (const address of ["", [], "host", "host:65536", 7600, "::1:7600", "[host]:1", "bücher:1", "unix:"]) {
+  const ofEarlierReleases = ["::1", "host", "bücher"].map((host) => ({ host, port: 1 }));
+  assert.deepEqual(parseAddresses("::1:1,[host]:1,bücher:1"), ofEarlierReleases);
+  for (const address of ["", [], "host", "host:65536", 7600, "unix:"]) {
     assert.throws(() => parseAddresses(address), InvalidArgumentError);
   }
 });
