@@ -107,11 +107,19 @@ public final class ProcessTest {
     public static final class FullStack {
         private FullStack() {}
 
-        private static void descend(Runnable call) {
+        /** Calls at each depth on the way back up. Returns how many calls have succeeded. */
+        private static int descend(Runnable call, Runnable check) {
+            int successes = 0;
             try {
-                descend(call);
+                successes = descend(call, check);
+                if (successes < 50) {
+                    check.run();
+                    call.run();
+                    successes++;
+                }
+                return successes;
             } catch (StackOverflowError e) {
-                call.run();
+                return successes;
             }
         }
 
@@ -119,15 +127,31 @@ public final class ProcessTest {
         public static void main(String[] arguments) throws Exception {
             Client client = Client.connect(arguments[0]);
             Runnable commit = () -> client.run(tx -> tx.write("stack"));
-            commit.run();
+            // Each call finds the client idle, and so sends its own request.
+            AtomicInteger asked = new AtomicInteger();
+            AtomicInteger answered = new AtomicInteger();
+            Runnable check =
+                    () -> {
+                        int number = asked.incrementAndGet();
+                        while (answered.get() < number) {
+                            Thread.yield();
+                        }
+                    };
             for (Runnable call : List.<Runnable>of(client::ping, client::pingAsync, commit)) {
-                FutureTask<Void> deep = new FutureTask<>(() -> descend(call), null);
+                call.run();
+                FutureTask<Integer> deep = new FutureTask<>(() -> descend(call, check));
                 start(deep);
-                deep.get(PATIENCE_SECONDS, TimeUnit.SECONDS);
-                FutureTask<Void> other = new FutureTask<>(commit, null);
-                start(other);
-                other.get(PATIENCE_SECONDS, TimeUnit.SECONDS);
-                client.pingAsync().get(PATIENCE_SECONDS, TimeUnit.SECONDS);
+                while (!deep.isDone()) {
+                    int number = asked.get();
+                    client.ping();
+                    while (asked.get() == number && !deep.isDone()) {
+                        answered.set(number);
+                        Thread.yield();
+                    }
+                }
+                deep.get();
+                commit.run();
+                client.pingAsync().join();
             }
         }
     }
