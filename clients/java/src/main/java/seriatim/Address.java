@@ -19,9 +19,7 @@ import java.util.stream.Collectors;
 
 /** Where a server listens: a host and a port, or the path of a Unix socket. */
 final class Address {
-    private static final Pattern HOST_AND_PORT =
-            Pattern.compile(
-                    "(?:([\\w.-]+)|(\\[[0-9A-Fa-f.]*:[0-9A-Fa-f:.]*)(%[\\w.-]+)?]):([0-9]{1,5})");
+    private static final Pattern HOST_AND_PORT = Pattern.compile("\\[?([\\w.:%-]+)]?:([0-9]{1,5})");
     private static final Pattern IPV4 =
             Pattern.compile("((25[0-5]|(2[0-4]|1[0-9]|[1-9])?[0-9])(\\.(?!$)|$)){4}");
     private static final String UNIX = "unix:";
@@ -73,19 +71,10 @@ final class Address {
 
     static Optional<Address> tcp(String text) {
         Matcher match = HOST_AND_PORT.matcher(text);
-        if (!match.matches() || Integer.parseInt(match.group(4)) > 0xFFFF) {
+        if (!match.matches() || Integer.parseInt(match.group(2)) > 0xFFFF) {
             return Optional.empty();
         }
-        String host = match.group(1);
-        if (host == null) {
-            try {
-                InetAddress.getByName(match.group(2) + "]"); // In brackets it is only parsed.
-            } catch (UnknownHostException e) {
-                return Optional.empty();
-            }
-            host = match.group(2).substring(1) + Objects.toString(match.group(3), "");
-        }
-        return Optional.of(new Address(text, host, Integer.parseInt(match.group(4))));
+        return Optional.of(new Address(text, match.group(1), Integer.parseInt(match.group(2))));
     }
 
     boolean isUnix() {
@@ -94,7 +83,16 @@ final class Address {
 
     /** Whether resolving it takes the name service. */
     boolean isName() {
-        return !isUnix() && !host.contains(":") && !IPV4.matcher(host).matches();
+        return !isUnix() && !IPV4.matcher(host).matches() && !isIpv6();
+    }
+
+    private boolean isIpv6() {
+        try {
+            // In brackets it is only parsed.
+            return host.contains(":") && InetAddress.getByName("[" + host + "]") != null;
+        } catch (UnknownHostException e) {
+            return false;
+        }
     }
 
     private String path() {

@@ -45,14 +45,13 @@ public final class ArgumentsTest {
                         "localhost:65536",
                         "a b:1",
                         "unix:",
-                        "::1:7600",
-                        "[a]:1",
-                        "[1:2]:1",
-                        "[::1:7600",
                         "tcp://user:secret@localhost:7600")) {
             assertFalse(refused(() -> Address.parseAll(address)).contains("secret"));
         }
         assertEquals("::1", Address.parseAll(" [::1]:7600, b:1").get(0).host());
+        assertEquals("::1", Address.parseAll("::1:7600").get(0).host());
+        assertFalse(Address.parseAll("[::1]:1").get(0).isName());
+        assertTrue(Address.parseAll("[1:2]:1").get(0).isName());
         assertFalse(Address.parseAll("127.0.0.1:1").get(0).isName());
         assertTrue(Address.parseAll("127.0.0.256:1").get(0).isName());
         if (Runtime.version().feature() < 16) {
