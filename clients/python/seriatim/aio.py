@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_ATTACH_SECONDS_MAX = 2.0
+_ATTACH_SECONDS_MAX = 10.0
 
 
 class Transaction(Changes):
@@ -314,6 +314,12 @@ class _Keeper(Keeper):
         self.loops: dict[asyncio.AbstractEventLoop, _Connection] = {}
 
 
+def _blame_the_loop(late: Late, seconds: float) -> None:
+    """Replaces the plain message, and keeps a list of candidates."""
+    blocked = f"the event loop was blocked until {seconds:.1f} s after the deadline of the call"
+    late.args = (blocked if late.args == Late(late.sent).args else f"{blocked}; {late}",)
+
+
 def _running_loop() -> Optional[asyncio.AbstractEventLoop]:
     try:
         return asyncio.get_running_loop()
@@ -539,7 +545,7 @@ class Client(BaseClient[_Keeper]):
                 except SeriatimError as error:
                     reraise_interrupt(error)
                     if isinstance(error, Late) and (over := time.monotonic() - max(start, deadline)) > BLOCKED_SECONDS:
-                        error.args = (f"the event loop was blocked until {over:.1f} s after the deadline of the call",)
+                        _blame_the_loop(error, over)
                     step = steps.throw(error)
                 else:
                     answered = (step, reply) if isinstance(step, Ask) else None

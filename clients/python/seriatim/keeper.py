@@ -1,8 +1,8 @@
 """The thread that connects for all callers of a client, stays connected for open transactions, and resends their ends.
 
 Signal handlers run only in the main thread, and a blocked event loop does not hold this one up. So neither can break a turn.
-Callers share no lock with it. They publish their need and then call `wake`; the thread gives up its role and then looks for
-needs once more. It runs no code of the program, and ends when it has had nothing to do for a second.
+Callers share no lock with it. They publish their need and then call `_wake`; the thread gives up its role and then looks for
+needs once more. It runs no code of the program, and ends when it has nothing to do.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from .wire import u64
 TICK_SECONDS = 0.25
 """The longest wait of the keeper and of its callers, so that a lost wake-up is a short delay."""
 _IDLE_SECONDS = 1.0
+"""How long the thread outlasts a transaction, so that the next one need not start another."""
 _HEARTBEAT_SECONDS = 1.0
 _WAITER_SECONDS = 10.0
 """A waiter renews its entry with each tick. One that an interrupt has left behind expires."""
@@ -98,21 +99,21 @@ class Keeper:
         self._closed = False
         self._caller_works_until = 0.0
         self._resend_at = 0.0
-        self.running: dict[int, object] = {}
+        self.running = session.keeper
         """The thread's token. It enters itself, so that an interrupt of its starter cannot leave the role occupied."""
         keeper = weakref.ref(self)  # A cycle would keep the socket of a dropped client open.
-        session.wake = lambda: (alive := keeper()) and alive.wake()
+        session.wake = lambda: (alive := keeper()) and alive._wake(_IDLE_SECONDS)
 
-    def wake(self) -> bool:
+    def _wake(self, linger: float = 0.0) -> bool:
         """Makes sure that the thread runs. False if none can be started."""
-        return bool(self.running) or self._closed or self.session.inherited() or start_thread(self._run)
+        return bool(self.running) or self._closed or self.session.inherited() or start_thread(self._run, linger)
 
     def want(self, notify: Callable[[], None], deadline: float) -> None:
         """Asks for a connection. Until `forget`, `notify` is called when there is one, and after each round."""
         now = time.monotonic()
         self._waiters[notify], self._offer_is_wanted = now + _WAITER_SECONDS, True
         self._alarm.ring()
-        if not self.wake() and now >= self._caller_works_until:  # At a limit of threads, or at the interpreter's exit.
+        if not self._wake() and now >= self._caller_works_until:  # At a limit of threads, or at the interpreter's exit.
             try:
                 self._caller_works_until = min(deadline, now + self.route.turn_seconds())
                 self._report_losses()
@@ -124,6 +125,7 @@ class Keeper:
 
     def forget(self, notify: Callable[[], None]) -> None:
         self._waiters.pop(notify, None)
+        self._alarm.ring()
 
     def take(self) -> Optional[Link]:
         return self._offer.pop(0, None)
@@ -147,26 +149,29 @@ class Keeper:
         for notify in self._waiters.copy():
             notify()
 
-    def _run(self) -> None:
+    def _run(self, linger: float) -> None:
         token = object()
         while self.running.setdefault(0, token) is token:
             try:
-                self._work()
+                self._work(time.monotonic() + linger)
             finally:
                 del self.running[0]
             if not self._has_work():
                 return
 
-    def _work(self) -> None:
-        busy_at = time.monotonic()
-        while not self._closed and time.monotonic() - busy_at < _IDLE_SECONDS:
+    def _work(self, until: float) -> None:
+        while not self._closed:
             try:
-                if self._has_work():
-                    busy_at = time.monotonic()
+                if self._has_duties():
+                    until = time.monotonic() + _IDLE_SECONDS
+                elif time.monotonic() >= until and not self._is_wanted():
+                    break
                 seconds = self._step()
             except Exception:  # Such as a lack of memory. Callers have their own deadlines, and the next step may succeed.
                 seconds = TICK_SECONDS
             self._alarm.wait(seconds)
+        if self.FOR_LOOPS and self.link is not None:
+            self.link.close()
 
     def _is_wanted(self) -> bool:
         return max(self._waiters.copy().values(), default=0.0) > time.monotonic()

@@ -134,6 +134,8 @@ class Session:
         """Requests that end abandoned transactions. The next call sends them, or else the keeper."""
         self.denied: dict[tuple[Op, bytes], Ask] = {}
         """Cleanups that wait for the keeper's next tick."""
+        self.keeper: dict[int, object] = {}
+        """Empty unless the keeper's thread runs."""
         self.wake: Callable[[], object] = lambda: None
         """Starts the keeper."""
 

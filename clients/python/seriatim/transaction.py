@@ -390,7 +390,8 @@ class Changes:
         self._pointer = pointer
         if not self._options.long and not self._options.detached:
             session.open[pointer] = self._lifetime.deadline
-            session.wake()
+            if not session.keeper:
+                session.wake()
 
     def _end(self) -> None:
         self._ended = True

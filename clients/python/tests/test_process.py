@@ -131,6 +131,11 @@ class Threads(WithProxy):
                 self.assertTrue(eventually(lambda: client._keeper().running))
             self.assertTrue(eventually(lambda: not client._keeper().running))
 
+    @mock.patch.object(keeper, "_IDLE_SECONDS", 600)
+    def test_connecting_leaves_no_thread_for_a_fork(self) -> None:
+        client = self.connect()
+        self.assertTrue(eventually(lambda: not client._keeper().running))
+
     def test_open_transaction_does_not_keep_the_process(self) -> None:
         program = f"import seriatim; tx = seriatim.connect({self.server.address!r}).transaction(timeout=600).__enter__()"
         subprocess.run([sys.executable, "-c", program], cwd=Path(__file__).parents[1], timeout=60, check=True)
