@@ -131,8 +131,13 @@ class Cluster(unittest.TestCase):
 
     def test_missing_leader_is_reported_at_the_deadline(self) -> None:
         def check(commit: Callable[..., Optional[int]]) -> None:
-            with self.assertRaisesRegex(seriatim.Unavailable, "the cluster has no leader"):
-                commit(self.member(lambda: "").address, timeout=0.1)
+            for timeout in (0.2, 1, 5):  # On a busy machine, a short deadline may pass before the first answer.
+                member = self.member(lambda: "")
+                with self.assertRaises(seriatim.Unavailable) as caught:
+                    commit(member.address, timeout=timeout)
+                if member.asked > 1:
+                    break
+            self.assertIn("the cluster has no leader", str(caught.exception))
 
         self.each(check)
 

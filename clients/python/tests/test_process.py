@@ -116,12 +116,14 @@ class Threads(WithProxy):
 
     @mock.patch("seriatim.client.TICK_SECONDS", 30)
     def test_close_ends_the_thread_in_a_turn(self) -> None:
-        with socket.create_server(("127.0.0.1", 0)) as frozen:
-            client = seriatim.Client(f"127.0.0.1:{frozen.getsockname()[1]}", reply_timeout=600)
-            self.assertRaises(seriatim.Unavailable, client.ping, timeout=0.05)
-            self.assertTrue(client._keeper().running)
-            client.close()
-            self.assertFalse(client._keeper().running)
+        with socket.create_server(("127.0.0.1", 0)) as frozen, ThreadPoolExecutor(1) as thread:
+            client = seriatim.Client(f"127.0.0.1:{frozen.getsockname()[1]}", timeout=30, reply_timeout=600)
+            call = thread.submit(client.ping)
+            with frozen.accept()[0]:
+                self.assertTrue(client._keeper().running)
+                client.close()
+                self.assertFalse(client._keeper().running)
+                self.assertRaisesRegex(seriatim.Unavailable, "the client is closed", call.result)
 
     @mock.patch.object(keeper, "_IDLE_SECONDS", 0.01)
     def test_thread_runs_only_for_open_transactions(self) -> None:
