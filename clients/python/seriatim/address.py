@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import encodings.idna  # noqa: F401 - On first use, a fork or an interrupt could leave its import lock held.
+import encodings.idna  # Imported here: on first use, a fork or an interrupt could leave its import lock held.
 import ipaddress
 import os
 import re
@@ -16,7 +16,8 @@ from .errors import InvalidArgument
 from .fork import without_fork
 from .interrupts import reraise_interrupt, start_thread
 
-_HOST_AND_PORT = re.compile(r"(?:\[([\w:.]+(?:%[\w.-]+)?)\]|((?:[\w-]{1,63}\.)*[\w-]{1,63}\.?)):([0-9]{1,5})", re.ASCII)
+_HOST_AND_PORT = re.compile(r"\[?([\w.:%-]+)\]?:([0-9]{1,5})")
+"""Beyond the protocol's forms, programs use international names, names in brackets, and IPv6 without them."""
 
 
 class Candidate(NamedTuple):
@@ -52,11 +53,14 @@ class Name:
             self.candidates = [Candidate(text, None, socket.AF_UNIX, os.path.expanduser(path))]
             return
         match = _HOST_AND_PORT.fullmatch(text)
-        version = None if match is None else _ip_version(match[1] or match[2])
-        if match is None or int(match[3]) > 0xFFFF or match[1] and version != 6:
+        if match is None or int(match[2]) > 0xFFFF:
             # Without the text: a URL may contain credentials.
             raise InvalidArgument("address must be host:port, as in localhost:7600 or [::1]:7600, or unix:PATH, and not a URL")
-        host, port = match[1] or match[2], int(match[3])
+        host, port, version = match[1], int(match[2]), _ip_version(match[1])
+        try:
+            encodings.idna.Codec().encode(host)
+        except UnicodeError:
+            raise InvalidArgument("the host name in address has an empty or overlong part") from None
         if version is None or "%" in host:
             self._query, self.looked_at = (host, port), 0.0
         else:

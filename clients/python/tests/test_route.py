@@ -34,8 +34,13 @@ class Addresses(unittest.TestCase):
         self.assertEqual(parse(" , ".join(forms)), forms)
         self.assertEqual([Name(text).candidates[0].target for text in ("unix:/a", "/a")], ["/a", "/a"])
 
+    def test_forms_of_earlier_releases_are_accepted(self) -> None:
+        forms = ["::1:1", "[a]:1", "[10.0.0.1]:1", "zürich:1"]
+        self.assertEqual(parse(forms), forms)
+        self.assertEqual(Name("::1:1").candidates[0].target, ("::1", 1))
+
     def test_other_forms_are_invalid(self) -> None:
-        for text in ("::1:1", "[a]:1", "[::1:1", "[10.0.0.1]:1", "zürich:1", "a:", ":1", "unix:", "unix://a", "a" * 64 + ":1"):
+        for text in ("a..b:1", "a b:1", "a:", ":1", "unix:", "unix://a", "a" * 64 + ":1"):
             with self.subTest(text):
                 self.assertRaises(seriatim.InvalidArgument, parse, text)
 
