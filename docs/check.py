@@ -28,7 +28,7 @@ OTHERS = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "wire/PROTOCOL.md",
           "clients/java/README.md", "clients/go/README.md", "clients/node/README.md", "clients/suite/ADAPTER.md")  # fmt: skip
 # Files with user-facing errors. Each message needs an entry in `failures.md`.
 MESSAGES = """net/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
-    client/src/context/failure.rs client/src/context/executor.rs client/src/config/tls.rs
+    client/src/context/failure.rs client/src/context/executor.rs client/src/config/tls.rs client/src/config/address.rs
     core/src/transaction.rs core/src/stores.rs core/src/limits.rs
     kv/src/error.rs kv/src/identity/mismatch.rs
     kv/src/store.rs kv/src/store/fjall/error.rs wire/src/members.rs quorum/src/raft/bootstrap.rs quorum/src/raft/persistent_state.rs

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each crate with its dependencies, those of its tests included. A crate may depend only on earlier ones.
-const CRATES: [(&str, &[&str]); 20] = [
+const CRATES: [(&str, &[&str]); 21] = [
     ("core", &[]),
     ("files", &[]),
     ("wal", &[]),
@@ -13,7 +13,8 @@ const CRATES: [(&str, &[&str]); 20] = [
     ("wire", &["core"]),
     ("tephra", &["core"]),
     ("net", &["core", "files", "wal", "quorum", "wire", "tephra"]),
-    ("client", &["core", "files", "wire"]),
+    ("finding", &[]),
+    ("client", &["core", "files", "finding", "wire"]),
     ("clients/rust", &["core", "wire", "client"]),
     ("kv", &["core", "net", "client", "wire"]),
     ("perf", &["core", "wire", "wal", "net", "client", "kv"]),

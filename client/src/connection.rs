@@ -1,7 +1,8 @@
 //! Connections to a sequencer.
 //!
 //! A call goes from a [`handle`] of the [`shared`] connection through [`call_retry`] to the [`link`], which
-//! multiplexes callers on one [`stream`]. [`route`] selects the server, and [`waiters`] returns each reply to its caller.
+//! multiplexes callers on one [`stream`]. The [`keeper`] connects it to the server that [`route`] selects, and
+//! [`waiters`] returns each reply to its caller.
 
 pub(crate) mod background;
 pub(crate) mod bulk_connection;
@@ -10,7 +11,9 @@ pub(crate) mod call_retry;
 pub(crate) mod handle;
 pub(crate) mod handshake;
 pub(crate) mod io_threads;
+pub(crate) mod keeper;
 pub(crate) mod link;
+pub(crate) mod open_transactions;
 pub(crate) mod route;
 pub(crate) mod shared;
 pub(crate) mod stream;

@@ -9,7 +9,7 @@ use seriatim_core::text::{escape, invalid_reason, with_causes};
 use seriatim_core::{BeginError, CommitError, CommitNumber, Full, InvalidCause, Status, WritePointer};
 use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, MembersRefusal, Role, StoreRefusal};
 
-use crate::config::address::Addresses;
+use crate::config::address::{Addresses, InvalidAddress};
 use crate::protocol::session::ProtocolError;
 
 /// The error of a client call.
@@ -47,12 +47,12 @@ pub enum Error {
     /// The server rejected the request. Nothing happened.
     #[error(transparent)]
     Server(#[from] ServerError),
-    /// The client could not connect, or found no leader. Nothing was sent.
-    #[error("cannot connect to {addresses}: {cause}")]
+    /// The client could not connect, or found no leader. Nothing was sent. The message lists what each server said.
+    #[error("cannot connect to {}: {cause}", addresses.report())]
     Connect {
         /// The known addresses.
         addresses: Addresses,
-        /// The failure of the last attempt.
+        /// The most telling of their failures.
         #[source]
         cause: Cause,
     },
@@ -190,11 +190,18 @@ impl From<io::Error> for Cause {
     }
 }
 
+impl From<InvalidAddress> for Cause {
+    fn from(error: InvalidAddress) -> Cause {
+        io::Error::new(io::ErrorKind::InvalidInput, error).into()
+    }
+}
+
 impl Cause {
     /// True if connecting again may help.
     pub(crate) fn is_transient(&self) -> bool {
         match self {
-            Cause::Io(_) | Cause::Closed | Cause::Silent => true,
+            Cause::Io(_) => !self.is_untrusted() && !self.is_invalid_address(),
+            Cause::Closed | Cause::Silent => true,
             Cause::Server(error) => error.code.is_retryable(),
             Cause::Protocol(_) | Cause::OtherStore | Cause::Forgotten | Cause::Forked | Cause::ClientClosed => false,
         }
@@ -208,6 +215,10 @@ impl Cause {
             return matches!(tls, Some(rustls::Error::InvalidCertificate(_)));
         }
         false
+    }
+
+    fn is_invalid_address(&self) -> bool {
+        matches!(self, Cause::Io(error) if error.get_ref().is_some_and(|inner| inner.is::<InvalidAddress>()))
     }
 
     /// See [`ServerError::leader`].
@@ -291,7 +302,7 @@ impl Error {
             }
             Error::Commit(error) => error.is_retryable(),
             Error::Server(error) => error.code.is_retryable(),
-            Error::Connect { cause, .. } | Error::Lost(cause) => cause.is_transient() && !cause.is_untrusted(),
+            Error::Connect { cause, .. } | Error::Lost(cause) => cause.is_transient(),
             Error::NotCommitted { .. } | Error::TimedOut { .. } | Error::QueueFull { .. } => true,
             Error::SnapshotTooOld { .. } => true,
             Error::ImageGone { .. } => true,
@@ -305,6 +316,11 @@ impl Error {
     /// True if the client refused the server's certificate: it has an unknown issuer or another name, or has expired.
     pub fn is_untrusted(&self) -> bool {
         matches!(self, Error::Connect { cause, .. } if cause.is_untrusted())
+    }
+
+    /// True if a connect failed because a text is none of the forms of an [`Address`](crate::Address).
+    pub fn is_invalid_address(&self) -> bool {
+        matches!(self, Error::Connect { cause, .. } if cause.is_invalid_address())
     }
 
     /// The minimum pause before retrying on an overloaded server; `None` for other errors. [`Retries`](crate::Retries)

@@ -127,16 +127,16 @@
 //! | `error` | errors of calls |
 //! | `protocol` | the protocol state machine, without I/O |
 //! | `config` | addresses, options, tokens, TLS settings |
-//! | `util` | backoff, clock, fork detection, caught panics, registered stores |
+//! | `util` | backoff, clock, fork detection, caught panics, hot keys, registered stores |
 //!
 //! # Trade-offs
 //!
 //! Waiting callers do the socket I/O for each other. A single caller pays two system calls and no thread switch, and
 //! calls that arrive during a write share the next frame. In return, a caller may have to dispatch other replies from
-//! the read that brought its own. A client has one background thread, which ends dropped transactions. An async client
-//! adds two I/O threads.
+//! the read that brought its own. A client has two background threads: one connects, and one ends dropped
+//! transactions. An async client adds two I/O threads.
 //!
-//! There is no connection pool. Only an executor and `AsyncClient::run` retry whole transactions, because that needs
+//! There is no connection pool. Only an executor and [`Client::run`] retry whole transactions, because that needs
 //! the caller's code.
 #![forbid(unsafe_code)]
 

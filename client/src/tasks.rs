@@ -3,3 +3,4 @@
 pub(crate) mod async_caller;
 pub(crate) mod async_client;
 pub(crate) mod async_tx;
+pub(crate) mod on_thread;

@@ -3,6 +3,7 @@
 pub(crate) mod backoff;
 pub(crate) mod clock;
 pub(crate) mod fork;
+pub(crate) mod hot_key;
 pub(crate) mod panic;
 pub(crate) mod registrations;
 pub(crate) mod withheld;

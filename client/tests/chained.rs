@@ -108,7 +108,9 @@ fn old_server_gets_a_commit_and_then_a_begin() {
 #[test]
 fn reconnect_to_an_old_server_sends_no_chained_begin() {
     let fake = Fake::tcp();
-    let (client, tx) = begun(&fake, ClientOptions { attempts_max: 1, ..ClientOptions::default() });
+    let client = Client::connect(fake.address(), ClientOptions { attempts_max: 1, ..Default::default() }).unwrap();
+    // The client does not reconnect by itself for a detached transaction.
+    let tx = client.begin(BeginOptions { detached: true, ..SHORT }).unwrap();
     fake.sequencer.lock().unwrap().features = Features::default();
     fake.restart();
     client.ping().unwrap_err();

@@ -245,13 +245,13 @@ fn connect_error_lists_all_members() {
 }
 
 #[test]
-fn member_with_other_sequencer_id_is_refused() {
+fn call_fails_once_every_member_refuses() {
     let cluster = Cluster::led_by(0);
     let client = cluster.connect(ClientOptions::default());
-    for member in &cluster.members[1..] {
+    for member in &cluster.members {
         member.sequencer.lock().unwrap().hello.store = SequencerId(8);
     }
-    cluster.members[0].stop();
+    cluster.members[0].restart();
     let error = client.begin(SHORT).unwrap_err();
     assert!(!error.is_retryable(), "{error:?}");
     assert!(matches!(error, Error::Connect { cause: Cause::Server(said), .. } if said.code == ErrorCode::WrongStore));

@@ -74,6 +74,9 @@ impl TargetArgs {
                 }
                 _ => None,
             };
+            // The advice fits only one of several servers.
+            let is_list = addresses.contains(',') && !error.is_invalid_address();
+            let advice = advice.map(|advice| if is_list { format!("{advice} ({error})") } else { advice });
             advice.map_or_else(|| error.into(), Into::into)
         })
     }
@@ -96,6 +99,7 @@ impl ServerArgs {
     pub fn advice(&self, failure: Option<&io::Error>) -> Option<String> {
         let ServerArgs { addr, tls_ca, .. } = self;
         let why = failure.map(|error| chain(error)).unwrap_or_default();
+        let is_unix = addr.contains("unix:") || addr.contains('/');
         match (failure.map(io::Error::kind), tls_ca) {
             (Some(ErrorKind::ConnectionRefused), _) => {
                 Some(format!("no server is listening at {addr}: start a server with `seriatim serve`"))
@@ -106,20 +110,19 @@ impl ServerArgs {
             (Some(ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset), Some(_)) => Some(format!(
                 "TLS connection to {addr} failed: the server closed it; it may have no TLS, or too many connections"
             )),
-            (Some(ErrorKind::InvalidInput), _) => Some(format!("{addr} is not a valid address: give HOST:PORT")),
+            (Some(ErrorKind::InvalidInput), _) => {
+                Some("the address is not valid: give HOST:PORT, not a URL".to_owned())
+            }
             (Some(ErrorKind::TimedOut | ErrorKind::WouldBlock), _) => {
                 Some(format!("{addr} did not answer in time: is that machine up, and does a firewall let you through?"))
             }
-            (Some(ErrorKind::NotFound), _) if addr.contains("unix:") => {
+            (Some(ErrorKind::NotFound), _) if is_unix => {
                 Some(format!("there is no socket at {addr}: start a server with `seriatim serve --unix PATH`"))
             }
-            (Some(ErrorKind::PermissionDenied), _) if addr.contains("unix:") => Some(format!(
+            (Some(ErrorKind::PermissionDenied), _) if is_unix => Some(format!(
                 "you may not use the socket at {addr}: join the group that it belongs to, `seriatim` for the packaged service, \
                  and log in again"
             )),
-            _ if addr.starts_with("http://") || addr.starts_with("https://") => {
-                Some(format!("cannot resolve {addr}: write HOST:PORT, not a URL"))
-            }
             // A failed lookup has no `ErrorKind`.
             (Some(_), _) if why.contains("lookup address") => {
                 Some(format!("cannot resolve {addr}: check the host name, or give its IP address ({why})"))

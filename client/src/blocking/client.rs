@@ -38,16 +38,36 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects and completes the handshake, without retries. Given several members of a cluster, it uses the first
-    /// that answers, and follows the leader from then on.
+    /// Connects and completes the handshake. Given several members of a cluster, it uses the first that answers, and
+    /// follows the leader from then on.
+    ///
+    /// It fails as soon as every server has failed. Only a name lookup, or a server that may need more time, is waited
+    /// for, until [`ClientOptions::request_timeout`]. To wait for a server that is down, use [`Client::connect_within`].
     ///
     /// # Errors
     /// [`Error::Connect`], with the server's reason if it refused the handshake.
     pub fn connect(addresses: impl Into<Addresses>, options: ClientOptions) -> Result<Client, Error> {
-        let addresses = addresses.into();
-        let connection = SharedConnection::connect(addresses.clone(), options)
-            .map_err(|cause| Error::Connect { addresses, cause })?;
-        Ok(Client { connection: Handle::new(connection) })
+        Client::open(addresses.into(), options, None)
+    }
+
+    /// As [`Client::connect`], but keeps trying until `timeout`, unless every server refuses the client.
+    ///
+    /// # Errors
+    /// As [`Client::connect`].
+    pub fn connect_within(
+        addresses: impl Into<Addresses>,
+        options: ClientOptions,
+        timeout: Duration,
+    ) -> Result<Client, Error> {
+        Client::open(addresses.into(), options, Some(timeout))
+    }
+
+    pub(crate) fn open(
+        addresses: Addresses,
+        options: ClientOptions,
+        timeout: Option<Duration>,
+    ) -> Result<Client, Error> {
+        Ok(Client { connection: Handle::new(SharedConnection::connect(addresses, options, timeout)?) })
     }
 
     /// A client on the same connection whose calls have this time limit instead of [`ClientOptions::request_timeout`]. So
@@ -341,7 +361,8 @@ impl Client {
     /// [settled](Client::settle) instead.
     ///
     /// # Errors
-    /// Connection and server errors.
+    /// Connection and server errors. After a retryable one the client repeats the request in the background, so write
+    /// nothing more for the transaction.
     pub fn abort(&self, tx: WritePointer) -> Result<Status, Error> {
         self.status_of(Op::Abort, tx)
     }
@@ -352,7 +373,7 @@ impl Client {
     /// The request is resent after a lost connection, so false can also mean that the first attempt succeeded.
     ///
     /// # Errors
-    /// Connection and server errors.
+    /// Connection and server errors. After a retryable one the client repeats the request in the background.
     pub fn invalidate(&self, tx: WritePointer) -> Result<bool, Error> {
         let (op, tx) = self.connection.about(Op::Invalidate, tx);
         self.ask(Call::Name(op, &tx))?.ended()
@@ -479,8 +500,8 @@ impl Client {
         BulkConnection::connect(self.link().addresses(), &own)
     }
 
-    /// Waits until the aborts and invalidations of all dropped transactions have been sent and answered. Returns false
-    /// on timeout. Call it before the process exits.
+    /// Waits until the aborts and invalidations of all dropped transactions have been answered or have failed once.
+    /// Returns false on timeout. Call it before the process exits.
     pub fn flush(&self, time: Duration) -> bool {
         self.link().background().flush(deadline_after(Instant::now(), time))
     }

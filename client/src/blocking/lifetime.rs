@@ -3,19 +3,9 @@
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-use seriatim_core::{BeginOptions, Kind, LONG_TIMEOUT_MS_DEFAULT, SHORT_TIMEOUT_MS_DEFAULT};
+use seriatim_core::BeginOptions;
 
-/// The deadline of a transaction whose begin was sent after `asked`, so the client stops no later than the sequencer.
-pub(crate) fn deadline(options: &BeginOptions, asked: Instant) -> Option<Instant> {
-    let timeout_ms = match (options.kind, options.timeout_ms) {
-        (Kind::Long, Some(0)) => return None,
-        (Kind::Short, None) => SHORT_TIMEOUT_MS_DEFAULT,
-        (Kind::Long, None) => LONG_TIMEOUT_MS_DEFAULT,
-        (_, Some(timeout_ms)) => timeout_ms,
-    };
-    // A deadline that overflows the clock never arrives.
-    asked.checked_add(Duration::from_millis(timeout_ms))
-}
+use crate::util::clock::transaction_deadline;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Stage {
@@ -44,7 +34,12 @@ pub(crate) struct Lifetime {
 
 impl Lifetime {
     pub fn new(options: &BeginOptions, asked: Instant, snapshot_age: Duration) -> Lifetime {
-        Lifetime { asked, snapshot_age, deadline: deadline(options, asked), stage: AtomicU8::new(Stage::Open as u8) }
+        Lifetime {
+            asked,
+            snapshot_age,
+            deadline: transaction_deadline(options, asked),
+            stage: AtomicU8::new(Stage::Open as u8),
+        }
     }
 
     pub fn is(&self, stages: &[Stage]) -> bool {

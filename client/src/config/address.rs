@@ -2,13 +2,16 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use seriatim_finding::is_host_and_port;
+
 /// The address of one server.
 ///
-/// As text: `host:port`, or `unix:` and a path. A host name is resolved at every connect.
+/// As text: `host:port`, `unix:` and a path, or a path with a slash. A leading `~/` is the home directory.
 #[derive(Clone, PartialEq, Eq, Debug, Hash)]
 pub enum Address {
     /// `host:port`.
@@ -17,10 +20,25 @@ pub enum Address {
     Unix(PathBuf),
 }
 
+pub(crate) type Candidate = seriatim_finding::Candidate<Address>;
+
+/// The text is none of the forms of an address. It is not repeated, because a URL may contain a password.
+#[derive(Debug, thiserror::Error)]
+#[error("an address is HOST:PORT, unix:PATH or a path with a slash")]
+pub(crate) struct InvalidAddress;
+
+impl Address {
+    pub(crate) fn host_and_port(&self) -> Option<&str> {
+        if let Address::Tcp(text) = self { Some(text) } else { None }
+    }
+}
+
 impl From<&str> for Address {
     fn from(text: &str) -> Address {
+        let text = text.trim();
         match text.strip_prefix("unix:") {
             Some(path) => Address::Unix(path.into()),
+            None if text.contains('/') && !text.contains("://") => Address::Unix(text.into()),
             None => Address::Tcp(text.to_owned()),
         }
     }
@@ -51,8 +69,42 @@ impl fmt::Display for Address {
 ///
 /// As text: addresses separated by commas. Pass a socket path that contains a comma as an [`Address`]. Arrays, slices
 /// and borrowed vectors convert too, with one address in each element.
-#[derive(Clone, PartialEq, Eq, Debug, Hash)]
-pub struct Addresses(Vec<Address>);
+#[derive(Clone, Eq, Debug)]
+pub struct Addresses {
+    list: Vec<Address>,
+    /// In an [`Error::Connect`](crate::Error::Connect), whose fields are fixed: what each candidate said.
+    report: Option<Box<str>>,
+}
+
+impl Addresses {
+    pub(crate) fn are_valid(&self) -> bool {
+        self.list.iter().all(|address| match address {
+            Address::Tcp(text) => is_host_and_port(text),
+            Address::Unix(path) => !path.as_os_str().is_empty(),
+        })
+    }
+
+    pub(crate) fn with_report(self, report: String) -> Addresses {
+        Addresses { report: Some(report.into()), ..self }
+    }
+
+    /// The text for an error message.
+    pub(crate) fn report(&self) -> String {
+        self.report.as_deref().map_or_else(|| self.to_string(), str::to_owned)
+    }
+}
+
+impl PartialEq for Addresses {
+    fn eq(&self, other: &Addresses) -> bool {
+        self.list == other.list
+    }
+}
+
+impl Hash for Addresses {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.list.hash(state);
+    }
+}
 
 impl From<Vec<Address>> for Addresses {
     /// An empty list becomes one empty address, to which every connect fails.
@@ -60,14 +112,14 @@ impl From<Vec<Address>> for Addresses {
         if addresses.is_empty() {
             addresses.push(Address::Tcp(String::new()));
         }
-        Addresses(addresses)
+        Addresses { list: addresses, report: None }
     }
 }
 
 impl From<Addresses> for Vec<Address> {
     /// The result is never empty.
     fn from(addresses: Addresses) -> Vec<Address> {
-        addresses.0
+        addresses.list
     }
 }
 
@@ -102,7 +154,7 @@ macro_rules! from_single {
     ($($owned:ty),*; $($borrowed:ty),*) => {
         $(impl From<$owned> for Addresses {
             fn from(address: $owned) -> Addresses {
-                Addresses(vec![address.into()])
+                vec![Address::from(address)].into()
             }
         })*
 
@@ -114,7 +166,7 @@ macro_rules! from_single {
 
         impl From<$borrowed> for Addresses {
             fn from(address: $borrowed) -> Addresses {
-                Addresses(vec![address.into()])
+                vec![Address::from(address)].into()
             }
         })*
     };
@@ -161,7 +213,7 @@ impl<A: Into<Address> + Clone> From<&Vec<A>> for Addresses {
 
 impl fmt::Display for Addresses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let each: Vec<String> = self.0.iter().map(Address::to_string).collect();
+        let each: Vec<String> = self.list.iter().map(Address::to_string).collect();
         f.write_str(&each.join(","))
     }
 }
@@ -196,6 +248,7 @@ mod tests {
     fn addresses_parse_and_print() {
         assert_eq!(Address::from("db:7600"), Address::Tcp("db:7600".into()));
         assert_eq!(Address::from("unix:/run/s.sock"), Address::Unix("/run/s.sock".into()));
+        assert_eq!(Address::from(" ./s.sock "), Address::Unix("./s.sock".into()));
         for text in ["[::1]:7600", "unix:/run/s.sock"] {
             assert_eq!(Address::from(text).to_string(), text);
         }

@@ -13,15 +13,14 @@ use crate::util::clock::finite;
 /// Timeouts, limits, identity and credentials of a client.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// Time limit for one connect, including the handshake. Default 5 s.
+    /// Time limit for a connect to one server, including the handshake but not the name lookup. Default 5 s.
     pub connect_timeout: Duration,
     /// Time limit for one call, including reconnects. Default 30 s.
     pub request_timeout: Duration,
-    /// The maximum number of connection failures for one call. Default 16, which takes about 5 s with backoff if the
-    /// server refuses at once. In a cluster the limit is multiplied by the number of known members; while there is no
-    /// leader, only the timeout applies.
+    /// The maximum number of lost connections and failed rounds of connects for one call, for each known address.
+    /// Default `u32::MAX`: only the timeout applies, as it always does while a cluster has no leader.
     pub attempts_max: u32,
-    /// With several servers: the time limit for a connect, for silence while a reply is due, and for the ping that
+    /// With several servers: the first time limit for a connect, that for silence while a reply is due, and for the ping that
     /// follows such silence. Then the client tries the next server. Default 1 s.
     pub silence_max: Duration,
     /// The maximum number of calls in flight; more fail with [`Error::QueueFull`](crate::Error::QueueFull). Default 65
@@ -46,7 +45,7 @@ impl Default for ClientOptions {
         ClientOptions {
             connect_timeout: Duration::from_secs(5),
             request_timeout: Duration::from_secs(30),
-            attempts_max: 16,
+            attempts_max: u32::MAX,
             silence_max: Duration::from_secs(1),
             calls_max: 1 << 16,
             session: random(),

@@ -40,7 +40,7 @@ impl Tls {
     /// If the host is not a valid server name.
     pub fn session(&self, address: &str) -> io::Result<ClientConnection> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-        let name = ServerName::try_from(host.to_owned()).map_err(invalid)?;
+        let name = ServerName::try_from(host.strip_suffix('.').unwrap_or(host).to_owned()).map_err(invalid)?;
         ClientConnection::new(self.0.clone(), name).map_err(invalid)
     }
 }

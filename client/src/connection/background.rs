@@ -1,4 +1,5 @@
-//! The queue and thread for requests that no caller waits for: ending dropped transactions, and prefetching timestamps.
+//! The queue and thread for requests that no caller waits for: ending dropped transactions, repeating ends that the
+//! server has not taken, and prefetching timestamps.
 //!
 //! A drop can happen anywhere, even in a panic or under a lock. So it neither writes to a socket nor takes the link's
 //! lock. It takes only the queue's lock, which is never held for longer than a push or a swap.
@@ -6,12 +7,16 @@
 use std::fmt::Debug;
 use std::mem::take;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use seriatim_core::WritePointer;
+use rustc_hash::FxHashMap;
+use seriatim_core::{LONG_TIMEOUT_MS_DEFAULT, WritePointer};
+
+/// The pause before an end is sent again.
+const REPEAT_AFTER: Duration = Duration::from_millis(500);
 
 /// How to end a dropped transaction.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub(crate) enum Ending {
     /// No store holds any of its writes.
     Abort,
@@ -28,6 +33,13 @@ pub(crate) struct Work {
 }
 
 impl Work {
+    fn push(&mut self, tx: WritePointer, ending: Ending) {
+        match ending {
+            Ending::Abort => self.aborts.push(tx),
+            Ending::Invalidate => self.invalidates.push(tx),
+        }
+    }
+
     fn transactions(&self) -> usize {
         self.aborts.len() + self.invalidates.len()
     }
@@ -52,6 +64,9 @@ struct State {
     /// Set while there is work, so that the connection outlives the last client until the work is sent. Never dropped
     /// under the lock: dropping the owner closes this queue.
     keep_alive: Option<Arc<dyn Owner>>,
+    /// The ends that the server has not taken, and until when they are repeated. They do not keep the connection alive.
+    untaken: FxHashMap<(WritePointer, Ending), Instant>,
+    repeat_at: Option<Instant>,
     sending: bool,
     closed: bool,
 }
@@ -72,11 +87,31 @@ impl BackgroundQueue {
 
     /// Queues the end of a transaction. If the queue is full, the transaction expires at its deadline.
     pub fn push(&self, tx: WritePointer, ending: Ending) {
-        self.add(|work| match ending {
-            _ if work.transactions() >= self.max => {}
-            Ending::Abort => work.aborts.push(tx),
-            Ending::Invalidate => work.invalidates.push(tx),
+        self.add(|work| {
+            if work.transactions() < self.max {
+                work.push(tx, ending);
+            }
         });
+    }
+
+    /// Repeats an end until it is [`taken`](Self::taken), or the transaction's deadline has passed.
+    pub fn push_again(&self, tx: WritePointer, ending: Ending, deadline: Option<Instant>) {
+        let (mut state, now) = (self.lock(), Instant::now());
+        if state.untaken.len() < self.max {
+            let deadline = deadline.unwrap_or(now + Duration::from_millis(LONG_TIMEOUT_MS_DEFAULT));
+            state.untaken.entry((tx, ending)).or_insert(deadline);
+        }
+        if state.repeat_at.is_none() {
+            state.repeat_at = Some(now + REPEAT_AFTER);
+            self.changed.notify_all();
+        }
+    }
+
+    pub fn taken(&self, transactions: &[WritePointer], ending: Ending) {
+        let mut state = self.lock();
+        if !state.untaken.is_empty() {
+            transactions.iter().for_each(|tx| _ = state.untaken.remove(&(*tx, ending)));
+        }
     }
 
     pub fn prefetch_timestamps(&self) {
@@ -122,18 +157,38 @@ impl BackgroundQueue {
     }
 
     fn run(&self) {
-        loop {
-            let is_idle = |state: &mut State| state.keep_alive.is_none() && !state.closed;
-            let mut state = self.changed.wait_while(self.lock(), is_idle).unwrap_or_else(PoisonError::into_inner);
-            let Some(owner) = state.keep_alive.take() else { return };
-            let work = take(&mut state.work);
-            state.sending = true;
-            drop(state);
+        while let Some((owner, work)) = self.next() {
             owner.send(work);
             // This may be the last reference, which closes the queue and so needs the lock.
             drop(owner);
             self.lock().sending = false;
             self.changed.notify_all();
+        }
+    }
+
+    /// Waits for work. `None` once the queue is closed.
+    fn next(&self) -> Option<(Arc<dyn Owner>, Work)> {
+        let mut state = self.lock();
+        loop {
+            let now = Instant::now();
+            let is_due = !state.closed && state.repeat_at.take_if(|at| now >= *at).is_some();
+            if is_due {
+                let State { untaken, work, owner, keep_alive, .. } = &mut *state;
+                untaken.retain(|_, deadline| now < *deadline);
+                untaken.keys().for_each(|(tx, ending)| work.push(*tx, *ending));
+                if keep_alive.is_none() {
+                    *keep_alive = owner.as_ref().and_then(Weak::upgrade);
+                }
+            }
+            if let Some(owner) = state.keep_alive.take() {
+                state.sending = true;
+                return Some((owner, take(&mut state.work)));
+            }
+            state = match state.repeat_at {
+                _ if state.closed => return None,
+                Some(at) => self.changed.wait_timeout(state, at - now).unwrap_or_else(PoisonError::into_inner).0,
+                None => self.changed.wait(state).unwrap_or_else(PoisonError::into_inner),
+            };
         }
     }
 }

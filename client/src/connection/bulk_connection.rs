@@ -54,10 +54,11 @@ impl BulkConnection {
     /// [`Error::Connect`].
     pub fn connect(addresses: impl Into<Addresses>, options: &ClientOptions) -> Result<BulkConnection, Error> {
         let options = &options.clone().with_finite_times();
-        let mut route = Route::new(addresses.into());
-        let (session, stream, hello) = route
-            .open(options, route.has_others())
-            .map_err(|cause| Error::Connect { addresses: route.addresses(), cause })?;
+        let (route, (session, stream, hello)) = Route::open(addresses.into(), options, None, true)?;
+        stream
+            .set_write_timeout(route.write_timeout(options))
+            .and_then(|()| stream.set_read_timeout(options.connect_timeout.min(options.request_timeout)))
+            .map_err(|error| route.error(error.into()))?;
         let (address, input) = (route.current().clone(), vec![0; READ_BYTES]);
         Ok(BulkConnection {
             session,
@@ -113,7 +114,7 @@ impl BulkConnection {
         self.check_process()?;
         if self.session.has_output() {
             self.session.take_output(&mut self.output);
-            self.stream.write_all(&self.output).map_err(|error| Error::Lost(error.into()))?;
+            self.stream.write_all(&mut self.output).map_err(|error| Error::Lost(error.into()))?;
         }
         Ok(())
     }

@@ -89,14 +89,36 @@ impl Attempts<'_> {
     /// Counts a failure and returns whether to retry. Redirects and "no leader" replies (`leader` is `Some`) do not
     /// count: the link pauses between them, and the call's deadline limits them.
     fn again(&mut self, leader: Option<&str>) -> bool {
-        self.failed += u32::from(leader.is_none());
+        self.failed = self.failed.saturating_add(leader.is_none().into());
         leader.is_some() || self.failed < self.link.attempts_max()
     }
 }
 
 /// Makes an idempotent call, and retries it after a lost connection. `first` is the result of an attempt that was
-/// already made.
+/// already made. An abort or invalidation that the server has not taken goes on in the background.
 pub(crate) async fn ask(
+    caller: &impl Caller,
+    call: Call<'_>,
+    deadline: Deadline,
+    first: Option<Answer>,
+) -> Result<Done, Error> {
+    let result = ask_with_retries(caller, call, deadline, first).await;
+    if let Call::Name(op @ (Op::Abort | Op::Invalidate), transactions) = call
+        && may_succeed_later(&result)
+    {
+        caller.link().end_later(op, transactions);
+    }
+    result
+}
+
+pub(crate) fn may_succeed_later(result: &Result<Done, Error>) -> bool {
+    match result {
+        Ok(done) => matches!(done, Done::Server(error) if error.code.is_retryable()),
+        Err(error) => error.is_retryable(),
+    }
+}
+
+async fn ask_with_retries(
     caller: &impl Caller,
     call: Call<'_>,
     deadline: Deadline,
@@ -300,14 +322,14 @@ async fn settle_doubt(
 }
 
 fn not_connected(link: &Link, cause: Cause) -> Error {
-    Error::Connect { addresses: link.addresses(), cause }
+    link.lock().route.error(cause)
 }
 
 pub(crate) fn error_of(link: &Link, failure: Failure, deadline: Deadline) -> Error {
     match failure {
         Failure::Lost { cause, .. } => Error::Lost(cause),
         Failure::Connect(cause) => not_connected(link, cause),
-        Failure::TimedOut { sent: false } if let Some(cause) = link.cluster_failure() => not_connected(link, cause),
+        Failure::TimedOut { sent: false } if let Some(error) = link.connect_error() => error,
         Failure::TimedOut { sent } => Error::TimedOut { after: deadline.timeout, sent },
         Failure::QueueFull => Error::QueueFull { max: link.options().calls_max },
         Failure::Refused(error) => Error::Commit(error),

@@ -1,28 +1,53 @@
 //! Opens a connection to one server: connect, hello, and an optional check that the server is the leader.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use seriatim_wire::{ErrorCode, ErrorReply, HelloReply, SequencerId};
 
-use crate::config::address::Address;
+use crate::config::address::Candidate;
 use crate::config::options::ClientOptions;
 use crate::connection::stream::{READ_BYTES, Stream, is_timeout};
 use crate::error::{Cause, ServerError};
 use crate::protocol::session::{Answer, Session};
 
+/// The longest that one write blocks, and so about the most by which a full socket delays a call beyond its deadline.
+const WRITE_SLICE: Duration = Duration::from_millis(20);
+
 /// A connection whose handshake is complete.
 pub(crate) type Opened = (Session, Stream, HelloReply);
 
-/// Connects and completes the handshake. With `wants_leader`, fails unless the server is the leader or standalone.
-pub(crate) fn open(
-    address: &Address,
+/// One candidate's chance to answer.
+#[derive(Debug)]
+pub(crate) struct Turn {
+    pub candidate: Candidate,
+    pub time: Duration,
+}
+
+impl Turn {
+    /// Connects and completes the handshake. With `wants_leader`, fails unless the server is the leader or standalone.
+    /// `watch` gets a handle whose shutdown ends the turn.
+    pub fn take(
+        &self,
+        options: &ClientOptions,
+        store: Option<SequencerId>,
+        wants_leader: bool,
+        watch: &mut dyn FnMut(Stream),
+    ) -> Result<Opened, Cause> {
+        let deadline = Instant::now() + self.time;
+        let stream = Stream::connect(&self.candidate, options, deadline, watch)
+            .map_err(|error| if is_timeout(&error) { Cause::Silent } else { error.into() })?;
+        stream.set_write_timeout(self.time)?;
+        greet(stream, options, store, wants_leader, deadline)
+    }
+}
+
+fn greet(
+    stream: Stream,
     options: &ClientOptions,
     store: Option<SequencerId>,
     wants_leader: bool,
+    deadline: Instant,
 ) -> Result<Opened, Cause> {
-    let deadline = Instant::now() + options.connect_timeout;
-    let stream = Stream::connect(address, options)?;
-    stream.set_write_timeout(options.request_timeout)?;
     let wanted = options.hello(store);
     let mut session = Session::new(&wanted);
     let (mut welcome, mut may_lead) = (None, !wants_leader);
@@ -31,7 +56,7 @@ pub(crate) fn open(
     }
     let mut bytes = Vec::new();
     session.take_output(&mut bytes);
-    stream.write_all(&bytes)?;
+    stream.write_all(&mut bytes)?;
     bytes.resize(READ_BYTES, 0);
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
@@ -65,7 +90,7 @@ pub(crate) fn open(
             }
         }
         if let Some(hello) = welcome.filter(|_| may_lead) {
-            stream.set_read_timeout(options.connect_timeout)?;
+            stream.set_write_timeout(WRITE_SLICE)?;
             return Ok((session, stream, hello));
         }
     }

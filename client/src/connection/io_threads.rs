@@ -1,6 +1,6 @@
 //! I/O threads for async callers, which must not block on the shared connection.
 //!
-//! Two threads take the roles of [`super::link`]: one writes and reconnects, the other reads. A task queues its calls
+//! Two threads take the roles of [`super::link`]: one writes, the other reads. A task queues its calls
 //! and its waker under the link's lock, and is woken when the replies arrive. Batching, decoding, reconnecting and
 //! retrying use the same code as for blocking callers.
 //!
@@ -44,12 +44,8 @@ impl Link {
     fn write_for_tasks(&self) {
         let mut state = self.lock();
         while !state.is_closed {
-            if state.stream.is_some() && !state.writing && state.session.has_output() {
+            if state.needs_writer() {
                 state = self.write(state);
-            } else if state.stream.is_none() && !state.io_threads.unconnected.is_empty() {
-                drop(state);
-                // The thread that attempts the connect wakes the tasks, on success and on failure.
-                state = self.ready(self.deadline()).unwrap_or_else(|_| self.lock());
             } else {
                 state.io_threads.writer_sleeps = true;
                 state = self.writer_wake.wait(state).unwrap_or_else(PoisonError::into_inner);
@@ -139,7 +135,7 @@ impl Future for PendingCalls<'_, '_> {
                     return Poll::Ready(this.calls.iter().map(|_| Err(Failure::Connect(cause.clone()))).collect());
                 }
                 io_threads.unconnected.insert(number, task.clone());
-                this.link.wake_writer(&mut state);
+                state.keeper.wake();
                 return Poll::Pending;
             }
             this.callers = this.calls.iter().map(|call| this.link.put(&mut state, *call)).collect();

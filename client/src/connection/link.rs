@@ -20,28 +20,28 @@ use std::mem::take;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
+use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
 use seriatim_core::WritePointer;
-use seriatim_wire::{ErrorCode, Features, HelloReply};
+use seriatim_wire::{ErrorCode, Features, HelloReply, Op};
 
 use crate::config::address::{Address, Addresses};
 use crate::config::options::ClientOptions;
 use crate::connection::background::{BackgroundQueue, Ending};
 use crate::connection::call::{Call, Done, Failure};
-use crate::connection::handshake::open;
+use crate::connection::handshake::Opened;
 use crate::connection::route::Route;
 use crate::connection::stream::{READ_BYTES, Stream, is_timeout};
 use crate::connection::waiters::Waiters;
-use crate::error::Cause;
+use crate::error::{Cause, Error};
 use crate::protocol::session::{Answer, Session};
-use crate::util::backoff::random;
 use crate::util::clock::{Deadline, finite};
 use crate::util::fork::Creator;
 use crate::util::panic::caught;
 
-/// A connection that many callers share, and that reconnects on demand.
+/// A connection that many callers share. Its [`Keeper`] replaces it when it is lost.
 #[derive(Debug)]
 pub(crate) struct Link {
     options: ClientOptions,
@@ -56,7 +56,7 @@ pub(crate) struct Link {
     snapshot_age_ms: AtomicU64,
     background: Arc<BackgroundQueue>,
     state: Mutex<State>,
-    /// Notified when a connect succeeds or fails.
+    /// Notified when a connect succeeds or a round of them fails.
     pub(crate) connected: Condvar,
     /// The I/O threads sleep on these.
     pub(crate) writer_wake: Condvar,
@@ -69,23 +69,21 @@ pub(crate) struct State {
     pub stream: Option<Arc<Stream>>,
     /// Changes with the connection, so that a caller returning from an old socket leaves the new state alone.
     generation: u64,
-    hello: HelloReply,
+    pub hello: HelloReply,
+    /// The connection has brought a reply that only a leader gives.
+    pub is_leader: bool,
     pub writing: bool,
     pub reading: bool,
-    connecting: bool,
+    pub keeper: Keeper,
     pub is_closed: bool,
-    /// The number of failed reconnects, and the last cause. Callers that waited for an attempt share its failure.
+    /// The number of failed rounds, and the last cause. Callers that waited for a round share its failure.
     pub connect_failures: u64,
     pub connect_failure: Option<Cause>,
     pub waiters: Waiters,
     pub io_threads: IoThreads,
     /// Selects the server for the next connect.
     pub route: Route,
-    /// The earliest time for the next connect.
-    retry_at: Instant,
-    /// Why the last connection was lost or could not be made.
-    ended: Option<Cause>,
-    last_received: Instant,
+    pub last_received: Instant,
     /// When the first call was made that was cancelled since the server last sent anything.
     cancelled_at: Option<Instant>,
     /// With several servers or a reply timeout: since when the server has been silent while a reply is due.
@@ -99,6 +97,9 @@ pub(crate) struct State {
     /// Buffers that the writer and the reader reuse.
     write_buffer: Vec<u8>,
     read_buffer: Vec<u8>,
+    /// The bytes at the end of `write_buffer` that the socket has not taken yet, and since when it has taken none.
+    pub unwritten: usize,
+    stalled_since: Option<Instant>,
 }
 
 /// State of the I/O threads, guarded by the link's lock.
@@ -112,13 +113,31 @@ pub(crate) struct IoThreads {
     pub next: u64,
 }
 
+/// State of the [`super::keeper`] thread, guarded by the link's lock.
+#[derive(Debug, Default)]
+pub(crate) struct Keeper {
+    pub thread: Option<Thread>,
+    /// It is parked without a timer, and has to be told of a new transaction.
+    pub is_dormant: bool,
+    /// The number of blocking callers that wait for a connection.
+    pub callers: usize,
+    /// The socket of the turn under way, so that a close can end it.
+    pub socket: Option<Stream>,
+}
+
+impl Keeper {
+    pub fn wake(&mut self) {
+        self.is_dormant = false;
+        self.thread.iter().for_each(Thread::unpark);
+    }
+}
+
 pub(crate) type Guard<'l> = MutexGuard<'l, State>;
 
 impl Link {
     /// Connects and completes the handshake.
-    pub fn connect(addresses: Addresses, options: ClientOptions) -> Result<Link, Cause> {
-        let mut route = Route::new(addresses);
-        let (session, stream, hello) = route.open(&options, false)?;
+    pub fn connect(addresses: Addresses, options: ClientOptions, timeout: Option<Duration>) -> Result<Link, Error> {
+        let (route, (session, stream, hello)) = Route::open(addresses, &options, timeout, false)?;
         Ok(Link::new(route, options, session, Some(stream), hello))
     }
 
@@ -155,15 +174,14 @@ impl Link {
             hello,
             writing: false,
             reading: false,
-            connecting: false,
+            is_leader: false,
+            keeper: Keeper::default(),
             is_closed: false,
             connect_failures: 0,
             connect_failure: None,
             waiters: Waiters::default(),
             io_threads: IoThreads::default(),
             route,
-            retry_at: now,
-            ended: None,
             last_received: now,
             cancelled_at: None,
             silent_since: now,
@@ -172,6 +190,8 @@ impl Link {
             read_timeout: Duration::MAX,
             write_buffer: Vec::new(),
             read_buffer: Vec::new(),
+            unwritten: 0,
+            stalled_since: None,
         };
         let background = BackgroundQueue::new(options.calls_max);
         let [connected, writer_wake, reader_wake] = Default::default();
@@ -206,13 +226,19 @@ impl Link {
         self.options.attempts_max.saturating_mul(self.lock().route.count() as u32)
     }
 
-    /// The last failure, while the link is disconnected from a cluster.
-    pub fn cluster_failure(&self) -> Option<Cause> {
+    /// What the servers said, while the link is disconnected.
+    pub fn connect_error(&self) -> Option<Error> {
         let state = self.lock();
-        state
-            .ended
-            .clone()
-            .filter(|cause| state.stream.is_none() && (state.route.has_others() || cause.leader().is_some()))
+        state.stream.is_none().then(|| state.route.error(state.route.cause()))
+    }
+
+    /// Has aborts or invalidations sent again in the background.
+    pub fn end_later(&self, op: Op, transactions: &[WritePointer]) {
+        let ending = if op == Op::Abort { Ending::Abort } else { Ending::Invalidate };
+        for tx in transactions {
+            let deadline = self.lock().waiters.open.deadline(*tx);
+            self.background.push_again(*tx, ending, deadline);
+        }
     }
 
     pub fn options(&self) -> &ClientOptions {
@@ -223,9 +249,9 @@ impl Link {
         &self.background
     }
 
-    /// The deadline of a background call that starts now.
+    /// The deadline of a background call that starts now. It is short, because a close waits for it.
     pub fn deadline(&self) -> Deadline {
-        Deadline::after(self.options.request_timeout)
+        Deadline::after(self.options.request_timeout.min(self.options.connect_timeout))
     }
 
     /// The longest silence of the server while a reply is due.
@@ -253,13 +279,15 @@ impl Link {
         self.retries_overloads.store(retry, Ordering::Relaxed);
     }
 
-    /// Fails the calls in flight and all later ones, and stops the background and I/O threads.
+    /// Fails the calls in flight and all later ones, and stops its threads.
     pub fn close(&self) {
         self.background.close();
         let mut state = self.lock();
         state.is_closed = true;
         // This shuts the socket down: a thread may be reading, and a forked process may hold it open.
         state.lose(Cause::ClientClosed);
+        state.keeper.socket.iter().for_each(Stream::shutdown);
+        state.keeper.wake();
         state.wake_unconnected();
         [&self.connected, &self.writer_wake, &self.reader_wake].iter().for_each(|wake| wake.notify_all());
         drop(self.notify(state));
@@ -341,7 +369,7 @@ impl Link {
     }
 
     /// Does socket I/O or sleeps until the caller has its reply or times out.
-    fn wait<'l>(
+    pub(crate) fn wait<'l>(
         &'l self,
         mut state: Guard<'l>,
         me: u64,
@@ -356,7 +384,7 @@ impl Link {
             if now >= deadline.at {
                 return self.give_up(state, me, asked, deadline);
             }
-            if !state.writing && state.session.has_output() {
+            if state.needs_writer() {
                 state = self.write(state);
             } else if !state.reading {
                 state = self.read(state, deadline.at - now);
@@ -375,7 +403,7 @@ impl Link {
         if (state.route.has_others() || self.reply_timeout().is_some()) && !state.waiters.expect_answers() {
             state.end_silence(Instant::now());
         }
-        Ok(state.waiters.add(call.put(&mut state.session).map_err(Failure::Refused)?))
+        Ok(state.waiters.add(call.put(&mut state.session).map_err(Failure::Refused)?, call))
     }
 
     pub(crate) fn lock(&self) -> Guard<'_> {
@@ -383,7 +411,7 @@ impl Link {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Locks the state once there is a connection. Connects, unless another caller is already connecting.
+    /// Locks the state once there is a connection.
     pub(crate) fn ready(&self, deadline: Deadline) -> Result<Guard<'_>, Failure> {
         let mut state = self.lock();
         let connect_failures = state.connect_failures;
@@ -401,70 +429,69 @@ impl Link {
             if now >= deadline.at {
                 return Err(Failure::TimedOut { sent: false });
             }
-            if !state.connecting && now >= state.retry_at {
-                state = self.connect_again(state, deadline.at - now)?;
-                continue;
-            }
-            // The end of another caller's attempt notifies all waiters; only a backoff pause needs a timer.
-            let until = if state.connecting { deadline.at } else { deadline.at.min(state.retry_at) };
-            state = self.connected.wait_timeout(state, until - now).unwrap_or_else(PoisonError::into_inner).0;
+            state.keeper.callers += 1;
+            state.keeper.wake();
+            state = self.connected.wait_timeout(state, deadline.at - now).unwrap_or_else(PoisonError::into_inner).0;
+            state.keeper.callers -= 1;
         }
     }
 
-    fn connect_again<'l>(&'l self, mut state: Guard<'l>, time: Duration) -> Result<Guard<'l>, Failure> {
-        state.connecting = true;
-        let (store, address) = (state.hello.store, state.route.current().clone());
-        let options = state.route.attempt(&self.options, time.min(self.reply_timeout().unwrap_or(time)));
-        drop(state);
-        let opened = open(&address, &options, Some(store), false);
-        let mut state = self.lock();
-        state.connecting = false;
-        self.connected.notify_all();
+    /// Puts a new connection to use.
+    pub(crate) fn install(&self, state: &mut State, (mut session, stream, hello): Opened) {
+        let snapshot = state.session.current_snapshot().filter(|old| old.id.boot == hello.boot).cloned();
+        session.set_current_snapshot(snapshot);
+        session.set_greatest_pointer(state.session.greatest_pointer());
+        session.set_greatest_commit(state.session.greatest_commit());
+        self.snapshot_age_ms.store(hello.limits.snapshot_age_ms.into(), Ordering::Relaxed);
+        (state.session, state.hello, state.stream) = (session, hello, Some(Arc::new(stream)));
+        state.generation += 1;
+        state.last_received = Instant::now();
+        state.read_timeout = Duration::MAX;
+        state.connect_failure = None;
+        state.route.connected();
         state.wake_unconnected();
-        match opened {
-            _ if state.is_closed => Ok(state),
-            Ok((mut session, stream, hello)) => {
-                let snapshot = state.session.current_snapshot().filter(|old| old.id.boot == hello.boot).cloned();
-                session.set_current_snapshot(snapshot);
-                session.set_greatest_pointer(state.session.greatest_pointer());
-                session.set_greatest_commit(state.session.greatest_commit());
-                self.snapshot_age_ms.store(hello.limits.snapshot_age_ms.into(), Ordering::Relaxed);
-                (state.session, state.hello, state.stream) = (session, hello, Some(Arc::new(stream)));
-                (state.writing, state.reading) = (false, false);
-                state.generation += 1;
-                state.last_received = Instant::now();
-                state.read_timeout = Duration::MAX;
-                self.wake_reader(&mut state);
-                Ok(self.notify(state))
-            }
-            Err(cause) => {
-                state.count_failure(&cause);
-                state.connect_failures += 1;
-                state.connect_failure = Some(cause.clone());
-                drop(self.notify(state));
-                Err(Failure::Connect(cause))
-            }
-        }
+        self.connected.notify_all();
+        self.wake_reader(state);
     }
 
-    /// The writer's role: sends the queued requests.
+    /// Tells the callers that wait for a connection that a round has failed.
+    pub(crate) fn fail_unconnected<'l>(&'l self, mut state: Guard<'l>, cause: Cause) -> Guard<'l> {
+        state.connect_failures += 1;
+        state.connect_failure = Some(cause);
+        state.wake_unconnected();
+        self.connected.notify_all();
+        self.notify(state)
+    }
+
+    /// The writer's role: writes once. What a full socket does not take is left for the next writer, so that each caller
+    /// can leave at its own deadline.
     pub(crate) fn write<'l>(&'l self, mut state: Guard<'l>) -> Guard<'l> {
         let Some(stream) = state.stream.clone() else { return state };
-        let generation = state.generation;
-        let mut buffer = std::mem::take(&mut state.write_buffer);
-        state.session.take_output(&mut buffer);
+        let (generation, rest, mut buffer) = (state.generation, state.unwritten, take(&mut state.write_buffer));
+        if rest == 0 {
+            state.session.take_output(&mut buffer);
+        }
         state.writing = true;
         drop(state);
-        let result = stream.write_all(&buffer);
+        let sealed = if rest == 0 { stream.seal(&mut buffer) } else { Ok(()) };
+        let rest = if rest == 0 { buffer.len() } else { rest };
+        let result = sealed.and_then(|()| stream.write_sealed(&buffer[buffer.len() - rest..]));
         let mut state = self.lock();
-        if buffer.capacity() <= 16 * READ_BYTES {
-            state.write_buffer = buffer;
-        }
         if state.generation == generation {
-            state.writing = false;
-            if let Err(error) = result {
-                let cause = if is_timeout(&error) { Cause::Silent } else { error.into() };
-                state.lose(cause);
+            (state.writing, state.unwritten) = (false, rest);
+            match result {
+                Ok(count) => (state.unwritten, state.stalled_since) = (rest - count, None),
+                Err(error) if is_timeout(&error) || error.kind() == std::io::ErrorKind::Interrupted => {
+                    let limit = state.route.write_timeout(&self.options);
+                    let stalled = state.stalled_since.get_or_insert_with(Instant::now).elapsed();
+                    if stalled >= limit.min(self.reply_timeout().unwrap_or(limit)) {
+                        state.lose(Cause::Silent);
+                    }
+                }
+                Err(error) => state.lose(error.into()),
+            }
+            if state.unwritten > 0 || buffer.capacity() <= 16 * READ_BYTES {
+                state.write_buffer = buffer;
             }
         }
         self.notify(state)
@@ -477,8 +504,8 @@ impl Link {
         let time = state.read_time_max(time, self.options.silence_max, self.reply_timeout());
         let mut buffer = std::mem::take(&mut state.read_buffer);
         buffer.resize(READ_BYTES, 0);
-        // Tolerate a timeout that is up to an eighth too long, to save a system call.
-        let timeout = if state.read_timeout > time + time / 8 { Some(time) } else { None };
+        // Tolerate a timeout that is slightly too long, to save a system call.
+        let timeout = (state.read_timeout > time + (time / 8).min(Duration::from_millis(20))).then_some(time);
         state.read_timeout = timeout.unwrap_or(state.read_timeout);
         state.reading = true;
         drop(state);
@@ -549,13 +576,18 @@ impl Link {
 
     /// Hands pending work to a sleeping caller or an I/O thread before a caller returns. If no caller sleeps, all
     /// others are in socket I/O. A writer will look for read work before it sleeps, but a reader could wait for the
-    /// reply to an unsent request. So the leaving caller sends such requests itself.
+    /// reply to an unsent request. So the leaving caller sends such requests itself, and leaves to the keeper
+    /// only what a full socket does not take.
     pub(crate) fn leave<'l>(&'l self, mut state: Guard<'l>) {
-        while state.stream.is_some() && !state.writing && state.session.has_output() {
+        while state.needs_writer() {
             if state.waiters.wake_one() {
                 return;
             }
             if self.wake_writer(&mut state) {
+                break;
+            }
+            if state.unwritten > 0 {
+                state.keeper.wake();
                 break;
             }
             state = self.write(state);
@@ -570,6 +602,14 @@ impl Link {
 }
 
 impl State {
+    pub(crate) fn needs_writer(&self) -> bool {
+        self.stream.is_some() && !self.writing && (self.unwritten > 0 || self.session.has_output())
+    }
+
+    pub(crate) fn has_unconnected_callers(&self) -> bool {
+        self.keeper.callers > 0 || !self.io_threads.unconnected.is_empty()
+    }
+
     /// Queues the tasks that wait for a connection, to be woken.
     fn wake_unconnected(&mut self) {
         self.waiters.woken.extend(self.io_threads.unconnected.drain().map(|(_, task)| task));
@@ -591,7 +631,7 @@ impl State {
     }
 
     fn receive(&mut self, bytes: &[u8]) {
-        let State { session, waiters, .. } = self;
+        let State { session, waiters, is_leader, .. } = self;
         session.receive(bytes);
         let (mut reply, mut has_only_pongs) = (None, None);
         let broken = loop {
@@ -603,6 +643,7 @@ impl State {
                         reply = Some(Cause::Server((*error).into()));
                     }
                     *has_only_pongs.get_or_insert(true) &= matches!(answer, Answer::Pong(_));
+                    *is_leader |= !matches!(answer, Answer::Pong(_) | Answer::State(_) | Answer::Members(_));
                     waiters.answer(request, answer);
                     continue;
                 }
@@ -621,8 +662,12 @@ impl State {
         } else {
             self.end_silence(self.last_received);
         }
+        if self.keeper.is_dormant {
+            self.keeper.wake();
+        }
         match broken {
-            None => self.route.answered(),
+            None if has_only_pongs == Some(false) => self.route.answered(),
+            None => {}
             Some(cause) => self.lose(cause),
         }
     }
@@ -633,15 +678,12 @@ impl State {
         stream.shutdown();
         self.generation += 1;
         self.cancelled_at = None;
-        (self.writing, self.reading) = (false, false);
+        (self.writing, self.reading, self.is_leader) = (false, false, false);
+        (self.unwritten, self.stalled_since) = (0, None);
         let State { session, waiters, .. } = self;
         waiters.fail_all(&cause, |request| session.is_unsent(request));
-        self.count_failure(&cause);
-    }
-
-    fn count_failure(&mut self, cause: &Cause) {
-        self.retry_at = Instant::now() + self.route.advance(cause, random());
-        self.ended = Some(cause.clone());
+        self.route.failed(&cause, Instant::now());
+        self.keeper.wake();
     }
 
     /// The read timeout for a caller with `time` left. It ends when the silence needs a check.

@@ -1,23 +1,26 @@
-//! Leader discovery: selects the server for the next connect, and the pause before it.
+//! Selects the server for the next connect, its time limit and the pause before it, and reports what the servers said.
 //!
-//! A member that is not the leader replies with the leader's address if it knows it, and the client follows that
-//! redirect at once. After any other failure the client tries the next address. It pauses only while there is no
-//! leader, after repeated redirects, or after trying every address. An election takes about a second.
+//! "Finding a server" in `PROTOCOL.md` has the rules.
 
+use std::io::ErrorKind;
+use std::net::Ipv6Addr;
+use std::thread;
 use std::time::{Duration, Instant};
 
-use seriatim_wire::is_member_address;
+use seriatim_finding::{Candidates, is_host_and_port};
 
-use crate::config::address::{Address, Addresses};
+use crate::config::address::{Address, Addresses, Candidate, InvalidAddress};
 use crate::config::options::ClientOptions;
-use crate::connection::handshake::{Opened, open};
-use crate::error::Cause;
-use crate::util::backoff::{growing, pause, random};
+use crate::connection::handshake::{Opened, Turn};
+use crate::error::{Cause, Error};
+use crate::util::backoff::{growing, random};
+use crate::util::clock::deadline_after;
 
-/// The first and the longest pause while there is no leader.
+/// The first and the longest pause.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// The number of pauses between doublings. Most elections end within a second, and the client should notice quickly.
+/// Pauses between doublings while there is no leader. Most elections end within a second, and the client should notice
+/// quickly.
 const PAUSES_PER_DOUBLING: u32 = 10;
 
 /// The maximum number of consecutive redirects without a pause. During a failover, members may briefly redirect to each
@@ -27,122 +30,290 @@ const IMMEDIATE_REDIRECTS_MAX: u32 = 2;
 /// The maximum number of addresses learned from redirects.
 const LEARNED_MAX: usize = 8;
 
+/// What to do next for a connection.
+#[derive(Debug)]
+pub(crate) enum Step {
+    Connect(Turn),
+    /// Park the thread for this long. A lookup that ends unparks it.
+    Wait(Duration),
+    /// A round has ended in which no server answered a hello. The cause is transient unless all refused.
+    Failed(Cause),
+}
+
 #[derive(Debug)]
 pub(crate) struct Route {
     /// The configured addresses, then the learned ones.
-    known: Vec<Address>,
+    candidates: Candidates<Address, Cause>,
     given: usize,
-    /// Index of the current server, unless there is a redirect.
-    at: usize,
-    /// The target of a redirect. It joins `known` once it has answered.
-    redirect: Option<Address>,
-    /// Connection failures, redirects among them, and pauses since the last reply.
-    failures: u32,
-    redirects: u32,
+    /// The candidate of the latest turn.
+    current: Candidate,
+    /// Goes first: the target of a redirect, or the server of a connection that was cut.
+    preferred: Option<Candidate>,
+    /// The current connection has brought a reply.
+    is_working: bool,
+    /// No server has ever answered a hello.
+    is_new: bool,
+    round: Round,
+    /// Since the last reply: the growth of the pauses, and the rounds in which a turn ran out.
     pauses: u32,
+    slow_rounds: u32,
+}
+
+#[derive(Debug, Default)]
+struct Round {
+    was_answered: bool,
+    lacks_leader: bool,
+    ran_out: bool,
+    redirects: u32,
+    /// The end of the pause after too many redirects.
+    resumes_at: Option<Instant>,
+    /// The end of the pause after the last turn. A candidate that a lookup brings meanwhile need not wait for it.
+    ends_at: Option<Instant>,
 }
 
 impl Route {
     pub fn new(addresses: Addresses) -> Route {
-        let known: Vec<Address> = addresses.into();
-        Route { given: known.len(), known, at: 0, redirect: None, failures: 0, redirects: 0, pauses: 0 }
+        let (addresses, mut candidates) = (Vec::from(addresses), Candidates::default());
+        addresses.iter().for_each(|address| candidates.add(address.clone(), address.host_and_port()));
+        Route {
+            candidates,
+            given: addresses.len(),
+            current: Candidate { address: addresses[0].clone(), socket: None },
+            preferred: None,
+            is_working: false,
+            is_new: true,
+            round: Round::default(),
+            pauses: 0,
+            slow_rounds: 0,
+        }
     }
 
     pub fn current(&self) -> &Address {
-        self.redirect.as_ref().unwrap_or(&self.known[self.at])
+        &self.current.address
     }
 
     /// All known addresses, the current server first.
     pub fn addresses(&self) -> Addresses {
-        let (before, from) = self.known.split_at(self.at);
-        let redirect = self.redirect.iter().filter(|redirect| !self.known.contains(redirect));
-        redirect.chain(from).chain(before).cloned().collect::<Vec<_>>().into()
+        let mut addresses: Vec<Address> = self.candidates.addresses().cloned().collect();
+        let at = addresses.iter().position(|address| address == self.current());
+        addresses.rotate_left(at.unwrap_or(0));
+        addresses.into()
     }
 
     /// The number of known addresses.
     pub fn count(&self) -> usize {
-        self.known.len()
+        self.candidates.addresses().len()
     }
 
-    /// True if there is another server to try.
+    /// True if there may be another server to try.
     pub fn has_others(&self) -> bool {
-        self.known.len() > 1 || self.redirect.is_some()
+        self.candidates.are_several()
     }
 
-    /// Records a normal reply from the current server.
+    /// The time for which a server may take no bytes.
+    pub fn write_timeout(&self, options: &ClientOptions) -> Duration {
+        options.request_timeout.min(if self.has_others() { 2 * options.silence_max } else { Duration::MAX })
+    }
+
+    pub fn next(&mut self, options: &ClientOptions, now: Instant) -> Step {
+        if let Some(at) = self.round.resumes_at.filter(|at| now < *at) {
+            return Step::Wait(at - now);
+        }
+        if self.round.ends_at.is_some_and(|at| now >= at) {
+            self.start_round();
+        }
+        let preferred = self.preferred.as_ref();
+        let priority = |candidate: &Candidate| {
+            preferred.map_or(0, |it| u8::from(it.address == candidate.address) + u8::from(it == candidate))
+        };
+        if let Some(candidate) = self.candidates.next(priority) {
+            self.preferred.take_if(|preferred| preferred.address == candidate.address);
+            (self.current, self.round.ends_at) = (candidate.clone(), None);
+            return Step::Connect(Turn { candidate, time: self.turn_time(options) });
+        }
+        if let Some(at) = self.round.ends_at {
+            return Step::Wait(at - now);
+        }
+        let pause = self.pause();
+        self.round.ends_at = Some(now + pause);
+        let is_complete = self.candidates.report().all(|(_, said)| said.is_some());
+        if is_complete && !self.round.was_answered { Step::Failed(self.cause()) } else { Step::Wait(pause) }
+    }
+
+    fn start_round(&mut self) {
+        self.slow_rounds = self.slow_rounds.saturating_add(self.round.ran_out.into());
+        self.round = Round::default();
+        self.candidates.start_round();
+    }
+
+    fn turn_time(&self, options: &ClientOptions) -> Duration {
+        let shared = options.silence_max.saturating_mul(1 << self.slow_rounds.min(20));
+        options.connect_timeout.min(if self.has_others() { shared } else { Duration::MAX })
+    }
+
+    fn pause(&mut self) -> Duration {
+        let pause = growing(PAUSE_MIN, PAUSE_MAX, self.pauses / PAUSES_PER_DOUBLING, random());
+        self.pauses = self.pauses.saturating_add(if self.round.lacks_leader { 1 } else { PAUSES_PER_DOUBLING });
+        pause
+    }
+
+    /// Records that the current server has answered a hello.
+    pub fn connected(&mut self) {
+        (self.is_new, self.round.was_answered) = (false, true);
+    }
+
+    /// Records a reply to anything but a hello or a ping.
     pub fn answered(&mut self) {
-        if self.failures == 0 {
-            return;
-        }
-        (self.failures, self.redirects, self.pauses) = (0, 0, 0);
-        if let Some(redirect) = self.redirect.take() {
-            self.at = self.known.iter().position(|known| *known == redirect).unwrap_or_else(|| {
-                if self.known.len() == self.given + LEARNED_MAX {
-                    self.known.remove(self.given);
-                }
-                self.known.push(redirect);
-                self.known.len() - 1
-            });
+        if !self.is_working {
+            (self.is_working, self.preferred, self.pauses, self.slow_rounds) = (true, None, 0, 0);
+            self.round = Round::default();
+            self.candidates.clear_errors();
         }
     }
 
-    /// Selects the next server after a connection failure. Returns the pause before connecting.
-    pub fn advance(&mut self, cause: &Cause, random: u64) -> Duration {
-        self.failures = self.failures.saturating_add(1);
-        let leader = cause.leader();
-        if let Some(leader) = leader.filter(|leader| is_member_address(leader)) {
-            self.redirect = Some(leader.into());
-            self.redirects = self.redirects.saturating_add(1);
-            if self.redirects <= IMMEDIATE_REDIRECTS_MAX {
-                return Duration::ZERO;
+    /// Records the end of the current turn or connection.
+    pub fn failed(&mut self, cause: &Cause, now: Instant) {
+        if std::mem::take(&mut self.is_working) {
+            self.start_round();
+            // A cut connection says nothing against its server.
+            if matches!(cause, Cause::Closed | Cause::Io(_)) {
+                self.preferred = Some(self.current.clone());
+                return;
             }
+            self.round.was_answered = true;
         } else {
-            self.redirect = None;
-            self.at = (self.at + 1) % self.known.len();
-            if leader.is_none() {
-                if self.known.len() == 1 {
-                    return pause(self.failures, random);
-                }
-                if !(self.failures as usize).is_multiple_of(self.known.len()) {
-                    return Duration::ZERO;
-                }
+            self.round.ran_out |= matches!(cause, Cause::Silent);
+        }
+        self.candidates.failed(self.current.clone(), cause.clone());
+        self.round.lacks_leader |= cause.leader().is_some();
+        self.round.was_answered |= self.round.lacks_leader;
+        match cause.leader().filter(|leader| is_host_and_port(leader)) {
+            Some(leader) => self.follow(Address::Tcp(leader.to_owned()), now),
+            None => self.round.redirects = 0,
+        }
+    }
+
+    fn follow(&mut self, leader: Address, now: Instant) {
+        if self.candidates.addresses().all(|known| *known != leader) {
+            if self.count() == self.given + LEARNED_MAX {
+                self.candidates.remove(self.given);
             }
+            self.candidates.add(leader.clone(), leader.host_and_port());
         }
-        self.pauses = self.pauses.saturating_add(1);
-        growing(PAUSE_MIN, PAUSE_MAX, (self.pauses - 1) / PAUSES_PER_DOUBLING, random)
+        self.round.redirects += 1;
+        if self.round.redirects <= IMMEDIATE_REDIRECTS_MAX {
+            self.candidates.repeat(&leader);
+        } else {
+            // No second turn either, so that members that name each other do not keep the rest from theirs.
+            self.round.resumes_at = Some(now + self.pause());
+        }
+        self.preferred = Some(Candidate { address: leader, socket: None });
     }
 
-    /// The options for one connect that may take at most `time`.
-    pub fn attempt(&self, options: &ClientOptions, time: Duration) -> ClientOptions {
-        let mut own = ClientOptions { connect_timeout: options.connect_timeout.min(time), ..options.clone() };
-        if self.has_others() {
-            own.connect_timeout = own.connect_timeout.min(options.silence_max);
-            // This becomes the socket's write timeout.
-            own.request_timeout = own.request_timeout.min(2 * options.silence_max);
-        }
-        own
+    fn all_refuse(&self) -> bool {
+        let refuses = |who: &Candidate, said: &Cause| is_refusal(said) || is_unused_loopback(who, said);
+        self.candidates.report().all(|(who, said)| said.is_some_and(|said| refuses(&who, said)))
     }
 
-    /// Tries each server once and connects to the first that answers. With `wants_leader`, waits for a leader until the
-    /// connect timeout.
-    pub fn open(&mut self, options: &ClientOptions, wants_leader: bool) -> Result<Opened, Cause> {
-        let deadline = Instant::now() + options.connect_timeout;
-        let mut refused = 0;
-        loop {
-            let own = self.attempt(options, options.connect_timeout);
-            let cause = match open(self.current(), &own, None, wants_leader) {
-                Ok(opened) => return Ok(opened),
-                Err(cause) => cause,
+    /// What stands for all that the candidates said.
+    pub fn cause(&self) -> Cause {
+        let said: Vec<_> = self.candidates.report().map(|(who, said)| (who, said.unwrap_or(&Cause::Silent))).collect();
+        let all_refuse = self.all_refuse();
+        let weight = |(who, said): &(Candidate, &Cause)| match said {
+            _ if is_other_protocol(said) => 4 * u8::from(all_refuse),
+            _ if is_refusal(said) => 5 * u8::from(all_refuse || self.is_new),
+            _ if said.leader().is_some() => 3,
+            _ if is_unused_loopback(who, said) => 1,
+            _ => 2,
+        };
+        said.into_iter().max_by_key(weight).map_or(Cause::Silent, |(_, said)| said.clone())
+    }
+
+    /// The error with this cause. If a candidate said it, the message lists all of them, and that one last.
+    pub fn error(&self, cause: Cause) -> Error {
+        let text = |(who, said): (Candidate, Option<&Cause>)| match (who.socket, said.map(Cause::to_string)) {
+            (Some(socket), said) if socket.to_string() != who.address.to_string() => {
+                (format!("{} ({socket})", who.address), said)
+            }
+            (_, said) => (who.address.to_string(), said),
+        };
+        let mut lines: Vec<_> = self.candidates.report().map(text).collect();
+        let (own, silent) = (cause.to_string(), Cause::Silent.to_string());
+        let mut addresses = self.addresses();
+        if let Some(at) = lines.iter().rposition(|(_, said)| *said.as_ref().unwrap_or(&silent) == own) {
+            let mut last = lines.remove(at);
+            if last.1.is_none() {
+                last.0.push_str(" (no answer yet)");
+            }
+            let line = |(who, said): &(String, Option<String>)| {
+                format!("{who}: {}", said.as_deref().unwrap_or("no answer yet"))
             };
-            refused += usize::from(cause.leader().is_none());
-            let pause = self.advance(&cause, random());
-            let is_late = cause.leader().is_some() && Instant::now() + pause >= deadline;
-            if !cause.is_transient() || refused >= self.known.len() || is_late {
-                return Err(cause);
+            addresses = addresses.with_report(Vec::from_iter(lines.iter().map(line).chain([last.0])).join("; "));
+        }
+        Error::Connect { addresses, cause }
+    }
+
+    /// Makes the first connection, on the caller's thread. With `wants_leader`, only to the leader of several servers.
+    ///
+    /// Without a `timeout` it starts another round only for a lookup, an election, or a server that may need more time.
+    pub fn open(
+        addresses: Addresses,
+        options: &ClientOptions,
+        timeout: Option<Duration>,
+        wants_leader: bool,
+    ) -> Result<(Route, Opened), Error> {
+        if !addresses.are_valid() {
+            let addresses = Addresses::from("").with_report("that address".into());
+            return Err(Error::Connect { addresses, cause: InvalidAddress.into() });
+        }
+        let (mut route, start) = (Route::new(addresses), Instant::now());
+        let deadline = deadline_after(start, timeout.unwrap_or(options.request_timeout.max(options.connect_timeout)));
+        loop {
+            let now = Instant::now();
+            let left = deadline.saturating_duration_since(now);
+            let lacks_leader = route.round.lacks_leader && now - start >= options.connect_timeout;
+            if left.is_zero() || (lacks_leader && timeout.is_none()) {
+                return Err(route.error(route.cause()));
             }
-            std::thread::sleep(pause);
+            match route.next(options, now) {
+                Step::Connect(turn) => {
+                    let turn = Turn { time: turn.time.min(left), ..turn };
+                    match turn.take(options, None, wants_leader && route.has_others(), &mut |_| {}) {
+                        Ok(opened) => {
+                            route.connected();
+                            return Ok((route, opened));
+                        }
+                        Err(cause) => route.failed(&cause, Instant::now()),
+                    }
+                }
+                Step::Wait(time) => thread::park_timeout(time.min(left)),
+                Step::Failed(cause) => {
+                    let needs_time = route.round.ran_out && route.turn_time(options) < options.connect_timeout;
+                    if (route.all_refuse() && is_refusal(&cause)) || (timeout.is_none() && !needs_time) {
+                        return Err(route.error(cause));
+                    }
+                }
+            }
         }
     }
+}
+
+fn is_refusal(cause: &Cause) -> bool {
+    !cause.is_transient() || is_other_protocol(cause)
+}
+
+fn is_other_protocol(cause: &Cause) -> bool {
+    match cause {
+        Cause::Io(error) => error.kind() == ErrorKind::InvalidData && cause.is_transient(),
+        cause => matches!(cause, Cause::Protocol(_)),
+    }
+}
+
+/// `localhost` has the address `::1` also where the server, or the machine, has only IPv4.
+fn is_unused_loopback(candidate: &Candidate, cause: &Cause) -> bool {
+    candidate.socket.is_some_and(|socket| socket.ip() == Ipv6Addr::LOCALHOST)
+        && matches!(cause, Cause::Io(_))
+        && !is_refusal(cause)
 }
 
 #[cfg(test)]
@@ -155,55 +326,99 @@ mod tests {
         Cause::Server(ErrorReply::new(ErrorCode::NotLeader, leader).into())
     }
 
+    /// A route to these ports, with a clock of its own.
+    struct Walk(Route, Instant);
+
+    impl Walk {
+        fn new(ports: &[u16]) -> Walk {
+            Walk(Route::new(ports.iter().map(|port| format!("127.0.0.1:{port}")).collect()), Instant::now())
+        }
+
+        /// The port and the time limit of the next turn, and the pause before it.
+        fn turn(&mut self) -> (u16, Duration, Duration) {
+            let start = self.1;
+            loop {
+                match self.0.next(&ClientOptions::default(), self.1) {
+                    Step::Connect(turn) => return (turn.candidate.socket.unwrap().port(), turn.time, self.1 - start),
+                    Step::Wait(time) => self.1 += time,
+                    Step::Failed(_) => {}
+                }
+            }
+        }
+
+        fn fail(&mut self, cause: Cause) -> (u16, Duration, Duration) {
+            let turn = self.turn();
+            self.0.failed(&cause, self.1);
+            turn
+        }
+
+        /// The port of each turn, and whether a pause came before it.
+        fn ports<const N: usize>(&mut self, causes: [Cause; N]) -> [(u16, bool); N] {
+            causes.map(|cause| self.fail(cause)).map(|(port, _, pause)| (port, !pause.is_zero()))
+        }
+    }
+
     #[test]
     fn failures_rotate_servers_and_pause_after_each_round() {
-        let mut route = Route::new("a:1,b:1,c:1".into());
-        let ways: Vec<_> = (0..6)
-            .map(|_| {
-                let pause = route.advance(&Cause::Closed, u64::MAX);
-                (route.current().to_string(), pause.as_millis())
-            })
-            .collect();
-        assert_eq!(
-            ways,
-            [("b", 0), ("c", 0), ("a", 50), ("b", 0), ("c", 0), ("a", 50)].map(|(a, p)| (format!("{a}:1"), p))
-        );
-        route.advance(&Cause::Closed, 0);
-        route.answered();
-        assert_eq!((route.current(), route.addresses().to_string()), (&"b:1".into(), "b:1,c:1,a:1".to_owned()));
+        let turns = Walk::new(&[1, 2, 3]).ports([const { Cause::Closed }; 5]);
+        assert_eq!(turns, [(1, false), (2, false), (3, false), (1, true), (2, false)]);
     }
 
     #[test]
-    fn pauses_without_leader_grow_to_half_a_second() {
-        let mut route = Route::new("a:1,b:1".into());
-        let pauses: Vec<_> = (0..60).map(|_| route.advance(&led_by(""), u64::MAX).as_millis()).collect();
-        assert_eq!(pauses.chunks(10).map(|alike| alike[9]).collect::<Vec<_>>(), [50, 100, 200, 400, 500, 500]);
+    fn turns_double_after_a_round_in_which_one_ran_out() {
+        let mut walk = Walk::new(&[1, 2]);
+        assert_eq!([(); 8].map(|()| walk.fail(Cause::Silent).1.as_secs()), [1, 1, 2, 2, 4, 4, 5, 5]);
+        assert_eq!(Walk::new(&[1]).turn().1.as_secs(), 5);
     }
 
     #[test]
-    fn redirect_is_followed_at_once_and_kept_after_reply() {
-        let mut route = Route::new("a:1,b:1".into());
-        assert_eq!(route.advance(&led_by("c:1"), 0), Duration::ZERO);
-        assert_eq!(*route.current(), "c:1".into());
-        // The redirect fails, so the rotation continues.
-        route.advance(&Cause::Closed, 0);
-        assert_eq!((route.current(), route.count()), (&"b:1".into(), 2));
-        for n in 0..2 * LEARNED_MAX {
-            route.advance(&led_by(&format!("x{n}:1")), 0);
-            route.answered();
+    fn pauses_grow_to_half_a_second_and_slowly_without_leader() {
+        for (cause, tenth) in [(led_by(""), PAUSE_MIN), (Cause::Closed, PAUSE_MAX)] {
+            let mut walk = Walk::new(&[1]);
+            let pauses = [(); 60].map(|()| walk.fail(cause.clone()).2);
+            assert!((tenth / 2..=tenth).contains(&pauses[10]), "{pauses:?}");
+            assert!((PAUSE_MAX / 2..=PAUSE_MAX).contains(&pauses[59]), "{pauses:?}");
         }
-        assert_eq!((route.current(), route.count()), (&"x15:1".into(), 2 + LEARNED_MAX));
-        assert!(route.addresses().to_string().ends_with("a:1,b:1,x8:1,x9:1,x10:1,x11:1,x12:1,x13:1,x14:1"));
     }
 
     #[test]
-    fn redirect_loop_is_paced() {
-        let mut route = Route::new("a:1,b:1".into());
-        let pauses: Vec<_> =
-            ["b:1", "a:1", "b:1", "a:1"].map(|to| route.advance(&led_by(to), u64::MAX).as_millis()).into();
-        assert_eq!(pauses, [0, 0, 50, 50]);
-        // An invalid redirect is ignored.
-        route.advance(&led_by("nonsense"), 0);
-        assert_eq!(*route.current(), "b:1".into());
+    fn cut_connection_returns_to_its_server_at_once() {
+        for (cause, next) in [(Cause::Closed, 2), (Cause::Silent, 1)] {
+            let mut walk = Walk::new(&[1, 2]);
+            walk.fail(Cause::Silent);
+            walk.turn();
+            walk.0.answered();
+            walk.0.failed(&cause, walk.1);
+            assert_eq!(walk.turn(), (next, Duration::from_secs(1), Duration::ZERO));
+        }
+    }
+
+    #[test]
+    fn redirect_is_followed_at_once_and_learned() {
+        let mut walk = Walk::new(&[1, 2]);
+        let turns = walk.ports([led_by("127.0.0.1:3"), led_by("nonsense"), Cause::Closed]);
+        assert_eq!(turns, [(1, false), (3, false), (2, false)]);
+        for port in 10..30 {
+            walk.fail(led_by(&format!("127.0.0.1:{port}")));
+        }
+        assert_eq!((walk.turn().0, walk.0.count()), (29, 2 + LEARNED_MAX));
+    }
+
+    #[test]
+    fn redirect_loop_is_paced_and_starves_nobody() {
+        let turns = Walk::new(&[1, 2, 3]).ports([2, 1, 2, 1].map(|port| led_by(&format!("127.0.0.1:{port}"))));
+        assert_eq!(turns, [(1, false), (2, false), (1, false), (3, true)]);
+    }
+
+    #[test]
+    fn refusal_is_the_cause_only_for_a_new_client_or_from_all() {
+        let mut walk = Walk::new(&[1, 2]);
+        walk.ports([Cause::OtherStore, Cause::Closed]);
+        assert!(matches!(walk.0.cause(), Cause::OtherStore));
+        walk.0.connected();
+        let expected = format!("cannot connect to 127.0.0.1:1: {}; 127.0.0.1:2: {}", Cause::OtherStore, Cause::Closed);
+        assert_eq!(walk.0.error(walk.0.cause()).to_string(), expected);
+        walk.ports([Cause::OtherStore, Cause::OtherStore]);
+        assert!(matches!(walk.0.cause(), Cause::OtherStore));
     }
 }

@@ -3,21 +3,23 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use once_cell::race::OnceBox;
+use rustc_hash::FxHashMap;
 use seriatim_core::WritePointer;
 use seriatim_wire::Op;
 
 use crate::config::address::Addresses;
 use crate::config::options::ClientOptions;
-use crate::connection::background::{Owner, Work};
+use crate::connection::background::{Ending, Owner, Work};
 use crate::connection::call::{Call, Done};
 use crate::connection::call_retry::{self, poll_once};
 use crate::connection::link::Link;
 use crate::connection::timestamp_cache::{self, TimestampCache};
-use crate::error::{Cause, Error};
+use crate::error::Error;
 use crate::util::clock::Deadline;
+use crate::util::hot_key::HotKey;
 use crate::util::registrations::Registrations;
 use crate::util::withheld::{Unremoved, WITHHELD};
 
@@ -28,6 +30,8 @@ pub(crate) struct SharedConnection {
     timestamps: TimestampCache,
     registrations: Mutex<Registrations>,
     unremoved: Mutex<Unremoved>,
+    /// For each type of closure that a run has seen lose a conflict.
+    hot_keys: Mutex<FxHashMap<&'static str, HotKey>>,
     /// Async callers use the link. Relaxed: read only by a process that was forked later.
     serves_tasks: AtomicBool,
     /// In a forked process: the connection that replaces this one.
@@ -35,9 +39,13 @@ pub(crate) struct SharedConnection {
 }
 
 impl SharedConnection {
-    pub fn connect(addresses: Addresses, options: ClientOptions) -> Result<Arc<Self>, Cause> {
-        let (connection, started) = Self::start(Link::connect(addresses, options.with_finite_times())?, false);
-        started?;
+    pub fn connect(
+        addresses: Addresses,
+        options: ClientOptions,
+        timeout: Option<Duration>,
+    ) -> Result<Arc<Self>, Error> {
+        let (connection, started) = Self::start(Link::connect(addresses, options.with_finite_times(), timeout)?, false);
+        started.map_err(|error| Error::Connect { addresses: connection.link.addresses(), cause: error.into() })?;
         Ok(connection)
     }
 
@@ -49,10 +57,11 @@ impl SharedConnection {
             timestamps,
             registrations: Mutex::default(),
             unremoved: Mutex::default(),
+            hot_keys: Mutex::default(),
             serves_tasks: serves_tasks.into(),
             replacement: OnceBox::new(),
         });
-        let started = this.link.background().start(Arc::downgrade(&this));
+        let started = this.link.start_keeper().and_then(|()| this.link.background().start(Arc::downgrade(&this)));
         let started = started.and_then(|()| if serves_tasks { this.link.start_io_threads() } else { Ok(()) });
         (this, started)
     }
@@ -69,7 +78,7 @@ impl SharedConnection {
 
     #[cold]
     fn replacement(&self) -> &Self {
-        // Without threads, blocking calls still work, and dropped transactions are left to their deadlines.
+        // Without threads, its calls fail at their deadlines.
         let start = || {
             let child = Self::start(self.link.for_forked_process(), self.serves_tasks.load(Ordering::Relaxed)).0;
             // A thread of the parent may have held the lock at the fork.
@@ -134,6 +143,10 @@ impl SharedConnection {
         self.local().unremoved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub fn hot_keys(&self) -> &Mutex<FxHashMap<&'static str, HotKey>> {
+        &self.local().hot_keys
+    }
+
     pub fn timestamp_cache(&self) -> &TimestampCache {
         &self.local().timestamps
     }
@@ -141,10 +154,13 @@ impl SharedConnection {
 
 impl Owner for SharedConnection {
     fn send(&self, work: Work) {
-        for (op, transactions) in [(Op::Abort, work.aborts), (Op::Invalidate, work.invalidates)] {
-            if !transactions.is_empty() {
-                // If this fails, the server ends them after the disconnect grace period or at their deadlines.
-                let _ = self.ask_until(Call::Name(op, &transactions), self.link().deadline());
+        let link = self.link();
+        let ends = [(Op::Abort, Ending::Abort, work.aborts), (Op::Invalidate, Ending::Invalidate, work.invalidates)];
+        for (op, ending, transactions) in ends.into_iter().filter(|(.., transactions)| !transactions.is_empty()) {
+            if !call_retry::may_succeed_later(&self.ask_until(Call::Name(op, &transactions), link.deadline())) {
+                link.background().taken(&transactions, ending);
+                let mut state = link.lock();
+                transactions.iter().for_each(|tx| state.waiters.open.remove(*tx));
             }
         }
         if work.prefetch_timestamps {

@@ -1,11 +1,12 @@
 //! Blocking TCP, TLS and Unix sockets behind one type.
 
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpStream, ToSocketAddrs};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::config::address::Address;
+use crate::config::address::{Address, Candidate};
 use crate::config::options::ClientOptions;
 #[cfg(feature = "tls")]
 use crate::connection::tls_stream::{READ_BYTES_MIN, TlsStream};
@@ -25,19 +26,32 @@ pub(crate) enum Stream {
 }
 
 impl Stream {
-    pub fn connect(address: &Address, options: &ClientOptions) -> io::Result<Stream> {
-        let timeout = options.connect_timeout;
-        match address {
+    /// Connects, and gives `watch` a second handle of the socket before it waits for the server.
+    #[cfg_attr(not(feature = "tls"), allow(unused_variables, reason = "only TLS has options"))]
+    pub fn connect(
+        candidate: &Candidate,
+        options: &ClientOptions,
+        deadline: Instant,
+        watch: &mut dyn FnMut(Stream),
+    ) -> io::Result<Stream> {
+        let left = || deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
+        // Without a free descriptor, the connect is only harder to cancel.
+        match &candidate.address {
             Address::Tcp(address) => {
-                let socket = connect_tcp(address, timeout)?;
+                let socket = connect_tcp(candidate.socket.ok_or(io::ErrorKind::AddrNotAvailable)?, left())?;
+                socket.try_clone().into_iter().map(Stream::Tcp).for_each(watch);
                 #[cfg(feature = "tls")]
                 if let Some(tls) = &options.tls {
-                    return TlsStream::connect(socket, address, tls, timeout).map(Box::new).map(Stream::Tls);
+                    return TlsStream::connect(socket, address, tls, left()).map(Box::new).map(Stream::Tls);
                 }
                 Ok(Stream::Tcp(socket))
             }
             // A Unix socket connects or is refused at once.
-            Address::Unix(path) => UnixStream::connect(path).map(Stream::Unix),
+            Address::Unix(path) => {
+                let socket = UnixStream::connect(expand_home(path))?;
+                socket.try_clone().into_iter().map(Stream::Unix).for_each(watch);
+                Ok(Stream::Unix(socket))
+            }
         }
     }
 
@@ -50,12 +64,33 @@ impl Stream {
         }
     }
 
-    pub fn write_all(&self, bytes: &[u8]) -> io::Result<()> {
+    /// Turns requests into the bytes for [`Stream::write_sealed`], which must all be written, in order.
+    #[cfg_attr(not(feature = "tls"), allow(unused_variables, clippy::ptr_arg, reason = "only TLS changes them"))]
+    pub fn seal(&self, bytes: &mut Vec<u8>) -> io::Result<()> {
+        #[cfg(feature = "tls")]
+        if let Stream::Tls(stream) = self {
+            return stream.seal(bytes);
+        }
+        Ok(())
+    }
+
+    /// Writes once, and returns the number of bytes that the socket took.
+    pub fn write_sealed(&self, bytes: &[u8]) -> io::Result<usize> {
+        self.with_socket(|socket| socket.write(bytes))
+    }
+
+    /// Seals and writes all requests.
+    pub fn write_all(&self, bytes: &mut Vec<u8>) -> io::Result<()> {
+        self.seal(bytes)?;
+        self.with_socket(|socket| socket.write_all(bytes))
+    }
+
+    fn with_socket<T>(&self, write: impl FnOnce(&mut dyn Write) -> T) -> T {
         match self {
-            Stream::Tcp(stream) => (&*stream).write_all(bytes),
+            Stream::Tcp(stream) => write(&mut &*stream),
             #[cfg(feature = "tls")]
-            Stream::Tls(stream) => stream.write_all(bytes),
-            Stream::Unix(stream) => (&*stream).write_all(bytes),
+            Stream::Tls(stream) => write(&mut &stream.socket),
+            Stream::Unix(stream) => write(&mut &*stream),
         }
     }
 
@@ -98,23 +133,18 @@ pub(crate) fn is_timeout(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut)
 }
 
-/// Tries every address that the host has, within one timeout.
-fn connect_tcp(address: &str, timeout: Duration) -> io::Result<TcpStream> {
-    let deadline = Instant::now() + timeout;
-    let mut last = None;
-    for address in address.to_socket_addrs()? {
-        let left = deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
-        match TcpStream::connect_timeout(&address, left) {
-            Ok(stream) if is_connected_to_itself(&stream) => last = Some(undo_self_connection(stream)),
-            Ok(stream) => {
-                // Requests are batched before they are written, so Nagle's algorithm would only add latency.
-                stream.set_nodelay(true)?;
-                return Ok(stream);
-            }
-            Err(error) => last = Some(error),
-        }
+fn expand_home(path: &Path) -> PathBuf {
+    path.strip_prefix("~").ok().and_then(|rest| Some(std::env::home_dir()?.join(rest))).unwrap_or_else(|| path.into())
+}
+
+fn connect_tcp(address: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&address, timeout)?;
+    if is_connected_to_itself(&stream) {
+        return Err(undo_self_connection(stream));
     }
-    Err(last.unwrap_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the host has no address")))
+    // Requests are batched before they are written, so Nagle's algorithm would only add latency.
+    stream.set_nodelay(true)?;
+    Ok(stream)
 }
 
 fn is_connected_to_itself(stream: &TcpStream) -> bool {
@@ -132,8 +162,6 @@ fn undo_self_connection(stream: TcpStream) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use std::net::SocketAddr;
-
     use super::*;
 
     #[test]

@@ -83,15 +83,15 @@ impl TlsStream {
         }
     }
 
-    pub fn write_all(&self, bytes: &[u8]) -> io::Result<()> {
-        let mut records = Vec::with_capacity(bytes.len() + bytes.len() / 256 + 256);
+    /// Replaces plain text by its records.
+    pub fn seal(&self, bytes: &mut Vec<u8>) -> io::Result<()> {
         let mut session = self.lock();
         session.writer().write_all(bytes)?;
+        bytes.clear();
         while session.wants_write() {
-            session.write_tls(&mut records)?;
+            session.write_tls(bytes)?;
         }
-        drop(session);
-        (&self.socket).write_all(&records)
+        Ok(())
     }
 
     fn lock(&self) -> MutexGuard<'_, ClientConnection> {

@@ -9,7 +9,8 @@ use seriatim_core::WritePointer;
 use seriatim_wire::ImagePage;
 use smallvec::SmallVec;
 
-use crate::connection::call::{Done, Failure, Page};
+use crate::connection::call::{Call, Done, Failure, Page};
+use crate::connection::open_transactions::{Effect, OpenTransactions};
 use crate::error::Cause;
 use crate::protocol::requests::AnswerPlace;
 use crate::protocol::session::{Answer, Begun, Mismatch, ProtocolError};
@@ -17,6 +18,7 @@ use crate::protocol::session::{Answer, Begun, Mismatch, ProtocolError};
 #[derive(Debug)]
 struct Waiter {
     request: u64,
+    effect: Effect,
     done: Option<Result<Done, Failure>>,
     /// True while the caller sleeps, false while it does socket I/O.
     asleep: bool,
@@ -40,6 +42,7 @@ pub(crate) struct Waiters {
     pub woken_threads: Vec<Arc<Condvar>>,
     /// Transactions that began after their caller left. They must be aborted.
     pub orphans: Vec<WritePointer>,
+    pub open: OpenTransactions,
 }
 
 impl Waiters {
@@ -53,11 +56,12 @@ impl Waiters {
     }
 
     /// Adds a waiter and returns its ID. IDs are never reused, so a late reply cannot reach another caller.
-    pub fn add(&mut self, place: AnswerPlace) -> u64 {
+    pub fn add(&mut self, place: AnswerPlace, call: Call<'_>) -> u64 {
+        let effect = self.open.asked(call);
         let me = self.next;
         self.next += 1;
         let wake = self.spare.pop().unwrap_or_default();
-        self.waiters.insert(me, Waiter { request: place.request, done: None, asleep: false, wake, task: None });
+        self.waiters.insert(me, Waiter { request: place.request, effect, done: None, asleep: false, wake, task: None });
         self.by_request.entry(place.request).or_default().push((place.index, me));
         me
     }
@@ -204,6 +208,7 @@ impl Waiters {
     fn finish(&mut self, waiter: u64, done: Done) {
         match (self.waiters.get_mut(&waiter), done) {
             (Some(waiter), done) => {
+                self.open.answered(waiter.effect, &done);
                 waiter.done = Some(Ok(done));
                 waiter.wake(&mut self.woken, &mut self.woken_threads);
             }

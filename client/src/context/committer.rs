@@ -11,7 +11,6 @@ use seriatim_core::{ChangeId, ChangeSet, CommitError, CommitNumber, Kind, Status
 
 use crate::context::failure::{Conflict, ConflictKey, ContextError, Failure, Step, TransactionState};
 use crate::context::guard::{Guard, Stage};
-use crate::context::hot_key::HotKey;
 use crate::context::keyed_changes::KeyedChanges;
 use crate::context::participant::{Participant, Rollback};
 use crate::context::participants::Participants;
@@ -21,6 +20,7 @@ use crate::error::{Error, Outcome};
 use crate::util::backoff::{pause, random};
 use crate::util::clock::{Clock, deadline_after};
 use crate::util::fork::Creator;
+use crate::util::hot_key::HotKey;
 
 /// The known outcome of a commit.
 pub(super) enum Decision {

@@ -7,13 +7,13 @@ use std::time::Duration;
 use seriatim_core::ChangeId;
 
 use crate::context::failure::{ContextError, Failure, TransactionState};
-use crate::context::hot_key::HotKey;
 use crate::context::participant::{BoxError, Participant};
 use crate::context::retry::{Retries, RetryPolicy};
 use crate::context::service::TransactionService;
 use crate::context::start_options::StartOptions;
 use crate::context::transaction_context::{Committed, SETTLE_FOR_DEFAULT, TransactionContext};
 use crate::util::clock::{Clock, SystemClock};
+use crate::util::hot_key::HotKey;
 use crate::util::panic::caught;
 
 /// Runs closures as transactions over its participants, each attempt in a context of its own.

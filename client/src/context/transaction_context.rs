@@ -16,17 +16,17 @@ use std::time::Duration;
 
 use seriatim_core::{ChangeId, CommitNumber, TransactionView, Visibility, WritePointer};
 
-use crate::blocking::lifetime::deadline;
 use crate::context::committer::{Active, Committer, Decision, Open, error};
 use crate::context::failure::{ContextError, Failure, Step, TransactionState};
 use crate::context::guard::{Guard, Stage};
-use crate::context::hot_key::HotKey;
 use crate::context::participant::{BoxError, Participant};
 use crate::context::service::TransactionService;
 use crate::context::start_options::StartOptions;
 use crate::error::Error;
+use crate::util::clock::transaction_deadline;
 use crate::util::clock::{Clock, SystemClock};
 use crate::util::fork::Creator;
+use crate::util::hot_key::HotKey;
 
 /// The default time limit for settling an in-doubt commit: 30 s, enough to restart a sequencer.
 pub const SETTLE_FOR_DEFAULT: Duration = Duration::from_secs(30);
@@ -144,7 +144,7 @@ impl TransactionContext {
             return Err(error(None, TransactionState::None, failures));
         }
         let asked = self.committer.clock.now();
-        let deadline = deadline(&options.begin(), asked);
+        let deadline = transaction_deadline(&options.begin(), asked);
         let (service, label) = (&self.committer.service, options.label.as_deref());
         let begun = match queue {
             None => service.begin(options.begin(), label),

@@ -1,11 +1,9 @@
 //! The async client: the calls of the blocking client as futures, on the same connection.
 
-use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rustc_hash::FxHashMap;
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Status, Submission, WritePointer};
+use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Status, Submission, WritePointer};
 use seriatim_wire::{Block, HelloReply, Op};
 
 use crate::blocking::client::Client;
@@ -15,11 +13,12 @@ use crate::blocking::tx::Tx;
 use crate::config::address::Addresses;
 use crate::config::options::ClientOptions;
 use crate::connection::call::{Call, Done};
-use crate::context::hot_key::HotKey;
 use crate::context::retry::Retries;
-use crate::error::{Error, Outcome};
+use crate::context::run::Run;
+use crate::error::Error;
 use crate::tasks::async_caller::AsyncCaller;
 use crate::tasks::async_tx::AsyncTx;
+use crate::tasks::on_thread::on_thread;
 
 /// An async client of a sequencer. Clones share one connection. Use one client for all tasks, because concurrent calls
 /// share frames.
@@ -49,8 +48,6 @@ use crate::tasks::async_tx::AsyncTx;
 #[derive(Clone, Debug)]
 pub struct AsyncClient {
     client: Client,
-    /// For each type of closure that [`AsyncClient::run`] has seen lose a conflict.
-    hot_keys: Arc<Mutex<FxHashMap<&'static str, HotKey>>>,
 }
 
 impl AsyncClient {
@@ -59,13 +56,29 @@ impl AsyncClient {
     /// # Errors
     /// As [`Client::connect`].
     pub async fn connect(addresses: impl Into<Addresses>, options: ClientOptions) -> Result<AsyncClient, Error> {
-        let addresses = addresses.into();
+        AsyncClient::open(addresses.into(), options, None).await
+    }
+
+    /// As [`Client::connect_within`].
+    ///
+    /// # Errors
+    /// As [`Client::connect`].
+    pub async fn connect_within(
+        addresses: impl Into<Addresses>,
+        options: ClientOptions,
+        timeout: Duration,
+    ) -> Result<AsyncClient, Error> {
+        AsyncClient::open(addresses.into(), options, Some(timeout)).await
+    }
+
+    async fn open(
+        addresses: Addresses,
+        options: ClientOptions,
+        timeout: Option<Duration>,
+    ) -> Result<AsyncClient, Error> {
         let to = addresses.clone();
-        match tokio::task::spawn_blocking(move || Client::connect(to, options)).await {
-            Ok(client) => AsyncClient::sharing(client?),
-            Err(ended) if ended.is_panic() => std::panic::resume_unwind(ended.into_panic()),
-            Err(ended) => Err(Error::Connect { addresses, cause: io::Error::other(ended).into() }),
-        }
+        let connected = on_thread(move || Client::open(to, options, timeout)).await;
+        AsyncClient::sharing(connected.map_err(|error| Error::Connect { addresses, cause: error.into() })??)
     }
 
     /// Shares the connection of a blocking client. Blocking callers then seldom read the socket themselves, which
@@ -76,7 +89,7 @@ impl AsyncClient {
     pub fn sharing(client: Client) -> Result<AsyncClient, Error> {
         let started = client.connection().serve_tasks();
         started.map_err(|error| Error::Connect { addresses: client.link().addresses(), cause: error.into() })?;
-        Ok(AsyncClient { client, hot_keys: Arc::default() })
+        Ok(AsyncClient { client })
     }
 
     /// The blocking client on the same connection. It also has the admin operations.
@@ -87,14 +100,14 @@ impl AsyncClient {
     /// As [`Client::with_request_timeout`].
     #[must_use]
     pub fn with_request_timeout(&self, timeout: Duration) -> AsyncClient {
-        AsyncClient { client: self.client.with_request_timeout(timeout), hot_keys: Arc::clone(&self.hot_keys) }
+        AsyncClient { client: self.client.with_request_timeout(timeout) }
     }
 
     /// As [`Client::close`].
     pub async fn close(&self) {
         let client = self.client.clone();
-        if tokio::task::spawn_blocking(move || client.close()).await.is_err() {
-            // The runtime is shutting down.
+        if on_thread(move || client.close()).await.is_err() {
+            // The flush would block this task.
             self.client.link().close();
         }
     }
@@ -153,8 +166,7 @@ impl AsyncClient {
         Fut: Future<Output = Result<(T, ChangeSet), E>>,
         E: From<Error>,
     {
-        let retries = Retries::exponential(20, Duration::from_millis(5), Duration::from_millis(500)).on_retryable();
-        self.run_with(BeginOptions::default(), retries, closure).await
+        self.run_with(BeginOptions::default(), Run::default_retries(), closure).await
     }
 
     /// As [`AsyncClient::run`], with begin options and a retry policy. `Ok` means that the commit is durable.
@@ -177,11 +189,9 @@ impl AsyncClient {
         Fut: Future<Output = Result<(T, ChangeSet), E>>,
         E: From<Error>,
     {
-        let site = std::any::type_name::<F>();
-        let hot_keys = || self.hot_keys.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut queue = hot_keys().get(site).and_then(|hot_key| hot_key.expected());
-        for failures in 1.. {
-            let begun = match queue {
+        let mut run = Run::new::<F>(&self.client, retries);
+        loop {
+            let begun = match run.queue {
                 None => self.begin(options).await,
                 Some(id) => self.begin_queued(options, None, id).await,
             };
@@ -191,32 +201,17 @@ impl AsyncClient {
                         Ok(done) => done,
                         Err(own) => return Err(tx.check_reads_at_end().await.map_or_else(E::from, |()| own)),
                     };
-                    match tx.commit(&changes).await {
-                        // An earlier copy of this commit may have succeeded.
-                        Err(error) if !matches!(error.outcome(), Outcome::Committed(_)) => error,
-                        _ => {
-                            hot_keys().entry(site).and_modify(|hot_key| hot_key.committed(&changes));
-                            return Ok(value);
-                        }
+                    match run.committed(tx.commit(&changes).await, &changes) {
+                        Ok(()) => return Ok(value),
+                        Err(error) => error,
                     }
                 }
                 Err(error) => error,
             };
-            let lost = match error {
-                Error::Commit(CommitError::Conflict { change_id, .. }) if self.client.has_queues() => {
-                    Some(ChangeId(change_id))
-                }
-                _ => None,
-            };
-            lost.inspect(|id| hot_keys().entry(site).or_default().lost(*id));
-            match retries.pause_after((&error).into(), failures) {
-                Some(_) if queue.is_none() && lost.is_some() => {}
-                Some(pause) => tokio::time::sleep(pause).await,
-                None => return Err(error.into()),
+            if let Some(pause) = run.failed(error)? {
+                tokio::time::sleep(pause).await;
             }
-            queue = lost;
         }
-        unreachable!("retries are bounded")
     }
 
     /// As [`Client::commit`].

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use seriatim_core::{BeginOptions, Kind, LONG_TIMEOUT_MS_DEFAULT, SHORT_TIMEOUT_MS_DEFAULT};
+
 /// A monotonic clock.
 pub trait Clock: Send + Sync {
     /// The current time. It never goes back.
@@ -39,6 +41,18 @@ impl Deadline {
         let timeout = finite(timeout);
         Deadline { at: Instant::now() + timeout, timeout }
     }
+}
+
+/// The deadline of a transaction whose begin was sent after `asked`, so the client stops no later than the sequencer.
+pub(crate) fn transaction_deadline(options: &BeginOptions, asked: Instant) -> Option<Instant> {
+    let timeout_ms = match (options.kind, options.timeout_ms) {
+        (Kind::Long, Some(0)) => return None,
+        (Kind::Short, None) => SHORT_TIMEOUT_MS_DEFAULT,
+        (Kind::Long, None) => LONG_TIMEOUT_MS_DEFAULT,
+        (_, Some(timeout_ms)) => timeout_ms,
+    };
+    // A deadline that overflows the clock never arrives.
+    asked.checked_add(Duration::from_millis(timeout_ms))
 }
 
 /// `from + time`, cut to about 30 years: callers pass `Duration::MAX` for "no limit", which overflows an `Instant`.

@@ -1,13 +1,12 @@
 //! The clients, chains and transactions by name, and the dispatch of steps to them.
 
 use std::collections::HashMap;
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use seriatim_client::{
-    Address, AsyncClient, Client, ClientOptions, CommitForm, Retries, SETTLE_FOR_DEFAULT, StartOptions, Tls, Token,
+    AsyncClient, Client, ClientOptions, CommitForm, Retries, SETTLE_FOR_DEFAULT, StartOptions, Tls, Token,
     TransactionContext, TransactionExecutor,
 };
 use seriatim_core::{BeginOptions, ChangeId, Isolation, Status, StoreName};
@@ -209,8 +208,7 @@ impl Adapter {
 }
 
 fn connect(step: &Step, tasks: Tasks<'_>) -> Result<Connected, Failed> {
-    let address = |text: &String| if text.contains('/') { Address::from(Path::new(text)) } else { text.into() };
-    let addresses: Vec<Address> = step.addresses.iter().map(address).collect();
+    let addresses = step.addresses.join(",");
     let mut options = ClientOptions::default();
     if let Some(timeout) = step.timeout() {
         (options.request_timeout, options.connect_timeout) = (timeout, options.connect_timeout.min(timeout));
@@ -223,10 +221,17 @@ fn connect(step: &Step, tasks: Tasks<'_>) -> Result<Connected, Failed> {
     }
     let settle_for = step.timeout().map_or(SETTLE_FOR_DEFAULT, |_| Duration::ZERO);
     let connected = if step.r#async {
-        let client = tasks.run(AsyncClient::connect(addresses, options))??;
+        let client = match step.timeout() {
+            Some(timeout) => tasks.run(AsyncClient::connect_within(addresses, options, timeout)),
+            None => tasks.run(AsyncClient::connect(addresses, options)),
+        }??;
         Connected { blocking: client.blocking().clone(), futures: Some(client), settle_for }
     } else {
-        Connected { blocking: Client::connect(addresses, options)?, futures: None, settle_for }
+        let blocking = match step.timeout() {
+            Some(timeout) => Client::connect_within(addresses, options, timeout),
+            None => Client::connect(addresses, options),
+        }?;
+        Connected { blocking, futures: None, settle_for }
     };
     // The defaults of the other clients.
     connected.blocking.set_reply_timeout(Some(Duration::from_millis(step.reply_timeout_ms.unwrap_or(5_000))));

@@ -86,6 +86,7 @@ impl From<ContextError> for Failed {
 fn of_error(error: &Error) -> Value {
     match error {
         _ if error.is_untrusted() => kind("untrusted"),
+        _ if error.is_invalid_address() => kind("invalid-argument"),
         Error::Commit(CommitError::Conflict { csn, winner, label, .. }) => conflict(*csn, *winner, label.as_deref()),
         Error::Commit(CommitError::TooOld { .. }) => kind("too-old"),
         Error::Commit(CommitError::Held { .. }) => kind("held"),

@@ -1,0 +1,29 @@
+//! Blocking work for a task, on a thread of its own.
+//!
+//! The runtime's blocking pool may be full of the program's own work, and would then hold a call beyond its deadline.
+
+use std::future::poll_fn;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Poll, Waker};
+
+/// Fails if no thread can be started. The work goes on if the future is dropped.
+pub(crate) async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    let slot = Arc::new(Mutex::new((None, Waker::noop().clone())));
+    let filled = Arc::clone(&slot);
+    std::thread::Builder::new().name("seriatim-waits".into()).spawn(move || {
+        let result = catch_unwind(AssertUnwindSafe(work));
+        let mut slot = filled.lock().unwrap_or_else(PoisonError::into_inner);
+        slot.0 = Some(result);
+        let task = slot.1.clone();
+        drop(slot);
+        task.wake();
+    })?;
+    let result = poll_fn(|context| {
+        let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        slot.1.clone_from(context.waker());
+        slot.0.take().map_or(Poll::Pending, Poll::Ready)
+    });
+    Ok(result.await.unwrap_or_else(|panic| resume_unwind(panic)))
+}
