@@ -190,12 +190,6 @@ impl From<io::Error> for Cause {
     }
 }
 
-impl From<InvalidAddress> for Cause {
-    fn from(error: InvalidAddress) -> Cause {
-        io::Error::new(io::ErrorKind::InvalidInput, error).into()
-    }
-}
-
 impl Cause {
     /// True if connecting again may help.
     pub(crate) fn is_transient(&self) -> bool {
@@ -217,7 +211,7 @@ impl Cause {
         false
     }
 
-    fn is_invalid_address(&self) -> bool {
+    pub(crate) fn is_invalid_address(&self) -> bool {
         matches!(self, Cause::Io(error) if error.get_ref().is_some_and(|inner| inner.is::<InvalidAddress>()))
     }
 
@@ -318,7 +312,7 @@ impl Error {
         matches!(self, Error::Connect { cause, .. } if cause.is_untrusted())
     }
 
-    /// True if a connect failed because a text is none of the forms of an [`Address`](crate::Address).
+    /// True if a connect failed because each text is none of the forms of an [`Address`](crate::Address).
     pub fn is_invalid_address(&self) -> bool {
         matches!(self, Error::Connect { cause, .. } if cause.is_invalid_address())
     }

@@ -1,5 +1,6 @@
 //! Finding a server and staying connected to it. The conformance suite has the cases with names and TLS.
 
+use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -8,6 +9,7 @@ use crate::fake::{Fake, Seen, Verdict, until};
 use seriatim_client::{AsyncClient, Cause, Client, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Status};
 use seriatim_wire::{ErrorCode, ErrorReply, Request, SequencerId, reply};
+use socket2::{Domain, SockAddr, Socket, Type};
 
 /// Far more than a busy machine adds to a deadline, and far less than [`LONG`].
 const STALL: Duration = Duration::from_secs(10);
@@ -33,6 +35,47 @@ fn socket_path_needs_no_prefix() {
 fn invalid_address_is_not_repeated() {
     let error = Client::connect("tcp://user:secret@127.0.0.1:no-port", ClientOptions::default()).unwrap_err();
     assert!(!error.is_retryable() && !format!("{error} {error:?}").contains("secret"), "{error:?}");
+}
+
+#[test]
+fn addresses_of_earlier_releases_are_taken() {
+    let fake = Fake::tcp();
+    for other in ["127.0.0.1:0", "no-port", "unix:"] {
+        let client = Client::connect(format!("{other},{}", fake.address()), ClientOptions::default()).unwrap();
+        assert_eq!(client.address(), fake.address());
+    }
+    let mapped = fake.address().to_string().replace("127.0.0.1", "::ffff:127.0.0.1");
+    assert!(!Client::connect(mapped, ClientOptions::default()).is_err_and(|error| error.is_invalid_address()));
+}
+
+#[test]
+fn invalid_address_in_a_list_is_reported_and_not_repeated() {
+    let error = Client::connect("user:secret@a:1,127.0.0.1:0", ClientOptions::default()).unwrap_err();
+    let text = format!("{error} {error:?}");
+    assert!(error.is_retryable() && text.contains("HOST:PORT") && !text.contains("secret"), "{text}");
+}
+
+#[test]
+fn dead_server_is_reported_long_before_the_deadline() {
+    let fake = Fake::unix();
+    let (client, start) = (connect(&fake), Instant::now());
+    fake.stop();
+    assert!(matches!(client.ping(), Err(Error::Connect { .. })));
+    assert!((Duration::from_secs(3)..LONG).contains(&start.elapsed()), "{:?}", start.elapsed());
+}
+
+#[test]
+fn full_backlog_of_a_unix_socket_does_not_hold_a_connect() {
+    let name = format!("seriatim-backlog-{}", std::process::id());
+    let (path, listener) = (std::env::temp_dir().join(name), Socket::new(Domain::UNIX, Type::STREAM, None).unwrap());
+    listener.bind(&SockAddr::unix(&path).unwrap()).unwrap();
+    listener.listen(0).unwrap();
+    let _waiting = UnixStream::connect(&path).unwrap();
+    let (address, time) = (path.clone(), Duration::from_millis(50));
+    let connect = std::thread::spawn(move || Client::connect_within(address, ClientOptions::default(), time));
+    until("it gives up", || connect.is_finished());
+    std::fs::remove_file(path).unwrap();
+    assert!(matches!(connect.join().unwrap(), Err(Error::Connect { cause: Cause::Silent, .. })));
 }
 
 #[test]

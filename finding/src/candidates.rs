@@ -58,6 +58,11 @@ impl<A: Clone + Eq, E: From<io::Error>> Candidates<A, E> {
         }
     }
 
+    /// True while a lookup of an earlier round is running. It may bring other candidates.
+    pub fn has_late_lookup(&self) -> bool {
+        self.addresses.iter().any(|(_, name)| name.as_ref().is_some_and(|name| name.is_late))
+    }
+
     /// Gives every candidate another turn, and every name another lookup.
     pub fn start_round(&mut self) {
         self.tried.clear();
@@ -175,6 +180,7 @@ mod tests {
             assert_eq!(candidates.next(|_| 0), None);
         }
         assert_eq!(Vec::from_iter(candidates.report().map(|(_, said)| said.is_some())), [false, true, true]);
+        assert!(candidates.has_late_lookup());
         RELEASE.wait();
         assert_eq!((turn(&mut candidates), LOOKUPS.load(Ordering::SeqCst)), (1, 1));
     }

@@ -1,16 +1,19 @@
 //! A `host:port`, its last known socket addresses, and its lookup.
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread};
 
-/// True if the text is an IPv4 address, an IPv6 address in brackets or a host name, with a port.
+/// True if the text is an IP address or a host name, with a port.
+///
+/// Beyond the protocol's forms, programs use international names, IPv6 without brackets, and port 0 for a server that is down.
 pub fn is_host_and_port(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
-    let is_port = !port.starts_with('+') && port.parse::<u16>().is_ok_and(|port| port > 0);
-    let is_name = !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-    is_port && (is_name || text.parse::<SocketAddr>().is_ok())
+    let is_name =
+        !host.is_empty() && !host.contains(|c: char| c.is_whitespace() || c.is_control() || ":/@[]".contains(c));
+    let is_ipv6 = host.split('%').next().is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok());
+    port.parse::<u16>().is_ok() && (is_name || is_ipv6 || text.parse::<SocketAddr>().is_ok())
 }
 
 pub(crate) type Resolver = fn(&str) -> io::Result<Vec<SocketAddr>>;
@@ -25,6 +28,8 @@ pub(crate) struct Name {
     /// The last answer.
     pub sockets: Vec<SocketAddr>,
     running: Option<Arc<Mutex<Lookup>>>,
+    /// The running lookup has outlasted the round that started it.
+    pub is_late: bool,
 }
 
 #[derive(Debug)]
@@ -36,12 +41,13 @@ struct Lookup {
 
 impl Name {
     pub fn new(text: &str) -> Name {
-        Name { text: text.to_owned(), sockets: Vec::from_iter(text.parse().ok()), running: None }
+        Name { text: text.to_owned(), sockets: Vec::from_iter(text.parse().ok()), running: None, is_late: false }
     }
 
     /// Starts a lookup, unless one runs. It has a thread of its own, because the system's resolver has no time limit.
     pub fn look_up(&mut self, resolver: Resolver) {
-        if self.running.is_some() || self.text.parse::<SocketAddr>().is_ok() {
+        self.is_late = self.running.is_some();
+        if self.is_late || self.text.parse::<SocketAddr>().is_ok() {
             return;
         }
         let lookup = self.running.insert(Arc::new(Mutex::new(Lookup { result: None, waiter: thread::current() })));
@@ -63,7 +69,7 @@ impl Name {
         lookup.waiter = thread::current();
         let Some(result) = lookup.result.take() else { return Ok(()) };
         drop(lookup);
-        self.running = None;
+        (self.running, self.is_late) = (None, false);
         let sockets = result?;
         if sockets.is_empty() {
             return Err(io::Error::new(io::ErrorKind::NotFound, "the host has no address"));
@@ -83,10 +89,12 @@ mod tests {
 
     #[test]
     fn only_a_host_with_a_port_is_taken() {
-        for text in ["a:1", "my_db-1.test.:65535", "10.0.0.1:1", "[::1]:1"] {
+        for text in
+            ["a:1", "my_db-1.test.:65535", "10.0.0.1:1", "[::1]:1", "::1:1", "fe80::1%eth0:1", "ä:1", "a:0", "a:+1"]
+        {
             assert!(is_host_and_port(text), "{text}");
         }
-        for text in ["", "a", ":1", "a:", "a:0", "a:+1", "a:65536", "a b:1", "::1:1", "[a]:1", "u:p@a:1", "ä:1"] {
+        for text in ["", "a", ":1", "a:", "a:65536", "a b:1", "::1", "[a]:1", "u:p@a:1", "tcp://a:1"] {
             assert!(!is_host_and_port(text), "{text}");
         }
     }

@@ -1,6 +1,7 @@
 //! The blocking client: one connection, any number of callers.
 
 use std::io::Write;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -137,6 +138,11 @@ impl Client {
     /// The address of the current server.
     pub fn address(&self) -> Address {
         self.link().address()
+    }
+
+    /// The one of its socket addresses that is in use. `None` for a Unix socket.
+    pub fn socket_address(&self) -> Option<SocketAddr> {
+        self.link().lock().route.current_socket()
     }
 
     /// The number of calls in flight.

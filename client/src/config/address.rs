@@ -28,8 +28,18 @@ pub(crate) type Candidate = seriatim_finding::Candidate<Address>;
 pub(crate) struct InvalidAddress;
 
 impl Address {
+    /// `None` for a Unix socket, and for text that is no address.
     pub(crate) fn host_and_port(&self) -> Option<&str> {
-        if let Address::Tcp(text) = self { Some(text) } else { None }
+        if let Address::Tcp(text) = self { Some(text.as_str()).filter(|text| is_host_and_port(text)) } else { None }
+    }
+
+    /// Replaces text that is no address, so that no error repeats it.
+    pub(crate) fn or_placeholder(self) -> Address {
+        let is_valid = match &self {
+            Address::Tcp(text) => is_host_and_port(text),
+            Address::Unix(path) => !path.as_os_str().is_empty(),
+        };
+        if is_valid { self } else { Address::Tcp("an invalid address".into()) }
     }
 }
 
@@ -77,13 +87,6 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    pub(crate) fn are_valid(&self) -> bool {
-        self.list.iter().all(|address| match address {
-            Address::Tcp(text) => is_host_and_port(text),
-            Address::Unix(path) => !path.as_os_str().is_empty(),
-        })
-    }
-
     pub(crate) fn with_report(self, report: String) -> Addresses {
         Addresses { report: Some(report.into()), ..self }
     }

@@ -17,8 +17,9 @@ pub struct ClientOptions {
     pub connect_timeout: Duration,
     /// Time limit for one call, including reconnects. Default 30 s.
     pub request_timeout: Duration,
-    /// The maximum number of lost connections and failed rounds of connects for one call, for each known address.
-    /// Default `u32::MAX`: only the timeout applies, as it always does while a cluster has no leader.
+    /// The maximum number of lost connections and failed rounds of connects for one call; each further address allows one
+    /// more. Default 20, which takes about 6 s if nothing listens. While a cluster has no leader or a name lookup is slow,
+    /// and with `u32::MAX`, only the timeout applies.
     pub attempts_max: u32,
     /// With several servers: the first time limit for a connect, that for silence while a reply is due, and for the ping that
     /// follows such silence. Then the client tries the next server. Default 1 s.
@@ -45,7 +46,7 @@ impl Default for ClientOptions {
         ClientOptions {
             connect_timeout: Duration::from_secs(5),
             request_timeout: Duration::from_secs(30),
-            attempts_max: u32::MAX,
+            attempts_max: 20,
             silence_max: Duration::from_secs(1),
             calls_max: 1 << 16,
             session: random(),

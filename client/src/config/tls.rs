@@ -10,7 +10,11 @@ use seriatim_files::tls;
 
 /// TLS settings: the certificates that the client trusts.
 #[derive(Clone)]
-pub struct Tls(Arc<ClientConfig>);
+pub struct Tls {
+    config: Arc<ClientConfig>,
+    /// The `host:port` that certificates are checked against, instead of the one that is connected to.
+    address: Option<Arc<str>>,
+}
 
 /// The trusted certificates could not be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +34,14 @@ impl Tls {
     /// # Errors
     /// If the input holds no valid certificate.
     pub fn trusting(certificates: &[u8]) -> Result<Tls, TlsError> {
-        Ok(Tls(Arc::new(tls::client_config(tls::certificates(certificates)?)?)))
+        Ok(Tls { config: Arc::new(tls::client_config(tls::certificates(certificates)?)?), address: None })
+    }
+
+    /// Requires certificates that name the host of this `host:port`, whichever address is connected to. For a tunnel, or a
+    /// name that the program has looked up itself.
+    #[must_use]
+    pub fn expecting(self, address: &str) -> Tls {
+        Tls { address: Some(address.into()), ..self }
     }
 
     /// A TLS session for `host:port`, whose certificate must name the host. For programs that run a
@@ -39,9 +50,10 @@ impl Tls {
     /// # Errors
     /// If the host is not a valid server name.
     pub fn session(&self, address: &str) -> io::Result<ClientConnection> {
+        let address = self.address.as_deref().unwrap_or(address);
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.strip_suffix('.').unwrap_or(host).to_owned()).map_err(invalid)?;
-        ClientConnection::new(self.0.clone(), name).map_err(invalid)
+        ClientConnection::new(self.config.clone(), name).map_err(invalid)
     }
 }
 

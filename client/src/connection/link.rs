@@ -221,9 +221,10 @@ impl Link {
         self.lock().route.addresses()
     }
 
-    /// The maximum number of connection failures for one call.
+    /// The maximum number of lost connections and failed rounds for one call. Each further address allows one more, so that
+    /// the failure of one member is never final.
     pub fn attempts_max(&self) -> u32 {
-        self.options.attempts_max.saturating_mul(self.lock().route.count() as u32)
+        self.options.attempts_max.saturating_add(self.lock().route.count() as u32 - 1)
     }
 
     /// What the servers said, while the link is disconnected.

@@ -3,13 +3,13 @@
 //! "Finding a server" in `PROTOCOL.md` has the rules.
 
 use std::io::ErrorKind;
-use std::net::Ipv6Addr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use seriatim_finding::{Candidates, is_host_and_port};
 
-use crate::config::address::{Address, Addresses, Candidate, InvalidAddress};
+use crate::config::address::{Address, Addresses, Candidate};
 use crate::config::options::ClientOptions;
 use crate::connection::handshake::{Opened, Turn};
 use crate::error::{Cause, Error};
@@ -73,7 +73,8 @@ struct Round {
 
 impl Route {
     pub fn new(addresses: Addresses) -> Route {
-        let (addresses, mut candidates) = (Vec::from(addresses), Candidates::default());
+        let addresses = Vec::from_iter(Vec::from(addresses).into_iter().map(Address::or_placeholder));
+        let mut candidates = Candidates::default();
         addresses.iter().for_each(|address| candidates.add(address.clone(), address.host_and_port()));
         Route {
             candidates,
@@ -90,6 +91,10 @@ impl Route {
 
     pub fn current(&self) -> &Address {
         &self.current.address
+    }
+
+    pub fn current_socket(&self) -> Option<SocketAddr> {
+        self.current.socket
     }
 
     /// All known addresses, the current server first.
@@ -137,7 +142,13 @@ impl Route {
         let pause = self.pause();
         self.round.ends_at = Some(now + pause);
         let is_complete = self.candidates.report().all(|(_, said)| said.is_some());
-        if is_complete && !self.round.was_answered { Step::Failed(self.cause()) } else { Step::Wait(pause) }
+        // A lookup has the call's deadline, so the rounds that pass meanwhile use up no attempts.
+        let may_move = self.candidates.has_late_lookup() && !self.all_refuse();
+        if is_complete && !self.round.was_answered && !may_move {
+            Step::Failed(self.cause())
+        } else {
+            Step::Wait(pause)
+        }
     }
 
     fn start_round(&mut self) {
@@ -220,7 +231,7 @@ impl Route {
         let said: Vec<_> = self.candidates.report().map(|(who, said)| (who, said.unwrap_or(&Cause::Silent))).collect();
         let all_refuse = self.all_refuse();
         let weight = |(who, said): &(Candidate, &Cause)| match said {
-            _ if is_other_protocol(said) => 4 * u8::from(all_refuse),
+            _ if is_other_protocol(said) || said.is_invalid_address() => 4 * u8::from(all_refuse),
             _ if is_refusal(said) => 5 * u8::from(all_refuse || self.is_new),
             _ if said.leader().is_some() => 3,
             _ if is_unused_loopback(who, said) => 1,
@@ -262,10 +273,6 @@ impl Route {
         timeout: Option<Duration>,
         wants_leader: bool,
     ) -> Result<(Route, Opened), Error> {
-        if !addresses.are_valid() {
-            let addresses = Addresses::from("").with_report("that address".into());
-            return Err(Error::Connect { addresses, cause: InvalidAddress.into() });
-        }
         let (mut route, start) = (Route::new(addresses), Instant::now());
         let deadline = deadline_after(start, timeout.unwrap_or(options.request_timeout.max(options.connect_timeout)));
         loop {

@@ -6,7 +6,9 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::config::address::{Address, Candidate};
+use socket2::{SockAddr, Socket, Type};
+
+use crate::config::address::{Address, Candidate, InvalidAddress};
 use crate::config::options::ClientOptions;
 #[cfg(feature = "tls")]
 use crate::connection::tls_stream::{READ_BYTES_MIN, TlsStream};
@@ -35,20 +37,23 @@ impl Stream {
         watch: &mut dyn FnMut(Stream),
     ) -> io::Result<Stream> {
         let left = || deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
-        // Without a free descriptor, the connect is only harder to cancel.
         match &candidate.address {
             Address::Tcp(address) => {
-                let socket = connect_tcp(candidate.socket.ok_or(io::ErrorKind::AddrNotAvailable)?, left())?;
-                socket.try_clone().into_iter().map(Stream::Tcp).for_each(watch);
+                let invalid = || io::Error::new(io::ErrorKind::InvalidInput, InvalidAddress);
+                let socket = connect_tcp(candidate.socket.ok_or_else(invalid)?, left(), watch)?;
                 #[cfg(feature = "tls")]
                 if let Some(tls) = &options.tls {
                     return TlsStream::connect(socket, address, tls, left()).map(Box::new).map(Stream::Tls);
                 }
                 Ok(Stream::Tcp(socket))
             }
-            // A Unix socket connects or is refused at once.
             Address::Unix(path) => {
-                let socket = UnixStream::connect(expand_home(path))?;
+                let address = SockAddr::unix(expand_home(path))?;
+                let socket = Socket::new(address.domain(), Type::STREAM, None)?;
+                // Limits the wait for a server whose backlog is full. A shutdown does not end that wait.
+                socket.set_write_timeout(Some(left()))?;
+                socket.connect(&address)?;
+                let socket = UnixStream::from(socket);
                 socket.try_clone().into_iter().map(Stream::Unix).for_each(watch);
                 Ok(Stream::Unix(socket))
             }
@@ -137,8 +142,13 @@ fn expand_home(path: &Path) -> PathBuf {
     path.strip_prefix("~").ok().and_then(|rest| Some(std::env::home_dir()?.join(rest))).unwrap_or_else(|| path.into())
 }
 
-fn connect_tcp(address: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&address, timeout)?;
+fn connect_tcp(address: SocketAddr, timeout: Duration, watch: &mut dyn FnMut(Stream)) -> io::Result<TcpStream> {
+    let address = SockAddr::from(address);
+    let socket = Socket::new(address.domain(), Type::STREAM, None)?;
+    // On Linux a shutdown also ends a connect. Without a free descriptor, only the timeout does.
+    socket.try_clone().into_iter().map(|socket| Stream::Tcp(socket.into())).for_each(watch);
+    socket.connect_timeout(&address, timeout)?;
+    let stream = TcpStream::from(socket);
     if is_connected_to_itself(&stream) {
         return Err(undo_self_connection(stream));
     }
@@ -165,8 +175,31 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg(target_os = "linux")]
+    fn shutdown_ends_a_connect_to_a_silent_address() {
+        let listener = Socket::new(socket2::Domain::IPV4, Type::STREAM, None).unwrap();
+        listener.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+        listener.listen(0).unwrap();
+        let address = listener.local_addr().unwrap().as_socket().unwrap();
+        // With its backlog full, the listener drops further connects.
+        let _waiting = TcpStream::connect(address).unwrap();
+        let shut_down_once_begun = |handle: Stream| {
+            let Stream::Tcp(socket) = &handle else { unreachable!() };
+            while socket.local_addr().unwrap().port() == 0 {
+                std::thread::yield_now();
+            }
+            handle.shutdown();
+        };
+        let mut before = |handle: Stream| handle.shutdown();
+        let mut during = |handle| drop(std::thread::spawn(move || shut_down_once_begun(handle)));
+        for watch in [&mut before as &mut dyn FnMut(Stream), &mut during] {
+            assert!(!is_timeout(&connect_tcp(address, Duration::from_secs(20), watch).unwrap_err()));
+        }
+    }
+
+    #[test]
     fn self_connection_is_refused_and_frees_its_port() {
-        let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+        let socket = Socket::new(socket2::Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
         let address = socket.local_addr().unwrap();
         socket.connect(&address).unwrap();

@@ -212,6 +212,7 @@ fn connect(step: &Step, tasks: Tasks<'_>) -> Result<Connected, Failed> {
     let mut options = ClientOptions::default();
     if let Some(timeout) = step.timeout() {
         (options.request_timeout, options.connect_timeout) = (timeout, options.connect_timeout.min(timeout));
+        options.attempts_max = u32::MAX;
     }
     options.label = step.label.clone().unwrap_or_default();
     options.token = step.token.as_deref().map(Token::from);

@@ -43,9 +43,7 @@ impl Serving {
     }
 
     pub fn client(&self) -> Client {
-        // Calls to a stopped server fail well before their deadline.
-        let options = ClientOptions { attempts_max: 8, ..ClientOptions::default() };
-        Client::connect(self.address, options).unwrap()
+        Client::connect(self.address, ClientOptions::default()).unwrap()
     }
 
     /// Stops it and waits until it has.
