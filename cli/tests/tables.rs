@@ -2,6 +2,7 @@
 
 mod backups;
 mod cleaning;
+mod elections;
 mod mismatches;
 
 use std::collections::BTreeMap;

@@ -60,29 +60,30 @@ impl TargetArgs {
 
     /// Connects to another server in the same way.
     pub fn connect_to(&self, addresses: &str) -> Result<Client, Box<dyn Error>> {
-        let options = ClientOptions {
-            // Interactive use: report a failure at once instead of retrying.
-            attempts_max: 1,
-            ..self.server.options(Duration::from_secs_f64(self.timeout_secs))?
-        };
-        Client::connect(addresses, options).map_err(|error| {
-            let advice = match &error {
-                seriatim_client::Error::Connect { cause: Cause::Io(io), .. } => self.server.advice(Some(io)),
-                seriatim_client::Error::Connect { cause: Cause::Closed, .. } => self.server.advice(None),
-                seriatim_client::Error::Connect { cause: Cause::Silent, .. } => {
-                    self.server.advice(Some(&ErrorKind::TimedOut.into()))
-                }
-                _ => None,
-            };
-            // The advice fits only one of several servers.
-            let is_list = addresses.contains(',') && !error.is_invalid_address();
-            let advice = advice.map(|advice| if is_list { format!("{advice} ({error})") } else { advice });
-            advice.map_or_else(|| error.into(), Into::into)
-        })
+        self.server.connect(addresses, Duration::from_secs_f64(self.timeout_secs))
     }
 }
 
 impl ServerArgs {
+    /// Fails as soon as every candidate has failed. Later calls outlast a restart or an election, each for `timeout`.
+    fn connect(&self, addresses: &str, timeout: Duration) -> Result<Client, Box<dyn Error>> {
+        let options = ClientOptions { attempts_max: u32::MAX, ..self.options(timeout)? };
+        Client::connect(addresses, options).map_err(|error| {
+            let advice = match &error {
+                seriatim_client::Error::Connect { cause: Cause::Io(io), .. } => self.advice(Some(io)),
+                seriatim_client::Error::Connect { cause: Cause::Closed, .. } => self.advice(None),
+                seriatim_client::Error::Connect { cause: Cause::Silent, .. } => {
+                    self.advice(Some(&ErrorKind::TimedOut.into()))
+                }
+                _ => None,
+            };
+            // The advice fits only one of several candidates, which the error separates with semicolons.
+            let is_list = error.to_string().contains("; ") && !error.is_invalid_address();
+            let advice = advice.map(|advice| if is_list { format!("{advice} ({error})") } else { advice });
+            advice.map_or_else(|| error.into(), Into::into)
+        })
+    }
+
     /// The servers at `addr`.
     pub fn new(addr: &str, token_file: Option<PathBuf>, tls_ca: Option<PathBuf>) -> ServerArgs {
         ServerArgs { addr: addr.to_owned(), token_file, tls_ca, credentials: OnceLock::new() }
@@ -137,13 +138,17 @@ impl ServerArgs {
     /// The address of the standalone server that answers, or of the leader if the cluster has one within
     /// 5 s.
     pub fn leader(&self) -> Option<String> {
-        let client = Client::connect(self.addr.as_str(), self.options(LEADER_WITHIN).ok()?).ok()?;
-        if client.members().ok()?.me == 0 {
-            return Some(client.address().to_string());
+        self.connect_to_leader().ok().map(|client| client.address().to_string())
+    }
+
+    /// A client of that server.
+    pub fn connect_to_leader(&self) -> Result<Client, Box<dyn Error>> {
+        let client = self.connect(&self.addr, LEADER_WITHIN)?;
+        if client.members().is_ok_and(|members| members.me != 0) {
+            // Only the leader answers this request, and the client retries until there is one.
+            client.snapshot()?;
         }
-        // Only the leader answers this request, and the client retries until there is one.
-        client.snapshot().ok()?;
-        client.members().ok()?.leading().map(|leader| leader.client.clone())
+        Ok(client)
     }
 
     /// The token and the TLS configuration.

@@ -170,8 +170,11 @@ fn milliseconds(text: &str) -> Result<Duration, String> {
 /// The server that a load generator connects to: in a cluster, the leader.
 pub fn target(server: &ServerArgs) -> Result<Target, Box<dyn std::error::Error>> {
     let (token, tls) = server.credentials()?;
-    let address = server.leader().unwrap_or_else(|| server.addr.clone());
-    Ok(Target { address: address.into(), token, tls })
+    let client = server.connect_to_leader()?;
+    // The generators take no turns, so they get the very candidate that has answered.
+    let (named, socket) = (client.address(), client.socket_address());
+    let tls = tls.map(|tls| tls.expecting(&named.to_string()));
+    Ok(Target { address: socket.map_or(named, Into::into), token, tls })
 }
 
 #[cfg(test)]

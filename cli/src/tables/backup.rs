@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
-use seriatim_client::Client;
+use seriatim_client::{Client, Tx};
 use seriatim_console::output::{Outcome, escape};
 use seriatim_core::event::Event;
 use seriatim_core::{BeginOptions, Status, WritePointer};
@@ -22,6 +22,9 @@ use super::progress::Progress;
 use super::stores::{DurabilityArgs, Stores};
 use crate::args::CommonArgs;
 use crate::format::utc;
+
+/// How often a backup tries to get its transaction and its image.
+const STARTS_MAX: u32 = 3;
 
 #[derive(Args)]
 pub struct BackupArgs {
@@ -83,11 +86,7 @@ fn copy(args: &BackupArgs, client: &Client, databases: &[(String, Db, Stores)]) 
     if let Some(at) = (1..identities.len()).find(|at| identities[..*at].contains(&identities[*at])) {
         return Err(format!("{} names a database that is listed already", args.stores[at].display()).into());
     }
-    let options = BeginOptions { timeout_ms: Some(args.deadline_secs * 1000), deferred: true, ..Default::default() };
-    let holder = client.begin_as(options, "seriatim tables backup")?;
-    let mut image = Vec::new();
-    client.dump_image(&mut image)?;
-    let mut state = SavedState::read(&image)?;
+    let (holder, mut state) = hold_and_dump(args, client)?;
     let snapshot = state.published.next_snapshot();
     // A restore would make it invalid, and so block cleaning until its deadline.
     if state.published.open_transaction(holder.id()).is_some() {
@@ -131,6 +130,25 @@ fn copy(args: &BackupArgs, client: &Client, databases: &[(String, Db, Stores)]) 
     let is_copied = |name: &str| identities.iter().any(|identity| identity.registration.as_str() == name);
     let registered = state.published.stores().iter().map(|(name, _)| name.as_str());
     Ok(Report { not_copied: registered.filter(|name| !is_copied(name)).map(String::from).collect(), manifest })
+}
+
+/// Begins the transaction that holds back cleaning, and reads an image. A change of leader may lose either, and both start over.
+fn hold_and_dump(args: &BackupArgs, client: &Client) -> Result<(Tx, SavedState), Box<dyn Error>> {
+    let options = BeginOptions { timeout_ms: Some(args.deadline_secs * 1000), deferred: true, ..Default::default() };
+    let mut starts = 0;
+    loop {
+        starts += 1;
+        let (holder, mut image) = (client.begin_as(options, "seriatim tables backup")?, Vec::new());
+        let error: Box<dyn Error> = match client.dump_image(&mut image) {
+            Ok(_) if client.status(holder.id())? == Status::Open => return Ok((holder, SavedState::read(&image)?)),
+            Ok(_) => ended(holder.id()).into(),
+            Err(error @ seriatim_client::Error::ImageGone { .. }) => error.into(),
+            Err(error) => return Err(error.into()),
+        };
+        if starts == STARTS_MAX {
+            return Err(error);
+        }
+    }
 }
 
 fn ended(holder: WritePointer) -> String {
