@@ -9,6 +9,7 @@ mod chained;
 mod cluster;
 mod common;
 mod config;
+mod finding;
 mod guarded;
 mod history;
 mod hostile;

@@ -12,8 +12,8 @@ const CRATES: [(&str, &[&str]); 21] = [
     ("quorum", &["wal"]),
     ("wire", &["core"]),
     ("tephra", &["core"]),
-    ("net", &["core", "files", "wal", "quorum", "wire", "tephra"]),
     ("finding", &[]),
+    ("net", &["core", "files", "finding", "wal", "quorum", "wire", "tephra"]),
     ("client", &["core", "files", "finding", "wire"]),
     ("clients/rust", &["core", "wire", "client"]),
     ("kv", &["core", "net", "client", "wire"]),
@@ -23,7 +23,7 @@ const CRATES: [(&str, &[&str]); 21] = [
     ("benches", &["core", "wal", "wire", "net"]),
     ("compat", &["core", "wal", "quorum", "wire", "net", "client", "kv", "perf", "history", "sim"]),
     ("console", &["core", "files", "client"]),
-    ("discovery", &[]),
+    ("discovery", &["finding"]),
     ("server", &["core", "files", "wal", "quorum", "wire", "net", "client", "console", "discovery"]),
     ("check", &["core", "wal", "wire", "net", "client", "kv", "perf", "history", "console"]),
     (

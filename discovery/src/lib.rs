@@ -28,6 +28,7 @@
 
 mod announcer;
 mod election;
+mod ensemble;
 mod error;
 mod registry;
 mod report;

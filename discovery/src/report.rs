@@ -81,9 +81,9 @@ impl Reporter {
     }
 
     /// Reports a round that did not finish. A known rival stays known.
-    pub fn failed(&mut self, error: &zookeeper_client::Error) {
+    pub fn failed(&mut self, error: &str) {
         self.latest.with(|latest| latest.is_announced = false);
-        if self.failure.allows("", Instant::now()) {
+        if self.failure.allows(error, Instant::now()) {
             self.owes_recovery = true;
             tracing::warn!(
                 quorum = %self.quorum,

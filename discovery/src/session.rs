@@ -2,14 +2,18 @@
 //!
 //! It uses only requests that ZooKeeper 3.4 knows, since HBase 1 ships with that version.
 
+use std::net::SocketAddr;
+use std::pin::pin;
 use std::time::Duration;
 
-use zookeeper_client::{Acls, Client, CreateMode, Error};
+use async_io::Timer;
+use futures::future::{Either, select};
+use zookeeper_client::{Acls, Client, CreateMode, Error, SessionInfo, SessionState};
 
 /// The time for which the nodes of a dead server linger. ZooKeeper may impose another.
-const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The silence after which the client tries the next of ZooKeeper's servers.
-const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A child of a directory in ZooKeeper.
 pub(crate) struct Node {
@@ -21,22 +25,28 @@ pub(crate) struct Node {
     pub is_own: bool,
 }
 
-/// A session that reconnects by itself until it expires.
+/// A session with one server.
 pub(crate) struct Session(Client);
 
 impl Session {
-    /// Tries each of the servers once.
-    pub async fn open(servers: &str) -> Result<Session, Error> {
-        let connector = Client::connector()
+    /// Tries once to open a new session, or to resume a lost one.
+    pub async fn open(server: SocketAddr, lost: Option<SessionInfo>) -> Result<Session, Error> {
+        let connector = lost
+            .into_iter()
+            .fold(Client::connector(), |connector, lost| connector.with_session(lost))
             .with_session_timeout(SESSION_TIMEOUT)
             .with_connection_timeout(CONNECTION_TIMEOUT)
             .with_server_version(3, 4, 0)
             .with_fail_eagerly();
-        connector.connect(servers).await.map(Session)
+        connector.connect(&server.to_string()).await.map(Session)
     }
 
-    pub fn has_ended(&self) -> bool {
-        self.0.state().is_terminated()
+    pub fn is_connected(&self) -> bool {
+        self.0.state() == SessionState::SyncConnected
+    }
+
+    pub fn info(&self) -> SessionInfo {
+        self.0.session().clone()
     }
 
     /// Ends the session, which deletes its ephemeral nodes, and waits for ZooKeeper's answer.
@@ -86,5 +96,12 @@ fn tolerate<T>(expected: Error, result: Result<T, Error>) -> Result<Option<T>, E
     match result {
         Err(error) if error == expected => Ok(None),
         result => result.map(Some),
+    }
+}
+
+pub(crate) async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+    match select(pin!(work), Timer::after(limit)).await {
+        Either::Left((result, _)) => Some(result),
+        Either::Right(_) => None,
     }
 }

@@ -25,8 +25,8 @@ impl Settings {
         let require = |is_valid: bool, name, value: &str, expected| {
             if is_valid { Ok(()) } else { Err(Error::Setting { name, value: value.to_owned(), expected }) }
         };
-        let (servers, chroot) = self.servers_and_chroot();
-        let is_quorum = servers.split(',').all(is_server) && chroot.split('/').skip(1).all(is_node_name);
+        let chroot = self.servers_and_chroot().1;
+        let is_quorum = self.servers().all(|server| is_server(&server)) && chroot.split('/').skip(1).all(is_node_name);
         require(is_quorum, "quorum", &self.quorum, "HOST:PORT[,HOST:PORT...][/CHROOT]")?;
         require(is_node_name(&self.service), "service", &self.service, "a name in ASCII, without slashes or spaces")?;
         let is_host = self.host.parse().map_or(is_host_name(&self.host), |ip: IpAddr| !ip.is_unspecified());
@@ -34,6 +34,14 @@ impl Settings {
         require(self.port != 0, "port", &self.port.to_string(), "the port that the server listens on")?;
         let is_id = self.sequencer.len() == 32 && self.sequencer.bytes().all(|byte| byte.is_ascii_hexdigit());
         require(is_id, "sequencer", &self.sequencer, "its ID in 32 hexadecimal digits")
+    }
+
+    /// Each server as `host:port`.
+    pub(crate) fn servers(&self) -> impl Iterator<Item = String> {
+        self.servers_and_chroot().0.split(',').map(str::trim).map(|server| {
+            let has_port = server.contains(':') && !server.ends_with(']');
+            if has_port { server.to_owned() } else { format!("{server}:2181") }
+        })
     }
 
     /// The two parts of the quorum. The chroot is empty or starts with a slash.
@@ -44,7 +52,7 @@ impl Settings {
 }
 
 fn is_server(server: &str) -> bool {
-    let (host, port) = server.rsplit_once(':').filter(|_| !server.ends_with(']')).unwrap_or((server, "2181"));
+    let Some((host, port)) = server.rsplit_once(':') else { return false };
     let in_brackets = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     in_brackets.map_or(is_host_name(host), |ip| ip.parse::<Ipv6Addr>().is_ok())
         && port.parse::<u16>().is_ok_and(|port| port != 0)

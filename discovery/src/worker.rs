@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 
 use async_io::Timer;
 use futures::channel::oneshot;
-use futures::executor::{LocalPool, LocalSpawner};
-use futures::future::{Either, select};
-use futures::task::LocalSpawnExt;
+use futures::executor::LocalPool;
+use futures::future::select;
 use zookeeper_client::Error;
 
 use crate::election::{Election, Others};
+use crate::ensemble::{Ensemble, Spawner};
 use crate::registry::{self, Registry};
 use crate::report::{Findings, Latest, Reporter};
-use crate::session::Session;
+use crate::session::{Session, within};
 use crate::{Rival, Settings};
 
 /// The pause between two calls of `is_leader`.
@@ -30,23 +30,21 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(800);
 
 pub(crate) struct Worker {
-    servers: String,
+    servers: Vec<String>,
     is_leader: Box<dyn Fn() -> bool + Send>,
     registry: Registry,
     election: Election,
     reporter: Reporter,
-    session: Option<Session>,
 }
 
 impl Worker {
     pub fn new(settings: &Settings, is_leader: Box<dyn Fn() -> bool + Send>, latest: Latest) -> Worker {
         Worker {
-            servers: settings.servers_and_chroot().0.to_owned(),
+            servers: settings.servers().collect(),
             is_leader,
             registry: Registry::new(settings),
             election: Election::new(settings),
             reporter: Reporter::new(settings.quorum.clone(), latest),
-            session: None,
         }
     }
 
@@ -54,21 +52,22 @@ impl Worker {
     /// Otherwise it drops `refusal` after that round.
     pub fn run(mut self, refusal: SyncSender<Rival>, stop: oneshot::Receiver<()>) {
         let mut pool = LocalPool::new();
-        let spawner = Spawner(pool.spawner());
+        let spawner = Spawner { pool: pool.spawner(), task: None.into() };
+        let mut ensemble = Ensemble::new(&self.servers, &spawner);
         let _scope = spawns_core::enter(&spawner);
         pool.run_until(async {
-            select(stop, pin!(self.run_rounds(refusal))).await;
-            if let Some(session) = self.session.take() {
+            select(stop, pin!(self.run_rounds(&mut ensemble, refusal))).await;
+            if let Some(session) = ensemble.session.take() {
                 within(CLOSE_TIMEOUT, session.close()).await;
             }
         });
     }
 
-    async fn run_rounds(&mut self, refusal: SyncSender<Rival>) {
+    async fn run_rounds(&mut self, ensemble: &mut Ensemble<'_>, refusal: SyncSender<Rival>) {
         let mut refusal = Some(refusal);
         loop {
             let was_leader = (self.is_leader)();
-            match self.connect_and_correct().await {
+            match self.connect_and_correct(ensemble).await {
                 Ok(findings) => {
                     if let (Some(refusal), Some(rival)) = (&refusal, &findings.rival)
                         && refusal.send(rival.clone()).is_ok()
@@ -90,13 +89,9 @@ impl Worker {
         }
     }
 
-    async fn connect_and_correct(&mut self) -> Result<Findings, Error> {
-        let session = match &mut self.session {
-            Some(session) if !session.has_ended() => session,
-            slot => slot.insert(Session::open(&self.servers).await?),
-        };
-        let round = correct(session, &self.registry, &self.election, &*self.is_leader);
-        within(ROUND_TIMEOUT, round).await.unwrap_or(Err(Error::Timeout))
+    async fn connect_and_correct(&self, ensemble: &mut Ensemble<'_>) -> Result<Findings, String> {
+        let round = correct(ensemble.connect().await?, &self.registry, &self.election, &*self.is_leader);
+        within(ROUND_TIMEOUT, round).await.unwrap_or(Err(Error::Timeout)).map_err(|error| error.to_string())
     }
 }
 
@@ -125,21 +120,5 @@ async fn correct(
     match others {
         Err(error) if findings.rival.is_none() => Err(error),
         _ => Ok(findings),
-    }
-}
-
-async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
-    match select(pin!(work), Timer::after(limit)).await {
-        Either::Left((result, _)) => Some(result),
-        Either::Right(_) => None,
-    }
-}
-
-/// Runs the ZooKeeper client's task on this thread.
-struct Spawner(LocalSpawner);
-
-impl spawns_core::Spawn for Spawner {
-    fn spawn(&self, task: spawns_core::Task) {
-        self.0.spawn_local(Box::into_pin(task.future)).expect("the pool outlives its spawner");
     }
 }

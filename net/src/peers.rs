@@ -20,7 +20,6 @@ mod incoming;
 mod options;
 mod outbox;
 mod outgoing;
-mod resolver;
 #[cfg(feature = "tls")]
 mod tls;
 
@@ -28,7 +27,6 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mio::net::TcpListener;
@@ -42,7 +40,6 @@ pub use handshake::{MemberId, PeerSecret};
 use incoming::{Incoming, IncomingFault, Unauthenticated};
 pub use options::PeerOptions;
 use outgoing::Outgoing;
-use resolver::Resolver;
 #[cfg(feature = "tls")]
 pub use tls::PeerTls;
 
@@ -70,8 +67,8 @@ pub trait Peers: Send {
     /// Passes the received messages to `each`, in order per sender, and connects and flushes as needed. Never blocks.
     fn receive(&mut self, each: &mut dyn FnMut(MemberId, Vec<u8>));
 
-    /// A descriptor that is readable when `receive` has work. Timers do not trigger it, so call `receive` every 50 ms
-    /// as well. With `None`, call it every turn.
+    /// A descriptor that is readable when `receive` has work. Timers and lookups do not trigger it, so call `receive` every
+    /// 50 ms as well. With `None`, call it every turn.
     fn wake_fd(&self) -> Option<RawFd>;
 
     /// Whether every other member is known to read commits that are logged in slices. Until then large commits are logged whole.
@@ -84,7 +81,7 @@ pub trait Peers: Send {
 pub struct PeerSockets {
     poll: Poll,
     events: Events,
-    waker: Arc<Waker>,
+    waker: Waker,
     listener: TcpListener,
     /// Accept in the next turn, even without an event from the listener.
     accept_is_due: bool,
@@ -93,7 +90,6 @@ pub struct PeerSockets {
     outgoing: Vec<Outgoing>,
     unauthenticated: VecDeque<Unauthenticated>,
     incoming: Vec<Incoming>,
-    resolver: Resolver,
     /// Number of mio tokens assigned.
     tokens: usize,
 }
@@ -105,13 +101,12 @@ impl PeerSockets {
     /// If the address cannot be bound.
     pub fn listen(address: SocketAddr, options: PeerOptions) -> io::Result<PeerSockets> {
         let poll = Poll::new()?;
-        let waker = Arc::new(Waker::new(poll.registry(), WOKEN)?);
+        let waker = Waker::new(poll.registry(), WOKEN)?;
         let mut listener = TcpListener::bind(address)?;
         poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
         Ok(PeerSockets {
             poll,
             events: Events::with_capacity(EVENTS),
-            resolver: Resolver::new(waker.clone()),
             waker,
             listener,
             accept_is_due: false,
@@ -185,10 +180,11 @@ impl PeerSockets {
                 false
             }
         });
-        self.dial(now);
         for link in &mut self.outgoing {
             link.drive(self.options.secret.as_ref(), now);
         }
+        // Afterwards, so that the next address follows a failed one at once.
+        self.dial(now);
         let is_ready = |channel: Option<&mut Channel>| channel.is_some_and(|channel| channel.is_ready);
         if self.incoming.iter().any(|caller| caller.channel.is_ready)
             || self.outgoing.iter_mut().any(|link| is_ready(link.channel()))
@@ -276,23 +272,9 @@ impl PeerSockets {
     /// Starts the connection attempts that are due.
     fn dial(&mut self, now: Instant) {
         let Some(here) = self.here else { return };
-        while let Some((name, addresses)) = self.resolver.answer() {
-            let token = self.next_token();
-            if let Some(link) = self.outgoing.iter_mut().find(|link| link.is_resolving() && link.address == name) {
-                link.dial(&addresses, here, &self.options, (token, self.poll.registry()), now);
-            }
-        }
         for place in 0..self.outgoing.len() {
             let token = self.next_token();
-            let link = &mut self.outgoing[place];
-            if !link.is_due(now) {
-                continue;
-            }
-            if let Ok(address) = link.address.parse() {
-                link.dial(&[address], here, &self.options, (token, self.poll.registry()), now);
-            } else if self.resolver.ask(&link.address) {
-                link.resolve();
-            }
+            self.outgoing[place].dial(here, &self.options, (token, self.poll.registry()), now);
         }
     }
 }

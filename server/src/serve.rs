@@ -340,6 +340,7 @@ pub fn run(args: &ServeArgs) -> Outcome {
         args.given.warn_ignored(&MEMBER_ONLY, "this is a standalone server; add --cluster-init or --join");
     }
     handle_signals(server.stop_handle(), reload)?;
+    joining.iter().for_each(membership::Joining::release_signals);
     let announced = match announce(args, &server, admin) {
         Ok(announced) => announced,
         Err(error) => {

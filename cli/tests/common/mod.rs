@@ -44,13 +44,19 @@ impl Served {
 
     /// Like [`Served::start_in`], with stderr redirected.
     pub fn start_with_stderr(directory: tempfile::TempDir, arguments: &[&str], stderr: Stdio) -> Served {
-        let ports = directory.path().join("ports");
         let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
+        command.stderr(stderr);
+        Served::start_by(command, directory, arguments)
+    }
+
+    /// Like [`Served::start_in`], with the environment and the stderr of `command`.
+    pub fn start_by(mut command: Command, directory: tempfile::TempDir, arguments: &[&str]) -> Served {
+        let ports = directory.path().join("ports");
         command.args(["serve", "-o", "json", "--ports-file"]).arg(&ports);
         if !arguments.contains(&"--listen") {
             command.args(["--listen", "127.0.0.1:0"]);
         }
-        command.arg("--data").arg(directory.path().join("data")).args(arguments).stdout(Stdio::piped()).stderr(stderr);
+        command.arg("--data").arg(directory.path().join("data")).args(arguments).stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();
         // The server prints its start message once it listens.
         let mut hello = String::new();

@@ -31,6 +31,23 @@ fn nodes_are_created_again_after_the_session_expires() {
 }
 
 #[test]
+fn the_session_moves_on_from_a_frozen_server() {
+    let Some(zk) = Chroot::new() else { return };
+    let relays = [Mode::Forward(zk.address), Mode::Refuse].map(Relay::start);
+    let mut settings = zk.settings_via(relays[1].address, "a.example");
+    settings.quorum = format!("{},{}", relays[0].address, settings.quorum);
+    let leader = Member::leader(settings);
+    let nodes = zk.children(ELECTION);
+    relays[1].set(Mode::Forward(zk.address));
+    relays[0].set(Mode::Hang);
+    leader.set_leader(false);
+    wait_until("the node is gone", || zk.announced().is_empty());
+    leader.set_leader(true);
+    wait_until("it is announced again", || zk.announced() == ["a.example"]);
+    assert_eq!(zk.children(ELECTION), nodes, "it keeps its place in the election");
+}
+
+#[test]
 fn the_announcement_outlasts_a_restart_of_zookeeper() {
     let Some(mut server) = ZooKeeper::start() else { return };
     let mut zk = Chroot::on(&server);
@@ -66,10 +83,9 @@ fn a_start_without_zookeeper_checks_for_rivals_later() {
 #[test]
 fn a_hanging_quorum_delays_start_and_stop_only_briefly() {
     let Some(zk) = Chroot::new() else { return };
-    let relay = Relay::start(Mode::Hang);
     let mut settings = zk.settings("a.example");
     // Trying each of these takes 10 s.
-    settings.quorum = vec![relay.address.to_string(); 5].join(",");
+    settings.quorum = Vec::from_iter((0..10).map(|_| Relay::start(Mode::Hang).address.to_string())).join(",");
     let started = Instant::now();
     let leader = Member::start(settings, true).unwrap();
     assert!(started.elapsed() < Duration::from_secs(5));

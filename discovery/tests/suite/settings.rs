@@ -20,7 +20,7 @@ fn with(field: &str, value: &str) -> Settings {
 #[test]
 fn the_usual_forms_are_accepted() {
     let cases: [(&str, &[&str]); 3] = [
-        ("quorum", &["zk", "zk:1/", "a:1,b,192.0.2.1:3/cdap/tx", "[::1]", "[::1]:2181/x"]),
+        ("quorum", &["zk", "zk:1/", "my_zk.:1 , b:2", "a:1,b,192.0.2.1:3/cdap/tx", "[::1]", "[::1]:2181/x"]),
         ("host", &["tx_1", "192.0.2.1", "2001:db8::1"]),
         ("sequencer", &[&SEQUENCER.to_uppercase()]),
     ];
@@ -32,7 +32,7 @@ fn the_usual_forms_are_accepted() {
 #[test]
 fn a_malformed_field_is_named_with_its_value() {
     let cases: [(&str, &[&str]); 5] = [
-        ("quorum", &["", "/x", "a:1,", "a:1, b:2", ":1", "a:0", "a:65536", "::1", "[a]:1", "a/x/", "a/..", "tcp://a"]),
+        ("quorum", &["", "/x", "a:1,", "a b:1", ":1", "a:0", "a:65536", "::1", "[a]:1", "a/x/", "a/..", "tcp://a"]),
         ("service", &["", "a/b", "..", "a b"]),
         ("host", &["", "0.0.0.0", "::", "a:15165", "[::1]", "a\"b"]),
         ("port", &["0"]),

@@ -1,4 +1,5 @@
-//! The outgoing connection to a member. It reconnects with backoff, and after the handshake it is only written to.
+//! The outgoing connection to a member. It reconnects in rounds over the member's socket addresses, and after the handshake it is
+//! only written to.
 
 use std::io::{self, Read};
 use std::net::SocketAddr;
@@ -6,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 use mio::{Registry, Token};
+use seriatim_finding::{Candidate, Candidates};
 
 use super::channel::Channel;
 use super::fault::{PeerFault, PeerRefusal};
@@ -13,12 +15,14 @@ use super::handshake::{self, CHALLENGE_BYTES, Hello, MemberId, MemberIdentity, P
 use super::options::PeerOptions;
 use super::outbox::Outbox;
 
-/// Initial reconnect delay: 20 ms. It doubles with each failure.
+/// Initial reconnect delay: 20 ms. It doubles with each round.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// Maximum reconnect delay: 500 ms. A connection that lasted longer resets the backoff.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Time limit for connect and handshake: 2 s. After that a new attempt is quicker than a TCP retransmission.
 const DIAL_MAX: Duration = Duration::from_secs(2);
+/// The same for one of several addresses, until a turn has run out: 1 s.
+const SHORT_DIAL_MAX: Duration = Duration::from_secs(1);
 /// Maximum bytes written to one member per turn: 1 MiB.
 const SENT_AT_ONCE: usize = 1 << 20;
 
@@ -30,9 +34,14 @@ pub(super) struct Outgoing {
     state: State,
     outbox: Outbox,
     pause: Duration,
-    /// Connection attempts so far, to rotate through the addresses of a host name.
-    attempts: usize,
-    /// Whether to prove the decoded form of the secret. Changes whenever the secret is refused.
+    candidates: Candidates<(), PeerFault>,
+    /// The socket address of the last connection, which goes first.
+    preferred: Option<SocketAddr>,
+    /// A turn ran out in the last round.
+    is_slow: bool,
+    /// The last log message about a failed round.
+    logged: String,
+    /// Whether to prove the decoded form of the secret. Changes after each round in which the secret is refused.
     proves_decoded: bool,
     /// Why there is no connection, once that is known.
     pub fault: Option<PeerFault>,
@@ -43,9 +52,10 @@ pub(super) struct Outgoing {
 enum State {
     /// Waiting to reconnect at this time.
     Backoff(Instant),
-    /// Its name is being looked up.
-    Resolving,
+    /// Between two turns of a round, or waiting for the first lookup.
+    Searching,
     Dialled {
+        socket: SocketAddr,
         channel: Channel,
         since: Instant,
         /// `None` once the handshake has succeeded.
@@ -62,25 +72,22 @@ struct PendingHandshake {
 
 impl Outgoing {
     pub fn new(member: MemberId, address: &str) -> Outgoing {
+        let mut candidates = Candidates::default();
+        candidates.add((), Some(address));
         Outgoing {
             member,
             address: address.to_owned(),
             state: State::Backoff(Instant::now()),
             outbox: Outbox::default(),
             pause: PAUSE_MIN,
-            attempts: 0,
+            candidates,
+            preferred: None,
+            is_slow: false,
+            logged: String::new(),
             proves_decoded: false,
             fault: None,
             version: 0,
         }
-    }
-
-    pub fn is_due(&self, now: Instant) -> bool {
-        matches!(self.state, State::Backoff(until) if until <= now)
-    }
-
-    pub fn is_resolving(&self) -> bool {
-        matches!(self.state, State::Resolving)
     }
 
     pub fn is_connected(&self) -> bool {
@@ -94,33 +101,31 @@ impl Outgoing {
         }
     }
 
-    /// Its name is being looked up; [`Outgoing::dial`] follows.
-    pub fn resolve(&mut self) {
-        self.state = State::Resolving;
-    }
-
-    /// Connects to the next of the member's addresses.
+    /// Connects to the next of the member's socket addresses, if one is due.
     pub fn dial(
         &mut self,
-        addresses: &[SocketAddr],
         from: MemberIdentity,
         options: &PeerOptions,
         (token, registry): (Token, &Registry),
         now: Instant,
     ) {
-        let Some(address) = addresses.get(self.attempts % addresses.len().max(1)) else {
-            return self.fail(PeerFault::Unresolved, now);
-        };
-        self.attempts += 1;
-        let wrap = |socket| options.dialled(socket, &self.address);
-        match TcpStream::connect(*address).and_then(|socket| Channel::open(socket, token, registry, wrap)) {
-            Ok(mut channel) => {
-                let transcript = Hello { from, to: self.member }.encode();
-                channel.out.extend_from_slice(&transcript);
-                let pending = Some(PendingHandshake { transcript, has_proven: false, version: 0 });
-                self.state = State::Dialled { channel, since: now, pending };
+        if matches!(self.state, State::Backoff(until) if until <= now) {
+            self.candidates.start_round();
+            self.state = State::Searching;
+        }
+        while matches!(self.state, State::Searching) {
+            let next = self.candidates.next(|candidate| (candidate.socket == self.preferred).into());
+            let Some(socket) = next.and_then(|candidate| candidate.socket) else { return self.end_round(now) };
+            let wrap = |stream| options.dialled(stream, &self.address);
+            match TcpStream::connect(socket).and_then(|stream| Channel::open(stream, token, registry, wrap)) {
+                Ok(mut channel) => {
+                    let transcript = Hello { from, to: self.member }.encode();
+                    channel.out.extend_from_slice(&transcript);
+                    let pending = Some(PendingHandshake { transcript, has_proven: false, version: 0 });
+                    self.state = State::Dialled { socket, channel, since: now, pending };
+                }
+                Err(error) => self.end_turn(socket, error.into()),
             }
-            Err(error) => self.fail(error.into(), now),
         }
     }
 
@@ -137,8 +142,9 @@ impl Outgoing {
 
     /// Advances the handshake or writes queued messages, if the socket is ready.
     pub fn drive(&mut self, secret: Option<&PeerSecret>, now: Instant) {
-        let State::Dialled { channel, since, pending } = &mut self.state else { return };
-        let is_late = pending.is_some() && now.saturating_duration_since(*since) > DIAL_MAX;
+        let State::Dialled { socket, channel, since, pending } = &mut self.state else { return };
+        let limit = if self.candidates.are_several() && !self.is_slow { SHORT_DIAL_MAX } else { DIAL_MAX };
+        let is_late = pending.is_some() && now.saturating_duration_since(*since) > limit;
         if !std::mem::take(&mut channel.is_ready) && !is_late {
             return;
         }
@@ -152,7 +158,8 @@ impl Outgoing {
                 if let Some(pending) = pending.take() {
                     self.version = pending.version;
                     tracing::info!("connected to member {} at {}", self.member, self.address);
-                    self.fault = None;
+                    (self.fault, self.preferred, self.is_slow) = (None, Some(*socket), false);
+                    self.logged.clear();
                 }
                 if let Err(error) = self.flush(SENT_AT_ONCE) {
                     self.fail(error.into(), now);
@@ -183,20 +190,53 @@ impl Outgoing {
         Ok(())
     }
 
-    /// Drops the connection and its queue, logs the fault if it has changed, and schedules a reconnect.
+    /// Drops the socket and its queue. A round goes on after a failed turn; a new one follows a lost connection.
     fn fail(&mut self, fault: PeerFault, now: Instant) {
-        if self.fault.as_ref() != Some(&fault) {
-            tracing::warn!("no connection to member {} at {}: {fault}", self.member, self.address);
+        let State::Dialled { socket, since, ref pending, .. } = self.state else { return };
+        if pending.is_some() {
+            return self.end_turn(socket, fault);
         }
-        self.proves_decoded ^= fault == PeerFault::Refused(PeerRefusal::Secret);
-        self.fault = Some(fault);
-        if let State::Dialled { since, pending: None, .. } = &self.state
-            && now.saturating_duration_since(*since) > PAUSE_MAX
-        {
+        if now.saturating_duration_since(since) > PAUSE_MAX {
             self.pause = PAUSE_MIN;
         }
         self.outbox = Outbox::default();
-        self.state = State::Backoff(now + self.pause);
+        self.back_off(fault.to_string(), now);
+        self.fault = Some(fault);
+    }
+
+    fn end_turn(&mut self, socket: SocketAddr, fault: PeerFault) {
+        self.candidates.failed(Candidate { address: (), socket: Some(socket) }, fault.clone());
+        (self.fault, self.state) = (Some(fault), State::Searching);
+    }
+
+    /// Ends the round, unless the first lookup is still running.
+    fn end_round(&mut self, now: Instant) {
+        let (mut lines, mut is_secret_refused) = (Vec::new(), false);
+        self.is_slow = false;
+        for (candidate, fault) in self.candidates.report() {
+            let Some(fault) = fault else { return };
+            self.is_slow |= *fault == PeerFault::Broken(io::ErrorKind::TimedOut);
+            is_secret_refused |= *fault == PeerFault::Refused(PeerRefusal::Secret);
+            lines.push(match candidate.socket {
+                None => self.fault.insert(PeerFault::Unresolved).to_string(),
+                Some(socket) if socket.to_string() == self.address => fault.to_string(),
+                Some(socket) => format!("{socket}: {fault}"),
+            });
+        }
+        self.proves_decoded ^= is_secret_refused;
+        // A name service may rotate its answer.
+        lines.sort();
+        self.back_off(lines.join("; "), now);
+    }
+
+    /// Logs the reason if it has changed, and schedules the next round after 50 to 100 % of the pause.
+    fn back_off(&mut self, why: String, now: Instant) {
+        if why != self.logged {
+            tracing::warn!("no connection to member {} at {}: {why}", self.member, self.address);
+            self.logged = why;
+        }
+        let [jitter] = handshake::random();
+        self.state = State::Backoff(now + self.pause - self.pause * u32::from(jitter) / 512);
         self.pause = (2 * self.pause).min(PAUSE_MAX);
     }
 }

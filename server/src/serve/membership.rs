@@ -3,13 +3,16 @@
 use std::error::Error;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use seriatim_client::{Client, ClientOptions, Error as ClientError};
 use seriatim_files::secret::printable;
 use seriatim_net::{ClusterOptions, ClusterStart, PeerSecret, PeerTls, Server, ServerOptions};
-use seriatim_wire::{MemberRole, MembersChange, MembersRefusal, SequencerId};
+use seriatim_wire::{MemberRole, Members, MembersChange, MembersRefusal};
+use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::listen_address::ListenAddress;
 use super::reload::describe_identity;
@@ -17,9 +20,14 @@ use seriatim_console::target::{ServerArgs, describe};
 
 /// Timeout of requests to the cluster while joining.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Range of the backoff between attempts to join.
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+/// The waits for a connection before the first log message, and between later ones. A lookup may take all of one.
+const FIRST_WAIT: Duration = Duration::from_secs(1);
+const LATER_WAIT: Duration = Duration::from_secs(60);
+/// The pauses between two steps of a join, and after a failed one.
+const STEP_PAUSE: Duration = Duration::from_millis(50);
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+
+const JOIN_HINT: &str = "--join takes a member's --listen address";
 
 #[derive(Args)]
 pub struct MemberArgs {
@@ -27,7 +35,8 @@ pub struct MemberArgs {
     /// replace it with --join once other members have joined
     #[arg(long, conflicts_with = "join", help_heading = "Cluster")]
     cluster_init: bool,
-    /// Join the cluster at these client addresses. Keep the flag for restarts
+    /// Join the cluster at these client addresses. A first start waits until one of them answers. Keep the flag for
+    /// restarts
     #[arg(long, value_name = "ADDR,ADDR", help_heading = "Cluster")]
     join: Option<String>,
     /// Address to listen on for other members; port 0 picks a free port
@@ -68,6 +77,10 @@ pub struct MemberArgs {
 pub struct Joining {
     servers: ServerArgs,
     options: ClientOptions,
+    /// One client serves the whole join, so that it keeps the answers of its lookups.
+    client: Option<Client>,
+    /// While true, SIGTERM and SIGINT end the process at once. The first process of a container ignores them by default.
+    exits_on_signal: Arc<AtomicBool>,
     learner: bool,
     rack: String,
     advertise: Option<String>,
@@ -133,26 +146,27 @@ impl MemberArgs {
         directory: Option<&Path>,
     ) -> Result<Option<Joining>, Box<dyn Error>> {
         let Some(servers) = self.servers_to_join() else { return Ok(None) };
-        let join = &servers.addr;
-        let client = servers.options(JOIN_TIMEOUT)?;
-        match discover_cluster(&servers, &client) {
-            Ok((store, contacts)) => {
-                options.pipeline.log.store = Some(seriatim_wal::SequencerId(store.0));
-                options.peers.contacts = contacts;
+        let mut joining = Joining {
+            options: servers.options(JOIN_TIMEOUT)?,
+            servers,
+            client: None,
+            exits_on_signal: Arc::new(true.into()),
+            learner: self.learner,
+            rack: self.rack.clone(),
+            advertise: self.advertise.clone(),
+        };
+        if directory.is_some_and(|directory| directory.join("identity").exists()) {
+            // A restarting member already knows its peers, which may be waiting for it.
+            if let Err(error) = joining.discover_once(options) {
+                tracing::warn!("cannot reach the cluster at {} yet: {error}", joining.servers.addr);
             }
-            // A restarting member already knows its peers.
-            Err(error) if directory.is_some_and(|directory| directory.join("identity").exists()) => {
-                tracing::warn!("cannot reach the cluster at {join} yet: {error}");
+        } else {
+            for signal in [SIGTERM, SIGINT] {
+                signal_hook::flag::register_conditional_shutdown(signal, 0, Arc::clone(&joining.exits_on_signal))?;
             }
-            Err(error) => {
-                return Err(format!(
-                    "cannot join the cluster at {join}: {error}; --join takes a member's --listen address"
-                )
-                .into());
-            }
+            joining.discover(options).map_err(|error| format!("cannot join the cluster: {error}; {JOIN_HINT}"))?;
         }
-        let (learner, rack, advertise) = (self.learner, self.rack.clone(), self.advertise.clone());
-        Ok(Some(Joining { servers, options: client, learner, rack, advertise }))
+        Ok(Some(joining))
     }
 }
 
@@ -166,47 +180,94 @@ fn read_secret(file: &Path) -> Result<PeerSecret, Box<dyn Error>> {
     })
 }
 
-type Contacts = Vec<(u64, String)>;
-
-fn discover_cluster(servers: &ServerArgs, options: &ClientOptions) -> Result<(SequencerId, Contacts), Box<dyn Error>> {
-    let client = Client::connect(servers.addr.as_str(), options.clone()).map_err(|error| describe(&error))?;
-    let members = client.members()?;
+/// Copies the cluster's sequencer ID and peer addresses into the server options.
+fn adopt(client: &Client, members: Members, options: &mut ServerOptions) -> Result<(), String> {
     if members.me == 0 {
-        return Err("that server is not a cluster member: start it with --cluster-init".into());
+        return Err(format!("{} is not a cluster member: start it with --cluster-init", client.address()));
     }
-    let contacts = members.lines.into_iter().map(|line| (line.id, line.peer)).collect();
-    Ok((client.hello().store, contacts))
+    options.pipeline.log.store = Some(seriatim_wal::SequencerId(client.hello().store.0));
+    options.peers.contacts = members.lines.into_iter().map(|line| (line.id, line.peer)).collect();
+    Ok(())
+}
+
+/// The members. A server that is itself still joining knows none, so a request that only the leader answers moves on from it.
+fn known_members(client: &Client) -> Result<Members, ClientError> {
+    match client.members()? {
+        members if members.me != 0 && members.lines.is_empty() => client.snapshot().and_then(|_| client.members()),
+        members => Ok(members),
+    }
 }
 
 impl Joining {
+    fn discover_once(&mut self, options: &mut ServerOptions) -> Result<(), String> {
+        let client = Client::connect(&self.servers.addr, self.options.clone()).map_err(|error| describe(&error))?;
+        adopt(&client, known_members(&client).map_err(|error| describe(&error))?, options)?;
+        self.client = Some(client);
+        Ok(())
+    }
+
+    /// Waits for a member, unless every candidate refuses this server.
+    fn discover(&mut self, options: &mut ServerOptions) -> Result<(), String> {
+        let log = |error: &ClientError| tracing::warn!("waiting for the cluster: {}; {JOIN_HINT}", describe(error));
+        let client = self.connect(log).map_err(|error| describe(&error))?;
+        loop {
+            match known_members(&client) {
+                Ok(members) => return adopt(&client, members, options),
+                Err(error) if error.is_retryable() => log(&error),
+                Err(error) => return Err(describe(&error)),
+            }
+            std::thread::sleep(FAILURE_PAUSE);
+        }
+    }
+
+    /// Returns the client, and waits for its first connection without a limit.
+    fn connect(&mut self, log: impl Fn(&ClientError)) -> Result<Client, ClientError> {
+        let mut wait = FIRST_WAIT;
+        loop {
+            if let Some(client) = &self.client {
+                return Ok(client.clone());
+            }
+            let started = Instant::now();
+            match Client::connect_within(&self.servers.addr, self.options.clone(), wait) {
+                Ok(client) => self.client = Some(client),
+                // It ends early only if every candidate refuses. The error itself may be the refusal of just one.
+                Err(error) if started.elapsed() < wait => return Err(error),
+                Err(error) => log(&error),
+            }
+            wait = LATER_WAIT;
+        }
+    }
+
+    /// Leaves signals to the server, which now handles them.
+    pub fn release_signals(&self) {
+        self.exits_on_signal.store(false, Ordering::SeqCst);
+    }
+
     /// Starts a thread that retries until this server is a member and, without `--learner`, a voter.
-    pub fn start(self, server: &Server) -> std::io::Result<()> {
+    pub fn start(mut self, server: &Server) -> std::io::Result<()> {
         let Some((id, peers)) = server.member() else { return Ok(()) };
         let reached = |address: SocketAddr| match &self.advertise {
             Some(host) => format!("{host}:{}", address.port()),
             None => address.to_string(),
         };
         let (peer, client) = (reached(peers), reached(server.address()));
+        self.options.store = Some(server.store());
         std::thread::Builder::new().name("join".to_owned()).spawn(move || {
-            let mut pause = FIRST_PAUSE;
+            let log = |error: &ClientError| tracing::warn!("not a member yet: {}", describe(error));
             loop {
-                match self.try_to_join(id, &peer, &client) {
+                let step = self.connect(log).and_then(|connection| self.try_to_join(&connection, id, &peer, &client));
+                match step.inspect_err(log) {
                     Ok(true) => return,
-                    Ok(false) => pause = FIRST_PAUSE,
-                    Err(error) => {
-                        tracing::warn!("not a member yet: {}", describe(&error));
-                        pause = (pause * 2).min(LONGEST_PAUSE);
-                    }
+                    Ok(false) => std::thread::sleep(STEP_PAUSE),
+                    Err(_) => std::thread::sleep(FAILURE_PAUSE),
                 }
-                std::thread::sleep(pause);
             }
         })?;
         Ok(())
     }
 
     /// Takes the next step of the join. Returns true if the join is complete.
-    fn try_to_join(&self, id: u64, peer: &str, client: &str) -> Result<bool, ClientError> {
-        let connection = Client::connect(self.servers.addr.as_str(), self.options.clone())?;
+    fn try_to_join(&self, connection: &Client, id: u64, peer: &str, client: &str) -> Result<bool, ClientError> {
         let members = connection.members()?;
         let rack = self.rack.as_str();
         let known = members.lines.iter().find(|line| line.id == id);
