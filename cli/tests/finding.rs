@@ -134,12 +134,19 @@ fn member_passes_a_frozen_address_and_keeps_the_last_answer() {
 
 #[test]
 fn commands_pass_a_frozen_address() {
-    let (names, served) = (Names::new(), Served::start(&["--dev"]));
+    // The certificate names the host, and none of its addresses.
+    let (certificate, key) = ("tests/certificates/names.pem", "tests/certificates/key.pem");
+    let (names, served) = (Names::new(), Served::start(&["--dev", "--tls-cert", certificate, "--tls-key", key]));
     let _frozen = frozen_twin(&served.address);
     names.set("db.test", 0, "127.0.0.2 127.0.0.1");
     let address = format!("db.test:{}", port(&served.address));
     for command in ["cluster status", "bench tso --count 10 --connections 1"] {
-        let output = names.command().args(command.split(' ')).args(["--addr", &address]).output().unwrap();
+        let output = names
+            .command()
+            .args(command.split(' '))
+            .args(["--addr", &address, "--tls-ca", certificate])
+            .output()
+            .unwrap();
         // A busy machine may make a run invalid, which is code 3.
         assert!(matches!(output.status.code(), Some(0 | 3)), "{command}: {output:?}");
     }

@@ -28,7 +28,13 @@ pub struct Candidates<A, E> {
 
 impl<A, E> Default for Candidates<A, E> {
     fn default() -> Self {
-        let resolver = ask_the_system;
+        Candidates::with_resolver(ask_the_system)
+    }
+}
+
+impl<A, E> Candidates<A, E> {
+    /// An empty list whose names are looked up by `resolver`, and not by the system.
+    pub fn with_resolver(resolver: Resolver) -> Self {
         Candidates { addresses: Vec::new(), tried: Vec::new(), said: Vec::new(), has_looked_up: false, resolver }
     }
 }
@@ -141,7 +147,7 @@ mod tests {
     type Named = Candidates<&'static str, io::Error>;
 
     fn named(names: &[&'static str], resolver: Resolver) -> Named {
-        let mut candidates = Candidates { resolver, ..Candidates::default() };
+        let mut candidates = Candidates::with_resolver(resolver);
         names.iter().for_each(|name| candidates.add(*name, Some(name)));
         candidates
     }

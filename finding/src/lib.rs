@@ -7,4 +7,4 @@ mod candidates;
 mod name;
 
 pub use candidates::{Candidate, Candidates};
-pub use name::is_host_and_port;
+pub use name::{Resolver, is_host_and_port};

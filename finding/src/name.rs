@@ -16,7 +16,8 @@ pub fn is_host_and_port(text: &str) -> bool {
     port.parse::<u16>().is_ok() && (is_name || is_ipv6 || text.parse::<SocketAddr>().is_ok())
 }
 
-pub(crate) type Resolver = fn(&str) -> io::Result<Vec<SocketAddr>>;
+/// Looks up a `host:port`, and may block.
+pub type Resolver = fn(&str) -> io::Result<Vec<SocketAddr>>;
 
 pub(crate) fn ask_the_system(text: &str) -> io::Result<Vec<SocketAddr>> {
     text.to_socket_addrs().map(Iterator::collect)

@@ -325,6 +325,8 @@ fn is_unused_loopback(candidate: &Candidate, cause: &Cause) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
     use seriatim_wire::{ErrorCode, ErrorReply};
 
     use super::*;
@@ -415,6 +417,32 @@ mod tests {
     fn redirect_loop_is_paced_and_starves_nobody() {
         let turns = Walk::new(&[1, 2, 3]).ports([2, 1, 2, 1].map(|port| led_by(&format!("127.0.0.1:{port}"))));
         assert_eq!(turns, [(1, false), (2, false), (1, false), (3, true)]);
+    }
+
+    #[test]
+    fn rounds_use_up_no_attempts_while_a_lookup_is_late() {
+        static HAS_ANSWERED: AtomicBool = AtomicBool::new(false);
+        let mut route = Route::new("db:1".into());
+        route.candidates = Candidates::with_resolver(|_| {
+            while HAS_ANSWERED.swap(true, Ordering::SeqCst) {
+                thread::park();
+            }
+            Ok(vec![([127, 0, 0, 1], 1).into()])
+        });
+        route.candidates.add("db:1".into(), Some("db:1"));
+        let (mut now, mut turns, mut failed_rounds) = (Instant::now(), 0, 0);
+        while turns < 10 {
+            match route.next(&ClientOptions::default(), now) {
+                Step::Connect(_) => {
+                    turns += 1;
+                    route.failed(&Cause::Closed, now);
+                }
+                Step::Wait(time) => now += time,
+                Step::Failed(_) => failed_rounds += 1,
+            }
+        }
+        // Only the round with the first answer, and the one that started the next lookup.
+        assert!((1..=2).contains(&failed_rounds), "{failed_rounds}");
     }
 
     #[test]
