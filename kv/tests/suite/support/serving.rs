@@ -43,7 +43,9 @@ impl Serving {
     }
 
     pub fn client(&self) -> Client {
-        Client::connect(self.address, ClientOptions::default()).unwrap()
+        // Calls to a stopped server fail well before their deadline.
+        let options = ClientOptions { attempts_max: 8, ..ClientOptions::default() };
+        Client::connect(self.address, options).unwrap()
     }
 
     /// Stops it and waits until it has.
