@@ -2,10 +2,7 @@ package seriatim
 
 import "time"
 
-const (
-	cleanupsMax = 1 << 16
-	closeWait   = 250 * time.Millisecond
-)
+const closeWait = 250 * time.Millisecond
 
 // An ending is an abort or an invalidation.
 type ending struct {
@@ -32,9 +29,7 @@ func (c *Client) sendCleanup(over *conn, job cleanup) {
 func (c *Client) postpone(job cleanup) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.postponed) < cleanupsMax {
-		c.postponed[job.ending] = job.life
-	}
+	c.postponed[job.ending] = job.life
 	c.wake()
 }
 

@@ -28,8 +28,8 @@ type Client struct {
 	features atomic.Uint64 // of the latest connection
 	boot     atomic.Uint64 // likewise
 
-	openTxs atomic.Int64 // the transactions that the grace period would end
-	timers  sync.Pool    // not shared between clients: a timer belongs to its bubble of testing/synctest
+	openTxs openTxs
+	timers  sync.Pool // not shared between clients: a timer belongs to its bubble of testing/synctest
 
 	life       context.Context // ends at Close
 	endLife    context.CancelFunc
@@ -62,6 +62,7 @@ func Connect(ctx context.Context, address string, options ...Option) (*Client, e
 	}
 	c := &Client{settings: settings, id: le.Uint64(id[:]), route: newRoute(given, &settings)}
 	c.wakeUp, c.search, c.postponed = make(chan struct{}, 1), newSearch(), map[ending]lifetime{}
+	c.openTxs.origin = time.Now()
 	c.life, c.endLife = context.WithCancel(context.Background())
 	k := &keeper{Client: c, expected: settings.sequencer}
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline && !settings.patient {

@@ -54,7 +54,7 @@ func (c *Client) wake() {
 func (k *keeper) needsConnection() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.search.callers.Load() > 0 || k.openTxs.Load() > 0 || k.hasUsefulCleanup()
+	return k.search.callers.Load() > 0 || k.openTxs.exist() || k.hasUsefulCleanup()
 }
 
 // step takes one turn, or waits for the next round or a lookup.
@@ -112,7 +112,7 @@ func (k *keeper) take(t turn) {
 func (k *keeper) serve(opened *conn) {
 	k.features.Store(opened.server.features)
 	k.boot.Store(opened.server.boot)
-	if k.openTxs.Load() > 0 { // A follower redirects this, and only the leader's grace period counts.
+	if k.openTxs.exist() { // A follower redirects this, and only the leader's grace period counts.
 		opened.submit(&request{question: question{op: opStatus, body: appendU64(nil, 0)}})
 	}
 	k.resendCleanups(opened)

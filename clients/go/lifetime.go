@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -41,6 +42,25 @@ func newLifetime(begun *request) lifetime {
 
 func (l *lifetime) expired() bool { return time.Since(l.asked) >= l.length }
 func (l *lifetime) aged() bool    { return time.Since(l.asked) > l.snapshotAge }
+
+// openTxs stands for the transactions that the grace period would end. One that its program abandons stays in the count.
+type openTxs struct {
+	origin time.Time
+	count  atomic.Int64
+	until  atomic.Int64 // by then all have expired; in whole seconds since origin, so that it is rarely written
+}
+
+func (o *openTxs) add(life *lifetime) {
+	end := int64(life.asked.Sub(o.origin)/time.Second+life.length/time.Second) + 2
+	for until := o.until.Load(); until < end && !o.until.CompareAndSwap(until, end); {
+		until = o.until.Load()
+	}
+	o.count.Add(1)
+}
+
+func (o *openTxs) exist() bool {
+	return o.count.Load() > 0 && int64(time.Since(o.origin)/time.Second) < o.until.Load()
+}
 
 // mayWrite returns why no write may begin, or nil. An invalid transaction is forgotten some time after its deadline, and a later
 // write would look committed. The caller holds mu.

@@ -124,3 +124,16 @@ func TestADeniedEndByIDIsSentAgain(t *testing.T) {
 	f.next(opInvalidate).refuse(codeDiskFull)
 	equal(t, f.next(opInvalidate).body, appendU64(nil, 7))
 }
+
+func TestNoCleanupIsDropped(t *testing.T) {
+	f, client := fakeAndClient(t)
+	f.down.Store(true)
+	client.conn.Load().fail(io.EOF)
+	const count = 100_000
+	for pointer := uint64(0); pointer < count; pointer++ {
+		client.cleanUp(cleanup{ending{opAbort, pointer}, lifetime{asked: time.Now(), length: time.Hour}})
+	}
+	client.mu.Lock()
+	defer client.mu.Unlock()
+	equal(t, len(client.postponed), count)
+}

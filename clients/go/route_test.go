@@ -162,10 +162,10 @@ func TestOnlyOpenTransactionsKeepAClientConnected(t *testing.T) {
 	eventually(t, "a reply from the leader", func() bool { now := client.conn.Load(); return now != first && now.served.Load() })
 	check(t, errors.Join(winner.Write("a"), loser.Write("a"), winner.Commit(ctx)))
 	is(t, loser.Commit(ctx), ErrConflict)
-	equal(t, client.openTxs.Load(), 1)
+	equal(t, client.openTxs.count.Load(), 1)
 	check(t, errors.Join(loser.Rollback(ctx), detached.Rollback(ctx)))
 	equal(t, (&keeper{Client: client}).needsConnection(), false)
-	equal(t, client.openTxs.Load(), 0)
+	equal(t, client.openTxs.count.Load(), 0)
 }
 
 func TestADeniedAbortIsDroppedAfterTheLifetime(t *testing.T) {

@@ -89,8 +89,8 @@ func (c *Client) begin(ctx context.Context, options beginOptions) (*Tx, error) {
 func (c *Client) newTx(begun *request) *Tx {
 	tx := &Tx{client: c, options: begun.options, pointer: begun.pointer, view: begun.view, life: newLifetime(begun)}
 	tx.changes.all = tx.firstChange[:0]
-	if tx.counted = !tx.options.detached; tx.counted {
-		c.openTxs.Add(1)
+	if tx.counted = !tx.options.detached && !tx.options.long; tx.counted {
+		c.openTxs.add(&tx.life)
 		if begun.conn.broken.Load() { // The keeper may have looked at the count already.
 			c.wake()
 		}
@@ -102,7 +102,7 @@ func (c *Client) newTx(begun *request) *Tx {
 func (tx *Tx) release() {
 	if tx.counted {
 		tx.counted = false
-		tx.client.openTxs.Add(-1)
+		tx.client.openTxs.count.Add(-1)
 	}
 }
 
