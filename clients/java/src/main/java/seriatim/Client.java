@@ -187,12 +187,12 @@ public final class Client implements AutoCloseable {
 
     /** The status of the transaction with this {@link Transaction#id}. */
     public Status status(long id) {
-        return requests.about(Op.STATUS, id).await();
+        return requests.status(id).await();
     }
 
     /** As {@link #status}, without blocking. */
     public CompletableFuture<Status> statusAsync(long id) {
-        return requests.about(Op.STATUS, id).start();
+        return requests.status(id).start();
     }
 
     /**
@@ -213,12 +213,12 @@ public final class Client implements AutoCloseable {
      * store.
      */
     public Status abort(long id) {
-        return requests.about(Op.ABORT, id).await();
+        return requests.abort(id).await();
     }
 
     /** As {@link #abort}, without blocking. */
     public CompletableFuture<Status> abortAsync(long id) {
-        return requests.about(Op.ABORT, id).start();
+        return requests.abort(id).start();
     }
 
     /**

@@ -50,10 +50,6 @@ final class Dial {
         thread.start();
     }
 
-    long deadline() {
-        return deadline;
-    }
-
     boolean isDone() {
         return done;
     }

@@ -5,7 +5,9 @@ import java.nio.channels.Selector;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Comparator;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
 import java.util.PriorityQueue;
 import java.util.Queue;
@@ -68,6 +70,7 @@ final class Engine {
     private final Calls calls = new Calls();
     private ArrayDeque<Call<?>> waiting = new ArrayDeque<>();
     private Queue<Call<?>> paused = newPaused();
+    private final Map<List<?>, EndCall> successors = new HashMap<>();
     private Link link;
     private Dial dial;
 
@@ -135,6 +138,11 @@ final class Engine {
      */
     void countOpen(int change) {
         openTransactions.addAndGet(change);
+    }
+
+    /** The ends that go on in the background: one for each request, however often it failed. */
+    Map<List<?>, EndCall> successors() {
+        return successors;
     }
 
     void began(Lifetime lifetime) {
@@ -552,12 +560,13 @@ final class Engine {
 
     /** Returns when it must run again. */
     private long connect(long now) {
-        if (dial != null && (dial.isDone() || now >= dial.deadline())) {
+        if (dial != null) {
+            long turnEnd = route.turnEnd();
+            if (!dial.isDone() && now < turnEnd) {
+                return turnEnd;
+            }
             finishDial(now);
             return 0;
-        }
-        if (dial != null) {
-            return dial.deadline();
         }
         if (waiting.isEmpty() && !hasOpenTransactions(now)) {
             route.suspend();
@@ -565,9 +574,10 @@ final class Engine {
         }
         Candidate next = route.next(now);
         if (next != null) {
-            dial = new Dial(next, options.tls(), session.hello(), now + route.turnLimit());
+            long turnEnd = route.turnEnd();
+            dial = new Dial(next, options.tls(), session.hello(), turnEnd);
             dial.start(threads, this::wakeNow);
-            return dial.deadline();
+            return turnEnd;
         }
         SeriatimException verdict = route.takeVerdict();
         if (verdict != null) {

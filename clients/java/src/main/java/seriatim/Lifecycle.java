@@ -569,13 +569,6 @@ final class Lifecycle {
         }
     }
 
-    private static <T> T resultOfCleanup(Call<T> call) {
-        if (!call.isDone()) {
-            throw new CancelledException();
-        }
-        return call.result();
-    }
-
     Operation<Status> abort() {
         requireEnd();
         EndCall call = new EndCall(engine, timeout, pointer, lifetime);
@@ -588,7 +581,7 @@ final class Lifecycle {
                                         "a rollback failed, so the transaction becomes invalid",
                                         failure.get());
                             }
-                            Status status = resultOfCleanup(call);
+                            Status status = call.status();
                             settled = status == null ? askStatus() : status;
                             return settled;
                         })
@@ -603,13 +596,7 @@ final class Lifecycle {
     Operation<Boolean> invalidate() {
         requireEnd();
         EndCall call = new EndCall(engine, timeout, pointer, lifetime);
-        return new Operation<>(
-                        call,
-                        () -> {
-                            resultOfCleanup(call);
-                            return call.wasOpen();
-                        })
-                .preparedBy(this::noteStaleReads);
+        return new Operation<>(call, call::wasOpen).preparedBy(this::noteStaleReads);
     }
 
     /** Null if there is nothing to do. */

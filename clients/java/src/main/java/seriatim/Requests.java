@@ -29,8 +29,8 @@ final class Requests {
         return Operation.of(new TimestampsCall(engine, timeout, count));
     }
 
-    Operation<Status> about(Op op, long pointer) {
-        return Operation.of(SimpleCall.about(engine, timeout, op, pointer));
+    Operation<Status> status(long pointer) {
+        return Operation.of(SimpleCall.about(engine, timeout, Op.STATUS, pointer));
     }
 
     /** If it fails, the doubt remains, and no caller may take that for a reason to retry. */
@@ -47,7 +47,13 @@ final class Requests {
     }
 
     Operation<Boolean> invalidate(long pointer) {
-        return simple(Op.INVALIDATE, new Encoder().u64(pointer), Decoder::flag);
+        EndCall call = new EndCall(engine, timeout, pointer);
+        return new Operation<>(call, call::wasOpen);
+    }
+
+    Operation<Status> abort(long pointer) {
+        EndCall call = new EndCall(engine, timeout, pointer).noWritesRemain();
+        return new Operation<>(call, call::status);
     }
 
     Operation<Void> ping() {

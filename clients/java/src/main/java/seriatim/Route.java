@@ -41,6 +41,7 @@ final class Route {
     private long nextTurn;
     private int pauses;
     private int redirects;
+    private long turnStart;
     private long turnLimit;
     private boolean ranOut;
 
@@ -84,6 +85,7 @@ final class Route {
         if (next != null) {
             next.takeTurn(round);
             current = next;
+            turnStart = now;
             favorite = null;
             betweenRounds = false;
         } else if (!betweenRounds) {
@@ -105,7 +107,6 @@ final class Route {
 
     private Candidate untried() {
         names.values().forEach(Name::refresh);
-        hasOthers = names.size() > 1 || candidates().count() > 1;
         return Stream.of(
                         leader == null ? Stream.<Candidate>empty() : leader.candidates(),
                         candidates().filter(candidate -> candidate == favorite),
@@ -136,8 +137,11 @@ final class Route {
         return hasOthers;
     }
 
-    long turnLimit() {
-        return Math.min(hasOthers ? turnLimit : Time.FOREVER, options.replyTimeout());
+    /** When the current turn runs out. A lookup that brings another candidate shortens it. */
+    long turnEnd() {
+        names.values().forEach(Name::refresh);
+        hasOthers = names.size() > 1 || candidates().anyMatch(each -> each != current);
+        return turnStart + Math.min(hasOthers ? turnLimit : Time.FOREVER, options.replyTimeout());
     }
 
     /** The current candidate has answered the Hello. */

@@ -5,6 +5,9 @@ import java.util.concurrent.TimeUnit;
 
 /** The options of a transaction. Immutable: each {@code with} method returns a changed copy. */
 public final class TransactionOptions {
+    /** The server's default for a long transaction, in nanoseconds. */
+    static final long LONG_LIFETIME = TimeUnit.HOURS.toNanos(24);
+
     private static final int LONG = 1;
     private static final int DEFERRED = 2;
     private static final int DETACHED = 4;
@@ -121,7 +124,7 @@ public final class TransactionOptions {
     /** The lifetime that the server applies, with its defaults. */
     long lifetimeNanos() {
         if ((flags & LIFETIME) == 0) {
-            return isLong() ? TimeUnit.HOURS.toNanos(24) : TimeUnit.SECONDS.toNanos(30);
+            return isLong() ? LONG_LIFETIME : TimeUnit.SECONDS.toNanos(30);
         }
         long nanos = TimeUnit.MILLISECONDS.toNanos(lifetimeMillis);
         return nanos == 0 ? Time.FOREVER : Math.min(nanos, Time.FOREVER);

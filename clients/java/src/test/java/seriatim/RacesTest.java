@@ -249,6 +249,43 @@ public final class RacesTest {
         }
     }
 
+    /** The caller gets the error all the same. */
+    @Test
+    public void deniedEndByIdIsSentAgain() throws IOException {
+        try (Peer peer = new Peer()) {
+            for (Op op : List.of(Op.ABORT, Op.INVALIDATE)) {
+                Client client = peer.client();
+                CompletableFuture<?> end =
+                        op == Op.ABORT ? client.abortAsync(7) : client.invalidateAsync(7);
+                peer.refuse(peer.expect(op), ServerException.DISK_FULL);
+                Peer.failure(ServerException.class, end);
+                Peer.Request again = peer.expect(op);
+                assertArrayEquals(new Encoder().u64(7).toArray(), again.body());
+                peer.reply(again, new byte[] {0});
+            }
+        }
+    }
+
+    /** Or a caller that retries would multiply the requests for as long as the disk is full. */
+    @Test
+    public void repeatedEndIsSentAgainOnlyOnce() throws IOException {
+        try (Peer peer = new Peer()) {
+            List<Peer.Request> requests = new ArrayList<>();
+            for (int i = 0; i < 20; i++) {
+                peer.client().invalidateAsync(7);
+                requests.add(peer.expect(Op.INVALIDATE));
+            }
+            long start = Time.now();
+            for (Peer.Request request : requests) {
+                peer.refuse(request, ServerException.DISK_FULL);
+            }
+            peer.refuse(peer.expect(Op.INVALIDATE), ServerException.DISK_FULL);
+            peer.reply(peer.expect(Op.INVALIDATE), new byte[] {1});
+            assertTrue("each follows a pause", Time.now() - start >= 2 * EndCall.RESEND_PAUSE);
+            peer.expectNothing();
+        }
+    }
+
     /** Cut short, too long, about another transaction, or with an unknown tag. */
     @Test
     public void malformedOutcomeIsUnknown() throws IOException {
