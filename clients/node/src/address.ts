@@ -1,6 +1,5 @@
-// The forms of a server's address, and the lookup of host names.
+// The forms of a server's address.
 
-import { lookup } from "node:dns";
 import { homedir } from "node:os";
 import * as check from "./arguments.js";
 import { InvalidArgumentError } from "./errors.js";
@@ -45,18 +44,4 @@ export function parseAddresses(addresses: unknown): Place[] {
 export function formatAddress(place: Place): string {
   if ("path" in place) return UNIX + place.path;
   return `${place.host.includes(":") ? `[${place.host}]` : place.host}:${place.port}`;
-}
-
-/** A process runs only two lookups at once and cannot cancel one. With one for each client, a single slow name would block all others. */
-const running = new Map<string, Promise<string[]>>();
-
-/** The IP addresses of a host, from the system's resolver. */
-export function lookUp(host: string): Promise<string[]> {
-  const answer =
-    running.get(host) ??
-    new Promise<string[]>((resolve, reject) => {
-      lookup(host, { all: true }, (error, found) => (error ? reject(error) : resolve([...new Set(found.map((each) => each.address))])));
-    }).finally(() => running.delete(host));
-  running.set(host, answer);
-  return answer;
 }

@@ -3,8 +3,6 @@ import { backoff } from "./call.js";
 import type { Connection, Request } from "./connection.js";
 import type { Op } from "./wire.js";
 
-/** One signal can cancel many begins, whose replies then arrive together. */
-const CLEANUPS_MAX = 1 << 18;
 /** How many are sent after each pause, while the server denies them. */
 const DENIED_MAX = 64;
 
@@ -19,7 +17,8 @@ export interface Cleanup {
 
 /** Requests that end transactions. Nobody waits for them, and they are repeated until the server takes them. */
 export class Cleanups {
-  readonly #waiting: Cleanup[] = [];
+  /** By op and pointer, so that a caller who repeats a denied request adds none. */
+  readonly #waiting = new Map<string, Cleanup>();
   readonly #changed: () => void;
   #inFlight = 0;
   #until = 0;
@@ -32,29 +31,31 @@ export class Cleanups {
   }
 
   get size(): number {
-    return this.#waiting.length;
+    return this.#waiting.size;
   }
 
   /** When `send` has something to do. */
   get dueAt(): number {
-    return this.#waiting.length > 0 ? this.#resumeAt : Infinity;
+    return this.#waiting.size > 0 ? this.#resumeAt : Infinity;
   }
 
   /** Whether one is worth a new connection. */
   needConnection(now: number): boolean {
-    return this.#waiting.length + this.#inFlight > 0 && now < this.#until;
+    return this.#waiting.size + this.#inFlight > 0 && now < this.#until;
   }
 
   add(cleanup: Cleanup): void {
-    if (this.#waiting.length >= CLEANUPS_MAX) return;
-    this.#until = Math.max(this.#waiting.length + this.#inFlight > 0 ? this.#until : 0, cleanup.until);
-    this.#waiting.push(cleanup);
+    this.#until = Math.max(this.#waiting.size + this.#inFlight > 0 ? this.#until : 0, cleanup.until);
+    this.#waiting.set(`${cleanup.op} ${cleanup.pointer}`, cleanup);
     this.#changed();
   }
 
   send(connection: Connection, now: number): void {
     if (now < this.dueAt) return;
-    for (const cleanup of this.#waiting.splice(0, this.#denials > 0 ? DENIED_MAX : CLEANUPS_MAX)) {
+    let left = this.#denials > 0 ? DENIED_MAX : Infinity;
+    for (const [key, cleanup] of this.#waiting) {
+      if (left-- === 0) break;
+      this.#waiting.delete(key);
       const ended = (again: boolean): void => {
         if (again && performance.now() < cleanup.until) this.add(cleanup);
         this.#inFlight--;
@@ -64,7 +65,7 @@ export class Cleanups {
         replied: () => {
           this.#denials = 0;
           this.#resumeAt = 0;
-          if (this.#waiting.length > 0) this.#changed();
+          if (this.#waiting.size > 0) this.#changed();
           ended(false);
         },
         refused: ({ error, closes }) => {

@@ -342,6 +342,7 @@ export class Dispatcher implements ConnectionOwner {
     const error = closedError();
     for (const task of this.#tasks) task.fail(error);
     this.#unsent = [];
+    this.#route.close();
     if (this.#connection?.server !== undefined && !this.#isDrained()) {
       let timer: NodeJS.Timeout | undefined;
       await new Promise<void>((resolve) => {

@@ -1,10 +1,11 @@
 // Decides which candidate has the next turn, and when: "Finding a server" in the wire protocol. It has no socket and no timer.
 
 import { isIP } from "node:net";
-import { formatAddress, lookUp, type Place, parseTcp } from "./address.js";
+import { formatAddress, type Place, parseTcp } from "./address.js";
 import { backoff } from "./call.js";
 import type { Loss, Target } from "./connection.js";
 import { copyOf, type SeriatimError, UnavailableError } from "./errors.js";
+import { lookUp } from "./lookup.js";
 
 /** Leader addresses learned from redirects that are kept, besides the given ones. */
 const LEARNED_MAX = 8;
@@ -14,7 +15,8 @@ interface Name {
   readonly place: Place;
   /** The last answer. An IP address or a path stands for itself. */
   candidates: Candidate[];
-  lookingUp: boolean;
+  /** Set while a lookup runs. */
+  stopLookup: (() => void) | undefined;
   /** The error of the latest lookup that failed. */
   failure: NodeJS.ErrnoException | undefined;
 }
@@ -111,7 +113,7 @@ export class Route {
    */
   verdict(impatient: boolean): SeriatimError | undefined {
     // A running lookup may bring another candidate.
-    if (this.#judged || this.#waiting().length > 0 || this.#names.some((name) => name.lookingUp)) return undefined;
+    if (this.#judged || this.#waiting().length > 0 || this.#names.some((name) => name.stopLookup)) return undefined;
     this.#judged = true;
     const hopeless = ({ place, said }: Candidate): boolean =>
       said?.kind === "refused" || (said?.kind === "missing" && (impatient || ("host" in place && place.host === "::1")));
@@ -135,6 +137,10 @@ export class Route {
   unavailable(): UnavailableError {
     const cause = this.#current?.said?.error ?? this.#names[0]?.failure;
     return new UnavailableError(`no reply before the deadline from ${this.#report()}`, cause && { cause });
+  }
+
+  close(): void {
+    for (const name of this.#names) name.stopLookup?.();
   }
 
   #report(): string {
@@ -178,7 +184,7 @@ export class Route {
     let name = this.#names.find((each) => formatAddress(each.place) === formatAddress(leader));
     if (name === undefined) {
       name = nameOf(leader);
-      if (this.#names.push(name) > this.#given + LEARNED_MAX) this.#names.splice(this.#given, 1);
+      if (this.#names.push(name) > this.#given + LEARNED_MAX) this.#names.splice(this.#given, 1)[0]?.stopLookup?.();
       this.#lookupsDue ||= name.candidates.length === 0;
     }
     // One that has itself redirected gets no second turn, so a round ends even if members keep naming each other.
@@ -189,26 +195,23 @@ export class Route {
   #startLookups(awaited: boolean): void {
     this.#lookupsDue = false;
     // A lookup keeps the process alive. Without a caller, slow ones must not overlap for ever.
-    const repeats = awaited || !this.#names.some((name) => name.lookingUp);
+    const repeats = awaited || !this.#names.some((name) => name.stopLookup);
     for (const name of this.#names) {
       const isNew = name.candidates.length === 0 && name.failure === undefined;
-      if (!name.lookingUp && (repeats || isNew)) void this.#lookUp(name);
+      if (!name.stopLookup && (repeats || isNew)) this.#lookUp(name);
     }
   }
 
-  async #lookUp(name: Name): Promise<void> {
+  #lookUp(name: Name): void {
     const { place } = name;
     if (isLiteral(place) || "path" in place) return;
-    name.lookingUp = true;
-    try {
-      const hosts = await lookUp(place.host);
-      const known = (host: string) => name.candidates.find((each) => "host" in each.place && each.place.host === host);
-      name.candidates = hosts.map((host) => known(host) ?? candidateOf(name, { host, port: place.port }));
-    } catch (error) {
-      name.failure = error as NodeJS.ErrnoException;
-    }
-    name.lookingUp = false;
-    this.#lookupEnded();
+    const known = (host: string) => name.candidates.find((each) => "host" in each.place && each.place.host === host);
+    name.stopLookup = lookUp(place.host, (result) => {
+      name.stopLookup = undefined;
+      if (!Array.isArray(result)) name.failure = result;
+      else name.candidates = result.map((host) => known(host) ?? candidateOf(name, { host, port: place.port }));
+      this.#lookupEnded();
+    });
   }
 }
 
@@ -217,7 +220,7 @@ function isLiteral(place: Place): boolean {
 }
 
 function nameOf(place: Place): Name {
-  const name: Name = { place, candidates: [], lookingUp: false, failure: undefined };
+  const name: Name = { place, candidates: [], stopLookup: undefined, failure: undefined };
   if (isLiteral(place)) name.candidates.push(candidateOf(name, place));
   return name;
 }

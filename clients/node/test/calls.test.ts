@@ -145,8 +145,14 @@ test("a member that answers pings but not a request is left", async () => {
   assert.equal((await status).state, "aborted");
 });
 
-test("every one of thousands of abandoned transactions is ended", () => {
+test("each of very many abandoned transactions is ended", () => {
   const cleanups = new Cleanups(() => {});
-  for (let pointer = 0n; pointer < 10_000n; pointer++) cleanups.add({ op: Op.abort, pointer, until: Infinity });
-  assert.equal(cleanups.size, 10_000);
+  for (let pointer = 0n; pointer < 300_000n; pointer++) cleanups.add({ op: Op.abort, pointer, until: Infinity });
+  assert.equal(cleanups.size, 300_000);
+});
+
+test("an abort that its caller repeats waits only once", () => {
+  const cleanups = new Cleanups(() => {});
+  for (const op of [Op.abort, Op.invalidate, Op.abort]) cleanups.add({ op, pointer: 5n, until: Infinity });
+  assert.equal(cleanups.size, 2);
 });

@@ -1,7 +1,7 @@
 // The client in somebody else's process: its logs, its event loop, its stack, its memory and its exit.
 
 import assert from "node:assert/strict";
-import { execFile, execFileSync } from "node:child_process";
+import childProcess, { execFile, execFileSync } from "node:child_process";
 import dns from "node:dns";
 import { closeSync, openSync } from "node:fs";
 import { join } from "node:path";
@@ -140,9 +140,26 @@ test("a CA file that never ends has the deadline", LIMIT, async () => {
 });
 
 test("clients of one slow name take one of the two lookups", async (t) => {
+  t.mock.method(childProcess, "spawn", () => assert.fail("not permitted"));
   const lookup = t.mock.method(dns, "lookup", () => {});
   for (const port of [1, 2, 3]) await assert.rejects(connect(`slow.test:${port}`, { timeoutMs: 20 }), UnavailableError);
   assert.equal(lookup.mock.callCount(), 1);
+});
+
+test("a client that closes ends the child of a slow lookup", LIMIT, async (t) => {
+  t.mock.method(dns, "lookup", () => {});
+  const { spawn } = childProcess;
+  const controller = new AbortController();
+  const exited = new Promise((resolve) => {
+    t.mock.method(childProcess, "spawn", () => {
+      const child = spawn("sleep", ["15"]).on("exit", (_, signal) => resolve(signal));
+      child.unref = () => {}; // The test waits for it.
+      queueMicrotask(() => controller.abort());
+      return child;
+    });
+  });
+  await assert.rejects(connect("hanging.test:1", { signal: controller.signal }), { name: "AbortError" });
+  assert.equal(await exited, "SIGKILL");
 });
 
 test("the process ends after a name's second address", async () => {
@@ -174,6 +191,7 @@ test("reconnects with slow lookups let the process end", LIMIT, async () => {
   await using server = await Scripted.start();
   const body = `
     let failing = false, freeAt = 0;
+    require("node:child_process").spawn = () => { throw new Error("not permitted"); };
     require("node:dns").lookup = (host, options, answer) => {
       if (!failing) return setImmediate(answer, null, [{ address: "127.0.0.1", family: 4 }]);
       freeAt = Math.max(freeAt, Date.now()) + 300; // They wait for each other, as in Node's thread pool.
