@@ -570,9 +570,8 @@ class Client(BaseClient[_Keeper]):
     async def _do(
         self, keeper: _Keeper, step: Union[Ask, Pause], start: float, deadline: float, timeout: Optional[float]
     ) -> Reader:
-        now = time.monotonic()
         if isinstance(step, Pause):
-            if now + step.seconds > deadline:
+            if time.monotonic() + step.seconds > deadline:
                 raise Late(sent=False)
             await asyncio.sleep(step.seconds)
             return Reader(b"")

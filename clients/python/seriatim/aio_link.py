@@ -285,8 +285,12 @@ class Link(asyncio.BufferedProtocol):
         if ask.late is not None:
             self._abandoned[request_id] = ask.late
         self._deadlines[caller] = now, now + seconds
-        seconds = min(seconds, self._reply_timeout)
-        self._set_timer(now + seconds, now)
+        if seconds > self._reply_timeout:
+            seconds = self._reply_timeout
+        # A pending timer is nearly always early enough. It sets the next one.
+        at, silence = self._timer_at, self.silence
+        if not now <= at <= now + seconds or silence is not None and at > self._silent_since + silence:
+            self._set_timer(now + seconds, now)
         data = ask.own_frame(self.features, request_id, seconds)
         self._send(data + ask.chained_frame(self.features, self._ids, self._abandoned), now)
         return request_id, caller

@@ -7,8 +7,13 @@ An `except` clause that took it for the result of the interrupted operation woul
 from __future__ import annotations
 
 import _thread
+import signal
 import sys
 from typing import Callable
+
+_native_id: Callable[[], int] = getattr(_thread, "get_native_id", int)
+_SIGNALS = signal.valid_signals() - {signal.SIGSEGV, signal.SIGFPE, signal.SIGILL, getattr(signal, "SIGBUS", signal.SIGSEGV)}
+"""Without those of a thread's own faults, which `faulthandler` reports."""
 
 
 def from_handler(error: BaseException) -> bool:
@@ -37,8 +42,15 @@ def start_thread(function: Callable[..., None], *arguments: object) -> bool:
     if sys.is_finalizing():
         return False
     try:
-        _thread.start_new_thread(function, arguments)
+        _thread.start_new_thread(_run_without_signals, (_native_id(), function, arguments))
     except (RuntimeError, MemoryError) as error:
         reraise_interrupt(error)
         return False
     return True
+
+
+def _run_without_signals(starter: int, function: Callable[..., None], arguments: tuple[object, ...]) -> None:
+    """A signal that the program blocks would be delivered to this thread. With gevent, it is its starter's thread."""
+    if _native_id() != starter and hasattr(signal, "pthread_sigmask"):
+        signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+    function(*arguments)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import ssl
+import sys
 import threading
 import time
 import weakref
@@ -99,14 +100,19 @@ class Keeper:
         self._closed = False
         self._caller_works_until = 0.0
         self._resend_at = 0.0
-        self.running = session.keeper
+        self._role = session.keeper
         """The thread's token. It enters itself, so that an interrupt of its starter cannot leave the role occupied."""
         keeper = weakref.ref(self)  # A cycle would keep the socket of a dropped client open.
         session.wake = lambda: (alive := keeper()) and alive._wake(_IDLE_SECONDS)
 
+    @property
+    def running(self) -> bool:
+        """The interpreter's exit stops the thread where it is."""
+        return bool(self._role) and not sys.is_finalizing()
+
     def _wake(self, linger: float = 0.0) -> bool:
         """Makes sure that the thread runs. False if none can be started."""
-        return bool(self.running) or self._closed or self.session.inherited() or start_thread(self._run, linger)
+        return self.running or self._closed or self.session.inherited() or start_thread(self._run, linger)
 
     def want(self, notify: Callable[[], None], deadline: float) -> None:
         """Asks for a connection. Until `forget`, `notify` is called when there is one, and after each round."""
@@ -151,11 +157,11 @@ class Keeper:
 
     def _run(self, linger: float) -> None:
         token = object()
-        while self.running.setdefault(0, token) is token:
+        while self._role.setdefault(0, token) is token:
             try:
                 self._work(time.monotonic() + linger)
             finally:
-                del self.running[0]
+                del self._role[0]
             if not self._has_work():
                 return
 

@@ -8,7 +8,7 @@ import time
 from .messages import Begin
 
 SHORT_SECONDS_DEFAULT = 30.0
-_LONG_SECONDS_DEFAULT = 24 * 3600.0
+LONG_SECONDS_DEFAULT = 24 * 3600.0
 _UNREMOVED_MAX = 4096
 _NEVER_VISIBLE = 2**63 - 1
 """Above every read pointer, and still fits a store's signed column."""
@@ -20,7 +20,7 @@ class Lifetime:
     __slots__ = ("deadline", "aged_at", "open")
 
     def __init__(self, asked: float, options: Begin, snapshot_seconds: float) -> None:
-        default = _LONG_SECONDS_DEFAULT if options.long else SHORT_SECONDS_DEFAULT
+        default = LONG_SECONDS_DEFAULT if options.long else SHORT_SECONDS_DEFAULT
         self.deadline = asked + (default if options.timeout is None else float(options.timeout) or math.inf)
         self.aged_at = asked + snapshot_seconds
         self.open = True

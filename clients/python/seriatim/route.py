@@ -71,6 +71,8 @@ class Route:
         """The address in the last redirect, whose candidates go first."""
         self._left: Optional[Candidate] = None
         """The last one that failed in service, which goes last."""
+        self._cut: Optional[Candidate] = None
+        """Its working connection was merely cut, so it is probably still the leader, and goes before all."""
         self._tried: set[Candidate] = set()
         self._followed: set[str] = set()
         self._ran_out = False
@@ -119,7 +121,7 @@ class Route:
                 name.look_up(answered)
         waiting = [each for each in self._candidates() if each not in self._tried]
         if waiting:
-            return min(waiting, key=lambda each: (each.name != self._leader, each == self._left))
+            return min(waiting, key=lambda each: (each != self._cut, each.name != self._leader, each == self._left))
         self._in_round = False
         if self._ran_out:
             self._turn = min(2 * self._turn, self.reply_timeout)
@@ -148,9 +150,11 @@ class Route:
             if not isinstance(why, Interrupted):
                 self._left = candidate
                 self.failed(candidate, why, greeted=True)
+                if served and not isinstance(why, (TimeoutError, ServerError)):
+                    self._cut = candidate
 
     def failed(self, candidate: Candidate, why: BaseException, greeted: bool = False) -> None:
-        self._current, self._said[candidate] = None, _said(why, greeted)
+        self._current, self._cut, self._said[candidate] = None, None, _said(why, greeted)
         self._tried.add(candidate)
         self._ran_out |= isinstance(why, TimeoutError) and not greeted
         leader = redirect(why.text) if isinstance(why, ServerError) and why.name == "NotLeader" else None

@@ -6,6 +6,7 @@ error through `throw`, and returns the result. The client that drives it owns th
 
 from __future__ import annotations
 
+import itertools
 import secrets
 import time
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
@@ -32,7 +33,7 @@ from .errors import (
 )
 from .fork import process
 from .interrupts import reraise_interrupt
-from .lifetime import SHORT_SECONDS_DEFAULT, EndedPointer, Lifetime, Unremoved
+from .lifetime import LONG_SECONDS_DEFAULT, SHORT_SECONDS_DEFAULT, EndedPointer, Lifetime, Unremoved
 from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, State, Status, Welcome
 from .snapshot import Mismatch, Snapshot, read_snapshot
 from .wire import CHAINED, QUEUED, Reader, frame, text, u64, varint
@@ -85,11 +86,8 @@ Steps = Generator[Union[Ask, Pause], Reader, T]
 
 
 def pauses() -> Iterator[float]:
-    """The longest pause before each further attempt, in seconds."""
-    longest = 0.002
-    while True:
-        yield longest
-        longest = min(longest * 2, 0.25)
+    """The longest pause before each further attempt, in seconds. Every call needs this, and a generator is slow to close."""
+    return itertools.chain((0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128), itertools.repeat(0.25))
 
 
 def jitter(longest: float) -> float:
@@ -99,8 +97,8 @@ def jitter(longest: float) -> float:
 
 def _pause(seconds: float, why: SeriatimError) -> Steps[None]:
     """Waits before a retry. If the deadline leaves no time for one, reports the previous attempt's error."""
-    if isinstance(why, ServerError) and why.closes and why.name == "NotLeader":
-        return  # The route decides when the next member is asked.
+    if isinstance(why, Lost) or isinstance(why, ServerError) and why.closes:
+        return  # The pauses between connections are the route's.
     try:
         yield Pause(jitter(seconds))
     except Late as late:
@@ -397,13 +395,13 @@ class Session:
         return bool((yield from self._end(Ask(Op.INVALIDATE, _pointer(pointer), until=until))).u8())
 
     def _end(self, ask: Ask) -> Steps[Reader]:
-        """An end that is denied or unanswered goes on in the background."""
+        """An end that is denied or unanswered goes on in the background. One by ID assumes a long lifetime."""
         try:
             return (yield from self._ask(ask))
         except (Unavailable, ServerError) as error:
             reraise_interrupt(error)
             if error.retryable:
-                self.clean_up(ask)
+                self.clean_up(ask._replace(until=ask.until or time.monotonic() + LONG_SECONDS_DEFAULT))
             raise
 
     def state(self) -> Steps[ServerState]:

@@ -3,9 +3,11 @@
 import asyncio
 import contextlib
 import pickle
+import signal
 import socket
 import subprocess
 import sys
+import textwrap
 import threading
 import time
 import unittest
@@ -16,7 +18,9 @@ from unittest import mock
 
 import seriatim
 from seriatim import State, aio, keeper
+from seriatim.errors import Late, Overloaded
 from seriatim.messages import Op
+from seriatim.session import Session, _pause
 from seriatim.wire import Frame
 
 from .server import Proxy, refusing
@@ -139,8 +143,40 @@ class Threads(WithProxy):
         self.assertTrue(eventually(lambda: not client._keeper().running))
 
     def test_open_transaction_does_not_keep_the_process(self) -> None:
-        program = f"import seriatim; tx = seriatim.connect({self.server.address!r}).transaction(timeout=600).__enter__()"
-        subprocess.run([sys.executable, "-c", program], cwd=Path(__file__).parents[1], timeout=60, check=True)
+        self.output("import sys, seriatim; tx = seriatim.connect(sys.argv[1]).transaction(timeout=600).__enter__()")
+
+    def output(self, program: str) -> str:
+        command = [sys.executable, "-c", textwrap.dedent(program), self.server.address]
+        return subprocess.check_output(command, cwd=Path(__file__).parents[1], timeout=60, text=True)
+
+    @unittest.skipUnless(hasattr(signal, "pthread_sigmask"), "needs signal masks")
+    def test_thread_takes_no_signal_that_the_program_blocks(self) -> None:
+        program = """
+            import os, signal, sys, time, seriatim
+            client = seriatim.connect(sys.argv[1])
+            with client.transaction():
+                while not client._keeper().running:
+                    time.sleep(0.001)
+                signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+                os.kill(os.getpid(), signal.SIGTERM)
+            print(signal.sigwait({signal.SIGTERM}).name)
+        """
+        self.assertEqual(self.output(program), "SIGTERM\n")
+
+    def test_finalizer_reconnects_after_the_thread_has_stopped(self) -> None:
+        program = """
+            import sys, time, seriatim
+            class Holder:
+                def __del__(self):
+                    self.client._keeper().link.close()
+                    print(self.tx.commit(timeout=20) > 0)
+            holder = Holder()
+            holder.client = seriatim.connect(sys.argv[1])
+            holder.tx = holder.client.transaction().__enter__()
+            while not holder.client._keeper().running:
+                time.sleep(0.001)
+        """
+        self.assertEqual(self.output(program), "True\n")
 
     def test_idle_transaction_leaves_a_frozen_member(self) -> None:
         frozen = threading.Event()
@@ -155,6 +191,15 @@ class Threads(WithProxy):
         tx = client.transaction().__enter__()
         self.assertRaises(seriatim.Unavailable, tx.abort, timeout=0)
         self.assertTrue(eventually(lambda: observer.status(tx.id).state is State.ABORTED))
+
+    def test_end_by_id_is_sent_again_beyond_a_short_lifetime(self) -> None:
+        for end in (Session.abort, Session.invalidate):
+            session = Session("", None, "")
+            steps = end(session, 7)
+            next(steps)
+            self.assertRaises(seriatim.Unavailable, steps.throw, Late(sent=True))
+            with mock.patch("seriatim.session.time", monotonic=lambda: time.monotonic() + 3600):
+                self.assertTrue(session.has_duties())
 
 
 class Errors(WithServer):
@@ -197,13 +242,11 @@ class Errors(WithServer):
 
     def test_chain_of_causes_ends(self) -> None:
         """Error trackers walk it."""
-        proxy = Proxy(self.server, lambda reply: reply.op != Op.COMMIT + 0x80)
-        self.addCleanup(proxy.close)
-        with mock.patch("seriatim.session.jitter", return_value=600), self.assertRaises(seriatim.UnknownOutcome) as caught:
-            self.connect(proxy.address).run(lambda tx: tx.write("a"))
-        cause = caught.exception.__cause__
-        self.assertIsInstance(cause, seriatim.Unavailable)
-        self.assertIsNone(cause.__cause__)
+        steps = _pause(1, Overloaded())
+        next(steps)
+        with self.assertRaises(Overloaded) as caught:
+            steps.throw(Late(sent=False))
+        self.assertIsNone(caught.exception.__cause__)
 
     def test_errors_of_connecting_can_be_pickled(self) -> None:
         with refusing() as refused:
