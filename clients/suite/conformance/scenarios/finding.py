@@ -12,7 +12,7 @@ from seriatim.messages import Op
 from ..adapter import StepError
 from ..handles import NEVER, PATIENT
 from ..network import Manner, Name
-from ..proxy import REPLY, Connection, Frame
+from ..proxy import REPLY, Connection, Frame, cut, hold
 from ..scenario import Stage, equal, expect, fails, scenario
 from ..servers import CERTIFICATES, own_host, tls, until
 
@@ -114,13 +114,24 @@ async def slow_lookups(stage: Stage) -> None:
 async def lookup_that_hangs(stage: Stage) -> None:
     server = await stage.server()
     hanging = Name(server.host, lookup_ms=NEVER).at(server.port)
-    client = await stage.connect(hanging, Name(server.host).at(server.port), timeout_ms=PATIENT)
+    more = [Name(server.host, lookup_ms=NEVER).at(server.port) for _ in range(3)]  # To fill a pool of threads.
+    client = await stage.connect(hanging, *more, Name(server.host).at(server.port), timeout_ms=PATIENT)
     await client.committed("a")
     start = time.monotonic()
     await client.step("close")
     error = await fails(stage.connect(hanging, timeout_ms=1000), "unavailable")
     expect(time.monotonic() - start < 1 + STALL_SECONDS, "neither close nor the deadline waits for the lookup")
     expect(hanging.split(":")[0] in error["message"], f"the message has the name: {error['message']}")
+
+
+@scenario(("rust", "python", "go", "node"), alone=True)
+async def lookup_of_another_client(stage: Stage) -> None:
+    """The JVM runs one lookup of a name at a time."""
+    server = await stage.server()
+    name = Name(server.host, lookup_ms=NEVER)
+    await fails(stage.connect(name.at(server.port), timeout_ms=1000), "unavailable")
+    name.resolves_to(server.host)
+    await (await stage.connect(name.at(server.port), timeout_ms=PATIENT)).committed("a")
 
 
 @scenario(alone=True)
@@ -144,6 +155,18 @@ async def address_that_freezes(stage: Stage) -> None:
     client = await stage.connect(name.at(first.port), timeout_ms=PATIENT, reply_timeout_ms=NEVER)
     await client.committed("a")
     first.down = True
+    await client.committed("a")
+
+
+@scenario()
+async def name_leaves_a_frozen_address(stage: Stage) -> None:
+    first = await stage.proxy(await stage.server())
+    second, name = await stage.proxy(first.server, first.port), Name(first.host)
+    client = await stage.connect(name.at(first.port), timeout_ms=PATIENT, reply_timeout_ms=NEVER)
+    await client.committed("a")
+    name.resolves_to(second.host, lookup_ms=200)
+    first.trap(Op.HELLO + REPLY, hold, times=NEVER)
+    first.disconnect()
     await client.committed("a")
 
 
@@ -177,6 +200,22 @@ async def callers_share_the_backoff(stage: Stage) -> None:
 
 
 @scenario()
+async def cuts_end_no_call_early(stage: Stage) -> None:
+    """A caller with a backoff of its own would give up when its next pause passes the deadline."""
+    _, proxy, client = await stage.proxied()
+    tx = await client.committed("a")
+    proxy.trap(Op.STATUS, cut, times=NEVER)
+
+    async def overrun(timeout_ms: int) -> float:
+        start = time.monotonic()
+        await fails(client.status(tx.pointer, timeout_ms=timeout_ms), "unavailable")
+        return time.monotonic() - start - timeout_ms / 1000
+
+    early = -min(await asyncio.gather(*map(overrun, range(1500, 2500, 20))))
+    expect(early < 0.005, f"every call lasts until its deadline, but one ended {early:.3f} s before")
+
+
+@scenario()
 async def reconnects_by_itself(stage: Stage) -> None:
     _, proxy, client = await stage.proxied()
     tx = await client.writing("a", lifetime_ms=PATIENT)
@@ -189,6 +228,35 @@ async def reconnects_by_itself(stage: Stage) -> None:
         proxy.disconnect()
         await until("the client has reconnected without a call", is_back, GRACE_SECONDS)
     equal(await tx.commit(), 1, "the commit number")
+
+
+@scenario()
+async def cut_leads_to_the_same_server(stage: Stage) -> None:
+    """The turns of dead candidates could use up the grace period."""
+    dead = await stage.proxy(await stage.server())
+    dead.down, proxy = True, await stage.proxy(dead.server)
+    client = await stage.connect(dead.address, proxy.address, timeout_ms=PATIENT)
+    tx = await client.writing("a", lifetime_ms=PATIENT)
+    known, connections = dead.accepted, proxy.accepted
+    proxy.disconnect()
+    await tx.commit()
+    # On a busy machine, a turn may run out.
+    expect(dead.accepted - known < proxy.accepted - connections, "no other candidate goes first")
+
+
+@scenario()
+async def expiry_ends_the_reconnects(stage: Stage) -> None:
+    _, proxy, client = await stage.proxied()
+    await client.writing("a", lifetime_ms=200)
+    proxy.down = True
+    proxy.disconnect()
+
+    async def rests() -> bool:
+        known = proxy.accepted
+        await asyncio.sleep(1.5)
+        return proxy.accepted == known
+
+    await until("the client no longer connects for the abandoned transaction", rests, 15)
 
 
 @scenario()
