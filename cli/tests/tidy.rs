@@ -227,6 +227,18 @@ fn no_placeholders_or_ignored_tests_remain() {
     }
 }
 
+/// A unit with `ProcSubset=pid`, like the shipped one, sees only the directories of processes. Code that takes a missing file
+/// for "unknown" would turn its feature off without a word.
+#[test]
+fn services_read_only_their_own_part_of_proc() {
+    let is_tool = |name: &str| name.starts_with("check/") || name.starts_with("perf/") || !name.contains("/src/");
+    for (name, text) in sources().into_iter().filter(|(name, _)| !is_tool(name)) {
+        for path in text.lines().flat_map(|line| code(line).split("proc/").skip(1)) {
+            assert!(path.starts_with("self/") || path.starts_with("thread-self/"), "{name}: /proc/{path}");
+        }
+    }
+}
+
 /// Moving a file must not leave a stale path in a page.
 #[test]
 fn files_named_in_pages_exist() {

@@ -133,7 +133,9 @@ impl Location {
     #[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
     fn of(place: &str) -> Location {
         let is_local = ["/", "localhost", "127.", "::1", "[::1]"].iter().any(|start| place.starts_with(start));
-        let machine = is_local.then(|| std::fs::read_to_string("/proc/sys/kernel/hostname").ok()).flatten();
+        // A system call, since a hardened service sees no host name in /proc. Stored hashes include the newline of that file.
+        let is_named = is_local && cfg!(target_os = "linux");
+        let machine = is_named.then(|| format!("{}\n", rustix::system::uname().nodename().to_string_lossy()));
         Location::At(machine.unwrap_or_default() + place)
     }
 }

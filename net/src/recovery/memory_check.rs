@@ -19,7 +19,7 @@ const OTHER_BYTES: usize = 24 << 20;
 pub(crate) fn check_all(limits: &Limits, log_bytes: usize) -> Result<(), StartError> {
     try_mapping(limits, &[limits.index_bytes(), log_bytes.saturating_add(limits.table_bytes() + OTHER_BYTES)])?;
     // Only an index in large pages is touched at the start.
-    match limits.large_pages.then(|| resident_limit(Path::new("/"))).flatten() {
+    match limits.large_pages.then(resident_limit) {
         Some(limit) if limit < (limits.index_bytes() + OTHER_BYTES) as u64 => {
             Err(too_little(limits, io::Error::other(format!("the machine or cgroup has {} MiB", limit >> 20))))
         }
@@ -35,7 +35,8 @@ pub(crate) fn check_tables(limits: &Limits) -> Result<(), StartError> {
 /// Warns if the tables and a log in memory, which are touched as they are used, can outgrow the limit.
 pub(crate) fn warn_of_growth(limits: &Limits, log_bytes: usize) {
     let full_mib = (log_bytes.saturating_add(limits.index_bytes() + limits.table_bytes() + OTHER_BYTES) >> 20) as u64;
-    if let Some(limit_mib) = resident_limit(Path::new("/")).map(|bytes| bytes >> 20).filter(|mib| *mib < full_mib) {
+    let limit_mib = resident_limit() >> 20;
+    if limit_mib < full_mib {
         tracing::warn!(
             limit_mib,
             "the conflict index, tables and log may grow to {full_mib} MiB: lower conflict-index-mb or open-max"
@@ -58,26 +59,32 @@ fn too_little(limits: &Limits, source: io::Error) -> StartError {
     StartError::Memory { index_mib: limits.index_bytes() >> 20, tables_mib: limits.table_bytes() >> 20, source }
 }
 
-/// The memory of the machine or of the tightest cgroup above this process, plus the machine's swap, in bytes.
-fn resident_limit(root: &Path) -> Option<u64> {
+/// The memory and swap that this process may use, in bytes.
+fn resident_limit() -> u64 {
+    // Not from /proc/meminfo, which systemd's `ProcSubset=pid` hides.
+    let machine = rustix::system::sysinfo();
+    let [memory, swap] = [machine.totalram, machine.totalswap].map(|units| units as usize * machine.mem_unit as usize);
+    limit_of_cgroups(Path::new("/"), memory as u64, swap as u64)
+}
+
+/// The sum of a machine's `memory` and `swap`, each lowered to the limit of the tightest cgroup above this process.
+fn limit_of_cgroups(root: &Path, mut memory: u64, mut swap: u64) -> u64 {
     let read = |path: &Path| std::fs::read_to_string(root.join(path)).unwrap_or_default();
-    let machine = read("proc/meminfo".as_ref());
-    let total = |name: &str| {
-        let kib = machine.lines().find_map(|line| line.strip_prefix(name))?.trim_end_matches("kB");
-        Some(kib.trim().parse::<u64>().ok()? << 10)
-    };
-    let mut limit = total("MemTotal:")?;
+    let mut both = u64::MAX;
     for line in read("proc/self/cgroup".as_ref()).lines() {
-        let (mount, file, group) = match line.split_once(':')?.1.split_once(':')? {
-            ("", group) => ("sys/fs/cgroup", "memory.max", group),
-            ("memory", group) => ("sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+        let (mount, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", group] => ("sys/fs/cgroup", group),
+            [_, "memory", group] => ("sys/fs/cgroup/memory", group),
             _ => continue,
         };
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
-            limit = limit.min(read(&Path::new(mount).join(group).join(file)).trim().parse().unwrap_or(u64::MAX));
+            let limit = |file| read(&Path::new(mount).join(group).join(file)).trim().parse().unwrap_or(u64::MAX);
+            memory = memory.min(limit("memory.max")).min(limit("memory.limit_in_bytes"));
+            swap = swap.min(limit("memory.swap.max"));
+            both = both.min(limit("memory.memsw.limit_in_bytes"));
         }
     }
-    Some(limit + total("SwapTotal:").unwrap_or(0))
+    both.min(memory + swap)
 }
 
 #[cfg(test)]
@@ -91,12 +98,13 @@ mod tests {
             let path = root.path().join(path);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
-            resident_limit(root.path())
+            limit_of_cgroups(root.path(), 1000 << 10, 1 << 10)
         };
-        assert_eq!(limit_with("proc/self/cgroup", "4:memory:/docker/a\n1:cpu:/\n0::/pod/server\n"), None);
-        assert_eq!(limit_with("proc/meminfo", "MemTotal:  1000 kB\nSwapTotal:  1 kB\n"), Some(1001 << 10));
-        assert_eq!(limit_with("sys/fs/cgroup/pod/server/memory.max", "max\n"), Some(1001 << 10));
-        assert_eq!(limit_with("sys/fs/cgroup/pod/memory.max", "8192\n"), Some(9 << 10));
-        assert_eq!(limit_with("sys/fs/cgroup/memory/memory.limit_in_bytes", "4096\n"), Some(5 << 10));
+        assert_eq!(limit_with("proc/self/cgroup", "4:memory:/docker/a\n1:cpu:/\n0::/pod/server\n"), 1001 << 10);
+        assert_eq!(limit_with("sys/fs/cgroup/pod/server/memory.max", "max\n"), 1001 << 10);
+        assert_eq!(limit_with("sys/fs/cgroup/pod/memory.max", "8192\n"), 9 << 10);
+        assert_eq!(limit_with("sys/fs/cgroup/memory/memory.limit_in_bytes", "4096\n"), 5 << 10);
+        assert_eq!(limit_with("sys/fs/cgroup/memory/docker/memory.memsw.limit_in_bytes", "4608\n"), 4608);
+        assert_eq!(limit_with("sys/fs/cgroup/pod/memory.swap.max", "0\n"), 4 << 10);
     }
 }
