@@ -252,7 +252,7 @@ fn abort_over_http_requires_an_admin_token() {
 #[test]
 fn readyz_write_probe_commits_and_is_measured() {
     let served = Served::start(&[]);
-    for path in ["/readyz", "/readyz?write=1", "/readyz?write=1"] {
+    for path in ["/caughtupz", "/readyz", "/readyz?write=1", "/readyz?write=1"] {
         assert_eq!(get(&served, path).1, "ok\n");
     }
     let told = json(&served, "/status");
@@ -295,6 +295,8 @@ fn expect_stall(leader: &Served, hang: &std::path::Path, expected: &[(&Served, &
             assert!(head.starts_with("HTTP/1.1 503"), "{head}");
             assert!(get(served, "/metrics").1.contains(&format!("seriatim_alarm{{name=\"{alarm}\"}} 1")));
             assert!(get(served, "/status").1.contains(alarm));
+            let caught_up = get(served, "/caughtupz").1;
+            assert!(caught_up.contains(if *alarm == "disk_stalled" { reason } else { "ok\n" }), "{caught_up}");
             assert_eq!(get(served, "/healthz").1, "ok\n", "a restart would not help");
         }
         assert_eq!(leader.json(&["status"]).1["alarms"][0]["name"], expected[0].1);
@@ -325,6 +327,24 @@ fn leader_and_follower_report_a_hang_that_blocks_commits() {
     until("two voters", || get(&second, "/metrics").1.contains("seriatim_voters 2").then_some(()));
     let expected = [(&first, "replication_stalled", "replication hangs"), (&second, "disk_stalled", "the disk hangs")];
     expect_stall(&first, &hang, &expected);
+}
+
+#[test]
+fn caughtupz_is_200_only_on_voters_with_a_leader() {
+    let start = |more: &[&str]| Served::start(&[&["--dev", "--peers", "127.0.0.1:0"], more].concat());
+    let leader = start(&["--cluster-init"]);
+    let [follower, learner] =
+        [&[][..], &["--learner"]].map(|more| start(&[&["--join", &leader.address], more].concat()));
+    let answers = |served: &Served, status: &str, why: &str| {
+        let (head, _) = until(why, || Some(get(served, "/caughtupz")).filter(|(_, body)| body.contains(why)));
+        assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{head}");
+    };
+    answers(&follower, "200", "ok\n");
+    answers(&leader, "200", "ok\n");
+    answers(&learner, "503", "is a learner");
+    assert!([&leader, &follower].iter().any(|served| get(served, "/readyz").0.starts_with("HTTP/1.1 503 ")));
+    drop(leader);
+    answers(&follower, "503", "has no leader");
 }
 
 #[test]

@@ -13,6 +13,7 @@
 //! | `GET /conflicts` | the change IDs with the most conflicts |
 //! | `GET /healthz` | `ok` while the event loop runs |
 //! | `GET /readyz` | `ok` while the server accepts work; `?write=1` commits a transaction first |
+//! | `GET /caughtupz` | `ok` while the server votes, has a leader and keeps up with it |
 //!
 //! Any web page can send requests to loopback. Against cross-site requests, invalidation requires a custom header.
 //! Against DNS rebinding, `Host` must be an IP address or `localhost`. Beyond loopback the port is read-only, because
@@ -263,7 +264,10 @@ impl Site {
         }
         let page = PAGE.iter().find(|(name, ..)| *name == path);
         let is_known = page.is_some()
-            || matches!(path, "/metrics" | "/status" | "/transactions" | "/conflicts" | "/healthz" | "/readyz");
+            || matches!(
+                path,
+                "/metrics" | "/status" | "/transactions" | "/conflicts" | "/healthz" | "/readyz" | "/caughtupz"
+            );
         // hyper leaves out the body of a reply to HEAD.
         if is_known && !matches!(*request.method(), Method::GET | Method::HEAD) {
             return only("GET, HEAD");
@@ -278,9 +282,10 @@ impl Site {
             "/conflicts" => self.conflicts(),
             "/healthz" => health(&self.counts).await,
             "/readyz" => self.readiness(request.uri().query() == Some("write=1")).await,
+            "/caughtupz" => self.caught_up().await,
             _ => text(
                 StatusCode::NOT_FOUND,
-                "not found; try /, /metrics, /status, /transactions, /conflicts, /healthz and /readyz\n",
+                "not found; try /, /metrics, /status, /transactions, /conflicts, /healthz, /readyz and /caughtupz\n",
             ),
         }
     }
@@ -365,23 +370,30 @@ impl Site {
         json_or_error(Ok(json!({ "change_ids": rows })))
     }
 
-    /// Readiness probe: whether this server accepts new work. A follower does not.
-    async fn readiness(&self, writes: bool) -> Reply {
+    /// The failure of a probe, if the event loop is stuck, the disk is in trouble, or one of `more` alarms is active.
+    async fn failure(&self, more: &[AlarmInfo]) -> Option<Reply> {
         let health = health(&self.counts).await;
         if health.status() != StatusCode::OK {
-            return health;
+            return Some(health);
         }
         let alarms = Alarms(self.counts.alarms.get());
-        let blocking = [
-            Alarm::DiskFull.into(),
-            AlarmInfo::DISK_FAILING,
-            AlarmInfo::DISK_STALLED,
-            Alarm::NoQuorum.into(),
-            AlarmInfo::REPLICATION_STALLED,
-        ];
-        let blocker = blocking.into_iter().find(|alarm| alarms.contains(*alarm));
-        if let Some(alarm) = blocker {
-            return text(StatusCode::SERVICE_UNAVAILABLE, format!("{alarm}; {}\n", alarm.next_step()));
+        let of_disk = [Alarm::DiskFull.into(), AlarmInfo::DISK_FAILING, AlarmInfo::DISK_STALLED];
+        let alarm = of_disk.iter().chain(more).find(|alarm| alarms.contains(**alarm))?;
+        Some(text(StatusCode::SERVICE_UNAVAILABLE, format!("{alarm}; {}\n", alarm.next_step())))
+    }
+
+    /// Probe for rolling restarts: whether this server can do its part in a quorum.
+    async fn caught_up(&self) -> Reply {
+        self.failure(&[]).await.unwrap_or_else(|| match self.internal.catch_up.obstacle() {
+            Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, why + "\n"),
+            None => text(StatusCode::OK, "ok\n"),
+        })
+    }
+
+    /// Readiness probe: whether this server accepts new work. A follower does not.
+    async fn readiness(&self, writes: bool) -> Reply {
+        if let Some(failure) = self.failure(&[Alarm::NoQuorum.into(), AlarmInfo::REPLICATION_STALLED]).await {
+            return failure;
         }
         if self.counts.leads.get() == 0 {
             return text(StatusCode::SERVICE_UNAVAILABLE, "this member is not the leader\n");

@@ -46,6 +46,7 @@ use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, FLAG_QUEUED, Frame, Op, 
 use crate::clock::{Clock, Now, Times};
 use crate::failure::Failure;
 use crate::monitoring::alarms::StallAlarm;
+use crate::monitoring::catch_up::CatchUpReport;
 use crate::monitoring::counts::Count;
 use crate::monitoring::log_limiter::LogLimiter;
 use crate::monitoring::rejections::Rejection;
@@ -133,6 +134,7 @@ pub struct Pipeline<N, C, S: Storage, B> {
     waiting: Waiting,
     slow_syncs: LogLimiter,
     disk: StallAlarm,
+    pub(crate) catch_up: CatchUpReport,
     /// This turn has used its one scan of the open or invalid transactions.
     has_scanned: bool,
     large: LargeRequests,
@@ -512,6 +514,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         // A write that waits for space is reported as a full disk.
         writes.is_pending &= !self.handler.group_commit.is_out_of_space();
         self.disk.report(writes, self.now.monotonic, &self.handler.counts);
+        // Before the run is counted, which is what a probe waits for.
+        self.catch_up.set(self.obstacle_to_catching_up());
         self.handler.maintain(self.now);
         self.maintain_tephra();
         self.handler.counts.connections.set(self.connections_len() as u64);

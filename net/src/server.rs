@@ -11,6 +11,7 @@ use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, OpenError, Storage};
 
 use crate::clock::{Clock, SystemClock};
 use crate::failure::{Failure, StartError};
+use crate::monitoring::catch_up::CatchUpReport;
 use crate::monitoring::counts::{Count, Counts};
 use crate::monitoring::rejections::RejectionCounts;
 #[cfg(feature = "cluster")]
@@ -167,6 +168,7 @@ pub(crate) struct InternalAccess {
     /// External clients must present a token.
     pub asks_for_tokens: bool,
     pub rejections: RejectionCounts,
+    pub catch_up: CatchUpReport,
 }
 
 /// A server that has recovered and listens, and serves once it is run.
@@ -307,8 +309,13 @@ impl Server {
             None => None,
         };
         let asks_for_tokens = options.gate.is_some();
-        let internal =
-            InternalAccess { connector, secret: random(), asks_for_tokens, rejections: pipeline.rejections() };
+        let internal = InternalAccess {
+            connector,
+            secret: random(),
+            asks_for_tokens,
+            rejections: pipeline.rejections(),
+            catch_up: pipeline.catch_up.clone(),
+        };
         pipeline.trust(internal.secret);
         options.gate.into_iter().for_each(|gate| pipeline.ask_for_tokens(gate));
         let (write_path, durable) = (pipeline.write_path(), pipeline.is_durable());

@@ -19,6 +19,7 @@
 //! - One group is in flight at a time, while the next one fills.
 
 mod bootstrap;
+mod catch_up;
 mod changes;
 mod codec;
 mod commit;
@@ -42,6 +43,7 @@ use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 use seriatim_wal::{DetachedGroup, ImageFailed, Log, Lsn, Poisoned, SequencerId, Storage};
 
 pub use bootstrap::FoundError;
+pub use catch_up::NotCaughtUp;
 pub use changes::{ChangeRefusal, MemberStatus};
 pub use injected_bugs::RaftBug;
 // Its former name.
@@ -55,6 +57,7 @@ pub use persistent_state::{
 
 use crate::stall::{Activity, StallDetector};
 use crate::two_phase::{Prepared, Tail, Term};
+use catch_up::CatchUp;
 use disk::CLOSE_AFTER;
 use election::Election;
 use handover::{Handover, UNLESS_STALLED};
@@ -203,6 +206,7 @@ pub struct Raft<S: Storage> {
     disk: StallDetector,
     election: Election,
     handover: Handover,
+    catch_up: CatchUp,
 }
 
 impl<S: Storage> Raft<S> {
@@ -282,6 +286,7 @@ impl<S: Storage> Raft<S> {
             disk: StallDetector::default(),
             election: Election::default(),
             handover: Handover::default(),
+            catch_up: CatchUp::default(),
         };
         member.assign_racks();
         if member.voters == [id] {
@@ -456,7 +461,7 @@ impl<S: Storage> Raft<S> {
             self.election_ticks = self.rng.usize(ELECTION_TICKS..ELECTION_TICKS_MAX);
             // The next leader decides the fate of the group in flight. The open group was never sent, and is dropped.
             (self.prepared, self.open) = (None, DetachedGroup::default());
-            self.handover = Handover::default();
+            (self.handover, self.catch_up) = Default::default();
             if seen.1 == StateRole::Candidate {
                 self.election.campaign = (seen.0, self.now);
             }
@@ -598,6 +603,10 @@ impl<S: Storage> Raft<S> {
             let is_heartbeat = message.msg_type == MessageType::MsgHeartbeat;
             if is_heartbeat && round == 0 {
                 round = self.lease.send(now, true);
+            }
+            if is_heartbeat {
+                // For the follower's measurement of its lag: see `catch_up`.
+                (message.index, message.reject) = (self.core.raft.raft_log.committed, !self.is_heard(message.to));
             }
             let round = if is_heartbeat { round } else { 0 };
             let (to, term) = (message.to, message.term);

@@ -429,6 +429,14 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         Members { me: member.id(), leader, token: member.term().0, committed, applied, lines: lines.collect() }
     }
 
+    /// Why this member has not caught up. A standalone server always has.
+    pub(super) fn obstacle_to_catching_up(&self) -> Option<String> {
+        if self.cluster.as_ref()?.leaving.is_some() {
+            return Some("this member is stopping".to_owned());
+        }
+        self.handler.group_commit.member().check_caught_up().err().map(|why| why.to_string())
+    }
+
     /// Updates the cluster metrics from this member's view.
     pub(super) fn update_cluster_metrics(&mut self) {
         let Some(member) = self.handler.group_commit.log.member() else { return };

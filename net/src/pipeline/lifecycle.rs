@@ -108,6 +108,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             waiting: Waiting::default(),
             slow_syncs: LogLimiter::default(),
             disk: StallAlarm::of_disk(),
+            catch_up: Default::default(),
             has_scanned: false,
             large: LargeRequests::default(),
             sliced: SlicedQueue::default(),

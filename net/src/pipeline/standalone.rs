@@ -40,6 +40,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         Members::default()
     }
 
+    pub(super) fn obstacle_to_catching_up(&self) -> Option<String> {
+        None
+    }
+
     pub(super) fn update_cluster_metrics(&mut self) {}
 
     pub(super) fn change_members(&mut self, connection: &mut Connection, id: u64, _: &MembersChange<'_>) {

@@ -49,7 +49,7 @@ pub enum ChangeRefusal {
 
 /// Maximum lag, in entries, at which a learner is promoted. Not 0, since a group in flight always makes a lag of one.
 const CAUGHT_UP_WITHIN: u64 = 16;
-/// A learner is promoted only if the leader has received a message from it within this time.
+/// A member counts as present if a message from it has arrived within this time.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
 
 impl<S: Storage> Raft<S> {
@@ -62,6 +62,10 @@ impl<S: Storage> Raft<S> {
             MemberStatus { member: member.clone(), matched: progress.map_or(0, |progress| progress.matched), heard }
         };
         self.members.iter().map(status).collect()
+    }
+
+    pub(super) fn is_heard(&self, id: MemberId) -> bool {
+        id == self.id || self.heard.iter().any(|(from, at)| *from == id && self.now <= *at + HEARD_WITHIN)
     }
 
     /// Proposes a membership change. It has taken effect when [`Raft::members`] shows it.
@@ -86,8 +90,7 @@ impl<S: Storage> Raft<S> {
                 let progress = self.core.raft.prs().get(*id).ok_or(ChangeRefusal::NotFound(*id))?;
                 let lacks = self.core.raft.raft_log.committed.saturating_sub(progress.matched);
                 // In a short or idle log a learner that is unreachable lacks little, and its vote may be needed at once.
-                let is_heard = self.heard.iter().any(|(from, at)| from == id && self.now <= *at + HEARD_WITHIN);
-                let is_absent = !self.voters.contains(id) && (progress.matched == 0 || !is_heard);
+                let is_absent = !self.voters.contains(id) && (progress.matched == 0 || !self.is_heard(*id));
                 if lacks > CAUGHT_UP_WITHIN || is_absent {
                     return Err(ChangeRefusal::NotCaughtUp(*id, lacks));
                 }

@@ -41,7 +41,10 @@ impl<S: Storage> Raft<S> {
             PeerMessage::ConfirmLeader { term, round } if self.follows(from, term) => {
                 self.outbox.push((from, PeerMessage::RoundAck { term, round }));
             }
-            PeerMessage::LeaderAddress { term, peers } if self.follows(from, term) => self.leader = Some((from, peers)),
+            PeerMessage::LeaderAddress { term, peers } if self.follows(from, term) => {
+                self.leader = Some((from, peers));
+                self.catch_up.doubt_appends();
+            }
             PeerMessage::RoundAck { .. } | PeerMessage::ConfirmLeader { .. } | PeerMessage::LeaderAddress { .. } => {}
         }
     }
@@ -65,6 +68,9 @@ impl<S: Storage> Raft<S> {
                 "inconsistent Raft message from member {from}: one of the two members has probably lost log entries"
             );
             return;
+        }
+        if self.follows(from, message.term) {
+            self.catch_up.observe(&message, self.now);
         }
         let is_offer = message.msg_type == MessageType::MsgTimeoutNow && message.context == UNLESS_STALLED;
         if is_offer && self.disk.is_stalled() {
