@@ -42,6 +42,10 @@ class Name:
         (_directory() / "next").write_text(" ".join((str(lookup_ms), *hosts)))
         (_directory() / "next").replace(_directory() / self.text)
 
+    def remove(self) -> None:
+        """Lookups then find that the name does not exist."""
+        (_directory() / self.text).unlink(missing_ok=True)
+
     def at(self, port: int) -> str:
         return f"{self.text}:{port}"
 
