@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Checks the documentation: links, code blocks, commands, and that `failures.md` covers every error and warning.
 
-The commands of the quick start are run. Commands on other pages are only parsed.
+The commands of the quick start are run. Commands on other pages are only parsed. The recipes for a certificate and
+for nginx are tried with a server.
 
     python3 docs/check.py --seriatim target/release/seriatim
 
@@ -9,11 +10,14 @@ Rust blocks are compiled by `cargo test --doc -p seriatim-kv`, which reads the s
 """
 
 import argparse
+import http.client
 import json
 import os
 import re
 import shlex
+import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -149,11 +153,11 @@ def check_messages() -> Iterator[str]:
 class Server:
     """A temporary server for the examples."""
 
-    def __init__(self, binary: Path, directory: Path) -> None:
+    def __init__(self, binary: Path, directory: Path, *more: str) -> None:
         self.ports, self.output = directory / "ports.json", directory / "output"
         arguments = ["serve", "--data", str(directory / "data"), "--listen", ADDRESS, "--ports-file", str(self.ports)]
         with self.output.open("wb") as output:
-            self.process = subprocess.Popen([binary, *arguments], stdout=output, stderr=output)
+            self.process = subprocess.Popen([binary, *arguments, *more], stdout=output, stderr=output)
         deadline = time.monotonic() + 30
         while not self.ports.exists():
             if self.process.poll() is not None or time.monotonic() > deadline:
@@ -193,6 +197,48 @@ class Runner:
     def python(self, block: Block) -> Optional[str]:
         text = block.text.replace(ADDRESS, self.server.address)
         return self.run(block.where(), [sys.executable, "-c", text], "the Python block")
+
+    def certificate(self, block: Block) -> Optional[str]:
+        """Makes a certificate as the block says, for the name localhost, and connects to a server that has it."""
+        home = self.directory / "tls"
+        home.mkdir()
+        command = f"cd {shlex.quote(str(home))} && {block.text.removeprefix('$ ').replace('db.example', 'localhost')}"
+        if error := self.run(block.where(), ["sh", "-c", command], "openssl"):
+            return error
+        files = [f"--tls-cert={home}/cert.pem", f"--tls-key={home}/key.pem"]
+        server = Server(self.binary, home, "--listen=127.0.0.1:0", "--conflict-index-mb=4", *files)
+        try:
+            target = [f"--addr={server.address.replace('127.0.0.1', 'localhost')}", f"--tls-ca={home}/cert.pem"]
+            return self.run(block.where(), [str(self.binary), "status", *target], "status with this certificate")
+        finally:
+            server.stop()
+
+    def nginx(self, block: Block) -> Optional[str]:
+        """Puts the block's proxy in front of the admin port: it has to pass on reads for any host, and no writes."""
+        program = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
+        if not program:
+            print(f"not run without nginx: {block.where()}")
+            return None
+        settings, path = self.directory / "nginx.conf", str(self.directory / "nginx.socket")
+        files = "".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+        site = f"server {{ listen unix:{path}; {block.text} }}"
+        settings.write_text(f"daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {files} {site} }}")
+        process = subprocess.Popen([program, "-p", self.directory, "-e", "nginx.log", "-c", settings])
+
+        def status(method: str, route: str) -> int:
+            connection = http.client.HTTPConnection("db.example")
+            with socket.socket(socket.AF_UNIX) as connection.sock:
+                while connection.sock.connect_ex(path) and process.poll() is None:
+                    time.sleep(0.01)
+                connection.request(method, route, headers={"x-seriatim": "1"})
+                return connection.getresponse().status
+
+        try:
+            found = [status("GET", "/status"), status("POST", "/transactions/1/invalidate")]
+        finally:
+            process.kill()
+            process.wait()
+        return None if found == [200, 403] else f"{block.where()}: a read and a write through nginx get {found}"
 
     def parse(self, where: str, line: str) -> Optional[str]:
         """Checks that a `seriatim` command line parses, without running it."""
@@ -242,6 +288,10 @@ def check_blocks(every: list[Block], runner: Runner) -> Iterator[Optional[str]]:
             file = runner.directory / "checked.toml"
             file.write_text(block.text)
             yield runner.run(block.where(), [str(runner.binary), "config", "show", "-c", str(file)], "the configuration")
+        if block.language == "nginx":
+            yield runner.nginx(block)
+        if block.text.startswith("$ openssl req"):
+            yield runner.certificate(block)
         if block.language == "console":
             for line in block.text.splitlines():
                 if line.startswith("$ "):

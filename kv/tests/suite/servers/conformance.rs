@@ -83,6 +83,18 @@ fn run_with_faults<S: Store>(store: impl Fn(usize) -> S, mut fault: impl FnMut(u
     assert!(failed.is_empty(), "{failed:?}");
 }
 
+#[test]
+fn redis_as_documented() {
+    shorten();
+    let Some(server) = RedisServer::as_documented() else { return };
+    let address = format!("{}?db=3&user=app&pass=p%40ss", server.address());
+    for (name, case) in cases() {
+        println!("{name}");
+        server.run("FLUSHALL");
+        case(RedisStore::connect(&address, Durability::Sync).unwrap());
+    }
+}
+
 /// The server is over `maxmemory` during every read, scan and removal. The limit is lifted only for puts.
 #[test]
 fn full_redis() {

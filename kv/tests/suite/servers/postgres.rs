@@ -9,7 +9,7 @@ use seriatim_kv::{PostgresStore, Store, StoreError};
 
 use super::{assert_doubtful, assert_refused, connect, put, read, remove};
 use crate::support::postgres::Server;
-use crate::support::{wait_until, warnings_of};
+use crate::support::{documented, wait_until, warnings_of};
 
 /// Makes the commit of version 1 hang.
 fn stall_commit(server: &Server, role: &str) {
@@ -63,6 +63,22 @@ fn read_only_role_keeps_its_connection() {
     assert_refused(put(&server.store(&role), 2), "read-only");
     server.run(&format!("ALTER ROLE {role} NOLOGIN"));
     assert_eq!(read(&store).unwrap(), [1]);
+}
+
+#[test]
+fn schema_behind_a_pooler_is_chosen_as_documented() {
+    let Some(server) = Server::shared() else { return };
+    let statement = documented("so choose the schema with").next().unwrap();
+    for mode in ["transaction", "session"] {
+        let (role, schema) = (server.new_role(), server.new_role());
+        server.run(&format!("GRANT ALL ON SCHEMA {schema} TO {role}"));
+        server.run(&format!("{} = {schema}", statement.replace('…', &role)));
+        let Some(pooler) = server.pooler_with(&role, &format!("pool_mode={mode}")) else { return };
+        let store = pooler.store(&role);
+        put(&store, 1).and(put(&store, 2)).and(remove(&store, 1)).unwrap();
+        assert_eq!(read(&store).unwrap(), [2]);
+        assert_eq!(server.run(&format!("SELECT version FROM {schema}.seriatim_versions")), "2");
+    }
 }
 
 #[test]

@@ -72,7 +72,7 @@ fn cluster_is_refused_at_connect() {
 
 #[test]
 fn changed_durability_settings_fail_the_next_write() {
-    let Some(server) = RedisServer::with("--appendonly yes --appendfsync always") else { return };
+    let Some(server) = RedisServer::as_documented() else { return };
     let store = RedisStore::connect(&server.address(), Sync).unwrap();
     for (setting, bad, good) in [
         ("appendfsync", "everysec", "always"),
@@ -104,10 +104,7 @@ fn managed_server_works_without_admin_commands() {
 
 #[test]
 fn documented_permissions_are_enough() {
-    let Some(server) = RedisServer::start() else { return };
-    server.run(
-        "ACL SETUSER app on >p@ss ~rows ~v:* +ping +exists +multi +exec +eval +zadd +zrem +zrangebylex +zremrangebylex +select",
-    );
+    let Some(server) = RedisServer::as_documented() else { return };
     let address = format!("redis://app:p%40ss@127.0.0.1:{}/3?protocol=resp3", server.listen());
     let store = RedisStore::connect(&address, Process).unwrap();
     put(&store, 1).and(remove(&store, 1)).unwrap();

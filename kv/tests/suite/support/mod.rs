@@ -82,6 +82,15 @@ pub fn steps(full: u64) -> u64 {
     full / SHORTEN_BY.get()
 }
 
+/// The code spans in the sentence of the handbook's page on stores that begins with `start`.
+#[cfg(any(feature = "postgres", feature = "redis"))]
+pub fn documented(start: &str) -> impl Iterator<Item = &'static str> {
+    let page = include_str!("../../../../docs/stores.md");
+    let rest = &page[page.find(start).expect(start)..];
+    let sentence = rest.split(". ").next().and_then(|text| text.split(".\n").next());
+    sentence.unwrap_or_default().split('`').skip(1).step_by(2)
+}
+
 /// A conformance case and its name.
 pub type Case<S> = (&'static str, fn(S));
 

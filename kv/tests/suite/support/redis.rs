@@ -7,7 +7,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use redis::{Connection, FromRedisValue, RedisResult};
 use seriatim_kv::{Durability, RedisStore};
 
-use super::wait_until;
+use super::{documented, wait_until};
 
 pub struct RedisServer {
     child: Child,
@@ -23,6 +23,21 @@ impl RedisServer {
     /// Starts a server with additional arguments, and waits until it listens.
     pub fn with(arguments: &str) -> Option<RedisServer> {
         RedisServer::try_with(arguments).expect("redis-server exited")
+    }
+
+    /// A server with the settings that the handbook gives for [`Durability::Sync`], and a user `app` with the password
+    /// `p@ss` and only the rights that it lists.
+    pub fn as_documented() -> Option<RedisServer> {
+        let settings: Vec<_> = documented("`Sync` needs `appendonly").map(|each| format!("--{each}")).collect();
+        let server = RedisServer::with(&settings[1..].join(" "))?;
+        let right = |word: &str| match word {
+            "Sync" => None,
+            _ if word.starts_with(char::is_uppercase) => Some(format!("+{}", word.replace(' ', "|"))),
+            _ => Some(format!("~{word}")),
+        };
+        let rights: Vec<_> = documented("The user needs").filter_map(right).collect();
+        server.run(&format!("ACL SETUSER app on >p@ss {}", rights.join(" ")));
+        Some(server)
     }
 
     /// As `with`; an error if the server exits before it answers.

@@ -2,6 +2,8 @@ package seriatim.phoenix;
 
 import static org.junit.Assert.assertEquals;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FsShell;
 import org.apache.hadoop.hbase.Cell;
@@ -19,18 +21,28 @@ import org.apache.hadoop.hbase.util.Bytes;
 import org.apache.phoenix.query.QueryConstants;
 
 import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Paths;
 import java.sql.DriverManager;
 import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Properties;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
 
 /** ZooKeeper, HDFS, an HBase master and one region server with Phoenix, all in this JVM. */
 final class Cluster {
     /** The directory in HDFS from which the region server reads transaction snapshots. */
     static final String SNAPSHOTS = "/tephra/snapshots";
 
+    /** A setting for clients in the handbook. */
+    private static final Pattern RECOMMENDED =
+            Pattern.compile("`(data\\.tx\\.client\\.[.\\w]+)`\\s+set\\s+to\\s+(\\w+)");
+
     private final HBaseTestingUtility hbase = new HBaseTestingUtility();
+    private final String handbook =
+            new String(Files.readAllBytes(Paths.get(System.getProperty("handbook"))), UTF_8);
 
     Cluster() throws Exception {
         Configuration settings = hbase.getConfiguration();
@@ -65,6 +77,10 @@ final class Cluster {
     Session session(String application) throws SQLException {
         Properties settings = new Properties();
         settings.setProperty("phoenix.transactions.enabled", "true");
+        Matcher advice = RECOMMENDED.matcher(handbook);
+        while (advice.find()) {
+            settings.setProperty(advice.group(1), advice.group(2));
+        }
         String url = "jdbc:phoenix:" + zooKeeper() + ":/hbase:" + application;
         return new Session(DriverManager.getConnection(url, settings));
     }

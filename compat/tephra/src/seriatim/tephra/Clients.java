@@ -7,16 +7,34 @@ import org.apache.tephra.TxConstants;
 import org.apache.tephra.distributed.PooledClientProvider;
 import org.apache.tephra.distributed.TransactionServiceClient;
 
+import java.io.IOException;
+import java.io.UncheckedIOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.regex.Pattern;
+
 /** Tephra's client, constructed without Guice. */
 final class Clients {
     private Clients() {}
 
-    /** Settings without an address. Retries span 41 s instead of 34 s, in smaller steps. */
+    /** The settings that the handbook recommends, without an address. */
     static Configuration settings() {
         var settings = new Configuration(false);
-        settings.setInt(TxConstants.Service.CFG_DATA_TX_CLIENT_BACKOFF_INITIAL, 10);
-        settings.setInt(TxConstants.Service.CFG_DATA_TX_CLIENT_BACKOFF_FACTOR, 2);
+        Pattern.compile("`(data\\.tx\\.client\\.[.\\w]+)` set to (\\w+)")
+                .matcher(handbook())
+                .results()
+                .forEach(setting -> settings.set(setting.group(1), setting.group(2)));
         return settings;
+    }
+
+    /** The page about replacing Tephra, as one line. */
+    static String handbook() {
+        try {
+            Path page = Path.of("../../docs/replacing-tephra.md");
+            return Files.readString(page).replaceAll("\\s+", " ");
+        } catch (IOException error) {
+            throw new UncheckedIOException(error);
+        }
     }
 
     static Configuration settings(int port) {
