@@ -6,7 +6,6 @@ error through `throw`, and returns the result. The client that drives it owns th
 
 from __future__ import annotations
 
-import itertools
 import secrets
 import time
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
@@ -86,8 +85,11 @@ Steps = Generator[Union[Ask, Pause], Reader, T]
 
 
 def pauses() -> Iterator[float]:
-    """The longest pause before each further attempt, in seconds. Every call needs this, and a generator is slow to close."""
-    return itertools.chain((0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128), itertools.repeat(0.25))
+    """The longest pause before each further attempt, in seconds."""
+    longest = 0.002
+    while True:
+        yield longest
+        longest = min(longest * 2, 0.25)
 
 
 def jitter(longest: float) -> float:

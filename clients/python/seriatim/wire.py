@@ -88,15 +88,16 @@ class Reader:
         return int(_u64.unpack(self.take(8))[0])
 
     def varint(self) -> int:
-        number = shift = 0
-        while True:
-            byte = self.u8()
-            number |= (byte & 0x7F) << shift
-            if byte < 0x80:
-                break
+        byte = self.u8()
+        if byte < 0x80:
+            return byte
+        number, shift = byte & 0x7F, 0
+        while byte >= 0x80:
             shift += 7
             if shift > 63:
                 raise ProtocolError("a varint of more than ten bytes")
+            byte = self.u8()
+            number |= (byte & 0x7F) << shift
         if number >> 64:
             raise ProtocolError("a varint of more than 64 bits")
         return number
@@ -125,7 +126,7 @@ class Frames:
 
     def __init__(self) -> None:
         self._bytes = bytearray()
-        self._parts: list[bytes] = []
+        self._parts: list[bytearray] = []
         self._expected: tuple[int, int] = (0, 0)
 
     def feed(self, data: bytes) -> list[Frame]:
@@ -136,14 +137,16 @@ class Frames:
             size, op, flags, zero, request_id = _HEADER.unpack_from(self._bytes, at)
             if size > BODY_BYTES_MAX or flags & ~_MORE or zero or op < 0x80:
                 raise ProtocolError(f"invalid reply header: {bytes(self._bytes[at : at + _HEADER.size]).hex()}")
-            end = at + _HEADER.size + size
+            start = at + _HEADER.size
+            end = start + size
             if end > len(self._bytes):
                 break
             if self._parts and self._expected != (op, request_id):
                 raise ProtocolError("the frames of two replies are interleaved")
-            self._parts.append(bytes(self._bytes[at + _HEADER.size : end]))
-            self._expected = (op, request_id)
-            if not flags & _MORE:
+            self._parts.append(self._bytes[start:end])
+            if flags & _MORE:
+                self._expected = (op, request_id)
+            else:
                 replies.append(Frame(op, request_id, b"".join(self._parts)))
                 self._parts = []
             at = end
