@@ -4,6 +4,7 @@
 //! that is applied after the restore finds its place among them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -63,35 +64,38 @@ pub fn copy<E: From<Error>>(
     for name in names {
         let (start, end) = Table::new(&name).rows(&..)?;
         // In the order of a counter's read: an add that a fold removes meanwhile is part of the plain version.
-        copy_range(reader, beside(&start), &beside(&end), &mut each)?;
-        copy_range(reader, start, &end, &mut each)?;
+        let has_adds = copy_range(reader, beside(&start)..beside(&end), false, &mut each)?;
+        copy_range(reader, start..end, has_adds, &mut each)?;
     }
     tables.iter().try_for_each(|table| {
         each(&kinds::row_of(table), &Version { pointer: WritePointer(0), value: Some(table.encode_kind()) })
     })
 }
 
+/// Returns whether the range has rows. `may_fold` says that a fold may put a version above the one that is being looked for.
 fn copy_range<E: From<Error>>(
     reader: Reader<'_>,
-    start: Vec<u8>,
-    end: &[u8],
+    range: Range<Vec<u8>>,
+    may_fold: bool,
     each: &mut impl FnMut(&[u8], &Version) -> Result<(), E>,
-) -> Result<(), E> {
-    let (snapshot, mut next) = (reader.snapshot, Some(start));
+) -> Result<bool, E> {
+    let (snapshot, mut next, mut has_rows) = (reader.snapshot, Some(range.start), false);
     while let Some(start) = next {
-        let page = reader.store.scan(&start, end, snapshot.read_pointer, PAGE).map_err(Error::from)?;
+        let page = reader.store.scan(&start, &range.end, snapshot.read_pointer, PAGE).map_err(Error::from)?;
+        has_rows |= !page.rows.is_empty();
         // A total holds only within one run of the sequencer.
         let is_total = |row: &[u8]| rows::kind(row) == Kind::Total && key_row(row).is_some();
         for Row { row, versions } in page.rows.into_iter().filter(|found| !is_total(&found.row)) {
-            let visible = match versions.newest.into_iter().find(|version| snapshot.is_visible(version.pointer)) {
-                None if versions.more => reader.newest_version(&row, snapshot.read_pointer)?,
-                visible => visible,
+            let has_visible = versions.newest.iter().any(|version| snapshot.is_visible(version.pointer));
+            let visible = match may_fold && versions.more && !has_visible {
+                true => reader.newest_version(&row, snapshot.read_pointer)?,
+                false => reader.choose(&row, versions, WritePointer(0))?,
             };
             visible.map(|version| each(&row, &version)).transpose()?;
         }
         next = page.next;
     }
-    Ok(())
+    Ok(has_rows)
 }
 
 /// The identity for a restore into these stores. It is a new one, because the history of the original goes on differently: no

@@ -154,7 +154,7 @@ impl Pass<'_> {
                 if !versions.more || oldest == 0 {
                     break;
                 }
-                versions = self.store.versions(&row.row, WritePointer(oldest - 1), PAGE.versions)?;
+                versions = self.store.versions_page(&row.row, WritePointer(oldest - 1), PAGE.versions)?;
             }
         }
         self.remove(&mut removals)?;

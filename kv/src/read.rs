@@ -14,7 +14,7 @@ use crate::row::{self, Table};
 use crate::store::{DynStore, PageLimits, Row, Version, Versions};
 
 /// Versions asked for at first; the newest one is nearly always visible.
-const VERSIONS_FIRST: usize = 4;
+pub(crate) const VERSIONS_FIRST: usize = 4;
 /// Versions asked for when the first ones are all excluded.
 const VERSIONS_MORE: usize = 64;
 
@@ -108,13 +108,13 @@ impl Reader<'_> {
         if let Some(own) = own.get(row) {
             return Ok(own.clone().map(|value| entry(value, None)));
         }
-        let versions = self.store.versions(row, self.snapshot.read_pointer, VERSIONS_FIRST)?;
+        let versions = self.store.versions_page(row, self.snapshot.read_pointer, VERSIONS_FIRST)?;
         self.lifetime.check()?;
         let found = self.choose(row, versions, self.oldest_unexpired(table))?;
         Ok(found.and_then(|Version { pointer, value }| Some(entry(value?, Some(pointer)))))
     }
 
-    /// The newest visible version of a row up to a pointer. It comes from one call to the store, since a fold may put a version
+    /// The newest visible version of a counter up to a pointer. It comes from one call to the store, since a fold may put a version
     /// above the place where a second call would go on, and remove the one below.
     pub fn newest_version(&self, row: &[u8], at_most: WritePointer) -> Result<Option<Version>, Error> {
         let mut limit = VERSIONS_FIRST;
@@ -135,7 +135,7 @@ impl Reader<'_> {
 
     /// The newest visible version in `versions`, reading older versions from the store if needed. `None` if it has
     /// expired.
-    fn choose(
+    pub fn choose(
         &self,
         row: &[u8],
         mut versions: Versions,
@@ -149,7 +149,7 @@ impl Reader<'_> {
             }
             match oldest {
                 Some(oldest) if versions.more && oldest > oldest_unexpired => {
-                    versions = self.store.versions(row, WritePointer(oldest.0 - 1), VERSIONS_MORE)?;
+                    versions = self.store.versions_page(row, WritePointer(oldest.0 - 1), VERSIONS_MORE)?;
                     self.lifetime.check()?;
                 }
                 _ => return Ok(None),

@@ -145,6 +145,10 @@ impl DynStore for Shards {
         self.of(row).versions(row, at_most, limit)
     }
 
+    fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        self.of(row).versions_page(row, at_most, limit)
+    }
+
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
         if let [store] = &self.all[..] {
             return store.scan(start, end, at_most, limits);

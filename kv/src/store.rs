@@ -25,6 +25,9 @@ use crate::box_error::BoxError;
 /// The maximum number of rows written between two checks of a deadline.
 pub(crate) const ROWS_PER_DEADLINE_CHECK: usize = 1024;
 
+/// The maximum size of a page or of a write request: 1 MiB of rows and values. A larger version travels alone.
+pub(crate) const PAGE_BYTES_MAX: usize = 1 << 20;
+
 /// A store of versioned rows.
 ///
 /// Rows are opaque bytes, none a prefix of another. A version is a write pointer with a value, or with none: a
@@ -75,8 +78,18 @@ pub trait Store: Send + Sync + 'static {
     /// If the store cannot answer.
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError>;
 
+    /// As `versions`, but it may end after any version if it sets [`Versions::more`]. The stores of this crate return at most
+    /// 1 MiB, or one version. Default: `versions`.
+    ///
+    /// # Errors
+    /// If the store cannot answer.
+    fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        self.versions(row, at_most, limit)
+    }
+
     /// Rows in `start..end`, in order, each with its newest versions at or below `at_most`. Rows without such a version
-    /// are omitted. A page may end early if [`Page::next`] is set and is greater than `start`.
+    /// are omitted. A page may end early if [`Page::next`] is set and is greater than `start`, and so may the versions of a
+    /// row if [`Versions::more`] is set. The stores of this crate return at most 1 MiB, or one version.
     ///
     /// # Errors
     /// If the store cannot answer.
@@ -212,6 +225,48 @@ impl Default for PageLimits {
     }
 }
 
+/// The bytes that a page can still take. Once a version does not fit, no later one does.
+struct Budget(usize);
+
+impl Budget {
+    fn page() -> Budget {
+        Budget(PAGE_BYTES_MAX)
+    }
+
+    fn unlimited() -> Budget {
+        Budget(usize::MAX)
+    }
+
+    /// Charges for a version, and returns whether it fits. The first one always does.
+    fn take(&mut self, row: &[u8], value_len: usize) -> bool {
+        let left = self.0.checked_sub((row.len() + size_of::<WritePointer>() + value_len).min(PAGE_BYTES_MAX));
+        self.0 = left.unwrap_or(0);
+        left.is_some()
+    }
+}
+
+/// A page of one row's versions, for a store whose server bounds only the size of scans.
+#[cfg(any(feature = "redis", feature = "postgres"))]
+fn scan_row(store: &impl Store, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+    let mut page = store.scan(row, &[row, &[0]].concat(), at_most, PageLimits { rows: 1, versions: limit })?;
+    Ok(page.rows.pop().map(|found| found.versions).unwrap_or_default())
+}
+
+/// The first `count` rows of all tables, each with the pointer of its newest version.
+pub(crate) fn first_rows(store: &dyn DynStore, count: usize) -> Result<Vec<(Vec<u8>, WritePointer)>, StoreError> {
+    let (mut rows, mut next) = (Vec::new(), Some(Vec::new()));
+    while let Some(start) = next.filter(|_| rows.len() < count) {
+        // Every row starts with the name of a table, which is UTF-8.
+        let page =
+            store.scan(&start, &[0xff], WritePointer::MAX, PageLimits { rows: count - rows.len(), versions: 1 })?;
+        rows.extend(
+            page.rows.into_iter().filter_map(|found| Some((found.row, found.versions.newest.first()?.pointer))),
+        );
+        next = page.next;
+    }
+    Ok(rows)
+}
+
 /// The error of a store operation.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -287,6 +342,10 @@ impl<S: Store> Store for Arc<S> {
         (**self).versions(row, at_most, limit)
     }
 
+    fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        (**self).versions_page(row, at_most, limit)
+    }
+
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
         (**self).scan(start, end, at_most, limits)
     }
@@ -317,6 +376,7 @@ pub(crate) trait DynStore: Send + Sync {
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError>;
     fn remove_all(&self, versions: &[RowVersion<'_>]) -> Result<(), StoreError>;
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError>;
+    fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError>;
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError>;
     fn flush(&self) -> Result<(), StoreError>;
 
@@ -348,6 +408,10 @@ impl<S: Store> DynStore for S {
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
         Store::versions(self, row, at_most, limit)
+    }
+
+    fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        Store::versions_page(self, row, at_most, limit)
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {

@@ -19,7 +19,7 @@ pub enum StoreCall {
     Put(WritePointer),
     /// `remove`, also for each version of a `remove_all`.
     Remove,
-    /// `versions`.
+    /// `versions` or `versions_page`.
     Versions,
     /// `scan`.
     Scan,
@@ -92,6 +92,10 @@ impl<S: Store, I: Interceptor> Store for Intercepted<S, I> {
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
         self.call(row, StoreCall::Versions, || self.store.versions(row, at_most, limit))
+    }
+
+    fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        self.call(row, StoreCall::Versions, || self.store.versions_page(row, at_most, limit))
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {

@@ -10,9 +10,9 @@ use super::{Mismatch, location_suffix};
 use crate::coordinator::registry::Entries;
 use crate::error::Error;
 use crate::shards::{Shards, placement};
-use crate::store::PageLimits;
+use crate::store::first_rows;
 
-const SAMPLE: PageLimits = PageLimits { rows: 256, versions: 1 };
+const SAMPLE_ROWS: usize = 256;
 /// The smallest sample that counts as evidence: it falls into one of two shards by chance once in eight million cases.
 const KEYS_TELLING: usize = 24;
 /// The numbers of shards by which a list may be too short: each number up to 36 has one of them as a factor.
@@ -33,16 +33,16 @@ pub(super) fn check(shards: &Shards, entries: Option<&Entries>, snapshot: &Snaps
         if let Some(registration) = entries.and_then(|entries| entries.names().find(|name| is_here(name.as_str()))) {
             shard.refuse_as_missing(registration)?;
         }
-        let mut rows = shard.unguarded().scan(&[], &[0xff], WritePointer::MAX, SAMPLE)?.rows;
-        rows.retain(|row| crate::row::is_of_a_table(&row.row));
-        let hashes: BTreeSet<u64> = rows.iter().map(|row| placement(&row.row)).collect();
+        let mut rows = first_rows(shard.unguarded(), SAMPLE_ROWS)?;
+        rows.retain(|(row, _)| crate::row::is_of_a_table(row));
+        let hashes: BTreeSet<u64> = rows.iter().map(|(row, _)| placement(row)).collect();
         let share_a_shard_of = |count: u64| hashes.iter().map(|hash| hash % count).collect::<BTreeSet<_>>().len() == 1;
         let is_list_short = hashes.len() >= KEYS_TELLING && FACTORS.iter().any(|more| share_a_shard_of(more * count));
         if is_list_short || hashes.iter().any(|hash| hash % count != place) {
             Mismatch::Placement { store: store.clone(), listed: shards.names() }.refuse()?;
         }
         keys.push(hashes.len());
-        let versions = rows.iter().filter_map(|row| Some(row.versions.newest.first()?.pointer));
+        let versions = rows.iter().map(|(_, version)| *version);
         if let Some((version, found)) =
             check_versions(shards, versions.filter(|version| *version >= FIRST_ISSUED).collect(), snapshot)?
         {

@@ -383,6 +383,10 @@ impl DynStore for Guarded {
         self.call(|store| store.versions(row, at_most, limit), |versions| versions.newest.is_empty())
     }
 
+    fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        self.call(|store| store.versions_page(row, at_most, limit), |versions| versions.newest.is_empty())
+    }
+
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
         self.call(|store| store.scan(start, end, at_most, limits), |page| page.rows.is_empty())
     }

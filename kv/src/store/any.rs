@@ -1,8 +1,6 @@
 //! A type-erased store, so that one database can mix kinds of stores.
 
-use seriatim_core::WritePointer;
-
-use super::{Durability, DynStore, PageLimits, Store, StoreError};
+use super::{Durability, DynStore, Store, StoreError, first_rows};
 
 /// A type-erased store. Every [`Store`] converts into it.
 ///
@@ -22,9 +20,7 @@ impl AnyStore {
     /// # Errors
     /// If the store cannot answer.
     pub fn is_empty(&self) -> Result<bool, StoreError> {
-        let one = PageLimits { rows: 1, versions: 1 };
-        // Every row starts with the name of a table, which is UTF-8.
-        Ok(self.0.scan(&[], &[0xff], WritePointer::MAX, one)?.rows.is_empty())
+        Ok(first_rows(&*self.0, 1)?.is_empty())
     }
 
     /// Connects to the kind of store that the address names: `redis://HOST:PORT` or

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use std::{io, mem, process};
 
 use super::socket::TIMEOUT;
-use super::{PartlyDone, RequiredVersionMissing, StoreError};
+use super::{Budget, PartlyDone, ROWS_PER_DEADLINE_CHECK, RequiredVersionMissing, RowVersion, StoreError, Write};
 use crate::box_error::BoxError;
 
 /// A connection that was idle for longer is pinged before a put: a firewall or a reboot may have ended it silently.
@@ -189,13 +189,44 @@ impl<C: Connection> Drop for Connections<C> {
     }
 }
 
-/// Writes `size` items at a time. A refusal after the first chunk is not a refusal of the whole call.
-pub(super) fn in_chunks<T>(
-    items: &[T],
-    size: usize,
-    write: impl Fn(&[T]) -> Result<(), StoreError>,
+/// Calls `put` for each request's share of the writes.
+pub(super) fn put_in_chunks(
+    writes: &[Write<'_>],
+    len_max: usize,
+    put: impl Fn(Request, &[Write<'_>]) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
-    items.chunks(size).enumerate().try_for_each(|(number, chunk)| match write(chunk) {
+    // A transaction checks its deadline once for each outer chunk, so the inner ones share one time limit.
+    write_each(writes.chunks(ROWS_PER_DEADLINE_CHECK), |writes| {
+        let request = Request::Put(Instant::now());
+        let fits = |budget: &mut Budget, (row, value): &Write<'_>| budget.take(row, value.map_or(0, <[u8]>::len));
+        write_each(chunks(writes, len_max, fits), |writes| put(request, writes))
+    })
+}
+
+/// Calls `remove` for each request's share of the versions.
+pub(super) fn remove_in_chunks(
+    versions: &[RowVersion<'_>],
+    len_max: usize,
+    remove: impl Fn(&[RowVersion<'_>]) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    write_each(chunks(versions, len_max, |budget, (row, _)| budget.take(row, 0)), remove)
+}
+
+/// Chunks of at most `len_max` items, each within the size of a page.
+fn chunks<T>(mut items: &[T], len_max: usize, fits: impl Fn(&mut Budget, &T) -> bool) -> impl Iterator<Item = &[T]> {
+    std::iter::from_fn(move || {
+        let mut budget = Budget::page();
+        let len = items.iter().take(len_max).take_while(|item| fits(&mut budget, item)).count();
+        items.split_off(..len).filter(|chunk| !chunk.is_empty())
+    })
+}
+
+/// A refusal after the first chunk is not a refusal of the whole call.
+fn write_each<T>(
+    chunks: impl Iterator<Item = T>,
+    write: impl Fn(T) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    chunks.enumerate().try_for_each(|(number, chunk)| match write(chunk) {
         Err(StoreError::Refused { action, source }) if number > 0 => {
             Err(StoreError::Doubtful { action, source: PartlyDone(source).into() })
         }
@@ -248,6 +279,21 @@ mod tests {
             let error = pool(&Arc::default()).ask("test", request, fail).unwrap_err();
             assert_eq!((sent.get(), error.is_definite()), (faults.len(), is_definite), "{request:?} {faults:?}");
         }
+    }
+
+    #[test]
+    fn write_requests_are_bounded_in_rows_and_bytes() {
+        let (bytes, sent) = (vec![0; 2 << 20], std::cell::RefCell::new(Vec::new()));
+        let lengths = [1, 1, 1, 1, 2 << 20, 500_000, 500_000, 500_000];
+        let note = |len| {
+            sent.borrow_mut().push(len);
+            Ok(())
+        };
+        put_in_chunks(&lengths.map(|len| (&b"row"[..], Some(&bytes[..len]))), 3, |_, some| note(some.len())).unwrap();
+        assert_eq!(sent.take(), [3, 1, 1, 2, 1]);
+        let version = seriatim_core::WritePointer(1);
+        remove_in_chunks(&lengths.map(|len| (&bytes[..len], version)), 3, |some| note(some.len())).unwrap();
+        assert_eq!(sent.take(), [3, 1, 1, 2, 1]);
     }
 
     #[test]

@@ -34,7 +34,7 @@ use self::durable::Durable;
 pub use self::error::OpenError;
 use self::recovery::Verified;
 use self::shared_sync::{SharedSync, SyncError};
-use super::{Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions};
+use super::{Budget, Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions};
 use crate::box_error::BoxError;
 
 const KEYSPACE: &str = "seriatim_rows";
@@ -101,6 +101,27 @@ impl FjallStore {
         self.syncs.run(|| self.durable.lock().unwrap_or_else(PoisonError::into_inner).sync(&self.database, &self.rows))
     }
 
+    fn read(
+        &self,
+        row: &[u8],
+        at_most: WritePointer,
+        limit: usize,
+        mut budget: Budget,
+    ) -> Result<Versions, StoreError> {
+        self.check_process("read the versions of a row")?;
+        let mut versions = Versions::default();
+        for entry in self.rows.range(key(row, at_most)..=key(row, WritePointer(0))) {
+            let (key, value) = entry.into_inner().map_err(doubtful("read the versions of a row"))?;
+            if versions.newest.len() == limit || !budget.take(row, value.len()) {
+                versions.more = true;
+                break;
+            }
+            let (_, pointer) = split(&key)?;
+            versions.newest.push(Version { pointer, value: decode(&value)? });
+        }
+        Ok(versions)
+    }
+
     /// A forked child would read a stale copy of the memtable and write into its parent's journal.
     fn check_process(&self, action: &'static str) -> Result<(), StoreError> {
         if self.pid == std::process::id() {
@@ -143,23 +164,16 @@ impl Store for FjallStore {
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        self.check_process("read the versions of a row")?;
-        let mut versions = Versions::default();
-        for entry in self.rows.range(key(row, at_most)..=key(row, WritePointer(0))) {
-            let (key, value) = entry.into_inner().map_err(doubtful("read the versions of a row"))?;
-            if versions.newest.len() == limit {
-                versions.more = true;
-                break;
-            }
-            let (_, pointer) = split(&key)?;
-            versions.newest.push(Version { pointer, value: decode(&value)? });
-        }
-        Ok(versions)
+        self.read(row, at_most, limit, Budget::unlimited())
+    }
+
+    fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        self.read(row, at_most, limit, Budget::page())
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
         self.check_process("scan rows")?;
-        let mut page = Page::default();
+        let (mut page, mut budget) = (Page::default(), Budget::page());
         let mut from = start.to_vec();
         // One iteration per seek. It ends when the page is full or too many versions of a row have been skipped.
         'seek: while from.as_slice() < end {
@@ -195,16 +209,21 @@ impl Store for FjallStore {
                     }
                     continue;
                 }
+                let fits = budget.take(row, value.len());
                 if taken == 0 {
-                    if page.rows.len() >= limits.rows.max(1) {
+                    if !fits || page.rows.len() >= limits.rows.max(1) {
                         page.next = Some(current);
                         return Ok(page);
                     }
                     page.rows.push(Row { row: current.clone(), versions: Versions::default() });
                 }
                 let last = page.rows.last_mut().expect("pushed with its first version");
-                last.versions.newest.push(Version { pointer, value: decode(&value)? });
-                taken += 1;
+                if fits {
+                    last.versions.newest.push(Version { pointer, value: decode(&value)? });
+                    taken += 1;
+                } else {
+                    (last.versions.more, taken) = (true, limits.versions);
+                }
             }
             break;
         }

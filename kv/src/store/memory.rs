@@ -7,7 +7,7 @@ use std::sync::{PoisonError, RwLock};
 
 use seriatim_core::WritePointer;
 
-use super::{Location, Page, PageLimits, Row, Store, StoreError, Version, Versions};
+use super::{Budget, Location, Page, PageLimits, Row, Store, StoreError, Version, Versions};
 
 /// Versions of one row: newest first.
 type RowVersions = BTreeMap<Reverse<WritePointer>, Option<Vec<u8>>>;
@@ -27,6 +27,11 @@ impl MemoryStore {
     /// Number of versions in the store's tables, tombstones counted.
     pub fn version_count(&self) -> usize {
         self.rows.read().unwrap_or_else(PoisonError::into_inner).range(..vec![0xff]).map(|(_, row)| row.len()).sum()
+    }
+
+    fn read(&self, row: &[u8], at_most: WritePointer, limit: usize, mut budget: Budget) -> Versions {
+        let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
+        rows.get(row).map(|versions| newest(row, versions, at_most, limit, &mut budget)).unwrap_or_default()
     }
 }
 
@@ -56,22 +61,25 @@ impl Store for MemoryStore {
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
-        Ok(rows.get(row).map(|versions| newest(versions, at_most, limit)).unwrap_or_default())
+        Ok(self.read(row, at_most, limit, Budget::unlimited()))
+    }
+
+    fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        Ok(self.read(row, at_most, limit, Budget::page()))
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        let mut page = Page::default();
+        let (mut page, mut budget) = (Page::default(), Budget::page());
         if start >= end {
             return Ok(page);
         }
         let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
         for (row, versions) in rows.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end))) {
-            let versions = newest(versions, at_most, limits.versions.max(1));
-            if versions.newest.is_empty() {
+            let versions = newest(row, versions, at_most, limits.versions.max(1), &mut budget);
+            if versions.newest.is_empty() && !versions.more {
                 continue;
             }
-            if page.rows.len() >= limits.rows.max(1) {
+            if versions.newest.is_empty() || page.rows.len() >= limits.rows.max(1) {
                 page.next = Some(row.clone());
                 break;
             }
@@ -93,12 +101,13 @@ impl Store for MemoryStore {
     }
 }
 
-fn newest(versions: &RowVersions, at_most: WritePointer, limit: usize) -> Versions {
-    let mut older = versions.range(Reverse(at_most)..);
-    let newest = older
-        .by_ref()
-        .take(limit)
-        .map(|(pointer, value)| Version { pointer: pointer.0, value: value.clone() })
-        .collect();
-    Versions { newest, more: older.next().is_some() }
+fn newest(row: &[u8], versions: &RowVersions, at_most: WritePointer, limit: usize, budget: &mut Budget) -> Versions {
+    let mut newest = Vec::new();
+    for (pointer, value) in versions.range(Reverse(at_most)..) {
+        if newest.len() == limit || !budget.take(row, value.as_ref().map_or(0, Vec::len)) {
+            return Versions { newest, more: true };
+        }
+        newest.push(Version { pointer: pointer.0, value: value.clone() });
+    }
+    Versions { newest, more: false }
 }

@@ -16,7 +16,6 @@ mod hosts;
 mod session;
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
 use seriatim_core::WritePointer;
@@ -24,8 +23,11 @@ use tokio_postgres::Row as SqlRow;
 use tokio_postgres::types::Type;
 
 use self::session::{Parameters, Session};
-use super::connections::{Connections, Failure, Request, in_chunks};
-use super::{Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions, Write};
+use super::connections::{Connections, Failure, Request, put_in_chunks, remove_in_chunks};
+use super::{
+    Durability, Location, PAGE_BYTES_MAX, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions,
+    Write, scan_row,
+};
 use crate::identity::records::is_reserved;
 
 /// Versions that one statement puts or removes.
@@ -43,21 +45,30 @@ const REMOVE: &str = "WITH removed AS (
         WHERE there.key = gone.key AND there.version = gone.version RETURNING 1
     )
     SELECT pg_logical_emit_message(true, 'seriatim', ''::text) IS NULL WHERE NOT EXISTS (SELECT FROM removed)";
-const READ: &str = "SELECT version, value FROM seriatim_versions WHERE key = $1 AND version <= $2
-    ORDER BY version DESC LIMIT $3";
-/// A loose index scan: it skips from key to key, however many versions each has.
-const SCAN: &str = "WITH RECURSIVE keys AS (
-        (SELECT key FROM seriatim_versions WHERE key >= $1 AND key < $2 ORDER BY key LIMIT 1)
+/// Withholds the values that are longer than `$4`. `octet_length` does not fetch a value that is stored out of line.
+const READ: &str = "SELECT version, CASE WHEN octet_length(value) <= $4 THEN value END AS value,
+        octet_length(value) > $4 AS is_withheld
+    FROM seriatim_versions WHERE key = $1 AND version <= $2 ORDER BY version DESC LIMIT $3";
+/// A loose index scan: each step takes the keys of 8 index entries and skips the last key's further versions. The lateral join
+/// keeps that order.
+///
+/// It ends with the first line that exceeds `$6` bytes in total, and withholds that line's value. No line counts for more than
+/// `$6`, so the first one always fits.
+const SCAN: &str = "WITH RECURSIVE steps (keys) AS (
+        SELECT ARRAY(SELECT DISTINCT key FROM (SELECT key FROM seriatim_versions
+            WHERE key >= $1 AND key < $2 ORDER BY key LIMIT 8) AS entries ORDER BY key)
         UNION ALL
-        SELECT (SELECT next.key FROM seriatim_versions AS next WHERE next.key > keys.key AND next.key < $2
-                ORDER BY next.key LIMIT 1)
-        FROM keys WHERE keys.key IS NOT NULL
+        SELECT ARRAY(SELECT DISTINCT key FROM (SELECT key FROM seriatim_versions
+            WHERE key > keys[cardinality(keys)] AND key < $2 ORDER BY key LIMIT 8) AS entries ORDER BY key)
+        FROM steps WHERE cardinality(keys) > 0
     )
-    SELECT page.key, newest.version, newest.value
-    FROM (SELECT key FROM keys WHERE key IS NOT NULL LIMIT $3) AS page
-    LEFT JOIN LATERAL (SELECT version, value FROM seriatim_versions AS there
-        WHERE there.key = page.key AND there.version <= $4 ORDER BY version DESC LIMIT $5) AS newest ON true
-    ORDER BY page.key, newest.version DESC";
+    SELECT key, version, CASE WHEN total <= $6 THEN value END AS value, total > $6 AS is_withheld FROM (
+        SELECT page.key, version, value, size, sum(size) OVER (ROWS UNBOUNDED PRECEDING) AS total
+        FROM (SELECT unnest(keys) AS key FROM steps LIMIT $3) AS page
+        LEFT JOIN LATERAL (SELECT version, value FROM seriatim_versions AS there
+            WHERE there.key = page.key AND there.version <= $4 ORDER BY version DESC LIMIT $5) AS newest ON true,
+        LATERAL (SELECT least(octet_length(page.key) + 8 + coalesce(octet_length(value), 0), $6) AS size) AS line
+    ) AS lines WHERE total - size <= $6";
 
 /// A store in a PostgreSQL database. The [module documentation](self) shows the schema.
 pub struct PostgresStore {
@@ -105,6 +116,23 @@ impl PostgresStore {
         let required = required.as_deref().filter(|_| !is_reserved(row));
         self.connections.ask(action, request, |session| session.query(request, statement, with, required))
     }
+
+    /// The newest versions of a row, down to the first value that is longer than `value_bytes_max`.
+    fn read(
+        &self,
+        row: &[u8],
+        at_most: WritePointer,
+        limit: usize,
+        value_bytes_max: i32,
+    ) -> Result<Versions, StoreError> {
+        let with: &Parameters<'_> = &[
+            (&row, Type::BYTEA),
+            (&number(at_most), Type::INT8),
+            (&one_more(limit), Type::INT8),
+            (&value_bytes_max, Type::INT4),
+        ];
+        versions(&self.ask("read a row", Request::Read, row, READ, with)?, 0, limit)
+    }
 }
 
 fn number(pointer: WritePointer) -> i64 {
@@ -124,6 +152,17 @@ fn version(line: &SqlRow, at: usize) -> Result<Version, StoreError> {
     Ok(Version { pointer, value: line.try_get(at + 1).map_err(wrong)? })
 }
 
+fn is_withheld(line: &SqlRow, at: usize) -> bool {
+    matches!(line.try_get(at + 2), Ok(Some(true)))
+}
+
+/// The versions in the lines of one row. Their columns start at `at`.
+fn versions(lines: &[SqlRow], at: usize, limit: usize) -> Result<Versions, StoreError> {
+    let newest = lines.iter().take(limit).take_while(|line| !is_withheld(line, at));
+    let newest = newest.map(|line| version(line, at)).collect::<Result<Vec<_>, _>>()?;
+    Ok(Versions { more: lines.len() > newest.len(), newest })
+}
+
 impl Store for PostgresStore {
     const VERSIONED: bool = true;
     /// An index entry holds at most 2704 bytes, including the version and a header.
@@ -135,11 +174,11 @@ impl Store for PostgresStore {
 
     /// Batches rows into statements, because round trips and syncs dominate the cost.
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
-        in_chunks(writes, CHUNK_LEN, |writes| {
+        put_in_chunks(writes, CHUNK_LEN, |request, writes| {
             let (rows, values): (Vec<&[u8]>, Vec<Option<&[u8]>>) = writes.iter().copied().unzip();
             let with: &Parameters<'_> =
                 &[(&number(version), Type::INT8), (&rows, Type::BYTEA_ARRAY), (&values, Type::BYTEA_ARRAY)];
-            self.ask("put a version", Request::Put(Instant::now()), rows[0], PUT, with).map(drop)
+            self.ask("put a version", request, rows[0], PUT, with).map(drop)
         })
     }
 
@@ -148,7 +187,7 @@ impl Store for PostgresStore {
     }
 
     fn remove_all(&self, versions: &[RowVersion<'_>]) -> Result<(), StoreError> {
-        in_chunks(versions, CHUNK_LEN, |versions| {
+        remove_in_chunks(versions, CHUNK_LEN, |versions| {
             let (rows, versions): (Vec<&[u8]>, Vec<i64>) = versions.iter().map(|(row, at)| (*row, number(*at))).unzip();
             let with: &Parameters<'_> = &[(&rows, Type::BYTEA_ARRAY), (&versions, Type::INT8_ARRAY)];
             self.ask("remove a version", Request::Remove, rows[0], REMOVE, with).map(drop)
@@ -156,36 +195,43 @@ impl Store for PostgresStore {
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        let with: &Parameters<'_> =
-            &[(&row, Type::BYTEA), (&number(at_most), Type::INT8), (&one_more(limit), Type::INT8)];
-        let lines = self.ask("read a row", Request::Read, row, READ, with)?;
-        let newest = lines.iter().take(limit).map(|line| version(line, 0)).collect::<Result<_, _>>()?;
-        Ok(Versions { newest, more: lines.len() > limit })
+        self.read(row, at_most, limit, i32::MAX)
+    }
+
+    /// A running total would slow every read down. So each version gets an equal share of the page, and a larger one a second call.
+    fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        let share = (PAGE_BYTES_MAX / limit.saturating_add(1)).saturating_sub(row.len());
+        match self.read(row, at_most, limit, share as i32)? {
+            Versions { newest, more: true } if newest.is_empty() && limit > 0 => scan_row(self, row, at_most, limit),
+            versions => Ok(versions),
+        }
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        let (rows, versions) = (limits.rows.max(1), limits.versions.max(1));
+        let (rows, limit) = (limits.rows.max(1), limits.versions.max(1));
         let with: &Parameters<'_> = &[
             (&start, Type::BYTEA),
             (&end, Type::BYTEA),
             (&one_more(rows), Type::INT8),
             (&number(at_most), Type::INT8),
-            (&one_more(versions), Type::INT8),
+            (&one_more(limit), Type::INT8),
+            (&(PAGE_BYTES_MAX as i32), Type::INT4),
         ];
         let lines = self.ask("scan rows", Request::Read, start, SCAN, with)?;
         let (mut page, mut seen) = (Page::default(), 0);
         for of_row in lines.chunk_by(|one, other| one.get::<_, &[u8]>(0) == other.get::<_, &[u8]>(0)) {
             let row = of_row[0].get::<_, &[u8]>(0).to_vec();
-            if seen == rows {
+            if seen == rows || is_withheld(&of_row[0], 1) {
                 page.next = Some(row);
                 break;
             }
             seen += 1;
+            if is_withheld(&of_row[of_row.len() - 1], 1) {
+                page.next = Some([&row[..], &[0]].concat());
+            }
             // A key without a version within the bound still yields one result row, with NULLs.
-            let newest = of_row.iter().take(versions).filter(|line| line.get::<_, Option<i64>>(1).is_some());
-            let newest = newest.map(|line| version(line, 1)).collect::<Result<Vec<_>, _>>()?;
-            if !newest.is_empty() {
-                page.rows.push(Row { row, versions: Versions { newest, more: of_row.len() > versions } });
+            if of_row[0].get::<_, Option<i64>>(1).is_some() {
+                page.rows.push(Row { row, versions: versions(of_row, 1, limit)? });
             }
         }
         Ok(page)

@@ -8,10 +8,12 @@
 //! Other keys are not touched.
 
 mod reply;
+mod scan;
 mod session;
 mod transport;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
@@ -19,9 +21,12 @@ use redis::{Cmd, ConnectionInfo, FromRedisValue, Pipeline, cmd, pipe};
 use seriatim_core::WritePointer;
 
 use self::session::Session;
-use super::connections::{Connections, Request, in_chunks};
-use super::{Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions, Write};
+use super::connections::{Connections, Request, put_in_chunks, remove_in_chunks};
+use super::{
+    Durability, Location, Page, PageLimits, RowVersion, Store, StoreError, Version, Versions, Write, scan_row,
+};
 use crate::identity::records::is_reserved;
+use crate::read::VERSIONS_FIRST;
 
 const ROWS: &[u8] = b"rows";
 const TOMBSTONE: u8 = 0;
@@ -47,6 +52,8 @@ pub struct RedisStore {
     location: Location,
     /// The command that finds the version of [`Store::require_version`].
     required: ArcSwapOption<Cmd>,
+    /// Set once the server has denied a script to a scan. Relaxed: it guards no other memory.
+    denies_scripts: AtomicBool,
 }
 
 impl RedisStore {
@@ -70,6 +77,7 @@ impl RedisStore {
             connections: Connections::new(SPARE_MAX, first, open),
             location,
             required: ArcSwapOption::empty(),
+            denies_scripts: AtomicBool::new(false),
         })
     }
 
@@ -113,14 +121,15 @@ fn range_of(version: WritePointer) -> (Vec<u8>, Vec<u8>) {
     ([b"[", &place(version)[..]].concat(), if version.0 == 0 { b"+".to_vec() } else { end })
 }
 
-fn newest(row: &[u8], at_most: WritePointer, limit: usize) -> Cmd {
+/// The command for the newest `count` members of a row.
+fn newest(row: &[u8], at_most: WritePointer, count: usize) -> Cmd {
     let mut command = cmd("ZRANGEBYLEX");
     command.arg(key_of(row)).arg([b"[", &place(at_most)[..]].concat()).arg("+").arg("LIMIT").arg(0);
-    // One more than the limit, to detect further versions.
-    command.arg(i64::try_from(limit).unwrap_or(i64::MAX).saturating_add(1));
+    command.arg(i64::try_from(count).unwrap_or(i64::MAX));
     command
 }
 
+/// Decodes at most `limit` members. A further one shows that there are more.
 fn read(members: Vec<Vec<u8>>, limit: usize) -> Result<Versions, StoreError> {
     let more = members.len() > limit;
     let newest = members.into_iter().take(limit).map(|member| {
@@ -157,15 +166,11 @@ impl Store for RedisStore {
 
     /// Batches rows into transactions, because round trips and syncs dominate the cost.
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
-        // A transaction checks its deadline once for each outer chunk, so the inner ones share one time limit.
-        in_chunks(writes, super::ROWS_PER_DEADLINE_CHECK, |writes| {
-            let request = Request::Put(Instant::now());
-            in_chunks(writes, CHUNK_LEN, |writes| {
-                let mut change = pipe();
-                change.cmd("MULTI");
-                writes.iter().for_each(|write| put_into(&mut change, version, *write));
-                self.ask_all::<()>("put a version", request, writes[0].0, change.cmd("EXEC")).map(drop)
-            })
+        put_in_chunks(writes, CHUNK_LEN, |request, writes| {
+            let mut change = pipe();
+            change.cmd("MULTI");
+            writes.iter().for_each(|write| put_into(&mut change, version, *write));
+            self.ask_all::<()>("put a version", request, writes[0].0, change.cmd("EXEC")).map(drop)
         })
     }
 
@@ -174,7 +179,7 @@ impl Store for RedisStore {
     }
 
     fn remove_all(&self, versions: &[RowVersion<'_>]) -> Result<(), StoreError> {
-        in_chunks(versions, CHUNK_LEN, |versions| {
+        remove_in_chunks(versions, CHUNK_LEN, |versions| {
             let mut script = cmd("EVAL");
             script.arg(REMOVE).arg(versions.len() + 1).arg(ROWS);
             for (row, _) in versions {
@@ -189,32 +194,25 @@ impl Store for RedisStore {
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        read(self.ask("read a row", Request::Read, row, newest(row, at_most, limit))?, limit)
+        read(self.ask("read a row", Request::Read, row, newest(row, at_most, limit.saturating_add(1)))?, limit)
+    }
+
+    /// Only a script can see the size of a member, and would slow every read down. So a first look gets just the newest version.
+    fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        if limit > VERSIONS_FIRST {
+            return scan_row(self, row, at_most, limit);
+        }
+        let members: Vec<_> = self.ask("read a row", Request::Read, row, newest(row, at_most, 1))?;
+        Ok(Versions { more: !members.is_empty(), ..read(members, limit)? })
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
         if start >= end {
             return Ok(Page::default());
         }
-        let (rows, versions) = (limits.rows.max(1), limits.versions.max(1));
-        let mut names = cmd("ZRANGEBYLEX");
-        names.arg(ROWS).arg([b"[", start].concat()).arg([b"(", end].concat()).arg("LIMIT").arg(0);
-        names.arg(i64::try_from(rows).unwrap_or(i64::MAX).saturating_add(1));
-        let mut names: Vec<Vec<u8>> = self.ask("scan rows", Request::Read, start, names)?;
-        let next = (names.len() > rows).then(|| names.pop()).flatten();
-        let mut content = pipe();
-        for row in &names {
-            content.add_command(newest(row, at_most, versions));
-        }
-        let content: Vec<Vec<Vec<u8>>> = match names.is_empty() {
-            true => Vec::new(),
-            false => self.ask_all("scan rows", Request::Read, start, &content)?,
-        };
-        let rows =
-            names.into_iter().zip(content).map(|(row, members)| Ok(Row { row, versions: read(members, versions)? }));
-        let mut rows = rows.collect::<Result<Vec<Row>, StoreError>>()?;
-        rows.retain(|row| !row.versions.newest.is_empty());
-        Ok(Page { rows, next })
+        // Lua's numbers are floats.
+        let [rows, versions] = [limits.rows, limits.versions].map(|limit| limit.clamp(1, 1 << 30));
+        scan::page(self, start, end, at_most, PageLimits { rows, versions })
     }
 
     /// Nothing is left to do: a server that syncs does so before it answers.

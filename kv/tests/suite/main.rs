@@ -17,6 +17,7 @@ mod isolation;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod messages;
 mod model;
+mod pages;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod queues;
 #[cfg(feature = "embedded")]

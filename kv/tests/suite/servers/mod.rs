@@ -3,6 +3,7 @@
 mod conformance;
 mod postgres;
 mod redis;
+mod traffic;
 
 use std::fmt::Debug;
 

@@ -6,11 +6,11 @@ use std::thread;
 
 use seriatim_kv::Durability::{Process, Sync};
 use seriatim_kv::core::{Status, WritePointer};
-use seriatim_kv::{Db, Error, PageLimits, RedisStore, Store, StoreName, Table};
+use seriatim_kv::{Db, Error, PageLimits, RedisStore, Store, StoreName, Table, Versions};
 
 use super::{assert_doubtful, assert_refused, connect, put, read, remove};
 use crate::support::redis::{RedisServer, command};
-use crate::support::{Sequencer, wait_until};
+use crate::support::{Sequencer, wait_until, warnings_of};
 
 /// Makes the server a replica of a primary that never answers.
 fn demote(server: &RedisServer) -> TcpListener {
@@ -113,6 +113,21 @@ fn documented_permissions_are_enough() {
     put(&store, 2).unwrap();
     assert_eq!(read(&store).unwrap(), [2]);
     assert!(read(&server.store()).unwrap().is_empty());
+}
+
+#[test]
+fn reader_without_eval_scans_with_a_warning() {
+    for arguments in ["--rename-command EVAL a", "--user default on nopass ~* +@all -eval"] {
+        let Some(server) = RedisServer::with(arguments) else { return };
+        let store = server.store();
+        put(&store, 1).and(put(&store, 2)).and(store.put(b"sow", WritePointer(1), None)).unwrap();
+        let scan = || {
+            let page = store.scan(b"a", b"z", WritePointer::MAX, PageLimits { rows: 1, versions: 1 }).unwrap();
+            let Versions { newest, more } = &page.rows[0].versions;
+            assert_eq!((newest.len(), newest[0].pointer.0, *more, page.next), (1, 2, true, Some(b"sow".to_vec())));
+        };
+        assert_eq!(warnings_of(|| (scan(), scan())).matches("denies EVAL").count(), 1);
+    }
 }
 
 #[test]

@@ -1,0 +1,103 @@
+//! Reads a page of rows. Only a script can measure versions before they are sent, so a user without `EVAL` gets pages that are
+//! bounded in rows alone.
+
+use std::sync::atomic::Ordering;
+
+use redis::{RedisError, Value, cmd, pipe};
+use seriatim_core::WritePointer;
+
+use super::{ROWS, RedisStore, newest, place, read};
+use crate::store::connections::Request;
+use crate::store::{PAGE_BYTES_MAX, Page, PageLimits, Row, StoreError, Versions};
+
+const ACTION: &str = "scan rows";
+
+/// Returns the start of the next page, or an empty text. Then for each row: itself, the number of its members, negated if it has
+/// more, and the members. Nested lists would double the server's time.
+///
+/// It fetches as many members at once as would fit if each were as large as the largest so far, and at first only one: Lua copies
+/// them, and the server does nothing else meanwhile.
+const SCAN: &str = "local rows, limit, bytes = ARGV[4] - 1, ARGV[5] - 1, ARGV[6] + 0 \
+    local call, from, all, page, len, left, largest = redis.call, ARGV[3], ARGV[5], {''}, 1, bytes, 0 \
+    local names = call('ZRANGEBYLEX', KEYS[1], ARGV[1], ARGV[2], 'LIMIT', '0', ARGV[4]) \
+    for i = 1, #names do \
+        local row, count, more = names[i], 0, i > rows or left < 0 \
+        while not more do \
+            local step = limit + 1 - count \
+            if largest == 0 then step = 1 elseif step * largest > left then step = math.floor(left / largest) + 1 end \
+            local some = call('ZRANGEBYLEX', 'v:' .. row, from, '+', 'LIMIT', \
+                count == 0 and '0' or count, step > limit and all or step) \
+            for j = 1, #some do \
+                local size = #row + #some[j] \
+                if size > bytes then size = bytes end \
+                if size > largest then largest = size end \
+                if count < limit then left = left - size end \
+                if count == limit or left < 0 then more = true break end \
+                if count == 0 then page[len + 1] = row page[len + 2] = 0 end \
+                count = count + 1 \
+                page[len + 2 + count] = some[j] \
+            end \
+            if #some < step then break end \
+        end \
+        if count > 0 then page[len + 2] = more and -count or count len = len + 2 + count \
+        elseif more then page[1] = row break end \
+    end \
+    return page";
+
+pub(super) fn page(
+    store: &RedisStore,
+    start: &[u8],
+    end: &[u8],
+    at_most: WritePointer,
+    limits: PageLimits,
+) -> Result<Page, StoreError> {
+    let range = [[b"[", start].concat(), [b"(", end].concat()];
+    if !store.denies_scripts.load(Ordering::Relaxed) {
+        let mut script = cmd("EVAL");
+        script.arg(SCAN).arg(1).arg(ROWS).arg(&range).arg([b"[", &place(at_most)[..]].concat());
+        script.arg(limits.rows + 1).arg(limits.versions + 1).arg(PAGE_BYTES_MAX);
+        match store.ask(ACTION, Request::Read, start, script) {
+            Err(error) if is_script_denied(&error) => store.denies_scripts.store(true, Ordering::Relaxed),
+            reply => return decode(reply?),
+        }
+        tracing::warn!("the Redis server denies EVAL, so the pages of scans are not bounded in bytes: allow it");
+    }
+    let mut names = cmd("ZRANGEBYLEX");
+    names.arg(ROWS).arg(&range).arg("LIMIT").arg(0).arg(limits.rows + 1);
+    let mut names: Vec<Vec<u8>> = store.ask(ACTION, Request::Read, start, names)?;
+    let next = (names.len() > limits.rows).then(|| names.pop()).flatten();
+    let mut content = pipe();
+    for row in &names {
+        content.add_command(newest(row, at_most, limits.versions + 1));
+    }
+    let content: Vec<Vec<Vec<u8>>> = match names.is_empty() {
+        true => Vec::new(),
+        false => store.ask_all(ACTION, Request::Read, start, &content)?,
+    };
+    let rows = names.into_iter().zip(content).filter(|(_, members)| !members.is_empty());
+    let rows = rows.map(|(row, members)| Ok(Row { row, versions: read(members, limits.versions)? }));
+    Ok(Page { rows: rows.collect::<Result<_, StoreError>>()?, next })
+}
+
+fn decode(reply: Vec<Value>) -> Result<Page, StoreError> {
+    let corrupt = || StoreError::Corrupt { what: "page", bytes: Vec::new() };
+    let bytes = |value| if let Value::BulkString(bytes) = value { Ok(bytes) } else { Err(corrupt()) };
+    let mut reply = reply.into_iter();
+    let next = reply.next().map(bytes).transpose()?.filter(|next| !next.is_empty());
+    let mut rows = Vec::new();
+    while let Some(row) = reply.next() {
+        let Some(Value::Int(count)) = reply.next() else { return Err(corrupt()) };
+        let members = reply.by_ref().take(count.unsigned_abs() as usize).map(bytes).collect::<Result<_, _>>()?;
+        rows.push(Row { row: bytes(row)?, versions: Versions { more: count < 0, ..read(members, usize::MAX)? } });
+    }
+    Ok(Page { rows, next })
+}
+
+/// True if `EVAL` is forbidden or renamed, or a proxy rejects the script for keys that it has not declared.
+fn is_script_denied(error: &StoreError) -> bool {
+    let StoreError::Refused { source, .. } = error else { return false };
+    source.downcast_ref::<RedisError>().is_some_and(|reply| {
+        let text = reply.to_string().to_lowercase();
+        matches!(reply.code(), Some("NOPERM" | "ERR")) && (text.contains("eval") || text.contains("script"))
+    })
+}

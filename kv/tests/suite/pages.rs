@@ -1,0 +1,170 @@
+//! Pages on every store: they are bounded in bytes, and a short one is never taken for the end.
+
+use std::sync::Arc;
+
+use seriatim_kv::core::WritePointer;
+use seriatim_kv::{
+    AnyStore, Db, Error, MemoryStore, Page, PageLimits, Store, StoreError, StoreName, Table, Version, Versions, backup,
+};
+
+use crate::support::{Harness, Sequencer, once};
+
+crate::on_every_store!(
+    pages_are_bounded_and_miss_no_version,
+    long_keys_count_towards_a_page,
+    large_values_are_read_copied_and_cleaned,
+);
+
+const MIB: usize = 1 << 20;
+
+fn bytes(row: &[u8], versions: &Versions) -> usize {
+    versions.newest.iter().map(|version| row.len() + version.value.as_ref().map_or(0, Vec::len)).sum()
+}
+
+/// Every version up to a pointer, as row, pointer and length. Checks the size of each page on the way.
+fn walk(store: &impl Store, at_most: u64) -> Vec<(Vec<u8>, u64, usize)> {
+    let (mut all, mut next) = (Vec::new(), Some(Vec::new()));
+    while let Some(start) = next {
+        let page = store.scan(&start, b"z", WritePointer(at_most), PageLimits { rows: 1024, versions: 16 }).unwrap();
+        let size: usize = page.rows.iter().map(|found| bytes(&found.row, &found.versions)).sum();
+        let count: usize = page.rows.iter().map(|found| found.versions.newest.len()).sum();
+        assert!(size <= MIB || count == 1, "a page of {count} versions and {size} bytes");
+        for found in page.rows {
+            let mut versions = found.versions;
+            while let Some(oldest) = versions.newest.last().map(|version| version.pointer.0) {
+                let describe = |it: &Version| (found.row.clone(), it.pointer.0, it.value.as_ref().map_or(0, Vec::len));
+                all.extend(versions.newest.iter().map(describe));
+                if !versions.more {
+                    break;
+                }
+                versions = store.versions_page(&found.row, WritePointer(oldest - 1), [4, 64][all.len() % 2]).unwrap();
+                assert!(bytes(&found.row, &versions) <= MIB || versions.newest.len() == 1);
+            }
+        }
+        assert!(page.next.as_ref().is_none_or(|next| *next > start));
+        next = page.next;
+    }
+    all
+}
+
+fn pages_are_bounded_and_miss_no_version(store: impl Store) {
+    // The lengths of each row's values, oldest first.
+    let rows: [&[usize]; 7] =
+        [&[1], &[300_000; 6], &[5, MIB + 1, 0, 5], &[MIB + 1, MIB + 1], &[9; 20], &[600_000], &[600_000, 1]];
+    let mut all = Vec::new();
+    for (row, lengths) in (b'a'..).zip(rows) {
+        for (at, length) in lengths.iter().enumerate().rev() {
+            // Row `a` lies above the lower bound.
+            let pointer = at as u64 + if row == b'a' { 9 } else { 1 };
+            store.put(&[row], WritePointer(pointer), Some(&vec![row; *length])).unwrap();
+            all.push((vec![row], pointer, *length));
+        }
+    }
+    assert_eq!(walk(&store, 100), all);
+    all.retain(|version| version.1 <= 2);
+    assert_eq!(walk(&store, 2), all);
+    assert_eq!(store.versions(b"b", WritePointer::MAX, 6).unwrap().newest.len(), 6, "only pages end early");
+}
+
+fn long_keys_count_towards_a_page(store: impl Store) {
+    let rows: Vec<_> = (0..500_u16).map(|number| [&[b'k'; 2_500][..], &number.to_be_bytes()].concat()).collect();
+    store.put_all(WritePointer(1), &rows.iter().map(|row| (&row[..], None)).collect::<Vec<_>>()).unwrap();
+    assert!(walk(&store, 1).into_iter().map(|version| version.0).eq(rows));
+}
+
+fn large_values_are_read_copied_and_cleaned(store: impl Store) {
+    let (harness, table) = (Harness::new(store), Table::new("t"));
+    let (db, value) = (&harness.db, |fill: u8| vec![fill; 600_000]);
+    db.run(|tx| (0..3).try_for_each(|key| tx.put(&table, &[key], &value(9)))).unwrap();
+    db.run(|tx| (0..3).try_for_each(|key| tx.put(&table, &[key], &value(key)))).unwrap();
+    for _ in 0..3 {
+        harness.store.leave_versions_from(2);
+        let invalid = db.run_with(once(), |tx| (1..3).try_for_each(|key| tx.put(&table, &[key], &value(8))));
+        assert!(invalid.is_err());
+        harness.store.unhook();
+    }
+    let check = || {
+        let (view, expected) = (db.snapshot().unwrap(), [0, 1, 2].map(value));
+        assert!(view.scan(&table, ..).unwrap().map(|entry| entry.unwrap().value).eq(expected.clone()));
+        assert!(view.get(&table, &[1]).unwrap() == Some(value(1)));
+        let mut copied = Vec::new();
+        let copy = |row: &[u8], version: &Version| {
+            copied.extend(table.key_of(row).and(version.value.clone()));
+            Ok::<_, Error>(())
+        };
+        backup::copy(db, view.snapshot(), copy).unwrap();
+        assert!(copied == expected);
+    };
+    check();
+    let cleaned = db.clean(&StoreName::new("store").unwrap()).unwrap();
+    assert_eq!((cleaned.rows, cleaned.outdated, cleaned.invalid), (3, 3, 3));
+    check();
+}
+
+#[test]
+fn shards_with_short_pages_miss_no_row() {
+    let stores = ["a", "b", "c"].map(|name| (StoreName::new(name).unwrap(), MemoryStore::new()));
+    let (db, table) = (Db::sharded(stores, Arc::new(Sequencer::default())), Table::new("t"));
+    let length = |key: u8| [10, 400_000, 10, 700_000][usize::from(key % 4)];
+    for _ in 0..2 {
+        db.run(|tx| (0..40).try_for_each(|key| tx.put(&table, &[key], &vec![key; length(key)]))).unwrap();
+    }
+    let view = db.snapshot().unwrap();
+    let found = view.scan(&table, ..).unwrap().map(Result::unwrap).map(|entry| (entry.key[0], entry.value.len()));
+    assert!(found.eq((0..40).map(|key| (key, length(key)))));
+    assert_eq!(db.clean(&StoreName::new("store").unwrap()).unwrap().outdated, 40);
+}
+
+/// A store with only the required methods, whose first page of all rows is empty.
+struct SlowStarter(MemoryStore);
+
+impl Store for SlowStarter {
+    const VERSIONED: bool = true;
+
+    fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
+        self.0.put(row, version, value)
+    }
+
+    fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
+        self.0.remove(row, version)
+    }
+
+    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        self.0.versions(row, at_most, limit)
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
+        if start.is_empty() {
+            return Ok(Page { rows: Vec::new(), next: Some(vec![0]) });
+        }
+        self.0.scan(start, end, at_most, limits)
+    }
+
+    fn flush(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+}
+
+#[test]
+fn empty_page_does_not_make_a_store_empty() {
+    let store = Arc::new(SlowStarter(MemoryStore::new()));
+    assert!(AnyStore::from(store.clone()).is_empty().unwrap());
+    store.put(b"row", WritePointer(1), None).unwrap();
+    assert!(!AnyStore::from(store).is_empty().unwrap());
+}
+
+#[test]
+fn adoption_samples_beyond_a_short_page() {
+    let stores = [(); 2].map(|()| Arc::new(MemoryStore::new()));
+    // As an earlier release leaves a database of one store. Its first row fills a page.
+    for (key, length) in (1..=40).zip([MIB].into_iter().chain([1; 39])) {
+        let row = [b"t\0\x01", &[key][..], b"\0\x01"].concat();
+        stores[0].put(&row, WritePointer(1), Some(&vec![0; length])).unwrap();
+    }
+    // One of the two orders fits that row.
+    for names in [["a", "b"], ["b", "a"]] {
+        let shards = names.map(|name| StoreName::new(name).unwrap()).into_iter().zip(stores.clone());
+        let verified = Db::sharded(shards, Arc::new(Sequencer::default())).verify();
+        assert!(matches!(verified, Err(Error::Mismatch(_))), "{verified:?}");
+    }
+}
