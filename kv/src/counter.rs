@@ -8,7 +8,8 @@
 //! - **Folds.** A cleaner writes the sum up to a settled add as a plain version under that add's pointer, flushes, and only then
 //!   removes the adds (`counter/fold.rs`). That changes no reader's value.
 //! - **Reads** take the adds first and the plain version last. An add that a fold has removed is then part of that version.
-//! - **Totals.** Folds lag by the snapshot age, so readers leave running totals between the adds (`counter/total.rs`).
+//! - **Totals.** Folds lag by the snapshot age and wait for old transactions, so readers leave running totals
+//!   between the adds (`counter/total.rs`).
 //! - **Deletion** writes an empty value. Any cleaner removes a tombstone, which would uncover the adds below it.
 
 pub(crate) mod fold;
@@ -16,18 +17,20 @@ pub(crate) mod rows;
 pub(crate) mod scan;
 mod total;
 
-use seriatim_core::WritePointer;
+use seriatim_core::{Snapshot, WritePointer};
 
 use crate::error::Error;
 use crate::read::{Buffer, Entry, Reader};
 use crate::row;
-use crate::store::{PageLimits, Row, StoreError};
+use crate::store::{PageLimits, Row, StoreError, Version};
 use rows::Kind;
-use total::Total;
+use total::{Gap, Total};
 
 /// Rows in the first page of a read, which nearly always reaches a total, and in each further page.
 const ROWS_FIRST: usize = 48;
 const ROWS_MORE: usize = 1024;
+/// Rows that a reader fetches to look into one gap of a total.
+const ROWS_PER_GAP: usize = 4;
 
 /// A counter's value, and the greatest pointer that changed it.
 #[derive(Clone, Copy)]
@@ -41,6 +44,26 @@ struct Sum {
 struct Adds {
     all: Vec<(WritePointer, i64)>,
     total: Option<Total>,
+    /// The total's gaps that were looked into, ascending.
+    changed: Vec<Gap>,
+    /// The pointers of adds that were read, and are not visible.
+    skipped: Vec<WritePointer>,
+    /// The pointers of later snapshots' totals. Overwriting one would make their readers and this one take turns at it for ever.
+    taken: Vec<WritePointer>,
+}
+
+impl Adds {
+    fn push(&mut self, add: &Version, snapshot: &Snapshot) -> Result<(), StoreError> {
+        match snapshot.is_visible(add.pointer) {
+            true => self.all.push((add.pointer, amount(add.value.as_deref())?)),
+            false => self.skipped.push(add.pointer),
+        }
+        Ok(())
+    }
+}
+
+fn kind_and_version(found: &Row) -> Option<(Kind, &Version)> {
+    Some((rows::kind(&found.row), found.versions.newest.first()?))
 }
 
 /// Decodes a plain value. `None` stands for a deleted counter.
@@ -82,8 +105,12 @@ impl Reader<'_> {
         let mut adds = self.adds(row, None)?;
         loop {
             let (base, value) = self.plain(row, self.snapshot.read_pointer)?;
-            let start = match adds.total.filter(|total| total.pointer >= base) {
-                Some(total) if total.is_based_on(base, self.snapshot) => {
+            if adds.total.take_if(|total| total.pointer < base).is_some() {
+                adds.changed.clear();
+            }
+            let start = match &adds.total {
+                // Otherwise a straggler may have written the plain version, or a fold may have put its add there.
+                Some(total) if adds.changed.first().is_none_or(|gap| gap.first > base) => {
                     Some(Sum { value: total.value, version: total.pointer })
                 }
                 Some(_) => {
@@ -97,7 +124,7 @@ impl Reader<'_> {
                 let Sum { value, version } = sum.unwrap_or(Sum { value: 0, version: pointer });
                 Some(Sum { value: value.wrapping_add(amount), version: version.max(pointer) })
             });
-            if let Some(total) = sum.and_then(|sum| Total::of(self.snapshot, base, sum.value, &adds.all)) {
+            if let Some(total) = sum.and_then(|sum| Total::of(self.snapshot, base, sum.value, &adds)) {
                 // Only a cache: a reader need not have the right to write.
                 let _ = self
                     .store
@@ -125,23 +152,17 @@ impl Reader<'_> {
             }
             let page =
                 self.store.scan(&start, &end, self.snapshot.read_pointer, PageLimits { rows: limit, versions: 1 })?;
-            for Row { row: found, versions } in &page.rows {
-                let Some(version) = versions.newest.first().filter(|version| self.snapshot.is_visible(version.pointer))
-                else {
-                    continue;
-                };
-                let value = version.value.as_deref();
-                if rows::kind(found) == Kind::Add {
-                    adds.all.push((version.pointer, amount(value)?));
-                } else if let Some(total) = Total::decode(version.pointer, value, self.snapshot).filter(|_| uses_totals)
-                {
-                    for pointer in total.ended_since(self.snapshot) {
-                        let late = self.store.versions(&rows::of(row, pointer, Kind::Add), pointer, 1)?.newest.pop();
-                        adds.all.extend(
-                            late.map(|late| amount(late.value.as_deref())).transpose()?.map(|late| (pointer, late)),
-                        );
+            for (kind, version) in page.rows.iter().filter_map(kind_and_version) {
+                if kind == Kind::Add {
+                    adds.push(version, self.snapshot)?;
+                } else if let Some(total) = Total::decode(version.pointer, version.value.as_deref(), self.snapshot) {
+                    if !total.is_in(self.snapshot) {
+                        adds.taken.push(total.pointer);
+                    } else if uses_totals && self.snapshot.is_visible(total.pointer) {
+                        let changed = total.changed_gaps(self.snapshot);
+                        self.read_gaps(row, &changed, &mut adds)?;
+                        return Ok(Adds { total: Some(total), changed, ..adds });
                     }
-                    return Ok(Adds { total: Some(total), ..adds });
                 }
             }
             let Some(next) = page.next else { return Ok(adds) };
@@ -151,5 +172,27 @@ impl Reader<'_> {
                 floor = Some(self.plain(row, self.snapshot.read_pointer)?.0);
             }
         }
+    }
+
+    /// Reads the adds in gaps, newest first. Pages grow while they cover several gaps or end within one, and jump between the others.
+    fn read_gaps(&self, row: &[u8], mut gaps: &[Gap], adds: &mut Adds) -> Result<(), Error> {
+        let top = |gap: &Gap| rows::of(row, gap.last, Kind::Add);
+        let bottom = |gap: &Gap| rows::of(row, WritePointer(gap.first.0.saturating_sub(1)), Kind::Total);
+        let (mut next, mut limit) = (Vec::new(), ROWS_PER_GAP);
+        while let Some((oldest, newest)) = gaps.first().zip(gaps.last()) {
+            let (start, limits) = (next.max(top(newest)), PageLimits { rows: limit, versions: 1 });
+            let page = self.store.scan(&start, &bottom(oldest), self.snapshot.read_pointer, limits)?;
+            for (kind, add) in page.rows.iter().filter_map(kind_and_version) {
+                let gap = gaps.get(gaps.partition_point(|gap| gap.last < add.pointer));
+                if kind == Kind::Add && gap.is_some_and(|gap| gap.first <= add.pointer) {
+                    adds.push(add, self.snapshot)?;
+                }
+            }
+            let Some(rest) = page.next else { break };
+            let (left, done) = gaps.split_at(gaps.partition_point(|gap| bottom(gap) > rest));
+            limit = (ROWS_PER_GAP * if done.is_empty() { limit } else { done.len() }).min(ROWS_MORE);
+            (gaps, next) = (left, rest);
+        }
+        Ok(())
     }
 }

@@ -1,16 +1,18 @@
 //! Counters against a list of commits, under random interleavings.
 //!
 //! All runs on one thread. Before any call to the store, and inside any transaction, other random work may run to its end:
-//! a fold between two pages of a reader, a cleaner inside a cleaner, a burst of adds beside a straggler.
+//! a fold between two pages of a reader, a cleaner inside a cleaner, a burst of adds beside a straggler. Crowds of transactions
+//! stay open for long, old snapshots read again, and a reader of release fbb9ef8 uses and leaves totals too.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-use seriatim_kv::core::{CommitNumber, Snapshot};
+use seriatim_kv::core::{CommitNumber, Snapshot, WritePointer};
 use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
-use seriatim_kv::{Db, Entry, Error, MemoryStore, StoreError, StoreName, Table};
+use seriatim_kv::{Coordinator, Db, Entry, Error, MemoryStore, StoreError, StoreName, Table, View};
 
+use crate::support::counters::{begin, commit_add, read_as_earlier_release, write_add};
 use crate::support::{Sequencer, once};
 
 const DEPTH_MAX: usize = 3;
@@ -24,6 +26,13 @@ enum Change {
 
 struct World {
     db: Db,
+    /// The store, without interruptions.
+    rows: Arc<MemoryStore>,
+    has_crowds: bool,
+    /// Transactions that stay open, oldest first, with the key that each may add to.
+    crowd: Mutex<Vec<(WritePointer, u8)>>,
+    /// Snapshots that will be read again.
+    held: Mutex<Vec<View>>,
     table: Table,
     sequencer: Arc<Sequencer>,
     rng: Mutex<fastrand::Rng>,
@@ -58,7 +67,8 @@ impl World {
 
     /// Runs other work, once in `odds` times.
     fn interrupt(&self, odds: u8) {
-        if self.depth.fetch_add(1, Relaxed) < DEPTH_MAX && self.below(odds) == 0 {
+        // Reads beside a crowd take more calls, so nested work would take very long.
+        if self.depth.fetch_add(1, Relaxed) < DEPTH_MAX - usize::from(self.has_crowds) && self.below(odds) == 0 {
             (0..=self.below(2)).for_each(|_| self.step());
         }
         self.depth.fetch_sub(1, Relaxed);
@@ -66,7 +76,7 @@ impl World {
 
     fn step(&self) {
         let (key, amount) = (self.below(2), i64::from(self.below(100)) - 30);
-        match self.below(24) {
+        match self.below(if self.has_crowds { 72 } else { 24 }) {
             0..6 => self.change(key, Change::Add(amount)),
             6 => self.change(key, Change::Put(amount)),
             7 => self.change(key, Change::Delete),
@@ -78,7 +88,45 @@ impl World {
             }),
             12..14 => self.sequencer.pass_ms(200),
             14..17 => _ = self.db.clean(&StoreName::new("store").unwrap()).unwrap(),
+            24..32 => self.open_crowd(key),
+            32..46 => self.end_part_of_crowd(),
+            46..56 => self.without_interruption(|| {
+                let snapshot = self.sequencer.snapshot().unwrap();
+                let expected = self.expected(&snapshot).remove(&key).unwrap_or(0);
+                assert_eq!(read_as_earlier_release(&self.rows, &snapshot, key), expected);
+            }),
             _ => self.read(key),
+        }
+    }
+
+    /// Opens up to 80 transactions, with adds between none, some or all of them.
+    fn open_crowd(&self, key: u8) {
+        let adds_in_four = self.below(5);
+        for _ in 0..self.below(80) {
+            self.crowd.lock().unwrap().push((begin(&self.sequencer), key));
+            if self.below(4) < adds_in_four {
+                self.without_interruption(|| self.change(key, Change::Add(1)));
+            }
+        }
+    }
+
+    /// Ends a range of the crowd, or a random part of that range.
+    fn end_part_of_crowd(&self) {
+        let (mut crowd, odds) = (self.crowd.lock().unwrap(), 1 + self.below(2));
+        let from = usize::from(self.below(2)) * self.rng.lock().unwrap().usize(..=crowd.len());
+        let range = from..crowd.len().min(from + [1, 8, 50, 200][usize::from(self.below(4))]);
+        for (tx, key) in crowd.extract_if(range, |_| self.below(odds) == 0) {
+            let (ending, amount) = (self.below(8), 1 + i64::from(self.below(200)));
+            if ending == 0 {
+                self.sequencer.abort(tx).unwrap();
+                continue;
+            }
+            write_add(&self.rows, tx, key, amount);
+            if ending == 1 {
+                self.sequencer.invalidate(tx).unwrap();
+            } else if let Some(csn) = commit_add(&self.sequencer, tx, key) {
+                self.commits.lock().unwrap().insert(csn, (key, Change::Add(amount)));
+            }
         }
     }
 
@@ -105,8 +153,12 @@ impl World {
     }
 
     fn read(&self, key: u8) {
-        let view = self.db.snapshot().unwrap();
-        self.sequencer.add_reader(view.snapshot());
+        let held = self.held.lock().unwrap().pop_if(|_| self.below(3) == 0);
+        let view = held.unwrap_or_else(|| {
+            let view = self.db.snapshot().unwrap();
+            self.sequencer.add_reader(view.snapshot());
+            view
+        });
         self.interrupt(3);
         let number = |entry: Entry| (entry.key[0], i64::from_be_bytes(entry.value.try_into().unwrap()));
         let mut expected = self.expected(view.snapshot());
@@ -117,7 +169,10 @@ impl World {
         } else {
             assert_eq!(view.entry(&self.table, &[key]).unwrap().map(number), expected.remove_entry(&key));
         }
-        self.sequencer.remove_reader(view.snapshot());
+        match self.has_crowds && self.below(4) == 0 {
+            true => self.held.lock().unwrap().push(view),
+            false => self.sequencer.remove_reader(view.snapshot()),
+        }
         self.reads.fetch_add(1, Relaxed);
     }
 
@@ -134,16 +189,31 @@ impl World {
     }
 }
 
-/// `KV_COUNTER_SEEDS` sets the number of seeds.
 #[test]
 fn every_read_equals_the_commits_in_its_snapshot() {
-    let seeds = std::env::var("KV_COUNTER_SEEDS").map_or(40, |seeds| seeds.parse().unwrap());
+    run(false);
+}
+
+#[test]
+fn every_read_is_right_beside_crowds_of_old_transactions() {
+    run(true);
+}
+
+/// `KV_COUNTER_SEEDS` sets the number of seeds.
+fn run(has_crowds: bool) {
+    let seeds =
+        std::env::var("KV_COUNTER_SEEDS").map_or(if has_crowds { 20 } else { 40 }, |seeds| seeds.parse().unwrap());
     let reads = (0..seeds).map(|seed| {
         println!("seed {seed}");
-        let store = Arc::new(Intercepted::<_, Scheduler>::new(MemoryStore::new(), Scheduler::default()));
+        let rows = Arc::new(MemoryStore::new());
+        let store = Arc::new(Intercepted::<_, Scheduler>::new(rows.clone(), Scheduler::default()));
         let sequencer = Arc::new(Sequencer::default());
         let world = Arc::new(World {
             db: Db::new(store.clone(), sequencer.clone()),
+            rows,
+            has_crowds,
+            crowd: Mutex::default(),
+            held: Mutex::default(),
             table: Table::new("t").with_adds(),
             sequencer,
             rng: Mutex::new(fastrand::Rng::with_seed(seed)),
@@ -153,6 +223,10 @@ fn every_read_equals_the_commits_in_its_snapshot() {
             reads: AtomicUsize::new(0),
         });
         store.0.set(Arc::downgrade(&world)).unwrap();
+        if has_crowds {
+            // A crowd writes past the database, which has to exist by then.
+            world.without_interruption(|| world.change(0, Change::Add(0)));
+        }
         while world.sequencer.begun() < 400 {
             world.step();
         }

@@ -4,6 +4,8 @@ mod background;
 mod cleaning;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod contexts;
+#[cfg(feature = "embedded")]
+mod counter_costs;
 mod counter_model;
 mod counters;
 #[cfg(all(feature = "fjall", feature = "embedded"))]

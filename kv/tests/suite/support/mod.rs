@@ -1,5 +1,6 @@
 //! Test support: a naive sequencer that can lose messages, and a store with a hook before every write.
 
+pub mod counters;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 #[cfg(feature = "redis")]
