@@ -90,6 +90,8 @@ pub(crate) enum Verdict {
     TooOld { mark: CommitNumber },
     /// A batch that is being applied holds this ID.
     Held { id: ChangeId, batch: WritePointer },
+    /// This ID is reserved for another transaction, which may not have begun yet.
+    Reserved { id: ChangeId, holder: Option<WritePointer> },
 }
 
 /// The claimed buckets of one change set; dropping it releases them.
@@ -579,7 +581,9 @@ mod tests {
                     Err(Verdict::TooOld { mark }) => {
                         assert!(snapshot < mark.0 && mark.0 < csn, "seed {seed} step {step}");
                     }
-                    Err(Verdict::Held { .. }) => unreachable!("the index knows no batches"),
+                    Err(Verdict::Held { .. } | Verdict::Reserved { .. }) => {
+                        unreachable!("the index knows only commits")
+                    }
                 }
                 if step % 3 != 0 {
                     store(&index, csn, &ids);

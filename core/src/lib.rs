@@ -48,6 +48,7 @@ mod pointer_set;
 mod pointers;
 #[cfg(feature = "sequencer")]
 mod prefetched_commits;
+mod priority;
 mod published;
 #[cfg(feature = "sequencer")]
 mod publisher;
@@ -100,6 +101,9 @@ pub use pointer_page::{ChunkWords, chunk_start};
 pub use pointer_set::PointerSet;
 #[cfg(feature = "sequencer")]
 pub use prefetched_commits::PrefetchedCommits;
+#[doc(hidden)]
+pub use priority::Contender;
+pub use priority::{Priority, RESERVED_IDS_MAX};
 pub use published::{
     Applied, ApplyError, Effect, Published, RecordedBatch, Terms, UNREGISTERED_PARTICIPANTS, Unregistered,
 };
@@ -109,6 +113,9 @@ pub use publisher::Publisher;
 pub use recovered_conflicts::RecoveredConflicts;
 #[cfg(feature = "sequencer")]
 pub use ring::Ticket;
+#[cfg(feature = "sequencer")]
+#[doc(hidden)]
+pub use sequencer::Reservation;
 #[cfg(feature = "sequencer")]
 pub use sequencer::{
     Admitted, Advice, Begun, BulkCommitted, Checkpointing, Decision, End, LargeCommit, Owner, Resume, Sequencer,

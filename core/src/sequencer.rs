@@ -16,7 +16,7 @@
 //!   visible.
 //! - **bulk**: the same for many commits or aborts under one ticket (`sequencer/bulk.rs`).
 //! - **large commit**: the same in slices (`sequencer/large.rs`), ordered against other commits by `large_slot.rs`.
-//! - **can_commit**: hold → claim → check → release → keep the set. It is advisory: no event, no reservation.
+//! - **can_commit**: hold → claim → check → release → keep the set. It is advisory: no event, and no ID stays taken.
 //! - **checkpoint**: hold → slot → pointer → count → event. Holding puts its event before that of any end.
 //! - **record**: hold → deadline → hold the IDs → claim → check → slot → state → event → release. The IDs stay held
 //!   until the batch is applied, and its commit then stores them. `batch.rs` explains why they are held before the
@@ -31,10 +31,12 @@ mod batches;
 mod begins;
 mod bulk;
 mod large;
+mod reservations;
 
 pub use admission::{Admitted, Writer};
 pub use bulk::BulkCommitted;
 pub use large::LargeCommit;
+pub use reservations::Reservation;
 
 use std::sync::Arc;
 
@@ -78,6 +80,7 @@ pub struct Sequencer {
     hot_ids: HotIds,
     pub(crate) pending: PendingSets,
     pub(crate) held_ids: HeldIds,
+    reservations: reservations::Reservations,
     large: LargeSlot,
     admission: admission::Admission,
 }
@@ -298,6 +301,7 @@ pub fn resume_with(limits: Limits, from: Resume, recovered: RecoveredConflicts) 
         hot_ids,
         pending,
         held_ids,
+        reservations: Default::default(),
         large: LargeSlot::default(),
         admission: admission::Admission::new(),
     });
@@ -358,7 +362,7 @@ impl Sequencer {
             Ok(held) => held,
             Err(advice) => return advice,
         };
-        if let Err(verdict) = self.claim_and_check(held.snapshot(), changes, scratch) {
+        if let Err(verdict) = self.claim_and_check(tx, held.snapshot(), changes, scratch) {
             return Advice::Fails(self.verdict(tx, &held, verdict));
         }
         let digest = changes.digest();
@@ -394,13 +398,21 @@ impl Sequencer {
 
     fn claim_and_check(
         &self,
+        tx: WritePointer,
         snapshot: CommitNumber,
         changes: &ChangeSet,
         scratch: &mut Scratch,
     ) -> Result<(), Verdict> {
         let claims = self.index.claim(changes, scratch);
         check(&claims, self.large.under_way().as_deref(), snapshot, changes)?;
-        self.held_ids.check(changes)
+        self.check_taken(tx, changes)
+    }
+
+    /// Checks claimed IDs against those that batches hold, and those that are reserved.
+    #[inline]
+    fn check_taken(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), Verdict> {
+        self.held_ids.check(changes)?;
+        self.check_reserved(tx, &changes.writes, &changes.marks)
     }
 
     /// Decides a commit.
@@ -521,7 +533,7 @@ impl Sequencer {
         let claims = self.index.claim(changes, scratch);
         let large = self.large.under_way();
         let checked = check(&claims, large.as_deref(), held.snapshot(), changes);
-        if let Err(verdict) = checked.and_then(|()| self.held_ids.check(changes)) {
+        if let Err(verdict) = checked.and_then(|()| self.check_taken(tx, changes)) {
             drop(large);
             drop(claims);
             return self.refuse(tx, held, verdict);
@@ -561,6 +573,12 @@ impl Sequencer {
                 self.hot_ids.note(tx.ms_since_epoch(), id, winner.map_or(LabelId::NONE, |(_, label)| label));
                 let label = winner.and_then(|(_, label)| self.labels.text(label));
                 CommitError::Conflict { tx, change_id: id.0, csn, winner: winner.map(|(tx, _)| tx), label }
+            }
+            Verdict::Reserved { id, holder } => {
+                let label = holder.and_then(|holder| self.view(holder)).map_or(LabelId::NONE, |open| open.label);
+                self.hot_ids.note(tx.ms_since_epoch(), id, label);
+                let label = self.labels.text(label);
+                CommitError::Conflict { tx, change_id: id.0, csn: CommitNumber(0), winner: holder, label }
             }
             Verdict::TooOld { mark } => CommitError::TooOld { tx, snapshot: held.snapshot(), mark },
             Verdict::Held { id, batch } => CommitError::Held { tx, change_id: id.0, batch },

@@ -116,14 +116,15 @@ fn hint(ended: &Status) -> &'static str {
 /// The reason why a commit, a check or a checkpoint was refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CommitError {
-    /// A transaction that committed after this one's snapshot wrote one of its keys. Roll back, abort and retry.
-    #[error("transaction {tx} conflicts on change id {change_id:#018x} with {}, number {csn}", named(winner, label))]
+    /// A transaction that committed after this one's snapshot wrote one of its keys, or one with
+    /// [priority](crate::Priority) has reserved it. Roll back, abort and retry.
+    #[error("transaction {tx} conflicts on change id {change_id:#018x} with {}", named(csn, winner, label))]
     Conflict {
         /// The transaction that was refused.
         tx: WritePointer,
         /// The first common ID that was found.
         change_id: u64,
-        /// Commit number of the winner.
+        /// Commit number of the winner; 0 if it has reserved the key and not committed yet.
         csn: CommitNumber,
         /// The winner, if it is among the last commits, [`Limits::winners`](crate::Limits::winners) of them.
         winner: Option<WritePointer>,
@@ -222,12 +223,14 @@ pub enum CommitError {
     Overloaded(Full),
 }
 
-fn named(winner: &Option<WritePointer>, label: &Option<Arc<str>>) -> String {
-    match (winner, label) {
+fn named(csn: &CommitNumber, winner: &Option<WritePointer>, label: &Option<Arc<str>>) -> String {
+    let winner = match (winner, label) {
+        _ if csn.0 == 0 => return crate::text::conflict_winner(*csn, *winner, label.as_deref()),
         (None, _) => "a transaction that is no longer known".to_owned(),
         (Some(winner), None) => winner.to_string(),
         (Some(winner), Some(label)) => format!("{winner} ({})", crate::text::escape(label)),
-    }
+    };
+    format!("{winner}, number {csn}")
 }
 
 impl CommitError {

@@ -370,6 +370,26 @@ fn commits_with_a_common_id_have_one_winner() {
     model(3, &["the first", "the second"], || two_commits(&[], &[1, 2], &[2, 3]));
 }
 
+/// Never: a commit that passes a reservation, and that the holder's snapshot misses.
+#[test]
+fn a_reservation_refuses_or_awaits_a_commit() {
+    model(3, &["awaited", "refused"], || {
+        let (sequencer, mut harness) = harness(limits());
+        let tx = begin(&sequencer).first;
+        harness.publish();
+        let writer = thread::spawn({
+            let sequencer = sequencer.clone();
+            move || commit(&sequencer, tx, &[1])
+        });
+        let mut reservation = sequencer.reserve(vec![ChangeId(1)]);
+        match (reservation.is_ready(), writer.join().unwrap()) {
+            (false, Decision::Committed { .. }) => Ok("awaited"),
+            (true, Decision::Refused { .. }) => Ok("refused"),
+            both => Err(format!("{both:?}")),
+        }
+    });
+}
+
 /// Commits in bulk as far as possible, and the rest singly. Returns which transactions committed.
 fn commit_in_bulk(sequencer: &Sequencer, commits: &[(WritePointer, &[u64])]) -> Vec<bool> {
     let (mut list, mut committed) = (CommitList::default(), Vec::new());

@@ -38,9 +38,10 @@ fn written(frame: &Frame<'_>) -> Vec<u8> {
     let op = Op::from_u8(frame.op).expect("it was read");
     match Request::decode(frame).expect("it was read") {
         Request::Hello(hello) => hello.encode(out, id),
-        Request::Begin(begin) => match Queue::of(frame) {
-            Some(queue) => request::queued_begin(out, id, queue, &begin),
-            None => request::begin(out, id, &begin),
+        Request::Begin(begin) => match (Queue::of(frame), Queue::priority_of(frame)) {
+            (Some(queue), Some(priority)) => request::priority_begin(out, id, queue.wait_ms, &priority, &begin),
+            (Some(queue), None) => request::queued_begin(out, id, queue, &begin),
+            (None, _) => request::begin(out, id, &begin),
         },
         Request::Commit(items) => {
             let items: Vec<_> = items.map(|item| (item, item.change_set())).collect();

@@ -1,24 +1,29 @@
 //! Queues for hot change IDs: a queued transaction begins once the one before it has ended, on a snapshot that includes it.
 //!
-//! A queue is advice, not a lock. Commits are checked as always, so nothing here is logged and no fault here can break
-//! isolation. A waiter is not a transaction yet and holds nothing, so there is no deadlock.
+//! A queue is not a lock. Commits are checked as always, so nothing here is logged and no fault here can break isolation. A
+//! waiter is not a transaction yet, and waits only for leases, so there is no deadlock.
 //!
-//! The first in a queue has a *lease*. It ends when the holder's end is published, or after [`LEASE`] if the holder is
-//! slow or dead. A holder whose commit waits for the disk keeps it, since its successor would only lose.
+//! The first in a queue has a *lease*. It ends when the holder's end is published, or when its time is up if the holder is
+//! slow or dead. A holder whose commit waits for the disk keeps it, since its successor would only lose. A waiter with a
+//! [`Priority`] may also reserve change IDs for the time of its lease.
 
 use std::collections::VecDeque;
 use std::collections::btree_map::{BTreeMap, Entry};
+use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_core::{ChangeId, Status, WritePointer};
+use seriatim_core::{ChangeId, Priority, Reservation, Sequencer, Status, WritePointer};
 
 use crate::monitoring::counts::Count;
 
-/// How long the others wait for an open transaction: 250 ms.
+/// How long the others wait for an open transaction, unless it asks for more.
 const LEASE: Duration = Duration::from_millis(250);
+const LEASE_MAX: Duration = Duration::from_secs(60);
 /// Queues, and waiters in all of them. A begin beyond either limit does not wait.
 const QUEUES_MAX: usize = 1024;
 const WAITERS_MAX: usize = 16_384;
+/// The IDs that all waiters and holders ask for. A begin beyond it reserves only its queue's ID.
+const RESERVED_MAX: usize = 1 << 20;
 
 /// The metrics of the queues.
 #[derive(Default)]
@@ -27,29 +32,74 @@ pub(crate) struct QueueCounts {
     pub waited: Count,
     /// Leases that ended before their holders.
     pub expired_leases: Count,
+    /// Leases that came with a reservation.
+    pub reservations: Count,
     /// Begins that wait now.
     pub waiting: Count,
 }
 
-/// The queues, each of which has a holder. `W` is what it takes to begin a waiter's transaction.
+/// A begin's wish to wait in a queue.
+pub(crate) struct Entrant {
+    pub id: ChangeId,
+    pub wait: Duration,
+    pub priority: Option<Priority>,
+}
+
+/// Why a waiter leaves its queue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Exit {
+    /// Its transaction is to begin.
+    Begin,
+    /// Its time is up. It gets no transaction and asks again, and its age keeps its place.
+    StillQueued,
+}
+
+/// The queues. `W` is what it takes to answer a waiter.
 pub(crate) struct Queues<W> {
     /// Ordered, so that a simulation repeats.
     all: BTreeMap<ChangeId, Queue<W>>,
+    totals: Totals,
+}
+
+/// What counts against the limits.
+#[derive(Default)]
+struct Totals {
     waiters: usize,
+    reserved: usize,
 }
 
 struct Queue<W> {
-    holder: WritePointer,
+    /// `None` while the first waiter waits for a reservation, its own or another's.
+    holder: Option<WritePointer>,
+    /// That of the holder, or of the first waiter.
+    reservation: Option<Reservation>,
+    /// The end of the last holder's lease, or of the wait for another reservation. Only a stalled disk delays the queue further.
     lease_until: Duration,
-    /// In the order of arrival, each with the time at which it begins regardless.
-    waiters: VecDeque<(Duration, W)>,
+    /// The oldest first.
+    waiters: VecDeque<Waiter<W>>,
     /// No waiter's time is earlier.
     first_overdue_at: Duration,
 }
 
+struct Waiter<W> {
+    request: W,
+    joined_at: Duration,
+    overdue_at: Duration,
+    priority: Option<Priority>,
+}
+
+/// What the queues work with in one call.
+struct Serving<'a, A> {
+    core: &'a Arc<Sequencer>,
+    counts: &'a QueueCounts,
+    totals: &'a mut Totals,
+    now: Duration,
+    answer: A,
+}
+
 impl<W> Default for Queues<W> {
     fn default() -> Queues<W> {
-        Queues { all: BTreeMap::new(), waiters: 0 }
+        Queues { all: BTreeMap::new(), totals: Totals::default() }
     }
 }
 
@@ -58,85 +108,184 @@ impl<W> Queues<W> {
         self.all.is_empty()
     }
 
-    /// The time until a waiter may begin without any publication.
+    /// The time until a waiter may leave, or a reservation ends, without any publication.
     pub fn due_in(&self, now: Duration) -> Option<Duration> {
-        let waited_for = self.all.values().filter(|queue| !queue.waiters.is_empty());
+        let awaited = self.all.values().filter(|queue| !queue.waiters.is_empty() || queue.reservation.is_some());
         // A lease that is over waits for the disk.
-        let times = waited_for.flat_map(|queue| [queue.lease_until, queue.first_overdue_at]);
-        times.filter(|at| *at > now).min().map(|at| at - now)
+        let times = awaited.flat_map(|queue| [queue.lease_until, queue.first_overdue_at]);
+        times.filter(|at| *at > now && *at < Duration::MAX).min().map(|at| at - now)
     }
 
     pub fn waiters(&self) -> impl Iterator<Item = &W> {
-        self.all.values().flat_map(|queue| &queue.waiters).map(|(_, waiter)| waiter)
+        self.all.values().flat_map(|queue| &queue.waiters).map(|waiter| &waiter.request)
     }
 
-    /// Queues a waiter for at most `wait` and returns true, or passes it to `begin` now. That returns its transaction, if
-    /// one began.
+    /// Queues a request and returns true, or passes it to `begin` now. That returns its transaction, if one began.
     pub fn join(
         &mut self,
-        id: ChangeId,
-        waiter: W,
-        (now, wait): (Duration, Duration),
-        begin: impl FnOnce(W) -> Option<WritePointer>,
+        Entrant { id, wait, mut priority }: Entrant,
+        request: W,
+        (core, counts, now): (&Arc<Sequencer>, &QueueCounts, Duration),
+        mut begin: impl FnMut(W) -> Option<WritePointer>,
     ) -> bool {
         let may_open = self.all.len() < QUEUES_MAX;
-        match self.all.entry(id) {
-            Entry::Occupied(mut queue) if self.waiters < WAITERS_MAX => {
-                let (queue, overdue_at) = (queue.get_mut(), now.saturating_add(wait));
-                queue.waiters.push_back((overdue_at, waiter));
-                queue.first_overdue_at = queue.first_overdue_at.min(overdue_at);
-                self.waiters += 1;
-                return true;
+        let (queue, is_new) = match self.all.entry(id) {
+            Entry::Occupied(queue) if self.totals.waiters < WAITERS_MAX => (queue.into_mut(), false),
+            Entry::Vacant(place) if may_open => (place.insert(Queue::new(now)), true),
+            _ => {
+                begin(request);
+                return false;
             }
-            Entry::Vacant(place) if may_open => {
-                let (lease_until, first_overdue_at) = (now + LEASE, Duration::MAX);
-                begin(waiter).map(|holder| {
-                    place.insert(Queue { holder, lease_until, waiters: VecDeque::new(), first_overdue_at })
-                });
+        };
+        if let Some(Priority { reserved, .. }) = &mut priority {
+            if !reserved.is_empty() && self.totals.reserved + reserved.len() > RESERVED_MAX {
+                *reserved = vec![id];
             }
-            _ => _ = begin(waiter),
+            self.totals.reserved += reserved.len();
         }
-        false
+        self.totals.waiters += 1;
+        queue.insert(Waiter { request, joined_at: now, overdue_at: now.saturating_add(wait), priority });
+        if !is_new {
+            return true;
+        }
+        let answer = |request, _| begin(request);
+        queue.pass_lease(id, &mut Serving { core, counts, totals: &mut self.totals, now, answer });
+        !queue.waiters.is_empty()
     }
 
-    /// Passes on every lease that has ended, and begins the waiters that are overdue. Call it after each publication, with
-    /// the status that clients may see.
+    /// Passes on every lease that has ended, and answers the waiters that are overdue. Call it after each publication, with
+    /// the status that clients may see. `answer` returns the waiter's transaction, if one began.
     pub fn advance(
         &mut self,
-        now: Duration,
-        counts: &QueueCounts,
+        (core, counts, now): (&Arc<Sequencer>, &QueueCounts, Duration),
         status: impl Fn(WritePointer) -> Status,
-        mut begin: impl FnMut(W) -> Option<WritePointer>,
+        mut answer: impl FnMut(W, Exit) -> Option<WritePointer>,
     ) {
-        let mut begin = |waiter| {
-            self.waiters -= 1;
-            counts.waited.add(1);
-            begin(waiter)
+        let answer = |request, exit| {
+            counts.waited.add(u64::from(exit == Exit::Begin));
+            answer(request, exit)
         };
-        self.all.retain(|_, queue| {
-            let has_ended = match status(queue.holder) {
-                Status::Deciding => false,
-                Status::Open | Status::Recorded if now < queue.lease_until => false,
-                Status::Open | Status::Recorded => {
-                    counts.expired_leases.add(1);
-                    true
-                }
-                _ => true,
-            };
-            if has_ended {
-                let mut waiters = std::iter::from_fn(|| queue.waiters.pop_front());
-                let Some(next) = waiters.find_map(|(_, waiter)| begin(waiter)) else { return false };
-                (queue.holder, queue.lease_until) = (next, now + LEASE);
-            }
+        let mut serving = Serving { core, counts, totals: &mut self.totals, now, answer };
+        // First all ends, since a reservation also holds up other queues.
+        for queue in self.all.values_mut() {
+            queue.end_lease(&status, &mut serving);
+        }
+        self.all.retain(|id, queue| {
+            queue.pass_lease(*id, &mut serving);
             if now >= queue.first_overdue_at {
-                let (overdue, others): (VecDeque<_>, _) = queue.waiters.drain(..).partition(|(at, _)| now >= *at);
-                queue.waiters = others;
-                queue.first_overdue_at = queue.waiters.iter().map(|(at, _)| *at).min().unwrap_or(Duration::MAX);
-                overdue.into_iter().for_each(|(_, waiter)| _ = begin(waiter));
+                queue.answer_overdue(&mut serving);
+                queue.pass_lease(*id, &mut serving);
             }
-            true
+            queue.holder.is_some() || !queue.waiters.is_empty()
         });
-        counts.waiting.set(self.waiters as u64);
+        counts.waiting.set(self.totals.waiters as u64);
+    }
+}
+
+impl<W> Waiter<W> {
+    fn age_at(&self, now: Duration) -> Duration {
+        let earlier_ms = self.priority.as_ref().map_or(0, |priority| priority.age_ms);
+        now.saturating_sub(self.joined_at) + Duration::from_millis(earlier_ms.into())
+    }
+
+    fn reserved(&self) -> &[ChangeId] {
+        self.priority.as_ref().map_or(&[], |priority| &priority.reserved)
+    }
+
+    fn lease(&self) -> Duration {
+        let asked_ms = self.priority.as_ref().map_or(0, |priority| priority.lease_ms);
+        Duration::from_millis(asked_ms.into()).clamp(LEASE, LEASE_MAX)
+    }
+}
+
+impl<A> Serving<'_, A> {
+    fn answer<W>(&mut self, waiter: Waiter<W>, exit: Exit) -> Option<WritePointer>
+    where
+        A: FnMut(W, Exit) -> Option<WritePointer>,
+    {
+        self.totals.waiters -= 1;
+        self.totals.reserved -= waiter.reserved().len();
+        (self.answer)(waiter.request, exit)
+    }
+
+    fn release(&mut self, reservation: &mut Option<Reservation>) {
+        self.totals.reserved -= reservation.take().map_or(0, |reservation| reservation.ids_len());
+    }
+}
+
+impl<W> Queue<W> {
+    fn new(now: Duration) -> Queue<W> {
+        let (waiters, first_overdue_at) = (VecDeque::new(), Duration::MAX);
+        Queue { holder: None, reservation: None, lease_until: now + LEASE, waiters, first_overdue_at }
+    }
+
+    fn first_has_reserved(&self) -> bool {
+        self.holder.is_none() && self.reservation.is_some()
+    }
+
+    fn insert(&mut self, waiter: Waiter<W>) {
+        let (now, fixed) = (waiter.joined_at, usize::from(self.first_has_reserved()));
+        let last_older = self.waiters.iter().rposition(|other| other.age_at(now) >= waiter.age_at(now));
+        self.first_overdue_at = self.first_overdue_at.min(waiter.overdue_at);
+        self.waiters.insert(last_older.map_or(fixed, |index| index + 1), waiter);
+    }
+
+    fn end_lease<A>(&mut self, status: impl Fn(WritePointer) -> Status, serving: &mut Serving<'_, A>) {
+        let Some(holder) = self.holder else { return };
+        let is_over = serving.now >= self.lease_until;
+        match status(holder) {
+            Status::Open | Status::Recorded | Status::Deciding if !is_over => return,
+            Status::Deciding => return serving.release(&mut self.reservation),
+            Status::Open | Status::Recorded => serving.counts.expired_leases.add(1),
+            _ => {}
+        }
+        serving.release(&mut self.reservation);
+        (self.holder, self.lease_until) = (None, serving.now + LEASE);
+    }
+
+    /// Begins the first waiter's transaction, unless there is a holder or it would lose to a reservation.
+    fn pass_lease(&mut self, id: ChangeId, serving: &mut Serving<'_, impl FnMut(W, Exit) -> Option<WritePointer>>) {
+        while let (None, Some(first)) = (self.holder, self.waiters.front()) {
+            if self.reservation.is_none() && !first.reserved().is_empty() {
+                let reservation = self.reservation.insert(serving.core.reserve(first.reserved().to_vec()));
+                serving.totals.reserved += reservation.ids_len();
+            }
+            let is_ready =
+                self.reservation.as_mut().map_or_else(|| !serving.core.is_reserved(id), Reservation::is_ready);
+            if !is_ready {
+                // Other reservations end in time. Only a wait for the disk may not.
+                if !self.reservation.as_ref().is_some_and(Reservation::is_in_force) {
+                    self.lease_until = serving.now + LEASE;
+                }
+                return;
+            }
+            self.lease_until = serving.now + first.lease();
+            self.holder = self.waiters.pop_front().and_then(|first| serving.answer(first, Exit::Begin));
+            if let (Some(holder), Some(reservation)) = (self.holder, &self.reservation) {
+                reservation.grant(holder);
+                serving.counts.reservations.add(1);
+            } else {
+                serving.release(&mut self.reservation);
+            }
+        }
+    }
+
+    fn answer_overdue(&mut self, serving: &mut Serving<'_, impl FnMut(W, Exit) -> Option<WritePointer>>) {
+        let now = serving.now;
+        let mut awaits_disk = false;
+        if self.first_has_reserved() && now >= self.waiters[0].overdue_at {
+            awaits_disk = self.reservation.as_ref().is_some_and(Reservation::is_in_force);
+            serving.release(&mut self.reservation);
+        }
+        let (overdue, others): (VecDeque<_>, _) = self.waiters.drain(..).partition(|waiter| now >= waiter.overdue_at);
+        self.waiters = others;
+        self.first_overdue_at = self.waiters.iter().map(|waiter| waiter.overdue_at).min().unwrap_or(Duration::MAX);
+        for waiter in overdue {
+            // Behind a stalled disk it would ask again for ever. Its commit fails at a deadline.
+            let is_stalled = std::mem::take(&mut awaits_disk) || self.lease_until <= waiter.joined_at;
+            let exit = if waiter.priority.is_some() && !is_stalled { Exit::StillQueued } else { Exit::Begin };
+            serving.answer(waiter, exit);
+        }
     }
 }
 
@@ -146,10 +295,13 @@ mod tests {
 
     #[test]
     fn timer_is_the_next_end_of_a_lease_or_a_wait() {
-        let (mut queues, ms) = (Queues::default(), Duration::from_millis);
-        queues.join(ChangeId(1), (), (ms(0), ms(10)), |()| Some(WritePointer(1)));
+        let ms = Duration::from_millis;
+        let mut queue = Queue::new(ms(0));
+        queue.holder = Some(WritePointer(1));
+        let mut queues = Queues { all: [(ChangeId(1), queue)].into(), totals: Totals::default() };
         assert_eq!(queues.due_in(ms(0)), None);
-        queues.join(ChangeId(1), (), (ms(0), ms(400)), |()| None);
+        let waiter = Waiter { request: (), joined_at: ms(0), overdue_at: ms(400), priority: None };
+        queues.all.first_entry().unwrap().get_mut().insert(waiter);
         assert_eq!([ms(50), ms(300)].map(|now| queues.due_in(now)), [Some(ms(200)), Some(ms(100))]);
     }
 }

@@ -49,7 +49,7 @@ use crate::monitoring::counts::Counts;
 use crate::monitoring::hot_spot::HotSpot;
 use crate::monitoring::large_sets::LargeSets;
 use crate::monitoring::log_limiter::LogLimiter;
-use crate::queues::{QueueCounts, Queues};
+use crate::queues::{Entrant, QueueCounts, Queues};
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 use begins::WaitingBegin;
@@ -81,7 +81,7 @@ pub(crate) struct Handler<L> {
     /// What the flags of the next begin say of its stores.
     writer: Writer,
     /// The queue that the next request names.
-    queue: Option<Queue>,
+    queue: Option<Entrant>,
     pub queues: Queues<WaitingBegin>,
     pub queue_counts: Arc<QueueCounts>,
     fences: Vec<admin::FenceWaiter>,
@@ -190,7 +190,11 @@ impl<L: LogView> Handler<L> {
     /// As [`Self::set_flags`], for a frame that may be a queued begin.
     pub fn set_frame(&mut self, frame: &Frame<'_>) {
         self.set_flags(frame.flags);
-        self.queue = Queue::of(frame);
+        self.queue = Queue::of(frame).map(|Queue { id, wait_ms }| Entrant {
+            id,
+            wait: Duration::from_millis(wait_ms.into()),
+            priority: Queue::priority_of(frame),
+        });
     }
 
     /// The error for a transaction that is not open.
@@ -281,7 +285,7 @@ impl<S: Storage> RequestHandler<S> {
         match request {
             Request::Hello(_) => unreachable!("the pipeline answers hellos"),
             Request::Begin(request) if self.is_chained => self.chain(connection, id, &request, now),
-            Request::Begin(request) if let Some(queue) = self.queue => {
+            Request::Begin(request) if let Some(queue) = self.queue.take() => {
                 self.enqueue(connection, id, &request, queue, now)
             }
             Request::Begin(request) => {

@@ -1,9 +1,9 @@
 //! Queued begins: a transaction on a hot key begins once the one before it has ended.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use seriatim_core::{BeginOptions, ChangeId, CommitError, Snapshot, WritePointer};
+use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError, Contender, Priority, Snapshot, WritePointer};
 use seriatim_net::ConnectionId;
 use seriatim_wire::{BeginRequest, ErrorCode, FLAG_CHAINED, Op, Queue, Reply, request};
 
@@ -21,6 +21,31 @@ impl Harness {
     fn join(&mut self, client: ConnectionId, key: &str, wait_ms: u32) -> u64 {
         let queue = Queue { id: ChangeId::of(key.as_bytes()), wait_ms };
         self.send(client, |out, id| request::queued_begin(out, id, queue, &BEGIN))
+    }
+
+    /// Joins the queue of the first key, for at most a second. With a lease, it reserves all the keys.
+    fn join_with(&mut self, client: ConnectionId, keys: &[&str], age_ms: u32, lease_ms: u32) -> u64 {
+        let ids: Vec<_> = keys.iter().map(|key| ChangeId::of(key.as_bytes())).collect();
+        let mut priority = Priority::new(ids[0]);
+        (priority.age_ms, priority.lease_ms) = (age_ms, lease_ms);
+        priority.reserved = if lease_ms > 0 { ids } else { Vec::new() };
+        self.send(client, |out, id| request::priority_begin(out, id, 1_000, &priority, &BEGIN))
+    }
+
+    fn is_still_queued(&mut self, client: ConnectionId, id: u64) -> bool {
+        self.turn();
+        let is_it = |reply: Reply<'_>| matches!(reply, Reply::Error(error) if error.code == ErrorCode::StillQueued);
+        self.reply(client, id, is_it) == Some(true)
+    }
+
+    /// Commits a new transaction outside the queue, and returns the reservation's holder if that refuses it.
+    fn refused_for(&mut self, client: ConnectionId, key: &str) -> Option<WritePointer> {
+        let (tx, _) = self.begin(client);
+        match self.commit(client, tx, &[key]) {
+            Ok(_) => None,
+            Err(CommitError::Conflict { csn, winner: Some(holder), .. }) if csn.0 == 0 => Some(holder),
+            Err(other) => panic!("{other:?}"),
+        }
     }
 
     fn turn_of(&mut self, client: ConnectionId, id: u64) -> Option<(WritePointer, Arc<Snapshot>)> {
@@ -144,4 +169,172 @@ fn queued_begin_cannot_be_chained() {
     server.turn();
     let is_malformed = |reply: Reply<'_>| matches!(reply, Reply::Error(error) if error.code == ErrorCode::Malformed);
     assert_eq!(server.reply(client, id, is_malformed), Some(true));
+}
+
+#[test]
+fn reserved_keys_refuse_other_writers_for_the_lease() {
+    for commits in [true, false] {
+        let mut server = Machine::new().start();
+        let (client, other) = (server.connect(1), server.connect(2));
+        let id = server.join_with(client, &["k", "second"], 0, 800);
+        let (holder, _) = server.turn_of(client, id).unwrap();
+        let waiter = server.join(other, "second", 5_000);
+        server.pass(MS(600));
+        assert_eq!(
+            ["k", "second", "third"].map(|key| server.refused_for(other, key)),
+            [Some(holder), Some(holder), None]
+        );
+        assert!(server.turn_of(other, waiter).is_none(), "it would only lose");
+        if commits {
+            server.commit(client, holder, &["k", "second"]).unwrap();
+        } else {
+            server.pass(MS(200));
+        }
+        assert_eq!(server.turn_of(other, waiter).unwrap().1.is_visible(holder), commits);
+        assert_eq!(server.refused_for(other, "k"), None);
+    }
+}
+
+#[test]
+fn reservation_waits_for_the_commits_that_came_before_it() {
+    let mut server = Machine::new().start();
+    let (client, other) = (server.connect(1), server.connect(2));
+    let (writer, _) = server.begin(other);
+    server.stall_disk(true);
+    server.send_commit(other, writer, &["k"]);
+    server.turn();
+    let id = server.join_with(client, &["k"], 0, 250);
+    assert!(server.turn_of(client, id).is_none());
+    server.stall_disk(false);
+    server.settle_down();
+    let (holder, snapshot) = server.turn_of(client, id).unwrap();
+    assert!(snapshot.is_visible(writer));
+    server.commit(client, holder, &["k"]).unwrap();
+}
+
+#[test]
+fn reservations_of_two_queues_take_turns() {
+    let mut server = Machine::new().start();
+    let client = server.connect(1);
+    let [first, second] = [["a", "b"], ["b", "a"]].map(|keys| server.join_with(client, &keys, 0, 250));
+    for id in [first, second] {
+        let (tx, _) = server.turn_of(client, id).unwrap();
+        assert!(!server.has_reply(client, second));
+        server.commit(client, tx, &["a", "b"]).unwrap();
+    }
+}
+
+#[test]
+fn overdue_waiter_with_priority_keeps_its_place() {
+    let mut server = Machine::new().start();
+    let client = server.connect(1);
+    let id = server.join_with(client, &["k"], 0, 5_000);
+    let (holder, _) = server.turn_of(client, id).unwrap();
+    let old = server.join_with(client, &["k"], 0, 0);
+    server.turn();
+    server.pass(MS(900));
+    let young = server.join_with(client, &["k"], 0, 0);
+    server.turn();
+    server.pass(MS(100));
+    assert!(server.is_still_queued(client, old));
+    assert_eq!(server.state(client).open, 1);
+    let again = server.join_with(client, &["k"], 1_000, 0);
+    server.commit(client, holder, &["k"]).unwrap();
+    assert!(server.turn_of(client, again).is_some() && server.turn_of(client, young).is_none());
+}
+
+#[test]
+fn nobody_asks_again_for_ever_behind_a_stalled_disk() {
+    for lease_ms in [0, 250] {
+        let mut server = Machine::new().start();
+        let (client, tx) = server.holder();
+        server.stall_disk(true);
+        server.send_commit(client, tx, &["k"]);
+        server.turn();
+        server.pass(MS(250));
+        // The first waits for the holder, the second for its reservation.
+        let id = server.join_with(client, if lease_ms == 0 { &["k"] } else { &["other", "k"] }, 0, lease_ms);
+        server.turn();
+        server.pass(MS(1_000));
+        assert!(server.turn_of(client, id).is_some());
+    }
+}
+
+/// A caller of `run`, whose attempts change the same keys and take the same number of steps.
+struct Run {
+    keys: Vec<&'static str>,
+    steps: u32,
+    contender: Contender,
+    attempts: u32,
+    stage: Stage,
+}
+
+enum Stage {
+    Idle,
+    Asked(u64),
+    /// With the steps that are left.
+    Working(WritePointer, u32),
+}
+
+impl Run {
+    /// Returns false once it has committed.
+    fn step(&mut self, server: &mut Harness, client: ConnectionId, now: Instant) -> bool {
+        match self.stage {
+            Stage::Idle => {
+                self.stage = Stage::Asked(match self.contender.priority(|| now) {
+                    Some(priority) => {
+                        server.send(client, |out, id| request::priority_begin(out, id, 700, priority, &BEGIN))
+                    }
+                    None => server.send(client, |out, id| request::begin(out, id, &BEGIN)),
+                })
+            }
+            Stage::Asked(id) => {
+                let stage = server.reply(client, id, |reply| match reply {
+                    Reply::Begin(Ok((block, _))) => Stage::Working(block.first, self.steps),
+                    Reply::Error(error) if error.code == ErrorCode::StillQueued => Stage::Idle,
+                    other => panic!("{other:?}"),
+                });
+                self.contender.begun(|| now);
+                self.stage = stage.unwrap_or(Stage::Asked(id));
+            }
+            Stage::Working(tx, 0) => {
+                let Err(error) = server.commit(client, tx, &self.keys) else { return false };
+                let CommitError::Conflict { change_id, .. } = error else { panic!("{error}") };
+                let changes = ChangeSet::of_writes(self.keys.iter().map(|key| key.as_bytes()));
+                self.contender.failed(Some(ChangeId(change_id)), &changes, now);
+                (self.attempts, self.stage) = (self.attempts + 1, Stage::Idle);
+                assert!(self.attempts < 3, "a reservation has lost: {error}");
+            }
+            Stage::Working(tx, steps) => self.stage = Stage::Working(tx, steps - 1),
+        }
+        true
+    }
+}
+
+#[test]
+fn every_run_commits_by_its_third_attempt() {
+    const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
+    for seed in 0..20 {
+        let (mut rng, mut server) = (fastrand::Rng::with_seed(seed), Machine::new().start());
+        let (client, start) = (server.connect(1), Instant::now());
+        let mut runs = Vec::new();
+        for step in 0.. {
+            if step < 100 && rng.u8(..5) == 0 {
+                let (count, steps) = (rng.usize(1..4), rng.u32(..20));
+                let keys = rng.choose_multiple(KEYS, count);
+                runs.push(Run { keys, steps, contender: Contender::default(), attempts: 0, stage: Stage::Idle });
+            }
+            let (outsider, _) = server.begin(client);
+            if server.commit(client, outsider, &[KEYS[rng.usize(..KEYS.len())]]).is_err() {
+                server.status_by(client, Op::Abort, outsider);
+            }
+            runs.retain_mut(|run| run.step(&mut server, client, start + MS(50) * step));
+            server.pass(MS(50));
+            if step >= 100 && runs.is_empty() {
+                break;
+            }
+            assert!(step < 2_000, "seed {seed}: {} runs still wait", runs.len());
+        }
+        assert_eq!(KEYS.map(|key| server.refused_for(client, key)), [None; 5]);
+    }
 }

@@ -173,12 +173,14 @@ pub enum ErrorCode {
     TooManyConnections,
     /// The client does not read its replies. Closes the connection.
     SlowReader,
+    /// A begin with priority has waited for as long as it allowed, and got no transaction. Send it again at once.
+    StillQueued,
     /// A code of a newer server.
     Other(u16),
 }
 
 /// Every code of this version with its number.
-const CODES: [(ErrorCode, u16); 15] = [
+const CODES: [(ErrorCode, u16); 16] = [
     (ErrorCode::FrameTooLarge, 1),
     (ErrorCode::UnknownOp, 2),
     (ErrorCode::BadVersion, 3),
@@ -194,6 +196,7 @@ const CODES: [(ErrorCode, u16); 15] = [
     (ErrorCode::LogFailed, 13),
     (ErrorCode::TooManyConnections, 14),
     (ErrorCode::SlowReader, 15),
+    (ErrorCode::StillQueued, 16),
 ];
 
 impl ErrorCode {

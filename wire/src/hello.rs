@@ -147,9 +147,15 @@ impl Features {
     pub const BOOKMARKS: Features = Features(4);
     /// A begin may have [`FLAG_REGISTERED`](crate::FLAG_REGISTERED).
     pub const REGISTERED_BEGIN: Features = Features(8);
+    /// A queued begin may have [`FLAG_PRIORITY`](crate::FLAG_PRIORITY).
+    pub const PRIORITY: Features = Features(16);
     /// All that this crate knows.
     pub const ALL: Features = Features(
-        Features::CHAINED_BEGIN.0 | Features::QUEUED_BEGIN.0 | Features::BOOKMARKS.0 | Features::REGISTERED_BEGIN.0,
+        Features::CHAINED_BEGIN.0
+            | Features::QUEUED_BEGIN.0
+            | Features::BOOKMARKS.0
+            | Features::REGISTERED_BEGIN.0
+            | Features::PRIORITY.0,
     );
 
     /// Whether all of `others` are supported.

@@ -1,13 +1,16 @@
 //! Encoding and decoding of requests. Each function appends one complete frame.
 
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, Kind, SnapshotId, Submission, WritePointer};
+use seriatim_core::{
+    BeginOptions, ChangeId, ChangeSet, Kind, Priority, RESERVED_IDS_MAX, SnapshotId, Submission, WritePointer,
+};
 
 use crate::admin::ImageRequest;
 use crate::batches::BatchRequest;
 use crate::bytes::{Reader, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
 use crate::frame::{
-    FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_QUEUED, FLAG_REGISTERED, FLAG_REGISTRY, FLAGS_AT, Frame, FrameWriter, Op,
+    FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_PRIORITY, FLAG_QUEUED, FLAG_REGISTERED, FLAG_REGISTRY, FLAGS_AT, Frame,
+    FrameWriter, Op,
 };
 use crate::hello::{Hello, SequencerId};
 use crate::items::{Checkpoints, CommitItems, Pointers, put_checkpoint_item, put_commit_item};
@@ -33,7 +36,7 @@ pub struct BeginRequest<'a> {
 pub struct Queue {
     /// The hot change ID.
     pub id: ChangeId,
-    /// The time after which the transaction begins regardless.
+    /// The time after which the begin is answered regardless.
     pub wait_ms: u32,
 }
 
@@ -43,8 +46,28 @@ impl Queue {
         if frame.flags & FLAG_QUEUED == 0 { None } else { Queue::take(&mut Reader(frame.body)).ok() }
     }
 
+    /// The priority of a frame that [`Request::decode`] has accepted, if it has one.
+    pub fn priority_of(frame: &Frame<'_>) -> Option<Priority> {
+        if frame.flags & FLAG_PRIORITY == 0 {
+            return None;
+        }
+        let reader = &mut Reader(frame.body);
+        Queue::take(reader).and_then(|queue| queue.take_priority(reader)).ok()
+    }
+
     fn take(reader: &mut Reader<'_>) -> Result<Queue, DecodeError> {
         Ok(Queue { id: ChangeId(reader.u64()?), wait_ms: reader.varint_u32("time to wait")? })
+    }
+
+    fn take_priority(self, reader: &mut Reader<'_>) -> Result<Priority, DecodeError> {
+        let mut priority = Priority::new(self.id);
+        (priority.age_ms, priority.lease_ms) = (reader.varint_u32("age")?, reader.varint_u32("lease")?);
+        let count = reader.varint()?;
+        if count > RESERVED_IDS_MAX as u64 {
+            return Err(DecodeError::CountTooLarge { what: "number of reserved IDs", value: count });
+        }
+        priority.reserved = reader.words(count)?.iter().map(|id| ChangeId(u64::from_le_bytes(*id))).collect();
+        Ok(priority)
     }
 }
 
@@ -124,7 +147,9 @@ impl<'a> Request<'a> {
     pub fn decode(frame: &Frame<'a>) -> Result<Request<'a>, DecodeError> {
         let op = Op::from_u8(frame.op).ok_or(DecodeError::UnknownOp(frame.op))?;
         let known = match op {
-            Op::Begin if frame.flags & FLAG_QUEUED != 0 => FLAG_DEFER_SYNC | FLAG_QUEUED | FLAG_REGISTERED,
+            Op::Begin if frame.flags & FLAG_QUEUED != 0 => {
+                FLAG_DEFER_SYNC | FLAG_QUEUED | FLAG_PRIORITY | FLAG_REGISTERED
+            }
             Op::Begin => FLAG_DEFER_SYNC | FLAG_CHAINED | FLAG_REGISTERED,
             Op::Pruning => FLAG_DEFER_SYNC | FLAG_REGISTRY,
             _ => FLAG_DEFER_SYNC,
@@ -148,7 +173,10 @@ impl<'a> Request<'a> {
             Op::Ping => return Ok(Request::Ping(body)),
             Op::Begin => {
                 if frame.flags & FLAG_QUEUED != 0 {
-                    Queue::take(&mut reader)?;
+                    let queue = Queue::take(&mut reader)?;
+                    if frame.flags & FLAG_PRIORITY != 0 {
+                        queue.take_priority(&mut reader)?;
+                    }
                 }
                 Request::Begin(take_begin(&mut reader)?)
             }
@@ -193,10 +221,25 @@ pub fn chained_begin(out: &mut Vec<u8>, id: u64, request: &BeginRequest<'_>) {
 
 /// As [`begin`], with [`FLAG_QUEUED`] set.
 pub fn queued_begin(out: &mut Vec<u8>, id: u64, queue: Queue, request: &BeginRequest<'_>) {
-    let mut frame = FrameWriter::request(out, Op::Begin, id).with_flags(FLAG_QUEUED);
+    put_begin(queued(out, id, queue, FLAG_QUEUED), request);
+}
+
+/// As [`queued_begin`], with [`FLAG_PRIORITY`] set too. IDs beyond [`RESERVED_IDS_MAX`] are left out.
+pub fn priority_begin(out: &mut Vec<u8>, id: u64, wait_ms: u32, priority: &Priority, request: &BeginRequest<'_>) {
+    let mut frame = queued(out, id, Queue { id: priority.queue, wait_ms }, FLAG_QUEUED | FLAG_PRIORITY);
+    let reserved = &priority.reserved[..priority.reserved.len().min(RESERVED_IDS_MAX)];
+    for number in [priority.age_ms.into(), priority.lease_ms.into(), reserved.len() as u64] {
+        put_varint(frame.body(), number);
+    }
+    reserved.iter().for_each(|id| put_u64(frame.body(), id.0));
+    put_begin(frame, request);
+}
+
+fn queued(out: &mut Vec<u8>, id: u64, queue: Queue, flags: u8) -> FrameWriter<'_> {
+    let mut frame = FrameWriter::request(out, Op::Begin, id).with_flags(flags);
     put_u64(frame.body(), queue.id.0);
     put_varint(frame.body(), queue.wait_ms.into());
-    put_begin(frame, request);
+    frame
 }
 
 /// Appends the begin that `put` encodes, with [`FLAG_REGISTERED`] set.

@@ -45,7 +45,11 @@ impl Sequencer {
         }
         let claims = self.index.claim(&batch.changes, scratch);
         let large = self.large.under_way();
-        if !blind && let Err(verdict) = check(&claims, large.as_deref(), held.snapshot(), &batch.changes) {
+        let checked = || {
+            check(&claims, large.as_deref(), held.snapshot(), &batch.changes)?;
+            self.check_reserved(tx, &batch.changes.writes, &batch.changes.marks)
+        };
+        if !blind && let Err(verdict) = checked() {
             drop((large, claims));
             self.held_ids.release(tx, batch);
             return Err(self.refuse(tx, held, verdict));

@@ -75,6 +75,7 @@ impl Sequencer {
             let ids = &list.ids[commit.start..][..len];
             if !claims.add(index, held.snapshot(), ids, writes..stored)
                 || self.held_ids.check_lists(&ids[..writes], &ids[writes..stored]).is_err()
+                || self.check_reserved(commit.tx, &ids[..writes], &ids[writes..stored]).is_err()
             {
                 claims.release_from(index);
                 break;

@@ -91,7 +91,7 @@ impl Sequencer {
         };
         let (mut scratch, mut checked) = (Scratch::new(), Ok(()));
         self.for_each_slice(changes, done, ids_max, |slice| {
-            checked = checked.and_then(|()| self.claim_and_check(held.snapshot(), slice, &mut scratch));
+            checked = checked.and_then(|()| self.claim_and_check(tx, held.snapshot(), slice, &mut scratch));
         });
         if let Err(verdict) = checked {
             return Some(Advice::Fails(self.verdict(tx, &held, verdict)));
@@ -125,7 +125,7 @@ impl<C: Borrow<ChangeSet>> LargeCommit<C> {
         let (sequencer, changes) = (&self.sequencer, self.changes.borrow());
         sequencer.for_each_slice(changes, &mut self.done, ids_max, |slice| {
             sequencer.large.lock().add(slice);
-            if let Err(verdict) = sequencer.claim_and_check(self.snapshot, slice, &mut self.scratch) {
+            if let Err(verdict) = sequencer.claim_and_check(self.tx, self.snapshot, slice, &mut self.scratch) {
                 sequencer.large.lock().lost.get_or_insert(verdict);
             }
             self.stored.extend_from_slice(&slice.writes);

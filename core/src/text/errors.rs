@@ -23,7 +23,8 @@ pub fn with_causes(error: &dyn Error) -> String {
 pub fn conflict_winner(csn: CommitNumber, winner: Option<WritePointer>, label: Option<&str>) -> String {
     let label = label.filter(|label| !label.is_empty()).map(|label| format!("label {label:?}"));
     let known: Vec<String> = winner.map(|tx| format!("transaction {tx}")).into_iter().chain(label).collect();
-    if known.is_empty() { format!("commit {csn}") } else { format!("commit {csn} ({})", known.join(", ")) }
+    let what = if csn.0 == 0 { "a reservation".to_owned() } else { format!("commit {csn}") };
+    if known.is_empty() { what } else { format!("{what} ({})", known.join(", ")) }
 }
 
 /// Why a transaction is invalid, as a clause.

@@ -98,6 +98,11 @@ impl Collector for ServerMetrics {
                 "Queues that went on without their open transaction since the start",
                 self.queues.expired_leases.get(),
             ),
+            (
+                "reservations",
+                "Transactions that began with reserved keys since the start",
+                self.queues.reservations.get(),
+            ),
             ("log_images", "Images of the published state saved since the start", counts.images.get()),
             ("dropped_log_lines", "Log lines not written to stderr since the start", (self.dropped_log_lines)()),
         ] {

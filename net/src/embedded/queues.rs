@@ -6,14 +6,17 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, SyncSender};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use seriatim_core::{Admitted, BeginError, BeginOptions, Begun, ChangeId, Owner, Status, WritePointer, Writer};
+use seriatim_core::{
+    Admitted, BeginError, BeginOptions, Begun, ChangeId, Owner, Priority, RESERVED_IDS_MAX, Sequencer, Status,
+    WritePointer, Writer,
+};
 
 use super::log_writer::LogWriter;
 use super::{Embedded, EmbeddedError, Shared};
-use crate::queues::{QueueCounts, Queues};
+use crate::queues::{Entrant, Exit, QueueCounts, Queues};
 
 #[derive(Default)]
 pub(super) struct SharedQueues {
@@ -27,7 +30,8 @@ struct Waiter {
     options: BeginOptions,
     owner: Owner,
     writer: Writer,
-    begun: SyncSender<Admitted>,
+    /// Gets `None` if it is still queued.
+    begun: SyncSender<Option<Admitted>>,
 }
 
 impl SharedQueues {
@@ -57,6 +61,23 @@ impl Embedded {
         self.begin_in_queue(options, Writer::Plain, label, id)
     }
 
+    /// As [`Embedded::begin_queued`], with a place in the queue by age, and perhaps a longer lease and reserved IDs. `None` if it
+    /// is still queued after [`BeginOptions::queue_wait_ms`]: ask again with the new age.
+    ///
+    /// # Errors
+    /// See [`BeginError`].
+    pub fn begin_with_priority(
+        &self,
+        options: &BeginOptions,
+        writer: Writer,
+        label: Option<&str>,
+        priority: &Priority,
+    ) -> Result<Option<Begun>, EmbeddedError<BeginError>> {
+        let mut priority = priority.clone();
+        priority.reserved.truncate(RESERVED_IDS_MAX);
+        self.wait_in_queue(options, writer, label, priority.queue, Some(priority))
+    }
+
     pub(super) fn begin_in_queue(
         &self,
         options: &BeginOptions,
@@ -64,26 +85,39 @@ impl Embedded {
         label: Option<&str>,
         id: ChangeId,
     ) -> Result<Begun, EmbeddedError<BeginError>> {
+        let begun = self.wait_in_queue(options, writer, label, id, None)?;
+        Ok(begun.expect("without priority, an overdue waiter begins"))
+    }
+
+    fn wait_in_queue(
+        &self,
+        options: &BeginOptions,
+        writer: Writer,
+        label: Option<&str>,
+        id: ChangeId,
+        priority: Option<Priority>,
+    ) -> Result<Option<Begun>, EmbeddedError<BeginError>> {
         let shared = self.inner.shared.check_process()?;
         let owner = shared.owner(label);
         let (begun, received) = mpsc::sync_channel(1);
-        let times = (shared.started.0.elapsed(), Duration::from_millis(options.queue_wait_ms()));
+        let (waiter, wait) = (Waiter { options: *options, owner, writer, begun }, options.queue_wait_ms());
+        let wait = Duration::from_millis(wait);
         shared.tick_if_idle();
         let mut queues = shared.queues.lock();
         shared.queues.is_used.store(true, Ordering::Relaxed);
-        queues
-            .join(id, Waiter { options: *options, owner, writer, begun }, times, |waiter| shared.begin_waiter(waiter));
+        let begin = |waiter| shared.answer_waiter(waiter, Exit::Begin);
+        queues.join(Entrant { id, wait, priority }, waiter, shared.queue_context(), begin);
         drop(queues);
-        let begun = received.recv_timeout(times.1).or_else(|_| {
+        let begun = received.recv_timeout(wait).or_else(|_| {
             // The log writer may be waiting for a stalled disk.
-            let (now, counts) = (shared.started.0.elapsed(), &shared.queues.counts);
-            shared.queues.lock().advance(now, counts, |_| Status::Deciding, |waiter| shared.begin_waiter(waiter));
+            let answer = |waiter, exit| shared.answer_waiter(waiter, exit);
+            shared.queues.lock().advance(shared.queue_context(), |_| Status::Deciding, answer);
             received.recv()
         });
         match begun {
-            Ok(admitted) => Ok(shared.await_begin(admitted)?),
+            Ok(admitted) => Ok(admitted.map(|admitted| shared.await_begin(admitted)).transpose()?),
             // An ordinary begin reports what went wrong.
-            Err(_) => self.begin_for(options, writer, 1, owner),
+            Err(_) => self.begin_for(options, writer, 1, owner).map(Some),
         }
     }
 }
@@ -94,17 +128,25 @@ impl Shared {
         if self.queues.is_used.load(Ordering::Relaxed) {
             writer.group_commit.tick(writer.times.look(&writer.clock));
             let (mut queues, status) = (self.queues.lock(), |tx| writer.group_commit.status(tx));
-            queues.advance(self.started.0.elapsed(), &self.queues.counts, status, |waiter| self.begin_waiter(waiter));
+            queues.advance(self.queue_context(), status, |waiter, exit| self.answer_waiter(waiter, exit));
             self.queues.is_used.store(!queues.is_empty(), Ordering::Relaxed);
         }
     }
 
-    fn begin_waiter(&self, waiter: Waiter) -> Option<WritePointer> {
+    fn queue_context(&self) -> (&Arc<Sequencer>, &QueueCounts, Duration) {
+        (&self.core, &self.queues.counts, self.started.0.elapsed())
+    }
+
+    fn answer_waiter(&self, waiter: Waiter, exit: Exit) -> Option<WritePointer> {
+        if exit == Exit::StillQueued {
+            _ = waiter.begun.send(None);
+            return None;
+        }
         if self.is_out_of_space.load(Ordering::Relaxed) {
             return None;
         }
         let admitted = self.core.admit(self.now(), &waiter.options, waiter.writer, &[(1, waiter.owner)]).ok()?;
         let tx = admitted.begun.first;
-        waiter.begun.send(admitted).ok().map(|()| tx)
+        waiter.begun.send(Some(admitted)).ok().map(|()| tx)
     }
 }

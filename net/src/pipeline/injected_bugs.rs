@@ -84,15 +84,14 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Advances the queues as if every holder's commit still waited for the disk, and hides them from the real step.
     fn reply_with_stuck_queues(&mut self) {
         let (mut queues, counts) = (std::mem::take(&mut self.handler.queues), self.handler.queue_counts.clone());
+        let core = self.handler.group_commit.core().clone();
         queues.advance(
-            self.now.monotonic,
-            &counts,
+            (&core, &counts, self.now.monotonic),
             |_| Status::Deciding,
-            |begin| {
+            |begin, exit| {
                 let connection = self.connections.get_mut(&begin.connection)?;
-                connection.waiting -= 1;
                 self.touched.insert(begin.connection);
-                self.handler.decide_waiting(connection, begin, self.now)
+                self.handler.dequeue(connection, begin, exit, self.now)
             },
         );
         self.reply();

@@ -13,16 +13,15 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             return false;
         }
         let (mut queues, counts) = (std::mem::take(&mut self.handler.queues), self.handler.queue_counts.clone());
+        let core = self.handler.group_commit.core().clone();
         let (handler, mut has_begun) = (std::cell::RefCell::new(&mut self.handler), false);
         queues.advance(
-            self.now.monotonic,
-            &counts,
+            (&core, &counts, self.now.monotonic),
             |tx| handler.borrow().group_commit.status(tx),
-            |begin| {
+            |begin, exit| {
                 let connection = self.connections.get_mut(&begin.connection)?;
-                connection.waiting -= 1;
                 self.touched.insert(begin.connection);
-                handler.borrow_mut().decide_waiting(connection, begin, self.now).inspect(|_| has_begun = true)
+                handler.borrow_mut().dequeue(connection, begin, exit, self.now).inspect(|_| has_begun = true)
             },
         );
         self.handler.queues = queues;

@@ -7,14 +7,13 @@
 //! In a cluster, the leader's lease is checked when the request is read, as for any begin. A later snapshot of the same
 //! run only includes more, and the end of the run drops the waiting begins.
 
-use std::time::Duration;
-
 use seriatim_core::{Admitted, BeginError, BeginOptions, Begun, Full, Owner, SnapshotId, WritePointer, Writer};
 use seriatim_wal::Storage;
-use seriatim_wire::{BeginRequest, Block, Queue, reply};
+use seriatim_wire::{BeginRequest, Block, ErrorCode, ErrorReply, reply};
 
 use super::{Handler, LatestTicket, LogView, PendingReply, RequestHandler};
 use crate::clock::Now;
+use crate::queues::{Entrant, Exit};
 use crate::transport::connection::{Connection, OUTPUT_BYTES_MAX, Phase};
 use crate::transport::network::ConnectionId;
 
@@ -192,23 +191,35 @@ impl<S: Storage> RequestHandler<S> {
         connection: &mut Connection,
         id: u64,
         request: &BeginRequest<'_>,
-        queue: Queue,
+        entrant: Entrant,
         now: Now,
     ) {
         let (mut queues, begin) = (std::mem::take(&mut self.queues), self.waiting_begin(connection, id, request));
-        let times = (now.monotonic, Duration::from_millis(queue.wait_ms.into()));
-        let waits = queues.join(queue.id, begin, times, |begin| self.decide_waiting(connection, begin, now));
+        let (core, counts) = (self.group_commit.core().clone(), self.queue_counts.clone());
+        let decide = |begin| self.decide_waiting(connection, begin, now);
+        let waits = queues.join(entrant, begin, (&core, &counts, now.monotonic), decide);
         connection.waiting += usize::from(waits);
         self.queues = queues;
     }
 
-    /// Decides a begin that may have waited, and writes its reply. Returns its first transaction.
-    pub fn decide_waiting(
+    /// Answers a begin that leaves its queue. Returns its first transaction.
+    pub fn dequeue(
         &mut self,
         connection: &mut Connection,
         begin: WaitingBegin,
+        exit: Exit,
         now: Now,
     ) -> Option<WritePointer> {
+        connection.waiting -= 1;
+        if exit == Exit::Begin {
+            return self.decide_waiting(connection, begin, now);
+        }
+        ErrorReply::new(ErrorCode::StillQueued, "still queued; ask again").encode(&mut connection.output, begin.id);
+        None
+    }
+
+    /// Decides a begin that may have waited, and writes its reply. Returns its first transaction.
+    fn decide_waiting(&mut self, connection: &mut Connection, begin: WaitingBegin, now: Now) -> Option<WritePointer> {
         if self.group_commit.is_out_of_space() {
             self.deny_for_space(connection, begin.id);
             return None;

@@ -1,0 +1,102 @@
+//! How a transaction that is retried gets its turn on a hot key. `wire/PROTOCOL.md` has the rule.
+
+use std::time::{Duration, Instant};
+
+use crate::change_set::{ChangeId, ChangeSet};
+
+/// The most change IDs that one begin may reserve.
+pub const RESERVED_IDS_MAX: usize = 4096;
+
+/// What a queued begin asks for, after earlier waits and attempts of the same work.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Priority {
+    /// The change ID in whose queue it waits.
+    pub queue: ChangeId,
+    /// The time since the work first queued. Older begins go first.
+    pub age_ms: u32,
+    /// How long the others wait for the transaction. The sequencer grants between 250 ms and 60 s.
+    pub lease_ms: u32,
+    /// IDs that no other transaction may change during the lease; at most [`RESERVED_IDS_MAX`].
+    pub reserved: Vec<ChangeId>,
+}
+
+impl Priority {
+    /// The last place in a queue, with the shortest lease and no reservation.
+    pub fn new(queue: ChangeId) -> Priority {
+        Priority { queue, age_ms: 0, lease_ms: 0, reserved: Vec::new() }
+    }
+}
+
+/// Chooses the [`Priority`] of each attempt of one run. It reads the clock only for queued attempts.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct Contender {
+    next: Option<Priority>,
+    first_queued: Option<Instant>,
+    begun: Option<Instant>,
+}
+
+impl Contender {
+    /// `queue` is that of the first attempt.
+    pub fn new(queue: Option<ChangeId>) -> Contender {
+        Contender { next: queue.map(Priority::new), ..Contender::default() }
+    }
+
+    pub fn is_queued(&self) -> bool {
+        self.next.is_some()
+    }
+
+    /// The priority for a begin that is sent now, or `None` for an ordinary begin.
+    #[inline]
+    pub fn priority(&mut self, now: impl FnOnce() -> Instant) -> Option<&Priority> {
+        let (next, now) = (self.next.as_mut()?, now());
+        next.age_ms = millis(now - *self.first_queued.get_or_insert(now));
+        Some(next)
+    }
+
+    /// Notes that the attempt's transaction has begun.
+    #[inline]
+    pub fn begun(&mut self, now: impl FnOnce() -> Instant) {
+        self.begun = self.is_queued().then(now);
+    }
+
+    /// Notes a failed attempt, with the ID over which it `lost` a conflict. Returns true if the next one waits in a queue
+    /// instead of pausing.
+    pub fn failed(&mut self, lost: Option<ChangeId>, changes: &ChangeSet, now: Instant) -> bool {
+        let was_queued = self.is_queued();
+        self.next = lost.map(Priority::new);
+        // The queue did not help: the winner is outside it, or the lease was too short.
+        if let (Some(begun), Some(next)) = (self.begun.take(), &mut self.next) {
+            next.lease_ms = millis(2 * (now - begun));
+            let checked = [next.queue].into_iter().chain(changes.writes.iter().chain(&changes.reads).copied());
+            next.reserved = checked.take(RESERVED_IDS_MAX).collect();
+        }
+        !was_queued && self.is_queued()
+    }
+}
+
+fn millis(time: Duration) -> u32 {
+    time.as_millis().try_into().unwrap_or(u32::MAX)
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+    use crate::harness::change_set;
+
+    #[test]
+    fn a_loss_in_the_queue_reserves_what_was_checked() {
+        let (start, changes) = (Instant::now(), change_set(&[1], &[2], &[3]));
+        let (at, mut contender) = (|ms| start + Duration::from_millis(ms), Contender::new(None));
+        assert_eq!(contender.priority(|| unreachable!()), None);
+        contender.begun(|| unreachable!());
+        assert!(contender.failed(Some(ChangeId(1)), &changes, at(0)));
+        assert_eq!(contender.priority(|| at(0)), Some(&Priority::new(ChangeId(1))));
+        contender.begun(|| at(100));
+        assert!(!contender.failed(Some(ChangeId(2)), &changes, at(400)));
+        let reserved = [2, 1, 2].map(ChangeId).into();
+        let expected = Priority { queue: ChangeId(2), age_ms: 450, lease_ms: 600, reserved };
+        assert_eq!(contender.priority(|| at(450)), Some(&expected));
+    }
+}
