@@ -185,17 +185,20 @@ func describe(err error) string {
 type ConflictError struct {
 	Key      string // as it was declared
 	ChangeID uint64 // the hash that stands for the key, or for the adds to it
-	CSN      uint64 // the winner's commit number
+	CSN      uint64 // the winner's commit number, or 0 if it has reserved the key and not committed yet
 	Winner   uint64 // the winner's ID, or 0 if the server no longer knows it
 	Label    string // the winner's label
 }
 
 func (e *ConflictError) Error() string {
-	whose := ""
-	if e.Label != "" {
-		whose = fmt.Sprintf(" of %q", e.Label)
+	winner := "a reservation"
+	if e.CSN != 0 {
+		winner = fmt.Sprintf("commit %d", e.CSN)
 	}
-	return fmt.Sprintf("seriatim: conflict over %q with commit %d%s: run the transaction again", e.Key, e.CSN, whose)
+	if e.Label != "" {
+		winner += fmt.Sprintf(" of %q", e.Label)
+	}
+	return fmt.Sprintf("seriatim: conflict over %q with %s: run the transaction again", e.Key, winner)
 }
 
 // Is matches [ErrConflict].
@@ -267,12 +270,13 @@ const (
 	codeLogFailed          = 13
 	codeTooManyConnections = 14
 	codeSlowReader         = 15
+	codeStillQueued        = 16
 )
 
 var codeNames = map[int]string{
 	1: "FrameTooLarge", 2: "UnknownOp", 3: "BadVersion", 4: "NotHello", 5: "Malformed", 6: "LimitExceeded", 7: "Overloaded",
 	8: "DiskFull", 9: "ShuttingDown", 10: "WrongStore", 11: "NotLeader", 12: "Unauthorized", 13: "LogFailed",
-	14: "TooManyConnections", 15: "SlowReader",
+	14: "TooManyConnections", 15: "SlowReader", 16: "StillQueued",
 }
 
 func (e *ServerError) Error() string { return "seriatim: " + e.describe() }

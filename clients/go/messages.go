@@ -9,6 +9,7 @@ const (
 	protocolVersion = 1
 	featureChained  = 1
 	featureQueued   = 2
+	featurePriority = 16
 )
 
 // A SequencerID identifies a data directory, or a cluster, for its whole life.

@@ -143,6 +143,7 @@ type beginOptions struct {
 	lifetime                        time.Duration
 	label                           string
 	queue                           uint64
+	priority                        *priority // of a queued attempt of Run
 }
 
 func newTxOptions(options []TxOption) (txOptions, error) {

@@ -37,8 +37,9 @@ func (c *Client) run(ctx context.Context, begin func(context.Context, beginOptio
 		next.hasQueue, next.queue = true, hot.id
 	}
 	var pauses backoff
+	var place contender
 	for attempt := 0; ; attempt++ {
-		tx, err := begin(ctx, next)
+		tx, err := place.begin(ctx, begin, next)
 		if err == nil {
 			err = tx.runOnce(ctx, fn)
 		}
@@ -57,7 +58,7 @@ func (c *Client) run(ctx context.Context, begin func(context.Context, beginOptio
 		if attempt >= o.retries || !IsRetryable(err) || errors.Is(err, ErrUnavailable) {
 			return err
 		}
-		// A queued attempt loses only to transactions outside the queue, and a pause still helps against those.
+		place.failed(tx, lost, next.hasQueue && hasLost)
 		if pause := pauses.next(); next.hasQueue || !hasLost {
 			c.wait(ctx, c.life.Done(), time.Now().Add(pause))
 		}

@@ -35,9 +35,10 @@ const (
 )
 
 const (
-	flagMore    = 1 // of a reply
-	flagChained = 2 // of a begin
-	flagQueued  = 4 // of a begin
+	flagMore     = 1  // of a reply
+	flagChained  = 2  // of a begin
+	flagQueued   = 4  // of a begin
+	flagPriority = 32 // of a queued begin
 
 	headerBytes   = 16
 	bodyBytesMax  = 16 << 20

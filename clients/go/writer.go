@@ -108,6 +108,9 @@ func (w *writer) encode(head *request, flags byte) {
 		if head.options.hasQueue && w.server.features&featureQueued != 0 {
 			flags = flagQueued
 			body = appendVarint(appendU64(body, head.options.queue), uint64(w.queueWait(head).Milliseconds()))
+			if p := head.options.priority; p != nil && w.server.features&featurePriority != 0 {
+				flags, body = flagQueued|flagPriority, p.append(body, w.now)
+			}
 		}
 		if head.op == opBegin {
 			body = appendBegin(body, &head.options, count, base)

@@ -64,15 +64,16 @@ impl Contender {
     /// Notes a failed attempt, with the ID over which it `lost` a conflict. Returns true if the next one waits in a queue
     /// instead of pausing.
     pub fn failed(&mut self, lost: Option<ChangeId>, changes: &ChangeSet, now: Instant) -> bool {
-        let was_queued = self.is_queued();
-        self.next = lost.map(Priority::new);
+        let last = std::mem::replace(&mut self.next, lost.map(Priority::new));
+        // An attempt with a reservation is no measure: it may have waited for a writer that it held up itself.
+        let begun = self.begun.take().filter(|_| last.as_ref().is_some_and(|last| last.reserved.is_empty()));
         // The queue did not help: the winner is outside it, or the lease was too short.
-        if let (Some(begun), Some(next)) = (self.begun.take(), &mut self.next) {
+        if let (Some(begun), Some(next)) = (begun, &mut self.next) {
             next.lease_ms = millis(2 * (now - begun));
             let checked = [next.queue].into_iter().chain(changes.writes.iter().chain(&changes.reads).copied());
             next.reserved = checked.take(RESERVED_IDS_MAX).collect();
         }
-        !was_queued && self.is_queued()
+        last.is_none() && self.is_queued()
     }
 }
 
@@ -98,5 +99,8 @@ mod tests {
         let reserved = [2, 1, 2].map(ChangeId).into();
         let expected = Priority { queue: ChangeId(2), age_ms: 450, lease_ms: 600, reserved };
         assert_eq!(contender.priority(|| at(450)), Some(&expected));
+        contender.begun(|| at(500));
+        contender.failed(Some(ChangeId(2)), &changes, at(1_200));
+        assert_eq!(contender.priority(|| at(1_200)), Some(&Priority { age_ms: 1_200, ..Priority::new(ChangeId(2)) }));
     }
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use seriatim_core::{BeginOptions, ChangeId, SHORT_TIMEOUT_MS_DEFAULT, Snapshot, WritePointer};
+use seriatim_core::{BeginOptions, ChangeId, Contender, SHORT_TIMEOUT_MS_DEFAULT, Snapshot, WritePointer};
 
 use crate::backend::Backend;
 use crate::error::Error;
@@ -51,7 +51,7 @@ pub(crate) struct Beginning<'a> {
 pub(crate) struct Attempt<'a> {
     beginning: Beginning<'a>,
     first: Started<'a>,
-    queued: OnceLock<Started<'a>>,
+    queued: OnceLock<(Started<'a>, Contender)>,
     /// Relaxed: only the closure's thread uses it.
     is_fixed: AtomicBool,
     /// The guard of the current transaction, or why there is none.
@@ -59,27 +59,37 @@ pub(crate) struct Attempt<'a> {
 }
 
 impl<'a> Beginning<'a> {
-    pub fn attempt(self, queue: Option<ChangeId>) -> Result<Attempt<'a>, Error> {
-        let (first, open) = self.begin(queue, None)?;
+    pub fn attempt(self, contender: &mut Contender) -> Result<Attempt<'a>, Error> {
+        let (first, open) = self.begin(contender, None)?;
         Ok(Attempt {
             beginning: self,
             first,
             queued: OnceLock::new(),
-            is_fixed: queue.is_some().into(),
+            is_fixed: contender.is_queued().into(),
             open: Mutex::new(Ok(open)),
         })
     }
 
-    fn begin(self, queue: Option<ChangeId>, unused: Option<WritePointer>) -> Result<(Started<'a>, Open<'a>), Error> {
+    fn begin(
+        self,
+        contender: &mut Contender,
+        mut unused: Option<WritePointer>,
+    ) -> Result<(Started<'a>, Open<'a>), Error> {
         let (coordinator, options) = (&*self.backend.coordinator, self.options);
         let timeout = Duration::from_millis(options.timeout_ms.unwrap_or(SHORT_TIMEOUT_MS_DEFAULT));
-        // Taken before the begin is sent, so that the client times out no later than the sequencer.
-        let taken = Instant::now();
-        let begun = match (queue, self.label) {
-            (Some(id), label) => coordinator.begin_queued(options, label, id, unused)?,
-            (None, None) => coordinator.begin(options)?,
-            (None, Some(label)) => coordinator.begin_labeled(options, label)?,
+        let (taken, begun) = loop {
+            // Taken before the begin is sent, so that the client times out no later than the sequencer.
+            let taken = Instant::now();
+            let begun = match (contender.priority(|| taken), self.label) {
+                (Some(priority), label) => coordinator.begin_with_priority(options, label, priority, unused.take())?,
+                (None, None) => Some(coordinator.begin(options)?),
+                (None, Some(label)) => Some(coordinator.begin_labeled(options, label)?),
+            };
+            if let Some(begun) = begun {
+                break (taken, begun);
+            }
         };
+        contender.begun(Instant::now);
         // From here on an error or a panic ends the transaction.
         let open = Open::new(coordinator, begun.tx, taken, timeout);
         self.backend.store.admit(&begun.snapshot, taken)?;
@@ -89,9 +99,9 @@ impl<'a> Beginning<'a> {
 }
 
 impl<'a> Attempt<'a> {
-    /// Whether it moved into a queue.
-    pub fn has_moved(&self) -> bool {
-        self.queued.get().is_some()
+    /// The run's new contender, if the attempt moved into a queue.
+    pub fn moved(&self) -> Option<&Contender> {
+        self.queued.get().map(|(_, contender)| contender)
     }
 
     /// The transaction to finish.
@@ -111,9 +121,10 @@ impl<'a> Attempt<'a> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(first) = open.as_mut().ok().filter(|first| first.check_process().is_ok()) else { return };
         // After a failure the closure goes on with the first snapshot, and the attempt fails when it returns.
-        *open = self.beginning.begin(Some(id), Some(self.first.holder.tx)).map(|(started, next)| {
+        let mut contender = Contender::new(Some(id));
+        *open = self.beginning.begin(&mut contender, Some(self.first.holder.tx)).map(|(started, next)| {
             first.set_ended();
-            self.queued.get_or_init(|| started);
+            self.queued.get_or_init(|| (started, contender));
             next
         });
     }
@@ -122,7 +133,7 @@ impl<'a> Attempt<'a> {
 impl Source for Attempt<'_> {
     fn started(&self) -> &Started<'_> {
         self.is_fixed.store(true, Ordering::Relaxed);
-        self.queued.get().unwrap_or(&self.first)
+        self.queued.get().map_or(&self.first, |(started, _)| started)
     }
 
     fn started_for(&self, row: &[u8]) -> &Started<'_> {

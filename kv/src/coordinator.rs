@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use seriatim_core::text::with_causes;
 use seriatim_core::{
-    BatchPart, BeginError, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status,
-    StoreName, StoreRefusal, WritePointer,
+    BatchPart, BeginError, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Priority,
+    Snapshot, Status, StoreName, StoreRefusal, WritePointer,
 };
 
 use seriatim_wire::BatchInfo;
@@ -64,6 +64,21 @@ pub trait Coordinator: Send + Sync + 'static {
         let _ = id;
         unused.map(|tx| self.abort(tx)).transpose()?;
         label.map_or_else(|| self.begin(options), |label| self.begin_labeled(options, label))
+    }
+
+    /// As [`Coordinator::begin_queued`], for an attempt of [`Db::run`](crate::Db::run). `None` if it is still queued, and has to
+    /// ask again. The default uses only the queue of `priority`.
+    ///
+    /// # Errors
+    /// As [`Coordinator::begin`].
+    fn begin_with_priority(
+        &self,
+        options: BeginOptions,
+        label: Option<&str>,
+        priority: &Priority,
+        unused: Option<WritePointer>,
+    ) -> Result<Option<Begun>, BeginFailure> {
+        self.begin_queued(options, label, priority.queue, unused).map(Some)
     }
 
     /// Decides a transaction in one step. `Ok` only when the commit is durable.
@@ -265,6 +280,16 @@ impl<C: Coordinator> Coordinator for Arc<C> {
         unused: Option<WritePointer>,
     ) -> Result<Begun, BeginFailure> {
         (**self).begin_queued(options, label, id, unused)
+    }
+
+    fn begin_with_priority(
+        &self,
+        options: BeginOptions,
+        label: Option<&str>,
+        priority: &Priority,
+        unused: Option<WritePointer>,
+    ) -> Result<Option<Begun>, BeginFailure> {
+        (**self).begin_with_priority(options, label, priority, unused)
     }
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
-use seriatim_core::{BeginOptions, ChangeId, CommitError, CommitNumber, StoreName, WritePointer};
+use seriatim_core::{BeginOptions, ChangeId, CommitError, CommitNumber, Contender, StoreName, WritePointer};
 
 use crate::attempt::Beginning;
 use crate::backend::Backend;
@@ -20,7 +20,7 @@ use crate::clean::{Cleaned, clean};
 use crate::cleaner::Cleaner;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::finish::{Open, finish};
+use crate::finish::{Open, changes_of, finish};
 use crate::hot_keys::HotKeys;
 use crate::identity::{Identity, StoreIdentity};
 use crate::options::RunOptions;
@@ -169,17 +169,20 @@ impl Db {
         let begin =
             BeginOptions { timeout_ms: options.timeout_ms, deferred: options.recorded, ..BeginOptions::default() };
         let beginning = Beginning { backend, options: begin, label: self.label.as_deref(), site };
-        let (mut attempts, mut queue) = (0, None);
+        let (mut attempts, mut contender) = (0, Contender::default());
         loop {
             attempts += 1;
-            let mut was_queued = queue.is_some();
-            let result = beginning.attempt(queue).and_then(|attempt| {
+            let mut changes = None;
+            let result = beginning.attempt(&mut contender).and_then(|attempt| {
                 let mut tx = Tx::new(&backend.store, &attempt, options.isolation);
                 let (value, touched) = match closure(&mut tx) {
                     Ok(value) => (value, tx.into_touched()?),
                     Err(error) => return Err(attempt.fail(error)),
                 };
-                was_queued |= attempt.has_moved();
+                attempt.moved().inspect(|moved| contender.clone_from(moved));
+                if contender.is_queued() {
+                    changes = changes_of(&touched.writes, Default::default(), &touched.reads).ok();
+                }
                 self.commit(attempt.into_open()?, value, touched, &options)
             });
             let error = match result {
@@ -187,13 +190,12 @@ impl Db {
                 Err(error) if !error.is_retryable() => return Err(error),
                 Err(error) => error,
             };
-            queue = contended_id(&error).filter(|_| backend.coordinator.has_queues());
-            queue.inspect(|id| backend.hot_keys.lost(site, *id));
+            let lost = contended_id(&error).filter(|_| backend.coordinator.has_queues());
+            lost.inspect(|id| backend.hot_keys.lost(site, *id));
             if attempts >= options.retry.attempts_max {
                 return Err(Error::RetriesExhausted { attempts, last: Box::new(error) });
             }
-            // A queued attempt loses only to transactions outside the queue, and a pause still helps against those.
-            if queue.is_none() || was_queued {
+            if !contender.failed(lost, &changes.unwrap_or_default(), Instant::now()) {
                 thread::sleep(options.retry.pause(attempts).max(error.retry_after().unwrap_or_default()));
             }
         }
@@ -351,6 +353,7 @@ impl Db {
 fn contended_id(error: &Error) -> Option<ChangeId> {
     match error {
         Error::Conflict { table, key, .. } => Table::new(table).change_id(key).ok(),
+        Error::RangeConflict { table, prefix, .. } => Table::new(table).predicate_id(prefix).ok(),
         Error::Refused(CommitError::Held { change_id, .. }) => Some(ChangeId(*change_id)),
         _ => None,
     }

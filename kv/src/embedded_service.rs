@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use seriatim_client::{Error, TransactionService};
 use seriatim_core::{
-    BeginOptions, ChangeId, ChangeSet, Changes, CommitError, CommitNumber, Full, Status, StoreName, Submission,
-    TABLES_PREFIX, TransactionView, UNREGISTERED_PARTICIPANTS, WritePointer,
+    BeginOptions, ChangeId, ChangeSet, Changes, CommitError, CommitNumber, Full, Priority, Status, StoreName,
+    Submission, TABLES_PREFIX, TransactionView, UNREGISTERED_PARTICIPANTS, WritePointer, Writer,
 };
 use seriatim_net::{Embedded, EmbeddedError, StoreReportError};
 
@@ -78,6 +78,18 @@ impl TransactionService for EmbeddedService {
         begun
             .map(|begun| TransactionView::new(begun.first, begun.snapshot))
             .map_err(|error| convert(error, Error::Begin))
+    }
+
+    fn begin_with_priority(
+        &self,
+        options: BeginOptions,
+        label: Option<&str>,
+        priority: &Priority,
+    ) -> Result<Option<TransactionView>, Error> {
+        let (sequencer, label) = (&self.sequencer, label.or(self.label.as_deref()));
+        let begun = Embedded::begin_with_priority(sequencer, &options, Writer::Plain, label, priority);
+        let begun = begun.map_err(|error| convert(error, Error::Begin))?;
+        Ok(begun.map(|begun| TransactionView::new(begun.first, begun.snapshot)))
     }
 
     fn can_commit(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), Error> {

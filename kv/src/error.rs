@@ -41,7 +41,7 @@ pub enum Error {
         table: String,
         /// The key.
         key: Vec<u8>,
-        /// The winner's commit number.
+        /// The winner's commit number; 0 if it has a reservation and has not committed yet.
         csn: CommitNumber,
         /// The winner, if the sequencer still knew it.
         winner: Option<WritePointer>,
@@ -62,7 +62,7 @@ pub enum Error {
         table: String,
         /// The shared key prefix; empty for the whole table.
         prefix: Vec<u8>,
-        /// The winner's commit number.
+        /// The winner's commit number; 0 if it has a reservation and has not committed yet.
         csn: CommitNumber,
         /// The winner, if the sequencer still knew it.
         winner: Option<WritePointer>,

@@ -279,14 +279,19 @@ pub(crate) fn settle(open: &mut Open<'_>, policy: &RetryPolicy) -> Result<Status
 pub(crate) fn refused(refusal: CommitError, writes: &Buffer, reads: &Reads) -> Error {
     let CommitError::Conflict { tx, change_id, csn, winner, ref label } = refusal else { return refusal.into() };
     let mut rows = writes.keys().chain(&reads.rows).map(|row| key_row(row).map_or(Cow::from(row), Cow::from));
-    let row = rows.find(|row| row::change_id(row).0 == change_id);
+    // A reservation also refuses marks: that of an add, and those of the ranges that hold a written key.
+    let row = rows.find(|row| [row::change_id(row), row::change_id(row).adds()].contains(&ChangeId(change_id)));
     let row = row.or_else(|| reads.adds.iter().find(|row| row::change_id(row).adds().0 == change_id).map(Cow::from));
     if let Some(Ok((table, key))) = row.map(|row| row::split(&row)) {
         return Error::Conflict { tx, table, key, csn, winner, label: label.clone() };
     }
-    match reads.ranges.get(&ChangeId(change_id)) {
+    let marked = |row: &Vec<u8>| {
+        let (table, key) = row::split(&key_row(row).map_or(Cow::from(row), Cow::from)).ok()?;
+        Predicate::of_mark(&row::Table::new(&table), &key, ChangeId(change_id))
+    };
+    match reads.ranges.get(&ChangeId(change_id)).cloned().or_else(|| writes.keys().find_map(marked)) {
         Some(Predicate { table, prefix }) => {
-            let (table, prefix, label) = (table.name().to_owned(), prefix.clone(), label.clone());
+            let (table, label) = (table.name().to_owned(), label.clone());
             Error::RangeConflict { tx, table, prefix, csn, winner, label }
         }
         None => refusal.into(),

@@ -38,6 +38,13 @@ impl Predicate {
         Predicate { table: table.clone(), prefix: shared[..longest].to_vec() }
     }
 
+    /// The predicate of a key that has this change ID.
+    pub fn of_mark(table: &Table, key: &[u8], id: ChangeId) -> Option<Predicate> {
+        let mut prefixes = PREFIX_BYTES.into_iter().filter_map(|len| key.get(..len));
+        let prefix = prefixes.find(|prefix| table.predicate_id(prefix).is_ok_and(|own| own == id))?;
+        Some(Predicate { table: table.clone(), prefix: prefix.to_vec() })
+    }
+
     /// The predicate's change ID.
     pub fn id(&self) -> Result<ChangeId, Error> {
         self.table.predicate_id(&self.prefix)

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use seriatim_core::{
-    BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status, StoreName,
-    WritePointer,
+    BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Priority, Snapshot, Status,
+    StoreName, WritePointer,
 };
 use seriatim_kv::{BeginFailure, Begun, CommitFailure, Coordinator, Registry, StoreFailure, TransportError};
 use seriatim_wire::BatchInfo;
@@ -69,6 +69,16 @@ impl<C: Coordinator> Coordinator for Wrapped<C> {
         unused: Option<WritePointer>,
     ) -> Result<Begun, BeginFailure> {
         self.inner.begin_queued(options, label, id, unused)
+    }
+
+    fn begin_with_priority(
+        &self,
+        options: BeginOptions,
+        label: Option<&str>,
+        priority: &Priority,
+        unused: Option<WritePointer>,
+    ) -> Result<Option<Begun>, BeginFailure> {
+        self.inner.begin_with_priority(options, label, priority, unused)
     }
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {

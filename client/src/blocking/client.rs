@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use seriatim_core::{
-    BeginOptions, ChangeId, ChangeSet, Changes, CommitNumber, HotId, Status, Submission, WritePointer,
+    BeginOptions, ChangeId, ChangeSet, Changes, CommitNumber, HotId, Priority, Status, Submission, WritePointer,
 };
 use seriatim_wire::{
     Block, Fenced, HelloReply, ImageRequest, ListRequest, Members, MembersChange, Op, SequencerId, State, Truncated,
@@ -188,13 +188,25 @@ impl Client {
         id: ChangeId,
     ) -> Result<Tx, Error> {
         let (label, asked) = (label.map(Arc::from), Instant::now());
-        let reply = self.ask(Call::QueuedBegin(
-            self.connection.declare(options),
-            label.as_ref(),
-            self.connection.queue(id, &options),
-            unused,
-        ))?;
+        let (declared, queue) = (self.connection.declare(options), self.connection.queue(id, &options));
+        let reply = self.ask(Call::QueuedBegin(declared, label.as_ref(), queue, None, unused))?;
         Tx::from_reply(reply, &self.connection, options, label.as_ref(), asked)
+    }
+
+    /// As [`Client::begin_queued_instead_of`], for an attempt of a run. `None` if it is still queued, and has to ask again.
+    #[doc(hidden)]
+    pub fn begin_with_priority(
+        &self,
+        unused: Option<WritePointer>,
+        options: BeginOptions,
+        label: Option<&str>,
+        priority: &Priority,
+    ) -> Result<Option<Tx>, Error> {
+        let (label, asked) = (label.map(Arc::from), Instant::now());
+        let (declared, queue) = (self.connection.declare(options), self.connection.queue(priority.queue, &options));
+        let reply = self.ask(Call::QueuedBegin(declared, label.as_ref(), queue, Some(priority), unused))?;
+        let begun = |reply| Tx::from_reply(reply, &self.connection, options, label.as_ref(), asked);
+        reply.unless_still_queued().map(begun).transpose()
     }
 
     /// Whether the server has queues for hot keys.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use seriatim_core::{
-    BeginError, BeginOptions, ChangeSet, CommitError, CommitNumber, Full, HotId, Snapshot, Status, Submission,
-    WritePointer,
+    BeginError, BeginOptions, ChangeSet, CommitError, CommitNumber, Full, HotId, Priority, Snapshot, Status,
+    Submission, WritePointer,
 };
 use seriatim_wire::{
     BatchReply, BatchRequest, Block, ErrorCode, Fenced, ImageRequest, ListRequest, Members, MembersChange,
@@ -27,7 +27,7 @@ pub(crate) enum Call<'c> {
     /// feature, so the caller checks the snapshot.
     ChainedBegin(Declared, Option<&'c Arc<str>>),
     /// A begin in a queue; a plain one if the server has none. It also aborts the given transaction, without a reply.
-    QueuedBegin(Declared, Option<&'c Arc<str>>, Queue, Option<WritePointer>),
+    QueuedBegin(Declared, Option<&'c Arc<str>>, Queue, Option<&'c Priority>, Option<WritePointer>),
     Commit(WritePointer, Submission<'c>),
     CanCommit(WritePointer, &'c ChangeSet),
     Checkpoint(WritePointer, u32),
@@ -61,12 +61,13 @@ impl Call<'_> {
             Call::ChainedBegin(Declared(options, _), label) => {
                 session.begin_chained(options, label, 1).unwrap_or_else(|| session.begin_as(options, label, 1))
             }
-            Call::QueuedBegin(Declared(options, _), label, queue, unused) => {
+            Call::QueuedBegin(Declared(options, _), label, queue, priority, unused) => {
                 // A write of its own would delay the commit that the queue waits for.
                 if let Some(tx) = unused {
                     session.abort_patiently(tx);
                 }
-                session.begin_queued(options, label, queue).unwrap_or_else(|| session.begin_as(options, label, 1))
+                let queued = session.begin_with_priority(options, label, queue, priority);
+                queued.unwrap_or_else(|| session.begin_as(options, label, 1))
             }
             Call::Commit(tx, submission) => session.commit(tx, submission)?,
             Call::CanCommit(tx, changes) => session.can_commit(tx, changes)?,
@@ -155,6 +156,11 @@ pub(crate) enum Done {
 
 /// Each accessor returns the expected reply, or the error that came instead.
 impl Done {
+    /// The reply to a begin with priority, or `None` if it has to ask again.
+    pub fn unless_still_queued(self) -> Option<Done> {
+        Some(self).filter(|done| !matches!(done, Done::Server(error) if error.code == ErrorCode::StillQueued))
+    }
+
     pub fn status(self) -> Result<Status, Error> {
         if let Done::Status(status) = self { Ok(status) } else { Err(self.unexpected()) }
     }

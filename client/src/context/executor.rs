@@ -2,9 +2,9 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use seriatim_core::ChangeId;
+use seriatim_core::Contender;
 
 use crate::context::failure::{ContextError, Failure, TransactionState};
 use crate::context::participant::{BoxError, Participant};
@@ -109,13 +109,13 @@ impl TransactionExecutor {
         &mut self,
         mut closure: impl FnMut(&mut TransactionContext) -> Result<T, BoxError>,
     ) -> Result<Executed<T>, ExecuteError> {
-        let (mut attempts, mut queue) = (0, self.hot_key.expected());
+        let (mut attempts, mut contender) = (0, Contender::new(self.hot_key.expected()));
         loop {
             attempts += 1;
             let context = TransactionContext::new(Arc::clone(&self.service), self.participants.iter().cloned());
             let mut context = context.with_clock(Arc::clone(&self.clock)).with_settle_for(self.settle_for);
             *context.hot_key() = self.hot_key;
-            let result = self.attempt(&mut context, queue, &mut closure);
+            let result = self.attempt(&mut context, &mut contender, &mut closure);
             self.hot_key = *context.hot_key();
             let last = match result {
                 Ok((value, committed)) => return Ok(Executed { value, committed, attempts }),
@@ -126,9 +126,7 @@ impl TransactionExecutor {
             let pause = may_again.then(|| self.retries.pause(&last, attempts)).flatten();
             let lost = last.conflict().map(|conflict| conflict.change_id).filter(|_| self.service.has_queues());
             lost.inspect(|id| self.hot_key.lost(*id));
-            // A queued attempt loses only to transactions outside the queue, and a pause still helps against those.
-            let joins_queue = queue.is_none() && lost.is_some();
-            queue = lost;
+            let joins_queue = contender.failed(lost, context.refused_changes(), Instant::now());
             match pause {
                 None => return Err(ExecuteError { attempts, last }),
                 Some(pause) if pause.is_zero() || joins_queue => {}
@@ -140,10 +138,10 @@ impl TransactionExecutor {
     fn attempt<T>(
         &self,
         context: &mut TransactionContext,
-        queue: Option<ChangeId>,
+        contender: &mut Contender,
         closure: &mut impl FnMut(&mut TransactionContext) -> Result<T, BoxError>,
     ) -> Result<(T, Committed), ContextError> {
-        context.start_in(queue, self.options.clone())?;
+        context.start_as(contender, self.options.clone())?;
         match caught(|| closure(context)) {
             Ok(Ok(_)) if context.current().is_none() => Err(context.ended_by_closure(Failure::NotActive)),
             Ok(Ok(value)) => context.finish().map(|committed| (value, committed)),

@@ -183,7 +183,7 @@ pub struct Conflict {
     pub change_id: ChangeId,
     /// This transaction's key with that change ID. After a hash collision, the winner's key differs.
     pub key: Option<ConflictKey>,
-    /// Commit number of the winner.
+    /// Commit number of the winner; 0 if it has reserved the key and not committed yet.
     pub csn: CommitNumber,
     /// The winner, if the sequencer still knew it.
     pub winner: Option<WritePointer>,

@@ -1,10 +1,10 @@
 //! Runs a closure in a transaction without participants, with retries.
 
 use std::sync::{MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError};
+use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError, Contender};
 
 use crate::blocking::client::Client;
 use crate::blocking::tx::Tx;
@@ -42,22 +42,24 @@ impl Client {
     {
         let mut run = Run::new::<F>(self, retries);
         loop {
-            let begun = match run.queue {
-                None => self.begin(options),
-                Some(id) => self.begin_queued(options, None, id),
+            let begun = match run.contender.priority(Instant::now) {
+                None => self.begin(options).map(Some),
+                Some(priority) => self.begin_with_priority(None, options, None, priority),
             };
-            let error = match begun {
-                Ok(tx) => {
+            let (error, changes) = match begun {
+                Ok(None) => continue,
+                Ok(Some(tx)) => {
+                    run.contender.begun(Instant::now);
                     let (value, changes) =
                         closure(&tx).map_err(|own| tx.check_reads().map_or_else(E::from, |()| own))?;
                     match run.committed(tx.commit(&changes), &changes) {
                         Ok(()) => return Ok(value),
-                        Err(error) => error,
+                        Err(error) => (error, changes),
                     }
                 }
-                Err(error) => error,
+                Err(error) => (error, ChangeSet::default()),
             };
-            if let Some(pause) = run.failed(error)? {
+            if let Some(pause) = run.failed(error, &changes)? {
                 std::thread::sleep(pause);
             }
         }
@@ -71,8 +73,7 @@ pub(crate) struct Run<'c> {
     site: &'static str,
     retries: Retries,
     failures: u32,
-    /// The queue for the next begin.
-    pub queue: Option<ChangeId>,
+    pub contender: Contender,
 }
 
 impl<'c> Run<'c> {
@@ -81,9 +82,10 @@ impl<'c> Run<'c> {
     }
 
     pub fn new<F>(client: &'c Client, retries: Retries) -> Run<'c> {
-        let run = Run { client, site: std::any::type_name::<F>(), retries, failures: 0, queue: None };
+        let run =
+            Run { client, site: std::any::type_name::<F>(), retries, failures: 0, contender: Contender::default() };
         let queue = run.hot_keys().get(run.site).and_then(|hot_key| hot_key.expected());
-        Run { queue, ..run }
+        Run { contender: Contender::new(queue), ..run }
     }
 
     /// Takes the result of a commit, and returns its error unless the transaction has committed.
@@ -99,7 +101,7 @@ impl<'c> Run<'c> {
     }
 
     /// Returns the pause before the next attempt, if it needs one, or the error if there is no next attempt.
-    pub fn failed(&mut self, error: Error) -> Result<Option<Duration>, Error> {
+    pub fn failed(&mut self, error: Error, changes: &ChangeSet) -> Result<Option<Duration>, Error> {
         let lost = match error {
             Error::Commit(CommitError::Conflict { change_id, .. }) if self.client.has_queues() => {
                 Some(ChangeId(change_id))
@@ -109,7 +111,7 @@ impl<'c> Run<'c> {
         lost.inspect(|id| self.hot_keys().entry(self.site).or_default().lost(*id));
         self.failures = self.failures.saturating_add(1);
         let pause = self.retries.pause_after((&error).into(), self.failures).ok_or(error)?;
-        let joins_queue = std::mem::replace(&mut self.queue, lost).is_none() && lost.is_some();
+        let joins_queue = self.contender.failed(lost, changes, Instant::now());
         Ok((!joins_queue).then_some(pause))
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{
-    BeginOptions, ChangeId, ChangeSet, Changes, CommitNumber, Status, StoreName, Submission, TransactionView,
+    BeginOptions, ChangeId, ChangeSet, Changes, CommitNumber, Priority, Status, StoreName, Submission, TransactionView,
     WritePointer,
 };
 
@@ -37,6 +37,20 @@ pub trait TransactionService: Send + Sync {
     fn begin_queued(&self, options: BeginOptions, label: Option<&str>, id: ChangeId) -> Result<TransactionView, Error> {
         let _ = id;
         self.begin(options, label)
+    }
+
+    /// As [`begin_queued`](TransactionService::begin_queued), for an attempt of an executor. `None` if it is still queued, and has
+    /// to ask again. The default uses only the queue of `priority`.
+    ///
+    /// # Errors
+    /// As [`begin`](TransactionService::begin).
+    fn begin_with_priority(
+        &self,
+        options: BeginOptions,
+        label: Option<&str>,
+        priority: &Priority,
+    ) -> Result<Option<TransactionView>, Error> {
+        self.begin_queued(options, label, priority.queue).map(Some)
     }
 
     /// Checks whether these changes could commit now. Reserves nothing.
@@ -127,6 +141,15 @@ impl TransactionService for Client {
 
     fn begin_queued(&self, options: BeginOptions, label: Option<&str>, id: ChangeId) -> Result<TransactionView, Error> {
         Client::begin_queued(self, options, label, id).map(into_view)
+    }
+
+    fn begin_with_priority(
+        &self,
+        options: BeginOptions,
+        label: Option<&str>,
+        priority: &Priority,
+    ) -> Result<Option<TransactionView>, Error> {
+        Ok(Client::begin_with_priority(self, None, options, label, priority)?.map(into_view))
     }
 
     fn can_commit(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), Error> {

@@ -12,9 +12,11 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use seriatim_core::{ChangeId, CommitNumber, TransactionView, Visibility, WritePointer};
+use seriatim_core::{
+    BeginOptions, ChangeId, ChangeSet, CommitNumber, Contender, TransactionView, Visibility, WritePointer,
+};
 
 use crate::context::committer::{Active, Committer, Decision, Open, error};
 use crate::context::failure::{ContextError, Failure, Step, TransactionState};
@@ -64,6 +66,7 @@ impl TransactionContext {
             settle_for: SETTLE_FOR_DEFAULT,
             irrevocable: None,
             hot_key: HotKey::default(),
+            refused_changes: ChangeSet::default(),
         };
         TransactionContext { committer, active: None }
     }
@@ -122,7 +125,7 @@ impl TransactionContext {
     /// [`Failure::Active`] if a transaction is active; it is not affected. If a participant fails, the transaction is
     /// aborted without a rollback, because nothing is written yet.
     pub fn start(&mut self, options: StartOptions) -> Result<&TransactionView, ContextError> {
-        self.start_in(None, options)
+        self.start_as(&mut Contender::default(), options)
     }
 
     /// As [`start`](TransactionContext::start), in the queue of a hot key: see [`Client::begin_queued`](crate::Client::begin_queued).
@@ -130,26 +133,44 @@ impl TransactionContext {
     /// # Errors
     /// As [`start`](TransactionContext::start).
     pub fn start_queued(&mut self, options: StartOptions, id: ChangeId) -> Result<&TransactionView, ContextError> {
-        self.start_in(Some(id), options)
+        self.start_by(options, |service, begin, label| service.begin_queued(begin, label, id).map(Some))
     }
 
-    pub(crate) fn start_in(
+    /// Starts an attempt of a run.
+    pub(crate) fn start_as(
         &mut self,
-        queue: Option<ChangeId>,
+        contender: &mut Contender,
         options: StartOptions,
+    ) -> Result<&TransactionView, ContextError> {
+        self.start_by(options, |service, begin, label| {
+            let begun = match contender.priority(Instant::now) {
+                None => service.begin(begin, label).map(Some),
+                Some(priority) => service.begin_with_priority(begin, label, priority),
+            };
+            contender.begun(Instant::now);
+            begun
+        })
+    }
+
+    /// `begin` is called until it returns a transaction or an error.
+    fn start_by(
+        &mut self,
+        options: StartOptions,
+        mut begin: impl FnMut(&dyn TransactionService, BeginOptions, Option<&str>) -> Result<Option<TransactionView>, Error>,
     ) -> Result<&TransactionView, ContextError> {
         self.refuse_if_active()?;
         let mut failures = Vec::new();
         if !self.committer.register(0, &mut failures) {
             return Err(error(None, TransactionState::None, failures));
         }
-        let asked = self.committer.clock.now();
-        let deadline = transaction_deadline(&options.begin(), asked);
-        let (service, label) = (&self.committer.service, options.label.as_deref());
-        let begun = match queue {
-            None => service.begin(options.begin(), label),
-            Some(id) => service.begin_queued(options.begin(), label, id),
+        let (asked, begun) = loop {
+            let asked = self.committer.clock.now();
+            if let Some(begun) = begin(&*self.committer.service, options.begin(), options.label.as_deref()).transpose()
+            {
+                break (asked, begun);
+            }
         };
+        let deadline = transaction_deadline(&options.begin(), asked);
         let view = begun
             .map_err(|source| {
                 error(None, TransactionState::None, vec![Failure::Sequencer { step: Step::Begin, source }])
@@ -282,6 +303,10 @@ impl TransactionContext {
     /// The state of the last transaction that committed or may have committed. Its work must not be repeated.
     pub(crate) fn irrevocable(&self) -> Option<TransactionState> {
         self.committer.irrevocable
+    }
+
+    pub(crate) fn refused_changes(&self) -> &ChangeSet {
+        &self.committer.refused_changes
     }
 
     pub(crate) fn hot_key(&mut self) -> &mut HotKey {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
-use seriatim_core::{BeginOptions, CommitNumber, Snapshot, SnapshotId, Submission, WritePointer};
+use seriatim_core::{BeginOptions, CommitNumber, Priority, Snapshot, SnapshotId, Submission, WritePointer};
 use seriatim_wire::{
     BODY_BYTES_MAX, BeginRequest, HelloLimits, Op, Queue, commit_item_bytes, put_checkpoint_item, put_commit_item,
     request,
@@ -67,12 +67,12 @@ impl Open {
 }
 
 /// What a begin waits for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum After {
     Nothing,
     /// The earlier commits of its connection.
     Commits,
-    Queue(Queue),
+    Queue(Queue, Option<Box<Priority>>),
 }
 
 /// A begin request that still accepts calls with the same options and label, which wait for the same.
@@ -150,7 +150,7 @@ impl Requests {
                 && open.after == after
         };
         // Each queued begin has its own turn.
-        if let Some(at) = self.begins.iter().position(is_same).filter(|_| !matches!(after, After::Queue(_))) {
+        if let Some(at) = self.begins.iter().position(is_same).filter(|_| !matches!(after, After::Queue(..))) {
             let open = &mut self.begins[at];
             if open.count.checked_add(count).is_some_and(|total| total <= limits.block) {
                 let place = AnswerPlace { request: open.id, index: open.count };
@@ -313,14 +313,15 @@ impl Requests {
     }
 
     fn close_begin(&mut self, open: &OpenBegin, current: Option<&Arc<Snapshot>>) {
-        let OpenBegin { id, options, ref label, after, is_registered, count } = *open;
+        let OpenBegin { id, options, ref label, ref after, is_registered, count } = *open;
         let base = self.name_base(id, u64::from(count), current);
         self.expect_above(id);
         let begin = BeginRequest { options, count, base, label: label.as_deref() };
         let put = |out: &mut Vec<u8>| match after {
             After::Nothing => request::begin(out, id, &begin),
             After::Commits => request::chained_begin(out, id, &begin),
-            After::Queue(queue) => request::queued_begin(out, id, queue, &begin),
+            After::Queue(queue, None) => request::queued_begin(out, id, *queue, &begin),
+            After::Queue(queue, Some(priority)) => request::priority_begin(out, id, queue.wait_ms, priority, &begin),
         };
         if is_registered {
             request::registered(&mut self.out, put)

@@ -11,7 +11,8 @@
 use std::sync::Arc;
 
 use seriatim_core::{
-    BeginError, BeginOptions, ChangeSet, Changes, CommitError, CommitNumber, HotId, Snapshot, Submission, WritePointer,
+    BeginError, BeginOptions, ChangeSet, Changes, CommitError, CommitNumber, HotId, Priority, Snapshot, Submission,
+    WritePointer,
 };
 use seriatim_wire::{
     BLOCK_MAX_DEFAULT, BODY_BYTES_MAX, BatchReply, BatchRequest, Block, Bools, DecodeError, ErrorReply, FLAG_MORE,
@@ -284,9 +285,22 @@ impl Session {
         label: Option<&Arc<str>>,
         queue: Queue,
     ) -> Option<AnswerPlace> {
+        self.begin_with_priority(options, label, queue, None)
+    }
+
+    /// As [`Session::begin_queued`]. A priority must name the same queue, and is left out unless the server has
+    /// [`Features::PRIORITY`].
+    pub fn begin_with_priority(
+        &mut self,
+        options: BeginOptions,
+        label: Option<&Arc<str>>,
+        queue: Queue,
+        priority: Option<&Priority>,
+    ) -> Option<AnswerPlace> {
+        let priority = priority.filter(|_| self.features.contains(Features::PRIORITY));
+        let after = After::Queue(queue, priority.cloned().map(Box::new));
         let is_supported = self.features.contains(Features::QUEUED_BEGIN);
-        is_supported
-            .then(|| self.requests.begin(options, label, After::Queue(queue), 1, &self.limits, self.current.as_ref()))
+        is_supported.then(|| self.requests.begin(options, label, after, 1, &self.limits, self.current.as_ref()))
     }
 
     /// Checks whether these changes could commit. The server keeps the set for a commit by digest.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Status, Submission, WritePointer};
+use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Priority, Status, Submission, WritePointer};
 use seriatim_wire::{Block, HelloReply, Op};
 
 use crate::blocking::client::Client;
@@ -150,9 +150,19 @@ impl AsyncClient {
     ) -> Result<AsyncTx, Error> {
         let (label, queue) = (label.map(Arc::from), self.client.connection().queue(id, &options));
         let asked = Instant::now();
-        let reply =
-            self.ask(Call::QueuedBegin(self.client.connection().declare(options), label.as_ref(), queue, None)).await?;
+        let reply = self
+            .ask(Call::QueuedBegin(self.client.connection().declare(options), label.as_ref(), queue, None, None))
+            .await?;
         Tx::from_reply(reply, self.client.connection(), options, label.as_ref(), asked).map(AsyncTx::new)
+    }
+
+    /// As [`Client::begin_with_priority`].
+    async fn begin_with_priority(&self, options: BeginOptions, priority: &Priority) -> Result<Option<AsyncTx>, Error> {
+        let (connection, asked) = (self.client.connection(), Instant::now());
+        let (declared, queue) = (connection.declare(options), connection.queue(priority.queue, &options));
+        let reply = self.ask(Call::QueuedBegin(declared, None, queue, Some(priority), None)).await?;
+        let begun = |reply| Tx::from_reply(reply, connection, options, None, asked).map(AsyncTx::new);
+        reply.unless_still_queued().map(begun).transpose()
     }
 
     /// Runs a closure in a transaction and commits the change set that it returns with its value. Conflicts and
@@ -191,24 +201,26 @@ impl AsyncClient {
     {
         let mut run = Run::new::<F>(&self.client, retries);
         loop {
-            let begun = match run.queue {
-                None => self.begin(options).await,
-                Some(id) => self.begin_queued(options, None, id).await,
+            let begun = match run.contender.priority(Instant::now) {
+                None => self.begin(options).await.map(Some),
+                Some(priority) => self.begin_with_priority(options, priority).await,
             };
-            let error = match begun {
-                Ok(tx) => {
+            let (error, changes) = match begun {
+                Ok(None) => continue,
+                Ok(Some(tx)) => {
+                    run.contender.begun(Instant::now);
                     let (value, changes) = match tx.run(&mut closure).await {
                         Ok(done) => done,
                         Err(own) => return Err(tx.check_reads_at_end().await.map_or_else(E::from, |()| own)),
                     };
                     match run.committed(tx.commit(&changes).await, &changes) {
                         Ok(()) => return Ok(value),
-                        Err(error) => error,
+                        Err(error) => (error, changes),
                     }
                 }
-                Err(error) => error,
+                Err(error) => (error, ChangeSet::default()),
             };
-            if let Some(pause) = run.failed(error)? {
+            if let Some(pause) = run.failed(error, &changes)? {
                 tokio::time::sleep(pause).await;
             }
         }

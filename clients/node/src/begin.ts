@@ -11,7 +11,7 @@ import type { Known } from "./session.js";
 import { Snapshot } from "./snapshot.js";
 import type { BeginOptions } from "./types.js";
 import type { View } from "./view.js";
-import { Op, QUEUED, type Reader, type Writer } from "./wire.js";
+import { Op, PRIORITY, QUEUED, type Reader, type Writer } from "./wire.js";
 import { changeId } from "./xxh3.js";
 
 export const LONG = 1;
@@ -30,6 +30,15 @@ export interface Terms {
   readonly lifetimeMs: number | undefined;
   readonly label: string | undefined;
   readonly queue: bigint | undefined;
+  readonly priority?: Priority;
+}
+
+/** What a queued attempt of `run` asks for. */
+export interface Priority {
+  /** When the run first queued. */
+  readonly since: number;
+  readonly leaseMs: number;
+  readonly reserved: readonly bigint[];
 }
 
 export interface Begun {
@@ -93,11 +102,17 @@ export class BeginCall extends ViewCall<Begun> {
     const shares = queue === undefined && this.withBase && !this.alone;
     if (shares && connection.shared instanceof BeginRequest && connection.shared.join(this, connection)) return;
     const request = new BeginRequest(dispatcher, this, dispatcher.session.known(this.withBase), now);
-    const out = connection.start(request, queue === undefined ? 0 : QUEUED);
+    const priority = connection.server?.priorities ? terms.priority : undefined;
+    const out = connection.start(request, queue === undefined ? 0 : priority === undefined ? QUEUED : QUEUED | PRIORITY);
     if (queue !== undefined) {
       // The wait ends well before the call, the connection or the transaction would time out.
       const limit = Math.min(this.deadline - now, dispatcher.replyMs, terms.lifetimeMs || Infinity);
       out.u64(queue).varint(Math.floor(Math.min(QUEUE_MS_MAX, limit / 2)));
+      if (priority !== undefined) {
+        for (const ms of [now - priority.since, priority.leaseMs]) out.varint(Math.floor(Math.min(Math.max(ms, 0), 2 ** 32 - 1)));
+        out.varint(priority.reserved.length);
+        for (const id of priority.reserved) out.u64(id);
+      }
     }
     request.countAt = out.size + 1;
     writeBegin(out, terms, request.known.base);

@@ -61,7 +61,7 @@ export class ConflictError extends SeriatimError {
   /** The key, as it was passed to the transaction. */
   readonly key: Key | undefined;
   readonly changeId: bigint;
-  /** The winner's commit number. */
+  /** The winner's commit number, or 0 if it has reserved the key and not committed yet. */
   readonly csn: bigint;
   /** The winner's pointer, if the server still knows it. */
   readonly winner: bigint | undefined;
@@ -71,7 +71,8 @@ export class ConflictError extends SeriatimError {
   constructor(conflict: Pick<ConflictError, "key" | "changeId" | "csn" | "winner" | "label">) {
     const { key, changeId, csn, winner, label } = conflict;
     const whose = label === "" ? "" : ` of ${JSON.stringify(label)}`;
-    super(`conflict over ${describeKey(key, changeId)} with commit ${csn}${whose}: run the transaction again`);
+    const what = csn === 0n ? "a reservation" : `commit ${csn}`;
+    super(`conflict over ${describeKey(key, changeId)} with ${what}${whose}: run the transaction again`);
     this.key = key;
     this.changeId = changeId;
     this.csn = csn;

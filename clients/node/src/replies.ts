@@ -28,6 +28,7 @@ export interface Welcome {
   readonly snapshotAgeMs: number;
   readonly chains: boolean;
   readonly queues: boolean;
+  readonly priorities: boolean;
 }
 
 export function readWelcome(reader: Reader): Welcome {
@@ -42,7 +43,16 @@ export function readWelcome(reader: Reader): Welcome {
   const snapshotAgeMs = reader.u32();
   reader.skip(4); // Grace period.
   const features = reader.remaining >= 8 ? reader.u8() : 0;
-  return { sequencerId, boot, bodyBytesMax, beginsMax, snapshotAgeMs, chains: (features & 1) !== 0, queues: (features & 2) !== 0 };
+  return {
+    sequencerId,
+    boot,
+    bodyBytesMax,
+    beginsMax,
+    snapshotAgeMs,
+    chains: (features & 1) !== 0,
+    queues: (features & 2) !== 0,
+    priorities: (features & 16) !== 0,
+  };
 }
 
 /** An error frame. */

@@ -1,10 +1,10 @@
-// The retrying loop of `client.run` and `chain.run`, and its choice of a queue for each attempt.
+// The retrying loop of `client.run` and `chain.run`, and its choice of a queue and a priority for each attempt.
 
 import * as check from "./arguments.js";
-import type { Terms } from "./begin.js";
+import type { Priority, Terms } from "./begin.js";
 import { backoff, Pause } from "./call.js";
 import type { Dispatcher } from "./dispatcher.js";
-import { AbortError, ConflictError, SeriatimError, UnavailableError } from "./errors.js";
+import { AbortError, ConflictError, SeriatimError, ServerError, UnavailableError } from "./errors.js";
 import type { Transaction } from "./transaction.js";
 import type { RetryOptions } from "./types.js";
 
@@ -12,6 +12,8 @@ const DEFAULT_RETRIES = 10;
 /** Consecutive commits of one key after which the next transaction is expected to change it too. */
 const COMMITS_MIN = 2;
 const FUNCTIONS_MAX = 1024;
+const RESERVED_MAX = 4096;
+const STILL_QUEUED = 16;
 /** Drivers have their own errors for a timeout or a lost connection, so names, codes and messages count. */
 const CUT_OFF = /AbortError|timeout|timed ?out|deadline|ECONNRESET|ECONNABORTED|EPIPE/i;
 
@@ -33,12 +35,19 @@ export class Runner {
     if (retries !== Infinity) check.integer("retries", retries, Number.MAX_SAFE_INTEGER);
     const hot = this.#hot.size > 0 ? this.#hot.get(identify(work)) : undefined;
     let queue = hot !== undefined && hot.commits >= COMMITS_MIN ? hot.id : undefined;
+    let priority: Priority | undefined;
+    let begunAt = 0;
     for (let attempt = 0; ; attempt++) {
       queue = terms.queue ?? queue;
       let tx: Transaction | undefined;
       let returned: { result: T } | undefined;
       try {
-        tx = await begin(queue === terms.queue ? terms : { ...terms, queue }, options);
+        if (queue === undefined) tx = await begin(terms, options);
+        else {
+          priority ??= { since: performance.now(), leaseMs: 0, reserved: [] };
+          tx = await beginInQueue(begin, { ...terms, queue, priority }, options);
+          begunAt = performance.now();
+        }
         returned = { result: await tx.callFunction(work) };
         tx.functionEnded(false);
         await tx.finish(options);
@@ -63,7 +72,11 @@ export class Runner {
         const lost = this.#dispatcher.session.server?.queues ? reasons.find((each) => each instanceof ConflictError)?.changeId : undefined;
         if (lost !== undefined) this.#conflicted(work, lost);
         if (!retryable || attempt >= retries || (tx !== undefined && tx.outcome !== "not-committed")) throw tx?.report(error) ?? error;
-        // A queued attempt loses only to transactions outside the queue, and a pause still helps against those.
+        if (priority?.reserved.length === 0 && queue !== undefined && lost !== undefined && tx !== undefined) {
+          // The queue did not help: the winner is outside it, or the lease was too short.
+          const reserved = [lost, ...tx.checkedIds()].slice(0, RESERVED_MAX);
+          priority = { since: priority.since, leaseMs: 2 * (performance.now() - begunAt), reserved };
+        } else priority &&= { since: priority.since, leaseMs: 0, reserved: [] };
         if (queue !== undefined || lost === undefined) await this.#pause(backoff(attempt), options.signal);
         queue = lost;
       }
@@ -89,6 +102,17 @@ export class Runner {
     const pause = new Pause(this.#dispatcher);
     this.#dispatcher.watch(pause, ms, signal);
     return pause.promise;
+  }
+}
+
+/** Asks again for as long as the server says that the attempt is still queued. */
+async function beginInQueue(begin: Begin, terms: Terms, options: RetryOptions): Promise<Transaction> {
+  for (;;) {
+    try {
+      return await begin(terms, options);
+    } catch (error) {
+      if (!(error instanceof ServerError && error.code === STILL_QUEUED)) throw error;
+    }
   }
 }
 

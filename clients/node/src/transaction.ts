@@ -373,6 +373,12 @@ export class Transaction {
     return this.#changes.toChangeSet().contendsFor(id);
   }
 
+  /** @internal */
+  checkedIds(): bigint[] {
+    const { writes, reads } = this.#changes.toChangeSet();
+    return [...writes.keys(), ...reads.keys()];
+  }
+
   #declare(kind: Kind, key: Key): void {
     this.#checkChangeable();
     this.#changes.declare(kind, key);

@@ -29,6 +29,7 @@ export const REPLY = 0x80;
 export const ERROR = 0xff;
 export const CHAINED = 2;
 export const QUEUED = 4;
+export const PRIORITY = 32;
 
 const MORE = 1;
 const HEADER_BYTES = 16;

@@ -58,7 +58,15 @@ test("requests are encoded as in the protocol's page", () => {
 test("replies are decoded as in the protocol's page", () => {
   const { sequencerId, ...limits } = replies.readWelcome(body("hello reply"));
   assert.equal(sequencerId[0], 0xcd);
-  assert.deepEqual(limits, { boot: 77n, bodyBytesMax: 16 << 20, beginsMax: 1024, snapshotAgeMs: 60_000, chains: false, queues: false });
+  assert.deepEqual(limits, {
+    boot: 77n,
+    bodyBytesMax: 16 << 20,
+    beginsMax: 1024,
+    snapshotAgeMs: 60_000,
+    chains: false,
+    queues: false,
+    priorities: false,
+  });
 
   for (const [name, number] of Object.entries({ "begin reply, unchanged": 41n, "begin reply, difference": 42n })) {
     const session = new Session("", "");

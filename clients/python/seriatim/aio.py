@@ -23,7 +23,7 @@ from .keeper import TICK_SECONDS, Keeper
 from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, Status, begin_options
 from .participant import Participant
 from .route import Route
-from .session import Ask, Pause, Session, Steps, pauses
+from .session import Ask, Pause, Session, Steps
 from .snapshot import Snapshot
 from .tls import Tls
 from .transaction import Changes, Key
@@ -205,12 +205,13 @@ async def _retry(
 ) -> T:
     arguments.function(function)
     arguments.retries(retries)
-    attempts = Attempts(hot_keys, function)
-    for attempt, longest in enumerate(pauses()):
+    attempts = Attempts(hot_keys, function, retries)
+    while True:
         tx = new()
         attempts.prepare(tx)
         try:
             async with tx:
+                attempts.begun()
                 pending = function(tx)
                 if not inspect.isawaitable(pending):
                     raise WrongType("the asyncio client needs an async function")
@@ -218,12 +219,10 @@ async def _retry(
             attempts.succeeded(tx)
             return result
         except Exception as error:
-            pause = attempts.failed(tx, longest)
-            if not tx._may_retry(error) or attempt >= retries:
+            if (pause := attempts.failed(tx, error)) is None:
                 raise
         if pause:
             await asyncio.sleep(pause)
-    raise AssertionError("unreachable: pauses() is infinite")
 
 
 class _Connection:

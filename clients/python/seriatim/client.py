@@ -20,7 +20,7 @@ from .keeper import TICK_SECONDS, Alarm, Keeper
 from .link import Link
 from .messages import Batch, Begin, CleanBound, HotId, ServerState, Status, begin_options
 from .participant import Participant
-from .session import Ask, Pause, Steps, pauses
+from .session import Ask, Pause, Steps
 from .snapshot import Snapshot
 from .tls import Tls
 from .transaction import Changes, Key
@@ -196,22 +196,21 @@ class Chain(BaseChain):
 def _retry(new: Callable[[], Transaction], function: Callable[[Transaction], T], retries: int, hot_keys: HotKeys) -> T:
     arguments.function(function)
     arguments.retries(retries)
-    attempts = Attempts(hot_keys, function)
-    for attempt, longest in enumerate(pauses()):
+    attempts = Attempts(hot_keys, function, retries)
+    while True:
         tx = new()
         attempts.prepare(tx)
         try:
             with tx:
+                attempts.begun()
                 result = _not_async(function(tx))
             attempts.succeeded(tx)
             return result
         except Exception as error:
-            pause = attempts.failed(tx, longest)
-            if not tx._may_retry(error) or attempt >= retries:
+            if (pause := attempts.failed(tx, error)) is None:
                 raise
         if pause:
             time.sleep(pause)
-    raise AssertionError("unreachable: pauses() is infinite")
 
 
 class Client(BaseClient[Keeper]):

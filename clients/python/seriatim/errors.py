@@ -55,7 +55,10 @@ class Forked(SeriatimError, RuntimeError):
 
 
 class Conflict(SeriatimError):
-    """A transaction that committed after this one began wrote one of its keys. Roll back and retry."""
+    """A transaction that committed after this one began wrote one of its keys. Roll back and retry.
+
+    If `csn` is 0, the winner has reserved the key and not committed yet.
+    """
 
     retryable = True
 
@@ -68,7 +71,7 @@ class Conflict(SeriatimError):
     def __str__(self) -> str:
         what = f"change ID {self.change_id:016x}" if self.key is None else repr(self.key)
         whose = f" of {self.label!r}" if self.label else ""
-        return f"conflict over {what} with commit {self.csn}{whose}"
+        return f"conflict over {what} with {f'commit {self.csn}' if self.csn else 'a reservation'}{whose}"
 
     def __reduce__(self) -> tuple[Any, ...]:
         """A key may be any buffer or object with `__bytes__`, which need not be picklable."""
@@ -185,6 +188,7 @@ CODES: dict[int, Code] = {
     13: Code("LogFailed", True),
     14: Code("TooManyConnections", True),
     15: Code("SlowReader", True),
+    16: Code("StillQueued", False),
 }
 
 

@@ -1,14 +1,17 @@
-"""Chooses the queue for each attempt of `run`: that of the last conflict, or the key that its function keeps changing."""
+"""The attempts of `run`: whether to try again, after which pause, in which queue and with which priority."""
 
 from __future__ import annotations
 
 import functools
+import itertools
+import time
 from collections.abc import Mapping, Sequence
 from types import CodeType
 from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar
 
-from .messages import QUEUED_BEGIN
-from .session import jitter
+from .errors import ServerError
+from .messages import QUEUED_BEGIN, Priority
+from .session import jitter, pauses
 
 if TYPE_CHECKING:
     from .transaction import Changes
@@ -19,6 +22,7 @@ _COMMITS_MIN = 2
 """Consecutive commits of one key after which the next transaction is expected to change it too."""
 _FUNCTIONS_MAX = 1024
 _WRAPPERS_MAX = 16
+_RESERVED_MAX = 4096
 
 HotKeys = dict[object, tuple[int, int]]
 """For each function, the change ID of its last conflict and the commits since, for as long as each of them changes that ID.
@@ -30,8 +34,11 @@ It has no lock that a fork or an interrupt could leave held. A lost update costs
 class Attempts:
     """The attempts of one call of `run`."""
 
-    def __init__(self, hot_keys: HotKeys, function: object) -> None:
-        self._hot_keys = hot_keys
+    _priority: Optional[Priority] = None
+    _begun_at = 0.0
+
+    def __init__(self, hot_keys: HotKeys, function: object, retries: int) -> None:
+        self._hot_keys, self._retries, self._pauses = hot_keys, retries, pauses()
         self._code = _code(function)
         hot, commits = hot_keys.get(self._code, (None, 0))
         self._queue = hot if commits >= _COMMITS_MIN else None
@@ -40,8 +47,13 @@ class Attempts:
         """Sets the queue of an attempt that has not begun, unless the caller has chosen one."""
         if tx._options.queue is not None:
             self._queue = tx._options.queue
-        elif self._queue is not None:
-            tx._options = tx._options._replace(queue=self._queue)
+        if self._queue is not None:
+            self._priority = self._priority or Priority(time.monotonic())
+            tx._options = tx._options._replace(queue=self._queue, priority=self._priority)
+
+    def begun(self) -> None:
+        if self._queue is not None:
+            self._begun_at = time.monotonic()
 
     def succeeded(self, tx: Changes) -> None:
         hot, commits = self._hot_keys.get(self._code, (None, 0))
@@ -51,17 +63,28 @@ class Attempts:
             else:
                 self._hot_keys.pop(self._code, None)
 
-    def failed(self, tx: Changes, longest_pause: float) -> float:
-        """Returns the pause before the next attempt, in seconds."""
+    def failed(self, tx: Changes, error: Exception) -> Optional[float]:
+        """Returns the pause before the next attempt in seconds, or None if there is none."""
+        if tx._pointer is None and isinstance(error, ServerError) and error.name == "StillQueued":
+            return 0.0
         lost = tx._lost if tx._session.features & QUEUED_BEGIN else None
         if lost is not None and self._hot_keys.get(self._code, (None, 0))[0] != lost:
             if len(self._hot_keys) >= _FUNCTIONS_MAX:
                 self._hot_keys.clear()  # Functions that are still hot return with their next conflict.
             self._hot_keys[self._code] = lost, 0
-        # A queued attempt loses only to transactions outside the queue, and a pause still helps against those.
+        if not tx._may_retry(error) or self._retries <= 0:
+            return None
+        self._retries -= 1
+        if self._priority is not None:
+            had_reserved, self._priority = self._priority.reserved, Priority(self._priority.since)
+            if self._queue is not None and lost is not None and not had_reserved:
+                # The queue did not help: the winner is outside it, or the lease was too short.
+                checked = itertools.chain([lost], tx._writes, tx._reads_and_marks()[0])
+                lease = 2 * (time.monotonic() - self._begun_at)
+                self._priority = Priority(self._priority.since, lease, tuple(itertools.islice(checked, _RESERVED_MAX)))
         joins_queue = self._queue is None and lost is not None
-        self._queue = lost
-        return 0.0 if joins_queue else jitter(longest_pause)
+        self._queue, longest = lost, next(self._pauses)
+        return 0.0 if joins_queue else jitter(longest)
 
 
 def bind(function: Callable[..., T], args: Sequence[Any], named: Mapping[str, Any]) -> Callable[[Any], T]:

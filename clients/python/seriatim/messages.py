@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from typing import NamedTuple, Optional, Union
@@ -72,6 +73,8 @@ CHAINED_BEGIN = 1
 """The feature bit of a server that accepts chained begins."""
 QUEUED_BEGIN = 2
 """The feature bit of a server that accepts queued begins."""
+PRIORITY_BEGIN = 16
+"""The feature bit of a server that accepts a priority with them."""
 
 
 def read_features(reader: Reader) -> int:
@@ -135,6 +138,19 @@ def read_status(reader: Reader) -> Status:
         raise ProtocolError(f"invalid status: {unknown}") from None
 
 
+class Priority(NamedTuple):
+    """What a queued attempt of `run` asks for."""
+
+    since: float
+    """When the run first queued, on the monotonic clock."""
+    lease: float = 0.0
+    reserved: tuple[int, ...] = ()
+
+    def encode(self) -> bytes:
+        age_ms, lease_ms = (min(int(seconds * 1000), 2**32 - 1) for seconds in (time.monotonic() - self.since, self.lease))
+        return varint(age_ms) + varint(lease_ms) + varint(len(self.reserved)) + b"".join(map(u64, self.reserved))
+
+
 class Begin(NamedTuple):
     """The options of a transaction."""
 
@@ -150,6 +166,7 @@ class Begin(NamedTuple):
     """The label that conflicts report, instead of the client's."""
     queue: Optional[int] = None
     """The change ID in whose queue the begin waits."""
+    priority: Optional[Priority] = None
 
 
 _DEFAULT = Begin()

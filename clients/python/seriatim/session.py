@@ -35,7 +35,7 @@ from .interrupts import reraise_interrupt
 from .lifetime import LONG_SECONDS_DEFAULT, SHORT_SECONDS_DEFAULT, EndedPointer, Lifetime, Unremoved
 from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, State, Status, Welcome
 from .snapshot import Mismatch, Snapshot, read_snapshot
-from .wire import CHAINED, QUEUED, Reader, frame, text, u64, varint
+from .wire import CHAINED, PRIORITY, QUEUED, Reader, frame, text, u64, varint
 
 T = TypeVar("T")
 
@@ -60,7 +60,10 @@ class Ask(NamedTuple):
         """The frame of this request, whose caller waits `seconds` for the reply."""
         if self.queued is None or not features & messages.QUEUED_BEGIN:
             return frame(self.op, request_id, self.body)
-        return frame(self.op, request_id, messages.queue(self.queued, seconds) + self.body, QUEUED)
+        queue, priority = messages.queue(self.queued, seconds), self.queued.priority
+        if priority is None or not features & messages.PRIORITY_BEGIN:
+            return frame(self.op, request_id, queue + self.body, QUEUED)
+        return frame(self.op, request_id, queue + priority.encode() + self.body, QUEUED | PRIORITY)
 
     def chained_frame(
         self, features: int, ids: Iterator[int], abandoned: dict[int, Callable[[Reader], Optional[Ask]]]

@@ -12,6 +12,7 @@ BODY_BYTES_MAX = 16 << 20
 ERROR = 0xFF
 CHAINED = 2
 QUEUED = 4
+PRIORITY = 32
 _MORE = 1
 _u16, _u32, _u64 = Struct("<H"), Struct("<I"), Struct("<Q")
 

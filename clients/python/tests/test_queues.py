@@ -36,7 +36,7 @@ class WithQueues(unittest.TestCase):
             data = own_frame(ask, *arguments)
             if ask.op is Op.BEGIN and not data.endswith(b"other"):
                 body = Reader(data[16:])
-                self.begins.append((body.u64(), body.varint()) if data[5] == QUEUED else None)
+                self.begins.append((body.u64(), body.varint()) if data[5] & QUEUED else None)
             return data
 
         self.patch(session.Ask, "own_frame", record)

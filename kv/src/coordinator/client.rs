@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use seriatim_client::{Client, Error};
 use seriatim_core::{
-    BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber,
+    BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Priority,
     RegisteredStore, Snapshot, Status, StoreName, WritePointer,
 };
 use seriatim_wire::{BatchInfo, RecordRequest, SequencerId};
@@ -34,6 +34,17 @@ impl Coordinator for Client {
         unused: Option<WritePointer>,
     ) -> Result<Begun, BeginFailure> {
         begun(self.with_registered_stores().begin_queued_instead_of(unused, options, label, id))
+    }
+
+    fn begin_with_priority(
+        &self,
+        options: BeginOptions,
+        label: Option<&str>,
+        priority: &Priority,
+        unused: Option<WritePointer>,
+    ) -> Result<Option<Begun>, BeginFailure> {
+        let answer = Client::begin_with_priority(&self.with_registered_stores(), unused, options, label, priority);
+        answer.transpose().map(begun).transpose()
     }
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {

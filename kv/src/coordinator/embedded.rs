@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{
-    BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber,
-    RegisteredStore, Snapshot, Status, StoreName, WritePointer,
+    BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Priority,
+    RegisteredStore, Snapshot, Status, StoreName, WritePointer, Writer,
 };
 use seriatim_net::{Embedded, EmbeddedError, StoreReportError};
 use seriatim_wire::{BatchInfo, BatchReply, BatchRequest, RecordRequest, SequencerId};
@@ -35,6 +35,18 @@ impl Coordinator for Embedded {
     ) -> Result<Begun, BeginFailure> {
         unused.inspect(|tx| self.abandon(*tx, false));
         begun(self.begin_registered(&options, label, Some(id)))
+    }
+
+    fn begin_with_priority(
+        &self,
+        options: BeginOptions,
+        label: Option<&str>,
+        priority: &Priority,
+        unused: Option<WritePointer>,
+    ) -> Result<Option<Begun>, BeginFailure> {
+        unused.inspect(|tx| self.abandon(*tx, false));
+        let answer = Embedded::begin_with_priority(self, &options, Writer::Registered, label, priority);
+        answer.transpose().map(begun).transpose()
     }
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {

@@ -171,3 +171,102 @@ fn embedded_queue_passes_a_holder_that_never_ends() {
     assert_eq!(sequencer.status(dead), Status::Open);
     assert!(next.ms_since_epoch() >= dead.ms_since_epoch() + 200);
 }
+
+/// Each attempt of the slow transaction has a quick writer of one of its keys beside it, which never queues.
+fn slow_update_gets_its_turn(coordinator: impl Coordinator, recorded: bool) {
+    let db = Db::sharded([(StoreName::new("a").unwrap(), MemoryStore::new())], coordinator);
+    let (keys, mut quick) = ([b"a", b"b", b"c"], Vec::new());
+    let done = db.run_with(RunOptions { recorded, ..RunOptions::default() }, |tx| {
+        keys.iter().try_for_each(|key| increment(tx, *key))?;
+        let options = RunOptions { recorded, ..once() };
+        quick.push(db.run_with(options, |tx| tx.put(&Table::new("t"), keys[quick.len() % 3], &[0; 4])).map(drop));
+        Ok(())
+    });
+    let done = done.unwrap();
+    let Some(Err(Error::RetriesExhausted { last, .. })) = quick.pop() else { panic!("{quick:?}") };
+    assert!(matches!(*last, Error::Conflict { winner, csn, .. } if winner == Some(done.tx) && csn.0 == 0), "{last}");
+    assert!(last.to_string().contains("with a reservation (transaction "), "{last}");
+    assert!(quick.iter().all(Result::is_ok), "{quick:?}");
+}
+
+#[test]
+fn slow_update_commits_beside_quick_writers() {
+    for recorded in [false, true] {
+        slow_update_gets_its_turn(embedded(), recorded);
+        let server = Serving::start();
+        slow_update_gets_its_turn(server.client(), recorded);
+    }
+}
+
+#[test]
+fn slow_reader_commits_beside_adds_and_inserts() {
+    let db = Db::in_memory().unwrap();
+    let (counters, rows) = (db.table("counters").with_adds(), db.table("rows"));
+    let serializable = |options| RunOptions { isolation: seriatim_kv::core::Isolation::Serializable, ..options };
+    for adds in [true, false] {
+        let mut refusal = None;
+        let done = db.run_with(serializable(RunOptions::default()), |tx| {
+            tx.counter(&counters, b"n")?;
+            tx.scan(&rows, ..)?.try_for_each(|row| row.map(drop))?;
+            let quick = |tx: &mut Tx<'_>| if adds { tx.add(&counters, b"n", 1) } else { tx.put(&rows, b"new", b"") };
+            refusal = db.run_with(serializable(once()), quick).err();
+            tx.put(&Table::new("sums"), b"sum", b"")
+        });
+        done.unwrap();
+        match refusal {
+            Some(Error::RetriesExhausted { last, .. }) if adds => assert!(matches!(*last, Error::Conflict { .. })),
+            Some(Error::RetriesExhausted { last, .. }) => assert!(matches!(*last, Error::RangeConflict { .. })),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn waiting_in_a_queue_uses_no_attempt() {
+    let (sequencer, table) = (embedded(), Table::new("t"));
+    let db = Db::new(MemoryStore::new(), sequencer.clone());
+    let mut priority = seriatim_kv::core::Priority::new(table.change_id(b"n").unwrap());
+    (priority.lease_ms, priority.reserved) = (1_500, vec![priority.queue]);
+    let options = BeginOptions::default();
+    Coordinator::begin_with_priority(&sequencer, options, None, &priority, None).unwrap().unwrap();
+    // Each wait ends after 500 ms.
+    let done = db.run_with(RunOptions { timeout_ms: Some(1_000), ..RunOptions::default() }, |tx| increment(tx, b"n"));
+    assert!(done.unwrap().attempts <= 2);
+}
+
+/// Commits a write of `n` outside its queue, and returns whether that passed.
+fn writes_beside(service: &dyn TransactionService) -> bool {
+    let tx = service.begin(BeginOptions::default(), None).unwrap().id();
+    service.commit(tx, &ChangeSet::of_writes([b"n".as_slice()]), 0).is_ok()
+}
+
+#[test]
+fn runs_and_executors_commit_beside_quick_writers() {
+    let server = Serving::start();
+    let (client, mut passed) = (server.client(), Vec::new());
+    let mut check = |run: &dyn Fn(&mut dyn FnMut(&dyn TransactionService))| {
+        run(&mut |service| passed.push(writes_beside(service)));
+        assert!(passed.ends_with(&[true, false]) && passed.len() >= 3, "{passed:?}");
+        passed.clear();
+    };
+    let changes = || Ok::<_, seriatim_client::Error>(((), ChangeSet::of_writes([b"n".as_slice()])));
+    check(&|beside| client.run(|_| changes().inspect(|_| beside(&client))).unwrap());
+    check(&|beside| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let tasks = AsyncClient::sharing(client.clone()).unwrap();
+        runtime.block_on(tasks.run(|_| std::future::ready(changes().inspect(|_| beside(&client))))).unwrap();
+    });
+    let services: [Arc<dyn TransactionService>; 2] =
+        [Arc::new(client.clone()), Arc::new(EmbeddedService::new(embedded()))];
+    for service in services {
+        check(&|beside| {
+            let participant = Arc::new(OneKey(|changes| changes.write(b"n"))) as Arc<dyn Participant>;
+            let mut executor = TransactionExecutor::new(service.clone(), [participant]);
+            let done = executor.execute(|_| {
+                beside(&*service);
+                Ok(())
+            });
+            done.unwrap();
+        });
+    }
+}

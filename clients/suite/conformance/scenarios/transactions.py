@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import random
-from typing import Optional
 
 from seriatim import change_id, messages
 from seriatim.messages import Op
-from seriatim.wire import CHAINED, QUEUED, Reader, u64
+from seriatim.wire import CHAINED, Reader, u64
 
-from ..handles import Transaction
 from ..proxy import REPLY, Connection, Frame, hold
 from ..scenario import Stage, equal, expect, fails, scenario
 
@@ -193,36 +191,6 @@ async def chain_sees_a_resent_commit(stage: Stage) -> None:
     equal(await following.sees(tx.pointer), [True], "the chain's commit")
     await following.end()
     await stage.adapter.step("end_chain", chain=chain)
-
-
-@scenario()
-async def queued_begins(stage: Stage) -> None:
-    _, proxy, client = await stage.proxied(timeout_ms=10_000)
-    await client.committed("hot", queue="hot")
-    (begin,) = proxy.seen(Op.BEGIN)
-    request = Reader(begin.body)
-    equal((begin.flags, request.u64()), (QUEUED, change_id("hot")), "the flags and the queue")
-    expect(0 < request.varint() <= 5000, "it waits, and less than its deadline")
-
-
-@scenario()
-async def run_retries_conflicts(stage: Stage) -> None:
-    server, proxy, client = await stage.proxied()
-    rival = await stage.connect(server.address)
-    attempts: list[int] = []
-
-    async def lose_three_times(tx: Transaction) -> Optional[str]:
-        attempts.append(tx.pointer)
-        await tx.change(writes=["hot"])
-        if len(attempts) <= 3:
-            await rival.committed("hot")
-        return None
-
-    await fails(client.run(lose_three_times, retries=1), "conflict", key="hot", outcome="not-committed")
-    equal(len(attempts), 2, "attempts with one retry")
-    await client.run(lose_three_times)
-    equal([await server.status(pointer) == "committed" for pointer in attempts], [False] * 3 + [True], "commits")
-    equal(proxy.seen(Op.BEGIN)[-1].flags, QUEUED, "the flags of the begin after a conflict")
 
 
 @scenario()

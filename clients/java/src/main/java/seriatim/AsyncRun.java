@@ -97,6 +97,7 @@ final class AsyncRun<T> {
             } else if (result.isDone()) {
                 tx.closeAsync();
             } else {
+                attempts.begun();
                 work(tx);
             }
         } catch (RuntimeException | Error e) {

@@ -12,6 +12,8 @@ final class Attempts {
     private final TransactionOptions options;
     private final Function<TransactionOptions, Operation<Transaction>> begin;
     private Long queue;
+    private Priority priority;
+    private long begunAt;
     private int failures;
     private long pause;
 
@@ -40,6 +42,7 @@ final class Attempts {
             Transaction attempt = null;
             try {
                 attempt = next().await();
+                begun();
                 T result = runOnce(attempt, work);
                 succeeded(attempt);
                 return result;
@@ -106,7 +109,17 @@ final class Attempts {
         if (options.queue() != null) {
             queue = options.queue();
         }
-        return begin.apply(queue == null ? options : options.withQueueId(queue)).delayedBy(pause);
+        if (queue != null && priority == null) {
+            priority = new Priority(Time.now());
+        }
+        return begin.apply(queue == null ? options : options.withPriority(queue, priority))
+                .delayedBy(pause);
+    }
+
+    void begun() {
+        if (queue != null) {
+            begunAt = Time.now();
+        }
     }
 
     void succeeded(Transaction tx) {
@@ -117,6 +130,10 @@ final class Attempts {
 
     /** Whether another attempt follows. {@code tx} is null if the begin failed. */
     boolean retriesAfter(Transaction tx, Throwable error) {
+        if (tx == null && isStillQueued(SeriatimException.within(error))) {
+            pause = 0;
+            return true;
+        }
         SeriatimException refusal = tx == null ? null : tx.lifecycle().refusal();
         Long lost = null;
         if (refusal instanceof ConflictException && engine.session().server().hasQueues()) {
@@ -128,12 +145,21 @@ final class Attempts {
                 || tx != null && tx.outcome() != Outcome.NOT_COMMITTED) {
             return false;
         }
-        // A queued attempt loses only to transactions outside the queue, and a pause still helps
-        // against those.
+        if (queue != null && lost != null && !priority.reserves()) {
+            // The queue did not help: the winner is outside it, or the lease was too short.
+            priority = priority.reserving(lost, tx.lifecycle().changes(), Time.now() - begunAt);
+        } else if (priority != null) {
+            priority = priority.withoutReservation();
+        }
         boolean joinsQueue = queue == null && lost != null;
         queue = lost;
         pause = joinsQueue ? 0 : Time.pause(failures);
         failures++;
         return true;
+    }
+
+    private static boolean isStillQueued(SeriatimException error) {
+        return error instanceof ServerException
+                && ((ServerException) error).code() == ServerException.STILL_QUEUED;
     }
 }

@@ -6,6 +6,7 @@ import java.util.List;
 final class BeginCall extends Call<BeginCall.Begun> {
     private static final int CHAINED = 2;
     private static final int QUEUED = 4;
+    private static final int PRIORITY = 32;
     private static final long QUEUE_WAIT_MAX = 5 * Time.SECOND;
 
     /** A transaction that the server has begun. */
@@ -53,7 +54,10 @@ final class BeginCall extends Call<BeginCall.Begun> {
         if (chained) {
             return CHAINED;
         }
-        return options.queue() != null && server.hasQueues() ? QUEUED : 0;
+        if (options.queue() == null || !server.hasQueues()) {
+            return 0;
+        }
+        return options.priority() != null && server.hasPriorities() ? QUEUED | PRIORITY : QUEUED;
     }
 
     /**
@@ -69,12 +73,16 @@ final class BeginCall extends Call<BeginCall.Begun> {
 
     @Override
     void encode(Encoder out, Exchange exchange) {
-        if (frameFlags(engine().session().server()) == QUEUED) {
+        int flags = frameFlags(engine().session().server());
+        if ((flags & QUEUED) != 0) {
             // The wait ends well before the call, the connection or the transaction would time out.
             long patience =
                     Math.min(deadline() - exchange.sentAt(), engine().options().replyTimeout());
             long wait = options.atMostHalfLifetime(Math.min(QUEUE_WAIT_MAX, patience / 2));
             out.u64(options.queue()).varint(Math.max(wait, 0) / Time.MILLISECOND);
+        }
+        if ((flags & PRIORITY) != 0) {
+            options.priority().encode(out, exchange.sentAt());
         }
         options.encode(out, exchange.calls().size(), mismatched ? null : exchange.known().base());
     }

@@ -18,8 +18,8 @@ public final class ConflictException extends SeriatimException {
         super(
                 "conflict over "
                         + name(changeId, key)
-                        + " with commit "
-                        + Long.toUnsignedString(csn)
+                        + " with "
+                        + (csn == 0 ? "a reservation" : "commit " + Long.toUnsignedString(csn))
                         + (winnerLabel.isEmpty()
                                 ? ""
                                 : " of \"" + Text.printable(winnerLabel) + '"')
@@ -58,7 +58,7 @@ public final class ConflictException extends SeriatimException {
         return key instanceof byte[] ? Optional.of(((byte[]) key).clone()) : Optional.empty();
     }
 
-    /** The winner's commit number. */
+    /** The winner's commit number, or 0 if it has reserved the key and not committed yet. */
     public long csn() {
         return csn;
     }

@@ -10,6 +10,7 @@ public class ServerException extends SeriatimException {
     static final int WRONG_STORE = 10;
     static final int NOT_LEADER = 11;
     static final int UNAUTHORIZED = 12;
+    static final int STILL_QUEUED = 16;
 
     private static final long serialVersionUID = 1L;
     private static final Set<Integer> TRANSIENT = Set.of(7, 9, NOT_LEADER, 13, 14, 15);
@@ -29,7 +30,8 @@ public class ServerException extends SeriatimException {
                     "Unauthorized",
                     "LogFailed",
                     "TooManyConnections",
-                    "SlowReader");
+                    "SlowReader",
+                    "StillQueued");
 
     private final int code;
     private final boolean closes;

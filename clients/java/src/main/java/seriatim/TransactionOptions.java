@@ -21,9 +21,21 @@ public final class TransactionOptions {
     private final String label;
     private final Long queue;
     private final int retries;
+    private final Priority priority;
 
     private TransactionOptions(
             int flags, long lifetimeMillis, String label, Long queue, int retries) {
+        this(flags, lifetimeMillis, label, queue, retries, null);
+    }
+
+    private TransactionOptions(
+            int flags,
+            long lifetimeMillis,
+            String label,
+            Long queue,
+            int retries,
+            Priority priority) {
+        this.priority = priority;
         this.flags = flags;
         this.lifetimeMillis = lifetimeMillis;
         this.label = label;
@@ -93,6 +105,16 @@ public final class TransactionOptions {
     public TransactionOptions withRetries(int retries) {
         Arguments.require(retries >= 0, "the number of retries must not be negative");
         return new TransactionOptions(flags, lifetimeMillis, label, queue, retries);
+    }
+
+    /** For a queued attempt of {@code run}. */
+    TransactionOptions withPriority(long changeId, Priority wanted) {
+        return new TransactionOptions(flags, lifetimeMillis, label, changeId, retries, wanted);
+    }
+
+    /** The priority, or null. */
+    Priority priority() {
+        return priority;
     }
 
     private TransactionOptions withFlag(int flag, boolean set) {

@@ -77,4 +77,8 @@ final class Welcome {
     boolean hasQueues() {
         return (features & 2) != 0;
     }
+
+    boolean hasPriorities() {
+        return (features & 16) != 0;
+    }
 }

@@ -1,0 +1,74 @@
+package seriatim
+
+import (
+	"context"
+	"math"
+	"time"
+)
+
+const reservedMax = 4096
+
+// A priority is what a queued attempt of Run asks for. It never changes, because the writer may still read it.
+type priority struct {
+	since    time.Time // when the run first queued
+	lease    time.Duration
+	reserved []uint64
+}
+
+func (p *priority) append(body []byte, now time.Time) []byte {
+	for _, span := range []time.Duration{now.Sub(p.since), p.lease} {
+		body = appendVarint(body, uint64(min(max(span.Milliseconds(), 0), math.MaxUint32)))
+	}
+	body = appendVarint(body, uint64(len(p.reserved)))
+	for _, id := range p.reserved {
+		body = appendU64(body, id)
+	}
+	return body
+}
+
+// A contender chooses the priority of each queued attempt of one run.
+type contender struct {
+	next  *priority
+	begun time.Time
+}
+
+// begin asks again for as long as the server says that the attempt is still queued.
+func (c *contender) begin(ctx context.Context, begin func(context.Context, beginOptions) (*Tx, error), o beginOptions) (*Tx, error) {
+	if !o.hasQueue {
+		return begin(ctx, o)
+	}
+	if c.next == nil {
+		c.next = &priority{since: time.Now()}
+	}
+	for o.priority = c.next; ; {
+		tx, err := begin(ctx, o)
+		if refusal, ok := err.(*ServerError); !ok || refusal.Code != codeStillQueued {
+			c.begun = time.Now()
+			return tx, err
+		}
+	}
+}
+
+// failed makes the next attempt reserve its keys if the queue did not help: the winner is outside it, or the lease was too short.
+func (c *contender) failed(tx *Tx, lost uint64, lostInQueue bool) {
+	if c.next == nil {
+		return
+	}
+	hadReserved := len(c.next.reserved) > 0
+	if c.next = (&priority{since: c.next.since}); !lostInQueue || hadReserved {
+		return
+	}
+	reserved := []uint64{lost}
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	for _, change := range tx.changes.all {
+		own, adds := change.lists()
+		if own&(useWrite|useRead) != 0 {
+			reserved = append(reserved, change.id)
+		}
+		if adds&useRead != 0 {
+			reserved = append(reserved, addsID(change.id))
+		}
+	}
+	c.next.lease, c.next.reserved = 2*time.Since(c.begun), reserved[:min(len(reserved), reservedMax)]
+}

@@ -1,0 +1,126 @@
+"""Callers that want one key: retries, queues, and the priority of a run that keeps losing."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Optional
+
+from seriatim import change_id
+from seriatim.messages import Op
+from seriatim.wire import PRIORITY, QUEUED, Reader
+
+from ..adapter import StepError
+from ..handles import Client, Transaction
+from ..proxy import Frame
+from ..scenario import Stage, equal, expect, fails, scenario
+from ..servers import until
+
+
+@scenario()
+async def queued_begins(stage: Stage) -> None:
+    _, proxy, client = await stage.proxied(timeout_ms=10_000)
+    await client.committed("hot", queue="hot")
+    (begin,) = proxy.seen(Op.BEGIN)
+    request = Reader(begin.body)
+    equal((begin.flags, request.u64()), (QUEUED, change_id("hot")), "the flags and the queue")
+    expect(0 < request.varint() <= 5000, "it waits, and less than its deadline")
+
+
+@scenario()
+async def run_retries_conflicts(stage: Stage) -> None:
+    server, proxy, client = await stage.proxied()
+    rival = await stage.connect(server.address)
+    attempts: list[int] = []
+
+    async def lose_three_times(tx: Transaction) -> Optional[str]:
+        attempts.append(tx.pointer)
+        await tx.change(writes=["hot"])
+        if len(attempts) <= 3:
+            await rival.committed("hot")
+        return None
+
+    await fails(client.run(lose_three_times, retries=1), "conflict", key="hot", outcome="not-committed")
+    equal(len(attempts), 2, "attempts with one retry")
+    await client.run(lose_three_times)
+    equal([await server.status(pointer) == "committed" for pointer in attempts], [False] * 3 + [True], "commits")
+    equal(proxy.seen(Op.BEGIN)[-1].flags, QUEUED | PRIORITY, "the flags of the begin after a conflict")
+
+
+def priority_of(begin: Frame) -> tuple[int, list[int]]:
+    """The age and the reserved IDs."""
+    request = Reader(begin.body)
+    _queue, _wait, age, _lease = request.u64(), request.varint(), request.varint(), request.varint()
+    return age, [request.u64() for _ in range(request.varint())]
+
+
+async def loses(rival: Client, key: str) -> bool:
+    """Writes a key outside its queue. True if a reservation refuses that."""
+    try:
+        await rival.committed(key)
+    except StepError as error:
+        equal((error.kind, int(error.fields["csn"])), ("conflict", 0), "the rival's error")
+        return True
+    return False
+
+
+@scenario()
+async def slow_run_commits_beside_quick_writers(stage: Stage) -> None:
+    """Each attempt outlasts the shortest lease, and meets a writer of another of its keys, who never queues."""
+    server, client = await stage.direct()
+    rival, keys = await stage.connect(server.address), ["a", "b", "c"]
+    refused: list[bool] = []
+
+    async def slow(tx: Transaction) -> Optional[str]:
+        await tx.change(writes=keys[:2], reads=keys[2:])
+        await asyncio.sleep(0.3)
+        refused.append(await loses(rival, keys[len(refused) % 3]))
+        return None
+
+    await client.run(slow)
+    equal(refused[:2] + refused[-1:], [False, False, True], "the rival's refusals")
+    expect(not await loses(rival, "a"), "the reservation has ended")
+
+
+@scenario()
+async def waiting_in_a_queue_uses_no_attempt(stage: Stage) -> None:
+    server, proxy, client = await stage.proxied(timeout_ms=1000)
+    rival, holds, attempts = await stage.connect(server.address), asyncio.Event(), []
+
+    async def has_asked_again() -> bool:
+        return len(proxy.seen(Op.BEGIN)) >= 3
+
+    async def hold_the_key(tx: Transaction) -> Optional[str]:
+        await tx.change(writes=["hot"])
+        if await loses(rival, "hot"):
+            holds.set()
+            await until("the waiter has asked again", has_asked_again)
+        else:
+            await asyncio.sleep(1.0)  # The lease is twice as long.
+        return None
+
+    async def write(tx: Transaction) -> Optional[str]:
+        attempts.append(tx.pointer)
+        await tx.change(writes=["hot"])
+        return None
+
+    holder = asyncio.ensure_future(rival.run(hold_the_key))
+    await asyncio.wait([holder, asyncio.ensure_future(holds.wait())], return_when=asyncio.FIRST_COMPLETED)
+    await asyncio.gather(holder, client.run(write, retries=1))
+    equal(len(attempts), 2, "the waiter's attempts")
+    ages = [priority_of(begin)[0] for begin in proxy.seen(Op.BEGIN)[1:]]
+    expect(ages == sorted(set(ages)), f"its age grows with each wait: {ages}")
+
+
+@scenario()
+async def lost_reservation_is_not_repeated(stage: Stage) -> None:
+    """The function waits for a writer of its own key, so it outlasts any lease."""
+    server, proxy, client = await stage.proxied()
+    rival = await stage.connect(server.address)
+
+    async def wait_for_the_rival(tx: Transaction) -> Optional[str]:
+        await tx.change(writes=["hot"])
+        await rival.committed("hot", queue="hot")
+        return None
+
+    await fails(client.run(wait_for_the_rival, retries=3), "conflict")
+    equal([len(priority_of(begin)[1]) > 0 for begin in proxy.seen(Op.BEGIN)[1:]], [False, True, False], "reservations")
