@@ -3,6 +3,7 @@ package seriatim
 import (
 	"context"
 	"math"
+	"slices"
 	"time"
 )
 
@@ -30,6 +31,7 @@ func (p *priority) append(body []byte, now time.Time) []byte {
 type contender struct {
 	next  *priority
 	begun time.Time
+	lost  []uint64 // the IDs of all its conflicts, which are reserved first in case the change set is too large
 }
 
 // begin asks again for as long as the server says that the attempt is still queued.
@@ -50,15 +52,18 @@ func (c *contender) begin(ctx context.Context, begin func(context.Context, begin
 }
 
 // failed makes the next attempt reserve its keys if the queue did not help: the winner is outside it, or the lease was too short.
-func (c *contender) failed(tx *Tx, lost uint64, lostInQueue bool) {
+func (c *contender) failed(tx *Tx, lost uint64, hasLost, wasQueued bool) {
+	if hasLost && !slices.Contains(c.lost, lost) {
+		c.lost = append(c.lost, lost)
+	}
 	if c.next == nil {
 		return
 	}
 	hadReserved := len(c.next.reserved) > 0
-	if c.next = (&priority{since: c.next.since}); !lostInQueue || hadReserved {
+	if c.next = (&priority{since: c.next.since}); !hasLost || !wasQueued || hadReserved {
 		return
 	}
-	reserved := []uint64{lost}
+	reserved := slices.Clone(c.lost)
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 	for _, change := range tx.changes.all {

@@ -58,7 +58,7 @@ func (c *Client) run(ctx context.Context, begin func(context.Context, beginOptio
 		if attempt >= o.retries || !IsRetryable(err) || errors.Is(err, ErrUnavailable) {
 			return err
 		}
-		place.failed(tx, lost, next.hasQueue && hasLost)
+		place.failed(tx, lost, hasLost, next.hasQueue)
 		if pause := pauses.next(); next.hasQueue || !hasLost {
 			c.wait(ctx, c.life.Done(), time.Now().Add(pause))
 		}

@@ -15,7 +15,7 @@ pub struct Priority {
     pub queue: ChangeId,
     /// The time since the work first queued. Older begins go first.
     pub age_ms: u32,
-    /// How long the others wait for the transaction. The sequencer grants between 250 ms and 60 s.
+    /// How long the others wait for the transaction. The sequencer grants at least 250 ms, and by default at most 60 s.
     pub lease_ms: u32,
     /// IDs that no other transaction may change during the lease; at most [`RESERVED_IDS_MAX`].
     pub reserved: Vec<ChangeId>,
@@ -35,6 +35,8 @@ pub struct Contender {
     next: Option<Priority>,
     first_queued: Option<Instant>,
     begun: Option<Instant>,
+    /// The IDs of all its conflicts. They are reserved first, in case the change set is too large.
+    lost: Vec<ChangeId>,
 }
 
 impl Contender {
@@ -64,13 +66,14 @@ impl Contender {
     /// Notes a failed attempt, with the ID over which it `lost` a conflict. Returns true if the next one waits in a queue
     /// instead of pausing.
     pub fn failed(&mut self, lost: Option<ChangeId>, changes: &ChangeSet, now: Instant) -> bool {
+        self.lost.extend(lost.filter(|id| !self.lost.contains(id)));
         let last = std::mem::replace(&mut self.next, lost.map(Priority::new));
         // An attempt with a reservation is no measure: it may have waited for a writer that it held up itself.
         let begun = self.begun.take().filter(|_| last.as_ref().is_some_and(|last| last.reserved.is_empty()));
         // The queue did not help: the winner is outside it, or the lease was too short.
         if let (Some(begun), Some(next)) = (begun, &mut self.next) {
             next.lease_ms = millis(2 * (now - begun));
-            let checked = [next.queue].into_iter().chain(changes.writes.iter().chain(&changes.reads).copied());
+            let checked = self.lost.iter().chain(&changes.writes).chain(&changes.reads).copied();
             next.reserved = checked.take(RESERVED_IDS_MAX).collect();
         }
         last.is_none() && self.is_queued()
@@ -96,7 +99,7 @@ mod tests {
         assert_eq!(contender.priority(|| at(0)), Some(&Priority::new(ChangeId(1))));
         contender.begun(|| at(100));
         assert!(!contender.failed(Some(ChangeId(2)), &changes, at(400)));
-        let reserved = [2, 1, 2].map(ChangeId).into();
+        let reserved = [1, 2, 1, 2].map(ChangeId).into();
         let expected = Priority { queue: ChangeId(2), age_ms: 450, lease_ms: 600, reserved };
         assert_eq!(contender.priority(|| at(450)), Some(&expected));
         contender.begun(|| at(500));

@@ -381,7 +381,7 @@ fn a_reservation_refuses_or_awaits_a_commit() {
             let sequencer = sequencer.clone();
             move || commit(&sequencer, tx, &[1])
         });
-        let mut reservation = sequencer.reserve(vec![ChangeId(1)]);
+        let mut reservation = sequencer.reserve(vec![ChangeId(1)], 0);
         match (reservation.is_ready(), writer.join().unwrap()) {
             (false, Decision::Committed { .. }) => Ok("awaited"),
             (true, Decision::Refused { .. }) => Ok("refused"),

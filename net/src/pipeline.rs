@@ -455,7 +455,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             (Phase::New, Err(error)) => {
                 self.not_hello(connection, frame, &format!("a connection starts with a hello: {error}"))
             }
-            (_, Err(DecodeError::CountTooLarge { value, .. })) if frame.op == Op::Begin as u8 => {
+            (_, Err(DecodeError::CountTooLarge { what: "number of transactions", value })) => {
                 self.handler.deny_oversized_begin(connection, frame.id, value)
             }
             (_, Err(error)) => self.deny_malformed(connection, frame.id, &error),

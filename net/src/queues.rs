@@ -12,13 +12,15 @@ use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_core::{ChangeId, Priority, Reservation, Sequencer, Status, WritePointer};
+use seriatim_core::{ChangeId, Priority, RESERVED_IDS_MAX, Reservation, Sequencer, Status, WritePointer};
 
 use crate::monitoring::counts::Count;
 
 /// How long the others wait for an open transaction, unless it asks for more.
 const LEASE: Duration = Duration::from_millis(250);
-const LEASE_MAX: Duration = Duration::from_secs(60);
+pub(crate) const LEASE_MAX: Duration = Duration::from_secs(60);
+/// The shortest wait of a begin with priority, whose client asks again at once.
+const PRIORITY_WAIT_MIN: Duration = Duration::from_millis(10);
 /// Queues, and waiters in all of them. A begin beyond either limit does not wait.
 const QUEUES_MAX: usize = 1024;
 const WAITERS_MAX: usize = 16_384;
@@ -40,9 +42,21 @@ pub(crate) struct QueueCounts {
 
 /// A begin's wish to wait in a queue.
 pub(crate) struct Entrant {
-    pub id: ChangeId,
+    id: ChangeId,
     pub wait: Duration,
-    pub priority: Option<Priority>,
+    priority: Option<Priority>,
+}
+
+impl Entrant {
+    /// A `lease_max` of zero grants no reservation.
+    pub fn new(id: ChangeId, mut wait: Duration, mut priority: Option<Priority>, lease_max: Duration) -> Entrant {
+        if let Some(Priority { lease_ms, reserved, .. }) = &mut priority {
+            wait = wait.max(PRIORITY_WAIT_MIN);
+            *lease_ms = lease_max.as_millis().min((*lease_ms).into()) as u32;
+            reserved.truncate(if lease_max.is_zero() { 0 } else { RESERVED_IDS_MAX });
+        }
+        Entrant { id, wait, priority }
+    }
 }
 
 /// Why a waiter leaves its queue.
@@ -69,7 +83,7 @@ struct Totals {
 }
 
 struct Queue<W> {
-    /// `None` while the first waiter waits for a reservation, its own or another's.
+    /// `None` while the first waiter waits for its reservation.
     holder: Option<WritePointer>,
     /// That of the holder, or of the first waiter.
     reservation: Option<Reservation>,
@@ -144,12 +158,14 @@ impl<W> Queues<W> {
             self.totals.reserved += reserved.len();
         }
         self.totals.waiters += 1;
-        queue.insert(Waiter { request, joined_at: now, overdue_at: now.saturating_add(wait), priority });
+        let answer = |request, _| begin(request);
+        let mut serving = Serving { core, counts, totals: &mut self.totals, now, answer };
+        let waiter = Waiter { request, joined_at: now, overdue_at: now.saturating_add(wait), priority };
+        queue.insert(waiter, &mut serving);
         if !is_new {
             return true;
         }
-        let answer = |request, _| begin(request);
-        queue.pass_lease(id, &mut Serving { core, counts, totals: &mut self.totals, now, answer });
+        queue.pass_lease(id, &mut serving);
         !queue.waiters.is_empty()
     }
 
@@ -166,16 +182,16 @@ impl<W> Queues<W> {
             answer(request, exit)
         };
         let mut serving = Serving { core, counts, totals: &mut self.totals, now, answer };
-        // First all ends, since a reservation also holds up other queues.
+        // Three passes, because a reservation that one queue releases lets others go on.
         for queue in self.all.values_mut() {
             queue.end_lease(&status, &mut serving);
         }
+        for (id, queue) in self.all.iter_mut().filter(|(_, queue)| now >= queue.first_overdue_at) {
+            queue.pass_lease(*id, &mut serving);
+            queue.answer_overdue(&mut serving);
+        }
         self.all.retain(|id, queue| {
             queue.pass_lease(*id, &mut serving);
-            if now >= queue.first_overdue_at {
-                queue.answer_overdue(&mut serving);
-                queue.pass_lease(*id, &mut serving);
-            }
             queue.holder.is_some() || !queue.waiters.is_empty()
         });
         counts.waiting.set(self.totals.waiters as u64);
@@ -194,7 +210,7 @@ impl<W> Waiter<W> {
 
     fn lease(&self) -> Duration {
         let asked_ms = self.priority.as_ref().map_or(0, |priority| priority.lease_ms);
-        Duration::from_millis(asked_ms.into()).clamp(LEASE, LEASE_MAX)
+        Duration::from_millis(asked_ms.into()).max(LEASE)
     }
 }
 
@@ -219,15 +235,22 @@ impl<W> Queue<W> {
         Queue { holder: None, reservation: None, lease_until: now + LEASE, waiters, first_overdue_at }
     }
 
-    fn first_has_reserved(&self) -> bool {
-        self.holder.is_none() && self.reservation.is_some()
+    /// The reservation of the first waiter.
+    fn awaited(&self) -> Option<&Reservation> {
+        self.reservation.as_ref().filter(|_| self.holder.is_none())
     }
 
-    fn insert(&mut self, waiter: Waiter<W>) {
-        let (now, fixed) = (waiter.joined_at, usize::from(self.first_has_reserved()));
-        let last_older = self.waiters.iter().rposition(|other| other.age_at(now) >= waiter.age_at(now));
+    fn insert<A>(&mut self, waiter: Waiter<W>, serving: &mut Serving<'_, A>) {
+        let age = waiter.age_at(serving.now);
+        let last_older = self.waiters.iter().rposition(|other| other.age_at(serving.now) >= age);
+        let mut index = last_older.map_or(0, |index| index + 1);
+        match self.awaited().map(Reservation::is_in_force) {
+            Some(true) => index = index.max(1),
+            Some(false) if index == 0 => serving.release(&mut self.reservation),
+            _ => {}
+        }
         self.first_overdue_at = self.first_overdue_at.min(waiter.overdue_at);
-        self.waiters.insert(last_older.map_or(fixed, |index| index + 1), waiter);
+        self.waiters.insert(index, waiter);
     }
 
     fn end_lease<A>(&mut self, status: impl Fn(WritePointer) -> Status, serving: &mut Serving<'_, A>) {
@@ -243,18 +266,20 @@ impl<W> Queue<W> {
         (self.holder, self.lease_until) = (None, serving.now + LEASE);
     }
 
-    /// Begins the first waiter's transaction, unless there is a holder or it would lose to a reservation.
+    /// Begins the first waiter's transaction, unless there is a holder or it has to wait for a reservation.
     fn pass_lease(&mut self, id: ChangeId, serving: &mut Serving<'_, impl FnMut(W, Exit) -> Option<WritePointer>>) {
         while let (None, Some(first)) = (self.holder, self.waiters.front()) {
-            if self.reservation.is_none() && !first.reserved().is_empty() {
-                let reservation = self.reservation.insert(serving.core.reserve(first.reserved().to_vec()));
-                serving.totals.reserved += reservation.ids_len();
+            if self.reservation.is_none() && (!first.reserved().is_empty() || serving.core.is_reserved(id)) {
+                // One that asks for none needs a place among the reservations, or they could follow each other for ever.
+                let ids = if first.reserved().is_empty() { vec![id] } else { first.reserved().to_vec() };
+                let since = serving.now.as_millis() as i64 - first.age_at(serving.now).as_millis() as i64;
+                serving.totals.reserved += self.reservation.insert(serving.core.reserve(ids, since)).ids_len();
             }
-            let is_ready =
-                self.reservation.as_mut().map_or_else(|| !serving.core.is_reserved(id), Reservation::is_ready);
-            if !is_ready {
+            if let Some(reservation) = &mut self.reservation
+                && !reservation.is_ready()
+            {
                 // Other reservations end in time. Only a wait for the disk may not.
-                if !self.reservation.as_ref().is_some_and(Reservation::is_in_force) {
+                if !reservation.is_in_force() {
                     self.lease_until = serving.now + LEASE;
                 }
                 return;
@@ -273,18 +298,22 @@ impl<W> Queue<W> {
     fn answer_overdue(&mut self, serving: &mut Serving<'_, impl FnMut(W, Exit) -> Option<WritePointer>>) {
         let now = serving.now;
         let mut awaits_disk = false;
-        if self.first_has_reserved() && now >= self.waiters[0].overdue_at {
-            awaits_disk = self.reservation.as_ref().is_some_and(Reservation::is_in_force);
+        if let Some(reservation) = self.awaited().filter(|_| now >= self.waiters[0].overdue_at) {
+            awaits_disk = reservation.is_in_force();
             serving.release(&mut self.reservation);
         }
-        let (overdue, others): (VecDeque<_>, _) = self.waiters.drain(..).partition(|waiter| now >= waiter.overdue_at);
-        self.waiters = others;
-        self.first_overdue_at = self.waiters.iter().map(|waiter| waiter.overdue_at).min().unwrap_or(Duration::MAX);
-        for waiter in overdue {
+        let mut index = 0;
+        self.first_overdue_at = Duration::MAX;
+        while let Some(waiter) = self.waiters.get(index) {
+            if now < waiter.overdue_at {
+                self.first_overdue_at = self.first_overdue_at.min(waiter.overdue_at);
+                index += 1;
+                continue;
+            }
             // Behind a stalled disk it would ask again for ever. Its commit fails at a deadline.
             let is_stalled = std::mem::take(&mut awaits_disk) || self.lease_until <= waiter.joined_at;
             let exit = if waiter.priority.is_some() && !is_stalled { Exit::StillQueued } else { Exit::Begin };
-            serving.answer(waiter, exit);
+            self.waiters.remove(index).and_then(|waiter| serving.answer(waiter, exit));
         }
     }
 }
@@ -301,7 +330,8 @@ mod tests {
         let mut queues = Queues { all: [(ChangeId(1), queue)].into(), totals: Totals::default() };
         assert_eq!(queues.due_in(ms(0)), None);
         let waiter = Waiter { request: (), joined_at: ms(0), overdue_at: ms(400), priority: None };
-        queues.all.first_entry().unwrap().get_mut().insert(waiter);
+        let queue = queues.all.get_mut(&ChangeId(1)).unwrap();
+        (queue.first_overdue_at, queue.waiters) = (waiter.overdue_at, [waiter].into());
         assert_eq!([ms(50), ms(300)].map(|now| queues.due_in(now)), [Some(ms(200)), Some(ms(100))]);
     }
 }

@@ -49,7 +49,7 @@ use crate::monitoring::counts::Counts;
 use crate::monitoring::hot_spot::HotSpot;
 use crate::monitoring::large_sets::LargeSets;
 use crate::monitoring::log_limiter::LogLimiter;
-use crate::queues::{Entrant, QueueCounts, Queues};
+use crate::queues::{Entrant, LEASE_MAX, QueueCounts, Queues};
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 use begins::WaitingBegin;
@@ -82,6 +82,7 @@ pub(crate) struct Handler<L> {
     writer: Writer,
     /// The queue that the next request names.
     queue: Option<Entrant>,
+    pub lease_max: Duration,
     pub queues: Queues<WaitingBegin>,
     pub queue_counts: Arc<QueueCounts>,
     fences: Vec<admin::FenceWaiter>,
@@ -166,6 +167,7 @@ impl<L: LogView> Handler<L> {
             wants_registry: false,
             writer: Writer::Plain,
             queue: None,
+            lease_max: LEASE_MAX,
             queues: Queues::default(),
             queue_counts: Arc::default(),
             fences: Vec::new(),
@@ -190,10 +192,8 @@ impl<L: LogView> Handler<L> {
     /// As [`Self::set_flags`], for a frame that may be a queued begin.
     pub fn set_frame(&mut self, frame: &Frame<'_>) {
         self.set_flags(frame.flags);
-        self.queue = Queue::of(frame).map(|Queue { id, wait_ms }| Entrant {
-            id,
-            wait: Duration::from_millis(wait_ms.into()),
-            priority: Queue::priority_of(frame),
+        self.queue = Queue::of(frame).map(|Queue { id, wait_ms }| {
+            Entrant::new(id, Duration::from_millis(wait_ms.into()), Queue::priority_of(frame), self.lease_max)
         });
     }
 

@@ -439,6 +439,12 @@ impl Server {
         self.pipeline.disable_busy_poll();
     }
 
+    /// Limits how long a transaction may reserve its keys, which is never less than 250 ms. Zero turns reservations off.
+    /// Default 60 s.
+    pub fn set_reservation_max(&mut self, time: Duration) {
+        self.pipeline.set_reservation_max(time);
+    }
+
     /// The number of deciding threads.
     pub fn threads(&self) -> usize {
         self.threads

@@ -244,6 +244,61 @@ fn overdue_waiter_with_priority_keeps_its_place() {
 }
 
 #[test]
+fn oldest_waiter_passes_the_reservations_of_other_queues() {
+    // It asks for no reservation, or has asked again; whatever the order of the queues' IDs.
+    for (lease_ms, others) in [(0, ["a", "b"]), (0, ["c", "d"]), (250, ["a", "b"])] {
+        let mut server = Machine::new().start();
+        let client = server.connect(1);
+        let [first, second] = others.map(|own| server.join_with(client, &[own, "k"], 0, 250));
+        let (holder, _) = server.turn_of(client, first).unwrap();
+        let oldest = server.join_with(client, &["k"], 1_000, lease_ms);
+        server.turn();
+        server.commit(client, holder, &["k"]).unwrap();
+        assert!(server.turn_of(client, oldest).is_some() && server.turn_of(client, second).is_none());
+    }
+}
+
+#[test]
+fn priority_without_a_wait_does_not_spin() {
+    let mut server = Machine::new().start();
+    let ((client, _), priority) = (server.holder(), Priority::new(ChangeId::of(b"k")));
+    let id = server.send(client, |out, id| request::priority_begin(out, id, 0, &priority, &BEGIN));
+    assert!(!server.is_still_queued(client, id));
+    server.pass(MS(10));
+    assert!(server.is_still_queued(client, id));
+}
+
+#[test]
+fn too_many_reserved_ids_are_an_error() {
+    let mut server = Machine::new().start();
+    let client = server.connect(1);
+    let id = server.send(client, |out, id| {
+        let mut priority = Priority::new(ChangeId(1));
+        priority.reserved = (0..4096).map(ChangeId).collect();
+        request::priority_begin(out, id, 1, &priority, &BEGIN);
+        // The low bits of the count, after the header, the ID and three varints.
+        out[16 + 8 + 3] += 1;
+    });
+    server.turn();
+    let is_it = |reply: Reply<'_>| matches!(reply, Reply::Error(error) if error.code == ErrorCode::Malformed);
+    assert_eq!(server.reply(client, id, is_it), Some(true));
+}
+
+#[test]
+fn operator_limits_reservations() {
+    for max_ms in [0, 400] {
+        let mut server = Machine::new().start();
+        server.pipeline.set_reservation_max(MS(max_ms));
+        let client = server.connect(1);
+        let id = server.join_with(client, &["k"], 0, 5_000);
+        let (holder, _) = server.turn_of(client, id).unwrap();
+        assert_eq!(server.refused_for(client, "k"), (max_ms > 0).then_some(holder));
+        server.pass(MS(400));
+        assert_eq!(server.refused_for(client, "k"), None);
+    }
+}
+
+#[test]
 fn nobody_asks_again_for_ever_behind_a_stalled_disk() {
     for lease_ms in [0, 250] {
         let mut server = Machine::new().start();

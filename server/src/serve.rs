@@ -106,6 +106,9 @@ pub struct ServeArgs {
     /// Seconds after an invalid transaction's deadline during which its writes may still reach a store
     #[arg(long, value_name = "S", default_value_t = 300, value_parser = clap::value_parser!(u32).range(..=86_400))]
     write_delay_secs: u32,
+    /// Milliseconds for which a transaction that keeps losing may reserve its keys; 0 turns reservations off
+    #[arg(long, value_name = "MS", default_value_t = 60_000)]
+    reservation_max_ms: u32,
     /// Seconds after which a store that is not cleaned, or a bound that is held back, raises an alarm
     #[arg(long, value_name = "S", default_value_t = 3600, value_parser = clap::value_parser!(u32).range(1..))]
     cleaning_alarm_secs: u32,
@@ -318,6 +321,7 @@ pub fn run(args: &ServeArgs) -> Outcome {
     if args.threads > 0 {
         server.set_threads(args.threads.into());
     }
+    server.set_reservation_max(Duration::from_millis(args.reservation_max_ms.into()));
     if args.no_busy_poll {
         server.disable_busy_poll();
     }

@@ -64,7 +64,7 @@ impl Queue {
         (priority.age_ms, priority.lease_ms) = (reader.varint_u32("age")?, reader.varint_u32("lease")?);
         let count = reader.varint()?;
         if count > RESERVED_IDS_MAX as u64 {
-            return Err(DecodeError::CountTooLarge { what: "number of reserved IDs", value: count });
+            return Err(DecodeError::OutOfRange { what: "number of reserved IDs", value: count });
         }
         priority.reserved = reader.words(count)?.iter().map(|id| ChangeId(u64::from_le_bytes(*id))).collect();
         Ok(priority)

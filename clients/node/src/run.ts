@@ -37,6 +37,8 @@ export class Runner {
     let queue = hot !== undefined && hot.commits >= COMMITS_MIN ? hot.id : undefined;
     let priority: Priority | undefined;
     let begunAt = 0;
+    /** The IDs of all its conflicts. They are reserved first, in case the change set is too large. */
+    let allLost: Set<bigint> | undefined;
     for (let attempt = 0; ; attempt++) {
       queue = terms.queue ?? queue;
       let tx: Transaction | undefined;
@@ -72,9 +74,10 @@ export class Runner {
         const lost = this.#dispatcher.session.server?.queues ? reasons.find((each) => each instanceof ConflictError)?.changeId : undefined;
         if (lost !== undefined) this.#conflicted(work, lost);
         if (!retryable || attempt >= retries || (tx !== undefined && tx.outcome !== "not-committed")) throw tx?.report(error) ?? error;
+        if (lost !== undefined) allLost = new Set(allLost).add(lost);
         if (priority?.reserved.length === 0 && queue !== undefined && lost !== undefined && tx !== undefined) {
           // The queue did not help: the winner is outside it, or the lease was too short.
-          const reserved = [lost, ...tx.checkedIds()].slice(0, RESERVED_MAX);
+          const reserved = [...(allLost ?? []), ...tx.checkedIds()].slice(0, RESERVED_MAX);
           priority = { since: priority.since, leaseMs: 2 * (performance.now() - begunAt), reserved };
         } else priority &&= { since: priority.since, leaseMs: 0, reserved: [] };
         if (queue !== undefined || lost === undefined) await this.#pause(backoff(attempt), options.signal);

@@ -36,6 +36,8 @@ class Attempts:
 
     _priority: Optional[Priority] = None
     _begun_at = 0.0
+    _lost: frozenset[int] = frozenset()
+    """The IDs of all its conflicts. They are reserved first, in case the change set is too large."""
 
     def __init__(self, hot_keys: HotKeys, function: object, retries: int) -> None:
         self._hot_keys, self._retries, self._pauses = hot_keys, retries, pauses()
@@ -75,11 +77,13 @@ class Attempts:
         if not tx._may_retry(error) or self._retries <= 0:
             return None
         self._retries -= 1
+        if lost is not None:
+            self._lost |= {lost}
         if self._priority is not None:
             had_reserved, self._priority = self._priority.reserved, Priority(self._priority.since)
             if self._queue is not None and lost is not None and not had_reserved:
                 # The queue did not help: the winner is outside it, or the lease was too short.
-                checked = itertools.chain([lost], tx._writes, tx._reads_and_marks()[0])
+                checked = itertools.chain(self._lost, tx._writes, tx._reads_and_marks()[0])
                 lease = 2 * (time.monotonic() - self._begun_at)
                 self._priority = Priority(self._priority.since, lease, tuple(itertools.islice(checked, _RESERVED_MAX)))
         joins_queue = self._queue is None and lost is not None

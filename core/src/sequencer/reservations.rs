@@ -5,8 +5,8 @@
 //! ```text
 //!  reserve ──▶ first for all its IDs ──▶ in force ──▶ earlier commits published ──▶ its transaction begins ──▶ drop
 //! ```
-//! A reservation joins the lists of all its IDs in one step. The lists therefore agree on the order, which rules out deadlock
-//! and starvation.
+//! Each ID has a list: the reservation in force, then those that wait, the oldest first. The lists agree on that order, so there
+//! is no deadlock, and the oldest waits only for those in force.
 //!
 //! A commit checks here while it holds its bucket claims. A reservation comes into force, then claims its buckets once, and then
 //! reads the last commit number. So a commit either sees it, or has a number that its transaction's snapshot waits for. A
@@ -35,25 +35,20 @@ pub(super) struct Reservations {
 
 #[derive(Default)]
 struct Lists {
-    /// The numbers of each ID's reservations, in order.
-    by_id: FxHashMap<ChangeId, SmallVec<[u64; 2]>>,
-    by_number: FxHashMap<u64, State>,
+    by_id: FxHashMap<ChangeId, SmallVec<[Rank; 2]>>,
+    /// Each with its transaction, once that has begun.
+    in_force: FxHashMap<Rank, Option<WritePointer>>,
     last_number: u64,
 }
 
-#[derive(Clone, Copy)]
-enum State {
-    /// Other reservations are first for this many of its IDs.
-    Behind(usize),
-    /// With its transaction, once that has begun.
-    InForce(Option<WritePointer>),
-}
+/// The time since which a reservation's work has waited, and a unique number.
+type Rank = (i64, u64);
 
 /// A reservation of change IDs. Dropping it releases them.
 #[doc(hidden)]
 pub struct Reservation {
     sequencer: Arc<Sequencer>,
-    number: u64,
+    rank: Rank,
     /// As reads.
     ids: ChangeSet,
     /// The last commit that may have changed an ID; known once the reservation is in force.
@@ -71,37 +66,35 @@ impl Reservations {
 }
 
 impl Lists {
-    fn first(&self, id: &ChangeId) -> Option<State> {
-        self.by_id.get(id).map(|numbers| self.by_number[&numbers[0]])
+    fn in_force_for(&self, id: &ChangeId) -> Option<Option<WritePointer>> {
+        self.in_force.get(&self.by_id.get(id)?[0]).copied()
     }
 }
 
 impl Sequencer {
-    /// Asks for these IDs. Poll [`Reservation::is_ready`], and then begin the transaction.
+    /// Asks for these IDs, for work that has waited since this time on any clock. Poll [`Reservation::is_ready`], and then begin the transaction.
     #[doc(hidden)]
-    pub fn reserve(self: &Arc<Sequencer>, mut ids: Vec<ChangeId>) -> Reservation {
+    pub fn reserve(self: &Arc<Sequencer>, mut ids: Vec<ChangeId>, since: i64) -> Reservation {
         ids.sort_unstable();
         ids.dedup();
-        let mut lists = self.reservations.lock();
-        lists.last_number += 1;
-        let (number, mut behind) = (lists.last_number, 0);
+        let Lists { by_id, in_force, last_number } = &mut *self.reservations.lock();
+        *last_number += 1;
+        let rank = (since, *last_number);
         for id in &ids {
-            let numbers = lists.by_id.entry(*id).or_default();
-            behind += usize::from(!numbers.is_empty());
-            numbers.push(number);
+            let ranks = by_id.entry(*id).or_default();
+            ranks.insert(ranks.partition_point(|other| *other < rank || in_force.contains_key(other)), rank);
         }
-        lists.by_number.insert(number, State::Behind(behind));
         let filter = &self.reservations.filter;
         filter.store(ids.iter().fold(filter.load(Ordering::Relaxed), |bits, id| bits | bit(id)), Ordering::Relaxed);
         let ids = ChangeSet { reads: ids.into_iter().collect(), ..ChangeSet::default() };
-        Reservation { sequencer: Arc::clone(self), number, ids, last_commit: None }
+        Reservation { sequencer: Arc::clone(self), rank, ids, last_commit: None }
     }
 
     /// Whether a reservation of this ID is in force.
     #[doc(hidden)]
     pub fn is_reserved(&self, id: ChangeId) -> bool {
         self.reservations.filter.load(Ordering::Relaxed) & bit(&id) != 0
-            && matches!(self.reservations.lock().first(&id), Some(State::InForce(_)))
+            && self.reservations.lock().in_force_for(&id).is_some()
     }
 
     /// Refuses changes of IDs that are reserved for another transaction. The caller holds their bucket claims.
@@ -124,7 +117,7 @@ impl Sequencer {
         let is_other = |holder| holder != tx && matches!(self.look(holder), Some(Status::Open | Status::Deciding));
         let mut lists = None;
         for id in ids {
-            if let Some(State::InForce(holder)) = lists.get_or_insert_with(|| self.reservations.lock()).first(id)
+            if let Some(holder) = lists.get_or_insert_with(|| self.reservations.lock()).in_force_for(id)
                 && holder.is_none_or(is_other)
             {
                 return Err(Verdict::Reserved { id: *id, holder });
@@ -138,10 +131,14 @@ impl Reservation {
     /// Puts the reservation in force if its turn has come. True once a new snapshot has every earlier change of its IDs.
     pub fn is_ready(&mut self) -> bool {
         if self.last_commit.is_none() {
-            match self.sequencer.reservations.lock().by_number.get_mut(&self.number) {
-                Some(state @ State::Behind(0)) => *state = State::InForce(None),
-                _ => return false,
+            let mut lists = self.sequencer.reservations.lock();
+            if let Some(taken) = self.ids.reads.iter().position(|id| lists.by_id[id][0] != self.rank) {
+                // The next poll most likely stops there too.
+                self.ids.reads.swap(0, taken);
+                return false;
             }
+            lists.in_force.insert(self.rank, None);
+            drop(lists);
             drop(self.sequencer.index.claim(&self.ids, &mut Scratch::new()));
             self.last_commit = Some(self.sequencer.decided_csn());
         }
@@ -155,7 +152,7 @@ impl Reservation {
 
     /// Lets this transaction change the IDs. The reservation must be ready.
     pub fn grant(&self, holder: WritePointer) {
-        self.sequencer.reservations.lock().by_number.insert(self.number, State::InForce(Some(holder)));
+        self.sequencer.reservations.lock().in_force.insert(self.rank, Some(holder));
     }
 
     /// Number of distinct IDs.
@@ -167,19 +164,16 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         let reservations = &self.sequencer.reservations;
-        let Lists { by_id, by_number, .. } = &mut *reservations.lock();
-        by_number.remove(&self.number);
+        let Lists { by_id, in_force, .. } = &mut *reservations.lock();
+        in_force.remove(&self.rank);
         for id in &self.ids.reads {
-            let Entry::Occupied(mut numbers) = by_id.entry(*id) else { continue };
-            let was_first = numbers.get()[0] == self.number;
-            numbers.get_mut().retain(|number| *number != self.number);
-            match numbers.get().first().and_then(|next| by_number.get_mut(next)) {
-                Some(State::Behind(count)) if was_first => *count -= 1,
-                Some(_) => {}
-                None => _ = numbers.remove(),
+            let Entry::Occupied(mut ranks) = by_id.entry(*id) else { continue };
+            ranks.get_mut().retain(|rank| *rank != self.rank);
+            if ranks.get().is_empty() {
+                ranks.remove();
             }
         }
-        if by_number.is_empty() {
+        if by_id.is_empty() {
             reservations.filter.store(0, Ordering::Relaxed);
         }
     }
@@ -192,7 +186,7 @@ mod tests {
     use crate::{CommitError, CommitList, Decision, Limits};
 
     fn reserve(sequencer: &Arc<Sequencer>, ids: &[u64]) -> Reservation {
-        sequencer.reserve(ids.iter().copied().map(ChangeId).collect())
+        sequencer.reserve(ids.iter().copied().map(ChangeId).collect(), 0)
     }
 
     /// The winner and the commit number of a conflict, or `None` for a commit.
@@ -243,6 +237,10 @@ mod tests {
         assert!(!sequencer.is_reserved(ChangeId(3)));
         assert_eq!(ready_after_dropping(0), [true, false]);
         assert_eq!(ready_after_dropping(0), [true]);
+        all.extend([5, -5].map(|since| sequencer.reserve(vec![ChangeId(3)], since)));
+        assert_eq!(all.iter_mut().map(Reservation::is_ready).collect::<Vec<_>>(), [true, false, false]);
+        all.remove(0);
+        assert_eq!(all.iter_mut().map(Reservation::is_ready).collect::<Vec<_>>(), [false, true], "the older one");
         all.clear();
         assert!(sequencer.reservations.lock().by_id.is_empty());
         assert_eq!(sequencer.reservations.filter.load(Ordering::Relaxed), 0);

@@ -10,13 +10,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use seriatim_core::{
-    Admitted, BeginError, BeginOptions, Begun, ChangeId, Owner, Priority, RESERVED_IDS_MAX, Sequencer, Status,
-    WritePointer, Writer,
+    Admitted, BeginError, BeginOptions, Begun, ChangeId, Owner, Priority, Sequencer, Status, WritePointer, Writer,
 };
 
 use super::log_writer::LogWriter;
 use super::{Embedded, EmbeddedError, Shared};
-use crate::queues::{Entrant, Exit, QueueCounts, Queues};
+use crate::queues::{Entrant, Exit, LEASE_MAX, QueueCounts, Queues};
 
 #[derive(Default)]
 pub(super) struct SharedQueues {
@@ -73,9 +72,7 @@ impl Embedded {
         label: Option<&str>,
         priority: &Priority,
     ) -> Result<Option<Begun>, EmbeddedError<BeginError>> {
-        let mut priority = priority.clone();
-        priority.reserved.truncate(RESERVED_IDS_MAX);
-        self.wait_in_queue(options, writer, label, priority.queue, Some(priority))
+        self.wait_in_queue(options, writer, label, priority.queue, Some(priority.clone()))
     }
 
     pub(super) fn begin_in_queue(
@@ -100,13 +97,14 @@ impl Embedded {
         let shared = self.inner.shared.check_process()?;
         let owner = shared.owner(label);
         let (begun, received) = mpsc::sync_channel(1);
-        let (waiter, wait) = (Waiter { options: *options, owner, writer, begun }, options.queue_wait_ms());
-        let wait = Duration::from_millis(wait);
+        let waiter = Waiter { options: *options, owner, writer, begun };
+        let entrant = Entrant::new(id, Duration::from_millis(options.queue_wait_ms()), priority, LEASE_MAX);
+        let wait = entrant.wait;
         shared.tick_if_idle();
         let mut queues = shared.queues.lock();
         shared.queues.is_used.store(true, Ordering::Relaxed);
         let begin = |waiter| shared.answer_waiter(waiter, Exit::Begin);
-        queues.join(Entrant { id, wait, priority }, waiter, shared.queue_context(), begin);
+        queues.join(entrant, waiter, shared.queue_context(), begin);
         drop(queues);
         let begun = received.recv_timeout(wait).or_else(|_| {
             // The log writer may be waiting for a stalled disk.

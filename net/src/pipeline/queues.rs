@@ -1,5 +1,7 @@
 //! Begins the transactions whose turn in a [queue](crate::queues) has come.
 
+use std::time::Duration;
+
 use seriatim_wal::Storage;
 
 use super::Pipeline;
@@ -7,6 +9,11 @@ use crate::clock::Clock;
 use crate::transport::network::Network;
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
+    /// See [`Server::set_reservation_max`](crate::Server::set_reservation_max).
+    pub fn set_reservation_max(&mut self, lease_max: Duration) {
+        self.handler.lease_max = lease_max;
+    }
+
     /// Returns true if a transaction began.
     pub(super) fn advance_queues(&mut self) -> bool {
         if self.handler.queues.is_empty() {

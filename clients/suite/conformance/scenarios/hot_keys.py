@@ -124,3 +124,20 @@ async def lost_reservation_is_not_repeated(stage: Stage) -> None:
 
     await fails(client.run(wait_for_the_rival, retries=3), "conflict")
     equal([len(priority_of(begin)[1]) > 0 for begin in proxy.seen(Op.BEGIN)[1:]], [False, True, False], "reservations")
+
+
+@scenario()
+async def large_run_reserves_the_keys_it_lost(stage: Stage) -> None:
+    server, client = await stage.direct()
+    rival, keys = await stage.connect(server.address), sorted(map(str, range(5000)), key=change_id)
+    hot = keys[-2:]
+
+    async def large(tx: Transaction) -> Optional[str]:
+        await tx.change(writes=keys)
+        hot.reverse()
+        for key in hot:
+            if not await loses(rival, key):
+                break
+        return None
+
+    await client.run(large)

@@ -1,6 +1,8 @@
 package seriatim;
 
+import java.util.HashSet;
 import java.util.Objects;
+import java.util.Set;
 import java.util.concurrent.Executor;
 import java.util.function.Function;
 
@@ -14,6 +16,12 @@ final class Attempts {
     private Long queue;
     private Priority priority;
     private long begunAt;
+
+    /**
+     * The IDs of all its conflicts. They are reserved first, in case the change set is too large.
+     */
+    private Set<Long> allLost = Set.of();
+
     private int failures;
     private long pause;
 
@@ -139,6 +147,8 @@ final class Attempts {
         if (refusal instanceof ConflictException && engine.session().server().hasQueues()) {
             lost = ((ConflictException) refusal).changeId();
             hotKeys.conflicted(function, lost);
+            allLost = new HashSet<>(allLost);
+            allLost.add(lost);
         }
         if (failures >= options.retries()
                 || !mayRetry(error)
@@ -147,7 +157,7 @@ final class Attempts {
         }
         if (queue != null && lost != null && !priority.reserves()) {
             // The queue did not help: the winner is outside it, or the lease was too short.
-            priority = priority.reserving(lost, tx.lifecycle().changes(), Time.now() - begunAt);
+            priority = priority.reserving(allLost, tx.lifecycle().changes(), Time.now() - begunAt);
         } else if (priority != null) {
             priority = priority.withoutReservation();
         }

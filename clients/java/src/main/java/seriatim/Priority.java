@@ -1,6 +1,6 @@
 package seriatim;
 
-import java.util.stream.LongStream;
+import java.util.Set;
 import java.util.stream.Stream;
 
 /** What a queued attempt of {@code run} asks for. Times are in nanoseconds. */
@@ -32,11 +32,13 @@ final class Priority {
     }
 
     /** After an attempt that took this long, and lost although it was queued. */
-    Priority reserving(long lost, ChangeSet changes, long took) {
-        LongStream checked =
-                Stream.of(changes.writes(), changes.reads())
-                        .flatMapToLong(keys -> keys.keySet().stream().mapToLong(id -> id));
-        long[] ids = LongStream.concat(LongStream.of(lost), checked).limit(RESERVED_MAX).toArray();
+    Priority reserving(Set<Long> lost, ChangeSet changes, long took) {
+        long[] ids =
+                Stream.of(lost, changes.writes().keySet(), changes.reads().keySet())
+                        .flatMap(Set::stream)
+                        .limit(RESERVED_MAX)
+                        .mapToLong(id -> id)
+                        .toArray();
         return new Priority(since, 2 * took, ids);
     }
 
