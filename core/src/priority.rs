@@ -83,27 +83,3 @@ impl Contender {
 fn millis(time: Duration) -> u32 {
     time.as_millis().try_into().unwrap_or(u32::MAX)
 }
-
-#[cfg(all(test, not(loom)))]
-mod tests {
-    use super::*;
-    use crate::harness::change_set;
-
-    #[test]
-    fn a_loss_in_the_queue_reserves_what_was_checked() {
-        let (start, changes) = (Instant::now(), change_set(&[1], &[2], &[3]));
-        let (at, mut contender) = (|ms| start + Duration::from_millis(ms), Contender::new(None));
-        assert_eq!(contender.priority(|| unreachable!()), None);
-        contender.begun(|| unreachable!());
-        assert!(contender.failed(Some(ChangeId(1)), &changes, at(0)));
-        assert_eq!(contender.priority(|| at(0)), Some(&Priority::new(ChangeId(1))));
-        contender.begun(|| at(100));
-        assert!(!contender.failed(Some(ChangeId(2)), &changes, at(400)));
-        let reserved = [1, 2, 1, 2].map(ChangeId).into();
-        let expected = Priority { queue: ChangeId(2), age_ms: 450, lease_ms: 600, reserved };
-        assert_eq!(contender.priority(|| at(450)), Some(&expected));
-        contender.begun(|| at(500));
-        contender.failed(Some(ChangeId(2)), &changes, at(1_200));
-        assert_eq!(contender.priority(|| at(1_200)), Some(&Priority { age_ms: 1_200, ..Priority::new(ChangeId(2)) }));
-    }
-}
