@@ -71,7 +71,7 @@ fn clean_all(db: &Db, store: &HookedStore<Arc<MemoryStore>>, memory: &MemoryStor
         db.run(|tx| tx.put(&table, b"a", value)).unwrap();
     }
     store.leave_versions_from(2);
-    let quick = RunOptions { timeout_ms: Some(100), retry: RetryPolicy::once(), ..RunOptions::default() };
+    let quick = RunOptions { timeout_ms: Some(1_000), retry: RetryPolicy::once(), ..RunOptions::default() };
     let failed = db.run_with(quick, |tx| {
         tx.put(&table, b"a", b"half")?;
         tx.put(&table, b"b", b"half")
@@ -80,7 +80,7 @@ fn clean_all(db: &Db, store: &HookedStore<Arc<MemoryStore>>, memory: &MemoryStor
     store.unhook();
     assert_eq!((memory.version_count(), coordinator.snapshot().unwrap().invalid.len()), (4, 1));
     let cleaned = db.clean(&name).unwrap();
-    assert_eq!(cleaned.invalid, 0, "its client may write for 100 ms");
+    assert_eq!(cleaned.invalid, 0, "its client may write for a second");
     let (mut invalid, mut outdated) = (0, cleaned.outdated);
     while (invalid, outdated) != (1, 2) {
         let cleaned = db.clean(&name).unwrap();

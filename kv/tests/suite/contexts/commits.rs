@@ -310,7 +310,7 @@ fn skew_over_two_participants_is_refused_if_serializable(harness: &Harness) {
 
 fn an_expired_transaction_is_rolled_back_and_ends_as_aborted(harness: &Harness) {
     let mut context = harness.context();
-    let tx = context.start(StartOptions { timeout_ms: Some(1), ..options() }).unwrap().id();
+    let tx = context.start(StartOptions { timeout_ms: Some(500), ..options() }).unwrap().id();
     harness.left.put("k", 1);
     until("it has expired", || harness.status(tx) == Status::Invalid(InvalidCause::Expired));
     let error = context.finish().unwrap_err();
