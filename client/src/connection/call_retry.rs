@@ -114,7 +114,8 @@ pub(crate) async fn ask(
 pub(crate) fn may_succeed_later(result: &Result<Done, Error>) -> bool {
     match result {
         Ok(done) => matches!(done, Done::Server(error) if error.code.is_retryable()),
-        Err(error) => error.is_retryable(),
+        // Also after a refusal: a certificate or a token may be put right before the transaction expires.
+        Err(error) => error.is_retryable() || matches!(error, Error::Connect { .. }),
     }
 }
 

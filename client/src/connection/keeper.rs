@@ -93,7 +93,13 @@ impl Link {
     fn check<'l>(&'l self, mut state: Guard<'l>, now: Instant) -> Guard<'l> {
         let (quiet, options) = (now.saturating_duration_since(state.last_received), self.options());
         let Some(tx) = state.waiters.open.any(now) else {
-            state.keeper.is_dormant = quiet >= CHECK_EVERY;
+            // The reply to a caller that has left may bring a transaction, which has to be aborted.
+            let is_due = state.waiters.expect_answers();
+            if is_due && quiet >= CHECK_EVERY && !state.reading {
+                self.leave(self.read(state, Duration::ZERO));
+                return self.lock();
+            }
+            state.keeper.is_dormant = !is_due && quiet >= CHECK_EVERY;
             return if state.keeper.is_dormant { self.park(state, None) } else { state };
         };
         let tx = [tx];

@@ -571,6 +571,9 @@ impl Link {
         } else if !is_unsent && state.last_received < asked {
             state.lose(Cause::Silent);
         }
+        if state.keeper.is_dormant {
+            state.keeper.wake();
+        }
         // A queued request cannot be withdrawn. The next writer sends it, so it may still be executed.
         (self.notify(state), Err(Failure::TimedOut { sent: true }))
     }

@@ -178,7 +178,7 @@ class Link:
             self._leave(request_id, call)
             if call.reply is not None:
                 self._follow_up(call.reply)
-            if ask.queued is not None and self.lost is None:
+            if ask.op is Op.BEGIN and self.lost is None:
                 start_thread(self._watch, request_id)  # Without a thread, later calls clean up.
             raise
         if reply.op == ERROR:
@@ -187,7 +187,7 @@ class Link:
         return Reader(reply.body)
 
     def _watch(self, request_id: int) -> None:
-        """Aborts the transaction of an abandoned queued begin, which holds up its queue, even if no other call follows.
+        """Aborts the transaction of an abandoned begin, which may hold up a queue, even if no other call follows.
 
         Each ping receives the replies that have arrived, and carries the cleanups for earlier ones.
         """

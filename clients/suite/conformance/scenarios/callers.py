@@ -15,6 +15,7 @@ from ..scenario import Stage, equal, expect, fails, scenario
 from ..servers import until
 
 DISK_FULL = 8
+UNAUTHORIZED = 12
 
 
 @scenario(alone=True)
@@ -102,3 +103,28 @@ async def denied_end_is_sent_again(stage: Stage) -> None:
         await until(f"the {step} has ended the transaction", has_ended, 15)
 
     await asyncio.gather(*map(deny, ("abort", "end", "invalidate")))
+
+
+@scenario()
+async def end_outlasts_a_refused_hello(stage: Stage) -> None:
+    async def refuse_hello(step: str) -> None:
+        server, proxy, client = await stage.proxied(timeout_ms=3000)
+        tx = await client.writing("a", detached=True, lifetime_ms=NEVER // 2, undo=Stores(client, "a").names)
+        trap = proxy.trap(Op.HELLO, refuse(UNAUTHORIZED, closes=True), times=NEVER)
+        proxy.disconnect()
+        with contextlib.suppress(StepError):
+            await tx.step(step)
+        refused = len(trap.caught)
+
+        async def tries_again() -> bool:
+            return len(trap.caught) >= refused + 3
+
+        await until(f"the client connects again for the {step}", tries_again, 15)
+        trap.times = 0
+
+        async def has_ended() -> bool:
+            return await server.status(tx.pointer) in ("aborted", "invalid")
+
+        await until(f"the {step} has ended the transaction", has_ended, 15)
+
+    await asyncio.gather(*map(refuse_hello, ("abort", "invalidate")))

@@ -8,9 +8,10 @@ import time
 from seriatim.messages import Op
 from seriatim.wire import Reader
 
-from ..handles import NEVER, Client
+from ..handles import NEVER
 from ..proxy import REPLY, Trap, hold
 from ..scenario import Stage, equal, expect, fails, scenario
+from ..servers import Server, until
 
 INTERRUPTIBLE = ("python", "java", "go", "node")
 
@@ -26,10 +27,15 @@ async def deadline_of_a_call(stage: Stage) -> None:
     equal(await client.status(tx.pointer), "committed", "the next call")
 
 
-async def _late_begin_is_aborted(client: Client, trap: Trap) -> None:
+async def _late_begin_is_aborted(server: Server, trap: Trap) -> None:
+    """Without another call of the client."""
     pointer = Reader((await trap.first()).body[1:]).u64()
     trap.release()
-    equal(await client.ends(pointer), "aborted", "the transaction that came late")
+
+    async def is_aborted() -> bool:
+        return await server.status(pointer) == "aborted"
+
+    await until("the transaction that came late is aborted", is_aborted, 15)
 
 
 @scenario()
@@ -37,7 +43,7 @@ async def deadline_of_a_begin(stage: Stage) -> None:
     _, proxy, client = await stage.proxied(timeout_ms=3000, reply_timeout_ms=NEVER)
     trap = proxy.trap(Op.BEGIN + REPLY, hold)
     await fails(client.begin(), "unavailable", retryable=True)
-    await _late_begin_is_aborted(client, trap)
+    await _late_begin_is_aborted(proxy.server, trap)
 
 
 @scenario()
@@ -58,7 +64,7 @@ async def _stop_a_begin(stage: Stage) -> None:
     await stage.adapter.step("stop", step=step)
     await fails(begin, "cancelled")
     equal(await other.commit(), 1, "another caller's commit")
-    await _late_begin_is_aborted(client, trap)
+    await _late_begin_is_aborted(proxy.server, trap)
 
 
 async def _stop_a_commit(stage: Stage) -> None:
