@@ -240,11 +240,14 @@ fn writes_beside(service: &dyn TransactionService) -> bool {
     service.commit(tx, &ChangeSet::of_writes([b"n".as_slice()]), 0).is_ok()
 }
 
+/// What each attempt calls.
+type Beside<'a> = &'a mut dyn FnMut(&dyn TransactionService);
+
 #[test]
 fn runs_and_executors_commit_beside_quick_writers() {
     let server = Serving::start();
     let (client, mut passed) = (server.client(), Vec::new());
-    let mut check = |run: &dyn Fn(&mut dyn FnMut(&dyn TransactionService))| {
+    let mut check = |run: &dyn Fn(Beside<'_>)| {
         run(&mut |service| passed.push(writes_beside(service)));
         assert!(passed.ends_with(&[true, false]) && passed.len() >= 3, "{passed:?}");
         passed.clear();
