@@ -19,7 +19,7 @@ const ACTION: &str = "scan rows";
 /// them, and the server does nothing else meanwhile.
 const SCAN: &str = "local rows, limit, bytes = ARGV[4] - 1, ARGV[5] - 1, ARGV[6] + 0 \
     local call, from, all, page, len, left, largest = redis.call, ARGV[3], ARGV[5], {''}, 1, bytes, 0 \
-    local names = call('ZRANGEBYLEX', KEYS[1], ARGV[1], ARGV[2], 'LIMIT', '0', ARGV[4]) \
+    local names = call('ZRANGEBYLEX', ARGV[7], ARGV[1], ARGV[2], 'LIMIT', '0', ARGV[4]) \
     for i = 1, #names do \
         local row, count, more = names[i], 0, i > rows or left < 0 \
         while not more do \
@@ -53,9 +53,10 @@ pub(super) fn page(
 ) -> Result<Page, StoreError> {
     let range = [[b"[", start].concat(), [b"(", end].concat()];
     if !store.denies_scripts.load(Ordering::Relaxed) {
+        // It declares no key, because the user would need the right to write it.
         let mut script = cmd("EVAL");
-        script.arg(SCAN).arg(1).arg(ROWS).arg(&range).arg([b"[", &place(at_most)[..]].concat());
-        script.arg(limits.rows + 1).arg(limits.versions + 1).arg(PAGE_BYTES_MAX);
+        script.arg(SCAN).arg(0).arg(&range).arg([b"[", &place(at_most)[..]].concat());
+        script.arg(limits.rows + 1).arg(limits.versions + 1).arg(PAGE_BYTES_MAX).arg(ROWS);
         match store.ask(ACTION, Request::Read, start, script) {
             Err(error) if is_script_denied(&error) => store.denies_scripts.store(true, Ordering::Relaxed),
             reply => return decode(reply?),

@@ -131,6 +131,15 @@ fn reader_without_eval_scans_with_a_warning() {
 }
 
 #[test]
+fn user_that_may_only_read_keys_scans() {
+    let Some(server) = RedisServer::start() else { return };
+    put(&server.store(), 1).unwrap();
+    server.run("ACL SETUSER reader on >secret %R~* +@all");
+    let store = RedisStore::connect(&format!("{}?user=reader&pass=secret", server.address()), Process).unwrap();
+    assert_eq!(store.scan(b"a", b"z", WritePointer::MAX, PageLimits::default()).unwrap().rows.len(), 1);
+}
+
+#[test]
 fn connection_limit_is_named_in_the_error() {
     let Some(server) = RedisServer::start() else { return };
     let (port, mut admin) = (server.listen(), server.connection().unwrap());
