@@ -164,3 +164,11 @@ fn zookeeper_is_reached_behind_a_slow_name_and_a_frozen_one() {
     until("the second address has its turn", || zookeeper.accept().ok());
     names.logs(&format!("{quorum} ({address})"));
 }
+
+#[test]
+fn password_among_the_addresses_is_not_printed() {
+    let mut status = Command::new(env!("CARGO_BIN_EXE_seriatim"));
+    let output = status.args(["status", "--addr", "http://user:secret@host:1,127.0.0.1:0"]).output().unwrap();
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(said.contains("127.0.0.1:0") && !said.contains("secret"), "{said}");
+}

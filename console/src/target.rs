@@ -95,10 +95,17 @@ impl ServerArgs {
         Ok(ClientOptions { connect_timeout: timeout, request_timeout: timeout, token, tls, ..ClientOptions::default() })
     }
 
+    /// The addresses for a message. One that may hold a password is left out.
+    pub fn printable_addresses(&self) -> String {
+        let is_url = |text: &str| text.contains("://") || (text.contains('@') && !text.contains('/'));
+        Vec::from_iter(self.addr.split(',').map(|text| if is_url(text) { "an invalid address" } else { text }))
+            .join(",")
+    }
+
     /// A message with the next step for a failed connection. The argument is `None` if the server closed it
     /// immediately.
     pub fn advice(&self, failure: Option<&io::Error>) -> Option<String> {
-        let ServerArgs { addr, tls_ca, .. } = self;
+        let (addr, tls_ca) = (self.printable_addresses(), &self.tls_ca);
         let why = failure.map(|error| chain(error)).unwrap_or_default();
         let is_unix = addr.contains("unix:") || addr.contains('/');
         match (failure.map(io::Error::kind), tls_ca) {

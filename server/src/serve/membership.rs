@@ -158,7 +158,7 @@ impl MemberArgs {
         if directory.is_some_and(|directory| directory.join("identity").exists()) {
             // A restarting member already knows its peers, which may be waiting for it.
             if let Err(error) = joining.discover_once(options) {
-                tracing::warn!("cannot reach the cluster at {} yet: {error}", joining.servers.addr);
+                tracing::warn!("cannot reach the cluster at {} yet: {error}", joining.servers.printable_addresses());
             }
         } else {
             for signal in [SIGTERM, SIGINT] {
