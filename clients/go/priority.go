@@ -7,7 +7,10 @@ import (
 	"time"
 )
 
-const reservedMax = 4096
+const (
+	reservedMax = 4096
+	failuresMin = 3 // failed attempts before one may reserve
+)
 
 // A priority is what a queued attempt of Run asks for. It never changes, because the writer may still read it.
 type priority struct {
@@ -29,9 +32,10 @@ func (p *priority) append(body []byte, now time.Time) []byte {
 
 // A contender chooses the priority of each queued attempt of one run.
 type contender struct {
-	next  *priority
-	begun time.Time
-	lost  []uint64 // the IDs of all its conflicts, which are reserved first in case the change set is too large
+	next     *priority
+	begun    time.Time
+	failures int
+	lost     []uint64 // the IDs of all its conflicts, which are reserved first in case the change set is too large
 }
 
 // begin asks again for as long as the server says that the attempt is still queued.
@@ -53,6 +57,7 @@ func (c *contender) begin(ctx context.Context, begin func(context.Context, begin
 
 // failed makes the next attempt reserve its keys if the queue did not help: the winner is outside it, or the lease was too short.
 func (c *contender) failed(tx *Tx, lost uint64, hasLost, wasQueued bool) {
+	c.failures++
 	if hasLost && !slices.Contains(c.lost, lost) {
 		c.lost = append(c.lost, lost)
 	}
@@ -60,7 +65,7 @@ func (c *contender) failed(tx *Tx, lost uint64, hasLost, wasQueued bool) {
 		return
 	}
 	hadReserved := len(c.next.reserved) > 0
-	if c.next = (&priority{since: c.next.since}); !hasLost || !wasQueued || hadReserved {
+	if c.next = (&priority{since: c.next.since}); !hasLost || !wasQueued || hadReserved || c.failures < failuresMin {
 		return
 	}
 	reserved := slices.Clone(c.lost)

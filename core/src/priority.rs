@@ -7,6 +7,9 @@ use crate::change_set::{ChangeId, ChangeSet};
 /// The most change IDs that one begin may reserve.
 pub const RESERVED_IDS_MAX: usize = 4096;
 
+/// Failed attempts before one may reserve. Ordinary contention is over by then, and refuses nobody in advance.
+const FAILURES_MIN: u32 = 3;
+
 /// What a queued begin asks for, after earlier waits and attempts of the same work.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -37,6 +40,7 @@ pub struct Contender {
     begun: Option<Instant>,
     /// The IDs of all its conflicts. They are reserved first, in case the change set is too large.
     lost: Vec<ChangeId>,
+    failures: u32,
 }
 
 impl Contender {
@@ -67,11 +71,14 @@ impl Contender {
     /// instead of pausing.
     pub fn failed(&mut self, lost: Option<ChangeId>, changes: &ChangeSet, now: Instant) -> bool {
         self.lost.extend(lost.filter(|id| !self.lost.contains(id)));
+        self.failures = self.failures.saturating_add(1);
         let last = std::mem::replace(&mut self.next, lost.map(Priority::new));
         // An attempt with a reservation is no measure: it may have waited for a writer that it held up itself.
         let begun = self.begun.take().filter(|_| last.as_ref().is_some_and(|last| last.reserved.is_empty()));
         // The queue did not help: the winner is outside it, or the lease was too short.
-        if let (Some(begun), Some(next)) = (begun, &mut self.next) {
+        if let (Some(begun), Some(next)) = (begun, &mut self.next)
+            && self.failures >= FAILURES_MIN
+        {
             next.lease_ms = millis(2 * (now - begun));
             let checked = self.lost.iter().chain(&changes.writes).chain(&changes.reads).copied();
             next.reserved = checked.take(RESERVED_IDS_MAX).collect();

@@ -5,13 +5,16 @@ use std::time::{Duration, Instant};
 use seriatim_core::{ChangeId, ChangeSet, Contender, Priority};
 
 #[test]
-fn a_loss_in_the_queue_reserves_what_was_checked() {
+fn the_third_loss_reserves_what_was_checked() {
     let ids = |id| [ChangeId(id)].into_iter().collect();
     let (start, changes) = (Instant::now(), ChangeSet { writes: ids(1), reads: ids(2), marks: ids(3) });
     let (at, mut contender) = (|ms| start + Duration::from_millis(ms), Contender::new(None));
     assert_eq!(contender.priority(|| unreachable!()), None);
     contender.begun(|| unreachable!());
     assert!(contender.failed(Some(ChangeId(1)), &changes, at(0)));
+    assert_eq!(contender.priority(|| at(0)), Some(&Priority::new(ChangeId(1))));
+    contender.begun(|| at(0));
+    assert!(!contender.failed(Some(ChangeId(1)), &changes, at(0)));
     assert_eq!(contender.priority(|| at(0)), Some(&Priority::new(ChangeId(1))));
     contender.begun(|| at(100));
     assert!(!contender.failed(Some(ChangeId(2)), &changes, at(400)));

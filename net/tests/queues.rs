@@ -358,7 +358,7 @@ impl Run {
                 let changes = ChangeSet::of_writes(self.keys.iter().map(|key| key.as_bytes()));
                 self.contender.failed(Some(ChangeId(change_id)), &changes, now);
                 (self.attempts, self.stage) = (self.attempts + 1, Stage::Idle);
-                assert!(self.attempts < 3, "a reservation has lost: {error}");
+                assert!(self.attempts < 4, "a reservation has lost: {error}");
             }
             Stage::Working(tx, steps) => self.stage = Stage::Working(tx, steps - 1),
         }
@@ -367,7 +367,7 @@ impl Run {
 }
 
 #[test]
-fn every_run_commits_by_its_third_attempt() {
+fn every_run_commits_by_its_fourth_attempt() {
     const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
     for seed in 0..20 {
         let (mut rng, mut server) = (fastrand::Rng::with_seed(seed), Machine::new().start());

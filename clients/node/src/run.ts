@@ -13,6 +13,8 @@ const DEFAULT_RETRIES = 10;
 const COMMITS_MIN = 2;
 const FUNCTIONS_MAX = 1024;
 const RESERVED_MAX = 4096;
+/** Failed attempts before one may reserve. */
+const FAILURES_MIN = 3;
 const STILL_QUEUED = 16;
 /** Drivers have their own errors for a timeout or a lost connection, so names, codes and messages count. */
 const CUT_OFF = /AbortError|timeout|timed ?out|deadline|ECONNRESET|ECONNABORTED|EPIPE/i;
@@ -75,7 +77,8 @@ export class Runner {
         if (lost !== undefined) this.#conflicted(work, lost);
         if (!retryable || attempt >= retries || (tx !== undefined && tx.outcome !== "not-committed")) throw tx?.report(error) ?? error;
         if (lost !== undefined) allLost = new Set(allLost).add(lost);
-        if (priority?.reserved.length === 0 && queue !== undefined && lost !== undefined && tx !== undefined) {
+        const mayReserve = attempt + 1 >= FAILURES_MIN && queue !== undefined;
+        if (mayReserve && priority?.reserved.length === 0 && lost !== undefined && tx !== undefined) {
           // The queue did not help: the winner is outside it, or the lease was too short.
           const reserved = [...(allLost ?? []), ...tx.checkedIds()].slice(0, RESERVED_MAX);
           priority = { since: priority.since, leaseMs: 2 * (performance.now() - begunAt), reserved };

@@ -23,6 +23,8 @@ _COMMITS_MIN = 2
 _FUNCTIONS_MAX = 1024
 _WRAPPERS_MAX = 16
 _RESERVED_MAX = 4096
+_FAILURES_MIN = 3
+"""Failed attempts before one may reserve."""
 
 HotKeys = dict[object, tuple[int, int]]
 """For each function, the change ID of its last conflict and the commits since, for as long as each of them changes that ID.
@@ -36,6 +38,7 @@ class Attempts:
 
     _priority: Optional[Priority] = None
     _begun_at = 0.0
+    _failures = 0
     _lost: frozenset[int] = frozenset()
     """The IDs of all its conflicts. They are reserved first, in case the change set is too large."""
 
@@ -74,14 +77,14 @@ class Attempts:
             if len(self._hot_keys) >= _FUNCTIONS_MAX:
                 self._hot_keys.clear()  # Functions that are still hot return with their next conflict.
             self._hot_keys[self._code] = lost, 0
-        if not tx._may_retry(error) or self._retries <= 0:
+        if not tx._may_retry(error) or self._failures >= self._retries:
             return None
-        self._retries -= 1
+        self._failures += 1
         if lost is not None:
             self._lost |= {lost}
         if self._priority is not None:
             had_reserved, self._priority = self._priority.reserved, Priority(self._priority.since)
-            if self._queue is not None and lost is not None and not had_reserved:
+            if self._queue is not None and lost is not None and not had_reserved and self._failures >= _FAILURES_MIN:
                 # The queue did not help: the winner is outside it, or the lease was too short.
                 checked = itertools.chain(self._lost, tx._writes, tx._reads_and_marks()[0])
                 lease = 2 * (time.monotonic() - self._begun_at)

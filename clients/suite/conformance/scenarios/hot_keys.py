@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from typing import Optional
 
 from seriatim import change_id
@@ -77,7 +78,7 @@ async def slow_run_commits_beside_quick_writers(stage: Stage) -> None:
         return None
 
     await client.run(slow)
-    equal(refused[:2] + refused[-1:], [False, False, True], "the rival's refusals")
+    equal(refused[:3] + refused[-1:], [False, False, False, True], "the rival's refusals")
     expect(not await loses(rival, "a"), "the reservation has ended")
 
 
@@ -85,6 +86,7 @@ async def slow_run_commits_beside_quick_writers(stage: Stage) -> None:
 async def waiting_in_a_queue_uses_no_attempt(stage: Stage) -> None:
     server, proxy, client = await stage.proxied(timeout_ms=1000)
     rival, holds, attempts = await stage.connect(server.address), asyncio.Event(), []
+    losses = itertools.count(1)
 
     async def has_asked_again() -> bool:
         return len(proxy.seen(Op.BEGIN)) >= 3
@@ -94,7 +96,7 @@ async def waiting_in_a_queue_uses_no_attempt(stage: Stage) -> None:
         if await loses(rival, "hot"):
             holds.set()
             await until("the waiter has asked again", has_asked_again)
-        else:
+        elif next(losses) >= 3:
             await asyncio.sleep(1.0)  # The lease is twice as long.
         return None
 
@@ -122,8 +124,8 @@ async def lost_reservation_is_not_repeated(stage: Stage) -> None:
         await rival.committed("hot", queue="hot")
         return None
 
-    await fails(client.run(wait_for_the_rival, retries=3), "conflict")
-    equal([len(priority_of(begin)[1]) > 0 for begin in proxy.seen(Op.BEGIN)[1:]], [False, True, False], "reservations")
+    await fails(client.run(wait_for_the_rival, retries=4), "conflict")
+    equal([len(priority_of(begin)[1]) > 0 for begin in proxy.seen(Op.BEGIN)[1:]], [False, False, True, False], "reservations")
 
 
 @scenario()

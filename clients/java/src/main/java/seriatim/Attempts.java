@@ -8,6 +8,9 @@ import java.util.function.Function;
 
 /** The attempts of one {@code run}: whether to try again, after which pause, and in which queue. */
 final class Attempts {
+    /** Failed attempts before one may reserve. */
+    private static final int FAILURES_MIN = 3;
+
     private final Engine engine;
     private final HotKeys hotKeys;
     private final Class<?> function;
@@ -155,7 +158,7 @@ final class Attempts {
                 || tx != null && tx.outcome() != Outcome.NOT_COMMITTED) {
             return false;
         }
-        if (queue != null && lost != null && !priority.reserves()) {
+        if (queue != null && lost != null && !priority.reserves() && failures + 1 >= FAILURES_MIN) {
             // The queue did not help: the winner is outside it, or the lease was too short.
             priority = priority.reserving(allLost, tx.lifecycle().changes(), Time.now() - begunAt);
         } else if (priority != null) {
