@@ -112,11 +112,11 @@ impl<'s> Ensemble<'s> {
     }
 
     fn report(&self) -> String {
-        let lines = self.candidates.report().map(|(Candidate { address, socket }, said)| {
-            let socket = socket.map(|socket| socket.to_string()).filter(|socket| *socket != address);
-            let socket = socket.map(|socket| format!(" ({socket})")).unwrap_or_default();
-            format!("{address}{socket}: {}", said.map_or_else(|| "no answer yet".to_owned(), ToString::to_string))
-        });
-        Vec::from_iter(lines).join("; ")
+        let mut lines = Vec::from_iter(self.candidates.report().map(|(candidate, said)| {
+            format!("{candidate}: {}", said.map_or_else(|| "no answer yet".to_owned(), ToString::to_string))
+        }));
+        // A name service may rotate its answer, and each new text is logged.
+        lines.sort();
+        lines.join("; ")
     }
 }

@@ -1,5 +1,6 @@
 //! The socket addresses behind a list of addresses: whose turn it is, and what each said last.
 
+use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 
@@ -12,6 +13,16 @@ pub struct Candidate<A> {
     pub address: A,
     /// `None` for an address that is not `host:port`, or for a name that has no answer yet.
     pub socket: Option<SocketAddr>,
+}
+
+impl<A: fmt::Display> fmt::Display for Candidate<A> {
+    /// The address, and the socket address if that differs.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.socket.filter(|socket| socket.to_string() != self.address.to_string()) {
+            Some(socket) => write!(f, "{} ({socket})", self.address),
+            None => self.address.fmt(f),
+        }
+    }
 }
 
 /// The candidates behind addresses of type `A`, whose turns fail with errors of type `E`.
@@ -62,6 +73,11 @@ impl<A: Clone + Eq, E: From<io::Error>> Candidates<A, E> {
             [(_, name)] => name.as_ref().is_some_and(|name| name.sockets.len() > 1),
             addresses => addresses.len() > 1,
         }
+    }
+
+    /// True while any lookup is running.
+    pub fn has_lookup(&self) -> bool {
+        self.addresses.iter().any(|(_, name)| name.as_ref().is_some_and(Name::is_running))
     }
 
     /// True while a lookup of an earlier round is running. It may bring other candidates.

@@ -45,6 +45,10 @@ impl Name {
         Name { text: text.to_owned(), sockets: Vec::from_iter(text.parse().ok()), running: None, is_late: false }
     }
 
+    pub fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
     /// Starts a lookup, unless one runs. It has a thread of its own, because the system's resolver has no time limit.
     pub fn look_up(&mut self, resolver: Resolver) {
         self.is_late = self.running.is_some();

@@ -22,6 +22,7 @@ use crate::connection::call::{Call, Done, Page};
 use crate::connection::call_retry::error_of;
 use crate::connection::handle::Handle;
 use crate::connection::link::Link;
+use crate::connection::route::Patience;
 use crate::connection::shared::SharedConnection;
 use crate::error::Error;
 use crate::util::clock::{Clock, Deadline, SystemClock, deadline_after};
@@ -48,7 +49,7 @@ impl Client {
     /// # Errors
     /// [`Error::Connect`], with the server's reason if it refused the handshake.
     pub fn connect(addresses: impl Into<Addresses>, options: ClientOptions) -> Result<Client, Error> {
-        Client::open(addresses.into(), options, None)
+        Client::open(addresses.into(), options, Patience::of(None))
     }
 
     /// As [`Client::connect`], but keeps trying until `timeout`, unless every server refuses the client.
@@ -60,15 +61,11 @@ impl Client {
         options: ClientOptions,
         timeout: Duration,
     ) -> Result<Client, Error> {
-        Client::open(addresses.into(), options, Some(timeout))
+        Client::open(addresses.into(), options, Patience::of(Some(timeout)))
     }
 
-    pub(crate) fn open(
-        addresses: Addresses,
-        options: ClientOptions,
-        timeout: Option<Duration>,
-    ) -> Result<Client, Error> {
-        Ok(Client { connection: Handle::new(SharedConnection::connect(addresses, options, timeout)?) })
+    pub(crate) fn open(addresses: Addresses, options: ClientOptions, patience: Patience<'_>) -> Result<Client, Error> {
+        Ok(Client { connection: Handle::new(SharedConnection::connect(addresses, options, patience)?) })
     }
 
     /// A client on the same connection whose calls have this time limit instead of [`ClientOptions::request_timeout`]. So

@@ -34,6 +34,7 @@ impl Link {
             let now = Instant::now();
             state = if state.stream.is_none() {
                 if !state.has_unconnected_callers() && state.waiters.open.any(now).is_none() {
+                    state.route.rest();
                     state = self.park(state, None);
                     continue;
                 }

@@ -32,7 +32,7 @@ use crate::config::options::ClientOptions;
 use crate::connection::background::{BackgroundQueue, Ending};
 use crate::connection::call::{Call, Done, Failure};
 use crate::connection::handshake::Opened;
-use crate::connection::route::Route;
+use crate::connection::route::{Patience, Route};
 use crate::connection::stream::{READ_BYTES, Stream, is_timeout};
 use crate::connection::waiters::Waiters;
 use crate::error::{Cause, Error};
@@ -136,8 +136,8 @@ pub(crate) type Guard<'l> = MutexGuard<'l, State>;
 
 impl Link {
     /// Connects and completes the handshake.
-    pub fn connect(addresses: Addresses, options: ClientOptions, timeout: Option<Duration>) -> Result<Link, Error> {
-        let (route, (session, stream, hello)) = Route::open(addresses, &options, timeout, false)?;
+    pub fn connect(addresses: Addresses, options: ClientOptions, patience: Patience<'_>) -> Result<Link, Error> {
+        let (route, (session, stream, hello)) = Route::open(addresses, &options, patience, false)?;
         Ok(Link::new(route, options, session, Some(stream), hello))
     }
 

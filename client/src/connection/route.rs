@@ -40,6 +40,20 @@ pub(crate) enum Step {
     Failed(Cause),
 }
 
+/// How long to try for a first connection.
+#[derive(Clone, Copy)]
+pub(crate) struct Patience<'a> {
+    pub timeout: Option<Duration>,
+    /// Asked before each turn and pause.
+    pub is_wanted: &'a dyn Fn() -> bool,
+}
+
+impl Patience<'_> {
+    pub fn of(timeout: Option<Duration>) -> Patience<'static> {
+        Patience { timeout, is_wanted: &|| true }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Route {
     /// The configured addresses, then the learned ones.
@@ -61,7 +75,10 @@ pub(crate) struct Route {
 
 #[derive(Debug, Default)]
 struct Round {
-    was_answered: bool,
+    has_begun: bool,
+    /// It cannot fail any more: a server has answered, or what the others said may be outdated.
+    is_void: bool,
+    has_failed: bool,
     lacks_leader: bool,
     ran_out: bool,
     redirects: u32,
@@ -134,21 +151,25 @@ impl Route {
         if let Some(candidate) = self.candidates.next(priority) {
             self.preferred.take_if(|preferred| preferred.address == candidate.address);
             (self.current, self.round.ends_at) = (candidate.clone(), None);
+            (self.round.has_begun, self.round.has_failed) = (true, false);
             return Step::Connect(Turn { candidate, time: self.turn_time(options) });
         }
-        if let Some(at) = self.round.ends_at {
-            return Step::Wait(at - now);
-        }
-        let pause = self.pause();
-        self.round.ends_at = Some(now + pause);
+        let ends_at = self.round.ends_at.unwrap_or_else(|| now + self.pause());
+        self.round.ends_at = Some(ends_at);
         let is_complete = self.candidates.report().all(|(_, said)| said.is_some());
-        // A lookup has the call's deadline, so the rounds that pass meanwhile use up no attempts.
-        let may_move = self.candidates.has_late_lookup() && !self.all_refuse();
-        if is_complete && !self.round.was_answered && !may_move {
+        // A lookup has the call's deadline, so the rounds that pass meanwhile use up no attempts. And a refusal is final,
+        // which it must not be for an address that its name has left.
+        let may_move = if self.all_refuse() { self.candidates.has_lookup() } else { self.candidates.has_late_lookup() };
+        if is_complete && !self.round.is_void && !may_move && !std::mem::replace(&mut self.round.has_failed, true) {
             Step::Failed(self.cause())
         } else {
-            Step::Wait(pause)
+            Step::Wait(ends_at - now)
         }
+    }
+
+    /// Records that nobody needs a connection for now. A later call must not fail for what was said so far.
+    pub fn rest(&mut self) {
+        self.round.is_void |= self.round.has_begun;
     }
 
     fn start_round(&mut self) {
@@ -170,7 +191,7 @@ impl Route {
 
     /// Records that the current server has answered a hello.
     pub fn connected(&mut self) {
-        (self.is_new, self.round.was_answered) = (false, true);
+        (self.is_new, self.round.is_void) = (false, true);
     }
 
     /// Records a reply to anything but a hello or a ping.
@@ -191,13 +212,13 @@ impl Route {
                 self.preferred = Some(self.current.clone());
                 return;
             }
-            self.round.was_answered = true;
+            self.round.is_void = true;
         } else {
             self.round.ran_out |= matches!(cause, Cause::Silent);
         }
         self.candidates.failed(self.current.clone(), cause.clone());
         self.round.lacks_leader |= cause.leader().is_some();
-        self.round.was_answered |= self.round.lacks_leader;
+        self.round.is_void |= self.round.lacks_leader;
         match cause.leader().filter(|leader| is_host_and_port(leader)) {
             Some(leader) => self.follow(Address::Tcp(leader.to_owned()), now),
             None => self.round.redirects = 0,
@@ -242,12 +263,7 @@ impl Route {
 
     /// The error with this cause. If a candidate said it, the message lists all of them, and that one last.
     pub fn error(&self, cause: Cause) -> Error {
-        let text = |(who, said): (Candidate, Option<&Cause>)| match (who.socket, said.map(Cause::to_string)) {
-            (Some(socket), said) if socket.to_string() != who.address.to_string() => {
-                (format!("{} ({socket})", who.address), said)
-            }
-            (_, said) => (who.address.to_string(), said),
-        };
+        let text = |(who, said): (Candidate, Option<&Cause>)| (who.to_string(), said.map(Cause::to_string));
         let mut lines: Vec<_> = self.candidates.report().map(text).collect();
         let (own, silent) = (cause.to_string(), Cause::Silent.to_string());
         let mut addresses = self.addresses();
@@ -270,7 +286,7 @@ impl Route {
     pub fn open(
         addresses: Addresses,
         options: &ClientOptions,
-        timeout: Option<Duration>,
+        Patience { timeout, is_wanted }: Patience<'_>,
         wants_leader: bool,
     ) -> Result<(Route, Opened), Error> {
         let (mut route, start) = (Route::new(addresses), Instant::now());
@@ -279,7 +295,7 @@ impl Route {
             let now = Instant::now();
             let left = deadline.saturating_duration_since(now);
             let lacks_leader = route.round.lacks_leader && now - start >= options.connect_timeout;
-            if left.is_zero() || (lacks_leader && timeout.is_none()) {
+            if left.is_zero() || !is_wanted() || (lacks_leader && timeout.is_none()) {
                 return Err(route.error(route.cause()));
             }
             match route.next(options, now) {
@@ -443,6 +459,18 @@ mod tests {
         }
         // Only the round with the first answer, and the one that started the next lookup.
         assert!((1..=2).contains(&failed_rounds), "{failed_rounds}");
+    }
+
+    #[test]
+    fn round_that_was_left_fails_no_later_call() {
+        for rests in [false, true] {
+            let mut walk = Walk::new(&[1]);
+            walk.fail(Cause::OtherStore);
+            if rests {
+                walk.0.rest();
+            }
+            assert_eq!(matches!(walk.0.next(&ClientOptions::default(), walk.1), Step::Failed(_)), !rests);
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use once_cell::race::OnceBox;
 use rustc_hash::FxHashMap;
@@ -16,6 +16,7 @@ use crate::connection::background::{Ending, Owner, Work};
 use crate::connection::call::{Call, Done};
 use crate::connection::call_retry::{self, poll_once};
 use crate::connection::link::Link;
+use crate::connection::route::Patience;
 use crate::connection::timestamp_cache::{self, TimestampCache};
 use crate::error::Error;
 use crate::util::clock::Deadline;
@@ -39,12 +40,9 @@ pub(crate) struct SharedConnection {
 }
 
 impl SharedConnection {
-    pub fn connect(
-        addresses: Addresses,
-        options: ClientOptions,
-        timeout: Option<Duration>,
-    ) -> Result<Arc<Self>, Error> {
-        let (connection, started) = Self::start(Link::connect(addresses, options.with_finite_times(), timeout)?, false);
+    pub fn connect(addresses: Addresses, options: ClientOptions, patience: Patience<'_>) -> Result<Arc<Self>, Error> {
+        let (connection, started) =
+            Self::start(Link::connect(addresses, options.with_finite_times(), patience)?, false);
         started.map_err(|error| Error::Connect { addresses: connection.link.addresses(), cause: error.into() })?;
         Ok(connection)
     }

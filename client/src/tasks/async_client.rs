@@ -13,6 +13,7 @@ use crate::blocking::tx::Tx;
 use crate::config::address::Addresses;
 use crate::config::options::ClientOptions;
 use crate::connection::call::{Call, Done};
+use crate::connection::route::Patience;
 use crate::context::retry::Retries;
 use crate::context::run::Run;
 use crate::error::Error;
@@ -77,7 +78,7 @@ impl AsyncClient {
         timeout: Option<Duration>,
     ) -> Result<AsyncClient, Error> {
         let to = addresses.clone();
-        let connected = on_thread(move || Client::open(to, options, timeout)).await;
+        let connected = on_thread(move |is_wanted| Client::open(to, options, Patience { timeout, is_wanted })).await;
         AsyncClient::sharing(connected.map_err(|error| Error::Connect { addresses, cause: error.into() })??)
     }
 
@@ -106,7 +107,7 @@ impl AsyncClient {
     /// As [`Client::close`].
     pub async fn close(&self) {
         let client = self.client.clone();
-        if on_thread(move || client.close()).await.is_err() {
+        if on_thread(move |_| client.close()).await.is_err() {
             // The flush would block this task.
             self.client.link().close();
         }

@@ -41,6 +41,7 @@ pub(super) struct Outgoing {
     is_slow: bool,
     /// The last log message about a failed round.
     logged: String,
+    created: Instant,
     /// Whether to prove the decoded form of the secret. Changes after each round in which the secret is refused.
     proves_decoded: bool,
     /// Why there is no connection, once that is known.
@@ -84,6 +85,7 @@ impl Outgoing {
             preferred: None,
             is_slow: false,
             logged: String::new(),
+            created: Instant::now(),
             proves_decoded: false,
             fault: None,
             version: 0,
@@ -214,7 +216,13 @@ impl Outgoing {
         let (mut lines, mut is_secret_refused) = (Vec::new(), false);
         self.is_slow = false;
         for (candidate, fault) in self.candidates.report() {
-            let Some(fault) = fault else { return };
+            let Some(fault) = fault else {
+                if self.logged.is_empty() && now.saturating_duration_since(self.created) >= DIAL_MAX {
+                    self.logged = "its name has no answer yet".to_owned();
+                    tracing::warn!("no connection to member {} at {}: {}", self.member, self.address, self.logged);
+                }
+                return;
+            };
             self.is_slow |= *fault == PeerFault::Broken(io::ErrorKind::TimedOut);
             is_secret_refused |= *fault == PeerFault::Refused(PeerRefusal::Secret);
             lines.push(match candidate.socket {

@@ -12,13 +12,15 @@ from seriatim.messages import Op
 from ..adapter import StepError
 from ..handles import NEVER, PATIENT
 from ..network import Manner, Name
-from ..proxy import REPLY, Connection, Frame, cut, hold
+from ..proxy import REPLY, Connection, Frame, cut, hold, refuse
 from ..scenario import Stage, equal, expect, fails, scenario
 from ..servers import CERTIFICATES, own_host, tls, until
 
 GRACE_SECONDS = 5
 STALL_SECONDS = 5
 """What a busy machine may add to a deadline."""
+
+WRONG_STORE = 10
 
 
 @scenario()
@@ -99,6 +101,18 @@ async def one_refusal_is_not_final(stage: Stage) -> None:
     await until("the other sequencer has refused the client", refused_twice)
     own.down = False
     equal(await status, "committed", "once its own sequencer is back")
+
+
+@scenario()
+async def name_leaves_an_address_that_refuses(stage: Stage) -> None:
+    first = await stage.proxy(await stage.server())
+    second, name = await stage.proxy(first.server, first.port), Name(first.host)
+    client = await stage.connect(name.at(first.port), timeout_ms=PATIENT)
+    await client.committed("a")
+    name.resolves_to(second.host, lookup_ms=200)
+    first.trap(Op.HELLO, refuse(WRONG_STORE, closes=True), times=NEVER)
+    first.disconnect()
+    await client.committed("a")
 
 
 @scenario(alone=True)

@@ -15,6 +15,7 @@ final class Name {
     private final Address address;
     private volatile List<SocketAddress> answer;
     private volatile Throwable failure;
+    private volatile boolean resolved;
     private Thread lookup;
     private List<SocketAddress> adopted;
     private Map<SocketAddress, Candidate> candidates = Map.of();
@@ -28,11 +29,13 @@ final class Name {
         if (!address.isName()) {
             resolve();
         } else if (lookup == null || !lookup.isAlive()) {
+            resolved = false;
             lookup =
                     threads.daemon(
                             "seriatim-lookup",
                             () -> {
                                 resolve();
+                                resolved = true;
                                 whenDone.run();
                             });
             lookup.start();
@@ -62,6 +65,11 @@ final class Name {
 
     Stream<Candidate> candidates() {
         return candidates.values().stream();
+    }
+
+    /** Whether a lookup may still change the candidates. */
+    boolean mayMove() {
+        return lookup != null && lookup.isAlive() && !resolved || answer != adopted;
     }
 
     boolean hasAnswer() {

@@ -51,6 +51,7 @@ final class Route {
     private Exception trouble;
     private SeriatimException refusal;
     private boolean everAnswered;
+    private boolean judged = true;
     private SeriatimException verdict;
 
     /** {@code wake} runs on another thread when a lookup ends. */
@@ -91,6 +92,13 @@ final class Route {
         } else if (!betweenRounds) {
             betweenRounds = true;
             nextRound = now + pause();
+            judged = false;
+        }
+        // A refusal is final, which it must not be for an address that its name has left.
+        if (next == null
+                && !judged
+                && !(allRefuse() && names.values().stream().anyMatch(Name::mayMove))) {
+            judged = true;
             verdict = suspended ? null : judge(now);
         }
         return next;
@@ -213,9 +221,7 @@ final class Route {
 
     /** Why calls fail at the end of this round, or null if they wait on. */
     private SeriatimException judge(long now) {
-        if (names.values().stream().allMatch(Name::hasAnswer)
-                && candidates().anyMatch(Route::refused)
-                && candidates().allMatch(each -> refused(each) || each.isUnusedLoopback())) {
+        if (allRefuse()) {
             return listedRefusal();
         }
         // A server that has answered before is probably restarting.
@@ -229,6 +235,12 @@ final class Route {
         return failure(
                 "cannot connect (check the address, start a server with `seriatim serve`, or set a"
                         + " timeout to wait for one that is starting)");
+    }
+
+    private boolean allRefuse() {
+        return names.values().stream().allMatch(Name::hasAnswer)
+                && candidates().anyMatch(Route::refused)
+                && candidates().allMatch(each -> refused(each) || each.isUnusedLoopback());
     }
 
     private static boolean refused(Candidate candidate) {
