@@ -144,3 +144,14 @@ fn commit_completes_while_the_leaders_disk_hangs() {
     let hung = all[0].members().unwrap();
     assert_ne!(hung.leader, hung.me);
 }
+
+#[test]
+fn follower_reports_the_state_of_its_log() {
+    let [leader, follower, _third] = three();
+    let connect = |member: &Member| Client::connect(member.client.as_str(), ClientOptions::default()).unwrap();
+    let client = connect(&leader);
+    let open = client.begin(BeginOptions::default()).unwrap();
+    let csn = client.begin(BeginOptions::default()).unwrap().commit(&changes()).unwrap();
+    let state = until("it has the commit", || connect(&follower).state().ok().filter(|state| state.csn >= csn));
+    assert!(state.open == 1 && state.next_pointer > open.id().max(state.read_pointer), "{state:?}");
+}

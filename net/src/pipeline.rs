@@ -487,6 +487,11 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             Request::ChangeMembers(change) => self.change_members(connection, id, &change),
             Request::State => {
                 let mut state = self.handler.state(self.now);
+                if !self.is_serving() {
+                    // A follower decides nothing, so only its log tells.
+                    let published = self.handler.group_commit.published();
+                    (state.open, state.next_pointer) = (published.open_len() as u64, published.first_free());
+                }
                 state.uptime_ms = (self.now.monotonic - self.started).as_millis() as u64;
                 state.connections = self.connections_len() as u64 + 1;
                 reply::state(&mut connection.output, id, &state);
