@@ -2,6 +2,8 @@ package seriatim
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"math"
 	"slices"
 	"time"
@@ -46,12 +48,18 @@ func (c *contender) begin(ctx context.Context, begin func(context.Context, begin
 	if c.next == nil {
 		c.next = &priority{since: time.Now()}
 	}
-	for o.priority = c.next; ; {
+	var toldAt time.Time
+	for o.priority = c.next; ; toldAt = time.Now() {
 		tx, err := begin(ctx, o)
-		if refusal, ok := err.(*ServerError); !ok || refusal.Code != codeStillQueued {
-			c.begun = time.Now()
-			return tx, err
+		if refusal, ok := err.(*ServerError); ok && refusal.Code == codeStillQueued {
+			continue
 		}
+		// Each wait takes half of the time that is left, so a healthy server has answered just before the deadline.
+		if c.begun = time.Now(); ctx.Err() != nil && errors.Is(err, ErrUnavailable) && c.begun.Sub(toldAt) < time.Second {
+			why := interruptionOf(ctx)
+			err = &failure{message: fmt.Sprintf("the deadline passed in the queue of change ID %016x%s", o.queue, why.note()), cause: why}
+		}
+		return tx, err
 	}
 }
 

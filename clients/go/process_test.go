@@ -137,3 +137,14 @@ func TestNoCleanupIsDropped(t *testing.T) {
 	defer client.mu.Unlock()
 	equal(t, len(client.postponed), count)
 }
+
+func TestADeadlineInAQueueIsNotTheServersFault(t *testing.T) {
+	f, client := fakeAndClient(t)
+	brief, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+	defer cancel()
+	result := inBackground(func() error { return client.Run(brief, func(*Tx) error { return nil }, QueueID(7)) })
+	f.next(opBegin).refuse(codeStillQueued)
+	err := <-result
+	is(t, err, context.DeadlineExceeded)
+	equal(t, !errors.Is(err, ErrUnavailable) && strings.Contains(err.Error(), "queue of change ID 0000000000000007"), true)
+}
