@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use clap::{Arg, Args, FromArgMatches, Subcommand};
 use serde::Serialize;
-use seriatim_files::secret::printable;
+use seriatim_files::secret::{printable, without_passwords};
 
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, print_error};
 use seriatim_server::serve::ServeArgs;
@@ -182,7 +182,9 @@ fn show(args: &ShowArgs) -> Outcome {
                     let path: &Path = if SECRET_FILES.contains(&name(arg)) { printable(path) } else { path };
                     Some(path.display().to_string())
                 }
-                false => matches.get_raw(id).and_then(|mut values| Some(values.next()?.to_string_lossy().into_owned())),
+                false => matches
+                    .get_raw(id)
+                    .and_then(|mut values| Some(without_passwords(&values.next()?.to_string_lossy()))),
             };
             let origin = layers.origin(name(arg), id, &matches).to_string();
             Setting { name: name(arg).to_owned(), value: value.map(|value| quoted(arg, &value)), origin }

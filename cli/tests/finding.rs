@@ -166,9 +166,18 @@ fn zookeeper_is_reached_behind_a_slow_name_and_a_frozen_one() {
 }
 
 #[test]
-fn password_among_the_addresses_is_not_printed() {
-    let mut status = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-    let output = status.args(["status", "--addr", "http://user:secret@host:1,127.0.0.1:0"]).output().unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("127.0.0.1:0") && !said.contains("secret"), "{said}");
+fn password_in_place_of_an_address_is_not_printed() {
+    let data = tempfile::tempdir().unwrap();
+    let commands = [
+        "status --addr http://user:secret@host:1,127.0.0.1:0",
+        "status --addr user:secret@host:1,127.0.0.1:0",
+        "tables status --addr 127.0.0.1:0 --stores redis://:secret@127.0.0.1:0",
+        "config show --join http://user:secret@host:1",
+    ];
+    for arguments in commands {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
+        let output = command.args(arguments.split(' ')).current_dir(&data).output().unwrap();
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(said.contains("…@") && !said.contains(":secret"), "{arguments}: {said}");
+    }
 }

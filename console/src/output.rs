@@ -11,6 +11,7 @@ use clap::ValueEnum;
 use rustix::fs::{FileType, Mode, fchmod, fstat};
 use serde::Serialize;
 pub use seriatim_core::text::escape;
+use seriatim_files::secret::without_passwords;
 
 pub use id::parse_id;
 
@@ -127,7 +128,7 @@ pub fn print_note(text: &str) {
 
 /// Prints an error and its causes on stderr. Further lines of it are marked, so that none passes for a message of its own.
 pub fn print_error(error: &dyn Error) {
-    note!("seriatim: {}", escape_lines(chain(error).trim_end(), "\n  > "));
+    note!("seriatim: {}", escape_lines(without_passwords(&chain(error)).trim_end(), "\n  > "));
 }
 
 /// An error and what caused it, in one line.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use seriatim_client::{Cause, Client, ClientOptions, Tls, TlsError, Token};
 use seriatim_files::secret::printable;
+use seriatim_files::secret::without_passwords;
 use seriatim_files::tls::{explain, explain_io, explain_pem};
 
 use crate::output::chain;
@@ -47,7 +48,7 @@ pub struct TargetArgs {
     /// The address and the credentials.
     #[command(flatten)]
     pub server: ServerArgs,
-    /// Seconds to wait for an answer
+    /// Seconds to wait for each answer
     #[arg(long, value_name = "S", default_value_t = 5.0, value_parser = seconds)]
     timeout_secs: f64,
 }
@@ -95,17 +96,10 @@ impl ServerArgs {
         Ok(ClientOptions { connect_timeout: timeout, request_timeout: timeout, token, tls, ..ClientOptions::default() })
     }
 
-    /// The addresses for a message. One that may hold a password is left out.
-    pub fn printable_addresses(&self) -> String {
-        let is_url = |text: &str| text.contains("://") || (text.contains('@') && !text.contains('/'));
-        Vec::from_iter(self.addr.split(',').map(|text| if is_url(text) { "an invalid address" } else { text }))
-            .join(",")
-    }
-
     /// A message with the next step for a failed connection. The argument is `None` if the server closed it
     /// immediately.
     pub fn advice(&self, failure: Option<&io::Error>) -> Option<String> {
-        let (addr, tls_ca) = (self.printable_addresses(), &self.tls_ca);
+        let (addr, tls_ca) = (without_passwords(&self.addr), &self.tls_ca);
         let why = failure.map(|error| chain(error)).unwrap_or_default();
         let is_unix = addr.contains("unix:") || addr.contains('/');
         match (failure.map(io::Error::kind), tls_ca) {

@@ -35,6 +35,18 @@ pub fn printable(file: &Path) -> &Path {
     if file.exists() || (looks_like_path && !is_key_material(&name)) { file } else { Path::new(HIDDEN) }
 }
 
+/// The text without the user and password of any URL or address in it.
+pub fn without_passwords(text: &str) -> String {
+    let hide = |word: &str| {
+        let start = word.find("://").map_or(0, |at| at + "://".len());
+        match word[start..].rsplit_once('@') {
+            Some((login, place)) if login.contains(':') => format!("{}…@{place}", &word[..start]),
+            _ => word.to_owned(),
+        }
+    };
+    text.split_inclusive(char::is_whitespace).map(hide).collect()
+}
+
 /// A serde error message without the value that it quotes, or `None` if the message is safe to print.
 pub fn redact_serde(message: &str) -> Option<String> {
     let (found, expected) = message.rsplit_once(", expected ")?;

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use seriatim_client::{Client, ClientOptions, Error as ClientError};
 use seriatim_files::secret::printable;
+use seriatim_files::secret::without_passwords;
 use seriatim_net::{ClusterOptions, ClusterStart, PeerSecret, PeerTls, Server, ServerOptions};
 use seriatim_wire::{MemberRole, Members, MembersChange, MembersRefusal};
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -158,7 +159,7 @@ impl MemberArgs {
         if directory.is_some_and(|directory| directory.join("identity").exists()) {
             // A restarting member already knows its peers, which may be waiting for it.
             if let Err(error) = joining.discover_once(options) {
-                tracing::warn!("cannot reach the cluster at {} yet: {error}", joining.servers.printable_addresses());
+                tracing::warn!("cannot reach the cluster at {} yet: {error}", without_passwords(&joining.servers.addr));
             }
         } else {
             for signal in [SIGTERM, SIGINT] {
