@@ -53,7 +53,7 @@ impl Stream {
                 // Limits the wait for a server whose backlog is full. A shutdown does not end that wait.
                 socket.set_write_timeout(Some(left()))?;
                 socket.connect(&address)?;
-                let socket = UnixStream::from(socket);
+                let socket = UnixStream::from(std::os::fd::OwnedFd::from(socket));
                 socket.try_clone().into_iter().map(Stream::Unix).for_each(watch);
                 Ok(Stream::Unix(socket))
             }
