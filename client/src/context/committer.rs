@@ -44,7 +44,7 @@ pub(super) struct Committer {
     pub irrevocable: Option<TransactionState>,
     pub hot_key: HotKey,
     /// The changes of the last transaction that the sequencer refused.
-    pub refused_changes: ChangeSet,
+    pub refused_changes: Option<Box<ChangeSet>>,
 }
 
 pub(super) struct Active {
@@ -97,7 +97,7 @@ impl Committer {
         // An empty change set cannot conflict, so it needs no check.
         let two_steps = options.form == CommitForm::TwoSteps && !changes.is_empty();
         if two_steps && let Err(refusal) = self.service.can_commit(tx, &changes) {
-            self.refused_changes = changes;
+            self.refused_changes = Some(changes.into());
             return self.refused(Step::CanCommit, refusal, Some(&keyed), tx, failures);
         }
         if !self.flush(active, failures) {
@@ -120,7 +120,7 @@ impl Committer {
                 // An earlier attempt of this commit succeeded, and its reply was lost.
                 Outcome::Committed(csn) => Decision::Committed { csn, settled: true },
                 Outcome::NotCommitted | Outcome::Undecided => {
-                    self.refused_changes = changes;
+                    self.refused_changes = Some(changes.into());
                     self.refused(Step::Commit, refusal, Some(&keyed), tx, failures)
                 }
                 Outcome::Unknown => self.settle(tx, refusal, failures),

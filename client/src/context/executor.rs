@@ -112,9 +112,9 @@ impl TransactionExecutor {
         let (mut attempts, mut contender) = (0, Contender::new(self.hot_key.expected()));
         loop {
             attempts += 1;
-            let context = TransactionContext::new(Arc::clone(&self.service), self.participants.iter().cloned());
-            let mut context = context.with_clock(Arc::clone(&self.clock)).with_settle_for(self.settle_for);
-            *context.hot_key() = self.hot_key;
+            let (service, participants) = (Arc::clone(&self.service), self.participants.iter().cloned());
+            let mut context =
+                TransactionContext::with(service, participants, Arc::clone(&self.clock), self.settle_for, self.hot_key);
             let result = self.attempt(&mut context, &mut contender, &mut closure);
             self.hot_key = *context.hot_key();
             let last = match result {
@@ -126,7 +126,7 @@ impl TransactionExecutor {
             let pause = may_again.then(|| self.retries.pause(&last, attempts)).flatten();
             let lost = last.conflict().map(|conflict| conflict.change_id).filter(|_| self.service.has_queues());
             lost.inspect(|id| self.hot_key.lost(*id));
-            let joins_queue = contender.failed(lost, context.refused_changes(), Instant::now());
+            let joins_queue = contender.failed(lost, &context.take_refused_changes(), Instant::now());
             match pause {
                 None => return Err(ExecuteError { attempts, last }),
                 Some(pause) if pause.is_zero() || joins_queue => {}

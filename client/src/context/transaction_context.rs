@@ -59,15 +59,20 @@ impl TransactionContext {
         service: Arc<dyn TransactionService>,
         participants: impl IntoIterator<Item = Arc<dyn Participant>>,
     ) -> TransactionContext {
-        let committer = Committer {
-            service,
-            participants: participants.into_iter().collect(),
-            clock: Arc::new(SystemClock),
-            settle_for: SETTLE_FOR_DEFAULT,
-            irrevocable: None,
-            hot_key: HotKey::default(),
-            refused_changes: ChangeSet::default(),
-        };
+        let (clock, hot_key) = (Arc::new(SystemClock), HotKey::default());
+        TransactionContext::with(service, participants, clock, SETTLE_FOR_DEFAULT, hot_key)
+    }
+
+    pub(crate) fn with(
+        service: Arc<dyn TransactionService>,
+        participants: impl IntoIterator<Item = Arc<dyn Participant>>,
+        clock: Arc<dyn Clock>,
+        settle_for: Duration,
+        hot_key: HotKey,
+    ) -> TransactionContext {
+        let participants = participants.into_iter().collect();
+        let committer =
+            Committer { service, participants, clock, settle_for, irrevocable: None, hot_key, refused_changes: None };
         TransactionContext { committer, active: None }
     }
 
@@ -305,8 +310,8 @@ impl TransactionContext {
         self.committer.irrevocable
     }
 
-    pub(crate) fn refused_changes(&self) -> &ChangeSet {
-        &self.committer.refused_changes
+    pub(crate) fn take_refused_changes(&mut self) -> Box<ChangeSet> {
+        self.committer.refused_changes.take().unwrap_or_default()
     }
 
     pub(crate) fn hot_key(&mut self) -> &mut HotKey {

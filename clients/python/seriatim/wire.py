@@ -89,16 +89,22 @@ class Reader:
         return int(_u64.unpack(self.take(8))[0])
 
     def varint(self) -> int:
-        byte = self.u8()
-        if byte < 0x80:
-            return byte
-        number, shift = byte & 0x7F, 0
-        while byte >= 0x80:
-            shift += 7
-            if shift > 63:
-                raise ProtocolError("a varint of more than ten bytes")
-            byte = self.u8()
-            number |= (byte & 0x7F) << shift
+        body, at = self._body, self._at
+        try:
+            byte = body[at]
+            if byte < 0x80:
+                self._at = at + 1
+                return byte
+            number, shift = byte & 0x7F, 0
+            while byte >= 0x80:
+                at, shift = at + 1, shift + 7
+                if shift > 63:
+                    raise ProtocolError("a varint of more than ten bytes")
+                byte = body[at]
+                number |= (byte & 0x7F) << shift
+        except IndexError:
+            raise ProtocolError(f"a body of {len(body)} bytes ends too early") from None
+        self._at = at + 1
         if number >> 64:
             raise ProtocolError("a varint of more than 64 bits")
         return number
