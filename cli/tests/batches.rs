@@ -74,9 +74,12 @@ fn large_batch_is_recorded_with_a_log_message() {
         writes.put("bern", b"key", &vec![0; bytes]);
         let tx = client.record(&writes).unwrap().tx;
         client.manage_batch(tx, BatchAction::Discard).unwrap();
-        std::fs::read_to_string(told.path()).unwrap().contains(&format!("batch {tx} takes "))
+        format!("batch {tx} takes ")
     };
-    assert_eq!([60 << 10, 64 << 10].map(record), [false, true]);
+    let [small, large] = [60 << 10, 64 << 10].map(record);
+    // Another thread writes the lines, in order.
+    let read = || std::fs::read_to_string(told.path()).ok().filter(|text| text.contains(&large));
+    assert!(!crate::common::until("the large batch is logged", read).contains(&small));
 }
 
 /// Arguments show in the process list, and addresses may contain passwords.

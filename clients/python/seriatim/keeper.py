@@ -88,7 +88,7 @@ class Keeper:
         self.session, self.route = session, route
         self._tls, self._client = tls, client
         self.link: Optional[Link] = None
-        """The connection of blocking callers. With asyncio, it stands in while no loop has one."""
+        """The connection of blocking callers. With asyncio, it is used only while no loop has one."""
         self.of_loops: set[OfLoop] = set()
         self._offer: dict[int, Link] = {}
         """A connection for the next loop that asks. `pop` gives it to only one."""
