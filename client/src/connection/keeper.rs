@@ -1,7 +1,7 @@
 //! The thread that keeps a link connected, while a caller waits for it or a transaction is open.
 //!
 //! It alone takes turns, so all callers share one backoff, and none is held beyond its deadline by a connect. It parks
-//! without the link's lock. Whoever gives it work changes the state first and unparks it afterwards, so no wake-up is lost.
+//! without the link's lock. A caller changes the state first and unparks it afterwards, so no wake-up is lost.
 
 use std::io;
 use std::sync::Arc;
