@@ -93,7 +93,7 @@ pub fn run(args: &ClusterArgs) -> Outcome {
 fn check(args: &ClusterArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
     let mut random = fastrand::Rng::with_seed(harness.seed);
     let client = connect(harness.servers.addresses(), ClientOptions::default())?;
-    let mut greatest = pointers::run_ahead(&client, harness)?;
+    let mut greatest = pointers::run_ahead(&client, harness, violations)?;
     let mut results = Results::default();
     let first = if args.faults.contains(&Fault::Resize) { RESIZE_ROUND } else { 1 };
     for round in first..=args.rounds {

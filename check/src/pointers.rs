@@ -26,8 +26,8 @@ use seriatim_console::output::Outcome;
 /// Pause before a retry when the pointer window is exhausted.
 const PAUSE_WHEN_FULL: Duration = Duration::from_millis(1);
 
-/// Attempts per call. They span a second, which covers most restarts.
-const ATTEMPTS_MAX: u32 = 10;
+/// Further kills, if none has met a request yet. On a busy machine the clients may not run during a short uptime.
+const EXTRA_RESTARTS: u32 = 50;
 
 /// Lead of the timestamps over the clock before the first kill: longer than a restart.
 const AHEAD_MS: u64 = 5_000;
@@ -35,7 +35,7 @@ const AHEAD_MS: u64 = 5_000;
 /// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
 pub struct PointersArgs {
-    /// How often the server is killed and started again
+    /// How often the server is killed and started again; more often if no kill has met a request
     #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     restarts: u32,
     /// Number of clients, each with its own thread and connection
@@ -84,17 +84,16 @@ fn check(args: &PointersArgs, harness: &Harness, violations: &mut Violations) ->
     let mut random = fastrand::Rng::with_seed(harness.seed);
     let client = |number| {
         let label = format!("pointers-{number}");
-        connect(
-            harness.servers.addresses(),
-            ClientOptions { attempts_max: ATTEMPTS_MAX, label, ..ClientOptions::default() },
-        )
+        // A request must outlast even a slow restart to count as in flight.
+        connect(harness.servers.addresses(), ClientOptions { attempts_max: u32::MAX, label, ..Default::default() })
     };
     let clients = (0..args.clients).map(client).collect::<Result<Vec<_>, _>>()?;
     let mut results = Results::default();
     // The highest number of all earlier cycles; every later number must exceed it.
-    let mut greatest = run_ahead(&clients[0], harness)?;
+    let mut greatest = run_ahead(&clients[0], harness, violations)?;
+    let goal = |results: &Results| args.restarts + if results.over_a_kill == 0 { EXTRA_RESTARTS } else { 0 };
     // Stop at the first violation: a server with such a bug may not restart.
-    while results.restarts < args.restarts && violations.count() == 0 {
+    while results.restarts < goal(&results) && violations.count() == 0 {
         harness.check_interrupted()?;
         let uptime = Duration::from_millis(random.u64(args.life_ms / 10..=args.life_ms));
         let is_over = AtomicBool::new(false);
@@ -134,7 +133,7 @@ fn check(args: &PointersArgs, harness: &Harness, violations: &mut Violations) ->
 }
 
 /// Takes timestamps until they are ahead of the clock. Returns the highest.
-pub fn run_ahead(client: &Client, harness: &Harness) -> Result<u64, CheckError> {
+pub fn run_ahead(client: &Client, harness: &Harness, violations: &mut Violations) -> Result<u64, CheckError> {
     let HelloReply { server_time_ms, limits, .. } = client.hello();
     let goal = WritePointer::at_ms(server_time_ms + AHEAD_MS);
     loop {
@@ -143,9 +142,11 @@ pub fn run_ahead(client: &Client, harness: &Harness) -> Result<u64, CheckError> 
             Ok(block) if block.first >= goal => return Ok(block.first.0 + block.count - 1),
             Ok(_) => {}
             Err(Error::Begin(BeginError::Overloaded(_))) => thread::sleep(PAUSE_WHEN_FULL),
-            // The worker threads will hit the same violation and record it.
-            Err(error) if protocol_violation(&error).is_some() => return Ok(0),
-            Err(error) => return Err(CheckError::Connect(error.into())),
+            Err(error) => {
+                let Some(broken) = protocol_violation(&error) else { return Err(CheckError::Connect(error.into())) };
+                violations.add(|| broken.to_string());
+                return Ok(0);
+            }
         }
     }
 }

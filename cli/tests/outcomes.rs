@@ -2,29 +2,29 @@
 
 use std::process::{Command, Output};
 
-fn check(name: &str, arguments: &[&str]) -> (i32, serde_json::Value) {
+/// The report of a check that must end with this exit code.
+fn check(name: &str, arguments: &[&str], code: i32) -> serde_json::Value {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
     let Output { status, stdout, stderr } =
         command.args(["check", name, "-o", "json"]).args(arguments).output().unwrap();
     let (out, err) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
-    println!("{name} {arguments:?}: {status}\n{err}{out}");
-    (status.code().unwrap(), serde_json::from_str(&out).unwrap_or_default())
+    assert_eq!(status.code(), Some(code), "{name} {arguments:?}: {status}\n{err}{out}");
+    serde_json::from_str(&out).expect(&out)
 }
 
 /// Asserts that the check passes, and that the counters `seen` are above zero.
 fn assert_passes(name: &str, arguments: &[&str], seen: &[&str]) {
-    let (code, report) = check(name, arguments);
-    assert_eq!((code, &report["failed"], &report["contradictions"]), (0, &false.into(), &0.into()));
+    let report = check(name, arguments, 0);
+    assert!(report["failed"] == false && report["contradictions"] == 0, "{report}");
     for count in seen {
-        assert!(report[count].as_u64() > Some(0), "{count}");
+        assert!(report[count].as_u64() > Some(0), "{count}: {report}");
     }
 }
 
 /// Asserts that the check fails with an example.
 fn assert_fails(name: &str, arguments: &[&str]) {
-    let (code, report) = check(name, arguments);
-    assert_eq!((code, &report["failed"]), (3, &true.into()));
-    assert!(report["examples"][0].is_string());
+    let report = check(name, arguments, 3);
+    assert!(report["failed"] == true && report["examples"][0].is_string(), "{report}");
 }
 
 #[test]
@@ -37,7 +37,10 @@ fn commit_has_one_outcome_despite_retries_and_kills() {
 #[test]
 fn pointers_never_repeat_or_decrease() {
     assert_passes("pointers", &["--restarts", "2"], &["numbers", "over_a_kill"]);
-    assert_fails("pointers", &["--restarts", "1", "--inject-bug", "clock-timestamps"]);
+    // One client with little time makes as few requests as many do on a busy machine.
+    let starved = ["--restarts", "1", "--clients", "1", "--life-ms", "10"];
+    assert_passes("pointers", &starved, &["over_a_kill"]);
+    assert_fails("pointers", &[&starved[..], &["--inject-bug", "clock-timestamps"]].concat());
 }
 
 #[test]
