@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use seriatim_client::{Address, ProtocolError};
+use seriatim_client::{Address, ProtocolError, ServerError};
 use seriatim_net::{Failure, StartError};
 use seriatim_wire::ErrorCode;
 
@@ -37,7 +37,7 @@ pub enum Error {
     #[error("the server closed a connection")]
     Closed,
     /// The server replied with an error that ends the run.
-    #[error("the server replied {code:?}: {message}")]
+    #[error("{}", ServerError { code: *code, asked: 0, limit: 0, message: message.clone() })]
     Server {
         /// The error code.
         code: ErrorCode,
@@ -103,5 +103,17 @@ pub struct Failed {
 impl<E: Into<Error>> From<E> for Failed {
     fn from(error: E) -> Failed {
         Failed { error: error.into(), partial: None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_leadership_is_explained() {
+        let said = |leader: &str| Error::Server { code: ErrorCode::NotLeader, message: leader.into() }.to_string();
+        assert_eq!(said(""), "the cluster has no leader: a majority of its members must be up");
+        assert_eq!(said("b:7600"), "this member is not the leader; current leader: b:7600");
     }
 }
