@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use clap::{Args, Command};
 use clap_complete::Shell;
 
-use seriatim_console::output::{Outcome, stdout_result};
+use seriatim_console::output::{Outcome, exit_with_usage, stdout_result};
 
 #[derive(Args)]
 pub struct CompletionsArgs {
@@ -58,7 +58,7 @@ pub fn parse(args: &ParseArgs, command: Command) -> Outcome {
     let words = std::iter::once(OsString::from("seriatim")).chain(args.words.iter().cloned());
     match command.try_get_matches_from(words) {
         Ok(_) => Ok(ExitCode::SUCCESS),
-        Err(error) => error.exit(),
+        Err(error) => exit_with_usage(&error, ""),
     }
 }
 

@@ -173,6 +173,13 @@ fn password_in_place_of_an_address_is_not_printed() {
         "status --addr user:secret@host:1,127.0.0.1:0",
         "tables status --addr 127.0.0.1:0 --stores redis://:secret@127.0.0.1:0",
         "config show --join http://user:secret@host:1",
+        "serve --listen redis://:secret@127.0.0.1:0",
+        "serve --advertise=postgres://user:secret@localhost/db",
+        "config show --peers user:secret@127.0.0.1:0",
+        "redis://:secret@127.0.0.1:0",
+        "status redis://:secret@127.0.0.1:0",
+        "parse status redis://:secret@127.0.0.1:0",
+        "ts encode redis://:secret@127.0.0.1:0",
     ];
     for arguments in commands {
         let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));

@@ -131,6 +131,18 @@ pub fn print_error(error: &dyn Error) {
     note!("seriatim: {}", escape_lines(without_passwords(&chain(error)).trim_end(), "\n  > "));
 }
 
+/// Prints a usage error without passwords, then `notes`, and exits. Also prints help, which clap treats as an error.
+pub fn exit_with_usage(error: &clap::Error, notes: &str) -> ! {
+    let text = error.render().to_string();
+    match without_passwords(&text) {
+        safe if error.use_stderr() && safe != text => write_stderr(&safe),
+        // This keeps the colours.
+        _ => drop(error.print()),
+    }
+    write_stderr(notes);
+    std::process::exit(error.exit_code())
+}
+
 /// An error and what caused it, in one line.
 pub fn chain(error: &dyn Error) -> String {
     seriatim_core::text::with_causes(error)

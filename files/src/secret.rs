@@ -6,6 +6,7 @@ use std::path::Path;
 const HIDDEN: &str = "(name hidden: it may be the secret itself instead of a path)";
 /// How Base64 starts for DER (long form, Ed25519, SEC1 P-256) and for a whole PEM file, as Kubernetes stores it.
 const BASE64_STARTS: [&str; 4] = ["MI", "MC4C", "MHcC", "LS0tLS1CRUdJT"];
+const QUOTES: [char; 2] = ['\'', '"'];
 const EXTENSIONS: [&str; 10] = ["pem", "key", "crt", "cer", "der", "p12", "txt", "secret", "token", "toml"];
 
 /// True if `text` is a key or certificate, as PEM or as bare Base64.
@@ -37,14 +38,29 @@ pub fn printable(file: &Path) -> &Path {
 
 /// The text without the user and password of any URL or address in it.
 pub fn without_passwords(text: &str) -> String {
-    let hide = |word: &str| {
-        let start = word.find("://").map_or(0, |at| at + "://".len());
-        match word[start..].rsplit_once('@') {
-            Some((login, place)) if login.contains(':') => format!("{}…@{place}", &word[..start]),
-            _ => word.to_owned(),
-        }
+    // A URL in quotes may have spaces.
+    let is_url = |part: &str| part.split(' ').next().is_some_and(|word| word.contains("://"));
+    let hide = |part: &str| if is_url(part) { without_login(part) } else { part.to_owned() };
+    let text: String = text.split_inclusive(['\'', '"', '\n']).map(hide).collect();
+    let text: String = text.split_inclusive(char::is_whitespace).map(without_login).collect();
+    text.split_inclusive(|c: char| c == '&' || c.is_whitespace()).map(without_password_parameter).collect()
+}
+
+fn without_login(word: &str) -> String {
+    let start = word.find("://").map_or(usize::from(word.starts_with(QUOTES)), |at| at + "://".len());
+    match word[start..].rsplit_once('@') {
+        Some((login, place)) if login.contains([':', '…']) => format!("{}…@{place}", &word[..start]),
+        _ => word.to_owned(),
+    }
+}
+
+/// PostgreSQL and Redis also take a password as a parameter.
+fn without_password_parameter(word: &str) -> String {
+    let Some(start) = ["password=", "pass="].iter().find_map(|key| Some(word.find(key)? + key.len())) else {
+        return word.to_owned();
     };
-    text.split_inclusive(char::is_whitespace).map(hide).collect()
+    let end = word.trim_end_matches(|c: char| c == '&' || c.is_whitespace() || QUOTES.contains(&c)).len();
+    format!("{}…{}", &word[..start], &word[end..])
 }
 
 /// A serde error message without the value that it quotes, or `None` if the message is safe to print.
@@ -53,4 +69,23 @@ pub fn redact_serde(message: &str) -> Option<String> {
     let (what, value) = found.split_once(['"', '`'])?;
     // Numbers and misspelt names are short, and are what the reader has to look for.
     (what.ends_with("string ") || value.len() > 24).then(|| format!("{}, expected {expected}", what.trim_end()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passwords_are_withheld_in_every_form() {
+        for (text, safe) in [
+            ("at redis://me:p@ss@db:1, me@db", "at redis://…@db:1, me@db"),
+            ("value 'me:secret@db' for", "value '…@db' for"),
+            ("value 'redis://:a@b c@db' for 'me@db'", "value 'redis://…@db' for 'me@db'"),
+            ("'postgres://db/x?password=secret&user=me'", "'postgres://db/x?password=…&user=me'"),
+            ("'redis+unix:///socket?pass=secret' for", "'redis+unix:///socket?pass=…' for"),
+            ("host=db password=secret user=me", "host=db password=… user=me"),
+        ] {
+            assert_eq!(without_passwords(text), safe);
+        }
+    }
 }

@@ -45,14 +45,10 @@ fn read_arguments<P: Parser>(mut given: Vec<OsString>) -> Result<P, Box<dyn std:
     let settings_from = match (word(1), word(2)) {
         (Some("serve"), _) => 2,
         (Some("config"), Some("show")) => 3,
-        _ => return Ok(settings::arguments::parse(given).unwrap_or_else(|error| error.exit())),
+        _ => return Ok(settings::arguments::parse(given).unwrap_or_else(|error| output::exit_with_usage(&error, ""))),
     };
     let layers = Layers::load(&settings::without_origin(&given[settings_from..]))?;
     given.splice(settings_from..settings_from, layers.flags());
-    settings::arguments::parse(given).or_else(|error| {
-        let origin_notes = layers.origin_notes(&error.render().to_string());
-        let _ = error.print();
-        output::write_stderr(&origin_notes);
-        std::process::exit(error.exit_code())
-    })
+    settings::arguments::parse(given)
+        .or_else(|error| output::exit_with_usage(&error, &layers.origin_notes(&error.render().to_string())))
 }
