@@ -106,6 +106,19 @@ fn first_join_ends_if_the_address_cannot_work() {
 }
 
 #[test]
+fn emptied_member_names_the_id_to_remove() {
+    let names = Names::new();
+    let first = names.member(&["--cluster-init"]);
+    let join = ["--join", &first.address, "--learner"];
+    let second = names.member(&join);
+    names.logs("joined the cluster");
+    let (old, peers) = (second.connect().members().unwrap().me, second.peers.clone().unwrap());
+    drop(second);
+    let _emptied = names.serve(&[&join[..], &["--admin", "off", "--peers", &peers]].concat());
+    names.logs(&format!("`seriatim cluster remove {old} --yes`"));
+}
+
+#[test]
 fn join_passes_a_server_that_is_itself_still_joining() {
     let names = Names::new();
     let first = names.member(&["--cluster-init"]);

@@ -92,6 +92,24 @@ fn invalid_tokens_file_is_refused_with_the_line_number() {
 }
 
 #[test]
+fn refused_join_names_the_flag_to_correct() {
+    let directory = tempfile::tempdir().unwrap();
+    let (tokens, wrong) = (directory.path().join("tokens"), directory.path().join("wrong"));
+    std::fs::write(&tokens, token("admin").1).unwrap();
+    std::fs::write(&wrong, token("admin").0).unwrap();
+    let guarded = Served::start(&["--dev", "--tokens", text(&tokens)]);
+    let (certificate, key) = ("tests/certificates/names.pem", "tests/certificates/key.pem");
+    let encrypted = Served::start(&["--dev", "--tls-cert", certificate, "--tls-key", key]);
+    for (served, flag, file) in
+        [(guarded, "--join-token-file", text(&wrong)), (encrypted, "--join-tls-ca", certificate)]
+    {
+        let (code, output) = run(&["serve", "--dev", "--listen", "127.0.0.1:0", "--join", &served.address, flag, file]);
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(code == 1 && said.contains(flag) && !said.contains("--listen address"), "{said}");
+    }
+}
+
+#[test]
 fn failed_logins_leak_no_memory() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("tokens");

@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use seriatim_client::{Client, ClientOptions, Error as ClientError};
+use seriatim_client::{Cause, Client, ClientOptions, Error as ClientError};
 use seriatim_files::secret::printable;
 use seriatim_files::secret::without_passwords;
+use seriatim_files::tls::explain_io;
 use seriatim_net::{ClusterOptions, ClusterStart, PeerSecret, PeerTls, Server, ServerOptions};
-use seriatim_wire::{MemberRole, Members, MembersChange, MembersRefusal};
+use seriatim_wire::{ErrorCode, MemberRole, Members, MembersChange, MembersRefusal};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::listen_address::ListenAddress;
@@ -27,8 +28,6 @@ const LATER_WAIT: Duration = Duration::from_secs(60);
 /// The pauses between two steps of a join, and after a failed one.
 const STEP_PAUSE: Duration = Duration::from_millis(50);
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
-
-const JOIN_HINT: &str = "--join takes a member's --listen address";
 
 #[derive(Args)]
 pub struct MemberArgs {
@@ -165,7 +164,7 @@ impl MemberArgs {
             for signal in [SIGTERM, SIGINT] {
                 signal_hook::flag::register_conditional_shutdown(signal, 0, Arc::clone(&joining.exits_on_signal))?;
             }
-            joining.discover(options).map_err(|error| format!("cannot join the cluster: {error}; {JOIN_HINT}"))?;
+            joining.discover(options).map_err(|error| format!("cannot join the cluster: {error}"))?;
         }
         Ok(Some(joining))
     }
@@ -199,30 +198,49 @@ fn known_members(client: &Client) -> Result<Members, ClientError> {
     }
 }
 
+/// Why a join fails, and the flag to check.
+fn with_hint(error: &ClientError) -> String {
+    let hint = match error {
+        ClientError::Server(reply) | ClientError::Connect { cause: Cause::Server(reply), .. } => match reply.code {
+            ErrorCode::Unauthorized => "--join-token-file takes a file with an admin token of the cluster",
+            _ => return describe(error),
+        },
+        ClientError::Connect { cause: Cause::Io(io), .. } if explain_io(io).is_some() => {
+            "check --join-tls-ca, and the host names in --join"
+        }
+        ClientError::Connect { cause: Cause::Closed, .. } => {
+            "--join takes a member's --listen address, and needs --join-tls-ca if that member uses TLS"
+        }
+        ClientError::Connect { .. } => "--join takes a member's --listen address",
+        _ => return describe(error),
+    };
+    format!("{}; {hint}", describe(error))
+}
+
 impl Joining {
     fn discover_once(&mut self, options: &mut ServerOptions) -> Result<(), String> {
-        let client = Client::connect(&self.servers.addr, self.options.clone()).map_err(|error| describe(&error))?;
-        adopt(&client, known_members(&client).map_err(|error| describe(&error))?, options)?;
+        let client = Client::connect(&self.servers.addr, self.options.clone()).map_err(|error| with_hint(&error))?;
+        adopt(&client, known_members(&client).map_err(|error| with_hint(&error))?, options)?;
         self.client = Some(client);
         Ok(())
     }
 
     /// Waits for a member, unless every candidate refuses this server.
     fn discover(&mut self, options: &mut ServerOptions) -> Result<(), String> {
-        let log = |error: &ClientError| tracing::warn!("waiting for the cluster: {}; {JOIN_HINT}", describe(error));
-        let client = self.connect(log).map_err(|error| describe(&error))?;
+        let log = |why: &String| tracing::warn!("waiting for the cluster: {why}");
+        let client = self.connect(log)?;
         loop {
             match known_members(&client) {
                 Ok(members) => return adopt(&client, members, options),
-                Err(error) if error.is_retryable() => log(&error),
-                Err(error) => return Err(describe(&error)),
+                Err(error) if error.is_retryable() => log(&with_hint(&error)),
+                Err(error) => return Err(with_hint(&error)),
             }
             std::thread::sleep(FAILURE_PAUSE);
         }
     }
 
     /// Returns the client, and waits for its first connection without a limit.
-    fn connect(&mut self, log: impl Fn(&ClientError)) -> Result<Client, ClientError> {
+    fn connect(&mut self, log: impl Fn(&String)) -> Result<Client, String> {
         let mut wait = FIRST_WAIT;
         loop {
             if let Some(client) = &self.client {
@@ -232,8 +250,8 @@ impl Joining {
             match Client::connect_within(&self.servers.addr, self.options.clone(), wait) {
                 Ok(client) => self.client = Some(client),
                 // It ends early only if every candidate refuses. The error itself may be the refusal of just one.
-                Err(error) if started.elapsed() < wait => return Err(error),
-                Err(error) => log(&error),
+                Err(error) if started.elapsed() < wait => return Err(with_hint(&error)),
+                Err(error) => log(&with_hint(&error)),
             }
             wait = LATER_WAIT;
         }
@@ -254,7 +272,7 @@ impl Joining {
         let (peer, client) = (reached(peers), reached(server.address()));
         self.options.store = Some(server.store());
         std::thread::Builder::new().name("join".to_owned()).spawn(move || {
-            let log = |error: &ClientError| tracing::warn!("not a member yet: {}", describe(error));
+            let log = |why: &String| tracing::warn!("not a member yet: {why}");
             loop {
                 let step = self.connect(log).and_then(|connection| self.try_to_join(&connection, id, &peer, &client));
                 match step.inspect_err(log) {
@@ -268,8 +286,8 @@ impl Joining {
     }
 
     /// Takes the next step of the join. Returns true if the join is complete.
-    fn try_to_join(&self, connection: &Client, id: u64, peer: &str, client: &str) -> Result<bool, ClientError> {
-        let members = connection.members()?;
+    fn try_to_join(&self, connection: &Client, id: u64, peer: &str, client: &str) -> Result<bool, String> {
+        let members = connection.members().map_err(|error| with_hint(&error))?;
         let rack = self.rack.as_str();
         let known = members.lines.iter().find(|line| line.id == id);
         let change = match known {
@@ -285,10 +303,17 @@ impl Joining {
             }
             _ => MembersChange::Add { id, peer, client, rack },
         };
-        match connection.change_members(change) {
-            Ok(()) => Ok(false),
-            Err(ClientError::Members(MembersRefusal::NotCaughtUp { .. } | MembersRefusal::ChangeUnderWay)) => Ok(false),
-            Err(error) => Err(error),
+        let old = members.lines.iter().find(|line| line.id != id && line.peer == peer).map(|line| line.id);
+        match (connection.change_members(change), old) {
+            (Ok(()), _) => Ok(false),
+            (Err(ClientError::Members(MembersRefusal::NotCaughtUp { .. } | MembersRefusal::ChangeUnderWay)), _) => {
+                Ok(false)
+            }
+            (Err(ClientError::Members(MembersRefusal::AlreadyThere)), Some(old)) => Err(format!(
+                "member {old} has the address {peer}: if that was this server before its directory was emptied, run \
+                 `seriatim cluster remove {old} --yes`; otherwise change --peers or --advertise"
+            )),
+            (Err(error), _) => Err(with_hint(&error)),
         }
     }
 }
