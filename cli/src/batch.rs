@@ -155,7 +155,7 @@ fn list_text(list: &List, now_ms: u64, out: &mut dyn Write) -> io::Result<()> {
 }
 
 fn show(args: &TxArgs) -> Outcome {
-    let client = args.common.target.connect()?;
+    let client = args.common.target.connect_timed()?;
     let found = find(&client, WritePointer(args.tx), true)?;
     args.common.output.print(&row(&found), |row, out| {
         let state = if row.quarantined { "quarantined" } else { "recorded" };
@@ -212,7 +212,7 @@ fn retry(args: &RetryArgs) -> Outcome {
 }
 
 fn manage(tx: u64, CommonArgs { target, output }: &CommonArgs, act: BatchAction) -> Outcome {
-    let client = target.connect()?;
+    let client = target.connect_timed()?;
     let tx = WritePointer(tx);
     find(&client, tx, false)?;
     let status = StatusReport::from(client.manage_batch(tx, act)?);

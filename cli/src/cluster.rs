@@ -8,14 +8,13 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use seriatim_client::Client;
 use seriatim_wire::{MemberInfo, MemberRole, Members, MembersChange};
 
 use crate::args::CommonArgs;
 use crate::confirm::ConfirmArgs;
 use crate::format::duration;
 use seriatim_console::output::{Outcome, escape, parse_id};
-use seriatim_console::target::TargetArgs;
+use seriatim_console::target::{TargetArgs, TimedClient};
 
 /// A member counts as silent after 2 s without a message to the leader. Heartbeats come many times a second.
 const SILENT_MS: u64 = 2000;
@@ -162,17 +161,19 @@ pub fn run(command: &ClusterCommand) -> Outcome {
 }
 
 fn change(args: &CommonArgs, change: MembersChange<'_>, done: &'static str, next: &str) -> Outcome {
-    args.target.connect()?.change_members(change)?;
+    args.target.connect_timed()?.change_members(change)?;
     let report = Changed { id: change.id(), change: done };
     args.output.print(&report, |report, out| writeln!(out, "member {} was {}; {next}", report.id, report.change))?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Fetches the cluster status, from the leader if it is reachable.
-pub fn fetch_status(target: &TargetArgs, client: &Client) -> Result<Report, Box<dyn Error>> {
+pub fn fetch_status(target: &TargetArgs, client: &TimedClient) -> Result<Report, Box<dyn Error>> {
     let (first, asked) = (client.members()?, client.address().to_string());
     let others: Vec<&str> = target.server.addr.split(',').map(str::trim).filter(|address| *address != asked).collect();
-    Ok(best_view(first, &others, &mut |address| target.connect_to(address).ok()?.members().ok()).into())
+    // A frozen member must leave time for the next.
+    let mut ask = |address: &str| target.server.connect_timed(address, client.time_left() / 2).ok()?.members().ok();
+    Ok(best_view(first, &others, &mut ask).into())
 }
 
 /// The leader's view, which alone has the lag of the others; else that of a member that knows a leader; else the first.
@@ -230,7 +231,7 @@ impl Report {
 }
 
 fn status(args: &CommonArgs) -> Outcome {
-    let report = fetch_status(&args.target, &args.target.connect()?)?;
+    let report = fetch_status(&args.target, &args.target.connect_timed()?)?;
     args.output.print(&report, text)?;
     Ok(if report.has_leader() { ExitCode::SUCCESS } else { ExitCode::from(1) })
 }

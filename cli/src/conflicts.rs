@@ -77,7 +77,7 @@ pub fn run(args: &ConflictsArgs) -> Outcome {
         key: known.iter().find(|(id, _)| *id == hot.id || id.adds() == hot.id).map(|(_, key)| (*key).clone()),
         adds: known.iter().any(|(id, _)| id.adds() == hot.id),
     };
-    let rows = args.common.target.connect()?.hot_ids()?.into_iter().map(row).enumerate();
+    let rows = args.common.target.connect_timed()?.hot_ids()?.into_iter().map(row).enumerate();
     let shown = rows.filter(|(place, row)| *place < args.max || row.key.is_some()).map(|(_, row)| row);
     let report = Report { change_ids: shown.collect() };
     args.common.output.print(&report, text)?;

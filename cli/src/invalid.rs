@@ -106,7 +106,7 @@ pub fn run(command: &InvalidCommand) -> Outcome {
 }
 
 fn size(args: &CommonArgs) -> Outcome {
-    let client = args.target.connect()?;
+    let client = args.target.connect_timed()?;
     let size = Size { invalid: client.pruning()?.invalid, excluded: client.state()?.invalid };
     args.output.print(&size, |size, out| {
         writeln!(out, "{} invalid transactions, {} pointers excluded", size.invalid, size.excluded)
@@ -115,7 +115,7 @@ fn size(args: &CommonArgs) -> Outcome {
 }
 
 fn blocked(args: &CommonArgs) -> Outcome {
-    let client = args.target.connect()?;
+    let client = args.target.connect_timed()?;
     let report = client.pruning()?;
     let blocked = Blocked {
         bounds: report.bounds.into(),

@@ -67,7 +67,7 @@ struct AlarmRow {
 
 /// Runs the command.
 pub fn run(args: &CommonArgs) -> Outcome {
-    let client = args.target.connect()?;
+    let client = args.target.connect_timed()?;
     let address = client.address().to_string();
     let state = client.state()?;
     let cluster = cluster::fetch_status(&args.target, &client)?;

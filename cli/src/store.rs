@@ -142,11 +142,12 @@ pub fn run(command: &StoreCommand) -> Outcome {
     match command {
         StoreCommand::Ls(args) => list(args),
         StoreCommand::Register(RegisterArgs { store: args, strict }) => {
-            let client = args.common.target.connect()?;
+            let client = args.common.target.connect_timed()?;
             if *strict && client.registry()?.is_none() {
                 return Err("this server is too old for --strict".into());
             }
-            let changed = if *strict { client.with_registered_stores() } else { client }.register_store(&args.name)?;
+            let client = if *strict { client.with_registered_stores() } else { client.clone() };
+            let changed = client.register_store(&args.name)?;
             let report = Changed { name: args.name.to_string(), changed };
             args.common.output.print(&report, |report, out| match report.changed {
                 true => {
@@ -163,7 +164,7 @@ pub fn run(command: &StoreCommand) -> Outcome {
         }
         StoreCommand::Remove(args) => remove(args),
         StoreCommand::CleanBound(args) => {
-            let bounds = Bounds::from(args.target.connect()?.clean_bound()?);
+            let bounds = Bounds::from(args.target.connect_timed()?.clean_bound()?);
             args.output.print(&bounds, bounds_text)?;
             Ok(ExitCode::SUCCESS)
         }
@@ -172,7 +173,7 @@ pub fn run(command: &StoreCommand) -> Outcome {
 }
 
 fn list(args: &CommonArgs) -> Outcome {
-    let client = args.target.connect()?;
+    let client = args.target.connect_timed()?;
     let stores = StoreRow::all(&client.pruning()?);
     let list = List { stores, server_time_ms: client.state()?.server_time_ms };
     args.output.print(&list, |list, out| stores_text(&list.stores, list.server_time_ms, out))?;
@@ -191,7 +192,7 @@ fn remove(args: &RemoveArgs) -> Outcome {
     if let Some(outcome) = args.confirm.unless_confirmed(&what, common.output) {
         return outcome;
     }
-    let changed = common.target.connect()?.remove_store(name)?;
+    let changed = common.target.connect_timed()?.remove_store(name)?;
     let report = Changed { name: name.to_string(), changed };
     common.output.print(&report, |report, out| match report.changed {
         true => writeln!(out, "removed {}", quoted(&report.name)),
@@ -209,7 +210,7 @@ fn acknowledge(args: &AckArgs) -> Outcome {
     if let Some(outcome) = args.confirm.unless_confirmed(&what, args.common.output) {
         return outcome;
     }
-    let client = args.common.target.connect()?;
+    let client = args.common.target.connect_timed()?;
     let acknowledged = client.store_cleaned(&args.name, WritePointer(args.bound));
     acknowledged.map_err(|error| -> Box<dyn Error> { format!("{}: {error}", quoted(args.name.as_str())).into() })?;
     let report = client.pruning()?;

@@ -92,7 +92,7 @@ fn timestamp(text: &str) -> Result<u64, String> {
 pub fn run(command: &TsCommand) -> Outcome {
     match command {
         TsCommand::Get(args) => {
-            let block = args.common.target.connect()?.timestamps(args.count)?;
+            let block = args.common.target.connect_timed()?.timestamps(args.count)?;
             let taken = Taken { first: block.first.0, count: block.count };
             args.common
                 .output

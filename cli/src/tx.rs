@@ -16,6 +16,7 @@ use crate::conflicts::{self, ConflictsArgs};
 use crate::format::{cause_name, duration, kind_name};
 use crate::uncleaned;
 use seriatim_console::output::{Outcome, note, parse_id, quoted};
+use seriatim_console::target::TimedClient;
 
 #[derive(Subcommand)]
 pub enum TxCommand {
@@ -212,7 +213,7 @@ pub fn list(args: &PageArgs, kind: ListKind) -> Outcome {
 }
 
 fn show(args: &TxArgs) -> Outcome {
-    let client = args.common.target.connect()?;
+    let client = args.common.target.connect_timed()?;
     let tx = WritePointer(args.tx);
     let status = client.status(tx)?;
     require_issued(&client, tx, status)?;
@@ -284,7 +285,7 @@ fn require_issued(client: &Client, tx: WritePointer, status: Status) -> Result<(
 
 /// The reason against aborting an invalid transaction, which forgets it as a truncation does. An open one gets only a warning:
 /// no store can have cleaned it, and to abort it is the normal end after a rollback.
-fn abort_refusal(client: &Client, tx: WritePointer, status: Status) -> Result<Option<String>, Box<dyn Error>> {
+fn abort_refusal(client: &TimedClient, tx: WritePointer, status: Status) -> Result<Option<String>, Box<dyn Error>> {
     if matches!(status, Status::Aborted | Status::Forgotten) {
         return Ok(None);
     }
@@ -329,7 +330,7 @@ fn end(
 ) -> Outcome {
     let TxArgs { tx, common: CommonArgs { target, output } } = &args.one;
     let tx = WritePointer(*tx);
-    let client = target.connect()?;
+    let client = target.connect_timed()?;
     let has_committed = |status| matches!(status, Status::Committed(_) | Status::Recorded);
     let mut status = client.status(tx)?;
     require_issued(&client, tx, status)?;

@@ -1,7 +1,7 @@
 //! A cluster of three processes: leader failure and rejoining members.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::common::{Served, until};
 use seriatim_client::{Client, ClientOptions, Error};
@@ -154,4 +154,23 @@ fn follower_reports_the_state_of_its_log() {
     let csn = client.begin(BeginOptions::default()).unwrap().commit(&changes()).unwrap();
     let state = until("it has the commit", || connect(&follower).state().ok().filter(|state| state.csn >= csn));
     assert!(state.open == 1 && state.next_pointer > open.id().max(state.read_pointer), "{state:?}");
+}
+
+#[test]
+fn status_keeps_its_deadline_beside_frozen_members() {
+    let member = Member::start(&["--cluster-init"]);
+    // It names a leader that never answers, or none. Either way the commands go on to the other addresses.
+    let follower = Member::start(&["--join", &member.client, "--learner"]);
+    until("it has joined", || follower.members().filter(|members| members.lines.len() == 2));
+    member.served.as_ref().unwrap().signal("STOP");
+    let frozen = [(); 8].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let frozen = frozen.each_ref().map(|listener| listener.local_addr().unwrap().to_string()).join(",");
+    for command in [&["cluster", "status"][..], &["status"]] {
+        let mut run = std::process::Command::new(env!("CARGO_BIN_EXE_seriatim"));
+        run.args(command).args(["--timeout-secs", "2", "--addr", &format!("{},{frozen}", follower.client)]);
+        let (started, output) = (Instant::now(), run.output().unwrap());
+        // A timeout for each address would add up to 18 s.
+        assert!(started.elapsed() < Duration::from_secs(5), "{command:?} took {:?}", started.elapsed());
+        assert!(String::from_utf8_lossy(&output.stdout).to_lowercase().contains("leader"), "{output:?}");
+    }
 }

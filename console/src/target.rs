@@ -2,9 +2,10 @@
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::OnceLock;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use seriatim_client::{Cause, Client, ClientOptions, Tls, TlsError, Token};
@@ -48,13 +49,40 @@ pub struct TargetArgs {
     /// The address and the credentials.
     #[command(flatten)]
     pub server: ServerArgs,
-    /// Seconds to wait for each answer
+    /// Seconds to wait for the server: in total, or for each answer if the command reads pages or keeps running
     #[arg(long, value_name = "S", default_value_t = 5.0, value_parser = seconds)]
     timeout_secs: f64,
 }
 
+/// A client whose calls share one deadline: each use of it gets the time that is left.
+pub struct TimedClient {
+    client: Client,
+    deadline: Instant,
+}
+
+impl TimedClient {
+    /// The time until the deadline, in whole milliseconds because errors print it.
+    pub fn time_left(&self) -> Duration {
+        Duration::from_millis(self.deadline.saturating_duration_since(Instant::now()).as_millis().max(1) as u64)
+    }
+}
+
+impl Deref for TimedClient {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        self.client.set_request_timeout(self.time_left());
+        &self.client
+    }
+}
+
 impl TargetArgs {
-    /// Connects.
+    /// Connects, for a command that makes a few calls. The timeout covers all of it.
+    pub fn connect_timed(&self) -> Result<TimedClient, Box<dyn Error>> {
+        self.server.connect_timed(&self.server.addr, Duration::from_secs_f64(self.timeout_secs))
+    }
+
+    /// Connects, for a command whose calls grow with the data or go on. Each gets the whole timeout.
     pub fn connect(&self) -> Result<Client, Box<dyn Error>> {
         self.connect_to(&self.server.addr)
     }
@@ -66,6 +94,14 @@ impl TargetArgs {
 }
 
 impl ServerArgs {
+    /// Connects to any server with these credentials. `timeout` covers that and all later calls.
+    pub fn connect_timed(&self, addresses: &str, timeout: Duration) -> Result<TimedClient, Box<dyn Error>> {
+        // A pipe may take its time to deliver them.
+        self.credentials()?;
+        let deadline = Instant::now() + timeout;
+        Ok(TimedClient { client: self.connect(addresses, timeout)?, deadline })
+    }
+
     /// Fails as soon as every candidate has failed. Later calls outlast a restart or an election, each for `timeout`.
     fn connect(&self, addresses: &str, timeout: Duration) -> Result<Client, Box<dyn Error>> {
         let options = ClientOptions { attempts_max: u32::MAX, ..self.options(timeout)? };
