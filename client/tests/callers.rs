@@ -163,10 +163,11 @@ fn concurrent_callers_each_get_their_own_outcome() {
     }
 }
 
-/// With few callers there is often no sleeper to take over a role. A missed handover would show as a timeout.
+/// With few callers there is often no sleeper to take over a role; with more, the woken ones leave their work to each
+/// other. A missed handover would show as a timeout.
 #[test]
-fn few_callers_never_miss_a_role_handover() {
-    for callers in 2..=4 {
+fn callers_never_miss_a_role_handover() {
+    for callers in [2, 3, 4, 8] {
         let fake = Fake::unix();
         let options = ClientOptions { request_timeout: Duration::from_secs(10), ..ClientOptions::default() };
         let client = Client::connect(fake.address(), options).unwrap();

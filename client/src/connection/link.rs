@@ -6,13 +6,14 @@
 //!
 //! A dedicated reader thread would cost two wake-ups of about 27 µs for each call, as much as the server needs to
 //! decide and log a commit. Here a single caller makes two system calls and no thread switch. Batching needs no timer:
-//! calls that arrive during a write join the next frame, so frames grow with the load and no call waits for others.
+//! calls that arrive during a write join the next frame, so frames grow with the load. So do calls that arrive while
+//! many woken callers have yet to run: each of those looks for work under the lock, and the last few do it for all.
 //!
 //! | caller | action | then |
 //! |---|---|---|
 //! | writer | writes the queued requests | repeats while there are more and its reply has not arrived |
 //! | reader | reads once, dispatches replies | repeats until its own reply arrives |
-//! | answered | returns | wakes a sleeper if a free role has work; without a sleeper, writes first |
+//! | answered | returns | unless many woken callers follow, writes once, and wakes a sleeper if a free role still has work |
 //!
 //! Async callers must not block, so [`super::io_threads`] take the roles for them.
 
@@ -385,7 +386,7 @@ impl Link {
             if now >= deadline.at {
                 return self.give_up(state, me, asked, deadline);
             }
-            if state.needs_writer() {
+            if state.is_write_due() {
                 state = self.write(state);
             } else if !state.reading {
                 state = self.read(state, deadline.at - now);
@@ -578,12 +579,15 @@ impl Link {
         (self.notify(state), Err(Failure::TimedOut { sent: true }))
     }
 
-    /// Hands pending work to a sleeping caller or an I/O thread before a caller returns. If no caller sleeps, all
-    /// others are in socket I/O. A writer will look for read work before it sleeps, but a reader could wait for the
-    /// reply to an unsent request. So the leaving caller sends such requests itself, and leaves to the keeper
-    /// only what a full socket does not take.
+    /// Hands pending work to a sleeping caller or an I/O thread before a caller returns. One write costs less than waking
+    /// a thread for it. If no caller sleeps, all others are in socket I/O. A writer will look for read work before it
+    /// sleeps, but a reader could wait for the reply to an unsent request. So the leaving caller sends such requests
+    /// itself, and leaves to the keeper only what a full socket does not take.
     pub(crate) fn leave<'l>(&'l self, mut state: Guard<'l>) {
-        while state.needs_writer() {
+        if state.is_write_due() && state.unwritten == 0 && !state.io_threads.started {
+            state = self.write(state);
+        }
+        while state.is_write_due() {
             if state.waiters.wake_one() {
                 return;
             }
@@ -596,7 +600,7 @@ impl Link {
             }
             state = self.write(state);
         }
-        if state.stream.is_some() && !state.reading {
+        if state.stream.is_some() && !state.reading && !state.waiters.are_many_waking() {
             let taken = state.waiters.expect_answers() && state.waiters.wake_one();
             if !taken {
                 self.wake_reader(&mut state);
@@ -608,6 +612,10 @@ impl Link {
 impl State {
     pub(crate) fn needs_writer(&self) -> bool {
         self.stream.is_some() && !self.writing && (self.unwritten > 0 || self.session.has_output())
+    }
+
+    fn is_write_due(&self) -> bool {
+        self.needs_writer() && !self.waiters.are_many_waking()
     }
 
     pub(crate) fn has_unconnected_callers(&self) -> bool {

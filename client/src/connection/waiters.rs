@@ -1,6 +1,7 @@
 //! Tracks the callers that wait on a link, and dispatches replies to them.
 
 use std::collections::hash_map::Entry;
+use std::mem::replace;
 use std::sync::{Arc, Condvar};
 use std::task::Waker;
 
@@ -15,13 +16,24 @@ use crate::error::Cause;
 use crate::protocol::requests::AnswerPlace;
 use crate::protocol::session::{Answer, Begun, Mismatch, ProtocolError};
 
+/// Waiting for up to this many woken threads costs more than the system calls that it saves.
+const WAKING_FEW: usize = 2;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Sleep {
+    /// A task, or a thread that does socket I/O.
+    Awake,
+    Asleep,
+    /// Notified, but it has not run yet.
+    Waking,
+}
+
 #[derive(Debug)]
 struct Waiter {
     request: u64,
     effect: Effect,
     done: Option<Result<Done, Failure>>,
-    /// True while the caller sleeps, false while it does socket I/O.
-    asleep: bool,
+    sleep: Sleep,
     wake: Arc<Condvar>,
     /// The waker of an async caller.
     task: Option<Waker>,
@@ -34,6 +46,8 @@ pub(crate) struct Waiters {
     /// For each request ID: item indices and their waiter IDs, ascending.
     by_request: FxHashMap<u64, SmallVec<[(u32, u64); 4]>>,
     next: u64,
+    /// The number of waiters that are [`Sleep::Waking`].
+    waking: usize,
     /// Condition variables for reuse.
     spare: Vec<Arc<Condvar>>,
     /// Tasks to be woken when the lock is free.
@@ -61,7 +75,8 @@ impl Waiters {
         let me = self.next;
         self.next += 1;
         let wake = self.spare.pop().unwrap_or_default();
-        self.waiters.insert(me, Waiter { request: place.request, effect, done: None, asleep: false, wake, task: None });
+        let waiter = Waiter { request: place.request, effect, done: None, sleep: Sleep::Awake, wake, task: None };
+        self.waiters.insert(me, waiter);
         self.by_request.entry(place.request).or_default().push((place.index, me));
         me
     }
@@ -105,22 +120,26 @@ impl Waiters {
     /// Marks the waiter as sleeping and returns its condition variable.
     pub fn fall_asleep(&mut self, me: u64) -> Option<Arc<Condvar>> {
         let waiter = self.waiters.get_mut(&me)?;
-        waiter.asleep = true;
+        waiter.sleep = Sleep::Asleep;
         Some(Arc::clone(&waiter.wake))
     }
 
     pub fn wake_up(&mut self, me: u64) {
         if let Some(waiter) = self.waiters.get_mut(&me) {
-            waiter.asleep = false;
+            self.waking -= usize::from(replace(&mut waiter.sleep, Sleep::Awake) == Sleep::Waking);
         }
+    }
+
+    /// True if several threads are about to run. Each looks for work before it sleeps again or returns.
+    pub fn are_many_waking(&self) -> bool {
+        self.waking > WAKING_FEW
     }
 
     /// Wakes one unanswered caller to do socket I/O. Returns false if none sleeps.
     pub fn wake_one(&mut self) -> bool {
-        let Some(waiter) = self.waiters.values_mut().find(|waiter| waiter.asleep && waiter.done.is_none()) else {
-            return false;
-        };
-        waiter.asleep = false;
+        let Some(waiter) = self.waiters.values_mut().find(|waiter| waiter.sleep == Sleep::Asleep) else { return false };
+        waiter.sleep = Sleep::Waking;
+        self.waking += 1;
         waiter.wake.notify_one();
         true
     }
@@ -130,7 +149,7 @@ impl Waiters {
         self.by_request.clear();
         for waiter in self.waiters.values_mut().filter(|waiter| waiter.done.is_none()) {
             waiter.done = Some(Err(Failure::Lost { cause: cause.clone(), sent: !is_unsent(waiter.request) }));
-            waiter.wake(&mut self.woken, &mut self.woken_threads);
+            self.waking += waiter.wake(&mut self.woken, &mut self.woken_threads);
         }
     }
 
@@ -210,7 +229,7 @@ impl Waiters {
             (Some(waiter), done) => {
                 self.open.answered(waiter.effect, &done);
                 waiter.done = Some(Ok(done));
-                waiter.wake(&mut self.woken, &mut self.woken_threads);
+                self.waking += waiter.wake(&mut self.woken, &mut self.woken_threads);
             }
             // The caller timed out or was cancelled.
             (None, Done::Begun { pointer, .. }) => self.orphans.push(pointer),
@@ -220,12 +239,14 @@ impl Waiters {
 }
 
 impl Waiter {
-    /// Queues its task or sleeping thread, to be woken when the lock is free.
-    fn wake(&mut self, tasks: &mut Vec<Waker>, threads: &mut Vec<Arc<Condvar>>) {
+    /// Queues its task or sleeping thread, to be woken when the lock is free. Returns the number of threads.
+    fn wake(&mut self, tasks: &mut Vec<Waker>, threads: &mut Vec<Arc<Condvar>>) -> usize {
         tasks.extend(self.task.take());
-        if self.asleep {
-            self.asleep = false;
-            threads.push(Arc::clone(&self.wake));
+        if self.sleep != Sleep::Asleep {
+            return 0;
         }
+        self.sleep = Sleep::Waking;
+        threads.push(Arc::clone(&self.wake));
+        1
     }
 }

@@ -19,7 +19,7 @@
 //! | a stopped server gives different errors for different calls | `all_calls_to_stopped_server_fail_alike` |
 //! | TEPHRA-3, -76: overflow at the greatest pointer | `core/tests/view.rs`: `the_greatest_version_of_an_all_visible_view_does_not_overflow` |
 //! | TEPHRA-47: the cause of an abort is lost | `the_cause_of_an_abort_reaches_the_caller` |
-//! | TEPHRA-142: the pool of clients blocks | `client/tests/callers.rs`: `few_callers_never_miss_a_role_handover` |
+//! | TEPHRA-142: the pool of clients blocks | `client/tests/callers.rs`: `callers_never_miss_a_role_handover` |
 //! | TEPHRA-159, -189: no read-only transactions | `client/tests/views.rs`: `read_snapshot_expires_after_its_maximum_age` |
 //! | TEPHRA-185, -188, -194: an invalid timeout is retried | `invalid_timeout_is_refused_at_once` |
 //! | TEPHRA-199: a forgotten client writes for ever | `client/tests/outcomes.rs`: `nothing_is_flushed_past_the_deadline` |
