@@ -39,7 +39,7 @@ def unsigned(name: str, value: object, bits: int = 64) -> int:
 
 
 def retries(value: object) -> None:
-    if not isinstance(value, float):  # math.inf retries without a limit.
+    if type(value) is not int and not isinstance(value, float):  # math.inf retries without a limit.
         integer("retries", value)
 
 

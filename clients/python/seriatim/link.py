@@ -10,6 +10,7 @@ and cleanup only saves time:
 - One waiting call polls the socket for all. That role is only a hint, and expires.
 - While answered calls have yet to run, new requests are only queued, and the last of those calls sends them together. Every
   system call hands the interpreter to another thread, which costs more than the call itself.
+- Answered calls are woken one after another. Woken together, all but one would only go back to sleep for the interpreter.
 - Every wait ends after `_WAIT_SECONDS_MAX`, so a lost wake-up is a short delay.
 
 An I/O thread would be safe from signals too, but costs two thread switches for each request.
@@ -77,7 +78,9 @@ class Link:
         self._ids = itertools.count(1)
         self._calls: dict[int, _Call] = {}
         self._answered: set[int] = set()
-        """The calls that were woken with a reply and have not run yet. Only a hint."""
+        """The calls that got a reply in their sleep and have not run yet. Only a hint."""
+        self._unwoken: deque[_Call] = deque()
+        """Those of them that nobody has woken. Each call that leaves wakes the next."""
         self._sections: dict[int, _Call] = {}
         self._poller: Optional[_Call] = None
         self._queue: deque[bytes] = deque()
@@ -213,6 +216,8 @@ class Link:
         call.left = True
         self._calls.pop(call_id, None)
         self._answered.discard(call_id)
+        if self._unwoken:
+            self._wake_next()
         if self._shut_down and not self._calls:
             self._socket.close()  # Only without users: its descriptor may be reused at once.
         elif self._calls and (self._poller is None or self._poller.left):
@@ -298,6 +303,19 @@ class Link:
                 self.close(error)
                 return
         del self._sections[_RECEIVE]
+        if call.reply is None:
+            self._wake_next()
+
+    def _wake_next(self) -> None:
+        while self._unwoken:
+            try:
+                call = self._unwoken.popleft()
+            except IndexError as error:  # Another thread was quicker.
+                reraise_interrupt(error)
+                return
+            if not call.left:
+                call.wake()
+                return
 
     def _deliver(self, reply: Frame) -> None:
         call = self._calls.get(reply.id)
@@ -312,7 +330,7 @@ class Link:
             if error.closes or reply.id == 0:
                 self.close(error)
         if call is not None and call.alarm is not None:
-            call.wake()
+            self._unwoken.append(call)
         if self._abandoned:
             self._follow_up(reply)
 

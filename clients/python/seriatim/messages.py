@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import struct
 import time
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
@@ -268,7 +269,7 @@ def commit(
     for optional in (reads, marks):
         if optional:
             body += varint(len(optional))
-    return body + b"".join(u64(change) for ids in (writes, reads, marks) for change in ids)
+    return body + struct.pack(f"<{len(writes) + len(reads) + len(marks)}Q", *writes, *reads, *marks)
 
 
 def read_outcome(reader: Reader) -> Union[int, errors.SeriatimError]:

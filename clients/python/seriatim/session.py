@@ -6,6 +6,7 @@ error through `throw`, and returns the result. The client that drives it owns th
 
 from __future__ import annotations
 
+import itertools
 import secrets
 import time
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
@@ -40,6 +41,8 @@ from .wire import CHAINED, PRIORITY, QUEUED, Reader, frame, text, u64, varint
 T = TypeVar("T")
 
 _LEASE_STORES_MAX = 1024
+_FIRST_PAUSES = tuple(0.002 * 2**doublings for doublings in range(7))
+_LONGEST_PAUSES = itertools.repeat(0.25)
 
 
 class Ask(NamedTuple):
@@ -88,11 +91,8 @@ Steps = Generator[Union[Ask, Pause], Reader, T]
 
 
 def pauses() -> Iterator[float]:
-    """The longest pause before each further attempt, in seconds."""
-    longest = 0.002
-    while True:
-        yield longest
-        longest = min(longest * 2, 0.25)
+    """The longest pause before each further attempt, in seconds. Not a generator, which is costly to abandon."""
+    return itertools.chain(_FIRST_PAUSES, _LONGEST_PAUSES)
 
 
 def jitter(longest: float) -> float:

@@ -144,9 +144,10 @@ class Snapshot:
         return copy
 
     def _copy(self) -> Snapshot:
-        copy = Snapshot(self.boot, self.number)
-        for name in self.__slots__[2:]:
-            setattr(copy, name, getattr(self, name))
+        copy = object.__new__(Snapshot)
+        copy.boot, copy.number, copy._until = self.boot, self.number, self._until
+        copy.read_pointer, copy.csn, copy.in_progress = self.read_pointer, self.csn, self.in_progress
+        copy.invalid, copy.intervals, copy._invalid_version = self.invalid, self.intervals, self._invalid_version
         return copy
 
     def _digest(self) -> int:

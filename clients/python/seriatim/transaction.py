@@ -95,52 +95,53 @@ def _cuts_off(error: BaseException) -> bool:
 class Changes:
     """The base class of the blocking and the asyncio transaction."""
 
+    # Defaults stay in the class: CPython drops its compact layout for an object with 30 attributes or more.
+    csn: Optional[int] = None
+    """The commit number, once it is committed."""
     _lifetime: Lifetime
     _owner: Caller
+    _chain: Optional[BaseChain] = None
+    _snapshot: Optional[Snapshot] = None
+    _own_snapshot: Optional[Snapshot] = None
+    _pointer_was_read = False
+    _in_flight = False
+    """A write may remain or still arrive, whatever the rollbacks report, so it must never be aborted."""
+    _pointer_was_hidden = False
+    _telling: Optional[Caller] = None
+    """The caller that runs the rollbacks, or the participants' `committed`."""
+    _rolled_back = False
+    _age_checked = False
+    _stale = False
+    """Another party ended it, and the snapshot age has passed: its reads may have missed cleaned versions."""
+    _flushing = False
+    _failed_record: Optional[Exception] = None
+    _lost: Optional[int] = None
+    """The change ID of the conflict that refused its commit."""
 
     def __init__(self, session: Session, stores: Stores, options: Begin) -> None:
         self._session = session  # Replaced at the begin, which may be in another process.
         self._stores = stores
         self._options = options
-        self._chain: Optional[BaseChain] = None
         self._pointer: Optional[int] = None
         self._checkpoints: list[int] = []
-        self._snapshot: Optional[Snapshot] = None
-        self._own_snapshot: Optional[Snapshot] = None
-        self._pointer_was_read = False
         self._writers: set[Caller] = set()
         """Those that have taken the pointer outside a flush, and may not have finished their writes."""
-        self._in_flight = False
-        """A write may remain or still arrive, whatever the rollbacks report, so it must never be aborted."""
-        self._pointer_was_hidden = False
-        self._telling: Optional[Caller] = None
-        """The caller that runs the rollbacks, or the participants' `committed`."""
         self._leaving = False
-        self._rolled_back = False
-        self._age_checked = False
-        self._stale = False
-        """Another party ended it, and the snapshot age has passed: its reads may have missed cleaned versions."""
         self._ended = False
         self._refused = False
-        self._flushing = False
         self._doomed = False
         """A flush has failed or the rollback has begun, so a commit would lack writes."""
         self._in_doubt = False
         self._committed = False
         self._parts: Optional[dict[str, bytes]] = None
-        self._failed_record: Optional[Exception] = None
         self._writes: dict[int, Key] = {}
         self._reads: dict[int, Key] = {}
         self._marks: dict[int, Key] = {}
         self._adds: dict[int, Key] = {}
         self._checked_adds: dict[int, Key] = {}
-        self._lost: Optional[int] = None
-        """The change ID of the conflict that refused its commit."""
         self._rollbacks: list[Callable[[], Any]] = []
         self._participants: list[Participant] = []
         self._store_names: list[Optional[str]] = []
-        self.csn: Optional[int] = None
-        """The commit number, once it is committed."""
 
     def __reduce__(self) -> NoReturn:
         raise WrongType("cannot pickle or copy a transaction: pass its write_pointer and its snapshot instead")

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from .errors import ProtocolError
 
 _HEADER = Struct("<IBBHQ")
+_HEADER_BYTES = _HEADER.size
 BODY_BYTES_MAX = 16 << 20
 ERROR = 0xFF
 CHAINED = 2
@@ -133,29 +134,30 @@ class Frames:
 
     def __init__(self) -> None:
         self._bytes = bytearray()
-        self._parts: list[bytearray] = []
+        self._parts: list[bytes] = []
         self._expected: tuple[int, int] = (0, 0)
 
     def feed(self, data: bytes) -> list[Frame]:
         """The replies that are complete now."""
-        self._bytes += data
-        replies, at = [], 0
-        while len(self._bytes) - at >= _HEADER.size:
-            size, op, flags, zero, request_id = _HEADER.unpack_from(self._bytes, at)
+        buffer = self._bytes
+        buffer += data
+        replies, at, length = [], 0, len(buffer)
+        while (start := at + _HEADER_BYTES) <= length:
+            size, op, flags, zero, request_id = _HEADER.unpack_from(buffer, at)
             if size > BODY_BYTES_MAX or flags & ~_MORE or zero or op < 0x80:
-                raise ProtocolError(f"invalid reply header: {bytes(self._bytes[at : at + _HEADER.size]).hex()}")
-            start = at + _HEADER.size
+                raise ProtocolError(f"invalid reply header: {bytes(buffer[at:start]).hex()}")
             end = start + size
-            if end > len(self._bytes):
+            if end > length:
                 break
             if self._parts and self._expected != (op, request_id):
                 raise ProtocolError("the frames of two replies are interleaved")
-            self._parts.append(self._bytes[start:end])
-            if flags & _MORE:
+            body, at = bytes(buffer[start:end]), end
+            if flags:
+                self._parts.append(body)
                 self._expected = (op, request_id)
-            else:
-                replies.append(Frame(op, request_id, b"".join(self._parts)))
-                self._parts = []
-            at = end
-        del self._bytes[:at]
+                continue
+            if self._parts:
+                body, self._parts = b"".join([*self._parts, body]), []
+            replies.append(Frame(op, request_id, body))
+        del buffer[:at]
         return replies

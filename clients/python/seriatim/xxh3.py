@@ -42,6 +42,9 @@ def _u64(data: bytes, at: int) -> int:
     return int.from_bytes(data[at : at + 8], "little")
 
 
+_SHORT_KEY, _LOW_KEY, _HIGH_KEY = (_u64(_SECRET, at) ^ _u64(_SECRET, at + 8) for at in (8, 24, 40))
+
+
 def _avalanche(h: int) -> int:
     h ^= h >> 37
     h = h * 0x165667919E3779F9 & _64
@@ -71,12 +74,12 @@ def _mix(data: bytes, at: int, secret_at: int) -> int:
 def _up_to_16(data: bytes) -> int:
     size = len(data)
     if size > 8:
-        low = _u64(data, 0) ^ _u64(_SECRET, 24) ^ _u64(_SECRET, 32)
-        high = _u64(data, size - 8) ^ _u64(_SECRET, 40) ^ _u64(_SECRET, 48)
+        low = _u64(data, 0) ^ _LOW_KEY
+        high = _u64(data, size - 8) ^ _HIGH_KEY
         swapped = int.from_bytes(low.to_bytes(8, "little"), "big")
         return _avalanche(size + swapped + high + _fold(low, high) & _64)
     if size > 3:
-        h = _u32(data, size - 4) + (_u32(data, 0) << 32) ^ _u64(_SECRET, 8) ^ _u64(_SECRET, 16)
+        h = _u32(data, size - 4) + (_u32(data, 0) << 32) ^ _SHORT_KEY
         h ^= (h << 49 | h >> 15) & _64 ^ (h << 24 | h >> 40) & _64
         h = h * 0x9FB21C651E98DF25 & _64
         h ^= (h >> 35) + size

@@ -11,8 +11,10 @@ import subprocess
 import tempfile
 import threading
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Optional
+from unittest import mock
 
 import seriatim
 from seriatim import Outcome, State, aio, messages
@@ -158,6 +160,16 @@ class Transactions(WithServer):
         with client.transaction() as tx:
             self.assertEqual(store.get(tx, "sum"), 40)
         self.assertEqual(len(store.versions["sum"]), 40)
+
+    def test_every_answered_thread_is_woken(self) -> None:
+        """Without the short waits, which would hide a lost wake-up."""
+        client = self.connect(timeout=60, reply_timeout=60)
+        with mock.patch("seriatim.link._WAIT_SECONDS_MAX", 60), ThreadPoolExecutor(12) as threads:
+            calls = [threads.submit(client.timestamps, 1) for _ in range(600)]
+            try:
+                self.assertEqual(len({call.result(20)[0] for call in calls}), 600)
+            finally:
+                client.close()
 
     def test_timestamps_settle_and_store_requests(self) -> None:
         client = self.connect()
