@@ -53,6 +53,17 @@ fn restarted_member_is_behind_until_it_has_the_log() {
     cluster.commit(b"y");
 }
 
+/// It gets no append that could tell it the commit index.
+#[test]
+fn restarted_member_of_an_idle_cluster_catches_up_soon() {
+    let mut cluster = caught_up_cluster();
+    cluster.kill(3);
+    cluster.restart(3);
+    let since = cluster.now;
+    cluster.until("it has caught up", |cluster| cluster.raft(3).check_caught_up().is_ok());
+    assert!(cluster.now - since <= Duration::from_secs(1), "{:?}", cluster.now - since);
+}
+
 #[test]
 fn member_with_a_slow_disk_falls_behind_and_returns() {
     let mut cluster = caught_up_cluster();
@@ -79,6 +90,16 @@ fn isolated_follower_or_leader_has_no_leader() {
         cluster.until("it notices", |cluster| cluster.raft(id).check_caught_up() == Err(NotCaughtUp::NoLeader));
         assert!(cluster.now - since <= Duration::from_secs(1));
     }
+}
+
+/// It has missed the ticks that would have deposed it.
+#[test]
+fn leader_that_was_paused_has_no_leader() {
+    let mut cluster = caught_up_cluster();
+    cluster.cut = vec![(2, 1), (3, 1)];
+    cluster.now += Duration::from_secs(3);
+    cluster.step();
+    assert_eq!(cluster.raft(1).check_caught_up(), Err(NotCaughtUp::NoLeader));
 }
 
 #[test]
