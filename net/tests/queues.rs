@@ -278,6 +278,10 @@ fn too_many_reserved_ids_are_an_error() {
         request::priority_begin(out, id, 1, &priority, &BEGIN);
         // The low bits of the count, after the header, the ID and three varints.
         out[16 + 8 + 3] += 1;
+        // One more ID, so that nothing but the count is wrong.
+        out.splice(16 + 8 + 5..16 + 8 + 5, [0; 8]);
+        let len = out.len() as u32 - 16;
+        out[..4].copy_from_slice(&len.to_le_bytes());
     });
     server.turn();
     let is_it = |reply: Reply<'_>| matches!(reply, Reply::Error(error) if error.code == ErrorCode::Malformed);
