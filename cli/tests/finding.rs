@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::net::TcpListener;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::Command;
 use std::thread;
 
@@ -99,8 +100,10 @@ fn first_join_ends_if_the_address_cannot_work() {
     let (names, standalone) = (Names::new(), Served::start(&["--dev"]));
     for (join, says) in [(standalone.address.as_str(), "not a cluster member"), ("no-port", "HOST:PORT")] {
         let arguments = ["serve", "--listen", "127.0.0.1:0", "--join", join, "--data"];
-        let status = names.command().args(arguments).arg(names.0.path().join("data")).status().unwrap();
-        assert_eq!(status.code(), Some(1));
+        let mut child = names.command().args(arguments).arg(names.0.path().join("data")).spawn().unwrap();
+        let ended = catch_unwind(AssertUnwindSafe(|| until("it ends", || child.try_wait().unwrap())));
+        child.kill().unwrap();
+        assert_eq!((child.wait().unwrap().code(), ended.is_ok()), (Some(1), true), "--join {join}");
         names.logs(says);
     }
 }
@@ -143,6 +146,15 @@ fn member_passes_a_frozen_address_and_keeps_the_last_answer() {
     until("both have a commit", || {
         client.begin(BeginOptions::default()).ok()?.commit(&ChangeSet::of_writes([&b"k"[..]])).ok()
     });
+}
+
+#[test]
+fn member_logs_a_lookup_that_hangs() {
+    let names = Names::new();
+    names.set("second.test", 3_600_000, "127.0.0.1");
+    let first = names.member(&["--cluster-init"]);
+    let second = names.member(&["--join", &first.address, "--advertise", "second.test"]);
+    names.logs(&format!("at second.test:{}: its name has no answer yet", port(second.peers.as_ref().unwrap())));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! `seriatim tables backup` and `restore`.
 
 use std::fs;
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Instant;
 
@@ -8,6 +9,7 @@ use seriatim_client::Client;
 use seriatim_core::WritePointer;
 use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
 use seriatim_kv::{PageLimits, RedisStore, RunOptions, Store, StoreError};
+use seriatim_wire::{HEADER_BYTES, ImagePage, Op, reply};
 
 use super::*;
 
@@ -95,16 +97,84 @@ fn backup_outlasts_writes_cleaning_and_the_snapshot_age() {
     assert!(!matches!(holder, seriatim_wire::CleanHolder::Writing { remaining_ms: 600_000.., .. }), "{holder:?}");
 }
 
+/// Invalidates the backup's transaction.
+fn end_holder(served: &Served) {
+    let listed = || served.json(&["tx", "ls"]).1["transactions"][0]["tx_str"].as_str()?.parse().ok();
+    assert!(served.connect().invalidate(WritePointer(until("it is listed", listed))).unwrap());
+}
+
 #[test]
 fn backup_fails_if_its_transaction_was_ended() {
     let Some(site) = Site::start() else { return };
     let served = Served::start(&QUICK);
     write(&site.db(BANK, &served), 1);
     let finish = slow_backup(&site, &served);
-    let holder = served.json(&["tx", "ls"]).1["transactions"][0]["tx_str"].as_str().unwrap().parse().unwrap();
-    assert!(served.connect().invalidate(WritePointer(holder)).unwrap());
+    end_holder(&served);
     finish().fails(1, "has ended before the backup");
     assert_eq!(fs::read_dir(site.path("backup")).unwrap().count(), 0);
+}
+
+/// Forwards one connection to the server. `on_image` gets the ID of each request for an image, and may answer in its place.
+fn relay(server: &str, mut on_image: impl FnMut(u64) -> Option<Vec<u8>> + Send + 'static) -> SocketAddr {
+    let (listener, mut server) = (TcpListener::bind("127.0.0.1:0").unwrap(), TcpStream::connect(server).unwrap());
+    let address = listener.local_addr().unwrap();
+    thread::spawn(move || -> io::Result<()> {
+        let (mut client, _) = listener.accept()?;
+        let (mut from, mut to) = (server.try_clone()?, client.try_clone()?);
+        thread::spawn(move || io::copy(&mut from, &mut to));
+        loop {
+            let mut header = [0; HEADER_BYTES];
+            client.read_exact(&mut header)?;
+            let [l0, l1, l2, l3, op, _, _, _, id @ ..] = header;
+            let mut body = vec![0; u32::from_le_bytes([l0, l1, l2, l3]) as usize];
+            client.read_exact(&mut body)?;
+            match (op == Op::Image as u8).then(|| on_image(u64::from_le_bytes(id))).flatten() {
+                Some(answer) => client.write_all(&answer)?,
+                None => server.write_all(&[&header[..], &body].concat())?,
+            }
+        }
+    });
+    address
+}
+
+/// Checks that a backup outlasts two losses at its start, and reports the third. Each loss comes with a commit.
+fn starts_over_twice(lose: fn(&Served, u64) -> Option<Vec<u8>>, why: &str) {
+    let Some(site) = Site::start() else { return };
+    let served = Arc::new(Served::start(&["--conflict-index-mb", "4"]));
+    let db = Arc::new(site.db(BANK, &served));
+    write(&db, 0);
+    site.list("bank.toml", "redis", BANK);
+    let back_up = |losses: u8| {
+        let (server, db, mut rounds) = (Arc::downgrade(&served), Arc::clone(&db), 1..=losses);
+        let address = relay(&served.address, move |id| {
+            write(&db, rounds.next()?);
+            lose(&*server.upgrade()?, id)
+        });
+        site.run(&format!("backup --stores bank.toml --to backup --timeout-secs 60 --addr {address}"))
+    };
+    back_up(3).fails(1, why);
+    back_up(2).ok();
+    let restored = restore(&site);
+    assert_eq!(contents(&site.db(RESTORED, &restored)), contents(&db));
+}
+
+#[test]
+fn backup_starts_over_without_its_transaction() {
+    let lose = |served: &Served, _| {
+        end_holder(served);
+        None
+    };
+    starts_over_twice(lose, "has ended before the backup");
+}
+
+#[test]
+fn backup_starts_over_without_its_image() {
+    let lose = |_: &Served, id| {
+        let mut answer = Vec::new();
+        reply::image(&mut answer, id, ImagePage { number: 1, total: 1, bytes: &[] });
+        Some(answer)
+    };
+    starts_over_twice(lose, "the image is gone");
 }
 
 /// Refuses writes while it is true.
