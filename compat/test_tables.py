@@ -6,15 +6,29 @@ import os
 import shutil
 import subprocess
 import tempfile
+import unittest
+from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
+from typing import Any, Callable
 
 from processes import IS_FIRST, NEW, OLD, Case, run, run_json, wait_until
+
+import seriatim
 
 # PostgreSQL refuses to run as root.
 UNPRIVILEGED: dict[str, Any] = {"user": 65534, "group": 65534} if os.geteuid() == 0 else {}
 QUICK = ("--snapshot-age-secs", "1", "--write-delay-secs", "1")
 OLD_PROGRAM, NEW_PROGRAM = (binary.with_name("old-tables") for binary in (OLD, NEW))
+# For each total of a counter in Redis, the words that list its stragglers. They follow 9 bytes of the member, and 24 of the total.
+TOTALS = """local words = {}
+for _, key in ipairs(redis.call('KEYS', ARGV[1] .. '*')) do
+    if key:byte(-1) == 0 then words[#words + 1] = (#redis.call('ZRANGE', key, 0, 0)[1] - 33) / 8 end
+end
+return words"""
+# Removes a counter's totals that have more than 16 such words.
+REMOVE_LARGE_TOTALS = """for _, key in ipairs(redis.call('KEYS', ARGV[1] .. '*')) do
+    if #redis.call('ZRANGE', key, 0, 0)[1] > 33 + 16 * 8 then redis.call('DEL', key) redis.call('ZREM', 'rows', key:sub(3)) end
+end"""
 
 
 class Tables(Case):
@@ -82,6 +96,12 @@ class Tables(Case):
         self.addCleanup(process.wait)
         self.addCleanup(process.terminate)
 
+    def start_redis(self, name: str) -> Path:
+        socket = self.directory / name
+        self.start("redis-server", "--port", 0, "--save", "", "--unixsocket", socket)
+        wait_until("Redis listens", socket.exists)
+        return socket
+
     def test_old_embedded_database_opens_whole(self) -> None:
         self.place = [self.directory / "embedded"]
         self.write_with_old_release()
@@ -92,11 +112,62 @@ class Tables(Case):
         self.assert_whole(NEW_PROGRAM)
 
     def test_old_redis_shards_open_whole(self) -> None:
-        sockets = [self.directory / name for name in ("bern", "rome", "oslo")]
-        for socket in sockets:
-            self.start("redis-server", "--port", 0, "--save", "", "--unixsocket", socket)
-        wait_until("Redis listens", lambda: all(socket.exists() for socket in sockets))
+        sockets = [self.start_redis(name) for name in ("bern", "rome", "oslo")]
         self.upgrade([f"{socket.name}=redis+unix://{socket}" for socket in sockets])
+
+    @unittest.skipIf(IS_FIRST, "it has no counters")
+    def test_old_program_is_right_beside_totals_of_many_stragglers(self) -> None:
+        server, socket = self.serve(NEW, "data", *QUICK), self.start_redis("bank")
+        self.place = [server.address, f"bank=redis+unix://{socket}"]
+        self.write(OLD_PROGRAM, 1)
+        with seriatim.connect(server.address) as client, ExitStack() as stack:
+
+            def begin(amounts: dict[int, int]) -> Callable[[], None]:
+                """Writes adds by key, as the tables do. Returns their commit."""
+                tx = stack.enter_context(client.transaction(timeout=600))
+                place = (tx.write_pointer ^ (2**64 - 1)).to_bytes(8, "big")
+                for key, amount in amounts.items():
+                    row = beside(key) + place + b"\1"
+                    redis(socket, b"ZADD", b"v:" + row, b"0", place + b"\1" + amount.to_bytes(8, "big"))
+                    redis(socket, b"ZADD", b"rows", b"0", row)
+                    tx.add(b"counters\0\1%c\0\1" % key)
+
+                def commit() -> None:
+                    tx.commit()
+                    for key, amount in amounts.items():
+                        self.rows["counters", key] += amount
+
+                return commit
+
+            # The stragglers lie between the adds of counter 1, and form one range for counter 2.
+            stragglers = []
+            for number in range(60):
+                stragglers.append(begin({1: 1000 + number, 2: 2000 + number}))
+                begin({1: 1})()
+            for _ in range(50):
+                begin({1: 1, 2: 1})()
+            self.assert_whole(NEW_PROGRAM)
+            for key, words in ((1, "60"), (2, "3")):
+                self.assertEqual(redis(socket, b"EVAL", TOTALS.encode(), b"0", b"v:" + beside(key)), [words])
+            for number, commits in enumerate((stragglers[1:41], stragglers[:1], stragglers[41:]), start=2):
+                for commit in commits:
+                    commit()
+                self.assert_whole(OLD_PROGRAM)
+                self.write(OLD_PROGRAM, number)
+                run(OLD_PROGRAM, "clean", *self.place)
+                self.assert_whole(NEW_PROGRAM)
+                self.assert_whole(OLD_PROGRAM)
+                # They hide the old program's totals, which a reader with an earlier snapshot would use.
+                redis(socket, b"EVAL", REMOVE_LARGE_TOTALS.encode(), b"0", b"v:" + beside(1))
+                self.assert_whole(NEW_PROGRAM)
+
+        def is_folded() -> bool:
+            run(OLD_PROGRAM, "clean", *self.place)
+            for program in (NEW_PROGRAM, OLD_PROGRAM):
+                self.assert_whole(program)
+            return redis(socket, b"ZLEXCOUNT", b"rows", b"[" + beside(1), b"(" + beside(3)) == ["0"]
+
+        wait_until("the adds and totals are folded", is_folded)
 
     def test_old_postgres_store_opens_whole(self) -> None:
         programs = max(Path("/usr/lib/postgresql").glob("*/bin/postgres")).parent
@@ -113,3 +184,14 @@ class Tables(Case):
 
 def has_counters(program: Path) -> bool:
     return program == NEW_PROGRAM or not IS_FIRST
+
+
+def beside(key: int) -> bytes:
+    """The start of the rows of a counter's adds and totals."""
+    return b"counters\0\4%c\0\1" % key
+
+
+def redis(socket: Path, *command: bytes) -> list[str]:
+    """The words of the reply to a command."""
+    quoted = ('"' + "".join(f"\\x{byte:02x}" for byte in word) + '"' for word in command)
+    return run("redis-cli", "-e", "-s", socket, "--quoted-input", *quoted).split()
