@@ -28,6 +28,7 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.Set;
 import java.util.TreeMap;
+import java.util.TreeSet;
 import java.util.stream.LongStream;
 
 /** Moving from Tephra's transaction manager to Seriatim and back, by snapshot files. */
@@ -127,12 +128,18 @@ public final class MigrationTest {
         TransactionSnapshot decoded = codecs.decode(new ByteArrayInputStream(printed));
         TransactionSnapshot loaded = startTephra(directory).getCurrentState();
         long oldest = before.getFirstInProgress();
+        assertArrayEquals(before.getInvalids(), Longs.toArray(decoded.getInvalid()));
         for (TransactionSnapshot export : List.of(decoded, loaded)) {
-            assertArrayEquals(before.getInvalids(), Longs.toArray(export.getInvalid()));
             var open = export.getInProgress();
             assertArrayEquals(before.getInProgress(), Longs.toArray(open.tailMap(oldest).keySet()));
             // One artificial entry may come first. It keeps the versions that readers still need.
-            assertTrue(open.headMap(oldest).size() <= 1);
+            // It is past its deadline, so a running manager may have made it invalid already.
+            var artificial = new TreeSet<>(export.getInvalid());
+            for (long invalid : before.getInvalids()) {
+                assertTrue(artificial.remove(invalid));
+            }
+            artificial.addAll(open.headMap(oldest).keySet());
+            assertTrue(artificial.size() <= 1 && artificial.tailSet(oldest).isEmpty());
             assertTrue(export.getVisibilityUpperBound() < oldest);
         }
     }
