@@ -27,19 +27,19 @@ from typing import Iterator, NamedTuple, Optional
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
-OTHERS = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "wire/PROTOCOL.md", "wal/FORMAT.md", "history/FORMAT.md",
-          "tephra/PROTOCOL.md", "benches/README.md", "clients/python/README.md", "packaging/README.md",
-          "clients/java/README.md", "clients/go/README.md", "clients/node/README.md", "clients/suite/ADAPTER.md")  # fmt: skip
+OTHERS = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "formats/wire/PROTOCOL.md", "wal/FORMAT.md", "verify/history/FORMAT.md",
+          "formats/tephra/PROTOCOL.md", "benches/README.md", "clients/python/README.md", "packaging/README.md",
+          "clients/java/README.md", "clients/go/README.md", "clients/node/README.md", "verify/conformance/ADAPTER.md")  # fmt: skip
 # Files with user-facing errors. Each message needs an entry in `failures.md`.
 MESSAGES = """net/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
     client/src/context/failure.rs client/src/context/executor.rs client/src/config/tls.rs client/src/config/address.rs
     core/src/transaction.rs core/src/stores.rs core/src/limits.rs
     kv/src/error.rs kv/src/identity/mismatch.rs
-    kv/src/store.rs kv/src/store/fjall/error.rs wire/src/members.rs quorum/src/raft/bootstrap.rs quorum/src/raft/persistent_state.rs
-    quorum/src/two_phase.rs kv/src/coordinator.rs wal/src/archive.rs cli/src/time_arg.rs
-    tephra/src/snapshot.rs discovery/src/error.rs""".split()
+    kv/src/store.rs kv/src/store/fjall/error.rs formats/wire/src/members.rs engine/quorum/src/raft/bootstrap.rs engine/quorum/src/raft/persistent_state.rs
+    engine/quorum/src/two_phase.rs kv/src/coordinator.rs wal/src/archive.rs cli/src/time_arg.rs
+    formats/tephra/src/snapshot.rs cli/discovery/src/error.rs""".split()
 SETTINGS = "packaging/seriatim.toml"
-LOGGING = ("cli/src", "console/src", "server/src", "net/src", "wal/src", "quorum/src", "discovery/src")
+LOGGING = ("cli/src", "cli/console/src", "cli/server/src", "net/src", "wal/src", "engine/quorum/src", "cli/discovery/src")
 ADDRESS = "127.0.0.1:7600"  # the address in the pages, so that their examples run unchanged
 COMMAND_TIMEOUT = 120  # seconds
 
@@ -143,7 +143,7 @@ def check_messages() -> Iterator[str]:
     for logged, message in warnings():
         if not is_documented(message, handbook):
             yield f"docs/failures.md lacks this log message of {logged}: {message}"
-    alarms = ROOT / "wire/src/alarm.rs"
+    alarms = ROOT / "formats/wire/src/alarm.rs"
     if alarms.exists():
         for name in set(re.findall(r'=> "([a-z_]+)"', alarms.read_text())):
             if f"| `{name}` |" not in handbook:

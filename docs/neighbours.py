@@ -17,10 +17,10 @@ ROOT = Path(__file__).resolve().parents[1]
 NEIGHBOURS = {
     "ARCHITECTURE.md": "Architecture",
     "CONTRIBUTING.md": "Contributing",
-    "wire/PROTOCOL.md": "Wire protocol",
-    "tephra/PROTOCOL.md": "Tephra's protocol",
+    "formats/wire/PROTOCOL.md": "Wire protocol",
+    "formats/tephra/PROTOCOL.md": "Tephra's protocol",
     "wal/FORMAT.md": "Log format",
-    "history/FORMAT.md": "History format",
+    "verify/history/FORMAT.md": "History format",
     "benches/README.md": "Microbenchmarks",
 }
 LINK = re.compile(r"\[([^\]]*)\]\(([^)\s]+)\)")

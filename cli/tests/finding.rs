@@ -18,7 +18,7 @@ struct Names(tempfile::TempDir);
 
 impl Names {
     fn new() -> Names {
-        let (directory, source) = (tempfile::tempdir().unwrap(), "../clients/suite/names.c");
+        let (directory, source) = (tempfile::tempdir().unwrap(), "../verify/conformance/names.c");
         let library = directory.path().join("names.so");
         let built = Command::new("cc").args(["-shared", "-fPIC", source, "-ldl", "-o"]).arg(library).status();
         assert!(built.unwrap().success());

@@ -4,35 +4,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Each crate with its dependencies, those of its tests included. A crate may depend only on earlier ones.
-const CRATES: [(&str, &[&str]); 21] = [
-    ("core", &[]),
-    ("files", &[]),
-    ("wal", &[]),
-    ("quorum", &["wal"]),
-    ("wire", &["core"]),
-    ("tephra", &["core"]),
-    ("finding", &[]),
-    ("net", &["core", "files", "finding", "wal", "quorum", "wire", "tephra"]),
-    ("client", &["core", "files", "finding", "wire"]),
-    ("clients/rust", &["core", "wire", "client"]),
-    ("kv", &["core", "net", "client", "wire"]),
-    ("perf", &["core", "wire", "wal", "net", "client", "kv"]),
-    ("history", &["files"]),
-    ("sim", &["core", "wal", "quorum", "wire", "net", "client", "history"]),
-    ("benches", &["core", "wal", "wire", "net"]),
-    ("compat", &["core", "wal", "quorum", "wire", "net", "client", "kv", "perf", "history", "sim"]),
-    ("console", &["core", "files", "client"]),
-    ("discovery", &["finding"]),
-    ("server", &["core", "files", "wal", "quorum", "wire", "net", "client", "console", "discovery"]),
-    ("check", &["core", "wal", "wire", "net", "client", "kv", "perf", "history", "console"]),
-    (
-        "cli",
-        &[
-            "console", "server", "check", "core", "files", "wal", "quorum", "wire", "tephra", "net", "client", "kv",
-            "perf",
-        ],
-    ),
+/// The folder of each crate with its dependencies, those of its tests included. A crate is named after the last part of its
+/// folder, and may depend only on earlier ones.
+const CRATES: [(&str, &str); 21] = [
+    ("core", ""),
+    ("wal", ""),
+    ("formats/files", ""),
+    ("formats/wire", "core"),
+    ("formats/tephra", "core"),
+    ("engine/quorum", "wal"),
+    ("client/finding", ""),
+    ("net", "core files finding wal quorum wire tephra"),
+    ("client", "core files finding wire"),
+    ("kv", "core net client wire"),
+    ("perf", "core wire wal net client kv"),
+    ("benches", "core wal wire net"),
+    ("verify/conformance/rust", "core wire client"),
+    ("verify/history", "files"),
+    ("verify/sim", "core wal quorum wire net client history"),
+    ("verify/compat", "core wal quorum wire net client kv perf history sim"),
+    ("cli/console", "core files client"),
+    ("cli/discovery", "finding"),
+    ("cli/server", "core files wal quorum wire net client console discovery"),
+    ("cli/check", "core wal wire net client kv perf history console"),
+    ("cli", "console server check core files wal quorum wire tephra net client kv perf"),
 ];
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.
@@ -41,8 +36,6 @@ const UNSAFE: [&str; 12] = [
     "cli/src/name_service.rs",
     // A real fork.
     "cli/tests/fork.rs",
-    // The same, for the conformance suite.
-    "clients/rust/src/fork.rs",
     // A snapshot read while it is being replaced.
     "core/src/current.rs",
     // Zeroed memory that is touched when it is used, and prefetching.
@@ -53,6 +46,8 @@ const UNSAFE: [&str; 12] = [
     "core/tests/allocations.rs",
     // Requests to the kernel name memory by its address.
     "perf/src/baseline/ring.rs",
+    // A real fork, for the conformance suite.
+    "verify/conformance/rust/src/fork.rs",
     // Sealed segments are mapped, and a mapping is only as constant as its file.
     "wal/src/storage/directory.rs",
     // Requests to the kernel name memory by its address.
@@ -65,6 +60,20 @@ const UNSAFE: [&str; 12] = [
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace")
+}
+
+fn short_name(folder: &str) -> &str {
+    folder.rsplit('/').next().unwrap_or(folder)
+}
+
+/// The folder of the crate with this short name.
+fn folder_of(name: &str) -> Option<&'static str> {
+    CRATES.iter().map(|(folder, _)| *folder).find(|folder| short_name(folder) == name)
+}
+
+/// The folder of a source's crate, and the rest of its path if that is in `part`.
+fn split_at_part<'a>(path: &'a str, part: &str) -> Option<(&'a str, &'a str)> {
+    path.split_once(&format!("/{part}/")).filter(|(folder, _)| CRATES.iter().any(|(known, _)| known == folder))
 }
 
 /// Every Rust file of every crate, by its path from the root.
@@ -94,7 +103,7 @@ fn sources() -> Vec<(String, String)> {
 
 /// The Markdown pages of the root, the handbook and the crates, without their code blocks.
 fn pages() -> Vec<(String, String)> {
-    let folders = CRATES.iter().map(|(krate, _)| *krate).chain([".", "docs"]);
+    let folders = CRATES.iter().map(|(krate, _)| *krate).chain([".", "docs", "verify", "verify/conformance"]);
     let files =
         folders.flat_map(|folder| fs::read_dir(root().join(folder)).unwrap()).map(|entry| entry.unwrap().path());
     files
@@ -117,12 +126,13 @@ fn dependencies(manifest: &str) -> Vec<&str> {
 #[test]
 fn crates_have_only_the_allowed_dependencies() {
     for (index, (krate, allowed)) in CRATES.into_iter().enumerate() {
-        let is_earlier = |found: &&str| CRATES[..index].iter().any(|(krate, _)| krate == found);
+        let mut allowed: Vec<&str> = allowed.split_whitespace().collect();
+        let is_earlier = |found: &&str| CRATES[..index].iter().any(|(krate, _)| short_name(krate) == *found);
         assert!(allowed.iter().all(is_earlier), "{krate} may depend only on earlier entries of CRATES");
         let manifest = fs::read_to_string(root().join(krate).join("Cargo.toml")).expect("a crate has a manifest");
-        let (mut found, mut allowed) = (dependencies(&manifest), allowed.to_vec());
+        let mut found = dependencies(&manifest);
         // Tests of a crate may ask for features of its own.
-        found.retain(|found| *found != krate);
+        found.retain(|found| *found != short_name(krate));
         found.sort();
         // Or for further ones of another.
         found.dedup();
@@ -133,13 +143,9 @@ fn crates_have_only_the_allowed_dependencies() {
 
 #[test]
 fn every_workspace_member_has_a_dependency_rule() {
-    let manifest = fs::read_to_string(root().join("Cargo.toml")).expect("the workspace has a manifest");
-    let members = manifest.lines().find(|line| line.starts_with("members")).expect("it names its members");
-    let members: Vec<&str> = members.split('"').skip(1).step_by(2).collect();
-    assert_eq!(members.len(), CRATES.len(), "a crate was added or removed: update CRATES");
-    for member in members {
-        assert!(CRATES.iter().any(|(krate, _)| *krate == member), "{member}: list it in CRATES");
-    }
+    let lock = fs::read_to_string(root().join("Cargo.lock")).expect("the workspace has a lock file");
+    let members = lock.lines().filter(|line| line.starts_with("name = \"seriatim-"));
+    assert_eq!(members.count(), CRATES.len(), "a crate was added or removed: update CRATES");
 }
 
 fn is_published(krate: &str) -> bool {
@@ -155,10 +161,11 @@ fn published_crates_have_a_licence_and_a_readme() {
         let read = |file: &str| fs::read_to_string(root().join(krate).join(file)).unwrap_or_default();
         assert!(read("LICENSE") == licence, "{krate}: link LICENSE to that of the workspace");
         let readme = read("README.md");
-        assert!(readme.starts_with(&format!("# seriatim-{krate}\n")), "{krate}: write its README.md");
+        assert!(readme.starts_with(&format!("# seriatim-{}\n", short_name(krate))), "{krate}: write its README.md");
         let is_absolute = |link: &str| link.starts_with("https://");
         assert!(readme.split("](").skip(1).all(is_absolute), "{krate}: a relative link is dead in a registry");
-        assert!(dependencies.iter().all(|other| is_published(other)), "{krate} needs an unpublished crate");
+        let mut others = dependencies.split_whitespace().filter_map(folder_of);
+        assert!(others.all(is_published), "{krate} needs an unpublished crate");
     }
 }
 
@@ -167,11 +174,11 @@ fn published_crates_have_a_licence_and_a_readme() {
 fn published_sources_include_nothing_outside_their_crate() {
     let mut includes = 0;
     for (name, text) in sources() {
-        let [krate, "src", below @ ..] = &name.split('/').collect::<Vec<_>>()[..] else { continue };
+        let Some((krate, below)) = split_at_part(&name, "src") else { continue };
         let is_include = |line: &&str| ["include_str!", "include_bytes!", "#[path"].iter().any(|it| line.contains(it));
         for line in text.lines().filter(is_include) {
             includes += 1;
-            assert!(line.matches("../").count() <= below.len() || !is_published(krate), "{name}: {line}");
+            assert!(line.matches("../").count() <= below.split('/').count() || !is_published(krate), "{name}: {line}");
         }
     }
     assert!(includes > 10, "only {includes} includes were found");
@@ -231,7 +238,7 @@ fn no_placeholders_or_ignored_tests_remain() {
 /// for "unknown" would turn its feature off without a word.
 #[test]
 fn services_read_only_their_own_part_of_proc() {
-    let is_tool = |name: &str| name.starts_with("check/") || name.starts_with("perf/") || !name.contains("/src/");
+    let is_tool = |name: &str| name.starts_with("cli/check/") || name.starts_with("perf/") || !name.contains("/src/");
     for (name, text) in sources().into_iter().filter(|(name, _)| !is_tool(name)) {
         for path in text.lines().flat_map(|line| code(line).split("proc/").skip(1)) {
             assert!(path.starts_with("self/") || path.starts_with("thread-self/"), "{name}: /proc/{path}");
@@ -245,8 +252,9 @@ fn files_named_in_pages_exist() {
     let mut named = 0;
     for (page, text) in pages() {
         let is_test = |word: &str| word.contains("::");
+        let is_folder = |first: &str| CRATES.iter().any(|(krate, _)| krate.split('/').any(|part| part == first));
         let in_a_crate =
-            |word: &&str| !is_test(word) && CRATES.iter().any(|(krate, _)| word.starts_with(&format!("{krate}/")));
+            |word: &&str| !is_test(word) && word.split_once('/').is_some_and(|(first, _)| is_folder(first));
         for name in text.split('`').skip(1).step_by(2).filter(in_a_crate) {
             named += 1;
             assert!(root().join(name).exists(), "{page} names {name}, which is not there");
@@ -263,9 +271,7 @@ fn tests_named_in_pages_exist() {
     let mut named = 0;
     for name in text.split('`').skip(1).step_by(2) {
         let Some((file, test)) = name.split_once("::") else { continue };
-        let Some((krate, file)) =
-            file.split_once('/').filter(|(krate, _)| CRATES.iter().any(|(name, _)| name == krate))
-        else {
+        let Some((Some(krate), file)) = file.split_once('/').map(|(name, file)| (folder_of(name), file)) else {
             continue;
         };
         named += 1;
@@ -293,7 +299,9 @@ fn tests_named_in_pages_exist() {
 #[test]
 fn every_test_file_is_compiled() {
     for (name, _) in sources() {
-        let [krate, "tests", file] = name.split('/').collect::<Vec<_>>()[..] else { continue };
+        let Some((krate, file)) = split_at_part(&name, "tests").filter(|(_, file)| !file.contains('/')) else {
+            continue;
+        };
         let read = |file: &str| fs::read_to_string(root().join(krate).join(file)).unwrap_or_default();
         let (manifest, stem) = (read("Cargo.toml"), file.trim_end_matches(".rs"));
         let is_listed = manifest.contains(&format!("name = \"{stem}\""))

@@ -16,7 +16,7 @@ const (
 )
 
 // A route chooses the next candidate to connect to, and remembers what each said. It does no I/O and never waits. The terms and
-// the rules are those of "Finding a server" in wire/PROTOCOL.md.
+// the rules are those of "Finding a server" in formats/wire/PROTOCOL.md.
 type route struct {
 	given                 []address
 	firstLimit, lastLimit time.Duration // of a turn

@@ -1,4 +1,4 @@
-//! How a transaction that is retried gets its turn on a hot key. `wire/PROTOCOL.md` has the rule.
+//! How a transaction that is retried gets its turn on a hot key. `formats/wire/PROTOCOL.md` has the rule.
 
 use std::time::{Duration, Instant};
 

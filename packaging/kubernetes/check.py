@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
-sys.path[1:1] = [str(ROOT / "clients/python"), str(ROOT / "clients/suite")]
+sys.path[1:1] = [str(ROOT / "clients/python"), str(ROOT / "verify/conformance")]
 
 from conformance.adapter import Failure  # noqa: E402
 from conformance.servers import until  # noqa: E402

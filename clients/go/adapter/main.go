@@ -1,4 +1,4 @@
-// Command adapter lets the conformance suite drive the Go client: see clients/suite/ADAPTER.md.
+// Command adapter lets the conformance suite drive the Go client: see verify/conformance/ADAPTER.md.
 package main
 
 import (

@@ -1,4 +1,4 @@
-// The Node client's adapter for the conformance suite: see clients/suite/ADAPTER.md.
+// The Node client's adapter for the conformance suite: see verify/conformance/ADAPTER.md.
 
 import { createInterface } from "node:readline";
 import * as seriatim from "../src/index.js";

@@ -18,7 +18,7 @@ function chunks(bits: Map<bigint, number | undefined>): ReturnType<typeof readCh
 }
 
 test("the digest in the protocol's page", () => {
-  const expected = BigInt(`0x${/has the digest `(\w+)`/.exec(readText("wire/PROTOCOL.md"))?.[1]}`);
+  const expected = BigInt(`0x${/has the digest `(\w+)`/.exec(readText("formats/wire/PROTOCOL.md"))?.[1]}`);
   const read = (claimed: bigint) => {
     const out = new Writer().u8(2).u64(1n).varint(1).u8(7).varint(2000).varint(14);
     out.bytes(Uint8Array.of((1 << 2) | 1, 998 - 768, 0)); // In progress: one bit, in the read pointer's chunk.

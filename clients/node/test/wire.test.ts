@@ -23,7 +23,7 @@ const BASE: View = {
 };
 
 function example(name: string): Buffer {
-  const match = new RegExp(`^${name}: ([0-9a-f]{32}) ?([0-9a-f]*)$`, "m").exec(readText("wire/PROTOCOL.md"));
+  const match = new RegExp(`^${name}: ([0-9a-f]{32}) ?([0-9a-f]*)$`, "m").exec(readText("formats/wire/PROTOCOL.md"));
   assert.ok(match, name);
   return Buffer.from(`${match[1]}${match[2]}`, "hex");
 }

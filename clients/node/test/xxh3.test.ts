@@ -11,7 +11,7 @@ test("every length hashes as the reference does", () => {
 });
 
 test("the hashes in the protocol's page", () => {
-  const page = readText("wire/PROTOCOL.md");
+  const page = readText("formats/wire/PROTOCOL.md");
   for (const id of [changeId("a"), changeId(""), addsId(changeId("a"))]) assert.ok(page.includes(`\`${id.toString(16)}\``));
 });
 

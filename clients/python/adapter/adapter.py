@@ -1,4 +1,4 @@
-"""The Python client's adapter for the conformance suite: see clients/suite/ADAPTER.md.
+"""The Python client's adapter for the conformance suite: see verify/conformance/ADAPTER.md.
 
 Each step is a coroutine, so that one text serves both clients. With the blocking client it never suspends, and runs in a thread
 of its own, or in the main thread if a signal must be able to stop it.

@@ -11,7 +11,7 @@ from seriatim.snapshot import Mismatch, Snapshot, read_snapshot
 from seriatim.wire import Frames, Reader, frame, text, u64, varint
 from seriatim.xxh3 import adds_id, change_id
 
-PAGE = (Path(__file__).parents[3] / "wire/PROTOCOL.md").read_text()
+PAGE = (Path(__file__).parents[3] / "formats/wire/PROTOCOL.md").read_text()
 EXAMPLES = {
     name: bytes.fromhex(numbers)
     for name, numbers in re.findall(r"^(\w[^:\n]*): ([0-9a-f ]+)$", PAGE.partition("\n## Examples\n")[2], re.MULTILINE)

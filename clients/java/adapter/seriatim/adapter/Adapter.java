@@ -15,7 +15,7 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.atomic.AtomicInteger;
 
-/** The Java client's adapter for the conformance suite: see clients/suite/ADAPTER.md. */
+/** The Java client's adapter for the conformance suite: see verify/conformance/ADAPTER.md. */
 public final class Adapter {
     private final Steps steps = new Steps(this);
     private final ExecutorService threads = Executors.newCachedThreadPool();

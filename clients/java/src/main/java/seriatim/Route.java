@@ -9,7 +9,7 @@ import java.util.stream.Stream;
 
 /**
  * Decides which candidate has the next turn, when, and for how long, as "Finding a server" in
- * wire/PROTOCOL.md says. The engine's lock guards it.
+ * formats/wire/PROTOCOL.md says. The engine's lock guards it.
  */
 final class Route {
     private static final int LEARNED_MAX = 8;

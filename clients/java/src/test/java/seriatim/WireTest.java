@@ -21,7 +21,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 import java.util.stream.Collectors;
 
-/** The examples of wire/PROTOCOL.md, and the framing. */
+/** The examples of formats/wire/PROTOCOL.md, and the framing. */
 public final class WireTest {
     private static final long POINTER = Checkout.decoder(Checkout.body("abort")).u64();
 

@@ -1,0 +1,180 @@
+#!/usr/bin/env python3
+"""Checks that each alarm appears in the metrics, the log, `seriatim status` and the live page.
+
+    alarms.py --seriatim target/debug/seriatim
+
+Starts servers with a panic, a full disk, a hung disk, a lost quorum, an expired certificate and an uncleaned store, and opens
+each page in Chromium. The full disk needs root and a loop device; without root it is reported as skipped.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import threading
+import urllib.request
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Iterator
+
+from browser import Browser, chromium, wait_for
+
+CERTIFICATES = Path(__file__).resolve().parents[2] / "cli/tests/certificates"
+
+
+class Server:
+    """A server process with its own files."""
+
+    def __init__(self, binary: str, directory: Path, name: str, *flags: str) -> None:
+        ports, self.log, self.socket = directory / f"{name}.ports", directory / f"{name}.log", directory / f"{name}.sock"
+        for file in (ports, self.socket):
+            file.unlink(missing_ok=True)
+        arguments = [binary, "serve", "--listen", "127.0.0.1:0", "--ports-file", str(ports), "--unix", str(self.socket)]
+        if "--data" not in flags:
+            arguments += ["--data", str(directory / name)]
+        with self.log.open("w") as log:
+            self.process = subprocess.Popen([*arguments, *flags], stdout=subprocess.DEVNULL, stderr=log)
+        wait_for("a server", lambda: ports.exists() or self.process.poll() is not None)
+        self.binary, self.client, self.admin = binary, "", ""
+        if ports.exists():
+            told = json.loads(ports.read_text())
+            self.client, self.admin = told["client"], told["admin"]
+
+    def metrics(self) -> str:
+        with urllib.request.urlopen(f"http://{self.admin}/metrics", timeout=10) as answer:
+            return str(answer.read(), "utf-8")
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+
+def expect(browser: Browser, server: Server, alarm: str) -> None:
+    assert server.admin, f"the server did not start:\n{server.log.read_text()}"
+    wait_for(f"the alarm {alarm} in the metrics", lambda: f'seriatim_alarm{{name="{alarm}"}} 1' in server.metrics())
+    lines = [json.loads(line) for line in server.log.read_text().splitlines() if line.startswith("{")]
+    said = [line["message"] for line in lines if line.get("alarm") == alarm]
+    assert said, f"the log says nothing of {alarm}:\n{server.log.read_text()}"
+    what = said[0].split(";")[0]
+    status = subprocess.run(
+        [server.binary, "status", "--addr", f"unix:{server.socket}"], capture_output=True, text=True, check=True
+    ).stdout
+    assert what in status, f"`status` does not say {what!r}:\n{status}"
+    browser.call("POST", "/url", {"url": f"http://{server.admin}/"})
+    shown = 'return document.querySelector("#alarms").textContent.toLowerCase()'
+    wait_for(f"{what!r} on the page", lambda: what.lower() in browser.run(shown))
+    if alarm == "store_not_cleaned":
+        panel = 'return document.querySelector("#cleaning").textContent'
+        wait_for("the store and its remedy in the panel", lambda: "orders: run its cleaner" in browser.run(panel))
+    print(f"ok      {alarm}: {what}")
+
+
+def panic(binary: str, directory: Path, stack: ExitStack) -> Server:
+    # Servers with injected bugs use a separate directory, so the restart needs an injected bug too.
+    dead = Server(binary, directory, "panic", "--inject-bug", "panic-in-a-thread")
+    assert dead.process.wait(timeout=20) == 101
+    return Server(binary, directory, "panic", "--inject-bug", "stuck-disk")
+
+
+def full_disk(binary: str, directory: Path, stack: ExitStack) -> Server:
+    stack.enter_context(small_disk(directory))
+    data = directory / "small/data"
+    before = Server(binary, directory, "full", "--data", str(data))
+    wait_for("preallocated segments", lambda: len(list(data.glob("segment-*"))) > 2)
+    before.kill()
+    # A restart frees preallocated segments, so the disk has to be filled continuously.
+    is_over = threading.Event()
+    filling = threading.Thread(target=fill, args=(directory / "small/filled", is_over))
+    filling.start()
+    stack.callback(filling.join)
+    stack.callback(is_over.set)
+    return Server(binary, directory, "full", "--data", str(data))
+
+
+def fill(file: Path, is_over: threading.Event) -> None:
+    """Keeps a disk full until `is_over` is set."""
+    with file.open("wb") as filled:
+        taken = 0
+        while not is_over.wait(0.002):
+            for size in (32 << 20, 1 << 20, 64 << 10, 4 << 10):
+                try:
+                    while True:
+                        os.posix_fallocate(filled.fileno(), taken, size)
+                        taken += size
+                except OSError:
+                    pass
+
+
+@contextmanager
+def small_disk(directory: Path) -> Iterator[None]:
+    (directory / "small").mkdir()
+    image = directory / "disk"
+    with image.open("wb") as file:
+        file.truncate(512 << 20)
+    subprocess.run(["mkfs.ext4", "-q", "-F", "-m", "0", image], check=True)
+    subprocess.run(["mount", "-o", "loop", image, directory / "small"], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["umount", "-l", directory / "small"], check=True)
+
+
+def lost_quorum(binary: str, directory: Path, stack: ExitStack) -> Server:
+    members = ["--peers", "127.0.0.1:0"]
+    first = Server(binary, directory, "first", "--cluster-init", *members)
+    second = Server(binary, directory, "second", "--join", first.client, *members)
+    stack.callback(second.kill)
+    wait_for("two members with a vote", lambda: "seriatim_voters 2" in first.metrics())
+    second.kill()
+    return first
+
+
+def hung_disk(binary: str, directory: Path, stack: ExitStack) -> Server:
+    server = Server(binary, directory, "hung", "--dev", "--hang-file", str(directory / "hang"))
+    # The next write is the renewal of the pointer window, a second after the start.
+    (directory / "hang").touch()
+    return server
+
+
+def certificate(binary: str, directory: Path, stack: ExitStack) -> Server:
+    files = ["--tls-cert", str(CERTIFICATES / "expired.pem"), "--tls-key", str(CERTIFICATES / "key.pem")]
+    return Server(binary, directory, "certificate", *files)
+
+
+def uncleaned_store(binary: str, directory: Path, stack: ExitStack) -> Server:
+    server = Server(binary, directory, "uncleaned", "--dev", "--cleaning-alarm-secs", "1")
+    subprocess.run([binary, "store", "register", "orders", "--addr", server.client], capture_output=True, check=True)
+    urllib.request.urlopen(f"http://{server.admin}/readyz?write=1", timeout=10).close()
+    return server
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seriatim", required=True, help="the program")
+    binary = str(Path(parser.parse_args().seriatim).resolve())
+    cases = {"panicked": panic, "certificate_expired": certificate, "no_quorum": lost_quorum, "disk_full": full_disk}
+    cases["disk_stalled"] = hung_disk
+    cases["store_not_cleaned"] = uncleaned_store
+    if os.geteuid() != 0:
+        print("skipped: the full disk needs root")
+        del cases["disk_full"]
+    failed = 0
+    with chromium() as browser:
+        for alarm, start in cases.items():
+            with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+                server = start(binary, Path(directory), stack)
+                stack.callback(server.kill)
+                try:
+                    expect(browser, server, alarm)
+                except (AssertionError, RuntimeError) as error:
+                    failed += 1
+                    print(f"FAILED  {alarm}: {error}")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
