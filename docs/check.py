@@ -31,7 +31,7 @@ OTHERS = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "formats/wire/PROTO
           "formats/tephra/PROTOCOL.md", "benches/README.md", "clients/python/README.md", "packaging/README.md",
           "clients/java/README.md", "clients/go/README.md", "clients/node/README.md", "verify/conformance/ADAPTER.md")  # fmt: skip
 # Files with user-facing errors. Each message needs an entry in `failures.md`.
-MESSAGES = """net/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
+MESSAGES = """engine/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
     client/src/context/failure.rs client/src/context/executor.rs client/src/config/tls.rs client/src/config/address.rs
     core/src/transaction.rs core/src/stores.rs core/src/limits.rs
     kv/src/error.rs kv/src/identity/mismatch.rs
@@ -39,7 +39,7 @@ MESSAGES = """net/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs wal/
     engine/quorum/src/two_phase.rs kv/src/coordinator.rs wal/src/archive.rs cli/src/time_arg.rs
     formats/tephra/src/snapshot.rs cli/discovery/src/error.rs""".split()
 SETTINGS = "packaging/seriatim.toml"
-LOGGING = ("cli/src", "cli/console/src", "cli/server/src", "net/src", "wal/src", "engine/quorum/src", "cli/discovery/src")
+LOGGING = ("cli/src", "cli/console/src", "cli/server/src", "net/src", "engine/src", "wal/src", "engine/quorum/src", "cli/discovery/src")
 ADDRESS = "127.0.0.1:7600"  # the address in the pages, so that their examples run unchanged
 COMMAND_TIMEOUT = 120  # seconds
 
@@ -128,7 +128,7 @@ def warnings() -> Iterator[tuple[Path, str]]:
     brackets = rf"{inner}(?:\({inner}(?:\({inner}\){inner})*\){inner})*"
     for directory in LOGGING:
         for file in sorted((ROOT / directory).rglob("*.rs")):
-            for call in re.findall(rf"tracing::(?:warn|error)!\(({brackets})\)", file.read_text(), re.DOTALL):
+            for call in re.findall(rf"\b(?:warn|error)!\(({brackets})\)", file.read_text(), re.DOTALL):
                 texts = re.findall(text, call, re.DOTALL)
                 yield file.relative_to(ROOT), next((literal for literal in texts if " " in literal), texts[0])[1:-1]
 

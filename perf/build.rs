@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// The measured crates. A change in one of them reruns this script, which marks the commit as dirty.
-const MEASURED: [&str; 6] = ["core", "wal", "formats/wire", "net", "client", "perf"];
+const MEASURED: [&str; 7] = ["core", "wal", "formats/wire", "engine", "net", "client", "perf"];
 
 fn git(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).output().ok().filter(|output| output.status.success())?;

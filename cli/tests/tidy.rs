@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// The folder of each crate with its dependencies, those of its tests included. A crate is named after the last part of its
 /// folder, and may depend only on earlier ones.
-const CRATES: [(&str, &str); 21] = [
+const CRATES: [(&str, &str); 22] = [
     ("core", ""),
     ("wal", ""),
     ("formats/files", ""),
@@ -14,9 +14,10 @@ const CRATES: [(&str, &str); 21] = [
     ("formats/tephra", "core"),
     ("engine/quorum", "wal"),
     ("client/finding", ""),
-    ("net", "core files finding wal quorum wire tephra"),
+    ("engine", "core wal quorum wire"),
+    ("net", "engine core files finding wal quorum wire tephra"),
     ("client", "core files finding wire"),
-    ("kv", "core net client wire"),
+    ("kv", "core engine net client wire"),
     ("perf", "core wire wal net client kv"),
     ("benches", "core wal wire net"),
     ("verify/conformance/rust", "core wire client"),

@@ -119,7 +119,7 @@ impl Db {
     /// If the sequencer cannot reserve 256 MiB for its conflict index. Only the used part takes physical memory.
     #[cfg(feature = "embedded")]
     pub fn in_memory() -> Result<Db, Error> {
-        let sequencer = seriatim_net::Embedded::in_memory(&seriatim_net::Options::default())
+        let sequencer = seriatim_engine::Embedded::in_memory(&seriatim_engine::Options::default())
             .map_err(|error| Error::Open { directory: PathBuf::new(), source: error.into() })?;
         Ok(Db::new(crate::store::memory::MemoryStore::new(), sequencer))
     }

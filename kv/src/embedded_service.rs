@@ -9,7 +9,7 @@ use seriatim_core::{
     BeginOptions, ChangeId, ChangeSet, Changes, CommitError, CommitNumber, Full, Priority, Status, StoreName,
     Submission, TABLES_PREFIX, TransactionView, UNREGISTERED_PARTICIPANTS, WritePointer, Writer,
 };
-use seriatim_net::{Embedded, EmbeddedError, StoreReportError};
+use seriatim_engine::{Embedded, EmbeddedError, StoreReportError};
 
 /// For how long a registration is trusted, as in a client: it may be removed.
 const TRUSTED_FOR: Duration = Duration::from_secs(5);
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
     use seriatim_client::Outcome;
     use seriatim_core::BeginError;
-    use seriatim_net::Failure;
+    use seriatim_engine::Failure;
 
     #[test]
     fn refusals_convert_and_failures_are_permanent() {

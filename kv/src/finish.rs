@@ -301,7 +301,7 @@ pub(crate) fn refused(refusal: CommitError, writes: &Buffer, reads: &Reads) -> E
 #[cfg(all(test, feature = "embedded"))]
 mod tests {
     use seriatim_core::{BeginOptions, StoreName};
-    use seriatim_net::{Embedded, Options};
+    use seriatim_engine::{Embedded, Options};
 
     use super::*;
     use crate::options::RunOptions;

@@ -43,15 +43,13 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use prometheus_client::registry::Registry;
 use serde_json::json;
 use seriatim_core::{HotId, WritePointer};
+use seriatim_engine::{Clock, Counts, StartError, SystemClock};
 use seriatim_wire::{
     Alarm, AlarmInfo, Alarms, ListKind, ListRequest, Members, Reply as Answer, TransactionInfo, request as ask,
 };
 use tokio::sync::{Mutex, Semaphore, oneshot};
 use tokio::time::Instant;
 
-use crate::clock::{Clock, SystemClock};
-use crate::failure::StartError;
-use crate::monitoring::counts::Counts;
 use crate::server::{InternalAccess, Server, retry_while_in_use};
 use internal_client::{InternalClient, Refused, unavailable, unexpected};
 use status::About;
@@ -227,7 +225,7 @@ async fn until(first: impl Future<Output = ()>, second: impl Future) {
 struct Site {
     registry: Registry,
     counts: Arc<Counts>,
-    cleaning: crate::monitoring::cleaning::SharedCleaning,
+    cleaning: seriatim_engine::driver::SharedCleaning,
     hot_ids: Box<dyn Fn() -> Vec<HotId> + Send + Sync>,
     about: About,
     internal: InternalAccess,

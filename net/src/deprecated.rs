@@ -3,13 +3,13 @@
 //! Re-exports cannot warn. They are used where a type alias would not work: for a trait, a tuple constructor or `use
 //! Enum::*`.
 
-pub use crate::embedded::admin::StoreReportError as StoreError;
+pub use seriatim_engine::BatchBug as BatchPlant;
+pub use seriatim_engine::BugHooks as Plant;
 #[cfg(feature = "cluster")]
-pub use crate::options::ClusterStart as Birth;
-pub use crate::testing::BatchBug as BatchPlant;
-pub use crate::testing::BugHooks as Plant;
-pub use crate::testing::InjectedBug as Planted;
-pub use crate::testing::NoBugs as Honest;
+pub use seriatim_engine::ClusterStart as Birth;
+pub use seriatim_engine::InjectedBug as Planted;
+pub use seriatim_engine::NoBugs as Honest;
+pub use seriatim_engine::StoreReportError as StoreError;
 
 /// Former name of [`crate::Authenticator`].
 #[deprecated(note = "renamed to `Authenticator`")]
@@ -18,4 +18,4 @@ pub type Gate = crate::tokens::Authenticator;
 /// Former name of [`crate::RecoveredMember`].
 #[cfg(feature = "cluster")]
 #[deprecated(note = "renamed to `RecoveredMember`")]
-pub type Survivor = crate::recovery::member::RecoveredMember;
+pub type Survivor = seriatim_engine::RecoveredMember;

@@ -35,7 +35,6 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use channel::Channel;
 pub use fault::{PeerFault, PeerRefusal};
 use handshake::MemberIdentity;
-pub(crate) use handshake::random;
 pub use handshake::{MemberId, PeerSecret};
 use incoming::{Incoming, IncomingFault, Unauthenticated};
 pub use options::PeerOptions;

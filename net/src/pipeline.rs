@@ -39,21 +39,16 @@ use std::time::Duration;
 
 use rustc_hash::FxHashSet;
 use seriatim_core::Sequencer;
-use seriatim_quorum::{Activity, ReplicatedLog};
+use seriatim_engine::driver::{Injector, LogLimiter, StallAlarm};
+use seriatim_engine::{Clock, Count, Failure, Now, RecoveryReport, Times};
+use seriatim_quorum::Activity;
 use seriatim_wal::Storage;
 use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, FLAG_QUEUED, Frame, Op, Request, Role, reply};
 
-use crate::clock::{Clock, Now, Times};
-use crate::failure::Failure;
-use crate::monitoring::alarms::StallAlarm;
 use crate::monitoring::catch_up::CatchUpReport;
-use crate::monitoring::counts::Count;
-use crate::monitoring::log_limiter::LogLimiter;
 use crate::monitoring::rejections::Rejection;
-use crate::recovery::RecoveryReport;
 use crate::request_handler::{RequestHandler, Step, Turn};
 use crate::tephra::Gateway;
-use crate::testing::Injector;
 use crate::transport::connection::{Connection, Connections, OUTPUT_BYTES_MAX, Phase, SLOW_READER_AFTER};
 use crate::transport::network::{ConnectionId, Network, NetworkEvent, ReadOutcome};
 use admission::Admission;
@@ -189,7 +184,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
         self.submit()?;
         // Storage in memory completes at once.
-        if self.handler.group_commit.in_flight.is_some() && self.publish()? {
+        if self.handler.group_commit.is_in_flight() && self.publish()? {
             self.submit()?;
             self.note_unannounced_write();
         }
@@ -206,12 +201,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let due = [
             self.handler.group_commit.next_write_due_in(self.now),
             self.large.due_in(self.now.monotonic, self.buffers.has_large()),
-            self.handler.group_commit.log.due_in(self.now.monotonic),
+            self.handler.group_commit.replication_due_in(self.now.monotonic),
             self.sliced_due_in(),
             self.workers_due_in(),
             self.handler.images_due_in(),
             self.handler.queues.due_in(self.now.monotonic),
-            (self.handler.group_commit.has_backlog || self.has_more_orphans).then_some(Duration::ZERO),
+            (self.handler.group_commit.has_backlog() || self.has_more_orphans).then_some(Duration::ZERO),
         ];
         let due = due.into_iter().flatten().fold(TURN_MAX, Duration::min);
         let is_idle = self.ready.is_empty() && !self.admission.has_readable() && !self.buffers.has_backlog();
@@ -558,7 +553,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.handler.group_commit.append()?;
         if self.handler.group_commit.submit(self.now)? {
             self.submitted_at = self.times.monotonic(&self.clock);
-            let (counts, waited) = (&self.handler.counts, self.handler.group_commit.waited);
+            let (counts, waited) = (&self.handler.counts, self.handler.group_commit.last_group_waited());
             waited.into_iter().for_each(|waited| counts.group_wait.note(waited.as_micros() as u64));
         }
         Ok(())
@@ -577,13 +572,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Records the size and the sync time of the group that was just published.
     fn record_sync(&mut self) {
         let seen_at = self.times.monotonic(&self.clock);
-        if let Some(group) = self.handler.group_commit.log.group() {
-            let (header, counts) = (group.header(), &self.handler.counts);
-            counts.group_records.note(u64::from(header.records));
-            counts.group_bytes.note(u64::from(header.payload_bytes));
-            let took = seen_at.saturating_sub(self.submitted_at);
+        let took = seen_at.saturating_sub(self.submitted_at);
+        if let Some((records, bytes)) = self.handler.group_commit.note_synced(took) {
+            let counts = &self.handler.counts;
+            counts.group_records.note(records);
+            counts.group_bytes.note(bytes);
             self.waiting.synced(self.now.monotonic, took);
-            self.handler.group_commit.tally.note_sync(took);
             counts.sync_time.note(took.as_micros() as u64);
             if took >= SLOW_SYNC
                 && let Some(others) = self.slow_syncs.happened(self.now.monotonic)

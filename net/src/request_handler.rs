@@ -35,21 +35,17 @@ use seriatim_core::{
     Advice, Checkpointing, CommitError, CommitList, End, Full, InvalidCause, Scratch, Status, Ticket, WritePointer,
     Writer,
 };
+use seriatim_engine::driver::{
+    BatchAnswer, CleaningMonitor, Entrant, GroupCommit, LEASE_MAX, LargeSets, LogLimiter, QueueCounts, Queues,
+};
+use seriatim_engine::{Counts, Now};
 use seriatim_wal::Storage;
 use seriatim_wire::{
     Alarms, BatchRequest, Checkpoints, CommitItem, ErrorCode, ErrorReply, FLAG_CHAINED, FLAG_DEFER_SYNC,
     FLAG_REGISTERED, FLAG_REGISTRY, Frame, Op, Pointers, Queue, Request, State, reply,
 };
 
-use crate::clock::Now;
-use crate::group_commit::GroupCommit;
-use crate::group_commit::batches::BatchAnswer;
-use crate::monitoring::cleaning::CleaningMonitor;
-use crate::monitoring::counts::Counts;
 use crate::monitoring::hot_spot::HotSpot;
-use crate::monitoring::large_sets::LargeSets;
-use crate::monitoring::log_limiter::LogLimiter;
-use crate::queues::{Entrant, LEASE_MAX, QueueCounts, Queues};
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 use begins::WaitingBegin;

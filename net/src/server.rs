@@ -7,25 +7,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use seriatim_core::{HotId, Sequencer};
+use seriatim_engine::driver::{Injector, memory_check, random};
+use seriatim_engine::{
+    Clock, Count, Counts, Failure, InjectedBug, NoBugs, Options, RecoveryReport, StartError, SystemClock,
+};
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, OpenError, Storage};
 
-use crate::clock::{Clock, SystemClock};
-use crate::failure::{Failure, StartError};
 use crate::monitoring::catch_up::CatchUpReport;
-use crate::monitoring::counts::{Count, Counts};
 use crate::monitoring::rejections::RejectionCounts;
-#[cfg(feature = "cluster")]
-use crate::options::ClusterStart;
-use crate::options::Options;
-use crate::peers::random;
 #[cfg(feature = "cluster")]
 use crate::peers::{MemberId, PeerOptions, PeerSockets, Peers};
 use crate::pipeline::current::Current;
 use crate::pipeline::{Pipeline, ServerLimits};
-use crate::recovery::RecoveryReport;
-use crate::recovery::memory_check;
 use crate::tephra::{TephraCounts, TephraOptions};
-use crate::testing::{InjectedBug, Injector, NoBugs};
 use crate::tokens::Authenticator;
 use crate::transport::io_threads::IoThreads;
 use crate::transport::network::Network;
@@ -33,6 +27,8 @@ use crate::transport::sockets::{InternalConnector, Sockets, Stop};
 #[cfg(feature = "tls")]
 use crate::transport::tls::Identity;
 use crate::worker::balance::Lending;
+#[cfg(feature = "cluster")]
+use seriatim_engine::ClusterStart;
 
 /// How long the sync of lossy storage takes: 2 ms, like a disk's.
 const LOSSY_SYNC: Duration = Duration::from_millis(2);
@@ -370,12 +366,12 @@ impl Server {
     }
 
     #[cfg(feature = "admin")]
-    pub(crate) fn queue_counts(&self) -> Arc<crate::queues::QueueCounts> {
+    pub(crate) fn queue_counts(&self) -> Arc<seriatim_engine::driver::QueueCounts> {
         self.pipeline.queue_counts()
     }
 
     #[cfg(feature = "admin")]
-    pub(crate) fn cleaning(&self) -> crate::monitoring::cleaning::SharedCleaning {
+    pub(crate) fn cleaning(&self) -> seriatim_engine::driver::SharedCleaning {
         self.pipeline.cleaning()
     }
 
@@ -556,7 +552,7 @@ fn may_be_a_dying_server(error: &StartError) -> bool {
 #[cfg(all(test, feature = "cluster"))]
 mod tests {
     use super::*;
-    use crate::options::ClusterOptions;
+    use seriatim_engine::ClusterOptions;
 
     #[test]
     fn default_threads_are_half_the_cores_up_to_eight() {

@@ -21,14 +21,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{Outcomes, SHORT_TIMEOUT_MS_DEFAULT, Sequencer, WritePointer};
+use seriatim_engine::driver::{LogLimiter, alarms};
+use seriatim_engine::{Count, Counts, Now, StartError};
 use seriatim_tephra::Method;
 use seriatim_wire::AlarmInfo;
 
-use crate::clock::Now;
-use crate::failure::StartError;
-use crate::monitoring::alarms;
-use crate::monitoring::counts::{Count, Counts};
-use crate::monitoring::log_limiter::LogLimiter;
 use crate::transport::network::ConnectionId;
 use buffers::SpareBuffers;
 use checks::Checks;

@@ -22,10 +22,9 @@ use std::time::Duration;
 
 use rustc_hash::FxHashSet;
 use seriatim_core::Sequencer;
+use seriatim_engine::{Clock, Counts, Now};
 use seriatim_wire::FrameBuffer;
 
-use crate::clock::{Clock, Now};
-use crate::monitoring::counts::Counts;
 use crate::request_handler::{Handler, Replies, Taken, Turn};
 use crate::transport::connection::{Connection, Connections, SMALL_BYTES};
 use crate::transport::network::{ConnectionId, Detached, Network, ReadOutcome};

@@ -1,4 +1,4 @@
-//! `seriatim backup restore`: creates a data directory from an archive. `net/src/recovery/restoration.rs` explains why
+//! `seriatim backup restore`: creates a data directory from an archive. `engine/src/recovery/restoration.rs` explains why
 //! writes made after the restore point never become visible.
 
 use std::error::Error;

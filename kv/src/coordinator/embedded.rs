@@ -7,7 +7,7 @@ use seriatim_core::{
     BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Priority,
     RegisteredStore, Snapshot, Status, StoreName, WritePointer, Writer,
 };
-use seriatim_net::{Embedded, EmbeddedError, StoreReportError};
+use seriatim_engine::{Embedded, EmbeddedError, StoreReportError};
 use seriatim_wire::{BatchInfo, BatchReply, BatchRequest, RecordRequest, SequencerId};
 
 use super::registry::{self, Registry};

@@ -10,15 +10,13 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
+use seriatim_engine::driver::{QueueCounts, SharedCleaning};
+use seriatim_engine::{Clock, Count, Counts, Histogram, REFUSALS, SystemClock};
 
 use seriatim_tephra::Method;
 use seriatim_wire::{AlarmInfo, Alarms};
 
-use crate::clock::{Clock, SystemClock};
-use crate::monitoring::cleaning::SharedCleaning;
-use crate::monitoring::counts::{Count, Counts, Histogram, REFUSALS};
 use crate::monitoring::rejections::{REASONS, RejectionCounts};
-use crate::queues::QueueCounts;
 use crate::server::Server;
 use crate::tephra::TephraCounts;
 

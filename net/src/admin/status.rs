@@ -5,10 +5,9 @@
 
 use serde_json::{Value, json};
 use seriatim_core::{Status, WritePointer};
+use seriatim_engine::driver::CleaningReport;
+use seriatim_engine::{Counts, Histogram, REFUSALS};
 use seriatim_wire::{AlarmInfo, Alarms, Members, TransactionInfo};
-
-use crate::monitoring::cleaning::CleaningReport;
-use crate::monitoring::counts::{Counts, Histogram, REFUSALS};
 
 /// Properties of a server that are fixed while it runs.
 pub(super) struct About {

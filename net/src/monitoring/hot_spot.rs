@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use seriatim_core::HotId;
-
-use crate::clock::Now;
-use crate::monitoring::counts::Counts;
+use seriatim_engine::{Counts, Now};
 
 /// Sampling interval: 10 s.
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);

@@ -4,8 +4,8 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::monitoring::counts::Count;
-use crate::monitoring::log_limiter::LogLimiter;
+use seriatim_engine::Count;
+use seriatim_engine::driver::LogLimiter;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Rejection {

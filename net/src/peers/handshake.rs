@@ -19,6 +19,8 @@ use std::sync::Arc;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
+use seriatim_engine::driver::random;
+
 use super::fault::{PeerFault, PeerRefusal};
 
 const CALLS: [u8; 4] = *b"SRTP";
@@ -182,14 +184,6 @@ fn take<const COUNT: usize>(bytes: &mut &[u8]) -> [u8; COUNT] {
     let (taken, rest) = bytes.split_first_chunk().expect("the whole handshake message was read");
     *bytes = rest;
     *taken
-}
-
-/// Cryptographically secure random bytes.
-pub(crate) fn random<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    // Blocks only before the machine has gathered any randomness, and is not interrupted for so few bytes.
-    rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty()).expect("random bytes of the system");
-    bytes
 }
 
 #[cfg(test)]

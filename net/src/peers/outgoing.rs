@@ -243,7 +243,7 @@ impl Outgoing {
             tracing::warn!("no connection to member {} at {}: {why}", self.member, self.address);
             self.logged = why;
         }
-        let [jitter] = handshake::random();
+        let [jitter] = seriatim_engine::driver::random();
         self.state = State::Backoff(now + self.pause - self.pause * u32::from(jitter) / 512);
         self.pause = (2 * self.pause).min(PAUSE_MAX);
     }

@@ -10,6 +10,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use seriatim_core::{Sequencer, WritePointer};
+use seriatim_engine::Clock;
 use seriatim_wal::Storage;
 use seriatim_wire::{
     BatchRequest, ErrorCode, ErrorReply, FLAG_REGISTRY, Features, Frame, Hello, HelloLimits, HelloReply, Request, Role,
@@ -19,7 +20,6 @@ use subtle::ConstantTimeEq;
 
 use super::Pipeline;
 use super::sliced::names_any;
-use crate::clock::Clock;
 use crate::monitoring::rejections::{Rejection, RejectionCounts, Rejections};
 use crate::tokens::{Authenticator, Credentials};
 use crate::transport::connection::{Connection, Phase};

@@ -13,12 +13,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use seriatim_engine::Clock;
 use seriatim_wal::Storage;
 use seriatim_wire::HEADER_BYTES;
 
 use super::Pipeline;
 use super::large::LARGE_BYTES;
-use crate::clock::Clock;
 use crate::monitoring::rejections::Rejection;
 use crate::transport::connection::{Connection, Phase, SMALL_BYTES, TURN_BYTES};
 use crate::transport::network::{ConnectionId, Network};

@@ -1,15 +1,12 @@
 //! The four places where bugs enter a pipeline: its start, a turn, a request and its stop; see [`crate::testing`].
 
 use seriatim_core::{SequencerTime, Status};
+use seriatim_engine::driver::{BugFlags, Injector, recover_with_bugs};
+use seriatim_engine::{BatchBug, Clock, Failure, Options, StartError};
 use seriatim_wal::Storage;
 use seriatim_wire::{Hello, Request};
 
 use super::{Pipeline, ServerLimits, Started, TURN_MAX};
-use crate::clock::Clock;
-use crate::failure::{Failure, StartError};
-use crate::options::Options;
-use crate::recovery::injected_bugs::recover_with_bugs;
-use crate::testing::{BatchBug, BugFlags, Injector};
 use crate::transport::connection::Connection;
 use crate::transport::network::Network;
 
@@ -35,11 +32,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     pub(super) fn turn_with_bugs(&mut self) -> Result<(), Failure> {
         let bugs = self.injector().refresh();
         let on = &bugs.on;
-        self.handler.group_commit.slicing = bugs.slicing;
+        let mut slicing = bugs.slicing;
         if on.affect_lists() || bugs.batch == Some(BatchBug::HalfBatch) {
             // A sliced request would bypass `dispatch_with_bugs`.
-            self.handler.group_commit.slicing.large_ids = self.limits.body_bytes_max as usize;
+            slicing.large_ids = self.limits.body_bytes_max as usize;
         }
+        self.handler.group_commit.set_slicing(slicing);
         if *on == BugFlags::default() && !self.ignores_stalls(&bugs) {
             return self.run_turn();
         }
@@ -108,9 +106,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             let appended = self.handler.group_commit.append_and_copy()?;
             self.injector().open_group.extend(appended);
         }
-        let was_idle = self.handler.group_commit.in_flight.is_none();
+        let was_idle = !self.handler.group_commit.is_in_flight();
         self.submit()?;
-        if (on.early_visible || on.late_visible) && was_idle && self.handler.group_commit.in_flight.is_some() {
+        if (on.early_visible || on.late_visible) && was_idle && self.handler.group_commit.is_in_flight() {
             let events = std::mem::take(&mut self.injector().open_group);
             self.handler.group_commit.make_visible(events)?;
         }
@@ -171,7 +169,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
 #[cfg(not(feature = "cluster"))]
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
-    fn step_cluster_with_bugs(&mut self, _: &crate::testing::Bugs) -> Result<(), Failure> {
+    fn step_cluster_with_bugs(&mut self, _: &seriatim_engine::driver::Bugs) -> Result<(), Failure> {
         Ok(())
     }
 
@@ -179,7 +177,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.decide();
     }
 
-    fn ignores_stalls(&self, _: &crate::testing::Bugs) -> bool {
+    fn ignores_stalls(&self, _: &seriatim_engine::driver::Bugs) -> bool {
         false
     }
 }

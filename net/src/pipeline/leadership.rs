@@ -14,6 +14,8 @@ mod injected_bugs;
 use std::time::Duration;
 
 use seriatim_core::Published;
+use seriatim_engine::driver::{StallAlarm, StartMark};
+use seriatim_engine::{Clock, ClusterStart, Failure, Options, START_AHEAD_MS_MAX};
 use seriatim_quorum::Term;
 use seriatim_quorum::raft::{
     Change, ChangeRefusal, Member, MemberId, MemberStatus, Members as Membership, Raft, Standing,
@@ -25,12 +27,7 @@ use seriatim_wire::{
 };
 
 use super::Pipeline;
-use crate::clock::{Clock, START_AHEAD_MS_MAX};
-use crate::failure::Failure;
-use crate::monitoring::alarms::StallAlarm;
-use crate::options::{ClusterStart, Options};
 use crate::peers::Peers;
-use crate::run::StartMark;
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
 
@@ -132,7 +129,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// This member's ID; `None` on a standalone server.
     pub fn member_id(&self) -> Option<MemberId> {
-        self.handler.group_commit.log.member().map(|member| member.id())
+        self.handler.group_commit.raft().map(|member| member.id())
     }
 
     /// This member's Raft state, its published state and, if it serves as leader, its term. For simulations, which
@@ -144,7 +141,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             Role::Leader(term) => Some(term),
             _ => None,
         };
-        Some((group_commit.log.member()?, group_commit.published(), term))
+        Some((group_commit.raft()?, group_commit.published(), term))
     }
 
     /// Processes the messages of other members, and takes over or steps down as Raft requires.
@@ -222,7 +219,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let Standing::Leads(term) = group_commit.member().standing() else {
             if matches!(cluster.role, Role::TakingOver(..)) {
                 cluster.role = Role::Follower;
-                group_commit.in_flight = None;
+                group_commit.forget_proposal();
             }
             return Ok(());
         };
@@ -239,7 +236,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                     }
                     return Ok(());
                 }
-                crate::recovery::memory_check::check_tables(&cluster.options.limits)
+                seriatim_engine::driver::check_tables(&cluster.options.limits)
                     .map_err(|error| Failure::Memory(error.to_string()))?;
                 group_commit.start_leading(mark, &cluster.options);
                 tracing::info!("serving as leader, term {term}");
@@ -249,7 +246,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             }
             _ => {
                 // Deadlines continue from the last committed sequencer time.
-                self.times.go_on_from(group_commit.published.time());
+                self.times.go_on_from(group_commit.published().time());
                 self.now = self.times.look(&self.clock);
                 let committed_ms = group_commit.member().last_commit_time_ms();
                 let is_ahead = committed_ms != 0 && self.now.wall_ms.saturating_sub(committed_ms) > START_AHEAD_MS_MAX;
@@ -348,7 +345,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         // A message may hand leadership over, so the workers must know first that the lease is given up.
         self.workers.iter().for_each(|workers| workers.set_lease(member.lease_until()));
         member.send(|to, message| cluster.peers.send(to, message));
-        self.handler.group_commit.may_slice = cluster.peers.all_read_slices();
+        self.handler.group_commit.allow_slices(cluster.peers.all_read_slices());
     }
 
     /// Whether a request must wait until a majority confirms that this member is still the leader.
@@ -407,7 +404,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// This member's view of the cluster.
     pub(super) fn members(&mut self) -> Members {
-        let Some(member) = self.handler.group_commit.log.member() else { return Members::default() };
+        let Some(member) = self.handler.group_commit.raft() else { return Members::default() };
         let leader = match member.standing() {
             Standing::Follows(leader) => leader.unwrap_or_default(),
             Standing::Elected | Standing::Leads(_) => member.id(),
@@ -439,7 +436,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Updates the cluster metrics from this member's view.
     pub(super) fn update_cluster_metrics(&mut self) {
-        let Some(member) = self.handler.group_commit.log.member() else { return };
+        let Some(member) = self.handler.group_commit.raft() else { return };
         let Some(cluster) = self.cluster.as_mut() else { return };
         let (counts, now) = (&self.handler.counts, self.now.monotonic);
         let voters: Vec<_> = member.statuses().into_iter().filter(|status| status.member.votes).collect();

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 use seriatim_core::{Sequencer, Snapshot, Status, WritePointer};
+use seriatim_engine::driver::{GroupCommit, Injector, LogLimiter, Ready, SHADOW_REPLAY, StallAlarm, recover};
+use seriatim_engine::{BugHooks, Clock, Counts, Failure, Options, StartError};
 use seriatim_wal::Storage;
 use seriatim_wire::{ErrorCode, ErrorReply};
 
@@ -14,17 +16,7 @@ use super::{
     Admission, BufferLimits, Current, LargeRequests, Pipeline, ServerLimits, Sessions, SlicedQueue, Started, TURN_MAX,
     Waiting,
 };
-use crate::append_guard::SHADOW_REPLAY;
-use crate::clock::Clock;
-use crate::failure::{Failure, StartError};
-use crate::group_commit::GroupCommit;
-use crate::monitoring::alarms::StallAlarm;
-use crate::monitoring::counts::Counts;
-use crate::monitoring::log_limiter::LogLimiter;
-use crate::options::Options;
-use crate::recovery::{Ready, recover};
 use crate::request_handler::RequestHandler;
-use crate::testing::{BugHooks, Injector};
 use crate::transport::network::{ConnectionId, Network};
 
 /// How long a stopping pipeline keeps trying to send its last replies.
@@ -73,8 +65,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         options: &Options,
         limits: ServerLimits,
     ) -> Started<N, C, S, B> {
-        let report = std::mem::take(&mut ready.report);
-        let mut times = ready.times.take().expect("recovery sets the times");
+        let (report, mut times) = ready.take_report_and_times();
         let now = times.look(&clock);
         let counts = Counts { certificate_until_s: options.certificate_until_s.clone(), ..Counts::default() };
         counts.panicked_ms.set(options.panicked_ms);
@@ -173,12 +164,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     #[cfg(feature = "admin")]
-    pub(crate) fn cleaning(&self) -> crate::monitoring::cleaning::SharedCleaning {
+    pub(crate) fn cleaning(&self) -> seriatim_engine::driver::SharedCleaning {
         self.handler.cleaning.report.clone()
     }
 
     #[cfg(feature = "admin")]
-    pub(crate) fn queue_counts(&self) -> Arc<crate::queues::QueueCounts> {
+    pub(crate) fn queue_counts(&self) -> Arc<seriatim_engine::driver::QueueCounts> {
         self.handler.queue_counts.clone()
     }
 
@@ -202,7 +193,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// The status that a client would get now, and the published one. For simulations.
     #[doc(hidden)]
     pub fn inspect_status(&self, tx: WritePointer) -> (Status, Status) {
-        (self.handler.group_commit.status(tx), self.handler.group_commit.published.status(tx))
+        (self.handler.group_commit.status(tx), self.handler.group_commit.published().status(tx))
     }
 
     /// Stops cleanly: makes all decisions durable, sends their replies, accounts for every pointer and closes the log.

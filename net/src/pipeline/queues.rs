@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use seriatim_engine::Clock;
 use seriatim_wal::Storage;
 
 use super::Pipeline;
-use crate::clock::Clock;
 use crate::transport::network::Network;
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {

@@ -9,12 +9,11 @@ use std::time::Duration;
 
 use rustc_hash::FxHashSet;
 use seriatim_core::WritePointer;
+use seriatim_engine::{Clock, Failure};
 use seriatim_wal::Storage;
 use seriatim_wire::{BatchRequest, FLAG_CHAINED, Frame, FrameBuffer, Request};
 
 use super::Pipeline;
-use crate::clock::Clock;
-use crate::failure::Failure;
 use crate::request_handler::Step;
 use crate::transport::connection::Connection;
 use crate::transport::network::{ConnectionId, Network};
@@ -185,7 +184,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     pub(super) fn decide_sliced(&mut self) {
         let from = self.times.monotonic(&self.clock);
         let mut now = from;
-        for _ in 0..STEPS_MAX.min(self.handler.group_commit.slicing.step_ids) {
+        for _ in 0..STEPS_MAX.min(self.handler.group_commit.slicing().step_ids) {
             let step = self.step_sliced();
             now = self.times.monotonic(&self.clock);
             self.sliced.waits_for_log = step == Step::WaitsForLog;

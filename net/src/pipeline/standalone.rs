@@ -1,11 +1,10 @@
 //! Stubs that replace `leadership.rs` in builds without the feature `cluster`.
 
+use seriatim_engine::{Clock, Failure};
 use seriatim_wal::Storage;
 use seriatim_wire::{Members, MembersChange, MembersRefusal, Request, reply};
 
 use super::Pipeline;
-use crate::clock::Clock;
-use crate::failure::Failure;
 use crate::transport::connection::Connection;
 use crate::transport::network::{ConnectionId, Network};
 

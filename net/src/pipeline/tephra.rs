@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use seriatim_engine::Clock;
 use seriatim_tephra::{Call, Message, Reply, next_frame};
 use seriatim_wal::Storage;
 use seriatim_wire::{FrameBuffer, Op};
 
 use super::large::is_large;
 use super::{Pause, Pipeline};
-use crate::clock::Clock;
 use crate::monitoring::rejections::Rejection;
 use crate::tephra::{Gateway, TephraCounts, TephraOptions};
 use crate::transport::connection::Connection;
@@ -32,7 +32,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         if let Some(gateway) = &mut self.tephra {
             group_commit.admit_tephra(self.now);
             let run = (group_commit.next_pointer(), group_commit.published().outcomes());
-            gateway.begin_run(group_commit.following.is_none().then_some(run), self.now);
+            gateway.begin_run((!group_commit.is_following()).then_some(run), self.now);
         }
     }
 

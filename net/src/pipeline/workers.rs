@@ -11,15 +11,13 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use mio::Waker;
+use seriatim_engine::{Clock, Count, Failure, SystemClock};
 use seriatim_wal::Storage;
 use seriatim_wire::{Request, Role};
 
 use super::Pipeline;
 use super::lifecycle::SNAPSHOTS_MAX;
 use super::sliced::names_any;
-use crate::clock::{Clock, SystemClock};
-use crate::failure::Failure;
-use crate::monitoring::counts::Count;
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
 use crate::worker::balance::Lending;
@@ -165,7 +163,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             drained_to: group_commit.drained_to(),
             anchor: self.times.anchor(self.now),
             excluded: group_commit.snapshot().excluded_len(),
-            large_ids: group_commit.slicing.large_ids,
+            large_ids: group_commit.slicing().large_ids,
             load: self.waiting.meter.load,
         }
     }
@@ -178,9 +176,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// How long the event loop may sleep as far as the workers are concerned. They wake it only if it could start a write.
     pub(super) fn workers_due_in(&self) -> Option<Duration> {
         let workers = self.busy_workers()?;
-        let may_sleep = match self.handler.group_commit.in_flight {
-            Some(_) => !workers.is_write_unannounced,
-            None => workers.shared.bell.may_sleep(),
+        let may_sleep = match self.handler.group_commit.is_in_flight() {
+            true => !workers.is_write_unannounced,
+            false => workers.shared.bell.may_sleep(),
         };
         Some(if may_sleep { TURN_MAX_LENDING } else { Duration::ZERO })
     }

@@ -1,14 +1,12 @@
 //! Admin operations (truncation, store registry, fences) and the handler's periodic maintenance.
 
 use seriatim_core::{Full, WritePointer};
+use seriatim_engine::Now;
+use seriatim_engine::driver::{FenceId, alarms, name as store_name};
 use seriatim_wal::Storage;
 use seriatim_wire::{PruneReport, StoreReply, StoreRequest, Truncated, reply};
 
 use super::{LatestTicket, PendingReply, RequestHandler, overloaded};
-use crate::clock::Now;
-use crate::group_commit::batches::name as store_name;
-use crate::group_commit::fences::FenceId;
-use crate::monitoring::alarms;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 
@@ -116,7 +114,7 @@ impl<S: Storage> RequestHandler<S> {
         self.fences.retain(|waiter| {
             let is_cancelled = waiter.connection == connection.id;
             if is_cancelled {
-                group_commit.fences.lower(waiter.fence);
+                group_commit.lower_fence(waiter.fence);
                 connection.waiting -= 1;
             }
             !is_cancelled

@@ -8,12 +8,12 @@
 //! run only includes more, and the end of the run drops the waiting begins.
 
 use seriatim_core::{Admitted, BeginError, BeginOptions, Begun, Full, Owner, SnapshotId, WritePointer, Writer};
+use seriatim_engine::Now;
+use seriatim_engine::driver::{Entrant, Exit};
 use seriatim_wal::Storage;
 use seriatim_wire::{BeginRequest, Block, ErrorCode, ErrorReply, reply};
 
 use super::{Handler, LatestTicket, LogView, PendingReply, RequestHandler};
-use crate::clock::Now;
-use crate::queues::{Entrant, Exit};
 use crate::transport::connection::{Connection, OUTPUT_BYTES_MAX, Phase};
 use crate::transport::network::ConnectionId;
 

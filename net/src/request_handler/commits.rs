@@ -4,11 +4,11 @@ use seriatim_core::{
     BulkCommitted, ChangeId, ChangeSet, Changes, CommitError, CommitNumber, Decision, Full, Status, Submission,
     WritePointer,
 };
+use seriatim_engine::Now;
 use seriatim_wal::Storage;
 use seriatim_wire::{CommitItem, CommitItems, Pointers, reply};
 
 use super::{Answer, Handler, LatestTicket, LogView, PendingReply, RequestHandler, overloaded, resolve};
-use crate::clock::Now;
 use crate::transport::connection::Connection;
 
 /// A frame with at most 4 KiB of commits counts as small.

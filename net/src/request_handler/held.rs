@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use seriatim_core::Ticket;
+use seriatim_engine::Now;
+use seriatim_engine::driver::checkpoint_pointer;
 use seriatim_wire::reply;
 
 use super::commits::{self, CommitAnswers};
 use super::listing::UnpublishedBegins;
 use super::{Answer, CheckpointAnswer, Handler, HeldReply, LatestTicket, LogView, PendingReply, WaitingBegin, resolve};
-use crate::clock::Now;
-use crate::group_commit::checkpoint_pointer;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 

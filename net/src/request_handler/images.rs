@@ -6,11 +6,11 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use seriatim_core::Full;
+use seriatim_engine::Now;
 use seriatim_wal::Storage;
 use seriatim_wire::{IMAGE_PAGE_BYTES_MAX, ImagePage, ImageRequest, reply};
 
 use super::{RequestHandler, overloaded};
-use crate::clock::Now;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 

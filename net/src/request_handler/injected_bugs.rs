@@ -3,33 +3,14 @@
 //! They rewrite a request, falsify its answers, or send a held reply early.
 
 use seriatim_core::{Admitted, CommitError, Kind, Status, WritePointer};
+use seriatim_engine::Now;
+use seriatim_engine::driver::{BugFlags, Bugs};
 use seriatim_wal::Storage;
 use seriatim_wire::{BeginRequest, Block, CommitItems, Frames, Op, Pointers, Request, StoreRequest, reply, request};
 
 use super::commits::{CommitAnswers, submission};
 use super::{Answer, CheckpointAnswer, LatestTicket, PendingReply, RequestHandler, Step, overloaded};
-use crate::clock::Now;
-use crate::testing::{BugFlags, Bugs};
 use crate::transport::connection::Connection;
-
-impl BugFlags {
-    /// Whether a bug affects requests that are answered item by item.
-    pub(crate) fn affect_lists(&self) -> bool {
-        self.lost_update
-            || self.reads_unchecked
-            || self.ack_before_sync
-            || self.unlogged_checkpoint
-            || self.falsify_answers()
-    }
-
-    fn falsify_answers(&self) -> bool {
-        self.unlogged_refusal
-            || self.repeat_denied
-            || self.settle_looks
-            || self.forgotten_outcome
-            || self.refusal_seen_early
-    }
-}
 
 impl<S: Storage> RequestHandler<S> {
     /// Wraps [`Self::decide`].

@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use seriatim_core::{Begun, CommitNumber, InvalidCause, Kind, OpenView, Status, Ticket, WritePointer};
+use seriatim_engine::Now;
+use seriatim_engine::driver::describe_open;
 use seriatim_wal::Storage;
 use seriatim_wire::{ListKind, ListRequest, TransactionInfo, reply};
 
 use super::RequestHandler;
-use crate::clock::Now;
-use crate::transaction_info::describe_open;
 use crate::transport::connection::Connection;
 
 /// Maximum number of transactions in one page of a listing.

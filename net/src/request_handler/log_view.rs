@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use seriatim_core::{Published, Sequencer, Snapshot, SnapshotId, Status, Ticket, WritePointer};
+use seriatim_engine::driver::GroupCommit;
 use seriatim_wal::Storage;
-
-use crate::group_commit::GroupCommit;
 
 /// The group commit itself in the event loop, and a copy of its progress in a worker.
 pub(crate) trait LogView {

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use seriatim_core::event::IdBytes;
 use seriatim_core::{Advice, ChangeSet, CommitError, Decision, Full, LargeCommit, Sequencer, WritePointer};
+use seriatim_engine::Now;
 use seriatim_wal::Storage;
 use seriatim_wire::{CommitItem, Frame, Op, Request};
 
 use super::commits::CommitAnswers;
 use super::{LatestTicket, PendingReply, RequestHandler, overloaded};
-use crate::clock::Now;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 
@@ -84,7 +84,7 @@ impl LongRequest {
 impl<S: Storage> RequestHandler<S> {
     /// Whether a request is decided by [`Self::step_sliced`].
     pub fn is_sliced(&self, frame: &Frame<'_>) -> bool {
-        if frame.body.len() > WORD_BYTES * self.group_commit.slicing.large_ids {
+        if frame.body.len() > WORD_BYTES * self.group_commit.slicing().large_ids {
             let lists = [Op::Commit, Op::CanCommit, Op::Abort, Op::Invalidate, Op::Settle, Op::Status, Op::Truncate];
             return lists.iter().any(|op| *op as u8 == frame.op);
         }
@@ -94,7 +94,7 @@ impl<S: Storage> RequestHandler<S> {
     }
 
     fn is_large(&self, item: &CommitItem<'_>) -> bool {
-        item.ids_len() > self.group_commit.slicing.large_ids
+        item.ids_len() > self.group_commit.slicing().large_ids
             || (item.checked.is_some() && self.sliced.checked.contains(&item.tx))
     }
 
@@ -105,7 +105,7 @@ impl<S: Storage> RequestHandler<S> {
 
     /// Stores the next IDs of that commit in the conflict index.
     pub fn step_storing(&mut self) {
-        self.sliced.storing.take_if(|commit| commit.store(self.group_commit.slicing.step_ids));
+        self.sliced.storing.take_if(|commit| commit.store(self.group_commit.slicing().step_ids));
     }
 
     /// One step of a valid request for which [`Self::is_sliced`] held. The caller passes the same frame until it is
@@ -153,7 +153,7 @@ impl<S: Storage> RequestHandler<S> {
         is_alone: bool,
     ) -> Result<Step, Full> {
         let rest = Frame { body: &frame.body[request.done..], ..*frame };
-        let step_bytes = WORD_BYTES * self.group_commit.slicing.step_ids;
+        let step_bytes = WORD_BYTES * self.group_commit.slicing().step_ids;
         let mut bytes = step_bytes.min(rest.body.len());
         if frame.op == Op::Commit as u8 || frame.op == Op::CanCommit as u8 {
             bytes = 0;
@@ -176,7 +176,7 @@ impl<S: Storage> RequestHandler<S> {
     /// One step of the first item of `rest`.
     fn step_large_item(&mut self, request: &mut LongRequest, rest: &Frame<'_>, now: Now, is_alone: bool) -> Step {
         let (item, bytes) = items(rest.body).next().expect("an item of a valid request");
-        let (core, tx, slicing) = (self.group_commit.core().clone(), item.tx, self.group_commit.slicing);
+        let (core, tx, slicing) = (self.group_commit.core().clone(), item.tx, self.group_commit.slicing());
         let start =
             |changes, seed| core.start_large(now.sequencer, tx, item.checkpoints, changes, seed).map(Phase::Committing);
         let mut step = Step::More;

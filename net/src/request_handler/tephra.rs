@@ -11,11 +11,11 @@ use seriatim_core::{
     Advice, BeginError, BeginOptions, ChangeSet, Changes, Checkpointing, CommitError, Decision, Full, Kind, Owner,
     Status, Submission, WritePointer, Writer,
 };
+use seriatim_engine::Now;
 use seriatim_tephra::{Call, Envelope, Keys, REPLY_BYTES_MAX, Reply, Start, Transaction};
 use seriatim_wal::Storage;
 
 use super::{Answer, LatestTicket, PendingReply, RequestHandler};
-use crate::clock::Now;
 use crate::tephra::Gateway;
 use crate::tephra::checks::key_named;
 use crate::tephra::lists::OwnedTransaction;

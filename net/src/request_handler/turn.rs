@@ -7,12 +7,12 @@
 //! chained, and any other request first has the collected ones decided.
 
 use seriatim_core::{BeginError, BulkCommitted, ChangeId, CommitList, End, Kind, Owner, Status, WritePointer};
+use seriatim_engine::Now;
 use seriatim_wire::{Block, CommitItems, FLAG_CHAINED, FLAG_QUEUED, Frame, Op, Pointers, Request, Role, reply};
 
 use super::begins::chained_refusal;
 use super::commits::CommitAnswers;
 use super::{Answer, Handler, LatestTicket, LogView, PendingReply, WaitingBegin};
-use crate::clock::Now;
 use crate::pipeline::sliced::names_any;
 use crate::transport::connection::{Connection, Connections};
 use crate::transport::network::ConnectionId;

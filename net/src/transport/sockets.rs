@@ -14,10 +14,10 @@ use mio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
 use rustix::net::sockopt;
+use seriatim_engine::StartError;
 
 use seriatim_wire::FrameBuffer;
 
-use crate::failure::StartError;
 use crate::transport::network::{ConnectionId, Detached, Network, NetworkEvent, ReadOutcome};
 #[cfg(feature = "tls")]
 use crate::transport::tls::{Identity, TlsStream};

@@ -16,12 +16,12 @@ use mio::net::TcpStream;
 use rustls::pki_types::{CertificateDer, pem};
 use rustls::server::NoServerSessionStorage;
 use rustls::{ServerConfig, ServerConnection};
+use seriatim_engine::Count;
 use seriatim_files::secret::printable;
 use seriatim_files::tls::{certificates, private_key};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
-use crate::monitoring::counts::Count;
 use crate::monitoring::rejections::{Rejection, RejectionCounts, Rejections};
 
 /// A server's certificate and private key. Clones share them, so any clone can reload the files.

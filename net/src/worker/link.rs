@@ -20,10 +20,10 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use crossbeam_utils::CachePadded;
 use mio::Waker;
 use seriatim_core::{Doorbell, Published, Sequencer, Snapshot, SnapshotId, Status, Ticket, WritePointer};
+use seriatim_engine::driver::Anchor;
+use seriatim_engine::{Count, Counts};
 
 use super::{Handover, Worker};
-use crate::clock::Anchor;
-use crate::monitoring::counts::{Count, Counts};
 use crate::request_handler::LogView;
 use crate::transport::sockets::Sockets;
 

@@ -8,11 +8,11 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec};
+use seriatim_engine::{Clock, SystemClock};
 
 use super::balance::{Lending, LoadMeter};
 use super::link::{Link, Shared, Slot};
 use super::{IDLE_AFTER, Worker};
-use crate::clock::{Clock, SystemClock};
 use crate::transport::network::{Network, NetworkEvent};
 use crate::transport::sockets::Sockets;
 

@@ -11,7 +11,7 @@ use std::sync::PoisonError;
 use std::{panic, thread};
 
 use seriatim_core::{Published, StoreName};
-use seriatim_net::{Embedded, Options, RecoveryReport, StartError};
+use seriatim_engine::{Embedded, Options, RecoveryReport, StartError};
 
 use super::FjallStore;
 use super::error::{OpenError, failed_to, missing};

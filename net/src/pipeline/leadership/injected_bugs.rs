@@ -2,16 +2,12 @@
 
 use std::time::Duration;
 
-use seriatim_core::WritePointer;
-use seriatim_core::event::Event;
+use seriatim_engine::driver::{BugFlags, Bugs};
+use seriatim_engine::{Clock, Failure};
 use seriatim_quorum::raft::Standing;
 use seriatim_wal::Storage;
 
 use super::{ClusterState, Pipeline, Role};
-use crate::clock::Clock;
-use crate::failure::Failure;
-use crate::run::StartMark;
-use crate::testing::{BugFlags, Bugs};
 use crate::transport::network::Network;
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
@@ -44,31 +40,22 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Applies the committed groups ahead of the real step, then tampers with the start mark of an elected member.
     fn inject_before_takeover(&mut self, cluster: &mut ClusterState, on: &BugFlags) -> Result<(), Failure> {
         let group_commit = &mut self.handler.group_commit;
-        let hidden = group_commit.following.take_if(|_| on.history_forgotten);
-        group_commit.follow(&cluster.options, self.now)?;
-        if hidden.is_some() {
-            group_commit.following = hidden;
-        }
+        group_commit.follow_with_bugs(on, &cluster.options, self.now)?;
         let Standing::Leads(term) = group_commit.member().standing() else { return Ok(()) };
         match &mut cluster.role {
             Role::TakingOver(mark, marked) if *marked == term => {
                 if on.window_reused {
-                    mark.first = WritePointer(group_commit.published.read_pointer().0 + 1);
+                    group_commit.reuse_window(mark);
                 }
                 if on.mark_not_awaited {
-                    group_commit.in_flight = None;
+                    group_commit.forget_proposal();
                     self.take_over(cluster)?;
                 }
             }
-            _ if on.unaccounted_visible && !group_commit.published.stopped_cleanly() => {
-                // The previous run is made to look as if it had stopped cleanly.
-                self.times.go_on_from(group_commit.published.time());
+            _ if on.unaccounted_visible && !group_commit.published().stopped_cleanly() => {
+                self.times.go_on_from(group_commit.published().time());
                 self.now = self.times.look(&self.clock);
-                let boot = group_commit.random().max(1);
-                let mark = StartMark::new(&group_commit.published, boot, self.now);
-                let mut events = mark.events(&group_commit.published, &cluster.options, self.now);
-                events.insert(0, Event::Stop { next: mark.first });
-                if group_commit.prepare_events(&events, self.now)? {
+                if let Some(mark) = group_commit.propose_mark_after_stop(&cluster.options, self.now)? {
                     cluster.role = Role::TakingOver(mark, term);
                 }
             }
@@ -101,7 +88,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Whether the stall hook is in use, sampled at both extremes and at the age of the pending write.
     pub(crate) fn ignores_stalls(&self, bugs: &Bugs) -> bool {
-        let pending = self.handler.group_commit.log.member().map(|member| member.write_pending_for());
+        let pending = self.handler.group_commit.raft().map(|member| member.write_pending_for());
         pending.is_some_and(|pending| [Duration::ZERO, pending, Duration::MAX].into_iter().any(bugs.stall_ignored))
     }
 }

@@ -1,0 +1,675 @@
+//! A sequencer inside the process that uses it: the pipeline without sockets.
+//!
+//! Begins and commits are decided concurrently on the callers' threads. A caller that must wait for the disk becomes
+//! the log writer if there is none: it writes the events of all callers and wakes those in its group. The group commit
+//! thus needs no thread handoff. In between, a maintenance thread renews the pointer window, expires transactions and
+//! closes the quiet log.
+//!
+//! Durability, refusals, snapshots and crash recovery are the same as in a server.
+
+pub(crate) mod admin;
+mod commits;
+mod large;
+mod log_writer;
+mod queues;
+pub(crate) mod statistics;
+mod tracked;
+mod wait_queue;
+
+use std::hint::spin_loop;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, TryLockError};
+use std::thread::{JoinHandle, yield_now};
+use std::time::{Duration, Instant};
+
+use seriatim_core::text::with_causes;
+use seriatim_core::{
+    Admitted, Advice, BeginError, BeginOptions, Begun, ChangeId, ChangeSet, Checkpointing, CommitError, CommitNumber,
+    End, Full, InvalidCause, LabelId, Owner, PrefetchedCommits, Scratch, Sequencer, SequencerTime, Snapshot, Status,
+    Submission, Ticket, WritePointer, Writer,
+};
+use seriatim_quorum::Activity;
+use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, Storage};
+use seriatim_wire::SequencerId;
+
+use self::log_writer::{LogWriter, LogWriterGuard, Step};
+use self::queues::SharedQueues;
+use self::wait_queue::WaitQueue;
+use crate::append_guard::SHADOW_REPLAY;
+use crate::clock::SystemClock;
+use crate::failure::{Failure, StartError};
+use crate::group_commit::GroupCommit;
+use crate::monitoring::alarms::StallAlarm;
+use crate::monitoring::large_sets::LargeSets;
+use crate::options::Options;
+use crate::recovery::{Check, RecoveryReport, recover_if};
+use crate::testing::{BatchBug, BugFlags};
+
+const MAINTENANCE_EVERY: Duration = Duration::from_millis(10);
+/// Maximum time that a waiting thread sleeps before it checks again without being woken.
+const SLEEP_MAX: Duration = Duration::from_secs(1);
+/// Maximum time that a call waits for a log segment that cannot be created.
+const SEGMENT_WAIT_MAX: Duration = Duration::from_secs(3);
+/// Spins before a waiting thread sleeps, if the log is in memory. They take about as long as sleeping and waking would,
+/// 27 µs. A group takes 2 to 10 µs.
+const SPINS: u32 = 400;
+/// Spins after which a waiting thread yields: the log writer may be waiting for this processor.
+const YIELD_EVERY: u32 = 40;
+
+/// A sequencer inside this process, with the guarantees of a server. Cheap to clone; dropping the last clone stops it
+/// cleanly.
+///
+/// In a process made by `fork()`, every call that can fail returns [`Failure::Forked`].
+#[derive(Clone)]
+pub struct Embedded {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    shared: Arc<Shared>,
+    maintenance: Option<JoinHandle<()>>,
+}
+
+struct Shared {
+    core: Arc<Sequencer>,
+    sequencer_id: SequencerId,
+    fork: forkguard::Guard,
+    /// Sequencer time at a moment of this run.
+    started: (Instant, SequencerTime),
+    /// Maximum age of a snapshot that is read without a transaction.
+    snapshot_age: Duration,
+    /// Tickets below this one are published. Written by the log writer, read by waiting threads.
+    released_to: AtomicU64,
+    /// The log cannot allocate another segment. New work is refused, to leave space for decisions already made.
+    is_out_of_space: AtomicBool,
+    /// At the last maintenance, no pointer had been taken since the last tick.
+    is_idle: AtomicBool,
+    /// A write is in flight. Relaxed: the maintenance thread only times it, and cannot take the lock while a caller
+    /// waits for the disk.
+    is_writing: AtomicBool,
+    writer: Mutex<LogWriter>,
+    large_sets: Mutex<LargeSets>,
+    /// Held by the one thread that commits a large set.
+    large_commit: Mutex<()>,
+    /// Spins before a waiting thread sleeps; 0 if the log writer waits for a disk.
+    spins: u32,
+    wait_queue: WaitQueue,
+    queues: SharedQueues,
+    /// Tells the maintenance thread to exit.
+    stopping: Mutex<bool>,
+    /// Wakes the maintenance thread, only for its exit. If it woke after every group it would become the log writer,
+    /// and pull the group commit's cache lines away from the thread that needs them next.
+    stop_signal: Condvar,
+    batch_bug: Option<BatchBug>,
+}
+
+impl Embedded {
+    /// Opens a durable sequencer in a directory, which is created if necessary.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    pub fn open(directory: impl Into<PathBuf>, options: &Options) -> Result<Embedded, StartError> {
+        Embedded::open_if(directory, options, &|_, _| Ok(()))
+    }
+
+    /// As [`Embedded::open`], if `check` accepts the recovered state. It runs while the log is locked and unchanged.
+    ///
+    /// # Errors
+    /// As [`Embedded::open`], or [`StartError::Rejected`].
+    pub fn open_if(
+        directory: impl Into<PathBuf>,
+        options: &Options,
+        check: &Check<'_>,
+    ) -> Result<Embedded, StartError> {
+        let storage = Box::new(DiskStorage::growing(directory.into(), DiskOptions::default()));
+        Embedded::start(storage, options, check).map(|(embedded, _)| embedded)
+    }
+
+    /// A sequencer without persistence, for tests and development.
+    ///
+    /// # Errors
+    /// If the limits contradict each other.
+    pub fn in_memory(options: &Options) -> Result<Embedded, StartError> {
+        // A random seed gives each its own sequencer ID, by which stores tell sequencers apart.
+        let storage = MemoryStorage::with_seed(u64::from_le_bytes(crate::random::random()));
+        Embedded::over(Box::new(storage), options).map(|(embedded, _)| embedded)
+    }
+
+    /// Opens a sequencer over any storage, and also returns the recovery report.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    pub fn over(storage: Box<dyn Storage>, options: &Options) -> Result<(Embedded, RecoveryReport), StartError> {
+        Embedded::start(storage, options, &|_, _| Ok(()))
+    }
+
+    fn start(
+        storage: Box<dyn Storage>,
+        options: &Options,
+        check: &Check<'_>,
+    ) -> Result<(Embedded, RecoveryReport), StartError> {
+        let clock = SystemClock::default();
+        let mut ready = recover_if(storage, options, &clock, SHADOW_REPLAY, check)?;
+        let report = std::mem::take(&mut ready.report);
+        let mut times = ready.times.take().expect("recovery sets the times");
+        let started = (Instant::now(), times.look(&clock).sequencer);
+        // No deltas are sent, so one snapshot is enough, and its memory can be reused at once for the next.
+        let mut group_commit = GroupCommit::new(ready, options, 1);
+        group_commit.inject_at_start(&BugFlags::default(), options.batch_plant);
+        let spins = if group_commit.log().wake_fd().is_none() { SPINS } else { 0 };
+        let shared = Arc::new(Shared {
+            core: group_commit.core().clone(),
+            sequencer_id: SequencerId(group_commit.sequencer_id().0),
+            fork: forkguard::new(),
+            started,
+            snapshot_age: Duration::from_millis(u64::from(options.snapshot_age_ms)),
+            released_to: AtomicU64::new(0),
+            is_out_of_space: AtomicBool::new(false),
+            is_idle: AtomicBool::new(true),
+            is_writing: AtomicBool::new(false),
+            writer: Mutex::new(LogWriter {
+                group_commit: Box::new(group_commit),
+                times,
+                clock,
+                failure: None,
+                tracked: Vec::new(),
+            }),
+            large_sets: Mutex::default(),
+            large_commit: Mutex::default(),
+            spins,
+            wait_queue: WaitQueue::default(),
+            queues: SharedQueues::default(),
+            stopping: Mutex::default(),
+            stop_signal: Condvar::new(),
+            batch_bug: options.batch_plant,
+        });
+        let for_thread = shared.clone();
+        let maintenance =
+            std::thread::Builder::new().name("seriatim-maint".to_owned()).spawn(move || for_thread.maintain());
+        let maintenance = maintenance.map_err(|source| StartError::Thread { source })?;
+        Ok((Embedded { inner: Arc::new(Inner { shared, maintenance: Some(maintenance) }) }, report))
+    }
+
+    /// Begins a transaction. Waits for the disk only if its timeout is longer than the default one of SHORT transactions, or
+    /// if it is the first for a while whose stores may not be [registered](Embedded::begin_registered).
+    ///
+    /// # Errors
+    /// See [`BeginError`].
+    pub fn begin(&self, options: &BeginOptions) -> Result<Begun, EmbeddedError<BeginError>> {
+        self.begin_many(options, 1)
+    }
+
+    /// Begins `count` transactions on one snapshot, with consecutive pointers, as [`Embedded::begin`] does.
+    ///
+    /// # Errors
+    /// See [`BeginError`].
+    pub fn begin_many(&self, options: &BeginOptions, count: u32) -> Result<Begun, EmbeddedError<BeginError>> {
+        self.begin_for(options, Writer::Plain, count, Owner::default())
+    }
+
+    /// As [`Embedded::begin`], with a label: shown where it is listed, and where it wins a conflict.
+    ///
+    /// # Errors
+    /// See [`BeginError`].
+    pub fn begin_as(&self, options: &BeginOptions, label: &str) -> Result<Begun, EmbeddedError<BeginError>> {
+        let label = self.inner.shared.check_process()?.core.label_id(label);
+        self.begin_for(options, Writer::Plain, 1, Owner { session: 0, label })
+    }
+
+    /// Begins a transaction that writes only to stores that are [registered](Embedded::register_store) by then, in the
+    /// [queue](Embedded::begin_queued) of a change ID if one is given. If it becomes invalid, it is forgotten as soon as the
+    /// registered stores have cleaned it. Any other is kept for the sake of stores that the sequencer does not know.
+    ///
+    /// # Errors
+    /// See [`BeginError`].
+    pub fn begin_registered(
+        &self,
+        options: &BeginOptions,
+        label: Option<&str>,
+        queue: Option<ChangeId>,
+    ) -> Result<Begun, EmbeddedError<BeginError>> {
+        match queue {
+            Some(id) => self.begin_in_queue(options, Writer::Registered, label, id),
+            None => self.begin_for(options, Writer::Registered, 1, self.inner.shared.check_process()?.owner(label)),
+        }
+    }
+
+    fn begin_for(
+        &self,
+        options: &BeginOptions,
+        writer: Writer,
+        count: u32,
+        owner: Owner,
+    ) -> Result<Begun, EmbeddedError<BeginError>> {
+        let shared = self.inner.shared.check_process()?;
+        if shared.is_out_of_space.load(Ordering::Relaxed) {
+            return Err(EmbeddedError::Refused(BeginError::Overloaded(Full::Disk)));
+        }
+        let admit = || shared.core.admit(shared.now(), options, writer, &[(count, owner)]);
+        shared.tick_if_idle();
+        let admitted = match admit() {
+            Err(BeginError::Overloaded(_)) => {
+                // Maintenance is behind. Drain the ring here; if the retry fails too, the disk is the limit.
+                shared.write_group(Step::Append)?;
+                admit()
+            }
+            admitted => admitted,
+        };
+        Ok(shared.await_begin(admitted.map_err(EmbeddedError::Refused)?)?)
+    }
+
+    /// Decides a transaction in one step, and waits until the decision is durable.
+    ///
+    /// # Errors
+    /// A refusal of the commit, which is durable too, or the failure of the log.
+    pub fn commit<'c>(
+        &self,
+        tx: WritePointer,
+        submission: impl Into<Submission<'c>>,
+    ) -> Result<CommitNumber, EmbeddedError<CommitError>> {
+        let shared = self.inner.shared.check_process()?;
+        let mut outcome = shared.commit_all(&[(tx, submission.into())], &mut Scratch::default())?;
+        outcome.pop().expect("one outcome for one commit").map_err(EmbeddedError::Refused)
+    }
+
+    /// Decides many transactions, then waits once until all decisions are durable. Outcomes come in the same order.
+    ///
+    /// # Errors
+    /// If the log failed. The outcomes are then unknown.
+    pub fn commit_many<'c, C: Into<Submission<'c>>>(
+        &self,
+        commits: impl IntoIterator<Item = (WritePointer, C)>,
+        scratch: &mut Scratch,
+    ) -> Result<Vec<Result<CommitNumber, CommitError>>, Failure> {
+        let commits: Vec<_> = commits.into_iter().map(|(tx, submission)| (tx, submission.into())).collect();
+        self.inner.shared.check_process()?.commit_all(&commits, scratch)
+    }
+
+    /// Checks whether these changes would commit now, and keeps the set for a commit that names it by its digest
+    /// ([`seriatim_core::Changes::Checked`]). The result is advisory: nothing is reserved, and the commit is checked
+    /// again.
+    ///
+    /// # Errors
+    /// As a commit would; the transaction stays as it is. After a conflict the winner is visible.
+    pub fn can_commit(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), EmbeddedError<CommitError>> {
+        let shared = self.inner.shared.check_process()?;
+        shared.note_large(tx, changes);
+        let error = match shared.can_commit(tx, changes) {
+            Advice::Passes { .. } => return Ok(()),
+            Advice::Fails(error @ CommitError::Conflict { .. }) => {
+                let last = shared.lock_writer()?.group_commit.last_ticket();
+                shared.wait_for(last)?;
+                error
+            }
+            Advice::Fails(error) => error,
+            Advice::Refused { error, ticket } => {
+                shared.wait_for(Some(ticket))?;
+                error
+            }
+            Advice::Ending { ticket } => {
+                shared.wait_for(Some(ticket))?;
+                CommitError::NotInProgress { tx, ended: shared.status(tx) }
+            }
+            Advice::Unknown => CommitError::NotInProgress { tx, ended: shared.status(tx) },
+        };
+        Err(EmbeddedError::Refused(error))
+    }
+
+    /// Takes checkpoint `number`, counted from 1: a new pointer for the transaction to write under. Waits until it is
+    /// durable. Repeating a number returns the same pointer.
+    ///
+    /// # Errors
+    /// If the transaction is not open, has fewer than `number - 1` checkpoints or too many, or the log failed or is
+    /// full.
+    pub fn checkpoint(&self, tx: WritePointer, number: u32) -> Result<WritePointer, EmbeddedError<CommitError>> {
+        let shared = self.inner.shared.check_process()?;
+        if shared.is_out_of_space.load(Ordering::Relaxed) {
+            return Err(EmbeddedError::Refused(CommitError::Overloaded(Full::Disk)));
+        }
+        let ended = |ended| EmbeddedError::Refused(CommitError::NotInProgress { tx, ended });
+        match shared.core.checkpoint(shared.now(), tx, number) {
+            Checkpointing::Taken { pointer, ticket } => {
+                shared.wait_for(Some(ticket))?;
+                Ok(pointer)
+            }
+            Checkpointing::Repeated => {
+                let last = shared.lock_writer()?.group_commit.last_ticket();
+                shared.wait_for(last)?;
+                shared.lock_writer()?.group_commit.checkpoint_pointer(tx, number).map_err(EmbeddedError::Refused)
+            }
+            Checkpointing::Refused { error, ticket } => {
+                shared.wait_for(Some(ticket))?;
+                Err(EmbeddedError::Refused(error))
+            }
+            Checkpointing::Denied(error) => Err(EmbeddedError::Refused(error)),
+            Checkpointing::Ending { ticket } => {
+                shared.wait_for(Some(ticket))?;
+                Err(ended(shared.status(tx)))
+            }
+            Checkpointing::Unknown => Err(ended(shared.status(tx))),
+        }
+    }
+
+    /// Yields the commits unchanged, and prefetches their memory. [`Embedded::commit_many`] does that by itself.
+    pub fn turn<'c, I, C>(&self, commits: I) -> PrefetchedCommits<'_, I::IntoIter>
+    where
+        I: IntoIterator<Item = (WritePointer, C), IntoIter: Clone>,
+        C: Into<Submission<'c>>,
+    {
+        self.inner.shared.core.turn(commits)
+    }
+
+    /// Ends a transaction whose writes were rolled back, and returns its final status. Waits until that is durable.
+    ///
+    /// # Errors
+    /// If the log failed or is full.
+    pub fn abort(&self, tx: WritePointer) -> Result<Status, EmbeddedError<Full>> {
+        let shared = self.inner.shared.check_process()?;
+        match shared.core.abort(tx) {
+            End::Unknown => {
+                let pushed = shared.lock_writer()?.group_commit.abort_invalid(tx);
+                if let Some(ticket) = pushed {
+                    shared.wait_for(Some(ticket.map_err(EmbeddedError::Refused)?))?;
+                }
+                Ok(shared.status(tx))
+            }
+            end => shared.ended(tx, end),
+        }
+    }
+
+    /// Ends a transaction whose writes may remain in stores; they stay excluded. Returns false if it had already ended.
+    /// Waits until that is durable.
+    ///
+    /// # Errors
+    /// If the log failed or is full.
+    pub fn invalidate(&self, tx: WritePointer) -> Result<bool, EmbeddedError<Full>> {
+        let shared = self.inner.shared.check_process()?;
+        match shared.core.invalidate(tx, InvalidCause::Asked) {
+            End::Unknown => Ok(false),
+            end => {
+                let ends_here = matches!(end, End::Ended { .. });
+                shared.ended(tx, end).map(|_| ends_here)
+            }
+        }
+    }
+
+    /// Settles an in-doubt transaction and returns its status. An open one becomes invalid, durably.
+    ///
+    /// # Errors
+    /// If the log failed or is full.
+    pub fn settle(&self, tx: WritePointer) -> Result<Status, EmbeddedError<Full>> {
+        let shared = self.inner.shared.check_process()?;
+        let Some(end) = shared.core.settle(tx) else {
+            // The refusal is final and the client may still roll back. It may be newer than the group in flight, so
+            // wait for every decision so far.
+            let last = shared.lock_writer()?.group_commit.last_ticket();
+            shared.wait_for(last)?;
+            // An end that was decided meanwhile is not durable, and must not be reported.
+            let status = shared.status(tx);
+            return Ok(if status == Status::Deciding { Status::Refused } else { status });
+        };
+        match end {
+            End::Unknown => Ok(shared.status(tx)),
+            end => shared.ended(tx, end),
+        }
+    }
+
+    /// Ends a transaction that its owner dropped, without waiting for the disk: as aborted if it wrote nothing,
+    /// otherwise as invalid. If the sequencer is overloaded, the transaction expires at its deadline instead.
+    pub fn abandon(&self, tx: WritePointer, may_have_written: bool) {
+        let Ok(Shared { core, .. }) = self.inner.shared.check_process() else { return };
+        // No caller waits for the result; the maintenance thread logs it.
+        let _ = match may_have_written {
+            true => core.invalidate(tx, InvalidCause::Asked),
+            false => core.abort(tx),
+        };
+    }
+
+    /// Checks that this process opened the sequencer. In a forked one, [`Embedded::status`] and [`Embedded::snapshot`] are stale.
+    ///
+    /// # Errors
+    /// [`Failure::Forked`].
+    pub fn check_process(&self) -> Result<(), Failure> {
+        self.inner.shared.check_process().map(drop)
+    }
+
+    /// The status of a transaction.
+    pub fn status(&self, tx: WritePointer) -> Status {
+        self.inner.shared.status(tx)
+    }
+
+    /// The newest snapshot. It holds every commit that was acknowledged before this call.
+    pub fn snapshot(&self) -> Arc<Snapshot> {
+        self.inner.shared.core.snapshot()
+    }
+
+    /// Takes `count` consecutive timestamps. They are unique, increasing, and never used for transactions.
+    ///
+    /// # Errors
+    /// See [`BeginError`].
+    pub fn timestamps(&self, count: u32) -> Result<WritePointer, EmbeddedError<BeginError>> {
+        let shared = self.inner.shared.check_process()?;
+        if shared.is_out_of_space.load(Ordering::Relaxed) {
+            return Err(EmbeddedError::Refused(BeginError::Overloaded(Full::Disk)));
+        }
+        shared.tick_if_idle();
+        shared.core.timestamps(count).map(|(first, _)| first).map_err(EmbeddedError::Refused)
+    }
+}
+
+/// The error of a call to an embedded sequencer.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum EmbeddedError<E: std::error::Error + 'static> {
+    /// The sequencer refused the request.
+    #[error(transparent)]
+    Refused(E),
+    /// The log failed, now or earlier; every later call that needs it fails too. Also returned for an invalid argument,
+    /// in a forked process, and for a decision that finds no disk space.
+    #[error(transparent)]
+    Failed(#[from] Failure),
+}
+
+impl Shared {
+    /// Refuses a forked process: its copy would hand out the parent's pointers, and write over the parent's log.
+    #[inline]
+    fn check_process(&self) -> Result<&Shared, Failure> {
+        // A guard reports a fork only once, so check a copy.
+        if self.fork.clone().detected_fork() { Err(Failure::Forked) } else { Ok(self) }
+    }
+
+    fn owner(&self, label: Option<&str>) -> Owner {
+        Owner { session: 0, label: label.map_or(LabelId::NONE, |label| self.core.label_id(label)) }
+    }
+
+    #[inline]
+    fn await_begin(&self, Admitted { begun, awaited }: Admitted) -> Result<Begun, Failure> {
+        if awaited.is_some() {
+            // The caller never learns the pointers, so it writes nothing.
+            let pointers = (0..u64::from(begun.count)).map(|place| WritePointer(begun.first.0 + place));
+            self.wait_for(awaited).inspect_err(|_| pointers.for_each(|tx| _ = self.core.abort(tx)))?;
+        }
+        Ok(begun)
+    }
+
+    fn now(&self) -> SequencerTime {
+        let (at, time) = self.started;
+        time.plus_ms(at.elapsed().as_millis() as u64)
+    }
+
+    fn note_large(&self, tx: WritePointer, changes: &ChangeSet) {
+        let (limits, ids) = (self.core.limits(), changes.len());
+        if LargeSets::is_large(limits, ids) {
+            let mut large = self.large_sets.lock().unwrap_or_else(PoisonError::into_inner);
+            large.note(limits, self.started.0.elapsed(), tx, ids);
+        }
+    }
+
+    /// Becomes the log writer, waiting for the current one.
+    fn lock_writer(&self) -> Result<LogWriterGuard<'_>, Failure> {
+        self.check_process()?;
+        let writer = LogWriterGuard::new(self, self.writer.lock());
+        writer.check()?;
+        Ok(writer)
+    }
+
+    /// Becomes the log writer if there is none, even after a failure of the log.
+    fn try_lock_writer(&self) -> Option<LogWriterGuard<'_>> {
+        match self.writer.try_lock() {
+            Ok(writer) => Some(LogWriterGuard::new(self, Ok(writer))),
+            Err(TryLockError::Poisoned(panicked)) => Some(LogWriterGuard::new(self, Err(panicked))),
+            Err(TryLockError::WouldBlock) => None,
+        }
+    }
+
+    /// Advances the pointer counter to the clock before the first pointer after an idle period. Skipped if there is a
+    /// log writer, which does the same.
+    fn tick_if_idle(&self) {
+        if self.is_idle.load(Ordering::Relaxed)
+            && let Some(mut writer) = self.try_lock_writer()
+            && writer.check().is_ok()
+        {
+            let now = writer.now();
+            writer.group_commit.tick(now);
+            self.is_idle.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// Becomes the log writer for one group.
+    fn write_group(&self, step: Step) -> Result<(), Failure> {
+        let mut writer = self.lock_writer()?;
+        self.write_group_as(&mut writer, step)
+    }
+
+    fn write_group_as(&self, writer: &mut LogWriter, step: Step) -> Result<(), Failure> {
+        if step == Step::Sync {
+            self.is_writing.store(true, Ordering::Relaxed);
+        }
+        let stepped = writer.step(step);
+        let LogWriter { group_commit, failure, .. } = writer;
+        self.is_writing.store(stepped.is_ok() && Activity::of_log(group_commit.log()).is_pending, Ordering::Relaxed);
+        // Release, paired with the acquire in `wait_for`: a thread that sees its ticket released also sees the outcome,
+        // and the snapshot with its commit.
+        self.released_to.store(group_commit.released_to(), Ordering::Release);
+        // Relaxed: a hint that may be one step late, which the log's reserve covers.
+        self.is_out_of_space.store(group_commit.is_out_of_space(), Ordering::Relaxed);
+        if let Err(error) = &stepped {
+            *failure = Some(error.clone());
+        }
+        self.advance_queues(writer);
+        stepped
+    }
+
+    /// Waits until a ticket is published, as the log writer if there is none.
+    fn wait_for(&self, ticket: Option<Ticket>) -> Result<(), Failure> {
+        let Some(ticket) = ticket else { return Ok(()) };
+        // Acquire, paired with the release in `write_group_as`.
+        let is_waiting = || self.released_to.load(Ordering::Acquire) <= ticket.0;
+        let (mut spins, mut stuck_since) = (0u32, None);
+        while is_waiting() {
+            if let Some(mut writer) = self.try_lock_writer() {
+                writer.check()?;
+                self.write_group_as(&mut writer, Step::Sync)?;
+                let lacks_segment = !writer.group_commit.log().is_in_flight();
+                drop(writer);
+                // On a full disk there is no progress until the maintenance thread finds space.
+                if self.is_out_of_space.load(Ordering::Relaxed) && is_waiting() {
+                    // Leaving is like a lost reply: the event stays queued, in order.
+                    if lacks_segment && stuck_since.get_or_insert_with(Instant::now).elapsed() >= SEGMENT_WAIT_MAX {
+                        return Err(Failure::DiskFull);
+                    }
+                    self.wait_queue.sleep(ticket, MAINTENANCE_EVERY, is_waiting);
+                }
+            } else if spins < self.spins {
+                spins += 1;
+                if spins.is_multiple_of(YIELD_EVERY) { yield_now() } else { spin_loop() }
+            } else {
+                self.wait_queue.sleep(ticket, SLEEP_MAX, || is_waiting() && self.has_writer());
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether there is a log writer. The caller must hold the wait queue's lock, because the test may briefly take the
+    /// writer's lock and releases it without waking any thread. A thread that lost the writer's lock to this test needs
+    /// the queue's lock before it sleeps, and then checks again.
+    fn has_writer(&self) -> bool {
+        matches!(self.writer.try_lock(), Err(TryLockError::WouldBlock))
+    }
+
+    /// Waits until an end is published, and returns the transaction's status.
+    fn ended(&self, tx: WritePointer, end: End) -> Result<Status, EmbeddedError<Full>> {
+        match end {
+            End::Ended { status, ticket } => {
+                self.wait_for(Some(ticket))?;
+                Ok(status)
+            }
+            End::Ending { ticket } => {
+                self.wait_for(Some(ticket))?;
+                Ok(self.status(tx))
+            }
+            End::Unknown => Ok(self.status(tx)),
+            End::Denied(CommitError::Overloaded(full)) => Err(EmbeddedError::Refused(full)),
+            End::Denied(error) => panic!("an end was denied for a reason other than overload: {error}"),
+        }
+    }
+
+    /// The status of a transaction; after a failure, from the decided state only.
+    fn status(&self, tx: WritePointer) -> Status {
+        match self.core.look(tx) {
+            Some(decided) if decided != Status::Refused => decided,
+            // Whether a refusal is durable is known to the published state alone.
+            decided => {
+                self.lock_writer().map_or(decided.unwrap_or(Status::Forgotten), |writer| writer.group_commit.status(tx))
+            }
+        }
+    }
+
+    /// The maintenance thread: advances the group commit every few milliseconds, unless there is a log writer.
+    fn maintain(&self) {
+        let mut disk = StallAlarm::of_disk();
+        let mut stopping = self.stopping.lock().unwrap_or_else(PoisonError::into_inner);
+        while !*stopping {
+            stopping =
+                self.stop_signal.wait_timeout(stopping, MAINTENANCE_EVERY).unwrap_or_else(PoisonError::into_inner).0;
+            drop(stopping);
+            let completed = self.released_to.load(Ordering::Relaxed);
+            let is_pending = self.is_writing.load(Ordering::Relaxed);
+            disk.sample(Activity { completed, is_pending }, self.started.0.elapsed());
+            let writer = self.try_lock_writer();
+            // An earlier failure was reported when it happened.
+            if let Some(mut writer) =
+                writer.filter(|writer| writer.check().inspect_err(|_| self.queues.clear()).is_ok())
+            {
+                // Relaxed: a thread that misses this hint takes a pointer a few milliseconds behind the clock.
+                self.is_idle.store(writer.group_commit.is_idle(), Ordering::Relaxed);
+                if let Err(failure) = self.write_group_as(&mut writer, Step::Start) {
+                    error!("{}", with_causes(&failure));
+                }
+            }
+            stopping = self.stopping.lock().unwrap_or_else(PoisonError::into_inner);
+        }
+        // This thread stops the log, because it may have a write in flight.
+        if let Ok(mut writer) = self.lock_writer() {
+            let LogWriter { group_commit, times, clock, .. } = &mut *writer;
+            match group_commit.stop(|| times.look(clock)) {
+                Ok(()) => group_commit.finish_image(),
+                Err(failure) => error!("stop: {}", with_causes(&failure)),
+            }
+        }
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        if self.shared.check_process().is_err() {
+            // The threads and the log are the parent's.
+            return std::mem::forget((self.maintenance.take(), self.shared.clone()));
+        }
+        *self.shared.stopping.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        self.shared.stop_signal.notify_all();
+        if let Some(maintenance) = self.maintenance.take() {
+            let _ = maintenance.join();
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The group commit of a cluster member: following the leader, becoming the leader and stepping down.
+//!
+//! A follower applies committed groups to its published state and keeps its conflict index current, so that it can lead
+//! at any moment. It decides nothing: its decided state is an idle sequencer without capacity or pointers. Once elected,
+//! it logs a start mark like any server that starts, and serves only after that mark is committed.
+
+use std::sync::Arc;
+
+use seriatim_core::event::Event;
+use seriatim_core::{Limits, Published, RecoveredConflicts, Sequencer};
+use seriatim_quorum::raft::Raft;
+use seriatim_quorum::{Outcome, QuorumCommit, ReplicatedLog};
+use seriatim_wal::Storage;
+
+use super::GroupCommit;
+use crate::append_guard::AppendGuard;
+use crate::clock::Now;
+use crate::failure::Failure;
+use crate::options::Options;
+use crate::replay::{apply_group, index_commits};
+use crate::run::{StartMark, idle, idle_limits, stamp};
+
+/// Bytes of groups after which a follower stops applying for this turn: 1 MiB.
+const FOLLOW_BYTES: usize = 1 << 20;
+/// IDs of a sliced commit that a follower adds to its conflict index in one turn.
+const CATCH_UP_IDS: usize = 4096;
+
+impl<S: Storage> GroupCommit<S> {
+    /// This server's Raft state. Panics on a standalone server.
+    pub fn member(&self) -> &Raft<S> {
+        self.log.member().expect("a member of a cluster")
+    }
+
+    pub fn member_mut(&mut self) -> &mut Raft<S> {
+        self.log.member_mut().expect("a member of a cluster")
+    }
+
+    /// As [`Self::member`], or `None` on a standalone server.
+    pub fn raft(&self) -> Option<&Raft<S>> {
+        self.log.member()
+    }
+
+    /// Stops waiting for the last proposed group.
+    pub fn forget_proposal(&mut self) {
+        self.in_flight = None;
+    }
+
+    /// Applies newly committed groups, at most a turn's share, so that heartbeats are answered in between.
+    pub fn follow(&mut self, options: &Options, now: Now) -> Result<(), Failure> {
+        let mut bytes = 0;
+        while bytes < FOLLOW_BYTES && self.next_committed()? {
+            if let Some(image) = self.member_mut().take_state() {
+                self.take_state(&image, options)?;
+                continue;
+            }
+            let group = self.log.group().expect("a group was just committed");
+            bytes += group.header().payload_bytes as usize;
+            apply_group(&mut self.published, &group, |_| ()).map_err(|(_, error)| Failure::Replay(error))?;
+            if let Some(conflicts) = &mut self.following {
+                index_commits(conflicts, &group).map_err(|(_, error)| Failure::Replay(error))?;
+            }
+            self.durable_at = now.monotonic;
+        }
+        let has_caught_up = self.following.as_mut().is_none_or(|conflicts| conflicts.catch_up(CATCH_UP_IDS));
+        self.has_backlog = bytes >= FOLLOW_BYTES || !has_caught_up;
+        // An image in the middle of a replay would cover little of the log that made it due.
+        if (1..FOLLOW_BYTES).contains(&bytes) {
+            self.save_image();
+        }
+        Ok(())
+    }
+
+    fn next_committed(&mut self) -> Result<bool, Failure> {
+        if let Some(prepared) = &self.in_flight {
+            let outcome = self.log.commit_2phase(prepared)?;
+            if outcome == Outcome::Pending {
+                return Ok(false);
+            }
+            self.in_flight = None;
+            if outcome == Outcome::Committed {
+                return Ok(true);
+            }
+            // Another member leads, and groups that it committed may have arrived already.
+        }
+        Ok(self.log.follow()?)
+    }
+
+    /// Installs an image from another member, which replaces a committed prefix of the log.
+    fn take_state(&mut self, image: &[u8], options: &Options) -> Result<(), Failure> {
+        let state = seriatim_quorum::raft::state_of(image).map_err(|_| Failure::Image)?;
+        self.published = Published::load_image(state, options.outcomes_max).map_err(|_| Failure::Image)?;
+        if let Some(conflicts) = &mut self.following {
+            conflicts.raise_floor(self.published.csn());
+        }
+        info!("installed an image from another member, up to commit {}", self.published.csn());
+        Ok(())
+    }
+
+    /// Sends the state to members that lack too much of the log. Copies all of it, as an operator's image does.
+    pub fn offer_state(&mut self) {
+        if self.member().wants_state() {
+            let state = self.published.save_image();
+            self.member_mut().offer_state(&state);
+        }
+    }
+
+    /// Proposes the start mark of this newly elected member. `None` if the quorum accepts no group now.
+    pub fn propose_mark(&mut self, options: &Options, now: Now) -> Result<Option<StartMark>, Failure> {
+        let boot = self.random().max(1);
+        let mark = StartMark::new(&self.published, boot, now);
+        Ok(self.prepare_events(&mark.events(&self.published, options, now), now)?.then_some(mark))
+    }
+
+    /// Proposes a group of events that no sequencer decided. Returns false, and discards them, if it is not accepted.
+    pub fn prepare_events(&mut self, events: &[Event], now: Now) -> Result<bool, Failure> {
+        for (kind, payload) in AppendGuard::encode_group(&self.published, events, self.shadow_replay)? {
+            if let Err(error) = self.log.append(kind, &payload) {
+                error!("this member cannot lead: {error}");
+                self.log.abort_2phase(self.member().term());
+                return Ok(false);
+            }
+        }
+        let stamp = stamp(self.published.csn(), 0, now);
+        let prepared = self.log.prepare_2phase(&stamp).map_err(|error| match error {
+            seriatim_wal::SubmitError::Poisoned(poisoned) => Failure::from(poisoned),
+            error => panic!("the log rejected a group of the current term: {error}"),
+        })?;
+        if prepared.is_none() {
+            // No group is accepted during a leadership transfer, and these events must not end up in a later one.
+            self.log.abort_2phase(self.member().term());
+        }
+        self.in_flight = prepared;
+        Ok(prepared.is_some())
+    }
+
+    /// Whether the last proposed group is published or lost.
+    pub fn has_no_proposal(&self) -> bool {
+        self.in_flight.is_none()
+    }
+
+    /// Starts deciding. The start mark must be committed.
+    pub fn start_leading(&mut self, mark: &StartMark, options: &Options) {
+        let conflicts =
+            self.following.take().unwrap_or_else(|| RecoveredConflicts::new(&options.limits, self.published.csn()));
+        let run = mark.serve(&mut self.published, options.limits.clone(), conflicts);
+        self.begin_run(run);
+    }
+
+    /// Becomes a follower and forgets uncommitted decisions. `replace_core` gets the new decided state and must drop
+    /// its references to the old one.
+    pub fn step_down(&mut self, options: &Options, replace_core: impl FnOnce(&Arc<Sequencer>)) {
+        let csn = self.published.csn();
+        let small = Limits { large_pages: false, ..options.limits.clone() };
+        let placeholder = RecoveredConflicts::new(&idle_limits(), csn);
+        let run = idle(&mut self.published, placeholder);
+        let slices = self.take_published_slices();
+        let before = self.begin_run(run);
+        replace_core(self.core());
+        // Open transactions are checked against this index if this member leads again.
+        let conflicts = match Arc::into_inner(before) {
+            Some(before) => RecoveredConflicts::rewind(before, csn, slices),
+            None => RecoveredConflicts::new(&small, csn),
+        };
+        self.following = Some(conflicts);
+    }
+}

@@ -1,0 +1,208 @@
+//! Injected bugs of the group commit, the bounds and atomic batches; see [`crate::testing`].
+
+use std::time::Duration;
+
+use seriatim_core::event::{Event, PointerContext};
+use seriatim_core::{Batch, End, Full, InvalidCause, Scratch, SnapshotId, Status, Ticket, WritePointer};
+use seriatim_quorum::QuorumCommit;
+use seriatim_wal::Storage;
+use seriatim_wire::{BatchReply, BatchRequest};
+
+use super::append::{DRAIN_EVENTS, enqueue};
+use super::batches::{Answer, BatchAnswer};
+use super::{EXPIRIES_PER_TURN, GroupCommit, propagate};
+use crate::clock::Now;
+use crate::failure::Failure;
+use crate::replay::apply_event;
+use crate::run::WINDOW_IDLE_MS;
+use crate::testing::{BatchBug, BugFlags};
+
+/// A delay so negative that every deadline and lease seems long past.
+const NEVER_WAIT_MS: i64 = -i64::MAX;
+
+impl<S: Storage> GroupCommit<S> {
+    /// The bugs that are wrong initial values.
+    pub fn inject_at_start(&mut self, on: &BugFlags, batch: Option<BatchBug>) {
+        if on.window_left_over {
+            self.window_requested = WritePointer::at_ms(self.window_requested.ms_since_epoch() + WINDOW_IDLE_MS);
+        }
+        if on.clean_early {
+            self.bounds.write_delay_ms = NEVER_WAIT_MS;
+        }
+        if batch == Some(BatchBug::LateApplier) {
+            self.bounds.apply_delay_ms = NEVER_WAIT_MS;
+        }
+    }
+
+    /// Hides slow syncs from the real maintenance, or expires transactions ahead of it.
+    pub fn inject_before_maintenance(&mut self, on: &BugFlags, mut now: Now) {
+        if self.following.is_some() || self.has_stopped {
+            return;
+        }
+        if on.window_fixed {
+            self.tally.note_sync(Duration::ZERO);
+        }
+        if on.expiry_early {
+            now.sequencer = now.sequencer.plus_ms(500);
+        }
+        if on.expiry_during_commit {
+            self.published.for_some_due(now.sequencer, EXPIRIES_PER_TURN, |open| {
+                if matches!(self.core.invalidate(open.tx, InvalidCause::Expired), End::Ending { .. }) {
+                    let _ = self.publisher.push(Event::Invalidated { tx: open.tx, cause: InvalidCause::Expired });
+                }
+            });
+        } else if on.expiry_early {
+            self.expire(now);
+        }
+    }
+
+    /// Puts a wrong visibility bound into the cache, which is valid for the rest of the turn.
+    pub fn forge_visibility_bound(&mut self, on: &BugFlags, now: Now) {
+        if on.bound_by_pointers {
+            let smallest = self.published.iter_open().map(|open| WritePointer(open.tx.0 - 1)).min();
+            self.bounds.visible = Some((now.monotonic, smallest.unwrap_or(self.published.read_pointer())));
+        }
+    }
+
+    /// Runs a step that a follower would skip.
+    pub fn as_if_leader<T>(&mut self, step: impl FnOnce(&mut Self) -> T) -> T {
+        let following = self.following.take();
+        let result = step(self);
+        self.following = following;
+        result
+    }
+
+    /// Appends the decided events, and returns copies of those that the open group took.
+    pub fn append_and_copy(&mut self) -> Result<Vec<Event>, Failure> {
+        let queued = &mut self.queued;
+        while self.publisher.drain_decided(DRAIN_EVENTS, |ticket, decided| enqueue(queued, ticket, decided)) > 0 {}
+        let mut events = self.queued_events();
+        self.append()?;
+        events.truncate(events.len() - self.queued_events().len());
+        Ok(events)
+    }
+
+    fn queued_events(&self) -> Vec<Event> {
+        let mut events = Vec::new();
+        self.queued.iter().for_each(|(_, decided)| decided.clone().for_each(|event| events.push(event)));
+        events
+    }
+
+    /// Applies events that are not durable, if any, and swaps in the next snapshot.
+    pub fn make_visible(&mut self, events: Vec<Event>) -> Result<(), Failure> {
+        for event in events {
+            let mut payload = Vec::new();
+            event.encode(&mut PointerContext::default(), &mut payload);
+            let applied =
+                apply_event(&mut self.published, event.kind() as u8, &payload, &mut PointerContext::default());
+            propagate(&mut self.publisher, &mut self.fences, &mut self.appliers, applied.map_err(Failure::Replay)?);
+        }
+        self.swap_snapshot();
+        Ok(())
+    }
+
+    /// Publishes as a follower, or without the steps that [`Self::make_visible`] takes at the wrong time.
+    pub fn publish_with_bugs(&mut self, on: &BugFlags, now: Now) -> Result<bool, Failure> {
+        let outcome = match &self.in_flight {
+            Some(prepared) if (on.early_visible || on.late_visible) && self.following.is_none() => {
+                self.log.commit_2phase(prepared)?
+            }
+            Some(_) if on.follower_publishes => return self.as_if_leader(|this| this.publish(now)),
+            _ => return self.publish(now),
+        };
+        if !self.finish_group(outcome) {
+            return Ok(false);
+        }
+        if !on.early_visible {
+            self.apply_durable()?;
+            self.save_image();
+        }
+        self.release_tickets(now);
+        Ok(true)
+    }
+
+    /// Waits for the group in flight, whose events [`Self::make_visible`] has applied already.
+    pub fn await_without_applying(&mut self, now: Now) -> Result<(), Failure> {
+        while self.in_flight.is_some() {
+            let outcome = self.log.commit_blocking(self.in_flight.as_ref())?;
+            if self.finish_group(outcome) {
+                self.release_tickets(now);
+            } else if self.is_out_of_space() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles a batch request, then commits a new batch at once or raises the versions of leased ones.
+    pub fn batch_with_bug(
+        &mut self,
+        request: BatchRequest<'_>,
+        now: Now,
+        scratch: &mut Scratch,
+        bug: BatchBug,
+    ) -> Result<Answer, Full> {
+        let mut answer = self.batch(request.clone(), now, scratch)?;
+        match (bug, request, &mut answer.0) {
+            (BatchBug::HalfBatch, BatchRequest::Record(record), BatchAnswer::Known(BatchReply::Recorded(Ok(_)))) => {
+                // A commit needs only the change set.
+                let batch = Batch { changes: record.changes, parts: Default::default(), at_ms: now.wall_ms };
+                let _ = self.core.commit_recorded(record.tx, &batch, scratch);
+            }
+            (BatchBug::ReplayOlder, _, BatchAnswer::Known(BatchReply::Leased(leased))) => {
+                leased.iter_mut().for_each(|batch| batch.version = self.published.read_pointer());
+            }
+            _ => {}
+        }
+        Ok(answer)
+    }
+
+    /// The status of a transaction, including a refusal that is not durable yet.
+    pub fn status_with_bugs(&self, tx: WritePointer, on: &BugFlags) -> Status {
+        match self.core.look(tx) {
+            Some(Status::Refused) if on.refusal_seen_early => Status::Refused,
+            _ => self.status(tx),
+        }
+    }
+
+    pub fn last_reset_mut(&mut self) -> &mut Option<(Ticket, WritePointer)> {
+        &mut self.reset
+    }
+
+    pub fn oldest_snapshot(&self) -> SnapshotId {
+        self.recent[0].id
+    }
+
+    pub fn highest_clean_bound(&self) -> WritePointer {
+        self.bounds.issued
+    }
+}
+
+#[cfg(feature = "cluster")]
+impl<S: Storage> GroupCommit<S> {
+    /// Applies the committed groups, perhaps without adding them to the conflict index.
+    pub fn follow_with_bugs(&mut self, on: &BugFlags, options: &crate::Options, now: Now) -> Result<(), Failure> {
+        match on.history_forgotten {
+            true => self.as_if_leader(|this| this.follow(options, now)),
+            false => self.follow(options, now),
+        }
+    }
+
+    /// Makes a run begin within the pointer window of the one before.
+    pub fn reuse_window(&self, mark: &mut crate::run::StartMark) {
+        mark.first = WritePointer(self.published.read_pointer().0 + 1);
+    }
+
+    /// As [`Self::propose_mark`], but the previous run is made to look as if it had stopped cleanly.
+    pub fn propose_mark_after_stop(
+        &mut self,
+        options: &crate::Options,
+        now: Now,
+    ) -> Result<Option<crate::run::StartMark>, Failure> {
+        let boot = self.random().max(1);
+        let mark = crate::run::StartMark::new(&self.published, boot, now);
+        let mut events = mark.events(&self.published, options, now);
+        events.insert(0, Event::Stop { next: mark.first });
+        Ok(self.prepare_events(&events, now)?.then_some(mark))
+    }
+}

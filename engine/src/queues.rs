@@ -1,0 +1,337 @@
+//! Queues for hot change IDs: a queued transaction begins once the one before it has ended, on a snapshot that includes it.
+//!
+//! A queue is not a lock. Commits are checked as always, so nothing here is logged and no fault here can break isolation. A
+//! waiter is not a transaction yet, and waits only for leases, so there is no deadlock.
+//!
+//! The first in a queue has a *lease*. It ends when the holder's end is published, or when its time is up if the holder is
+//! slow or dead. A holder whose commit waits for the disk keeps it, since its successor would only lose. A waiter with a
+//! [`Priority`] may also reserve change IDs for the time of its lease.
+
+use std::collections::VecDeque;
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::sync::Arc;
+use std::time::Duration;
+
+use seriatim_core::{ChangeId, Priority, RESERVED_IDS_MAX, Reservation, Sequencer, Status, WritePointer};
+
+use crate::monitoring::counts::Count;
+
+/// How long the others wait for an open transaction, unless it asks for more.
+const LEASE: Duration = Duration::from_millis(250);
+pub const LEASE_MAX: Duration = Duration::from_secs(60);
+/// The shortest wait of a begin with priority, whose client asks again at once.
+const PRIORITY_WAIT_MIN: Duration = Duration::from_millis(10);
+/// Queues, and waiters in all of them. A begin beyond either limit does not wait.
+const QUEUES_MAX: usize = 1024;
+const WAITERS_MAX: usize = 16_384;
+/// The IDs that all waiters and holders ask for. A begin beyond it reserves only its queue's ID.
+const RESERVED_MAX: usize = 1 << 20;
+
+/// The metrics of the queues.
+#[derive(Default)]
+pub struct QueueCounts {
+    /// Begins that waited.
+    pub waited: Count,
+    /// Leases that ended before their holders.
+    pub expired_leases: Count,
+    /// Leases that came with a reservation.
+    pub reservations: Count,
+    /// Begins that wait now.
+    pub waiting: Count,
+}
+
+/// A begin's wish to wait in a queue.
+pub struct Entrant {
+    id: ChangeId,
+    pub wait: Duration,
+    priority: Option<Priority>,
+}
+
+impl Entrant {
+    /// A `lease_max` of zero grants no reservation.
+    pub fn new(id: ChangeId, mut wait: Duration, mut priority: Option<Priority>, lease_max: Duration) -> Entrant {
+        if let Some(Priority { lease_ms, reserved, .. }) = &mut priority {
+            wait = wait.max(PRIORITY_WAIT_MIN);
+            *lease_ms = lease_max.as_millis().min((*lease_ms).into()) as u32;
+            reserved.truncate(if lease_max.is_zero() { 0 } else { RESERVED_IDS_MAX });
+        }
+        Entrant { id, wait, priority }
+    }
+}
+
+/// Why a waiter leaves its queue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Exit {
+    /// Its transaction is to begin.
+    Begin,
+    /// Its time is up. It gets no transaction and asks again, and its age keeps its place.
+    StillQueued,
+}
+
+/// The queues. `W` is what it takes to answer a waiter.
+pub struct Queues<W> {
+    /// Ordered, so that a simulation repeats.
+    all: BTreeMap<ChangeId, Queue<W>>,
+    totals: Totals,
+}
+
+/// What counts against the limits.
+#[derive(Default)]
+struct Totals {
+    waiters: usize,
+    reserved: usize,
+}
+
+struct Queue<W> {
+    /// `None` while the first waiter waits for its reservation.
+    holder: Option<WritePointer>,
+    /// That of the holder, or of the first waiter.
+    reservation: Option<Reservation>,
+    /// The end of the last holder's lease, or of the wait for another reservation. Only a stalled disk delays the queue further.
+    lease_until: Duration,
+    /// The oldest first.
+    waiters: VecDeque<Waiter<W>>,
+    /// No waiter's time is earlier.
+    first_overdue_at: Duration,
+}
+
+struct Waiter<W> {
+    request: W,
+    joined_at: Duration,
+    overdue_at: Duration,
+    priority: Option<Priority>,
+}
+
+/// What the queues work with in one call.
+struct Serving<'a, A> {
+    core: &'a Arc<Sequencer>,
+    counts: &'a QueueCounts,
+    totals: &'a mut Totals,
+    now: Duration,
+    answer: A,
+}
+
+impl<W> Default for Queues<W> {
+    fn default() -> Queues<W> {
+        Queues { all: BTreeMap::new(), totals: Totals::default() }
+    }
+}
+
+impl<W> Queues<W> {
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// The time until a waiter may leave, or a reservation ends, without any publication.
+    pub fn due_in(&self, now: Duration) -> Option<Duration> {
+        let awaited = self.all.values().filter(|queue| !queue.waiters.is_empty() || queue.reservation.is_some());
+        // A lease that is over waits for the disk.
+        let times = awaited.flat_map(|queue| [queue.lease_until, queue.first_overdue_at]);
+        times.filter(|at| *at > now && *at < Duration::MAX).min().map(|at| at - now)
+    }
+
+    pub fn waiters(&self) -> impl Iterator<Item = &W> {
+        self.all.values().flat_map(|queue| &queue.waiters).map(|waiter| &waiter.request)
+    }
+
+    /// Queues a request and returns true, or passes it to `begin` now. That returns its transaction, if one began.
+    pub fn join(
+        &mut self,
+        Entrant { id, wait, mut priority }: Entrant,
+        request: W,
+        (core, counts, now): (&Arc<Sequencer>, &QueueCounts, Duration),
+        mut begin: impl FnMut(W) -> Option<WritePointer>,
+    ) -> bool {
+        let may_open = self.all.len() < QUEUES_MAX;
+        let (queue, is_new) = match self.all.entry(id) {
+            Entry::Occupied(queue) if self.totals.waiters < WAITERS_MAX => (queue.into_mut(), false),
+            Entry::Vacant(place) if may_open => (place.insert(Queue::new(now)), true),
+            _ => {
+                begin(request);
+                return false;
+            }
+        };
+        if let Some(Priority { reserved, .. }) = &mut priority {
+            if !reserved.is_empty() && self.totals.reserved + reserved.len() > RESERVED_MAX {
+                *reserved = vec![id];
+            }
+            self.totals.reserved += reserved.len();
+        }
+        self.totals.waiters += 1;
+        let answer = |request, _| begin(request);
+        let mut serving = Serving { core, counts, totals: &mut self.totals, now, answer };
+        let waiter = Waiter { request, joined_at: now, overdue_at: now.saturating_add(wait), priority };
+        queue.insert(waiter, &mut serving);
+        if !is_new {
+            return true;
+        }
+        queue.pass_lease(id, &mut serving);
+        !queue.waiters.is_empty()
+    }
+
+    /// Passes on every lease that has ended, and answers the waiters that are overdue. Call it after each publication, with
+    /// the status that clients may see. `answer` returns the waiter's transaction, if one began.
+    pub fn advance(
+        &mut self,
+        (core, counts, now): (&Arc<Sequencer>, &QueueCounts, Duration),
+        status: impl Fn(WritePointer) -> Status,
+        mut answer: impl FnMut(W, Exit) -> Option<WritePointer>,
+    ) {
+        let answer = |request, exit| {
+            counts.waited.add(u64::from(exit == Exit::Begin));
+            answer(request, exit)
+        };
+        let mut serving = Serving { core, counts, totals: &mut self.totals, now, answer };
+        // Three passes, because a reservation that one queue releases lets others go on.
+        for queue in self.all.values_mut() {
+            queue.end_lease(&status, &mut serving);
+        }
+        for (id, queue) in self.all.iter_mut().filter(|(_, queue)| now >= queue.first_overdue_at) {
+            queue.pass_lease(*id, &mut serving);
+            queue.answer_overdue(&mut serving);
+        }
+        self.all.retain(|id, queue| {
+            queue.pass_lease(*id, &mut serving);
+            queue.holder.is_some() || !queue.waiters.is_empty()
+        });
+        counts.waiting.set(self.totals.waiters as u64);
+    }
+}
+
+impl<W> Waiter<W> {
+    fn age_at(&self, now: Duration) -> Duration {
+        let earlier_ms = self.priority.as_ref().map_or(0, |priority| priority.age_ms);
+        now.saturating_sub(self.joined_at) + Duration::from_millis(earlier_ms.into())
+    }
+
+    fn reserved(&self) -> &[ChangeId] {
+        self.priority.as_ref().map_or(&[], |priority| &priority.reserved)
+    }
+
+    fn lease(&self) -> Duration {
+        let asked_ms = self.priority.as_ref().map_or(0, |priority| priority.lease_ms);
+        Duration::from_millis(asked_ms.into()).max(LEASE)
+    }
+}
+
+impl<A> Serving<'_, A> {
+    fn answer<W>(&mut self, waiter: Waiter<W>, exit: Exit) -> Option<WritePointer>
+    where
+        A: FnMut(W, Exit) -> Option<WritePointer>,
+    {
+        self.totals.waiters -= 1;
+        self.totals.reserved -= waiter.reserved().len();
+        (self.answer)(waiter.request, exit)
+    }
+
+    fn release(&mut self, reservation: &mut Option<Reservation>) {
+        self.totals.reserved -= reservation.take().map_or(0, |reservation| reservation.ids_len());
+    }
+}
+
+impl<W> Queue<W> {
+    fn new(now: Duration) -> Queue<W> {
+        let (waiters, first_overdue_at) = (VecDeque::new(), Duration::MAX);
+        Queue { holder: None, reservation: None, lease_until: now + LEASE, waiters, first_overdue_at }
+    }
+
+    /// The reservation of the first waiter.
+    fn awaited(&self) -> Option<&Reservation> {
+        self.reservation.as_ref().filter(|_| self.holder.is_none())
+    }
+
+    fn insert<A>(&mut self, waiter: Waiter<W>, serving: &mut Serving<'_, A>) {
+        let age = waiter.age_at(serving.now);
+        let last_older = self.waiters.iter().rposition(|other| other.age_at(serving.now) >= age);
+        let mut index = last_older.map_or(0, |index| index + 1);
+        match self.awaited().map(Reservation::is_in_force) {
+            Some(true) => index = index.max(1),
+            Some(false) if index == 0 => serving.release(&mut self.reservation),
+            _ => {}
+        }
+        self.first_overdue_at = self.first_overdue_at.min(waiter.overdue_at);
+        self.waiters.insert(index, waiter);
+    }
+
+    fn end_lease<A>(&mut self, status: impl Fn(WritePointer) -> Status, serving: &mut Serving<'_, A>) {
+        let Some(holder) = self.holder else { return };
+        let is_over = serving.now >= self.lease_until;
+        match status(holder) {
+            Status::Open | Status::Recorded | Status::Deciding if !is_over => return,
+            Status::Deciding => return serving.release(&mut self.reservation),
+            Status::Open | Status::Recorded => serving.counts.expired_leases.add(1),
+            _ => {}
+        }
+        serving.release(&mut self.reservation);
+        (self.holder, self.lease_until) = (None, serving.now + LEASE);
+    }
+
+    /// Begins the first waiter's transaction, unless there is a holder or it has to wait for a reservation.
+    fn pass_lease(&mut self, id: ChangeId, serving: &mut Serving<'_, impl FnMut(W, Exit) -> Option<WritePointer>>) {
+        while let (None, Some(first)) = (self.holder, self.waiters.front()) {
+            if self.reservation.is_none() && (!first.reserved().is_empty() || serving.core.is_reserved(id)) {
+                // One that asks for none needs a place among the reservations, or they could follow each other for ever.
+                let ids = if first.reserved().is_empty() { vec![id] } else { first.reserved().to_vec() };
+                let since = serving.now.as_millis() as i64 - first.age_at(serving.now).as_millis() as i64;
+                serving.totals.reserved += self.reservation.insert(serving.core.reserve(ids, since)).ids_len();
+            }
+            if let Some(reservation) = &mut self.reservation
+                && !reservation.is_ready()
+            {
+                // Other reservations end in time. Only a wait for the disk may not.
+                if !reservation.is_in_force() {
+                    self.lease_until = serving.now + LEASE;
+                }
+                return;
+            }
+            self.lease_until = serving.now + first.lease();
+            self.holder = self.waiters.pop_front().and_then(|first| serving.answer(first, Exit::Begin));
+            if let (Some(holder), Some(reservation)) = (self.holder, &self.reservation) {
+                reservation.grant(holder);
+                serving.counts.reservations.add(1);
+            } else {
+                serving.release(&mut self.reservation);
+            }
+        }
+    }
+
+    fn answer_overdue(&mut self, serving: &mut Serving<'_, impl FnMut(W, Exit) -> Option<WritePointer>>) {
+        let now = serving.now;
+        let mut awaits_disk = false;
+        if let Some(reservation) = self.awaited().filter(|_| now >= self.waiters[0].overdue_at) {
+            awaits_disk = reservation.is_in_force();
+            serving.release(&mut self.reservation);
+        }
+        let mut index = 0;
+        self.first_overdue_at = Duration::MAX;
+        while let Some(waiter) = self.waiters.get(index) {
+            if now < waiter.overdue_at {
+                self.first_overdue_at = self.first_overdue_at.min(waiter.overdue_at);
+                index += 1;
+                continue;
+            }
+            // Behind a stalled disk it would ask again for ever. Its commit fails at a deadline.
+            let is_stalled = std::mem::take(&mut awaits_disk) || self.lease_until <= waiter.joined_at;
+            let exit = if waiter.priority.is_some() && !is_stalled { Exit::StillQueued } else { Exit::Begin };
+            self.waiters.remove(index).and_then(|waiter| serving.answer(waiter, exit));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timer_is_the_next_end_of_a_lease_or_a_wait() {
+        let ms = Duration::from_millis;
+        let mut queue = Queue::new(ms(0));
+        queue.holder = Some(WritePointer(1));
+        let mut queues = Queues { all: [(ChangeId(1), queue)].into(), totals: Totals::default() };
+        assert_eq!(queues.due_in(ms(0)), None);
+        let waiter = Waiter { request: (), joined_at: ms(0), overdue_at: ms(400), priority: None };
+        let queue = queues.all.get_mut(&ChangeId(1)).unwrap();
+        (queue.first_overdue_at, queue.waiters) = (waiter.overdue_at, [waiter].into());
+        assert_eq!([ms(50), ms(300)].map(|now| queues.due_in(now)), [Some(ms(200)), Some(ms(100))]);
+    }
+}

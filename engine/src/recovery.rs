@@ -1,0 +1,294 @@
+//! Recovery: from a data directory to a sequencer that can serve.
+//!
+//! Recovery loads the newest image and applies the groups after it in order; it decides nothing. The new run then logs
+//! its start mark: an [`Event::Start`], which excludes the pointers that the previous run left unaccounted, and the
+//! first pointer window. Clients are served only after that group is durable.
+
+pub(crate) mod injected_bugs;
+#[cfg(feature = "cluster")]
+pub(crate) mod member;
+pub mod memory_check;
+pub(crate) mod restoration;
+pub(crate) mod saved_state;
+
+use std::error::Error;
+use std::time::Duration;
+
+use seriatim_core::event::Event;
+use seriatim_core::{CommitNumber, Kind, Published, RecoveredConflicts, SliceRecord};
+use seriatim_quorum::{Quorum, Solo};
+use seriatim_wal::{Log, Recovered, SequencerId, Storage};
+
+use crate::append_guard::AppendGuard;
+use crate::clock::{Clock, Now, START_AHEAD_MS_MAX, STEP_MS_MAX, Times};
+use crate::failure::{Failure, StartError};
+use crate::options::Options;
+use crate::replay::{apply_group, index_commits, index_slices, replay_error};
+use crate::run::{Run, StartMark, stamp};
+
+/// Interval between progress reports of a long replay.
+const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+
+/// The result of recovery.
+pub struct Ready<S: Storage> {
+    pub(crate) run: Run,
+    pub(crate) published: Published,
+    pub(crate) log: Quorum<S>,
+    pub(crate) times: Option<Times>,
+    pub(crate) store: SequencerId,
+    pub(crate) shadow_replay: bool,
+    pub(crate) report: RecoveryReport,
+}
+
+impl<S: Storage> Ready<S> {
+    /// What stays with the owner of the group commit. Call it once.
+    pub fn take_report_and_times(&mut self) -> (RecoveryReport, Times) {
+        (std::mem::take(&mut self.report), self.times.take().expect("recovery sets the times"))
+    }
+}
+
+/// A summary of recovery, for the operator.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct RecoveryReport {
+    /// The directory was empty: this is a new sequencer.
+    pub new_store: bool,
+    /// Commit number of the image that recovery started from.
+    pub image: Option<u64>,
+    /// Commits replayed after it.
+    pub commits: u64,
+    /// Transactions that were open and still are.
+    pub open: u64,
+    /// The previous process stopped cleanly.
+    pub clean: bool,
+    /// Notes for the operator, such as dropped incomplete groups and skipped damaged images.
+    pub notes: Vec<String>,
+}
+
+/// A log that is open and replayed. This run has written no record yet.
+struct Opened<S: Storage> {
+    log: Log<S>,
+    replayed: Replayed,
+    store: SequencerId,
+    boot: u64,
+    /// Whether the append guard also replays each record on a second state.
+    shadow_replay: bool,
+}
+
+/// Opens the log, replays it, and makes this run's start mark durable. A cluster member starts as a follower instead.
+pub fn recover<S: Storage>(
+    storage: S,
+    options: &Options,
+    clock: &impl Clock,
+    shadow_replay: bool,
+) -> Result<Ready<S>, StartError> {
+    recover_if(storage, options, clock, shadow_replay, &|_, _| Ok(()))
+}
+
+/// Accepts or rejects the state that a log was replayed to.
+pub(crate) type Check<'c> = dyn Fn(&Published, &RecoveryReport) -> Result<(), Box<dyn Error + Send + Sync>> + 'c;
+
+/// As [`recover`], unless `check` fails. Nothing is written before it has passed.
+pub(crate) fn recover_if<S: Storage>(
+    storage: S,
+    options: &Options,
+    clock: &impl Clock,
+    shadow_replay: bool,
+    check: &Check<'_>,
+) -> Result<Ready<S>, StartError> {
+    let mut opened = open(storage, options, clock, shadow_replay, &|log| {
+        let replayed = replay(log, options, clock, |_| ())?;
+        check(&replayed.published, &replayed.report).map_err(StartError::Rejected)?;
+        Ok(replayed)
+    })?;
+    #[cfg(feature = "cluster")]
+    if member::is_member(&opened.replayed, options)? {
+        return member::start_as_follower(opened, options, clock);
+    }
+    let (mark, times) = opened.write_mark(options, clock)?;
+    opened.into_ready(mark, times, options)
+}
+
+/// Opens the log and replays it, after checking the limits and the memory. Then checks the clock against the log.
+fn open<S: Storage>(
+    mut storage: S,
+    options: &Options,
+    clock: &impl Clock,
+    shadow_replay: bool,
+    replay: &dyn Fn(&Recovered) -> Result<Replayed, StartError>,
+) -> Result<Opened<S>, StartError> {
+    options.limits.check()?;
+    memory_check::check_all(&options.limits, memory_check::log_bytes(&storage, &options.log))?;
+    let boot = storage.random().max(1);
+    let mut log_options = options.log.clone();
+    log_options.created_ms = clock.wall_ms();
+    let (log, recovered, mut replayed) = Log::try_open_with(storage, log_options, replay)?;
+    if options.limits.large_pages {
+        // Before reading the clock, because this can take as long as the first pointer window lasts.
+        replayed.conflicts.take_memory();
+    }
+    // A member that has joined but received nothing yet has no durable time.
+    let last_ms = Some(recovered.latest_time_ms()).filter(|last_ms| *last_ms > 0);
+    let behind_ms = last_ms.map_or(0, |last_ms| last_ms.saturating_sub(clock.wall_ms()));
+    if behind_ms > STEP_MS_MAX {
+        let seconds = behind_ms / 1_000;
+        replayed
+            .report
+            .notes
+            .push(format!("the clock is {seconds} s behind the last durable time; pointers wait for it there"));
+    }
+    let ahead_ms = last_ms.map_or(0, |last_ms| clock.wall_ms().saturating_sub(last_ms));
+    if ahead_ms > START_AHEAD_MS_MAX && !options.accept_clock {
+        return Err(StartError::ClockAhead { ahead_days: ahead_ms / (24 * 3_600_000) });
+    }
+    Ok(Opened { log, replayed, store: recovered.store, boot, shadow_replay })
+}
+
+impl<S: Storage> Opened<S> {
+    /// Makes the start mark durable, and a longer pointer window too if that write used up the first one.
+    fn write_mark(&mut self, options: &Options, clock: &impl Clock) -> Result<(StartMark, Times), StartError> {
+        let mut times = Times::start(clock, self.replayed.published.time());
+        let now = times.look(clock);
+        let mut mark = StartMark::new(&self.replayed.published, self.boot, now);
+        self.write_group(&mark.events(&self.replayed.published, options, now), now, options)?;
+        let now = times.look(clock);
+        if mark.is_short(now) {
+            mark = mark.with_longer_window(now);
+            self.write_group(&[mark.window()], now, options)?;
+        }
+        Ok((mark, times))
+    }
+
+    /// Writes events as one group, waits until it is durable, and applies it.
+    fn write_group(&mut self, events: &[Event], now: Now, options: &Options) -> Result<(), StartError> {
+        let (log, published) = (&mut self.log, &mut self.replayed.published);
+        let needed_bytes = log.storage().initial_segment_bytes().unwrap_or(options.log.segment_bytes);
+        for (kind, payload) in AppendGuard::encode_group(published, events, self.shadow_replay)? {
+            log.append(kind, &payload).map_err(|source| StartError::FirstGroup { needed_bytes, source })?;
+        }
+        let stamp = stamp(published.csn(), 0, now);
+        while log.submit(&stamp).map_err(StartError::FirstSubmit)?.is_none() {
+            // A shortage may show only after the append, and may never end.
+            log.check_room(log.open_bytes()).map_err(|source| StartError::FirstGroup { needed_bytes, source })?;
+            log.wait().map_err(Failure::from)?;
+        }
+        while log.is_in_flight() {
+            if let Some(group) = log.wait().map_err(Failure::from)? {
+                apply_group(published, &group, |_| {}).map_err(|(_, error)| Failure::Replay(error))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Builds the decided state of a standalone server whose start mark is durable.
+    fn into_ready(self, mark: StartMark, times: Times, options: &Options) -> Result<Ready<S>, StartError> {
+        let Opened { log, replayed: Replayed { mut published, conflicts, report, .. }, store, shadow_replay, .. } =
+            self;
+        memory_check::check_tables(&options.limits)?;
+        let run = mark.serve(&mut published, options.limits.clone(), conflicts);
+        let log = Quorum::Solo(Solo::new(log));
+        Ok(Ready { run, published, log, times: Some(times), store, shadow_replay, report })
+    }
+}
+
+/// The state rebuilt from the log.
+pub(crate) struct Replayed {
+    pub published: Published,
+    pub conflicts: RecoveredConflicts,
+    pub report: RecoveryReport,
+    /// Raft's persistent state.
+    #[cfg(feature = "cluster")]
+    pub raft_state: seriatim_quorum::raft::Memory,
+}
+
+/// Replays image and groups; `each` gets the number of commits after every group.
+pub(crate) fn replay(
+    recovered: &Recovered,
+    options: &Options,
+    clock: &impl Clock,
+    mut each: impl FnMut(u64),
+) -> Result<Replayed, StartError> {
+    let mut report = RecoveryReport { new_store: recovered.last_stamp.is_none(), ..RecoveryReport::default() };
+    report.notes.extend(recovered.bad_images.iter().map(ToString::to_string));
+    report.notes.extend(recovered.cut.iter().map(ToString::to_string));
+
+    let mut published = from_image(recovered, options.outcomes_max)?;
+    #[cfg(feature = "cluster")]
+    let mut raft_state = member::raft_state_of_image(recovered)?;
+    report.image = recovered.image.as_ref().map(|_| published.csn().0);
+    let image = published.csn();
+    let mut reported_at = clock.monotonic();
+    for group in recovered.groups() {
+        #[cfg(feature = "cluster")]
+        if raft_state.take(&group)? {
+            continue;
+        }
+        apply_group(&mut published, &group, |_| {}).map_err(replay_error)?;
+        each(published.csn().0);
+        let now = clock.monotonic();
+        if now.saturating_sub(reported_at) >= PROGRESS_EVERY {
+            reported_at = now;
+            (options.on_replay)(published.csn().0 - image.0);
+        }
+    }
+    #[cfg(feature = "cluster")]
+    let is_member = raft_state.member()?.is_some();
+    #[cfg(not(feature = "cluster"))]
+    let is_member = false;
+    // Check again, now that the state and the mapped log occupy memory.
+    memory_check::check_all(&options.limits, 0)?;
+    // A member has yet to apply the entries after its image, which fills the index.
+    let floor = if is_member { published.csn() } else { conflict_floor(&published, image) };
+    let mut conflicts = RecoveredConflicts::new(&options.limits, floor);
+    if !is_member {
+        index_commits_after(floor, recovered, &mut conflicts)?;
+    }
+    report.commits = published.csn().0 - image.0;
+    report.open = published.open_len() as u64;
+    report.clean = published.stopped_cleanly();
+    Ok(Replayed {
+        published,
+        conflicts,
+        report,
+        #[cfg(feature = "cluster")]
+        raft_state,
+    })
+}
+
+/// The state in the newest image, or an empty state.
+pub(crate) fn from_image(recovered: &Recovered, outcomes_max: usize) -> Result<Published, StartError> {
+    let Some(image) = &recovered.image else { return Ok(Published::new(outcomes_max)) };
+    #[cfg(feature = "cluster")]
+    let state = seriatim_quorum::raft::state_of(image.bytes())?;
+    #[cfg(not(feature = "cluster"))]
+    let state = image.bytes();
+    Published::load_image(state, outcomes_max).map_err(|source| StartError::Image { covers: image.covers.0, source })
+}
+
+/// The commit after which the conflict index must be rebuilt: the oldest snapshot of a transaction that is still open.
+///
+/// That is usually close to the end of the log, since such a transaction began shortly before the crash. No other can
+/// need more: LONG transactions are not checked, and new ones get a new snapshot. The change IDs of commits up to
+/// `image` are lost, so a transaction that needs them is refused as too old.
+fn conflict_floor(published: &Published, image: CommitNumber) -> CommitNumber {
+    let survivors = published.iter_open().filter(|open| open.kind == Kind::Short && !open.refused);
+    let oldest = survivors.map(|open| open.snapshot).min().unwrap_or(published.csn());
+    oldest.max(image)
+}
+
+/// Adds the commits after `floor` to the conflict index, in a second pass over the log.
+fn index_commits_after(
+    floor: CommitNumber,
+    recovered: &Recovered,
+    conflicts: &mut RecoveredConflicts,
+) -> Result<(), StartError> {
+    let needed = || recovered.groups().filter(|group| group.stamp().commits > floor.0);
+    if needed().any(|group| group.records().any(|record| record.kind == SliceRecord::KIND_COMMIT)) {
+        for group in recovered.groups().take_while(|group| group.stamp().commits <= floor.0) {
+            index_slices(conflicts, &group).map_err(replay_error)?;
+        }
+    }
+    for group in needed() {
+        index_commits(conflicts, &group).map_err(replay_error)?;
+    }
+    Ok(())
+}
