@@ -15,7 +15,7 @@ import (
 
 const examplePointer = 0x18d75b8423f30001
 
-func protocolPage() string { return string(must(os.ReadFile(root + "/wire/PROTOCOL.md"))) }
+func protocolPage() string { return string(must(os.ReadFile(root + "/formats/wire/PROTOCOL.md"))) }
 
 // exampleFrame returns a frame of the protocol's examples.
 func exampleFrame(name string) []byte {
