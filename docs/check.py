@@ -29,7 +29,8 @@ ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
 OTHERS = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "formats/wire/PROTOCOL.md", "wal/FORMAT.md", "verify/history/FORMAT.md",
           "formats/tephra/PROTOCOL.md", "benches/README.md", "clients/python/README.md", "packaging/README.md",
-          "clients/java/README.md", "clients/go/README.md", "clients/node/README.md", "verify/conformance/ADAPTER.md")  # fmt: skip
+          "clients/java/README.md", "clients/go/README.md", "clients/node/README.md", "verify/conformance/ADAPTER.md",
+          "verify/TESTS.md")  # fmt: skip
 # Files with user-facing errors. Each message needs an entry in `failures.md`.
 MESSAGES = """engine/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
     client/src/context/failure.rs client/src/context/executor.rs client/src/config/tls.rs client/src/config/address.rs
