@@ -137,6 +137,7 @@ impl Times {
     }
 
     /// `now` must be the result of the last [`Times::look`].
+    #[doc(hidden)]
     pub fn anchor(&self, now: Now) -> Anchor {
         Anchor { now, read: self.read_at_look, clock_us: self.clock_us, is_slewing: self.slewing }
     }

@@ -232,6 +232,7 @@ impl<S: Storage> GroupCommit<S> {
         &self.published
     }
 
+    /// The local log.
     pub fn log(&self) -> &Log<S> {
         self.log.log()
     }
@@ -288,6 +289,7 @@ impl<S: Storage> GroupCommit<S> {
         self.log.log_mut().random()
     }
 
+    /// The ID of the sequencer that the log belongs to.
     pub fn sequencer_id(&self) -> SequencerId {
         self.sequencer_id
     }

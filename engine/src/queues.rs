@@ -18,6 +18,7 @@ use crate::monitoring::counts::Count;
 
 /// How long the others wait for an open transaction, unless it asks for more.
 const LEASE: Duration = Duration::from_millis(250);
+/// The longest lease that a begin may ask for.
 pub const LEASE_MAX: Duration = Duration::from_secs(60);
 /// The shortest wait of a begin with priority, whose client asks again at once.
 const PRIORITY_WAIT_MIN: Duration = Duration::from_millis(10);
@@ -43,6 +44,7 @@ pub struct QueueCounts {
 /// A begin's wish to wait in a queue.
 pub struct Entrant {
     id: ChangeId,
+    /// How long it waits at most.
     pub wait: Duration,
     priority: Option<Priority>,
 }
@@ -118,6 +120,7 @@ impl<W> Default for Queues<W> {
 }
 
 impl<W> Queues<W> {
+    /// Whether no key has a queue.
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
@@ -130,6 +133,7 @@ impl<W> Queues<W> {
         times.filter(|at| *at > now && *at < Duration::MAX).min().map(|at| at - now)
     }
 
+    /// The waiters of all queues.
     pub fn waiters(&self) -> impl Iterator<Item = &W> {
         self.all.values().flat_map(|queue| &queue.waiters).map(|waiter| &waiter.request)
     }

@@ -5,6 +5,7 @@ use seriatim_wire::TransactionInfo;
 
 use crate::clock::Now;
 
+/// An open transaction as operators see it.
 pub fn describe_open(open: &OpenView, core: &Sequencer, now: Now) -> TransactionInfo {
     let remaining = open.deadline.0.saturating_sub(now.sequencer.0);
     TransactionInfo {

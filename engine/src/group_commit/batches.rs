@@ -110,6 +110,7 @@ impl Appliers {
 
 /// The answer to a batch request, to be resolved against the published state once its ticket is released.
 pub enum BatchAnswer {
+    /// The reply is known already.
     Known(BatchReply),
     /// Whether this transaction is recorded with these writes.
     WhetherRecorded(WritePointer, Arc<Batch>),
@@ -118,6 +119,7 @@ pub enum BatchAnswer {
 }
 
 impl BatchAnswer {
+    /// The reply, given the state after its ticket.
     pub fn resolve(self, published: &Published) -> BatchReply {
         match self {
             BatchAnswer::Known(reply) => reply,

@@ -14,6 +14,7 @@ const FENCES_MAX: usize = 64;
 /// Longer timeouts are cut to 24 h.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3_600);
 
+/// A pending fence. It is valid for one run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FenceId(u64);
 

@@ -31,6 +31,7 @@ impl<S: Storage> GroupCommit<S> {
         self.log.member().expect("a member of a cluster")
     }
 
+    /// As [`Self::member`].
     pub fn member_mut(&mut self) -> &mut Raft<S> {
         self.log.member_mut().expect("a member of a cluster")
     }

@@ -165,14 +165,17 @@ impl<S: Storage> GroupCommit<S> {
         }
     }
 
+    /// The ticket and floor of the last reset, for a bug that hides it.
     pub fn last_reset_mut(&mut self) -> &mut Option<(Ticket, WritePointer)> {
         &mut self.reset
     }
 
+    /// The oldest snapshot that is kept.
     pub fn oldest_snapshot(&self) -> SnapshotId {
         self.recent[0].id
     }
 
+    /// The highest clean bound issued.
     pub fn highest_clean_bound(&self) -> WritePointer {
         self.bounds.issued
     }

@@ -29,6 +29,7 @@ impl StallAlarm {
         StallAlarm::new(AlarmInfo::DISK_STALLED)
     }
 
+    /// Raises `alarm` during a stall.
     pub fn new(alarm: AlarmInfo) -> StallAlarm {
         StallAlarm { alarm, detector: StallDetector::default() }
     }

@@ -45,6 +45,7 @@ pub struct CleaningReport {
     pub uncleaned_ms: BTreeMap<StoreName, u64>,
     /// For how long the clean bound, and the visibility bound, has stood still below the newest finished pointer.
     pub clean_held_ms: u64,
+    /// The same for the visibility bound.
     pub visible_held_ms: u64,
 }
 
@@ -63,9 +64,12 @@ impl Standstill {
     }
 }
 
+/// Samples the bounds and the stores once a second.
 #[derive(Default)]
 pub struct CleaningMonitor {
+    /// The limits beyond which an alarm is raised.
     pub thresholds: CleaningAlarms,
+    /// The result of the last sample.
     pub report: SharedCleaning,
     sampled_at: Option<Duration>,
     scanned_at: Duration,

@@ -27,11 +27,14 @@ impl Count {
         self.0.load(Relaxed)
     }
 
+    /// Adds to the counter.
+    #[doc(hidden)]
     pub fn add(&self, more: u64) {
         self.0.fetch_add(more, Relaxed);
     }
 
     /// Moves the value of a counter that no other thread writes.
+    #[doc(hidden)]
     pub fn move_to(&self, total: &Count) {
         if let more @ 1.. = self.get() {
             total.add(more);
@@ -39,6 +42,8 @@ impl Count {
         }
     }
 
+    /// Sets the gauge.
+    #[doc(hidden)]
     pub fn set(&self, value: u64) {
         self.0.store(value, Relaxed);
     }
@@ -79,6 +84,8 @@ impl Histogram {
         self.buckets.iter().enumerate().map(move |(bucket, count)| (end(bucket), count.get()))
     }
 
+    /// Records a sample.
+    #[doc(hidden)]
     pub fn note(&self, value: u64) {
         self.note_all(value, 1);
     }
@@ -89,6 +96,7 @@ impl Histogram {
     }
 
     /// Records `count` samples of the same value.
+    #[doc(hidden)]
     pub fn note_all(&self, value: u64, count: u64) {
         self.buckets[bucket_of(value).min(Histogram::BUCKETS - 1)].add(count);
         self.sum.add(value.wrapping_mul(count));
@@ -231,6 +239,7 @@ impl Counts {
     }
 
     /// Moves a worker's counts of requests to the server's.
+    #[doc(hidden)]
     pub fn move_to(&self, total: &Counts) {
         fn counters(counts: &Counts) -> impl Iterator<Item = &Count> {
             [&counts.begun, &counts.begins_refused, &counts.timestamps, &counts.aborted]
@@ -242,6 +251,8 @@ impl Counts {
         self.commit_time.move_to(&total.commit_time);
     }
 
+    /// Counts a refused commit.
+    #[doc(hidden)]
     pub fn refuse(&self, error: &CommitError) {
         self.refused[place(error)].add(1);
     }
