@@ -26,7 +26,6 @@ mod leadership;
 #[path = "pipeline/standalone.rs"]
 mod leadership;
 mod lifecycle;
-mod queues;
 pub(crate) mod sessions;
 pub(crate) mod sliced;
 mod tephra;
@@ -205,7 +204,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.sliced_due_in(),
             self.workers_due_in(),
             self.handler.images_due_in(),
-            self.handler.queues.due_in(self.now.monotonic),
+            self.handler.queues().due_in(self.now.monotonic),
             (self.handler.group_commit.has_backlog() || self.has_more_orphans).then_some(Duration::ZERO),
         ];
         let due = due.into_iter().flatten().fold(TURN_MAX, Duration::min);
@@ -466,16 +465,16 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     fn decide_frame(&mut self, connection: &mut Connection, frame: &Frame<'_>) {
         let Some(request) = self.admit_frame(connection, frame) else { return };
-        self.handler.set_frame(frame);
         match self.injector {
-            None => self.dispatch(connection, frame.id, request),
-            Some(_) => self.dispatch_with_bugs(connection, frame.id, request),
+            None => self.dispatch(connection, frame, request),
+            Some(_) => self.dispatch_with_bugs(connection, frame, request),
         }
     }
 
     /// Answers requests about the connection, the server and the cluster; passes all others to the request handler.
     #[inline]
-    fn dispatch(&mut self, connection: &mut Connection, id: u64, request: Request<'_>) {
+    fn dispatch(&mut self, connection: &mut Connection, frame: &Frame<'_>, request: Request<'_>) {
+        let id = frame.id;
         match request {
             Request::Hello(hello) => self.hello(connection, id, &hello),
             Request::Members => reply::members(&mut connection.output, id, &self.members()),
@@ -491,7 +490,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 state.connections = self.connections_len() as u64 + 1;
                 reply::state(&mut connection.output, id, &state);
             }
-            request => self.handler.decide(connection, id, request, self.now),
+            request => self.handler.decide(connection, frame, request, self.now),
         }
     }
 
@@ -607,7 +606,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 touched.insert(id);
             }
         });
-        let mut has_begun = self.advance_queues();
+        let mut has_begun = self.handler.advance_queues(connections, self.now, |id| _ = touched.insert(id));
         while let Some(begin) = self.handler.next_chained() {
             if let Some(connection) = self.connections.get_mut(&begin.connection) {
                 self.touched.insert(begin.connection);

@@ -63,7 +63,7 @@ pub(crate) struct Handler<L> {
     held: VecDeque<HeldReply>,
     chained: VecDeque<(Ticket, WaitingBegin)>,
     /// Bytes of chained begins and of the change IDs in commits whose replies are held, and the limit for them.
-    pub waiting_bytes: usize,
+    waiting_bytes: usize,
     waiting_bytes_max: usize,
     /// Working memory, reused across requests.
     scratch: Scratch,
@@ -79,7 +79,7 @@ pub(crate) struct Handler<L> {
     /// The queue that the next request names.
     queue: Option<Entrant>,
     pub lease_max: Duration,
-    pub queues: Queues<WaitingBegin>,
+    queues: Queues<WaitingBegin>,
     pub queue_counts: Arc<QueueCounts>,
     fences: Vec<admin::FenceWaiter>,
     large_sets: LargeSets,
@@ -178,15 +178,20 @@ impl<L: LogView> Handler<L> {
         }
     }
 
+    /// Bytes of held replies and chained begins.
+    pub fn waiting_bytes(&self) -> usize {
+        self.waiting_bytes
+    }
+
     /// Takes the flags of the frame that is decided next.
-    pub fn set_flags(&mut self, flags: u8) {
+    fn set_flags(&mut self, flags: u8) {
         (self.defers_sync, self.is_chained) = (flags & FLAG_DEFER_SYNC != 0, flags & FLAG_CHAINED != 0);
         self.wants_registry = flags & FLAG_REGISTRY != 0;
         self.writer = if flags & FLAG_REGISTERED != 0 { Writer::Registered } else { Writer::Plain };
     }
 
     /// As [`Self::set_flags`], for a frame that may be a queued begin.
-    pub fn set_frame(&mut self, frame: &Frame<'_>) {
+    fn set_frame(&mut self, frame: &Frame<'_>) {
         self.set_flags(frame.flags);
         self.queue = Queue::of(frame).map(|Queue { id, wait_ms }| {
             Entrant::new(id, Duration::from_millis(wait_ms.into()), Queue::priority_of(frame), self.lease_max)
@@ -260,7 +265,12 @@ impl<L: LogView> Handler<L> {
 
 impl<S: Storage> RequestHandler<S> {
     /// Decides a request of an authenticated connection, and writes its reply or holds it.
-    pub fn decide(&mut self, connection: &mut Connection, id: u64, request: Request<'_>, now: Now) {
+    pub fn decide(&mut self, connection: &mut Connection, frame: &Frame<'_>, request: Request<'_>, now: Now) {
+        self.set_frame(frame);
+        self.decide_request(connection, frame.id, request, now);
+    }
+
+    fn decide_request(&mut self, connection: &mut Connection, id: u64, request: Request<'_>, now: Now) {
         let changes = matches!(
             request,
             Request::Begin(_)
@@ -544,4 +554,19 @@ fn overloaded(connection: &mut Connection, id: u64, full: Full) {
     let message = full.to_string();
     let reply = ErrorReply::new(ErrorCode::Overloaded, &message).with_numbers(full as u64, 0);
     reply.encode(&mut connection.output, id);
+}
+
+/// Whether a request names a transaction for which `matches` holds.
+pub(crate) fn names_any(request: &Request<'_>, mut matches: impl FnMut(WritePointer) -> bool) -> bool {
+    match request {
+        Request::Commit(items) | Request::CanCommit(items) => items.clone().any(|item| matches(item.tx)),
+        Request::Checkpoint(items) => items.clone().any(|(tx, _)| matches(tx)),
+        Request::Abort(all)
+        | Request::Invalidate(all)
+        | Request::Settle(all)
+        | Request::Status(all)
+        | Request::Truncate(all) => all.iter().any(matches),
+        Request::Batch(BatchRequest::Record(record)) => matches(record.tx),
+        _ => false,
+    }
 }

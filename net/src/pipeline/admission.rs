@@ -19,8 +19,8 @@ use seriatim_wire::{
 use subtle::ConstantTimeEq;
 
 use super::Pipeline;
-use super::sliced::names_any;
 use crate::monitoring::rejections::{Rejection, RejectionCounts, Rejections};
+use crate::request_handler::names_any;
 use crate::tokens::{Authenticator, Credentials};
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};

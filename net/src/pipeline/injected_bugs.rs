@@ -1,10 +1,10 @@
 //! The four places where bugs enter a pipeline: its start, a turn, a request and its stop; see [`crate::testing`].
 
-use seriatim_core::{SequencerTime, Status};
+use seriatim_core::SequencerTime;
 use seriatim_engine::driver::{BugFlags, Injector, recover_with_bugs};
 use seriatim_engine::{BatchBug, Clock, Failure, Options, StartError};
 use seriatim_wal::Storage;
-use seriatim_wire::{Hello, Request};
+use seriatim_wire::{Frame, Hello, Request};
 
 use super::{Pipeline, ServerLimits, Started, TURN_MAX};
 use crate::transport::connection::Connection;
@@ -81,19 +81,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Advances the queues as if every holder's commit still waited for the disk, and hides them from the real step.
     fn reply_with_stuck_queues(&mut self) {
-        let (mut queues, counts) = (std::mem::take(&mut self.handler.queues), self.handler.queue_counts.clone());
-        let core = self.handler.group_commit.core().clone();
-        queues.advance(
-            (&core, &counts, self.now.monotonic),
-            |_| Status::Deciding,
-            |begin, exit| {
-                let connection = self.connections.get_mut(&begin.connection)?;
-                self.touched.insert(begin.connection);
-                self.handler.dequeue(connection, begin, exit, self.now)
-            },
-        );
+        let put_back =
+            self.handler.hide_stuck_queues(&mut self.connections, self.now, |id| _ = self.touched.insert(id));
         self.reply();
-        self.handler.queues = queues;
+        put_back(&mut self.handler);
     }
 
     /// Switches on [`crate::BugHooks::lease_outlives_holder`], for which [`crate::InjectedBug`] has no variant.
@@ -124,29 +115,29 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     #[cold]
-    pub(super) fn dispatch_with_bugs(&mut self, connection: &mut Connection, id: u64, request: Request<'_>) {
+    pub(super) fn dispatch_with_bugs(&mut self, connection: &mut Connection, frame: &Frame<'_>, request: Request<'_>) {
         let bugs = self.injector().bugs;
         match request {
             Request::Hello(hello) if bugs.on.return_ignored => {
-                self.hello(connection, id, &Hello { session: 0, ..hello })
+                self.hello(connection, frame.id, &Hello { session: 0, ..hello })
             }
             Request::Hello(_) | Request::Members | Request::ChangeMembers(_) | Request::State => {
-                self.dispatch(connection, id, request)
+                self.dispatch(connection, frame, request)
             }
             // The hooks of a begin are functions, which cannot be compared with their defaults.
             request
                 if bugs.on == BugFlags::default() && bugs.batch.is_none() && !matches!(request, Request::Begin(_)) =>
             {
-                self.dispatch(connection, id, request)
+                self.dispatch(connection, frame, request)
             }
             request if bugs.on.reset_seen_early => {
                 // Only batch requests get to know of a reset that is not durable yet.
                 let hidden = self.injector().hidden_reset;
                 *self.handler.group_commit.last_reset_mut() = hidden.filter(|_| matches!(request, Request::Batch(_)));
-                self.handler.decide_with_bugs(connection, id, request, self.now, &bugs);
+                self.handler.decide_with_bugs(connection, frame, request, self.now, &bugs);
                 self.injector().hidden_reset = self.handler.group_commit.last_reset_mut().take().or(hidden);
             }
-            request => self.handler.decide_with_bugs(connection, id, request, self.now, &bugs),
+            request => self.handler.decide_with_bugs(connection, frame, request, self.now, &bugs),
         }
     }
 

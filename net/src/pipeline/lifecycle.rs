@@ -158,6 +158,11 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.handler.counts.clone()
     }
 
+    /// See [`Server::set_reservation_max`](crate::Server::set_reservation_max).
+    pub fn set_reservation_max(&mut self, lease_max: Duration) {
+        self.handler.lease_max = lease_max;
+    }
+
     /// Sets the thresholds of the alarms about cleaning.
     pub fn set_cleaning_alarms(&mut self, thresholds: crate::CleaningAlarms) {
         self.handler.cleaning.thresholds = thresholds;
@@ -187,7 +192,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// The time of the last turn, and the connection and request ID of each begin that waits in a queue. For simulations.
     #[doc(hidden)]
     pub fn inspect_queues(&self) -> (Duration, Vec<(ConnectionId, u64)>) {
-        (self.now.monotonic, self.handler.queues.waiters().map(|begin| (begin.connection, begin.id)).collect())
+        (self.now.monotonic, self.handler.queues().waiters().map(|begin| (begin.connection, begin.id)).collect())
     }
 
     /// The status that a client would get now, and the published one. For simulations.

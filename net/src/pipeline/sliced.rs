@@ -11,10 +11,10 @@ use rustc_hash::FxHashSet;
 use seriatim_core::WritePointer;
 use seriatim_engine::{Clock, Failure};
 use seriatim_wal::Storage;
-use seriatim_wire::{BatchRequest, FLAG_CHAINED, Frame, FrameBuffer, Request};
+use seriatim_wire::{FLAG_CHAINED, Frame, FrameBuffer, Request};
 
 use super::Pipeline;
-use crate::request_handler::Step;
+use crate::request_handler::{Step, names_any};
 use crate::transport::connection::Connection;
 use crate::transport::network::{ConnectionId, Network};
 
@@ -61,21 +61,6 @@ impl NamedTransactions {
             count > NAMED_MAX
         });
         NamedTransactions((!has_more).then_some(named))
-    }
-}
-
-/// Whether a request names a transaction for which `matches` holds.
-pub(crate) fn names_any(request: &Request<'_>, mut matches: impl FnMut(WritePointer) -> bool) -> bool {
-    match request {
-        Request::Commit(items) | Request::CanCommit(items) => items.clone().any(|item| matches(item.tx)),
-        Request::Checkpoint(items) => items.clone().any(|(tx, _)| matches(tx)),
-        Request::Abort(all)
-        | Request::Invalidate(all)
-        | Request::Settle(all)
-        | Request::Status(all)
-        | Request::Truncate(all) => all.iter().any(matches),
-        Request::Batch(BatchRequest::Record(record)) => matches(record.tx),
-        _ => false,
     }
 }
 
@@ -207,13 +192,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let step = if is_long {
             self.handler.step_sliced(connection, &frame, self.now, self.large.is_alone(self.now.monotonic))
         } else {
-            self.handler.set_frame(&frame);
-            self.handler.decide(
-                connection,
-                frame.id,
-                Request::decode(&frame).expect("a frame that was admitted"),
-                self.now,
-            );
+            let request = Request::decode(&frame).expect("a frame that was admitted");
+            self.handler.decide(connection, &frame, request, self.now);
             Step::Done
         };
         if step == Step::Done {

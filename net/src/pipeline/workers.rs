@@ -17,7 +17,7 @@ use seriatim_wire::{Request, Role};
 
 use super::Pipeline;
 use super::lifecycle::SNAPSHOTS_MAX;
-use super::sliced::names_any;
+use crate::request_handler::names_any;
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
 use crate::worker::balance::Lending;
@@ -271,7 +271,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let is_open = connection.phase == Phase::Open && !connection.has_ended && !connection.is_broken;
         let is_held_up = connection.is_paused || connection.waits_for_buffer || connection.round.is_some();
         let has_large = connection.queued > 0 || connection.granted_bytes > 0 || connection.unsent() > 0;
-        let has_room = self.handler.waiting_bytes <= self.limits.waiting_bytes_max / 4;
+        let has_room = self.handler.waiting_bytes() <= self.limits.waiting_bytes_max / 4;
         is_open && !is_held_up && !has_large && has_room && self.handler.may_lend(connection)
     }
 

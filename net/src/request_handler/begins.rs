@@ -7,14 +7,16 @@
 //! In a cluster, the leader's lease is checked when the request is read, as for any begin. A later snapshot of the same
 //! run only includes more, and the end of the run drops the waiting begins.
 
-use seriatim_core::{Admitted, BeginError, BeginOptions, Begun, Full, Owner, SnapshotId, WritePointer, Writer};
+use std::cell::RefCell;
+
+use seriatim_core::{Admitted, BeginError, BeginOptions, Begun, Full, Owner, SnapshotId, Status, WritePointer, Writer};
 use seriatim_engine::Now;
-use seriatim_engine::driver::{Entrant, Exit};
+use seriatim_engine::driver::{Entrant, Exit, GroupCommit, Queues};
 use seriatim_wal::Storage;
 use seriatim_wire::{BeginRequest, Block, ErrorCode, ErrorReply, reply};
 
 use super::{Handler, LatestTicket, LogView, PendingReply, RequestHandler};
-use crate::transport::connection::{Connection, OUTPUT_BYTES_MAX, Phase};
+use crate::transport::connection::{Connection, Connections, OUTPUT_BYTES_MAX, Phase};
 use crate::transport::network::ConnectionId;
 
 /// Chained begins that one connection may have waiting. Further ones are refused as overloaded.
@@ -202,8 +204,41 @@ impl<S: Storage> RequestHandler<S> {
         self.queues = queues;
     }
 
+    /// The begins that wait for a hot change ID.
+    pub fn queues(&self) -> &Queues<WaitingBegin> {
+        &self.queues
+    }
+
+    /// Answers the queued begins that are due, and passes their connections to `touch`. True if a transaction began.
+    pub fn advance_queues(&mut self, connections: &mut Connections, now: Now, touch: impl FnMut(ConnectionId)) -> bool {
+        !self.queues.is_empty() && self.advance_queues_by(GroupCommit::status, connections, now, touch)
+    }
+
+    pub(super) fn advance_queues_by(
+        &mut self,
+        status: impl Fn(&GroupCommit<S>, WritePointer) -> Status,
+        connections: &mut Connections,
+        now: Now,
+        mut touch: impl FnMut(ConnectionId),
+    ) -> bool {
+        let (mut queues, counts) = (std::mem::take(&mut self.queues), self.queue_counts.clone());
+        let core = self.group_commit.core().clone();
+        let (handler, mut has_begun) = (RefCell::new(&mut *self), false);
+        queues.advance(
+            (&core, &counts, now.monotonic),
+            |tx| status(&handler.borrow().group_commit, tx),
+            |begin, exit| {
+                let connection = connections.get_mut(&begin.connection)?;
+                touch(begin.connection);
+                handler.borrow_mut().dequeue(connection, begin, exit, now).inspect(|_| has_begun = true)
+            },
+        );
+        self.queues = queues;
+        has_begun
+    }
+
     /// Answers a begin that leaves its queue. Returns its first transaction.
-    pub fn dequeue(
+    fn dequeue(
         &mut self,
         connection: &mut Connection,
         begin: WaitingBegin,

@@ -6,23 +6,27 @@ use seriatim_core::{Admitted, CommitError, Kind, Status, WritePointer};
 use seriatim_engine::Now;
 use seriatim_engine::driver::{BugFlags, Bugs};
 use seriatim_wal::Storage;
-use seriatim_wire::{BeginRequest, Block, CommitItems, Frames, Op, Pointers, Request, StoreRequest, reply, request};
+use seriatim_wire::{
+    BeginRequest, Block, CommitItems, Frame, Frames, Op, Pointers, Request, StoreRequest, reply, request,
+};
 
 use super::commits::{CommitAnswers, submission};
 use super::{Answer, CheckpointAnswer, LatestTicket, PendingReply, RequestHandler, Step, overloaded};
-use crate::transport::connection::Connection;
+use crate::transport::connection::{Connection, Connections};
+use crate::transport::network::ConnectionId;
 
 impl<S: Storage> RequestHandler<S> {
     /// Wraps [`Self::decide`].
     pub fn decide_with_bugs(
         &mut self,
         connection: &mut Connection,
-        id: u64,
+        frame: &Frame<'_>,
         request: Request<'_>,
         now: Now,
         bugs: &Bugs,
     ) {
-        let on = &bugs.on;
+        self.set_frame(frame);
+        let (id, on) = (frame.id, &bugs.on);
         let mut frame = Vec::new();
         let request = match request {
             Request::Commit(items) if on.lost_update || on.reads_unchecked => without_checks(items, on, &mut frame),
@@ -54,7 +58,7 @@ impl<S: Storage> RequestHandler<S> {
             (Request::Status(all), _) if on.falsify_answers() => {
                 self.report_statuses(connection, Op::Status, id, all, on)
             }
-            (request, _) if self.group_commit.is_out_of_space() => self.decide(connection, id, request, now),
+            (request, _) if self.group_commit.is_out_of_space() => self.decide_request(connection, id, request, now),
             (Request::Begin(request), _) if !self.is_chained && self.queue.is_none() => {
                 self.begin_with_bugs(connection, id, request, now, bugs)
             }
@@ -88,7 +92,7 @@ impl<S: Storage> RequestHandler<S> {
                     Err(full) => overloaded(connection, id, full),
                 }
             }
-            (request, _) => self.decide(connection, id, request, now),
+            (request, _) => self.decide_request(connection, id, request, now),
         }
     }
 
@@ -125,6 +129,18 @@ impl<S: Storage> RequestHandler<S> {
             }
         }
         Step::Done
+    }
+
+    /// Advances the queues as if every holder's commit still waited for the disk, and hides them. The result puts them back.
+    pub fn hide_stuck_queues(
+        &mut self,
+        connections: &mut Connections,
+        now: Now,
+        touch: impl FnMut(ConnectionId),
+    ) -> Box<dyn FnOnce(&mut Self)> {
+        self.advance_queues_by(|_, _| Status::Deciding, connections, now, touch);
+        let hidden = std::mem::take(&mut self.queues);
+        Box::new(move |handler| handler.queues = hidden)
     }
 
     /// Takes the held replies out of reach of a change of role. The result puts them back.

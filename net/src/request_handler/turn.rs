@@ -12,8 +12,7 @@ use seriatim_wire::{Block, CommitItems, FLAG_CHAINED, FLAG_QUEUED, Frame, Op, Po
 
 use super::begins::chained_refusal;
 use super::commits::CommitAnswers;
-use super::{Answer, Handler, LatestTicket, LogView, PendingReply, WaitingBegin};
-use crate::pipeline::sliced::names_any;
+use super::{Answer, Handler, LatestTicket, LogView, PendingReply, WaitingBegin, names_any};
 use crate::transport::connection::{Connection, Connections};
 use crate::transport::network::ConnectionId;
 
