@@ -163,7 +163,7 @@ pub fn benchmarks() -> Vec<Benchmark> {
         prepare: Some(prepare),
     };
     vec![
-        new("P1", "begin+commit in process, turns of 64", "tx/s", AtLeast(0.4), in_process::turns),
+        new("P1", "begin+commit in process, 64 at a time", "tx/s", AtLeast(0.4), in_process::turns),
         new("P1/one", "the same, begun one by one", "tx/s", AtLeast(0.25), in_process::one_by_one),
         new("P2", "P1 with 10 000 open and 1 000 000 invalid", "tx/s", AtLeast(0.9), in_process::many_open),
         new("P3", "P1 with one open for 1 000 000 commits", "tx/s", AtLeast(0.9), in_process::one_open),
@@ -179,9 +179,9 @@ pub fn benchmarks() -> Vec<Benchmark> {
         new("P10/quiet", "reply bytes of a begin, 100 000 invalid", "bytes", AtMost(1.0), replies::quiet).of(BYTES),
         new("P10/busy", "the same at 100 000 tx/s, 1 000 open", "bytes", AtMost(1.0), replies::busy).of(BYTES),
         new("P11", "share of TooOld at an age of 500 000 commits", "share", AtMost(1.0), in_process::too_old),
-        new("P12", "P1 on two threads, turns of 16, sum", "tx/s", AtLeast(1.6), in_process::two_threads::<16>)
+        new("P12", "P1 on two threads, 16 at a time, sum", "tx/s", AtLeast(1.6), in_process::two_threads::<16>)
             .of(BOTH_CORES),
-        new("P12/64", "the same with turns of 64", "tx/s", AtLeast(1.6), in_process::two_threads::<64>).of(BOTH_CORES),
+        new("P12/64", "the same, 64 at a time", "tx/s", AtLeast(1.6), in_process::two_threads::<64>).of(BOTH_CORES),
         new("P12/served", "P5 with two deciding threads", "tx/s", AtLeast(1.0), served::two_threads).of(BOTH_CORES),
         new("P13", "p99 of a begin while a sync stalls", "us", AtMost(2.0), stall::stall).of(BOTH_CORES),
         new("P14", "P5 as atomic batches of 1 000 bytes", "tx/s", AtLeast(0.2), replay::recorded),

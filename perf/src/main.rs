@@ -287,7 +287,7 @@ fn run_scenarios(args: &ScenariosArgs) -> io::Result<ExitCode> {
             writeln!(
                 out,
                 "{:<44} {:>14} {:>14}",
-                "transactions per second, ten change IDs each", "one by one", "turns of 64"
+                "transactions per second, ten change IDs each", "one by one", "64 at a time"
             )?;
             for Measured { situation, one_by_one, turns_of_64 } in &measured {
                 writeln!(out, "{situation:<44} {one_by_one:>14.0} {turns_of_64:>14.0}")?;
