@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks the documentation: links, code blocks, commands, and that `failures.md` covers every error and warning.
+"""Checks the documentation: links, code blocks, commands, charts, and the tables of errors, warnings and alarms.
 
 The commands of the quick start are run. Commands on other pages are only parsed. The recipes for a certificate and
 for nginx are tried with a server.
@@ -25,13 +25,22 @@ import time
 from pathlib import Path
 from typing import Iterator, NamedTuple, Optional
 
+import charts
+
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
 OTHERS = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "formats/wire/PROTOCOL.md", "wal/FORMAT.md", "verify/history/FORMAT.md",
           "formats/tephra/PROTOCOL.md", "benches/README.md", "clients/python/README.md", "packaging/README.md",
           "clients/java/README.md", "clients/go/README.md", "clients/node/README.md", "verify/conformance/ADAPTER.md",
           "verify/TESTS.md")  # fmt: skip
-# Files with user-facing errors. Each message needs an entry in `failures.md`.
+TROUBLESHOOTING = (DOCS / "failures.md", DOCS / "errors.md")
+# A message states its own next step if a clause starts with one of these verbs, or if it says what is expected.
+REMEDIES = """begin call change check choose commit connect correct delete empty end fix free give join keep let list lower name open
+    pass promote put raise remove restore restrict retry run serve start stop try upgrade use wait write""".split()
+NEXT_STEP = re.compile(
+    rf"[:;,.] (?:{'|'.join(REMEDIES)}) |: `seriatim |\bmust (?:be|have) |^expected |, or write |did you mean", re.IGNORECASE
+)
+# Files with user-facing errors. A message without a next step needs a row in one of the pages above.
 MESSAGES = """engine/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
     client/src/context/failure.rs client/src/context/executor.rs client/src/config/tls.rs client/src/config/address.rs
     core/src/transaction.rs core/src/stores.rs core/src/limits.rs
@@ -40,7 +49,17 @@ MESSAGES = """engine/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs w
     engine/quorum/src/two_phase.rs kv/src/coordinator.rs wal/src/archive.rs cli/src/time_arg.rs
     formats/tephra/src/snapshot.rs cli/discovery/src/error.rs""".split()
 SETTINGS = "packaging/seriatim.toml"
-LOGGING = ("cli/src", "cli/console/src", "cli/server/src", "net/src", "engine/src", "wal/src", "engine/quorum/src", "cli/discovery/src")
+LOGGING = (
+    "cli/src",
+    "cli/console/src",
+    "cli/server/src",
+    "net/src",
+    "engine/src",
+    "wal/src",
+    "engine/quorum/src",
+    "cli/discovery/src",
+)
+PRODUCT = ("cli", "client", "core", "engine", "formats", "kv", "net", "perf", "wal")
 ADDRESS = "127.0.0.1:7600"  # the address in the pages, so that their examples run unchanged
 COMMAND_TIMEOUT = 120  # seconds
 
@@ -114,9 +133,13 @@ def check_summary() -> Iterator[str]:
         yield f"docs/SUMMARY.md lists {name}, which does not exist"
 
 
+def unescaped(literal: str) -> str:
+    """Rust source without the line continuations and escaped quotes of its strings."""
+    return re.sub(r"\\\n\s*", "", literal).replace('\\"', '"')
+
+
 def is_documented(message: str, handbook: str) -> bool:
     """Whether the handbook contains the start of the message's first constant fragment."""
-    message = re.sub(r"\\\n\s*", "", message).replace('\\"', '"')
     pieces = [piece.strip(" ,()") for piece in re.split(r"\{[^}]*\}|[:;]", message)]
     words = next((piece for piece in pieces if len(piece) >= 8), max(pieces, key=len))
     return words[:24].strip() in handbook
@@ -134,21 +157,40 @@ def warnings() -> Iterator[tuple[Path, str]]:
                 yield file.relative_to(ROOT), next((literal for literal in texts if " " in literal), texts[0])[1:-1]
 
 
-def check_messages() -> Iterator[str]:
-    """Reports errors, log warnings and alarms that `failures.md` does not document."""
-    handbook = " ".join((DOCS / "failures.md").read_text().split())
+def errors() -> Iterator[tuple[Path, str]]:
     for file in MESSAGES:
         for message in re.findall(r'#\[error\(\s*"((?:[^"\\]|\\.|\\\n)*)"', (ROOT / file).read_text()):
-            if not is_documented(message, handbook):
-                yield f"docs/failures.md lacks this error of {file}: {message}"
-    for logged, message in warnings():
-        if not is_documented(message, handbook):
-            yield f"docs/failures.md lacks this log message of {logged}: {message}"
-    alarms = ROOT / "formats/wire/src/alarm.rs"
-    if alarms.exists():
-        for name in set(re.findall(r'=> "([a-z_]+)"', alarms.read_text())):
-            if f"| `{name}` |" not in handbook:
-                yield f"docs/failures.md lacks the alarm {name}"
+            yield Path(file), message
+
+
+def check_messages() -> Iterator[str]:
+    """Reports alarms without a row, and errors and log warnings with neither a row nor a next step of their own."""
+    handbook = " ".join(word for page in TROUBLESHOOTING for word in page.read_text().split())
+    for file, literal in (*errors(), *warnings()):
+        message = unescaped(literal)
+        if not NEXT_STEP.search(message) and not is_documented(message, handbook):
+            yield f"{file}: add the next step to this message, or a row to docs/failures.md or docs/errors.md: {message}"
+    alarms = set(re.findall(r'(?:=>|name:) "([a-z_]+)"', (ROOT / "formats/wire/src/alarm.rs").read_text()))
+    rows = set(re.findall(r"\| `([a-z_]+)` \|", handbook))
+    for name in sorted(alarms ^ rows):
+        yield f"docs/failures.md lacks the alarm {name}" if name in alarms else f"docs/failures.md: no alarm is named {name}"
+
+
+def check_rows() -> Iterator[str]:
+    """Reports rows that quote, in their first cell, words that no source contains."""
+    files = (file for folder in PRODUCT for file in (ROOT / folder).rglob("*.rs") if "src" in file.relative_to(ROOT).parts)
+    source = "".join(unescaped(file.read_text()) for file in files)
+    for page in TROUBLESHOOTING:
+        for cell in re.findall(r"^\| (.*?) \|", page.read_text(), re.MULTILINE):
+            for quoted in re.findall(r"`([^`]+)`", cell):
+                if not all(piece.strip(" ,()") in source for piece in re.split(r"[…:;]", quoted)):
+                    yield f"{page.relative_to(ROOT)}: no source has the message `{quoted}`"
+
+
+def check_charts() -> Iterator[str]:
+    for file, drawn in charts.drawn():
+        if not file.exists() or file.read_text() != drawn:
+            yield f"{file.relative_to(ROOT)} differs from its table: run docs/charts.py"
 
 
 class Server:
@@ -310,7 +352,7 @@ def main() -> int:
 
     pages = sorted(DOCS.glob("*.md")) + [ROOT / name for name in OTHERS]
     every = [block for page in pages for block in blocks(page)]
-    wrong = [*check_links(pages), *check_summary(), *check_messages()]
+    wrong = [*check_links(pages), *check_summary(), *check_messages(), *check_rows(), *check_charts()]
     with tempfile.TemporaryDirectory(prefix="seriatim-docs-") as name:
         directory = Path(name)
         server = Server(binary, directory)

@@ -22,6 +22,7 @@ NEIGHBOURS = {
     "wal/FORMAT.md": "Log format",
     "verify/history/FORMAT.md": "History format",
     "benches/README.md": "Microbenchmarks",
+    "verify/TESTS.md": "Tests by guarantee",
 }
 LINK = re.compile(r"\[([^\]]*)\]\(([^)\s]+)\)")
 
@@ -30,7 +31,7 @@ def in_book(file: str) -> str:
     """The path of a repository file in the book, or an empty string if the book does not include it."""
     if file in NEIGHBOURS:
         return file.replace("/README.md", ".md")  # mdBook would rename README.md to index.md.
-    return file.removeprefix("docs/") if file.startswith("docs/") and file.endswith(".md") else ""
+    return file.removeprefix("docs/") if file.startswith("docs/") and file.endswith((".md", ".svg", ".png")) else ""
 
 
 def linked(text: str, file: str) -> str:

@@ -1,0 +1,83 @@
+#!/usr/bin/env python3
+"""Draws the charts of `benchmarks.md` from that page's tables, into `docs/images`. `check.py` fails if one is stale."""
+
+import math
+import re
+from html import escape
+from pathlib import Path
+from typing import Iterator, NamedTuple, Optional
+
+DOCS = Path(__file__).resolve().parent
+# In pixels: the picture's width, the ends of the axis, the top of the first row, and the height of each.
+WIDTH, LEFT, RIGHT, TOP, ROW = 900, 400, 860, 64, 19
+BLUE, ORANGE, GREY = "#1f6fb5", "#c8500a", "#555"
+
+
+class Point(NamedTuple):
+    """A row of a chart, on a logarithmic axis."""
+
+    label: str
+    value: float
+    line: tuple[float, float]
+    is_good: bool
+    target: Optional[float] = None
+
+
+def table(header: str) -> list[list[str]]:
+    """The cells of the table whose header starts with this text."""
+    page = (DOCS / "benchmarks.md").read_text()
+    lines = page[page.index(header) :].split("\n\n")[0].splitlines()[2:]
+    return [[cell.strip(" *").replace("`", "") for cell in line.split("|")[1:-1]] for line in lines]
+
+
+def targets() -> Iterator[Point]:
+    for name, what, _, _, ratio, target, verdict in table("| | benchmark |"):
+        median, low, high = map(float, re.findall(r"[\d.]+", ratio))
+        yield Point(f"{name}: {what} ({target})", median, (low, high), verdict == "met", float(target.split()[1]))
+
+
+def other_systems() -> Iterator[Point]:
+    for other, ours, load, _, _, ratio, _ in table("| other system | Seriatim |"):
+        yield Point(f"{other} / {ours}, {load}", float(ratio), (1, float(ratio)), float(ratio) >= 1)
+
+
+def chart(title: str, legend: str, ticks: list[float], points: list[Point]) -> str:
+    """An SVG with a row for each point. The axis spans the ticks and all lines."""
+    ends = [*ticks, *(end for point in points for end in point.line)]
+    low, high, bottom = min(ends), max(ends), TOP + ROW * len(points)
+
+    def x(value: float) -> int:
+        return round(LEFT + (RIGHT - LEFT) * math.log(value / low) / math.log(high / low))
+
+    parts = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {bottom}" font-family="sans-serif" font-size="11">',
+        '<rect width="100%" height="100%" fill="#fff"/>',
+        f'<text x="12" y="20" font-size="14" font-weight="bold">{title}</text>',
+        f'<text x="12" y="36" fill="{GREY}">{legend}</text>',
+    ]
+    for tick in ticks:
+        parts.append(f'<path d="M{x(tick)} {TOP - 6}V{bottom}" stroke="{GREY if tick == 1 else "#ddd"}"/>')
+        parts.append(f'<text x="{x(tick)}" y="{TOP - 11}" text-anchor="middle">{tick:g}</text>')
+    for row, point in enumerate(points):
+        y, colour = TOP + ROW * row + 4, BLUE if point.is_good else ORANGE
+        parts.append(f'<text x="{LEFT - 10}" y="{y + 4}" text-anchor="end">{escape(point.label)}</text>')
+        parts.append(f'<path d="M{x(point.line[0])} {y}H{x(point.line[1])}" stroke="{colour}" stroke-width="3" opacity=".4"/>')
+        parts.append(f'<circle cx="{x(point.value)}" cy="{y}" r="4" fill="{colour}"/>')
+        if point.target:
+            parts.append(f'<path d="M{x(point.target)} {y - 7}v14" stroke="#000" stroke-width="2"/>')
+    return "\n".join([*parts, "</svg>\n"])
+
+
+def drawn() -> Iterator[tuple[Path, str]]:
+    """Each chart's file, and what it should contain."""
+    title = "Each benchmark divided by its baseline"
+    legend = "Dot: median. Line: range of the rounds. Black mark: target. Blue: met. Orange: missed."
+    yield DOCS / "images/targets.svg", chart(title, legend, [0.1, 0.2, 0.5, 1, 2, 5], list(targets()))
+    title = "Seriatim's rate divided by that of other systems"
+    legend = "Rows: other system / Seriatim's operation, connections x depth. Blue: Seriatim is faster. Orange: slower."
+    yield DOCS / "images/other-systems.svg", chart(title, legend, [0.5, 1, 2, 5, 10, 20, 50, 100], list(other_systems()))
+
+
+if __name__ == "__main__":
+    for file, text in drawn():
+        file.write_text(text)

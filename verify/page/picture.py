@@ -1,0 +1,34 @@
+#!/usr/bin/env python3
+"""Takes the handbook's picture of the live page, from a server that is already under load.
+
+    seriatim bench tx --connections 2 --rate 4000 --burst 20 --arrivals poisson --keys 200000 --secs 330 &
+    verify/page/picture.py http://127.0.0.1:7601/ docs/images/live-page.png
+
+Needs `chromium`, `chromedriver` and `pngquant` on the path.
+"""
+
+import argparse
+import subprocess
+import time
+from pathlib import Path
+
+from browser import chromium
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("url", help="the server's admin port, as http://HOST:PORT/")
+    parser.add_argument("file", type=Path, help="the PNG to write")
+    parser.add_argument("--secs", type=float, default=300, help="how long the charts collect samples first")
+    arguments = parser.parse_args()
+    with chromium() as browser:
+        browser.resize(1100, 720)
+        browser.prefer("light")
+        browser.call("POST", "/url", {"url": arguments.url})
+        time.sleep(arguments.secs)
+        browser.screenshot(arguments.file)
+    subprocess.run(["pngquant", "--force", "--nofs", "--output", arguments.file, "64", arguments.file], check=True)
+
+
+if __name__ == "__main__":
+    main()
