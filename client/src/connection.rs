@@ -16,8 +16,10 @@ pub(crate) mod link;
 pub(crate) mod open_transactions;
 pub(crate) mod route;
 pub(crate) mod shared;
+pub(crate) mod silence;
 pub(crate) mod stream;
 pub(crate) mod timestamp_cache;
 #[cfg(feature = "tls")]
 pub(crate) mod tls_stream;
 pub(crate) mod waiters;
+pub(crate) mod write_buffer;

@@ -49,7 +49,7 @@ impl Link {
                     Step::Wait(time) => self.park(state, Some(time)),
                     Step::Failed(cause) => self.fail_unconnected(state, cause),
                 }
-            } else if state.unwritten > 0 && state.needs_writer() {
+            } else if state.write_buffer.has_rest() && state.needs_writer() {
                 while state.needs_writer() {
                     state = self.write(state);
                 }
@@ -92,7 +92,7 @@ impl Link {
 
     /// Finds out whether the open transactions still have a connection to the leader.
     fn check<'l>(&'l self, mut state: Guard<'l>, now: Instant) -> Guard<'l> {
-        let (quiet, options) = (now.saturating_duration_since(state.last_received), self.options());
+        let (quiet, options) = (now.saturating_duration_since(state.silence.last_received()), self.options());
         let Some(tx) = state.waiters.open.any(now) else {
             // The reply to a caller that has left may bring a transaction, which has to be aborted.
             let is_due = state.waiters.expect_answers();

@@ -34,8 +34,10 @@ use crate::connection::background::{BackgroundQueue, Ending};
 use crate::connection::call::{Call, Done, Failure};
 use crate::connection::handshake::Opened;
 use crate::connection::route::{Patience, Route};
+use crate::connection::silence::{Probe, Silence};
 use crate::connection::stream::{READ_BYTES, Stream, is_timeout};
 use crate::connection::waiters::Waiters;
+use crate::connection::write_buffer::WriteBuffer;
 use crate::error::{Cause, Error};
 use crate::protocol::session::{Answer, Session};
 use crate::util::clock::{Deadline, finite};
@@ -84,23 +86,11 @@ pub(crate) struct State {
     pub io_threads: IoThreads,
     /// Selects the server for the next connect.
     pub route: Route,
-    pub last_received: Instant,
-    /// When the first call was made that was cancelled since the server last sent anything.
-    cancelled_at: Option<Instant>,
-    /// With several servers or a reply timeout: since when the server has been silent while a reply is due.
-    silent_since: Instant,
-    /// As `silent_since`, but the link's own pings and their replies do not restart it.
-    unanswered_since: Instant,
-    /// True after the silent server was pinged.
-    is_probed: bool,
+    pub silence: Silence,
+    pub write_buffer: WriteBuffer,
     /// The socket's read timeout. `Duration::MAX` makes the next reader set it.
     read_timeout: Duration,
-    /// Buffers that the writer and the reader reuse.
-    write_buffer: Vec<u8>,
     read_buffer: Vec<u8>,
-    /// The bytes at the end of `write_buffer` that the socket has not taken yet, and since when it has taken none.
-    pub unwritten: usize,
-    stalled_since: Option<Instant>,
 }
 
 /// State of the I/O threads, guarded by the link's lock.
@@ -167,7 +157,6 @@ impl Link {
 
     fn new(route: Route, options: ClientOptions, session: Session, stream: Option<Stream>, hello: HelloReply) -> Link {
         let origin = (route.addresses(), hello);
-        let now = Instant::now();
         let state = State {
             session,
             stream: stream.map(Arc::new),
@@ -183,16 +172,10 @@ impl Link {
             waiters: Waiters::default(),
             io_threads: IoThreads::default(),
             route,
-            last_received: now,
-            cancelled_at: None,
-            silent_since: now,
-            unanswered_since: now,
-            is_probed: false,
+            silence: Silence::new(Instant::now()),
             read_timeout: Duration::MAX,
-            write_buffer: Vec::new(),
+            write_buffer: WriteBuffer::default(),
             read_buffer: Vec::new(),
-            unwritten: 0,
-            stalled_since: None,
         };
         let background = BackgroundQueue::new(options.calls_max);
         let [connected, writer_wake, reader_wake] = Default::default();
@@ -265,7 +248,7 @@ impl Link {
         let timeout = timeout.map_or(Duration::ZERO, |time| finite(time).max(Duration::from_millis(1)));
         let mut state = self.lock();
         self.reply_timeout_ns.store(timeout.as_nanos() as u64, Ordering::Relaxed);
-        state.end_silence(Instant::now());
+        state.silence.restart(Instant::now());
         // A reader is blocked with the old timeout, until something arrives.
         if state.reading {
             state.session.ping(&[]);
@@ -403,7 +386,7 @@ impl Link {
             return Err(Failure::QueueFull);
         }
         if (state.route.has_others() || self.reply_timeout().is_some()) && !state.waiters.expect_answers() {
-            state.end_silence(Instant::now());
+            state.silence.restart(Instant::now());
         }
         Ok(state.waiters.add(call.put(&mut state.session).map_err(Failure::Refused)?, call))
     }
@@ -447,7 +430,7 @@ impl Link {
         self.snapshot_age_ms.store(hello.limits.snapshot_age_ms.into(), Ordering::Relaxed);
         (state.session, state.hello, state.stream) = (session, hello, Some(Arc::new(stream)));
         state.generation += 1;
-        state.last_received = Instant::now();
+        state.silence.connected(Instant::now());
         state.read_timeout = Duration::MAX;
         state.connect_failure = None;
         state.route.connected();
@@ -469,7 +452,7 @@ impl Link {
     /// can leave at its own deadline.
     pub(crate) fn write<'l>(&'l self, mut state: Guard<'l>) -> Guard<'l> {
         let Some(stream) = state.stream.clone() else { return state };
-        let (generation, rest, mut buffer) = (state.generation, state.unwritten, take(&mut state.write_buffer));
+        let (generation, (mut buffer, rest)) = (state.generation, state.write_buffer.lend());
         if rest == 0 {
             state.session.take_output(&mut buffer);
         }
@@ -480,20 +463,17 @@ impl Link {
         let result = sealed.and_then(|()| stream.write_sealed(&buffer[buffer.len() - rest..]));
         let mut state = self.lock();
         if state.generation == generation {
-            (state.writing, state.unwritten) = (false, rest);
+            state.writing = false;
+            state.write_buffer.give_back(buffer, rest, result.as_ref().ok().copied());
             match result {
-                Ok(count) => (state.unwritten, state.stalled_since) = (rest - count, None),
+                Ok(_) => {}
                 Err(error) if is_timeout(&error) || error.kind() == std::io::ErrorKind::Interrupted => {
                     let limit = state.route.write_timeout(&self.options);
-                    let stalled = state.stalled_since.get_or_insert_with(Instant::now).elapsed();
-                    if stalled >= limit.min(self.reply_timeout().unwrap_or(limit)) {
+                    if state.write_buffer.stalled() >= limit.min(self.reply_timeout().unwrap_or(limit)) {
                         state.lose(Cause::Silent);
                     }
                 }
                 Err(error) => state.lose(error.into()),
-            }
-            if state.unwritten > 0 || buffer.capacity() <= 16 * READ_BYTES {
-                state.write_buffer = buffer;
             }
         }
         self.notify(state)
@@ -522,9 +502,7 @@ impl Link {
                 // Each caller checks its own deadline. The next reader sets a new timeout.
                 Err(error) if is_timeout(&error) => {
                     state.read_timeout = Duration::MAX;
-                    if self.reply_timeout().is_some_and(|limit| state.waited(state.unanswered_since) >= limit) {
-                        state.lose(Cause::Silent);
-                    } else if state.probe_if_silent(self.options.silence_max) {
+                    if state.check_silence(self.options.silence_max, self.reply_timeout()) {
                         self.wake_writer(&mut state);
                     }
                 }
@@ -569,7 +547,7 @@ impl Link {
         } else if deadline.timeout < self.options.request_timeout {
             state.note_cancelled(asked);
             state.time_out_cancelled(self.options.request_timeout);
-        } else if !is_unsent && state.last_received < asked {
+        } else if !is_unsent && state.silence.last_received() < asked {
             state.lose(Cause::Silent);
         }
         if state.keeper.is_dormant {
@@ -584,7 +562,7 @@ impl Link {
     /// sleeps, but a reader could wait for the reply to an unsent request. So the leaving caller sends such requests
     /// itself, and leaves to the keeper only what a full socket does not take.
     pub(crate) fn leave<'l>(&'l self, mut state: Guard<'l>) {
-        if state.is_write_due() && state.unwritten == 0 && !state.io_threads.started {
+        if state.is_write_due() && !state.write_buffer.has_rest() && !state.io_threads.started {
             state = self.write(state);
         }
         while state.is_write_due() {
@@ -594,7 +572,7 @@ impl Link {
             if self.wake_writer(&mut state) {
                 break;
             }
-            if state.unwritten > 0 {
+            if state.write_buffer.has_rest() {
                 state.keeper.wake();
                 break;
             }
@@ -611,7 +589,7 @@ impl Link {
 
 impl State {
     pub(crate) fn needs_writer(&self) -> bool {
-        self.stream.is_some() && !self.writing && (self.unwritten > 0 || self.session.has_output())
+        self.stream.is_some() && !self.writing && (self.write_buffer.has_rest() || self.session.has_output())
     }
 
     fn is_write_due(&self) -> bool {
@@ -629,15 +607,15 @@ impl State {
 
     /// A caller has left a call that it made at this time, before the client's request timeout.
     pub(crate) fn note_cancelled(&mut self, asked: Instant) {
-        if self.stream.is_some() && self.last_received < asked && self.waiters.expect_answers() {
-            self.cancelled_at.get_or_insert(asked);
+        if self.stream.is_some() && self.waiters.expect_answers() {
+            self.silence.cancelled(asked);
         }
     }
 
     /// Drops the connection if a cancelled call would have timed out by now. Tasks with shorter timeouts of their own would
     /// otherwise stay on a dead connection for ever.
     pub(crate) fn time_out_cancelled(&mut self, request_timeout: Duration) {
-        if self.cancelled_at.is_some_and(|asked| asked.elapsed() >= request_timeout) {
+        if self.silence.outlasts_cancelled(request_timeout) {
             self.lose(Cause::Silent);
         }
     }
@@ -668,12 +646,7 @@ impl State {
                 None => break Some(error.into()),
             }
         };
-        (self.last_received, self.cancelled_at) = (Instant::now(), None);
-        if self.is_probed && has_only_pongs == Some(true) {
-            (self.silent_since, self.is_probed) = (self.last_received, false);
-        } else {
-            self.end_silence(self.last_received);
-        }
+        self.silence.received(Instant::now(), has_only_pongs == Some(true));
         if self.keeper.is_dormant {
             self.keeper.wake();
         }
@@ -689,9 +662,8 @@ impl State {
         let Some(stream) = self.stream.take() else { return };
         stream.shutdown();
         self.generation += 1;
-        self.cancelled_at = None;
         (self.writing, self.reading, self.is_leader) = (false, false, false);
-        (self.unwritten, self.stalled_since) = (0, None);
+        self.write_buffer = WriteBuffer::default();
         let State { session, waiters, .. } = self;
         waiters.fail_all(&cause, |request| session.is_unsent(request));
         self.route.failed(&cause, Instant::now());
@@ -700,33 +672,29 @@ impl State {
 
     /// The read timeout for a caller with `time` left. It ends when the silence needs a check.
     fn read_time_max(&self, time: Duration, silence_max: Duration, reply_timeout: Option<Duration>) -> Duration {
-        let left = |limit: Duration, since| limit.saturating_sub(self.waited(since)).max(Duration::from_millis(1));
-        let probe = self.route.has_others().then(|| left(silence_max, self.silent_since));
-        probe.into_iter().chain(reply_timeout.map(|limit| left(limit, self.unanswered_since))).fold(time, Duration::min)
-    }
-
-    /// The time that has passed, if a reply is due.
-    fn waited(&self, since: Instant) -> Duration {
-        if self.waiters.expect_answers() { since.elapsed() } else { Duration::ZERO }
-    }
-
-    fn end_silence(&mut self, now: Instant) {
-        (self.silent_since, self.unanswered_since, self.is_probed) = (now, now, false);
+        let silence_max = self.route.has_others().then_some(silence_max);
+        let check = self.silence.next_check(self.waiters.expect_answers(), silence_max, reply_timeout);
+        check.map_or(time, |check| check.min(time))
     }
 
     /// Handles a read timeout. With several servers, pings a server whose reply is overdue, and disconnects if the ping
     /// is not answered either. Returns true if it queued a ping.
-    fn probe_if_silent(&mut self, silence_max: Duration) -> bool {
-        let is_late = self.silent_since.elapsed() >= silence_max;
-        if !is_late || !self.route.has_others() || !self.waiters.expect_answers() {
+    fn check_silence(&mut self, silence_max: Duration, reply_timeout: Option<Duration>) -> bool {
+        if !self.waiters.expect_answers() {
             return false;
         }
-        if self.is_probed {
+        if reply_timeout.is_some_and(|limit| self.silence.outlasts(limit)) {
             self.lose(Cause::Silent);
-            return false;
+        } else if self.route.has_others() {
+            match self.silence.probe(silence_max) {
+                Probe::Wait => {}
+                Probe::Disconnect => self.lose(Cause::Silent),
+                Probe::Ping => {
+                    self.session.ping(&[]);
+                    return true;
+                }
+            }
         }
-        self.session.ping(&[]);
-        (self.silent_since, self.is_probed) = (Instant::now(), true);
-        true
+        false
     }
 }
