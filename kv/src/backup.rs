@@ -16,10 +16,11 @@ use crate::coordinator::registry::Entries;
 use crate::counter::rows::{self, Kind, beside, key_row};
 use crate::db::Db;
 use crate::error::Error;
-use crate::identity::{Identity, kinds, records};
+use crate::identity::{Identity, records};
 use crate::read::{Lifetime, Reader};
 use crate::recorded::readdress;
 use crate::row::{self, Table};
+use crate::shards::kinds;
 use crate::store::{DynStore, PageLimits, Row, RowVersion, StoreError, Version, Write};
 
 /// Sorts after the rows of all tables, and before the reserved ones.
@@ -159,7 +160,7 @@ pub fn load(db: &Db, versions: &[(Vec<u8>, Version)]) -> Result<(), Error> {
     let shards = db.shards();
     let mut requests: BTreeMap<(WritePointer, usize), Vec<Write<'_>>> = BTreeMap::new();
     for (row, Version { pointer, value }) in versions {
-        match value.as_deref().filter(|_| records::is_reserved(row)) {
+        match value.as_deref().filter(|_| crate::store::is_reserved(row)) {
             Some(kind) => shards.all().iter().try_for_each(|shard| records::overrule(shard.unguarded(), row, kind))?,
             None => requests.entry((*pointer, shards.place(row))).or_default().push((row, value.as_deref())),
         }

@@ -29,7 +29,8 @@ use crate::recorded::{Replayed, StoreBackoff, record, replay};
 use crate::row::Table;
 use crate::shards::Shards;
 use crate::store::AnyStore;
-use crate::tx::{Touched, Tx};
+use crate::touched::Touched;
+use crate::tx::Tx;
 use crate::view::View;
 
 /// Tables in a store, with transactions that a sequencer orders. Clones share both.

@@ -9,7 +9,7 @@ use seriatim_core::{BeginError, CommitError, CommitNumber, InvalidCause, StoreRe
 
 pub use crate::box_error::BoxError;
 use crate::coordinator::{BeginFailure, StoreFailure, TransportError};
-use crate::identity::Mismatch;
+use crate::identity::mismatch::Mismatch;
 use crate::store::StoreError;
 
 /// The known outcome of a transaction that returned an error.

@@ -25,7 +25,7 @@ use crate::retry::RetryPolicy;
 use crate::row;
 use crate::shards::Shards;
 use crate::store::{DynStore, ROWS_PER_DEADLINE_CHECK, RowVersion, StoreError, Write};
-use crate::tx::{Reads, Touched};
+use crate::touched::{Reads, Touched};
 
 /// The result of a successful commit.
 pub(crate) struct End {

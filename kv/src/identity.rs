@@ -6,19 +6,15 @@
 //! | file | job |
 //! |---|---|
 //! | `records.rs` | the reserved rows, and how clients agree on one without a compare-and-set |
-//! | `binding.rs` | binds a `Db` to one database: creation, the checks of the whole, and the operator's override |
-//! | `adoption.rs` | what can be checked of stores without a record |
+//! | `../shards/binding.rs` | binds a `Db` to one database: creation, the checks of the whole, and the operator's override |
+//! | `../shards/adoption.rs` | what can be checked of stores without a record |
 //! | `guard.rs` | the checks of one store, before its calls |
-//! | `stamper.rs` | keeps a store's progress in step with the sequencer, so that an old copy of either shows |
-//! | `kinds.rs` | the kinds of tables |
+//! | `guard/stamper.rs` | keeps a store's progress in step with the sequencer, so that an old copy of either shows |
+//! | `../shards/kinds.rs` | the kinds of tables |
 
-pub(crate) mod adoption;
-pub(crate) mod binding;
 pub(crate) mod guard;
-pub(crate) mod kinds;
-mod mismatch;
+pub(crate) mod mismatch;
 pub(crate) mod records;
-pub(crate) mod stamper;
 
 use seriatim_core::{ChangeId, IN_MEMORY_SUFFIX, StoreName, WritePointer};
 use seriatim_wire::{SequencerId, Writes, put_write};

@@ -70,11 +70,13 @@ mod read;
 mod recorded;
 mod retry;
 mod row;
+mod scan;
 mod shards;
 mod stock;
 pub mod store;
 #[doc(hidden)]
 pub mod testing;
+mod touched;
 mod tx;
 mod view;
 
@@ -90,10 +92,11 @@ pub use error::{BoxError, Error, Outcome};
 pub use identity::{Identity, Mismatch, Progress, StoreIdentity};
 pub use key_range::KeyRange;
 pub use options::RunOptions;
-pub use read::{Entry, Scan};
+pub use read::Entry;
 pub use recorded::Replayed;
 pub use retry::RetryPolicy;
 pub use row::{KEY_BYTES_MAX, TABLE_BYTES_MAX, Table};
+pub use scan::Scan;
 pub use stock::Stock;
 #[cfg(feature = "fjall")]
 pub use store::fjall::FjallStore;
@@ -105,7 +108,8 @@ pub use store::redis::RedisStore;
 pub use store::{
     AnyStore, Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions, Write,
 };
-pub use tx::{Checkpoint, TX_BYTES_MAX, Tx, VALUE_BYTES_MAX};
+pub use touched::TX_BYTES_MAX;
+pub use tx::{Checkpoint, Tx, VALUE_BYTES_MAX};
 pub use view::View;
 
 // Core types that appear in this crate's signatures.

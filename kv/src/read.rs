@@ -8,13 +8,10 @@ use std::vec;
 use seriatim_core::{Snapshot, Status, WritePointer};
 
 use crate::coordinator::Coordinator;
-use crate::counter::scan::CounterScan;
 use crate::error::Error;
 use crate::row::{self, Table};
-use crate::store::{DynStore, PageLimits, Row, Version, Versions};
+use crate::store::{DynStore, PageLimits, Row, VERSIONS_FIRST, Version, Versions};
 
-/// Versions asked for at first; the newest one is nearly always visible.
-pub(crate) const VERSIONS_FIRST: usize = 4;
 /// Versions asked for when the first ones are all excluded.
 const VERSIONS_MORE: usize = 64;
 
@@ -158,42 +155,6 @@ impl Reader<'_> {
     }
 }
 
-/// The entries of a range of keys, ascending, read page by page. After an error it ends.
-pub struct Scan<'a>(Option<Entries<'a>>);
-
-#[expect(clippy::large_enum_variant, reason = "the common scan takes no allocation")]
-enum Entries<'a> {
-    Plain(RowScan<'a>),
-    Counters(Box<CounterScan<'a>>),
-}
-
-impl<'a> Scan<'a> {
-    /// The rows from `start` up to, but not including, `end`, all of which are this table's.
-    pub(crate) fn new(
-        reader: Reader<'a>,
-        table: &Table,
-        own: &'a Buffer,
-        rows: (Vec<u8>, Vec<u8>),
-    ) -> Result<Scan<'a>, Error> {
-        Ok(Scan(Some(match table.has_adds()? {
-            false => Entries::Plain(RowScan::new(reader, table, own, rows)),
-            true => Entries::Counters(Box::new(CounterScan::new(reader, table, own, rows))),
-        })))
-    }
-}
-
-impl Iterator for Scan<'_> {
-    type Item = Result<Entry, Error>;
-
-    fn next(&mut self) -> Option<Result<Entry, Error>> {
-        let result = match self.0.as_mut()? {
-            Entries::Plain(scan) => scan.advance(),
-            Entries::Counters(scan) => scan.advance(),
-        };
-        result.inspect_err(|_| self.0 = None).transpose()
-    }
-}
-
 /// The newest visible versions of a range of rows.
 pub(crate) struct RowScan<'a> {
     reader: Reader<'a>,
@@ -233,7 +194,7 @@ impl<'a> RowScan<'a> {
         Ok(self.ahead.as_ref())
     }
 
-    fn advance(&mut self) -> Result<Option<Entry>, Error> {
+    pub fn advance(&mut self) -> Result<Option<Entry>, Error> {
         loop {
             let own = self.own.peek().map(|(row, _)| *row);
             let stored = self.peek_row()?.map(|stored| &stored.row);

@@ -13,16 +13,16 @@ use seriatim_wire::{BatchInfo, Writes, put_write};
 
 use crate::coordinator::registry::Entries;
 use crate::coordinator::{CommitFailure, Coordinator};
+use crate::counter::rows::is_of_a_table;
 use crate::error::Error;
 use crate::finish::{End, Open, changes_of, refused, settle};
 use crate::identity::guard::Guarded;
 use crate::identity::{Identity, StoreIdentity};
 use crate::options::RunOptions;
 use crate::read::Buffer;
-use crate::row::is_of_a_table;
 use crate::shards::{Shards, placement};
 use crate::store::{DynStore, ROWS_PER_DEADLINE_CHECK, StoreError, Write};
-use crate::tx::Touched;
+use crate::touched::Touched;
 
 /// The result of one pass over pending atomic batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]

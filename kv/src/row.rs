@@ -7,14 +7,13 @@
 //! No row is a prefix of another, so a store may append a version to a row and keep the order. The encoding is
 //! injective: tables and keys that differ have rows that differ, and a row's hash is what the conflict check sees.
 
-use std::ops::Bound;
+mod checked;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{ChangeId, POINTERS_PER_MS, WritePointer};
 
-use crate::error::Error;
-use crate::key_range::KeyRange;
 use crate::store::StoreError;
 
 /// The longest key: 16 KiB. Even if escaping doubles it, the row fits the 64 KiB key limit of stores like fjall. Some
@@ -132,14 +131,6 @@ impl Table {
         }
     }
 
-    /// Whether the values are counters.
-    pub(crate) fn has_adds(&self) -> Result<bool, Error> {
-        match self.has_adds && self.time_to_live.is_some() {
-            true => Err(Error::AddsWithTimeToLive { table: self.name.to_string() }),
-            false => Ok(self.has_adds),
-        }
-    }
-
     /// The oldest unexpired version for a snapshot with this settled pointer.
     pub(crate) fn oldest_unexpired(&self, settled: WritePointer) -> WritePointer {
         // One pointer step is one nanosecond.
@@ -163,66 +154,11 @@ impl Table {
         let (key, rest) = unescape(row.strip_prefix(&*self.prefix)?)?;
         rest.is_empty().then_some(key)
     }
-
-    /// The change ID of a key.
-    ///
-    /// # Errors
-    /// If the key is longer than [`KEY_BYTES_MAX`].
-    pub fn change_id(&self, key: &[u8]) -> Result<ChangeId, Error> {
-        Ok(change_id(&self.row(key)?))
-    }
-
-    /// The change ID of a prefix predicate.
-    pub(crate) fn predicate_id(&self, prefix: &[u8]) -> Result<ChangeId, Error> {
-        Ok(change_id(&self.key_ending(prefix, PREFIX)?))
-    }
-
-    /// The row of a key.
-    pub(crate) fn row(&self, key: &[u8]) -> Result<Vec<u8>, Error> {
-        self.key_ending(key, END)
-    }
-
-    /// The rows from `start` up to, but not including, `end` that hold exactly the keys in `range`.
-    pub(crate) fn rows(&self, range: &impl KeyRange) -> Result<(Vec<u8>, Vec<u8>), Error> {
-        let (start, end) = range.bounds();
-        let start = match start {
-            Bound::Included(key) => self.key_ending(key, END)?,
-            Bound::Excluded(key) => self.key_ending(key, AFTER)?,
-            Bound::Unbounded => self.prefix.to_vec(),
-        };
-        let end = match end {
-            Bound::Included(key) => self.key_ending(key, AFTER)?,
-            Bound::Excluded(key) => self.key_ending(key, END)?,
-            Bound::Unbounded => {
-                let mut end = self.prefix.to_vec();
-                let at = end.len() - AFTER.len();
-                end[at..].copy_from_slice(&AFTER);
-                end
-            }
-        };
-        Ok((start, end))
-    }
-
-    fn key_ending(&self, key: &[u8], ending: [u8; 2]) -> Result<Vec<u8>, Error> {
-        if key.len() > KEY_BYTES_MAX {
-            return Err(Error::KeyTooLong { table: self.name.to_string(), len: key.len(), max: KEY_BYTES_MAX });
-        }
-        let mut row = Vec::with_capacity(self.prefix.len() + key.len() + 2);
-        row.extend_from_slice(&self.prefix);
-        escape(key, &mut row);
-        row.extend_from_slice(&ending);
-        Ok(row)
-    }
 }
 
 /// The change ID of an encoded row or predicate.
 pub(crate) fn change_id(row: &[u8]) -> ChangeId {
     ChangeId::of(row)
-}
-
-/// Whether a row is a key's, or one of a counter's adds.
-pub(crate) fn is_of_a_table(row: &[u8]) -> bool {
-    split(row).is_ok() || crate::counter::rows::key_row(row).is_some()
 }
 
 /// The position of the byte that ends the table's name in a row, after its zero.
@@ -271,6 +207,8 @@ fn unescape(row: &[u8]) -> Option<(Vec<u8>, &[u8])> {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Bound;
+
     use super::*;
 
     /// Short strings over the bytes that matter to the escape.

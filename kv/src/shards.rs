@@ -1,21 +1,22 @@
 //! Distributes rows over one or more stores by their hash. The adds of a counter lie with its row, so that a fold stays
 //! within one store.
 
+mod adoption;
+mod binding;
+pub(crate) mod kinds;
+
 use std::cmp::Ordering;
 use std::convert::Infallible;
 use std::sync::Arc;
 
 use seriatim_core::{ChangeId, StoreName, WritePointer};
 
+use self::binding::Binding;
+use self::kinds::Kinds;
 use crate::coordinator::Coordinator;
 use crate::counter::rows::{all_of, key_row};
-use crate::identity::binding::Binding;
-use crate::identity::guard::Guarded;
-use crate::identity::kinds::Kinds;
+use crate::identity::guard::{Guarded, UNNAMED};
 use crate::store::{AnyStore, DynStore, Page, PageLimits, RowVersion, StoreError, Versions, Write};
-
-/// The placeholder name of an unnamed store.
-pub(crate) const UNNAMED: &str = "store";
 
 /// The stores of a database, with the sequencer that they are checked against.
 pub(crate) struct Shards {

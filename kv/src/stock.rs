@@ -6,8 +6,8 @@ use seriatim_core::ChangeId;
 
 use crate::error::Error;
 use crate::identity::Mismatch;
-use crate::read::Scan;
 use crate::row::Table;
+use crate::scan::Scan;
 use crate::tx::Tx;
 use crate::view::View;
 
@@ -110,7 +110,7 @@ impl Stock {
 
     fn check_shares(&self, more: Scan<'_>) -> Result<(), Error> {
         let Some(stored) = more.last().transpose()?.and_then(|mut entry| entry.key.pop()) else { return Ok(()) };
-        Mismatch::Shares { key: self.key.clone(), stored, used: self.shares }.refuse()
+        Mismatch::Shares { key: self.key.clone(), stored, used: self.shares }.refuse().map_err(Error::from)
     }
 
     /// The keys of all shares, from a random one on.

@@ -25,6 +25,16 @@ use crate::box_error::BoxError;
 /// The maximum number of rows written between two checks of a deadline.
 pub(crate) const ROWS_PER_DEADLINE_CHECK: usize = 1024;
 
+/// Versions that a read asks for at first; the newest one is nearly always visible.
+pub(crate) const VERSIONS_FIRST: usize = 4;
+
+/// The start of the rows that hold a store's identity (`identity/records.rs`).
+pub(crate) const RESERVED: [u8; 8] = [0xff; 8];
+
+pub(crate) fn is_reserved(row: &[u8]) -> bool {
+    row.starts_with(&RESERVED)
+}
+
 /// The maximum size of a page or of a write request: 1 MiB of rows and values. A larger version travels alone.
 pub(crate) const PAGE_BYTES_MAX: usize = 1 << 20;
 

@@ -1,16 +1,11 @@
 //! For tests and checks: a store wrapper that observes, delays or fails calls, and injected bugs. Not a stable API.
 
 use std::ops::Deref;
-use std::sync::OnceLock;
 
 use seriatim_core::WritePointer;
 
-use crate::identity::Mismatch;
-use crate::identity::records::is_reserved;
-use crate::store::{Location, Page, PageLimits, Store, StoreError, Versions, Write};
-
-/// An injected bug: every database of this process overlooks the mismatches for which the function is true.
-pub static OVERLOOKED: OnceLock<fn(&Mismatch) -> bool> = OnceLock::new();
+pub use crate::identity::mismatch::OVERLOOKED;
+use crate::store::{Location, Page, PageLimits, Store, StoreError, Versions, Write, is_reserved};
 
 /// A call to a [`Store`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,8 +1,7 @@
 //! A transaction inside its closure: reads at the snapshot, writes into a buffer.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::collections::BTreeSet;
 
 use seriatim_core::{ChangeId, Isolation, Snapshot, WritePointer};
 
@@ -12,16 +11,15 @@ use crate::counter::rows::{self, Kind};
 use crate::error::Error;
 use crate::key_range::KeyRange;
 use crate::predicate::{Predicate, mark};
-use crate::read::{Buffer, Entry, Reader, Scan};
+use crate::read::{Buffer, Entry, Reader};
 use crate::row::{self, Table};
+use crate::scan::Scan;
 use crate::shards::Shards;
 use crate::store::DynStore;
+use crate::touched::{Reads, TX_BYTES_MAX, Touched};
 
 /// The longest value: 16 MiB.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
-/// The buffer limit of a transaction: 64 MiB of written keys and values. A serializable transaction may also read 64
-/// MiB of keys.
-pub const TX_BYTES_MAX: usize = 64 << 20;
 
 /// The buffer entry that a write replaced: a value, a deletion, or none.
 type Overwritten = Option<Option<Vec<u8>>>;
@@ -53,25 +51,6 @@ pub struct Tx<'a> {
 pub struct Checkpoint {
     tx: WritePointer,
     number: u64,
-}
-
-/// The read set of a serializable transaction, and the counters that any transaction depends on.
-#[derive(Default)]
-pub(crate) struct Reads {
-    pub rows: BTreeSet<Vec<u8>>,
-    pub ranges: BTreeMap<ChangeId, Predicate>,
-    /// The rows of the counters whose concurrent adds are a conflict.
-    pub adds: BTreeSet<Vec<u8>>,
-    /// The ranges of counters that were read.
-    counters: BTreeSet<(Vec<u8>, Vec<u8>)>,
-    bytes: usize,
-}
-
-/// The writes, marks and reads to commit.
-pub(crate) struct Touched {
-    pub writes: Buffer,
-    pub marks: BTreeSet<ChangeId>,
-    pub reads: Reads,
 }
 
 impl<'a> Tx<'a> {
@@ -322,49 +301,4 @@ impl<'a> Tx<'a> {
 /// The size of a buffer entry; 0 for `None`.
 fn entry_bytes(row: &[u8], write: Option<&Option<Vec<u8>>>) -> usize {
     write.map_or(0, |value| row.len() + value.as_ref().map_or(0, Vec::len))
-}
-
-impl Reads {
-    fn note_row(&mut self, row: &[u8]) -> Result<(), Error> {
-        if !self.rows.contains(row) {
-            self.reserve(row.len())?;
-            self.rows.insert(row.to_vec());
-        }
-        Ok(())
-    }
-
-    fn check_adds(&mut self, row: &[u8]) -> Result<(), Error> {
-        if !self.adds.contains(row) {
-            self.reserve(row.len())?;
-            self.adds.insert(row.to_vec());
-        }
-        Ok(())
-    }
-
-    fn note_counters(&mut self, rows: Range<Vec<u8>>) -> Result<(), Error> {
-        let rows = (rows.start, rows.end);
-        if !self.counters.contains(&rows) {
-            self.reserve(rows.0.len() + rows.1.len())?;
-            self.counters.insert(rows);
-        }
-        Ok(())
-    }
-
-    fn note_range(&mut self, predicate: Predicate) -> Result<(), Error> {
-        let id = predicate.id()?;
-        if !self.ranges.contains_key(&id) {
-            self.reserve(predicate.prefix.len())?;
-            self.ranges.insert(id, predicate);
-        }
-        Ok(())
-    }
-
-    fn reserve(&mut self, more: usize) -> Result<(), Error> {
-        let bytes = self.bytes + more;
-        if bytes > TX_BYTES_MAX {
-            return Err(Error::TransactionTooLarge { bytes, max: TX_BYTES_MAX });
-        }
-        self.bytes = bytes;
-        Ok(())
-    }
 }

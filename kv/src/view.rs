@@ -8,8 +8,9 @@ use crate::backend::Backend;
 use crate::counter;
 use crate::error::Error;
 use crate::key_range::KeyRange;
-use crate::read::{Entry, Lifetime, NO_WRITES, Reader, Scan};
+use crate::read::{Entry, Lifetime, NO_WRITES, Reader};
 use crate::row::Table;
+use crate::scan::Scan;
 
 /// A read-only view of exactly the commits before it was taken. It never conflicts, and needs no commit or abort.
 #[derive(Clone)]

@@ -58,6 +58,11 @@ pub(crate) fn key_row(row: &[u8]) -> Option<Vec<u8>> {
     row::split(&key_row).is_ok().then_some(key_row)
 }
 
+/// Whether a row is a key's, or one of a counter's adds.
+pub(crate) fn is_of_a_table(row: &[u8]) -> bool {
+    row::split(row).is_ok() || key_row(row).is_some()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

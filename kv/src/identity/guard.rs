@@ -8,22 +8,26 @@
 //! The flags are relaxed, except that `is_verified` publishes the floor. A race between them costs one more check, or delays one
 //! until the next.
 
+mod stamper;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use seriatim_core::{StoreName, StoreRefusal, WritePointer};
 
+use self::stamper::Stamper;
 use super::records::{self, Field, ProgressRows};
-use super::stamper::Stamper;
 use super::{Identity, Mismatch, Progress, StoreIdentity};
 use crate::coordinator::registry::{self, Entries};
 use crate::coordinator::{Coordinator, TransportError};
 use crate::error::Error;
 use crate::store::{AnyStore, DynStore, Location, Page, PageLimits, RowVersion, StoreError, Versions, Write};
 
+/// The placeholder name of an unnamed store.
+pub(crate) const UNNAMED: &str = "store";
 /// The stamp of a new store. It needs no bookmark.
-pub(super) const FIRST_STAMP: WritePointer = WritePointer(1);
+pub(crate) const FIRST_STAMP: WritePointer = WritePointer(1);
 
 /// The time between two reads of the stamp, as a multiple of the time that one takes.
 const FLOOR_CHECK_SPACING: u32 = 32;
@@ -31,7 +35,7 @@ const FLOOR_CHECK_SPACING: u32 = 32;
 pub(crate) struct Guarded {
     pub name: StoreName,
     store: AnyStore,
-    pub(super) sequencer: Arc<dyn Coordinator>,
+    pub(crate) sequencer: Arc<dyn Coordinator>,
     /// The record that the store must have. It never changes, so all snapshots of a `Db` are of one database.
     expected: OnceLock<StoreIdentity>,
     floor: AtomicU64,
@@ -44,12 +48,12 @@ pub(crate) struct Guarded {
     /// The run of the sequencer that passed the full check; 0 if that has no bookmarks, or the store can have no copies.
     stamped_in: AtomicU64,
     has_failed: AtomicBool,
-    pub(super) stamper: Stamper,
+    pub(crate) stamper: Stamper,
     this: Weak<Guarded>,
 }
 
 /// The sequencer's registry before and after the records were read. A store is ahead of the first and behind the second.
-pub(super) struct Around {
+pub(crate) struct Around {
     /// The run of the sequencer that gave both; 0 if it has no registry.
     pub run: u64,
     pub before: Option<Entries>,
@@ -113,12 +117,12 @@ fn check_progress(
 /// Checks an only store against a sequencer that has not started yet, so that a refusal leaves its log as it is.
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 pub(crate) fn check_before_start(store: &dyn DynStore, state: &seriatim_core::Published) -> Result<(), Error> {
-    let (name, entries) = (StoreName::new(crate::shards::UNNAMED).expect("a name"), Entries::in_state(state));
+    let (name, entries) = (StoreName::new(UNNAMED).expect("a name"), Entries::in_state(state));
     let is_created = |record: &StoreIdentity| record.is_complete && record.progress.confirmed.0 > 0;
     let Some(record) = records::identity(store, &name)?.filter(is_created) else { return Ok(()) };
     match entries.get(&record.identity.registration) {
         Some(_) => check_progress(&name, &record, Some(&entries), Some(&entries)),
-        None => Mismatch::Unregistered { registration: record.identity.registration }.refuse(),
+        None => Mismatch::Unregistered { registration: record.identity.registration }.refuse().map_err(Error::from),
     }
 }
 
@@ -157,12 +161,12 @@ impl Guarded {
             .inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
     }
 
-    pub(super) fn rows_of<'a>(&'a self, record: &StoreIdentity) -> ProgressRows<'a> {
+    pub(crate) fn rows_of<'a>(&'a self, record: &StoreIdentity) -> ProgressRows<'a> {
         ProgressRows { store: self.unguarded(), database: record.identity.database, place: record.place }
     }
 
     /// Fixes the record that the store must have, and makes its next call begin with the full check.
-    pub(super) fn expect(&self, record: StoreIdentity) {
+    pub(crate) fn expect(&self, record: StoreIdentity) {
         self.expected.get_or_init(|| record);
         self.is_verified.store(false, Ordering::Relaxed);
     }
@@ -191,12 +195,12 @@ impl Guarded {
         self.accept(&record, &around).map(|()| Some(record))
     }
 
-    pub(super) fn refuse_as_missing(&self, registration: &StoreName) -> Result<(), Error> {
-        Mismatch::Missing { store: self.name.clone(), registration: registration.clone() }.refuse()
+    pub(crate) fn refuse_as_missing(&self, registration: &StoreName) -> Result<(), Error> {
+        Mismatch::Missing { store: self.name.clone(), registration: registration.clone() }.refuse().map_err(Error::from)
     }
 
     /// Checks the parts of a record that never change, also against the other stores' `database` and their `listed` names.
-    pub(super) fn check_place(
+    pub(crate) fn check_place(
         &self,
         record: &StoreIdentity,
         database: Option<&Identity>,
@@ -219,7 +223,7 @@ impl Guarded {
                 None => return Ok(()),
             }
         };
-        mismatch.refuse()
+        mismatch.refuse().map_err(Error::from)
     }
 
     fn misplaced(&self, record: &StoreIdentity, listed: &[StoreName]) -> Mismatch {
@@ -228,7 +232,7 @@ impl Guarded {
     }
 
     /// Checks the progress of a registered store against the sequencer's, and lets calls through.
-    pub(super) fn accept(&self, record: &StoreIdentity, around: &Around) -> Result<(), Error> {
+    pub(crate) fn accept(&self, record: &StoreIdentity, around: &Around) -> Result<(), Error> {
         check_progress(&self.name, record, around.before.as_ref(), around.after.as_ref())?;
         let stamp = record.progress.stamp;
         self.expected.get_or_init(|| record.clone());
@@ -241,7 +245,7 @@ impl Guarded {
     }
 
     /// Takes the sequencer's stamp as the floor. Called once a second.
-    pub(super) fn follow(&self, entries: Option<&Entries>) {
+    pub(crate) fn follow(&self, entries: Option<&Entries>) {
         let Some(expected) = self.expected.get() else { return };
         let stamp = entries.and_then(|entries| entries.get(&expected.identity.bookmark(expected.place)));
         self.raise_floor(stamp.unwrap_or_default());
@@ -284,7 +288,8 @@ impl Guarded {
         let (run, to) = (self.stamped_in.load(Ordering::Relaxed), at_least.max(WritePointer(from.0 + 1)));
         if !rows.raise_from(Field::Stamp, from, to)? {
             return Mismatch::StoreBehind { store: self.name.clone(), stored: rows.get(Field::Stamp)?, expected: from }
-                .refuse();
+                .refuse()
+                .map_err(Error::from);
         }
         self.raise_floor(to);
         if run == 0 {

@@ -1,5 +1,7 @@
 //! The ways in which stores, sequencer and program may not belong together.
 
+use std::sync::OnceLock;
+
 use seriatim_core::text::quote;
 use seriatim_core::{StoreName, WritePointer};
 use seriatim_wire::SequencerId;
@@ -7,6 +9,9 @@ use seriatim_wire::SequencerId;
 use crate::row::Table;
 
 const ATTACH: &str = "`seriatim tables attach` accepts the stores as they are";
+
+/// An injected bug: every database of this process overlooks the mismatches for which the function is true.
+pub static OVERLOOKED: OnceLock<fn(&Mismatch) -> bool> = OnceLock::new();
 
 /// A store that does not fit the sequencer, the other stores or the program. Using it would give wrong values.
 ///
@@ -193,12 +198,8 @@ pub enum Mismatch {
 
 impl Mismatch {
     /// Fails with this mismatch, unless a check has injected the bug of overlooking it.
-    pub(crate) fn refuse(self) -> Result<(), crate::Error> {
-        if crate::testing::OVERLOOKED.get().is_some_and(|is_overlooked| is_overlooked(&self)) {
-            Ok(())
-        } else {
-            Err(self.into())
-        }
+    pub(crate) fn refuse(self) -> Result<(), Mismatch> {
+        if OVERLOOKED.get().is_some_and(|is_overlooked| is_overlooked(&self)) { Ok(()) } else { Err(self) }
     }
 }
 

@@ -21,9 +21,8 @@ use seriatim_core::{StoreName, WritePointer};
 
 use super::{Progress, StoreIdentity};
 use crate::error::Error;
-use crate::store::{DynStore, PageLimits, RowVersion, StoreError, Version};
+use crate::store::{DynStore, PageLimits, RESERVED, RowVersion, StoreError, Version};
 
-const RESERVED: [u8; 8] = [0xff; 8];
 /// The versions of a reserved row that are read. Only proposers and cleaners that run at once, or die, leave more than one.
 const VERSIONS_MAX: usize = 4096;
 
@@ -39,10 +38,6 @@ pub(crate) enum Field {
     Confirmed = 1,
     Cleaned = 2,
     Collected = 3,
-}
-
-pub(crate) fn is_reserved(row: &[u8]) -> bool {
-    row.starts_with(&RESERVED)
 }
 
 /// The reserved row with this tag, or a bound of such rows.

@@ -28,7 +28,7 @@ use super::{
     Durability, Location, PAGE_BYTES_MAX, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions,
     Write, scan_row,
 };
-use crate::identity::records::is_reserved;
+use crate::store::is_reserved;
 
 /// Versions that one statement puts or removes.
 const CHUNK_LEN: usize = 1024;

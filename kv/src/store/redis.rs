@@ -25,8 +25,7 @@ use super::connections::{Connections, Request, put_in_chunks, remove_in_chunks};
 use super::{
     Durability, Location, Page, PageLimits, RowVersion, Store, StoreError, Version, Versions, Write, scan_row,
 };
-use crate::identity::records::is_reserved;
-use crate::read::VERSIONS_FIRST;
+use crate::store::{VERSIONS_FIRST, is_reserved};
 
 const ROWS: &[u8] = b"rows";
 const TOMBSTONE: u8 = 0;

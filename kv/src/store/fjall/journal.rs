@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::error::{OpenError, damaged, failed_to};
-use crate::identity::records::is_reserved;
+use crate::store::is_reserved;
 
 pub(super) const JOURNAL_SUFFIX: &str = ".jnl";
 const START: u8 = 1;

@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::{BeginOptions, Snapshot, StoreRefusal, WritePointer};
 
-use super::guard::{Around, FIRST_STAMP};
-use super::records::{self, Field};
-use super::{Identity, Mismatch, StoreIdentity, adoption};
+use super::{Shards, adoption};
 use crate::coordinator::StoreFailure;
 use crate::coordinator::registry::{self, Entries, briefly};
 use crate::error::Error;
-use crate::shards::Shards;
+use crate::identity::guard::{Around, FIRST_STAMP};
+use crate::identity::records::{self, Field};
+use crate::identity::{Identity, Mismatch, StoreIdentity};
 use crate::store::{Location, PageLimits};
 
 /// How long a thread waits for another to finish what it would otherwise do itself.

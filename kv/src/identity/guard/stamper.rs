@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use seriatim_core::WritePointer;
 
-use super::guard::Guarded;
+use super::Guarded;
 use crate::coordinator::registry::briefly;
 
 /// The interval between stamps. Each takes two syncs of the store and one of the sequencer.
 const INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
-pub(super) struct Stamper {
+pub(crate) struct Stamper {
     /// The version of a change that has no stamp yet, or 0.
     unstamped: AtomicU64,
     is_closing: AtomicBool,

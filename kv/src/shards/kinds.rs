@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::{Snapshot, WritePointer};
 
-use super::{Mismatch, records};
+use super::Shards;
 use crate::counter::rows::beside;
 use crate::error::Error;
+use crate::identity::{Mismatch, records};
 use crate::row::Table;
-use crate::shards::Shards;
 use crate::store::{DynStore, PageLimits};
 
 pub(crate) const TAG: u8 = b't';
@@ -80,7 +80,11 @@ fn has_rows(store: &dyn DynStore, start: &[u8], end: &[u8]) -> Result<bool, Erro
 }
 
 fn compare(stored: Table, used: &Table) -> Result<(), Error> {
-    if stored == *used { Ok(()) } else { Mismatch::TableKind { stored, used: used.clone() }.refuse() }
+    if stored == *used {
+        Ok(())
+    } else {
+        Mismatch::TableKind { stored, used: used.clone() }.refuse().map_err(Error::from)
+    }
 }
 
 impl Shards {

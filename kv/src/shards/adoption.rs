@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 
 use seriatim_core::{OUTCOMES_MAX_DEFAULT, POINTERS_PER_MS, Snapshot, Status, WritePointer};
 
-use super::{Mismatch, location_suffix};
+use super::{Shards, placement};
 use crate::coordinator::registry::Entries;
+use crate::counter::rows::is_of_a_table;
 use crate::error::Error;
-use crate::shards::{Shards, placement};
+use crate::identity::{Mismatch, location_suffix};
 use crate::store::first_rows;
 
 const SAMPLE_ROWS: usize = 256;
@@ -34,7 +35,7 @@ pub(super) fn check(shards: &Shards, entries: Option<&Entries>, snapshot: &Snaps
             shard.refuse_as_missing(registration)?;
         }
         let mut rows = first_rows(shard.unguarded(), SAMPLE_ROWS)?;
-        rows.retain(|(row, _)| crate::row::is_of_a_table(row));
+        rows.retain(|(row, _)| is_of_a_table(row));
         let hashes: BTreeSet<u64> = rows.iter().map(|(row, _)| placement(row)).collect();
         let share_a_shard_of = |count: u64| hashes.iter().map(|hash| hash % count).collect::<BTreeSet<_>>().len() == 1;
         let is_list_short = hashes.len() >= KEYS_TELLING && FACTORS.iter().any(|more| share_a_shard_of(more * count));
