@@ -1,17 +1,13 @@
 // A call: one promise, with as many requests as it takes until its deadline.
 
+import { backoff } from "./backoff.js";
 import type { Connection, Request } from "./connection.js";
-import type { Dispatcher } from "./dispatcher.js";
+import type { Dispatcher, Task } from "./dispatcher.js";
 import { OverloadedError, rejection, type SeriatimError, UnavailableError } from "./errors.js";
 import type { Refusal } from "./replies.js";
 import type { Reader, Writer } from "./wire.js";
 
-/** A random pause in ms after this many earlier failures: at most 2 at first, and at most 250 in the end. */
-export function backoff(failures: number): number {
-  return Math.random() * Math.min(2 * 2 ** failures, 250);
-}
-
-export abstract class Call<T> {
+export abstract class Call<T> implements Task {
   readonly promise: Promise<T>;
   startedAt = 0;
   deadline = Infinity;

@@ -1,5 +1,5 @@
 import { performance } from "node:perf_hooks";
-import { backoff } from "./call.js";
+import { backoff } from "./backoff.js";
 import type { Connection, Request } from "./connection.js";
 import type { Op } from "./wire.js";
 

@@ -4,7 +4,6 @@ import { performance } from "node:perf_hooks";
 import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 import type { SecureContext } from "node:tls";
 import type { Place } from "./address.js";
-import type { Call } from "./call.js";
 import { Cleanups, type EndOp } from "./cleanup.js";
 import { Connection, type ConnectionOwner, type Loss, type Request } from "./connection.js";
 import { AbortError, InvalidArgumentError, type SeriatimError, UnavailableError } from "./errors.js";
@@ -34,7 +33,19 @@ export interface Settings {
   readonly silenceTimeoutMs: number;
 }
 
-type Task = Omit<Call<never>, "promise" | "succeed">;
+/** What the dispatcher needs of a call. `call.ts` describes the members. */
+export interface Task {
+  startedAt: number;
+  deadline: number;
+  blockedMs: number;
+  resumeAt: number;
+  signal: AbortSignal | undefined;
+  done: boolean;
+  send(connection: Connection, now: number): void;
+  expire(reason: SeriatimError | undefined): void;
+  fail(error: SeriatimError): void;
+  lost(why: SeriatimError): void;
+}
 
 export class Dispatcher implements ConnectionOwner {
   readonly timeoutMs: number;
@@ -86,7 +97,7 @@ export class Dispatcher implements ConnectionOwner {
   }
 
   /** Starts a call. The options have been checked. */
-  submit<T>(call: Call<T>, options: CallOptions): Promise<T> {
+  submit<T>(call: Task & { readonly promise: Promise<T> }, options: CallOptions): Promise<T> {
     try {
       if (this.watch(call, options.timeoutMs ?? this.timeoutMs, options.signal)) this.enqueue(call);
     } catch (error) {

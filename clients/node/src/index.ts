@@ -27,7 +27,6 @@ export {
   WentBackError,
   WrongStoreError,
 } from "./errors.js";
-export type { Participant } from "./participant.js";
 export type { Snapshot } from "./snapshot.js";
-export type { Transaction } from "./transaction.js";
+export type { Participant, Transaction } from "./transaction.js";
 export type * from "./types.js";

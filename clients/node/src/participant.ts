@@ -1,26 +1,25 @@
 import * as check from "./arguments.js";
 import { rejection } from "./errors.js";
 import type { Stores } from "./stores.js";
-import type { Transaction } from "./transaction.js";
 import type { CallOptions } from "./types.js";
 
-/** A store that takes part in transactions. Each method may return a promise, which is awaited. */
-export interface Participant {
+/** The members of a `Participant`, whose methods take a `Tx`. */
+export interface ParticipantOf<Tx> {
   /** The name under which the client registers the store. See `Transaction.enlist`. */
   readonly storeName?: string | undefined;
   /**
    * Makes buffered writes durable, before each checkpoint and the commit or record, and never after the deadline. It may still declare
    * keys. If it fails, the transaction becomes invalid, because the writes may still arrive.
    */
-  flush?(tx: Transaction): unknown;
+  flush?(tx: Tx): unknown;
   /** Removes the transaction's writes durably. It is called once, and only if the transaction is known not to commit. */
-  rollback(tx: Transaction): unknown;
+  rollback(tx: Tx): unknown;
   /** Called after a commit, but not after a record. A failure is only a process warning. */
-  committed?(tx: Transaction): unknown;
+  committed?(tx: Tx): unknown;
 }
 
 /** @internal */
-export class Participants {
+export class Participants<Tx> {
   /** Whether the code that is running was called by `flush` or `rollback`, and has not awaited anything yet. */
   calling = false;
   /** Whether they are learning the outcome. */
@@ -29,17 +28,17 @@ export class Participants {
   flushing = false;
   /** A write may still arrive, whatever the rollbacks report. */
   flushFailed = false;
-  readonly #tx: Transaction;
+  readonly #tx: Tx;
   readonly #pointer: bigint;
-  readonly #all = new Set<Participant>();
+  readonly #all = new Set<ParticipantOf<Tx>>();
   #flushed = 0;
 
-  constructor(tx: Transaction, pointer: bigint) {
+  constructor(tx: Tx, pointer: bigint) {
     this.#tx = tx;
     this.#pointer = pointer;
   }
 
-  add(participant: Participant): void {
+  add(participant: ParticipantOf<Tx>): void {
     check.callable("participant.rollback", participant?.rollback);
     if (participant.flush !== undefined) check.callable("participant.flush", participant.flush);
     if (participant.committed !== undefined) check.callable("participant.committed", participant.committed);
@@ -101,7 +100,7 @@ export class Participants {
     this.telling = false;
   }
 
-  #call(participant: Participant, method: "flush" | "rollback"): unknown {
+  #call(participant: ParticipantOf<Tx>, method: "flush" | "rollback"): unknown {
     this.calling = true;
     try {
       return participant[method]?.(this.#tx);

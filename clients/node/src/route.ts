@@ -2,7 +2,7 @@
 
 import { isIP } from "node:net";
 import { formatAddress, type Place, parseTcp } from "./address.js";
-import { backoff } from "./call.js";
+import { backoff } from "./backoff.js";
 import type { Loss, Target } from "./connection.js";
 import { copyOf, type SeriatimError, UnavailableError } from "./errors.js";
 import { lookUp } from "./lookup.js";

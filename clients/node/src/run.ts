@@ -1,8 +1,9 @@
 // The retrying loop of `client.run` and `chain.run`, and its choice of a queue and a priority for each attempt.
 
 import * as check from "./arguments.js";
+import { backoff } from "./backoff.js";
 import type { Priority, Terms } from "./begin.js";
-import { backoff, Pause } from "./call.js";
+import { Pause } from "./call.js";
 import type { Dispatcher } from "./dispatcher.js";
 import { AbortError, ConflictError, SeriatimError, ServerError, UnavailableError } from "./errors.js";
 import type { Transaction } from "./transaction.js";

@@ -14,7 +14,7 @@ import {
   withOutcome,
 } from "./errors.js";
 import { Lifetime } from "./lifetime.js";
-import { type Participant, Participants } from "./participant.js";
+import { type ParticipantOf, Participants } from "./participant.js";
 import { Pending } from "./pending.js";
 import { abort, askStatus, checkpoint, endQuietly, invalidate } from "./requests.js";
 import type { Known } from "./session.js";
@@ -24,6 +24,9 @@ import type { Stores } from "./stores.js";
 import type { CallOptions, Key, Outcome, Status } from "./types.js";
 import type { View } from "./view.js";
 import { Op } from "./wire.js";
+
+/** A store that takes part in transactions. Each method may return a promise, which is awaited. */
+export interface Participant extends ParticipantOf<Transaction> {}
 
 /** How long `close` waits for a server after a call was cancelled or ran out of time. */
 const HURRIED_MS = 500;
@@ -68,7 +71,7 @@ export class Transaction {
   #checkpoints: bigint[] | undefined;
   /** Set while the server may have a checkpoint that the client lacks. */
   #checkpointKnown: Known | undefined;
-  #participants: Participants | undefined;
+  #participants: Participants<Transaction> | undefined;
   #pointerWasRead = false;
   /** A caller got the pointer to write under. */
   #handedOut = false;
@@ -189,7 +192,7 @@ export class Transaction {
    */
   enlist(participant: Participant): Promise<void> {
     this.#checkChangeable();
-    this.#participants ??= new Participants(this, this.#pointer);
+    this.#participants ??= new Participants<Transaction>(this, this.#pointer);
     this.#participants.add(participant);
     if (participant.flush === undefined || this.#writing) this.#watch();
     if (participant.storeName === undefined && participant.flush !== undefined) return DONE;
@@ -560,7 +563,7 @@ export class Transaction {
     return !this.#inFlight && !this.#participants?.flushFailed && (removed || !this.#pointerWasRead);
   }
 
-  async #runRollbacks(participants: Participants): Promise<boolean> {
+  async #runRollbacks(participants: Participants<Transaction>): Promise<boolean> {
     // A program that has tried to commit has finished its writes.
     if (this.#failure !== undefined || this.#flags & DEFERRED) return participants.rollback();
     const rollbacks = new Pending();

@@ -6,19 +6,10 @@ commit that raised it.
 
 from __future__ import annotations
 
-from enum import Enum
-from typing import TYPE_CHECKING, Any, NamedTuple, Optional, Union
+from typing import Any, NamedTuple, Optional, Union
 
-if TYPE_CHECKING:
-    from .messages import Status
-
-
-class Outcome(Enum):
-    """The result of a commit."""
-
-    COMMITTED = "committed"
-    NOT_COMMITTED = "not committed"
-    UNKNOWN = "unknown"
+from .status import Outcome as Outcome
+from .status import Status
 
 
 class SeriatimError(Exception):

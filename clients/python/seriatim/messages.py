@@ -10,9 +10,12 @@ from enum import IntEnum
 from typing import NamedTuple, Optional, Union
 
 from . import arguments, errors
-from .errors import Outcome, ProtocolError
+from .errors import ProtocolError
 from .interrupts import reraise_interrupt
 from .snapshot import Snapshot
+from .status import Cause as Cause
+from .status import State as State
+from .status import Status as Status
 from .wire import Reader, text, u64, varint
 from .xxh3 import change_id
 
@@ -82,50 +85,6 @@ def read_features(reader: Reader) -> int:
     """The features that follow the fields of `read_welcome`; none if the body ends before them."""
     field = reader.rest()[:8]
     return int.from_bytes(field, "little") if len(field) == 8 else 0
-
-
-class State(IntEnum):
-    """The state of a transaction."""
-
-    OPEN = 0
-    DECIDING = 1
-    COMMITTED = 2
-    REFUSED = 3
-    ABORTED = 4
-    INVALID = 5
-    FORGOTTEN = 6
-    RECORDED = 7
-
-
-class Cause(IntEnum):
-    """Why a transaction is invalid."""
-
-    ASKED = 1
-    EXPIRED = 2
-    DISCONNECTED = 3
-    SETTLED = 4
-    LONG_ABORTED = 5
-    UNACCOUNTED = 6
-
-
-class Status(NamedTuple):
-    """The status of a transaction, with `csn` if it is committed and `cause` if it is invalid."""
-
-    state: State
-    csn: Optional[int] = None
-    cause: Optional[Cause] = None
-
-    @property
-    def outcome(self) -> Outcome:
-        if self.state is State.COMMITTED:
-            return Outcome.COMMITTED
-        if self.state in (State.REFUSED, State.ABORTED, State.INVALID):
-            return Outcome.NOT_COMMITTED
-        return Outcome.UNKNOWN
-
-    def __str__(self) -> str:
-        more = "" if self.csn is None else f" as {self.csn}"
-        return self.state.name.lower() + (more if self.cause is None else f", {self.cause.name.lower().replace('_', ' ')}")
 
 
 def read_status(reader: Reader) -> Status:
