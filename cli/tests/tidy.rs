@@ -46,7 +46,7 @@ const UNSAFE: [&str; 12] = [
     // An allocator that counts.
     "core/tests/allocations.rs",
     // Requests to the kernel name memory by its address.
-    "perf/src/baseline/ring.rs",
+    "perf/src/baseline/sync_write/ring.rs",
     // A real fork, for the conformance suite.
     "verify/conformance/rust/src/fork.rs",
     // Sealed segments are mapped, and a mapping is only as constant as its file.

@@ -2,6 +2,5 @@
 
 pub mod cold_read;
 pub mod echo;
-mod ring;
 pub mod sync_write;
 pub mod table;

@@ -302,13 +302,6 @@ impl<'w> Worker<'w> {
     }
 }
 
-pub(crate) fn refused<E: std::error::Error + 'static>(error: EmbeddedError<E>) -> Error {
-    match error {
-        EmbeddedError::Refused(error) => Error::Refused(error.to_string()),
-        EmbeddedError::Failed(failure) => failure.into(),
-    }
-}
-
 /// Aborts a transaction. If the log has no capacity for that, the transaction is left to expire.
 fn abort(sequencer: &Embedded, tx: WritePointer) -> Result<(), Error> {
     match sequencer.abort(tx) {

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use seriatim_client::{Address, ProtocolError, ServerError};
-use seriatim_net::{Failure, StartError};
+use seriatim_net::{EmbeddedError, Failure, StartError};
 use seriatim_wire::ErrorCode;
 
 use crate::load::LoadError;
@@ -103,6 +103,13 @@ pub struct Failed {
 impl<E: Into<Error>> From<E> for Failed {
     fn from(error: E) -> Failed {
         Failed { error: error.into(), partial: None }
+    }
+}
+
+pub(crate) fn refused<E: std::error::Error + 'static>(error: EmbeddedError<E>) -> Error {
+    match error {
+        EmbeddedError::Refused(error) => Error::Refused(error.to_string()),
+        EmbeddedError::Failed(failure) => failure.into(),
     }
 }
 

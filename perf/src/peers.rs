@@ -10,7 +10,6 @@ mod child;
 mod etcd;
 mod generator;
 mod java;
-mod lua;
 mod maven;
 mod redis;
 mod tasks;

@@ -5,8 +5,7 @@ use seriatim_core::{BeginOptions, Status, WritePointer};
 use seriatim_net::Embedded;
 
 use crate::blocking_connection::BlockingConnection;
-use crate::embedded_driver::refused;
-use crate::error::Error;
+use crate::error::{Error, refused};
 use crate::load::Load;
 use crate::rng::seed_of;
 use crate::target::Target;

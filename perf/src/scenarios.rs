@@ -11,8 +11,7 @@ use seriatim_core::{BeginOptions, Kind, WritePointer};
 use seriatim_net::Embedded;
 
 use crate::benchmarks::in_process::{Driver, rate, rate_on, server_options};
-use crate::embedded_driver::refused;
-use crate::error::Error;
+use crate::error::{Error, refused};
 use crate::preload::BEGIN;
 use crate::rng::seed_of;
 

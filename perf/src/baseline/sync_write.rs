@@ -1,5 +1,7 @@
 //! The disk baseline for a commit: writes a few blocks and waits until they are durable.
 
+mod ring;
+
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -11,7 +13,7 @@ use hdrhistogram::Histogram;
 use rustix::fs::OFlags;
 use rustix::io::{ReadWriteFlags, pwritev2};
 
-use super::ring::Ring;
+use self::ring::Ring;
 
 /// Block size; every write is a multiple of it.
 pub const BLOCK_BYTES: usize = 4096;

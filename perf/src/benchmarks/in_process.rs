@@ -13,8 +13,7 @@ use seriatim_wal::{GROUP_HEADER_BYTES, Log, MemoryStorage};
 
 use super::{Pair, Sizes};
 use crate::baseline::table::Table;
-use crate::embedded_driver::refused;
-use crate::error::Error;
+use crate::error::{Error, refused};
 use crate::keys::Keys;
 use crate::preload::BEGIN;
 use crate::rng::seed_of;

@@ -6,10 +6,11 @@ use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use super::child::{Process, Running as Child, failed};
-use super::java::JAVA;
 use super::{EMPTY_ROUND, KEYS, Measured, Shape, WRITES};
 use crate::cpu;
 use crate::error::Error;
+
+pub(super) const JAVA: &str = "java";
 
 /// Where the generator's standard error goes, in the server's directory.
 const STDERR: &str = "load-stderr";

@@ -7,12 +7,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use super::child::{self, Running as Child};
-use super::generator::Generator;
+use super::generator::{Generator, JAVA};
 use super::{Measured, Pair, Running, Shape, TEN_IDS_CHAINED, WARM_UP, maven};
 use crate::error::Error;
 use crate::local_server::scratch;
 
-pub(super) const JAVA: &str = "java";
 const OPTIONS: [&str; 5] = [
     // The collector with the best throughput. It also does no work in the background during Seriatim's rounds.
     "-XX:+UseParallelGC",

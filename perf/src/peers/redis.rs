@@ -1,15 +1,17 @@
 //! Redis: `INCR` of one key, driven by `redis-benchmark`, and transactions in Lua.
 
+mod lua;
+
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use self::lua::Lua;
 use super::child::{self, Running as Child};
-use super::lua::Lua;
 use super::{Measured, ONE_ID, ONE_ID_CHAINED, Pair, Running, Shape, TEN_IDS_CHAINED, TIMESTAMP};
 use crate::error::Error;
 
-pub(super) const SERVER: &str = "redis-server";
+const SERVER: &str = "redis-server";
 const BENCHMARK: &str = "redis-benchmark";
 const PACKAGE: &str = "redis-server";
 /// Length of the calibration run, as a multiple of the operations in flight.

@@ -10,8 +10,8 @@ use super::Options;
 use crate::error::Error;
 use crate::local_server::{scratch, scratch_in};
 use crate::peers::child::{self, Running as Child, failed};
-use crate::peers::generator::Generator;
-use crate::peers::java::{JAVA, TEPHRA};
+use crate::peers::generator::{Generator, JAVA};
+use crate::peers::java::TEPHRA;
 
 const SERIATIM: &str = "seriatim";
 /// The directory for a server's log, in its working directory.

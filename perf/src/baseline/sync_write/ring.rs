@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd;
 
 use io_uring::{IoUring, opcode, squeue, types};
 
-use super::sync_write::SyncPath;
+use super::SyncPath;
 
 /// A write and its sync.
 const REQUESTS: u32 = 2;

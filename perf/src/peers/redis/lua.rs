@@ -12,11 +12,11 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 
-use super::child::{Running as Child, failed};
-use super::redis::SERVER;
-use super::tasks::{self, Round};
-use super::{KEYS, Measured, Running, Shape, WRITES};
+use super::SERVER;
 use crate::error::Error;
+use crate::peers::child::{Running as Child, failed};
+use crate::peers::tasks::{self, Round};
+use crate::peers::{KEYS, Measured, Running, Shape, WRITES};
 
 /// Returns a start timestamp. `KEYS[1]` is the clock.
 const BEGIN: &str = "return redis.call('INCR', KEYS[1])";
@@ -181,8 +181,8 @@ fn unexpected(reply: &str) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use super::super::redis;
     use super::*;
+    use crate::peers::redis;
 
     #[test]
     fn scripts_let_the_first_committer_win() {
