@@ -1,9 +1,9 @@
 //! Injected bugs, with which each checker shows that it fails when it should.
 //!
-//! The request handler, the group commit and recovery contain no hooks. A pipeline that has an injector diverts its
-//! start, each turn, each request and its stop to `pipeline/injected_bugs.rs`. That file, and the `injected_bugs.rs` of
-//! each other component, call the real steps and tamper with their input, their output or the state between them. While
-//! no bug is on they pass everything through, so a simulation without bugs tests the real code.
+//! The request handler, the group commit and recovery contain no hooks. The event loop has one turn, with or without
+//! bugs. If it has an injector, it passes some of the turn's steps and each request to `pipeline/injected_bugs.rs`. That
+//! file, and the `injected_bugs.rs` of each other component, tamper with a step's input, its output or the state around
+//! it. While no bug is on they pass everything through.
 //!
 //! Bugs are data at run time, so a server needs only one compiled pipeline.
 

@@ -149,8 +149,13 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// # Errors
     /// If the log or the event loop failed. Nothing is answered after that: end the process.
     pub fn turn(&mut self) -> Result<(), Failure> {
-        let outcome = if self.injector.is_some() { self.turn_with_bugs() } else { self.run_turn() };
-        outcome.inspect_err(|_| self.recall())
+        self.step(Self::run_turn, Self::around_turn).inspect_err(|_| self.recall())
+    }
+
+    /// Runs a step of the turn. With an injector, `around` gets the step, and may act before, after or instead of it.
+    #[inline(always)]
+    fn step<T>(&mut self, real: fn(&mut Self) -> T, around: fn(&mut Self, fn(&mut Self) -> T) -> T) -> T {
+        if self.injector.is_none() { real(self) } else { around(self, real) }
     }
 
     fn run_turn(&mut self) -> Result<(), Failure> {
@@ -163,8 +168,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
         let is_slice_due = self.is_slice_due();
         self.read();
-        self.decide();
-        self.maintain();
+        self.step(Self::decide, Self::around_decide);
+        self.step(Self::maintain, Self::around_maintain);
         self.flush()?;
         // Sliced requests come last, while the disk writes what the short ones decided.
         if is_slice_due {
@@ -181,10 +186,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         if !self.handler.group_commit.is_awaited() {
             self.reply();
         }
-        self.submit()?;
+        self.step(Self::submit, Self::around_submit)?;
         // Storage in memory completes at once.
         if self.handler.group_commit.is_in_flight() && self.publish()? {
-            self.submit()?;
+            self.step(Self::submit, Self::around_submit)?;
             self.note_unannounced_write();
         }
         self.send_to_members();
@@ -560,7 +565,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Publishes the group in flight if it has become durable.
     fn publish(&mut self) -> Result<bool, Failure> {
-        let is_published = self.handler.group_commit.publish(self.now)?;
+        let is_published = self.step(|this| this.handler.group_commit.publish(this.now), Self::around_publish)?;
         if is_published {
             self.share_view();
             self.record_sync();
@@ -606,7 +611,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 touched.insert(id);
             }
         });
-        let mut has_begun = self.handler.advance_queues(connections, self.now, |id| _ = touched.insert(id));
+        let mut has_begun = self.step(Self::advance_queues, Self::around_queues);
         while let Some(begin) = self.handler.next_chained() {
             if let Some(connection) = self.connections.get_mut(&begin.connection) {
                 self.touched.insert(begin.connection);
@@ -642,6 +647,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
         self.close_slow_readers();
         has_begun
+    }
+
+    fn advance_queues(&mut self) -> bool {
+        self.handler.advance_queues(&mut self.connections, self.now, |id| _ = self.touched.insert(id))
     }
 
     fn not_hello(&mut self, connection: &mut Connection, frame: &Frame<'_>, message: &str) {

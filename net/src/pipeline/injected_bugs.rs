@@ -1,104 +1,65 @@
-//! The four places where bugs enter a pipeline: its start, a turn, a request and its stop; see [`crate::testing`].
+//! The places where bugs enter a pipeline: around the steps of a turn, at a request and at its stop; see
+//! [`crate::testing`]. Each `around_` function gets the real step, and only runs it while its bugs are off.
 
 use seriatim_core::SequencerTime;
-use seriatim_engine::driver::{BugFlags, Injector, recover_with_bugs};
-use seriatim_engine::{BatchBug, Clock, Failure, Options, StartError};
+use seriatim_engine::driver::{BugFlags, Injector};
+use seriatim_engine::{BatchBug, Clock, Failure};
 use seriatim_wal::Storage;
 use seriatim_wire::{Frame, Hello, Request};
 
-use super::{Pipeline, ServerLimits, Started, TURN_MAX};
+use super::{Pipeline, TURN_MAX};
 use crate::transport::connection::Connection;
 use crate::transport::network::Network;
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     #[cold]
-    pub(super) fn start_with_bugs(
-        network: N,
-        clock: C,
-        storage: S,
-        options: &Options,
-        limits: ServerLimits,
-        injector: Box<Injector>,
-    ) -> Result<Started<N, C, S, B>, StartError> {
-        let ready = recover_with_bugs(storage, options, &clock, &injector.bugs)?;
-        let (mut pipeline, report) = Self::assemble(network, clock, ready, options, limits);
-        pipeline.handler.group_commit.inject_at_start(&injector.bugs.on, injector.bugs.batch);
-        pipeline.injector = Some(injector);
-        Ok((pipeline, report))
-    }
-
-    /// Runs the steps of a turn, and tampers with the state between them. Without a bug, runs the real turn.
-    #[cold]
-    pub(super) fn turn_with_bugs(&mut self) -> Result<(), Failure> {
+    pub(super) fn around_turn(&mut self, turn: fn(&mut Self) -> Result<(), Failure>) -> Result<(), Failure> {
         let bugs = self.injector().refresh();
-        let on = &bugs.on;
         let mut slicing = bugs.slicing;
-        if on.affect_lists() || bugs.batch == Some(BatchBug::HalfBatch) {
+        if bugs.on.affect_lists() || bugs.batch == Some(BatchBug::HalfBatch) {
             // A sliced request would bypass `dispatch_with_bugs`.
             slicing.large_ids = self.limits.body_bytes_max as usize;
         }
         self.handler.group_commit.set_slicing(slicing);
-        if *on == BugFlags::default() && !self.ignores_stalls(&bugs) {
-            return self.run_turn();
-        }
-        self.wait()?;
-        self.step_cluster_with_bugs(&bugs)?;
-        self.publish_with_bugs(on)?;
-        let is_slice_due = self.is_slice_due();
-        self.read();
+        turn(self)?;
+        self.handler.group_commit.forge_visibility_bound(&bugs.on, self.now);
+        Ok(())
+    }
+
+    #[cold]
+    pub(super) fn around_decide(&mut self, decide: fn(&mut Self)) {
+        let on = self.injector().bugs.on;
         if on.follower_publishes && !self.ready.is_empty() {
             self.handler.group_commit.as_if_leader(|group_commit| group_commit.tick(self.now));
         }
-        self.handler.group_commit.forge_visibility_bound(on, self.now);
-        self.decide_with_cluster_bugs(on);
-        self.handler.group_commit.inject_before_maintenance(on, self.now);
+        self.handler.group_commit.forge_visibility_bound(&on, self.now);
+        #[cfg(feature = "cluster")]
+        let forged = self.forge_leadership(&on);
+        decide(self);
+        #[cfg(feature = "cluster")]
+        self.cluster.iter_mut().zip(forged).for_each(|(cluster, restore)| restore(cluster));
+    }
+
+    #[cold]
+    pub(super) fn around_maintain(&mut self, maintain: fn(&mut Self)) {
+        let on = self.injector().bugs.on;
+        self.handler.group_commit.inject_before_maintenance(&on, self.now);
         if on.abort_on_disconnect && self.now.monotonic - self.maintained_at >= TURN_MAX {
             self.sessions.start_search(SequencerTime::NEVER);
             self.sessions.search(|_, gone| self.handler.abort_orphans(|session| gone.contains(&session)));
         }
-        self.maintain();
-        self.flush_with_bugs(on)?;
-        if is_slice_due {
-            self.decide_sliced();
-            self.flush_with_bugs(on)?;
-        }
-        self.handler.group_commit.forge_visibility_bound(on, self.now);
-        Ok(())
+        maintain(self);
     }
 
-    fn flush_with_bugs(&mut self, on: &BugFlags) -> Result<(), Failure> {
-        self.submit_with_bugs(on)?;
-        if self.publish_with_bugs(on)? {
-            self.submit_with_bugs(on)?;
-        }
-        self.send_to_members();
-        match on.lease_outlives_holder {
-            true => self.reply_with_stuck_queues(),
-            false => _ = self.reply(),
-        }
-        Ok(())
-    }
-
-    /// Advances the queues as if every holder's commit still waited for the disk, and hides them from the real step.
-    fn reply_with_stuck_queues(&mut self) {
-        let put_back =
-            self.handler.hide_stuck_queues(&mut self.connections, self.now, |id| _ = self.touched.insert(id));
-        self.reply();
-        put_back(&mut self.handler);
-    }
-
-    /// Switches on [`crate::BugHooks::lease_outlives_holder`], for which [`crate::InjectedBug`] has no variant.
-    pub(crate) fn inject_lease_outlives_holder(&mut self) {
-        self.injector.get_or_insert_with(Injector::without_bugs).bugs.on.lease_outlives_holder = true;
-    }
-
-    fn submit_with_bugs(&mut self, on: &BugFlags) -> Result<(), Failure> {
+    #[cold]
+    pub(super) fn around_submit(&mut self, submit: fn(&mut Self) -> Result<(), Failure>) -> Result<(), Failure> {
+        let on = self.injector().bugs.on;
         if on.early_visible {
             let appended = self.handler.group_commit.append_and_copy()?;
             self.injector().open_group.extend(appended);
         }
         let was_idle = !self.handler.group_commit.is_in_flight();
-        self.submit()?;
+        submit(self)?;
         if (on.early_visible || on.late_visible) && was_idle && self.handler.group_commit.is_in_flight() {
             let events = std::mem::take(&mut self.injector().open_group);
             self.handler.group_commit.make_visible(events)?;
@@ -106,12 +67,28 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         Ok(())
     }
 
-    fn publish_with_bugs(&mut self, on: &BugFlags) -> Result<bool, Failure> {
-        let is_published = self.handler.group_commit.publish_with_bugs(on, self.now)?;
-        if is_published {
-            self.record_sync();
+    #[cold]
+    pub(super) fn around_publish(&mut self, publish: fn(&mut Self) -> Result<bool, Failure>) -> Result<bool, Failure> {
+        let on = self.injector().bugs.on;
+        match on.early_visible || on.late_visible || on.follower_publishes {
+            true => self.handler.group_commit.publish_with_bugs(&on, self.now),
+            false => publish(self),
         }
-        Ok(is_published)
+    }
+
+    #[cold]
+    pub(super) fn around_queues(&mut self, advance: fn(&mut Self) -> bool) -> bool {
+        match self.injector().bugs.on.lease_outlives_holder {
+            true => {
+                self.handler.advance_stuck_queues(&mut self.connections, self.now, |id| _ = self.touched.insert(id))
+            }
+            false => advance(self),
+        }
+    }
+
+    /// Switches on [`crate::BugHooks::lease_outlives_holder`], for which [`crate::InjectedBug`] has no variant.
+    pub(crate) fn inject_lease_outlives_holder(&mut self) {
+        self.injector.get_or_insert_with(Injector::without_bugs).bugs.on.lease_outlives_holder = true;
     }
 
     #[cold]
@@ -153,22 +130,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         Ok(())
     }
 
-    fn injector(&mut self) -> &mut Injector {
+    pub(super) fn injector(&mut self) -> &mut Injector {
         self.injector.as_mut().expect("the caller checked that there is an injector")
-    }
-}
-
-#[cfg(not(feature = "cluster"))]
-impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
-    fn step_cluster_with_bugs(&mut self, _: &seriatim_engine::driver::Bugs) -> Result<(), Failure> {
-        Ok(())
-    }
-
-    fn decide_with_cluster_bugs(&mut self, _: &BugFlags) {
-        self.decide();
-    }
-
-    fn ignores_stalls(&self, _: &seriatim_engine::driver::Bugs) -> bool {
-        false
     }
 }

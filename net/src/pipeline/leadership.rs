@@ -146,16 +146,19 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Processes the messages of other members, and takes over or steps down as Raft requires.
     pub(super) fn step_cluster(&mut self) -> Result<(), Failure> {
-        let Some(mut cluster) = self.cluster.take() else { return Ok(()) };
-        let outcome = self.step_member(&mut cluster);
-        self.cluster = Some(cluster);
-        outcome
+        if self.cluster.is_none() {
+            return Ok(());
+        }
+        self.with_cluster(Self::drive_raft)?;
+        self.step(Self::hand_over_if_stalled, Self::around_handover);
+        self.step(|this| this.with_cluster(Self::update_role), Self::around_role)
     }
 
-    fn step_member(&mut self, cluster: &mut ClusterState) -> Result<(), Failure> {
-        self.drive_raft(cluster)?;
-        self.hand_over_if_stalled();
-        self.update_role(cluster)
+    fn with_cluster<T>(&mut self, act: impl FnOnce(&mut Self, &mut ClusterState) -> T) -> T {
+        let mut cluster = self.cluster.take().expect("a member stays a member");
+        let outcome = act(self, &mut cluster);
+        self.cluster = Some(cluster);
+        outcome
     }
 
     fn drive_raft(&mut self, cluster: &mut ClusterState) -> Result<(), Failure> {

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 use seriatim_core::{Sequencer, Snapshot, Status, WritePointer};
-use seriatim_engine::driver::{GroupCommit, Injector, LogLimiter, Ready, SHADOW_REPLAY, StallAlarm, recover};
+use seriatim_engine::driver::{
+    GroupCommit, Injector, LogLimiter, SHADOW_REPLAY, StallAlarm, recover, recover_with_bugs,
+};
 use seriatim_engine::{BugHooks, Clock, Counts, Failure, Options, StartError};
 use seriatim_wal::Storage;
 use seriatim_wire::{ErrorCode, ErrorReply};
@@ -51,25 +53,18 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         limits: ServerLimits,
         injector: Option<Box<Injector>>,
     ) -> Result<Started<N, C, S, B>, StartError> {
-        if let Some(injector) = injector {
-            return Self::start_with_bugs(network, clock, storage, options, limits, injector);
-        }
-        let ready = recover(storage, options, &clock, SHADOW_REPLAY)?;
-        Ok(Self::assemble(network, clock, ready, options, limits))
-    }
-
-    pub(super) fn assemble(
-        network: N,
-        clock: C,
-        mut ready: Ready<S>,
-        options: &Options,
-        limits: ServerLimits,
-    ) -> Started<N, C, S, B> {
+        let mut ready = match &injector {
+            None => recover(storage, options, &clock, SHADOW_REPLAY)?,
+            Some(injector) => recover_with_bugs(storage, options, &clock, &injector.bugs)?,
+        };
         let (report, mut times) = ready.take_report_and_times();
         let now = times.look(&clock);
         let counts = Counts { certificate_until_s: options.certificate_until_s.clone(), ..Counts::default() };
         counts.panicked_ms.set(options.panicked_ms);
-        let group_commit = GroupCommit::new(ready, options, SNAPSHOTS_MAX);
+        let mut group_commit = GroupCommit::new(ready, options, SNAPSHOTS_MAX);
+        if let Some(injector) = &injector {
+            group_commit.inject_at_start(&injector.bugs.on, injector.bugs.batch);
+        }
         let handler = RequestHandler::new(group_commit, Arc::new(counts), limits.waiting_bytes_max);
         let current_core = Current::new(handler.group_commit.core());
         let pipeline = Pipeline {
@@ -103,10 +98,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             has_scanned: false,
             large: LargeRequests::default(),
             sliced: SlicedQueue::default(),
-            injector: None,
+            injector,
             hooks: PhantomData,
         };
-        (pipeline, report)
+        Ok((pipeline, report))
     }
 
     /// The network that the pipeline serves.

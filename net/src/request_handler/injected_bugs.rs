@@ -131,16 +131,14 @@ impl<S: Storage> RequestHandler<S> {
         Step::Done
     }
 
-    /// Advances the queues as if every holder's commit still waited for the disk, and hides them. The result puts them back.
-    pub fn hide_stuck_queues(
+    /// Advances the queues as if every holder's commit still waited for the disk.
+    pub fn advance_stuck_queues(
         &mut self,
         connections: &mut Connections,
         now: Now,
         touch: impl FnMut(ConnectionId),
-    ) -> Box<dyn FnOnce(&mut Self)> {
-        self.advance_queues_by(|_, _| Status::Deciding, connections, now, touch);
-        let hidden = std::mem::take(&mut self.queues);
-        Box::new(move |handler| handler.queues = hidden)
+    ) -> bool {
+        self.advance_queues_by(|_, _| Status::Deciding, connections, now, touch)
     }
 
     /// Takes the held replies out of reach of a change of role. The result puts them back.

@@ -1,8 +1,6 @@
 //! Injected bugs of leader changes and leases; see [`crate::testing`].
 
-use std::time::Duration;
-
-use seriatim_engine::driver::{BugFlags, Bugs};
+use seriatim_engine::driver::BugFlags;
 use seriatim_engine::{Clock, Failure};
 use seriatim_quorum::raft::Standing;
 use seriatim_wal::Storage;
@@ -11,26 +9,23 @@ use super::{ClusterState, Pipeline, Role};
 use crate::transport::network::Network;
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
-    pub(crate) fn step_cluster_with_bugs(&mut self, bugs: &Bugs) -> Result<(), Failure> {
-        let Some(mut cluster) = self.cluster.take() else { return Ok(()) };
-        let outcome = self.step_member_with_bugs(&mut cluster, bugs);
-        self.cluster = Some(cluster);
-        outcome
+    #[cold]
+    pub(super) fn around_handover(&mut self, hand_over: fn(&mut Self)) {
+        if !(self.injector().bugs.stall_ignored)(self.handler.group_commit.member().write_pending_for()) {
+            hand_over(self);
+        }
     }
 
-    fn step_member_with_bugs(&mut self, cluster: &mut ClusterState, bugs: &Bugs) -> Result<(), Failure> {
-        let on = &bugs.on;
-        self.drive_raft(cluster)?;
-        if !(bugs.stall_ignored)(self.handler.group_commit.member().write_pending_for()) {
-            self.hand_over_if_stalled();
-        }
+    #[cold]
+    pub(super) fn around_role(&mut self, update: fn(&mut Self) -> Result<(), Failure>) -> Result<(), Failure> {
+        let on = self.injector().bugs.on;
         let affects_takeover =
             on.history_forgotten || on.unaccounted_visible || on.window_reused || on.mark_not_awaited;
-        if affects_takeover && !matches!(cluster.role, Role::Leader(_)) {
-            self.inject_before_takeover(cluster, on)?;
+        if affects_takeover && !self.leads() {
+            self.with_cluster(|this, cluster| this.inject_before_takeover(cluster, &on))?;
         }
         let put_back = on.answers_kept.then(|| self.handler.hide_held_replies());
-        self.update_role(cluster)?;
+        update(self)?;
         if let Some(put_back) = put_back {
             put_back(&mut self.handler);
         }
@@ -64,9 +59,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         Ok(())
     }
 
-    /// Decides the turn's requests under a forged role or a forged confirmation of leadership.
-    pub(crate) fn decide_with_cluster_bugs(&mut self, on: &BugFlags) {
-        let Some(cluster) = &mut self.cluster else { return self.decide() };
+    /// Forges the role, or the confirmation of leadership, for the turn's requests. The result restores the role.
+    pub(in crate::pipeline) fn forge_leadership(
+        &mut self,
+        on: &BugFlags,
+    ) -> Option<impl FnOnce(&mut ClusterState) + use<N, C, S, B>> {
+        let cluster = self.cluster.as_mut()?;
         let member = self.handler.group_commit.member();
         let pretends = on.follower_answers && !matches!(cluster.role, Role::Leader(_));
         let had_lease = on.old_look && !cluster.strict && member.holds_lease(self.now.monotonic);
@@ -78,17 +76,11 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
         let role = pretends.then(|| std::mem::replace(&mut cluster.role, Role::Leader(member.term())));
         let leaving = cluster.leaving.take_if(|_| on.follower_answers);
-        self.decide();
-        let cluster = self.cluster.as_mut().expect("a member stays a member");
-        cluster.leaving = cluster.leaving.or(leaving);
-        if let Some(role) = role {
-            cluster.role = role;
-        }
-    }
-
-    /// Whether the stall hook is in use, sampled at both extremes and at the age of the pending write.
-    pub(crate) fn ignores_stalls(&self, bugs: &Bugs) -> bool {
-        let pending = self.handler.group_commit.raft().map(|member| member.write_pending_for());
-        pending.is_some_and(|pending| [Duration::ZERO, pending, Duration::MAX].into_iter().any(bugs.stall_ignored))
+        Some(move |cluster: &mut ClusterState| {
+            cluster.leaving = cluster.leaving.or(leaving);
+            if let Some(role) = role {
+                cluster.role = role;
+            }
+        })
     }
 }
