@@ -26,7 +26,10 @@
 
 #[cfg(feature = "admin")]
 mod admin;
+#[cfg(feature = "cluster")]
+mod cluster;
 mod deprecated;
+mod loop_clock;
 mod monitoring;
 mod peers;
 mod pipeline;

@@ -3,3 +3,4 @@
 pub(crate) mod catch_up;
 pub(crate) mod hot_spot;
 pub(crate) mod rejections;
+pub(crate) mod syncs;

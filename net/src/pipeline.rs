@@ -26,9 +26,9 @@ mod leadership;
 #[path = "pipeline/standalone.rs"]
 mod leadership;
 mod lifecycle;
-pub(crate) mod sessions;
+mod maintenance;
+mod sessions;
 pub(crate) mod sliced;
-mod tephra;
 mod waiting;
 mod workers;
 
@@ -36,36 +36,38 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustc_hash::FxHashSet;
 use seriatim_core::Sequencer;
-use seriatim_engine::driver::{Injector, LogLimiter, StallAlarm};
-use seriatim_engine::{Clock, Count, Failure, Now, RecoveryReport, Times};
-use seriatim_quorum::Activity;
+use seriatim_engine::driver::Injector;
+use seriatim_engine::{Clock, Count, Failure, Now, RecoveryReport};
 use seriatim_wal::Storage;
 use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, FLAG_QUEUED, Frame, Op, Request, Role, reply};
 
+#[cfg(feature = "cluster")]
+use crate::cluster::leadership::Leadership;
+use crate::loop_clock::LoopClock;
 use crate::monitoring::catch_up::CatchUpReport;
 use crate::monitoring::rejections::Rejection;
-use crate::request_handler::{RequestHandler, Step, Turn};
+use crate::monitoring::syncs::SyncMonitor;
+use crate::request_handler::{RequestHandler, Turn};
 use crate::tephra::Gateway;
-use crate::transport::connection::{Connection, Connections, OUTPUT_BYTES_MAX, Phase, SLOW_READER_AFTER};
-use crate::transport::network::{ConnectionId, Network, NetworkEvent, ReadOutcome};
+use crate::tephra::calls::{TephraCall, take_frames};
+use crate::transport::connection::{Connection, Phase};
+use crate::transport::network::{ConnectionId, Network, NetworkEvent};
+use crate::transport::table::ConnectionTable;
+use crate::worker::pool::Workers;
 use admission::Admission;
 use backpressure::BufferLimits;
 use current::Current;
 use large::{LARGE_BYTES, LargeRequests, is_large};
-use leadership::ClusterState;
+#[cfg(not(feature = "cluster"))]
+use leadership::Leadership;
+use maintenance::Schedule;
 use sessions::Sessions;
 use sliced::{NamedTransactions, SlicedQueue};
 use waiting::{NAP, Wait, Waiting};
-use workers::Workers;
 
 /// Maximum time that a turn waits for events, and the interval of periodic maintenance.
 const TURN_MAX: Duration = Duration::from_millis(50);
-/// Interval at which all connections are checked, including idle ones.
-const CHECK_ALL_EVERY: Duration = Duration::from_millis(500);
-/// Sync time from which a warning is logged: 100 ms.
-const SLOW_SYNC: Duration = Duration::from_millis(100);
 
 /// Limits on connections and their buffers.
 #[derive(Clone, Debug)]
@@ -99,45 +101,39 @@ impl Default for ServerLimits {
 /// A started pipeline and its recovery report.
 pub type Started<N, C, S, B> = (Pipeline<N, C, S, B>, RecoveryReport);
 
+/// The event loop's state that other threads read, besides its metrics.
+#[derive(Clone)]
+pub(crate) struct Reports {
+    /// The decided state.
+    pub core: Current<Sequencer>,
+    pub catch_up: CatchUpReport,
+    /// Requests that workers have decided.
+    pub worker_requests: Arc<Count>,
+}
+
 /// A server's event loop over a network, a clock and a storage. `B` is [`NoBugs`](crate::NoBugs) outside tests.
 pub struct Pipeline<N, C, S: Storage, B> {
     /// `None` with one deciding thread. First, so that the workers stop before anything else is dropped.
     workers: Option<Box<Workers>>,
-    worker_requests: Arc<Count>,
     network: N,
-    clock: C,
-    times: Times,
-    now: Now,
-    started: Duration,
+    events: Vec<NetworkEvent>,
+    clock: LoopClock<C>,
     limits: ServerLimits,
     handler: RequestHandler<S>,
-    connections: Connections,
-    events: Vec<NetworkEvent>,
-    /// Connections with something to read, and with something to send.
-    ready: Vec<ConnectionId>,
-    touched: FxHashSet<ConnectionId>,
+    connections: ConnectionTable,
     admission: Admission,
     buffers: BufferLimits,
     sessions: Sessions,
-    /// The search for the transactions of expired sessions continues in the next turn.
-    has_more_orphans: bool,
-    maintained_at: Duration,
-    checked_all_at: Duration,
-    /// When the group in flight was handed to the disk.
-    submitted_at: Duration,
+    maintenance: Schedule,
     waiting: Waiting,
-    slow_syncs: LogLimiter,
-    disk: StallAlarm,
-    pub(crate) catch_up: CatchUpReport,
-    /// This turn has used its one scan of the open or invalid transactions.
-    has_scanned: bool,
+    syncs: SyncMonitor,
     large: LargeRequests,
     sliced: SlicedQueue,
     /// `None` on a standalone server.
-    cluster: Option<Box<ClusterState>>,
+    cluster: Option<Box<Leadership>>,
     /// `None` unless Tephra's clients are served.
     tephra: Option<Box<Gateway>>,
-    current_core: Current<Sequencer>,
+    reports: Reports,
     /// `None` except in tests of the checkers; see [`crate::testing`].
     injector: Option<Box<Injector>>,
     hooks: PhantomData<B>,
@@ -190,7 +186,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         // Storage in memory completes at once.
         if self.handler.group_commit.is_in_flight() && self.publish()? {
             self.step(Self::submit, Self::around_submit)?;
-            self.note_unannounced_write();
+            self.workers.iter_mut().for_each(|workers| workers.note_unannounced_write());
         }
         self.send_to_members();
         if self.reply() {
@@ -203,32 +199,31 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Waits for a network event, a disk completion or the next timer.
     fn wait(&mut self) -> Result<(), Failure> {
         let due = [
-            self.handler.group_commit.next_write_due_in(self.now),
-            self.large.due_in(self.now.monotonic, self.buffers.has_large()),
-            self.handler.group_commit.replication_due_in(self.now.monotonic),
+            self.handler.group_commit.next_write_due_in(self.clock.now()),
+            self.large.due_in(self.clock.now().monotonic, self.buffers.has_large()),
+            self.handler.group_commit.replication_due_in(self.clock.now().monotonic),
             self.sliced_due_in(),
-            self.workers_due_in(),
+            self.workers.as_ref().and_then(|workers| workers.due_in(&self.handler)),
             self.handler.images_due_in(),
-            self.handler.queues().due_in(self.now.monotonic),
-            (self.handler.group_commit.has_backlog() || self.has_more_orphans).then_some(Duration::ZERO),
+            self.handler.queues().due_in(self.clock.now().monotonic),
+            (self.handler.group_commit.has_backlog() || self.sessions.has_more()).then_some(Duration::ZERO),
         ];
         let due = due.into_iter().flatten().fold(TURN_MAX, Duration::min);
-        let is_idle = self.ready.is_empty() && !self.admission.has_readable() && !self.buffers.has_backlog();
+        let is_idle =
+            self.connections.ready().is_empty() && !self.admission.has_readable() && !self.buffers.has_backlog();
         let is_writing = self.handler.group_commit.log().is_in_flight();
         let timeout = if is_idle && !due.is_zero() { self.prepare_sleep(due, is_writing) } else { Duration::ZERO };
         self.events.clear();
         self.network.poll(Some(timeout), &mut self.events).map_err(|error| Failure::Poll(error.to_string()))?;
-        self.now = self.times.look(&self.clock);
+        self.clock.advance();
         for place in 0..self.events.len() {
             match self.events[place] {
                 NetworkEvent::Opened(id) => self.open(id),
                 NetworkEvent::Readable(id) => self.mark_ready(id),
-                NetworkEvent::Writable(id) => {
-                    self.touched.insert(id);
-                }
+                NetworkEvent::Writable(id) => self.connections.touch(id),
             }
         }
-        self.waiting.woke(self.now.monotonic, !self.events.is_empty() || !is_idle || due.is_zero(), is_writing);
+        self.waiting.woke(self.clock.now().monotonic, !self.events.is_empty() || !is_idle || due.is_zero(), is_writing);
         self.hear_workers()
     }
 
@@ -237,7 +232,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         if !self.waiting.may_nap {
             return due;
         }
-        match self.waiting.choose(self.times.monotonic(&self.clock), is_writing.then_some(self.submitted_at)) {
+        match self.waiting.choose(self.clock.monotonic(), is_writing.then_some(self.syncs.submitted_at())) {
             Wait::Sleep => return due,
             // The kernel's thread that completes the sync may be waiting for this processor.
             Wait::Poll => std::thread::yield_now(),
@@ -247,7 +242,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     fn open(&mut self, id: ConnectionId) {
-        let mut connection = Box::new(Connection::new(id, self.now.monotonic));
+        let mut connection = Box::new(Connection::new(id, self.clock.now().monotonic));
         connection.is_tephra = self.tephra.is_some() && self.network.is_tephra(id);
         if self.connections_len() >= self.limits.connections_max && !self.evict_unauthenticated() {
             return self.reject_over_limit(&mut connection);
@@ -257,18 +252,18 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             true => connection.phase = Phase::Open,
             false => self.admission.register(&connection),
         }
-        self.connections.insert(id, connection);
+        self.connections.insert(connection);
         self.mark_ready(id);
     }
 
     fn mark_ready(&mut self, id: ConnectionId) {
-        if let Some(connection) = self.connections.get_mut(&id)
-            && !std::mem::replace(&mut connection.has_more, true)
+        if let Some(connection) = self.connections.get_mut(id)
+            && connection.reading.mark_ready()
         {
             match connection.phase {
                 Phase::New => self.admission.mark_readable(id),
-                Phase::Open if connection.granted_bytes > LARGE_BYTES => self.buffers.queue_read(connection),
-                Phase::Open | Phase::Ending => self.ready.push(id),
+                Phase::Open if connection.reservation.bytes() > LARGE_BYTES => self.buffers.queue_read(connection),
+                Phase::Open | Phase::Ending => self.connections.schedule([id]),
             }
         }
     }
@@ -276,58 +271,47 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Reads from every ready connection, from a few that exceeded their share of an earlier turn, and from one that is
     /// sending a large frame.
     fn read(&mut self) {
-        let connections = &self.connections;
-        self.admission.take_readable(&mut self.ready, |id| connections.contains_key(&id));
-        self.buffers.take_backlog(&mut self.ready);
+        self.admission.schedule_readable(&mut self.connections);
+        self.connections.schedule(self.buffers.take_backlog());
         let group_commit = &self.handler.group_commit;
-        let mut resumed = self.large.resume(self.now.monotonic, |ticket| group_commit.is_released(ticket));
+        let resumed = self.large.resume(self.clock.now().monotonic, |ticket| group_commit.is_released(ticket));
         let is_large_decided = !resumed.is_empty();
-        self.ready.append(&mut resumed);
-        for place in 0..self.ready.len() {
-            self.read_from(self.ready[place]);
+        self.connections.schedule(resumed);
+        for place in 0..self.connections.ready().len() {
+            self.read_from(self.connections.ready()[place]);
         }
         // A complete large frame goes before incomplete ones, because reading those takes time too.
         if !is_large_decided
-            && self.large.pause_left(self.now.monotonic).is_zero()
+            && self.large.pause_left(self.clock.now().monotonic).is_zero()
             && let Some(id) = self.buffers.next_large()
         {
-            let from = self.times.monotonic(&self.clock);
+            let from = self.clock.monotonic();
             self.read_from(id);
-            self.large.worked(from, self.times.monotonic(&self.clock));
-            self.ready.push(id);
+            self.large.worked(from, self.clock.monotonic());
+            self.connections.schedule([id]);
         }
     }
 
     fn read_from(&mut self, id: ConnectionId) {
-        let Some(connection) = self.connections.get_mut(&id) else { return };
-        if connection.is_paused || !connection.may_read() {
+        let Some(connection) = self.connections.get_mut(id) else { return };
+        if connection.reading.is_paused() || !connection.may_read() {
             return;
         }
-        connection.was_read = true;
-        let most = BufferLimits::turn_bytes(connection);
-        match self.network.read(id, &mut connection.input, most) {
-            ReadOutcome::More => {}
-            ReadOutcome::Drained => connection.has_more = false,
-            ReadOutcome::Closed => {
-                connection.has_more = false;
-                connection.has_ended = true;
-            }
-        }
+        connection.reading.note_activity();
+        connection.read(&mut self.network, BufferLimits::turn_bytes(connection));
     }
 
     /// Decides every complete frame, connection by connection, in the order sent.
     fn decide(&mut self) {
-        if !self.ready.is_empty() || self.lent() > 0 {
-            self.handler.group_commit.tick(self.now);
+        if !self.connections.ready().is_empty() || self.lent() > 0 {
+            self.handler.group_commit.tick(self.clock.now());
         }
-        self.has_scanned = false;
-        let next = Vec::with_capacity(self.ready.len());
-        let ready = std::mem::replace(&mut self.ready, next);
+        self.large.begin_turn();
         // Connections that wait for a scan go ahead of the one that just had one, so that none starves.
         let mut later = Vec::new();
-        for id in ready {
-            let Some(mut connection) = self.connections.remove(&id) else { continue };
-            let had_scanned = self.has_scanned;
+        for id in self.connections.take_ready() {
+            let Some(mut connection) = self.connections.remove(id) else { continue };
+            let had_scanned = self.large.has_scanned();
             let pause = match connection.is_tephra {
                 true => self.decide_tephra_frames(&mut connection),
                 false => self.decide_frames(&mut connection),
@@ -336,29 +320,30 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             if !is_paused && !connection.has_ended {
                 self.buffers.reserve(&mut connection, self.limits.waiting_bytes_max);
             }
-            connection.is_paused = is_paused;
-            connection.has_more |= is_paused;
+            connection.reading.set_paused(is_paused);
+            if pause != Some(Pause::Confirmation) {
+                connection.round = None;
+            }
             // If the output buffer is full, `reply` resumes the connection once it has drained.
             if connection.has_ended && !is_paused && connection.may_read() {
                 self.end(&mut connection);
             }
-            if connection.has_more && connection.may_read() {
+            if connection.reading.has_more() && connection.may_read() {
                 match pause {
                     _ if connection.phase == Phase::New => self.admission.mark_readable(id),
                     Some(Pause::Large | Pause::Reply) => {}
                     Some(Pause::Confirmation) => self.await_confirmation(id),
-                    Some(Pause::Scan) if had_scanned => self.ready.push(id),
+                    Some(Pause::Scan) if had_scanned => self.connections.schedule([id]),
                     Some(Pause::Scan | Pause::Queued) => later.push(id),
                     None => self.buffers.queue_read(&connection),
                 }
             }
-            self.consider_lending(&connection);
-            self.touched.insert(id);
-            self.connections.insert(id, connection);
+            self.workers.iter_mut().for_each(|workers| workers.consider(&connection));
+            self.connections.put_back(connection);
         }
-        self.resume_workers();
-        self.ready.append(&mut later);
-        self.grant_reservations();
+        self.workers.iter_mut().for_each(|workers| workers.resume());
+        self.connections.schedule(later);
+        self.buffers.grant_waiting(&mut self.connections, self.limits.waiting_bytes_max);
     }
 
     /// Decides the frames of one connection. Returns the reason if a frame was left for later.
@@ -377,7 +362,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                     self.decide_frame(connection, &frame);
                     frames.allow(self.limits.body_bytes_max);
                 }
-                Ok(Some(frame)) if is_scan(connection, &frame) && std::mem::replace(&mut self.has_scanned, true) => {
+                Ok(Some(frame)) if is_scan(connection, &frame) && !self.large.may_scan() => {
                     pause = Some(Pause::Scan);
                     break;
                 }
@@ -398,16 +383,16 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                     }
                 }
                 Ok(Some(frame)) if is_large(frame.body) => {
-                    let from = self.times.monotonic(&self.clock);
+                    let from = self.clock.monotonic();
                     if !self.large.may_start(connection, from) {
                         pause = Some(Pause::Large);
                         break;
                     }
                     self.decide_frame(connection, &frame);
-                    self.large.started(from, self.times.monotonic(&self.clock), self.handler.last_awaited());
+                    self.large.started(from, self.clock.monotonic(), self.handler.last_awaited());
                 }
                 Ok(Some(frame)) => {
-                    self.large.note_small(connection, self.now.monotonic);
+                    self.large.note_small(connection, self.clock.now().monotonic);
                     self.decide_frame(connection, &frame);
                 }
                 Ok(None) => break,
@@ -430,10 +415,64 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         if let Some(named) = sliced {
             self.queue_sliced(connection, named);
         }
-        if pause != Some(Pause::Confirmation) {
-            connection.round = None;
+        pause
+    }
+
+    /// As [`Self::decide_frames`], for a connection of Tephra's protocol.
+    fn decide_tephra_frames(&mut self, connection: &mut Connection) -> Option<Pause> {
+        let (taken, pause) = take_frames(connection, self.limits.body_bytes_max, |connection, frame| match frame {
+            // Replies must keep the order of the calls, so a connection has one call at a time.
+            Ok(_) if connection.waiting > 0 => Some(Pause::Reply),
+            Ok(frame) => self.decide_tephra_frame(connection, frame),
+            Err(error) => self.reject_stream(connection, &error),
+        });
+        if taken > 0 {
+            self.buffers.release(connection);
         }
         pause
+    }
+
+    fn decide_tephra_frame(&mut self, connection: &mut Connection, frame: &[u8]) -> Option<Pause> {
+        let from = is_large(frame).then(|| self.clock.monotonic());
+        match from {
+            Some(from) if !self.large.may_start(connection, from) => return Some(Pause::Large),
+            Some(_) => {}
+            None => self.large.note_small(connection, self.clock.now().monotonic),
+        }
+        let call = match TephraCall::decode(frame, &mut connection.output) {
+            Ok(call) => call?,
+            Err(error) => return self.reject_stream(connection, &error),
+        };
+        if !self.is_serving() {
+            call.refuse_as_follower(&mut connection.output);
+            self.end(connection);
+            return None;
+        }
+        if self.needs_confirmation(connection, call.native_op() as u8) {
+            return Some(Pause::Confirmation);
+        }
+        if call.is_scan() && !self.large.may_scan() {
+            return Some(Pause::Scan);
+        }
+        if call.needs_one_thread() {
+            self.with_workers(Workers::pause);
+        }
+        let gateway = self.tephra.as_deref_mut().expect("only the gateway has such connections");
+        if !call.decide(gateway, &mut self.handler, connection, self.buffers.unsent(), self.clock.now()) {
+            return Some(Pause::Reply);
+        }
+        if let Some(from) = from {
+            // Not its ticket: with many invalid transactions every abort is large, and they must share groups.
+            self.large.started(from, self.clock.monotonic(), None);
+        }
+        None
+    }
+
+    /// Closes a connection whose bytes are not Thrift calls. Without a sequence number, no reply is possible.
+    fn reject_stream(&mut self, connection: &mut Connection, error: &dyn std::error::Error) -> Option<Pause> {
+        self.admission.rejections.note(Rejection::Protocol, self.clock.now().monotonic, error);
+        self.end(connection);
+        None
     }
 
     /// Decodes a frame and returns its request, or replies with an error if this connection or this member may not run
@@ -441,13 +480,11 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     #[inline]
     fn admit_frame<'f>(&mut self, connection: &mut Connection, frame: &Frame<'f>) -> Option<Request<'f>> {
         let decoded = Request::decode(frame);
-        if self.workers.is_some() && connection.phase == Phase::Open {
-            connection.plain_frames = if Turn::takes(frame.op) && frame.flags & FLAG_QUEUED == 0 {
-                connection.plain_frames.saturating_add(1)
-            } else {
-                0
-            };
-            decoded.iter().for_each(|request| self.pause_workers_for(connection, request));
+        if let Some(workers) = self.workers.as_deref().filter(|_| connection.phase == Phase::Open) {
+            connection.history.note_frame(Turn::takes(frame.op) && frame.flags & FLAG_QUEUED == 0);
+            if decoded.as_ref().is_ok_and(|request| workers.could_disturb(connection, request, &self.handler)) {
+                self.with_workers(Workers::pause);
+            }
         }
         match (connection.phase, decoded) {
             // The peer most likely uses another protocol.
@@ -485,164 +522,90 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             Request::Members => reply::members(&mut connection.output, id, &self.members()),
             Request::ChangeMembers(change) => self.change_members(connection, id, &change),
             Request::State => {
-                let mut state = self.handler.state(self.now);
+                let mut state = self.handler.state(self.clock.now());
                 if !self.is_serving() {
                     // A follower decides nothing, so only its log tells.
                     let published = self.handler.group_commit.published();
                     (state.open, state.next_pointer) = (published.open_len() as u64, published.first_free());
                 }
-                state.uptime_ms = (self.now.monotonic - self.started).as_millis() as u64;
+                state.uptime_ms = self.clock.uptime().as_millis() as u64;
                 state.connections = self.connections_len() as u64 + 1;
                 reply::state(&mut connection.output, id, &state);
             }
-            request => self.handler.decide(connection, frame, request, self.now),
-        }
-    }
-
-    /// Maintenance: the pointer window, deadlines, expired sessions, metrics and slow connections.
-    fn maintain(&mut self) {
-        self.handler.group_commit.maintain(self.now);
-        let is_due = self.now.monotonic - self.maintained_at >= TURN_MAX;
-        if is_due {
-            self.sessions.start_search(self.now.sequencer);
-        }
-        let step =
-            self.sessions.search(|after, gone| self.handler.end_orphans(after, |session| gone.contains(&session)));
-        self.has_more_orphans = step == Step::More;
-        if !is_due {
-            return;
-        }
-        self.maintained_at = self.now.monotonic;
-        self.close_unauthorized();
-        let mut writes = Activity::of_log(self.handler.group_commit.log());
-        // A write that waits for space is reported as a full disk.
-        writes.is_pending &= !self.handler.group_commit.is_out_of_space();
-        self.disk.report(writes, self.now.monotonic, &self.handler.counts);
-        // Before the run is counted, which is what a probe waits for.
-        self.catch_up.set(self.obstacle_to_catching_up());
-        self.handler.maintain(self.now);
-        self.maintain_tephra();
-        self.handler.counts.connections.set(self.connections_len() as u64);
-        self.update_cluster_metrics();
-        if self.now.monotonic - self.checked_all_at < CHECK_ALL_EVERY {
-            return;
-        }
-        self.checked_all_at = self.now.monotonic;
-        for connection in self.connections.values_mut() {
-            if !std::mem::take(&mut connection.was_read) {
-                // An idle connection keeps no buffer.
-                connection.input.release();
-            }
-            if self.buffers.is_overdue(connection) {
-                let why = "the client sends a large frame too slowly while others wait for buffer space";
-                self.admission.rejections.note(Rejection::Slow, self.now.monotonic, why);
-                connection.is_broken = true;
-                self.touched.insert(connection.id);
-            }
-            if connection.unsent() <= OUTPUT_BYTES_MAX {
-                connection.full_since = None;
-            } else if self.now.monotonic - *connection.full_since.get_or_insert(self.now.monotonic) > SLOW_READER_AFTER
-            {
-                let why = format!("the client does not read its replies: {} bytes are unsent", connection.unsent());
-                self.admission.rejections.note(Rejection::Slow, self.now.monotonic, why);
-                connection.is_broken = true;
-                self.touched.insert(connection.id);
-            }
+            request => self.handler.decide(connection, frame, request, self.clock.now()),
         }
     }
 
     /// Appends the decided events to the open group, and starts its write if that is due.
     fn submit(&mut self) -> Result<(), Failure> {
-        self.await_for_workers();
+        self.workers.iter().for_each(|workers| workers.request_sync(&mut self.handler));
         self.handler.group_commit.append()?;
-        if self.handler.group_commit.submit(self.now)? {
-            self.submitted_at = self.times.monotonic(&self.clock);
-            let (counts, waited) = (&self.handler.counts, self.handler.group_commit.last_group_waited());
-            waited.into_iter().for_each(|waited| counts.group_wait.note(waited.as_micros() as u64));
+        if self.handler.group_commit.submit(self.clock.now())? {
+            self.syncs.submitted(&self.handler.group_commit, &self.handler.counts, self.clock.monotonic());
         }
         Ok(())
     }
 
     /// Publishes the group in flight if it has become durable.
     fn publish(&mut self) -> Result<bool, Failure> {
-        let is_published = self.step(|this| this.handler.group_commit.publish(this.now), Self::around_publish)?;
+        let is_published =
+            self.step(|this| this.handler.group_commit.publish(this.clock.now()), Self::around_publish)?;
         if is_published {
-            self.share_view();
-            self.record_sync();
-        }
-        Ok(is_published)
-    }
-
-    /// Records the size and the sync time of the group that was just published.
-    fn record_sync(&mut self) {
-        let seen_at = self.times.monotonic(&self.clock);
-        let took = seen_at.saturating_sub(self.submitted_at);
-        if let Some((records, bytes)) = self.handler.group_commit.note_synced(took) {
-            let counts = &self.handler.counts;
-            counts.group_records.note(records);
-            counts.group_bytes.note(bytes);
-            self.waiting.synced(self.now.monotonic, took);
-            counts.sync_time.note(took.as_micros() as u64);
-            if took >= SLOW_SYNC
-                && let Some(others) = self.slow_syncs.happened(self.now.monotonic)
-            {
-                tracing::warn!(
-                    ms = took.as_millis() as u64,
-                    others,
-                    "slow log sync: the disk took long to sync a group"
-                );
+            self.with_workers(Workers::share_view);
+            let (now, took) =
+                (self.clock.now().monotonic, self.clock.monotonic().saturating_sub(self.syncs.submitted_at()));
+            if self.syncs.published(&mut self.handler.group_commit, &self.handler.counts, took, now) {
+                self.waiting.synced(now, took);
             }
         }
+        Ok(is_published)
     }
 
     /// Encodes the released replies, decides the begins that waited for them, then sends as much as each affected connection
     /// accepts. Returns true if there were such begins.
     fn reply(&mut self) -> bool {
-        let now = Now { monotonic: self.times.monotonic(&self.clock), ..self.now };
-        let (connections, touched, ready) = (&mut self.connections, &mut self.touched, &mut self.ready);
+        let now = Now { monotonic: self.clock.monotonic(), ..self.clock.now() };
         self.handler.release(now, |id, write| {
-            if let Some(connection) = connections.get_mut(&id) {
-                connection.waiting -= 1;
-                if let Some(gateway) = self.tephra.as_deref_mut().filter(|_| connection.is_tephra) {
-                    gateway.buffers.lend(connection);
-                    ready.extend(connection.is_paused.then_some(id));
-                }
-                write(&mut connection.output);
-                touched.insert(id);
+            let Some(connection) = self.connections.for_reply(id) else { return };
+            connection.waiting -= 1;
+            if let Some(gateway) = self.tephra.as_deref_mut().filter(|_| connection.is_tephra) {
+                gateway.buffers.lend(connection);
+            }
+            write(&mut connection.output);
+            if connection.is_tephra && connection.reading.is_paused() {
+                self.connections.schedule([id]);
             }
         });
         let mut has_begun = self.step(Self::advance_queues, Self::around_queues);
         while let Some(begin) = self.handler.next_chained() {
-            if let Some(connection) = self.connections.get_mut(&begin.connection) {
-                self.touched.insert(begin.connection);
-                self.handler.begin_chained(connection, begin, self.now);
+            if let Some(connection) = self.connections.for_reply(begin.connection) {
+                self.handler.begin_chained(connection, begin, self.clock.now());
                 has_begun = true;
             }
         }
         if let begins @ 1.. = std::mem::take(&mut self.handler.begins) {
-            let took = now.monotonic - self.now.monotonic;
+            let took = now.monotonic - self.clock.now().monotonic;
             self.handler.counts.begin_time.note_all(took.as_micros() as u64, begins);
         }
-        let next = FxHashSet::with_capacity_and_hasher(self.touched.len(), Default::default());
-        for id in std::mem::replace(&mut self.touched, next) {
-            let Some(connection) = self.connections.get_mut(&id) else { continue };
+        for id in self.connections.take_touched() {
+            let Some(connection) = self.connections.get_mut(id) else { continue };
             let was_full = !connection.may_read();
-            let unsent = connection.unsent();
-            let alive = !connection.is_broken && connection.send(&mut self.network);
-            if connection.unsent() < unsent {
-                connection.took_at = self.now.monotonic;
-            }
+            let alive = connection.flush(&mut self.network, self.clock.now().monotonic);
             if let Some(gateway) = self.tephra.as_deref_mut().filter(|_| connection.is_tephra) {
                 gateway.buffers.reclaim(connection);
             }
             self.buffers.count_unsent(connection);
             if !alive || connection.is_done() {
                 self.close(id);
-            } else if was_full && connection.may_read() && !connection.has_more {
+            } else if was_full && connection.may_read() && !connection.reading.has_more() {
                 // Frames that were read before the output was full are still to be decided.
                 self.mark_ready(id);
-            } else if was_full && connection.may_read() && !self.ready.contains(&id) && !self.is_scheduled(id) {
-                self.ready.push(id);
+            } else if was_full
+                && connection.may_read()
+                && !self.connections.ready().contains(&id)
+                && !self.is_scheduled(id)
+            {
+                self.connections.schedule([id]);
             }
         }
         self.close_slow_readers();
@@ -650,7 +613,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     fn advance_queues(&mut self) -> bool {
-        self.handler.advance_queues(&mut self.connections, self.now, |id| _ = self.touched.insert(id))
+        self.handler.advance_queues(&mut self.connections, self.clock.now())
     }
 
     fn not_hello(&mut self, connection: &mut Connection, frame: &Frame<'_>, message: &str) {
@@ -675,7 +638,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 _ => Some(Rejection::Protocol),
             };
             if let Some(rejection) = rejection {
-                self.admission.rejections.note(rejection, self.now.monotonic, reply.message);
+                self.admission.rejections.note(rejection, self.clock.now().monotonic, reply.message);
             }
             self.end(connection);
         }
@@ -689,7 +652,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.handler.forget(connection);
         self.tephra.iter_mut().for_each(|gateway| gateway.repeats.close(connection.id));
         if connection.session != 0 {
-            let until = self.now.sequencer.plus_ms(self.limits.grace_ms);
+            let until = self.clock.now().sequencer.plus_ms(self.limits.grace_ms);
             self.sessions.leave(connection.session, connection.has_begun, until);
         }
     }

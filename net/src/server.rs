@@ -310,13 +310,13 @@ impl Server {
             secret: random(),
             asks_for_tokens,
             rejections: pipeline.rejections(),
-            catch_up: pipeline.catch_up.clone(),
+            catch_up: pipeline.reports().catch_up.clone(),
         };
         pipeline.trust(internal.secret);
         options.gate.into_iter().for_each(|gate| pipeline.ask_for_tokens(gate));
         let (write_path, durable) = (pipeline.write_path(), pipeline.is_durable());
         let store = seriatim_wire::SequencerId(pipeline.sequencer_id().0);
-        let (counts, core) = (pipeline.counts(), pipeline.core());
+        let (counts, core) = (pipeline.counts(), pipeline.reports().core.clone());
         // The sockets of I/O threads cannot move to a worker.
         let threads_max = if options.io_threads == 0 { THREADS_MAX } else { 1 };
         let cores = std::thread::available_parallelism().map_or(1, usize::from);

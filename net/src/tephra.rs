@@ -1,6 +1,6 @@
 //! The gateway for Apache Tephra's clients: its settings, and the state that their protocol needs beyond the sequencer's.
 //!
-//! `pipeline/tephra.rs` reads their frames, and `request_handler/tephra.rs` decides their calls, both on the event loop.
+//! `tephra/calls.rs` reads their frames, and `request_handler/tephra.rs` decides their calls, both on the event loop.
 //! The clients rely on five things that native clients do not:
 //!
 //! | the client | so the gateway |
@@ -12,6 +12,7 @@
 //! | sends its changes only with the check | keeps them, and refuses a commit that lost them (`tephra/checks.rs`) |
 
 mod buffers;
+pub(crate) mod calls;
 pub(crate) mod checks;
 pub(crate) mod lists;
 pub(crate) mod repeats;
@@ -20,10 +21,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_core::{Outcomes, SHORT_TIMEOUT_MS_DEFAULT, Sequencer, WritePointer};
-use seriatim_engine::driver::{LogLimiter, alarms};
+use seriatim_core::{SHORT_TIMEOUT_MS_DEFAULT, Sequencer, WritePointer};
+use seriatim_engine::driver::{GroupCommit, LogLimiter, alarms};
 use seriatim_engine::{Count, Counts, Now, StartError};
 use seriatim_tephra::Method;
+use seriatim_wal::Storage;
 use seriatim_wire::AlarmInfo;
 
 use crate::transport::network::ConnectionId;
@@ -116,11 +118,15 @@ impl Gateway {
         }
     }
 
-    /// Forgets the previous run. `run` has the first pointer and the outcomes so far, and is `None` on a follower.
-    pub fn begin_run(&mut self, run: Option<(WritePointer, &Outcomes)>, now: Now) {
+    /// Forgets the previous run, and prepares for the one that begins.
+    pub fn begin_run<S: Storage>(&mut self, group_commit: &mut GroupCommit<S>, now: Now) {
         *self = Gateway::new(self.options.clone(), self.counts.clone());
-        let Some((first_pointer, outcomes)) = run else { return };
-        (self.first_pointer, self.repeats) = (first_pointer, Repeats::inheriting(outcomes));
+        group_commit.admit_tephra(now);
+        if group_commit.is_following() {
+            return;
+        }
+        let first_pointer = group_commit.next_pointer();
+        (self.first_pointer, self.repeats) = (first_pointer, Repeats::inheriting(group_commit.published().outcomes()));
         let ahead = Duration::from_millis(first_pointer.ms_since_epoch().saturating_sub(now.wall_ms));
         if ahead > CLOCK_WAIT_MAX {
             tracing::warn!(

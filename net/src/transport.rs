@@ -4,5 +4,6 @@ pub(crate) mod connection;
 pub(crate) mod io_threads;
 pub(crate) mod network;
 pub(crate) mod sockets;
+pub(crate) mod table;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;

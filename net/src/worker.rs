@@ -1,6 +1,6 @@
 //! A worker: a deciding thread besides the event loop.
 //!
-//! The event loop lends it busy connections (`pipeline/workers.rs`). The worker reads them, decides their begins, commits
+//! The event loop lends it busy connections (`worker/pool.rs`). The worker reads them, decides their begins, commits
 //! and aborts on the shared sequencer, and holds the replies until the event loop has published their tickets. At any
 //! request or trouble beyond that, it returns the connection with its held replies, and the event loop continues at that
 //! frame. So limits, errors, sessions and leadership have one implementation.
@@ -14,8 +14,9 @@
 //! `worker/link.rs` has the shared state and its orderings.
 
 pub(crate) mod balance;
-pub(crate) mod link;
-pub(crate) mod thread;
+mod link;
+pub(crate) mod pool;
+mod thread;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +28,7 @@ use seriatim_wire::FrameBuffer;
 
 use crate::request_handler::{Handler, Replies, Taken, Turn};
 use crate::transport::connection::{Connection, Connections, SMALL_BYTES};
-use crate::transport::network::{ConnectionId, Detached, Network, ReadOutcome};
+use crate::transport::network::{ConnectionId, Detached, Network};
 use link::{RemoteLog, Shared, View};
 
 /// A connection that has sent nothing for this long, or up to twice as long, returns to the event loop: 100 ms.
@@ -93,8 +94,11 @@ impl Worker {
             })
         });
         for (mut connection, socket) in handover.connections {
-            connection.is_broken = socket.is_some_and(|socket| network.attach(socket).is_err());
-            (connection.has_more, connection.was_read) = (true, true);
+            if socket.is_some_and(|socket| network.attach(socket).is_err()) {
+                connection.mark_broken();
+            }
+            connection.reading.mark_ready();
+            connection.reading.note_activity();
             serving.ready.push(connection.id);
             serving.connections.insert(connection.id, connection);
         }
@@ -116,7 +120,7 @@ impl Worker {
     pub fn mark_ready(&mut self, id: ConnectionId) {
         if let Some(serving) = &mut self.serving
             && let Some(connection) = serving.connections.get_mut(&id)
-            && !std::mem::replace(&mut connection.has_more, true)
+            && connection.reading.mark_ready()
         {
             serving.ready.push(id);
         }
@@ -199,10 +203,10 @@ impl Serving {
         self.ready.retain(|id| {
             let Some(connection) = self.connections.get_mut(id) else { return false };
             let before = connection.input.len();
-            let outcome = network.read(*id, &mut connection.input, SMALL_BYTES);
-            connection.was_read |= connection.input.len() > before;
-            connection.has_more = outcome == ReadOutcome::More;
-            connection.has_ended |= outcome == ReadOutcome::Closed;
+            connection.read(network, SMALL_BYTES);
+            if connection.input.len() > before {
+                connection.reading.note_activity();
+            }
             true
         });
     }
@@ -221,7 +225,7 @@ impl Serving {
             }
         }
         handler.decide_turn(turn, connections, now);
-        ready.retain(|id| connections[id].has_more);
+        ready.retain(|id| connections[id].reading.has_more());
     }
 
     /// Marks the idle connections for their return.
@@ -231,7 +235,7 @@ impl Serving {
         }
         self.swept_at = now.monotonic;
         for connection in self.connections.values_mut() {
-            if !std::mem::take(&mut connection.was_read) {
+            if connection.reading.check_idle() {
                 connection.must_return = true;
                 self.touched.insert(connection.id);
             }
@@ -258,8 +262,10 @@ impl Serving {
         let mut leaving = FxHashSet::default();
         for id in self.touched.drain() {
             let Some(connection) = self.connections.get_mut(&id) else { continue };
-            connection.is_broken = connection.is_broken || !connection.send(network);
-            if connection.must_return || connection.is_broken || connection.unsent() > 0 {
+            if !connection.is_broken() && !connection.send(network) {
+                connection.mark_broken();
+            }
+            if connection.must_return || connection.is_broken() || connection.unsent() > 0 {
                 leaving.insert(id);
             }
         }

@@ -24,6 +24,7 @@ use crate::request_handler::names_any;
 use crate::tokens::{Authenticator, Credentials};
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
+use crate::transport::table::ConnectionTable;
 
 /// Unauthenticated connections read in one turn. Each may need a TLS handshake, which costs as much as a hundred
 /// requests.
@@ -47,12 +48,12 @@ pub(super) struct Admission {
 impl Admission {
     /// Registers a newly accepted connection.
     pub fn register(&mut self, connection: &Connection) {
-        self.unauthenticated.insert((connection.opened_at, connection.id));
+        self.unauthenticated.insert((connection.history.opened_at(), connection.id));
     }
 
     /// Unregisters a connection that has authenticated or is closing.
     pub fn unregister(&mut self, connection: &Connection) {
-        self.unauthenticated.remove(&(connection.opened_at, connection.id));
+        self.unauthenticated.remove(&(connection.history.opened_at(), connection.id));
     }
 
     /// Queues an unauthenticated connection that may have input.
@@ -64,14 +65,14 @@ impl Admission {
         !self.readable.is_empty()
     }
 
-    /// Moves this turn's share of unauthenticated connections to `ready`. Closed ones do not count against the share.
-    pub fn take_readable(&mut self, ready: &mut Vec<ConnectionId>, is_alive: impl Fn(ConnectionId) -> bool) {
+    /// Makes this turn's share of unauthenticated connections ready. Closed ones do not count against the share.
+    pub fn schedule_readable(&mut self, connections: &mut ConnectionTable) {
         let mut heard = 0;
         while heard < UNAUTHENTICATED_READS_PER_TURN
             && let Some(id) = self.readable.pop_front()
         {
-            if is_alive(id) {
-                ready.push(id);
+            if connections.get(id).is_some() {
+                connections.schedule([id]);
                 heard += 1;
             }
         }
@@ -107,7 +108,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Closes the oldest unauthenticated connection to free its slot. Returns false if there is none.
     pub(super) fn evict_unauthenticated(&mut self) -> bool {
         let oldest = self.admission.unauthenticated.pop_first();
-        let Some(mut connection) = oldest.and_then(|(_, id)| self.connections.remove(&id)) else { return false };
+        let Some(mut connection) = oldest.and_then(|(_, id)| self.connections.remove(id)) else { return false };
         self.reject_over_limit(&mut connection);
         true
     }
@@ -117,7 +118,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let limit = self.limits.connections_max as u64;
         let message = format!("{limit} connections are open, which is the limit");
         let reply = ErrorReply::new(ErrorCode::TooManyConnections, &message).with_numbers(limit, limit);
-        self.admission.rejections.note(Rejection::Limit, self.now.monotonic, &message);
+        self.admission.rejections.note(Rejection::Limit, self.clock.now().monotonic, &message);
         if !connection.is_tephra {
             reply.encode(&mut connection.output, 0);
         }
@@ -159,7 +160,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             version,
             store,
             boot: self.handler.group_commit.published().boot(),
-            server_time_ms: self.now.wall_ms,
+            server_time_ms: self.clock.now().wall_ms,
             limits: HelloLimits {
                 body_bytes: self.limits.body_bytes_max,
                 change_ids: limits.change_ids_max as u32,
@@ -208,19 +209,18 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Closes connections whose hello is overdue or whose token was revoked. The latter still get their pending
     /// replies.
     pub(super) fn close_unauthorized(&mut self) {
-        let (now, within) = (self.now.monotonic, self.limits.hello_within);
+        let (now, within) = (self.clock.now().monotonic, self.limits.hello_within);
         while let Some((opened_at, id)) = self.admission.unauthenticated.first().copied()
             && now.saturating_sub(opened_at) > within
         {
             self.admission.unauthenticated.pop_first();
-            if let Some(connection) = self.connections.get_mut(&id) {
+            if let Some(connection) = self.connections.for_reply(id) {
                 self.admission.rejections.note(
                     Rejection::HelloTimeout,
                     now,
                     format_args!("no hello within {within:?}"),
                 );
-                connection.is_broken = true;
-                self.touched.insert(id);
+                connection.mark_broken();
             }
         }
         let newest = self.admission.authenticator.as_ref().map_or(self.admission.version, Authenticator::version);
@@ -237,11 +237,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             }
         }
         for id in revoked {
-            let mut connection = self.connections.remove(&id).expect("the connection was just listed");
+            let mut connection = self.connections.remove(id).expect("the connection was just listed");
             self.admission.rejections.note(Rejection::Unauthorized, now, "its token was revoked");
             self.end(&mut connection);
-            self.connections.insert(id, connection);
-            self.touched.insert(id);
+            self.connections.put_back(connection);
         }
     }
 }

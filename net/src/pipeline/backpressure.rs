@@ -11,7 +11,6 @@
 //! turn reads only a few.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use seriatim_engine::Clock;
 use seriatim_wal::Storage;
@@ -22,14 +21,13 @@ use super::large::LARGE_BYTES;
 use crate::monitoring::rejections::Rejection;
 use crate::transport::connection::{Connection, Phase, SMALL_BYTES, TURN_BYTES};
 use crate::transport::network::{ConnectionId, Network};
+use crate::transport::table::ConnectionTable;
 
 /// Connections with a backlog of input that are read in one turn.
 const BACKLOG_READS_PER_TURN: usize = 4;
 /// Minimum receive rate of a large frame while other connections wait for buffer space: 32 KiB per half second. A
 /// slower connection is closed.
 const RECEIVED_BYTES_MIN: usize = 32 << 10;
-/// A client that has read none of its replies for this long counts as stalled.
-const STALLED_AFTER: Duration = Duration::from_secs(1);
 
 /// The buffer space in use, and the connections that wait to be read.
 #[derive(Default)]
@@ -52,8 +50,8 @@ impl BufferLimits {
         match connection.phase {
             Phase::New => seriatim_wire::HELLO_BYTES_MAX as usize,
             // Only the rest of the frame, since the reservation covers no more.
-            _ if connection.granted_bytes > 0 => {
-                connection.granted_bytes.saturating_sub(connection.input.len()).clamp(1, TURN_BYTES)
+            _ if connection.reservation.bytes() > 0 => {
+                connection.reservation.bytes().saturating_sub(connection.input.len()).clamp(1, TURN_BYTES)
             }
             _ => SMALL_BYTES,
         }
@@ -61,7 +59,8 @@ impl BufferLimits {
 
     /// Queues a connection that has more input.
     pub fn queue_read(&mut self, connection: &Connection) {
-        let queue = if connection.granted_bytes > LARGE_BYTES { &mut self.large_backlog } else { &mut self.backlog };
+        let queue =
+            if connection.reservation.bytes() > LARGE_BYTES { &mut self.large_backlog } else { &mut self.backlog };
         queue.push_back(connection.id);
     }
 
@@ -85,9 +84,9 @@ impl BufferLimits {
         self.backlog.contains(&id) || self.large_backlog.contains(&id)
     }
 
-    /// Moves this turn's share of the connections with a backlog to `ready`.
-    pub fn take_backlog(&mut self, ready: &mut Vec<ConnectionId>) {
-        ready.extend(self.backlog.drain(..self.backlog.len().min(BACKLOG_READS_PER_TURN)));
+    /// This turn's share of the connections with a backlog.
+    pub fn take_backlog(&mut self) -> impl Iterator<Item = ConnectionId> {
+        self.backlog.drain(..self.backlog.len().min(BACKLOG_READS_PER_TURN))
     }
 
     /// The connection whose large request is read in this turn.
@@ -97,78 +96,70 @@ impl BufferLimits {
 
     /// Frees a connection's reservation: its large frame is complete or abandoned.
     pub fn release(&mut self, connection: &mut Connection) {
-        self.reserved -= std::mem::take(&mut connection.granted_bytes);
-        connection.waits_for_buffer = false;
+        self.reserved -= connection.reservation.release();
     }
 
     /// Reserves space for a large frame that has begun to arrive, or queues the connection until there is space.
     pub fn reserve(&mut self, connection: &mut Connection, bytes_max: usize) {
         let wanted = connection.announced().unwrap_or_default();
-        let has_asked = connection.granted_bytes > 0 || connection.waits_for_buffer;
-        if connection.phase != Phase::Open || wanted <= SMALL_BYTES || has_asked {
+        if connection.phase != Phase::Open || wanted <= SMALL_BYTES || connection.reservation.is_requested() {
             return;
         }
         // The largest frame fits when it is alone, whatever the limit.
         if self.queue.is_empty() && (self.reserved == 0 || self.reserved + wanted <= bytes_max) {
             self.grant(connection, wanted);
         } else {
-            connection.waits_for_buffer = true;
+            connection.reservation.wait();
             self.queue.push_back(connection.id);
+        }
+    }
+
+    /// Grants waiting reservations in order, as far as space allows.
+    pub fn grant_waiting(&mut self, connections: &mut ConnectionTable, bytes_max: usize) {
+        while let Some(id) = self.queue.front().copied() {
+            if let Some(connection) = connections.get_mut(id).filter(|connection| connection.reservation.is_waiting()) {
+                let wanted = connection.announced().unwrap_or(HEADER_BYTES);
+                if self.reserved > 0 && self.reserved + wanted > bytes_max {
+                    return;
+                }
+                self.grant(connection, wanted);
+                connection.reading.mark_ready();
+                self.queue_read(connection);
+            }
+            self.queue.pop_front();
         }
     }
 
     fn grant(&mut self, connection: &mut Connection, wanted: usize) {
         self.reserved += wanted;
-        // Its receive rate is first enforced at the second check from now.
-        (connection.granted_bytes, connection.received_at_check) = (wanted, 0);
+        connection.reservation.grant(wanted);
     }
 
     /// Updates the total with this connection's unread replies.
     pub fn count_unsent(&mut self, connection: &mut Connection) {
-        // Count the allocation, which is up to twice the content.
-        let unsent = if connection.unsent() == 0 { 0 } else { connection.output.capacity() };
-        self.unsent = self.unsent + unsent - std::mem::replace(&mut connection.counted, unsent);
+        self.unsent = self.unsent - connection.counted() + connection.recount();
     }
 
     /// Whether others wait for this connection's reservation, and it has sent too little since the last check.
     pub fn is_overdue(&self, connection: &mut Connection) -> bool {
-        if connection.granted_bytes == 0 {
+        if connection.reservation.bytes() == 0 {
             return false;
         }
-        let received = connection.input.len();
-        let before = std::mem::replace(&mut connection.received_at_check, received);
+        let is_slow = connection.reservation.check_slow(connection.input.len(), RECEIVED_BYTES_MIN);
         // If input is unread, or a complete frame waits for its turn, the delay is the server's.
-        !self.queue.is_empty() && !connection.has_more && before > 0 && received < before + RECEIVED_BYTES_MIN
+        !self.queue.is_empty() && !connection.reading.has_more() && is_slow
     }
 }
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
-    /// Grants waiting reservations in order, as far as space allows.
-    pub(super) fn grant_reservations(&mut self) {
-        while let Some(id) = self.buffers.queue.front().copied() {
-            if let Some(connection) = self.connections.get_mut(&id).filter(|connection| connection.waits_for_buffer) {
-                let wanted = connection.announced().unwrap_or(HEADER_BYTES);
-                if self.buffers.reserved > 0 && self.buffers.reserved + wanted > self.limits.waiting_bytes_max {
-                    return;
-                }
-                self.buffers.grant(connection, wanted);
-                connection.waits_for_buffer = false;
-                connection.has_more = true;
-                self.buffers.queue_read(connection);
-            }
-            self.buffers.queue.pop_front();
-        }
-    }
-
     /// Closes the connections with the most unread replies until the total is within the limit. Clients that still read
     /// are closed only above twice the limit.
     pub(super) fn close_slow_readers(&mut self) {
-        let (now, max) = (self.now.monotonic, self.limits.waiting_bytes_max);
+        let (now, max) = (self.clock.now().monotonic, self.limits.waiting_bytes_max);
         while self.buffers.unsent > max {
-            let is_stalled = |one: &Connection| now.saturating_sub(one.took_at) > STALLED_AFTER;
-            let all = self.connections.values().filter(|one| one.counted > 0);
-            let Some(most) = all.max_by_key(|one| (is_stalled(one), one.counted)) else { return };
-            if !is_stalled(most) && self.buffers.unsent <= 2 * max {
+            let all = self.connections.values().filter(|one| one.counted() > 0);
+            let Some(most) = all.max_by_key(|one| (one.is_stalled(now), one.counted())) else { return };
+            if !most.is_stalled(now) && self.buffers.unsent <= 2 * max {
                 return;
             }
             let why = format!("the client reads its replies too slowly: {} bytes are unsent", most.unsent());
@@ -179,7 +170,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Closes a connection without waiting for its pending replies.
     pub(super) fn close(&mut self, id: ConnectionId) {
-        let mut connection = self.connections.remove(&id).expect("the connection is open");
+        let mut connection = self.connections.remove(id).expect("the connection is open");
         if connection.phase != Phase::Ending {
             self.end(&mut connection);
         }
@@ -189,7 +180,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Frees the buffers and the socket of a connection that is no longer in the map.
     pub(super) fn close_socket(&mut self, connection: &Connection) {
         self.abandon_sliced(connection.id);
-        self.buffers.unsent -= connection.counted;
+        self.buffers.unsent -= connection.counted();
         self.network.close(connection.id);
     }
 }

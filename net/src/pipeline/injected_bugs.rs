@@ -7,7 +7,7 @@ use seriatim_engine::{BatchBug, Clock, Failure};
 use seriatim_wal::Storage;
 use seriatim_wire::{Frame, Hello, Request};
 
-use super::{Pipeline, TURN_MAX};
+use super::Pipeline;
 use crate::transport::connection::Connection;
 use crate::transport::network::Network;
 
@@ -22,19 +22,45 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
         self.handler.group_commit.set_slicing(slicing);
         turn(self)?;
-        self.handler.group_commit.forge_visibility_bound(&bugs.on, self.now);
+        self.handler.group_commit.forge_visibility_bound(&bugs.on, self.clock.now());
+        Ok(())
+    }
+
+    #[cfg(feature = "cluster")]
+    #[cold]
+    pub(super) fn around_handover(&mut self, hand_over: fn(&mut Self)) {
+        if !(self.injector().bugs.stall_ignored)(self.handler.group_commit.member().write_pending_for()) {
+            hand_over(self);
+        }
+    }
+
+    #[cfg(feature = "cluster")]
+    #[cold]
+    pub(super) fn around_role(&mut self, update: fn(&mut Self) -> Result<(), Failure>) -> Result<(), Failure> {
+        let on = self.injector().bugs.on;
+        if let Some(cluster) = &mut self.cluster {
+            let change = cluster.inject_before_takeover(&on, &mut self.handler.group_commit, &mut self.clock)?;
+            self.change_role(change)?;
+        }
+        let put_back = on.answers_kept.then(|| self.handler.hide_held_replies());
+        update(self)?;
+        if let Some(put_back) = put_back {
+            put_back(&mut self.handler);
+        }
         Ok(())
     }
 
     #[cold]
     pub(super) fn around_decide(&mut self, decide: fn(&mut Self)) {
         let on = self.injector().bugs.on;
-        if on.follower_publishes && !self.ready.is_empty() {
-            self.handler.group_commit.as_if_leader(|group_commit| group_commit.tick(self.now));
+        if on.follower_publishes && !self.connections.ready().is_empty() {
+            self.handler.group_commit.as_if_leader(|group_commit| group_commit.tick(self.clock.now()));
         }
-        self.handler.group_commit.forge_visibility_bound(&on, self.now);
+        self.handler.group_commit.forge_visibility_bound(&on, self.clock.now());
         #[cfg(feature = "cluster")]
-        let forged = self.forge_leadership(&on);
+        let forged = self.cluster.as_mut().map(|cluster| {
+            cluster.forge(&on, &self.handler.group_commit, &mut self.connections, self.clock.now().monotonic)
+        });
         decide(self);
         #[cfg(feature = "cluster")]
         self.cluster.iter_mut().zip(forged).for_each(|(cluster, restore)| restore(cluster));
@@ -43,8 +69,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     #[cold]
     pub(super) fn around_maintain(&mut self, maintain: fn(&mut Self)) {
         let on = self.injector().bugs.on;
-        self.handler.group_commit.inject_before_maintenance(&on, self.now);
-        if on.abort_on_disconnect && self.now.monotonic - self.maintained_at >= TURN_MAX {
+        self.handler.group_commit.inject_before_maintenance(&on, self.clock.now());
+        if on.abort_on_disconnect && self.maintenance.is_due(self.clock.now().monotonic) {
             self.sessions.start_search(SequencerTime::NEVER);
             self.sessions.search(|_, gone| self.handler.abort_orphans(|session| gone.contains(&session)));
         }
@@ -71,7 +97,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     pub(super) fn around_publish(&mut self, publish: fn(&mut Self) -> Result<bool, Failure>) -> Result<bool, Failure> {
         let on = self.injector().bugs.on;
         match on.early_visible || on.late_visible || on.follower_publishes {
-            true => self.handler.group_commit.publish_with_bugs(&on, self.now),
+            true => self.handler.group_commit.publish_with_bugs(&on, self.clock.now()),
             false => publish(self),
         }
     }
@@ -79,9 +105,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     #[cold]
     pub(super) fn around_queues(&mut self, advance: fn(&mut Self) -> bool) -> bool {
         match self.injector().bugs.on.lease_outlives_holder {
-            true => {
-                self.handler.advance_stuck_queues(&mut self.connections, self.now, |id| _ = self.touched.insert(id))
-            }
+            true => self.handler.advance_stuck_queues(&mut self.connections, self.clock.now()),
             false => advance(self),
         }
     }
@@ -111,10 +135,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 // Only batch requests get to know of a reset that is not durable yet.
                 let hidden = self.injector().hidden_reset;
                 *self.handler.group_commit.last_reset_mut() = hidden.filter(|_| matches!(request, Request::Batch(_)));
-                self.handler.decide_with_bugs(connection, frame, request, self.now, &bugs);
+                self.handler.decide_with_bugs(connection, frame, request, self.clock.now(), &bugs);
                 self.injector().hidden_reset = self.handler.group_commit.last_reset_mut().take().or(hidden);
             }
-            request => self.handler.decide_with_bugs(connection, frame, request, self.now, &bugs),
+            request => self.handler.decide_with_bugs(connection, frame, request, self.clock.now(), &bugs),
         }
     }
 
@@ -125,12 +149,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
         if self.injector().bugs.on.early_visible && self.cluster.is_none() {
             // The real stop would apply the group in flight a second time.
-            self.handler.group_commit.await_without_applying(self.now)?;
+            self.handler.group_commit.await_without_applying(self.clock.now())?;
         }
         Ok(())
     }
 
-    pub(super) fn injector(&mut self) -> &mut Injector {
+    fn injector(&mut self) -> &mut Injector {
         self.injector.as_mut().expect("the caller checked that there is an injector")
     }
 }

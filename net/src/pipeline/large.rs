@@ -38,6 +38,7 @@ pub(super) struct LargeRequests {
     /// Time of the last request from a connection that sends only small ones.
     small_at: Option<Duration>,
     waiting: Vec<ConnectionId>,
+    has_scanned: bool,
 }
 
 /// True for a request that takes so long to decide that others notice.
@@ -46,9 +47,23 @@ pub(super) fn is_large(body: &[u8]) -> bool {
 }
 
 impl LargeRequests {
+    pub(super) fn begin_turn(&mut self) {
+        self.has_scanned = false;
+    }
+
+    /// Whether this turn has used its one scan of the open or invalid transactions.
+    pub(super) fn has_scanned(&self) -> bool {
+        self.has_scanned
+    }
+
+    /// Takes this turn's scan, if it is left.
+    pub(super) fn may_scan(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_scanned, true)
+    }
+
     /// Whether a large request may be decided now. If not, its connection is queued.
     pub(super) fn may_start(&mut self, connection: &mut Connection, now: Duration) -> bool {
-        connection.large_at = Some(now);
+        connection.history.note_large(now);
         let may = self.is_alone(now) || (self.under_way.is_none() && now >= self.paused_until);
         if !may && !self.waiting.contains(&connection.id) {
             self.waiting.push(connection.id);
@@ -80,7 +95,7 @@ impl LargeRequests {
     }
 
     pub(super) fn note_small(&mut self, connection: &Connection, now: Duration) {
-        if connection.large_at.is_none_or(|at| now.saturating_sub(at) > LARGE_FOR) {
+        if !connection.history.had_large(LARGE_FOR, now) {
             self.small_at = Some(now);
         }
     }

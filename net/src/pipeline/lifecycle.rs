@@ -5,20 +5,17 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustc_hash::{FxHashMap, FxHashSet};
-use seriatim_core::{Sequencer, Snapshot, Status, WritePointer};
-use seriatim_engine::driver::{
-    GroupCommit, Injector, LogLimiter, SHADOW_REPLAY, StallAlarm, recover, recover_with_bugs,
-};
+use seriatim_core::{Snapshot, Status, WritePointer};
+use seriatim_engine::driver::{GroupCommit, Injector, SHADOW_REPLAY, recover, recover_with_bugs};
 use seriatim_engine::{BugHooks, Clock, Counts, Failure, Options, StartError};
 use seriatim_wal::Storage;
 use seriatim_wire::{ErrorCode, ErrorReply};
 
-use super::{
-    Admission, BufferLimits, Current, LargeRequests, Pipeline, ServerLimits, Sessions, SlicedQueue, Started, TURN_MAX,
-    Waiting,
-};
+use super::{Current, Pipeline, Reports, Schedule, ServerLimits, Started, TURN_MAX};
+use crate::loop_clock::LoopClock;
+use crate::monitoring::syncs::SyncMonitor;
 use crate::request_handler::RequestHandler;
+use crate::tephra::{Gateway, TephraCounts, TephraOptions};
 use crate::transport::network::{ConnectionId, Network};
 
 /// How long a stopping pipeline keeps trying to send its last replies.
@@ -57,8 +54,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             None => recover(storage, options, &clock, SHADOW_REPLAY)?,
             Some(injector) => recover_with_bugs(storage, options, &clock, &injector.bugs)?,
         };
-        let (report, mut times) = ready.take_report_and_times();
-        let now = times.look(&clock);
+        let (report, times) = ready.take_report_and_times();
+        let clock = LoopClock::new(clock, times);
+        let now = clock.now().monotonic;
         let counts = Counts { certificate_until_s: options.certificate_until_s.clone(), ..Counts::default() };
         counts.panicked_ms.set(options.panicked_ms);
         let mut group_commit = GroupCommit::new(ready, options, SNAPSHOTS_MAX);
@@ -66,38 +64,26 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             group_commit.inject_at_start(&injector.bugs.on, injector.bugs.batch);
         }
         let handler = RequestHandler::new(group_commit, Arc::new(counts), limits.waiting_bytes_max);
-        let current_core = Current::new(handler.group_commit.core());
+        let core = Current::new(handler.group_commit.core());
         let pipeline = Pipeline {
             workers: None,
-            worker_requests: Arc::default(),
-            current_core,
-            cluster: None,
-            tephra: None,
             network,
+            events: Vec::new(),
             clock,
-            times,
-            now,
-            started: now.monotonic,
-            admission: Admission::default(),
-            buffers: BufferLimits::default(),
-            sessions: Sessions::default(),
-            has_more_orphans: false,
             limits,
             handler,
-            connections: FxHashMap::default(),
-            events: Vec::new(),
-            ready: Vec::new(),
-            touched: FxHashSet::default(),
-            maintained_at: now.monotonic,
-            checked_all_at: now.monotonic,
-            submitted_at: now.monotonic,
-            waiting: Waiting::default(),
-            slow_syncs: LogLimiter::default(),
-            disk: StallAlarm::of_disk(),
-            catch_up: Default::default(),
-            has_scanned: false,
-            large: LargeRequests::default(),
-            sliced: SlicedQueue::default(),
+            connections: Default::default(),
+            admission: Default::default(),
+            buffers: Default::default(),
+            sessions: Default::default(),
+            maintenance: Schedule::new(now),
+            waiting: Default::default(),
+            syncs: SyncMonitor::new(now),
+            large: Default::default(),
+            sliced: Default::default(),
+            cluster: None,
+            tephra: None,
+            reports: Reports { core, catch_up: Default::default(), worker_requests: Arc::default() },
             injector,
             hooks: PhantomData,
         };
@@ -173,21 +159,35 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.handler.queue_counts.clone()
     }
 
-    /// The decided state, which any thread may read.
-    pub(crate) fn core(&self) -> Current<Sequencer> {
-        self.current_core.clone()
+    pub(crate) fn reports(&self) -> &Reports {
+        &self.reports
+    }
+
+    /// Serves Tephra's protocol on the connections for which [`Network::is_tephra`] is true. Call it before the first turn.
+    #[doc(hidden)]
+    pub fn serve_tephra(&mut self, options: &TephraOptions) {
+        self.handler.group_commit.keep_window_short();
+        let gateway = self.tephra.insert(Box::new(Gateway::new(options.clone(), Arc::default())));
+        gateway.begin_run(&mut self.handler.group_commit, self.clock.now());
+    }
+
+    pub(crate) fn tephra_counts(&self) -> Option<Arc<TephraCounts>> {
+        self.tephra.as_ref().map(|gateway| gateway.counts.clone())
     }
 
     /// The visibility bound and the newest snapshot, for garbage collection. Versions at or below the bound are settled
     /// for every reader, so each key needs only the newest of them that the snapshot includes.
     pub fn visibility_bound(&mut self) -> (WritePointer, Arc<Snapshot>) {
-        (self.handler.group_commit.visibility_bound(self.now), self.handler.group_commit.snapshot().clone())
+        (self.handler.group_commit.visibility_bound(self.clock.now()), self.handler.group_commit.snapshot().clone())
     }
 
     /// The time of the last turn, and the connection and request ID of each begin that waits in a queue. For simulations.
     #[doc(hidden)]
     pub fn inspect_queues(&self) -> (Duration, Vec<(ConnectionId, u64)>) {
-        (self.now.monotonic, self.handler.queues().waiters().map(|begin| (begin.connection, begin.id)).collect())
+        (
+            self.clock.now().monotonic,
+            self.handler.queues().waiters().map(|begin| (begin.connection, begin.id)).collect(),
+        )
     }
 
     /// The status that a client would get now, and the published one. For simulations.
@@ -210,17 +210,16 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             Some(_) => self.leave_cluster()?,
             None => {
                 self.finish_sliced()?;
-                let (times, clock) = (&mut self.times, &self.clock);
-                self.handler.group_commit.stop(|| times.look(clock))?;
+                self.handler.group_commit.stop(|| self.clock.look())?;
             }
         }
         self.reply();
-        let started = self.times.monotonic(&self.clock);
+        let started = self.clock.monotonic();
         let message = "the server is stopping; connect again";
         for connection in self.connections.values_mut().filter(|connection| !connection.is_tephra) {
             ErrorReply::new(ErrorCode::ShuttingDown, message).encode(&mut connection.output, 0);
         }
-        while self.times.monotonic(&self.clock) - started < LAST_REPLIES {
+        while self.clock.monotonic() - started < LAST_REPLIES {
             let mut left = false;
             for connection in self.connections.values_mut() {
                 left |= connection.send(&mut self.network) && connection.unsent() > 0;

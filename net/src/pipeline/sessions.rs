@@ -13,6 +13,7 @@ pub(crate) struct Sessions {
     /// Expired sessions whose transactions are being searched for, and the position of the search.
     gone: FxHashSet<u64>,
     searched_to: WritePointer,
+    has_more: bool,
 }
 
 /// A session with connections.
@@ -57,11 +58,16 @@ impl Sessions {
     }
 
     /// Takes the search one page further. `end` gets the last transaction that was visited, and the sessions that are gone.
-    pub(crate) fn search(&mut self, end: impl FnOnce(&mut WritePointer, &FxHashSet<u64>) -> Step) -> Step {
+    pub(crate) fn search(&mut self, end: impl FnOnce(&mut WritePointer, &FxHashSet<u64>) -> Step) {
         let step = if self.gone.is_empty() { Step::Done } else { end(&mut self.searched_to, &self.gone) };
         if step == Step::Done {
             self.gone.clear();
         }
-        step
+        self.has_more = step == Step::More;
+    }
+
+    /// Whether the search continues in the next turn.
+    pub(crate) fn has_more(&self) -> bool {
+        self.has_more
     }
 }

@@ -111,7 +111,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.buffers.reserved += buffer.len();
         connection.waiting += 1;
         connection.queued += 1;
-        connection.large_at = Some(self.now.monotonic);
+        connection.history.note_large(self.clock.now().monotonic);
         let (id, queue) = (connection.id, &mut self.sliced);
         let due = queue.of(id).next_back().map_or(0, |last| last.due).max(queue.served_bytes) + bytes as u64;
         let place = queue.requests.iter().rposition(|other| other.has_begun || other.due <= due).map_or(0, |at| at + 1);
@@ -132,10 +132,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     pub(super) fn end_sliced(&mut self) {
         while let Some(id) = self.sliced.requests.front().map(|queued| queued.connection) {
             self.abandon_sliced(id);
-            self.connections
-                .entry(id)
-                .and_modify(|connection| connection.waiting -= std::mem::take(&mut connection.queued));
-            self.touched.insert(id);
+            if let Some(connection) = self.connections.for_reply(id) {
+                connection.waiting -= std::mem::take(&mut connection.queued);
+            }
         }
         self.handler.end_sliced();
     }
@@ -144,7 +143,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     pub(super) fn finish_sliced(&mut self) -> Result<(), Failure> {
         while self.sliced.requests.front().is_some_and(|queued| queued.has_begun) {
             self.decide_sliced();
-            self.handler.group_commit.drain_blocking(&mut || self.times.look(&self.clock))?;
+            self.handler.group_commit.drain_blocking(&mut || self.clock.look())?;
         }
         Ok(())
     }
@@ -157,21 +156,21 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     pub(super) fn sliced_due_in(&self) -> Option<Duration> {
         // An open group waits for a write or a segment, whose end starts a turn by itself.
         let waits = self.sliced.waits_for_log && self.handler.group_commit.has_open_group();
-        (self.has_sliced() && !waits).then(|| self.large.pause_left(self.now.monotonic))
+        (self.has_sliced() && !waits).then(|| self.large.pause_left(self.clock.now().monotonic))
     }
 
     /// Called before a turn reads, so that other large requests cannot take every share.
     pub(super) fn is_slice_due(&self) -> bool {
-        self.has_sliced() && self.large.pause_left(self.now.monotonic).is_zero()
+        self.has_sliced() && self.large.pause_left(self.clock.now().monotonic).is_zero()
     }
 
     /// This turn's share of the sliced requests.
     pub(super) fn decide_sliced(&mut self) {
-        let from = self.times.monotonic(&self.clock);
+        let from = self.clock.monotonic();
         let mut now = from;
         for _ in 0..STEPS_MAX.min(self.handler.group_commit.slicing().step_ids) {
             let step = self.step_sliced();
-            now = self.times.monotonic(&self.clock);
+            now = self.clock.monotonic();
             self.sliced.waits_for_log = step == Step::WaitsForLog;
             if step != Step::More || now - from >= SHARE {
                 break;
@@ -186,26 +185,31 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             return Step::More;
         }
         let Some(queued) = self.sliced.requests.front_mut() else { return Step::Done };
-        let connection = self.connections.get_mut(&queued.connection).expect("closing abandons the request");
+        let connection = self.connections.get_mut(queued.connection).expect("closing abandons the request");
         let frame = queued.buffer.frames().next().ok().flatten().expect("a whole frame");
         let is_long = std::mem::replace(&mut queued.has_begun, true) || self.handler.is_sliced(&frame);
         let step = if is_long {
-            self.handler.step_sliced(connection, &frame, self.now, self.large.is_alone(self.now.monotonic))
+            self.handler.step_sliced(
+                connection,
+                &frame,
+                self.clock.now(),
+                self.large.is_alone(self.clock.now().monotonic),
+            )
         } else {
             let request = Request::decode(&frame).expect("a frame that was admitted");
-            self.handler.decide(connection, &frame, request, self.now);
+            self.handler.decide(connection, &frame, request, self.clock.now());
             Step::Done
         };
         if step == Step::Done {
             connection.waiting -= 1;
             connection.queued -= 1;
-            connection.large_at = Some(self.now.monotonic);
-            self.ready.extend(queued.is_awaited.then_some(connection.id));
-            self.touched.insert(connection.id);
+            connection.history.note_large(self.clock.now().monotonic);
+            self.connections.schedule(queued.is_awaited.then_some(queued.connection));
+            self.connections.touch(queued.connection);
             self.buffers.reserved -= queued.buffer.len();
             self.sliced.served_bytes += queued.buffer.len() as u64;
             self.sliced.requests.pop_front();
-            self.grant_reservations();
+            self.buffers.grant_waiting(&mut self.connections, self.limits.waiting_bytes_max);
         }
         // Short frames leave the queue faster than they join it, or chained begins would follow each other in forever.
         if is_long { step } else { Step::More }

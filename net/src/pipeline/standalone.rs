@@ -8,7 +8,7 @@ use super::Pipeline;
 use crate::transport::connection::Connection;
 use crate::transport::network::{ConnectionId, Network};
 
-pub(super) struct ClusterState;
+pub(super) struct Leadership;
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     pub(super) fn step_cluster(&mut self) -> Result<(), Failure> {
@@ -35,7 +35,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         false
     }
 
-    pub(super) fn members(&mut self) -> Members {
+    pub(super) fn members(&self) -> Members {
         Members::default()
     }
 

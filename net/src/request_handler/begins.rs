@@ -16,8 +16,9 @@ use seriatim_wal::Storage;
 use seriatim_wire::{BeginRequest, Block, ErrorCode, ErrorReply, reply};
 
 use super::{Handler, LatestTicket, LogView, PendingReply, RequestHandler};
-use crate::transport::connection::{Connection, Connections, OUTPUT_BYTES_MAX, Phase};
+use crate::transport::connection::{Connection, OUTPUT_BYTES_MAX, Phase};
 use crate::transport::network::ConnectionId;
+use crate::transport::table::ConnectionTable;
 
 /// Chained begins that one connection may have waiting. Further ones are refused as overloaded.
 const CHAINED_MAX: usize = 1024;
@@ -209,17 +210,16 @@ impl<S: Storage> RequestHandler<S> {
         &self.queues
     }
 
-    /// Answers the queued begins that are due, and passes their connections to `touch`. True if a transaction began.
-    pub fn advance_queues(&mut self, connections: &mut Connections, now: Now, touch: impl FnMut(ConnectionId)) -> bool {
-        !self.queues.is_empty() && self.advance_queues_by(GroupCommit::status, connections, now, touch)
+    /// Answers the queued begins that are due. True if a transaction began.
+    pub fn advance_queues(&mut self, connections: &mut ConnectionTable, now: Now) -> bool {
+        !self.queues.is_empty() && self.advance_queues_by(GroupCommit::status, connections, now)
     }
 
     pub(super) fn advance_queues_by(
         &mut self,
         status: impl Fn(&GroupCommit<S>, WritePointer) -> Status,
-        connections: &mut Connections,
+        connections: &mut ConnectionTable,
         now: Now,
-        mut touch: impl FnMut(ConnectionId),
     ) -> bool {
         let (mut queues, counts) = (std::mem::take(&mut self.queues), self.queue_counts.clone());
         let core = self.group_commit.core().clone();
@@ -228,8 +228,7 @@ impl<S: Storage> RequestHandler<S> {
             (&core, &counts, now.monotonic),
             |tx| status(&handler.borrow().group_commit, tx),
             |begin, exit| {
-                let connection = connections.get_mut(&begin.connection)?;
-                touch(begin.connection);
+                let connection = connections.for_reply(begin.connection)?;
                 handler.borrow_mut().dequeue(connection, begin, exit, now).inspect(|_| has_begun = true)
             },
         );

@@ -12,8 +12,8 @@ use seriatim_wire::{
 
 use super::commits::{CommitAnswers, submission};
 use super::{Answer, CheckpointAnswer, LatestTicket, PendingReply, RequestHandler, Step, overloaded};
-use crate::transport::connection::{Connection, Connections};
-use crate::transport::network::ConnectionId;
+use crate::transport::connection::Connection;
+use crate::transport::table::ConnectionTable;
 
 impl<S: Storage> RequestHandler<S> {
     /// Wraps [`Self::decide`].
@@ -132,13 +132,8 @@ impl<S: Storage> RequestHandler<S> {
     }
 
     /// Advances the queues as if every holder's commit still waited for the disk.
-    pub fn advance_stuck_queues(
-        &mut self,
-        connections: &mut Connections,
-        now: Now,
-        touch: impl FnMut(ConnectionId),
-    ) -> bool {
-        self.advance_queues_by(|_, _| Status::Deciding, connections, now, touch)
+    pub fn advance_stuck_queues(&mut self, connections: &mut ConnectionTable, now: Now) -> bool {
+        self.advance_queues_by(|_, _| Status::Deciding, connections, now)
     }
 
     /// Takes the held replies out of reach of a change of role. The result puts them back.

@@ -1,0 +1,309 @@
+//! The role of a cluster member, its leader lease, and how it leaves.
+//!
+//! ```text
+//! follower ──elected──▶ taking over ──start mark committed──▶ leader ──another member elected──▶ follower
+//! ```
+//! A member that becomes leader or steps down closes all client connections, like a server that stops. Unanswered
+//! commits are then in doubt, and the new leader can settle them.
+//!
+//! A leader answers begins and queries only if no other member can be leader at some moment after the request was read.
+//! Its lease proves that; without a lease it asks a majority.
+
+mod injected_bugs;
+
+use std::time::Duration;
+
+use seriatim_engine::driver::{GroupCommit, StartMark};
+use seriatim_engine::{Clock, ClusterStart, Failure, Now, Options, START_AHEAD_MS_MAX};
+use seriatim_quorum::Term;
+use seriatim_quorum::raft::{MemberId, Raft, Standing};
+use seriatim_wal::Storage;
+use seriatim_wire::Op;
+
+use super::changes::Changes;
+use super::messenger::Messenger;
+use super::monitor::Monitor;
+use crate::loop_clock::LoopClock;
+use crate::peers::Peers;
+use crate::transport::connection::{Connection, Phase};
+use crate::transport::network::ConnectionId;
+use crate::transport::table::ConnectionTable;
+
+/// Time that a stopping leader waits in each step, for its decisions to commit and for a successor: 2 s.
+const LEAVE_STEP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval at which a leader without disk space tries to transfer leadership: 5 s.
+const HANDOVER_RETRY_EVERY: Duration = Duration::from_secs(5);
+
+/// The state that a server has only as a cluster member.
+pub(crate) struct Leadership {
+    pub messenger: Messenger,
+    pub changes: Changes,
+    pub monitor: Monitor,
+    options: Options,
+    strict: bool,
+    role: Role,
+    /// While the server stops and accepts no new work: the current step, and when it began.
+    leaving: Option<(Leaving, Duration)>,
+    /// Connections that wait for a majority to confirm this leader.
+    unconfirmed: Vec<ConnectionId>,
+    /// When a leader without disk space next tries to transfer leadership.
+    next_handover_at: Duration,
+}
+
+enum Role {
+    Follower,
+    TakingOver(StartMark, Term),
+    Leader(Term),
+}
+
+/// The steps of a leader's shutdown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Leaving {
+    /// Committing and answering its decisions.
+    Draining,
+    /// Committing the stop event.
+    LoggingStop,
+    /// Transferring leadership.
+    HandingOver,
+}
+
+/// A change of role, after which the event loop must begin a new run.
+pub(crate) enum RoleChange {
+    TookOver,
+    /// The group commit still leads: [`Leadership::options`] are those for its step-down.
+    Deposed,
+}
+
+/// What a stopping member needs next.
+pub(crate) enum Departure {
+    Turn,
+    /// A step is over, and the sliced requests end with it.
+    NextStep,
+    Done,
+}
+
+impl Leadership {
+    /// # Panics
+    /// If `options` has no cluster settings.
+    pub fn new(peers: Box<dyn Peers>, options: &Options) -> Leadership {
+        let cluster = options.cluster.as_ref().expect("options of a member");
+        Leadership {
+            messenger: Messenger::new(peers, cluster.birth == ClusterStart::Founder),
+            changes: Changes::default(),
+            monitor: Monitor::new(),
+            options: options.clone(),
+            strict: cluster.strict,
+            role: Role::Follower,
+            leaving: None,
+            unconfirmed: Vec::new(),
+            next_handover_at: Duration::ZERO,
+        }
+    }
+
+    pub fn options(&self) -> &Options {
+        &self.options
+    }
+
+    /// The term, if this member is the leader.
+    pub fn term(&self) -> Option<Term> {
+        if let Role::Leader(term) = self.role { Some(term) } else { None }
+    }
+
+    pub fn is_leaving(&self) -> bool {
+        self.leaving.is_some()
+    }
+
+    /// Whether this member decides requests: it is the leader and not stopping.
+    pub fn is_serving(&self) -> bool {
+        self.term().is_some() && !self.is_leaving()
+    }
+
+    /// Whether workers may answer requests for as long as the lease holds.
+    pub fn may_share_lease(&self) -> bool {
+        self.is_serving() && !self.strict
+    }
+
+    /// Brings the role in line with Raft's.
+    pub fn update_role<S: Storage>(
+        &mut self,
+        group_commit: &mut GroupCommit<S>,
+        clock: &mut LoopClock<impl Clock>,
+    ) -> Result<Option<RoleChange>, Failure> {
+        match (&self.role, group_commit.member().standing()) {
+            (Role::Leader(term), Standing::Leads(same)) if *term == same => {
+                self.hand_over_if_full(group_commit, clock.now().monotonic);
+                Ok(None)
+            }
+            (Role::Leader(_), _) => {
+                self.role = Role::Follower;
+                Ok(Some(RoleChange::Deposed))
+            }
+            (Role::Follower | Role::TakingOver(..), _) => {
+                group_commit.follow(&self.options, clock.now())?;
+                self.take_over(group_commit, clock)
+            }
+        }
+    }
+
+    /// Transfers leadership if the disk is full. If every member's disk is full, leadership rotates.
+    fn hand_over_if_full<S: Storage>(&mut self, group_commit: &mut GroupCommit<S>, now: Duration) {
+        if group_commit.is_out_of_space() && now >= self.next_handover_at {
+            self.next_handover_at = now + HANDOVER_RETRY_EVERY;
+            if let Ok(to) = group_commit.member_mut().hand_over(None) {
+                tracing::warn!("the disk is full or failing: handing over to member {to}");
+            }
+        }
+    }
+
+    /// Logs the start mark once this member is elected, and starts serving once that mark is committed.
+    fn take_over<S: Storage>(
+        &mut self,
+        group_commit: &mut GroupCommit<S>,
+        clock: &mut LoopClock<impl Clock>,
+    ) -> Result<Option<RoleChange>, Failure> {
+        let Standing::Leads(term) = group_commit.member().standing() else {
+            if matches!(self.role, Role::TakingOver(..)) {
+                self.role = Role::Follower;
+                group_commit.forget_proposal();
+            }
+            return Ok(None);
+        };
+        match &mut self.role {
+            Role::TakingOver(mark, marked) if *marked == term => {
+                if !group_commit.has_no_proposal() {
+                    return Ok(None);
+                }
+                clock.advance();
+                if mark.is_short(clock.now()) {
+                    let longer = mark.with_longer_window(clock.now());
+                    if group_commit.prepare_events(&[longer.window()], clock.now())? {
+                        *mark = longer;
+                    }
+                    return Ok(None);
+                }
+                seriatim_engine::driver::check_tables(&self.options.limits)
+                    .map_err(|error| Failure::Memory(error.to_string()))?;
+                group_commit.start_leading(mark, &self.options);
+                tracing::info!("serving as leader, term {term}");
+                self.role = Role::Leader(term);
+                return Ok(Some(RoleChange::TookOver));
+            }
+            _ => {
+                // Deadlines continue from the last committed sequencer time.
+                clock.go_on_from(group_commit.published().time());
+                let committed_ms = group_commit.member().last_commit_time_ms();
+                let is_ahead =
+                    committed_ms != 0 && clock.now().wall_ms.saturating_sub(committed_ms) > START_AHEAD_MS_MAX;
+                if is_ahead && !self.options.accept_clock {
+                    tracing::error!(
+                        "this member's clock is more than 7 days ahead of the last committed time: handing over leadership"
+                    );
+                    let _ = group_commit.member_mut().hand_over(None);
+                    return Ok(None);
+                }
+                match group_commit.propose_mark(&self.options, clock.now())? {
+                    Some(mark) => self.role = Role::TakingOver(mark, term),
+                    // A member without disk space must not lead.
+                    None => drop(group_commit.member_mut().hand_over(None).is_ok()),
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether a request must wait until a majority confirms that this member is still the leader.
+    pub fn needs_confirmation<S: Storage>(
+        &self,
+        group_commit: &mut GroupCommit<S>,
+        clock: &mut LoopClock<impl Clock>,
+        connection: &mut Connection,
+        op: u8,
+    ) -> bool {
+        if connection.phase != Phase::Open || !matches!(self.role, Role::Leader(_)) || needs_no_lease(op) {
+            return false;
+        }
+        let now = clock.monotonic();
+        let member = group_commit.member_mut();
+        let is_sure = member.holds_lease(now) && (!self.strict || waits_for_members(op));
+        if is_sure {
+            return false;
+        }
+        match connection.round {
+            // The connection was not read meanwhile, so all its frames arrived before the round began.
+            Some(round) if member.confirmed() >= round => false,
+            Some(_) => true,
+            None => {
+                connection.round = Some(member.ask_who_leads());
+                member.confirmed() < connection.round.unwrap_or_default()
+            }
+        }
+    }
+
+    /// Parks a connection until the next Raft step.
+    pub fn await_confirmation(&mut self, id: ConnectionId) {
+        self.unconfirmed.push(id);
+    }
+
+    /// Resumes the requests that waited for Raft.
+    pub fn resume<S: Storage>(&mut self, member: &Raft<S>, connections: &mut ConnectionTable, now: Duration) {
+        self.changes.answer(member, connections, now);
+        if !self.unconfirmed.is_empty() && !matches!(member.standing(), Standing::Elected) {
+            connections.schedule(self.unconfirmed.drain(..));
+        }
+    }
+
+    /// Advances a stop: a leader commits and answers all decisions, then transfers leadership. Each step has a timeout,
+    /// which is measured at `at`.
+    pub fn leave<S: Storage>(
+        &mut self,
+        group_commit: &mut GroupCommit<S>,
+        has_sliced: bool,
+        now: Now,
+        at: Duration,
+    ) -> Departure {
+        let (step, since) = *self.leaving.get_or_insert((Leaving::Draining, at));
+        if self.term().is_none() {
+            return Departure::Done;
+        }
+        let is_busy = step == Leaving::HandingOver || group_commit.has_unsynced() || has_sliced;
+        if is_busy && at - since < LEAVE_STEP_TIMEOUT {
+            return Departure::Turn;
+        }
+        let next = match step {
+            Leaving::Draining if group_commit.queue_stop(now) => Leaving::LoggingStop,
+            Leaving::HandingOver => return Departure::Done,
+            _ if group_commit.member_mut().hand_over(None).is_ok() => Leaving::HandingOver,
+            _ => return Departure::Done,
+        };
+        self.leaving = Some((next, at));
+        Departure::NextStep
+    }
+}
+
+pub(crate) fn hand_over_if_stalled<S: Storage>(member: &mut Raft<S>) {
+    let waited = member.write_pending_for();
+    if let Some(to) = member.hand_over_if_stalled() {
+        tracing::warn!(ms = waited.as_millis() as u64, "the leader's disk is stalled: handing over to member {to}");
+    }
+}
+
+/// The client address of the leader that this member follows; empty if there is none.
+pub(crate) fn address_of_leader<S: Storage>(member: &Raft<S>) -> String {
+    let Standing::Follows(Some(leader)) = member.standing() else { return String::new() };
+    address_of(member, leader)
+}
+
+pub(crate) fn address_of<S: Storage>(member: &Raft<S>, id: MemberId) -> String {
+    member.members().get(id).map_or_else(String::new, |member| member.clients.clone())
+}
+
+/// Requests that every member answers.
+fn needs_no_lease(op: u8) -> bool {
+    [Op::Ping, Op::State, Op::Members, Op::ChangeMembers].iter().any(|known| *known as u8 == op)
+}
+
+/// Requests whose replies mostly wait for a majority anyway. The exception is a transaction unknown to this server,
+/// which another leader may have begun meanwhile.
+fn waits_for_members(op: u8) -> bool {
+    [Op::Commit, Op::Abort, Op::Invalidate, Op::Settle].iter().any(|known| *known as u8 == op)
+}

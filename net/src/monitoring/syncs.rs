@@ -1,0 +1,63 @@
+//! Metrics, warnings and the alarm about the writes of the log.
+
+use std::time::Duration;
+
+use seriatim_engine::Counts;
+use seriatim_engine::driver::{GroupCommit, LogLimiter, StallAlarm};
+use seriatim_quorum::Activity;
+use seriatim_wal::Storage;
+
+/// Sync time from which a warning is logged: 100 ms.
+const SLOW_SYNC: Duration = Duration::from_millis(100);
+
+pub(crate) struct SyncMonitor {
+    submitted_at: Duration,
+    slow: LogLimiter,
+    stall: StallAlarm,
+}
+
+impl SyncMonitor {
+    pub fn new(now: Duration) -> SyncMonitor {
+        SyncMonitor { submitted_at: now, slow: LogLimiter::default(), stall: StallAlarm::of_disk() }
+    }
+
+    /// When the group in flight was handed to the disk.
+    pub fn submitted_at(&self) -> Duration {
+        self.submitted_at
+    }
+
+    pub fn submitted<S: Storage>(&mut self, group_commit: &GroupCommit<S>, counts: &Counts, now: Duration) {
+        self.submitted_at = now;
+        if let Some(waited) = group_commit.last_group_waited() {
+            counts.group_wait.note(waited.as_micros() as u64);
+        }
+    }
+
+    /// Records the size and the sync time of the group that was just published. Returns false if there is none.
+    pub fn published<S: Storage>(
+        &mut self,
+        group_commit: &mut GroupCommit<S>,
+        counts: &Counts,
+        took: Duration,
+        now: Duration,
+    ) -> bool {
+        let Some((records, bytes)) = group_commit.note_synced(took) else { return false };
+        counts.group_records.note(records);
+        counts.group_bytes.note(bytes);
+        counts.sync_time.note(took.as_micros() as u64);
+        if took >= SLOW_SYNC
+            && let Some(others) = self.slow.happened(now)
+        {
+            tracing::warn!(ms = took.as_millis() as u64, others, "slow log sync: the disk took long to sync a group");
+        }
+        true
+    }
+
+    /// Raises or clears the alarm about a stalled disk.
+    pub fn check_stall<S: Storage>(&mut self, group_commit: &GroupCommit<S>, counts: &Counts, now: Duration) {
+        let mut writes = Activity::of_log(group_commit.log());
+        // A write that waits for space is reported as a full disk.
+        writes.is_pending &= !group_commit.is_out_of_space();
+        self.stall.report(writes, now, counts);
+    }
+}

@@ -1,0 +1,87 @@
+//! Maintenance: the pointer window, deadlines, expired sessions, metrics and slow connections.
+
+use std::time::Duration;
+
+use seriatim_engine::Clock;
+use seriatim_wal::Storage;
+
+use super::{Pipeline, TURN_MAX};
+use crate::monitoring::rejections::Rejection;
+use crate::transport::network::Network;
+
+/// Interval at which all connections are checked, including idle ones.
+const CHECK_ALL_EVERY: Duration = Duration::from_millis(500);
+
+/// When the periodic work last ran.
+pub(super) struct Schedule {
+    maintained_at: Duration,
+    checked_all_at: Duration,
+}
+
+impl Schedule {
+    pub fn new(now: Duration) -> Schedule {
+        Schedule { maintained_at: now, checked_all_at: now }
+    }
+
+    pub fn is_due(&self, now: Duration) -> bool {
+        now - self.maintained_at >= TURN_MAX
+    }
+
+    /// Notes a run. Returns true if it must check all connections too.
+    fn start(&mut self, now: Duration) -> bool {
+        self.maintained_at = now;
+        let checks_all = now - self.checked_all_at >= CHECK_ALL_EVERY;
+        if checks_all {
+            self.checked_all_at = now;
+        }
+        checks_all
+    }
+}
+
+impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
+    pub(super) fn maintain(&mut self) {
+        let now = self.clock.now();
+        self.handler.group_commit.maintain(now);
+        let is_due = self.maintenance.is_due(now.monotonic);
+        if is_due {
+            self.sessions.start_search(now.sequencer);
+        }
+        self.sessions.search(|after, gone| self.handler.end_orphans(after, |session| gone.contains(&session)));
+        if !is_due {
+            return;
+        }
+        self.close_unauthorized();
+        self.syncs.check_stall(&self.handler.group_commit, &self.handler.counts, now.monotonic);
+        // Before the run is counted, which is what a probe waits for.
+        self.reports.catch_up.set(self.obstacle_to_catching_up());
+        self.handler.maintain(now);
+        if let Some(gateway) = &mut self.tephra {
+            self.connections.schedule(gateway.deferred.drain(..));
+            gateway.maintain(self.handler.group_commit.core(), &self.handler.counts, now);
+        }
+        self.handler.counts.connections.set(self.connections_len() as u64);
+        self.update_cluster_metrics();
+        if self.maintenance.start(now.monotonic) {
+            self.check_connections(now.monotonic);
+        }
+    }
+
+    /// Frees the buffers of idle connections, and closes slow ones.
+    fn check_connections(&mut self, now: Duration) {
+        self.connections.break_off_if(|connection| {
+            if connection.reading.check_idle() {
+                connection.input.release();
+            }
+            let (is_overdue, is_full) = (self.buffers.is_overdue(connection), connection.check_full(now));
+            if is_overdue {
+                let why = "the client sends a large frame too slowly while others wait for buffer space";
+                self.admission.rejections.note(Rejection::Slow, now, why);
+            }
+            if is_full {
+                let why = format!("the client does not read its replies: {} bytes are unsent", connection.unsent());
+                self.admission.rejections.note(Rejection::Slow, now, why);
+            }
+            is_overdue || is_full
+        });
+    }
+}
