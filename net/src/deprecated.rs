@@ -13,7 +13,7 @@ pub use seriatim_engine::StoreReportError as StoreError;
 
 /// Former name of [`crate::Authenticator`].
 #[deprecated(note = "renamed to `Authenticator`")]
-pub type Gate = crate::tokens::Authenticator;
+pub type Gate = crate::transport::tokens::Authenticator;
 
 /// Former name of [`crate::RecoveredMember`].
 #[cfg(feature = "cluster")]

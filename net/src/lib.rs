@@ -6,19 +6,18 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `transport` | sockets, TLS and the buffers of a connection |
-//! | `pipeline` | the event loop: decoding, admission control, backpressure, leadership |
+//! | `transport` | sockets, TLS, tokens and the buffers of a connection |
+//! | `pipeline` | the event loop: decoding, admission control, backpressure. It alone calls the features below |
 //! | `request_handler` | decides a request, and holds its reply until the decision is durable |
 //!
 //! The other modules support that path:
 //!
 //! | modules | job |
 //! |---|---|
-//! | `server` | the entry point and its settings |
+//! | `server`, `loop_clock` | the entry point and its settings; the event loop's time |
 //! | `worker` | threads that decide beside the event loop |
-//! | `peers` | connections between cluster members |
+//! | `cluster` | leadership, membership changes and the connections between members |
 //! | `tephra` | the gateway for Apache Tephra's clients |
-//! | `tokens` | authentication and roles |
 //! | `admin`, `monitoring` | the HTTP admin port, and what it reports |
 //! | every `injected_bugs.rs` | bugs that prove the checkers; skip them on a first reading |
 
@@ -26,27 +25,24 @@
 
 #[cfg(feature = "admin")]
 mod admin;
-#[cfg(feature = "cluster")]
 mod cluster;
 mod deprecated;
 mod loop_clock;
 mod monitoring;
-mod peers;
 mod pipeline;
 mod request_handler;
 mod server;
 mod tephra;
-mod tokens;
 mod transport;
 mod worker;
 
 #[cfg(feature = "admin")]
 pub use admin::{Admin, AdminThread};
+#[cfg(feature = "tls")]
+pub use cluster::peers::PeerTls;
+pub use cluster::peers::{MemberId, PeerFault, PeerOptions, PeerRefusal, PeerSecret, PeerSockets, Peers};
 #[doc(hidden)]
 pub use deprecated::*;
-#[cfg(feature = "tls")]
-pub use peers::PeerTls;
-pub use peers::{MemberId, PeerFault, PeerOptions, PeerRefusal, PeerSecret, PeerSockets, Peers};
 pub use pipeline::{Pipeline, ServerLimits, Started};
 pub use seriatim_engine::{
     BATCH_GRACE_MS, BatchBug, BugHooks, CleaningAlarms, Clock, Count, Counts, Embedded, EmbeddedError,
@@ -62,9 +58,9 @@ pub use seriatim_engine::{Slicing, testing};
 pub use server::PeerPort;
 pub use server::{Server, ServerOptions, StorageKind};
 pub use tephra::TephraOptions;
-pub use tokens::{Authenticator, TokenFault, Tokens, TokensError};
 pub use transport::connection::OUTPUT_BYTES_MAX;
 pub use transport::network::{ConnectionId, Network, NetworkEvent, ReadOutcome};
 pub use transport::sockets::{Sockets, Stop};
 #[cfg(feature = "tls")]
 pub use transport::tls::{Identity, IdentityError};
+pub use transport::tokens::{Authenticator, TokenFault, Tokens, TokensError};

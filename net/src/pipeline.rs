@@ -1,7 +1,7 @@
 //! The path of a request, step by step. Start reading the code here.
 //!
 //! One thread calls [`Pipeline::turn`] in a loop. It takes requests from their sockets to the disk and back. When it is
-//! short of time, it lends connections to workers (`pipeline/workers.rs`). Clock, network and storage are traits, so the simulation runs this same code.
+//! short of time, it lends connections to workers (`worker/pool.rs`). Clock, network and storage are traits, so the simulation runs this same code.
 //!
 //! ```text
 //!   read ──▶ decode ──▶ decide ──▶ append ──▶ submit ┄┄▶ (disk) ┄┄▶ publish ──▶ reply

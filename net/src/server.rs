@@ -13,19 +13,19 @@ use seriatim_engine::{
 };
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, OpenError, Storage};
 
+#[cfg(feature = "cluster")]
+use crate::cluster::peers::{MemberId, PeerOptions, PeerSockets, Peers};
 use crate::monitoring::catch_up::CatchUpReport;
 use crate::monitoring::rejections::RejectionCounts;
-#[cfg(feature = "cluster")]
-use crate::peers::{MemberId, PeerOptions, PeerSockets, Peers};
 use crate::pipeline::current::Current;
 use crate::pipeline::{Pipeline, ServerLimits};
 use crate::tephra::{TephraCounts, TephraOptions};
-use crate::tokens::Authenticator;
 use crate::transport::io_threads::IoThreads;
 use crate::transport::network::Network;
 use crate::transport::sockets::{InternalConnector, Sockets, Stop};
 #[cfg(feature = "tls")]
 use crate::transport::tls::Identity;
+use crate::transport::tokens::Authenticator;
 use crate::worker::balance::Lending;
 #[cfg(feature = "cluster")]
 use seriatim_engine::ClusterStart;

@@ -1,4 +1,4 @@
-//! Client connections: the [`network::Network`] trait, its implementations over sockets, and per-connection buffers.
+//! Client connections: the [`network::Network`] trait, its implementations over sockets, buffers and tokens.
 
 pub(crate) mod connection;
 pub(crate) mod io_threads;
@@ -7,3 +7,4 @@ pub(crate) mod sockets;
 pub(crate) mod table;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;
+pub(crate) mod tokens;

@@ -5,8 +5,8 @@ use seriatim_engine::{Clock, Failure};
 use seriatim_quorum::raft::{MemberId, Members as Membership};
 use seriatim_wal::Storage;
 
+use super::peers::Peers;
 use crate::loop_clock::LoopClock;
-use crate::peers::Peers;
 
 pub(crate) struct Messenger {
     peers: Box<dyn Peers>,

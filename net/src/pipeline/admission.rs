@@ -21,10 +21,10 @@ use subtle::ConstantTimeEq;
 use super::Pipeline;
 use crate::monitoring::rejections::{Rejection, RejectionCounts, Rejections};
 use crate::request_handler::names_any;
-use crate::tokens::{Authenticator, Credentials};
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
 use crate::transport::table::ConnectionTable;
+use crate::transport::tokens::{Authenticator, Credentials};
 
 /// Unauthenticated connections read in one turn. Each may need a TLS handshake, which costs as much as a hundred
 /// requests.

@@ -12,7 +12,7 @@ use crate::cluster::leadership::{
     Departure, Leadership, RoleChange, address_of, address_of_leader, hand_over_if_stalled,
 };
 use crate::cluster::monitor::members;
-use crate::peers::Peers;
+use crate::cluster::peers::Peers;
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
 

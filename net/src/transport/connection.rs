@@ -6,8 +6,8 @@ use rustc_hash::FxHashMap;
 use seriatim_core::{LabelId, Ticket};
 use seriatim_wire::{FrameBuffer, HELLO_BYTES_MAX};
 
-use crate::tokens::Credentials;
 use crate::transport::network::{ConnectionId, Network, ReadOutcome};
+use crate::transport::tokens::Credentials;
 
 /// Unsent output beyond which nothing more is read from a connection: 4 MiB.
 pub const OUTPUT_BYTES_MAX: usize = 4 << 20;
