@@ -5,10 +5,9 @@
 
 use crate::field::u128_at;
 use crate::group::{Digest, Fault, GROUP_HEADER_BYTES, Group, GroupHeader, Stamp, digest};
-use crate::identity::SequencerId;
+use crate::identity::{Origin, SequencerId};
 use crate::lsn::Lsn;
 use crate::record::{RecordBuffer, are_records, put_record, record_bytes};
-use crate::segment::Origin;
 
 /// A builder for a group to replicate.
 #[derive(Debug)]

@@ -7,10 +7,9 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::field::{
     BLOCK_BYTES, is_sealed, put_u16, put_u32, put_u64, put_u128, seal, u16_at, u32_at, u64_at, u128_at,
 };
-use crate::identity::{FORMAT_VERSION, SequencerId};
+use crate::identity::{FORMAT_VERSION, Origin, SequencerId};
 use crate::lsn::Lsn;
 use crate::record::{Records, are_records};
-use crate::segment::Origin;
 
 const MAGIC: [u8; 8] = *b"SERIAGRP";
 

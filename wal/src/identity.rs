@@ -82,6 +82,15 @@ pub(crate) fn check_header(header: &[u8], magic: [u8; 8]) -> Result<(), Unreadab
     }
 }
 
+/// Identifies one generation of a segment file. A header with another origin is stale or from another sequencer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Origin {
+    pub store: SequencerId,
+    pub segment: u64,
+    /// Random for each generation, so that old groups in a recycled file are never mistaken for current ones.
+    pub salt: u64,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,27 +7,27 @@
 //! One group is in flight while the next fills, so groups grow with the load and no timer is needed: submit at
 //! the end of every turn, and again after every durable group.
 
+mod images;
 mod opening;
 
-use std::collections::VecDeque;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
-use crate::backlog::Backlog;
 use crate::error::{AppendError, ImageFailed, Poisoned, SaveError, SubmitError};
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
 use crate::group::{Digest, Group, GroupHeader, Stamp, padded_group_bytes};
-use crate::identity::SequencerId;
+use crate::identity::{Origin, SequencerId};
 use crate::image::ImageHeader;
 use crate::lsn::Lsn;
 use crate::open_group::{OpenGroup, payload_in};
 use crate::options::Options;
 use crate::record::RecordBuffer;
-use crate::segment::{Origin, SegmentFlags};
+use crate::segment::SegmentFlags;
 use crate::segments::{Place, Segments};
 use crate::storage::{Buffer, Content, Finished, Job, SegmentWrite, Storage, Wait, is_out_of_space};
+use images::Images;
 
 /// Writes an image file with this content.
 type ImageWriter = Box<dyn FnOnce(&mut dyn io::Write, &[u8]) -> io::Result<()> + Send>;
@@ -55,14 +55,9 @@ pub struct Log<S: Storage> {
     stamp: Option<Stamp>,
     /// The greatest commit time in the log. No new group gets a lower one.
     latest_time_ms: u64,
-    backlog: Backlog,
     /// The last durable group holds records, and no later group proves yet that it was complete.
     wants_closing: bool,
-    images: VecDeque<Lsn>,
-    /// Damaged images. They are removed once there are enough valid ones.
-    bad_images: Vec<Lsn>,
-    saving: Option<Lsn>,
-    saved: Option<Result<Lsn, ImageFailed>>,
+    images: Images,
     poisoned: Option<Poisoned>,
     /// The disk had no space for the group in flight, which the storage is writing again.
     refused: Option<Arc<io::Error>>,
@@ -238,26 +233,16 @@ impl<S: Storage> Log<S> {
     /// If another image is being written, `covers` is not durable, or an image already covers it.
     pub fn save_image(&mut self, covers: Lsn, content: Content) -> Result<(), SaveError> {
         self.check_poison()?;
-        if self.saving.is_some() {
-            return Err(SaveError::Busy);
-        }
-        if covers > self.durable {
-            return Err(SaveError::NotDurable { covers, durable: self.durable });
-        }
-        if let Some(newest) = self.images.back().copied().filter(|newest| *newest >= covers) {
-            return Err(SaveError::NotNewer { newest });
-        }
+        self.images.start(covers, self.durable)?;
         let header = self.image_header(covers);
         let file = FileName::Image(covers.0);
-        self.saving = Some(covers);
-        self.backlog = Backlog::default();
         self.storage.start(Job::Save { file, content: Box::new(move |out| header.write(out, content)) });
         Ok(())
     }
 
     /// Bytes of the groups after the newest image, including those of earlier runs. Starting an image resets the count.
     pub fn bytes_since_image(&self) -> u64 {
-        self.backlog.bytes
+        self.images.backlog_bytes()
     }
 
     /// Whether an image is due, given an interval of `every_bytes` of log. Takes constant time.
@@ -266,8 +251,7 @@ impl<S: Storage> Log<S> {
     /// that trusted the page cache. After a failed image the interval is one eighth. Returns false while an image is
     /// being written or the newest one covers every durable record.
     pub fn wants_image(&self, every_bytes: u64) -> bool {
-        let newest = self.images.back().copied().unwrap_or(Lsn::ZERO);
-        self.saving.is_none() && self.durable > newest && self.backlog.wants_image(every_bytes)
+        self.images.is_due(self.durable, every_bytes)
     }
 
     /// Writes the state up to the last durable record to `out`, byte for byte as an image file; `content` writes the state.
@@ -306,7 +290,7 @@ impl<S: Storage> Log<S> {
     /// Returns the result of each [`Log::save_image`] once. Never blocks.
     pub fn image_saved(&mut self) -> Option<Result<Lsn, ImageFailed>> {
         self.maintain(Wait::No);
-        self.saved.take()
+        self.images.take_result()
     }
 
     /// Waits until the image that is being written is saved.
@@ -314,8 +298,8 @@ impl<S: Storage> Log<S> {
     /// # Errors
     /// If it could not be written.
     pub fn wait_for_image(&mut self) -> Result<(), ImageFailed> {
-        while self.saving.is_some() && self.maintain(Wait::Yes) {}
-        self.saved.take().map_or(Ok(()), |saved| saved.map(|_| ()))
+        while self.images.is_saving() && self.maintain(Wait::Yes) {}
+        self.images.take_result().map_or(Ok(()), |saved| saved.map(|_| ()))
     }
 
     /// The largest payload of one record.
@@ -433,7 +417,7 @@ impl<S: Storage> Log<S> {
             return Ok(None);
         };
         self.latest_time_ms = self.latest_time_ms.max(stamp.commit_time_ms);
-        self.backlog.bytes += padded as u64;
+        self.images.note_group(padded as u64);
         Ok(Some(self.write_open(&place, &Stamp { commit_time_ms: self.latest_time_ms, ..*stamp }, None)))
     }
 
@@ -553,36 +537,16 @@ impl<S: Storage> Log<S> {
     }
 
     fn on_saved(&mut self, result: std::io::Result<u64>) {
-        let covers = self.saving.take().expect("an image was requested");
-        self.saved = Some(match result {
-            Ok(_) => Ok(covers),
-            Err(source) => Err(ImageFailed { covers, source }),
-        });
-        if matches!(self.saved, Some(Err(_))) {
-            self.backlog.has_failed = true;
-            return;
+        if self.images.finish(result, &mut self.storage) {
+            self.stats.images_saved += 1;
+            self.cover();
         }
-        self.stats.images_saved += 1;
-        self.images.push_back(covers);
-        while self.images.len() > self.options.images_kept {
-            let oldest = self.images.pop_front().expect("more images than are kept");
-            self.storage.start(Job::Remove(FileName::Image(oldest.0)));
-        }
-        // The new image replaced any damaged one of the same name.
-        self.bad_images.retain(|bad| *bad != covers);
-        if self.images.len() == self.options.images_kept {
-            for bad in self.bad_images.drain(..) {
-                self.storage.start(Job::Remove(FileName::Image(bad.0)));
-            }
-        }
-        self.cover();
     }
 
-    /// Marks the log up to the oldest kept image as obsolete. With too few images the whole log stays, as the fallback
-    /// for a damaged one.
+    /// Marks the log up to the oldest kept image as obsolete.
     fn cover(&mut self) {
-        if let Some(oldest) = self.images.len().checked_sub(self.options.images_kept) {
-            self.segments.cover(self.images[oldest]);
+        if let Some(oldest) = self.images.oldest_kept() {
+            self.segments.cover(oldest);
         }
     }
 }

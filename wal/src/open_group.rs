@@ -4,9 +4,10 @@ use std::ops::Range;
 
 use crate::field::BLOCK_BYTES;
 use crate::group::{Digest, GROUP_HEADER_BYTES, GroupHeader, Stamp};
+use crate::identity::Origin;
 use crate::lsn::Lsn;
 use crate::record::{RecordBuffer, put_record, record_bytes};
-use crate::segment::{Origin, SegmentFlags, SegmentHeader};
+use crate::segment::{SegmentFlags, SegmentHeader};
 use crate::segments::Place;
 use crate::storage::Buffer;
 

@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use crate::field::BLOCK_BYTES;
 use crate::group::{Fault, GROUP_HEADER_BYTES, Group, GroupHeader, Stamp};
-use crate::identity::SequencerId;
+use crate::identity::{Origin, SequencerId};
 use crate::image::image_content;
 use crate::lsn::Lsn;
-use crate::segment::Origin;
 use crate::storage::FileBytes;
 
 /// The recovered log. Replay the image first, then the groups in order.

@@ -2,7 +2,7 @@
 
 use crate::field::{BLOCK_BYTES, put_u16, put_u32, put_u64, put_u128, seal, u16_at, u32_at, u64_at, u128_at};
 use crate::group::Digest;
-use crate::identity::{FORMAT_VERSION, SequencerId, Unreadable, check_header};
+use crate::identity::{FORMAT_VERSION, Origin, SequencerId, Unreadable, check_header};
 use crate::lsn::Lsn;
 
 const MAGIC: [u8; 8] = *b"SERIASEG";
@@ -15,15 +15,6 @@ const FLAG_COPY: u16 = 2;
 /// Version of a first block whose copy holds records. A reader of version 1 alone would believe the block of an unfinished copy and
 /// drop the original, so it has to refuse the directory.
 const VERSION_COPIES_RECORDS: u16 = 2;
-
-/// Identifies one generation of a segment file. A header with another origin is stale or from another sequencer.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Origin {
-    pub store: SequencerId,
-    pub segment: u64,
-    /// Random for each generation, so that old groups in a recycled file are never mistaken for current ones.
-    pub salt: u64,
-}
 
 /// The first block of a segment that is in use. It is written together with the segment's first group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

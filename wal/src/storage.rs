@@ -27,6 +27,7 @@ mod reserve;
 mod ring;
 mod sparse;
 pub(crate) mod stallable;
+mod sync;
 mod transfer;
 mod uring;
 mod wake;

@@ -9,8 +9,7 @@ use std::sync::Arc;
 use crate::error::{OpenError, Successor};
 use crate::field::BLOCK_BYTES;
 use crate::group::{Fault, GroupHeader};
-use crate::identity::SequencerId;
-use crate::segment::Origin;
+use crate::identity::{Origin, SequencerId};
 use crate::storage::{FETCH_BYTES, FileBytes};
 
 /// A pending scan of one file for a group header that would prove earlier damage.

@@ -16,6 +16,7 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread;
 
+use super::images::Images;
 use super::{Log, SecondBuffer, Stats};
 use crate::error::OpenError;
 use crate::field::BLOCK_BYTES;
@@ -110,6 +111,8 @@ impl<S: Storage> Log<S> {
             .map_err(|source| OpenError::Io { action: "open the writer of", file: storage.directory(), source })?;
         let segments = Segments::new(sizes, options.segments_ahead, handover, pin);
         let durable = recovered.durable;
+        let damaged = recovered.bad_images.iter().map(|bad| bad.covers).collect();
+        let images = Images::new(images, damaged, options.images_kept, backlog);
         let mut log = Log {
             segments: segments.with_found(used, empty_tail, ready, next_segment),
             storage,
@@ -122,12 +125,8 @@ impl<S: Storage> Log<S> {
             durable_digest: tail.original_digest,
             stamp: tail.stamp,
             latest_time_ms: recovered.latest_time_ms,
-            backlog,
             wants_closing: false,
-            images: images.into(),
-            bad_images: recovered.bad_images.iter().map(|bad| bad.covers).collect(),
-            saving: None,
-            saved: None,
+            images,
             poisoned: None,
             refused: None,
             no_reserve: io::Error::new(io::ErrorKind::StorageFull, "too little free space for the log's reserve"),

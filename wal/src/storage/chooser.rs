@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::storage::writer::Sync;
+use crate::storage::sync::Sync;
 
 /// Writes whose median stands for the chosen method.
 const WINDOW: usize = 15;

@@ -17,11 +17,12 @@ use crate::storage::directory::Directory;
 use crate::storage::file_lock::FileLock;
 use crate::storage::file_system::FileSystem;
 use crate::storage::log_thread::LogThread;
-use crate::storage::probe::{DeferredProbe, OpenWriter, Probed, faster_sync, open_flags};
+use crate::storage::probe::{DeferredProbe, OpenWriter, Probed, faster_sync};
 use crate::storage::read_ahead::ReadAhead;
 use crate::storage::reserve::Reserve;
+use crate::storage::sync::Sync;
 use crate::storage::wake::Wake;
-use crate::storage::writer::{Sync, Writer};
+use crate::storage::writer::Writer;
 use crate::storage::{Buffer, FileBytes, Files, Finished, Job, Listing, LockError, SegmentWrite, Storage, Wait};
 
 /// See [`DiskStorage::growing`].
@@ -374,7 +375,7 @@ impl Storage for DiskStorage {
         if let Job::Seal { segment, .. } = job {
             self.open.remove(&segment);
         }
-        self.background.as_mut().expect(TOO_EARLY).start(job, open_flags(self.sync));
+        self.background.as_mut().expect(TOO_EARLY).start(job, self.sync.open_flags());
     }
 
     fn finished(&mut self, wait: Wait) -> Option<Finished> {

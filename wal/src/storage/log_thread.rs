@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use rustix::io::{Errno, ReadWriteFlags};
 
+use crate::storage::sync::Sync;
 use crate::storage::transfer::{Next, Transfer};
 use crate::storage::wake::Wake;
-use crate::storage::writer::Sync;
 use crate::storage::{Buffer, SegmentWrite, Wait};
 
 /// A writer thread and its write in flight.

@@ -15,8 +15,9 @@ use std::time::{Duration, Instant};
 use crate::field::BLOCK_BYTES;
 use crate::file_name::TEMPORARY_SUFFIX;
 use crate::storage::file_system::disable_copy_on_write;
+use crate::storage::sync::Sync;
 use crate::storage::wake::Wake;
-use crate::storage::writer::{Sync, Writer};
+use crate::storage::writer::Writer;
 use crate::storage::{Buffer, SegmentWrite, Wait, is_out_of_space};
 
 /// The file that is written to, without [`TEMPORARY_SUFFIX`].
@@ -158,7 +159,7 @@ struct Candidate {
 
 impl Candidate {
     fn open(sync: Sync, path: &Path, open: OpenWriter) -> io::Result<Candidate> {
-        let file = OpenOptions::new().write(true).custom_flags(open_flags(sync)).open(path)?;
+        let file = OpenOptions::new().write(true).custom_flags(sync.open_flags()).open(path)?;
         let buffer = Buffer::new(0, BLOCK_BYTES)?;
         let writer = open(sync, std::slice::from_ref(&buffer), Wake::new()?)?;
         Ok(Candidate { writer, file: Arc::new(file), buffer: Some(buffer), times: Vec::new() })
@@ -184,11 +185,6 @@ impl Candidate {
         self.times.sort_unstable();
         self.times[self.times.len() / 2]
     }
-}
-
-/// The additional `open` flags that a sync method needs.
-pub(crate) fn open_flags(sync: Sync) -> i32 {
-    if sync.is_direct() { libc::O_DIRECT } else { 0 }
 }
 
 /// Creates a zeroed and synced file, like a prepared segment.

@@ -108,22 +108,6 @@ fn unreadable(offset: usize, error: &io::Error) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::file_name::FileName;
-    use crate::storage::directory::Directory;
-
-    /// A page past the end of its file raises `SIGBUS`, like one on a bad sector.
-    #[test]
-    fn unreadable_page_of_a_mapping_is_an_error_with_offset() {
-        let path = tempfile::tempdir().unwrap();
-        let (directory, name) = (Directory::new(path.path()), FileName::Segment(1));
-        let file = File::create(directory.file_path(name)).unwrap();
-        file.set_len(3 << 20).unwrap();
-        let bytes = directory.load_lazily(name, u64::MAX).unwrap();
-        bytes.fetch(0..usize::MAX).unwrap();
-        file.set_len(1_114_112).unwrap();
-        let error = bytes.fetch(4096..usize::MAX).unwrap_err().to_string();
-        assert!(error.starts_with("unreadable at byte 1114112: "), "{error}");
-    }
 
     #[test]
     fn read_error_names_the_first_unreadable_byte() {

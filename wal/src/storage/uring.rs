@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::thread::{self, ThreadId};
 
 use crate::storage::ring::{KernelRing, Request, Ring};
+use crate::storage::sync::Sync;
 use crate::storage::transfer::{Next, Transfer};
 use crate::storage::wake::Wake;
-use crate::storage::writer::Sync;
 use crate::storage::{Buffer, SegmentWrite, Wait};
 
 /// A ring and its write in flight.

@@ -5,36 +5,10 @@ use std::io;
 use std::sync::Arc;
 
 use crate::storage::log_thread::LogThread;
+use crate::storage::sync::Sync;
 use crate::storage::uring::Uring;
 use crate::storage::wake::Wake;
 use crate::storage::{Buffer, SegmentWrite, Wait};
-
-/// How a write is made durable.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Sync {
-    /// `O_DIRECT` and `RWF_DSYNC`: one request that is done when the bytes are on the medium.
-    Direct,
-    /// `O_DIRECT`, then `fdatasync`. With io_uring, `RWF_DSYNC` needs a kernel worker that is bound to one processor, where
-    /// busy threads can keep it waiting for milliseconds. This method uses a thread that may run anywhere.
-    DirectThenFlush,
-    /// Into the page cache, then `fdatasync`.
-    Buffered,
-}
-
-impl Sync {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Sync::Direct => "O_DIRECT with RWF_DSYNC",
-            Sync::DirectThenFlush => "O_DIRECT with fdatasync",
-            Sync::Buffered => "buffered with fdatasync",
-        }
-    }
-
-    /// Whether its files are open with `O_DIRECT`.
-    pub(crate) fn is_direct(self) -> bool {
-        self != Sync::Buffered
-    }
-}
 
 /// An I/O engine. At most one write is in flight.
 pub(crate) enum Writer {
@@ -95,7 +69,6 @@ mod tests {
 
     use super::*;
     use crate::field::BLOCK_BYTES;
-    use crate::storage::probe::open_flags;
 
     const SYNCS: [Sync; 3] = [Sync::Direct, Sync::DirectThenFlush, Sync::Buffered];
 
@@ -104,7 +77,7 @@ mod tests {
     }
 
     fn open(path: &Path, sync: Sync, writable: bool) -> Arc<File> {
-        Arc::new(OpenOptions::new().read(true).write(writable).custom_flags(open_flags(sync)).open(path).unwrap())
+        Arc::new(OpenOptions::new().read(true).write(writable).custom_flags(sync.open_flags()).open(path).unwrap())
     }
 
     fn write(writer: &mut Writer, file: Arc<File>, fill: u8) -> io::Result<Buffer> {
