@@ -23,6 +23,7 @@ mod catch_up;
 mod changes;
 mod codec;
 mod commit;
+mod deliveries;
 mod disk;
 mod election;
 mod entries;
@@ -30,17 +31,18 @@ mod handover;
 mod injected_bugs;
 mod lease;
 mod members;
+mod membership;
 mod message;
+mod peers;
 mod persistent_state;
 mod receive;
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
-use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
-use seriatim_wal::{DetachedGroup, ImageFailed, Log, Lsn, Poisoned, SequencerId, Storage};
+use raft::{Config, ProgressState, RawNode, StateRole};
+use seriatim_wal::{DetachedGroup, GroupHeader, Log, Poisoned, SequencerId, Stamp, Storage};
 
 pub use bootstrap::FoundError;
 pub use catch_up::NotCaughtUp;
@@ -55,35 +57,29 @@ pub use persistent_state::{
     Forgetful, KIND_ENTRY, KIND_VOTE, Malformed, MemberRecord, Memory, Reach, Standpoint, state_of,
 };
 
-use crate::stall::{Activity, StallDetector};
-use crate::two_phase::{Prepared, Tail, Term};
+use crate::two_phase::{Prepared, Term};
 use catch_up::CatchUp;
-use disk::CLOSE_AFTER;
-use election::Election;
+use deliveries::{Deliveries, Delivery};
+use disk::Disk;
+use election::{ELECTION_TICKS, ELECTION_TICKS_MAX, Election};
 use handover::{Handover, UNLESS_STALLED};
 use injected_bugs::After;
 use lease::Lease;
+use membership::Membership;
 use message::PeerMessage;
-use persistent_state::{Ballot, Section, put_entry};
+use peers::Peers;
+use persistent_state::{Ballot, Section};
 
 /// Interval of the core's logical clock: 50 ms.
 pub const TICK: Duration = Duration::from_millis(50);
 /// Ticks without a leader after which the core grants votes. The exact limit, [`PROMISE`], is checked as well.
 const LEADER_TIMEOUT_TICKS: usize = 10;
-/// Minimum election timeout. It is two ticks longer, because other members may have received the last heartbeat later
-/// and tick at other moments, and a refused candidate waits for a whole timeout again.
-const ELECTION_TICKS: usize = 12;
-/// Upper bound of the election timeout. Each timeout is random, so that split votes do not repeat for ever.
-const ELECTION_TICKS_MAX: usize = 17;
 /// Ticks between heartbeats.
 const HEARTBEAT_TICKS: usize = 2;
 /// Maximum bytes of entries per message, unless a single entry is larger.
 const MESSAGE_BYTES: u64 = 1 << 20;
 /// Maximum number of append messages in flight to one member.
 const MESSAGES_IN_FLIGHT: usize = 64;
-/// Time after which an unacknowledged image is sent again: 10 s, plus a second per 10 MB.
-const IMAGE_TIMEOUT: Duration = Duration::from_secs(10);
-const IMAGE_BYTES_PER_SECOND: u64 = 10_000_000;
 
 /// Settings of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -107,106 +103,31 @@ pub enum Standing {
     Leads(Term),
 }
 
-/// A committed item waiting for delivery to the caller.
-enum Delivery {
-    Entry(Entry),
-    /// The leader's image, which replaces the local log up to this LSN.
-    State(Section, Bytes, Lsn),
-}
-
-/// A write to the local log that is still to be started.
-enum Write {
-    Record(u8, Vec<u8>),
-    /// The leader's image, with the index of its last entry.
-    State(u64, Bytes),
-}
-
-/// A `Ready` of the core whose writes are not durable yet.
-struct PendingReady {
-    number: u64,
-    /// Its last record.
-    lsn: Lsn,
-    /// Index of its image, if it has one.
-    state: Option<u64>,
-    /// Whether it changes term or vote.
-    is_vote: bool,
-    messages: Vec<Message>,
-}
-
-/// The image that the log is saving.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Saving {
-    Nothing,
-    /// One that the caller asked for.
-    Own,
-    /// The leader's, up to this entry.
-    State(u64),
-}
-
 /// A cluster member; see [`crate::raft`].
 pub struct Raft<S: Storage> {
     id: MemberId,
     store: SequencerId,
-    log: Log<S>,
     core: RawNode<entries::Entries>,
-    options: RaftOptions,
-    members: Members,
-    /// The local record that marks the last membership change as committed.
-    members_at: Lsn,
-    /// Index of the last membership change.
-    members_since: u64,
-    voters: Vec<MemberId>,
-    rng: fastrand::Rng,
-    /// The open group, and the one that was committed last.
-    open: DetachedGroup,
-    group: Option<Bytes>,
-    /// A received image that the caller has yet to load.
-    state: Option<Bytes>,
-    /// The group in flight, with its entry index.
-    prepared: Option<(u64, Prepared)>,
-    /// The end of the delivered groups.
-    tail: Tail,
-    applied: (u64, u64),
-    applied_lsn: Lsn,
-    deliveries: VecDeque<Delivery>,
-    /// A received image that is durable while other writes of its `Ready` are not.
-    arrived: Option<Delivery>,
-    writes: VecDeque<Write>,
-    /// Bytes of the records in `writes`.
-    unwritten_bytes: usize,
-    pending_readies: VecDeque<PendingReady>,
-    /// LSN of the next record of the local log.
-    next_lsn: Lsn,
-    /// Index of the last installed image.
-    installed: u64,
-    saving: Saving,
-    saved: Option<Result<Lsn, ImageFailed>>,
-    outbox: Vec<(MemberId, PeerMessage)>,
-    /// Members that were sent an image, each with the deadline for its acknowledgement.
-    sent_states: Vec<(MemberId, Duration)>,
-    /// ID and peer address that the leader has announced.
-    leader: Option<(MemberId, String)>,
-    heard: Vec<(MemberId, Duration)>,
-    lease: Lease,
-    /// Vote requests are ignored until this time.
-    promised_until: Duration,
-    /// Term and vote as last written.
-    ballot: (u64, u64),
-    /// Commit index in the last vote record.
-    written_commit: u64,
+    now: Duration,
+    ticked: Duration,
     /// Term and role of the core as last observed.
     seen: (u64, StateRole),
-    election_ticks: usize,
-    ticked: Duration,
-    now: Duration,
-    durable_at: Duration,
     /// Term of the last entry that was committed while this member was the leader.
     served_term: u64,
-    /// Times the writes to the local log.
-    disk: StallDetector,
+    open: DetachedGroup,
+    /// The group in flight, with its entry index.
+    prepared: Option<(u64, Prepared)>,
+    /// Vote requests are ignored until this time.
+    promised_until: Duration,
+    disk: Disk<S>,
+    deliveries: Deliveries,
+    membership: Membership,
+    peers: Peers,
+    lease: Lease,
     election: Election,
     handover: Handover,
     catch_up: CatchUp,
+    bug: Option<RaftBug>,
 }
 
 impl<S: Storage> Raft<S> {
@@ -217,11 +138,10 @@ impl<S: Storage> Raft<S> {
     pub fn start(mut log: Log<S>, memory: Memory, options: RaftOptions, now: Duration) -> Result<Raft<S>, Forgetful> {
         let id = memory.member()?.ok_or(Forgetful)?;
         let section = memory.section.clone().ok_or(Forgetful)?;
-        let (hard, ballot) = (memory.hard_state(section.applied.0), (memory.ballot.term, memory.ballot.vote));
-        let written_commit = memory.ballot.commit;
+        let hard = memory.hard_state(section.applied.0);
         let mut entries = memory.entries;
         entries.hard = hard;
-        injected_bugs::tamper_with_entries(options, &mut entries);
+        injected_bugs::tamper_with_entries(options.plant, &mut entries);
         entries.conf = section.members.conf_state();
         let config = Config {
             id,
@@ -240,56 +160,30 @@ impl<S: Storage> Raft<S> {
         };
         let quiet = slog::Logger::root(slog::Discard, slog::o!());
         let core = RawNode::new(&config, entries, &quiet).expect("the Raft configuration is valid");
-        let rng = fastrand::Rng::with_seed(log.random());
         let mut member = Raft {
             id,
             store: log.store(),
-            next_lsn: log.appended().plus(1),
-            applied_lsn: Lsn::ZERO,
-            log,
             core,
-            options,
-            voters: section.members.voters().collect(),
-            members: section.members,
-            members_at: Lsn::ZERO,
-            members_since: 0,
-            rng,
+            now,
+            ticked: now,
+            seen: (0, StateRole::Follower),
+            served_term: 0,
             open: DetachedGroup::default(),
-            group: None,
-            state: None,
             prepared: None,
-            tail: section.tail,
-            applied: section.applied,
-            deliveries: VecDeque::new(),
-            arrived: None,
-            writes: VecDeque::new(),
-            unwritten_bytes: 0,
-            pending_readies: VecDeque::new(),
-            installed: section.applied.0,
-            saving: Saving::Nothing,
-            saved: None,
-            outbox: Vec::new(),
-            sent_states: Vec::new(),
-            leader: None,
-            heard: Vec::new(),
-            lease: Lease::default(),
             // Promises are not persisted: assume that one was made just before the restart.
             promised_until: now + PROMISE,
-            ballot,
-            written_commit,
-            seen: (0, StateRole::Follower),
-            election_ticks: ELECTION_TICKS,
-            ticked: now,
-            now,
-            durable_at: now,
-            served_term: 0,
-            disk: StallDetector::default(),
-            election: Election::default(),
+            election: Election::new(log.random()),
+            disk: Disk::new(log, memory.ballot, section.applied.0, now),
+            deliveries: Deliveries::new(&section),
+            membership: Membership::new(section.members, options.two_racks),
+            peers: Peers::default(),
+            lease: Lease::default(),
             handover: Handover::default(),
             catch_up: CatchUp::default(),
+            bug: options.plant,
         };
-        member.assign_racks();
-        if member.voters == [id] {
+        member.membership.assign_racks(&mut member.core);
+        if member.membership.is_sole_voter(id) {
             let _ = member.core.campaign();
         }
         member.observe_role();
@@ -309,31 +203,24 @@ impl<S: Storage> Raft<S> {
 
     /// The membership, as far as this member has applied it.
     pub fn members(&self) -> &Members {
-        &self.members
+        self.membership.members()
     }
 
     /// Whether this leader has persisted, and a majority of the voters knows, that the current membership is committed.
     /// Do not rely on a change before that: if the leader failed, the others would wait for a majority of the old
     /// membership.
     pub fn has_saved_members(&self) -> bool {
-        let knows = |voter: &&MemberId| {
-            let others = self.core.raft.prs().get(**voter).map_or(0, |progress| progress.committed_index);
-            **voter == self.id || others >= self.members_since
-        };
-        let leads = self.core.raft.state == StateRole::Leader;
-        leads
-            && self.log.durable() >= self.members_at
-            && self.voters.iter().filter(knows).count() > self.voters.len() / 2
+        self.core.raft.state == StateRole::Leader && self.membership.is_saved(&self.core, self.log().durable())
     }
 
     /// The local log.
     pub fn log(&self) -> &Log<S> {
-        &self.log
+        self.disk.log()
     }
 
     /// The local log.
     pub fn log_mut(&mut self) -> &mut Log<S> {
-        &mut self.log
+        self.disk.log_mut()
     }
 
     /// The current role.
@@ -359,12 +246,12 @@ impl<S: Storage> Raft<S> {
 
     /// Commit time of the last delivered group, in ms since the Unix epoch; 0 if there was none.
     pub fn last_commit_time_ms(&self) -> u64 {
-        self.tail.commit_time_ms
+        self.deliveries.tail().commit_time_ms
     }
 
     /// The commit index and the applied index.
     pub fn positions(&self) -> (u64, u64) {
-        (self.core.raft.raft_log.committed, self.applied.0)
+        (self.core.raft.raft_log.committed, self.deliveries.applied().0)
     }
 
     /// Term and data of an entry in memory, for simulations that compare members.
@@ -376,7 +263,7 @@ impl<S: Storage> Raft<S> {
     /// The leader's ID and peer address, if this member lacks the entry that added the leader. Replies must still reach
     /// it.
     pub fn unknown_leader(&self) -> Option<&(MemberId, String)> {
-        self.leader.as_ref().filter(|(leader, _)| self.members.get(*leader).is_none())
+        self.peers.announced_leader().filter(|(leader, _)| self.members().get(*leader).is_none())
     }
 
     /// Advances time and does all work that needs no waiting. Call it every turn, and at least every [`TICK`]. `now` is
@@ -387,57 +274,19 @@ impl<S: Storage> Raft<S> {
     pub fn drive(&mut self, now: Duration) -> Result<(), Poisoned> {
         self.now = self.now.max(now);
         self.tick();
-        self.send_states_again();
+        self.peers.send_states_again(&mut self.core, self.now);
         self.work()
     }
 
     /// How long until [`Raft::drive`] has something to do, if nothing happens.
     pub fn due_in(&self, now: Duration) -> Duration {
         let tick = (self.ticked + TICK).saturating_sub(now);
-        let closing = self.wants_closing().then(|| (self.durable_at + CLOSE_AFTER).saturating_sub(now));
-        closing.map_or(tick, |closing| tick.min(closing))
+        self.disk.closing_at().map_or(tick, |at| tick.min(at.saturating_sub(now)))
     }
 
     /// Passes the outgoing messages to `send`, which returns false if a message is certainly lost.
-    pub fn send(&mut self, mut send: impl FnMut(MemberId, Vec<u8>) -> bool) {
-        for (to, peer_message) in std::mem::take(&mut self.outbox) {
-            let state = match &peer_message {
-                PeerMessage::Core { message, .. } if message.msg_type == MessageType::MsgSnapshot => {
-                    Some(message.get_snapshot().data.len() as u64)
-                }
-                _ => None,
-            };
-            let Some(bytes) = peer_message.encode() else { continue };
-            let is_sent = send(to, bytes);
-            match state {
-                // The core sends a member nothing else while an image is outstanding.
-                Some(_) if !is_sent => self.core.report_snapshot(to, SnapshotStatus::Failure),
-                Some(bytes) => {
-                    let takes = IMAGE_TIMEOUT + Duration::from_secs(bytes / IMAGE_BYTES_PER_SECOND);
-                    self.sent_states.retain(|(member, _)| *member != to);
-                    self.sent_states.push((to, self.now + takes));
-                }
-                None if !is_sent => self.core.report_unreachable(to),
-                None => {}
-            }
-        }
-    }
-
-    fn send_states_again(&mut self) {
-        if self.sent_states.is_empty() {
-            return;
-        }
-        let (now, core) = (self.now, &mut self.core);
-        self.sent_states.retain(|(member, until)| {
-            let waits = core.raft.prs().get(*member).is_some_and(|progress| progress.state == ProgressState::Snapshot);
-            if waits && now >= *until {
-                core.report_snapshot(*member, SnapshotStatus::Failure);
-            }
-            waits && now < *until
-        });
-        if self.sent_states.is_empty() {
-            self.core.mut_store().withdraw_offer();
-        }
+    pub fn send(&mut self, send: impl FnMut(MemberId, Vec<u8>) -> bool) {
+        self.peers.send(&mut self.core, self.now, send);
     }
 
     fn tick(&mut self) {
@@ -446,7 +295,9 @@ impl<S: Storage> Raft<S> {
         }
         // Missed ticks are skipped: no messages could be received during the pause either.
         self.ticked = (self.ticked + TICK).max(self.now.saturating_sub(TICK / 2));
-        if self.defers_campaign() {
+        let is_bound = self.now < self.promised_until || self.disk.pending_readies() > 0;
+        let is_sole_voter = self.membership.is_sole_voter(self.id);
+        if self.election.defers_campaign(&mut self.core, self.disk.stalls(), is_bound, is_sole_voter, self.now) {
             return;
         }
         self.core.tick();
@@ -458,13 +309,10 @@ impl<S: Storage> Raft<S> {
         let core = &self.core.raft;
         let seen = (core.term, core.state);
         if seen != self.seen {
-            self.election_ticks = self.rng.usize(ELECTION_TICKS..ELECTION_TICKS_MAX);
+            self.election.restart(seen.0, seen.1, self.now);
             // The next leader decides the fate of the group in flight. The open group was never sent, and is dropped.
             (self.prepared, self.open) = (None, DetachedGroup::default());
             (self.handover, self.catch_up) = Default::default();
-            if seen.1 == StateRole::Candidate {
-                self.election.campaign = (seen.0, self.now);
-            }
             if seen.1 == StateRole::Leader {
                 self.lease.begin();
                 self.inject_bug(After::Election);
@@ -476,7 +324,7 @@ impl<S: Storage> Raft<S> {
             self.seen = seen;
         }
         // Overrides the core's own random timeout, which cannot be seeded.
-        self.core.raft.set_randomized_election_timeout(self.election_ticks);
+        self.core.raft.set_randomized_election_timeout(self.election.ticks());
     }
 
     /// Whether no other member can be the leader at `now`. If so, requests read before `now` may be answered locally.
@@ -488,7 +336,7 @@ impl<S: Storage> Raft<S> {
     pub fn lease_until(&self) -> Duration {
         match self.core.raft.state {
             // A sole voter needs no lease.
-            StateRole::Leader if self.voters == [self.id] => Duration::MAX,
+            StateRole::Leader if self.membership.is_sole_voter(self.id) => Duration::MAX,
             StateRole::Leader => self.lease.until(),
             _ => Duration::ZERO,
         }
@@ -503,17 +351,15 @@ impl<S: Storage> Raft<S> {
     /// majority has answered.
     pub fn ask_who_leads(&mut self) -> u64 {
         let is_under_way = self.lease.confirmed() < self.lease.last_round();
-        if is_under_way
-            && self.outbox.iter().any(|(_, peer_message)| matches!(peer_message, PeerMessage::ConfirmLeader { .. }))
-        {
+        if is_under_way && self.peers.has_unsent_round() {
             return self.lease.last_round();
         }
         let round = self.lease.send(self.now, false);
         let term = self.core.raft.term;
-        for voter in self.voters.iter().filter(|voter| **voter != self.id) {
-            self.outbox.push((*voter, PeerMessage::ConfirmLeader { term, round }));
+        for voter in self.membership.voters().iter().filter(|voter| **voter != self.id) {
+            self.peers.push(*voter, PeerMessage::ConfirmLeader { term, round });
         }
-        self.lease.count(&self.voters, self.id);
+        self.lease.count(self.membership.voters(), self.id);
         round
     }
 
@@ -526,9 +372,9 @@ impl<S: Storage> Raft<S> {
     fn work(&mut self) -> Result<(), Poisoned> {
         loop {
             let any = self.take_ready() | self.write()? | self.take_durable()?;
-            self.disk.sample(Activity::of_log(&self.log), self.now);
+            self.disk.sample(self.now);
             if !any {
-                self.time_followers();
+                self.handover.time_followers(&self.core, self.membership.voters(), self.now);
                 return Ok(());
             }
         }
@@ -542,62 +388,52 @@ impl<S: Storage> Raft<S> {
         let now = self.now;
         let messages = ready.take_messages();
         self.enqueue(messages, now);
-        let mut work =
-            PendingReady { number: ready.number(), lsn: Lsn::ZERO, state: None, is_vote: false, messages: Vec::new() };
         let ballot = self.ballot_now();
-        work.is_vote = (ballot.term, ballot.vote) != self.ballot;
-        self.ballot = (ballot.term, ballot.vote);
-        if !ready.snapshot().is_empty() {
-            let metadata = ready.snapshot().get_metadata();
-            let index = metadata.index;
-            // The persisted commit index must not cover the image before the image is durable.
-            let ballot = Ballot { commit: self.written_commit, ..ballot };
-            self.core.mut_store().restart_at((index, metadata.term));
-            // Two vote records: the image covers the first, and the second remains in the log after it.
-            for _ in 0..2 {
-                work.lsn = self.write_later(KIND_VOTE, ballot.encode());
-            }
-            self.writes.push_back(Write::State(index, ready.snapshot().data.clone()));
-            work.state = Some(index);
-        }
-        let entries = ready.take_entries();
-        for entry in &entries {
-            let lsn = self.write_later(KIND_ENTRY, put_entry(entry));
-            let follows = self.core.mut_store().put(entry.clone(), lsn);
-            assert!(follows, "entry {} does not follow {}", entry.index, self.core.store().last());
-        }
-        if !entries.is_empty() || work.is_vote {
-            let ballot = if work.state.is_some() { Ballot { commit: self.written_commit, ..ballot } } else { ballot };
-            self.written_commit = ballot.commit;
-            work.lsn = self.write_later(KIND_VOTE, ballot.encode());
-        }
-        let committed = ready.take_committed_entries();
-        work.messages = ready.take_persisted_messages();
-        // A heartbeat response promises nothing about the log, so it need not wait for entries to be written.
-        if !work.is_vote && !self.pending_readies.iter().any(|work| work.is_vote) {
-            let (heard, others) = std::mem::take(&mut work.messages)
-                .into_iter()
-                .partition(|message| message.msg_type == MessageType::MsgHeartbeatResponse);
-            work.messages = others;
-            self.enqueue(heard, now);
-        }
+        let unconditional = self.disk.queue_ready(&mut ready, ballot, self.core.mut_store());
+        self.enqueue(unconditional, now);
+        self.deliveries.extend(ready.take_committed_entries().into_iter().map(Delivery::Entry));
         self.core.advance_append_async(ready);
-        self.pending_readies.push_back(work);
-        self.deliveries.extend(committed.into_iter().map(Delivery::Entry));
         self.inject_bug(After::Ready);
         true
+    }
+
+    /// Starts as many queued writes as the log accepts.
+    fn write(&mut self) -> Result<bool, Poisoned> {
+        let mut any = false;
+        while self.disk.write_next()? {
+            self.inject_bug(After::Write);
+            any = true;
+        }
+        let stamp = |last: Stamp| {
+            let newest = self.core.store().get(self.core.store().last()).filter(|entry| is_group(entry));
+            let newest = newest.and_then(|entry| GroupHeader::of_loose(&entry.data, self.store).ok());
+            Stamp { token: self.core.raft.term.max(last.token), ..newest.map_or(last, |header| header.stamp) }
+        };
+        Ok(any | self.disk.submit(self.now, stamp)?)
+    }
+
+    /// Takes the steps that waited for writes which are durable now.
+    fn take_durable(&mut self) -> Result<bool, Poisoned> {
+        let mut any = self.disk.poll(self.now)?;
+        while let Some(ready) = self.disk.pop_durable() {
+            self.core.on_persist_ready(ready.number);
+            self.deliveries.extend(ready.image);
+            self.enqueue(ready.messages, self.now);
+            any = true;
+        }
+        Ok(any)
     }
 
     fn ballot_now(&self) -> Ballot {
         let core = &self.core.raft;
         let ballot = Ballot { member: self.id, term: core.term, vote: core.vote, commit: core.raft_log.committed };
-        injected_bugs::tamper_with_ballot(self.options, ballot)
+        injected_bugs::tamper_with_ballot(self.bug, ballot)
     }
 
     fn enqueue(&mut self, messages: Vec<Message>, now: Duration) {
         let mut round = 0;
         for mut message in messages {
-            if message.msg_type == MessageType::MsgTimeoutNow && self.handover.is_optional {
+            if message.msg_type == MessageType::MsgTimeoutNow && self.handover.is_optional() {
                 message.context = Bytes::from_static(UNLESS_STALLED);
             }
             let is_heartbeat = message.msg_type == MessageType::MsgHeartbeat;
@@ -610,13 +446,13 @@ impl<S: Storage> Raft<S> {
             }
             let round = if is_heartbeat { round } else { 0 };
             let (to, term) = (message.to, message.term);
-            self.outbox.push((to, PeerMessage::Core { message: Box::new(message), round }));
+            self.peers.push(to, PeerMessage::Core { message: Box::new(message), round });
             let lags = |to| self.core.raft.prs().get(to).is_some_and(|other| other.state != ProgressState::Replicate);
             if is_heartbeat
                 && lags(to)
-                && let Some(myself) = self.members.get(self.id)
+                && let Some(myself) = self.members().get(self.id)
             {
-                self.outbox.push((to, PeerMessage::LeaderAddress { term, peers: myself.peers.clone() }));
+                self.peers.push(to, PeerMessage::LeaderAddress { term, peers: myself.peers.clone() });
             }
         }
     }
@@ -629,17 +465,17 @@ impl<S: Storage> Raft<S> {
     /// Supplies the state as of the last delivered group, for members that lack compacted entries.
     pub fn offer_state(&mut self, state: &[u8]) {
         let image = self.section().image(state);
-        let (applied, conf) = (self.applied, self.members.conf_state());
+        let (applied, conf) = (self.deliveries.applied(), self.members().conf_state());
         self.core.mut_store().offer(applied, conf, image.into());
     }
 
     /// Takes an image received from the leader. It replaces the caller's state.
     pub fn take_state(&mut self) -> Option<Bytes> {
-        self.state.take()
+        self.deliveries.take_state()
     }
 
     fn section(&self) -> Section {
-        Section { applied: self.applied, tail: self.tail, members: self.members.clone() }
+        Section { applied: self.deliveries.applied(), tail: self.deliveries.tail(), members: self.members().clone() }
     }
 }
 

@@ -94,11 +94,11 @@ impl<S: Storage> Raft<S> {
     /// # Errors
     /// With the first of these that does not hold.
     pub fn check_caught_up(&self) -> Result<(), NotCaughtUp> {
-        if !self.members.get(self.id).ok_or(NotCaughtUp::NoMember)?.votes {
+        if !self.members().get(self.id).ok_or(NotCaughtUp::NoMember)?.votes {
             return Err(NotCaughtUp::Learner);
         }
         // A leader that was paused has missed the ticks that would have deposed it.
-        let has_majority = || self.voters.iter().filter(|voter| self.is_heard(**voter)).count() > self.voters.len() / 2;
+        let has_majority = || self.membership.has_majority(|voter| self.is_heard(voter));
         match self.standing() {
             Standing::Leads(_) if has_majority() => Ok(()),
             Standing::Follows(Some(_)) if self.catch_up.keeps_up(self.now) => Ok(()),

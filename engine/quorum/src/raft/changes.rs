@@ -6,7 +6,6 @@ use raft::StateRole;
 use raft::eraftpb::Entry;
 use seriatim_wal::Storage;
 
-use super::injected_bugs::After;
 use super::members::{Change, Member, MemberId, Members};
 use super::persistent_state::KIND_VOTE;
 use super::{Raft, Standing};
@@ -49,8 +48,6 @@ pub enum ChangeRefusal {
 
 /// Maximum lag, in entries, at which a learner is promoted. Not 0, since a group in flight always makes a lag of one.
 const CAUGHT_UP_WITHIN: u64 = 16;
-/// A member counts as present if a message from it has arrived within this time.
-const HEARD_WITHIN: Duration = Duration::from_secs(2);
 
 impl<S: Storage> Raft<S> {
     /// This member's view of every member.
@@ -58,14 +55,14 @@ impl<S: Storage> Raft<S> {
         let leads = self.core.raft.state == StateRole::Leader;
         let status = |member: &Member| {
             let progress = self.core.raft.prs().get(member.id).filter(|_| leads);
-            let heard = self.heard.iter().find(|(id, _)| *id == member.id).map(|(_, at)| *at);
+            let heard = self.peers.heard_at(member.id);
             MemberStatus { member: member.clone(), matched: progress.map_or(0, |progress| progress.matched), heard }
         };
-        self.members.iter().map(status).collect()
+        self.members().iter().map(status).collect()
     }
 
     pub(super) fn is_heard(&self, id: MemberId) -> bool {
-        id == self.id || self.heard.iter().any(|(from, at)| *from == id && self.now <= *at + HEARD_WITHIN)
+        id == self.id || self.peers.is_present(id, self.now)
     }
 
     /// Proposes a membership change. It has taken effect when [`Raft::members`] shows it.
@@ -81,7 +78,7 @@ impl<S: Storage> Raft<S> {
         }
         match change {
             Change::Add(member) => {
-                let other = self.members.iter().find(|known| known.id != member.id && known.peers == member.peers);
+                let other = self.members().iter().find(|known| known.id != member.id && known.peers == member.peers);
                 if let Some(other) = other {
                     return Err(ChangeRefusal::AddressTaken(other.id));
                 }
@@ -90,19 +87,20 @@ impl<S: Storage> Raft<S> {
                 let progress = self.core.raft.prs().get(*id).ok_or(ChangeRefusal::NotFound(*id))?;
                 let lacks = self.core.raft.raft_log.committed.saturating_sub(progress.matched);
                 // In a short or idle log a learner that is unreachable lacks little, and its vote may be needed at once.
-                let is_absent = !self.voters.contains(id) && (progress.matched == 0 || !self.is_heard(*id));
+                let is_absent =
+                    !self.membership.voters().contains(id) && (progress.matched == 0 || !self.is_heard(*id));
                 if lacks > CAUGHT_UP_WITHIN || is_absent {
                     return Err(ChangeRefusal::NotCaughtUp(*id, lacks));
                 }
             }
             Change::Remove(id) => {
-                self.members.get(*id).ok_or(ChangeRefusal::NotFound(*id))?;
-                if self.voters == [*id] {
+                self.members().get(*id).ok_or(ChangeRefusal::NotFound(*id))?;
+                if self.membership.is_sole_voter(*id) {
                     return Err(ChangeRefusal::LastVoter(*id));
                 }
             }
         }
-        let change_of_core = change.to_raft(&self.members);
+        let change_of_core = change.to_raft(self.members());
         self.core.propose_conf_change(change.encode(), change_of_core).map_err(|_| ChangeRefusal::UnderWay)
     }
 
@@ -116,11 +114,11 @@ impl<S: Storage> Raft<S> {
         if self.core.raft.state != StateRole::Leader {
             return Err(ChangeRefusal::NotLeader);
         }
-        let is_optional = to.is_some() && !self.disk.is_stalled();
+        let is_optional = to.is_some() && !self.disk.stalls().is_stalled();
         let to = match to {
-            Some(to) if !self.voters.contains(&to) => return Err(ChangeRefusal::NotFound(to)),
+            Some(to) if !self.membership.voters().contains(&to) => return Err(ChangeRefusal::NotFound(to)),
             Some(to) if to == self.id => return Ok(to),
-            Some(to) if is_optional && self.awaited_for(to) >= STALLED_AFTER => {
+            Some(to) if is_optional && self.handover.awaited_for(to, self.now) >= STALLED_AFTER => {
                 return Err(ChangeRefusal::NotCaughtUp(to, self.core.raft.raft_log.last_index() - self.matched(to)));
             }
             Some(to) => to,
@@ -130,30 +128,23 @@ impl<S: Storage> Raft<S> {
         Ok(to)
     }
 
-    pub(super) fn transfer(&mut self, to: MemberId, is_optional: bool) {
-        self.lease.end();
-        self.handover.is_optional = is_optional;
-        self.core.transfer_leader(to);
-        self.inject_bug(After::Transfer);
-    }
-
     pub(super) fn change_members(&mut self, entry: &Entry) {
         let Some(change) = Change::decode(&entry.context) else {
             panic!("cannot decode a committed membership change: start a newer version");
         };
-        let change_of_core = change.to_raft(&self.members);
+        let change_of_core = change.to_raft(self.members());
         if let Err(error) = self.core.apply_conf_change(&change_of_core) {
             tracing::warn!("a membership change had no effect: {error}");
         }
-        let mut members = self.members.clone();
+        let mut members = self.members().clone();
         members.apply(&change);
         tracing::info!("membership changed: {change:?}");
         self.take_members(members);
         // Persist the commit index. A removed member may be gone for good, and after a crash this member would
         // otherwise wait for its vote for ever.
-        self.members_at = self.write_later(KIND_VOTE, self.ballot_now().encode());
-        self.members_since = entry.index;
-        if self.members.get(self.id).is_none() {
+        let lsn = self.disk.write_later(KIND_VOTE, self.ballot_now().encode());
+        self.membership.note_change(entry.index, lsn);
+        if self.members().get(self.id).is_none() {
             tracing::warn!("this member was removed from the cluster");
             if self.core.raft.state == StateRole::Leader {
                 // An earlier leader proposed the removal. The core would keep this member as leader and refuse all its
@@ -176,35 +167,13 @@ impl<S: Storage> Raft<S> {
     pub(super) fn take_members(&mut self, members: Members) {
         // The offered image lists the old membership, and a member that is not listed rejects it.
         self.core.mut_store().withdraw_offer();
-        self.voters = members.voters().collect();
-        self.members = members;
-        self.lease.count(&self.voters, self.id);
-        self.assign_racks();
+        self.membership.replace(members);
+        self.lease.count(self.membership.voters(), self.id);
+        self.membership.assign_racks(&mut self.core);
     }
 
     /// Whether two racks are required but all voters are in one. Any majority commits in that case.
     pub fn lacks_racks(&self) -> bool {
-        let mut racks = self.members.iter().filter(|member| member.votes).map(|member| member.rack.as_str());
-        let first = racks.next();
-        self.options.two_racks && racks.all(|rack| Some(rack) == first)
-    }
-
-    pub(super) fn assign_racks(&mut self) {
-        if !self.options.two_racks {
-            return;
-        }
-        // Every cluster starts with one voter, which needs no warning.
-        if self.voters.len() > 1 && self.lacks_racks() {
-            tracing::warn!(
-                "two racks are required, but all voters are in one: any majority commits until another rack has a voter"
-            );
-        }
-        let mut racks: Vec<&str> = self.members.iter().map(|member| member.rack.as_str()).collect();
-        racks.sort_unstable();
-        racks.dedup();
-        let place = |rack: &str| racks.binary_search(&rack).map_or(0, |place| place as u64 + 1);
-        let groups: Vec<_> = self.members.iter().map(|member| (member.id, place(&member.rack))).collect();
-        self.core.raft.enable_group_commit(true);
-        self.core.raft.assign_commit_groups(&groups);
+        self.membership.lacks_racks()
     }
 }

@@ -3,14 +3,14 @@
 use raft::StateRole;
 use raft::eraftpb::EntryType;
 use seriatim_wal::{
-    AppendError, GROUP_HEADER_BYTES, Group, GroupHeader, ImageFailed, Lsn, RecordBuffer, SaveError, Stamp, Storage,
-    SubmitError,
+    AppendError, GROUP_HEADER_BYTES, Group, ImageFailed, Lsn, RecordBuffer, SaveError, Stamp, Storage, SubmitError,
 };
 
+use super::deliveries::Delivery;
 use super::persistent_state::ENTRY_OVERHEAD;
-use super::{Delivery, Raft, Saving, Standing, Write, is_group};
+use super::{Raft, Standing, is_group};
 use crate::two_phase::{
-    AbortEffect, CommitError, Divergence, Outcome, Prepared, QuorumCommit, QuorumMember, ReplicatedLog, Tail, Term,
+    AbortEffect, CommitError, Divergence, Outcome, Prepared, QuorumCommit, QuorumMember, ReplicatedLog, Term,
 };
 
 /// Maximum size of a record's kind and length fields.
@@ -19,21 +19,17 @@ const RECORD_OVERHEAD: usize = 6;
 impl<S: Storage> Raft<S> {
     /// Delivers the next group or image. Applies membership changes and empty entries that come before it.
     fn deliver(&mut self) -> Result<bool, Divergence> {
-        while let Some(delivery) = self.deliveries.pop_front() {
+        while let Some(delivery) = self.deliveries.pop() {
             let entry = match delivery {
                 Delivery::Entry(entry) => entry,
                 Delivery::State(section, state, covers) => {
-                    (self.applied, self.tail, self.applied_lsn) = (section.applied, section.tail, covers);
+                    self.deliveries.apply_state(&section, state, covers);
                     self.take_members(section.members);
-                    self.core.advance_apply_to(self.applied.0);
-                    self.state = Some(state);
+                    self.core.advance_apply_to(section.applied.0);
                     return Ok(true);
                 }
             };
-            self.applied = (entry.index, entry.term);
-            if let Some(lsn) = self.core.store().lsn(entry.index) {
-                self.applied_lsn = lsn;
-            }
+            self.deliveries.apply_entry(&entry, self.core.store().lsn(entry.index));
             if entry.entry_type == EntryType::EntryConfChange {
                 self.change_members(&entry);
             }
@@ -43,11 +39,7 @@ impl<S: Storage> Raft<S> {
                 self.served_term = entry.term;
             }
             if is_group(&entry) {
-                let header =
-                    GroupHeader::of_loose(&entry.data, self.store).map_err(|fault| Divergence(fault.into()))?;
-                self.tail.check(&header)?;
-                self.tail = Tail::after(&header);
-                self.group = Some(entry.data);
+                self.deliveries.apply_group(entry.data, self.store)?;
                 return Ok(true);
             }
         }
@@ -57,23 +49,23 @@ impl<S: Storage> Raft<S> {
 
 impl<S: Storage> ReplicatedLog for Raft<S> {
     fn append(&mut self, kind: u8, payload: &[u8]) -> Result<(), AppendError> {
-        let bytes_max = payload_bytes_max(&self.log);
+        let bytes_max = payload_bytes_max(self.log());
         if payload.len() > bytes_max {
             return Err(AppendError::TooLarge { bytes: payload.len(), bytes_max });
         }
-        let (bytes, bytes_max) = (self.open.bytes_with(payload.len()), self.log.group_bytes_max().min(bytes_max));
+        let (bytes, bytes_max) = (self.open.bytes_with(payload.len()), self.log().group_bytes_max().min(bytes_max));
         if self.open.records() > 0 && bytes > bytes_max {
             return Err(AppendError::Full { bytes: self.open.payload_bytes(), bytes_max });
         }
-        self.log.check_room(bytes)?;
+        self.log().check_room(bytes)?;
         self.open.push(kind, payload);
         Ok(())
     }
 
     fn try_append_all(&mut self, records: &RecordBuffer) -> bool {
         let bytes = GROUP_HEADER_BYTES + self.open.payload_bytes() + records.bytes().len();
-        let fits =
-            bytes <= self.log.group_bytes_max().min(payload_bytes_max(&self.log)) && self.log.check_room(bytes).is_ok();
+        let fits = bytes <= self.log().group_bytes_max().min(payload_bytes_max(self.log()))
+            && self.log().check_room(bytes).is_ok();
         if fits {
             self.open.push_all(records);
         }
@@ -89,26 +81,21 @@ impl<S: Storage> ReplicatedLog for Raft<S> {
     }
 
     fn group(&self) -> Option<Group<'_>> {
-        let group = Group::of_loose(self.group.as_ref()?, self.store);
+        let group = Group::of_loose(self.deliveries.group()?, self.store);
         Some(group.expect("the group was validated on receipt"))
     }
 
     fn committed(&self) -> Lsn {
-        Lsn(self.tail.next.0 - 1)
+        Lsn(self.deliveries.tail().next.0 - 1)
     }
 
     fn save_image(&mut self, state: Box<dyn FnOnce() -> Vec<u8> + Send>) -> Result<(), SaveError> {
-        if self.saving != Saving::Nothing || self.writes.iter().any(|write| matches!(write, Write::State(..))) {
-            return Err(SaveError::Busy);
-        }
         let section = self.section();
-        self.log.save_image(self.applied_lsn, Box::new(move |out| out.write_all(&section.image(&state()))))?;
-        self.saving = Saving::Own;
-        Ok(())
+        self.disk.save_image(self.deliveries.applied_lsn(), move || section.image(&state()))
     }
 
     fn image_saved(&mut self) -> Option<Result<Lsn, ImageFailed>> {
-        self.saved.take()
+        self.disk.image_saved()
     }
 }
 
@@ -126,9 +113,10 @@ impl<S: Storage> QuorumCommit for Raft<S> {
         if self.prepared.is_some() || self.open.records() == 0 || self.core.raft.lead_transferee.is_some() {
             return Ok(None);
         }
-        let commit_time_ms = stamp.commit_time_ms.max(self.tail.commit_time_ms);
+        let tail = self.deliveries.tail();
+        let commit_time_ms = stamp.commit_time_ms.max(tail.commit_time_ms);
         let stamp = Stamp { token: term.0, commit_time_ms, ..*stamp };
-        let (header, bytes) = std::mem::take(&mut self.open).seal(self.store, &stamp, self.tail.next, self.tail.digest);
+        let (header, bytes) = std::mem::take(&mut self.open).seal(self.store, &stamp, tail.next, tail.digest);
         if let Err(error) = self.core.propose(Vec::new(), bytes) {
             // Stepping down discards the decided state, which includes the dropped group.
             tracing::error!("the leader's proposal was dropped; stepping down: {error}");
@@ -156,8 +144,9 @@ impl<S: Storage> QuorumCommit for Raft<S> {
         if !self.deliver().map_err(CommitError::Diverged)? {
             return Ok(Outcome::Pending);
         }
-        let found = Prepared { digest: self.tail.digest, commit_time_ms: self.tail.commit_time_ms, ..prepared };
-        if self.applied.0 != index || found != prepared {
+        let tail = self.deliveries.tail();
+        let found = Prepared { digest: tail.digest, commit_time_ms: tail.commit_time_ms, ..prepared };
+        if self.deliveries.applied().0 != index || found != prepared {
             return Err(CommitError::Differs { asked: *asked, prepared: found });
         }
         self.prepared = None;

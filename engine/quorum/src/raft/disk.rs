@@ -1,15 +1,20 @@
-//! Writes to a member's local log, and the steps that wait for them to be durable.
+//! Writes to a member's local log, and the messages that wait for them to be durable.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
-use seriatim_wal::{AppendError, GroupHeader, Lsn, Poisoned, Stamp, Storage, SubmitError};
+use bytes::Bytes;
+use raft::Ready;
+use raft::eraftpb::{Message, MessageType};
+use seriatim_wal::{AppendError, ImageFailed, Log, Lsn, Poisoned, SaveError, Stamp, Storage, SubmitError};
 
-use super::injected_bugs::After;
-use super::persistent_state::Memory;
-use super::{Delivery, Raft, Saving, Write, is_group};
+use super::deliveries::Delivery;
+use super::entries::Entries;
+use super::persistent_state::{Ballot, KIND_ENTRY, KIND_VOTE, Memory, put_entry};
+use crate::stall::{Activity, StallDetector};
 
 /// Idle time after which a closing group is written, as on a standalone server: 10 ms.
-pub(super) const CLOSE_AFTER: Duration = Duration::from_millis(10);
+const CLOSE_AFTER: Duration = Duration::from_millis(10);
 
 fn any_poison<T>(submitted: Result<T, SubmitError>) -> Result<T, Poisoned> {
     submitted.map_err(|error| match error {
@@ -18,8 +23,153 @@ fn any_poison<T>(submitted: Result<T, SubmitError>) -> Result<T, Poisoned> {
     })
 }
 
-impl<S: Storage> Raft<S> {
-    pub(super) fn write_later(&mut self, kind: u8, payload: Vec<u8>) -> Lsn {
+/// A write to the local log that is still to be started.
+enum Write {
+    Record(u8, Vec<u8>),
+    /// The leader's image, with the index of its last entry.
+    State(u64, Bytes),
+}
+
+/// A `Ready` of the core whose writes are not durable yet.
+struct PendingReady {
+    number: u64,
+    /// Its last record.
+    lsn: Lsn,
+    /// Index of its image, if it has one.
+    state: Option<u64>,
+    /// Whether it changes term or vote.
+    is_vote: bool,
+    messages: Vec<Message>,
+}
+
+/// The image that the log is saving.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Saving {
+    Nothing,
+    /// One that the caller asked for.
+    Own,
+    /// The leader's, up to this entry.
+    State(u64),
+}
+
+/// A `Ready` of the core whose writes have become durable.
+pub(super) struct DurableReady {
+    pub number: u64,
+    pub image: Option<Delivery>,
+    /// The messages that waited for it.
+    pub messages: Vec<Message>,
+}
+
+/// A member's local log, and the writes that wait for it.
+pub(super) struct Disk<S: Storage> {
+    log: Log<S>,
+    writes: VecDeque<Write>,
+    /// Bytes of the records in `writes`.
+    unwritten_bytes: usize,
+    pending_readies: VecDeque<PendingReady>,
+    /// LSN of the next record.
+    next_lsn: Lsn,
+    /// Term and vote as last written.
+    ballot: (u64, u64),
+    /// Commit index in the last vote record.
+    written_commit: u64,
+    /// Index of the last installed image.
+    installed: u64,
+    /// A received image that is durable while other writes of its `Ready` are not.
+    arrived: Option<Delivery>,
+    saving: Saving,
+    saved: Option<Result<Lsn, ImageFailed>>,
+    durable_at: Duration,
+    stalls: StallDetector,
+}
+
+impl<S: Storage> Disk<S> {
+    /// For a log that was recovered with this ballot, from an image up to entry `installed`.
+    pub fn new(log: Log<S>, ballot: Ballot, installed: u64, now: Duration) -> Disk<S> {
+        Disk {
+            next_lsn: log.appended().plus(1),
+            log,
+            writes: VecDeque::new(),
+            unwritten_bytes: 0,
+            pending_readies: VecDeque::new(),
+            ballot: (ballot.term, ballot.vote),
+            written_commit: ballot.commit,
+            installed,
+            arrived: None,
+            saving: Saving::Nothing,
+            saved: None,
+            durable_at: now,
+            stalls: StallDetector::default(),
+        }
+    }
+
+    pub fn log(&self) -> &Log<S> {
+        &self.log
+    }
+
+    pub fn log_mut(&mut self) -> &mut Log<S> {
+        &mut self.log
+    }
+
+    /// The times of the writes, as of the last [`Disk::sample`].
+    pub fn stalls(&self) -> &StallDetector {
+        &self.stalls
+    }
+
+    pub fn sample(&mut self, now: Duration) {
+        self.stalls.sample(Activity::of_log(&self.log), now);
+    }
+
+    pub fn unwritten_bytes(&self) -> usize {
+        self.unwritten_bytes
+    }
+
+    pub fn pending_readies(&self) -> usize {
+        self.pending_readies.len()
+    }
+
+    /// Queues the writes of a `Ready` and puts its entries into `store`. Returns those of its persisted messages that
+    /// need not wait for the disk.
+    pub fn queue_ready(&mut self, ready: &mut Ready, ballot: Ballot, store: &mut Entries) -> Vec<Message> {
+        let mut work =
+            PendingReady { number: ready.number(), lsn: Lsn::ZERO, state: None, is_vote: false, messages: Vec::new() };
+        work.is_vote = (ballot.term, ballot.vote) != self.ballot;
+        self.ballot = (ballot.term, ballot.vote);
+        if !ready.snapshot().is_empty() {
+            let metadata = ready.snapshot().get_metadata();
+            let index = metadata.index;
+            // The persisted commit index must not cover the image before the image is durable.
+            let ballot = Ballot { commit: self.written_commit, ..ballot };
+            store.restart_at((index, metadata.term));
+            // Two vote records: the image covers the first, and the second remains in the log after it.
+            for _ in 0..2 {
+                work.lsn = self.write_later(KIND_VOTE, ballot.encode());
+            }
+            self.writes.push_back(Write::State(index, ready.snapshot().data.clone()));
+            work.state = Some(index);
+        }
+        let entries = ready.take_entries();
+        for entry in &entries {
+            let lsn = self.write_later(KIND_ENTRY, put_entry(entry));
+            let follows = store.put(entry.clone(), lsn);
+            assert!(follows, "entry {} does not follow {}", entry.index, store.last());
+        }
+        if !entries.is_empty() || work.is_vote {
+            let ballot = if work.state.is_some() { Ballot { commit: self.written_commit, ..ballot } } else { ballot };
+            self.written_commit = ballot.commit;
+            work.lsn = self.write_later(KIND_VOTE, ballot.encode());
+        }
+        // A heartbeat response promises nothing about the log, so it need not wait for entries to be written.
+        let awaits_vote = work.is_vote || self.pending_readies.iter().any(|work| work.is_vote);
+        let is_unconditional =
+            |message: &Message| !awaits_vote && message.msg_type == MessageType::MsgHeartbeatResponse;
+        let (unconditional, messages) = ready.take_persisted_messages().into_iter().partition(is_unconditional);
+        self.pending_readies.push_back(PendingReady { messages, ..work });
+        unconditional
+    }
+
+    /// Queues a record, and returns the LSN that it will get.
+    pub fn write_later(&mut self, kind: u8, payload: Vec<u8>) -> Lsn {
         self.unwritten_bytes += payload.len();
         self.writes.push_back(Write::Record(kind, payload));
         let lsn = self.next_lsn;
@@ -27,53 +177,66 @@ impl<S: Storage> Raft<S> {
         lsn
     }
 
-    /// Starts as many queued writes as the log accepts. The others stay queued, and so do the messages that depend on
-    /// them.
-    pub(super) fn write(&mut self) -> Result<bool, Poisoned> {
-        let mut any = false;
-        while let Some(write) = self.writes.front() {
-            match write {
-                Write::Record(kind, payload) => match self.log.append(*kind, payload) {
-                    Ok(_) => self.unwritten_bytes -= payload.len(),
-                    Err(AppendError::Poisoned(poisoned)) => return Err(poisoned),
-                    Err(AppendError::TooLarge { .. }) => {
-                        panic!("a replicated entry exceeds this log's maximum record size")
-                    }
-                    Err(_) => break,
-                },
-                Write::State(index, _) if self.installed >= *index => {}
-                Write::State(..) => {
-                    self.save_state();
-                    break;
+    /// Passes the first queued write to the log. False if it stays queued, like the messages that depend on it.
+    pub fn write_next(&mut self) -> Result<bool, Poisoned> {
+        match self.writes.front() {
+            None => return Ok(false),
+            Some(Write::Record(kind, payload)) => match self.log.append(*kind, payload) {
+                Ok(_) => self.unwritten_bytes -= payload.len(),
+                Err(AppendError::Poisoned(poisoned)) => return Err(poisoned),
+                Err(AppendError::TooLarge { .. }) => {
+                    panic!("a replicated entry exceeds this log's maximum record size")
                 }
+                Err(_) => return Ok(false),
+            },
+            Some(Write::State(index, _)) if self.installed >= *index => {}
+            Some(Write::State(..)) => {
+                self.save_state();
+                return Ok(false);
             }
-            self.writes.pop_front();
-            self.inject_bug(After::Write);
-            any = true;
         }
+        self.writes.pop_front();
+        Ok(true)
+    }
+
+    /// Starts writing the open group, and returns true, or else a closing group if one is due. `stamp` turns the stamp of
+    /// the last group into that of the next.
+    pub fn submit(&mut self, now: Duration, stamp: impl FnOnce(Stamp) -> Stamp) -> Result<bool, Poisoned> {
+        let stamp = |log: &Log<S>| stamp(log.last_stamp().unwrap_or_default());
         if self.log.open_len() > 0 && !self.log.is_in_flight() {
-            let submitted = self.log.submit(&self.stamp());
-            return any_poison(submitted).map(|submitted| any | submitted.is_some());
+            return any_poison(self.log.submit(&stamp(&self.log))).map(|submitted| submitted.is_some());
         }
-        if self.wants_closing() && self.now >= self.durable_at + CLOSE_AFTER {
+        if self.closing_at().is_some_and(|at| now >= at) {
             // Delays the next attempt if the disk is full.
-            self.durable_at = self.now;
-            any_poison(self.log.close_group(&self.stamp()))?;
+            self.durable_at = now;
+            any_poison(self.log.close_group(&stamp(&self.log)))?;
         }
-        Ok(any)
+        Ok(false)
     }
 
-    pub(super) fn wants_closing(&self) -> bool {
-        self.log.wants_closing() && !self.log.is_in_flight() && self.log.open_len() == 0
+    /// When a closing group is due, if the log needs one.
+    pub fn closing_at(&self) -> Option<Duration> {
+        let wants_closing = self.log.wants_closing() && !self.log.is_in_flight() && self.log.open_len() == 0;
+        wants_closing.then(|| self.durable_at + CLOSE_AFTER)
     }
 
-    /// The stamp for the next group of the local log.
-    fn stamp(&self) -> Stamp {
-        let term = self.core.raft.term;
-        let last = self.log.last_stamp().unwrap_or_default();
-        let newest = self.core.store().get(self.core.store().last()).filter(|entry| is_group(entry));
-        let newest = newest.and_then(|entry| GroupHeader::of_loose(&entry.data, self.store).ok());
-        Stamp { token: term.max(last.token), ..newest.map_or(last, |header| header.stamp) }
+    /// Starts saving an image of this member's own state, unless another image is being saved or waits for it.
+    pub fn save_image(
+        &mut self,
+        covers: Lsn,
+        image: impl FnOnce() -> Vec<u8> + Send + 'static,
+    ) -> Result<(), SaveError> {
+        if self.saving != Saving::Nothing || self.writes.iter().any(|write| matches!(write, Write::State(..))) {
+            return Err(SaveError::Busy);
+        }
+        self.log.save_image(covers, Box::new(move |out| out.write_all(&image())))?;
+        self.saving = Saving::Own;
+        Ok(())
+    }
+
+    /// The result of [`Disk::save_image`], once.
+    pub fn image_saved(&mut self) -> Option<Result<Lsn, ImageFailed>> {
+        self.saved.take()
     }
 
     /// Starts saving a received image, once all earlier records are durable.
@@ -90,10 +253,11 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    pub(super) fn take_durable(&mut self) -> Result<bool, Poisoned> {
+    /// Collects the completed writes and images. Returns whether there were any.
+    pub fn poll(&mut self, now: Duration) -> Result<bool, Poisoned> {
         let mut any = false;
         while self.log.poll()?.is_some() {
-            self.durable_at = self.now;
+            self.durable_at = now;
             any = true;
         }
         if let Some(result) = self.log.image_saved() {
@@ -104,24 +268,35 @@ impl<S: Storage> Raft<S> {
                 (_, result) => self.saved = Some(result),
             }
         }
-        let durable = self.log.durable();
-        while let Some(work) = self.pending_readies.front() {
-            if work.lsn > durable || work.state.is_some_and(|index| index > self.installed) {
-                break;
-            }
-            let Some(work) = self.pending_readies.pop_front() else { break };
-            self.core.on_persist_ready(work.number);
-            if work.state.is_some() {
-                self.deliveries.extend(self.arrived.take());
-            }
-            self.enqueue(work.messages, self.now);
-            any = true;
-        }
         Ok(any)
     }
 
+    /// Takes the oldest `Ready`, if all its writes are durable.
+    pub fn pop_durable(&mut self) -> Option<DurableReady> {
+        let work = self.pending_readies.front()?;
+        if work.lsn > self.log.durable() || work.state.is_some_and(|index| index > self.installed) {
+            return None;
+        }
+        let PendingReady { number, state, messages, .. } = self.pending_readies.pop_front()?;
+        Some(DurableReady { number, image: self.arrived.take_if(|_| state.is_some()), messages })
+    }
+
+    /// For an injected bug: the messages of the last `Ready`, before it is durable.
+    pub fn take_messages_early(&mut self) -> Vec<Message> {
+        self.pending_readies.back_mut().map(|work| std::mem::take(&mut work.messages)).unwrap_or_default()
+    }
+
+    /// For an injected bug: installs an image that is the next write, without saving it.
+    pub fn install_unsaved(&mut self) {
+        if let Some(&Write::State(index, _)) = self.writes.front()
+            && self.installed < index
+        {
+            self.install(index, self.log.durable());
+        }
+    }
+
     /// Marks a received image as durable and readies it for delivery.
-    pub(super) fn install(&mut self, index: u64, covers: Lsn) {
+    fn install(&mut self, index: u64, covers: Lsn) {
         let Some(Write::State(_, state)) = self.writes.front() else { return };
         self.installed = index;
         let state = state.clone();

@@ -15,10 +15,12 @@
 
 use std::time::Duration;
 
-use raft::StateRole;
+use raft::{RawNode, StateRole};
 use seriatim_wal::Storage;
 
 use super::Raft;
+use super::entries::Entries;
+use super::injected_bugs::After;
 use super::members::MemberId;
 use crate::stall::{Activity, STALLED_AFTER};
 
@@ -39,7 +41,7 @@ pub(super) struct Handover {
     /// Target of the last attempt. The next attempt prefers another member.
     tried: Option<MemberId>,
     /// The transfer under way was an operator's choice, and this leader could go on.
-    pub is_optional: bool,
+    is_optional: bool,
 }
 
 /// Acknowledgement times of one voter, sampled one entry at a time.
@@ -51,10 +53,52 @@ struct Follower {
     latency: Duration,
 }
 
+impl Handover {
+    pub fn is_optional(&self) -> bool {
+        self.is_optional
+    }
+
+    /// Updates the acknowledgement times.
+    pub fn time_followers(&mut self, core: &RawNode<Entries>, voters: &[MemberId], now: Duration) {
+        let (core, followers) = (&core.raft, &mut self.followers);
+        if core.state != StateRole::Leader {
+            return;
+        }
+        if !followers.iter().map(|follower| &follower.id).eq(voters) {
+            let unknown = |id: &MemberId| Follower { id: *id, awaited: None, latency: Duration::ZERO };
+            *followers = voters.iter().map(unknown).collect();
+        }
+        let last = core.raft_log.last_index();
+        for follower in followers {
+            let matched = core.prs().get(follower.id).map_or(0, |progress| progress.matched);
+            if let Some((_, since)) = follower.awaited.take_if(|(index, _)| *index <= matched) {
+                follower.latency = now - since;
+            }
+            if matched < last {
+                follower.awaited.get_or_insert((last, now));
+            }
+        }
+    }
+
+    /// For how long a voter's acknowledgement has been outstanding.
+    pub fn awaited_for(&self, id: MemberId, now: Duration) -> Duration {
+        self.follower(id).and_then(|follower| follower.awaited).map_or(Duration::ZERO, |(_, since)| now - since)
+    }
+
+    /// The time a voter currently needs to acknowledge an entry.
+    fn lag(&self, id: MemberId, now: Duration) -> Duration {
+        self.follower(id).map_or(Duration::ZERO, |follower| follower.latency).max(self.awaited_for(id, now))
+    }
+
+    fn follower(&self, id: MemberId) -> Option<&Follower> {
+        self.followers.iter().find(|follower| follower.id == id)
+    }
+}
+
 impl<S: Storage> Raft<S> {
     /// Age of the write to the local log that is under way; zero if there is none.
     pub fn write_pending_for(&self) -> Duration {
-        self.disk.pending_for()
+        self.disk.stalls().pending_for()
     }
 
     /// Replication as a leader sees it: pending while an entry is on its own disk and not yet committed.
@@ -66,7 +110,7 @@ impl<S: Storage> Raft<S> {
     /// Starts a leadership transfer if this leader's disk is stalled and the others can do better without it, and returns
     /// the successor. Call it after each [`Raft::drive`], whether or not the leader serves yet.
     pub fn hand_over_if_stalled(&mut self) -> Option<MemberId> {
-        let (core, waited) = (&self.core.raft, self.disk.pending_for());
+        let (core, waited) = (&self.core.raft, self.disk.stalls().pending_for());
         if core.state != StateRole::Leader || waited < STALLED_AFTER || core.lead_transferee.is_some() {
             self.handover.probe = None;
             return None;
@@ -74,56 +118,37 @@ impl<S: Storage> Raft<S> {
         let last = core.raft_log.last_index();
         let needed = self.handover.probe.unwrap_or(last);
         let holders: Vec<_> = self.other_voters().filter(|voter| self.matched(*voter) >= needed).collect();
-        if !self.can_commit(&holders) {
+        if !self.membership.can_commit(&holders) {
             return None;
         }
         if self.handover.probe.take().is_none() {
             if self.now >= self.handover.next_probe_at && self.core.propose(Vec::new(), Vec::new()).is_ok() {
                 (self.handover.probe, self.handover.next_probe_at) = (Some(last + 1), self.now + PROBE_EVERY);
                 self.take_ready();
-                self.time_followers();
+                self.handover.time_followers(&self.core, self.membership.voters(), self.now);
             }
             return None;
         }
-        let quick = holders.into_iter().filter(|voter| self.lag(*voter) * QUICKER_BY <= waited);
-        let to = quick.min_by_key(|voter| (self.handover.tried == Some(*voter), self.lag(*voter)))?;
+        let quick = holders.into_iter().filter(|voter| self.handover.lag(*voter, self.now) * QUICKER_BY <= waited);
+        let to =
+            quick.min_by_key(|voter| (self.handover.tried == Some(*voter), self.handover.lag(*voter, self.now)))?;
         self.handover.tried = Some(to);
         self.transfer(to, false);
         self.take_ready();
         Some(to)
     }
 
+    pub(super) fn transfer(&mut self, to: MemberId, is_optional: bool) {
+        self.lease.end();
+        self.handover.is_optional = is_optional;
+        self.core.transfer_leader(to);
+        self.inject_bug(After::Transfer);
+    }
+
     /// The target of a transfer that names none: a voter that is not slow, and of those the one with the longest log.
     pub(super) fn best_successor(&self) -> Option<MemberId> {
-        let rank = |voter: &MemberId| (self.lag(*voter) < STALLED_AFTER, self.matched(*voter));
+        let rank = |voter: &MemberId| (self.handover.lag(*voter, self.now) < STALLED_AFTER, self.matched(*voter));
         self.core.raft.lead_transferee.or_else(|| self.other_voters().max_by_key(rank))
-    }
-
-    /// Updates the acknowledgement times.
-    pub(super) fn time_followers(&mut self) {
-        let (core, followers) = (&self.core.raft, &mut self.handover.followers);
-        if core.state != StateRole::Leader {
-            return;
-        }
-        if !followers.iter().map(|follower| &follower.id).eq(&self.voters) {
-            let unknown = |id: &MemberId| Follower { id: *id, awaited: None, latency: Duration::ZERO };
-            *followers = self.voters.iter().map(unknown).collect();
-        }
-        let last = core.raft_log.last_index();
-        for follower in followers {
-            let matched = core.prs().get(follower.id).map_or(0, |progress| progress.matched);
-            if let Some((_, since)) = follower.awaited.take_if(|(index, _)| *index <= matched) {
-                follower.latency = self.now - since;
-            }
-            if matched < last {
-                follower.awaited.get_or_insert((last, self.now));
-            }
-        }
-    }
-
-    /// For how long a voter's acknowledgement has been outstanding.
-    pub(super) fn awaited_for(&self, id: MemberId) -> Duration {
-        self.follower(id).and_then(|follower| follower.awaited).map_or(Duration::ZERO, |(_, since)| self.now - since)
     }
 
     /// The last entry that a member has acknowledged.
@@ -131,23 +156,7 @@ impl<S: Storage> Raft<S> {
         self.core.raft.prs().get(id).map_or(0, |progress| progress.matched)
     }
 
-    /// The time a voter currently needs to acknowledge an entry.
-    fn lag(&self, id: MemberId) -> Duration {
-        self.follower(id).map_or(Duration::ZERO, |follower| follower.latency).max(self.awaited_for(id))
-    }
-
-    fn follower(&self, id: MemberId) -> Option<&Follower> {
-        self.handover.followers.iter().find(|follower| follower.id == id)
-    }
-
     fn other_voters(&self) -> impl Iterator<Item = MemberId> {
-        self.voters.iter().copied().filter(|voter| *voter != self.id)
-    }
-
-    /// Whether these voters suffice to commit an entry.
-    fn can_commit(&self, voters: &[MemberId]) -> bool {
-        let rack = |id: MemberId| self.members.get(id).map(|member| &member.rack);
-        let spans_racks = voters.windows(2).any(|pair| rack(pair[0]) != rack(pair[1]));
-        voters.len() > self.voters.len() / 2 && (spans_racks || !self.options.two_racks || self.lacks_racks())
+        self.membership.voters().iter().copied().filter(|voter| *voter != self.id)
     }
 }

@@ -1,17 +1,18 @@
 //! Injected bugs, with which tests and the simulator show that they would detect such bugs.
 //!
-//! The Raft code calls the hooks in this file and names no bug. Each hook does nothing unless [`RaftOptions::plant`] is
+//! The Raft code calls the hooks in this file and names no bug. Each hook does nothing unless `RaftOptions::plant` is
 //! set.
 
 use raft::eraftpb::MessageType::{MsgRequestPreVote, MsgRequestVote};
 use seriatim_wal::Storage;
 
+use super::Raft;
+use super::election::ELECTION_TICKS_MAX;
 use super::entries::Entries;
 use super::lease::PROMISE;
 use super::members::MemberId;
 use super::message::PeerMessage;
 use super::persistent_state::Ballot;
-use super::{ELECTION_TICKS_MAX, Raft, RaftOptions, Write};
 
 /// A deliberate bug of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,58 +57,52 @@ pub(super) enum After {
 }
 
 /// Hook for the entries recovered from the log.
-pub(super) fn tamper_with_entries(options: RaftOptions, entries: &mut Entries) {
-    if options.plant == Some(RaftBug::LastEntryForgotten) {
+pub(super) fn tamper_with_entries(bug: Option<RaftBug>, entries: &mut Entries) {
+    if bug == Some(RaftBug::LastEntryForgotten) {
         entries.forget_last();
     }
 }
 
 /// Hook for the ballot that is about to be persisted.
-pub(super) fn tamper_with_ballot(options: RaftOptions, ballot: Ballot) -> Ballot {
-    if options.plant == Some(RaftBug::VoteForgotten) { Ballot { vote: 0, ..ballot } } else { ballot }
+pub(super) fn tamper_with_ballot(bug: Option<RaftBug>, ballot: Ballot) -> Ballot {
+    if bug == Some(RaftBug::VoteForgotten) { Ballot { vote: 0, ..ballot } } else { ballot }
 }
 
 impl<S: Storage> Raft<S> {
     /// Hook that corrupts the state after a correct step.
     #[inline]
     pub(super) fn inject_bug(&mut self, after: After) {
-        let Some(bug) = self.options.plant else { return };
+        let Some(bug) = self.bug else { return };
         match (bug, after) {
             (RaftBug::NoPromiseAfterStart, After::Start) => self.promised_until = self.now,
             (RaftBug::ServeWhenChosen, After::Election) => self.served_term = self.core.raft.term,
             (RaftBug::LeaseTooLong, After::Election) => self.lease.length += PROMISE,
             (RaftBug::LeaseKeptOnTransfer, After::Transfer) => self.lease.is_over = false,
             (RaftBug::AnswerBeforeSync, After::Ready) => {
-                let early = self.pending_readies.back_mut().map(|work| std::mem::take(&mut work.messages));
-                self.enqueue(early.unwrap_or_default(), self.now);
+                let early = self.disk.take_messages_early();
+                self.enqueue(early, self.now);
             }
             // An image is always queued behind vote records, so it reaches the front after a write.
-            (RaftBug::StateNotSaved, After::Write) => {
-                if let Some(&Write::State(index, _)) = self.writes.front()
-                    && self.installed < index
-                {
-                    self.install(index, self.log.durable());
-                }
-            }
+            (RaftBug::StateNotSaved, After::Write) => self.disk.install_unsaved(),
             _ => {}
         }
     }
 
     /// Hook for a received message. Returns the message unless the bug has handled it.
     pub(super) fn tamper_with_message(&mut self, from: MemberId, peer_message: PeerMessage) -> Option<PeerMessage> {
-        let Some(bug) = self.options.plant else { return Some(peer_message) };
+        let Some(bug) = self.bug else { return Some(peer_message) };
         let current = self.core.raft.term;
         match (bug, peer_message) {
             (RaftBug::LeaseByOne, PeerMessage::RoundAck { term, round }) if term == current => {
                 self.lease.answered(from, round, &[self.id], self.id);
             }
             (RaftBug::LearnersCount, PeerMessage::RoundAck { term, round }) if term == current => {
-                let all: Vec<_> = self.members.iter().map(|member| member.id).collect();
+                let all: Vec<_> = self.members().iter().map(|member| member.id).collect();
                 self.lease.answered(from, round, &all, self.id);
             }
             (RaftBug::LeaseFromAnswer, PeerMessage::RoundAck { term, round }) if term == current => {
                 self.lease.sent_at(round, self.now);
-                self.lease.answered(from, round, &self.voters, self.id);
+                self.lease.answered(from, round, self.membership.voters(), self.id);
             }
             (RaftBug::PromiseBroken, PeerMessage::Core { message, round })
                 if matches!(message.msg_type, MsgRequestVote | MsgRequestPreVote)

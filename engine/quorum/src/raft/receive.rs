@@ -28,21 +28,18 @@ impl<S: Storage> Raft<S> {
             tracing::warn!("cannot decode a message from member {from}: it may run a newer version");
             return;
         };
-        match self.heard.iter_mut().find(|(member, _)| *member == from) {
-            Some((_, at)) => *at = self.now,
-            None => self.heard.push((from, self.now)),
-        }
+        self.peers.note_heard(from, self.now);
         let Some(peer_message) = self.tamper_with_message(from, peer_message) else { return };
         match peer_message {
             PeerMessage::Core { message, round } => self.step(from, *message, round),
             PeerMessage::RoundAck { term, round } if term == self.core.raft.term => {
-                self.lease.answered(from, round, &self.voters, self.id);
+                self.lease.answered(from, round, self.membership.voters(), self.id);
             }
             PeerMessage::ConfirmLeader { term, round } if self.follows(from, term) => {
-                self.outbox.push((from, PeerMessage::RoundAck { term, round }));
+                self.peers.push(from, PeerMessage::RoundAck { term, round });
             }
             PeerMessage::LeaderAddress { term, peers } if self.follows(from, term) => {
-                self.leader = Some((from, peers));
+                self.peers.note_leader(from, peers);
                 self.catch_up.doubt_appends();
             }
             PeerMessage::RoundAck { .. } | PeerMessage::ConfirmLeader { .. } | PeerMessage::LeaderAddress { .. } => {}
@@ -73,15 +70,15 @@ impl<S: Storage> Raft<S> {
             self.catch_up.observe(&message, self.now);
         }
         let is_offer = message.msg_type == MessageType::MsgTimeoutNow && message.context == UNLESS_STALLED;
-        if is_offer && self.disk.is_stalled() {
+        if is_offer && self.disk.stalls().is_stalled() {
             tracing::warn!("declined a leadership transfer from member {from}: this member's disk is stalled");
             return;
         }
-        if self.pending_readies.len() >= PENDING_READIES_MAX && self.follows(from, message.term) {
+        if self.disk.pending_readies() >= PENDING_READIES_MAX && self.follows(from, message.term) {
             return;
         }
-        self.note_late_vote(&message);
-        let has_capacity = message.entries.is_empty() || self.unwritten_bytes <= UNWRITTEN_BYTES_MAX;
+        self.election.note_late_vote(&message, self.core.raft.state, self.now);
+        let has_capacity = message.entries.is_empty() || self.disk.unwritten_bytes() <= UNWRITTEN_BYTES_MAX;
         if message.msg_type == MessageType::MsgAppend && !(has_capacity && self.accepts_groups(&message)) {
             return;
         }
@@ -101,7 +98,7 @@ impl<S: Storage> Raft<S> {
         self.observe_role();
         if is_heartbeat && round != 0 && self.follows(from, term) {
             self.promised_until = self.promised_until.max(self.now + PROMISE);
-            self.outbox.push((from, PeerMessage::RoundAck { term, round }));
+            self.peers.push(from, PeerMessage::RoundAck { term, round });
         }
     }
 
@@ -138,12 +135,12 @@ impl<S: Storage> Raft<S> {
 
     /// The end of the groups up to entry `index`, if it is known.
     fn tail_at(&self, index: u64) -> Option<Tail> {
-        if index <= self.applied.0 {
+        if index <= self.deliveries.applied().0 {
             // Older entries were validated on receipt.
-            return (index == self.applied.0).then_some(self.tail);
+            return (index == self.deliveries.applied().0).then_some(self.deliveries.tail());
         }
         let entries = self.core.store();
-        for index in (self.applied.0 + 1..=index).rev() {
+        for index in (self.deliveries.applied().0 + 1..=index).rev() {
             let entry = entries.get(index)?;
             if !self.core.raft.raft_log.term(index).is_ok_and(|term| term == entry.term) {
                 // The entry was replaced by one that is not written yet.
@@ -153,6 +150,6 @@ impl<S: Storage> Raft<S> {
                 return GroupHeader::of_loose(&entry.data, self.store).ok().map(|header| Tail::after(&header));
             }
         }
-        Some(self.tail)
+        Some(self.deliveries.tail())
     }
 }
