@@ -4,6 +4,7 @@
 //! its start mark: an [`Event::Start`], which excludes the pointers that the previous run left unaccounted, and the
 //! first pointer window. Clients are served only after that group is durable.
 
+mod exclusion;
 pub(crate) mod injected_bugs;
 #[cfg(feature = "cluster")]
 pub(crate) mod member;

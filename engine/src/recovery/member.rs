@@ -5,7 +5,7 @@ use seriatim_quorum::Quorum;
 use seriatim_quorum::raft::{Malformed, Member, MemberId, Members, Memory, Raft, RaftOptions, Reach};
 use seriatim_wal::{Log, Recovered, SequencerId, Storage};
 
-use super::restoration::abandon_future;
+use super::exclusion::abandon_future;
 use super::{Opened, Ready, Replayed, memory_check};
 use crate::clock::{Clock, SystemClock, Times};
 use crate::failure::{Failure, StartError};

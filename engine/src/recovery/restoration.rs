@@ -29,19 +29,17 @@
 //! refused instead of being taken for an empty one.
 
 use seriatim_core::event::{Event, PointerContext};
-use seriatim_core::{InvalidCause, OUTCOMES_MAX_DEFAULT, Published, StoreName, WritePointer};
+use seriatim_core::{OUTCOMES_MAX_DEFAULT, Published, WritePointer};
 use seriatim_wal::{Group, Log, Lsn, Options as LogOptions, Recovered, SEGMENT_BYTES_MIN, Stamp, Storage};
 use seriatim_wire::SequencerId;
 
+use super::exclusion::{abandon_future, excluded};
 use super::from_image;
 use super::saved_state::SavedState;
 use crate::clock::Now;
 use crate::failure::{Failure, ReplayError, StartError};
 use crate::replay::{apply_event, apply_group, enter_group, replay_error};
 use crate::run::stamp;
-
-/// Margin in case the original server's clock was ahead of this machine's: 1 min.
-const CLOCK_SKEW_MS: u64 = 60_000;
 
 /// Events that go into one group.
 const EVENTS_MAX: usize = 1_000;
@@ -223,26 +221,6 @@ fn close_log<S: Storage>(log: &mut Log<S>, stamp: &Stamp) -> Result<(), StartErr
         log.wait().map_err(Failure::from)?;
     }
     Ok(())
-}
-
-/// The events that let a sequencer continue from `state`, although it has run beyond it.
-pub(super) fn abandon_future<Ids>(state: &Published, known: WritePointer, boot: u64, now_ms: u64) -> Vec<Event<Ids>> {
-    let (first, end) = excluded(state, known, now_ms);
-    let (name, settled) = (StoreName::restore_bookmark(end), state.clone().next_snapshot().settled());
-    let mut events = state.abandoning_events(now_ms);
-    events.extend([Event::Start { boot, first, time: state.time() }, Event::Window { end }]);
-    events.extend(state.abandoned_terms_events(boot, now_ms));
-    events.push(Event::StoreRegistered { name: name.clone(), at_ms: now_ms });
-    events.push(Event::StoreCleaned { name, bound: settled, at_ms: now_ms });
-    events.extend(state.iter_open().map(|open| Event::Invalidated { tx: open.tx, cause: InvalidCause::Asked }));
-    events
-}
-
-/// The pointers that may have been handed out after a state.
-fn excluded(state: &Published, known: WritePointer, now_ms: u64) -> (WritePointer, WritePointer) {
-    let first = state.first_free().max(WritePointer(1));
-    let margin = WritePointer::at_ms(known.ms_since_epoch().max(now_ms) + CLOCK_SKEW_MS);
-    (first, margin.max(first))
 }
 
 fn write<S: Storage>(log: &mut Log<S>, events: &[Event], stamp: &Stamp) -> Result<(), StartError> {
