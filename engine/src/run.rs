@@ -42,14 +42,14 @@ pub struct StartMark {
 
 impl StartMark {
     /// The mark of the run that follows `published`.
-    pub fn new(published: &Published, boot: u64, now: Now) -> StartMark {
+    pub(crate) fn new(published: &Published, boot: u64, now: Now) -> StartMark {
         let first = WritePointer(published.first_free().0.max(WritePointer::at_ms(now.wall_ms).0).max(1));
         let window_end = WritePointer::at_ms(now.wall_ms.max(first.ms_since_epoch()) + WINDOW_MS);
         StartMark { boot, first, window_end, made_at: now.monotonic }
     }
 
     /// The events to log, as one group.
-    pub fn events(&self, published: &Published, options: &Options, now: Now) -> Vec<Event> {
+    pub(crate) fn events(&self, published: &Published, options: &Options, now: Now) -> Vec<Event> {
         let terms = Terms {
             timeout_ms: options.limits.short_timeout_ms,
             snapshot_age_ms: options.snapshot_age_ms.into(),

@@ -3,65 +3,160 @@
 use std::collections::VecDeque;
 
 use seriatim_core::event::{Begin, Event, PointerContext};
-use seriatim_core::{BulkEnds, Decided, Ticket, WritePointer};
-use seriatim_quorum::{QuorumCommit, ReplicatedLog};
+use seriatim_core::{BulkEnds, ChangeId, CommitNumber, Decided, Publisher, SliceRecord, Ticket, WritePointer};
+use seriatim_quorum::{Quorum, ReplicatedLog};
 use seriatim_wal::{AppendError, RecordBuffer, Storage};
 
-use super::GroupCommit;
+use super::reporter::Reporter;
+use super::slices::LoggedSlices;
+use crate::append_guard::AppendGuard;
 use crate::failure::Failure;
+use crate::monitoring::tally::Tally;
 
-impl<S: Storage> GroupCommit<S> {
-    /// Moves events from the ring to the open group, in order, until the group is full.
-    pub fn append(&mut self) -> Result<(), Failure> {
-        if self.log.open_len() == 0 {
+/// The encoder of the open group, and the events that wait for it.
+pub(super) struct Appender {
+    /// Events that left the ring but are not in the open group yet, in order. No event overtakes them.
+    queued: VecDeque<(Option<Ticket>, Decided)>,
+    /// The encoder's context after the last record of the open group.
+    context: PointerContext,
+    guard: AppendGuard,
+    slices: LoggedSlices,
+    /// Working memory for encoding one event, and a bulk.
+    payload: Vec<u8>,
+    records: RecordBuffer,
+    appended_to: u64,
+    appended_csn: CommitNumber,
+    is_sync_requested: bool,
+    lacks_space: bool,
+}
+
+impl Appender {
+    /// For a log that ends with commit `csn`.
+    pub fn new(guard: AppendGuard, csn: CommitNumber) -> Appender {
+        Appender {
+            queued: VecDeque::new(),
+            context: PointerContext::default(),
+            guard,
+            slices: LoggedSlices::default(),
+            payload: Vec::new(),
+            records: RecordBuffer::default(),
+            appended_to: 0,
+            appended_csn: csn,
+            is_sync_requested: false,
+            lacks_space: false,
+        }
+    }
+
+    /// Tickets below this one are in the open group or an earlier one.
+    #[inline]
+    pub fn appended_to(&self) -> u64 {
+        self.appended_to
+    }
+
+    /// The last commit up to the end of the open group.
+    #[inline]
+    pub fn appended_csn(&self) -> CommitNumber {
+        self.appended_csn
+    }
+
+    #[inline]
+    pub fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
+    /// Whether the first queued event found no disk space.
+    #[inline]
+    pub fn lacks_space(&self) -> bool {
+        self.lacks_space
+    }
+
+    /// Whether the open group is to be written without delay.
+    #[inline]
+    pub fn is_sync_requested(&self) -> bool {
+        self.is_sync_requested
+    }
+
+    #[inline]
+    pub fn request_sync(&mut self) {
+        self.is_sync_requested = true;
+    }
+
+    #[inline]
+    pub fn note_submitted(&mut self) {
+        self.is_sync_requested = false;
+    }
+
+    #[inline]
+    pub fn slices(&mut self) -> &mut LoggedSlices {
+        &mut self.slices
+    }
+
+    /// Queues events without a ticket, ahead of those that are still in the ring.
+    #[inline]
+    pub fn log_ahead(&mut self, events: Vec<Event>) {
+        self.queued.extend(events.into_iter().map(|event| (None, Decided::One(event))));
+    }
+
+    /// Appends events in order. False if some have to wait for the next group or for disk space.
+    pub fn append<S: Storage>(
+        &mut self,
+        publisher: &mut Publisher,
+        log: &mut Quorum<S>,
+        tally: &mut Tally,
+        reporter: &mut Reporter,
+    ) -> Result<bool, Failure> {
+        if log.open_len() == 0 {
             self.start_group();
         }
         // Other threads may fill the ring as fast as it is drained.
-        let end = self.publisher.next_ticket();
+        let end = publisher.next_ticket();
         loop {
             while let Some((ticket, decided)) = self.queued.pop_front() {
                 match &decided {
-                    Decided::One(event) if !self.append_event(event)? => {
+                    Decided::One(event) if !self.append_event(event, log, tally, reporter)? => {
                         self.queued.push_front((ticket, decided));
-                        return Ok(());
+                        return Ok(false);
                     }
-                    Decided::Bulk(bulk) if !self.append_bulk(bulk)? => self.requeue_singly(ticket, bulk),
+                    Decided::Bulk(bulk) if !self.append_bulk(bulk, log, tally)? => self.requeue_singly(ticket, bulk),
                     _ => {
-                        self.append_lacks_space = false;
+                        self.lacks_space = false;
                         self.appended_to = ticket.map_or(self.appended_to, |ticket| ticket.0 + 1);
                         self.appended_csn.0 += decided.commits();
                     }
                 }
             }
             let queued = &mut self.queued;
-            if self.publisher.drained_to() < end {
-                self.publisher.drain_decided(DRAIN_EVENTS, |ticket, decided| enqueue(queued, ticket, decided));
+            if publisher.drained_to() < end {
+                publisher.drain_decided(DRAIN_EVENTS, |ticket, decided| enqueue(queued, ticket, decided));
             }
             // The drained events may name pointers beyond a worker's tick.
-            self.publisher
-                .take_ticks()
-                .into_iter()
-                .rev()
-                .for_each(|tick| queued.push_front((None, Decided::One(tick))));
+            publisher.take_ticks().into_iter().rev().for_each(|tick| queued.push_front((None, Decided::One(tick))));
             if queued.is_empty() {
-                self.skip_unused_tickets();
-                return Ok(());
+                // Skips tickets that have no event, such as that of a begin that was refused late.
+                self.appended_to = publisher.drained_to().0;
+                return Ok(true);
             }
         }
     }
 
     /// Appends one event. False if it has to wait for the next group or for disk space.
-    fn append_event(&mut self, event: &Event) -> Result<bool, Failure> {
+    fn append_event<S: Storage>(
+        &mut self,
+        event: &Event,
+        log: &mut Quorum<S>,
+        tally: &mut Tally,
+        reporter: &mut Reporter,
+    ) -> Result<bool, Failure> {
         let mut context = self.context;
         self.payload.clear();
         let kind = self.slices.encode(event, &mut context, &mut self.payload);
-        match self.log.append(kind, &self.payload) {
+        match log.append(kind, &self.payload) {
             Ok(()) => {}
             Err(AppendError::Full { .. }) => return Ok(false),
             Err(AppendError::DiskFull(error) | AppendError::NoSegment(error)) => {
                 // The reserve is used up too. Decided events stay queued, in order.
-                self.append_lacks_space = true;
-                self.log_shortage(Some(&error));
+                self.lacks_space = true;
+                reporter.log_shortage(log.log(), Some(&error));
                 return Ok(false);
             }
             Err(AppendError::Poisoned(poisoned)) => return Err(poisoned.into()),
@@ -70,7 +165,7 @@ impl<S: Storage> GroupCommit<S> {
         self.guard.check(event)?;
         self.guard.replay(kind, &self.payload)?;
         self.context = context;
-        self.tally.note(event);
+        tally.note(event);
         self.slices.note(event, kind);
         // The next begin may need the new window.
         self.is_sync_requested |= matches!(event, Event::Window { .. });
@@ -78,18 +173,23 @@ impl<S: Storage> GroupCommit<S> {
     }
 
     /// Appends all events of a bulk or, if the result is false, none.
-    fn append_bulk(&mut self, bulk: &BulkEnds) -> Result<bool, Failure> {
+    fn append_bulk<S: Storage>(
+        &mut self,
+        bulk: &BulkEnds,
+        log: &mut Quorum<S>,
+        tally: &mut Tally,
+    ) -> Result<bool, Failure> {
         // In these cases each event needs a look of its own.
         if self.slices.is_under_way() || !self.guard.has_run() {
             return Ok(false);
         }
         let context = encode(bulk, self.context, &mut self.records);
-        if !self.log.try_append_all(&self.records) {
+        if !log.try_append_all(&self.records) {
             return Ok(false);
         }
         self.guard.replay_all(&self.records)?;
         self.context = context;
-        self.tally.note_bulk(bulk);
+        tally.note_bulk(bulk);
         Ok(true)
     }
 
@@ -98,20 +198,48 @@ impl<S: Storage> GroupCommit<S> {
         bulk.events().rev().for_each(|event| self.queued.push_front((ticket.take(), Decided::One(event))));
     }
 
-    /// Resets the encoder for an empty open group: the previous one was submitted, or dropped at a step-down.
-    pub(super) fn start_group(&mut self) {
+    /// Resets the encoder for an empty open group.
+    #[inline]
+    fn start_group(&mut self) {
         self.context = PointerContext::default();
         self.guard.start_group();
-        self.slices.is_in_open_group = false;
+        self.slices.start_group();
     }
 
-    /// Once all drained events are appended, skips tickets that have no event, such as that of a begin that was refused late.
-    fn skip_unused_tickets(&mut self) {
-        self.appended_to = self.publisher.drained_to().0;
-        if self.log.open_len() == 0 && !self.log.is_prepared() {
-            self.submitted_to = self.appended_to;
-            self.released_to = self.appended_to;
+    /// Appends the next slice of a commit's IDs, if the open group takes one. True once all are appended.
+    pub fn append_slice<S: Storage>(
+        &mut self,
+        log: &mut Quorum<S>,
+        tx: WritePointer,
+        ids: &[ChangeId],
+        ids_max: usize,
+    ) -> bool {
+        if log.open_len() == 0 {
+            self.start_group();
         }
+        let Some(logged) = self.slices.next_offset(tx, ids.len()) else { return false };
+        let end = ids.len().min(logged + ids_max.min(log.log().group_bytes_max() / (2 * size_of::<ChangeId>())));
+        self.payload.clear();
+        let kind = SliceRecord::encode_slice(tx, logged, &ids[logged..end], &mut self.payload);
+        self.request_sync();
+        // A full disk shows in `is_out_of_space`, and a failed log at the next submit.
+        if log.append(kind, &self.payload).is_err() {
+            return false;
+        }
+        self.slices.note_slice(tx, end, ids.len());
+        end == ids.len()
+    }
+
+    /// For an injected bug: empties the ring into the queue.
+    pub fn drain(&mut self, publisher: &mut Publisher) {
+        while publisher.drain_decided(DRAIN_EVENTS, |ticket, decided| enqueue(&mut self.queued, ticket, decided)) > 0 {}
+    }
+
+    /// For an injected bug: copies of the queued events.
+    pub fn queued_events(&self) -> Vec<Event> {
+        let mut events = Vec::new();
+        self.queued.iter().for_each(|(_, decided)| decided.clone().for_each(|event| events.push(event)));
+        events
     }
 }
 
@@ -125,10 +253,11 @@ fn encode(bulk: &BulkEnds, mut context: PointerContext, records: &mut RecordBuff
 }
 
 /// Events drained from the ring at once.
-pub(super) const DRAIN_EVENTS: usize = 64;
+const DRAIN_EVENTS: usize = 64;
 
 /// Queues an event for the open group. Consecutive begins with equal options merge into one record.
-pub(super) fn enqueue(queued: &mut VecDeque<(Option<Ticket>, Decided)>, ticket: Ticket, decided: Decided) {
+#[inline]
+fn enqueue(queued: &mut VecDeque<(Option<Ticket>, Decided)>, ticket: Ticket, decided: Decided) {
     if let (Decided::One(Event::Begin(begin)), Some((last, Decided::One(Event::Begin(before))))) =
         (&decided, queued.back_mut())
         && continues(before, begin)

@@ -4,7 +4,7 @@
 //! idempotent, so correctness does not depend on a single applier. A lease only avoids duplicate work, and all leases
 //! end at a restart or a leader change.
 //!
-//! Unapplied batches are leased oldest first, at no more than [`Options::replay_bytes_s`], so that the backlog does not
+//! Unapplied batches are leased oldest first, at no more than [`replay_bytes_s`](crate::Options::replay_bytes_s), so that the backlog does not
 //! overload a store that has just recovered. A failed batch is retried with exponential backoff and does not block
 //! others.
 
@@ -14,15 +14,14 @@ use std::time::Duration;
 use rustc_hash::FxHashMap;
 use seriatim_core::event::Event;
 use seriatim_core::{
-    BATCH_LEASE_MS_MAX, BATCH_PARTS_MAX, Batch, BatchPart, Changes, CommitError, Decision, Full, Published,
+    BATCH_LEASE_MS_MAX, BATCH_PARTS_MAX, Batch, BatchPart, Changes, CommitError, Decision, Full, Published, Publisher,
     RecordedBatch, Scratch, Status, StoreName, Ticket, WritePointer,
 };
 use seriatim_wal::Storage;
 use seriatim_wire::{BatchAction, BatchInfo, BatchReply, BatchRequest, PartInfo, RecordRequest, Recorded};
 
-use super::GroupCommit;
+use super::{GroupCommit, RunState};
 use crate::clock::Now;
-use crate::options::Options;
 
 /// Time for which a new batch is left to the client that recorded it: 4 s.
 pub const BATCH_GRACE_MS: u64 = 4_000;
@@ -38,23 +37,39 @@ const PAGE_BYTES: usize = 4 << 20;
 const SCAN_BATCHES_MAX: usize = 1 << 14;
 /// Maximum number of scan positions kept; at the limit all are dropped.
 const SCANS_MAX: usize = 1_000;
-/// Minimum interval between warnings about large batches: 10 s.
-const LARGE_WARNING_EVERY: Duration = Duration::from_secs(10);
 /// Bytes charged for each batch in addition to its writes, in page and rate limits.
 const BATCH_OVERHEAD_BYTES: usize = 512;
 
-/// Leases, backoff and the rate limit of appliers. None of it is durable.
-pub(crate) struct Appliers {
+/// Leases and backoff of appliers. They end with the run, or with a reset.
+#[derive(Default)]
+pub(super) struct Appliers {
     /// Only for batches that are recorded in the published state.
     progress: FxHashMap<WritePointer, Progress>,
     /// For each set of stores, the last batch that an unfinished scan visited. With a shared position, an applier could
     /// always get the range that has no work for it.
     scans: FxHashMap<String, WritePointer>,
+}
+
+/// The rate limit of leases.
+pub(super) struct Pacer {
     bytes_s: u64,
-    /// The rate limit allows no lease before this time.
+    /// No lease is granted before this time.
     paced_until: Duration,
-    /// No warning about a large batch is logged before this time.
-    silent_until: Duration,
+}
+
+impl Pacer {
+    pub fn new(bytes_s: u64) -> Pacer {
+        Pacer { bytes_s, paced_until: Duration::ZERO }
+    }
+
+    fn allows(&self, now: Duration) -> bool {
+        now >= self.paced_until
+    }
+
+    fn pace(&mut self, now: Duration, bytes: usize) {
+        let time = Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / self.bytes_s.max(1));
+        self.paced_until = self.paced_until.max(now) + time;
+    }
 }
 
 /// The progress of a batch that an applier has worked on.
@@ -79,32 +94,169 @@ impl Progress {
 }
 
 impl Appliers {
-    pub(crate) fn new(options: &Options) -> Appliers {
-        Appliers {
-            progress: FxHashMap::default(),
-            scans: FxHashMap::default(),
-            bytes_s: options.replay_bytes_s,
-            paced_until: Duration::ZERO,
-            silent_until: Duration::ZERO,
-        }
-    }
-
-    fn pace(&mut self, now: Duration, bytes: usize) {
-        let time = Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / self.bytes_s.max(1));
-        self.paced_until = self.paced_until.max(now) + time;
-    }
-
     /// Called for each published end of a transaction, whether or not it was a batch.
-    pub(crate) fn ended(&mut self, tx: WritePointer) {
+    #[inline]
+    pub fn ended(&mut self, tx: WritePointer) {
         if !self.progress.is_empty() {
             self.progress.remove(&tx);
         }
     }
 
-    /// Drops all leases, at the start of a run or after a reset.
-    pub(crate) fn forget_all(&mut self) {
-        self.progress.clear();
-        self.scans.clear();
+    /// Leases free batches that write to one of these stores. Resumes the last scan for these stores and wraps around
+    /// once. Also returns the batches that have failed too often.
+    fn lease(
+        &mut self,
+        published: &Published,
+        pacer: &mut Pacer,
+        stores: &[&str],
+        max: u32,
+        lease_ms: u64,
+        now: Now,
+    ) -> (Vec<BatchInfo>, Vec<WritePointer>) {
+        let at = now.monotonic;
+        if !pacer.allows(at) {
+            return Default::default();
+        }
+        let until = at + Duration::from_millis(lease_ms.min(BATCH_LEASE_MS_MAX));
+        let (mut page, mut bytes, mut exhausted) = (Vec::new(), 0, Vec::new());
+        let scan = stores.join("\n");
+        let from = self.scans.remove(&scan).unwrap_or(WritePointer(0));
+        let older = published.batches_after(WritePointer(0)).take_while(|(tx, _)| *tx <= from);
+        let mut last = from;
+        for (number, (tx, recorded)) in published.batches_after(from).chain(older).enumerate() {
+            if page.len() >= PAGE_BATCHES.min(max as usize) || bytes >= PAGE_BYTES || number == SCAN_BATCHES_MAX {
+                if self.scans.len() == SCANS_MAX {
+                    self.scans.clear();
+                }
+                self.scans.insert(scan, last);
+                break;
+            }
+            last = tx;
+            // After the clock has stepped back the age is unknown, and the batch gets no grace period.
+            let is_in_grace =
+                (now.wall_ms.saturating_sub(BATCH_GRACE_MS)..=now.wall_ms).contains(&recorded.batch.at_ms);
+            let work = self.progress.get(&tx);
+            let is_free = work.map_or(!is_in_grace, |work| work.free_at <= at && work.ended.is_none());
+            if recorded.is_aside || !is_free {
+                continue;
+            }
+            let applied = recorded.applied | work.map_or(0, |work| work.applied);
+            let wants = |part: usize, store: &StoreName| applied >> part & 1 == 0 && stores.contains(&store.as_str());
+            let is_wanted = recorded.batch.parts.iter().enumerate().any(|(part, written)| wants(part, &written.store));
+            if !is_wanted {
+                continue;
+            }
+            let work = self.progress.entry(tx).or_default();
+            if work.is_leased {
+                // The previous lease expired without a report.
+                work.fail(at);
+                if work.failed >= FAILURES_MAX {
+                    exhausted.push(tx);
+                }
+                continue;
+            }
+            (work.is_leased, work.free_at) = (true, until);
+            let info = info(tx, recorded, work.failed, wants);
+            bytes += budgeted(&info);
+            page.push(info);
+        }
+        pacer.pace(at, bytes);
+        (page, exhausted)
+    }
+
+    /// Records that parts of a batch are durable in their stores. The last part commits the batch.
+    fn applied(
+        &mut self,
+        publisher: &mut Publisher,
+        tx: WritePointer,
+        recorded: &RecordedBatch,
+        parts: u64,
+        scratch: &mut Scratch,
+    ) -> Result<Answer, Full> {
+        let status = BatchAnswer::Status(BatchReply::Applied, tx);
+        let (batch, before) = (&recorded.batch, recorded.applied);
+        let work = self.progress.entry(tx).or_default();
+        if let Some(ticket) = work.ended {
+            return Ok((status, Some(ticket)));
+        }
+        let applied = (before | work.applied | parts) & batch.all_parts();
+        if applied == batch.all_parts() {
+            let (csn, ticket) = publisher.sequencer().commit_recorded(tx, batch, scratch)?;
+            work.ended = Some(ticket);
+            // Looking the outcome up would scan the recent ones.
+            return Ok((BatchAnswer::Known(BatchReply::Applied(Status::Committed(csn))), Some(ticket)));
+        }
+        // End the lease: the remaining parts may be for stores that this applier cannot reach.
+        (work.applied, work.is_leased, work.free_at) = (applied, false, Duration::ZERO);
+        if applied == before {
+            // A returned lease or a repeated report: there is nothing new to log.
+            return Ok((status, None));
+        }
+        let ticket = publisher.push(Event::BatchApplied { tx, parts: applied })?;
+        Ok((status, Some(ticket)))
+    }
+
+    /// Records that an applier could not apply a batch.
+    fn failed(
+        &mut self,
+        publisher: &mut Publisher,
+        published: &Published,
+        tx: WritePointer,
+        unreadable: bool,
+        now: Now,
+    ) -> Result<Answer, Full> {
+        let status = BatchAnswer::Status(BatchReply::Failed, tx);
+        if published.batch(tx).is_none_or(|recorded| recorded.is_aside) {
+            return Ok((status, None));
+        }
+        let work = self.progress.entry(tx).or_default();
+        work.fail(now.monotonic);
+        if work.ended.is_some() || !(unreadable || work.failed >= FAILURES_MAX) {
+            return Ok((status, None));
+        }
+        let why = if unreadable { "its writes cannot be decoded" } else { "it has failed too often" };
+        Ok((status, Some(set_aside(publisher, tx, why)?)))
+    }
+
+    fn manage(
+        &mut self,
+        publisher: &mut Publisher,
+        tx: WritePointer,
+        batch: &Batch,
+        act: BatchAction,
+    ) -> Result<Answer, Full> {
+        let status = BatchAnswer::Status(BatchReply::Managed, tx);
+        if let Some(ticket) = self.progress.get(&tx).and_then(|work| work.ended) {
+            return Ok((status, Some(ticket)));
+        }
+        let ticket = match act {
+            BatchAction::SetAside => set_aside(publisher, tx, "an operator set it aside")?,
+            BatchAction::Retry => {
+                let work = self.progress.entry(tx).or_default();
+                *work = Progress { applied: work.applied, ..Progress::default() };
+                publisher.push(Event::BatchAside { tx, is_aside: false })?
+            }
+            BatchAction::Discard => {
+                let ticket = publisher.sequencer().discard_recorded(tx, batch)?;
+                self.progress.entry(tx).or_default().ended = Some(ticket);
+                warn!("batch {tx} was discarded by an operator: its writes are excluded permanently");
+                ticket
+            }
+        };
+        Ok((status, Some(ticket)))
+    }
+
+    fn list(&self, published: &Published, after: WritePointer, max: u32, with_writes: bool) -> Vec<BatchInfo> {
+        let mut bytes = 0;
+        let page = published.batches_after(after).take(PAGE_BATCHES.min(max as usize)).map(|(tx, recorded)| {
+            info(tx, recorded, self.progress.get(&tx).map_or(0, |work| work.failed), |_, _| with_writes)
+        });
+        let fits = |info: &BatchInfo| {
+            let is_first = bytes == 0;
+            bytes += budgeted(info);
+            is_first || bytes <= PAGE_BYTES
+        };
+        page.take_while(fits).collect()
     }
 }
 
@@ -143,19 +295,31 @@ fn refused(error: CommitError, ticket: Option<Ticket>) -> Answer {
 impl<S: Storage> GroupCommit<S> {
     /// Handles a batch request. The answer may be sent once the returned ticket is released.
     pub fn batch(&mut self, request: BatchRequest<'_>, now: Now, scratch: &mut Scratch) -> Result<Answer, Full> {
+        let is_dropped = matches!(request, BatchRequest::Applied { tx, .. } | BatchRequest::Manage { tx, .. } if self.is_reset_pending(tx));
+        let (published, RunState { appliers, publisher, .. }) = (&self.published, &mut self.run);
+        let recorded = |tx| published.batch(tx).filter(|_| !is_dropped);
         match request {
             BatchRequest::Record(request) => Ok(self.record(*request, now, scratch)),
             BatchRequest::Lease { stores, max, lease_ms } => {
-                let leased = self.lease(&stores, max, lease_ms, now)?;
+                let (leased, exhausted) = appliers.lease(published, &mut self.pacer, &stores, max, lease_ms, now);
+                for tx in exhausted {
+                    set_aside(publisher, tx, "no applier could apply it")?;
+                }
                 Ok((BatchAnswer::Known(BatchReply::Leased(leased)), None))
             }
-            BatchRequest::Applied { tx, parts } => self.applied(tx, parts, scratch),
-            BatchRequest::Failed { tx, unreadable } => self.failed(tx, unreadable, now),
+            BatchRequest::Applied { tx, parts } => match recorded(tx) {
+                Some(recorded) => appliers.applied(publisher, tx, recorded, parts, scratch),
+                None => Ok((BatchAnswer::Status(BatchReply::Applied, tx), self.last_ticket())),
+            },
+            BatchRequest::Failed { tx, unreadable } => appliers.failed(publisher, published, tx, unreadable, now),
             BatchRequest::List { after, max, with_writes } => {
-                let page = self.list_batches(after, max, with_writes);
+                let page = appliers.list(published, after, max, with_writes);
                 Ok((BatchAnswer::Known(BatchReply::Listed(page)), None))
             }
-            BatchRequest::Manage { tx, act } => self.manage_batch(tx, act),
+            BatchRequest::Manage { tx, act } => match recorded(tx) {
+                Some(recorded) => appliers.manage(publisher, tx, &recorded.batch, act),
+                None => Ok((BatchAnswer::Status(BatchReply::Managed, tx), self.last_ticket())),
+            },
         }
     }
 
@@ -182,10 +346,8 @@ impl<S: Storage> GroupCommit<S> {
         }
         match core.record(now.sequencer, tx, checkpoints, &batch, blind, scratch) {
             Ok((version, ticket)) => {
-                let appliers = &mut self.appliers;
-                if bytes >= core.limits().batch_bytes_warn && now.monotonic >= appliers.silent_until {
-                    appliers.silent_until = now.monotonic + LARGE_WARNING_EVERY;
-                    warn!("batch {tx} takes {bytes} bytes, which are in memory until it is applied");
+                if bytes >= core.limits().batch_bytes_warn {
+                    self.reporter.warn_of_large_batch(tx, bytes, now);
                 }
                 (
                     BatchAnswer::Known(BatchReply::Recorded(Ok(Recorded { version, lease_ms: BATCH_GRACE_MS }))),
@@ -199,158 +361,12 @@ impl<S: Storage> GroupCommit<S> {
             Err(Decision::Committed { .. }) => unreachable!("a batch commits only after it is applied"),
         }
     }
+}
 
-    /// Leases free batches that write to one of these stores. Resumes the last scan for these stores and wraps around
-    /// once.
-    fn lease(&mut self, stores: &[&str], max: u32, lease_ms: u64, now: Now) -> Result<Vec<BatchInfo>, Full> {
-        let at = now.monotonic;
-        let (published, appliers) = (&self.published, &mut self.appliers);
-        if at < appliers.paced_until {
-            return Ok(Vec::new());
-        }
-        let until = at + Duration::from_millis(lease_ms.min(BATCH_LEASE_MS_MAX));
-        let (mut page, mut bytes, mut exhausted) = (Vec::new(), 0, Vec::new());
-        let scan = stores.join("\n");
-        let from = appliers.scans.remove(&scan).unwrap_or(WritePointer(0));
-        let older = published.batches_after(WritePointer(0)).take_while(|(tx, _)| *tx <= from);
-        let mut last = from;
-        for (number, (tx, recorded)) in published.batches_after(from).chain(older).enumerate() {
-            if page.len() >= PAGE_BATCHES.min(max as usize) || bytes >= PAGE_BYTES || number == SCAN_BATCHES_MAX {
-                if appliers.scans.len() == SCANS_MAX {
-                    appliers.scans.clear();
-                }
-                appliers.scans.insert(scan, last);
-                break;
-            }
-            last = tx;
-            // After the clock has stepped back the age is unknown, and the batch gets no grace period.
-            let is_in_grace =
-                (now.wall_ms.saturating_sub(BATCH_GRACE_MS)..=now.wall_ms).contains(&recorded.batch.at_ms);
-            let work = appliers.progress.get(&tx);
-            let is_free = work.map_or(!is_in_grace, |work| work.free_at <= at && work.ended.is_none());
-            if recorded.is_aside || !is_free {
-                continue;
-            }
-            let applied = recorded.applied | work.map_or(0, |work| work.applied);
-            let wants = |part: usize, store: &StoreName| applied >> part & 1 == 0 && stores.contains(&store.as_str());
-            let is_wanted = recorded.batch.parts.iter().enumerate().any(|(part, written)| wants(part, &written.store));
-            if !is_wanted {
-                continue;
-            }
-            let work = appliers.progress.entry(tx).or_default();
-            if work.is_leased {
-                // The previous lease expired without a report.
-                work.fail(at);
-                if work.failed >= FAILURES_MAX {
-                    exhausted.push(tx);
-                }
-                continue;
-            }
-            (work.is_leased, work.free_at) = (true, until);
-            let info = info(tx, recorded, work.failed, wants);
-            bytes += budgeted(&info);
-            page.push(info);
-        }
-        appliers.pace(at, bytes);
-        for tx in exhausted {
-            self.set_aside(tx, "no applier could apply it")?;
-        }
-        Ok(page)
-    }
-
-    /// Records that parts of a batch are durable in their stores. The last part commits the batch.
-    fn applied(&mut self, tx: WritePointer, parts: u64, scratch: &mut Scratch) -> Result<Answer, Full> {
-        let (core, is_dropped) = (self.core().clone(), self.is_reset_pending(tx));
-        let (published, appliers) = (&self.published, &mut self.appliers);
-        let status = BatchAnswer::Status(BatchReply::Applied, tx);
-        let Some(recorded) = published.batch(tx).filter(|_| !is_dropped) else {
-            return Ok((status, self.last_ticket()));
-        };
-        let (batch, before) = (recorded.batch.clone(), recorded.applied);
-        let work = appliers.progress.entry(tx).or_default();
-        if let Some(ticket) = work.ended {
-            return Ok((status, Some(ticket)));
-        }
-        let applied = (before | work.applied | parts) & batch.all_parts();
-        if applied == batch.all_parts() {
-            let (csn, ticket) = core.commit_recorded(tx, &batch, scratch)?;
-            work.ended = Some(ticket);
-            // Looking the outcome up would scan the recent ones.
-            return Ok((BatchAnswer::Known(BatchReply::Applied(Status::Committed(csn))), Some(ticket)));
-        }
-        // End the lease: the remaining parts may be for stores that this applier cannot reach.
-        (work.applied, work.is_leased, work.free_at) = (applied, false, Duration::ZERO);
-        if applied == before {
-            // A returned lease or a repeated report: there is nothing new to log.
-            return Ok((status, None));
-        }
-        let ticket = self.push(Event::BatchApplied { tx, parts: applied })?;
-        Ok((status, Some(ticket)))
-    }
-
-    /// Records that an applier could not apply a batch.
-    fn failed(&mut self, tx: WritePointer, unreadable: bool, now: Now) -> Result<Answer, Full> {
-        let (published, appliers) = (&self.published, &mut self.appliers);
-        let status = BatchAnswer::Status(BatchReply::Failed, tx);
-        if published.batch(tx).is_none_or(|recorded| recorded.is_aside) {
-            return Ok((status, None));
-        }
-        let work = appliers.progress.entry(tx).or_default();
-        work.fail(now.monotonic);
-        if work.ended.is_some() || !(unreadable || work.failed >= FAILURES_MAX) {
-            return Ok((status, None));
-        }
-        let why = if unreadable { "its writes cannot be decoded" } else { "it has failed too often" };
-        Ok((status, Some(self.set_aside(tx, why)?)))
-    }
-
-    fn set_aside(&mut self, tx: WritePointer, why: &str) -> Result<Ticket, Full> {
-        let ticket = self.push(Event::BatchAside { tx, is_aside: true })?;
-        error!("batch {tx} is quarantined, and its writes stay invisible: {why}");
-        Ok(ticket)
-    }
-
-    fn manage_batch(&mut self, tx: WritePointer, act: BatchAction) -> Result<Answer, Full> {
-        let (core, is_dropped) = (self.core().clone(), self.is_reset_pending(tx));
-        let (published, appliers) = (&self.published, &mut self.appliers);
-        let status = BatchAnswer::Status(BatchReply::Managed, tx);
-        let Some(recorded) = published.batch(tx).filter(|_| !is_dropped) else {
-            return Ok((status, self.last_ticket()));
-        };
-        let batch = recorded.batch.clone();
-        if let Some(ticket) = appliers.progress.get(&tx).and_then(|work| work.ended) {
-            return Ok((status, Some(ticket)));
-        }
-        let ticket = match act {
-            BatchAction::SetAside => self.set_aside(tx, "an operator set it aside")?,
-            BatchAction::Retry => {
-                let work = appliers.progress.entry(tx).or_default();
-                *work = Progress { applied: work.applied, ..Progress::default() };
-                self.push(Event::BatchAside { tx, is_aside: false })?
-            }
-            BatchAction::Discard => {
-                let ticket = core.discard_recorded(tx, &batch)?;
-                appliers.progress.entry(tx).or_default().ended = Some(ticket);
-                warn!("batch {tx} was discarded by an operator: its writes are excluded permanently");
-                ticket
-            }
-        };
-        Ok((status, Some(ticket)))
-    }
-
-    fn list_batches(&mut self, after: WritePointer, max: u32, with_writes: bool) -> Vec<BatchInfo> {
-        let (published, appliers) = (&self.published, &mut self.appliers);
-        let mut bytes = 0;
-        let page = published.batches_after(after).take(PAGE_BATCHES.min(max as usize)).map(|(tx, recorded)| {
-            info(tx, recorded, appliers.progress.get(&tx).map_or(0, |work| work.failed), |_, _| with_writes)
-        });
-        let fits = |info: &BatchInfo| {
-            let is_first = bytes == 0;
-            bytes += budgeted(info);
-            is_first || bytes <= PAGE_BYTES
-        };
-        page.take_while(fits).collect()
-    }
+fn set_aside(publisher: &mut Publisher, tx: WritePointer, why: &str) -> Result<Ticket, Full> {
+    let ticket = publisher.push(Event::BatchAside { tx, is_aside: true })?;
+    error!("batch {tx} is quarantined, and its writes stay invisible: {why}");
+    Ok(ticket)
 }
 
 /// The bytes that a batch is charged in page and rate limits.

@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use seriatim_core::event::Event;
 use seriatim_core::{
-    BOOKMARKS_MAX, Full, InvalidTransaction, Published, RegisteredStore, STORES_MAX, SequencerTime, StillWriting,
-    StoreName, Terms, Ticket, WritePointer,
+    BOOKMARKS_MAX, Full, InvalidTransaction, Published, Publisher, RegisteredStore, STORES_MAX, SequencerTime,
+    Snapshot, StillWriting, StoreName, Terms, Ticket, WritePointer,
 };
 use seriatim_wal::Storage;
 use seriatim_wire::{CleanBound, CleanHolder, PruneReport, StoreRefusal};
@@ -50,16 +50,29 @@ pub(crate) struct CleaningSample {
     pub stores: Vec<(StoreName, RegisteredStore)>,
 }
 
-/// The state from which the bounds are computed.
-pub(crate) struct Bounds {
+/// How long this server's clients may go on reading and writing.
+#[derive(Clone, Copy)]
+pub(super) struct Delays {
     /// Maximum age of a snapshot that is read without a transaction.
-    age_ms: u32,
-    /// `age_ms` plus the margin.
-    age: Duration,
+    pub age_ms: u32,
     /// Offset from the deadline of an invalid transaction to the last moment at which its writes can reach a store.
-    pub(super) write_delay_ms: i64,
+    pub write_ms: i64,
     /// The same offset from the end of an applier's lease.
-    pub(super) apply_delay_ms: i64,
+    pub apply_ms: i64,
+}
+
+impl Delays {
+    pub fn new(options: &Options) -> Delays {
+        let delay_ms = i64::try_from(options.write_delay_ms).unwrap_or(i64::MAX);
+        Delays { age_ms: options.snapshot_age_ms, write_ms: delay_ms, apply_ms: delay_ms }
+    }
+}
+
+/// The state from which one run computes the bounds. It does not know the snapshots of earlier runs.
+pub(super) struct Bounds {
+    delays: Delays,
+    /// The maximum snapshot age plus the margin.
+    age: Duration,
     /// What earlier runs allowed, until it lapses.
     earlier: Option<Terms>,
     /// The time of this run's first sample.
@@ -67,43 +80,29 @@ pub(crate) struct Bounds {
     /// Samples of the settled pointer, oldest first. Of those older than `age`, only the newest is kept.
     settled: VecDeque<(Duration, WritePointer)>,
     /// The cached visibility bound, and when it was computed.
-    pub(super) visible: Option<(Duration, WritePointer)>,
+    visible: Option<(Duration, WritePointer)>,
     /// The highest clean bound issued. It starts at the highest one that a store has acknowledged.
-    pub(super) issued: WritePointer,
+    issued: WritePointer,
     /// Tickets of registrations that are not published yet, each with whether it is of a bookmark.
     registering: Vec<(Ticket, bool)>,
 }
 
 impl Bounds {
-    pub(crate) fn new(options: &Options, published: &Published) -> Bounds {
-        let delay_ms = i64::try_from(options.write_delay_ms).unwrap_or(i64::MAX);
-        let mut bounds = Bounds {
-            age_ms: options.snapshot_age_ms,
-            age: Duration::from_millis(u64::from(options.snapshot_age_ms)) + AGE_MARGIN,
-            write_delay_ms: delay_ms,
-            apply_delay_ms: delay_ms,
+    pub fn new(delays: Delays, published: &Published) -> Bounds {
+        Bounds {
+            delays,
+            age: Duration::from_millis(u64::from(delays.age_ms)) + AGE_MARGIN,
+            earlier: published.earlier_terms().map(|(_, terms)| terms).reduce(Terms::max),
+            started: None,
             settled: VecDeque::new(),
             visible: None,
-            issued: WritePointer(0),
+            issued: published.stores().iter().map(|(_, store)| store.bound).max().unwrap_or_default(),
             registering: Vec::new(),
-            earlier: None,
-            started: None,
-        };
-        bounds.begin_run(published);
-        bounds
-    }
-
-    /// Resets the state for a new run: the snapshots in use are as unknown as after a start.
-    pub(crate) fn begin_run(&mut self, published: &Published) {
-        let acknowledged = published.stores().iter().map(|(_, store)| store.bound).max().unwrap_or_default();
-        (self.earlier, self.started) = (published.earlier_terms().map(|(_, terms)| terms).reduce(Terms::max), None);
-        self.settled.clear();
-        self.registering.clear();
-        (self.visible, self.issued) = (None, acknowledged);
+        }
     }
 
     /// Samples the settled pointer of the newest snapshot, if a sample is due.
-    pub(crate) fn note(&mut self, now: Duration, settled: impl FnOnce() -> WritePointer) {
+    pub fn note(&mut self, now: Duration, settled: impl FnOnce() -> WritePointer) {
         if self.settled.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= SAMPLE_EVERY) {
             self.started.get_or_insert(now);
             self.settled.push_back((now, settled()));
@@ -137,40 +136,37 @@ impl Bounds {
         let old_enough = self.settled.iter().take_while(|(at, _)| *at + self.age <= now);
         old_enough.last().map_or(WritePointer(0), |(_, settled)| *settled)
     }
-}
 
-impl<S: Storage> GroupCommit<S> {
-    /// Maximum age of a snapshot that is read without a transaction.
-    pub fn snapshot_age_ms(&self) -> u32 {
-        self.bounds.age_ms
-    }
-
-    /// The visibility bound. It never decreases during a run.
-    pub fn visibility_bound(&mut self, now: Now) -> WritePointer {
-        let GroupCommit { published, publisher, bounds, released_to, .. } = self;
+    /// The visibility bound. Tickets below `released_to` are published.
+    fn visible(
+        &mut self,
+        published: &Published,
+        publisher: &mut Publisher,
+        released_to: u64,
+        now: Now,
+    ) -> WritePointer {
         let at = now.monotonic;
-        if let Some((found, bound)) = bounds.visible
+        if let Some((found, bound)) = self.visible
             && (found == at || (published.open_len() > OPEN_SCAN_MAX && at.saturating_sub(found) < SAMPLE_EVERY))
         {
             return bound;
         }
         let open = published.iter_open().map(|open| open.settled).min();
-        let late = late_appliers(published, bounds, now).map(|(late, _)| late);
+        let late = self.late_appliers(published, now).map(|(late, _)| late);
         let begun = publisher.settled_floor(released_to.checked_sub(1).map(Ticket));
-        let others = [begun, bounds.settled_for_unknown(at)];
+        let others = [begun, self.settled_for_unknown(at)];
         let bound = open.into_iter().chain(late).chain(others).min().expect("`others` is not empty");
-        let before = bounds.visible.map_or(WritePointer(0), |(_, before)| before);
+        let before = self.visible.map_or(WritePointer(0), |(_, before)| before);
         assert!(bound >= before, "the visibility bound went back from {before} to {bound}");
-        bounds.visible = Some((at, bound));
+        self.visible = Some((at, bound));
         bound
     }
 
     /// The clean bound, and the transaction that holds it back.
-    fn clean_bound(&mut self, now: Now) -> (WritePointer, Option<Holder>) {
-        let settled = self.snapshot().settled();
-        let in_progress = (settled < self.snapshot().read_pointer).then(|| WritePointer(settled.0 + 1));
-        let GroupCommit { published, bounds, .. } = self;
-        let writing = published.first_writing_after(bounds.arrived(bounds.write_delay_ms, now));
+    fn clean(&self, published: &mut Published, snapshot: &Snapshot, now: Now) -> (WritePointer, Option<Holder>) {
+        let settled = snapshot.settled();
+        let in_progress = (settled < snapshot.read_pointer).then(|| WritePointer(settled.0 + 1));
+        let writing = published.first_writing_after(self.arrived(self.delays.write_ms, now));
         let (clean, holder) = match (writing, in_progress) {
             (Some(writing), _) if writing.tx <= settled => {
                 (WritePointer(writing.tx.0 - 1), Some(Holder::Writing(writing)))
@@ -178,46 +174,108 @@ impl<S: Storage> GroupCommit<S> {
             (_, Some(tx)) => (settled, Some(Holder::InProgress(tx))),
             (_, None) => (settled, None),
         };
-        match late_appliers(published, bounds, now) {
+        match self.late_appliers(published, now) {
             Some((late, until)) if late < clean => (late, Some(Holder::Applying(WritePointer(late.0 + 1), until))),
             _ => (clean, holder),
         }
     }
 
-    /// Forgets the terms of earlier runs once none of their clients can read or write any more.
-    pub(super) fn drop_lapsed_terms(&mut self, now: Now) {
-        let GroupCommit { published, bounds, .. } = self;
-        if bounds.earlier.is_none() || bounds.has_earlier_readers(now.monotonic) {
-            return;
+    /// The clean bound, up to which a store may then report.
+    fn issue_clean(&mut self, published: &mut Published, snapshot: &Snapshot, now: Now) -> WritePointer {
+        let (clean, _) = self.clean(published, snapshot, now);
+        self.issued = self.issued.max(clean);
+        clean
+    }
+
+    pub fn issued(&self) -> WritePointer {
+        self.issued
+    }
+
+    /// The pointer just below the first committed batch that an applier may still write, and when that applier's lease
+    /// ends.
+    fn late_appliers(&self, published: &Published, now: Now) -> Option<(WritePointer, SequencerTime)> {
+        let past = self.arrived(self.delays.apply_ms, now);
+        published.first_applied_after(past).map(|(first, until)| (WritePointer(first.0 - 1), until))
+    }
+
+    /// Time until the writes that are sent until `until` have arrived.
+    fn remaining_ms(&self, until: SequencerTime, own_delay_ms: i64, now: Now) -> u64 {
+        until.0.saturating_add_signed(self.delay_ms(own_delay_ms)).saturating_sub(now.sequencer.0)
+    }
+
+    /// The write delay and the snapshot age in force, those of earlier runs included.
+    fn longest_delays_ms(&self) -> (u64, u64) {
+        let age_ms = self.earlier.unwrap_or_default().snapshot_age_ms.max(self.delays.age_ms.into());
+        (self.delay_ms(self.delays.write_ms).max(0).cast_unsigned(), age_ms)
+    }
+
+    /// Forgets the terms of the runs before pointer `first` once none of their clients can read or write any more, and
+    /// returns the events that record it.
+    pub fn drop_lapsed_terms(
+        &mut self,
+        published: &mut Published,
+        snapshot: &Snapshot,
+        first: WritePointer,
+        now: Now,
+    ) -> Vec<Event> {
+        if self.earlier.is_none() || self.has_earlier_readers(now.monotonic) {
+            return Vec::new();
         }
-        let writing = published.first_writing_after(bounds.arrived(bounds.write_delay_ms, now));
-        let applying = late_appliers(published, bounds, now).map(|(late, _)| late);
+        let writing = published.first_writing_after(self.arrived(self.delays.write_ms, now));
+        let applying = self.late_appliers(published, now).map(|(late, _)| late);
         let open = published.iter_open().map(|open| open.tx).min();
-        let writers = [writing.map(|writing| writing.tx), applying, open, self.snapshot().in_progress.first()];
-        if writers.into_iter().flatten().all(|tx| tx >= self.holds.first) {
-            self.bounds.earlier = None;
-            let lapsed = self.published.earlier_terms().map(|(name, _)| Event::StoreRemoved { name: name.clone() });
-            self.log_ahead(lapsed.collect());
+        let writers = [writing.map(|writing| writing.tx), applying, open, snapshot.in_progress.first()];
+        if writers.into_iter().flatten().any(|tx| tx < first) {
+            return Vec::new();
         }
+        self.earlier = None;
+        published.earlier_terms().map(|(name, _)| Event::StoreRemoved { name: name.clone() }).collect()
+    }
+
+    /// The number of bookmarks, or of stores, whose registration is not published yet.
+    fn registering(&mut self, is_bookmark: bool, released_to: u64) -> usize {
+        self.registering.retain(|(ticket, _)| ticket.0 >= released_to);
+        self.registering.iter().filter(|(_, other)| *other == is_bookmark).count()
+    }
+
+    fn note_registration(&mut self, ticket: Ticket, is_bookmark: bool) {
+        self.registering.push((ticket, is_bookmark));
+    }
+
+    /// For an injected bug.
+    pub fn forge_visible(&mut self, bound: WritePointer, now: Now) {
+        self.visible = Some((now.monotonic, bound));
+    }
+}
+
+impl<S: Storage> GroupCommit<S> {
+    /// Maximum age of a snapshot that is read without a transaction.
+    pub fn snapshot_age_ms(&self) -> u32 {
+        self.settings.delays.age_ms
+    }
+
+    /// The visibility bound. It never decreases during a run.
+    pub fn visibility_bound(&mut self, now: Now) -> WritePointer {
+        self.run.bounds.visible(&self.published, &mut self.run.publisher, self.run.writer.released_to(), now)
     }
 
     /// The state of cleaning, for metrics. Issues no bound. Finding the visibility bound scans the open transactions.
     pub(crate) fn cleaning_sample(&mut self, with_visible: bool, now: Now) -> CleaningSample {
+        let (write_delay_ms, snapshot_age_ms) = self.run.bounds.longest_delays_ms();
         CleaningSample {
             newest: self.published.read_pointer(),
-            clean: self.clean_bound(now).0,
+            clean: self.run.bounds.clean(&mut self.published, self.run.snapshots.newest(), now).0,
             visible: with_visible.then(|| self.visibility_bound(now)),
-            write_delay_ms: self.bounds.delay_ms(self.bounds.write_delay_ms).max(0).cast_unsigned(),
-            snapshot_age_ms: self.bounds.earlier.unwrap_or_default().snapshot_age_ms.max(self.bounds.age_ms.into()),
+            write_delay_ms,
+            snapshot_age_ms,
             invalid: self.published.invalid().len(),
-            stores: self.stores_and_holds(),
+            stores: self.run.stores_and_holds(&self.published),
         }
     }
 
     /// Both bounds, for a store that is about to clean.
     pub fn clean_bounds(&mut self, now: Now) -> CleanBound {
-        let (clean, _) = self.clean_bound(now);
-        self.bounds.issued = self.bounds.issued.max(clean);
+        let clean = self.run.bounds.issue_clean(&mut self.published, self.run.snapshots.newest(), now);
         CleanBound { clean, visible: self.visibility_bound(now) }
     }
 
@@ -237,31 +295,30 @@ impl<S: Storage> GroupCommit<S> {
         if name.is_reserved() {
             return Ok(Err(StoreRefusal::Unknown));
         }
-        let GroupCommit { published, bounds, .. } = self;
+        let published = &self.published;
         if published.stores().get(name.as_str()).is_some() {
             return Ok(Ok(None));
         }
-        bounds.registering.retain(|(ticket, _)| ticket.0 >= self.released_to);
         let (stores, is_bookmark) = (published.stores(), name.bookmark_text().is_some());
         let (len, max) =
             if is_bookmark { (stores.bookmarks().len(), BOOKMARKS_MAX) } else { (stores.len(), STORES_MAX) };
-        if len + bounds.registering.iter().filter(|(_, other)| *other == is_bookmark).count() >= max {
+        if len + self.run.bounds.registering(is_bookmark, self.run.writer.released_to()) >= max {
             return Ok(Err(StoreRefusal::TooMany { max: max as u64 }));
         }
-        self.prepare_registration(&name, now)?;
+        self.run.prepare_registration(&self.published, &name, now)?;
         let ticket = self.push(Event::StoreRegistered { name, at_ms: now.wall_ms })?;
-        self.bounds.registering.push((ticket, is_bookmark));
+        self.run.bounds.note_registration(ticket, is_bookmark);
         Ok(Ok(Some(ticket)))
     }
 
     /// Unregisters a store, after its bookmarks, or releases a hold; `None` if there is neither.
     pub fn remove_store(&mut self, name: StoreName, now: Now) -> Result<Option<Ticket>, Full> {
         if self.published().stores().get(name.as_str()).is_none() || name.is_reserved() {
-            return self.release_hold(&name, now);
+            return self.run.release_hold(&self.published, &name, now);
         }
-        self.release_cleared(now);
+        self.run.release_cleared(&self.published, now);
         for name in self.published.stores().bookmarks_of(&name) {
-            self.publisher.push(Event::StoreRemoved { name: name.clone() })?;
+            self.run.publisher.push(Event::StoreRemoved { name: name.clone() })?;
         }
         self.push(Event::StoreRemoved { name }).map(Some)
     }
@@ -274,7 +331,7 @@ impl<S: Storage> GroupCommit<S> {
         bound: WritePointer,
         now: Now,
     ) -> Result<Result<Ticket, StoreRefusal>, Full> {
-        let GroupCommit { published, bounds, .. } = self;
+        let published = &self.published;
         let (name, run) = name.split_run().unwrap_or((name, published.boot()));
         if run != published.boot() {
             return Ok(Err(StoreRefusal::NotHandedOut { bound, greatest: WritePointer(0) }));
@@ -282,17 +339,18 @@ impl<S: Storage> GroupCommit<S> {
         if published.stores().get(name.as_str()).is_none() || name.is_reserved() {
             return Ok(Err(StoreRefusal::Unknown));
         }
-        let greatest = if name.bookmark_text().is_some() { WritePointer::MAX } else { bounds.issued };
+        let greatest = if name.bookmark_text().is_some() { WritePointer::MAX } else { self.run.bounds.issued() };
         if bound > greatest {
             return Ok(Err(StoreRefusal::NotHandedOut { bound, greatest }));
         }
-        self.release_cleared(now);
+        self.run.release_cleared(&self.published, now);
         self.push(Event::StoreCleaned { name, bound, at_ms: now.wall_ms }).map(Ok)
     }
 
     /// Reports why the invalid set does not shrink.
     pub fn prune_report(&mut self, now: Now) -> PruneReport {
-        let (bounds, (_, holder)) = (self.clean_bounds(now), self.clean_bound(now));
+        let (bounds, delays) = (self.clean_bounds(now), self.settings.delays);
+        let (_, holder) = self.run.bounds.clean(&mut self.published, self.run.snapshots.newest(), now);
         let holder = match holder {
             None => CleanHolder::Nothing,
             Some(Holder::InProgress(tx)) => match self.core().view(tx) {
@@ -303,24 +361,24 @@ impl<S: Storage> GroupCommit<S> {
                 },
             },
             Some(Holder::Writing(StillWriting { tx, kept: InvalidTransaction { kind, cause, writes_until } })) => {
-                let until = writes_until.0.saturating_add_signed(self.bounds.delay_ms(self.bounds.write_delay_ms));
-                let remaining_ms = until.saturating_sub(now.sequencer.0);
-                CleanHolder::Writing { tx, kind, cause, remaining_ms }
+                CleanHolder::Writing {
+                    tx,
+                    kind,
+                    cause,
+                    remaining_ms: self.run.bounds.remaining_ms(writes_until, delays.write_ms, now),
+                }
             }
             Some(Holder::Applying(tx, until)) => {
-                let until = until.0.saturating_add_signed(self.bounds.delay_ms(self.bounds.apply_delay_ms));
-                CleanHolder::Applying { tx, remaining_ms: until.saturating_sub(now.sequencer.0) }
+                CleanHolder::Applying { tx, remaining_ms: self.run.bounds.remaining_ms(until, delays.apply_ms, now) }
             }
         };
-        PruneReport { bounds, invalid: self.published.invalid_len(), holder, stores: self.stores_and_holds() }
+        PruneReport {
+            bounds,
+            invalid: self.published.invalid_len(),
+            holder,
+            stores: self.run.stores_and_holds(&self.published),
+        }
     }
-}
-
-/// The pointer just below the first committed batch that an applier may still write, and when that applier's lease
-/// ends.
-fn late_appliers(published: &Published, bounds: &Bounds, now: Now) -> Option<(WritePointer, SequencerTime)> {
-    let past = bounds.arrived(bounds.apply_delay_ms, now);
-    published.first_applied_after(past).map(|(first, until)| (WritePointer(first.0 - 1), until))
 }
 
 /// The transaction that holds the clean bound back.
@@ -333,7 +391,7 @@ enum Holder {
     Applying(WritePointer, SequencerTime),
 }
 
-#[cfg(all(test, feature = "cluster"))]
+#[cfg(test)]
 mod tests {
     use super::*;
 
@@ -342,13 +400,13 @@ mod tests {
     fn failover_holds_the_bound_at_0_for_one_snapshot_age() {
         let secs = Duration::from_secs;
         let (mut published, name) = (Published::new(1), StoreName::new("a").unwrap());
-        let mut bounds = Bounds::new(&Options { snapshot_age_ms: 60_000, ..Options::default() }, &published);
+        let delays = Delays::new(&Options { snapshot_age_ms: 60_000, ..Options::default() });
+        let mut bounds = Bounds::new(delays, &published);
         bounds.note(secs(0), || WritePointer(10));
         assert_eq!(bounds.settled_for_unknown(secs(61)), WritePointer(10));
-        (bounds.visible, bounds.issued) = (Some((secs(61), WritePointer(10))), WritePointer(9));
         published.apply(&Event::StoreRegistered { name: name.clone(), at_ms: 1 }).unwrap();
         published.apply(&Event::StoreCleaned { name, bound: WritePointer(5), at_ms: 1 }).unwrap();
-        bounds.begin_run(&published);
+        let mut bounds = Bounds::new(delays, &published);
         // Stores have acknowledged this bound; no higher one is known to have been issued.
         assert_eq!((bounds.visible, bounds.issued), (None, WritePointer(5)));
         bounds.note(secs(62), || WritePointer(12));

@@ -12,13 +12,14 @@ use seriatim_quorum::raft::Raft;
 use seriatim_quorum::{Outcome, QuorumCommit, ReplicatedLog};
 use seriatim_wal::Storage;
 
-use super::GroupCommit;
+use super::writer::submit_failure;
+use super::{GroupCommit, RunState};
 use crate::append_guard::AppendGuard;
 use crate::clock::Now;
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::replay::{apply_group, index_commits};
-use crate::run::{StartMark, idle, idle_limits, stamp};
+use crate::run::{Run, StartMark, idle, idle_limits, stamp};
 
 /// Bytes of groups after which a follower stops applying for this turn: 1 MiB.
 const FOLLOW_BYTES: usize = 1 << 20;
@@ -43,11 +44,11 @@ impl<S: Storage> GroupCommit<S> {
 
     /// Stops waiting for the last proposed group.
     pub fn forget_proposal(&mut self) {
-        self.in_flight = None;
+        self.run.writer.set_in_flight(None);
     }
 
     /// Applies newly committed groups, at most a turn's share, so that heartbeats are answered in between.
-    pub fn follow(&mut self, options: &Options, now: Now) -> Result<(), Failure> {
+    pub fn follow(&mut self, options: &Options, _now: Now) -> Result<(), Failure> {
         let mut bytes = 0;
         while bytes < FOLLOW_BYTES && self.next_committed()? {
             if let Some(image) = self.member_mut().take_state() {
@@ -57,13 +58,12 @@ impl<S: Storage> GroupCommit<S> {
             let group = self.log.group().expect("a group was just committed");
             bytes += group.header().payload_bytes as usize;
             apply_group(&mut self.published, &group, |_| ()).map_err(|(_, error)| Failure::Replay(error))?;
-            if let Some(conflicts) = &mut self.following {
+            if let Some(conflicts) = &mut self.run.following {
                 index_commits(conflicts, &group).map_err(|(_, error)| Failure::Replay(error))?;
             }
-            self.durable_at = now.monotonic;
         }
-        let has_caught_up = self.following.as_mut().is_none_or(|conflicts| conflicts.catch_up(CATCH_UP_IDS));
-        self.has_backlog = bytes >= FOLLOW_BYTES || !has_caught_up;
+        let has_caught_up = self.run.following.as_mut().is_none_or(|conflicts| conflicts.catch_up(CATCH_UP_IDS));
+        self.run.has_backlog = bytes >= FOLLOW_BYTES || !has_caught_up;
         // An image in the middle of a replay would cover little of the log that made it due.
         if (1..FOLLOW_BYTES).contains(&bytes) {
             self.save_image();
@@ -72,12 +72,12 @@ impl<S: Storage> GroupCommit<S> {
     }
 
     fn next_committed(&mut self) -> Result<bool, Failure> {
-        if let Some(prepared) = &self.in_flight {
+        if let Some(prepared) = self.run.writer.in_flight() {
             let outcome = self.log.commit_2phase(prepared)?;
             if outcome == Outcome::Pending {
                 return Ok(false);
             }
-            self.in_flight = None;
+            self.run.writer.set_in_flight(None);
             if outcome == Outcome::Committed {
                 return Ok(true);
             }
@@ -90,7 +90,7 @@ impl<S: Storage> GroupCommit<S> {
     fn take_state(&mut self, image: &[u8], options: &Options) -> Result<(), Failure> {
         let state = seriatim_quorum::raft::state_of(image).map_err(|_| Failure::Image)?;
         self.published = Published::load_image(state, options.outcomes_max).map_err(|_| Failure::Image)?;
-        if let Some(conflicts) = &mut self.following {
+        if let Some(conflicts) = &mut self.run.following {
             conflicts.raise_floor(self.published.csn());
         }
         info!("installed an image from another member, up to commit {}", self.published.csn());
@@ -114,7 +114,7 @@ impl<S: Storage> GroupCommit<S> {
 
     /// Proposes a group of events that no sequencer decided. Returns false, and discards them, if it is not accepted.
     pub fn prepare_events(&mut self, events: &[Event], now: Now) -> Result<bool, Failure> {
-        for (kind, payload) in AppendGuard::encode_group(&self.published, events, self.shadow_replay)? {
+        for (kind, payload) in AppendGuard::encode_group(&self.published, events, self.settings.shadow_replay)? {
             if let Err(error) = self.log.append(kind, &payload) {
                 error!("this member cannot lead: {error}");
                 self.log.abort_2phase(self.member().term());
@@ -122,29 +122,33 @@ impl<S: Storage> GroupCommit<S> {
             }
         }
         let stamp = stamp(self.published.csn(), 0, now);
-        let prepared = self.log.prepare_2phase(&stamp).map_err(|error| match error {
-            seriatim_wal::SubmitError::Poisoned(poisoned) => Failure::from(poisoned),
-            error => panic!("the log rejected a group of the current term: {error}"),
-        })?;
+        let prepared = self.log.prepare_2phase(&stamp).map_err(submit_failure)?;
         if prepared.is_none() {
             // No group is accepted during a leadership transfer, and these events must not end up in a later one.
             self.log.abort_2phase(self.member().term());
         }
-        self.in_flight = prepared;
+        self.run.writer.set_in_flight(prepared);
         Ok(prepared.is_some())
     }
 
     /// Whether the last proposed group is published or lost.
     pub fn has_no_proposal(&self) -> bool {
-        self.in_flight.is_none()
+        !self.is_in_flight()
     }
 
     /// Starts deciding. The start mark must be committed.
     pub fn start_leading(&mut self, mark: &StartMark, options: &Options) {
         let conflicts =
-            self.following.take().unwrap_or_else(|| RecoveredConflicts::new(&options.limits, self.published.csn()));
+            self.run.following.take().unwrap_or_else(|| RecoveredConflicts::new(&options.limits, self.published.csn()));
         let run = mark.serve(&mut self.published, options.limits.clone(), conflicts);
         self.begin_run(run);
+    }
+
+    /// Begins another run on the same log. Returns the decided state of the previous run.
+    fn begin_run(&mut self, run: Run) -> Arc<Sequencer> {
+        let before = self.core().clone();
+        self.run = RunState::new(run, &self.published, &self.settings);
+        before
     }
 
     /// Becomes a follower and forgets uncommitted decisions. `replace_core` gets the new decided state and must drop
@@ -154,7 +158,7 @@ impl<S: Storage> GroupCommit<S> {
         let small = Limits { large_pages: false, ..options.limits.clone() };
         let placeholder = RecoveredConflicts::new(&idle_limits(), csn);
         let run = idle(&mut self.published, placeholder);
-        let slices = self.take_published_slices();
+        let slices = self.run.appender.slices().take_published();
         let before = self.begin_run(run);
         replace_core(self.core());
         // Open transactions are checked against this index if this member leads again.
@@ -162,6 +166,6 @@ impl<S: Storage> GroupCommit<S> {
             Some(before) => RecoveredConflicts::rewind(before, csn, slices),
             None => RecoveredConflicts::new(&small, csn),
         };
-        self.following = Some(conflicts);
+        self.run.following = Some(conflicts);
     }
 }

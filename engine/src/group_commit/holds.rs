@@ -5,118 +5,113 @@
 
 use std::time::Duration;
 
-use seriatim_core::event::Event;
-use seriatim_core::{Decided, Full, RegisteredStore, StoreName, Ticket, Unregistered, WritePointer};
-use seriatim_wal::Storage;
+use seriatim_core::{Full, Published, RegisteredStore, StoreName, Ticket, Unregistered, WritePointer};
 
-use super::GroupCommit;
+use super::RunState;
 use crate::clock::Now;
 
 /// Interval at which the ranges are narrowed. Plain begins end after one interval without any.
 const NARROW_EVERY: Duration = Duration::from_secs(1);
 
+/// The timer that narrows the ranges.
 #[derive(Default)]
 pub(super) struct Holds {
-    /// The first pointer of this run.
-    pub(super) first: WritePointer,
     serves_tephra: bool,
     narrowed_at: Duration,
 }
 
-impl<S: Storage> GroupCommit<S> {
-    pub(super) fn log_ahead(&mut self, events: Vec<Event>) {
-        self.queued.extend(events.into_iter().map(|event| (None, Decided::One(event))));
-    }
-
-    /// Call it before a run's first begin.
-    pub(super) fn start_holds(&mut self) {
-        if self.following.is_some() {
-            return;
-        }
-        self.holds.first = self.next_pointer();
-        self.publisher.start_admission(&self.published);
-        // The next plain begin reopens the range, which must not take in what the last crash has left.
-        let (published, plain) = (&self.published, Unregistered::Plain);
-        let until = published.unregistered(plain).map_or(WritePointer::MAX, |range| *range.end());
-        let is_over = until < self.holds.first
-            && published.first_unregistered(plain, |_| false).is_none()
-            && self.snapshot().in_progress.first().is_none_or(|tx| tx > until)
-            // A deferred transaction may yet be recorded as a batch.
-            && published.iter_open().all(|open| open.tx > until && !open.deferred);
-        if is_over {
-            let (after, at_ms) = (WritePointer(self.holds.first.0 - 1), self.holds.first.ms_since_epoch());
-            self.log_ahead(self.published.release_events(plain, after, at_ms));
-        }
-    }
-
-    /// Call it before a run's first begin for a client of Tephra.
-    pub fn admit_tephra(&mut self, now: Now) {
-        self.holds.serves_tephra = true;
-        if self.following.is_none() {
-            self.log_ahead(self.published.tephra_events(None, now.wall_ms));
+impl Holds {
+    pub fn admit_tephra(&mut self, run: &mut RunState, published: &Published, now: Now) {
+        self.serves_tephra = true;
+        if run.following.is_none() {
+            run.appender.log_ahead(published.tephra_events(None, now.wall_ms));
         }
     }
 
     /// Cheap; called in every turn.
-    pub(super) fn maintain_holds(&mut self, now: Now) {
-        if let Some(timeout_ms) = self.publisher.take_long_timeout() {
-            self.log_ahead(self.published.timeout_events(timeout_ms, now.wall_ms));
+    #[inline]
+    pub fn maintain(&mut self, run: &mut RunState, published: &mut Published, is_open: bool, now: Now) {
+        if let Some(timeout_ms) = run.publisher.take_long_timeout() {
+            run.appender.log_ahead(published.timeout_events(timeout_ms, now.wall_ms));
         }
-        if now.monotonic.saturating_sub(self.holds.narrowed_at) < NARROW_EVERY || !self.is_open() {
+        if now.monotonic.saturating_sub(self.narrowed_at) < NARROW_EVERY || !is_open {
             return;
         }
-        self.holds.narrowed_at = now.monotonic;
-        let is_used = self.publisher.sample_plain_begins(self.released_to);
+        self.narrowed_at = now.monotonic;
+        let is_used = run.publisher.sample_plain_begins(run.writer.released_to());
         // Without a store of registered writers nothing would be gained, and no plain begin ever waits.
-        if !is_used && self.published.stores().iter().any(|(name, _)| self.published.has_registered_writers(name)) {
+        if !is_used && published.stores().iter().any(|(name, _)| published.has_registered_writers(name)) {
             // If the ring is full, the next interval tries again.
-            let _ = self.publisher.close_plain_begins(now.wall_ms);
+            let _ = run.publisher.close_plain_begins(now.wall_ms);
         }
-        if !self.holds.serves_tephra {
-            self.log_ahead(self.published.tephra_events(Some(self.holds.first), now.wall_ms));
+        if !self.serves_tephra {
+            run.appender.log_ahead(published.tephra_events(Some(run.first), now.wall_ms));
         }
-        self.release_cleared(now);
-        self.drop_lapsed_terms(now);
+        run.release_cleared(published, now);
+        run.appender.log_ahead(run.bounds.drop_lapsed_terms(published, run.snapshots.newest(), run.first, now));
+    }
+}
+
+impl RunState {
+    /// Call it before a run's first begin.
+    pub(super) fn start_holds(&mut self, published: &Published) {
+        self.publisher.start_admission(published);
+        // The next plain begin reopens the range, which must not take in what the last crash has left.
+        let plain = Unregistered::Plain;
+        let until = published.unregistered(plain).map_or(WritePointer::MAX, |range| *range.end());
+        let is_over = until < self.first
+            && published.first_unregistered(plain, |_| false).is_none()
+            && self.snapshots.newest().in_progress.first().is_none_or(|tx| tx > until)
+            // A deferred transaction may yet be recorded as a batch.
+            && published.iter_open().all(|open| open.tx > until && !open.deferred);
+        if is_over {
+            let (after, at_ms) = (WritePointer(self.first.0 - 1), self.first.ms_since_epoch());
+            self.appender.log_ahead(published.release_events(plain, after, at_ms));
+        }
     }
 
     /// Ends plain begins before a store of registered writers is added, so that even a crash right after it holds nothing.
-    pub(super) fn prepare_registration(&mut self, name: &StoreName, now: Now) -> Result<(), Full> {
-        if !self.published.has_registered_writers(name) {
+    pub(super) fn prepare_registration(
+        &mut self,
+        published: &Published,
+        name: &StoreName,
+        now: Now,
+    ) -> Result<(), Full> {
+        if !published.has_registered_writers(name) {
             return Ok(());
         }
-        self.publisher.sample_plain_begins(self.released_to);
+        self.publisher.sample_plain_begins(self.writer.released_to());
         self.publisher.close_plain_begins(now.wall_ms)
     }
 
     /// Moves the start of each range past the invalid transactions that are known to be of other writers.
-    pub(super) fn release_cleared(&mut self, now: Now) {
-        let settled = self.snapshot().settled();
+    pub(super) fn release_cleared(&mut self, published: &Published, now: Now) {
+        let settled = self.snapshots.newest().settled();
         for writers in Unregistered::ALL {
-            let after = self.publisher.with_cleared(&self.published, writers, |cleared| {
+            let after = self.publisher.with_cleared(published, writers, |cleared| {
                 let first = cleared.first().filter(|first| **first <= settled)?;
-                let theirs = self.published.first_unregistered(writers, |tx| cleared.contains(&tx));
+                let theirs = published.first_unregistered(writers, |tx| cleared.contains(&tx));
                 Some(theirs.map_or(settled, |theirs| settled.min(WritePointer(theirs.0 - 1))))
                     .filter(|after| after >= first)
             });
             if let Some(after) = after {
-                self.log_ahead(self.published.release_events(writers, after, now.wall_ms));
+                self.appender.log_ahead(published.release_events(writers, after, now.wall_ms));
             }
         }
     }
 
-    fn first_held(&self, writers: Unregistered) -> Option<WritePointer> {
-        let first =
-            |cleared: &std::collections::BTreeSet<_>| self.published.first_held(writers, |tx| cleared.contains(&tx));
-        self.publisher.with_cleared(&self.published, writers, first)
+    fn first_held(&self, published: &Published, writers: Unregistered) -> Option<WritePointer> {
+        let first = |cleared: &std::collections::BTreeSet<_>| published.first_held(writers, |tx| cleared.contains(&tx));
+        self.publisher.with_cleared(published, writers, first)
     }
 
     /// The registered stores and, as if they were stores, the holds that keep what all of those have cleaned.
-    pub(super) fn stores_and_holds(&self) -> Vec<(StoreName, RegisteredStore)> {
-        let stores = self.published.stores();
+    pub(super) fn stores_and_holds(&self, published: &Published) -> Vec<(StoreName, RegisteredStore)> {
+        let stores = published.stores();
         let mut all: Vec<_> = stores.iter().map(|(name, store)| (name.clone(), *store)).collect();
         let Some(cleaned) = stores.cleaned_to() else { return all };
         for writers in Unregistered::ALL.into_iter().filter(|writers| stores.get(writers.name()).is_none()) {
-            if let Some(first) = self.first_held(writers).filter(|first| *first <= cleaned) {
+            if let Some(first) = self.first_held(published, writers).filter(|first| *first <= cleaned) {
                 let (bound, registered_ms) = (WritePointer(first.0 - 1), first.ms_since_epoch());
                 let name = StoreName::new(writers.name()).expect("a valid name");
                 all.push((name, RegisteredStore { bound, registered_ms, acknowledged_ms: 0 }));
@@ -127,11 +122,16 @@ impl<S: Storage> GroupCommit<S> {
     }
 
     /// Releases the hold with this name, for the transactions that have ended; `None` if it holds none of them.
-    pub(super) fn release_hold(&mut self, name: &StoreName, now: Now) -> Result<Option<Ticket>, Full> {
-        let settled = self.snapshot().settled();
-        let holds = |writers: &Unregistered| self.first_held(*writers).is_some_and(|first| first <= settled);
+    pub(super) fn release_hold(
+        &mut self,
+        published: &Published,
+        name: &StoreName,
+        now: Now,
+    ) -> Result<Option<Ticket>, Full> {
+        let settled = self.snapshots.newest().settled();
+        let holds = |writers: &Unregistered| self.first_held(published, *writers).is_some_and(|first| first <= settled);
         let Some(writers) = Unregistered::named(name.as_str()).filter(holds) else { return Ok(None) };
-        let events = self.published.release_events(writers, settled, now.wall_ms);
-        events.into_iter().try_fold(None, |_, event| self.push(event).map(Some))
+        let events = published.release_events(writers, settled, now.wall_ms);
+        events.into_iter().try_fold(None, |_, event| self.publisher.push(event).map(Some))
     }
 }

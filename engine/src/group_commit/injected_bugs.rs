@@ -8,9 +8,11 @@ use seriatim_quorum::QuorumCommit;
 use seriatim_wal::Storage;
 use seriatim_wire::{BatchReply, BatchRequest};
 
-use super::append::{DRAIN_EVENTS, enqueue};
+use super::GroupCommit;
 use super::batches::{Answer, BatchAnswer};
-use super::{EXPIRIES_PER_TURN, GroupCommit, propagate};
+use super::bounds::Bounds;
+use super::maintenance::EXPIRIES_PER_TURN;
+use super::window::Window;
 use crate::clock::Now;
 use crate::failure::Failure;
 use crate::replay::apply_event;
@@ -24,19 +26,21 @@ impl<S: Storage> GroupCommit<S> {
     /// The bugs that are wrong initial values.
     pub fn inject_at_start(&mut self, on: &BugFlags, batch: Option<BatchBug>) {
         if on.window_left_over {
-            self.window_requested = WritePointer::at_ms(self.window_requested.ms_since_epoch() + WINDOW_IDLE_MS);
+            let end_ms = self.published.window_end().ms_since_epoch() + WINDOW_IDLE_MS;
+            self.run.window = Window::new(WritePointer::at_ms(end_ms));
         }
         if on.clean_early {
-            self.bounds.write_delay_ms = NEVER_WAIT_MS;
+            self.settings.delays.write_ms = NEVER_WAIT_MS;
         }
         if batch == Some(BatchBug::LateApplier) {
-            self.bounds.apply_delay_ms = NEVER_WAIT_MS;
+            self.settings.delays.apply_ms = NEVER_WAIT_MS;
         }
+        self.run.bounds = Bounds::new(self.settings.delays, &self.published);
     }
 
     /// Hides slow syncs from the real maintenance, or expires transactions ahead of it.
     pub fn inject_before_maintenance(&mut self, on: &BugFlags, mut now: Now) {
-        if self.following.is_some() || self.has_stopped {
+        if self.is_following() || self.has_stopped() {
             return;
         }
         if on.window_fixed {
@@ -47,8 +51,11 @@ impl<S: Storage> GroupCommit<S> {
         }
         if on.expiry_during_commit {
             self.published.for_some_due(now.sequencer, EXPIRIES_PER_TURN, |open| {
-                if matches!(self.core.invalidate(open.tx, InvalidCause::Expired), End::Ending { .. }) {
-                    let _ = self.publisher.push(Event::Invalidated { tx: open.tx, cause: InvalidCause::Expired });
+                if matches!(
+                    self.run.publisher.sequencer().invalidate(open.tx, InvalidCause::Expired),
+                    End::Ending { .. }
+                ) {
+                    let _ = self.run.publisher.push(Event::Invalidated { tx: open.tx, cause: InvalidCause::Expired });
                 }
             });
         } else if on.expiry_early {
@@ -60,32 +67,25 @@ impl<S: Storage> GroupCommit<S> {
     pub fn forge_visibility_bound(&mut self, on: &BugFlags, now: Now) {
         if on.bound_by_pointers {
             let smallest = self.published.iter_open().map(|open| WritePointer(open.tx.0 - 1)).min();
-            self.bounds.visible = Some((now.monotonic, smallest.unwrap_or(self.published.read_pointer())));
+            self.run.bounds.forge_visible(smallest.unwrap_or(self.published.read_pointer()), now);
         }
     }
 
     /// Runs a step that a follower would skip.
     pub fn as_if_leader<T>(&mut self, step: impl FnOnce(&mut Self) -> T) -> T {
-        let following = self.following.take();
+        let following = self.run.following.take();
         let result = step(self);
-        self.following = following;
+        self.run.following = following;
         result
     }
 
     /// Appends the decided events, and returns copies of those that the open group took.
     pub fn append_and_copy(&mut self) -> Result<Vec<Event>, Failure> {
-        let queued = &mut self.queued;
-        while self.publisher.drain_decided(DRAIN_EVENTS, |ticket, decided| enqueue(queued, ticket, decided)) > 0 {}
-        let mut events = self.queued_events();
+        self.run.appender.drain(&mut self.run.publisher);
+        let mut events = self.run.appender.queued_events();
         self.append()?;
-        events.truncate(events.len() - self.queued_events().len());
+        events.truncate(events.len() - self.run.appender.queued_events().len());
         Ok(events)
-    }
-
-    fn queued_events(&self) -> Vec<Event> {
-        let mut events = Vec::new();
-        self.queued.iter().for_each(|(_, decided)| decided.clone().for_each(|event| events.push(event)));
-        events
     }
 
     /// Applies events that are not durable, if any, and swaps in the next snapshot.
@@ -95,38 +95,38 @@ impl<S: Storage> GroupCommit<S> {
             event.encode(&mut PointerContext::default(), &mut payload);
             let applied =
                 apply_event(&mut self.published, event.kind() as u8, &payload, &mut PointerContext::default());
-            propagate(&mut self.publisher, &mut self.fences, &mut self.appliers, applied.map_err(Failure::Replay)?);
+            self.run.propagate(applied.map_err(Failure::Replay)?);
         }
-        self.swap_snapshot();
+        self.run.snapshots.advance(&mut self.published, &mut self.run.publisher);
         Ok(())
     }
 
     /// Publishes as a follower, or without the steps that [`Self::make_visible`] takes at the wrong time.
     pub fn publish_with_bugs(&mut self, on: &BugFlags, now: Now) -> Result<bool, Failure> {
-        let outcome = match &self.in_flight {
-            Some(prepared) if (on.early_visible || on.late_visible) && self.following.is_none() => {
+        let outcome = match self.run.writer.in_flight() {
+            Some(prepared) if (on.early_visible || on.late_visible) && !self.is_following() => {
                 self.log.commit_2phase(prepared)?
             }
             Some(_) if on.follower_publishes => return self.as_if_leader(|this| this.publish(now)),
             _ => return self.publish(now),
         };
-        if !self.finish_group(outcome) {
+        if !self.run.writer.finish_group(outcome) {
             return Ok(false);
         }
         if !on.early_visible {
             self.apply_durable()?;
             self.save_image();
         }
-        self.release_tickets(now);
+        self.run.writer.release(now);
         Ok(true)
     }
 
     /// Waits for the group in flight, whose events [`Self::make_visible`] has applied already.
     pub fn await_without_applying(&mut self, now: Now) -> Result<(), Failure> {
-        while self.in_flight.is_some() {
-            let outcome = self.log.commit_blocking(self.in_flight.as_ref())?;
-            if self.finish_group(outcome) {
-                self.release_tickets(now);
+        while self.is_in_flight() {
+            let outcome = self.log.commit_blocking(self.run.writer.in_flight())?;
+            if self.run.writer.finish_group(outcome) {
+                self.run.writer.release(now);
             } else if self.is_out_of_space() {
                 break;
             }
@@ -147,7 +147,7 @@ impl<S: Storage> GroupCommit<S> {
             (BatchBug::HalfBatch, BatchRequest::Record(record), BatchAnswer::Known(BatchReply::Recorded(Ok(_)))) => {
                 // A commit needs only the change set.
                 let batch = Batch { changes: record.changes, parts: Default::default(), at_ms: now.wall_ms };
-                let _ = self.core.commit_recorded(record.tx, &batch, scratch);
+                let _ = self.core().commit_recorded(record.tx, &batch, scratch);
             }
             (BatchBug::ReplayOlder, _, BatchAnswer::Known(BatchReply::Leased(leased))) => {
                 leased.iter_mut().for_each(|batch| batch.version = self.published.read_pointer());
@@ -159,7 +159,7 @@ impl<S: Storage> GroupCommit<S> {
 
     /// The status of a transaction, including a refusal that is not durable yet.
     pub fn status_with_bugs(&self, tx: WritePointer, on: &BugFlags) -> Status {
-        match self.core.look(tx) {
+        match self.core().look(tx) {
             Some(Status::Refused) if on.refusal_seen_early => Status::Refused,
             _ => self.status(tx),
         }
@@ -167,17 +167,17 @@ impl<S: Storage> GroupCommit<S> {
 
     /// The ticket and floor of the last reset, for a bug that hides it.
     pub fn last_reset_mut(&mut self) -> &mut Option<(Ticket, WritePointer)> {
-        &mut self.reset
+        &mut self.run.reset
     }
 
     /// The oldest snapshot that is kept.
     pub fn oldest_snapshot(&self) -> SnapshotId {
-        self.recent[0].id
+        self.recent_snapshots().last().unwrap_or(self.snapshot()).id
     }
 
     /// The highest clean bound issued.
     pub fn highest_clean_bound(&self) -> WritePointer {
-        self.bounds.issued
+        self.run.bounds.issued()
     }
 }
 

@@ -5,11 +5,8 @@
 //! logged whole.
 
 use seriatim_core::event::{Event, PointerContext};
-use seriatim_core::{ChangeId, SliceAssembler, SliceRecord, WritePointer};
-use seriatim_quorum::ReplicatedLog;
-use seriatim_wal::{Group, Storage};
-
-use super::GroupCommit;
+use seriatim_core::{SliceAssembler, SliceRecord, WritePointer};
+use seriatim_wal::Group;
 
 /// The commit whose slices are being logged.
 #[derive(Default)]
@@ -17,7 +14,7 @@ pub(super) struct LoggedSlices {
     /// The transaction, how many of its IDs are logged, and how many it has.
     progress: Option<(WritePointer, usize, usize)>,
     /// The open group has a slice.
-    pub is_in_open_group: bool,
+    is_in_open_group: bool,
     /// Slices and sliced commits that are appended and not published.
     unpublished: usize,
     /// A leader's published slices. If it steps down, their commit may reach it as a follower.
@@ -48,6 +45,25 @@ impl LoggedSlices {
         }
     }
 
+    #[inline]
+    pub fn start_group(&mut self) {
+        self.is_in_open_group = false;
+    }
+
+    /// Where the next slice of this commit of `len` IDs starts; `None` if it has to wait for another group.
+    pub fn next_offset(&mut self, tx: WritePointer, len: usize) -> Option<usize> {
+        // Progress of another transaction belongs to a commit whose event is not appended yet.
+        let (owner, logged, _) = *self.progress.get_or_insert((tx, 0, len));
+        (owner == tx && !self.is_in_open_group).then_some(logged)
+    }
+
+    /// Notes an appended slice, which ends at `end` of `len` IDs.
+    pub fn note_slice(&mut self, tx: WritePointer, end: usize, len: usize) {
+        (self.progress, self.is_in_open_group) = (Some((tx, end, len)), true);
+        self.unpublished += 1;
+    }
+
+    #[inline]
     pub fn is_under_way(&self) -> bool {
         self.progress.is_some()
     }
@@ -64,46 +80,13 @@ impl LoggedSlices {
         }
     }
 
-    fn forget(&mut self, ended: WritePointer) {
-        self.progress.take_if(|(tx, ..)| *tx == ended);
-    }
-}
-
-impl<S: Storage> GroupCommit<S> {
-    /// Appends the next slice of `ids`, of at most `ids_max`, if the open group takes one. True when the commit may be decided;
-    /// until then the caller tries again after the next group. If it does not commit, [`Self::forget_slices`] has to follow.
-    pub fn append_slice(&mut self, tx: WritePointer, ids: &[ChangeId], ids_max: usize) -> bool {
-        if !self.may_slice || ids.len() <= self.slicing.large_ids {
-            return true;
-        }
-        if self.log.open_len() == 0 {
-            self.start_group();
-        }
-        // Progress of another transaction belongs to a commit whose event is not appended yet.
-        let (owner, logged, _) = *self.slices.progress.get_or_insert((tx, 0, ids.len()));
-        if owner != tx || self.slices.is_in_open_group {
-            return false;
-        }
-        let end = ids.len().min(logged + ids_max.min(self.log().group_bytes_max() / (2 * size_of::<ChangeId>())));
-        self.payload.clear();
-        let kind = SliceRecord::encode_slice(tx, logged, &ids[logged..end], &mut self.payload);
-        self.request_sync();
-        // A full disk shows in `is_out_of_space`, and a failed log at the next submit.
-        if self.log.append(kind, &self.payload).is_err() {
-            return false;
-        }
-        (self.slices.progress, self.slices.is_in_open_group) = (Some((tx, end, ids.len())), true);
-        self.slices.unpublished += 1;
-        end == ids.len()
-    }
-
     #[cfg(feature = "cluster")]
-    pub(crate) fn take_published_slices(&mut self) -> SliceAssembler {
-        std::mem::take(&mut self.slices.published)
+    pub fn take_published(&mut self) -> SliceAssembler {
+        std::mem::take(&mut self.published)
     }
 
-    /// This transaction's attempt did not commit.
-    pub fn forget_slices(&mut self, tx: WritePointer) {
-        self.slices.forget(tx);
+    #[inline]
+    pub fn forget(&mut self, ended: WritePointer) {
+        self.progress.take_if(|(tx, ..)| *tx == ended);
     }
 }

@@ -83,7 +83,7 @@ impl CleaningMonitor {
     /// Takes a sample if one is due, and raises or clears the alarms.
     pub fn update<S: Storage>(&mut self, group_commit: &mut GroupCommit<S>, counts: &Counts, now: Now) {
         let at = now.monotonic;
-        if group_commit.following.is_some() {
+        if group_commit.is_following() {
             if self.sampled_at.is_some() {
                 *self =
                     CleaningMonitor { thresholds: self.thresholds, report: self.report.clone(), ..Default::default() };

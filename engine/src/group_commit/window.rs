@@ -1,0 +1,102 @@
+//! The pointer window, which the log reserves ahead of the clock so that begins need no sync.
+
+use std::time::Duration;
+
+use seriatim_core::event::Event;
+use seriatim_core::{Publisher, WritePointer};
+
+use crate::clock::Now;
+use crate::run::{WINDOW_IDLE_MS, window_ms};
+
+/// A pointer counter more than 60 s ahead of the clock gets only a minimal window.
+const COUNTER_AHEAD_MS_MAX: u64 = 60_000;
+/// The window of a counter that is too far ahead: 100 ms, which at a million pointers a millisecond is plenty.
+const WINDOW_AHEAD_MS: u64 = 100;
+/// Time without a request for pointers after which the sequencer counts as idle: 5 s.
+const IDLE_AFTER: Duration = Duration::from_secs(5);
+
+/// The pointers of one run: how far they are reserved, and whether any more are issued.
+pub(super) struct Window {
+    /// The end of the last window that was queued for the log.
+    requested: WritePointer,
+    /// The pointer counter after the last tick.
+    ticked_to: WritePointer,
+    /// The stop event is queued: this run issues no further pointer.
+    has_stopped: bool,
+}
+
+impl Window {
+    pub fn new(end: WritePointer) -> Window {
+        Window { requested: end, ticked_to: WritePointer(0), has_stopped: false }
+    }
+
+    /// Advances the pointer counter to the clock, and returns the events that record the jump.
+    #[inline]
+    pub fn tick(&mut self, publisher: &mut Publisher, now: Now) -> Vec<Event> {
+        // Events now in the ring name pointers before the jump; later events may name pointers after it.
+        publisher.sequencer().tick(now.wall_ms);
+        let ticks = publisher.take_ticks();
+        self.ticked_to = publisher.next_pointer();
+        ticks
+    }
+
+    /// Whether no pointer was taken since the last tick.
+    #[inline]
+    pub fn is_unused(&self, publisher: &Publisher) -> bool {
+        publisher.next_pointer() == self.ticked_to
+    }
+
+    /// Queues the next window once half of the last one is used. A group takes `sync` to become durable.
+    #[inline]
+    pub fn renew(&mut self, publisher: &mut Publisher, is_idle: bool, sync: Duration, now: Now) {
+        let clock = WritePointer::at_ms(now.wall_ms);
+        let reach = publisher.next_pointer().max(clock);
+        let ahead_ms = match (reach.ms_since_epoch() - clock.ms_since_epoch() > COUNTER_AHEAD_MS_MAX, is_idle) {
+            (true, _) => WINDOW_AHEAD_MS,
+            (false, true) => WINDOW_IDLE_MS,
+            (false, false) => window_ms(sync),
+        };
+        let half = WritePointer::at_ms(reach.ms_since_epoch() + ahead_ms / 2);
+        if self.requested >= half {
+            return;
+        }
+        let end = WritePointer::at_ms(reach.ms_since_epoch() + ahead_ms);
+        if publisher.push(Event::Window { end }).is_ok() {
+            self.requested = end;
+        }
+    }
+
+    /// Queues the stop event, unless the ring is full.
+    pub fn stop(&mut self, publisher: &mut Publisher) {
+        self.has_stopped = publisher.push(Event::Stop { next: publisher.next_pointer() }).is_ok();
+    }
+
+    #[inline]
+    pub fn has_stopped(&self) -> bool {
+        self.has_stopped
+    }
+}
+
+/// The clients' demand for pointers, which selects the length of the window.
+#[derive(Default)]
+pub(super) struct Demand {
+    /// When a client last may have requested a pointer.
+    requested_at: Duration,
+    is_never_idle: bool,
+}
+
+impl Demand {
+    #[inline]
+    pub fn note(&mut self, now: Now) {
+        self.requested_at = now.monotonic;
+    }
+
+    pub fn never_idle(&mut self) {
+        self.is_never_idle = true;
+    }
+
+    #[inline]
+    pub fn is_idle(&self, now: Now) -> bool {
+        !self.is_never_idle && now.monotonic.saturating_sub(self.requested_at) > IDLE_AFTER
+    }
+}
