@@ -81,8 +81,8 @@ pub struct ServerOptions {
     /// How long the server busy-polls before every sleep. Default 0: it polls by itself when that pays; see
     /// [`Server::disable_busy_poll`].
     pub spin: Duration,
-    /// Number of I/O threads for sockets and TLS. They save the pipeline's thread a quarter of its time under full
-    /// load, and add two wake-ups to each request. Default 0: the pipeline's thread does the I/O.
+    /// Number of I/O threads for sockets and TLS. They keep TLS handshakes off the event loop, but add two wake-ups to each
+    /// request and rule out workers, so for throughput use [`Server::set_threads`]. Default 0: the deciding threads do the I/O.
     pub io_threads: usize,
     /// Where the other members of a cluster reach this one. Only for members: see [`Options::cluster`].
     #[cfg(feature = "cluster")]

@@ -1,9 +1,9 @@
 //! Socket I/O on dedicated threads.
 //!
 //! Each thread reads, writes and encrypts for some of the connections, and exchanges chunks of bytes with the pipeline
-//! through two mailboxes. This relieves the pipeline's thread of socket system calls, a quarter of its time under full
-//! load, and of all TLS work including handshakes. It costs two more wake-ups per request, so it helps only if that
-//! thread is the bottleneck and there are spare cores.
+//! through two mailboxes. This takes the socket system calls and all TLS work, including handshakes, off the event loop,
+//! so that a flood of handshakes does not delay established clients. It costs two more wake-ups per request. For
+//! throughput, workers are the better use of spare cores.
 //!
 //! ```text
 //!  sockets ─▶ thread ──▶ arrivals ──▶ pipeline ──▶ orders ──▶ thread ─▶ sockets
