@@ -244,6 +244,31 @@ pub enum End {
     Denied(CommitError),
 }
 
+/// Why a transaction cannot be checked, committed or given a checkpoint.
+enum NotOpen {
+    Refused(CommitError, Ticket),
+    Denied(CommitError),
+    Ending(Ticket),
+    Unknown,
+}
+
+/// The results of those three calls each have these variants.
+macro_rules! from_not_open {
+    ($($result:ident::$denied:ident),*) => {$(
+        impl From<NotOpen> for $result {
+            fn from(not_open: NotOpen) -> $result {
+                match not_open {
+                    NotOpen::Refused(error, ticket) => $result::Refused { error, ticket },
+                    NotOpen::Denied(error) => $result::$denied(error),
+                    NotOpen::Ending(ticket) => $result::Ending { ticket },
+                    NotOpen::Unknown => $result::Unknown,
+                }
+            }
+        }
+    )*};
+}
+from_not_open!(Advice::Fails, Decision::Denied, Checkpointing::Denied);
+
 /// Starts a sequencer with an empty conflict index. A transaction whose snapshot precedes `from.index_floor` is refused
 /// as too old.
 ///
@@ -370,26 +395,29 @@ impl Sequencer {
         Advice::Passes { digest }
     }
 
+    /// Holds a transaction that is open, not refused and not expired.
+    #[inline(always)]
+    fn hold_open(&self, now: SequencerTime, tx: WritePointer) -> Result<Held<'_>, NotOpen> {
+        match self.table.hold(tx) {
+            Hold::Held(held) if held.was_refused() => {
+                let error = CommitError::NotInProgress { tx, ended: Status::Refused };
+                Err(match held.refusal() {
+                    Some(ticket) => NotOpen::Refused(error, ticket),
+                    // The refusal of an earlier run is durable.
+                    None => NotOpen::Denied(error),
+                })
+            }
+            Hold::Held(held) if now >= held.deadline() => Err(self.expire(tx, held)),
+            Hold::Held(held) => Ok(held),
+            Hold::Ended(ticket) => Err(NotOpen::Ending(ticket)),
+            Hold::Absent => Err(NotOpen::Unknown),
+        }
+    }
+
     /// Holds a transaction if its changes may be checked now.
     fn hold_to_check(&self, now: SequencerTime, tx: WritePointer, changes: &ChangeSet) -> Result<Held<'_>, Advice> {
         self.check_len(changes).map_err(Advice::Fails)?;
-        let held = match self.table.hold(tx) {
-            Hold::Held(held) => held,
-            Hold::Ended(ticket) => return Err(Advice::Ending { ticket }),
-            Hold::Absent => return Err(Advice::Unknown),
-        };
-        if held.was_refused() {
-            return Err(match refused_before(tx, &held) {
-                (error, Some(ticket)) => Advice::Refused { error, ticket },
-                (error, None) => Advice::Fails(error),
-            });
-        }
-        if now >= held.deadline() {
-            return Err(match self.expire(tx, held) {
-                Ok((error, ticket)) => Advice::Refused { error, ticket },
-                Err(error) => Advice::Fails(error),
-            });
-        }
+        let held = self.hold_open(now, tx)?;
         if held.kind() == Kind::Long && !changes.is_empty() {
             return Err(Advice::Fails(CommitError::LongWithChanges { tx }));
         }
@@ -451,23 +479,7 @@ impl Sequencer {
     /// Holds a transaction if it may commit now.
     #[inline]
     fn hold_to_commit(&self, now: SequencerTime, tx: WritePointer, named: u32) -> Result<Held<'_>, Decision> {
-        let held = match self.table.hold(tx) {
-            Hold::Held(held) => held,
-            Hold::Ended(ticket) => return Err(Decision::Ending { ticket }),
-            Hold::Absent => return Err(Decision::Unknown),
-        };
-        if held.was_refused() {
-            return Err(match refused_before(tx, &held) {
-                (error, Some(ticket)) => Decision::Refused { error, ticket },
-                (error, None) => Decision::Denied(error),
-            });
-        }
-        if now >= held.deadline() {
-            return Err(match self.expire(tx, held) {
-                Ok((error, ticket)) => Decision::Refused { error, ticket },
-                Err(error) => Decision::Denied(error),
-            });
-        }
+        let held = self.hold_open(now, tx)?;
         let known = held.checkpoints();
         if known != named {
             return Err(Decision::Denied(CommitError::CheckpointMismatch { tx, known, named }));
@@ -478,23 +490,10 @@ impl Sequencer {
     /// Gives a transaction its `number`th checkpoint pointer, counted from 1. Repeating a request, as after a lost
     /// reply, takes no new pointer.
     pub fn checkpoint(&self, now: SequencerTime, tx: WritePointer, number: u32) -> Checkpointing {
-        let held = match self.table.hold(tx) {
-            Hold::Held(held) => held,
-            Hold::Ended(ticket) => return Checkpointing::Ending { ticket },
-            Hold::Absent => return Checkpointing::Unknown,
+        let held = match self.hold_open(now, tx) {
+            Ok(held) => held,
+            Err(not_open) => return not_open.into(),
         };
-        if held.was_refused() {
-            return match refused_before(tx, &held) {
-                (error, Some(ticket)) => Checkpointing::Refused { error, ticket },
-                (error, None) => Checkpointing::Denied(error),
-            };
-        }
-        if now >= held.deadline() {
-            return match self.expire(tx, held) {
-                Ok((error, ticket)) => Checkpointing::Refused { error, ticket },
-                Err(error) => Checkpointing::Denied(error),
-            };
-        }
         let known = held.checkpoints();
         if (1..=known).contains(&number) {
             return Checkpointing::Repeated;
@@ -602,11 +601,13 @@ impl Sequencer {
         decision(pushed, error)
     }
 
-    /// Invalidates an expired transaction. The reply must wait for the ticket. Fails if the ring is full.
-    fn expire(&self, tx: WritePointer, held: Held<'_>) -> Result<(CommitError, Ticket), CommitError> {
+    /// Invalidates an expired transaction.
+    fn expire(&self, tx: WritePointer, held: Held<'_>) -> NotOpen {
         let event = Event::Invalidated { tx, cause: InvalidCause::Expired };
-        let pushed = self.push_end(tx, held, Ending::Invalidating, event);
-        pushed.map(|ticket| (CommitError::Expired { tx }, ticket)).map_err(CommitError::Overloaded)
+        match self.push_end(tx, held, Ending::Invalidating, event) {
+            Ok(ticket) => NotOpen::Refused(CommitError::Expired { tx }, ticket),
+            Err(full) => NotOpen::Denied(CommitError::Overloaded(full)),
+        }
     }
 
     /// Ends a transaction whose writes were rolled back, or that wrote nothing. A LONG one becomes invalid.
@@ -706,11 +707,6 @@ fn check(
 ) -> Result<(), Verdict> {
     claims.check(snapshot, changes)?;
     large.map_or(Ok(()), |large| large.check(snapshot, changes))
-}
-
-/// The error for a transaction that was refused earlier, and the ticket to wait for if that was in this run.
-fn refused_before(tx: WritePointer, held: &Held<'_>) -> (CommitError, Option<Ticket>) {
-    (CommitError::NotInProgress { tx, ended: Status::Refused }, held.refusal())
 }
 
 fn decision(pushed: Result<Ticket, Full>, error: CommitError) -> Decision {
