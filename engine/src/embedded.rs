@@ -25,9 +25,9 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::text::with_causes;
 use seriatim_core::{
-    Admitted, Advice, BeginError, BeginOptions, Begun, ChangeId, ChangeSet, Checkpointing, CommitError, CommitNumber,
-    End, Full, InvalidCause, LabelId, Owner, PrefetchedCommits, Scratch, Sequencer, SequencerTime, Snapshot, Status,
-    Submission, Ticket, WritePointer, Writer,
+    Admitted, BeginError, BeginOptions, Begun, ChangeId, ChangeSet, CommitError, CommitNumber, Full, InvalidCause,
+    LabelId, Owner, PrefetchedCommits, Published, Scratch, Sequencer, SequencerTime, Snapshot, Status, Submission,
+    Ticket, WritePointer, Writer,
 };
 use seriatim_quorum::Activity;
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, Storage};
@@ -38,6 +38,7 @@ use self::queues::SharedQueues;
 use self::wait_queue::WaitQueue;
 use crate::append_guard::SHADOW_REPLAY;
 use crate::clock::SystemClock;
+use crate::decide::{self, Answer, Due, Progress};
 use crate::failure::{Failure, StartError};
 use crate::group_commit::GroupCommit;
 use crate::monitoring::alarms::StallAlarm;
@@ -243,7 +244,7 @@ impl Embedded {
         owner: Owner,
     ) -> Result<Begun, EmbeddedError<BeginError>> {
         let shared = self.inner.shared.check_process()?;
-        if shared.is_out_of_space.load(Ordering::Relaxed) {
+        if shared.has_run_out_of_space() {
             return Err(EmbeddedError::Refused(BeginError::Overloaded(Full::Disk)));
         }
         let admit = || shared.core.admit(shared.now(), options, writer, &[(count, owner)]);
@@ -295,25 +296,8 @@ impl Embedded {
     pub fn can_commit(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), EmbeddedError<CommitError>> {
         let shared = self.inner.shared.check_process()?;
         shared.note_large(tx, changes);
-        let error = match shared.can_commit(tx, changes) {
-            Advice::Passes { .. } => return Ok(()),
-            Advice::Fails(error @ CommitError::Conflict { .. }) => {
-                let last = shared.lock_writer()?.group_commit.last_ticket();
-                shared.wait_for(last)?;
-                error
-            }
-            Advice::Fails(error) => error,
-            Advice::Refused { error, ticket } => {
-                shared.wait_for(Some(ticket))?;
-                error
-            }
-            Advice::Ending { ticket } => {
-                shared.wait_for(Some(ticket))?;
-                CommitError::NotInProgress { tx, ended: shared.status(tx) }
-            }
-            Advice::Unknown => CommitError::NotInProgress { tx, ended: shared.status(tx) },
-        };
-        Err(EmbeddedError::Refused(error))
+        let due = decide::checked(shared, tx, shared.can_commit(tx, changes));
+        shared.block_on(due, decide::not_in_progress)?.map_err(EmbeddedError::Refused)
     }
 
     /// Takes checkpoint `number`, counted from 1: a new pointer for the transaction to write under. Waits until it is
@@ -324,31 +308,12 @@ impl Embedded {
     /// full.
     pub fn checkpoint(&self, tx: WritePointer, number: u32) -> Result<WritePointer, EmbeddedError<CommitError>> {
         let shared = self.inner.shared.check_process()?;
-        if shared.is_out_of_space.load(Ordering::Relaxed) {
+        if shared.has_run_out_of_space() {
             return Err(EmbeddedError::Refused(CommitError::Overloaded(Full::Disk)));
         }
-        let ended = |ended| EmbeddedError::Refused(CommitError::NotInProgress { tx, ended });
-        match shared.core.checkpoint(shared.now(), tx, number) {
-            Checkpointing::Taken { pointer, ticket } => {
-                shared.wait_for(Some(ticket))?;
-                Ok(pointer)
-            }
-            Checkpointing::Repeated => {
-                let last = shared.lock_writer()?.group_commit.last_ticket();
-                shared.wait_for(last)?;
-                shared.lock_writer()?.group_commit.checkpoint_pointer(tx, number).map_err(EmbeddedError::Refused)
-            }
-            Checkpointing::Refused { error, ticket } => {
-                shared.wait_for(Some(ticket))?;
-                Err(EmbeddedError::Refused(error))
-            }
-            Checkpointing::Denied(error) => Err(EmbeddedError::Refused(error)),
-            Checkpointing::Ending { ticket } => {
-                shared.wait_for(Some(ticket))?;
-                Err(ended(shared.status(tx)))
-            }
-            Checkpointing::Unknown => Err(ended(shared.status(tx))),
-        }
+        let due = decide::checkpoint(shared, shared.now(), tx, number);
+        let pointer = shared.block_on(due, |published, tx| decide::checkpoint_pointer(published, tx, number))?;
+        pointer.map_err(EmbeddedError::Refused)
     }
 
     /// Yields the commits unchanged, and prefetches their memory. [`Embedded::commit_many`] does that by itself.
@@ -366,16 +331,11 @@ impl Embedded {
     /// If the log failed or is full.
     pub fn abort(&self, tx: WritePointer) -> Result<Status, EmbeddedError<Full>> {
         let shared = self.inner.shared.check_process()?;
-        match shared.core.abort(tx) {
-            End::Unknown => {
-                let pushed = shared.lock_writer()?.group_commit.abort_invalid(tx);
-                if let Some(ticket) = pushed {
-                    shared.wait_for(Some(ticket.map_err(EmbeddedError::Refused)?))?;
-                }
-                Ok(shared.status(tx))
-            }
-            end => shared.ended(tx, end),
-        }
+        let due = match decide::abort(&shared.core, tx).transpose() {
+            Some(due) => due,
+            None => decide::abort_absent(&mut shared.lock_writer()?.group_commit, tx),
+        };
+        Ok(shared.block_on(due.map_err(EmbeddedError::Refused)?, Published::status)?)
     }
 
     /// Ends a transaction whose writes may remain in stores; they stay excluded. Returns false if it had already ended.
@@ -385,13 +345,9 @@ impl Embedded {
     /// If the log failed or is full.
     pub fn invalidate(&self, tx: WritePointer) -> Result<bool, EmbeddedError<Full>> {
         let shared = self.inner.shared.check_process()?;
-        match shared.core.invalidate(tx, InvalidCause::Asked) {
-            End::Unknown => Ok(false),
-            end => {
-                let ends_here = matches!(end, End::Ended { .. });
-                shared.ended(tx, end).map(|_| ends_here)
-            }
-        }
+        let due = decide::invalidate(&shared.core, tx).map_err(EmbeddedError::Refused)?;
+        shared.wait_for(due.ticket)?;
+        Ok(due.answer)
     }
 
     /// Settles an in-doubt transaction and returns its status. An open one becomes invalid, durably.
@@ -400,19 +356,8 @@ impl Embedded {
     /// If the log failed or is full.
     pub fn settle(&self, tx: WritePointer) -> Result<Status, EmbeddedError<Full>> {
         let shared = self.inner.shared.check_process()?;
-        let Some(end) = shared.core.settle(tx) else {
-            // The refusal is final and the client may still roll back. It may be newer than the group in flight, so
-            // wait for every decision so far.
-            let last = shared.lock_writer()?.group_commit.last_ticket();
-            shared.wait_for(last)?;
-            // An end that was decided meanwhile is not durable, and must not be reported.
-            let status = shared.status(tx);
-            return Ok(if status == Status::Deciding { Status::Refused } else { status });
-        };
-        match end {
-            End::Unknown => Ok(shared.status(tx)),
-            end => shared.ended(tx, end),
-        }
+        let due = decide::settle(shared, tx).map_err(EmbeddedError::Refused)?;
+        Ok(shared.block_on(due, Published::status)?)
     }
 
     /// Ends a transaction that its owner dropped, without waiting for the disk: as aborted if it wrote nothing,
@@ -450,7 +395,7 @@ impl Embedded {
     /// See [`BeginError`].
     pub fn timestamps(&self, count: u32) -> Result<WritePointer, EmbeddedError<BeginError>> {
         let shared = self.inner.shared.check_process()?;
-        if shared.is_out_of_space.load(Ordering::Relaxed) {
+        if shared.has_run_out_of_space() {
             return Err(EmbeddedError::Refused(BeginError::Overloaded(Full::Disk)));
         }
         shared.tick_if_idle();
@@ -548,7 +493,7 @@ impl Shared {
         let stepped = writer.step(step);
         let LogWriter { group_commit, failure, .. } = writer;
         self.is_writing.store(stepped.is_ok() && Activity::of_log(group_commit.log()).is_pending, Ordering::Relaxed);
-        // Release, paired with the acquire in `wait_for`: a thread that sees its ticket released also sees the outcome,
+        // Release, paired with the acquire in `released_to`: a thread that sees its ticket released also sees the outcome,
         // and the snapshot with its commit.
         self.released_to.store(group_commit.released_to(), Ordering::Release);
         // Relaxed: a hint that may be one step late, which the log's reserve covers.
@@ -563,8 +508,7 @@ impl Shared {
     /// Waits until a ticket is published, as the log writer if there is none.
     fn wait_for(&self, ticket: Option<Ticket>) -> Result<(), Failure> {
         let Some(ticket) = ticket else { return Ok(()) };
-        // Acquire, paired with the release in `write_group_as`.
-        let is_waiting = || self.released_to.load(Ordering::Acquire) <= ticket.0;
+        let is_waiting = || !self.is_released(ticket);
         let (mut spins, mut stuck_since) = (0u32, None);
         while is_waiting() {
             if let Some(mut writer) = self.try_lock_writer() {
@@ -597,32 +541,17 @@ impl Shared {
         matches!(self.writer.try_lock(), Err(TryLockError::WouldBlock))
     }
 
-    /// Waits until an end is published, and returns the transaction's status.
-    fn ended(&self, tx: WritePointer, end: End) -> Result<Status, EmbeddedError<Full>> {
-        match end {
-            End::Ended { status, ticket } => {
-                self.wait_for(Some(ticket))?;
-                Ok(status)
-            }
-            End::Ending { ticket } => {
-                self.wait_for(Some(ticket))?;
-                Ok(self.status(tx))
-            }
-            End::Unknown => Ok(self.status(tx)),
-            End::Denied(CommitError::Overloaded(full)) => Err(EmbeddedError::Refused(full)),
-            End::Denied(error) => panic!("an end was denied for a reason other than overload: {error}"),
-        }
-    }
-
-    /// The status of a transaction; after a failure, from the decided state only.
-    fn status(&self, tx: WritePointer) -> Status {
-        match self.core.look(tx) {
-            Some(decided) if decided != Status::Refused => decided,
-            // Whether a refusal is durable is known to the published state alone.
-            decided => {
-                self.lock_writer().map_or(decided.unwrap_or(Status::Forgotten), |writer| writer.group_commit.status(tx))
-            }
-        }
+    /// Waits until an answer is due, and looks it up if it is not known.
+    fn block_on<T>(
+        &self,
+        due: Due<Answer<T>>,
+        look_up: impl FnOnce(&Published, WritePointer) -> T,
+    ) -> Result<T, Failure> {
+        self.wait_for(due.ticket)?;
+        Ok(match due.answer {
+            Answer::Known(known) => known,
+            Answer::Lookup(tx) => look_up(self.lock_writer()?.group_commit.published(), tx),
+        })
     }
 
     /// The maintenance thread: advances the group commit every few milliseconds, unless there is a log writer.
@@ -657,6 +586,32 @@ impl Shared {
                 Err(failure) => error!("stop: {}", with_causes(&failure)),
             }
         }
+    }
+}
+
+impl Progress for Shared {
+    fn core(&self) -> &Arc<Sequencer> {
+        &self.core
+    }
+
+    /// The status of any transaction; after a failure, from the decided state only.
+    fn status(&self, tx: WritePointer) -> Status {
+        match self.core.look(tx) {
+            Some(decided) if decided != Status::Refused => decided,
+            // Whether a refusal is durable is known to the published state alone.
+            decided => {
+                self.lock_writer().map_or(decided.unwrap_or(Status::Forgotten), |writer| writer.group_commit.status(tx))
+            }
+        }
+    }
+
+    /// Acquire, paired with the release in `write_group_as`.
+    fn released_to(&self) -> u64 {
+        self.released_to.load(Ordering::Acquire)
+    }
+
+    fn has_run_out_of_space(&self) -> bool {
+        self.is_out_of_space.load(Ordering::Relaxed)
     }
 }
 

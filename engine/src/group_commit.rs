@@ -33,8 +33,8 @@ use std::time::Duration;
 
 use seriatim_core::event::{Event, PointerContext};
 use seriatim_core::{
-    Applied, ChangeId, CommitError, Effect, Full, Kind, Published, Publisher, RecoveredConflicts, Sequencer, Snapshot,
-    SnapshotId, Status, Ticket, WritePointer,
+    Applied, ChangeId, Effect, Full, Kind, Published, Publisher, RecoveredConflicts, Sequencer, Snapshot, SnapshotId,
+    Status, Ticket, WritePointer,
 };
 use seriatim_quorum::{Outcome, Quorum, QuorumCommit, ReplicatedLog};
 use seriatim_wal::{Log, SaveError, SequencerId, Storage};
@@ -379,11 +379,6 @@ impl<S: Storage> GroupCommit<S> {
         self.run.window.is_unused(&self.run.publisher)
     }
 
-    /// See [`checkpoint_pointer`].
-    pub(crate) fn checkpoint_pointer(&self, tx: WritePointer, number: u32) -> Result<WritePointer, CommitError> {
-        checkpoint_pointer(&self.published, tx, number)
-    }
-
     /// Call it before a run's first begin for a client of Tephra.
     pub fn admit_tephra(&mut self, now: Now) {
         self.holds.admit_tephra(&mut self.run, &self.published, now);
@@ -576,13 +571,5 @@ impl<S: Storage> GroupCommit<S> {
                 return Ok(());
             }
         }
-    }
-}
-
-/// The pointer of an earlier checkpoint, if its transaction is still open.
-pub fn checkpoint_pointer(published: &Published, tx: WritePointer, number: u32) -> Result<WritePointer, CommitError> {
-    match published.open_transaction(tx) {
-        Some(_) => Ok(published.checkpoints(tx)[number as usize - 1]),
-        None => Err(CommitError::NotInProgress { tx, ended: published.status(tx) }),
     }
 }

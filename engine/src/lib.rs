@@ -3,6 +3,7 @@
 //! | modules | job |
 //! |---|---|
 //! | `group_commit` | writes decisions to the log in groups, then publishes them. Start reading here |
+//! | `decide` | the answer to each decision, and the ticket that it waits for |
 //! | `embedded`, `options` | the embedded sequencer; the settings of every sequencer |
 //! | `recovery`, `run` | rebuild the state from the log, and begin a run |
 //! | `append_guard`, `replay` | check records before they are written, and apply them afterwards |
@@ -18,6 +19,7 @@ mod logs;
 
 mod append_guard;
 mod clock;
+mod decide;
 mod embedded;
 mod failure;
 mod group_commit;
@@ -59,9 +61,9 @@ pub use testing::{BatchBug, BugHooks, InjectedBug, NoBugs};
 pub mod driver {
     pub use crate::append_guard::SHADOW_REPLAY;
     pub use crate::clock::Anchor;
+    pub use crate::group_commit::GroupCommit;
     pub use crate::group_commit::batches::{BatchAnswer, name};
     pub use crate::group_commit::fences::FenceId;
-    pub use crate::group_commit::{GroupCommit, checkpoint_pointer};
     pub use crate::monitoring::alarms;
     pub use crate::monitoring::alarms::StallAlarm;
     pub use crate::monitoring::cleaning::{CleaningMonitor, CleaningReport, SharedCleaning};
@@ -75,4 +77,9 @@ pub mod driver {
     pub use crate::run::StartMark;
     pub use crate::testing::{BugFlags, Bugs, Injector};
     pub use crate::transaction_info::describe_open;
+
+    /// Answers, and the tickets that they wait for.
+    pub mod decide {
+        pub use crate::decide::*;
+    }
 }

@@ -1,8 +1,8 @@
 //! The request handler: decides requests, and holds each reply until its decision is durable.
 //!
-//! Queries and ordinary begins are answered at once. A reply that ends or changes a transaction, including a refusal, carries
-//! the ticket of its event and is held until that ticket is published. Tickets mostly increase in the order of
-//! decisions, so the held replies form a queue; a reply about an earlier event waits behind those queued before it.
+//! Queries and ordinary begins are answered at once. Any other reply is held until the ticket that the engine's `decide`
+//! names for it is published. Tickets mostly increase in the order of decisions, so the held replies form a queue; a
+//! reply about an earlier event waits behind those queued before it.
 //!
 //! A *refused* commit is a logged, final decision, such as a conflict. A *denied* request changes nothing and is not logged.
 //! The metrics count a commit that the sequencer denies among the refused ones.
@@ -17,39 +17,42 @@ mod images;
 mod injected_bugs;
 mod listing;
 mod log_view;
+mod origin;
 mod orphans;
+mod pending;
 mod sliced;
-mod tephra;
 mod turn;
 
-pub(crate) use held::Replies;
+pub(crate) use commits::count_refusal;
+pub(crate) use held::Cost;
 pub(crate) use log_view::LogView;
+pub(crate) use origin::Origin;
+pub(crate) use pending::PendingReply;
 pub(crate) use sliced::Step;
 pub(crate) use turn::{Taken, Turn};
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_core::{
-    Advice, Checkpointing, CommitError, CommitList, End, Full, InvalidCause, Scratch, Status, Ticket, WritePointer,
-    Writer,
-};
-use seriatim_engine::driver::{
-    BatchAnswer, CleaningMonitor, Entrant, GroupCommit, LEASE_MAX, LargeSets, LogLimiter, QueueCounts, Queues,
-};
+use seriatim_core::{BeginOptions, CommitList, Full, Owner, SnapshotId, Ticket, WritePointer, Writer};
+use seriatim_engine::driver::decide::{self, Answer, Due};
+use seriatim_engine::driver::{CleaningMonitor, GroupCommit, LEASE_MAX, LogLimiter, QueueCounts, Queues};
 use seriatim_engine::{Counts, Now};
 use seriatim_wal::Storage;
 use seriatim_wire::{
-    Alarms, BatchRequest, Checkpoints, CommitItem, ErrorCode, ErrorReply, FLAG_CHAINED, FLAG_DEFER_SYNC,
-    FLAG_REGISTERED, FLAG_REGISTRY, Frame, Op, Pointers, Queue, Request, State, reply,
+    Alarms, BatchRequest, Checkpoints, ErrorCode, ErrorReply, FLAG_CHAINED, Frame, Op, Pointers, Queue, Request, State,
+    reply,
 };
 
 use crate::monitoring::hot_spot::HotSpot;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
-use begins::WaitingBegin;
-use commits::CommitAnswers;
+use commits::Decider;
+use held::{Held, HeldReply};
+use listing::UnpublishedBegins;
+
+/// Commit latency from which a warning is logged: 1 s.
+const SLOW_COMMIT: Duration = Duration::from_secs(1);
 
 /// The event loop's handler.
 pub(crate) type RequestHandler<S> = Handler<GroupCommit<S>>;
@@ -60,90 +63,49 @@ pub(crate) struct Handler<L> {
     pub counts: Arc<Counts>,
     /// Begin requests answered in this turn.
     pub begins: u64,
-    held: VecDeque<HeldReply>,
-    chained: VecDeque<(Ticket, WaitingBegin)>,
-    /// Bytes of chained begins and of the change IDs in commits whose replies are held, and the limit for them.
-    waiting_bytes: usize,
+    run: Run,
+    /// The limit for [`Self::waiting_bytes`].
     waiting_bytes_max: usize,
+    pub decider: Decider,
     /// Working memory, reused across requests.
-    scratch: Scratch,
     commits: CommitList,
-    /// The next request has `FLAG_DEFER_SYNC`: its reply triggers no log write.
-    defers_sync: bool,
-    /// The next request has `FLAG_CHAINED`.
-    is_chained: bool,
-    /// The next request has `FLAG_REGISTRY`.
-    wants_registry: bool,
-    /// What the flags of the next begin say of its stores.
-    writer: Writer,
-    /// The queue that the next request names.
-    queue: Option<Entrant>,
     pub lease_max: Duration,
-    queues: Queues<WaitingBegin>,
     pub queue_counts: Arc<QueueCounts>,
-    fences: Vec<admin::FenceWaiter>,
-    large_sets: LargeSets,
-    sliced: sliced::Sliced,
-    unpublished: listing::UnpublishedBegins,
     slow_commits: LogLimiter,
     hot_spot: HotSpot,
     pub cleaning: CleaningMonitor,
-    images: Vec<images::HeldImage>,
+    /// Outlives a run, so that a reader can tell a new image from the one that it was reading.
     last_image: u64,
 }
 
-/// A reply that waits for its ticket.
-struct HeldReply {
-    ticket: Ticket,
-    connection: ConnectionId,
-    reply: PendingReply,
-    /// Bytes of change IDs that must reach the disk first.
-    bytes: usize,
-    /// When the request was read, if it was a commit.
-    received_at: Option<Duration>,
+/// The requests under way. They end with their run.
+#[derive(Default)]
+struct Run {
+    held: Held,
+    queues: Queues<WaitingBegin>,
+    fences: Vec<admin::FenceWaiter>,
+    images: images::Images,
+    sliced: sliced::Sliced,
+    unpublished: UnpublishedBegins,
 }
 
-/// The content of a reply, to be encoded when it is sent.
-enum PendingReply {
-    /// Already encoded.
-    Ready(Vec<u8>),
-    /// Commit outcomes, some of which are looked up in the published state.
-    Commit(u64, Vec<CommitAnswers>),
-    /// Whether the request changed each transaction.
-    Bools(Op, u64, Vec<bool>),
-    /// Statuses, some of which are looked up.
-    Statuses(Op, u64, Vec<Answer<Status>>),
-    /// Results of `CanCommit` checks, some of which are looked up.
-    Checks(u64, Vec<Answer<Result<(), CommitError>>>),
-    /// Checkpoint pointers, some of which were issued before.
-    Checkpoints(u64, Vec<CheckpointAnswer>),
-    Batch(u64, BatchAnswer),
-    Tephra(seriatim_tephra::Envelope, Box<tephra::TephraReply>),
+/// The request of a begin that is decided later.
+#[derive(Clone, Copy)]
+pub(crate) struct WaitingBegin {
+    pub connection: ConnectionId,
+    pub id: u64,
+    options: BeginOptions,
+    writer: Writer,
+    count: u32,
+    base: Option<SnapshotId>,
+    owner: Owner,
 }
 
-enum CheckpointAnswer {
-    Now(Answer<Result<WritePointer, CommitError>>),
-    /// A repeated request: the pointer of the transaction's checkpoint with this number is looked up.
-    Repeated(WritePointer, u32),
-}
-
-/// The answer to one item of a request.
-enum Answer<T> {
-    /// Known when the request was decided.
-    Known(T),
-    /// Read from the published state when the reply is sent. The decided state could reveal a decision that is not
-    /// durable.
-    Lookup(WritePointer),
-}
-
-/// The latest ticket among the answers of one frame.
-#[derive(Clone, Copy, Default)]
-struct LatestTicket(Option<Ticket>);
-
-impl LatestTicket {
-    fn note(&mut self, ticket: Ticket) {
-        self.0 = self.0.max(Some(ticket));
-    }
+/// What a handler owes to connections that move to another thread.
+pub(crate) struct Replies {
+    held: Held,
+    /// From a worker, all its unpublished begins: the search for orphans must find those of the connections.
+    unpublished: UnpublishedBegins,
 }
 
 impl<L: LogView> Handler<L> {
@@ -152,125 +114,92 @@ impl<L: LogView> Handler<L> {
             group_commit,
             counts,
             begins: 0,
-            held: VecDeque::new(),
-            chained: VecDeque::new(),
-            waiting_bytes: 0,
+            run: Run::default(),
             waiting_bytes_max,
-            scratch: Scratch::default(),
+            decider: Decider::default(),
             commits: CommitList::default(),
-            defers_sync: false,
-            is_chained: false,
-            wants_registry: false,
-            writer: Writer::Plain,
-            queue: None,
             lease_max: LEASE_MAX,
-            queues: Queues::default(),
             queue_counts: Arc::default(),
-            fences: Vec::new(),
-            large_sets: LargeSets::default(),
-            sliced: Default::default(),
-            unpublished: Default::default(),
             slow_commits: LogLimiter::default(),
             hot_spot: HotSpot::default(),
             cleaning: CleaningMonitor::default(),
-            images: Vec::new(),
             last_image: 0,
         }
     }
 
-    /// Bytes of held replies and chained begins.
+    /// Bytes of chained begins, and of the change IDs in commits whose replies are held.
     pub fn waiting_bytes(&self) -> usize {
-        self.waiting_bytes
+        self.run.held.bytes()
     }
 
-    /// Takes the flags of the frame that is decided next.
-    fn set_flags(&mut self, flags: u8) {
-        (self.defers_sync, self.is_chained) = (flags & FLAG_DEFER_SYNC != 0, flags & FLAG_CHAINED != 0);
-        self.wants_registry = flags & FLAG_REGISTRY != 0;
-        self.writer = if flags & FLAG_REGISTERED != 0 { Writer::Registered } else { Writer::Plain };
+    /// Whether the waiting bytes and this many others exceed the limit.
+    pub fn is_over_limit(&self, other_bytes: usize) -> bool {
+        self.waiting_bytes() + other_bytes > self.waiting_bytes_max
     }
 
-    /// As [`Self::set_flags`], for a frame that may be a queued begin.
-    fn set_frame(&mut self, frame: &Frame<'_>) {
-        self.set_flags(frame.flags);
-        self.queue = Queue::of(frame).map(|Queue { id, wait_ms }| {
-            Entrant::new(id, Duration::from_millis(wait_ms.into()), Queue::priority_of(frame), self.lease_max)
-        });
+    /// Whether any reply or chained begin waits for the log.
+    pub fn is_waiting(&self) -> bool {
+        !self.run.held.is_empty()
     }
 
-    /// The error for a transaction that is not open.
-    fn not_open<T>(&self, tx: WritePointer, latest: &mut LatestTicket) -> Answer<Result<T, CommitError>> {
-        match self.status_not_open(tx, latest) {
-            Answer::Lookup(tx) => Answer::Lookup(tx),
-            Answer::Known(ended) => Answer::Known(Err(CommitError::NotInProgress { tx, ended })),
+    /// The ticket of the last held reply.
+    pub fn last_awaited(&self) -> Option<Ticket> {
+        self.run.held.last_ticket()
+    }
+
+    /// Writes a reply now, or holds it until it is due.
+    fn answer(&mut self, origin: Origin<'_>, due: Due<PendingReply>) {
+        self.answer_with_cost(origin, due, Cost::default());
+    }
+
+    pub fn answer_with_cost(&mut self, origin: Origin<'_>, due: Due<PendingReply>, cost: Cost) {
+        self.run.held.answer(&mut self.group_commit, origin, due, cost);
+    }
+
+    /// Calls `deliver` for each reply whose ticket is released, with its connection and a function that encodes it.
+    pub fn release_held(&mut self, now: Now, deliver: &mut impl FnMut(ConnectionId, &mut dyn FnMut(&mut Vec<u8>))) {
+        while let Some(HeldReply { connection, reply, cost, .. }) = self.run.held.next_reply(&self.group_commit) {
+            if let Some(at) = cost.received_at {
+                self.note_commit_time(now.monotonic.saturating_sub(at), now);
+            }
+            let mut reply = Some(reply);
+            deliver(connection, &mut |output| {
+                reply.take().into_iter().for_each(|reply| reply.write(&self.group_commit, output));
+            });
         }
     }
 
-    /// The status of a transaction that is not open.
-    fn status_not_open(&self, tx: WritePointer, latest: &mut LatestTicket) -> Answer<Status> {
-        match self.group_commit.status(tx) {
-            // A reset that is not published yet has dropped it.
-            Status::Open | Status::Refused | Status::Deciding => {
-                self.wait_for_all(latest);
-                Answer::Lookup(tx)
-            }
-            ended => Answer::Known(ended),
+    fn note_commit_time(&mut self, took: Duration, now: Now) {
+        self.counts.commit_time.note(took.as_micros() as u64);
+        if took >= SLOW_COMMIT
+            && let Some(others) = self.slow_commits.happened(now.monotonic)
+        {
+            let ms = took.as_millis() as u64;
+            tracing::warn!(ms, others, "slow commit: check the sync times and other users of the disk");
         }
     }
 
-    /// Makes the reply wait until every decision so far is published.
-    fn wait_for_all(&self, latest: &mut LatestTicket) {
-        self.group_commit.last_ticket().into_iter().for_each(|ticket| latest.note(ticket));
+    /// See [`Held::may_lend`].
+    pub fn may_lend(&self, connection: &Connection) -> bool {
+        self.run.held.may_lend(connection)
     }
 
-    fn can_commit(
-        &mut self,
-        item: &CommitItem<'_>,
-        now: Now,
-        latest: &mut LatestTicket,
-    ) -> Answer<Result<(), CommitError>> {
-        let (core, changes) = (self.group_commit.core(), item.change_set());
-        self.large_sets.note(core.limits(), now.monotonic, item.tx, changes.len());
-        let advice = core.can_commit(now.sequencer, item.tx, &changes, &mut self.scratch);
-        self.check_answer(item.tx, advice, latest)
+    /// Removes the held replies and chained begins of the connections that move.
+    pub fn take_replies(&mut self, moves: impl Fn(ConnectionId) -> bool) -> Replies {
+        let unpublished = if L::HAS_PUBLISHED { Default::default() } else { std::mem::take(&mut self.run.unpublished) };
+        Replies { held: self.run.held.split_off(moves), unpublished }
     }
 
-    fn check_answer(
-        &self,
-        tx: WritePointer,
-        advice: Advice,
-        latest: &mut LatestTicket,
-    ) -> Answer<Result<(), CommitError>> {
-        match advice {
-            Advice::Passes { .. } => Answer::Known(Ok(())),
-            Advice::Fails(error) => {
-                if matches!(error, CommitError::Conflict { .. }) {
-                    // The winner is published first, so that a retry starts from a snapshot that holds it.
-                    self.wait_for_all(latest);
-                }
-                Answer::Known(Err(error))
-            }
-            Advice::Refused { error, ticket } => {
-                latest.note(ticket);
-                Answer::Known(Err(error))
-            }
-            Advice::Ending { ticket } => {
-                latest.note(ticket);
-                Answer::Lookup(tx)
-            }
-            Advice::Unknown => self.not_open(tx, latest),
-        }
+    /// Takes over from [`Self::take_replies`].
+    pub fn put_replies(&mut self, replies: Replies) {
+        self.run.unpublished.merge(replies.unpublished, self.group_commit.released_to());
+        self.run.held.merge(replies.held, &mut self.group_commit);
     }
 }
 
 impl<S: Storage> RequestHandler<S> {
     /// Decides a request of an authenticated connection, and writes its reply or holds it.
     pub fn decide(&mut self, connection: &mut Connection, frame: &Frame<'_>, request: Request<'_>, now: Now) {
-        self.set_frame(frame);
-        self.decide_request(connection, frame.id, request, now);
-    }
-
-    fn decide_request(&mut self, connection: &mut Connection, id: u64, request: Request<'_>, now: Now) {
         let changes = matches!(
             request,
             Request::Begin(_)
@@ -285,189 +214,114 @@ impl<S: Storage> RequestHandler<S> {
                 | Request::TruncateBefore { .. }
         ) || matches!(request, Request::Store(request) if request.changes())
             || matches!(request, Request::Batch(BatchRequest::Manage { .. }));
+        let (origin, id) = (Origin::of(connection, frame), frame.id);
         if changes && self.group_commit.is_out_of_space() {
-            return self.deny_for_space(connection, id);
+            return self.deny_for_space(origin);
         }
-        match request {
-            Request::Hello(_) => unreachable!("the pipeline answers hellos"),
-            Request::Begin(request) if self.is_chained => self.chain(connection, id, &request, now),
-            Request::Begin(request) if let Some(queue) = self.queue.take() => {
-                self.enqueue(connection, id, &request, queue, now)
+        let output = &mut origin.connection.output;
+        let due = match request {
+            Request::Hello(_) | Request::State | Request::Members | Request::ChangeMembers(_) => {
+                unreachable!("the pipeline answers requests about the connection, the server and the cluster")
+            }
+            Request::Begin(request) if frame.flags & FLAG_CHAINED != 0 => return self.chain(origin, &request, now),
+            Request::Begin(request) if let Some(queue) = Queue::of(frame) => {
+                return self.enqueue(origin, &request, (queue, Queue::priority_of(frame)), now);
             }
             Request::Begin(request) => {
-                let begun = self.begin(connection, &request, now);
-                self.answer_begin(connection, id, request.base, begun);
+                let begun = self.begin(&origin, &request, now);
+                return self.answer_begin(origin.connection, id, request.base, begun);
             }
-            Request::Commit(items) => self.commit(connection, id, items, now),
+            Request::Commit(items) => return self.commit(origin, items, now),
+            Request::Snapshot { base } => {
+                let base = base.and_then(|base| self.group_commit.recent(base));
+                return reply::snapshot(output, id, self.group_commit.snapshot(), base.map(AsRef::as_ref));
+            }
+            Request::Timestamps { count } => return self.timestamps(output, id, count),
+            Request::List(list) => return self.list(output, id, &list, now),
+            Request::Ping(bytes) => return reply::ping(output, id, bytes),
+            Request::HotIds => return reply::hot_ids(output, id, &self.group_commit.core().hot_ids(now.wall_ms)),
+            Request::Fence { timeout_ms } => return self.fence(origin, timeout_ms, now),
+            Request::Image(request) => {
+                return self.run.images.read(origin, &request, &mut self.last_image, &self.group_commit, now);
+            }
+            Request::Batch(request) => return self.batch(origin, request, now),
+            Request::Reset { store } if store.0 != self.group_commit.sequencer_id().0 => {
+                let message = "reset refused: this server has a different sequencer ID";
+                return origin.deny(ErrorReply::new(ErrorCode::WrongStore, message));
+            }
+            Request::Reset { .. } => self.reset(id),
             Request::Abort(_)
             | Request::Invalidate(_)
             | Request::Settle(_)
             | Request::Status(_)
             | Request::CanCommit(_)
-            | Request::Truncate(_) => {
-                let mut latest = LatestTicket::default();
-                match self.decide_list(id, request, now, &mut latest) {
-                    Ok(reply) => self.answer(connection, latest, reply),
-                    Err(full) => overloaded(connection, id, full),
-                }
-            }
-            Request::Snapshot { base } => {
-                let base = base.and_then(|base| self.group_commit.recent(base));
-                reply::snapshot(&mut connection.output, id, self.group_commit.snapshot(), base.map(AsRef::as_ref));
-            }
-            Request::Timestamps { count } => self.timestamps(connection, id, count),
-            Request::State => {
-                let state = self.state(now);
-                reply::state(&mut connection.output, id, &state);
-            }
-            Request::List(list) => self.list(connection, id, &list, now),
-            Request::Reset { store } => self.reset(connection, id, store.0),
-            Request::Ping(bytes) => reply::ping(&mut connection.output, id, bytes),
-            Request::Checkpoint(items) => self.checkpoint(connection, id, items, now),
-            Request::TruncateBefore { bound } => self.truncate_before(connection, id, bound),
-            Request::Fence { timeout_ms } => self.fence(connection, id, timeout_ms, now),
-            Request::Image(request) => self.image(connection, id, &request, now),
-            Request::Store(request) => self.store(connection, id, request, now),
-            Request::Batch(request) => self.batch(connection, id, request, now),
-            Request::HotIds => {
-                let hot = self.group_commit.core().hot_ids(now.wall_ms);
-                reply::hot_ids(&mut connection.output, id, &hot);
-            }
-            Request::Members | Request::ChangeMembers(_) => unreachable!("the pipeline knows the members"),
+            | Request::Truncate(_) => self.decide_list(id, request, now),
+            Request::Checkpoint(items) => Ok(self.checkpoint(id, items, now)),
+            Request::TruncateBefore { bound } => self.truncate_before(id, bound),
+            Request::Store(request) => self.store(&origin, request, now),
+        };
+        self.answer_or_deny(origin, due);
+    }
+
+    fn answer_or_deny(&mut self, origin: Origin<'_>, due: Result<Due<PendingReply>, Full>) {
+        match due {
+            Ok(due) => self.answer(origin, due),
+            Err(full) => origin.overloaded(full),
         }
     }
 
-    fn deny_for_space(&self, connection: &mut Connection, id: u64) {
+    fn deny_for_space(&self, origin: Origin<'_>) {
         if let Some(error) = self.group_commit.log().segment_failure() {
             let message = format!("cannot create a log segment: {error}; nothing was done");
-            let reply = ErrorReply::new(ErrorCode::Overloaded, &message).with_numbers(Full::Disk as u64, 0);
-            return reply.encode(&mut connection.output, id);
+            return origin.deny(ErrorReply::new(ErrorCode::Overloaded, &message).with_numbers(Full::Disk as u64, 0));
         }
-        let message = "no disk space for another log segment; nothing was done";
-        ErrorReply::new(ErrorCode::DiskFull, message).encode(&mut connection.output, id);
+        origin.deny(ErrorReply::new(ErrorCode::DiskFull, "no disk space for another log segment; nothing was done"));
     }
 
     /// Decides a request that is answered item by item, or a slice of one. An error fails the whole request, which is
     /// safe to retry because ending a transaction is idempotent.
-    fn decide_list(
-        &mut self,
-        id: u64,
-        request: Request<'_>,
-        now: Now,
-        latest: &mut LatestTicket,
-    ) -> Result<PendingReply, Full> {
-        fn each<T>(pointers: Pointers<'_>, one: impl FnMut(WritePointer) -> Result<T, Full>) -> Result<Vec<T>, Full> {
-            pointers.iter().map(one).collect()
+    fn decide_list(&mut self, id: u64, request: Request<'_>, now: Now) -> Result<Due<PendingReply>, Full> {
+        fn each<T>(
+            all: Pointers<'_>,
+            one: impl FnMut(WritePointer) -> Result<Due<T>, Full>,
+        ) -> Result<Due<Vec<T>>, Full> {
+            all.iter().map(one).collect()
         }
+        let statuses = |op| move |all| PendingReply::Statuses(op, id, all);
+        let bools = |op| move |all| PendingReply::Bools(op, id, all);
+        let log = &self.group_commit;
         Ok(match request {
-            Request::Commit(items) => PendingReply::Commit(id, self.commit_items(items, now, latest).0),
-            Request::CanCommit(items) => {
-                PendingReply::Checks(id, items.map(|item| self.can_commit(&item, now, latest)).collect())
-            }
-            Request::Abort(all) => PendingReply::Statuses(Op::Abort, id, self.abort_items(all, latest)?),
-            Request::Settle(all) => PendingReply::Statuses(Op::Settle, id, each(all, |tx| self.settle(tx, latest))?),
+            Request::Commit(items) => self.commit_items(id, items, now).0,
+            Request::CanCommit(items) => self.check_items(id, items, now),
+            Request::Abort(all) => self.abort_items(all)?.map(statuses(Op::Abort)),
+            Request::Settle(all) => each(all, |tx| decide::settle(log, tx))?.map(statuses(Op::Settle)),
             Request::Status(all) => {
-                PendingReply::Statuses(Op::Status, id, each(all, |tx| Ok(Answer::Known(self.group_commit.status(tx))))?)
+                each(all, |tx| Ok(Due::now(Answer::Known(log.status(tx)))))?.map(statuses(Op::Status))
             }
-            Request::Invalidate(all) => {
-                PendingReply::Bools(Op::Invalidate, id, each(all, |tx| self.invalidate(tx, latest))?)
-            }
-            Request::Truncate(all) => PendingReply::Bools(Op::Truncate, id, each(all, |tx| self.truncate(tx, latest))?),
+            Request::Invalidate(all) => each(all, |tx| decide::invalidate(log.core(), tx))?.map(bools(Op::Invalidate)),
+            Request::Truncate(all) => each(all, |tx| self.truncate(tx))?.map(bools(Op::Truncate)),
             _ => unreachable!("only lists are passed"),
         })
     }
 
-    fn batch(&mut self, connection: &mut Connection, id: u64, request: BatchRequest<'_>, now: Now) {
+    fn batch(&mut self, origin: Origin<'_>, request: BatchRequest<'_>, now: Now) {
         let bytes = request.recorded_bytes();
-        if bytes > 0 && self.waiting_bytes > self.waiting_bytes_max {
-            return overloaded(connection, id, Full::EventRing);
+        if bytes > 0 && self.is_over_limit(0) {
+            return origin.overloaded(Full::EventRing);
         }
-        match self.group_commit.batch(request, now, &mut self.scratch) {
+        match self.group_commit.batch(request, now, self.decider.scratch()) {
             Ok((answer, ticket)) => {
-                self.answer_with_cost(connection, LatestTicket(ticket), PendingReply::Batch(id, answer), (bytes, None))
+                let due = Due::after(ticket, PendingReply::Batch(origin.id, answer));
+                self.answer_with_cost(origin, due, Cost { bytes, received_at: None });
             }
-            Err(full) => overloaded(connection, id, full),
+            Err(full) => origin.overloaded(full),
         }
     }
 
-    fn checkpoint(&mut self, connection: &mut Connection, id: u64, items: Checkpoints<'_>, now: Now) {
-        let core = self.group_commit.core().clone();
-        let mut latest = LatestTicket::default();
-        let mut answers = Vec::with_capacity(items.len());
-        for (tx, number) in items {
-            let answer = match core.checkpoint(now.sequencer, tx, number) {
-                Checkpointing::Taken { pointer, ticket } => {
-                    latest.note(ticket);
-                    Answer::Known(Ok(pointer))
-                }
-                Checkpointing::Repeated => {
-                    self.wait_for_all(&mut latest);
-                    answers.push(CheckpointAnswer::Repeated(tx, number));
-                    continue;
-                }
-                Checkpointing::Refused { error, ticket } => {
-                    latest.note(ticket);
-                    Answer::Known(Err(error))
-                }
-                Checkpointing::Denied(error) => Answer::Known(Err(error)),
-                Checkpointing::Ending { ticket } => {
-                    latest.note(ticket);
-                    Answer::Lookup(tx)
-                }
-                Checkpointing::Unknown => self.not_open(tx, &mut latest),
-            };
-            answers.push(CheckpointAnswer::Now(answer));
-        }
-        self.answer(connection, latest, PendingReply::Checkpoints(id, answers));
-    }
-
-    fn abort(&mut self, tx: WritePointer, latest: &mut LatestTicket) -> Result<Answer<Status>, Full> {
-        let end = self.group_commit.core().abort(tx);
-        if matches!(end, End::Ended { .. }) {
-            self.counts.aborted.add(1);
-        }
-        match end {
-            End::Unknown => match self.group_commit.abort_invalid(tx) {
-                Some(ticket) => {
-                    latest.note(ticket?);
-                    Ok(Answer::Known(Status::Aborted))
-                }
-                None => Ok(self.status_not_open(tx, latest)),
-            },
-            end => end_answer(end, tx, latest),
-        }
-    }
-
-    fn settle(&self, tx: WritePointer, latest: &mut LatestTicket) -> Result<Answer<Status>, Full> {
-        match self.group_commit.core().settle(tx) {
-            None => {
-                self.wait_for_all(latest);
-                Ok(Answer::Lookup(tx))
-            }
-            Some(End::Unknown) => Ok(self.status_not_open(tx, latest)),
-            Some(end) => end_answer(end, tx, latest),
-        }
-    }
-
-    /// True if this request ended the transaction.
-    fn invalidate(&self, tx: WritePointer, latest: &mut LatestTicket) -> Result<bool, Full> {
-        let end = self.group_commit.core().invalidate(tx, InvalidCause::Asked);
-        end_answer(end, tx, latest).map(|answer| matches!(answer, Answer::Known(_)))
-    }
-
-    fn reset(&mut self, connection: &mut Connection, id: u64, sequencer_id: u128) {
-        if sequencer_id != self.group_commit.sequencer_id().0 {
-            let message = "reset refused: this server has a different sequencer ID";
-            return ErrorReply::new(ErrorCode::WrongStore, message).encode(&mut connection.output, id);
-        }
-        match self.group_commit.reset() {
-            Ok((floor, ticket)) => {
-                let mut bytes = Vec::new();
-                reply::reset(&mut bytes, id, floor);
-                self.answer(connection, LatestTicket(Some(ticket)), PendingReply::Ready(bytes));
-            }
-            Err(full) => overloaded(connection, id, full),
-        }
+    fn checkpoint(&self, id: u64, items: Checkpoints<'_>, now: Now) -> Due<PendingReply> {
+        let take =
+            |(tx, number)| decide::checkpoint(&self.group_commit, now.sequencer, tx, number).map(|one| (one, number));
+        items.map(take).collect::<Due<_>>().map(|all| PendingReply::Checkpoints(id, all))
     }
 
     /// The server's state. The pipeline adds the uptime and the number of connections.
@@ -499,61 +353,24 @@ impl<S: Storage> RequestHandler<S> {
         }
     }
 
-    /// Drops the held replies, waiting begins, fences and images of the previous run.
+    /// Drops the requests of the previous run.
     #[cfg(feature = "cluster")]
     pub fn begin_run(&mut self) {
-        self.held.clear();
-        self.chained.clear();
-        self.queues = Queues::default();
+        self.run = Run::default();
         self.queue_counts.waiting.set(0);
-        self.waiting_bytes = 0;
-        self.fences.clear();
-        self.images.clear();
-        self.unpublished = Default::default();
     }
 
     /// As [`Handler::release_held`], and also the replies of fences and images.
     pub fn release(&mut self, now: Now, mut deliver: impl FnMut(ConnectionId, &mut dyn FnMut(&mut Vec<u8>))) {
         self.release_held(now, &mut deliver);
         self.release_fences(now, &mut deliver);
-        self.release_images(now, &mut deliver);
+        self.run.images.release(now, &mut deliver);
     }
-}
 
-fn resolve<T>(answer: Answer<Result<T, CommitError>>, group_commit: &impl LogView) -> Result<T, CommitError> {
-    match answer {
-        Answer::Known(known) => known,
-        Answer::Lookup(tx) => Err(CommitError::NotInProgress { tx, ended: group_commit.published().status(tx) }),
+    /// Time until [`Self::release`] is due for an image.
+    pub fn images_due_in(&self) -> Option<Duration> {
+        self.run.images.due_in()
     }
-}
-
-/// The answer for an attempt to end a transaction in the table.
-fn end_answer(end: End, tx: WritePointer, latest: &mut LatestTicket) -> Result<Answer<Status>, Full> {
-    match end {
-        End::Ended { status, ticket } => {
-            latest.note(ticket);
-            Ok(Answer::Known(status))
-        }
-        End::Ending { ticket } => {
-            latest.note(ticket);
-            Ok(Answer::Lookup(tx))
-        }
-        End::Unknown => Ok(Answer::Lookup(tx)),
-        End::Denied(error) => Err(full_of(error)),
-    }
-}
-
-fn full_of(error: CommitError) -> Full {
-    match error {
-        CommitError::Overloaded(full) => full,
-        error => panic!("an end was denied for a reason other than overload: {error}"),
-    }
-}
-
-fn overloaded(connection: &mut Connection, id: u64, full: Full) {
-    let message = full.to_string();
-    let reply = ErrorReply::new(ErrorCode::Overloaded, &message).with_numbers(full as u64, 0);
-    reply.encode(&mut connection.output, id);
 }
 
 /// Whether a request names a transaction for which `matches` holds.

@@ -1,6 +1,6 @@
 //! The gateway for Apache Tephra's clients: its settings, and the state that their protocol needs beyond the sequencer's.
 //!
-//! `tephra/calls.rs` reads their frames, and `request_handler/tephra.rs` decides their calls, both on the event loop.
+//! `tephra/calls.rs` reads their frames, and `tephra/decisions.rs` decides their calls, both on the event loop.
 //! The clients rely on five things that native clients do not:
 //!
 //! | the client | so the gateway |
@@ -13,8 +13,9 @@
 
 mod buffers;
 pub(crate) mod calls;
-pub(crate) mod checks;
-pub(crate) mod lists;
+mod checks;
+mod decisions;
+mod lists;
 pub(crate) mod repeats;
 
 use std::net::SocketAddr;

@@ -1,13 +1,12 @@
-//! Decides the commits of one call: in bulk as far as possible, and the others one by one.
-
-use std::sync::atomic::Ordering;
+//! Decides the commits of one call.
 
 use seriatim_core::{
-    Changes, CommitError, CommitNumber, Decision, Full, Scratch, SequencerTime, Status, Submission, WritePointer,
+    Changes, CommitError, CommitNumber, Decision, Scratch, SequencerTime, Status, Submission, WritePointer,
 };
 
 use super::Shared;
 use super::log_writer::Step;
+use crate::decide::{Answer, CommitAnswers, Commits, not_in_progress};
 use crate::failure::Failure;
 
 impl Shared {
@@ -23,40 +22,28 @@ impl Shared {
         if commits.len() > 1 {
             commits.iter().for_each(|(tx, submission)| list.push(*tx, *submission));
         }
-        let (now, mut latest, mut undecided) = (self.now(), None, Vec::new());
-        let mut outcomes = Vec::with_capacity(commits.len());
-        while let Some(&(tx, submission)) = commits.get(outcomes.len()) {
-            if self.is_out_of_space.load(Ordering::Relaxed) {
-                outcomes.push(Err(CommitError::Overloaded(Full::Disk)));
-                continue;
-            }
-            if let Some(bulk) = self.core.commit_bulk(now, &mut list, outcomes.len(), scratch) {
-                latest = latest.max(Some(bulk.ticket));
-                outcomes.extend(bulk.numbers().map(Ok));
-                continue;
-            }
-            let (outcome, ticket) = match self.commit_singly(now, tx, submission, scratch)? {
-                Decision::Committed { csn, ticket } => (Ok(csn), Some(ticket)),
-                Decision::Refused { error, ticket } => (Err(error), Some(ticket)),
-                Decision::Denied(error) => (Err(error), None),
-                Decision::Ending { ticket } => {
-                    undecided.push(outcomes.len());
-                    (Err(CommitError::NotInProgress { tx, ended: Status::Deciding }), Some(ticket))
+        let (now, mut outcomes, mut lookups) = (self.now(), Vec::with_capacity(commits.len()), Vec::new());
+        let due = Commits::new(&mut list, now).decide_to(
+            commits.len(),
+            self,
+            scratch,
+            |_, index, scratch| {
+                let (tx, submission) = commits[index];
+                self.commit_singly(now, tx, submission, scratch).map(|decision| (tx, decision))
+            },
+            |answers| match answers {
+                CommitAnswers::Bulk(bulk) => outcomes.extend(bulk.numbers().map(Ok)),
+                CommitAnswers::One(Answer::Known(outcome)) => outcomes.push(outcome),
+                CommitAnswers::One(Answer::Lookup(tx)) => {
+                    lookups.push((outcomes.len(), tx));
+                    outcomes.push(Err(CommitError::NotInProgress { tx, ended: Status::Deciding }));
                 }
-                Decision::Unknown => {
-                    undecided.push(outcomes.len());
-                    (Err(CommitError::NotInProgress { tx, ended: Status::Forgotten }), None)
-                }
-            };
-            latest = latest.max(ticket);
-            outcomes.push(outcome);
-        }
+            },
+        )?;
         scratch.commits = list;
-        self.wait_for(latest)?;
-        for index in undecided {
-            if let Err(CommitError::NotInProgress { tx, ended }) = &mut outcomes[index] {
-                *ended = self.status(*tx);
-            }
+        self.wait_for(due.ticket)?;
+        for (index, tx) in lookups {
+            outcomes[index] = not_in_progress(self.lock_writer()?.group_commit.published(), tx);
         }
         Ok(outcomes)
     }

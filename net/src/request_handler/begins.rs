@@ -8,43 +8,32 @@
 //! run only includes more, and the end of the run drops the waiting begins.
 
 use std::cell::RefCell;
+use std::time::Duration;
 
-use seriatim_core::{Admitted, BeginError, BeginOptions, Begun, Full, Owner, SnapshotId, Status, WritePointer, Writer};
+use seriatim_core::{Admitted, BeginError, Begun, Full, Owner, Priority, SnapshotId, Status, WritePointer};
 use seriatim_engine::Now;
+use seriatim_engine::driver::decide::Due;
 use seriatim_engine::driver::{Entrant, Exit, GroupCommit, Queues};
 use seriatim_wal::Storage;
-use seriatim_wire::{BeginRequest, Block, ErrorCode, ErrorReply, reply};
+use seriatim_wire::{BeginRequest, Block, ErrorCode, ErrorReply, Queue, reply};
 
-use super::{Handler, LatestTicket, LogView, PendingReply, RequestHandler};
+use super::{Cost, Handler, LogView, Origin, PendingReply, RequestHandler, WaitingBegin};
 use crate::transport::connection::{Connection, OUTPUT_BYTES_MAX, Phase};
-use crate::transport::network::ConnectionId;
 use crate::transport::table::ConnectionTable;
 
 /// Chained begins that one connection may have waiting. Further ones are refused as overloaded.
 const CHAINED_MAX: usize = 1024;
 
-/// The request of a begin that is decided later.
-#[derive(Clone, Copy)]
-pub(crate) struct WaitingBegin {
-    pub connection: ConnectionId,
-    pub id: u64,
-    pub(super) options: BeginOptions,
-    pub(super) writer: Writer,
-    pub(super) count: u32,
-    pub(super) base: Option<SnapshotId>,
-    pub(super) owner: Owner,
-}
-
 impl<L: LogView> Handler<L> {
     pub(super) fn begin(
         &self,
-        connection: &Connection,
+        origin: &Origin<'_>,
         request: &BeginRequest<'_>,
         now: Now,
     ) -> Result<Admitted, BeginError> {
         // The request was read before this point, so the snapshot that the begin loads is no older than the request.
-        let share = (request.count, self.owner(connection, request));
-        self.group_commit.core().admit(now.sequencer, &request.options, self.writer, &[share])
+        let share = (request.count, self.owner(origin.connection, request));
+        self.group_commit.core().admit(now.sequencer, &request.options, origin.writer(), &[share])
     }
 
     pub(super) fn admit_waiting(&self, begin: &WaitingBegin, now: Now) -> Result<Admitted, BeginError> {
@@ -63,7 +52,7 @@ impl<L: LogView> Handler<L> {
         reply::begin_refused(&mut connection.output, id, &BeginError::BlockSize { asked, max });
     }
 
-    pub(super) fn timestamps(&mut self, connection: &mut Connection, id: u64, count: u64) {
+    pub(super) fn timestamps(&self, output: &mut Vec<u8>, id: u64, count: u64) {
         let max = u64::from(self.group_commit.core().limits().block_max);
         let block = match u32::try_from(count) {
             Ok(count) => self.group_commit.core().timestamps(count),
@@ -71,20 +60,13 @@ impl<L: LogView> Handler<L> {
         };
         let block = block.map(|(first, _)| Block { first, count });
         self.counts.timestamps.add(block.as_ref().map_or(0, |block| block.count));
-        reply::timestamps(&mut connection.output, id, &block);
+        reply::timestamps(output, id, &block);
     }
 
-    pub(super) fn waiting_begin(&self, connection: &Connection, id: u64, request: &BeginRequest<'_>) -> WaitingBegin {
+    pub(super) fn waiting_begin(&self, origin: &Origin<'_>, request: &BeginRequest<'_>) -> WaitingBegin {
         let BeginRequest { options, count, base, .. } = *request;
-        WaitingBegin {
-            connection: connection.id,
-            id,
-            options,
-            writer: self.writer,
-            count,
-            base,
-            owner: self.owner(connection, request),
-        }
+        let (writer, owner) = (origin.writer(), self.owner(origin.connection, request));
+        WaitingBegin { connection: origin.connection.id, id: origin.id, options, writer, count, base, owner }
     }
 
     /// Replies, at once unless the begin has to be durable first.
@@ -109,8 +91,8 @@ impl<L: LogView> Handler<L> {
         }
     }
 
-    pub(super) fn note_begun(&mut self, begun: &Begun) {
-        self.unpublished.push(begun, self.group_commit.released_to());
+    pub fn note_begun(&mut self, begun: &Begun) {
+        self.run.unpublished.push(begun, self.group_commit.released_to());
         self.counts.begun.add(u64::from(begun.count));
     }
 
@@ -134,10 +116,12 @@ impl<L: LogView> Handler<L> {
         }
         let mut bytes = Vec::new();
         write(&mut bytes);
-        // The flags may be those of another request by now.
-        self.defers_sync = false;
-        let cost = (bytes.len(), None);
-        self.answer_with_cost(connection, LatestTicket(admitted.awaited), PendingReply::Ready(bytes), cost);
+        let cost = Cost { bytes: bytes.len(), received_at: None };
+        self.answer_with_cost(
+            Origin::plain(connection, id),
+            Due::after(admitted.awaited, PendingReply::Ready(bytes)),
+            cost,
+        );
     }
 
     /// Queues a chained begin, or returns it if its connection waits for nothing.
@@ -145,22 +129,19 @@ impl<L: LogView> Handler<L> {
         let Some(ticket) = connection.awaited.filter(|ticket| !self.group_commit.is_released(*ticket)) else {
             return Some(begin);
         };
-        if connection.chained >= CHAINED_MAX || self.waiting_bytes > 2 * self.waiting_bytes_max {
+        if connection.chained >= CHAINED_MAX || self.waiting_bytes() > 2 * self.waiting_bytes_max {
             self.answer_begin(connection, begin.id, None, Err(BeginError::Overloaded(Full::EventRing)));
             return None;
         }
         connection.waiting += 1;
         connection.chained += 1;
-        self.waiting_bytes += size_of::<WaitingBegin>();
-        self.chained.push_back((ticket, begin));
+        self.run.held.chain(ticket, begin);
         None
     }
 
     /// Removes the next begin whose ticket is released.
     pub fn next_chained(&mut self) -> Option<WaitingBegin> {
-        let (_, begin) = self.chained.pop_front_if(|(ticket, _)| self.group_commit.is_released(*ticket))?;
-        self.waiting_bytes -= size_of::<WaitingBegin>();
-        Some(begin)
+        self.run.held.next_chained(&self.group_commit)
     }
 }
 
@@ -175,9 +156,10 @@ pub(super) fn chained_refusal(connection: &Connection) -> Option<Full> {
 
 impl<S: Storage> RequestHandler<S> {
     /// Queues a chained begin, or decides it now if its connection waits for nothing.
-    pub(super) fn chain(&mut self, connection: &mut Connection, id: u64, request: &BeginRequest<'_>, now: Now) {
-        if let Some(begin) = self.defer(connection, self.waiting_begin(connection, id, request)) {
-            self.decide_waiting(connection, begin, now);
+    pub(super) fn chain(&mut self, origin: Origin<'_>, request: &BeginRequest<'_>, now: Now) {
+        let begin = self.waiting_begin(&origin, request);
+        if let Some(begin) = self.defer(origin.connection, begin) {
+            self.decide_waiting(origin.connection, begin, now);
         }
     }
 
@@ -191,28 +173,29 @@ impl<S: Storage> RequestHandler<S> {
     /// Puts a begin into the queue of a hot change ID, or decides it now if no transaction is before it.
     pub(super) fn enqueue(
         &mut self,
-        connection: &mut Connection,
-        id: u64,
+        origin: Origin<'_>,
         request: &BeginRequest<'_>,
-        entrant: Entrant,
+        (queue, priority): (Queue, Option<Priority>),
         now: Now,
     ) {
-        let (mut queues, begin) = (std::mem::take(&mut self.queues), self.waiting_begin(connection, id, request));
+        let entrant = Entrant::new(queue.id, Duration::from_millis(queue.wait_ms.into()), priority, self.lease_max);
+        let (begin, connection) = (self.waiting_begin(&origin, request), origin.connection);
+        let mut queues = std::mem::take(&mut self.run.queues);
         let (core, counts) = (self.group_commit.core().clone(), self.queue_counts.clone());
         let decide = |begin| self.decide_waiting(connection, begin, now);
         let waits = queues.join(entrant, begin, (&core, &counts, now.monotonic), decide);
         connection.waiting += usize::from(waits);
-        self.queues = queues;
+        self.run.queues = queues;
     }
 
     /// The begins that wait for a hot change ID.
     pub fn queues(&self) -> &Queues<WaitingBegin> {
-        &self.queues
+        &self.run.queues
     }
 
     /// Answers the queued begins that are due. True if a transaction began.
     pub fn advance_queues(&mut self, connections: &mut ConnectionTable, now: Now) -> bool {
-        !self.queues.is_empty() && self.advance_queues_by(GroupCommit::status, connections, now)
+        !self.run.queues.is_empty() && self.advance_queues_by(GroupCommit::status, connections, now)
     }
 
     pub(super) fn advance_queues_by(
@@ -221,7 +204,7 @@ impl<S: Storage> RequestHandler<S> {
         connections: &mut ConnectionTable,
         now: Now,
     ) -> bool {
-        let (mut queues, counts) = (std::mem::take(&mut self.queues), self.queue_counts.clone());
+        let (mut queues, counts) = (std::mem::take(&mut self.run.queues), self.queue_counts.clone());
         let core = self.group_commit.core().clone();
         let (handler, mut has_begun) = (RefCell::new(&mut *self), false);
         queues.advance(
@@ -232,7 +215,7 @@ impl<S: Storage> RequestHandler<S> {
                 handler.borrow_mut().dequeue(connection, begin, exit, now).inspect(|_| has_begun = true)
             },
         );
-        self.queues = queues;
+        self.run.queues = queues;
         has_begun
     }
 
@@ -255,7 +238,7 @@ impl<S: Storage> RequestHandler<S> {
     /// Decides a begin that may have waited, and writes its reply. Returns its first transaction.
     fn decide_waiting(&mut self, connection: &mut Connection, begin: WaitingBegin, now: Now) -> Option<WritePointer> {
         if self.group_commit.is_out_of_space() {
-            self.deny_for_space(connection, begin.id);
+            self.deny_for_space(Origin::plain(connection, begin.id));
             return None;
         }
         // A run that has logged its stop has no pointers.

@@ -1,26 +1,21 @@
-//! Decides the commits and aborts of one frame: in bulk as far as possible, and the others one by one.
+//! Commits, checks and aborts, with their metrics and warnings.
+
+use std::convert::Infallible;
 
 use seriatim_core::{
-    BulkCommitted, ChangeId, ChangeSet, Changes, CommitError, CommitNumber, Decision, Full, Status, Submission,
+    Advice, ChangeId, ChangeSet, Changes, CommitList, Decision, Full, Scratch, Sequencer, Status, Submission,
     WritePointer,
 };
-use seriatim_engine::Now;
+use seriatim_engine::driver::LargeSets;
+use seriatim_engine::driver::decide::{self, Answer, CommitAnswers, Commits, Due, Progress};
+use seriatim_engine::{Counts, Now};
 use seriatim_wal::Storage;
-use seriatim_wire::{CommitItem, CommitItems, Pointers, reply};
+use seriatim_wire::{CommitItem, CommitItems, Pointers};
 
-use super::{Answer, Handler, LatestTicket, LogView, PendingReply, RequestHandler, overloaded, resolve};
-use crate::transport::connection::Connection;
+use super::{Cost, Handler, LogView, Origin, PendingReply, RequestHandler};
 
 /// A frame with at most 4 KiB of commits counts as small.
 const SMALL_COMMITS_BYTES: usize = 4 << 10;
-
-pub(super) type CommitAnswer = Answer<Result<CommitNumber, CommitError>>;
-
-/// The answers to consecutive commits of a frame.
-pub(super) enum CommitAnswers {
-    Bulk(BulkCommitted),
-    One(CommitAnswer),
-}
 
 /// The submission of an item whose lists are in `changes`.
 pub(super) fn submission<'c>(item: &CommitItem<'_>, changes: &'c ChangeSet) -> Submission<'c> {
@@ -30,105 +25,115 @@ pub(super) fn submission<'c>(item: &CommitItem<'_>, changes: &'c ChangeSet) -> S
     }
 }
 
+/// The cost of a frame of commits with this many change IDs, which was read now.
+pub(super) fn commit_cost(ids: usize, now: Now) -> Cost {
+    Cost { bytes: size_of::<ChangeId>() * ids, received_at: Some(now.monotonic) }
+}
+
+/// Counts a commit that is refused or denied.
+pub(crate) fn count_refusal(counts: &Counts, decision: &Decision) {
+    if let Decision::Refused { error, .. } | Decision::Denied(error) = decision {
+        counts.refuse(error);
+    }
+}
+
+/// One thread's access to conflict detection: its working memory, and its warning of large sets.
+#[derive(Default)]
+pub(crate) struct Decider {
+    scratch: Scratch,
+    large_sets: LargeSets,
+}
+
+impl Decider {
+    pub fn scratch(&mut self) -> &mut Scratch {
+        &mut self.scratch
+    }
+
+    /// Warns of a set of this many change IDs, if it is large.
+    pub fn note_size(&mut self, core: &Sequencer, now: Now, tx: WritePointer, ids: usize) {
+        self.large_sets.note(core.limits(), now.monotonic, tx, ids);
+    }
+
+    pub fn check(&mut self, core: &Sequencer, now: Now, tx: WritePointer, changes: &ChangeSet) -> Advice {
+        self.note_size(core, now, tx, changes.len());
+        core.can_commit(now.sequencer, tx, changes, &mut self.scratch)
+    }
+
+    /// Decides the commits of a frame, which ends before the index `end`. `singly` decides one, and also returns its
+    /// transaction and its number of change IDs.
+    #[inline]
+    pub fn commit(
+        &mut self,
+        (log, counts, now): (&impl Progress, &Counts, Now),
+        (commits, end): (&mut Commits<'_>, usize),
+        mut singly: impl FnMut(&CommitList, usize, &mut Scratch) -> (WritePointer, usize, Decision),
+    ) -> Due<Vec<CommitAnswers>> {
+        let mut answers = Vec::with_capacity(1);
+        let singly = |list: &CommitList, index, scratch: &mut Scratch| {
+            let (tx, ids, decision) = singly(list, index, scratch);
+            self.large_sets.note(log.core().limits(), now.monotonic, tx, ids);
+            count_refusal(counts, &decision);
+            Ok::<_, Infallible>((tx, decision))
+        };
+        let Ok(due) = commits.decide_to(end, log, &mut self.scratch, singly, |next| answers.push(next));
+        due.map(|()| answers)
+    }
+}
+
 impl<L: LogView> Handler<L> {
-    pub(super) fn commit(&mut self, connection: &mut Connection, id: u64, items: CommitItems<'_>, now: Now) {
+    pub(super) fn commit(&mut self, origin: Origin<'_>, items: CommitItems<'_>, now: Now) {
         // Small frames get twice the limit, so large ones are denied first. The protocol reports this as a full ring.
         let limit =
             if items.bytes() <= SMALL_COMMITS_BYTES { 2 * self.waiting_bytes_max } else { self.waiting_bytes_max };
-        if self.waiting_bytes > limit {
-            return overloaded(connection, id, Full::EventRing);
+        if self.waiting_bytes() > limit {
+            return origin.overloaded(Full::EventRing);
         }
-        let mut latest = LatestTicket::default();
-        let (answers, ids) = self.commit_items(items, now, &mut latest);
-        let cost = (size_of::<ChangeId>() * ids, Some(now.monotonic));
-        self.answer_with_cost(connection, latest, PendingReply::Commit(id, answers), cost);
+        let (due, ids) = self.commit_items(origin.id, items, now);
+        self.answer_with_cost(origin, due, commit_cost(ids, now));
     }
 
-    /// Returns the answers, and the number of change IDs.
-    pub(super) fn commit_items(
-        &mut self,
-        mut items: CommitItems<'_>,
-        now: Now,
-        latest: &mut LatestTicket,
-    ) -> (Vec<CommitAnswers>, usize) {
-        let (len, ids) = (items.len(), items.list_into(&mut self.commits));
-        let (mut answers, mut done) = (Vec::with_capacity(1), 0);
-        while done < len {
-            let core = self.group_commit.core();
-            if let Some(bulk) = core.commit_bulk(now.sequencer, &mut self.commits, done, &mut self.scratch) {
-                latest.note(bulk.ticket);
-                answers.push(CommitAnswers::Bulk(bulk));
-                done += bulk.count;
-                continue;
-            }
+    /// Returns the reply, and the number of change IDs.
+    pub(super) fn commit_items(&mut self, id: u64, mut items: CommitItems<'_>, now: Now) -> (Due<PendingReply>, usize) {
+        let (len, ids, log) = (items.len(), items.list_into(&mut self.commits), &self.group_commit);
+        let commits = (&mut Commits::new(&mut self.commits, now.sequencer), len);
+        let due = self.decider.commit((log, &self.counts, now), commits, |_, index, scratch| {
             // Items are decoded a second time only up to the last one that needs it.
-            let item = items.nth(items.len() - (len - done)).expect("the item is in the list");
-            self.large_sets.note(core.limits(), now.monotonic, item.tx, item.ids_len());
-            let decision =
-                core.commit(now.sequencer, item.tx, submission(&item, &item.change_set()), &mut self.scratch);
-            answers.push(CommitAnswers::One(self.commit_answer(item.tx, decision, latest)));
-            done += 1;
-        }
-        (answers, ids)
+            let item = items.nth(items.len() - (len - index)).expect("the item is in the list");
+            let decision = log.core().commit(now.sequencer, item.tx, submission(&item, &item.change_set()), scratch);
+            (item.tx, item.ids_len(), decision)
+        });
+        (due.map(|answers| PendingReply::Commit(id, answers)), ids)
     }
 
-    pub(super) fn commit_answer(
-        &self,
-        tx: WritePointer,
-        decision: Decision,
-        latest: &mut LatestTicket,
-    ) -> CommitAnswer {
-        if let Decision::Refused { error, .. } | Decision::Denied(error) = &decision {
-            self.counts.refuse(error);
-        }
-        match decision {
-            Decision::Committed { csn, ticket } => {
-                latest.note(ticket);
-                Answer::Known(Ok(csn))
-            }
-            Decision::Refused { error, ticket } => {
-                latest.note(ticket);
-                Answer::Known(Err(error))
-            }
-            Decision::Denied(error) => Answer::Known(Err(error)),
-            Decision::Ending { ticket } => {
-                latest.note(ticket);
-                Answer::Lookup(tx)
-            }
-            Decision::Unknown => self.not_open(tx, latest),
-        }
+    pub(super) fn check_items(&mut self, id: u64, items: CommitItems<'_>, now: Now) -> Due<PendingReply> {
+        let (log, decider) = (&self.group_commit, &mut self.decider);
+        let checks = items
+            .map(|item| decide::checked(log, item.tx, decider.check(log.core(), now, item.tx, &item.change_set())));
+        checks.collect::<Due<_>>().map(|checks| PendingReply::Checks(id, checks))
     }
 }
 
 impl<S: Storage> RequestHandler<S> {
-    pub(super) fn abort_items(
-        &mut self,
-        all: Pointers<'_>,
-        latest: &mut LatestTicket,
-    ) -> Result<Vec<Answer<Status>>, Full> {
-        let (all, mut answers) = (all.iter().collect::<Vec<_>>(), Vec::with_capacity(all.len()));
-        while let rest @ [tx, ..] = &all[answers.len()..] {
-            match self.group_commit.core().abort_bulk(rest) {
-                Some((count, ticket)) => {
-                    latest.note(ticket);
-                    self.counts.aborted.add(count as u64);
-                    answers.resize_with(answers.len() + count, || Answer::Known(Status::Aborted));
-                }
-                None => answers.push(self.abort(*tx, latest)?),
+    pub fn abort(&mut self, tx: WritePointer) -> Result<Due<Answer<Status>>, Full> {
+        let Some(due) = decide::abort(self.group_commit.core(), tx)? else {
+            return decide::abort_absent(&mut self.group_commit, tx);
+        };
+        self.counts.aborted.add(matches!(due.answer, Answer::Known(_)).into());
+        Ok(due)
+    }
+
+    pub(super) fn abort_items(&mut self, all: Pointers<'_>) -> Result<Due<Vec<Answer<Status>>>, Full> {
+        let (all, mut due) = (all.iter().collect::<Vec<_>>(), Due::now(Vec::with_capacity(all.len())));
+        while let rest @ [tx, ..] = &all[due.answer.len()..] {
+            if let Some(bulk) = decide::abort_bulk(self.group_commit.core(), rest) {
+                let count = due.absorb(bulk);
+                self.counts.aborted.add(count as u64);
+                due.answer.resize_with(due.answer.len() + count, || Answer::Known(Status::Aborted));
+            } else {
+                let answer = due.absorb(self.abort(*tx)?);
+                due.answer.push(answer);
             }
         }
-        Ok(answers)
+        Ok(due)
     }
-}
-
-/// Encodes the reply to a frame of commits.
-pub(super) fn write_reply(output: &mut Vec<u8>, id: u64, answers: Vec<CommitAnswers>, group_commit: &impl LogView) {
-    let mut reply = reply::CommitWriter::new(output, id);
-    for answers in answers {
-        match answers {
-            CommitAnswers::Bulk(bulk) => reply.push_committed(bulk.first, bulk.count),
-            CommitAnswers::One(answer) => reply.push(&resolve(answer, group_commit)),
-        }
-    }
-    reply.finish();
 }

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use seriatim_core::Full;
 use seriatim_engine::Now;
+use seriatim_engine::driver::GroupCommit;
 use seriatim_wal::Storage;
 use seriatim_wire::{IMAGE_PAGE_BYTES_MAX, ImagePage, ImageRequest, reply};
 
-use super::{RequestHandler, overloaded};
+use super::Origin;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 
@@ -24,7 +25,7 @@ const LARGE_STATE: u64 = 1 << 15;
 const CHECK_EVERY: Duration = Duration::from_millis(1);
 
 /// An image that is being encoded or read.
-pub(super) struct HeldImage {
+struct HeldImage {
     number: u64,
     /// `None` if it has left while the image was being encoded.
     reader: Option<ConnectionId>,
@@ -46,50 +47,59 @@ impl HeldImage {
     }
 }
 
-impl<S: Storage> RequestHandler<S> {
-    pub(super) fn image(&mut self, connection: &mut Connection, id: u64, request: &ImageRequest, now: Now) {
-        if let Some(at) = self.images.iter().position(|held| held.reader == Some(connection.id)) {
-            let held = &mut self.images[at];
+/// The downloads under way.
+#[derive(Default)]
+pub(super) struct Images(Vec<HeldImage>);
+
+impl Images {
+    /// Sends the next page of a download, or starts one with the number after `last_number`.
+    pub fn read<S: Storage>(
+        &mut self,
+        origin: Origin<'_>,
+        request: &ImageRequest,
+        last_number: &mut u64,
+        log: &GroupCommit<S>,
+        now: Now,
+    ) {
+        let (connection, id) = (&mut *origin.connection, origin.id);
+        if let Some(at) = self.0.iter().position(|held| held.reader == Some(connection.id)) {
+            let held = &mut self.0[at];
             if held.encoding.is_some() {
-                return overloaded(connection, id, Full::Images);
+                return origin.overloaded(Full::Images);
             }
             let continues = held.number == request.number;
             if !continues || !held.write_page(&mut connection.output, id, request.offset, now) {
-                self.images.swap_remove(at);
+                self.0.swap_remove(at);
             }
             if continues {
                 return;
             }
         }
-        if self.images.len() == IMAGES_MAX {
-            return overloaded(connection, id, Full::Images);
+        if self.0.len() == IMAGES_MAX {
+            return origin.overloaded(Full::Images);
         }
-        self.last_image += 1;
-        let (number, reader) = (self.last_image, Some(connection.id));
+        *last_number += 1;
+        let (number, reader) = (*last_number, Some(connection.id));
         let mut held = HeldImage { number, reader, encoding: None, file: Vec::new(), read_at: now.monotonic };
-        let state = self.group_commit.published();
+        let state = log.published();
         if state.invalid().len() + (state.outcomes_len() + state.open_len()) as u64 >= LARGE_STATE {
-            let thread = std::thread::Builder::new().name("image".to_owned()).spawn(self.group_commit.image_builder());
+            let thread = std::thread::Builder::new().name("image".to_owned()).spawn(log.image_builder());
             held.encoding = thread.ok().map(|thread| (thread, id));
         }
         if held.encoding.is_some() {
             connection.waiting += 1;
         } else {
-            held.file = self.group_commit.image_file();
+            held.file = log.image_file();
             if !held.write_page(&mut connection.output, id, 0, now) {
                 return;
             }
         }
-        self.images.push(held);
+        self.0.push(held);
     }
 
     /// Delivers the first pages of the images that have been encoded.
-    pub(super) fn release_images(
-        &mut self,
-        now: Now,
-        deliver: &mut impl FnMut(ConnectionId, &mut dyn FnMut(&mut Vec<u8>)),
-    ) {
-        self.images.retain_mut(|held| {
+    pub fn release(&mut self, now: Now, deliver: &mut impl FnMut(ConnectionId, &mut dyn FnMut(&mut Vec<u8>))) {
+        self.0.retain_mut(|held| {
             let Some((thread, id)) = held.encoding.take_if(|(thread, _)| thread.is_finished()) else { return true };
             held.file = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             let mut has_more = false;
@@ -100,19 +110,18 @@ impl<S: Storage> RequestHandler<S> {
         });
     }
 
-    /// Time until [`Self::release_images`] is due.
-    pub fn images_due_in(&self) -> Option<Duration> {
-        self.images.iter().any(|held| held.encoding.is_some()).then_some(CHECK_EVERY)
+    /// Time until [`Self::release`] is due.
+    pub fn due_in(&self) -> Option<Duration> {
+        self.0.iter().any(|held| held.encoding.is_some()).then_some(CHECK_EVERY)
     }
 
-    pub(super) fn drop_idle_images(&mut self, now: Now) {
-        self.images
-            .retain(|held| held.encoding.is_some() || now.monotonic.saturating_sub(held.read_at) < IMAGE_IDLE_MAX);
+    pub fn drop_idle(&mut self, now: Now) {
+        self.0.retain(|held| held.encoding.is_some() || now.monotonic.saturating_sub(held.read_at) < IMAGE_IDLE_MAX);
     }
 
     /// An image that is being encoded keeps its place, which limits the threads.
-    pub(super) fn cancel_image(&mut self, connection: &mut Connection) {
-        self.images.retain_mut(|held| {
+    pub fn cancel(&mut self, connection: &mut Connection) {
+        self.0.retain_mut(|held| {
             if held.reader.take_if(|reader| *reader == connection.id).is_none() {
                 return true;
             }

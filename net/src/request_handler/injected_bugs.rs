@@ -4,14 +4,16 @@
 
 use seriatim_core::{Admitted, CommitError, Kind, Status, WritePointer};
 use seriatim_engine::Now;
+use seriatim_engine::driver::decide::{Answer, CommitAnswers, Due};
 use seriatim_engine::driver::{BugFlags, Bugs};
 use seriatim_wal::Storage;
 use seriatim_wire::{
-    BeginRequest, Block, CommitItems, Frame, Frames, Op, Pointers, Request, StoreRequest, reply, request,
+    BeginRequest, Block, CommitItems, FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_QUEUED, Frame, Frames, Op, Pointers, Request,
+    StoreRequest, reply, request,
 };
 
-use super::commits::{CommitAnswers, submission};
-use super::{Answer, CheckpointAnswer, LatestTicket, PendingReply, RequestHandler, Step, overloaded};
+use super::commits::submission;
+use super::{Origin, PendingReply, RequestHandler, Step};
 use crate::transport::connection::Connection;
 use crate::transport::table::ConnectionTable;
 
@@ -25,11 +27,9 @@ impl<S: Storage> RequestHandler<S> {
         now: Now,
         bugs: &Bugs,
     ) {
-        self.set_frame(frame);
-        let (id, on) = (frame.id, &bugs.on);
-        let mut frame = Vec::new();
+        let (on, mut rewritten) = (&bugs.on, Vec::new());
         let request = match request {
-            Request::Commit(items) if on.lost_update || on.reads_unchecked => without_checks(items, on, &mut frame),
+            Request::Commit(items) if on.lost_update || on.reads_unchecked => without_checks(items, on, &mut rewritten),
             Request::Store(StoreRequest::Cleaned { name, bound }) if on.cleaned_beyond => {
                 let bound = bound.max(self.group_commit.highest_clean_bound());
                 Request::Store(StoreRequest::Cleaned { name, bound })
@@ -38,46 +38,45 @@ impl<S: Storage> RequestHandler<S> {
         };
         let is_unlogged = on.unlogged_checkpoint && matches!(request, Request::Checkpoint(_));
         // A reply that does not wait for the disk triggers no write either.
-        self.defers_sync |= on.ack_before_sync || is_unlogged;
-        let held_before = self.held.len();
-        self.answer_with_bugs(connection, id, request, now, bugs);
-        if self.held.len() > held_before
-            && let Some(held) = self
-                .held
-                .pop_back_if(|held| on.ack_before_sync || (is_unlogged && has_only_new_checkpoints(&held.reply)))
+        let flags = if on.ack_before_sync || is_unlogged { frame.flags | FLAG_DEFER_SYNC } else { frame.flags };
+        let held_before = self.run.held.replies_len();
+        self.answer_with_bugs(connection, &Frame { flags, ..*frame }, request, now, bugs);
+        let leaves_early = |reply: &_| on.ack_before_sync || (is_unlogged && has_only_new_checkpoints(reply));
+        if self.run.held.replies_len() > held_before
+            && let Some(reply) = self.run.held.steal_last_if(leaves_early)
         {
             connection.waiting -= 1;
-            self.waiting_bytes -= held.bytes;
-            held.reply.write(&self.group_commit, &mut connection.output);
+            reply.write(&self.group_commit, &mut connection.output);
         }
     }
 
-    fn answer_with_bugs(&mut self, connection: &mut Connection, id: u64, request: Request<'_>, now: Now, bugs: &Bugs) {
-        let on = &bugs.on;
+    fn answer_with_bugs(
+        &mut self,
+        connection: &mut Connection,
+        frame: &Frame<'_>,
+        request: Request<'_>,
+        now: Now,
+        bugs: &Bugs,
+    ) {
+        let (on, id) = (&bugs.on, frame.id);
         match (request, bugs.batch) {
             (Request::Status(all), _) if on.falsify_answers() => {
                 self.report_statuses(connection, Op::Status, id, all, on)
             }
-            (request, _) if self.group_commit.is_out_of_space() => self.decide_request(connection, id, request, now),
-            (Request::Begin(request), _) if !self.is_chained && self.queue.is_none() => {
-                self.begin_with_bugs(connection, id, request, now, bugs)
+            (request, _) if self.group_commit.is_out_of_space() => self.decide(connection, frame, request, now),
+            (Request::Begin(request), _) if frame.flags & (FLAG_CHAINED | FLAG_QUEUED) == 0 => {
+                self.begin_with_bugs(Origin::of(connection, frame), request, now, bugs)
             }
             (Request::Settle(all), _) if on.settle_looks => self.report_statuses(connection, Op::Settle, id, all, on),
             (list @ (Request::Commit(_) | Request::CanCommit(_) | Request::Abort(_) | Request::Settle(_)), _)
                 if on.falsify_answers() =>
             {
-                let mut latest = LatestTicket::default();
-                match self.decide_list(id, list, now, &mut latest) {
-                    Ok(mut reply) => {
-                        falsify(&mut reply, &mut latest, on);
-                        self.answer(connection, latest, reply);
-                    }
-                    Err(full) => overloaded(connection, id, full),
-                }
+                let due = self.decide_list(id, list, now).map(|due| falsify(due, on));
+                self.answer_or_deny(Origin::of(connection, frame), due);
             }
             (Request::Timestamps { count }, _) if on.clock_timestamps => {
                 let (start, issued) = (connection.output.len(), self.counts.timestamps.get());
-                self.timestamps(connection, id, count);
+                self.timestamps(&mut connection.output, id, count);
                 if self.counts.timestamps.get() > issued {
                     connection.output.truncate(start);
                     let block = Block { first: WritePointer::at_ms(now.wall_ms), count };
@@ -85,35 +84,25 @@ impl<S: Storage> RequestHandler<S> {
                 }
             }
             (Request::Batch(request), Some(bug)) => {
-                match self.group_commit.batch_with_bug(request, now, &mut self.scratch, bug) {
-                    Ok((answer, ticket)) => {
-                        self.answer(connection, LatestTicket(ticket), PendingReply::Batch(id, answer))
-                    }
-                    Err(full) => overloaded(connection, id, full),
-                }
+                let handled = self.group_commit.batch_with_bug(request, now, self.decider.scratch(), bug);
+                let due = handled.map(|(answer, ticket)| Due::after(ticket, PendingReply::Batch(id, answer)));
+                self.answer_or_deny(Origin::of(connection, frame), due);
             }
-            (request, _) => self.decide_request(connection, id, request, now),
+            (request, _) => self.decide(connection, frame, request, now),
         }
     }
 
     /// The two real steps of a begin, with the hooks between them.
-    fn begin_with_bugs(
-        &mut self,
-        connection: &mut Connection,
-        id: u64,
-        mut request: BeginRequest<'_>,
-        now: Now,
-        bugs: &Bugs,
-    ) {
+    fn begin_with_bugs(&mut self, origin: Origin<'_>, mut request: BeginRequest<'_>, now: Now, bugs: &Bugs) {
         request.count = request.count.saturating_add((bugs.extra_pointers)());
         if bugs.on.wrong_base && request.base.is_some_and(|base| self.group_commit.recent(base).is_some()) {
             request.base = Some(self.group_commit.oldest_snapshot());
         }
-        let begun = self.begin(connection, &request, now).map(|Admitted { begun, awaited }| {
+        let begun = self.begin(&origin, &request, now).map(|Admitted { begun, awaited }| {
             let awaited = if bugs.on.begin_waits { Some(begun.ticket) } else { awaited };
             Admitted { begun: (bugs.begun)(begun), awaited: awaited.filter(|_| !bugs.on.long_begin_unlogged) }
         });
-        self.answer_begin(connection, id, request.base, begun);
+        self.answer_begin(origin.connection, origin.id, request.base, begun);
     }
 
     fn report_statuses(&self, connection: &mut Connection, op: Op, id: u64, all: Pointers<'_>, on: &BugFlags) {
@@ -139,8 +128,8 @@ impl<S: Storage> RequestHandler<S> {
     /// Takes the held replies out of reach of a change of role. The result puts them back.
     #[cfg(feature = "cluster")]
     pub fn hide_held_replies(&mut self) -> impl FnOnce(&mut Self) + use<S> {
-        let hidden = (std::mem::take(&mut self.held), self.waiting_bytes);
-        move |handler| (handler.held, handler.waiting_bytes) = hidden
+        let hidden = self.run.held.steal_replies();
+        move |handler| handler.run.held = hidden
     }
 }
 
@@ -161,8 +150,8 @@ fn without_checks<'f>(items: CommitItems<'_>, on: &BugFlags, frame: &'f mut Vec<
 }
 
 /// Changes the answers of a reply, and lets it leave at once if none of them is left to wait for the disk.
-fn falsify(reply: &mut PendingReply, latest: &mut LatestTicket, on: &BugFlags) {
-    match reply {
+fn falsify(mut due: Due<PendingReply>, on: &BugFlags) -> Due<PendingReply> {
+    match &mut due.answer {
         PendingReply::Commit(_, answers) => {
             let mut waits = false;
             for answers in answers {
@@ -181,7 +170,7 @@ fn falsify(reply: &mut PendingReply, latest: &mut LatestTicket, on: &BugFlags) {
                     _ => waits = true,
                 }
             }
-            latest.0.take_if(|_| !waits && (on.repeat_denied || on.unlogged_refusal));
+            due.ticket.take_if(|_| !waits && (on.repeat_denied || on.unlogged_refusal));
         }
         PendingReply::Checks(_, answers) => {
             for answer in answers {
@@ -199,6 +188,7 @@ fn falsify(reply: &mut PendingReply, latest: &mut LatestTicket, on: &BugFlags) {
         }
         _ => {}
     }
+    due
 }
 
 fn guess(status: Status, on: &BugFlags) -> Status {
@@ -206,6 +196,5 @@ fn guess(status: Status, on: &BugFlags) -> Status {
 }
 
 fn has_only_new_checkpoints(reply: &PendingReply) -> bool {
-    let is_new = |answer: &CheckpointAnswer| matches!(answer, CheckpointAnswer::Now(Answer::Known(Ok(_))));
-    matches!(reply, PendingReply::Checkpoints(_, answers) if answers.iter().all(is_new))
+    matches!(reply, PendingReply::Checkpoints(_, answers) if answers.iter().all(|(one, _)| matches!(one, Answer::Known(Ok(_)))))
 }

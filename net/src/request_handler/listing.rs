@@ -11,7 +11,6 @@ use seriatim_wal::Storage;
 use seriatim_wire::{ListKind, ListRequest, TransactionInfo, reply};
 
 use super::RequestHandler;
-use crate::transport::connection::Connection;
 
 /// Maximum number of transactions in one page of a listing.
 const LIST_MAX: usize = 10_000;
@@ -43,7 +42,7 @@ impl UnpublishedBegins {
 }
 
 impl<S: Storage> RequestHandler<S> {
-    pub(super) fn list(&self, connection: &mut Connection, id: u64, request: &ListRequest, now: Now) {
+    pub(super) fn list(&self, output: &mut Vec<u8>, id: u64, request: &ListRequest, now: Now) {
         let max = (request.max as usize).clamp(1, LIST_MAX);
         let mut entries = match request.kind {
             ListKind::Open => self
@@ -56,7 +55,7 @@ impl<S: Storage> RequestHandler<S> {
         entries.sort_unstable_by_key(|entry| entry.tx);
         let more = entries.len() > max;
         entries.truncate(max);
-        reply::list(&mut connection.output, id, more, &entries);
+        reply::list(output, id, more, &entries);
     }
 
     /// The open transactions above `after`, ascending. The table is unordered, so the pointers come from the published
@@ -68,7 +67,7 @@ impl<S: Storage> RequestHandler<S> {
     }
 
     /// The pointers from this one on that are in progress or belong to an unpublished begin, ascending.
-    pub(super) fn issued_from(&self, from: WritePointer) -> impl Iterator<Item = WritePointer> {
+    pub fn issued_from(&self, from: WritePointer) -> impl Iterator<Item = WritePointer> {
         self.with_unpublished(self.group_commit.published().pointers_in_progress(from), from)
     }
 
@@ -79,7 +78,7 @@ impl<S: Storage> RequestHandler<S> {
         from: WritePointer,
     ) -> impl Iterator<Item = WritePointer> {
         let mut published = published.peekable();
-        let mut unpublished = self.unpublished.from(from, self.group_commit.released_to()).peekable();
+        let mut unpublished = self.run.unpublished.from(from, self.group_commit.released_to()).peekable();
         std::iter::from_fn(move || {
             // A worker may log a later begin first, which puts an unpublished one among those in progress.
             unpublished.next_if(|other| published.peek() == Some(other));

@@ -13,11 +13,11 @@ use std::time::Duration;
 use seriatim_core::event::IdBytes;
 use seriatim_core::{Advice, ChangeSet, CommitError, Decision, Full, LargeCommit, Sequencer, WritePointer};
 use seriatim_engine::Now;
+use seriatim_engine::driver::decide::{self, CommitAnswers, Due};
 use seriatim_wal::Storage;
 use seriatim_wire::{CommitItem, Frame, Op, Request};
 
-use super::commits::CommitAnswers;
-use super::{LatestTicket, PendingReply, RequestHandler, overloaded};
+use super::{Cost, Origin, PendingReply, RequestHandler, count_refusal};
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 
@@ -52,8 +52,7 @@ struct LongRequest {
     started: Duration,
     /// Bytes of the body whose items are answered.
     done: usize,
-    answers: Option<PendingReply>,
-    latest: LatestTicket,
+    answers: Option<Due<PendingReply>>,
     /// The next item, if it is large and begun.
     item: Option<(WritePointer, Phase)>,
 }
@@ -72,10 +71,13 @@ impl Sliced {
 }
 
 impl LongRequest {
-    fn answer(&mut self, answers: PendingReply, bytes: usize) {
+    fn answer(&mut self, answers: Due<PendingReply>, bytes: usize) {
         self.done += bytes;
         match &mut self.answers {
-            Some(all) => all.extend(answers),
+            Some(all) => {
+                let more = all.absorb(answers);
+                all.answer.extend(more);
+            }
             None => self.answers = Some(answers),
         }
     }
@@ -88,60 +90,60 @@ impl<S: Storage> RequestHandler<S> {
             let lists = [Op::Commit, Op::CanCommit, Op::Abort, Op::Invalidate, Op::Settle, Op::Status, Op::Truncate];
             return lists.iter().any(|op| *op as u8 == frame.op);
         }
-        !self.sliced.checked.is_empty()
+        !self.run.sliced.checked.is_empty()
             && frame.op == Op::Commit as u8
             && items(frame.body).any(|(item, _)| self.is_large(&item))
     }
 
     fn is_large(&self, item: &CommitItem<'_>) -> bool {
         item.ids_len() > self.group_commit.slicing().large_ids
-            || (item.checked.is_some() && self.sliced.checked.contains(&item.tx))
+            || (item.checked.is_some() && self.run.sliced.checked.contains(&item.tx))
     }
 
     /// Whether a large commit is still being stored.
     pub fn is_storing(&self) -> bool {
-        self.sliced.storing.is_some()
+        self.run.sliced.storing.is_some()
     }
 
     /// Stores the next IDs of that commit in the conflict index.
     pub fn step_storing(&mut self) {
-        self.sliced.storing.take_if(|commit| commit.store(self.group_commit.slicing().step_ids));
+        self.run.sliced.storing.take_if(|commit| commit.store(self.group_commit.slicing().step_ids));
     }
 
     /// One step of a valid request for which [`Self::is_sliced`] held. The caller passes the same frame until it is
     /// done or abandoned, and only while no commit is being stored.
     pub fn step_sliced(&mut self, connection: &mut Connection, frame: &Frame<'_>, now: Now, is_alone: bool) -> Step {
+        let origin = Origin::of(connection, frame);
         let writes = frame.op != Op::Status as u8 && frame.op != Op::CanCommit as u8;
         let is_commit = frame.op == Op::Commit as u8;
-        let mut request = match self.sliced.request.take() {
+        let mut request = match self.run.sliced.request.take() {
             Some(request) => request,
             None if writes && self.group_commit.is_out_of_space() => {
-                self.deny_for_space(connection, frame.id);
+                self.deny_for_space(origin);
                 return Step::Done;
             }
-            None if is_commit && self.waiting_bytes > self.waiting_bytes_max => {
-                overloaded(connection, frame.id, Full::EventRing);
+            None if is_commit && self.is_over_limit(0) => {
+                origin.overloaded(Full::EventRing);
                 return Step::Done;
             }
             None => {
-                let (connection, started) = (connection.id, now.monotonic);
-                LongRequest { connection, started, done: 0, answers: None, latest: LatestTicket::default(), item: None }
+                let (connection, started) = (origin.connection.id, now.monotonic);
+                LongRequest { connection, started, done: 0, answers: None, item: None }
             }
         };
         let step = match self.step_request(&mut request, frame, now, is_alone) {
             Ok(step) => step,
             Err(full) => {
-                overloaded(connection, frame.id, full);
+                origin.overloaded(full);
                 return Step::Done;
             }
         };
         if request.done < frame.body.len() {
-            self.sliced.request = Some(request);
+            self.run.sliced.request = Some(request);
             return step;
         }
-        self.set_flags(frame.flags);
-        let weight = if is_commit { (frame.body.len(), Some(request.started)) } else { (0, None) };
-        self.answer_with_cost(connection, request.latest, request.answers.expect("a long request has items"), weight);
+        let cost = is_commit.then_some(Cost { bytes: frame.body.len(), received_at: Some(request.started) });
+        self.answer_with_cost(origin, request.answers.expect("a long request has items"), cost.unwrap_or_default());
         Step::Done
     }
 
@@ -166,10 +168,14 @@ impl<S: Storage> RequestHandler<S> {
             return Ok(self.step_large_item(request, &rest, now, is_alone));
         }
         let slice = Request::decode(&Frame { body: &rest.body[..bytes], ..rest }).expect("items of a valid request");
-        let answers = self.decide_list(frame.id, slice, now, &mut request.latest)?;
+        let answers = self.decide_list(frame.id, slice, now)?;
         request.answer(answers, bytes);
         // Otherwise many slices would collect in one group, which is published whole.
-        request.latest.0.into_iter().for_each(|ticket| self.group_commit.request_sync_to(ticket));
+        request
+            .answers
+            .iter()
+            .filter_map(|all| all.ticket)
+            .for_each(|ticket| self.group_commit.request_sync_to(ticket));
         Ok(Step::More)
     }
 
@@ -182,14 +188,14 @@ impl<S: Storage> RequestHandler<S> {
         let mut step = Step::More;
         let next = match (request.item.take().map(|(_, phase)| phase), item.checked) {
             (None, None) => {
-                self.large_sets.note(core.limits(), now.monotonic, tx, item.ids_len());
+                self.decider.note_size(&core, now, tx, item.ids_len());
                 Ok(Phase::Copying(ChangeSet::default()))
             }
             (None, Some(digest)) => match core.checked_changes(tx, digest) {
                 Some(changes) => start(changes, self.group_commit.random()),
                 None => {
                     // The code for short requests reports why there is no such set.
-                    self.sliced.checked.retain(|checked| *checked != tx);
+                    self.run.sliced.checked.retain(|checked| *checked != tx);
                     return Step::More;
                 }
             },
@@ -204,12 +210,12 @@ impl<S: Storage> RequestHandler<S> {
             (Some(Phase::Advising(changes, mut done)), _) => {
                 if let Some(advice) = core.can_commit_slice(now.sequencer, tx, &changes, &mut done, slicing.step_ids) {
                     if matches!(advice, Advice::Passes { digest } if core.checked_changes(tx, digest).is_some())
-                        && !self.sliced.checked.contains(&tx)
+                        && !self.run.sliced.checked.contains(&tx)
                     {
-                        self.sliced.checked.push(tx);
+                        self.run.sliced.checked.push(tx);
                     }
-                    let answer = self.check_answer(tx, advice, &mut request.latest);
-                    request.answer(PendingReply::Checks(rest.id, vec![answer]), bytes);
+                    let answer = decide::checked(&self.group_commit, tx, advice);
+                    request.answer(answer.map(|one| PendingReply::Checks(rest.id, vec![one])), bytes);
                     return Step::More;
                 }
                 Ok(Phase::Advising(changes, done))
@@ -222,7 +228,7 @@ impl<S: Storage> RequestHandler<S> {
                 if !commit.check(slicing.step_ids) {
                     Ok(Phase::Committing(commit))
                 } else if commit.has_lost() || self.group_commit.append_slice(tx, commit.stored(), group_ids) {
-                    Err(self.sliced.storing.insert(commit).commit(now.sequencer))
+                    Err(self.run.sliced.storing.insert(commit).commit(now.sequencer))
                 } else {
                     step = Step::WaitsForLog;
                     Ok(Phase::Committing(commit))
@@ -235,8 +241,9 @@ impl<S: Storage> RequestHandler<S> {
                 if !matches!(decision, Decision::Committed { .. }) {
                     self.group_commit.forget_slices(tx);
                 }
-                let answer = self.commit_answer(tx, decision, &mut request.latest);
-                request.answer(PendingReply::Commit(rest.id, vec![CommitAnswers::One(answer)]), bytes);
+                count_refusal(&self.counts, &decision);
+                let answer = decide::committed(&self.group_commit, tx, decision);
+                request.answer(answer.map(|one| PendingReply::Commit(rest.id, vec![CommitAnswers::One(one)])), bytes);
             }
         }
         step
@@ -244,7 +251,7 @@ impl<S: Storage> RequestHandler<S> {
 
     /// Drops the request in progress if it belongs to this connection.
     pub fn abandon_sliced(&mut self, connection: ConnectionId) {
-        let request = self.sliced.request.take_if(|request| request.connection == connection);
+        let request = self.run.sliced.request.take_if(|request| request.connection == connection);
         if let Some((tx, _)) = request.and_then(|request| request.item) {
             self.group_commit.forget_slices(tx);
         }
@@ -253,7 +260,7 @@ impl<S: Storage> RequestHandler<S> {
     /// The run ends: completes the conflict index, and drops every reference to the sequencer.
     #[cfg(feature = "cluster")]
     pub fn end_sliced(&mut self) {
-        self.sliced = Sliced::default();
+        self.run.sliced = Sliced::default();
     }
 }
 

@@ -6,13 +6,14 @@
 //! Collecting them reorders nothing that a client can tell: a begin does not see the commits sent before it unless it is
 //! chained, and any other request first has the collected ones decided.
 
-use seriatim_core::{BeginError, BulkCommitted, ChangeId, CommitList, End, Kind, Owner, Status, WritePointer};
+use seriatim_core::{BeginError, ChangeId, CommitList, Kind, Owner, Status, WritePointer};
 use seriatim_engine::Now;
+use seriatim_engine::driver::decide::{self, Answer, Commits, Due};
 use seriatim_wire::{Block, CommitItems, FLAG_CHAINED, FLAG_QUEUED, Frame, Op, Pointers, Request, Role, reply};
 
 use super::begins::chained_refusal;
-use super::commits::CommitAnswers;
-use super::{Answer, Handler, LatestTicket, LogView, PendingReply, WaitingBegin, names_any};
+use super::commits::commit_cost;
+use super::{Handler, LogView, Origin, PendingReply, WaitingBegin, names_any};
 use crate::transport::connection::{Connection, Connections};
 use crate::transport::network::ConnectionId;
 
@@ -91,40 +92,35 @@ impl<L: LogView> Handler<L> {
             return Taken::Later;
         }
         let is_small = frame.body.len() <= size_of::<ChangeId>() * turn.large_ids;
-        if !Turn::takes(frame.op)
-            || frame.flags & FLAG_QUEUED != 0
-            || !is_small
-            || self.waiting_bytes > self.waiting_bytes_max
-        {
+        if !Turn::takes(frame.op) || frame.flags & FLAG_QUEUED != 0 || !is_small || self.is_over_limit(0) {
             return Taken::No;
         }
         let Some(request) = Request::decode(frame).ok().filter(|request| self.is_own(connection, request)) else {
             return Taken::No;
         };
-        self.set_flags(frame.flags);
+        let (sender, origin) = (connection.id, Origin::of(connection, frame));
         match request {
             Request::Begin(request) => {
-                turn.begins.push((self.waiting_begin(connection, frame.id, &request), frame.flags & FLAG_CHAINED != 0))
+                turn.begins.push((self.waiting_begin(&origin, &request), origin.has(FLAG_CHAINED)))
             }
             // A chained begin waits for the commits before it, not for those after it.
             Request::Commit(_)
-                if turn.begins.iter().rev().any(|(begin, chained)| *chained && begin.connection == connection.id) =>
+                if turn.begins.iter().rev().any(|(begin, chained)| *chained && begin.connection == sender) =>
             {
                 return Taken::Later;
             }
-            Request::Commit(items) if turn.add_commits(connection.id, frame, &items) => {}
+            Request::Commit(items) if turn.add_commits(sender, frame, &items) => {}
             _ if !turn.is_empty() => return Taken::Later,
             Request::Commit(items) if self.names_large_set(&items, turn.large_ids) => return Taken::No,
-            Request::Commit(items) => self.commit(connection, frame.id, items, now),
+            Request::Commit(items) => self.commit(origin, items, now),
             Request::CanCommit(items) => {
-                let mut latest = LatestTicket::default();
-                let checks = items.map(|item| self.can_commit(&item, now, &mut latest)).collect();
-                self.answer(connection, latest, PendingReply::Checks(frame.id, checks));
+                let due = self.check_items(frame.id, items, now);
+                self.answer(origin, due);
             }
-            Request::Abort(all) => return self.abort_plain(connection, frame.id, all),
+            Request::Abort(all) => return self.abort_plain(origin, all),
             Request::Timestamps { count } => {
                 self.group_commit.core().tick(now.wall_ms);
-                self.timestamps(connection, frame.id, count);
+                self.timestamps(&mut connection.output, frame.id, count);
             }
             Request::Snapshot { base } => {
                 let (log, output) = (&self.group_commit, &mut connection.output);
@@ -154,20 +150,20 @@ impl<L: LogView> Handler<L> {
 
     /// Aborts open SHORT transactions. If another end comes in between, the event loop decides the frame again, which is
     /// idempotent.
-    fn abort_plain(&mut self, connection: &mut Connection, id: u64, all: Pointers<'_>) -> Taken {
-        let (mut latest, core) = (LatestTicket::default(), self.group_commit.core());
+    fn abort_plain(&mut self, origin: Origin<'_>, all: Pointers<'_>) -> Taken {
+        let core = self.group_commit.core();
         let is_plain =
             |tx| core.view(tx).is_some_and(|open| open.kind == Kind::Short && open.status != Status::Deciding);
         if !all.iter().all(is_plain) {
             return Taken::No;
         }
-        for tx in all.iter() {
-            let End::Ended { ticket, .. } = core.abort(tx) else { return Taken::No };
-            self.counts.aborted.add(1);
-            latest.note(ticket);
-        }
-        let statuses = all.iter().map(|_| Answer::Known(Status::Aborted)).collect();
-        self.answer(connection, latest, PendingReply::Statuses(Op::Abort, id, statuses));
+        let aborts = all.iter().map(|tx| {
+            let due = decide::abort(core, tx).ok().flatten().filter(|due| matches!(due.answer, Answer::Known(_)));
+            due.inspect(|_| self.counts.aborted.add(1))
+        });
+        let Some(due) = aborts.collect::<Option<Due<_>>>() else { return Taken::No };
+        let due = due.map(|statuses| PendingReply::Statuses(Op::Abort, origin.id, statuses));
+        self.answer(origin, due);
         Taken::Yes
     }
 
@@ -214,36 +210,15 @@ impl<L: LogView> Handler<L> {
     }
 
     fn commit_turn(&mut self, turn: &mut Turn, connections: &mut Connections, now: Now) {
-        // The part of the last bulk that belongs to later frames.
-        let (mut done, mut rest) = (0, None::<BulkCommitted>);
-        for frame in turn.frames.drain(..) {
-            let (mut answers, mut latest) = (Vec::with_capacity(1), LatestTicket::default());
-            while done < frame.end {
-                let (core, scratch) = (self.group_commit.core(), &mut self.scratch);
-                let Some(bulk) = rest.or_else(|| core.commit_bulk(now.sequencer, &mut turn.commits, done, scratch))
-                else {
-                    let (tx, changes) = turn.commits.get(done).expect("a turn has no placeholders");
-                    self.large_sets.note(core.limits(), now.monotonic, tx, changes.len());
-                    let decision = core.commit(now.sequencer, tx, &changes, scratch);
-                    answers.push(CommitAnswers::One(self.commit_answer(tx, decision, &mut latest)));
-                    done += 1;
-                    continue;
-                };
-                let count = bulk.count.min(frame.end - done);
-                rest =
-                    bulk.numbers().nth(count).map(|first| BulkCommitted { first, count: bulk.count - count, ..bulk });
-                answers.push(CommitAnswers::Bulk(BulkCommitted { count, ..bulk }));
-                latest.note(bulk.ticket);
-                done += count;
-            }
-            self.set_flags(frame.flags);
-            let (reply, cost) = (PendingReply::Commit(frame.id, answers), size_of::<ChangeId>() * frame.ids);
-            self.answer_with_cost(
-                connection_of(connections, frame.connection),
-                latest,
-                reply,
-                (cost, Some(now.monotonic)),
-            );
+        let mut commits = Commits::new(&mut turn.commits, now.sequencer);
+        for CommitFrame { connection, id, flags, end, ids } in turn.frames.drain(..) {
+            let log = &self.group_commit;
+            let due = self.decider.commit((log, &self.counts, now), (&mut commits, end), |list, index, scratch| {
+                let (tx, changes) = list.get(index).expect("a turn has no placeholders");
+                (tx, changes.len(), log.core().commit(now.sequencer, tx, &changes, scratch))
+            });
+            let origin = Origin { connection: connection_of(connections, connection), id, flags };
+            self.answer_with_cost(origin, due.map(|answers| PendingReply::Commit(id, answers)), commit_cost(ids, now));
         }
         turn.commits.clear();
     }

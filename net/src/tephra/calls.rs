@@ -5,7 +5,7 @@ use seriatim_tephra::{Call, DecodeError, Envelope, FrameError, Message, Reply, n
 use seriatim_wal::Storage;
 use seriatim_wire::{FrameBuffer, Op};
 
-use super::Gateway;
+use super::{Gateway, decisions};
 use crate::request_handler::RequestHandler;
 use crate::transport::connection::Connection;
 
@@ -85,7 +85,7 @@ impl<'f> TephraCall<'f> {
         unsent: usize,
         now: Now,
     ) -> bool {
-        let is_decided = handler.decide_tephra(gateway, connection, (self.envelope, self.call), unsent, now);
+        let is_decided = decisions::decide(gateway, handler, connection, (self.envelope, self.call), unsent, now);
         match is_decided {
             true => gateway.counts.calls[self.envelope.method as usize].add(1),
             false => gateway.deferred.push(connection.id),

@@ -21,6 +21,7 @@ use crossbeam_utils::CachePadded;
 use mio::Waker;
 use seriatim_core::{Doorbell, Published, Sequencer, Snapshot, SnapshotId, Status, Ticket, WritePointer};
 use seriatim_engine::driver::Anchor;
+use seriatim_engine::driver::decide::Progress;
 use seriatim_engine::{Count, Counts};
 
 use super::{Handover, Worker};
@@ -211,15 +212,9 @@ impl RemoteLog {
     }
 }
 
-impl LogView for RemoteLog {
-    const HAS_PUBLISHED: bool = false;
-
+impl Progress for RemoteLog {
     fn core(&self) -> &Arc<Sequencer> {
         &self.core
-    }
-
-    fn published(&self) -> &Published {
-        unreachable!("a reply with a lookup returns to the event loop")
     }
 
     fn status(&self, _: WritePointer) -> Status {
@@ -228,6 +223,14 @@ impl LogView for RemoteLog {
 
     fn released_to(&self) -> u64 {
         self.released_to
+    }
+}
+
+impl LogView for RemoteLog {
+    const HAS_PUBLISHED: bool = false;
+
+    fn published(&self) -> &Published {
+        unreachable!("a reply with a lookup returns to the event loop")
     }
 
     fn request_sync_to(&mut self, ticket: Ticket) {

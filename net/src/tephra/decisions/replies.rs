@@ -5,7 +5,7 @@ use seriatim_tephra::{Envelope, PointerList, Reply, Transaction};
 
 use crate::tephra::lists::OwnedTransaction;
 
-pub(in crate::request_handler) enum TephraReply {
+pub(super) enum TephraReply {
     Started(OwnedTransaction),
     /// The transaction as the client sent it, and the number of its new checkpoint.
     Checkpointed(OwnedTransaction, u32),
