@@ -127,7 +127,7 @@
 //! | `error` | errors of calls |
 //! | `protocol` | the protocol state machine, without I/O |
 //! | `config` | addresses, options, tokens, TLS settings |
-//! | `util` | backoff, clock, fork detection, caught panics, hot keys, registered stores |
+//! | `util` | random numbers, clock, fork detection, caught panics, hot keys, registered stores |
 //!
 //! # Trade-offs
 //!

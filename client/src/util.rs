@@ -1,9 +1,9 @@
 //! Helpers that depend on nothing else in this crate.
 
-pub(crate) mod backoff;
 pub(crate) mod clock;
 pub(crate) mod fork;
 pub(crate) mod hot_key;
 pub(crate) mod panic;
+pub(crate) mod random;
 pub(crate) mod registrations;
 pub(crate) mod withheld;

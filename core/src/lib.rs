@@ -56,6 +56,8 @@ mod publisher;
 mod recent_commits;
 #[cfg(feature = "sequencer")]
 mod recovered_conflicts;
+#[doc(hidden)]
+pub mod retry;
 #[cfg(feature = "sequencer")]
 #[allow(unsafe_code)]
 mod ring;

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use seriatim_core::retry::{Attempts, Backoff, Next, RetryLimits};
 use seriatim_core::{ChangeId, ChangeSet, Contender, Priority};
 
 #[test]
@@ -25,4 +26,15 @@ fn the_third_loss_reserves_what_was_checked() {
     contender.failed(Some(ChangeId(2)), &changes, at(1_200));
     (expected.age_ms, expected.lease_ms, expected.reserved) = (1_200, 0, Vec::new());
     assert_eq!(contender.priority(|| at(1_200)), Some(&expected));
+}
+
+#[test]
+fn a_run_pauses_unless_it_joins_a_queue_then_gives_up() {
+    let (ms, key) = (Duration::from_millis, Some(ChangeId(1)));
+    let limits = RetryLimits { retries_max: 3, backoff: Backoff::equal_jitter(ms(10), ms(100)) };
+    let mut attempts = Attempts::new(None);
+    let next = [(None, Some(ms(50))), (key, None), (key, None), (key, None)].map(|(lost, retry_after)| {
+        attempts.failed(lost, &ChangeSet::default(), Instant::now(), |count| limits.pause(count, retry_after, u64::MAX))
+    });
+    assert_eq!(next, [Next::Pause(ms(50)), Next::Queue, Next::Pause(ms(40)), Next::GiveUp]);
 }

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
-use seriatim_core::{BeginOptions, ChangeId, CommitError, CommitNumber, Contender, StoreName, WritePointer};
+use seriatim_core::retry::{Attempts, Next};
+use seriatim_core::{BeginOptions, ChangeId, CommitError, CommitNumber, StoreName, WritePointer};
 
 use crate::attempt::Beginning;
 use crate::backend::Backend;
@@ -170,11 +171,10 @@ impl Db {
         let begin =
             BeginOptions { timeout_ms: options.timeout_ms, deferred: options.recorded, ..BeginOptions::default() };
         let beginning = Beginning { backend, options: begin, label: self.label.as_deref(), site };
-        let (mut attempts, mut contender) = (0, Contender::default());
+        let mut attempts = Attempts::new(None);
         loop {
-            attempts += 1;
-            let mut changes = None;
-            let result = beginning.attempt(&mut contender).and_then(|attempt| {
+            let (contender, mut changes) = (&mut attempts.contender, None);
+            let result = beginning.attempt(contender).and_then(|attempt| {
                 let mut tx = Tx::new(&backend.store, &attempt, options.isolation);
                 let (value, touched) = match closure(&mut tx) {
                     Ok(value) => (value, tx.into_touched()?),
@@ -187,17 +187,19 @@ impl Db {
                 self.commit(attempt.into_open()?, value, touched, &options)
             });
             let error = match result {
-                Ok(done) => return Ok(Done { attempts, ..done }),
+                Ok(done) => return Ok(Done { attempts: attempts.failures().saturating_add(1), ..done }),
                 Err(error) if !error.is_retryable() => return Err(error),
                 Err(error) => error,
             };
             let lost = contended_id(&error).filter(|_| backend.coordinator.has_queues());
             lost.inspect(|id| backend.hot_keys.lost(site, *id));
-            if attempts >= options.retry.attempts_max {
-                return Err(Error::RetriesExhausted { attempts, last: Box::new(error) });
-            }
-            if !contender.failed(lost, &changes.unwrap_or_default(), Instant::now()) {
-                thread::sleep(options.retry.pause(attempts).max(error.retry_after().unwrap_or_default()));
+            let allowed = |failures| options.retry.limits().pause(failures, error.retry_after(), fastrand::u64(..));
+            match attempts.failed(lost, &changes.unwrap_or_default(), Instant::now(), allowed) {
+                Next::Queue => {}
+                Next::Pause(pause) => thread::sleep(pause),
+                Next::GiveUp => {
+                    return Err(Error::RetriesExhausted { attempts: attempts.failures(), last: Box::new(error) });
+                }
             }
         }
     }

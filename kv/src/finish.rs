@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use std::{process, thread};
 
-use seriatim_core::{CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, CommitNumber, Status, WritePointer};
+use seriatim_core::{CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, CommitNumber, Status, WritePointer, retry};
 
 use crate::coordinator::{CommitFailure, Coordinator, TransportError};
 use crate::counter::rows::key_row;
@@ -256,23 +256,16 @@ fn roll_back(mut open: Open<'_>, store: &dyn DynStore, writes: &Buffer, is_final
 
 /// Settles an in-doubt commit, retrying as long as the policy allows.
 pub(crate) fn settle(open: &mut Open<'_>, policy: &RetryPolicy) -> Result<Status, Error> {
-    let give_up = Instant::now() + policy.settle_for;
-    let mut asked = 0;
-    loop {
-        asked += 1;
-        let source = match open.coordinator.settle(open.tx) {
-            Ok(Status::Open | Status::Deciding) => None,
-            Ok(status) => return Ok(status),
-            Err(transport) => Some(transport),
-        };
-        let hopeless = source.as_ref().is_some_and(|transport| !transport.transient);
-        if hopeless || Instant::now() >= give_up {
-            // The drop tries to invalidate, which has no effect if the commit did arrive.
-            open.written = Written::Perhaps;
-            return Err(Error::Unknown { tx: open.tx, source });
-        }
-        thread::sleep(policy.pause(asked));
-    }
+    let started = Instant::now();
+    let wait = |waits| {
+        let pause = policy.limits().backoff.pause(waits, fastrand::u64(..));
+        (started.elapsed() < policy.settle_for).then(|| thread::sleep(pause)).is_some()
+    };
+    retry::settle(|| open.coordinator.settle(open.tx), |transport| transport.transient, wait).map_err(|source| {
+        // The drop tries to invalidate, which has no effect if the commit did arrive.
+        open.written = Written::Perhaps;
+        Error::Unknown { tx: open.tx, source }
+    })
 }
 
 /// Converts a refusal, and maps a conflict's change ID back to its key or range.

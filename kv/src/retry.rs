@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use seriatim_core::retry::{Backoff, RetryLimits};
+
 /// Limits for retrying a transaction and for settling an in-doubt commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetryPolicy {
@@ -33,28 +35,8 @@ impl RetryPolicy {
         RetryPolicy { attempts_max: 1, ..RetryPolicy::default() }
     }
 
-    /// The longest pause after this many attempts.
-    fn pause_at_most(&self, attempts: u32) -> Duration {
-        let doublings = attempts.saturating_sub(1).min(31);
-        self.pause_first.saturating_mul(1 << doublings).min(self.pause_max)
-    }
-
-    /// A random pause up to the longest, so that conflicting transactions drift apart.
-    pub(crate) fn pause(&self, attempts: u32) -> Duration {
-        self.pause_at_most(attempts).mul_f64(fastrand::f64())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pauses_double_up_to_a_limit() {
-        let policy = RetryPolicy::default();
-        let longest: Vec<u128> = (1..=10).map(|n| policy.pause_at_most(n).as_millis()).collect();
-        assert_eq!(longest, [1, 2, 4, 8, 16, 32, 64, 128, 250, 250]);
-        assert_eq!(policy.pause_at_most(u32::MAX), policy.pause_max);
-        assert!((0..1000).all(|_| policy.pause(5) <= Duration::from_millis(16)));
+    pub(crate) fn limits(&self) -> RetryLimits {
+        let backoff = Backoff::full_jitter(self.pause_first, self.pause_max);
+        RetryLimits { retries_max: self.attempts_max.saturating_sub(1), backoff }
     }
 }

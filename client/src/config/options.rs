@@ -7,8 +7,8 @@ use seriatim_wire::{Hello, SequencerId};
 #[cfg(feature = "tls")]
 use crate::config::tls::Tls;
 use crate::config::token::Token;
-use crate::util::backoff::random;
 use crate::util::clock::finite;
+use crate::util::random::random;
 
 /// Timeouts, limits, identity and credentials of a client.
 #[derive(Clone, Debug)]

@@ -8,14 +8,15 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use seriatim_core::retry::Backoff;
 use seriatim_core::{ChangeSet, Changes, CommitError, CommitNumber, Status, Submission, WritePointer};
 use seriatim_wire::{BatchReply, BatchRequest, Op, Recorded};
 
 use crate::connection::call::{Call, Done, Failure};
 use crate::connection::link::Link;
 use crate::error::{Cause, Error};
-use crate::util::backoff::{growing, random};
 use crate::util::clock::Deadline;
+use crate::util::random::random;
 
 /// How often a call is repeated after a snapshot that does not match its digest.
 const MISMATCHES_MAX: u32 = 2;
@@ -81,7 +82,7 @@ impl Attempts<'_> {
     fn overload_pause(&mut self, done: &Done, deadline: Deadline) -> Option<Duration> {
         let least = done.overload().filter(|_| self.link.retries_overloads())?.retry_after();
         self.overloads += 1;
-        let pause = growing(least, OVERLOAD_PAUSE_MAX, self.overloads, random()).max(least);
+        let pause = Backoff::equal_jitter(least, OVERLOAD_PAUSE_MAX).pause(self.overloads, random()).max(least);
         // The last attempt needs time for its reply, so that the caller gets a refusal and not a doubt.
         (Instant::now() + 2 * pause < deadline.at).then_some(pause)
     }

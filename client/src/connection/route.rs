@@ -7,14 +7,15 @@ use std::net::{Ipv6Addr, SocketAddr};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use seriatim_core::retry::Backoff;
 use seriatim_finding::{Candidates, is_host_and_port};
 
 use crate::config::address::{Address, Addresses, Candidate};
 use crate::config::options::ClientOptions;
 use crate::connection::handshake::{Opened, Turn};
 use crate::error::{Cause, Error};
-use crate::util::backoff::{growing, random};
 use crate::util::clock::deadline_after;
+use crate::util::random::random;
 
 /// The first and the longest pause.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -184,7 +185,7 @@ impl Route {
     }
 
     fn pause(&mut self) -> Duration {
-        let pause = growing(PAUSE_MIN, PAUSE_MAX, self.pauses / PAUSES_PER_DOUBLING, random());
+        let pause = Backoff::equal_jitter(PAUSE_MIN, PAUSE_MAX).pause(self.pauses / PAUSES_PER_DOUBLING, random());
         self.pauses = self.pauses.saturating_add(if self.round.lacks_leader { 1 } else { PAUSES_PER_DOUBLING });
         pause
     }

@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seriatim_core::retry::{self, Backoff};
 use seriatim_core::{ChangeId, ChangeSet, CommitError, CommitNumber, Kind, Status, TransactionView, WritePointer};
 
 use crate::context::failure::{Conflict, ConflictKey, ContextError, Failure, Step, TransactionState};
@@ -17,10 +18,12 @@ use crate::context::participants::Participants;
 use crate::context::service::TransactionService;
 use crate::context::start_options::{CommitForm, StartOptions};
 use crate::error::{Error, Outcome};
-use crate::util::backoff::{pause, random};
 use crate::util::clock::{Clock, deadline_after};
 use crate::util::fork::Creator;
 use crate::util::hot_key::HotKey;
+use crate::util::random::random;
+
+const SETTLE_BACKOFF: Backoff = Backoff::equal_jitter(Duration::from_millis(5), Duration::from_secs(1));
 
 /// The known outcome of a commit.
 pub(super) enum Decision {
@@ -195,26 +198,19 @@ impl Committer {
     /// Settles an in-doubt commit, retrying for `settle_for`.
     fn settle(&self, tx: WritePointer, unanswered: Error, failures: &mut Vec<Failure>) -> Decision {
         let give_up = deadline_after(self.clock.now(), self.settle_for);
-        let mut asked = 0;
-        let last = loop {
-            asked += 1;
-            let last = match self.service.settle(tx) {
-                Ok(Status::Committed(csn)) => return Decision::Committed { csn, settled: true },
-                Ok(ended @ (Status::Refused | Status::Aborted | Status::Invalid(_))) => {
-                    let source = Error::NotCommitted { tx, ended };
-                    failures.push(Failure::Sequencer { step: Step::Commit, source });
-                    failures.push(Failure::Sequencer { step: Step::Commit, source: unanswered });
-                    return Decision::NotCommitted;
-                }
-                Ok(Status::Forgotten | Status::Recorded) => break None,
-                Ok(Status::Open | Status::Deciding) => None,
-                Err(error) if error.is_retryable() => Some(error),
-                Err(error) => break Some(error),
-            };
-            if self.clock.now() >= give_up {
-                break last;
+        let wait = |waits: u32| {
+            // The second question follows at once.
+            let pause = waits.checked_sub(1).map_or(Duration::ZERO, |earlier| SETTLE_BACKOFF.pause(earlier, random()));
+            (self.clock.now() < give_up).then(|| self.clock.sleep(pause)).is_some()
+        };
+        let last = match retry::settle(|| self.service.settle(tx), Error::is_retryable, wait) {
+            Ok(Status::Committed(csn)) => return Decision::Committed { csn, settled: true },
+            Ok(ended @ (Status::Refused | Status::Aborted | Status::Invalid(_))) => {
+                let sources = [Error::NotCommitted { tx, ended }, unanswered];
+                failures.extend(sources.map(|source| Failure::Sequencer { step: Step::Commit, source }));
+                return Decision::NotCommitted;
             }
-            self.clock.sleep(pause(asked, random()));
+            unknown => unknown.err().flatten(),
         };
         failures.push(Failure::Unknown { tx, source: unanswered });
         failures.extend(last.map(|source| Failure::Sequencer { step: Step::Settle, source }));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use seriatim_core::Contender;
+use seriatim_core::retry::{Attempts, Next};
 
 use crate::context::failure::{ContextError, Failure, TransactionState};
 use crate::context::participant::{BoxError, Participant};
@@ -109,28 +110,28 @@ impl TransactionExecutor {
         &mut self,
         mut closure: impl FnMut(&mut TransactionContext) -> Result<T, BoxError>,
     ) -> Result<Executed<T>, ExecuteError> {
-        let (mut attempts, mut contender) = (0, Contender::new(self.hot_key.expected()));
+        let mut attempts = Attempts::new(self.hot_key.expected());
         loop {
-            attempts += 1;
             let (service, participants) = (Arc::clone(&self.service), self.participants.iter().cloned());
             let mut context =
                 TransactionContext::with(service, participants, Arc::clone(&self.clock), self.settle_for, self.hot_key);
-            let result = self.attempt(&mut context, &mut contender, &mut closure);
+            let result = self.attempt(&mut context, &mut attempts.contender, &mut closure);
             self.hot_key = *context.hot_key();
             let last = match result {
-                Ok((value, committed)) => return Ok(Executed { value, committed, attempts }),
+                Ok((value, committed)) => {
+                    return Ok(Executed { value, committed, attempts: attempts.failures().saturating_add(1) });
+                }
                 Err(error) => error,
             };
             // The closure may have finished a transaction itself, and failed in another one.
             let may_again = last.ended_without_commit() && context.irrevocable().is_none();
-            let pause = may_again.then(|| self.retries.pause(&last, attempts)).flatten();
             let lost = last.conflict().map(|conflict| conflict.change_id).filter(|_| self.service.has_queues());
             lost.inspect(|id| self.hot_key.lost(*id));
-            let joins_queue = contender.failed(lost, &context.take_refused_changes(), Instant::now());
-            match pause {
-                None => return Err(ExecuteError { attempts, last }),
-                Some(pause) if pause.is_zero() || joins_queue => {}
-                Some(pause) => self.clock.sleep(pause),
+            let allowed = |failures| may_again.then(|| self.retries.pause(&last, failures)).flatten();
+            match attempts.failed(lost, &context.take_refused_changes(), Instant::now(), allowed) {
+                Next::Pause(pause) if !pause.is_zero() => self.clock.sleep(pause),
+                Next::Pause(_) | Next::Queue => {}
+                Next::GiveUp => return Err(ExecuteError { attempts: attempts.failures(), last }),
             }
         }
     }

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use seriatim_core::retry::{Backoff, RetryLimits};
+
 use crate::context::failure::ContextError;
 use crate::error::Error;
-use crate::util::backoff::random;
+use crate::util::random::random;
 
 /// Decides whether and when to retry a transaction. Closures `|error, failures| …` implement it.
 ///
@@ -77,14 +79,10 @@ impl Retries {
     /// The pause after `failures` failed attempts; `None` stops retrying.
     pub(crate) fn pause_after(&self, last: FailureClass, failures: u32) -> Option<Duration> {
         let passes = last.is_conflict || (last.is_retryable && self.on == RetryOn::Retryable);
-        let share = 0.5 + random() as f64 / u64::MAX as f64 / 2.0;
-        let pause = self.pause_at_most(failures).mul_f64(share);
-        (passes && failures <= self.retries_max).then(|| pause.max(last.retry_after.unwrap_or_default()))
-    }
-
-    fn pause_at_most(&self, failures: u32) -> Duration {
-        let doublings = failures.saturating_sub(1).min(31);
-        self.pause_first.saturating_mul(1 << doublings).min(self.pause_max)
+        let backoff = Backoff::equal_jitter(self.pause_first, self.pause_max);
+        RetryLimits { retries_max: self.retries_max, backoff }
+            .pause(failures, last.retry_after, random())
+            .filter(|_| passes)
     }
 }
 

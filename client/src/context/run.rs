@@ -4,7 +4,8 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError, Contender};
+use seriatim_core::retry::{Attempts, Next};
+use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError};
 
 use crate::blocking::client::Client;
 use crate::blocking::tx::Tx;
@@ -42,14 +43,14 @@ impl Client {
     {
         let mut run = Run::new::<F>(self, retries);
         loop {
-            let begun = match run.contender.priority(Instant::now) {
+            let begun = match run.attempts.contender.priority(Instant::now) {
                 None => self.begin(options).map(Some),
                 Some(priority) => self.begin_with_priority(None, options, None, priority),
             };
             let (error, changes) = match begun {
                 Ok(None) => continue,
                 Ok(Some(tx)) => {
-                    run.contender.begun(Instant::now);
+                    run.attempts.contender.begun(Instant::now);
                     let (value, changes) =
                         closure(&tx).map_err(|own| tx.check_reads().map_or_else(E::from, |()| own))?;
                     match run.committed(tx.commit(&changes), &changes) {
@@ -72,8 +73,7 @@ pub(crate) struct Run<'c> {
     /// The type of the closure.
     site: &'static str,
     retries: Retries,
-    failures: u32,
-    pub contender: Contender,
+    pub attempts: Attempts,
 }
 
 impl<'c> Run<'c> {
@@ -82,10 +82,9 @@ impl<'c> Run<'c> {
     }
 
     pub fn new<F>(client: &'c Client, retries: Retries) -> Run<'c> {
-        let run =
-            Run { client, site: std::any::type_name::<F>(), retries, failures: 0, contender: Contender::default() };
+        let run = Run { client, site: std::any::type_name::<F>(), retries, attempts: Attempts::new(None) };
         let queue = run.hot_keys().get(run.site).and_then(|hot_key| hot_key.expected());
-        Run { contender: Contender::new(queue), ..run }
+        Run { attempts: Attempts::new(queue), ..run }
     }
 
     /// Takes the result of a commit, and returns its error unless the transaction has committed.
@@ -109,10 +108,12 @@ impl<'c> Run<'c> {
             _ => None,
         };
         lost.inspect(|id| self.hot_keys().entry(self.site).or_default().lost(*id));
-        self.failures = self.failures.saturating_add(1);
-        let pause = self.retries.pause_after((&error).into(), self.failures).ok_or(error)?;
-        let joins_queue = self.contender.failed(lost, changes, Instant::now());
-        Ok((!joins_queue).then_some(pause))
+        let allowed = |failures| self.retries.pause_after((&error).into(), failures);
+        match self.attempts.failed(lost, changes, Instant::now(), allowed) {
+            Next::Queue => Ok(None),
+            Next::Pause(pause) => Ok(Some(pause)),
+            Next::GiveUp => Err(error),
+        }
     }
 
     fn hot_keys(&self) -> MutexGuard<'c, FxHashMap<&'static str, HotKey>> {

@@ -202,14 +202,14 @@ impl AsyncClient {
     {
         let mut run = Run::new::<F>(&self.client, retries);
         loop {
-            let begun = match run.contender.priority(Instant::now) {
+            let begun = match run.attempts.contender.priority(Instant::now) {
                 None => self.begin(options).await.map(Some),
                 Some(priority) => self.begin_with_priority(options, priority).await,
             };
             let (error, changes) = match begun {
                 Ok(None) => continue,
                 Ok(Some(tx)) => {
-                    run.contender.begun(Instant::now);
+                    run.attempts.contender.begun(Instant::now);
                     let (value, changes) = match tx.run(&mut closure).await {
                         Ok(done) => done,
                         Err(own) => return Err(tx.check_reads_at_end().await.map_or_else(E::from, |()| own)),

@@ -137,7 +137,8 @@ fn a_commit_that_was_not_sent_is_rolled_back_and_run_again(store: impl Store) {
 fn a_lost_reply_is_settled_as_committed(store: impl Store) {
     let harness = Harness::new(store);
     harness.sequencer.faults.lock().unwrap().push_back(CommitFault::ReplyLost);
-    let done = harness.db.run_with(once(), put_two).unwrap();
+    let retry = RetryPolicy { settle_for: Duration::MAX, ..RetryPolicy::once() };
+    let done = harness.db.run_with(RunOptions { retry, ..once() }, put_two).unwrap();
     assert_eq!((done.attempts, done.settled), (1, true));
     assert_eq!(harness.sequencer.status(done.tx), Status::Committed(done.csn.unwrap()));
     assert_eq!(harness.now(&table(), b"b").as_deref(), Some(&b"new"[..]));
