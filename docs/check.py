@@ -43,7 +43,7 @@ NEXT_STEP = re.compile(
 # Files with user-facing errors. A message without a next step needs a row in one of the pages above.
 MESSAGES = """engine/src/failure.rs net/src/transport/tokens.rs net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
     client/src/context/failure.rs client/src/context/executor.rs client/src/config/tls.rs client/src/config/address.rs
-    core/src/transaction.rs core/src/stores.rs core/src/limits.rs
+    core/types/src/transaction.rs core/types/src/store.rs core/src/limits.rs
     kv/src/error.rs kv/src/identity/mismatch.rs
     kv/src/store.rs kv/src/store/fjall/error.rs formats/wire/src/members.rs engine/quorum/src/raft/bootstrap.rs engine/quorum/src/raft/persistent_state.rs
     engine/quorum/src/two_phase.rs kv/src/coordinator.rs wal/src/archive.rs cli/src/time_arg.rs

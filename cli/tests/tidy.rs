@@ -6,17 +6,18 @@ use std::path::{Path, PathBuf};
 
 /// The folder of each crate with its dependencies, those of its tests included. A crate is named after the last part of its
 /// folder, and may depend only on earlier ones.
-const CRATES: [(&str, &str); 22] = [
-    ("core", ""),
+const CRATES: [(&str, &str); 23] = [
+    ("core/types", ""),
+    ("core", "types"),
     ("wal", ""),
     ("formats/files", ""),
-    ("formats/wire", "core"),
+    ("formats/wire", "types"),
     ("formats/tephra", "core"),
     ("engine/quorum", "wal"),
     ("client/finding", ""),
     ("engine", "core wal quorum wire"),
     ("net", "engine core files finding wal quorum wire tephra"),
-    ("client", "core files finding wire"),
+    ("client", "types core files finding wire"),
     ("kv", "core engine net client wire"),
     ("perf", "core wire wal net client kv"),
     ("benches", "core wal wire net"),

@@ -9,7 +9,7 @@
 //!
 //! ```no_run
 //! use seriatim_client::{Client, ClientOptions, Outcome};
-//! use seriatim_core::{BeginOptions, ChangeSet, StoreName};
+//! use seriatim_types::{BeginOptions, ChangeSet, StoreName};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let client = Client::connect("127.0.0.1:7600", ClientOptions::default())?;
@@ -35,7 +35,7 @@
 //! use std::sync::{Arc, Mutex};
 //!
 //! use seriatim_client::*;
-//! use seriatim_core::{StoreName, TransactionView, WritePointer};
+//! use seriatim_types::{StoreName, TransactionView, WritePointer};
 //!
 //! /// A client of some store that keeps versions, with a buffer in front.
 //! struct Accounts {
@@ -186,6 +186,6 @@ pub use util::clock::{Clock, SystemClock};
 pub use util::panic::Panic;
 
 // The core types of an ordinary transaction, so that a program needs no second dependency.
-pub use seriatim_core::{
+pub use seriatim_types::{
     BeginOptions, ChangeId, ChangeSet, CommitNumber, Isolation, StoreName, TransactionView, WritePointer,
 };

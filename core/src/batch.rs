@@ -22,17 +22,11 @@ use std::collections::BTreeSet;
 
 use crate::change_set::{ChangeId, ChangeIds, ChangeSet};
 use crate::encoding::{EventError, put_name, put_varint, take_name, take_varint};
-use crate::stores::StoreName;
+use crate::store::StoreName;
+use crate::transaction::{BATCH_PARTS_MAX, all_parts};
 
-/// Maximum number of parts in a batch, one for each store that it writes to: 64.
-pub const BATCH_PARTS_MAX: usize = 64;
 /// Maximum duration of an applier's exclusive lease on a batch: 30 s.
 pub const BATCH_LEASE_MS_MAX: u64 = 30_000;
-
-/// A mask with one bit for each of `parts` parts, from 1 to [`BATCH_PARTS_MAX`].
-pub fn all_parts(parts: usize) -> u64 {
-    u64::MAX >> (u64::BITS as usize - parts.clamp(1, BATCH_PARTS_MAX))
-}
 
 /// A batch's writes to one store. The sequencer does not interpret them.
 #[derive(Clone, PartialEq, Eq, Debug)]

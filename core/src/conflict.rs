@@ -38,8 +38,8 @@ pub(crate) use bulk::BulkClaims;
 
 use std::convert::Infallible;
 
-use crate::bulk::CommitList;
 use crate::change_set::{ChangeId, ChangeSet};
+use crate::commit_list::CommitList;
 use crate::memory::{LARGE_PAGE_BYTES, Pages, ZeroedArray, prefetch};
 use crate::pointer::{CommitNumber, WritePointer};
 use crate::sync::{AtomicU64, Ordering, SPINS, select_unpredictable, spin_loop, yield_now};

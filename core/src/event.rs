@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use crate::batch::Batch;
 use crate::change_set::{ChangeId, ChangeIds};
-pub use crate::encoding::{EventError, put_varint, take_varint};
+pub use crate::encoding::{EventError, IdBytes, put_varint, take_varint};
 use crate::encoding::{put_name, take_byte, take_name};
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
-use crate::stores::StoreName;
+use crate::store::StoreName;
 use crate::transaction::{InvalidCause, Kind};
 
 /// The record kinds of log version 1. The numbers never change; 18 and 19 belong to
@@ -403,27 +403,6 @@ impl Begin {
     }
 }
 
-/// Encoded change IDs, borrowed from a record.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct IdBytes<'a>(&'a [[u8; 8]]);
-
-impl<'a> IdBytes<'a> {
-    /// Wraps encoded IDs of 8 little-endian bytes each.
-    pub fn new(ids: &'a [[u8; 8]]) -> IdBytes<'a> {
-        IdBytes(ids)
-    }
-
-    /// Their bytes.
-    pub fn bytes(&self) -> &'a [[u8; 8]] {
-        self.0
-    }
-
-    /// The IDs in order.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = ChangeId> + Clone + 'a {
-        self.0.iter().map(|bytes| ChangeId(u64::from_le_bytes(*bytes)))
-    }
-}
-
 impl<'a> Event<IdBytes<'a>> {
     /// Reads the payload of a record.
     ///
@@ -442,7 +421,7 @@ impl<'a> Event<IdBytes<'a>> {
                 let tx = context.take(rest)?;
                 let (ids, tail) = rest.as_chunks::<8>();
                 *rest = tail;
-                Event::Commit { tx, stored: IdBytes(ids) }
+                Event::Commit { tx, stored: IdBytes::new(ids) }
             }
             3 => Event::Refused { tx: context.take(rest)? },
             4 => Event::Aborted { tx: context.take(rest)? },

@@ -15,26 +15,13 @@
 use std::cmp::Reverse;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::change_set::ChangeId;
+use crate::change_set::{ChangeId, HotId};
 use crate::label_id::LabelId;
 
 /// Change IDs whose conflicts are counted: 128.
 pub const HOT_IDS_MAX: usize = 128;
 /// How often the counts are halved: every 10 minutes.
 const HALVED_EVERY_MS: u64 = 600_000;
-
-/// A change ID that transactions lose conflicts over.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct HotId {
-    /// The hash of a key. To identify the key, compare it with [`ChangeId::of`] for each candidate.
-    pub id: ChangeId,
-    /// Upper bound on the recorded conflicts, halved every ten minutes.
-    pub conflicts: u64,
-    /// Maximum amount by which `conflicts` is too high.
-    pub overestimate: u64,
-    /// The label of the last winner, if it was retained.
-    pub label: Option<Arc<str>>,
-}
 
 #[derive(Debug)]
 pub(crate) struct HotIds(Mutex<Sketch>);

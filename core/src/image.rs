@@ -15,7 +15,7 @@ use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::pointer_page::{CHUNK_POINTERS, ChunkWords};
 use crate::pointer_set::PointerSet;
 use crate::published::{Batches, Published};
-use crate::stores::RegisteredStore;
+use crate::store::RegisteredStore;
 use crate::transaction::{Kind, OpenTransaction};
 
 /// First byte of an image.
@@ -309,7 +309,7 @@ mod tests {
     use super::*;
     use crate::event::{Begin, Event};
     use crate::harness::{apply, begin_record};
-    use crate::stores::StoreName;
+    use crate::store::StoreName;
     use crate::transaction::InvalidCause;
 
     fn state(with_checkpoints: bool) -> Published {

@@ -15,7 +15,7 @@ mod terms;
 
 pub(crate) use batches::Batches;
 pub use batches::RecordedBatch;
-pub use holds::{UNREGISTERED_PARTICIPANTS, Unregistered};
+pub use holds::Unregistered;
 pub(crate) use in_progress::InProgress;
 pub use records::Effect;
 pub use terms::Terms;
@@ -31,7 +31,8 @@ use crate::open_set::OpenSet;
 use crate::outcomes::Outcomes;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::snapshot::{InvalidSet, Snapshot, SnapshotId};
-use crate::stores::{Stores, own_bookmark};
+use crate::store::own_bookmark;
+use crate::stores::Stores;
 use crate::transaction::{InvalidCause, Kind, OpenTransaction, SURVIVOR_TIMEOUT_MS_MIN, Status};
 
 /// The durable, visible state. It changes only by applying logged events.

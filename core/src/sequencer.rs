@@ -31,11 +31,15 @@ mod batches;
 mod begins;
 mod bulk;
 mod large;
+mod publisher;
+mod recovered_conflicts;
 mod reservations;
 
-pub use admission::{Admitted, Writer};
+pub use admission::Admitted;
 pub use bulk::BulkCommitted;
 pub use large::LargeCommit;
+pub use publisher::Publisher;
+pub use recovered_conflicts::RecoveredConflicts;
 pub use reservations::Reservation;
 
 use std::sync::Arc;
@@ -43,12 +47,12 @@ use std::sync::Arc;
 use crossbeam_epoch::pin;
 
 use crate::batch::Batch;
-use crate::change_set::{ChangeIds, ChangeSet, Changes, Submission};
+use crate::change_set::{ChangeIds, ChangeSet, Changes, HotId, Submission};
 use crate::conflict::{Claims, ConflictIndex, Scratch, Verdict};
 use crate::current::{Current, current};
 use crate::event::Event;
 use crate::held_ids::HeldIds;
-use crate::hot_ids::{HotId, HotIds};
+use crate::hot_ids::HotIds;
 use crate::label_id::LabelId;
 use crate::labels::Labels;
 use crate::large_slot::{LargeIds, LargeSlot};
@@ -56,14 +60,12 @@ use crate::limits::Limits;
 use crate::pending::PendingSets;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::pointers::Pointers;
-use crate::publisher::Publisher;
 use crate::recent_commits::RecentCommits;
-use crate::recovered_conflicts::RecoveredConflicts;
 use crate::ring::{Ring, Ticket, ring};
 use crate::snapshot::Snapshot;
 use crate::sync::AtomicBool;
-use crate::table::{CHECKPOINTS_MAX, Ending, Held, Hold, NewEntry, OpenView, Table};
-use crate::transaction::{CommitError, Full, InvalidCause, Kind, OpenTransaction, Status};
+use crate::table::{Ending, Held, Hold, NewEntry, OpenView, Table, Writer};
+use crate::transaction::{CHECKPOINTS_MAX, CommitError, Full, InvalidCause, Kind, OpenTransaction, Status};
 
 /// The decided state, shared by all threads. It runs ahead of the log; a [`Publisher`] makes its decisions visible.
 pub struct Sequencer {

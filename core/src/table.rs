@@ -35,9 +35,8 @@ use std::ops::Range;
 use crate::label_id::LabelId;
 use crate::memory::{Pages, ZeroedArray, prefetch};
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
-use crate::sequencer::Writer;
 use crate::sync::{AtomicU32, AtomicU64, Ordering, SharedWord, fence, yield_now};
-use crate::transaction::{Kind, Status};
+use crate::transaction::{CHECKPOINTS_MAX, Kind, Status};
 
 mod guards;
 
@@ -77,13 +76,11 @@ const FLAG_DEFERRED: u64 = 8 << CSN_BITS;
 const FLAG_DETACHED: u64 = 16 << CSN_BITS;
 const HIGH_SHIFT: u32 = CSN_BITS + 5;
 
-/// Maximum number of checkpoints in one transaction: 32 767.
-pub const CHECKPOINTS_MAX: u32 = (1 << 15) - 1;
-
 /// `extras`: the label's number, whether a checked change set is kept, the number of checkpoints.
 const LABEL_MASK: u32 = u16::MAX as u32;
 const FLAG_PENDING: u32 = 1 << 16;
 const CHECKPOINTS_SHIFT: u32 = 17;
+const _: () = assert!(CHECKPOINTS_MAX <= u32::MAX >> CHECKPOINTS_SHIFT);
 
 pub(crate) struct Table {
     open: SharedWord,
@@ -93,6 +90,24 @@ pub(crate) struct Table {
     extras: ZeroedArray<AtomicU32>,
     /// For each bucket, the number of entries that overflowed past it.
     passed: ZeroedArray<AtomicU32>,
+}
+
+/// What is known of the stores that a transaction writes to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Writer {
+    /// Nothing.
+    #[default]
+    Plain,
+    /// Its client has registered them.
+    Registered,
+    /// Its client is one of Apache Tephra.
+    Tephra,
+    /// It began in an earlier run, and may be plain or Tephra's.
+    Unknown,
+}
+
+impl Writer {
+    const ALL: [Writer; 4] = [Writer::Plain, Writer::Registered, Writer::Tephra, Writer::Unknown];
 }
 
 /// The initial fields of a table entry.

@@ -19,7 +19,7 @@
 //! A write is a whole value or a deletion. The API has no increments, because a batch may be applied twice, and no
 //! client timestamps, because the sequencer assigns the version.
 
-use seriatim_core::{
+use seriatim_types::{
     BATCH_PARTS_MAX, BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Kind, Status, WritePointer,
     all_parts,
 };

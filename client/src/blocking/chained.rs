@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use seriatim_core::{ChangeSet, CommitNumber, Kind};
+use seriatim_types::{ChangeSet, CommitNumber, Kind};
 
 use crate::blocking::tx::Tx;
 use crate::connection::call::{Call, Done, Failure};

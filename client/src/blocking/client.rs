@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use seriatim_core::{
+use seriatim_types::{
     BeginOptions, ChangeId, ChangeSet, Changes, CommitNumber, HotId, Priority, Status, Submission, WritePointer,
 };
 use seriatim_wire::{
@@ -305,7 +305,7 @@ impl Client {
     /// Removes a transaction and all its pointers from the invalid set. Call it only if no store holds any of its
     /// writes. Durable when it returns.
     ///
-    /// Returns false if the transaction was not invalid, or is [unaccounted](seriatim_core::InvalidCause::Unaccounted)
+    /// Returns false if the transaction was not invalid, or is [unaccounted](seriatim_types::InvalidCause::Unaccounted)
     /// after a crash. Unaccounted pointers are removed by [`Client::truncate_before`], or once every registered store
     /// has cleaned them.
     ///

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-use seriatim_core::BeginOptions;
+use seriatim_types::BeginOptions;
 
 use crate::util::clock::transaction_deadline;
 

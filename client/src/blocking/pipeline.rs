@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use seriatim_core::{BeginOptions, ChangeSet, CommitNumber};
+use seriatim_types::{BeginOptions, ChangeSet, CommitNumber};
 
 use crate::blocking::tx::Tx;
 use crate::connection::call::{Call, Done};
@@ -17,7 +17,7 @@ use crate::error::Error;
 ///
 /// ```no_run
 /// use seriatim_client::{Client, ClientOptions};
-/// use seriatim_core::{BeginOptions, ChangeSet};
+/// use seriatim_types::{BeginOptions, ChangeSet};
 ///
 /// # fn main() -> Result<(), seriatim_client::Error> {
 /// let client = Client::connect("127.0.0.1:7600", ClientOptions::default())?;

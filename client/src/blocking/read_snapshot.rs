@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use seriatim_core::{CommitNumber, Snapshot, WritePointer};
+use seriatim_types::{CommitNumber, Snapshot, WritePointer};
 use seriatim_wire::HelloReply;
 
 use crate::connection::call::Done;
@@ -14,7 +14,7 @@ use crate::util::clock::{Clock, SystemClock};
 /// A snapshot for reading without a transaction. It needs no commit or abort. It does not hold back garbage collection,
 /// so it expires after a time that the server sets (60 s by default).
 ///
-/// It has no writes of its own, so [visibility levels](seriatim_core::Visibility) do not apply.
+/// It has no writes of its own, so [visibility levels](seriatim_types::Visibility) do not apply.
 #[derive(Clone)]
 pub struct ReadSnapshot {
     snapshot: Arc<Snapshot>,

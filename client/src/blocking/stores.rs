@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use seriatim_core::{RegisteredStore, StoreName, TABLES_PREFIX, UNREGISTERED_PARTICIPANTS, WritePointer};
+use seriatim_types::{RegisteredStore, StoreName, TABLES_PREFIX, UNREGISTERED_PARTICIPANTS, WritePointer};
 use seriatim_wire::{CleanBound, PruneReport, StoreReply, StoreRequest};
 
 use crate::blocking::client::Client;

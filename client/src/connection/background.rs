@@ -10,7 +10,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
-use seriatim_core::{LONG_TIMEOUT_MS_DEFAULT, WritePointer};
+use seriatim_types::{LONG_TIMEOUT_MS_DEFAULT, WritePointer};
 
 /// The pause before an end is sent again.
 const REPEAT_AFTER: Duration = Duration::from_millis(500);

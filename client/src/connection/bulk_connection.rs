@@ -21,7 +21,7 @@ use crate::util::fork::Creator;
 ///
 /// ```no_run
 /// # use seriatim_client::{Answer, ClientOptions, BulkConnection};
-/// # use seriatim_core::{BeginOptions, ChangeSet};
+/// # use seriatim_types::{BeginOptions, ChangeSet};
 /// # fn main() -> Result<(), seriatim_client::Error> {
 /// let mut bulk = BulkConnection::connect("127.0.0.1:7600", &ClientOptions::default())?;
 /// let place = bulk.session().begin(BeginOptions::default(), 64);

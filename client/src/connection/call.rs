@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use seriatim_core::{
+use seriatim_types::{
     BeginError, BeginOptions, ChangeSet, CommitError, CommitNumber, Full, HotId, Priority, Snapshot, Status,
     Submission, WritePointer,
 };

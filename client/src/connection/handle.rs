@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Submission, WritePointer};
+use seriatim_types::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Submission, WritePointer};
 use seriatim_wire::Queue;
 
 use crate::connection::call::{Call, Declared, Done};

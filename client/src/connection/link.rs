@@ -25,7 +25,7 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
-use seriatim_core::WritePointer;
+use seriatim_types::WritePointer;
 use seriatim_wire::{ErrorCode, Features, HelloReply, Op};
 
 use crate::config::address::{Address, Addresses};

@@ -6,7 +6,7 @@
 use std::time::Instant;
 
 use rustc_hash::FxHashMap;
-use seriatim_core::{CommitError, Status, WritePointer};
+use seriatim_types::{CommitError, Status, WritePointer};
 use seriatim_wire::{BatchReply, BatchRequest, Op};
 
 use crate::connection::call::{Call, Declared, Done};

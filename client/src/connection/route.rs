@@ -7,8 +7,8 @@ use std::net::{Ipv6Addr, SocketAddr};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use seriatim_core::retry::Backoff;
 use seriatim_finding::{Candidates, is_host_and_port};
+use seriatim_types::retry::Backoff;
 
 use crate::config::address::{Address, Addresses, Candidate};
 use crate::config::options::ClientOptions;

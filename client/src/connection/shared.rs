@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use once_cell::race::OnceBox;
 use rustc_hash::FxHashMap;
-use seriatim_core::WritePointer;
+use seriatim_types::WritePointer;
 use seriatim_wire::Op;
 
 use crate::config::address::Addresses;

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use seriatim_core::WritePointer;
+use seriatim_types::WritePointer;
 use seriatim_wire::Block;
 
 /// Timestamps in one block, unless the server's limit is lower.

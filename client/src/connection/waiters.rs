@@ -6,7 +6,7 @@ use std::sync::{Arc, Condvar};
 use std::task::Waker;
 
 use rustc_hash::FxHashMap;
-use seriatim_core::WritePointer;
+use seriatim_types::WritePointer;
 use seriatim_wire::ImagePage;
 use smallvec::SmallVec;
 

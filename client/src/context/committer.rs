@@ -7,8 +7,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_core::retry::{self, Backoff};
-use seriatim_core::{ChangeId, ChangeSet, CommitError, CommitNumber, Kind, Status, TransactionView, WritePointer};
+use seriatim_types::retry::{self, Backoff};
+use seriatim_types::{ChangeId, ChangeSet, CommitError, CommitNumber, Kind, Status, TransactionView, WritePointer};
 
 use crate::context::failure::{Conflict, ConflictKey, ContextError, Failure, Step, TransactionState};
 use crate::context::guard::{Guard, Stage};

@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use seriatim_core::Contender;
-use seriatim_core::retry::{Attempts, Next};
+use seriatim_types::Contender;
+use seriatim_types::retry::{Attempts, Next};
 
 use crate::context::failure::{ContextError, Failure, TransactionState};
 use crate::context::participant::{BoxError, Participant};

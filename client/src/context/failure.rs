@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_core::text::{conflict_winner, escape, quote, with_causes};
-use seriatim_core::{ChangeId, CommitNumber, Status, WritePointer};
+use seriatim_types::text::{conflict_winner, escape, quote, with_causes};
+use seriatim_types::{ChangeId, CommitNumber, Status, WritePointer};
 
 use crate::context::change_key::Cell;
 use crate::context::keyed_changes::Access;

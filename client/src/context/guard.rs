@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
-use seriatim_core::{ViewGuard, WritePointer};
+use seriatim_types::{ViewGuard, WritePointer};
 
 use crate::context::service::TransactionService;
 use crate::error::Error;

@@ -1,7 +1,7 @@
 //! Collects the keys that participants changed: hashes for the sequencer, and the keys for conflict messages.
 
 use rustc_hash::FxHashSet;
-use seriatim_core::{CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, Isolation};
+use seriatim_types::{CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, Isolation};
 
 use crate::error::Error;
 

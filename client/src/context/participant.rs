@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use seriatim_core::{CommitNumber, StoreName, TransactionView};
+use seriatim_types::{CommitNumber, StoreName, TransactionView};
 
 use crate::context::keyed_changes::KeyedChanges;
 
@@ -44,7 +44,7 @@ pub trait Participant: Send + Sync {
     /// The name under which its store is cleaned. The context registers it before `start` and `flush`, unless the
     /// client has just done so.
     ///
-    /// For a participant without one, it registers [`UNREGISTERED_PARTICIPANTS`](seriatim_core::UNREGISTERED_PARTICIPANTS),
+    /// For a participant without one, it registers [`UNREGISTERED_PARTICIPANTS`](seriatim_types::UNREGISTERED_PARTICIPANTS),
     /// unless the program has registered a store itself.
     fn store_name(&self) -> Option<StoreName> {
         None

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use seriatim_core::retry::{Backoff, RetryLimits};
+use seriatim_types::retry::{Backoff, RetryLimits};
 
 use crate::context::failure::ContextError;
 use crate::error::Error;
@@ -110,7 +110,7 @@ impl From<&Error> for FailureClass {
 
 #[cfg(test)]
 mod tests {
-    use seriatim_core::{BeginError, Full};
+    use seriatim_types::{BeginError, Full};
 
     use super::*;
 

@@ -4,8 +4,8 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
-use seriatim_core::retry::{Attempts, Next};
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError};
+use seriatim_types::retry::{Attempts, Next};
+use seriatim_types::{BeginOptions, ChangeId, ChangeSet, CommitError};
 
 use crate::blocking::client::Client;
 use crate::blocking::tx::Tx;

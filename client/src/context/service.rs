@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_core::{
+use seriatim_types::{
     BeginOptions, ChangeId, ChangeSet, Changes, CommitNumber, Priority, Status, StoreName, Submission, TransactionView,
     WritePointer,
 };

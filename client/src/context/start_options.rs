@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use seriatim_core::{BeginOptions, Isolation, Kind, Visibility};
+use seriatim_types::{BeginOptions, Isolation, Kind, Visibility};
 
 use crate::context::keyed_changes::KEY_BYTES_MAX_DEFAULT;
 

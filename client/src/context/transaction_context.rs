@@ -14,7 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use seriatim_core::{
+use seriatim_types::{
     BeginOptions, ChangeId, ChangeSet, CommitNumber, Contender, TransactionView, Visibility, WritePointer,
 };
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
-use seriatim_core::{BeginOptions, CommitNumber, Priority, Snapshot, SnapshotId, Submission, WritePointer};
+use seriatim_types::{BeginOptions, CommitNumber, Priority, Snapshot, SnapshotId, Submission, WritePointer};
 use seriatim_wire::{
     BODY_BYTES_MAX, BeginRequest, HelloLimits, Op, Queue, commit_item_bytes, put_checkpoint_item, put_commit_item,
     request,

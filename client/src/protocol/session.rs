@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use seriatim_core::{
+use seriatim_types::{
     BeginError, BeginOptions, ChangeSet, Changes, CommitError, CommitNumber, HotId, Priority, Snapshot, Submission,
     WritePointer,
 };

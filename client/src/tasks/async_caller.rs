@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use seriatim_core::{CommitNumber, Submission, WritePointer};
+use seriatim_types::{CommitNumber, Submission, WritePointer};
 
 use crate::connection::call::{Call, Done};
 use crate::connection::call_retry::{self, Answer, Caller};

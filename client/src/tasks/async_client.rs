@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Priority, Status, Submission, WritePointer};
+use seriatim_types::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Priority, Status, Submission, WritePointer};
 use seriatim_wire::{Block, HelloReply, Op};
 
 use crate::blocking::client::Client;
@@ -33,7 +33,7 @@ use crate::tasks::on_thread::on_thread;
 ///
 /// ```no_run
 /// use seriatim_client::{AsyncClient, ClientOptions, Error, Outcome};
-/// use seriatim_core::{BeginOptions, ChangeSet};
+/// use seriatim_types::{BeginOptions, ChangeSet};
 ///
 /// # async fn example() -> Result<(), Error> {
 /// let client = AsyncClient::connect("127.0.0.1:7600", ClientOptions::default()).await?;

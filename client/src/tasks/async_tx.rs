@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Snapshot, Status, WritePointer};
+use seriatim_types::{BeginOptions, ChangeSet, CommitNumber, Snapshot, Status, WritePointer};
 use seriatim_wire::Op;
 
 use crate::blocking::chained::Chained;

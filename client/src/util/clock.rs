@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use seriatim_core::{BeginOptions, Kind, LONG_TIMEOUT_MS_DEFAULT, SHORT_TIMEOUT_MS_DEFAULT};
+use seriatim_types::{BeginOptions, Kind, LONG_TIMEOUT_MS_DEFAULT, SHORT_TIMEOUT_MS_DEFAULT};
 
 /// A monotonic clock.
 pub trait Clock: Send + Sync {

@@ -1,6 +1,6 @@
 //! Predicts the hot key of the next transaction from those before it, so that it can queue without losing first.
 
-use seriatim_core::{ChangeId, ChangeSet};
+use seriatim_types::{ChangeId, ChangeSet};
 
 /// Consecutive commits of one key after which the next transaction is expected to change it too.
 const COMMITS_MIN: u8 = 2;

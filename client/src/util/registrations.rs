@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use seriatim_core::{StoreName, TABLES_PREFIX, UNREGISTERED_PARTICIPANTS};
+use seriatim_types::{StoreName, TABLES_PREFIX, UNREGISTERED_PARTICIPANTS};
 
 /// For how long a registration is trusted. An operator may remove it, and a restore may lose it.
 const TRUSTED_FOR: Duration = Duration::from_secs(5);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use seriatim_core::WritePointer;
+use seriatim_types::WritePointer;
 
 /// Pointers follow the clock, and reach this bit in the year 2116. The next one is the sign in a store's column.
 pub(crate) const WITHHELD: u64 = 1 << 62;

@@ -6,8 +6,8 @@
 use std::ops::Range;
 
 use super::{BASE, Bucket, Cells, ConflictIndex, IDS, SLOTS, Scratch};
-use crate::bulk::BULK_IDS_MAX;
 use crate::change_set::ChangeId;
+use crate::commit_list::BULK_IDS_MAX;
 use crate::pointer::CommitNumber;
 use crate::sync::{Ordering, select_unpredictable};
 

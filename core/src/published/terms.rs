@@ -8,7 +8,7 @@ use super::holds::{PLAIN_USED, Unregistered};
 use crate::event::Event;
 use crate::invalid::WRITES_WITHOUT_DEADLINE_MS;
 use crate::pointer::WritePointer;
-use crate::stores::{RegisteredStore, StoreName, own_bookmark};
+use crate::store::{RegisteredStore, StoreName, own_bookmark};
 
 const PREFIX: &str = "\0server/run/";
 /// The longest timeout that any transaction has had beyond the terms of its run, in ms.

@@ -17,36 +17,20 @@
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
+use super::publisher::Publisher;
 use super::{Begun, Owner, Sequencer};
 use crate::event::Event;
 use crate::invalid::WRITES_WITHOUT_DEADLINE_MS;
 use crate::pointer::{SequencerTime, WritePointer};
 use crate::published::holds::PLAIN_USED;
 use crate::published::{Published, Unregistered};
-use crate::publisher::Publisher;
 use crate::ring::Ticket;
-use crate::stores::own_bookmark;
+use crate::store::own_bookmark;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering, fence};
-use crate::table::Held;
+use crate::table::{Held, Writer};
 use crate::transaction::{BeginError, BeginOptions, Full};
 
-/// What is known of the stores that a transaction writes to.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Writer {
-    /// Nothing.
-    #[default]
-    Plain,
-    /// Its client has registered them.
-    Registered,
-    /// Its client is one of Apache Tephra.
-    Tephra,
-    /// It began in an earlier run, and may be plain or Tephra's.
-    Unknown,
-}
-
 impl Writer {
-    pub(crate) const ALL: [Writer; 4] = [Writer::Plain, Writer::Registered, Writer::Tephra, Writer::Unknown];
-
     fn may_be(self, writers: Unregistered) -> bool {
         matches!(
             (self, writers),

@@ -11,7 +11,8 @@
 use smallvec::SmallVec;
 
 use super::Sequencer;
-use crate::bulk::{BULK_ENDS_MAX, BULK_IDS_MAX, CommitList, Decided};
+use crate::bulk::{BULK_ENDS_MAX, Decided};
+use crate::commit_list::{BULK_IDS_MAX, CommitList};
 use crate::conflict::{BulkClaims, Scratch};
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::ring::Ticket;
@@ -96,7 +97,7 @@ impl Sequencer {
         }
         claims.store(first);
         // Allocates, and so comes after the release.
-        slot.fill_with(list.decided(commits));
+        slot.fill_with(Decided::of_commits(list, commits));
         Some(committed)
     }
 

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::Writer;
 use super::{
     ABORTING, BEGUN, CHECKPOINTS_SHIFT, COMMITTING, CSN_BITS, DEADLINE, DECIDING, Entries, FLAG_DEFERRED, FLAG_PENDING,
     INVALIDATING, LABEL_MASK, NewEntry, OPEN, REFUSED, STATE_MASK, TICKET, Table, kind, snapshot,
@@ -9,7 +10,6 @@ use super::{
 use crate::label_id::LabelId;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::ring::Ticket;
-use crate::sequencer::Writer;
 use crate::sync::{AtomicU32, AtomicU64, Backoff, Ordering};
 use crate::transaction::{Full, Kind};
 

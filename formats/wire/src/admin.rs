@@ -1,6 +1,6 @@
 //! Messages of admin operations: truncation, fences, image downloads and hot change IDs.
 
-use seriatim_core::{ChangeId, HotId, WritePointer};
+use seriatim_types::{ChangeId, HotId, WritePointer};
 
 use crate::bytes::{Reader, put_text, put_u64, put_varint};
 use crate::error::DecodeError;

@@ -1,6 +1,6 @@
 //! Messages for atomic batches: recording, applier leases and admin operations.
 
-use seriatim_core::{
+use seriatim_types::{
     BATCH_PARTS_MAX, ChangeSet, CommitError, STORE_NAME_BYTES_MAX, STORES_MAX, Status, StoreName, WritePointer,
 };
 
@@ -126,8 +126,8 @@ impl<'a> BatchRequest<'a> {
         match self {
             BatchRequest::Record(record) => {
                 let RecordRequest { tx, blind, checkpoints, changes, parts } = &**record;
-                let changes = seriatim_core::Changes::Given(changes);
-                put_commit_item(body, *tx, seriatim_core::Submission { changes, checkpoints: *checkpoints });
+                let changes = seriatim_types::Changes::Given(changes);
+                put_commit_item(body, *tx, seriatim_types::Submission { changes, checkpoints: *checkpoints });
                 body.extend_from_slice(&[u8::from(*blind), parts.len() as u8]);
                 for (store, writes) in parts {
                     put_text(body, store);

@@ -1,11 +1,11 @@
 //! A bounds-checked reader for untrusted bytes, and encoders for numbers and text.
 
-use seriatim_core::WritePointer;
-use seriatim_core::event::take_varint;
+use seriatim_types::WritePointer;
+use seriatim_types::encoding::take_varint;
 
 use crate::error::DecodeError;
 
-pub(crate) use seriatim_core::event::put_varint;
+pub(crate) use seriatim_types::encoding::put_varint;
 
 /// The unread part of a body.
 #[derive(Clone, Copy, Debug)]

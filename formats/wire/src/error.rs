@@ -1,6 +1,6 @@
 //! Decoding errors and error codes.
 
-use seriatim_core::event::EventError;
+use seriatim_types::encoding::EventError;
 
 /// The first bytes of an HTTP response, read as a frame length.
 const HTTP: u64 = u32::from_le_bytes(*b"HTTP") as u64;

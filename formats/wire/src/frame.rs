@@ -29,7 +29,7 @@ pub const FLAG_REGISTRY: u8 = 8;
 /// Request flag of a begin: every store that its transactions write to is registered before they do. Requires
 /// [`Features::REGISTERED_BEGIN`](crate::Features::REGISTERED_BEGIN).
 pub const FLAG_REGISTERED: u8 = 16;
-/// Request flag of a queued begin: a [`Priority`](seriatim_core::Priority) follows its queue. Requires
+/// Request flag of a queued begin: a [`Priority`](seriatim_types::Priority) follows its queue. Requires
 /// [`Features::PRIORITY`](crate::Features::PRIORITY).
 pub const FLAG_PRIORITY: u8 = 32;
 

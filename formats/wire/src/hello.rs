@@ -126,7 +126,7 @@ impl Default for HelloLimits {
     fn default() -> HelloLimits {
         HelloLimits {
             body_bytes: BODY_BYTES_MAX,
-            change_ids: seriatim_core::CHANGE_IDS_MAX as u32,
+            change_ids: seriatim_types::CHANGE_IDS_MAX as u32,
             block: BLOCK_MAX_DEFAULT,
             snapshot_age_ms: 60_000,
             grace_ms: 5_000,

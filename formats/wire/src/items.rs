@@ -1,7 +1,7 @@
 //! The repeated items of a request: pointers, checkpoints, and commits with their change sets.
 
-use seriatim_core::event::IdBytes;
-use seriatim_core::{ChangeId, ChangeIds, ChangeSet, Changes, CommitList, Submission, WritePointer};
+use seriatim_types::encoding::IdBytes;
+use seriatim_types::{ChangeId, ChangeIds, ChangeSet, Changes, CommitList, Submission, WritePointer};
 
 use crate::bytes::{Reader, put_u64, put_varint};
 use crate::error::DecodeError;

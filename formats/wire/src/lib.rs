@@ -65,7 +65,7 @@ pub use outcome::{Bools, Outcomes, Results, Statuses};
 pub use reply::{Block, Reply};
 pub use request::{BeginRequest, Queue, Request};
 pub use role::Role;
-pub use seriatim_core::{CleanBound, StoreRefusal};
+pub use seriatim_types::{CleanBound, StoreRefusal};
 pub use snapshot::{SnapshotBytes, decode_snapshot, encode_snapshot};
 pub use state::{ListKind, ListRequest, Listing, State, TransactionInfo};
 pub use stores::{CleanHolder, PruneReport, StoreReply, StoreRequest};

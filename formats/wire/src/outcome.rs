@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use seriatim_core::{BeginError, CommitError, CommitNumber, Full, InvalidCause, Status, WritePointer};
+use seriatim_types::{BeginError, CommitError, CommitNumber, Full, InvalidCause, Status, WritePointer};
 
 use crate::bytes::{Reader, put_distance, put_text, put_u64, put_varint};
 use crate::error::DecodeError;

@@ -1,6 +1,6 @@
 //! Encoding and decoding of replies. Each function appends one complete reply.
 
-use seriatim_core::{BeginError, CommitError, CommitNumber, HotId, Snapshot, Status, WritePointer};
+use seriatim_types::{BeginError, CommitError, CommitNumber, HotId, Snapshot, Status, WritePointer};
 
 use crate::admin::{Fenced, ImagePage, Truncated, put_hot_id, take_hot_ids};
 use crate::batches::BatchReply;

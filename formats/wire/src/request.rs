@@ -1,6 +1,6 @@
 //! Encoding and decoding of requests. Each function appends one complete frame.
 
-use seriatim_core::{
+use seriatim_types::{
     BeginOptions, ChangeId, ChangeSet, Kind, Priority, RESERVED_IDS_MAX, SnapshotId, Submission, WritePointer,
 };
 

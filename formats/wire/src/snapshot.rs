@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use seriatim_core::{ChunkWords, CommitNumber, InvalidSet, PointerSet, Snapshot, SnapshotId, WritePointer};
+use seriatim_types::{ChunkWords, CommitNumber, InvalidSet, PointerSet, Snapshot, SnapshotId, WritePointer};
 
 use crate::bytes::{Reader, put_distance, put_u64, put_varint, unzigzag, zigzag};
 use crate::error::DecodeError;

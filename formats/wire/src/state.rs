@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use seriatim_core::{CommitNumber, Kind, Status, WritePointer};
+use seriatim_types::{CommitNumber, Kind, Status, WritePointer};
 
 use crate::alarm::Alarms;
 use crate::bytes::{Reader, put_text, put_u64, put_varint};
@@ -166,9 +166,9 @@ pub struct TransactionInfo {
     pub status: Status,
     /// SHORT or LONG.
     pub kind: Kind,
-    /// Begun with [`seriatim_core::BeginOptions::deferred`].
+    /// Begun with [`seriatim_types::BeginOptions::deferred`].
     pub deferred: bool,
-    /// Begun with [`seriatim_core::BeginOptions::detached`].
+    /// Begun with [`seriatim_types::BeginOptions::detached`].
     pub detached: bool,
     /// Time to its deadline in ms of sequencer time, if it has one.
     pub remaining_ms: Option<u64>,

@@ -1,6 +1,6 @@
 //! Messages for registered stores: clean bounds, cleanup progress and the pruning report.
 
-use seriatim_core::{
+use seriatim_types::{
     CleanBound, InvalidCause, Kind, RegisteredStore, STORE_NAME_BYTES_MAX, StoreName, StoreRefusal, WritePointer,
 };
 
@@ -212,7 +212,7 @@ impl PruneReport {
                 body.push(3);
                 put_u64(body, tx.0);
                 body.push(u8::from(*kind == Kind::Long));
-                put_status(body, seriatim_core::Status::Invalid(*cause));
+                put_status(body, seriatim_types::Status::Invalid(*cause));
                 put_varint(body, *remaining_ms);
             }
         }
@@ -234,7 +234,7 @@ impl PruneReport {
             2 => CleanHolder::Deciding(reader.pointer()?),
             3 => {
                 let (tx, is_long) = (reader.pointer()?, take_bool(reader)?);
-                let seriatim_core::Status::Invalid(cause) = take_status(reader)? else {
+                let seriatim_types::Status::Invalid(cause) = take_status(reader)? else {
                     return Err(DecodeError::UnknownNumber { what: "status of an invalid transaction", code: 0 });
                 };
                 let kind = if is_long { Kind::Long } else { Kind::Short };

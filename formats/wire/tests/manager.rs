@@ -1,7 +1,7 @@
 //! Round trips of checks, checkpoints, truncation, fences and images.
 
 use crate::common::{answer, change_set, frame, pointer, read, written};
-use seriatim_core::*;
+use seriatim_types::*;
 use seriatim_wire::*;
 
 #[test]

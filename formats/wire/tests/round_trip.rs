@@ -3,7 +3,7 @@
 use crate::common::{
     answer, change_set, frame, hot_ids, listed, outcomes, pointer, read, snapshot, state, statuses, written,
 };
-use seriatim_core::*;
+use seriatim_types::*;
 use seriatim_wire::*;
 
 #[test]

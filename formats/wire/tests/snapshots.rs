@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::common::{NOW_MS, Random, pointer};
-use seriatim_core::*;
+use seriatim_types::*;
 use seriatim_wire::*;
 
 fn encoded(new: &Snapshot, base: Option<&Snapshot>) -> Vec<u8> {

@@ -1,7 +1,7 @@
 //! Shared test helpers: seeded random numbers, sample frames, encoding and decoding.
 #![allow(dead_code, unused_imports, reason = "each test takes what it needs")]
 
-use seriatim_core::ChangeSet;
+use seriatim_types::ChangeSet;
 pub use seriatim_wire::samples::{
     NOW_MS, hot_ids, listed, members, members_changed, members_changes, outcomes, pointer, replies, snapshot, state,
     statuses, store_replies,

@@ -225,7 +225,7 @@ class Chart {
 
 // ---- Tables ----
 
-/** Control, bidi and invisible characters: those of `needs_escape` in core/src/text.rs. */
+/** Control, bidi and invisible characters: those of `needs_escape` in core/types/src/text.rs. */
 const NEEDS_ESCAPE = /[\p{Cc}\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2064\u2066-\u206f\ufeff\u{e0000}-\u{e007f}]/gu;
 const escaped = (text) => String(text).replace(NEEDS_ESCAPE, (found) => `\\u{${found.codePointAt(0).toString(16)}}`);
 

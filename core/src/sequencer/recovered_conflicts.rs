@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::Sequencer;
 use crate::change_set::ChangeId;
 use crate::conflict::ConflictIndex;
 use crate::event::IdBytes;
@@ -10,7 +11,6 @@ use crate::limits::Limits;
 use crate::memory::Pages;
 use crate::pointer::{CommitNumber, WritePointer};
 use crate::recent_commits::RecentCommits;
-use crate::sequencer::Sequencer;
 use crate::slice_record::{SliceAssembler, SliceRecord};
 
 /// The conflict index and the recent commits, before a sequencer uses them.

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use super::Sequencer;
 use crate::bulk::Decided;
 use crate::current::Replacer;
 use crate::event::Event;
 use crate::pointer::WritePointer;
 use crate::ring::{Consumer, Ticket};
-use crate::sequencer::Sequencer;
 use crate::snapshot::Snapshot;
 use crate::sync::Ordering;
 use crate::transaction::Full;

@@ -3,9 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::batch::BATCH_PARTS_MAX;
+pub use crate::invalid_cause::InvalidCause;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 
+/// Maximum number of parts in a batch, one for each store that it writes to: 64.
+pub const BATCH_PARTS_MAX: usize = 64;
+/// Maximum number of checkpoints in one transaction: 32 767.
+pub const CHECKPOINTS_MAX: u32 = (1 << 15) - 1;
 /// Default deadline of a SHORT transaction: 30 s.
 pub const SHORT_TIMEOUT_MS_DEFAULT: u64 = 30_000;
 /// Longest deadline that a SHORT transaction may ask for: 24 h.
@@ -62,32 +66,6 @@ impl BeginOptions {
     }
 }
 
-/// Why a transaction became invalid.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
-#[repr(u8)]
-pub enum InvalidCause {
-    /// Its client or an operator invalidated it.
-    Asked = 1,
-    /// Its deadline passed.
-    Expired = 2,
-    /// Its client disconnected and did not reconnect within the grace period.
-    Disconnected = 3,
-    /// A settle request for an in-doubt commit found it still open.
-    Settled = 4,
-    /// It was LONG and aborted.
-    LongAborted = 5,
-    /// Its pointer may have been issued before a crash, but no begin was logged.
-    Unaccounted = 6,
-}
-
-impl InvalidCause {
-    /// The cause with this number on disk or on the wire.
-    pub fn from_u8(code: u8) -> Option<InvalidCause> {
-        use InvalidCause::*;
-        [Asked, Expired, Disconnected, Settled, LongAborted, Unaccounted].into_iter().find(|c| *c as u8 == code)
-    }
-}
-
 /// The status of a transaction, as far as the queried state knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum Status {
@@ -126,7 +104,7 @@ pub enum CommitError {
         change_id: u64,
         /// Commit number of the winner; 0 if it has reserved the key and not committed yet.
         csn: CommitNumber,
-        /// The winner, if it is among the last commits, [`Limits::winners`](crate::Limits::winners) of them.
+        /// The winner, if it is among the last commits, `Limits::winners` of them.
         winner: Option<WritePointer>,
         /// The winner's label, if it had one that was kept.
         label: Option<Arc<str>>,
@@ -343,4 +321,9 @@ pub struct OpenTransaction {
     pub snapshot: CommitNumber,
     /// Greatest version settled for that snapshot.
     pub settled: WritePointer,
+}
+
+/// A mask with one bit for each of `parts` parts, from 1 to [`BATCH_PARTS_MAX`].
+pub fn all_parts(parts: usize) -> u64 {
+    u64::MAX >> (u64::BITS as usize - parts.clamp(1, BATCH_PARTS_MAX))
 }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 /// Pointers in one chunk.
-pub(crate) const CHUNK_POINTERS: u64 = 256;
+pub const CHUNK_POINTERS: u64 = 256;
 /// Chunks in one dense page at most: the unit of copying, 1.3 kB.
 const CHUNKS_MAX: usize = 32;
 /// Pointers in one sparse page at most: 1 kB.
@@ -17,12 +17,14 @@ const POINTERS_MAX: usize = 128;
 pub type ChunkWords = [u64; 4];
 
 /// The first pointer of the chunk with this number; chunks are numbered from the start of the pointer space.
+#[inline]
 pub fn chunk_start(chunk: u64) -> u64 {
     chunk * CHUNK_POINTERS
 }
 
 /// The numbers of the bits that are set in a word, ascending.
-pub(crate) fn bits(mut word: u64) -> impl Iterator<Item = u64> {
+#[inline]
+pub fn bits(mut word: u64) -> impl Iterator<Item = u64> {
     std::iter::from_fn(move || {
         (word != 0).then(|| {
             let bit = u64::from(word.trailing_zeros());
@@ -40,6 +42,7 @@ pub(crate) struct Chunk {
 
 impl Chunk {
     /// Its pointers, ascending.
+    #[inline]
     pub fn pointers(self) -> impl Iterator<Item = u64> {
         let start = chunk_start(self.number);
         let words = self.words.into_iter().enumerate();
@@ -48,6 +51,7 @@ impl Chunk {
 }
 
 /// Word and bit of a pointer in its chunk.
+#[inline]
 pub(crate) fn place(pointer: u64) -> (usize, u64) {
     let within = pointer % CHUNK_POINTERS;
     ((within / 64) as usize, 1 << (within % 64))
@@ -123,6 +127,7 @@ impl Page {
     }
 
     /// The chunks, ascending.
+    #[inline]
     pub fn chunks(&self) -> Chunks<'_> {
         Chunks { content: &self.content, at: 0 }
     }
@@ -316,6 +321,7 @@ pub(crate) struct Chunks<'a> {
 impl Iterator for Chunks<'_> {
     type Item = Chunk;
 
+    #[inline]
     fn next(&mut self) -> Option<Chunk> {
         match self.content {
             Content::Dense(chunks) => {

@@ -1,6 +1,7 @@
 //! Change sets: the hashes of the keys that a transaction read and wrote.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::Xxh3Default;
@@ -103,7 +104,8 @@ impl ChangeSet {
 
     /// The IDs that later commits are checked against.
     #[inline]
-    pub(crate) fn stored(&self) -> ChangeIds {
+    #[doc(hidden)]
+    pub fn stored(&self) -> ChangeIds {
         match self.marks.is_empty() {
             true => ChangeIds::from_slice(&self.writes),
             false => self.writes.iter().chain(&self.marks).copied().collect(),
@@ -111,7 +113,8 @@ impl ChangeSet {
     }
 
     /// Replaces the contents with a range of `other`, whose IDs are numbered across writes, reads and marks.
-    pub(crate) fn copy_range(&mut self, other: &ChangeSet, mut range: Range<usize>) {
+    #[doc(hidden)]
+    pub fn copy_range(&mut self, other: &ChangeSet, mut range: Range<usize>) {
         let lists =
             [(&mut self.writes, &other.writes), (&mut self.reads, &other.reads), (&mut self.marks, &other.marks)];
         for (to, from) in lists {
@@ -122,6 +125,7 @@ impl ChangeSet {
     }
 
     /// True if the set has no IDs. Such a commit never conflicts.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -152,14 +156,29 @@ impl<'c> From<&'c ChangeSet> for Submission<'c> {
     }
 }
 
+/// A change ID that transactions lose conflicts over.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HotId {
+    /// The hash of a key. To identify the key, compare it with [`ChangeId::of`] for each candidate.
+    pub id: ChangeId,
+    /// Upper bound on the recorded conflicts, halved every ten minutes.
+    pub conflicts: u64,
+    /// Maximum amount by which `conflicts` is too high.
+    pub overestimate: u64,
+    /// The label of the last winner, if it was retained.
+    pub label: Option<Arc<str>>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::harness::change_set;
 
     #[test]
     fn digest_depends_on_list_and_order() {
-        let set = |writes: &[u64], reads: &[u64], marks: &[u64]| change_set(writes, reads, marks).digest();
+        let ids = |ids: &[u64]| ids.iter().copied().map(ChangeId).collect();
+        let set = |writes: &[u64], reads: &[u64], marks: &[u64]| {
+            ChangeSet { writes: ids(writes), reads: ids(reads), marks: ids(marks) }.digest()
+        };
         let digests = [set(&[], &[], &[]), set(&[1, 2], &[], &[]), set(&[2, 1], &[], &[]), set(&[1], &[2], &[])];
         for (at, digest) in digests.iter().enumerate() {
             assert!(!digests[..at].contains(digest), "{at}");

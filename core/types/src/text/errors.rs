@@ -2,8 +2,8 @@
 
 use std::error::Error;
 
+use crate::invalid_cause::InvalidCause;
 use crate::pointer::{CommitNumber, WritePointer};
-use crate::transaction::InvalidCause;
 
 /// The messages of an error and all its causes, joined by `: `. A cause that a message ends with is not repeated.
 pub fn with_causes(error: &dyn Error) -> String {

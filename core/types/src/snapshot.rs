@@ -34,6 +34,7 @@ impl InvalidSet {
     }
 
     /// Number of invalid transactions, each interval counted once.
+    #[inline]
     pub fn len(&self) -> u64 {
         self.pointers.len() + self.intervals.len() as u64
     }
@@ -45,6 +46,7 @@ impl InvalidSet {
     }
 
     /// True if nothing is invalid.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -72,6 +74,7 @@ impl Snapshot {
     }
 
     /// The greatest version that is settled for this reader: every transaction at or below it has ended.
+    #[inline]
     pub fn settled(&self) -> WritePointer {
         match self.in_progress.first() {
             Some(first) if first <= self.read_pointer => WritePointer(first.0 - 1),

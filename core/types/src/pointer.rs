@@ -17,11 +17,13 @@ impl WritePointer {
     pub const MAX: WritePointer = WritePointer(i64::MAX as u64);
 
     /// The first pointer of a millisecond since the Unix epoch, saturating at [`WritePointer::MAX`].
+    #[inline]
     pub fn at_ms(ms_since_epoch: u64) -> WritePointer {
         WritePointer(ms_since_epoch.saturating_mul(POINTERS_PER_MS).min(Self::MAX.0))
     }
 
     /// The time encoded in this pointer, in ms since the Unix epoch.
+    #[inline]
     pub fn ms_since_epoch(self) -> u64 {
         self.0 / POINTERS_PER_MS
     }
@@ -76,6 +78,7 @@ impl SequencerTime {
     pub const NEVER: SequencerTime = SequencerTime(u64::MAX);
 
     /// Adds milliseconds, saturating at [`SequencerTime::NEVER`].
+    #[inline]
     pub fn plus_ms(self, ms: u64) -> SequencerTime {
         SequencerTime(self.0.saturating_add(ms))
     }

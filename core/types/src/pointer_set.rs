@@ -22,16 +22,19 @@ impl PointerSet {
     }
 
     /// Number of pointers in the set.
+    #[inline]
     pub fn len(&self) -> u64 {
         self.len
     }
 
     /// True if the set holds nothing.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// A 64-bit hash of the members. Different sets have different digests, barring a collision.
+    #[inline]
     pub fn digest(&self) -> u64 {
         self.digest
     }
@@ -171,12 +174,15 @@ impl PointerSet {
     }
 
     /// The members in ascending order.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = WritePointer> + '_ {
         self.pages.iter().flat_map(Page::chunks).flat_map(Chunk::pointers).map(WritePointer)
     }
 
     /// The members from this pointer on, ascending.
-    pub(crate) fn iter_from(&self, from: WritePointer) -> impl Iterator<Item = WritePointer> + '_ {
+    #[doc(hidden)]
+    #[inline]
+    pub fn iter_from(&self, from: WritePointer) -> impl Iterator<Item = WritePointer> + '_ {
         let number = from.0 / CHUNK_POINTERS;
         let chunks = self.pages[self.page_of(number).unwrap_or(0)..].iter().flat_map(Page::chunks);
         let pointers = chunks.skip_while(move |chunk| chunk.number < number).flat_map(Chunk::pointers);

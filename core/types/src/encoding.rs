@@ -1,6 +1,7 @@
-//! Varints, names and the decoding error that events, batches and images share.
+//! Varints, names, change IDs and the decoding error that events, batches and images share.
 
-use crate::stores::StoreName;
+use crate::change_set::ChangeId;
+use crate::store::StoreName;
 
 /// An error in decoding an event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -62,20 +63,45 @@ fn split_varint(mut bytes: &[u8]) -> Result<(u64, &[u8]), EventError> {
 }
 
 /// Appends a length-prefixed name.
-pub(crate) fn put_name(out: &mut Vec<u8>, name: &StoreName) {
+pub fn put_name(out: &mut Vec<u8>, name: &StoreName) {
     put_varint(out, name.as_str().len() as u64);
     out.extend_from_slice(name.as_str().as_bytes());
 }
 
-pub(crate) fn take_name(bytes: &mut &[u8]) -> Result<StoreName, EventError> {
+pub fn take_name(bytes: &mut &[u8]) -> Result<StoreName, EventError> {
     let length = usize::try_from(take_varint(bytes)?).map_err(|_| EventError::OutOfRange)?;
     let name = bytes.split_off(..length).ok_or(EventError::TooShort)?;
     let name = std::str::from_utf8(name).map_err(|_| EventError::OutOfRange)?;
     StoreName::new(name).map_err(|_| EventError::OutOfRange)
 }
 
-pub(crate) fn take_byte(bytes: &mut &[u8]) -> Result<u8, EventError> {
+#[inline]
+pub fn take_byte(bytes: &mut &[u8]) -> Result<u8, EventError> {
     let (first, rest) = bytes.split_first().ok_or(EventError::TooShort)?;
     *bytes = rest;
     Ok(*first)
+}
+
+/// Encoded change IDs, borrowed from a record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct IdBytes<'a>(&'a [[u8; 8]]);
+
+impl<'a> IdBytes<'a> {
+    /// Wraps encoded IDs of 8 little-endian bytes each.
+    #[inline]
+    pub fn new(ids: &'a [[u8; 8]]) -> IdBytes<'a> {
+        IdBytes(ids)
+    }
+
+    /// Their bytes.
+    #[inline]
+    pub fn bytes(&self) -> &'a [[u8; 8]] {
+        self.0
+    }
+
+    /// The IDs in order.
+    #[inline]
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = ChangeId> + Clone + 'a {
+        self.0.iter().map(|bytes| ChangeId(u64::from_le_bytes(*bytes)))
+    }
 }
