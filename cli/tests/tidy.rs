@@ -322,13 +322,28 @@ fn function_and_test_names_have_at_most_60_characters() {
     }
 }
 
-/// The module among `modules` that a top-level `use` line of `importer` refers to. Modules are paths without `.rs`.
-fn imported_module(importer: &Path, line: &str, modules: &BTreeSet<PathBuf>) -> Option<PathBuf> {
+/// The paths in the top-level `use` declarations of a source. Only the first level of braces is expanded.
+fn imported_paths(text: &str) -> Vec<String> {
+    let mut paths = Vec::new();
+    for declaration in ["\nuse ", "\npub use ", "\npub(crate) use "].iter().flat_map(|start| text.split(start).skip(1))
+    {
+        let tree = declaration.split(';').next().unwrap_or_default();
+        let (prefix, names) = tree.split_once('{').unwrap_or(("", tree));
+        paths.extend(
+            names.split([',', '}']).filter_map(|name| Some(format!("{prefix}{}", name.split_whitespace().next()?))),
+        );
+    }
+    paths
+}
+
+/// The module among `modules` that `importer` refers to by this path. Modules are file paths without `.rs`.
+fn imported_module(importer: &Path, imported: &str, modules: &BTreeSet<PathBuf>) -> Option<PathBuf> {
     let mut path = importer.to_owned();
-    for part in line.strip_prefix("use ")?.trim_end_matches(';').split("::") {
+    for part in imported.split("::") {
         path = match part {
-            "crate" => importer.iter().take(2).collect(),
+            "crate" => importer.ancestors().find(|folder| folder.ends_with("src"))?.to_owned(),
             "super" => path.parent()?.to_owned(),
+            "self" => path,
             _ => path.join(part),
         };
     }
@@ -337,18 +352,19 @@ fn imported_module(importer: &Path, line: &str, modules: &BTreeSet<PathBuf>) -> 
 
 /// A submodule may extend its parent's type, so imports from ancestors do not count.
 #[test]
-fn net_and_client_have_no_import_cycles() {
+fn no_crate_has_import_cycles() {
     let mut sources = sources();
-    sources.retain(|(name, _)| name.starts_with("net/src/") || name.starts_with("client/src/"));
+    // The parts of the simulator still refer to each other.
+    sources.retain(|(name, _)| split_at_part(name, "src").is_some_and(|(krate, _)| krate != "verify/sim"));
     let module = |name: &String| Path::new(name).with_extension("");
     let modules: BTreeSet<PathBuf> = sources.iter().map(|(name, _)| module(name)).collect();
     let mut imports = BTreeMap::<PathBuf, Vec<PathBuf>>::new();
     for (name, text) in &sources {
         let importer = module(name);
-        let imported = text.lines().filter_map(|line| imported_module(&importer, line, &modules));
+        let imported = imported_paths(text).into_iter().filter_map(|path| imported_module(&importer, &path, &modules));
         imports.insert(module(name), imported.filter(|other| !importer.starts_with(other)).collect());
     }
-    assert!(imports.values().flatten().count() > 200, "the imports were not recognised");
+    assert!(imports.values().flatten().count() > 1000, "the imports were not recognised");
     let is_in_cycle = |start: &&PathBuf| {
         let (mut seen, mut next) = (BTreeSet::new(), vec![*start]);
         while let Some(module) = next.pop() {
