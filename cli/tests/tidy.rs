@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 
 /// The folder of each crate with its dependencies, those of its tests included. A crate is named after the last part of its
 /// folder, and may depend only on earlier ones.
-const CRATES: [(&str, &str); 23] = [
+const CRATES: [(&str, &str); 24] = [
     ("core/types", ""),
     ("core", "types"),
     ("wal", ""),
     ("formats/files", ""),
     ("formats/wire", "types"),
     ("formats/tephra", "core"),
+    ("verify/kit", "wire"),
     ("engine/quorum", "wal"),
     ("client/finding", ""),
     ("engine", "core wal quorum wire"),
@@ -240,7 +241,8 @@ fn no_placeholders_or_ignored_tests_remain() {
 /// for "unknown" would turn its feature off without a word.
 #[test]
 fn services_read_only_their_own_part_of_proc() {
-    let is_tool = |name: &str| name.starts_with("cli/check/") || name.starts_with("perf/") || !name.contains("/src/");
+    let tools = ["cli/check/", "perf/", "verify/kit/"];
+    let is_tool = |name: &str| tools.iter().any(|tool| name.starts_with(tool)) || !name.contains("/src/");
     for (name, text) in sources().into_iter().filter(|(name, _)| !is_tool(name)) {
         for path in text.lines().flat_map(|line| code(line).split("proc/").skip(1)) {
             assert!(path.starts_with("self/") || path.starts_with("thread-self/"), "{name}: /proc/{path}");

@@ -1,0 +1,18 @@
+//! Launchers of servers and stores, a proxy that injects network faults, and polling, for tests and checks.
+#![forbid(unsafe_code)]
+
+pub mod postgres;
+mod process;
+mod proxy;
+mod redis;
+mod server;
+mod supervised;
+mod wait;
+
+pub use process::{Process, StartError, free_ports, installed, open_log, resident_bytes};
+pub use proxy::{Fault, Link, Proxy, Unit, Way, connect, frames};
+pub use redis::Redis;
+pub use rustix::process::Signal;
+pub use server::{Ports, serve};
+pub use supervised::{Script, Supervised};
+pub use wait::{TIMEOUT, poll, until, wait_until};
