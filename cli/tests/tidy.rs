@@ -29,7 +29,7 @@ const CRATES: [(&str, &str); 24] = [
     ("cli/console", "core files client"),
     ("cli/discovery", "finding"),
     ("cli/server", "core files wal quorum wire net client console discovery"),
-    ("cli/check", "core wal wire net client kv perf history console"),
+    ("cli/check", "core wal wire net client kv perf history console kit"),
     ("cli", "console server check core files wal quorum wire tephra net client kv perf"),
 ];
 

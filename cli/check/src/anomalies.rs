@@ -11,7 +11,6 @@
 //! To test the check itself, `--inject-bug` starts servers with a known bug, which the checker must find.
 
 mod nemesis;
-mod proxy;
 mod report;
 pub mod round;
 mod work;

@@ -25,10 +25,12 @@ use std::time::{Duration, Instant};
 pub use self::messages::Message;
 pub use self::worker::{ClientArgs, Worker};
 
+use seriatim_kit::Process;
+
 use self::messages::{InvalidMessage, Order};
 use self::record::HistoryFile;
 use crate::error::{CheckError, doing};
-use crate::harness::child_process::ChildProcess;
+use crate::harness::child_process;
 use crate::harness::server::open_log;
 
 /// One in this many kills happens between the two writes of a transaction.
@@ -79,7 +81,7 @@ struct Client {
     halting: Option<Instant>,
     /// False once its output has ended.
     is_alive: bool,
-    process: ChildProcess,
+    process: Process,
     orders: ChildStdin,
     listener: Option<JoinHandle<()>>,
 }
@@ -213,11 +215,10 @@ impl Client {
         }
         let log = open_log(&setup.log)?;
         let started =
-            ChildProcess::start(arguments, |command| command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log));
+            child_process::start(arguments, |command| command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log));
         let mut process = started.map_err(doing("start a client"))?;
-        let pipes = process.pipes();
-        let orders = pipes.stdin.take().expect("the stream is piped");
-        let output = pipes.stdout.take().expect("the stream is piped");
+        let orders = process.stdin.take().expect("the stream is piped");
+        let output = process.stdout.take().expect("the stream is piped");
         let setup = setup.clone();
         let listener = thread::Builder::new()
             .name(format!("client-{number}"))
@@ -233,7 +234,7 @@ impl Client {
 
     /// Sends SIGKILL and waits until all messages of the client are processed.
     fn kill(&mut self) {
-        self.process.kill();
+        self.process.end();
         if let Some(listener) = self.listener.take() {
             // The thread panics only if the callback does, and then there is nothing more to read.
             let _ = listener.join();

@@ -18,9 +18,6 @@ pub enum CheckError {
     ServerGone,
     #[error("the server did not start listening in time; see {log}")]
     ServerSilent { log: PathBuf },
-    /// The ports file is written atomically, so this is not a partial read.
-    #[error("the ports file names no address for clients: {0:?}")]
-    PortsFile(String),
     #[error("the store host did not start")]
     HostSilent,
     #[error("client {number} failed: {why}")]

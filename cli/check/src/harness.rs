@@ -7,25 +7,24 @@ pub mod calls;
 pub mod child_process;
 pub mod coordinator;
 pub mod network;
-pub mod postgres;
 pub mod process_stats;
 pub mod raw_connection;
-pub mod redis;
 pub mod report;
 pub mod run_directory;
 pub mod server;
 pub mod servers;
 pub mod store_host;
+pub mod stores;
 pub mod threads;
 
 use std::fmt::{self, Display};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::Serialize;
+use seriatim_kit::{TIMEOUT, poll};
 
 use self::args::{CommonArgs, InjectedBug};
 use self::report::{Violations, print_report, write_counts};
@@ -36,8 +35,6 @@ use self::threads::interruption;
 use crate::error::CheckError;
 use seriatim_console::output::Outcome;
 
-/// Timeout of [`Harness::wait_until`].
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Arguments of the checks that use [`run()`].
@@ -137,15 +134,8 @@ impl Harness {
 
     /// Polls until `condition` holds. On timeout, fails with the message `on_timeout`.
     pub fn wait_until(&self, on_timeout: &'static str, condition: impl Fn() -> bool) -> Result<(), CheckError> {
-        let give_up = Instant::now() + WAIT_TIMEOUT;
-        while !condition() {
-            self.check_interrupted()?;
-            if Instant::now() >= give_up {
-                return Err(CheckError::Inconclusive(on_timeout));
-            }
-            thread::sleep(POLL_INTERVAL);
-        }
-        Ok(())
+        let probe = || if condition() { Some(Ok(())) } else { self.check_interrupted().err().map(Err) };
+        poll(TIMEOUT, POLL_INTERVAL, probe).unwrap_or(Err(CheckError::Inconclusive(on_timeout)))
     }
 
     /// Kills the leader with SIGKILL and restarts it.

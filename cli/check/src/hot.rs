@@ -20,9 +20,8 @@ use serde::Serialize;
 use seriatim_kv::{Durability, FjallStore, MemoryStore, Store, StoreError};
 
 use crate::error::CheckError;
-use crate::harness::postgres::Postgres;
-use crate::harness::redis::Redis;
 use crate::harness::report::Violations;
+use crate::harness::stores::{Postgres, redis_failed, redis_store, start_redis};
 use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use seriatim_console::output::Outcome;
 
@@ -85,11 +84,17 @@ pub fn run(args: &HotArgs) -> Outcome {
                 check(args, harness, FjallStore::open(directory, Durability::Process), None, violations)
             }
             StoreKind::Redis => {
-                let mut server = Redis::start(directory)?;
-                check(args, harness, server.store(), Some(&mut || server.restart()), violations)
+                let mut server = start_redis(&directory)?;
+                check(
+                    args,
+                    harness,
+                    redis_store(&server),
+                    Some(&mut || server.restart().map_err(redis_failed)),
+                    violations,
+                )
             }
             StoreKind::Postgres => {
-                let mut server = Postgres::start(harness.directory.join("postgres.log"))?;
+                let server = Postgres::start(&harness.directory.join("postgres.log"))?;
                 check(args, harness, server.store(), Some(&mut || server.restart()), violations)
             }
         }

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 use seriatim_client::Address;
+use seriatim_kit::resident_bytes;
 use seriatim_perf::{Load, drive_server};
 
 use crate::error::{CheckError, doing};
-use crate::harness::process_stats::{cpu_share, median, resident_bytes};
+use crate::harness::process_stats::{cpu_share, median};
 use crate::harness::raw_connection;
 use crate::harness::report::EXIT_USAGE;
 use crate::harness::server::{Server, ServerSetup};

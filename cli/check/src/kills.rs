@@ -233,14 +233,8 @@ fn run_full(disk: &mut FullDisk, server: &Server, progress: &Progress, report: &
 }
 
 fn wait_for(condition: impl Fn() -> bool, on_timeout: &'static str) -> Result<(), CheckError> {
-    let give_up = Instant::now() + FULL_TIMEOUT;
-    while !condition() {
-        if Instant::now() >= give_up {
-            return Err(CheckError::Inconclusive(on_timeout));
-        }
-        thread::sleep(POLL_INTERVAL);
-    }
-    Ok(())
+    seriatim_kit::poll(FULL_TIMEOUT, POLL_INTERVAL, || condition().then_some(()))
+        .ok_or(CheckError::Inconclusive(on_timeout))
 }
 
 /// Returns the outcome of a transaction, ending it first if it is open.

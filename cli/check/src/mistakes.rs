@@ -18,8 +18,8 @@ use self::bank::{Bank, Site};
 use self::operator::Operator;
 use crate::error::CheckError;
 use crate::harness::args::{InjectedBug, value_name};
-use crate::harness::redis::Redis;
 use crate::harness::report::{Violations, write_counts};
+use crate::harness::stores::start_redis;
 use crate::harness::threads::SetOnDrop;
 use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use seriatim_console::output::Outcome;
@@ -96,7 +96,7 @@ fn check(args: &MistakesArgs, harness: &Harness, violations: &mut Violations) ->
     if let Some(overlooked) = harness.bug.and_then(InjectedBug::overlooked) {
         seriatim_kv::testing::OVERLOOKED.get_or_init(|| overlooked);
     }
-    let stores = (0..3).map(|number| Redis::start(harness.directory.join(format!("redis-{number}"))));
+    let stores = (0..3).map(|number| start_redis(&harness.directory.join(format!("redis-{number}"))));
     let stores = stores.collect::<Result<Vec<_>, _>>()?;
     let (bank, shop) = (Bank::open(Site::of(harness, &stores, 0))?, Bank::open(Site::of(harness, &stores[..1], 2))?);
     let (mut results, stop) = (Results::default(), AtomicBool::new(false));

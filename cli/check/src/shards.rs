@@ -27,16 +27,17 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use seriatim_client::ClientOptions;
 use seriatim_core::WritePointer;
+use seriatim_kit::{Process, Redis};
 use seriatim_kv::{AnyStore, Db, Durability, Error, RedisStore, RunOptions, StoreName, Tx};
 
 use self::coupons::Coupons;
 use self::late::LateStore;
 use crate::bank::accounts::{ACCOUNTS_MIN, Bank, OPENING_BALANCE, TransferId};
 use crate::error::{CheckError, doing};
-use crate::harness::child_process::ChildProcess;
-use crate::harness::redis::Redis;
+use crate::harness::child_process;
 use crate::harness::report::{Violations, write_counts};
 use crate::harness::server::{connect, open_log};
+use crate::harness::stores::{redis_failed, start_redis};
 use crate::harness::threads::SetOnDrop;
 use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use seriatim_console::output::Outcome;
@@ -126,8 +127,8 @@ pub fn run(args: &ShardsArgs) -> Outcome {
 struct Processes<'s> {
     harness: &'s Harness,
     shards: Vec<Redis>,
-    applier: Option<ChildProcess>,
-    clients: Vec<ChildProcess>,
+    applier: Option<Process>,
+    clients: Vec<Process>,
     /// Clients that were ever started.
     started: u32,
     accounts: u32,
@@ -152,7 +153,7 @@ impl Processes<'_> {
         Ok(())
     }
 
-    fn start_client(&mut self, late: bool) -> Result<ChildProcess, CheckError> {
+    fn start_client(&mut self, late: bool) -> Result<Process, CheckError> {
         self.started += 1;
         let (number, seed) = (self.started.to_string(), self.random.u64(..).to_string());
         let mut arguments: Vec<String> =
@@ -165,15 +166,15 @@ impl Processes<'_> {
     }
 
     /// Starts a child with its standard output in `file`.
-    fn child(&self, file: &str, arguments: Vec<String>) -> Result<ChildProcess, CheckError> {
+    fn child(&self, file: &str, arguments: Vec<String>) -> Result<Process, CheckError> {
         let said = open_log(&self.harness.directory.join(file))?;
         let errors = open_log(&self.harness.directory.join("children.log"))?;
-        ChildProcess::start(arguments, |command| command.stdout(said).stderr(errors)).map_err(doing("start a child"))
+        child_process::start(arguments, |command| command.stdout(said).stderr(errors)).map_err(doing("start a child"))
     }
 }
 
 fn check(args: &ShardsArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
-    let shards = (0..args.shards).map(|number| Redis::start(harness.directory.join(format!("shard-{number}"))));
+    let shards = (0..args.shards).map(|number| start_redis(&harness.directory.join(format!("shard-{number}"))));
     let mut processes = Processes {
         harness,
         shards: shards.collect::<Result<_, _>>()?,
@@ -236,7 +237,7 @@ fn kill_in_turn(args: &ShardsArgs, processes: &mut Processes<'_>, results: &mut 
     while Instant::now() < end {
         processes.harness.check_interrupted()?;
         thread::sleep(PAUSE);
-        if processes.applier.as_mut().is_none_or(|applier| applier.ended().is_ok_and(|ended| ended.is_some())) {
+        if processes.applier.as_mut().is_none_or(|applier| applier.try_wait().is_ok_and(|ended| ended.is_some())) {
             processes.start_applier()?;
         }
         if Instant::now() < due {
@@ -246,7 +247,7 @@ fn kill_in_turn(args: &ShardsArgs, processes: &mut Processes<'_>, results: &mut 
         match turn % 4 {
             0 => {
                 let victim = processes.random.usize(..processes.shards.len());
-                processes.shards[victim].restart()?;
+                processes.shards[victim].restart().map_err(redis_failed)?;
                 results.stores_killed += 1;
             }
             1 => {
@@ -259,7 +260,7 @@ fn kill_in_turn(args: &ShardsArgs, processes: &mut Processes<'_>, results: &mut 
                 let first = processes.clients.len() / 2;
                 results.clients_killed += (processes.clients.len() - first) as u64;
                 for index in first..processes.clients.len() {
-                    processes.clients[index].kill();
+                    processes.clients[index].end();
                     processes.clients[index] = processes.start_client(false)?;
                 }
             }

@@ -7,9 +7,9 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use seriatim_kit::Proxy;
 
 use super::AnomaliesArgs;
-use super::proxy::Proxy;
 use super::report::Report;
 use super::round::Round;
 use crate::error::{CheckError, doing};
@@ -39,7 +39,7 @@ pub fn run_round(
     fs::create_dir(directory).map_err(doing("create a directory for a round"))?;
     let setup = ServerSetup::within(directory);
     let server = Server::start(ServerSetup { storage: args.storage, bug: args.common.inject_bug, ..setup })?;
-    let proxy = Proxy::to(server.address())?;
+    let proxy = Proxy::to(server.address()).map_err(doing("start the proxy"))?;
     let mut servers = vec![server.address().to_string(); PROXIED_ONE_IN];
     servers[0] = proxy.address().to_string();
     let mut faults = Vec::new();
@@ -62,7 +62,7 @@ pub fn run_round(
                 report.stops += 1;
             }
             Fault::KillClient => pool.choose_victim(random)?,
-            Fault::Cut => report.cuts += proxy.cut(),
+            Fault::Cut => report.cuts += proxy.links().iter().filter(|link| link.cut()).count() as u64,
         }
         if server.is_down()? { Err(CheckError::ServerGone) } else { Ok(()) }
     })?;

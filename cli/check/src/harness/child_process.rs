@@ -7,12 +7,11 @@
 use std::fmt;
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, Stdio};
 
-use rustix::process::{
-    Pid, Resource, Rlimit, Signal, getpid, getppid, kill_process, set_parent_process_death_signal, setrlimit,
-};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getpid, getppid, set_parent_process_death_signal, setrlimit};
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch};
+use seriatim_kit::Process;
 
 use super::args::value_name;
 use super::network;
@@ -121,92 +120,35 @@ pub fn exec_child(args: &ChildArgs) -> io::Error {
     }
 }
 
-/// A child process that is killed when this is dropped.
-#[derive(Debug)]
-pub struct ChildProcess(Child);
-
-impl ChildProcess {
-    /// Starts a subcommand of this program.
-    ///
-    /// The calling thread must live as long as the child: the kernel sends the parent-death signal when that thread
-    /// exits.
-    ///
-    /// # Errors
-    /// If the process cannot be spawned.
-    pub fn start<A: AsRef<str>>(
-        arguments: impl IntoIterator<Item = A>,
-        set_up: impl FnOnce(&mut Command) -> &mut Command,
-    ) -> io::Result<ChildProcess> {
-        ChildProcess::start_restricted(Restrictions::default(), arguments, set_up)
-    }
-
-    /// As [`ChildProcess::start`], with restrictions.
-    ///
-    /// # Errors
-    /// If the process cannot be spawned.
-    pub fn start_restricted<A: AsRef<str>>(
-        restrictions: Restrictions,
-        arguments: impl IntoIterator<Item = A>,
-        set_up: impl FnOnce(&mut Command) -> &mut Command,
-    ) -> io::Result<ChildProcess> {
-        let mut command = Command::new(std::env::current_exe()?);
-        command.args(["check", "child", "--parent", &getpid().as_raw_nonzero().to_string()]);
-        if let Some(denied) = restrictions.denied {
-            command.args(["--deny", &denied.to_string()]);
-        }
-        if let Some(files) = restrictions.files {
-            command.args(["--files", &files.to_string()]);
-        }
-        if let Some(network) = restrictions.network {
-            command.args(["--network", &network.to_string()]);
-        }
-        if let Some(program) = restrictions.program {
-            command.args(["--program", program]);
-        }
-        command.arg("--");
-        command.args(arguments.into_iter().map(|argument| argument.as_ref().to_string()));
-        // A separate process group, so that Ctrl-C reaches only the parent.
-        command.stdin(Stdio::null()).process_group(0);
-        set_up(&mut command).spawn().map(ChildProcess)
-    }
-
-    /// The process, for its pipes.
-    pub fn pipes(&mut self) -> &mut Child {
-        &mut self.0
-    }
-
-    /// The exit status, if the process has exited.
-    ///
-    /// # Errors
-    /// If `waitpid` fails.
-    pub fn ended(&mut self) -> io::Result<Option<ExitStatus>> {
-        self.0.try_wait()
-    }
-
-    /// Sends it a signal.
-    ///
-    /// # Errors
-    /// If it has ended.
-    pub fn signal(&self, signal: Signal) -> io::Result<()> {
-        let pid = Pid::from_raw(self.0.id().cast_signed()).expect("the id of a process");
-        Ok(kill_process(pid, signal)?)
-    }
-
-    /// Sends SIGKILL and does not wait. Nothing happens if it has ended.
-    pub fn send_kill(&mut self) {
-        // The only error is that it has ended and was waited for.
-        let _ = self.0.kill();
-    }
-
-    /// Sends SIGKILL and waits for the exit.
-    pub fn kill(&mut self) {
-        self.send_kill();
-        let _ = self.0.wait();
-    }
+/// Starts a subcommand of this program; see [`command`].
+pub fn start<A: AsRef<str>>(
+    arguments: impl IntoIterator<Item = A>,
+    set_up: impl FnOnce(&mut Command) -> &mut Command,
+) -> io::Result<Process> {
+    let arguments = arguments.into_iter().map(|argument| argument.as_ref().to_string());
+    Process::spawn(set_up(command(Restrictions::default())?.args(arguments)))
 }
 
-impl Drop for ChildProcess {
-    fn drop(&mut self) {
-        self.kill();
+/// The wrapper command, which lacks only the child's arguments.
+///
+/// The thread that spawns it must live as long as the child: the kernel sends the parent-death signal when that thread
+/// exits.
+pub fn command(restrictions: Restrictions) -> io::Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["check", "child", "--parent", &getpid().as_raw_nonzero().to_string()]);
+    if let Some(denied) = restrictions.denied {
+        command.args(["--deny", &denied.to_string()]);
     }
+    if let Some(files) = restrictions.files {
+        command.args(["--files", &files.to_string()]);
+    }
+    if let Some(network) = restrictions.network {
+        command.args(["--network", &network.to_string()]);
+    }
+    if let Some(program) = restrictions.program {
+        command.args(["--program", program]);
+    }
+    // A separate process group, so that Ctrl-C reaches only the parent.
+    command.arg("--").stdin(Stdio::null()).process_group(0);
+    Ok(command)
 }

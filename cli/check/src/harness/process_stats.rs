@@ -1,4 +1,4 @@
-//! Memory and CPU usage of another process, from `/proc`.
+//! CPU usage of another process, from `/proc`.
 
 use std::fs;
 use std::io;
@@ -22,13 +22,6 @@ fn cpu_seconds(pid: u32) -> io::Result<f64> {
             ran.map(|ns| ns / 1e9).ok_or_else(|| io::Error::other("no time in schedstat"))
         })
         .sum()
-}
-
-pub fn resident_bytes(pid: u32) -> io::Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.and_then(|line| line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
-    kib.map(|kib| kib << 10).ok_or_else(|| io::Error::other("no VmRSS in its status"))
 }
 
 pub fn median(mut all: Vec<f64>) -> f64 {

@@ -69,17 +69,3 @@ pub fn read_until_closed(stream: &mut impl Read) -> io::Result<Received> {
     received.is_closed = true;
     Ok(received)
 }
-
-/// Connects to a server that may be down just now.
-pub fn connect_to_other(address: &str) -> io::Result<TcpStream> {
-    let server = TcpStream::connect(address)?;
-    if server.local_addr()? == server.peer_addr()? {
-        // TCP self-connect: the server is down, and the socket was assigned the server's port. Closing with an unread
-        // byte resets the connection, which frees the port at once.
-        (&server).write_all(&[0])?;
-        server.peek(&mut [0])?;
-        return Err(io::ErrorKind::ConnectionRefused.into());
-    }
-    server.set_nodelay(true)?;
-    Ok(server)
-}

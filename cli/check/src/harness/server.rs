@@ -1,25 +1,25 @@
 //! The server under test: started, killed and started again on the same directory and the same port.
 
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::{BeginOptions, ChangeSet};
+use seriatim_kit::{Ports, Process, Signal, StartError, poll};
 
 use super::args::{InjectedBug, value_name};
-use super::child_process::{ChildProcess, Restrictions};
+use super::child_process::{self, Restrictions};
 use crate::error::{CheckError, doing};
 
-/// How long a start may take, recovery included.
+/// How long a restart is retried.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Pause before a start that failed is tried again.
@@ -90,19 +90,11 @@ impl ServerSetup {
     }
 }
 
-/// Where a server listens.
-#[derive(Debug, serde::Deserialize)]
-struct Ports {
-    client: String,
-    peers: Option<String>,
-    admin: Option<String>,
-}
-
 /// A server process. Any thread may kill it, but only the thread that created it may restart it.
 #[derive(Debug)]
 pub struct Server {
     setup: ServerSetup,
-    process: Mutex<Option<ChildProcess>>,
+    process: Mutex<Option<Process>>,
     ports: Ports,
     /// Set while the next auditor that sees a fresh commit should kill the server.
     kill_requested: AtomicBool,
@@ -144,40 +136,36 @@ impl Server {
 
     /// Kills the server with SIGKILL and does not wait for its end.
     pub fn send_kill(&self) {
-        if let Some(process) = &mut *self.process.lock().unwrap_or_else(PoisonError::into_inner) {
-            process.send_kill();
+        if let Some(process) = &mut *self.process() {
+            // The only error is that it has ended and was waited for.
+            let _ = process.kill();
         }
     }
 
     /// Kills the server with SIGKILL and waits for its end.
     pub fn kill(&self) {
-        if let Some(process) = &mut *self.process.lock().unwrap_or_else(PoisonError::into_inner) {
-            process.kill();
+        if let Some(process) = &mut *self.process() {
+            process.end();
         }
     }
 
     pub fn process_id(&self) -> Option<u32> {
-        self.process.lock().unwrap_or_else(PoisonError::into_inner).as_mut().map(|process| process.pipes().id())
+        self.process().as_ref().map(|process| process.id())
     }
 
     /// Sends the server a signal.
     pub fn signal(&self, signal: Signal) -> Result<(), CheckError> {
-        let process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
+        let process = self.process();
         process.as_ref().ok_or(CheckError::ServerGone)?.signal(signal).map_err(doing("send the server a signal"))
     }
 
     /// How the process ended, once it has; `None` if it still runs after this time.
     pub fn ended_within(&self, time: Duration) -> Result<Option<ExitStatus>, CheckError> {
-        let give_up = Instant::now() + time;
-        loop {
-            let mut process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
-            let process = process.as_mut().ok_or(CheckError::ServerGone)?;
-            let ended = process.ended().map_err(doing("wait for the server"))?;
-            if ended.is_some() || Instant::now() >= give_up {
-                return Ok(ended);
-            }
-            thread::sleep(POLL_INTERVAL);
-        }
+        let ended = || {
+            let mut process = self.process();
+            process.as_mut().ok_or(CheckError::ServerGone)?.try_wait().map_err(doing("wait for the server"))
+        };
+        poll(time, POLL_INTERVAL, || ended().transpose()).transpose()
     }
 
     /// The server's standard output and standard error.
@@ -187,7 +175,8 @@ impl Server {
 
     /// The value of a metric without labels. The server must have been started with `--admin`.
     pub fn metric(&self, name: &str) -> Result<u64, CheckError> {
-        let address = self.read_ports_file()?.and_then(|ports| ports.admin).ok_or(CheckError::ServerGone)?;
+        let address =
+            Ports::read(&self.setup.ports_file).and_then(|ports| ports.admin).ok_or(CheckError::ServerGone)?;
         let page = TcpStream::connect(&address).and_then(|mut stream| {
             stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
             stream.write_all(format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
@@ -200,8 +189,8 @@ impl Server {
 
     /// True if the process has ended.
     pub fn is_down(&self) -> Result<bool, CheckError> {
-        match &mut *self.process.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some(process) => Ok(process.ended().map_err(doing("wait for the server"))?.is_some()),
+        match &mut *self.process() {
+            Some(process) => Ok(process.try_wait().map_err(doing("wait for the server"))?.is_some()),
             None => Ok(true),
         }
     }
@@ -255,67 +244,40 @@ impl Server {
 
     /// Kills the server at the end of a check.
     pub fn end(&self) {
-        *self.process.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.process() = None;
+    }
+
+    fn process(&self) -> MutexGuard<'_, Option<Process>> {
+        self.process.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn try_start(&self, flags: &[&str]) -> Result<Ports, CheckError> {
         let setup = &self.setup;
-        let path = |path: &Path| path.to_string_lossy().into_owned();
-        match fs::remove_file(&setup.ports_file) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(doing("remove the old ports file")(error));
-            }
-            _ => {}
-        }
-        let mut arguments: Vec<String> =
-            ["serve", "--data", &path(&setup.data), "--listen", &self.ports.client].map(Into::into).into();
+        let mut command = child_process::command(setup.restrictions).map_err(doing("start the server"))?;
+        command.args(["serve", "--listen", &self.ports.client, "--storage", &setup.storage.to_string()]);
+        command.arg("--data").arg(&setup.data);
         if let Some(peers) = &self.ports.peers {
-            arguments.extend(["--peers".into(), peers.clone()]);
+            command.args(["--peers", peers]);
         }
-        arguments.extend(["--ports-file".into(), path(&setup.ports_file)]);
-        arguments.extend(["--storage".into(), setup.storage.to_string()]);
         // The default admin port, one above the client port, may be in use.
         if !setup.arguments.iter().any(|argument| argument == "--admin") {
-            arguments.extend(["--admin".into(), "off".into()]);
+            command.args(["--admin", "off"]);
         }
         if let Some(bug) = setup.bug.filter(|bug| bug.is_in_server()) {
-            arguments.extend(["--inject-bug".into(), bug.to_string()]);
+            command.args(["--inject-bug", &bug.to_string()]);
         }
         // The server reads its number of threads from there. A check's load would rarely reach the further ones.
         if std::env::var_os("SERIATIM_THREADS").is_some() {
-            arguments.push("--always-use-workers".into());
+            command.arg("--always-use-workers");
         }
-        arguments.extend_from_slice(&setup.arguments);
-        arguments.extend(flags.iter().map(ToString::to_string));
-        let (output, log) = (open_log(&setup.log)?, open_log(&setup.log)?);
-        let started =
-            ChildProcess::start_restricted(setup.restrictions, arguments, |command| command.stdout(output).stderr(log));
-        let mut process = started.map_err(doing("start the server"))?;
-
-        let give_up = Instant::now() + START_TIMEOUT;
-        let ports = loop {
-            if let Some(ports) = self.read_ports_file()? {
-                break ports;
-            }
-            let ended = process.ended().map_err(doing("wait for the server"))?;
-            if let Some(status) = ended {
-                return Err(CheckError::ServerEnded { status, log: setup.log.clone() });
-            }
-            if Instant::now() >= give_up {
-                return Err(CheckError::ServerSilent { log: setup.log.clone() });
-            }
-            thread::sleep(POLL_INTERVAL);
-        };
-        *self.process.lock().unwrap_or_else(PoisonError::into_inner) = Some(process);
+        command.args(&setup.arguments).args(flags).stdout(open_log(&setup.log)?).stderr(open_log(&setup.log)?);
+        let (process, ports) = seriatim_kit::serve(&mut command, &setup.ports_file).map_err(|error| match error {
+            StartError::Io(error) => doing("start the server")(error),
+            StartError::Ended(status) => CheckError::ServerEnded { status, log: setup.log.clone() },
+            StartError::Silent => CheckError::ServerSilent { log: setup.log.clone() },
+        })?;
+        *self.process() = Some(process);
         Ok(ports)
-    }
-
-    fn read_ports_file(&self) -> Result<Option<Ports>, CheckError> {
-        match fs::read_to_string(&self.setup.ports_file) {
-            Ok(text) => serde_json::from_str(&text).map(Some).map_err(|_| CheckError::PortsFile(text)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(doing("read the ports file")(error)),
-        }
     }
 }
 
@@ -341,5 +303,5 @@ pub fn connect(address: &str, options: ClientOptions) -> Result<Client, CheckErr
 
 /// Opens a child's log file for appending.
 pub fn open_log(path: &Path) -> Result<File, CheckError> {
-    OpenOptions::new().create(true).append(true).open(path).map_err(doing("open a child's log"))
+    seriatim_kit::open_log(path).map_err(doing("open a child's log"))
 }

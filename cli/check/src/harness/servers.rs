@@ -3,10 +3,10 @@
 
 use std::fs;
 use std::path::Path;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use seriatim_client::{Client, ClientOptions, Error};
+use seriatim_kit::{TIMEOUT, poll};
 use seriatim_wire::{MemberRole, Members, MembersChange};
 
 use super::args::InjectedBug;
@@ -15,8 +15,6 @@ use super::network::Network;
 use super::server::{Server, ServerSetup, StorageKind};
 use crate::error::{CheckError, doing};
 
-/// Generous timeout for electing a leader, and for new members to become voters.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for querying a member; a paused one never replies.
 const ASK_TIMEOUT: Duration = Duration::from_millis(300);
 const ASK_EVERY: Duration = Duration::from_millis(10);
@@ -139,17 +137,8 @@ impl Servers {
         said.filter(|(_, members)| members.leader == members.me).max_by_key(|(_, members)| members.token)
     }
 
-    fn wait_until<T>(&self, on_timeout: &'static str, poll: impl Fn() -> Option<T>) -> Result<T, CheckError> {
-        let give_up = Instant::now() + LEADER_TIMEOUT;
-        loop {
-            if let Some(found) = poll() {
-                return Ok(found);
-            }
-            if Instant::now() >= give_up {
-                return Err(CheckError::Inconclusive(on_timeout));
-            }
-            thread::sleep(ASK_EVERY);
-        }
+    fn wait_until<T>(&self, on_timeout: &'static str, probe: impl Fn() -> Option<T>) -> Result<T, CheckError> {
+        poll(TIMEOUT, ASK_EVERY, probe).ok_or(CheckError::Inconclusive(on_timeout))
     }
 }
 

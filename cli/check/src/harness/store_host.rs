@@ -19,11 +19,12 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use seriatim_kit::Process;
 use seriatim_kv::{Durability, FjallStore};
 
 pub use self::client::HostedStore;
 use self::server::StoreHost;
-use super::child_process::ChildProcess;
+use super::child_process;
 use super::server::open_log;
 use crate::error::{CheckError, doing};
 
@@ -56,14 +57,14 @@ pub fn socket(directory: &Path) -> PathBuf {
 }
 
 /// Starts the store host and waits until it listens.
-pub fn start(directory: &Path) -> Result<ChildProcess, CheckError> {
+pub fn start(directory: &Path) -> Result<Process, CheckError> {
     let text = |path: PathBuf| path.to_string_lossy().into_owned();
     let (socket, store) = (text(socket(directory)), text(directory.join("store")));
     let arguments = ["check", "store-host", "--socket", &socket, "--dir", &store];
     let log = open_log(&directory.join("store.log"))?;
-    let started = ChildProcess::start(arguments, |command| command.stdout(Stdio::piped()).stderr(log));
+    let started = child_process::start(arguments, |command| command.stdout(Stdio::piped()).stderr(log));
     let mut host = started.map_err(doing("start the store host"))?;
-    let output = host.pipes().stdout.take().expect("the stream is piped");
+    let output = host.stdout.take().expect("the stream is piped");
     let mut line = String::new();
     BufReader::new(output).read_line(&mut line).map_err(doing("read from the store host"))?;
     if line.trim_end() == READY { Ok(host) } else { Err(CheckError::HostSilent) }

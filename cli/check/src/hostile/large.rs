@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use seriatim_client::{Answer, BulkConnection, Client, ClientOptions, Error};
 use seriatim_core::{BeginError, BeginOptions, CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, Full};
+use seriatim_kit::resident_bytes;
 
 use super::Context;
 use super::report::Findings;
 use super::well_behaved::{WellBehaved, while_attacked};
 use crate::error::{CheckError, doing};
-use crate::harness::process_stats::resident_bytes;
 use crate::harness::server::{Server, ServerSetup};
 
 /// Connections that commit maximum-size change sets.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use seriatim_client::ClientOptions;
 use seriatim_core::{BeginOptions, ChangeId, ChangeSet, WritePointer};
+use seriatim_kit::resident_bytes;
 use seriatim_wire::{
     BODY_BYTES_MAX, BeginRequest, ErrorCode, Frames, HEADER_BYTES, HELLO_BYTES_MAX, Hello, ListKind, ListRequest, Op,
     Request, request,
@@ -19,7 +20,6 @@ use super::Context;
 use super::report::Findings;
 use super::well_behaved::{WellBehaved, on_threads};
 use crate::error::{CheckError, doing};
-use crate::harness::process_stats::resident_bytes;
 use crate::harness::raw_connection::{hello, read_until_closed};
 use crate::harness::server::{Server, ServerSetup};
 

@@ -4,13 +4,13 @@
 use std::time::{Duration, Instant};
 
 use seriatim_client::{Address, ClientOptions};
+use seriatim_kit::resident_bytes;
 use seriatim_perf::{Error, Failed, Load, Report, drive_server};
 
 use super::Context;
 use super::report::Findings;
 use super::well_behaved::{WellBehaved, while_attacked};
 use crate::error::{CheckError, doing};
-use crate::harness::process_stats::resident_bytes;
 use crate::harness::server::{Server, ServerSetup, StorageKind};
 use crate::harness::servers::{Servers, ServersSetup};
 

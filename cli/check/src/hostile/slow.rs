@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use rustix::net::sockopt::set_socket_recv_buffer_size;
 use seriatim_client::ClientOptions;
+use seriatim_kit::resident_bytes;
 use seriatim_wire::{BODY_BYTES_MAX, FrameWriter, Op, request};
 
 use super::Context;
 use super::report::Findings;
 use super::well_behaved::{WellBehaved, while_attacked};
 use crate::error::{CheckError, doing};
-use crate::harness::process_stats::resident_bytes;
 use crate::harness::raw_connection::{connect, hello};
 use crate::harness::server::{Server, ServerSetup};
 

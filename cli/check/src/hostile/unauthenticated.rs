@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use rustix::process::Signal;
 use seriatim_client::{Cause, Client, ClientOptions, Error, Tls};
+use seriatim_kit::resident_bytes;
 use seriatim_net::Tokens;
 use seriatim_wire::{ErrorCode, Role};
 
@@ -18,7 +19,6 @@ use super::Context;
 use super::report::Findings;
 use super::well_behaved::{WellBehaved, on_threads};
 use crate::error::{CheckError, doing};
-use crate::harness::process_stats::resident_bytes;
 use crate::harness::raw_connection::{hello, read_until_closed};
 use crate::harness::server::{Server, ServerSetup, StorageKind};
 use seriatim_console::open_files::raise_limit;
@@ -211,12 +211,6 @@ fn closes(server: &Server, text: &[u8]) -> io::Result<bool> {
 
 /// Polls `condition` until it holds; false on timeout.
 fn eventually(mut condition: impl FnMut() -> Result<bool, CheckError>) -> Result<bool, CheckError> {
-    let give_up = Instant::now() + ANSWER_WITHIN;
-    while Instant::now() < give_up {
-        if condition()? {
-            return Ok(true);
-        }
-        thread::sleep(Duration::from_millis(5));
-    }
-    Ok(false)
+    let probe = || Some(condition()).filter(|holds| !matches!(holds, Ok(false)));
+    seriatim_kit::poll(ANSWER_WITHIN, Duration::from_millis(5), probe).unwrap_or(Ok(false))
 }

@@ -21,11 +21,12 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use seriatim_console::output::{Outcome, chain};
+use seriatim_kit::Process;
 use seriatim_kv::{BoxError, Db};
 
 use super::{KillsArgs, power};
 use crate::error::{CheckError, doing};
-use crate::harness::child_process::{ChildProcess, Restrictions};
+use crate::harness::child_process::{self, Restrictions};
 use crate::harness::report::{Durations, write_counts};
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -71,7 +72,7 @@ pub struct Report {
 
 /// One run of the program.
 struct Program {
-    process: ChildProcess,
+    process: Process,
     lines: Receiver<String>,
     started: Instant,
 }
@@ -83,11 +84,11 @@ impl Program {
         let arguments = arguments.into_iter().chain(has_ballast.then_some("--ballast"));
         let restrictions = Restrictions { denied: args.deny, ..Restrictions::default() };
         // Its log would only repeat the injected errors.
-        let process = ChildProcess::start_restricted(restrictions, arguments, |command| {
-            command.stdout(Stdio::piped()).stderr(Stdio::null())
+        let process = child_process::command(restrictions).and_then(|mut command| {
+            Process::spawn(command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::null()))
         });
         let mut process = process.map_err(doing("start the program"))?;
-        let output = BufReader::new(process.pipes().stdout.take().expect("it is piped"));
+        let output = BufReader::new(process.stdout.take().expect("it is piped"));
         let (sender, lines) = mpsc::channel();
         thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
         Ok(Program { process, lines, started: Instant::now() })
@@ -152,7 +153,7 @@ impl Observer {
 
     /// Kills the program, and takes the acknowledgements that it printed before.
     fn kill(&mut self, mut program: Program) {
-        program.process.kill();
+        program.process.end();
         while self.follow(&program, OPEN_TIMEOUT, |_| false).is_some() {}
         self.is_ready = false;
     }

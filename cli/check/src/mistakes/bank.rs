@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::WritePointer;
+use seriatim_kit::Redis;
 use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
 use seriatim_kv::{
     AnyStore, Db, Durability, Error, RedisStore, RetryPolicy, RunOptions, StoreError, StoreName, Table, TransportError,
@@ -18,7 +19,6 @@ use seriatim_kv::{
 
 use crate::error::{CheckError, running};
 use crate::harness::Harness;
-use crate::harness::redis::Redis;
 
 const ACCOUNTS: u8 = 24;
 const COINS: i64 = 100;

@@ -8,13 +8,13 @@ use std::thread;
 use std::time::Duration;
 
 use seriatim_core::WritePointer;
+use seriatim_kit::Redis;
 use seriatim_kv::{Error, Progress, Table, TransportError};
 
 use super::bank::{Bank, Site, transfers};
 use super::{Mistake, SERVER_FLAGS, Trials};
 use crate::error::{CheckError, doing, running};
 use crate::harness::Harness;
-use crate::harness::redis::Redis;
 use crate::harness::server::{Server, ServerSetup};
 use seriatim_console::output::chain;
 
@@ -52,14 +52,14 @@ impl<'a> Operator<'a> {
             Mistake::WipedStore | Mistake::OldStore => {
                 let first = self.random.usize(..=self.stores.len());
                 let stores = self.stores.get(first..=first).unwrap_or(self.stores);
-                stores.iter().try_for_each(|store| store.run(&["EVAL", EMPTY_SPARE, "0"]))?;
+                run_on(stores, &["EVAL", EMPTY_SPARE, "0"])?;
                 if mistake == Mistake::OldStore {
-                    stores.iter().try_for_each(|store| store.run(&["EVAL", COPY, "0"]))?;
+                    run_on(stores, &["EVAL", COPY, "0"])?;
                     self.wait_for_stamps()?;
                     thread::sleep(STAMPS_KNOWN_AFTER);
                     bank.wait_for_attempts(self.harness)?;
                 }
-                let swap = || stores.iter().try_for_each(|store| store.run(&["SWAPDB", "0", "1"]));
+                let swap = || run_on(stores, &["SWAPDB", "0", "1"]);
                 swap()?;
                 try_at(&bank.site);
                 bank.wait_for_attempts(self.harness).and_then(|()| bank.wait_for_attempts(self.harness))?;
@@ -211,4 +211,8 @@ fn copy_directory(from: &Path, to: &Path) -> std::io::Result<()> {
     fs::create_dir(to)?;
     from.read_dir()?
         .try_for_each(|file| file.and_then(|file| fs::copy(file.path(), to.join(file.file_name()))).map(drop))
+}
+
+fn run_on(stores: &[Redis], words: &[&str]) -> Result<(), CheckError> {
+    stores.iter().try_for_each(|store| store.run(words)).map_err(doing("run a Redis command"))
 }

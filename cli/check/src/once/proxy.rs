@@ -7,19 +7,16 @@
 //!  client ◀── reply ──── ◀─────────────────────────  server      unchanged
 //!                   ✕                                           dropped, usually with the connection
 //! ```
-//! Its threads live as long as the connections that they serve, or as long as the process.
 
 use std::collections::HashMap;
 use std::io::{self, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use seriatim_kit::{Link, Unit, Way, connect, frames};
 use seriatim_wire::{BODY_BYTES_MAX, ErrorCode, ErrorReply, Frame, FrameBuffer, Op, Reply};
-
-use crate::harness::raw_connection::connect_to_other;
 
 /// Share of dropped replies that also close the connection. The rest make the client time out.
 const LOST_WITH_CONNECTION: f64 = 0.75;
@@ -73,8 +70,6 @@ struct Delayed {
 impl Proxy {
     /// Listens on a free loopback port. Forwards clients to the leader among `servers`, and hides redirects from them.
     pub fn start(servers: &str, rates: FaultRates, seed: u64) -> io::Result<Proxy> {
-        let listener = TcpListener::bind(("127.0.0.1", 0))?;
-        let address = listener.local_addr()?;
         let shared = Arc::new(Shared {
             servers: servers.split(',').map(str::to_owned).collect(),
             at: AtomicUsize::new(0),
@@ -83,15 +78,16 @@ impl Proxy {
             random: Mutex::new(fastrand::Rng::with_seed(seed)),
             delayed: Mutex::default(),
         });
-        let proxy = Proxy { address, shared: shared.clone() };
-        thread::spawn(move || {
-            for client in listener.incoming().flatten() {
-                let shared = shared.clone();
-                // Errors only close the connection, which clients must tolerate.
-                thread::spawn(move || shared.serve(&client));
-            }
-        });
-        Ok(proxy)
+        let routed = shared.clone();
+        let proxy = seriatim_kit::Proxy::routing(Unit::Frames, move || {
+            let (server, at) = routed.connect()?;
+            let (shared, hello, duplicates) = (routed.clone(), OnceLock::new(), Duplicates::default());
+            Ok((server, move |link: &Link, way, bytes: &[u8]| match way {
+                Way::Request => shared.pass_requests(link, bytes, &hello, &duplicates),
+                Way::Reply => shared.pass_replies(link, bytes, at, &duplicates),
+            }))
+        })?;
+        Ok(Proxy { address: proxy.address(), shared })
     }
 
     /// The address for clients.
@@ -111,92 +107,61 @@ impl Proxy {
 }
 
 impl Shared {
-    fn serve(&self, client: &TcpStream) -> io::Result<()> {
-        let (server, at) = self.connect()?;
-        client.set_nodelay(true)?;
-        // For each duplicated request, a stack of flags: whether to forward the next reply.
-        let duplicates = Mutex::default();
-        // When one direction ends, close both. A socket may be closed already.
-        let end = || [client, &server].into_iter().for_each(|stream| drop(stream.shutdown(Shutdown::Both)));
-        thread::scope(|scope| {
-            scope.spawn(|| {
-                let ended = self.pass_replies((&server, at), client, &duplicates);
-                end();
-                ended
-            });
-            let ended = self.pass_requests(client, &server, &duplicates);
-            end();
-            ended
-        })
-    }
-
-    fn pass_requests(&self, client: &TcpStream, server: &TcpStream, duplicates: &Duplicates) -> io::Result<()> {
-        let mut buffer = FrameBuffer::new(BODY_BYTES_MAX);
-        let mut hello: Option<Vec<u8>> = None;
-        while buffer.read_from(&mut &*client)? > 0 {
-            let (mut out, mut again) = (Vec::new(), Vec::new());
-            while let Some(frame) = buffer.next_frame().map_err(io::Error::other)? {
-                let request = bytes_of(&frame);
-                out.extend_from_slice(&request);
-                self.counts.requests.fetch_add(1, Ordering::Relaxed);
-                let Some(hello) = &hello else {
-                    // The hello is never duplicated.
-                    hello = Some(request);
-                    continue;
-                };
-                if self.happens(self.rates.request_repeated) {
-                    self.counts.requests_repeated.fetch_add(1, Ordering::Relaxed);
-                    let takes_first = self.happens(0.5);
-                    lock(duplicates).insert(frame.id, vec![!takes_first, takes_first]);
-                    out.extend_from_slice(&request);
-                    again.push(Delayed { hello: hello.clone(), request });
-                }
-            }
-            (&*server).write_all(&out)?;
-            for delayed in again {
-                if let Some(due) = self.keep(delayed) {
-                    // If the server is down, the duplicate is simply lost.
-                    let _ = self.send_again(&due);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn pass_replies(
+    fn pass_requests(
         &self,
-        (server, at): (&TcpStream, usize),
-        client: &TcpStream,
+        link: &Link,
+        bytes: &[u8],
+        hello: &OnceLock<Vec<u8>>,
         duplicates: &Duplicates,
     ) -> io::Result<()> {
-        let mut buffer = FrameBuffer::new(BODY_BYTES_MAX);
-        while buffer.read_from(&mut &*server)? > 0 {
-            let (mut out, mut is_cut) = (Vec::new(), false);
-            // Snapshots are small here, so every reply is one frame.
-            while let Some(frame) = buffer.next_frame().map_err(io::Error::other)?.filter(|_| !is_cut) {
-                let is_for_client = lock(duplicates).get_mut(&frame.id).and_then(Vec::pop).unwrap_or(true);
-                if !is_for_client {
-                    continue;
-                }
-                if self.servers.len() > 1 && is_not_leader(&frame) {
-                    self.skip_server(at);
-                    is_cut = true;
-                    continue;
-                }
-                self.counts.replies.fetch_add(1, Ordering::Relaxed);
-                if self.happens(self.rates.reply_lost) {
-                    self.counts.replies_lost.fetch_add(1, Ordering::Relaxed);
-                    is_cut = self.happens(LOST_WITH_CONNECTION);
-                } else {
-                    out.extend_from_slice(&bytes_of(&frame));
-                }
-            }
-            (&*client).write_all(&out)?;
-            if is_cut {
-                break;
+        let (mut out, mut again) = (Vec::new(), Vec::new());
+        for (frame, request) in frames(bytes) {
+            out.extend_from_slice(request);
+            self.counts.requests.fetch_add(1, Ordering::Relaxed);
+            let Some(hello) = hello.get() else {
+                // The hello is never duplicated.
+                hello.get_or_init(|| request.to_vec());
+                continue;
+            };
+            if self.happens(self.rates.request_repeated) {
+                self.counts.requests_repeated.fetch_add(1, Ordering::Relaxed);
+                let takes_first = self.happens(0.5);
+                lock(duplicates).insert(frame.id, vec![!takes_first, takes_first]);
+                out.extend_from_slice(request);
+                again.push(Delayed { hello: hello.clone(), request: request.to_vec() });
             }
         }
+        link.send(Way::Request, &out)?;
+        for due in again.into_iter().filter_map(|delayed| self.keep(delayed)) {
+            // If the server is down, the duplicate is simply lost.
+            let _ = self.send_again(&due);
+        }
         Ok(())
+    }
+
+    fn pass_replies(&self, link: &Link, bytes: &[u8], at: usize, duplicates: &Duplicates) -> io::Result<()> {
+        let (mut out, mut is_cut) = (Vec::new(), false);
+        // Snapshots are small here, so every reply is one frame.
+        for (frame, reply) in frames(bytes) {
+            let is_for_client = lock(duplicates).get_mut(&frame.id).and_then(Vec::pop).unwrap_or(true);
+            if is_cut || !is_for_client {
+                continue;
+            }
+            if self.servers.len() > 1 && is_not_leader(&frame) {
+                self.skip_server(at);
+                is_cut = true;
+                continue;
+            }
+            self.counts.replies.fetch_add(1, Ordering::Relaxed);
+            if self.happens(self.rates.reply_lost) {
+                self.counts.replies_lost.fetch_add(1, Ordering::Relaxed);
+                is_cut = self.happens(LOST_WITH_CONNECTION);
+            } else {
+                out.extend_from_slice(reply);
+            }
+        }
+        link.send(Way::Reply, &out)?;
+        if is_cut { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
     }
 
     /// Stores a request. If there are too many, removes and returns a random one.
@@ -226,7 +191,7 @@ impl Shared {
     /// Connects to the presumed leader, and also returns its index.
     fn connect(&self) -> io::Result<(TcpStream, usize)> {
         let at = self.at.load(Ordering::Relaxed);
-        let server = connect_to_other(&self.servers[at % self.servers.len()]);
+        let server = connect(&self.servers[at % self.servers.len()]);
         server.inspect_err(|_| self.skip_server(at)).map(|server| (server, at))
     }
 
@@ -251,10 +216,4 @@ fn lock<T>(what: &Mutex<T>) -> MutexGuard<'_, T> {
 fn is_not_leader(frame: &Frame<'_>) -> bool {
     frame.op == Op::ERROR
         && matches!(Reply::decode(frame), Ok(Reply::Error(ErrorReply { code: ErrorCode::NotLeader, .. })))
-}
-
-/// Re-encodes a frame.
-fn bytes_of(frame: &Frame<'_>) -> Vec<u8> {
-    let Frame { op, flags, id, body } = *frame;
-    [&(body.len() as u32).to_le_bytes()[..], &[op, flags, 0, 0], &id.to_le_bytes(), body].concat()
 }
