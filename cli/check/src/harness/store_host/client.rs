@@ -5,10 +5,11 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use serde::de::DeserializeOwned;
 use seriatim_core::WritePointer;
 use seriatim_kv::{Page, PageLimits, Store, StoreError, Versions};
 
-use super::protocol::{Field, Reply, Request, limits_to_wire, read_frame, write_frame};
+use super::protocol::{Reply, Request, SentPage, SentVersions, read_frame, write_frame};
 
 /// A store that lives in another process. Any number of threads may use it; each call in progress has a connection of
 /// its own, and idle ones are kept for the next.
@@ -33,10 +34,11 @@ impl HostedStore {
     /// # Errors
     /// If the host does not answer.
     pub fn recent(&self, limit: u32) -> Result<Vec<(Vec<u8>, WritePointer)>, StoreError> {
-        self.call("list the newest versions", Request::Recent { limit })
+        let recent: Vec<_> = self.call("list the newest versions", Request::Recent { limit })?;
+        Ok(recent.into_iter().map(|(row, version)| (row, WritePointer(version))).collect())
     }
 
-    fn call<T: Field>(&self, action: &'static str, request: Request<'_>) -> Result<T, StoreError> {
+    fn call<T: DeserializeOwned>(&self, action: &'static str, request: Request<'_>) -> Result<T, StoreError> {
         let refused = |error: io::Error| StoreError::Refused { action, source: error.into() };
         let doubtful = |error: io::Error| StoreError::Doubtful { action, source: error.into() };
         let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
@@ -46,13 +48,13 @@ impl HostedStore {
         };
         let Connection { stream, buffer } = &mut connection;
         // Every early return drops the connection. After an I/O error the request is in doubt.
-        if !write_frame(stream, buffer, |out| request.encode(out)).map_err(doubtful)? {
+        if !write_frame(stream, &request).map_err(doubtful)? {
             return Err(refused(io::Error::new(io::ErrorKind::InvalidInput, "the request exceeds the frame limit")));
         }
         if !read_frame(stream, buffer).map_err(doubtful)? {
             return Err(doubtful(io::ErrorKind::UnexpectedEof.into()));
         }
-        let reply = Reply::decode(buffer).map_err(|error| doubtful(io::Error::other(error)))?;
+        let reply = postcard::from_bytes(buffer).map_err(|error| doubtful(io::Error::other(error)))?;
         self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(connection);
         match reply {
             Reply::Done(result) => Ok(result),
@@ -66,21 +68,21 @@ impl Store for HostedStore {
     const VERSIONED: bool = true;
 
     fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
-        self.call("put a version", Request::Put { row, version, value })
+        self.call("put a version", Request::Put { row, version: version.0, value })
     }
 
     fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
-        self.call("remove a version", Request::Remove { row, version })
+        self.call("remove a version", Request::Remove { row, version: version.0 })
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        self.call("read the versions of a row", Request::Versions { row, at_most, limit })
+        self.call("read the versions of a row", Request::Versions { row, at_most: at_most.0, limit })
+            .map(SentVersions::into)
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        let (rows, versions) = limits_to_wire(limits);
-        self.call("scan rows", Request::Scan { start, end, at_most, rows, versions })
+        let PageLimits { rows, versions } = limits;
+        self.call("scan rows", Request::Scan { start, end, at_most: at_most.0, rows, versions }).map(SentPage::into)
     }
 
     fn flush(&self) -> Result<(), StoreError> {

@@ -6,10 +6,14 @@ use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 
+use serde::Serialize;
 use seriatim_console::output::chain;
+use seriatim_core::WritePointer;
 use seriatim_kv::{Page, PageLimits, Store, StoreError, Versions};
 
-use super::protocol::{Field, PAGE_BYTES_MAX, ProtocolError, Reply, Request, WRITE_BYTES_MAX, read_frame, write_frame};
+use super::protocol::{
+    PAGE_BYTES_MAX, Reply, Request, SentPage, SentVersions, WRITE_BYTES_MAX, read_frame, write_frame,
+};
 use super::recent::Recent;
 
 /// Connections that are served at a time; more wait in the listener's queue until one ends.
@@ -79,12 +83,12 @@ impl<S> Drop for Slot<S> {
 }
 
 fn serve_connection<S: Store>(mut stream: UnixStream, shared: &Shared<S>) -> io::Result<()> {
-    let (mut body, mut out) = (Vec::new(), Vec::new());
+    let mut body = Vec::new();
     while read_frame(&mut stream, &mut body)? {
-        let sent = write_frame(&mut stream, &mut out, |out| match Request::decode(&body) {
-            Ok(request) => shared.reply(request, out),
-            Err(error) => refuse(error, out),
-        })?;
+        let sent = match postcard::from_bytes(&body) {
+            Ok(request) => shared.reply(request, &mut stream)?,
+            Err(error) => write_frame(&mut stream, &Reply::<()>::Refused(error.to_string()))?,
+        };
         if !sent {
             return Err(io::Error::other("a reply exceeds the frame limit"));
         }
@@ -92,48 +96,53 @@ fn serve_connection<S: Store>(mut stream: UnixStream, shared: &Shared<S>) -> io:
     Ok(())
 }
 
-fn refuse(error: ProtocolError, out: &mut Vec<u8>) {
-    Reply::<()>::Refused(error.to_string()).encode(out);
-}
-
 impl<S: Store> Shared<S> {
-    fn reply(&self, request: Request<'_>, out: &mut Vec<u8>) {
+    fn reply(&self, request: Request<'_>, out: &mut UnixStream) -> io::Result<bool> {
         match request {
             Request::Put { row, value, .. } if row.len() + value.map_or(0, <[u8]>::len) > WRITE_BYTES_MAX => {
-                Reply::<()>::Refused(format!("the host takes rows with values up to {WRITE_BYTES_MAX} bytes"))
-                    .encode(out);
+                write_frame(
+                    out,
+                    &Reply::<()>::Refused(format!("the host takes rows with values up to {WRITE_BYTES_MAX} bytes")),
+                )
             }
             Request::Put { row, version, value } => {
-                let result = self.store.put(row, version, value);
+                let result = self.store.put(row, WritePointer(version), value);
                 if result.is_ok() {
-                    self.recent.put(row, version);
+                    self.recent.put(row, WritePointer(version));
                 }
-                finish(result, out);
+                finish(result, out)
             }
             Request::Remove { row, version } => {
-                self.recent.remove(row, version);
-                finish(self.store.remove(row, version), out);
+                self.recent.remove(row, WritePointer(version));
+                finish(self.store.remove(row, WritePointer(version)), out)
             }
-            Request::Versions { row, at_most, limit } => {
-                finish(self.store.versions(row, at_most, limit as usize).map(cut_versions), out);
-            }
+            Request::Versions { row, at_most, limit } => finish(
+                self.store.versions(row, WritePointer(at_most), limit).map(cut_versions).map(SentVersions::from),
+                out,
+            ),
             Request::Scan { start, end, at_most, rows, versions } => {
-                let limits = PageLimits { rows: rows as usize, versions: versions as usize };
-                finish(self.store.scan(start, end, at_most, limits).map(cut_page), out);
+                let limits = PageLimits { rows, versions };
+                finish(
+                    self.store.scan(start, end, WritePointer(at_most), limits).map(cut_page).map(SentPage::from),
+                    out,
+                )
             }
             Request::Flush => finish(self.store.flush(), out),
-            Request::Recent { limit } => finish(Ok(self.recent.newest(limit as usize)), out),
+            Request::Recent { limit } => {
+                let newest = self.recent.newest(limit as usize).into_iter();
+                finish(Ok(Vec::from_iter(newest.map(|(row, version)| (row, version.0)))), out)
+            }
         }
     }
 }
 
-fn finish<T: Field>(result: Result<T, StoreError>, out: &mut Vec<u8>) {
+fn finish<T: Serialize>(result: Result<T, StoreError>, out: &mut UnixStream) -> io::Result<bool> {
     let reply = match result {
         Ok(result) => Reply::Done(result),
         Err(error) if error.is_definite() => Reply::Refused(chain(&error)),
         Err(error) => Reply::Doubtful(chain(&error)),
     };
-    reply.encode(out);
+    write_frame(out, &reply)
 }
 
 /// As many of the versions as fit a frame, at least one.
