@@ -20,7 +20,7 @@ const CRATES: [(&str, &str); 24] = [
     ("net", "engine core files finding wal quorum wire tephra"),
     ("client", "types core files finding wire"),
     ("kv", "core engine net client wire"),
-    ("perf", "core wire wal net client kv"),
+    ("perf", "core wire wal net client kv kit"),
     ("benches", "core wal wire net"),
     ("verify/conformance/rust", "core wire client"),
     ("verify/history", "files"),

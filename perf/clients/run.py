@@ -18,12 +18,13 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 from statistics import median
-from typing import Callable
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "verify/kit"))
+from kit import Process, Server
 
 ROOT = Path(__file__).resolve().parents[2]
 CLIENTS = ("rust", "java", "go", "node", "python", "asyncio")
@@ -36,19 +37,6 @@ Figures = dict[str, float]
 
 
 @contextlib.contextmanager
-def running(command: list[str], ready: Callable[[], bool]) -> Iterator[None]:
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
-        try:
-            while not ready():
-                if process.poll() is not None:
-                    sys.exit(f"exited with {process.returncode}: {' '.join(command)}")
-                time.sleep(0.01)
-            yield
-        finally:
-            process.kill()
-
-
-@contextlib.contextmanager
 def server(side: str, binary: Path, directory: Path) -> Iterator[str]:
     """A new server for each measurement, so that none inherits another's data or background work."""
     with tempfile.TemporaryDirectory(prefix="seriatim-bench-", dir=directory) as data:
@@ -56,15 +44,12 @@ def server(side: str, binary: Path, directory: Path) -> Iterator[str]:
             with socket.create_server(("127.0.0.1", 0)) as unused:  # To Redis, port 0 means no TCP.
                 port = unused.getsockname()[1]
             options = f"--bind 127.0.0.1 --port {port} --appendonly yes --appendfsync always --auto-aof-rewrite-percentage 0"
-            log = Path(data, "log")
-            command = ["redis-server", *options.split(), "--save", "", "--dir", data, "--logfile", str(log)]
-            with running(command, lambda: log.exists() and "ready to accept" in log.read_text().lower()):
+            with Process(Path(data, "log")).spawn("redis-server", *options.split(), "--save", "", "--dir", data) as redis:
+                redis.wait_until("Redis listens", lambda: "ready to accept" in redis.log.read_text().lower())
                 yield f"127.0.0.1:{port}"
         else:
-            ports = Path(data, "ports")
-            command = [str(binary), "serve", "--data", f"{data}/log", "--listen", "127.0.0.1:0", "--admin", "off"]
-            with running([*command, "--ports-file", str(ports)], ports.exists):
-                yield json.loads(ports.read_text())["client"]
+            with Server(binary, Path(data, "data"), "--admin", "off").start() as ours:
+                yield ours.address
 
 
 def measure(client: str, side: str, callers: int, arguments: argparse.Namespace) -> Figures:

@@ -3,39 +3,20 @@
 //! A closed loop sends nothing during the pause, so it records only one slow reply per transaction in flight. Gil Tene
 //! calls this coordinated omission.
 
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use seriatim_client::Address;
+use seriatim_kit::{Fault, Proxy};
 use seriatim_net::{Failure, Server, ServerOptions, Stop, StorageKind};
 use seriatim_perf::{Load, Report, drive_server};
 
 /// How long the server pauses.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Closed while the server pauses.
-#[derive(Clone, Default)]
-struct Gate(Arc<(Mutex<bool>, Condvar)>);
-
-impl Gate {
-    fn set(&self, is_closed: bool) {
-        *self.0.0.lock().expect("not poisoned") = is_closed;
-        self.0.1.notify_all();
-    }
-
-    fn pass(&self) {
-        let closed = self.0.0.lock().expect("not poisoned");
-        drop(self.0.1.wait_while(closed, |is_closed| *is_closed).expect("not poisoned"));
-    }
-}
-
-/// A server behind a proxy that holds back requests while the gate is closed.
+/// A server behind a proxy that holds back requests during a pause.
 struct Pausing {
-    address: SocketAddr,
-    gate: Gate,
+    proxy: Proxy,
     stop: Stop,
     thread: Option<JoinHandle<Result<(), Failure>>>,
 }
@@ -43,36 +24,18 @@ struct Pausing {
 impl Pausing {
     fn start() -> Pausing {
         let server = Server::start(ServerOptions::new(StorageKind::Memory)).expect("starts");
-        let (behind, stop) = (server.address(), server.stop_handle());
+        let (proxy, stop) = (Proxy::to(server.address()).expect("a free port"), server.stop_handle());
         let thread = Some(std::thread::spawn(move || server.run()));
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let address = listener.local_addr().expect("bound");
-        let gate = Gate::default();
-        let passed = gate.clone();
-        // Its threads end with the connections, and the one that accepts with the process.
-        std::thread::spawn(move || {
-            while let Ok((from, _)) = listener.accept() {
-                let to = TcpStream::connect(behind).expect("the server listens");
-                forward(from.try_clone().expect("cloned"), to.try_clone().expect("cloned"), Some(passed.clone()));
-                forward(to, from, None);
-            }
-        });
-        Pausing { address, gate, stop, thread }
+        Pausing { proxy, stop, thread }
     }
 
     /// Runs the load with one pause, which starts at the first progress report, after a second.
     fn drive(&self, load: &Load) -> Report {
         let mut moments = 0;
-        let report = drive_server(load, Address::from(self.address), &mut |_| {
+        let report = drive_server(load, Address::from(self.proxy.address()), &mut |_| {
             moments += 1;
             if moments == 1 {
-                self.gate.set(true);
-                let gate = self.gate.clone();
-                // This sleep is the fault under test, so it needs real time.
-                std::thread::spawn(move || {
-                    std::thread::sleep(PAUSE);
-                    gate.set(false);
-                });
+                self.proxy.fault(Fault::PauseUntil(Instant::now() + PAUSE));
             }
         });
         report.expect("runs")
@@ -86,23 +49,6 @@ impl Drop for Pausing {
             let _ = thread.join();
         }
     }
-}
-
-fn forward(mut from: TcpStream, mut to: TcpStream, gate: Option<Gate>) {
-    std::thread::spawn(move || -> io::Result<()> {
-        to.set_nodelay(true)?;
-        let mut bytes = [0; 16 << 10];
-        loop {
-            let count = from.read(&mut bytes)?;
-            if let Some(gate) = &gate {
-                gate.pass();
-            }
-            if count == 0 {
-                return to.shutdown(std::net::Shutdown::Write);
-            }
-            to.write_all(&bytes[..count])?;
-        }
-    });
 }
 
 #[test]

@@ -3,19 +3,16 @@
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
 
+use seriatim_kit::{Process, free_ports};
 use tempfile::TempDir;
 
 use crate::error::Error;
 use crate::local_server::scratch;
 
-/// How long a start may take.
-const START_MAX: Duration = Duration::from_secs(20);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Start attempts: another process may take a port after it was found free.
 const TRIES: u32 = 3;
 /// Where a program's standard error goes. A pipe that nobody reads would block the program once it is full.
@@ -41,16 +38,6 @@ pub fn run(program: &'static str, command: &mut Command) -> Result<(), Error> {
 /// A program's failure.
 pub fn failed(program: &'static str, error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
     Error::Program { program, source: io::Error::other(error) }
-}
-
-/// A process that is killed when this is dropped.
-pub struct Process(pub Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 /// The first line of `program --version`; [`Error::NotInstalled`] if there is no such program.
@@ -101,47 +88,21 @@ impl Running {
             let stderr = File::create(path.join(STDERR)).map_err(failed)?;
             let mut command = prepare(&path, ports)?;
             command.current_dir(&path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr);
-            let process = Process(command.spawn().map_err(failed)?);
-            let mut running = Running { process, port: ports[0], directory };
-            match running.wait_until_it_listens() {
-                Ok(()) => return Ok(running),
+            let mut process = Process::spawn(&mut command).map_err(failed)?;
+            match process.ready(|| TcpStream::connect(("127.0.0.1", ports[0])).ok()) {
+                Ok(_) => return Ok(Running { process, port: ports[0], directory }),
                 Err(_) if tries < TRIES => tries += 1,
-                Err(source) => return Err(failed(source)),
+                Err(error) => {
+                    let output = fs::read_to_string(path.join(STDERR)).map_err(failed)?;
+                    return Err(failed(io::Error::other(format!("{error}: {}", output.trim()))));
+                }
             }
         }
     }
 
     pub fn pid(&self) -> u32 {
-        self.process.0.id()
+        self.process.id()
     }
-
-    fn wait_until_it_listens(&mut self) -> io::Result<()> {
-        let started = Instant::now();
-        while TcpStream::connect(("127.0.0.1", self.port)).is_err() {
-            if let Some(status) = self.process.0.try_wait()? {
-                let said = fs::read_to_string(self.directory.path().join(STDERR))?;
-                return Err(io::Error::other(format!("it ended with {status}: {}", said.trim())));
-            }
-            if started.elapsed() > START_MAX {
-                return Err(io::Error::other(format!("it did not listen within {START_MAX:?}")));
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        Ok(())
-    }
-}
-
-/// Ports that are currently unused.
-fn free_ports<const PORTS: usize>() -> io::Result<[u16; PORTS]> {
-    let mut held = Vec::new();
-    for _ in 0..PORTS {
-        held.push(TcpListener::bind("127.0.0.1:0")?);
-    }
-    let mut ports = [0; PORTS];
-    for (port, listener) in ports.iter_mut().zip(&held) {
-        *port = listener.local_addr()?.port();
-    }
-    Ok(ports)
 }
 
 #[cfg(test)]

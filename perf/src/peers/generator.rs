@@ -5,7 +5,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use super::child::{Process, Running as Child, failed};
+use seriatim_kit::Process;
+
+use super::child::{Running as Child, failed};
 use super::{EMPTY_ROUND, KEYS, Measured, Shape, WRITES};
 use crate::cpu;
 use crate::error::Error;
@@ -54,9 +56,9 @@ impl Generator {
         let stderr = File::create(server.directory.path().join(STDERR)).map_err(|error| failed(JAVA, error))?;
         command.arg(server.port.to_string()).current_dir(server.directory.path());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(stderr);
-        let mut process = Process(command.spawn().map_err(|error| failed(JAVA, error))?);
-        let requests = process.0.stdin.take().expect("it is piped");
-        let replies = BufReader::new(process.0.stdout.take().expect("it is piped"));
+        let mut process = Process::spawn(&mut command).map_err(|error| failed(JAVA, error))?;
+        let requests = process.stdin.take().expect("it is piped");
+        let replies = BufReader::new(process.stdout.take().expect("it is piped"));
         Ok(Generator { process, server, requests, replies })
     }
 
@@ -80,7 +82,7 @@ impl Generator {
     /// Waits for the line `mark`, and returns the CPU time that the server and the generator have used so far.
     fn cpu_at(&mut self, mark: &str) -> Result<(Duration, Duration), Error> {
         self.receive(|line| (line.trim_end() == mark).then_some(()))?;
-        let times = cpu::of_process(self.server.pid()).zip(cpu::of_process(self.process.0.id()));
+        let times = cpu::of_process(self.server.pid()).zip(cpu::of_process(self.process.id()));
         times.ok_or_else(|| failed(JAVA, "cannot read CPU times from /proc"))
     }
 
