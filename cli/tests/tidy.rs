@@ -27,7 +27,7 @@ const CRATES: [(&str, &str); 24] = [
     ("verify/sim", "core wal quorum wire net client history"),
     ("verify/compat", "core wal quorum wire net client kv perf history sim"),
     ("cli/console", "core files client"),
-    ("cli/discovery", "finding"),
+    ("cli/discovery", "finding kit"),
     ("cli/server", "core files wal quorum wire net client console discovery"),
     ("cli/check", "core wal wire net client kv perf history console kit"),
     ("cli", "console server check core files wal quorum wire tephra net client kv perf"),

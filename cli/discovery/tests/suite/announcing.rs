@@ -2,9 +2,10 @@
 
 use futures::executor::block_on;
 use serde_json::Value;
+use seriatim_kit::wait_until;
 use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Permission};
 
-use crate::support::{Chroot, ELECTION, Member, REGISTRY, SEQUENCER, SEQUENCER_AS_UUID, record, wait_until};
+use crate::support::{Chroot, ELECTION, Member, REGISTRY, SEQUENCER, SEQUENCER_AS_UUID, record};
 
 #[test]
 fn a_leader_has_an_open_ephemeral_node_until_it_stops() {

@@ -2,7 +2,6 @@
 
 mod announcing;
 mod outages;
-mod relay;
 mod rivals;
 mod settings;
 mod support;

@@ -1,9 +1,10 @@
 //! Other transaction servers, and nodes that an operator wrote.
 
 use seriatim_discovery::{Error, Rival, Settings};
+use seriatim_kit::wait_until;
 use zookeeper_client::CreateMode;
 
-use crate::support::{Chroot, ELECTION, Member, REGISTRY, SEQUENCER_AS_UUID, record, wait_until};
+use crate::support::{Chroot, ELECTION, Member, REGISTRY, SEQUENCER_AS_UUID, record};
 
 /// Enters the election as a Tephra server does.
 fn add_tephra_server(zk: &Chroot) -> String {

@@ -1,8 +1,8 @@
 //! The validation of settings. These tests need no ZooKeeper.
 
 use seriatim_discovery::{Announcer, Error, Settings};
+use seriatim_kit::{Fault, Proxy};
 
-use crate::relay::{Mode, Relay};
 use crate::support::SEQUENCER;
 
 /// Valid settings, with one field replaced.
@@ -50,7 +50,8 @@ fn a_malformed_field_is_named_with_its_value() {
 
 #[test]
 fn the_start_checks_the_settings() {
-    let relay = Relay::start(Mode::Refuse);
-    let settings = Settings { quorum: relay.address.to_string(), ..with("sequencer", "0123") };
+    let relay = Proxy::to("127.0.0.1:0").unwrap();
+    relay.fault(Fault::Cut);
+    let settings = Settings { quorum: relay.address().to_string(), ..with("sequencer", "0123") };
     assert!(matches!(Announcer::start(settings, || true), Err(Error::Setting { name: "sequencer", .. })));
 }

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::executor::block_on;
 use serde_json::{Value, json};
 use seriatim_discovery::{Announcer, Error, Settings};
+use seriatim_kit::{Fault, Proxy, wait_until};
 use zookeeper_client::{self as zk, Acls, Client, CreateMode};
 
 use crate::zookeeper::ZooKeeper;
@@ -19,12 +20,11 @@ pub const ELECTION: &str = "/tx.service/leader";
 pub const SEQUENCER: &str = "0123456789abcdef0123456789abcdef";
 pub const SEQUENCER_AS_UUID: &str = "01234567-89ab-cdef-0123-456789abcdef";
 
-pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        thread::sleep(Duration::from_millis(5));
-    }
+/// A proxy that starts with a fault.
+pub fn faulty(server: SocketAddr, fault: Fault) -> Proxy {
+    let proxy = Proxy::to(server).unwrap();
+    proxy.fault(fault);
+    proxy
 }
 
 pub fn connect(address: SocketAddr) -> Client {

@@ -1,29 +1,21 @@
 //! A ZooKeeper server in a child process.
 
 use std::fs;
-use std::io::Write;
-use std::net::{SocketAddr, TcpListener};
-use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use crate::support::{try_connect, wait_until};
+use seriatim_kit::{Script, Supervised, free_ports, installed, wait_until};
+
+use crate::support::try_connect;
 
 const JAR: &str = "/usr/share/java/zookeeper.jar";
-
-/// Runs the server until the pipe is closed, however this process ends. A line on the pipe kills and restarts it.
-const SUPERVISOR: &str = r#"
-    while java -Xmx128m -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData -Dzookeeper.jmx.log4j.disable=true \
-        -cp "$1" org.apache.zookeeper.server.ZooKeeperServerMain "$0/zoo.cfg" >>"$0/log" 2>&1 & read -r line
-    do kill -KILL $!; wait; done
-    kill -KILL $!; wait; rm -rf "$0""#;
+const SERVE: &str = "java -Xmx128m -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData \
+    -Dzookeeper.jmx.log4j.disable=true -cp $1 org.apache.zookeeper.server.ZooKeeperServerMain zoo.cfg";
 
 pub struct ZooKeeper {
     pub address: SocketAddr,
-    directory: PathBuf,
-    supervisor: Child,
+    process: Supervised,
 }
 
 impl ZooKeeper {
@@ -35,24 +27,22 @@ impl ZooKeeper {
 
     /// `None` where ZooKeeper is not installed.
     pub fn start() -> Option<ZooKeeper> {
-        if !Path::new(JAR).exists() || Command::new("java").arg("-version").output().is_err() {
-            println!("skipped: ZooKeeper is not installed (Debian packages libzookeeper-java, default-jre-headless)");
-            return None;
-        }
-        let directory = tempfile::tempdir().unwrap().keep();
-        let address = configure(&directory);
-        let mut command = Command::new("sh");
-        command.args(["-c", SUPERVISOR]).arg(&directory).arg(JAR).stdin(Stdio::piped());
-        // A separate process group keeps signals for the tests away from the supervisor.
-        let server = ZooKeeper { address, directory, supervisor: command.process_group(0).spawn().unwrap() };
+        let jar = installed(JAR, "libzookeeper-java")?;
+        installed("java", "default-jre-headless")?;
+        let (address, settings) = configure();
+        let prepare = &format!("echo '{settings}' >zoo.cfg");
+        let script = Script { prepare, serve: SERVE, stop: "KILL", arguments: &[&jar], refuses_root: false };
+        let server = ZooKeeper { address, process: Supervised::start(&script, None).unwrap() };
         server.wait_for_a_session();
         Some(server)
     }
 
     /// Kills the server, and starts it with the same data on a new port.
     pub fn restart(&mut self) {
-        self.address = configure(&self.directory);
-        writeln!(self.supervisor.stdin.as_ref().unwrap()).unwrap();
+        let (address, settings) = configure();
+        fs::write(self.process.directory().join("zoo.cfg"), settings).unwrap();
+        self.address = address;
+        self.process.restart("KILL").unwrap();
         self.wait_for_a_session();
     }
 
@@ -62,22 +52,12 @@ impl ZooKeeper {
     }
 }
 
-impl Drop for ZooKeeper {
-    fn drop(&mut self) {
-        // This closes the pipe first.
-        self.supervisor.wait().unwrap();
-    }
-}
-
-/// Writes the settings file with a free port. ZooKeeper itself does not accept port 0.
-fn configure(directory: &Path) -> SocketAddr {
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+/// A free address, and the settings for it. ZooKeeper itself does not accept port 0.
+fn configure() -> (SocketAddr, String) {
+    let [port] = free_ports().unwrap();
     let settings = format!(
-        "dataDir={}\nclientPortAddress=127.0.0.1\nclientPort={}\nadmin.enableServer=false\nmaxClientCnxns=0\n\
-         forceSync=no\npreAllocSize=64\n",
-        directory.display(),
-        address.port()
+        "dataDir=./data\nclientPortAddress=127.0.0.1\nclientPort={port}\nadmin.enableServer=false\nmaxClientCnxns=0\n\
+         forceSync=no\npreAllocSize=64\n"
     );
-    fs::write(directory.join("zoo.cfg"), settings).unwrap();
-    address
+    (SocketAddr::from(([127, 0, 0, 1], port)), settings)
 }
