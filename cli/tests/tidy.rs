@@ -18,7 +18,7 @@ const CRATES: [(&str, &str); 24] = [
     ("client/finding", ""),
     ("engine", "core wal quorum wire"),
     ("net", "engine core files finding wal quorum wire tephra"),
-    ("client", "types core files finding wire"),
+    ("client", "types core files finding wire kit"),
     ("kv", "core engine net client wire"),
     ("perf", "core wire wal net client kv kit"),
     ("benches", "core wal wire net"),

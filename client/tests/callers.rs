@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
-use crate::fake::{Fake, Seen, Verdict, until};
+use crate::fake::{Fake, Seen, Verdict};
 use seriatim_client::{Answer, BulkConnection, Client, ClientOptions, Error, Outcome};
 use seriatim_core::*;
+use seriatim_kit::wait_until;
 use seriatim_wire::*;
 
 fn changes(key: &[u8]) -> ChangeSet {
@@ -83,12 +84,12 @@ fn calls_during_a_write_share_the_next_frame() {
     let many = ChangeSet { writes: (0..CHANGE_IDS_MAX as u64).map(ChangeId).collect(), ..ChangeSet::default() };
     std::thread::scope(|scope| {
         scope.spawn(|| slow.commit(&many).unwrap());
-        until("the long commit is under way", || client.in_flight() == 1);
+        wait_until("the long commit is under way", || client.in_flight() == 1);
         // One of these may still find the writer's role free or get into the long one's write; the rest cannot.
         let begins: Vec<_> =
             (0..CALLERS).map(|_| scope.spawn(|| client.begin(BeginOptions::default()).unwrap())).collect();
         let commits: Vec<_> = ready.iter().map(|tx| scope.spawn(|| tx.commit(&changes(b"x")).unwrap())).collect();
-        until("all are waiting", || client.in_flight() == 1 + CALLERS + ready.len());
+        wait_until("all are waiting", || client.in_flight() == 1 + CALLERS + ready.len());
         fake.open_gate();
         let pointers: BTreeSet<WritePointer> =
             begins.into_iter().map(|begin| begin.join().unwrap().leave_open()).collect();
@@ -222,7 +223,7 @@ fn calls_over_the_limit_fail_with_queue_full() {
     fake.close_gate();
     std::thread::scope(|scope| {
         let waiting = [scope.spawn(|| client.ping()), scope.spawn(|| client.ping())];
-        until("two wait", || client.in_flight() == 2);
+        wait_until("two wait", || client.in_flight() == 2);
         assert!(matches!(client.begin(BeginOptions::default()), Err(Error::QueueFull { max: 2 })));
         fake.open_gate();
         waiting.into_iter().for_each(|caller| caller.join().unwrap().unwrap());
@@ -235,7 +236,7 @@ fn expired_snapshot_refuses_reads() {
     let fake = Fake::with(|_, _, _, _| Verdict::Serve);
     fake.sequencer.lock().unwrap().hello.limits.snapshot_age_ms = 0;
     let snapshot = connect(&fake).snapshot().unwrap();
-    until("its time is over", || snapshot.get().is_err());
+    wait_until("its time is over", || snapshot.get().is_err());
     let error = snapshot.is_visible(WritePointer(1)).unwrap_err();
     assert!(matches!(error, Error::SnapshotTooOld { max: Duration::ZERO, .. }) && error.is_retryable());
 }

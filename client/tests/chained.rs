@@ -5,9 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use crate::fake::{Fake, Seen, Sequencer, Verdict, until};
+use crate::fake::{Fake, Seen, Sequencer, Verdict};
 use seriatim_client::{AsyncClient, Chained, Client, ClientOptions, Error, Outcome, Tx};
 use seriatim_core::*;
+use seriatim_kit::wait_until;
 use seriatim_wire::*;
 use tokio::runtime::Runtime;
 
@@ -224,7 +225,7 @@ fn cancelled_call_aborts_the_next_transaction() {
     let _entered = runtime.enter();
     assert!(pin!(tx.commit_and_begin(&changes)).poll(&mut Context::from_waker(Waker::noop())).is_pending());
     fake.open_gate();
-    until("the next one is aborted", || fake.status_of(WritePointer(tx.id().0 + 1)) == Status::Aborted);
+    wait_until("the next one is aborted", || fake.status_of(WritePointer(tx.id().0 + 1)) == Status::Aborted);
     assert_eq!(fake.status_of(tx.id()), Status::Committed(CommitNumber(1)));
 }
 

@@ -4,9 +4,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use crate::fake::{Fake, Hook, Seen, Sequencer, Verdict, until};
+use crate::fake::{Fake, Hook, Seen, Sequencer, Verdict};
 use seriatim_client::{Address, AsyncClient, Cause, Client, ClientOptions, Error, Outcome};
 use seriatim_core::*;
+use seriatim_kit::wait_until;
 use seriatim_wire::*;
 
 const SHORT: BeginOptions = BeginOptions { kind: Kind::Short, timeout_ms: None, deferred: false, detached: false };
@@ -145,7 +146,7 @@ fn call_without_leader_waits_and_tries_all_members() {
     std::thread::scope(|scope| {
         let begun = scope.spawn(|| client.begin(SHORT).map(|tx| tx.commit(&changes())));
         let was_asked = |member| cluster.has_seen(member, |seen| matches!(seen, Seen::Begin { .. }));
-        until("every member was asked", || (0..3).all(was_asked));
+        wait_until("every member was asked", || (0..3).all(was_asked));
         cluster.lead(1);
         assert_eq!(begun.join().unwrap().unwrap().unwrap(), CommitNumber(1));
     });
@@ -164,7 +165,7 @@ fn timeout_without_leader_names_the_cause() {
         _ => false,
     };
     // A request may be in flight at the deadline, which gives a plain timeout.
-    until("it is said", || is_said(client.begin(SHORT).unwrap_err()));
+    wait_until("it is said", || is_said(client.begin(SHORT).unwrap_err()));
 }
 
 #[test]
@@ -194,7 +195,7 @@ fn commit_in_flight_is_resolved_after_failover() {
         });
         let outcome = std::thread::scope(|scope| {
             let committed = scope.spawn(|| tx.commit(&changes()));
-            until("the commit arrives", || cluster.has_seen(0, |seen| matches!(seen, Seen::Commit(_))));
+            wait_until("the commit arrives", || cluster.has_seen(0, |seen| matches!(seen, Seen::Commit(_))));
             cluster.members[0].stop();
             cluster.lead(1);
             committed.join().unwrap()

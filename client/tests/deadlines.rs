@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use crate::fake::{Fake, Seen, Verdict, until};
+use crate::fake::{Fake, Seen, Verdict};
 use seriatim_client::{AsyncClient, Cause, Client, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Status, WritePointer};
+use seriatim_kit::wait_until;
 use seriatim_wire::Request;
 use tokio::runtime::Runtime;
 
@@ -42,7 +43,7 @@ fn short_call_keeps_connection_and_late_begin_is_aborted() {
     assert!(matches!(error, Error::TimedOut { after: SHORTLY, sent: true }), "{error:?}");
     fake.open_gate();
     client.ping().unwrap();
-    until("the late begin is aborted", || fake.status_of(WritePointer(before.0 + 1)) == Status::Aborted);
+    wait_until("the late begin is aborted", || fake.status_of(WritePointer(before.0 + 1)) == Status::Aborted);
     assert_eq!(connections(&fake), 1);
 }
 
@@ -98,7 +99,7 @@ fn close_leaves_commit_unknown_and_fails_later_calls() {
     let client = connect(&fake);
     let tx = client.begin(BeginOptions::default()).unwrap();
     let committer = std::thread::spawn(move || tx.commit(&ChangeSet::default()));
-    until("the commit arrives", || has_commit(&fake));
+    wait_until("the commit arrives", || has_commit(&fake));
     let dropped = client.begin(BeginOptions::default()).unwrap().id();
     client.close();
     assert_eq!(fake.status_of(dropped), Status::Aborted);
@@ -113,7 +114,7 @@ fn close_ends_the_calls_of_tasks() {
     let client = AsyncClient::sharing(connect(&fake)).unwrap();
     let tx = runtime.block_on(client.begin(BeginOptions::default())).unwrap();
     let committer = runtime.spawn(async move { tx.commit(&ChangeSet::default()).await });
-    until("the commit arrives", || has_commit(&fake));
+    wait_until("the commit arrives", || has_commit(&fake));
     runtime.block_on(client.close());
     assert!(matches!(runtime.block_on(committer).unwrap(), Err(Error::Unknown { .. })));
     let later = runtime.block_on(client.status(WritePointer(1)));

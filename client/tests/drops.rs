@@ -122,5 +122,5 @@ fn transaction_can_outlive_its_client() {
     let id = tx.id();
     drop(client);
     drop(tx);
-    crate::fake::until("the end has arrived", || fake.status_of(id) == Status::Aborted);
+    seriatim_kit::wait_until("the end has arrived", || fake.status_of(id) == Status::Aborted);
 }

@@ -6,12 +6,13 @@ use std::time::Duration;
 use std::{io, thread};
 
 use crate::double::{Harness, TestClock};
-use crate::fake::{Fake, until};
+use crate::fake::Fake;
 use seriatim_client::{
     AsyncClient, AsyncTx, BoxError, Client, ClientOptions, Error, Retries, StartOptions, TransactionContext,
     TransactionState,
 };
 use seriatim_core::*;
+use seriatim_kit::wait_until;
 
 fn connect(fake: &Fake) -> Client {
     Client::connect(fake.address(), ClientOptions::default()).unwrap()
@@ -33,7 +34,7 @@ fn abort_by_id_after_a_withheld_pointer_only_settles() {
     let client = connect(&fake);
     let tx = client.begin(BeginOptions { timeout_ms: Some(1_000), ..BeginOptions::default() }).unwrap();
     assert_eq!(tx.write_pointer(), tx.id());
-    until("its deadline passes", || tx.write_pointer() != tx.id());
+    wait_until("its deadline passes", || tx.write_pointer() != tx.id());
     assert!(matches!(client.abort(tx.id()).unwrap(), Status::Invalid(_)));
 }
 
@@ -42,11 +43,11 @@ fn leaving_an_ended_transaction_open_withholds_its_pointer() {
     let fake = Fake::tcp();
     let client = connect(&fake);
     let tx = client.begin(BeginOptions { timeout_ms: Some(1), ..BeginOptions::default() }).unwrap();
-    until("its deadline passes", || tx.write_pointer() != tx.id());
+    wait_until("its deadline passes", || tx.write_pointer() != tx.id());
     assert_eq!(tx.write_pointer(), tx.leave_open());
     let untouched = client.begin(BeginOptions { timeout_ms: Some(1), ..BeginOptions::default() }).unwrap();
     let begun = std::time::Instant::now();
-    until("its deadline passes", || begun.elapsed().as_millis() > 1);
+    wait_until("its deadline passes", || begun.elapsed().as_millis() > 1);
     assert_eq!(untouched.id(), untouched.leave_open(), "the caller names it by this from now on");
 }
 
@@ -61,7 +62,7 @@ fn greater_snapshot_age_revives_no_snapshot() {
     client.invalidate(context.start(StartOptions::default()).unwrap().id()).unwrap();
     fake.sequencer.lock().unwrap().hello.limits.snapshot_age_ms = 60_000;
     fake.restart();
-    until("it has reconnected", || client.ping().is_ok() && client.hello().limits.snapshot_age_ms > 0);
+    wait_until("it has reconnected", || client.ping().is_ok() && client.hello().limits.snapshot_age_ms > 0);
     assert!(matches!(tx.sees(WritePointer(1)), Err(Error::SnapshotTooOld { .. })));
     assert!(format!("{:?}", context.abort()).contains("SnapshotTooOld"));
 }
@@ -99,7 +100,7 @@ fn is_visible_panics_only_after_an_async_run() {
     let client = runtime.block_on(AsyncClient::connect(fake.address(), ClientOptions::default())).unwrap();
     let kept = std::sync::OnceLock::new();
     let read = async |tx: AsyncTx| {
-        until("its deadline passes", || tx.sees(tx.id()).is_err());
+        wait_until("its deadline passes", || tx.sees(tx.id()).is_err());
         client.invalidate(tx.id()).await?;
         assert!(kept.get_or_init(|| tx.clone()).is_visible(tx.id()));
         Err::<((), ChangeSet), _>(Error::OtherWrites { tx: tx.id() })

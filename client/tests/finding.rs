@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::fake::{Fake, Seen, Verdict, until};
+use crate::fake::{Fake, Seen, Verdict};
 use seriatim_client::{AsyncClient, Cause, Client, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Status};
+use seriatim_kit::wait_until;
 use seriatim_wire::{ErrorCode, ErrorReply, Request, SequencerId, reply};
 use socket2::{Domain, SockAddr, Socket, Type};
 
@@ -73,7 +74,7 @@ fn full_backlog_of_a_unix_socket_does_not_hold_a_connect() {
     let _waiting = UnixStream::connect(&path).unwrap();
     let (address, time) = (path.clone(), Duration::from_millis(50));
     let connect = std::thread::spawn(move || Client::connect_within(address, ClientOptions::default(), time));
-    until("it gives up", || connect.is_finished());
+    wait_until("it gives up", || connect.is_finished());
     std::fs::remove_file(path).unwrap();
     assert!(matches!(connect.join().unwrap(), Err(Error::Connect { cause: Cause::Silent, .. })));
 }
@@ -94,7 +95,7 @@ fn open_transaction_reconnects_and_asks_for_the_leader() {
     for count in 1..=2 {
         fake.restart();
         let statuses = || fake.seen().iter().filter(|seen| **seen == Seen::Status(vec![tx])).count();
-        until("the client is back without a call", || statuses() >= count);
+        wait_until("the client is back without a call", || statuses() >= count);
     }
 }
 
@@ -111,9 +112,9 @@ fn denied_abort_is_sent_again() {
     });
     let tx = connect(&fake).begin(BeginOptions::default()).unwrap();
     assert!(matches!(tx.abort(), Err(Error::Server(_))));
-    until("it is denied again", || fake.seen().iter().filter(|seen| matches!(seen, Seen::Abort(_))).count() > 1);
+    wait_until("it is denied again", || fake.seen().iter().filter(|seen| matches!(seen, Seen::Abort(_))).count() > 1);
     is_full.store(false, Ordering::SeqCst);
-    until("it is taken", || fake.status_of(tx.id()) == Status::Aborted);
+    wait_until("it is taken", || fake.status_of(tx.id()) == Status::Aborted);
 }
 
 #[test]
@@ -128,7 +129,7 @@ fn full_socket_holds_no_call_beyond_its_deadline() {
     let error = client.with_request_timeout(Duration::from_millis(100)).commit(tx, &changes).unwrap_err();
     assert!(matches!(error, Error::Unknown { .. }) && start.elapsed() < STALL, "{error:?}");
     fake.open_gate();
-    until("the rest of the frame arrives", || fake.status_of(tx) == Status::Committed(CommitNumber(1)));
+    wait_until("the rest of the frame arrives", || fake.status_of(tx) == Status::Committed(CommitNumber(1)));
     assert_eq!(connections(&fake), 1);
 }
 
@@ -141,11 +142,11 @@ fn close_ends_a_connect_and_the_call_that_waits_for_it() {
     let start = Instant::now();
     std::thread::scope(|scope| {
         let call = scope.spawn(|| client.ping());
-        until("the client connects again", || connections(&fake) == 2);
+        wait_until("the client connects again", || connections(&fake) == 2);
         client.close();
         assert!(matches!(call.join().unwrap(), Err(Error::Connect { cause: Cause::ClientClosed, .. })));
     });
-    until("both connections have ended", || fake.sequencer.lock().unwrap().ended == 2);
+    wait_until("both connections have ended", || fake.sequencer.lock().unwrap().ended == 2);
     assert!(start.elapsed() < STALL);
 }
 

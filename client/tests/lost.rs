@@ -3,9 +3,10 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use crate::fake::{Fake, Seen, Sequencer, Verdict, until};
+use crate::fake::{Fake, Seen, Sequencer, Verdict};
 use seriatim_client::{Cause, Client, ClientOptions, Error, Outcome, ProtocolError};
 use seriatim_core::*;
+use seriatim_kit::wait_until;
 use seriatim_wire::*;
 
 const SHORT: BeginOptions = BeginOptions { kind: Kind::Short, timeout_ms: None, deferred: false, detached: false };
@@ -106,7 +107,7 @@ fn commit_timed_out_in_queue_may_still_succeed() {
     let hasty = ClientOptions { request_timeout: Duration::ZERO, ..ClientOptions::default() };
     let error = Client::connect(fake.address(), hasty).unwrap().commit(tx, &changes()).unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown, "{error:?}");
-    until("the commit arrives", || fake.status_of(tx) == Status::Committed(CommitNumber(1)));
+    wait_until("the commit arrives", || fake.status_of(tx) == Status::Committed(CommitNumber(1)));
 }
 
 #[test]
@@ -147,7 +148,7 @@ fn commit_to_dead_server_is_unknown_only_if_sent() {
     // Gone for good, once the commit has been read.
     let down = std::thread::scope(|scope| {
         let stopped = scope.spawn(|| {
-            crate::fake::until("the commit has been read", || fake.seen().iter().any(|s| matches!(s, Seen::Commit(_))));
+            wait_until("the commit has been read", || fake.seen().iter().any(|s| matches!(s, Seen::Commit(_))));
             fake.stop();
         });
         // The resend races with the shutdown. Both results are correct.

@@ -1,8 +1,9 @@
 //! The retrying loop of the blocking client.
 
-use crate::fake::{Fake, Verdict, until};
+use crate::fake::{Fake, Verdict};
 use seriatim_client::{BoxError, Client, ClientOptions, Error, Retries};
 use seriatim_core::{BeginOptions, ChangeSet, CommitError, CommitNumber, Status};
+use seriatim_kit::wait_until;
 use seriatim_wire::{Request, reply};
 
 /// A client of a server that refuses the first commits.
@@ -28,7 +29,7 @@ fn run_repeats_its_closure_until_it_commits() {
         Ok::<_, Error>((tx.id(), ChangeSet::default()))
     });
     assert_eq!((fake.status_of(last.unwrap()), attempts), (Status::Committed(CommitNumber(1)), 3));
-    until("the others have ended", || fake.open_transactions() == 0);
+    wait_until("the others have ended", || fake.open_transactions() == 0);
 }
 
 #[test]
@@ -41,5 +42,5 @@ fn run_stops_at_its_limit_and_at_the_closures_error() {
         Err::<((), _), BoxError>("no funds".into())
     });
     assert_eq!((own.unwrap_err().to_string(), attempts), ("no funds".to_owned(), 1));
-    until("both have ended", || fake.open_transactions() == 0);
+    wait_until("both have ended", || fake.open_transactions() == 0);
 }

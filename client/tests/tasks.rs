@@ -8,9 +8,10 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::Duration;
 
-use crate::fake::{Fake, Seen, Verdict, until};
+use crate::fake::{Fake, Seen, Verdict};
 use seriatim_client::{AsyncClient, AsyncTx, Cause, ClientOptions, Error, Outcome, Retries};
 use seriatim_core::*;
+use seriatim_kit::wait_until;
 use seriatim_wire::*;
 use tokio::runtime::Runtime;
 
@@ -89,7 +90,7 @@ fn many_tasks_share_one_connection_and_its_frames() {
                 })
             })
             .collect();
-        until("all have asked", || client.blocking().in_flight() == TASKS);
+        wait_until("all have asked", || client.blocking().in_flight() == TASKS);
         fake.open_gate();
         let mut pointers = BTreeSet::new();
         for task in tasks {
@@ -146,7 +147,7 @@ fn run_is_spawnable_and_retries_conflicts() {
     });
     assert_eq!(attempts.len(), 3);
     // The losers reported no rollback, so they become invalid.
-    until("the losers have ended", || attempts[..2].iter().all(|tx| fake.status_of(*tx) == ASKED));
+    wait_until("the losers have ended", || attempts[..2].iter().all(|tx| fake.status_of(*tx) == ASKED));
     runtime.block_on(async {
         let own = client.run(async |_| Err::<((), ChangeSet), _>(Error::QueueFull { max: 0 })).await;
         assert!(matches!(own, Err(Error::QueueFull { max: 0 })), "what the closure fails with is not run again");
@@ -205,7 +206,7 @@ fn cancellation_at_any_await_leaves_nothing_open() {
         let done = cancel_after(work, polls);
         // The ping's reply follows all earlier replies.
         client.blocking().ping().unwrap();
-        until("all have ended", || client.blocking().in_flight() == 0 && fake.open_transactions() == 0);
+        wait_until("all have ended", || client.blocking().in_flight() == 0 && fake.open_transactions() == 0);
         if let Some(done) = done {
             done.unwrap();
             break;
@@ -229,14 +230,16 @@ fn cancelled_begin_is_aborted() {
     assert_eq!(client.blocking().in_flight(), 0);
     fake.open_gate();
     let aborted = |status: &Status| *status == Status::Aborted;
-    until("ten have ended", || fake.sequencer.lock().unwrap().status.values().filter(|one| aborted(one)).count() == 10);
+    wait_until("ten have ended", || {
+        fake.sequencer.lock().unwrap().status.values().filter(|one| aborted(one)).count() == 10
+    });
     // Cancel after the reply has arrived.
     let mut begin = Box::pin(client.begin(SHORT));
     assert!(begin.as_mut().poll(&mut context).is_pending());
-    until("it has begun", || fake.open_transactions() == 1);
+    wait_until("it has begun", || fake.open_transactions() == 1);
     runtime.block_on(client.status(WritePointer(1))).unwrap();
     drop(begin);
-    until("it has ended", || fake.open_transactions() == 0);
+    wait_until("it has ended", || fake.open_transactions() == 0);
 }
 
 #[test]
@@ -316,7 +319,7 @@ fn calls_and_open_transactions_survive_restarts() {
                     tokio::spawn(async move { client.run(async |tx| Ok::<_, Error>((tx.id(), changes()))).await })
                 })
                 .collect();
-            until("all have asked", || client.blocking().in_flight() == 8);
+            wait_until("all have asked", || client.blocking().in_flight() == 8);
             fake.restart();
             fake.open_gate();
             for task in tasks {
@@ -427,7 +430,7 @@ fn cancelled_pipeline_leaves_nothing_open() {
         (0..20).for_each(|_| pipeline.begin(SHORT));
         let done = cancel_after(pipeline.send(), polls).is_some();
         client.blocking().ping().unwrap();
-        until("all have ended", || client.blocking().in_flight() == 0 && fake.open_transactions() == 0);
+        wait_until("all have ended", || client.blocking().in_flight() == 0 && fake.open_transactions() == 0);
         if done {
             break;
         }
@@ -483,7 +486,7 @@ fn last_drop_ends_transactions_then_disconnects() {
     drop(client);
     assert_eq!(fake.sequencer.lock().unwrap().ended, 0, "a transaction holds its client");
     drop(tx);
-    until("the connection has ended", || fake.sequencer.lock().unwrap().ended == 1);
+    wait_until("the connection has ended", || fake.sequencer.lock().unwrap().ended == 1);
     assert_eq!(fake.status_of(id), ASKED);
 }
 
@@ -497,7 +500,7 @@ fn cancelled_calls_still_time_out_a_dead_connection() {
     let options = ClientOptions { request_timeout: Duration::from_millis(200), ..ClientOptions::default() };
     let client = runtime.block_on(AsyncClient::connect(fake.address(), options)).unwrap();
     let impatient = async || tokio::time::timeout(Duration::from_millis(20), client.snapshot()).await;
-    until("a call gets through", || matches!(runtime.block_on(impatient()), Ok(Ok(_))));
+    wait_until("a call gets through", || matches!(runtime.block_on(impatient()), Ok(Ok(_))));
 }
 
 #[test]
@@ -534,7 +537,7 @@ fn panic_in_a_waker_or_a_closure_leaves_the_client_usable() {
         let panics = async |_: AsyncTx| -> Result<((), ChangeSet), Error> { panic!("in a closure") };
         assert!(tokio::spawn(async move { spawned.run(panics).await }).await.unwrap_err().is_panic());
         client.begin(SHORT).await.unwrap().commit(&changes()).await.unwrap();
-        until("all have ended", || fake.open_transactions() == 0);
+        wait_until("all have ended", || fake.open_transactions() == 0);
     });
 }
 

@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
-use std::time::{Duration, Instant};
 
 use seriatim_client::Address;
 use seriatim_core::*;
 use seriatim_wire::*;
+use socket2::Socket;
 
 /// A request that the server received.
 #[derive(Clone, Debug, PartialEq)]
@@ -257,46 +257,6 @@ fn seen(request: &Request<'_>) -> Seen {
     }
 }
 
-enum Listener {
-    Tcp(TcpListener),
-    Unix(UnixListener, PathBuf),
-}
-
-enum Stream {
-    Tcp(TcpStream),
-    Unix(UnixStream),
-}
-
-impl Stream {
-    fn read(&mut self, into: &mut FrameBuffer) -> std::io::Result<usize> {
-        match self {
-            Stream::Tcp(stream) => into.read_from(stream),
-            Stream::Unix(stream) => into.read_from(stream),
-        }
-    }
-
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<()> {
-        match self {
-            Stream::Tcp(stream) => stream.write_all(bytes),
-            Stream::Unix(stream) => stream.write_all(bytes),
-        }
-    }
-
-    fn shutdown(&self) {
-        let _ = match self {
-            Stream::Tcp(stream) => stream.shutdown(Shutdown::Both),
-            Stream::Unix(stream) => stream.shutdown(Shutdown::Both),
-        };
-    }
-
-    fn try_clone(&self) -> Stream {
-        match self {
-            Stream::Tcp(stream) => Stream::Tcp(stream.try_clone().unwrap()),
-            Stream::Unix(stream) => Stream::Unix(stream.try_clone().unwrap()),
-        }
-    }
-}
-
 #[derive(Default)]
 struct Gate {
     closed: Mutex<bool>,
@@ -311,20 +271,21 @@ pub struct Fake {
     gate: Arc<Gate>,
     /// No connection is taken any more.
     down: Arc<AtomicBool>,
-    open: Arc<Mutex<Vec<Stream>>>,
+    open: Arc<Mutex<Vec<Socket>>>,
 }
 
 static UNIX_SOCKETS: AtomicU64 = AtomicU64::new(0);
 
 impl Fake {
     pub fn tcp() -> Fake {
-        Fake::start(Listener::Tcp(TcpListener::bind("127.0.0.1:0").unwrap()))
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        Fake::start(listener.local_addr().unwrap().into(), listener.into())
     }
 
     pub fn unix() -> Fake {
         let number = UNIX_SOCKETS.fetch_add(1, Ordering::Relaxed);
         let path = std::env::temp_dir().join(format!("seriatim-fake-{}-{number}.sock", std::process::id()));
-        Fake::start(Listener::Unix(UnixListener::bind(&path).unwrap(), path))
+        Fake::start(path.clone().into(), OwnedFd::from(UnixListener::bind(path).unwrap()).into())
     }
 
     /// A server that passes each request to `hook`.
@@ -334,14 +295,10 @@ impl Fake {
         fake
     }
 
-    fn start(listener: Listener) -> Fake {
-        let address = match &listener {
-            Listener::Tcp(listener) => Address::from(listener.local_addr().unwrap()),
-            Listener::Unix(_, path) => Address::from(path.clone()),
-        };
+    fn start(address: Address, listener: Socket) -> Fake {
         let fake = Fake {
             sequencer: Arc::new(Mutex::new(Sequencer::new())),
-            address,
+            address: address.clone(),
             gate: Arc::default(),
             down: Arc::default(),
             open: Arc::default(),
@@ -350,19 +307,16 @@ impl Fake {
             (Arc::clone(&fake.sequencer), Arc::clone(&fake.gate), Arc::clone(&fake.down), Arc::clone(&fake.open));
         std::thread::spawn(move || {
             loop {
-                let stream = match &listener {
-                    Listener::Tcp(listener) => Stream::Tcp(listener.accept().unwrap().0),
-                    Listener::Unix(listener, _) => Stream::Unix(listener.accept().unwrap().0),
-                };
+                let (stream, _) = listener.accept().unwrap();
                 if down.load(Ordering::SeqCst) {
                     break;
                 }
                 sequencer.lock().unwrap().connections += 1;
-                open.lock().unwrap().push(stream.try_clone());
+                open.lock().unwrap().push(stream.try_clone().unwrap());
                 let (sequencer, gate) = (Arc::clone(&sequencer), Arc::clone(&gate));
                 std::thread::spawn(move || converse(stream, &sequencer, &gate));
             }
-            if let Listener::Unix(_, path) = &listener {
+            if let Address::Unix(path) = address {
                 let _ = std::fs::remove_file(path);
             }
         });
@@ -396,7 +350,7 @@ impl Fake {
         let mut sequencer = self.sequencer.lock().unwrap();
         let boot = sequencer.hello.boot + 1;
         sequencer.start_again(boot);
-        self.open.lock().unwrap().drain(..).for_each(|stream| stream.shutdown());
+        self.open.lock().unwrap().drain(..).for_each(|stream| drop(stream.shutdown(Shutdown::Both)));
     }
 
     pub fn open_transactions(&self) -> usize {
@@ -413,7 +367,7 @@ impl Fake {
             }
         }
         self.open_gate();
-        self.open.lock().unwrap().drain(..).for_each(|stream| stream.shutdown());
+        self.open.lock().unwrap().drain(..).for_each(|stream| drop(stream.shutdown(Shutdown::Both)));
     }
 }
 
@@ -423,11 +377,11 @@ impl Drop for Fake {
     }
 }
 
-fn converse(mut stream: Stream, sequencer: &Mutex<Sequencer>, gate: &Gate) {
+fn converse(mut stream: Socket, sequencer: &Mutex<Sequencer>, gate: &Gate) {
     let mut input = FrameBuffer::new(BODY_BYTES_MAX);
     let mut out = Vec::new();
     loop {
-        if !matches!(stream.read(&mut input), Ok(1..)) {
+        if !matches!(input.read_from(&mut stream), Ok(1..)) {
             break;
         }
         let mut closed = gate.closed.lock().unwrap();
@@ -441,24 +395,13 @@ fn converse(mut stream: Stream, sequencer: &Mutex<Sequencer>, gate: &Gate) {
             alive = sequencer.lock().unwrap().handle(&frame, &mut out);
         }
         sequencer.lock().unwrap().reads.push(read);
-        if stream.write(&out).is_err() || !alive {
+        if stream.write_all(&out).is_err() || !alive {
             break;
         }
         out.clear();
     }
-    stream.shutdown();
+    let _ = stream.shutdown(Shutdown::Both);
     sequencer.lock().unwrap().ended += 1;
     // Drain the input, so that a TCP reset does not overtake the replies.
-    if let Stream::Tcp(stream) = &mut stream {
-        let _ = stream.read(&mut [0; 1024]);
-    }
-}
-
-/// Waits until something holds, which another thread brings about.
-pub fn until(what: &str, holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::yield_now();
-    }
+    let _ = stream.read(&mut [0; 1024]);
 }
