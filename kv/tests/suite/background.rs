@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use seriatim_kit::wait_until;
 use seriatim_kv::{Db, Error, MemoryStore, StoreError, Table, backup};
 
-use crate::support::{Harness, Op, wait_until};
+use crate::support::{Harness, Op};
 
 #[test]
 fn cleaner_outlives_an_error_and_ends_with_the_last_clone() {

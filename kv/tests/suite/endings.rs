@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::support::{CommitFault, DisconnectsAfterCommit, Harness, Op, once};
+use crate::support::{CommitFault, Harness, Op, once};
 use seriatim_kv::core::{InvalidCause, Status};
-use seriatim_kv::{Db, Error, KEY_BYTES_MAX, Outcome, RetryPolicy, RunOptions, Store, Table, Tx, VALUE_BYTES_MAX};
+use seriatim_kv::{Error, KEY_BYTES_MAX, Outcome, RetryPolicy, RunOptions, Store, Table, Tx, VALUE_BYTES_MAX};
 
 crate::on_every_store!(
     an_error_in_the_closure_aborts_and_writes_nothing,
@@ -169,7 +169,8 @@ fn a_lost_refusal_is_rolled_back_and_run_again(store: impl Store) {
 
 fn an_outcome_that_cannot_be_learned_is_unknown(store: impl Store) {
     let harness = Harness::new(store);
-    let db = Db::new(harness.store.clone(), DisconnectsAfterCommit(harness.sequencer.clone()));
+    let db = &harness.db;
+    harness.sequencer.disconnects_after_commit.store(true, Ordering::SeqCst);
     let retry = RetryPolicy { settle_for: Duration::ZERO, ..RetryPolicy::default() };
     let options = RunOptions { retry, ..RunOptions::default() };
     for (fault, committed, key) in [(CommitFault::ReplyLost, true, b"a"), (CommitFault::RequestLost, false, b"b")] {

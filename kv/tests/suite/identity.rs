@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use seriatim_core::{BeginOptions, ChangeSet, Status, StoreName, WritePointer};
+use seriatim_kit::wait_until;
 use seriatim_kv::{
     AnyStore, Db, Error, MemoryStore, Mismatch, Page, PageLimits, RunOptions, Store, StoreError, Table, Versions,
 };
@@ -13,7 +14,7 @@ use seriatim_net::{Embedded, Options};
 use seriatim_wire::{BatchAction, BatchReply, BatchRequest, RecordRequest, put_write};
 
 use crate::support::serving::{Serving, embedded, small};
-use crate::support::{hooked, once, wait_until};
+use crate::support::{hooked, once};
 
 crate::on_every_store!(
     another_sequencer_is_refused,

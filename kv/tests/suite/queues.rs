@@ -7,11 +7,12 @@ use std::thread;
 use seriatim_client::{
     AsyncClient, AsyncTx, BoxError, KeyedChanges, Participant, Rollback, TransactionExecutor, TransactionService,
 };
+use seriatim_kit::wait_until;
 use seriatim_kv::core::{BeginOptions, ChangeSet, Status, TransactionView};
 use seriatim_kv::{Coordinator, Db, EmbeddedService, Error, MemoryStore, RunOptions, StoreName, Table, Tx};
 
+use crate::support::once;
 use crate::support::serving::{Serving, embedded};
-use crate::support::{once, wait_until};
 
 const CALLERS: u32 = 16;
 const ROUNDS: u32 = 100;

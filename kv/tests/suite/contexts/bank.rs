@@ -8,10 +8,10 @@ use seriatim_client::{
     Client, ClientOptions, CommitForm, Participant, Retries, StartOptions, TransactionContext, TransactionExecutor,
     TransactionService,
 };
+use seriatim_kit::{Fault, Proxy};
 use seriatim_kv::Isolation;
 
 use super::harness::context;
-use super::proxy::{Fault, Proxy};
 use super::table::TestTable;
 use crate::support::serving::Serving;
 
@@ -53,7 +53,7 @@ fn total_is_preserved_under_connection_faults() {
 /// Makes its transfers one after the other, and counts them in the same transactions.
 fn teller(thread: usize, seed: u64, serving: &Serving, stores: &[Arc<TestTable>; 2]) {
     let mut rng = fastrand::Rng::with_seed(seed ^ thread as u64);
-    let proxy = Proxy::to(serving.address());
+    let proxy = Proxy::to(serving.address()).unwrap();
     // Some clients do not reconnect within a call, so their contexts have to settle.
     let options = ClientOptions { attempts_max: [1, 16][thread % 2], ..ClientOptions::default() };
     let client = Client::connect(proxy.address(), options).unwrap();

@@ -1,9 +1,9 @@
 //! Atomic batches of the client, through a proxy that drops messages.
 
 use seriatim_client::{Client, ClientOptions, Error, Writes};
+use seriatim_kit::{Fault, Proxy};
 use seriatim_kv::core::{BeginOptions, CommitError, Kind, Status, WritePointer};
 
-use super::proxy::{Fault, Proxy};
 use crate::support::serving::Serving;
 
 const DEFERRED: BeginOptions = BeginOptions { kind: Kind::Short, timeout_ms: None, deferred: true, detached: false };
@@ -41,7 +41,7 @@ fn batch_is_recorded_or_refused() {
 fn resent_batch_is_recorded_once() {
     for fault in [Fault::LoseReply, Fault::LoseRequest] {
         let serving = Serving::start();
-        let proxy = Proxy::to(serving.address());
+        let proxy = Proxy::to(serving.address()).unwrap();
         let client = Client::connect(proxy.address(), ClientOptions::default()).unwrap();
         let tx = client.begin(DEFERRED).unwrap();
         proxy.fault(fault);

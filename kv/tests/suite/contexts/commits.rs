@@ -8,13 +8,14 @@ use seriatim_client::{
     Access, Cell, CommitForm, ConflictLevel, Error, Participant, Retries, RetryPolicy, StartOptions, Step,
     TransactionContext, TransactionExecutor, TransactionService, TransactionState,
 };
+use seriatim_kit::wait_until;
 use seriatim_kv::EmbeddedService;
 use seriatim_kv::core::{
     BeginOptions, ChangeSet, CommitError, InvalidCause, Isolation, Kind, Status, Visibility, WritePointer,
 };
 use seriatim_net::Embedded;
 
-use super::harness::{Harness, commit_of, context, until, writes};
+use super::harness::{Harness, commit_of, context, writes};
 use super::table::TestTable;
 use crate::support::serving::small;
 
@@ -312,7 +313,7 @@ fn an_expired_transaction_is_rolled_back_and_ends_as_aborted(harness: &Harness) 
     let mut context = harness.context();
     let tx = context.start(StartOptions { timeout_ms: Some(500), ..options() }).unwrap().id();
     harness.left.put("k", 1);
-    until("it has expired", || harness.status(tx) == Status::Invalid(InvalidCause::Expired));
+    wait_until("it has expired", || harness.status(tx) == Status::Invalid(InvalidCause::Expired));
     let error = context.finish().unwrap_err();
     // A clean rollback removes it from the invalid set.
     assert_eq!((error.state(), harness.status(tx)), (TransactionState::Aborted, Status::Aborted));
@@ -327,7 +328,7 @@ fn dropped_context_aborts_or_invalidates(harness: &Harness) {
     let unwritten = without.start(options()).unwrap().id();
     drop((with, without));
     let is_ending = |tx: &WritePointer| matches!(harness.status(*tx), Status::Open | Status::Deciding);
-    until("both have ended", || ![written, unwritten].iter().any(is_ending));
+    wait_until("both have ended", || ![written, unwritten].iter().any(is_ending));
     assert_eq!(harness.status(unwritten), Status::Aborted);
     assert_eq!(harness.status(written), Status::Invalid(InvalidCause::Asked));
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 use seriatim_client::{
     Error, Failure, Retries, SETTLE_FOR_DEFAULT, StartOptions, Step, TransactionExecutor, TransactionState,
 };
+use seriatim_kit::Fault;
 use seriatim_kv::core::{BeginOptions, CommitError, InvalidCause, Status};
 
 use super::harness::{context, writes};
-use super::proxy::Fault;
 use super::remote::Remote;
 
 #[test]
@@ -74,7 +74,7 @@ fn failed_settle_is_unknown_without_rollback() {
     assert_eq!((error.state(), error.is_retryable()), (TransactionState::Unknown, false));
     assert_eq!((remote.rollbacks(), remote.left.committed()), ([0, 0], vec![]));
     // The commit had succeeded.
-    remote.proxy.repair();
+    remote.proxy.fault(Fault::None);
     let Status::Committed(csn) = remote.service.settle(tx).unwrap() else { panic!("{:?}", remote.status(tx)) };
     assert_eq!(remote.now(), [Some(1), Some(2)]);
     // The context works again once the connection does.
@@ -136,7 +136,7 @@ fn executor_never_retries_a_possible_commit() {
     // Not known at all.
     let gave_up = add_one(Duration::ZERO, vec![Fault::LoseReplyThenCut]).unwrap_err();
     assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::Unknown));
-    remote.proxy.repair();
+    remote.proxy.fault(Fault::None);
     // Known not to have committed: that alone is run again.
     let executed = add_one(SETTLE_FOR_DEFAULT, vec![Fault::None, Fault::LoseRequest]).unwrap();
     assert_eq!((executed.attempts, executed.committed.settled), (2, false));

@@ -7,13 +7,14 @@ use std::time::Duration;
 use seriatim_client::{
     AsyncClient, AsyncTx, ClientOptions, Error, Failure, StartOptions, TransactionService, TransactionState,
 };
+use seriatim_kit::wait_until;
 use seriatim_kv::EmbeddedService;
 use seriatim_kv::core::{
     BeginOptions, ChangeSet, CommitError, InvalidCause, Status, StoreName, UNREGISTERED_PARTICIPANTS,
 };
 use seriatim_net::{Embedded, Options};
 
-use super::harness::{Harness, context, until};
+use super::harness::{Harness, context};
 use super::table::TestTable;
 use crate::support::serving::{Serving, embedded, small};
 
@@ -72,7 +73,7 @@ fn embedded_service_registers_a_named_store() {
 fn embedded_service_registers_a_removed_store_again() {
     let service = EmbeddedService::new(embedded());
     for _ in 0..2 {
-        until("it is registered", || {
+        wait_until("it is registered", || {
             service.register_participant(None).unwrap();
             service.sequencer().remove_store(&name(UNREGISTERED_PARTICIPANTS)).unwrap()
         });
@@ -117,7 +118,7 @@ fn withheld_pointer_allows_neither_commit_nor_abort() {
     let client = serving.client().with_request_timeout(Duration::from_secs(60));
     let tx = client.begin(BeginOptions { timeout_ms: Some(300), ..BeginOptions::default() }).unwrap();
     let wrote = tx.write_pointer() == tx.id();
-    until("it expires", || client.status(tx.id()).unwrap() == Status::Invalid(InvalidCause::Expired));
+    wait_until("it expires", || client.status(tx.id()).unwrap() == Status::Invalid(InvalidCause::Expired));
     assert!(!client.snapshot().unwrap().is_visible(tx.write_pointer()).unwrap() && tx.write_pointer() != tx.id());
     assert!(matches!(tx.commit(&ChangeSet::default()), Err(Error::Commit(CommitError::Expired { .. }))));
     assert_eq!(client.abort(tx.write_pointer()).unwrap(), Status::Invalid(InvalidCause::Expired));

@@ -1,7 +1,6 @@
 //! A harness with two participants and an embedded or remote sequencer.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use seriatim_client::{Client, Participant, TransactionContext, TransactionExecutor, TransactionService};
 use seriatim_kv::EmbeddedService;
@@ -92,15 +91,6 @@ pub fn commit_of(service: &Arc<dyn TransactionService>, keys: &[&str], label: &s
 
 pub fn writes(keys: &[&str]) -> ChangeSet {
     ChangeSet::of_writes(keys.iter().map(|key| key.as_bytes()))
-}
-
-/// Polls until a condition holds.
-pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let give_up = Instant::now() + Duration::from_secs(30);
-    while !is_so() {
-        assert!(Instant::now() < give_up, "timed out waiting until {what}");
-        std::thread::yield_now();
-    }
 }
 
 /// Runs every case over both sequencers, as `in_process::case` and `over_tcp::case`.

@@ -6,7 +6,6 @@ mod commits;
 mod doubts;
 mod ends;
 mod harness;
-mod proxy;
 mod remote;
 mod table;
 mod weaknesses;

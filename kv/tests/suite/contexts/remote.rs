@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use seriatim_client::{Client, ClientOptions, StartOptions, TransactionContext, TransactionService};
+use seriatim_kit::{Fault, Proxy};
 use seriatim_kv::core::{Status, WritePointer};
 
 use super::harness::{commit_of, context};
-use super::proxy::{Fault, Proxy};
 use super::table::TestTable;
 use crate::support::serving::Serving;
 
@@ -24,7 +24,7 @@ impl Remote {
     /// A call fails after `attempts_max` lost connections.
     pub fn new(attempts_max: u32) -> Remote {
         let serving = Serving::start();
-        let proxy = Proxy::to(serving.address());
+        let proxy = Proxy::to(serving.address()).unwrap();
         let options = ClientOptions { attempts_max, ..ClientOptions::default() };
         let client = Client::connect(proxy.address(), options).unwrap();
         Remote {

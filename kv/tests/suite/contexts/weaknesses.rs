@@ -40,11 +40,12 @@
 use std::sync::Arc;
 
 use seriatim_client::{Client, ClientOptions, Error, Failure, StartOptions, TransactionService, TransactionState};
+use seriatim_kit::wait_until;
 use seriatim_kv::core::{
     BeginError, BeginOptions, ChangeSet, CommitError, CommitNumber, InvalidCause, Kind, Status, WritePointer,
 };
 
-use super::harness::{Harness, commit_of, until, writes};
+use super::harness::{Harness, commit_of, writes};
 use super::remote::Remote;
 use crate::support::serving::Serving;
 
@@ -103,7 +104,7 @@ fn an_expired_transaction_does_not_commit(harness: &Harness) {
     let tx = harness.service.begin(options, None).unwrap().id();
     // Either the expiry sweep or the commit itself detects the deadline.
     let bystander = harness.service.begin(options, None).unwrap().id();
-    until("the bystander has expired", || harness.status(bystander) == Status::Invalid(InvalidCause::Expired));
+    wait_until("the bystander has expired", || harness.status(bystander) == Status::Invalid(InvalidCause::Expired));
     let error = harness.service.commit(tx, &writes(&["k"]), 0).unwrap_err();
     let expired = Status::Invalid(InvalidCause::Expired);
     assert!(

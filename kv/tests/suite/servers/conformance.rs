@@ -4,13 +4,14 @@ use std::os::unix::fs::symlink;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
+use seriatim_kit::wait_until;
 use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
 use seriatim_kv::{Durability, RedisStore, Store, StoreError};
 
 use super::{assert_refused, put};
 use crate::support::postgres::Server;
 use crate::support::redis::{RedisServer, command};
-use crate::support::{Case, SHORTEN_BY, wait_until};
+use crate::support::{Case, SHORTEN_BY};
 use crate::{cleaning, counters, endings, isolation, model, stress};
 
 /// Each case meets a fault before its store calls with these numbers.
@@ -130,7 +131,7 @@ fn redis_failover() {
         replica.run(&format!("REPLICAOF 127.0.0.1 {port}"));
         wait_until("the replica follows", || replica.info("master_link_status") == "up");
         assert_eq!(replica.query::<()>("SET probe 1").unwrap_err().code(), Some("READONLY"));
-        symlink(primary.path("socket"), one.path("next")).unwrap();
+        symlink(primary.path("redis"), one.path("next")).unwrap();
         std::fs::rename(one.path("next"), &link).unwrap();
     };
     lead(0);

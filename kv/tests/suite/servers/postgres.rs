@@ -4,12 +4,13 @@ use std::os::unix::fs::symlink;
 use std::thread;
 
 use seriatim_core::WritePointer;
+use seriatim_kit::wait_until;
 use seriatim_kv::Durability::{Process, Sync};
 use seriatim_kv::{PostgresStore, Store, StoreError};
 
 use super::{assert_doubtful, assert_refused, connect, put, read, remove};
 use crate::support::postgres::Server;
-use crate::support::{documented, wait_until, warnings_of};
+use crate::support::{documented, warnings_of};
 
 /// Makes the commit of version 1 hang.
 fn stall_commit(server: &Server, role: &str) {

@@ -4,13 +4,14 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::thread;
 
+use seriatim_kit::wait_until;
 use seriatim_kv::Durability::{Process, Sync};
 use seriatim_kv::core::{Status, WritePointer};
 use seriatim_kv::{Db, Error, PageLimits, RedisStore, Store, StoreName, Table, Versions};
 
 use super::{assert_doubtful, assert_refused, connect, put, read, remove};
 use crate::support::redis::{RedisServer, command};
-use crate::support::{Sequencer, wait_until, warnings_of};
+use crate::support::{Sequencer, warnings_of};
 
 /// Makes the server a replica of a primary that never answers.
 fn demote(server: &RedisServer) -> TcpListener {
@@ -61,7 +62,7 @@ fn replica_serves_neither_reads_nor_writes() {
 fn cluster_is_refused_at_connect() {
     // The bus needs a port of its own, which another process may take first.
     let start = |_| {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let [port] = seriatim_kit::free_ports().unwrap();
         RedisServer::try_with(&format!("--cluster-enabled yes --cluster-port {port}")).ok()
     };
     let Some(server) = (0..10).find_map(start).expect("redis-server exited") else { return };

@@ -12,11 +12,10 @@ pub mod store;
 
 use std::cell::Cell;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use seriatim_kv::{Db, PageLimits, RetryPolicy, RunOptions, Store, Table};
 
-pub use sequencer::{CommitFault, DisconnectsAfterCommit, Sequencer};
+pub use sequencer::{CommitFault, Sequencer};
 pub use store::{HookedStore, Op, hooked};
 
 /// A database, with handles to its store and sequencer.
@@ -61,16 +60,6 @@ pub fn warnings_of<T>(work: impl FnOnce() -> T) -> String {
     let logger = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(file.reopen().unwrap());
     tracing::subscriber::with_default(logger.finish(), work);
     std::fs::read_to_string(file).unwrap()
-}
-
-/// Polls another process until a condition holds.
-#[track_caller]
-pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !holds() {
-        assert!(started.elapsed() < Duration::from_secs(60), "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
 }
 
 thread_local! {

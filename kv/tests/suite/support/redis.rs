@@ -1,16 +1,16 @@
 //! A real Redis server of a test's own, behind a socket in a directory of its own.
 
-use std::net::TcpListener;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::Command;
 
 use redis::{Connection, FromRedisValue, RedisResult};
+use seriatim_kit::{Redis, StartError, free_ports, installed, until};
 use seriatim_kv::{Durability, RedisStore};
 
-use super::{documented, wait_until};
+use super::documented;
 
 pub struct RedisServer {
-    child: Child,
+    server: Redis,
     directory: tempfile::TempDir,
 }
 
@@ -41,23 +41,10 @@ impl RedisServer {
     }
 
     /// As `with`; an error if the server exits before it answers.
-    pub fn try_with(arguments: &str) -> Result<Option<RedisServer>, ExitStatus> {
-        let directory = tempfile::tempdir().unwrap();
-        let mut command = Command::new("redis-server");
-        command.args(["--port", "0", "--bind", "127.0.0.1", "--save", "", "--unixsocket", "socket", "--dir"]);
-        command.arg(directory.path()).args(arguments.split_whitespace());
-        let mut server = match command.stdout(Stdio::null()).spawn() {
-            Ok(child) => RedisServer { child, directory },
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                println!("skipped: redis-server is not installed (Debian package redis-server)");
-                return Ok(None);
-            }
-            Err(error) => panic!("start redis-server: {error}"),
-        };
-        wait_until("Redis listens", || {
-            server.query::<()>("PING").is_ok() || server.child.try_wait().unwrap().is_some()
-        });
-        server.child.try_wait().unwrap().map_or(Ok(Some(server)), Err)
+    pub fn try_with(arguments: &str) -> Result<Option<RedisServer>, StartError> {
+        let Some(program) = installed(Redis::PROGRAM, Redis::PROGRAM) else { return Ok(None) };
+        let directory = tempfile::tempdir()?;
+        Ok(Some(RedisServer { server: Redis::start(Command::new(program), directory.path(), arguments)?, directory }))
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -65,7 +52,7 @@ impl RedisServer {
     }
 
     pub fn address(&self) -> String {
-        format!("redis+unix://{}", self.path("socket").display())
+        self.server.address()
     }
 
     pub fn store(&self) -> RedisStore {
@@ -92,22 +79,13 @@ impl RedisServer {
 
     /// Listens on a free TCP port too. Redis cannot choose one itself.
     pub fn listen(&self) -> u16 {
-        let mut port = 0;
-        wait_until("Redis has a port", || {
-            port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-            self.query::<()>(&format!("CONFIG SET port {port}")).is_ok()
-        });
-        port
+        until("Redis has a port", || {
+            let [port] = free_ports().unwrap();
+            self.query::<()>(&format!("CONFIG SET port {port}")).ok().map(|()| port)
+        })
     }
 }
 
 pub fn command(line: &str) -> redis::Cmd {
     redis::Cmd::new().arg(line.split(' ').collect::<Vec<_>>()).clone()
-}
-
-impl Drop for RedisServer {
-    fn drop(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
-    }
 }

@@ -28,6 +28,8 @@ pub struct Sequencer {
     pub faults: Mutex<VecDeque<CommitFault>>,
     /// While set, every call fails.
     pub unreachable: AtomicBool,
+    /// While set, each commit sets `unreachable`.
+    pub disconnects_after_commit: AtomicBool,
     /// While it is set no store's acknowledgement arrives.
     pub drops_store_reports: AtomicBool,
     /// Replaces the default maximum age of a snapshot.
@@ -220,6 +222,7 @@ impl Coordinator for Sequencer {
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
         self.check_reachable().map_err(CommitFailure::Transport)?;
+        self.unreachable.fetch_or(self.disconnects_after_commit.load(Ordering::SeqCst), Ordering::SeqCst);
         let fault = self.faults.lock().unwrap().pop_front();
         match fault {
             None => Ok(self.decide(tx, &changes)?),
@@ -289,48 +292,5 @@ impl Coordinator for Sequencer {
         *cleaned = bound.max(*cleaned);
         state.prune();
         Ok(())
-    }
-}
-
-/// A sequencer that becomes unreachable after the first commit.
-pub struct DisconnectsAfterCommit(pub Arc<Sequencer>);
-
-impl Coordinator for DisconnectsAfterCommit {
-    fn begin(&self, options: BeginOptions) -> Result<Begun, BeginFailure> {
-        self.0.begin(options)
-    }
-
-    fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
-        let result = self.0.commit(tx, changes);
-        self.0.unreachable.store(true, Ordering::SeqCst);
-        result
-    }
-
-    fn abort(&self, tx: WritePointer) -> Result<Status, TransportError> {
-        self.0.abort(tx)
-    }
-
-    fn invalidate(&self, tx: WritePointer) -> Result<bool, TransportError> {
-        self.0.invalidate(tx)
-    }
-
-    fn settle(&self, tx: WritePointer) -> Result<Status, TransportError> {
-        self.0.settle(tx)
-    }
-
-    fn snapshot(&self) -> Result<Arc<Snapshot>, TransportError> {
-        self.0.snapshot()
-    }
-
-    fn register_store(&self, name: &StoreName) -> Result<bool, StoreFailure> {
-        self.0.register_store(name)
-    }
-
-    fn clean_bound(&self) -> Result<CleanBound, TransportError> {
-        self.0.clean_bound()
-    }
-
-    fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), StoreFailure> {
-        self.0.store_cleaned(name, bound)
     }
 }
