@@ -6,9 +6,10 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::common::{Served, until};
+use crate::common::Served;
 use serde_json::Value;
 use seriatim_core::{BeginOptions, ChangeId, ChangeSet};
+use seriatim_kit::until;
 use seriatim_kv::Table;
 
 /// Sends a raw request to the admin port. Returns the head and the body of the reply.

@@ -1,14 +1,7 @@
 //! `seriatim check anomalies` on real processes: it passes on a correct server and detects injected bugs.
 
-use std::process::{Command, Output};
-
 fn anomalies(arguments: &[&str]) -> (i32, serde_json::Value) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-    command.args(["check", "anomalies", "-o", "json", "--rounds", "1", "--clients", "8"]).args(arguments);
-    let Output { status, stdout, stderr } = command.output().unwrap();
-    let (out, err) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
-    println!("{arguments:?}: {status}\n{err}{out}");
-    (status.code().unwrap(), serde_json::from_str(&out).unwrap_or_default())
+    crate::common::report("check anomalies --rounds 1 --clients 8", arguments)
 }
 
 #[test]

@@ -12,6 +12,7 @@ use seriatim_core::event::{Begin, Event, PointerContext};
 use seriatim_core::{
     BeginOptions, ChangeId, ChangeSet, CommitNumber, InvalidCause, Kind, Published, SequencerTime, Status, WritePointer,
 };
+use seriatim_kit::Signal;
 use seriatim_wal::{DiskOptions, DiskStorage, Log, Options, Stamp};
 
 /// Runs `seriatim backup …`. Returns the exit code, and the JSON output or else stderr.
@@ -134,7 +135,7 @@ fn restore_to_a_commit_excludes_later_commits() {
     drop(client);
     // Stop cleanly, so that the log accounts for every pointer.
     let source = served.data();
-    served.signal("TERM");
+    served.signal(Signal::TERM);
     while Command::new(env!("CARGO_BIN_EXE_seriatim")).args(["wal", "ls"]).arg(&source).output().unwrap().status.code()
         != Some(0)
     {

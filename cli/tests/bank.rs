@@ -3,23 +3,16 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-fn bank(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-    command.args(["check", "bank", "-o", "json", "--clients", "8"]).args(arguments);
-    command
-}
+const BANK: &str = "check bank --clients 8";
 
 /// Runs the check. Returns its exit code and report.
 fn run(arguments: &[&str]) -> (i32, serde_json::Value) {
-    let Output { status, stdout, stderr } = bank(arguments).output().unwrap();
-    let (out, err) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
-    println!("{arguments:?}: {status}\n{err}{out}");
-    (status.code().unwrap(), serde_json::from_str(&out).unwrap_or_default())
+    crate::common::report(BANK, arguments)
 }
 
 fn assert_passes(arguments: &[&str]) -> serde_json::Value {
@@ -80,7 +73,8 @@ fn unusable_arguments_are_refused() {
 /// Starts a long check and waits for its first transfers.
 fn start(directory: &Path) -> Child {
     let directory = directory.join("run");
-    let mut command = bank(&["--secs", "600", "--dir", directory.to_str().unwrap()]);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
+    command.args(BANK.split(' ')).args(["-o", "json", "--secs", "600", "--dir"]).arg(directory);
     let mut check = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut progress = BufReader::new(check.stderr.take().unwrap()).lines();
     let moving = |line: &String| line.contains(" transfers") && !line.contains(" 0 transfers");
@@ -97,11 +91,9 @@ fn wait_until_nothing_is_left(directory: &Path) {
         let command_line = std::fs::read(process.unwrap().path().join("cmdline")).unwrap_or_default();
         command_line.windows(directory.len()).any(|part| part == directory)
     };
-    let give_up = Instant::now() + Duration::from_secs(20);
-    while std::fs::read_dir("/proc").unwrap().any(uses) {
-        assert!(Instant::now() < give_up, "a process outlived the check that started it");
-        std::thread::yield_now();
-    }
+    let is_gone = || (!std::fs::read_dir("/proc").unwrap().any(uses)).then_some(());
+    let gone = seriatim_kit::poll(Duration::from_secs(20), Duration::from_millis(10), is_gone);
+    assert!(gone.is_some(), "a process outlived the check that started it");
 }
 
 #[test]

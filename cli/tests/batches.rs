@@ -79,7 +79,7 @@ fn large_batch_is_recorded_with_a_log_message() {
     let [small, large] = [60 << 10, 64 << 10].map(record);
     // Another thread writes the lines, in order.
     let read = || std::fs::read_to_string(told.path()).ok().filter(|text| text.contains(&large));
-    assert!(!crate::common::until("the large batch is logged", read).contains(&small));
+    assert!(!seriatim_kit::until("the large batch is logged", read).contains(&small));
 }
 
 /// Arguments show in the process list, and addresses may contain passwords.

@@ -3,9 +3,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::common::{Served, until};
+use crate::common::Served;
 use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeSet, CommitError, Status};
+use seriatim_kit::{Signal, until};
 use seriatim_wire::{MemberInfo, MemberRole, Members, MembersChange};
 
 struct Member {
@@ -162,7 +163,7 @@ fn status_keeps_its_deadline_beside_frozen_members() {
     // It names a leader that never answers, or none. Either way the commands go on to the other addresses.
     let follower = Member::start(&["--join", &member.client, "--learner"]);
     until("it has joined", || follower.members().filter(|members| members.lines.len() == 2));
-    member.served.as_ref().unwrap().signal("STOP");
+    member.served.as_ref().unwrap().signal(Signal::STOP);
     let frozen = [(); 8].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
     let frozen = frozen.each_ref().map(|listener| listener.local_addr().unwrap().to_string()).join(",");
     for command in [&["cluster", "status"][..], &["status"]] {

@@ -2,14 +2,14 @@
 
 use std::fs::{self, File};
 use std::net::TcpListener;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::Command;
 use std::thread;
 
 use seriatim_core::{BeginOptions, ChangeSet};
+use seriatim_kit::{Process, until};
 use seriatim_wire::MemberRole;
 
-use crate::common::{Served, until};
+use crate::common::Served;
 
 const MEMBER: [&str; 4] = ["--admin", "off", "--peers", "127.0.0.1:0"];
 
@@ -100,10 +100,8 @@ fn first_join_ends_if_the_address_cannot_work() {
     let (names, standalone) = (Names::new(), Served::start(&["--dev"]));
     for (join, says) in [(standalone.address.as_str(), "not a cluster member"), ("no-port", "HOST:PORT")] {
         let arguments = ["serve", "--listen", "127.0.0.1:0", "--join", join, "--data"];
-        let mut child = names.command().args(arguments).arg(names.0.path().join("data")).spawn().unwrap();
-        let ended = catch_unwind(AssertUnwindSafe(|| until("it ends", || child.try_wait().unwrap())));
-        child.kill().unwrap();
-        assert_eq!((child.wait().unwrap().code(), ended.is_ok()), (Some(1), true), "--join {join}");
+        let mut child = Process::spawn(names.command().args(arguments).arg(names.0.path().join("data"))).unwrap();
+        assert_eq!(until("it ends", || child.try_wait().unwrap()).code(), Some(1), "--join {join}");
         names.logs(says);
     }
 }

@@ -143,7 +143,7 @@ fn child_needs_no_cleaner_of_the_parent(client: &Client) {
     let clean = |db: &Db| {
         let now = client.timestamp().unwrap();
         db.clean_in_background().unwrap();
-        common::until("a pass has ended", || (cleaned_to() > now).then_some(()));
+        seriatim_kit::until("a pass has ended", || (cleaned_to() > now).then_some(()));
     };
     clean(db.as_ref().unwrap());
     for starts_its_own in [false, true] {

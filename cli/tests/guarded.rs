@@ -7,9 +7,10 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::common::{Served, until};
+use crate::common::Served;
 use seriatim_client::{Answer, BulkConnection, Cause, Client, ClientOptions, Error, Tls};
 use seriatim_core::{BeginOptions, ChangeSet};
+use seriatim_kit::{Signal, until};
 use seriatim_wire::{ErrorCode, Role};
 
 /// A new token, and its line for the tokens file.
@@ -68,9 +69,9 @@ fn tokens_grant_roles_and_are_revoked_on_reload() {
 
     // Reloading an invalid file has no effect.
     std::fs::write(&file, format!("{admin_line}\nclient me {client}0\n")).unwrap();
-    served.signal("HUP");
+    served.signal(Signal::HUP);
     std::fs::write(&file, &admin_line).unwrap();
-    served.signal("HUP");
+    served.signal(Signal::HUP);
     until("it is refused", || connect(&served, &client).err());
     assert_eq!(missing(connect(&served, &client)), Some(Role::Client));
     until("it is cut off", || worker.state().err());
@@ -203,15 +204,15 @@ fn certificate_is_verified_and_reloaded_on_sighup() {
     is_refused_for(connect_trusting(&served, "second"), "UnknownIssuer");
 
     std::fs::write(&file, "no certificate").unwrap();
-    served.signal("HUP");
+    served.signal(Signal::HUP);
     std::fs::copy(certificate("second"), &file).unwrap();
-    served.signal("HUP");
+    served.signal(Signal::HUP);
     until("the second one is trusted", || connect_trusting(&served, "second").ok());
     is_refused_for(connect_trusting(&served, "first"), "UnknownIssuer");
     client.state().expect("existing connections survive the reload");
 
     std::fs::copy(certificate("expired"), &file).unwrap();
-    served.signal("HUP");
+    served.signal(Signal::HUP);
     until("the second one is refused", || connect_trusting(&served, "second").err());
     is_refused_for(connect_trusting(&served, "expired"), "Expired");
 }
@@ -255,7 +256,7 @@ fn non_loopback_address_requires_tls_and_tokens() {
 #[test]
 fn server_survives_sighup_with_nothing_to_reload() {
     let served = Served::start(&["--dev"]);
-    served.signal("HUP");
+    served.signal(Signal::HUP);
     let client = served.connect();
     client.begin(BeginOptions::default()).unwrap().abort().unwrap();
 }

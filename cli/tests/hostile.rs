@@ -1,15 +1,10 @@
 //! `seriatim check hostile` passes on a correct server.
 
-use std::process::{Command, Output};
-
 fn hostile(arguments: &[&str]) -> (i32, serde_json::Value) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-    let sizes = ["--quick", "--untimed", "--rounds", "1", "--side-ms", "200", "--frames", "2000", "--logins", "200"];
-    command.args(["check", "hostile", "-o", "json"]).args(sizes).args(arguments);
-    let Output { status, stdout, stderr } = command.output().unwrap();
-    let (out, err) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
-    println!("{arguments:?}: {status}\n{err}{out}");
-    (status.code().unwrap(), serde_json::from_str(&out).unwrap_or_default())
+    crate::common::report(
+        "check hostile --quick --untimed --rounds 1 --side-ms 200 --frames 2000 --logins 200",
+        arguments,
+    )
 }
 
 #[test]

@@ -1,15 +1,9 @@
 //! `seriatim bench hot` accounts for every attempt. `seriatim check hot` passes on a correct server, and finds its bugs.
 
-use std::process::{Command, Output};
-
 use serde_json::Value;
 
 fn run(arguments: &str) -> (i32, Value) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-    let Output { status, stdout, stderr } = command.args(arguments.split(' ')).args(["-o", "json"]).output().unwrap();
-    let (out, err) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
-    println!("{arguments}: {status}\n{err}{out}");
-    (status.code().unwrap(), serde_json::from_str(&out).unwrap_or_default())
+    crate::common::report(arguments, &[])
 }
 
 #[test]

@@ -1,15 +1,8 @@
 //! `seriatim check kills` passes on a correct server, also without io_uring, and detects acknowledgements before the
 //! sync.
 
-use std::process::{Command, Output};
-
 fn kills(arguments: &[&str]) -> (i32, serde_json::Value) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-    command.args(["check", "kills", "-o", "json", "--cycles", "3", "--load-ms", "150"]).args(arguments);
-    let Output { status, stdout, stderr } = command.output().unwrap();
-    let (out, err) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
-    println!("{arguments:?}: {status}\n{err}{out}");
-    (status.code().unwrap(), serde_json::from_str(&out).unwrap_or_default())
+    crate::common::report("check kills --cycles 3 --load-ms 150", arguments)
 }
 
 #[test]

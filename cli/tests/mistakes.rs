@@ -1,18 +1,11 @@
 //! `seriatim check mistakes` finds a wrong value behind each guard that an injected bug turns off. `.ci/run` runs it without one.
 
-use std::process::Command;
-
-use serde_json::Value;
-
 fn is_found(mistake: &str, bug: &str) {
-    if Command::new("redis-server").arg("--version").output().is_err() {
-        return println!("skipped: redis-server is not installed (Debian package redis-server)");
+    if seriatim_kit::installed("redis-server", "redis-server").is_none() {
+        return;
     }
-    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-    command.args(["check", "mistakes", "--rounds", "5", "--only", mistake, "--inject-bug", bug, "-o", "json"]);
-    let output = command.output().unwrap();
-    let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-    assert_eq!(output.status.code(), Some(3), "{bug}: {report}\n{}", String::from_utf8_lossy(&output.stderr));
+    let (code, report) = crate::common::report("check mistakes --rounds 5", &["--only", mistake, "--inject-bug", bug]);
+    assert_eq!(code, 3, "{bug}: {report}");
     assert!(
         report["examples"].as_array().unwrap().iter().any(|example| example.as_str().unwrap().contains(" read ")),
         "{report}"

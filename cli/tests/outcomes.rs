@@ -1,15 +1,10 @@
 //! `seriatim check once`, `pointers`, `storm` and `held` pass on a correct server and detect their injected bugs.
 
-use std::process::{Command, Output};
-
 /// The report of a check that must end with this exit code.
 fn check(name: &str, arguments: &[&str], code: i32) -> serde_json::Value {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-    let Output { status, stdout, stderr } =
-        command.args(["check", name, "-o", "json"]).args(arguments).output().unwrap();
-    let (out, err) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
-    assert_eq!(status.code(), Some(code), "{name} {arguments:?}: {status}\n{err}{out}");
-    serde_json::from_str(&out).expect(&out)
+    let (found, report) = crate::common::report(&format!("check {name}"), arguments);
+    assert!(found == code && report.is_object(), "exit code {found}, not {code}: {report}");
+    report
 }
 
 /// Asserts that the check passes, and that the counters `seen` are above zero.

@@ -5,16 +5,15 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::common::until;
-use rustix::process::{Pid, Signal, kill_process};
 use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeSet};
+use seriatim_kit::{Ports, Signal, until};
 
 struct Process {
-    child: Child,
+    child: seriatim_kit::Process,
     directory: tempfile::TempDir,
 }
 
@@ -26,7 +25,10 @@ impl Process {
         let script = format!("{before}; exec \"$0\" serve --listen 127.0.0.1:0 --ports-file ports {arguments}");
         let mut command = Command::new("sh");
         command.args(["-c", &script, env!("CARGO_BIN_EXE_seriatim")]).current_dir(directory.path());
-        Process { child: command.stdout(Stdio::null()).stderr(stderr).spawn().unwrap(), directory }
+        Process {
+            child: seriatim_kit::Process::spawn(command.stdout(Stdio::null()).stderr(stderr)).unwrap(),
+            directory,
+        }
     }
 
     fn read(&self, name: &str) -> Option<String> {
@@ -34,8 +36,8 @@ impl Process {
     }
 
     fn address(&self, port: &str) -> String {
-        let ports: serde_json::Value = until("the ports file", || self.read("ports")).parse().unwrap();
-        ports[port].as_str().unwrap().to_owned()
+        let ports = until("the ports file", || Ports::read(&self.directory.path().join("ports")));
+        if port == "admin" { ports.admin.unwrap() } else { ports.client }
     }
 
     fn connect(&self) -> Result<Client, Error> {
@@ -59,15 +61,8 @@ impl Process {
     }
 
     fn stop(&mut self) {
-        kill_process(Pid::from_child(&self.child), Signal::TERM).unwrap();
+        self.child.signal(Signal::TERM).unwrap();
         assert_eq!(self.exit_code(), Some(0));
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

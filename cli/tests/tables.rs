@@ -6,26 +6,23 @@ mod elections;
 mod mismatches;
 
 use std::collections::BTreeMap;
-use std::io::{self, Read, Write};
-use std::net::Shutdown;
-use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use serde_json::Value;
+use seriatim_kit::{Proxy, Redis, Signal, Way, installed, until};
 use seriatim_kv::{AnyStore, Db, Durability, StoreName, Table};
 
-use crate::common::{Served, until};
+use crate::common::Served;
 
 /// Settings under which cleaning catches up within seconds.
 const QUICK: [&str; 6] = ["--snapshot-age-secs", "1", "--write-delay-secs", "1", "--conflict-index-mb", "4"];
 
 /// A Redis server that syncs, and a directory for the test's files. Each of its numbered databases is a store.
 struct Site {
-    redis: Child,
+    redis: Redis,
     directory: tempfile::TempDir,
 }
 
@@ -35,25 +32,8 @@ type List<'a> = &'a [(&'a str, u8)];
 impl Site {
     /// `None` where Redis is not installed.
     fn start() -> Option<Site> {
-        let directory = tempfile::tempdir().unwrap();
-        Some(Site { redis: Site::redis(directory.path())?, directory })
-    }
-
-    fn redis(directory: &Path) -> Option<Child> {
-        let mut command = Command::new("redis-server");
-        command.args("--port 0 --unixsocket redis --appendonly yes --appendfsync always --dir".split(' '));
-        let Ok(redis) = command.arg(directory).stdout(Stdio::null()).spawn() else {
-            println!("skipped: redis-server is not installed (Debian package redis-server)");
-            return None;
-        };
-        let address = format!("redis+unix://{}/redis", directory.display());
-        until("Redis answers", || AnyStore::connect(&address, Durability::Sync).ok()?.is_empty().ok());
-        Some(redis)
-    }
-
-    fn kill_redis(&mut self) {
-        self.redis.kill().unwrap();
-        self.redis.wait().unwrap();
+        let (program, directory) = (installed(Redis::PROGRAM, Redis::PROGRAM)?, tempfile::tempdir().unwrap());
+        Some(Site { redis: Redis::start(Command::new(program), directory.path(), Redis::SYNCED).unwrap(), directory })
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -81,24 +61,13 @@ impl Site {
 
     /// Forwards the socket `proxy` to Redis, and calls `before` ahead of each request.
     fn proxy(&self, before: impl Fn() + Send + Sync + 'static) {
-        let (listener, redis) = (UnixListener::bind(self.path("proxy")).unwrap(), self.path("redis"));
-        let forward = move |mut client: UnixStream, before: &dyn Fn()| {
-            let (mut server, mut request) = (UnixStream::connect(&redis)?, vec![0; 1 << 16]);
-            let (mut from, mut to) = (server.try_clone()?, client.try_clone()?);
-            thread::spawn(move || io::copy(&mut from, &mut to));
-            while let Ok(len @ 1..) = client.read(&mut request) {
+        let proxy = Proxy::unix(self.path("proxy"), &self.path("redis"), move |link, way, bytes| {
+            if way == Way::Request {
                 before();
-                server.write_all(&request[..len])?;
             }
-            server.shutdown(Shutdown::Both)
-        };
-        let shared = Arc::new((forward, before));
-        thread::spawn(move || {
-            for client in listener.incoming().flatten() {
-                let shared = Arc::clone(&shared);
-                thread::spawn(move || (shared.0)(client, &shared.1));
-            }
+            link.send(way, bytes)
         });
+        proxy.unwrap();
     }
 
     /// Starts `seriatim tables`, in this directory.
@@ -110,13 +79,6 @@ impl Site {
 
     fn run(&self, line: &str) -> Ended {
         Ended::of(self.spawn(line))
-    }
-}
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        let _ = self.redis.kill();
-        let _ = self.redis.wait();
     }
 }
 

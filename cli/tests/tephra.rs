@@ -4,8 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::common::{Served, until};
+use crate::common::Served;
 use seriatim_core::{BeginOptions, WritePointer};
+use seriatim_kit::until;
 use seriatim_tephra::{InProgress, InProgressKind, SnapshotFile};
 
 const TIME_MS: i64 = 1_700_000_000_000;

@@ -30,7 +30,7 @@ const CRATES: [(&str, &str); 24] = [
     ("cli/discovery", "finding kit"),
     ("cli/server", "core files wal quorum wire net client console discovery"),
     ("cli/check", "core wal wire net client kv perf history console kit"),
-    ("cli", "console server check core files wal quorum wire tephra net client kv perf"),
+    ("cli", "console server check core files wal quorum wire tephra net client kv perf kit"),
 ];
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.

@@ -2,34 +2,31 @@
 // Not every test binary uses every helper.
 #![allow(dead_code)]
 
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 use seriatim_client::{Client, ClientOptions};
+use seriatim_kit::{Ports, Process, Signal};
 
-/// Polls for an event in another process. Fails after 60 s with `what`.
-pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let give_up = Instant::now() + Duration::from_secs(60);
-    loop {
-        if let Some(found) = poll() {
-            return found;
-        }
-        assert!(Instant::now() < give_up, "not yet: {what}");
-        // Busy polling would take CPU time from that process.
-        std::thread::sleep(Duration::from_millis(20));
-    }
+/// Runs a command with JSON output and prints all that it wrote. Returns its exit code, and its report or null.
+pub fn report(line: &str, more: &[&str]) -> (i32, Value) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
+    let Output { status, stdout, stderr } =
+        command.args(line.split(' ')).args(["-o", "json"]).args(more).output().unwrap();
+    let (out, err) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
+    println!("{line} {more:?}: {status}\n{err}{out}");
+    (status.code().unwrap(), serde_json::from_str(&out).unwrap_or_default())
 }
 
 /// A server process, killed when dropped.
 pub struct Served {
-    child: Child,
+    process: Process,
     pub address: String,
     /// Address of the admin port.
     pub admin: Option<String>,
     /// Peer address, in a cluster.
     pub peers: Option<String>,
-    directory: Option<tempfile::TempDir>,
+    directory: tempfile::TempDir,
 }
 
 impl Served {
@@ -51,20 +48,14 @@ impl Served {
 
     /// Like [`Served::start_in`], with the environment and the stderr of `command`.
     pub fn start_by(mut command: Command, directory: tempfile::TempDir, arguments: &[&str]) -> Served {
-        let ports = directory.path().join("ports");
-        command.args(["serve", "-o", "json", "--ports-file"]).arg(&ports);
+        command.args(["serve", "-o", "json"]).stdout(Stdio::null());
         if !arguments.contains(&"--listen") {
             command.args(["--listen", "127.0.0.1:0"]);
         }
-        command.arg("--data").arg(directory.path().join("data")).args(arguments).stdout(Stdio::piped());
-        let mut child = command.spawn().unwrap();
-        // The server prints its start message once it listens.
-        let mut hello = String::new();
-        std::io::BufRead::read_line(&mut std::io::BufReader::new(child.stdout.take().unwrap()), &mut hello).unwrap();
-        let ports: Value = serde_json::from_slice(&std::fs::read(ports).unwrap()).unwrap();
-        let address_of = |key: &str| ports[key].as_str().map(str::to_owned);
-        let (address, admin, peers) = (address_of("client").unwrap(), address_of("admin"), address_of("peers"));
-        Served { child, address, admin, peers, directory: Some(directory) }
+        command.arg("--data").arg(directory.path().join("data")).args(arguments);
+        let (process, Ports { client, admin, peers }) =
+            seriatim_kit::serve(&mut command, &directory.path().join("ports")).unwrap();
+        Served { process, address: client, admin, peers, directory }
     }
 
     pub fn connect(&self) -> Client {
@@ -73,25 +64,21 @@ impl Served {
 
     /// Its data directory.
     pub fn data(&self) -> std::path::PathBuf {
-        self.directory.as_ref().unwrap().path().join("data")
+        self.directory.path().join("data")
     }
 
-    /// Sends it a signal, by its name.
-    pub fn signal(&self, name: &str) {
-        let sent = Command::new("kill").args(["-s", name, &self.child.id().to_string()]).status().unwrap();
-        assert!(sent.success());
+    pub fn signal(&self, signal: Signal) {
+        self.process.signal(signal).unwrap();
     }
 
     /// Resident memory of the process.
     pub fn resident_bytes(&self) -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-        line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
+        seriatim_kit::resident_bytes(self.process.id()).unwrap()
     }
 
     /// Kills it; the directory is left as it is.
-    pub fn kill(mut self) -> tempfile::TempDir {
-        self.directory.take().unwrap()
+    pub fn kill(self) -> tempfile::TempDir {
+        self.directory
     }
 
     /// Runs a command against it.
@@ -104,12 +91,5 @@ impl Served {
     pub fn json(&self, arguments: &[&str]) -> (i32, Value) {
         let (code, output) = self.ask(&[arguments, &["-o", "json"]].concat());
         (code, serde_json::from_slice(&output.stdout).unwrap())
-    }
-}
-
-impl Drop for Served {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

@@ -6,14 +6,14 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use seriatim_client::Tls;
 use seriatim_files::tls;
+use seriatim_kit::{Process, Signal, until};
 use seriatim_net::{Identity, PeerTls};
 
 use super::{certificate, token};
-use crate::common::until;
 
 /// Each way to name the file `f` as text input.
 const READERS: [&str; 9] = [
@@ -33,7 +33,7 @@ struct Shell(tempfile::TempDir);
 
 /// A server process, killed when dropped.
 struct Server {
-    child: Child,
+    child: Process,
     port: String,
 }
 
@@ -87,16 +87,10 @@ impl Shell {
     }
 
     fn serve_to(&self, flags: &str, stdout: Stdio) -> Server {
-        let _ = fs::remove_file(self.path("ports"));
-        let line =
-            format!("exec $S serve --listen 127.0.0.1:0 --conflict-index-mb 1 --ports-file ports {flags} 2>>log");
-        let mut server = Server { child: self.command(&line).stdout(stdout).spawn().unwrap(), port: String::new() };
-        let ports: serde_json::Value = until("the server listens", || {
-            assert!(server.child.try_wait().unwrap().is_none(), "{flags}: {}", self.log(""));
-            serde_json::from_slice(&fs::read(self.path("ports")).ok()?).ok()
-        });
-        server.port = ports["client"].as_str().unwrap().rsplit(':').next().unwrap().to_owned();
-        server
+        let line = format!(r#"exec $S serve --listen 127.0.0.1:0 --conflict-index-mb 1 {flags} "$@" 2>>log"#);
+        let started = seriatim_kit::serve(self.command(&line).arg("bash").stdout(stdout), &self.path("ports"));
+        let (child, ports) = started.unwrap_or_else(|error| panic!("{flags}: {error}: {}", self.log("")));
+        Server { child, port: ports.client.rsplit(':').next().unwrap().to_owned() }
     }
 
     /// The servers' log, once it contains `words`.
@@ -121,20 +115,9 @@ impl Server {
         format!("$S status --timeout-secs 60 --addr localhost:{} {flags}", self.port)
     }
 
-    fn signal(&self, name: &str) {
-        assert!(Command::new("kill").args(["-s", name, &self.child.id().to_string()]).status().unwrap().success());
-    }
-
     fn stop(mut self) {
-        self.signal("TERM");
+        self.child.signal(Signal::TERM).unwrap();
         assert!(until("the server stops", || self.child.try_wait().unwrap()).success());
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -197,10 +180,10 @@ fn bad_reload_leaks_no_key_and_does_not_block_a_stop() {
     shell.write("key", pem("key"));
     let server = shell.serve("--dev --tls-cert $C/first.pem --tls-key key");
     shell.write("key", pem("key").replace('\n', ""));
-    server.signal("HUP");
+    server.child.signal(Signal::HUP).unwrap();
     assert_no_key(&shell.log("lost its line breaks"));
     shell.succeeds("rm key && mkfifo key", "");
-    server.signal("HUP");
+    server.child.signal(Signal::HUP).unwrap();
     // Returns once the server has opened the pipe.
     let _writer = File::create(shell.path("key")).unwrap();
     server.stop();

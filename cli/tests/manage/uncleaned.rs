@@ -2,9 +2,10 @@
 
 use seriatim_client::Client;
 use seriatim_core::{BeginOptions, StoreName, WritePointer};
+use seriatim_kit::until;
 
 use super::changes;
-use crate::common::{Served, until};
+use crate::common::Served;
 
 /// Exit code, and stdout with stderr.
 fn ask(served: &Served, line: &str) -> (i32, String) {

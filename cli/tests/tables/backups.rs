@@ -1,15 +1,17 @@
 //! `seriatim tables backup` and `restore`.
 
 use std::fs;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Instant;
 
 use seriatim_client::Client;
 use seriatim_core::WritePointer;
+use seriatim_kit::{Link, Unit, connect, frames};
 use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
 use seriatim_kv::{PageLimits, RedisStore, RunOptions, Store, StoreError};
-use seriatim_wire::{HEADER_BYTES, ImagePage, Op, reply};
+use seriatim_wire::{ImagePage, Op, reply};
 
 use super::*;
 
@@ -114,27 +116,21 @@ fn backup_fails_if_its_transaction_was_ended() {
     assert_eq!(fs::read_dir(site.path("backup")).unwrap().count(), 0);
 }
 
-/// Forwards one connection to the server. `on_image` gets the ID of each request for an image, and may answer in its place.
-fn relay(server: &str, mut on_image: impl FnMut(u64) -> Option<Vec<u8>> + Send + 'static) -> SocketAddr {
-    let (listener, mut server) = (TcpListener::bind("127.0.0.1:0").unwrap(), TcpStream::connect(server).unwrap());
-    let address = listener.local_addr().unwrap();
-    thread::spawn(move || -> io::Result<()> {
-        let (mut client, _) = listener.accept()?;
-        let (mut from, mut to) = (server.try_clone()?, client.try_clone()?);
-        thread::spawn(move || io::copy(&mut from, &mut to));
-        loop {
-            let mut header = [0; HEADER_BYTES];
-            client.read_exact(&mut header)?;
-            let [l0, l1, l2, l3, op, _, _, _, id @ ..] = header;
-            let mut body = vec![0; u32::from_le_bytes([l0, l1, l2, l3]) as usize];
-            client.read_exact(&mut body)?;
-            match (op == Op::Image as u8).then(|| on_image(u64::from_le_bytes(id))).flatten() {
-                Some(answer) => client.write_all(&answer)?,
-                None => server.write_all(&[&header[..], &body].concat())?,
-            }
-        }
-    });
-    address
+/// Forwards connections to the server. `on_image` gets the ID of each request for an image, and may answer in its place.
+fn relay(server: &str, on_image: impl FnMut(u64) -> Option<Vec<u8>> + Send + 'static) -> SocketAddr {
+    let (server, on_image) = (server.to_owned(), Arc::new(Mutex::new(on_image)));
+    let route = move || {
+        let on_image = Arc::clone(&on_image);
+        Ok((connect(&server)?, move |link: &Link, way, bytes: &[u8]| {
+            frames(bytes).try_for_each(|(frame, bytes)| {
+                match (frame.op == Op::Image as u8).then(|| on_image.lock().unwrap()(frame.id)).flatten() {
+                    Some(answer) => link.send(Way::Reply, &answer),
+                    None => link.send(way, bytes),
+                }
+            })
+        }))
+    };
+    Proxy::routing(Unit::Frames, route).unwrap().address()
 }
 
 /// Checks that a backup outlasts two losses at its start, and reports the third. Each loss comes with a commit.

@@ -49,12 +49,12 @@ fn cleaner_survives_outages_and_ends_at_a_mismatch() {
     };
     wait_for_pass_after(&served);
 
-    site.kill_redis();
+    site.redis.kill();
     assert!(warnings.any(|line| line.contains("will be tried again") && line.contains("store")));
-    site.redis = Site::redis(site.directory.path()).unwrap();
+    site.redis.restart().unwrap();
     wait_for_pass_after(&served);
 
-    served.signal("TERM");
+    served.signal(Signal::TERM);
     assert!(warnings.any(|line| line.contains("will be tried again") && !line.contains("store")));
     let directory = served.kill();
     drop(std::fs::remove_file(&socket));
