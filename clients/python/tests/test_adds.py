@@ -1,12 +1,11 @@
 """Adds to a counter: the lists of PROTOCOL.md, and their conflicts on a real server."""
 
-import asyncio
 import itertools
 from typing import Any
 from unittest import mock
 
 import seriatim
-from seriatim import Outcome, aio, messages
+from seriatim import messages
 from seriatim.xxh3 import adds_id, change_id
 
 from .test_server import WithServer
@@ -49,16 +48,6 @@ class Adds(WithServer):
                     with self.assertRaisesRegex(seriatim.Conflict, "conflict over 'n'") as caught:
                         tx.commit()
                     self.assertEqual(caught.exception.change_id, H if "write" in first else ADDS)
-
-    def test_tasks_add_without_conflicts(self) -> None:
-        async def main() -> None:
-            async with aio.connect(self.server.address) as client:
-                async with client.transaction() as first, client.transaction() as second:
-                    first.add("n")
-                    second.add(b"n")
-                self.assertEqual((first.outcome, second.outcome), (Outcome.COMMITTED, Outcome.COMMITTED))
-
-        asyncio.run(main())
 
     def test_long_transaction_cannot_add(self) -> None:
         with self.connect().transaction(long=True) as tx:

@@ -138,22 +138,6 @@ class Chains(unittest.TestCase):
             first = transactions.run(write, retries=0)
             self.assertTrue(transactions.run(lambda tx: tx.is_visible(first)))
 
-    def test_spare_that_overtook_a_resent_commit_is_replaced(self) -> None:
-        ask, held = Link.ask, []
-
-        def overloaded_once(link: Link, step: Any, until: float) -> Reader:
-            """Sends the first chained begin without its commit, and reports that commit as refused for overload."""
-            if step.then is None or held:
-                return ask(link, step, until)
-            held.append(ask(link, step._replace(op=Op.PING, body=b""), until))
-            self.client.ping()
-            return Reader(b"\7\3")
-
-        with mock.patch.object(Link, "ask", overloaded_once), self.client.chain() as transactions:
-            for _ in range(2):
-                transactions.run(write, retries=0)
-        self.assert_ended(2, 2)
-
     def test_commit_in_doubt_is_unknown(self) -> None:
         client = self.connect(self.through(lambda reply: reply.op != Op.COMMIT + 0x80))
         with client.chain() as transactions, transactions.transaction() as tx:

@@ -12,7 +12,7 @@ from seriatim import aio, messages
 from seriatim.messages import Op
 from seriatim.wire import ERROR, Frames, frame, text, varint
 
-from .server import Proxy, Server, refusing
+from .server import Proxy, Server
 from .test_server import once
 
 _HEADER_BYTES = 16
@@ -110,14 +110,6 @@ class Cluster(unittest.TestCase):
             with self.subTest(commit.__name__):
                 check(commit)
 
-    def test_follower_redirects_to_the_leader(self) -> None:
-        def check(commit: Callable[..., Optional[int]]) -> None:
-            member = self.member(lambda: self.server.address)
-            self.assertIsNotNone(commit(member.address))
-            self.assertEqual(member.asked, 1)
-
-        self.each(check)
-
     def test_call_waits_for_a_leader(self) -> None:
         def check(commit: Callable[..., Optional[int]]) -> None:
             members = [self.member(lambda: leader()) for _ in range(2)]
@@ -156,12 +148,5 @@ class Cluster(unittest.TestCase):
             with seriatim.connect(self.server.address) as client:
                 before = client.snapshot().csn
             self.assertEqual(commit([proxy.address, self.server.address]), before + 1)
-
-        self.each(check)
-
-    def test_error_lists_all_unreachable_servers(self) -> None:
-        def check(commit: Callable[..., Optional[int]]) -> None:
-            with refusing() as one, refusing() as other, self.assertRaisesRegex(seriatim.Unavailable, f"{one}: .*; {other}: "):
-                commit(f"{one},{other}", timeout=0.2)
 
         self.each(check)

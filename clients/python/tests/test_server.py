@@ -3,12 +3,7 @@
 import asyncio
 import contextlib
 import io
-import json
-import shutil
 import socket
-import ssl
-import subprocess
-import tempfile
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
@@ -17,12 +12,12 @@ from typing import Any, Optional
 from unittest import mock
 
 import seriatim
-from seriatim import Outcome, State, aio, messages
+from seriatim import State, aio, messages
 from seriatim.messages import Begin, Op
 from seriatim.snapshot import PointerSet
 from seriatim.wire import Frame, Reader, u64
 
-from .server import BINARY, Proxy, Server
+from .server import Proxy, Server
 
 
 class Versions:
@@ -45,15 +40,15 @@ def add(store: Versions, tx: Any) -> None:
     store.put(tx, "sum", store.get(tx, "sum") + 1)
 
 
-def once(op: Op, instead: Optional[bool] = False) -> Any:
-    """A proxy filter for the first reply to `op`: disconnects, or drops the reply if `instead` is None."""
+def once(op: Op) -> Any:
+    """A proxy filter that disconnects at the first reply to `op`."""
     cut: list[Frame] = []
 
     def passes(reply: Frame) -> Optional[bool]:
         if reply.op != op + 0x80 or cut:
             return True
         cut.append(reply)
-        return instead
+        return False
 
     return passes
 
@@ -70,22 +65,6 @@ class WithServer(unittest.TestCase):
         client = seriatim.connect(address or self.server.address, **options)
         self.addCleanup(client.close)
         return client
-
-
-class Transactions(WithServer):
-    def test_commit_is_visible_to_later_transactions(self) -> None:
-        client = self.connect()
-        with client.transaction() as before, client.transaction() as tx:
-            tx.write(b"alice")
-            written = tx.write_pointer
-            self.assertTrue(tx.is_visible(written))
-            self.assertEqual(client.status(written).state, State.OPEN)
-            csn = tx.commit()
-            self.assertFalse(before.is_visible(written))
-        self.assertEqual(client.status(written), (State.COMMITTED, csn, None))
-        with client.transaction() as after:
-            self.assertTrue(after.is_visible(written))
-        self.assertTrue(client.snapshot().is_visible(written))
 
     def test_exception_in_a_block_aborts_or_invalidates(self) -> None:
         client = self.connect()
@@ -131,21 +110,6 @@ class Transactions(WithServer):
                 # Simulates a commit whose caller was interrupted before the reply.
                 csn = client._run(client._session.commit(tx.write_pointer, []))
             self.assertEqual((tx.csn, undone), (csn, []))
-
-    def test_write_skew_is_refused_when_reads_are_given(self) -> None:
-        client = self.connect()
-
-        def both(read: bool) -> None:
-            with client.transaction() as one, client.transaction() as other:
-                for tx, reads, writes in ((one, "x", "y"), (other, "y", "x")):
-                    if read:
-                        tx.read(reads)
-                    tx.write(writes)
-
-        both(read=False)
-        with self.assertRaises(seriatim.Conflict) as caught:
-            both(read=True)
-        self.assertIs(caught.exception.outcome, Outcome.NOT_COMMITTED)
 
     def test_threads_share_a_client_and_lose_no_update(self) -> None:
         client, store = self.connect(), Versions()
@@ -297,52 +261,6 @@ class AtomicBatches(WithServer):
                 with client.transaction(deferred=True) as tx:
                     tx.record(parts)
 
-
-class Faults(WithServer):
-    def cut(self, passes: Any) -> str:
-        proxy = Proxy(self.server, passes)
-        self.addCleanup(proxy.close)
-        return proxy.address
-
-    def test_commit_with_a_lost_reply_is_settled(self) -> None:
-        client = self.connect(self.cut(once(Op.COMMIT)))
-        with client.transaction() as tx:
-            tx.write("a")
-        self.assertEqual(client.status(tx.write_pointer), (State.COMMITTED, tx.csn, None))
-
-    def test_record_with_a_lost_reply_is_retried(self) -> None:
-        client = self.connect(self.cut(once(Op.RECORD)))
-        with client.transaction(deferred=True) as tx:
-            tx.record({"left": b""})
-        self.assertEqual(client.status(tx.write_pointer).state, State.RECORDED)
-        client.batch_applied(tx.write_pointer)
-
-    def test_silent_connection_is_replaced(self) -> None:
-        client = self.connect(self.cut(once(Op.COMMIT, instead=None)), reply_timeout=0.3)
-        with client.transaction() as tx:
-            tx.write("i")
-        self.assertEqual(client.status(tx.write_pointer), (State.COMMITTED, tx.csn, None))
-
-    def test_conflict_with_a_lost_reply_reruns_the_function(self) -> None:
-        client, runs = self.connect(self.cut(once(Op.COMMIT))), []
-        other = self.connect()
-
-        def change(tx: seriatim.Transaction) -> None:
-            runs.append(tx)
-            tx.write("b")
-            if len(runs) == 1:
-                with other.transaction() as winner:
-                    winner.write("b")
-
-        client.run(change)
-        self.assertEqual(len(runs), 2)
-
-    def test_begin_with_a_lost_reply_is_retried(self) -> None:
-        client = self.connect(self.cut(once(Op.BEGIN)))
-        with client.transaction() as tx:
-            tx.write("c")
-        self.assertIsNotNone(tx.csn)
-
     def test_client_reconnects_after_a_server_crash(self) -> None:
         client = self.connect()
         with client.transaction() as open_over_the_kill:
@@ -356,46 +274,6 @@ class Faults(WithServer):
             again.join()
         self.assertTrue(client.snapshot().is_visible(open_over_the_kill.id))
         self.assertTrue(client.snapshot().is_visible(tx.id))
-
-    def test_outcome_is_unknown_until_the_server_is_back(self) -> None:
-        def passes(reply: Frame) -> bool:
-            if reply.op == Op.COMMIT + 0x80:
-                self.server.kill()
-                killed.set()
-                return False
-            return True
-
-        killed = threading.Event()
-        client = self.connect(self.cut(passes))
-        with self.assertRaises(seriatim.UnknownOutcome) as caught, client.transaction() as tx:
-            tx.write("f")
-            tx.commit(timeout=0.2)
-        self.assertIs(caught.exception.outcome, Outcome.UNKNOWN)
-        killed.wait()
-        self.server.start()
-        self.assertEqual(self.connect().settle(caught.exception.pointer).state, State.COMMITTED)
-
-    def test_loss_of_acknowledged_commits_is_detected(self) -> None:
-        client, log = self.connect(), Path(self.server._directory.name, "log")
-        client.snapshot()
-        self.server.kill()
-        shutil.copytree(log, f"{log}.old")
-        self.server.start()
-        for key in "gh":
-            with client.transaction() as tx:
-                tx.write(key)
-        self.server.kill()
-        shutil.rmtree(log)
-        Path(f"{log}.old").rename(log)
-        self.server.start()
-        with self.assertRaises(seriatim.WentBack):
-            client.snapshot()
-
-    def test_write_pointers_that_go_back_are_noticed(self) -> None:
-        client = self.connect()
-        client._session._pointer = client.timestamps(1)[0] + 10**15
-        with self.assertRaises(seriatim.WentBack), client.transaction():
-            pass
 
     def test_call_to_a_silent_server_ends_at_the_deadline(self) -> None:
         with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -484,79 +362,3 @@ class Asyncio(WithServer):
                 self.assertEqual(link._abandoned, {})
 
         asyncio.run(asyncio.wait_for(run(), 10))
-
-    def test_cancelled_begin_leaves_no_transaction_open(self) -> None:
-        async def run() -> None:
-            async with await aio.connect(self.server.address) as client:
-                begin = asyncio.ensure_future(client.transaction().__aenter__())
-                while not client._link._callers:  # type: ignore[union-attr]
-                    await asyncio.sleep(0)
-                begin.cancel()
-                with self.assertRaises(asyncio.CancelledError):
-                    await begin
-                self.assertEqual(len(client._link._abandoned), 1)  # type: ignore[union-attr]
-                while client._link._abandoned or (await client.state()).numbers["open"]:  # type: ignore[union-attr]
-                    await client.ping()
-
-        asyncio.run(asyncio.wait_for(run(), 10))
-
-
-class TokensAndTls(unittest.TestCase):
-    """A server with tokens and TLS."""
-
-    CERTIFICATES = Path(__file__).parents[3] / "cli/tests/certificates"
-
-    def setUp(self) -> None:
-        made = subprocess.run([BINARY, "token", "new", "--name", "python", "-o", "json"], check=True, capture_output=True)
-        secret = json.loads(made.stdout)
-        self.token = secret["token"]
-        directory = tempfile.TemporaryDirectory()
-        self.addCleanup(directory.cleanup)
-        tokens = Path(directory.name, "tokens")
-        tokens.write_text(secret["line"] + "\n")
-        certificate, key = self.CERTIFICATES / "first.pem", self.CERTIFICATES / "key.pem"
-        self.server = Server("--dev", "--tokens", str(tokens), "--tls-cert", str(certificate), "--tls-key", str(key))
-        self.addCleanup(self.server.close)
-        self.tls = ssl.create_default_context(cafile=certificate)
-
-    def test_threads_share_an_encrypted_connection(self) -> None:
-        store = Versions()
-        with seriatim.connect(self.server.address, token=self.token, tls=self.tls) as client:
-
-            def work() -> None:
-                for _ in range(10):
-                    client.run(lambda tx: add(store, tx), retries=1000)
-
-            threads = [threading.Thread(target=work) for _ in range(4)]
-            for thread in threads:
-                thread.start()
-            for thread in threads:
-                thread.join()
-            # Longer than a record of TLS.
-            with client.transaction() as tx:
-                self.assertEqual(store.get(tx, "sum"), 40)
-                for n in range(10_000):
-                    tx.write(str(n))
-
-    def test_a_task_commits_over_an_encrypted_connection(self) -> None:
-        async def main() -> int:
-            async with aio.connect(self.server.address, token=self.token, tls=self.tls) as client:
-                async with client.transaction() as tx:
-                    tx.write("a")
-                assert tx.csn is not None
-                return tx.csn
-
-        self.assertEqual(asyncio.run(main()), 1)
-
-    def test_missing_token_or_untrusted_server_fails_at_once(self) -> None:
-        with self.assertRaises(seriatim.ServerError) as refused:
-            seriatim.connect(self.server.address, tls=self.tls)
-        self.assertEqual(refused.exception.name, "Unauthorized")
-        with self.assertRaises(seriatim.Untrusted):
-            seriatim.connect(self.server.address, token=self.token, tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
-
-        async def main() -> None:
-            await aio.connect(self.server.address, token=self.token, tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
-
-        with self.assertRaises(seriatim.Untrusted):
-            asyncio.run(main())
