@@ -11,7 +11,6 @@ Rust blocks are compiled by `cargo test --doc -p seriatim-kv`, which reads the s
 
 import argparse
 import http.client
-import json
 import os
 import re
 import shlex
@@ -26,6 +25,9 @@ from pathlib import Path
 from typing import Iterator, NamedTuple, Optional
 
 import charts
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "verify/kit"))
+from kit import Server
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
@@ -193,31 +195,6 @@ def check_charts() -> Iterator[str]:
             yield f"{file.relative_to(ROOT)} differs from its table: run docs/charts.py"
 
 
-class Server:
-    """A temporary server for the examples."""
-
-    def __init__(self, binary: Path, directory: Path, *more: str) -> None:
-        self.ports, self.output = directory / "ports.json", directory / "output"
-        arguments = ["serve", "--data", str(directory / "data"), "--listen", ADDRESS, "--ports-file", str(self.ports)]
-        with self.output.open("wb") as output:
-            self.process = subprocess.Popen([binary, *arguments, *more], stdout=output, stderr=output)
-        deadline = time.monotonic() + 30
-        while not self.ports.exists():
-            if self.process.poll() is not None or time.monotonic() > deadline:
-                self.process.kill()
-                sys.exit(f"the server did not start: {self.output.read_text()}")
-            time.sleep(0.01)
-        self.address = json.loads(self.ports.read_text())["client"]
-
-    def stop(self) -> int:
-        self.process.send_signal(signal.SIGINT)
-        try:
-            return self.process.wait(30)
-        except subprocess.TimeoutExpired:
-            self.process.kill()
-            return -1
-
-
 class Runner:
     """Runs the examples with the given binary and server."""
 
@@ -249,12 +226,9 @@ class Runner:
         if error := self.run(block.where(), ["sh", "-c", command], "openssl"):
             return error
         files = [f"--tls-cert={home}/cert.pem", f"--tls-key={home}/key.pem"]
-        server = Server(self.binary, home, "--listen=127.0.0.1:0", "--conflict-index-mb=4", *files)
-        try:
+        with Server(self.binary, home / "data", "--conflict-index-mb=4", *files).start() as server:
             target = [f"--addr={server.address.replace('127.0.0.1', 'localhost')}", f"--tls-ca={home}/cert.pem"]
             return self.run(block.where(), [str(self.binary), "status", *target], "status with this certificate")
-        finally:
-            server.stop()
 
     def nginx(self, block: Block) -> Optional[str]:
         """Puts the block's proxy in front of the admin port: it has to pass on reads for any host, and no writes."""
@@ -355,15 +329,15 @@ def main() -> int:
     wrong = [*check_links(pages), *check_summary(), *check_messages(), *check_rows(), *check_charts()]
     with tempfile.TemporaryDirectory(prefix="seriatim-docs-") as name:
         directory = Path(name)
-        server = Server(binary, directory)
+        server = Server(binary, directory / "data", address=ADDRESS).start()
         try:
             runner = Runner(binary, server, directory, arguments.cargo)
             wrong += filter(None, check_blocks(every, runner))
             wrong += filter(None, [runner.run(SETTINGS, [str(binary), "config", "check", SETTINGS], "config check")])
         finally:
-            code = server.stop()
+            code = server.stop(signal.SIGINT)
         if code != 0:
-            wrong.append(f"the server exited with {code}: {server.output.read_text()}")
+            wrong.append(f"the server exited with {code}: {server.log.read_text()}")
     for line in wrong:
         print(line, file=sys.stderr)
     print(f"{len(pages)} pages, {len(every)} blocks: {len(wrong) or 'nothing'} wrong")

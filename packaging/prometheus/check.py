@@ -6,7 +6,6 @@ loopback and stop with it. Exits with 0 on success; otherwise prints the problem
 """
 
 import argparse
-import contextlib
 import json
 import math
 import pathlib
@@ -21,7 +20,10 @@ import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
-from typing import Any, Callable, Optional, Union
+from typing import Any, Optional, Union
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "verify/kit"))
+from kit import Process, Server
 
 HERE = pathlib.Path(__file__).resolve().parent
 RULES, RULES_TEST = HERE / "rules.yml", HERE / "rules_test.yml"
@@ -29,47 +31,6 @@ DASHBOARD = HERE.parent / "grafana" / "seriatim.json"
 # Values for Grafana's variables.
 VARIABLES = {"$__rate_interval": "1m", "$instance": ".*", "$job": ".*"}
 TIMEOUT_SECS = 60
-
-
-class Failed(Exception):
-    """A failure that prevents further checks."""
-
-
-def wait_for(what: str, look: Callable[[], Any]) -> Any:
-    """Polls until `look` returns a true value, and returns that value."""
-    until = time.monotonic() + TIMEOUT_SECS
-    while time.monotonic() < until:
-        if answer := look():
-            return answer
-        time.sleep(0.05)
-    raise Failed(f"{what}: not within {TIMEOUT_SECS} s")
-
-
-@contextlib.contextmanager
-def running(log: pathlib.Path, *command: str) -> Iterator[Callable[[str, Callable[[], Any]], Any]]:
-    """Runs a process for the duration of the block, with its output in the file `log`."""
-    with log.open("w") as out:
-        process = subprocess.Popen(command, stdout=out, stderr=subprocess.STDOUT)
-
-    def look(what: str, answer: Callable[[], Any]) -> Any:
-        """Like `wait_for`, but fails if the process exits."""
-
-        def alive() -> Any:
-            if process.poll() is not None:
-                raise Failed(f"{command[0]} ended with {process.returncode}:\n{log.read_text()}")
-            return answer()
-
-        return wait_for(what, alive)
-
-    try:
-        yield look
-    finally:
-        process.terminate()
-        try:
-            process.wait(20)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
 
 
 class Prometheus:
@@ -144,11 +105,8 @@ def check_expressions(prometheus: Prometheus) -> list[str]:
 def check(seriatim: str, scratch: pathlib.Path) -> list[str]:
     """Runs all checks and returns the problems."""
     wrong = promtool("check", "rules", RULES) + promtool("test", "rules", RULES_TEST)
-    ports = scratch / "ports.json"
-    serve = [seriatim, "serve", "--listen", "127.0.0.1:0", "--data", str(scratch / "data"), "--ports-file", str(ports)]
-    with running(scratch / "seriatim.log", *serve) as look:
-        look("the server listens", ports.exists)
-        addresses = json.loads(ports.read_text())
+    with Server(seriatim, scratch / "data").start() as server:
+        addresses = server.ports
         # Without a header that asks for OpenMetrics it is the older text, which promtool reads.
         with urllib.request.urlopen(f"http://{addresses['admin']}/metrics", timeout=30) as reply:
             wrong += promtool("check", "metrics", text=reply.read().decode())
@@ -168,7 +126,10 @@ def check(seriatim: str, scratch: pathlib.Path) -> list[str]:
             return wrong + problems
         log = scratch / "prometheus.log"
         storage = f"--storage.tsdb.path={scratch / 'prometheus'}"
-        with running(log, "prometheus", f"--config.file={config}", storage, "--web.listen-address=127.0.0.1:0") as look:
+        with Process(log).spawn(
+            "prometheus", f"--config.file={config}", storage, "--web.listen-address=127.0.0.1:0"
+        ) as process:
+            look = process.wait_until
             listens = re.compile(r'msg="Listening on" address=(\S+)')
             prometheus = Prometheus(look("Prometheus listens", lambda: listens.search(log.read_text()))[1])
             look("Prometheus is ready", prometheus.is_ready)
@@ -177,7 +138,7 @@ def check(seriatim: str, scratch: pathlib.Path) -> list[str]:
             load = [seriatim, "bench", "tx", "--addr", addresses["client"], "--secs", "5", "-o", "json"]
             done = subprocess.run(load, capture_output=True, text=True, timeout=TIMEOUT_SECS)
             if done.returncode != 0:
-                raise Failed(f"{' '.join(load)} ended with {done.returncode}:\n{done.stderr}")
+                raise RuntimeError(f"{' '.join(load)} ended with {done.returncode}:\n{done.stderr}")
             loaded = time.time()
             look("a scrape after the load", lambda: prometheus.values(f"timestamp(up) > {loaded}"))
             wrong += check_expressions(prometheus)
@@ -198,7 +159,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as scratch:
         try:
             wrong = check(arguments.seriatim, pathlib.Path(scratch))
-        except (Failed, OSError, subprocess.TimeoutExpired) as error:
+        except (RuntimeError, OSError, subprocess.TimeoutExpired) as error:
             wrong = [str(error)]
     for problem in wrong:
         print(f"FAILED: {problem}")

@@ -5,13 +5,16 @@ from __future__ import annotations
 import json
 import os
 import subprocess
+import sys
 import tempfile
-import time
 import unittest
 from pathlib import Path
 from typing import Any, Callable
 
 import seriatim
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "verify/kit"))
+import kit
 
 ROOT = Path(__file__).resolve().parents[2]
 # The release under test is the one whose Python client is on the path.
@@ -36,50 +39,31 @@ def run_json(*command: object) -> Any:
 
 def wait_until(what: str, condition: Callable[[], bool]) -> None:
     """Polls another process. A command that fails, as during an election, counts as "not yet"."""
-    deadline, failure = time.monotonic() + 60, None
-    while time.monotonic() < deadline:
+    failures: list[RuntimeError] = []
+
+    def holds() -> bool:
         try:
-            if condition():
-                return
+            return condition()
         except RuntimeError as error:
-            failure = error
-        time.sleep(0.02)
-    raise TimeoutError(f"waited 60 s until {what}") from failure
+            failures.append(error)
+            return False
+
+    try:
+        kit.wait_until(what, holds)
+    except TimeoutError as timeout:
+        raise timeout from failures[-1] if failures else None
 
 
-class Server:
-    """`serve` on free ports. A restart keeps the directory and the ports, and may use another binary."""
+class Server(kit.Server):
+    """A running server on free ports. A restart keeps them all, and may use another binary."""
 
     def __init__(self, binary: Path, data: Path, *options: str) -> None:
-        self.data = data
-        self.ports = dict.fromkeys(("client", "admin", "peers"), "127.0.0.1:0")
-        self.start(binary, *options)
+        super().__init__(binary, data, "--conflict-index-mb", "4")
+        self.start_as(binary, *options)
 
-    @property
-    def address(self) -> str:
-        return self.ports["client"]
-
-    def start(self, binary: Path, *options: str) -> None:
-        ports, log = self.data.with_suffix(".ports"), self.data.with_suffix(".log")
-        ports.unlink(missing_ok=True)
-        command = [str(binary), "serve", "--data", str(self.data), "--ports-file", str(ports), "--conflict-index-mb", "4"]
-        command += ["--listen", self.address, "--admin", self.ports["admin"], "--peers", self.ports["peers"], *options]
-        with log.open("ab") as output:
-            self._process = subprocess.Popen(command, stdout=output, stderr=output)
-        try:
-            wait_until("the server listens", lambda: ports.exists() or self._process.poll() is not None)
-            self.ports.update({name: port for name, port in json.loads(ports.read_text()).items() if port})
-        except OSError as error:
-            self.kill()
-            raise RuntimeError(f"the server did not start: {log.read_text()}") from error
-
-    def stop(self) -> None:
-        self._process.terminate()
-        self._process.wait()
-
-    def kill(self) -> None:
-        self._process.kill()
-        self._process.wait()
+    def start_as(self, binary: Path, *options: str) -> None:
+        self.binary = binary
+        self.start(*(f"--{name}={self.ports.get(name) or '127.0.0.1:0'}" for name in ("admin", "peers")), *options)
 
 
 class Case(unittest.TestCase):

@@ -47,7 +47,7 @@ class StoredData(Case):
             self.assertGreater(latest, max(outcomes))
             outcomes[latest] = State.COMMITTED
             server.kill()
-            server.start(NEW)
+            server.start_as(NEW)
 
     def test_old_data_directory_opens_whole(self) -> None:
         run(NEW, "wal", "verify", self.directory / "data")
@@ -145,7 +145,7 @@ class MixedCluster(Case):
             self.commit_and_verify()
             member.kill()
             self.commit_and_verify()
-            member.start(NEW, "--join", self.addresses())
+            member.start_as(NEW, "--join", self.addresses())
             self.make_leader(member)
             self.commit_and_verify()
 

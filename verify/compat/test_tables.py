@@ -70,7 +70,7 @@ class Tables(Case):
         self.assert_whole(NEW_PROGRAM)
         self.write(NEW_PROGRAM, 3)
         server.stop()
-        server.start(NEW, *QUICK)
+        server.start_as(NEW, *QUICK)
         self.assert_whole(NEW_PROGRAM)
         self.write(NEW_PROGRAM, 4)
 

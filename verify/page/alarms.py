@@ -18,43 +18,35 @@ import tempfile
 import threading
 import urllib.request
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
-from typing import Iterator
+from typing import Iterator, Optional
 
-from browser import Browser, chromium, wait_for
+from browser import TIMEOUT_S, Browser, chromium
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "verify/kit"))
+import kit
+
+wait_for = partial(kit.wait_until, seconds=TIMEOUT_S)
 CERTIFICATES = Path(__file__).resolve().parents[2] / "cli/tests/certificates"
 
 
-class Server:
-    """A server process with its own files."""
+class Server(kit.Server):
+    """A running server that has a Unix socket too."""
 
-    def __init__(self, binary: str, directory: Path, name: str, *flags: str) -> None:
-        ports, self.log, self.socket = directory / f"{name}.ports", directory / f"{name}.log", directory / f"{name}.sock"
-        for file in (ports, self.socket):
-            file.unlink(missing_ok=True)
-        arguments = [binary, "serve", "--listen", "127.0.0.1:0", "--ports-file", str(ports), "--unix", str(self.socket)]
-        if "--data" not in flags:
-            arguments += ["--data", str(directory / name)]
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen([*arguments, *flags], stdout=subprocess.DEVNULL, stderr=log)
-        wait_for("a server", lambda: ports.exists() or self.process.poll() is not None)
-        self.binary, self.client, self.admin = binary, "", ""
-        if ports.exists():
-            told = json.loads(ports.read_text())
-            self.client, self.admin = told["client"], told["admin"]
+    def __init__(self, binary: str, directory: Path, name: str, *flags: str, data: Optional[Path] = None) -> None:
+        self.socket = directory / f"{name}.sock"
+        self.socket.unlink(missing_ok=True)
+        super().__init__(binary, directory / name, "--unix", str(self.socket), *flags)
+        self.data = data or self.data  # The log stays off a full disk.
+        self.admin = self.start().ports["admin"]
 
     def metrics(self) -> str:
         with urllib.request.urlopen(f"http://{self.admin}/metrics", timeout=10) as answer:
             return str(answer.read(), "utf-8")
 
-    def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
-
 
 def expect(browser: Browser, server: Server, alarm: str) -> None:
-    assert server.admin, f"the server did not start:\n{server.log.read_text()}"
     wait_for(f"the alarm {alarm} in the metrics", lambda: f'seriatim_alarm{{name="{alarm}"}} 1' in server.metrics())
     lines = [json.loads(line) for line in server.log.read_text().splitlines() if line.startswith("{")]
     said = [line["message"] for line in lines if line.get("alarm") == alarm]
@@ -75,7 +67,8 @@ def expect(browser: Browser, server: Server, alarm: str) -> None:
 
 def panic(binary: str, directory: Path, stack: ExitStack) -> Server:
     # Servers with injected bugs use a separate directory, so the restart needs an injected bug too.
-    dead = Server(binary, directory, "panic", "--inject-bug", "panic-in-a-thread")
+    dead = kit.Server(binary, directory / "panic", "--inject-bug", "panic-in-a-thread")
+    dead.launch()
     assert dead.process.wait(timeout=20) == 101
     return Server(binary, directory, "panic", "--inject-bug", "stuck-disk")
 
@@ -83,7 +76,7 @@ def panic(binary: str, directory: Path, stack: ExitStack) -> Server:
 def full_disk(binary: str, directory: Path, stack: ExitStack) -> Server:
     stack.enter_context(small_disk(directory))
     data = directory / "small/data"
-    before = Server(binary, directory, "full", "--data", str(data))
+    before = Server(binary, directory, "full", data=data)
     wait_for("preallocated segments", lambda: len(list(data.glob("segment-*"))) > 2)
     before.kill()
     # A restart frees preallocated segments, so the disk has to be filled continuously.
@@ -92,7 +85,7 @@ def full_disk(binary: str, directory: Path, stack: ExitStack) -> Server:
     filling.start()
     stack.callback(filling.join)
     stack.callback(is_over.set)
-    return Server(binary, directory, "full", "--data", str(data))
+    return Server(binary, directory, "full", data=data)
 
 
 def fill(file: Path, is_over: threading.Event) -> None:
@@ -126,7 +119,7 @@ def small_disk(directory: Path) -> Iterator[None]:
 def lost_quorum(binary: str, directory: Path, stack: ExitStack) -> Server:
     members = ["--peers", "127.0.0.1:0"]
     first = Server(binary, directory, "first", "--cluster-init", *members)
-    second = Server(binary, directory, "second", "--join", first.client, *members)
+    second = Server(binary, directory, "second", "--join", first.address, *members)
     stack.callback(second.kill)
     wait_for("two members with a vote", lambda: "seriatim_voters 2" in first.metrics())
     second.kill()
@@ -147,7 +140,7 @@ def certificate(binary: str, directory: Path, stack: ExitStack) -> Server:
 
 def uncleaned_store(binary: str, directory: Path, stack: ExitStack) -> Server:
     server = Server(binary, directory, "uncleaned", "--dev", "--cleaning-alarm-secs", "1")
-    subprocess.run([binary, "store", "register", "orders", "--addr", server.client], capture_output=True, check=True)
+    subprocess.run([binary, "store", "register", "orders", "--addr", server.address], capture_output=True, check=True)
     urllib.request.urlopen(f"http://{server.admin}/readyz?write=1", timeout=10).close()
     return server
 
@@ -166,11 +159,9 @@ def main() -> int:
     with chromium() as browser:
         for alarm, start in cases.items():
             with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
-                server = start(binary, Path(directory), stack)
-                stack.callback(server.kill)
                 try:
-                    expect(browser, server, alarm)
-                except (AssertionError, RuntimeError) as error:
+                    expect(browser, stack.enter_context(start(binary, Path(directory), stack)), alarm)
+                except (AssertionError, RuntimeError, TimeoutError) as error:
                     failed += 1
                     print(f"FAILED  {alarm}: {error}")
     return 1 if failed else 0

@@ -6,12 +6,11 @@ import base64
 import json
 import re
 import subprocess
-import time
 import urllib.error
 import urllib.request
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Callable, Iterator, Optional
+from typing import Any, Iterator, Optional
 
 TIMEOUT_S = 20
 # The key of an element reference in WebDriver responses.
@@ -89,14 +88,3 @@ def chromium() -> Iterator[Browser]:
     finally:
         driver.terminate()
         driver.wait()
-
-
-def wait_for(what: str, condition: Callable[[], Any]) -> Any:
-    """Polls until the condition returns a true value, and returns that value."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while True:
-        if value := condition():
-            return value
-        if time.monotonic() > deadline:
-            raise AssertionError(f"not within {TIMEOUT_S} s: {what}")
-        time.sleep(0.1)

@@ -16,11 +16,15 @@ from pathlib import Path
 from typing import Callable, Optional
 from urllib.parse import urlsplit
 
-from browser import Browser, chromium, wait_for
+from browser import TIMEOUT_S, Browser, chromium
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "clients/python"))
-import seriatim  # noqa: E402
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "verify/kit"))
+import kit
 
+import seriatim
+
+wait_for = partial(kit.wait_until, seconds=TIMEOUT_S)
 SIZES = {"phone": (390, 844), "desktop": (1280, 800), "wall": (1920, 1080)}
 
 
@@ -173,7 +177,7 @@ def main() -> int:
             try:
                 check()
                 print(f"ok      {name}")
-            except (AssertionError, RuntimeError) as error:
+            except (AssertionError, RuntimeError, TimeoutError) as error:
                 failed += 1
                 print(f"FAILED  {name}: {error}")
         if arguments.screenshots:

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import os
 import socket
 import ssl
-import subprocess
+import sys
 import tempfile
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Callable, Optional
@@ -18,6 +16,9 @@ from typing import Callable, Optional
 from seriatim import messages
 from seriatim.messages import Op, Status
 from seriatim.wire import Frame, Frames, Reader, frame, u64
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "verify/kit"))
+import kit
 
 BINARY = Path(os.environ.get("SERIATIM_BIN", Path(__file__).parents[3] / "target/release/seriatim"))
 CERTIFICATES = Path(__file__).parents[3] / "cli/tests/certificates"
@@ -33,37 +34,13 @@ def refusing() -> Iterator[str]:
         yield f"127.0.0.1:{reserved.getsockname()[1]}"
 
 
-class Server:
-    """`seriatim serve` with a directory of its own. It can be killed, and started again at the same address."""
+class Server(kit.Server):
+    """A running server with a directory of its own."""
 
     def __init__(self, *options: str) -> None:
-        self._options = options
         self._directory = tempfile.TemporaryDirectory(prefix="seriatim-python-")
-        self._process: Optional[subprocess.Popen[bytes]] = None
-        self.address = "127.0.0.1:0"
+        super().__init__(BINARY, Path(self._directory.name, "data"), "--admin", "off", "--conflict-index-mb", "4", *options)
         self.start()
-
-    def start(self) -> None:
-        ports, log = Path(self._directory.name, "ports"), Path(self._directory.name, "log")
-        ports.unlink(missing_ok=True)
-        output_file = Path(self._directory.name, "output_file")
-        arguments = ["--listen", self.address, "--ports-file", str(ports), "--admin", "off"]
-        arguments += ["--conflict-index-mb", "4", *self._options]
-        if "--dev" not in self._options:
-            arguments += ["--data", str(log)]
-        with output_file.open("wb") as output:
-            self._process = subprocess.Popen([BINARY, "serve", *arguments], stdout=output, stderr=output)
-        while not ports.exists():  # It appears whole, by rename.
-            if self._process.poll() is not None:
-                raise RuntimeError(f"the server did not start: {output_file.read_text()}")
-            time.sleep(0.002)
-        self.address = json.loads(ports.read_text())["client"]
-
-    def kill(self) -> None:
-        process = self._process
-        assert process is not None
-        process.kill()
-        process.wait()
 
     def close(self) -> None:
         self.kill()

@@ -10,6 +10,7 @@ import os
 import secrets
 import signal
 import subprocess
+import sys
 from collections.abc import Awaitable
 from pathlib import Path
 from typing import Callable, Optional
@@ -19,6 +20,9 @@ from seriatim.messages import Op
 from seriatim.wire import Frames, Reader, frame, u64
 
 from .adapter import ROOT, Failure, Json
+
+sys.path.insert(0, str(ROOT / "verify/kit"))
+import kit
 
 BINARY = os.environ.get("SERIATIM_BIN", str(ROOT / "target/debug/seriatim"))
 CERTIFICATES = ROOT / "cli/tests/certificates"
@@ -73,40 +77,29 @@ class Server(Listener):
 
     def __init__(self, directory: Path, *options: str, host: Optional[str] = None) -> None:
         directory.mkdir()
-        self.directory, self.options = directory, options
-        self.data = directory / "data"
+        self.directory, self.data = directory, directory / "data"
         self.address = self.peers = f"{host or own_host()}:0"
-        self._process: Optional[asyncio.subprocess.Process] = None
+        defaults = "--admin", "off", "--conflict-index-mb", "4", "--open-max", "16384", "--no-busy-poll"
+        self._server = kit.Server(BINARY, self.data, *defaults, *options, address=self.address)
 
     async def start(self, *more: str) -> Server:
-        ports, output = self.directory / "ports", self.directory / "output"
-        ports.unlink(missing_ok=True)
-        arguments = ["--data", str(self.data), "--listen", self.address, "--admin", "off", "--ports-file", str(ports)]
-        arguments += ["--conflict-index-mb", "4", "--open-max", "16384", "--no-busy-poll", *self.options, *more]
-        with output.open("ab") as file:
-            process = self._process = await asyncio.create_subprocess_exec(
-                BINARY, "serve", *arguments, stdout=file, stderr=file
-            )
+        self._server.launch(*more)
 
         async def listening() -> bool:
-            if process.returncode is not None:
-                raise Failure(f"the server did not start: {output.read_text()[-2000:]}")
-            return ports.exists()
+            try:
+                return self._server.listens()
+            except RuntimeError as error:
+                raise Failure(f"the server did not start: {error}") from None
 
         await until("the server listens", listening)
-        chosen = json.loads(ports.read_text())
-        self.address, self.peers = chosen["client"], chosen.get("peers") or self.peers
+        self.address, self.peers = self._server.address, self._server.ports.get("peers") or self.peers
         return self
 
     def send(self, number: signal.Signals) -> None:
-        assert self._process is not None
-        self._process.send_signal(number)
+        self._server.process.send_signal(number)
 
     async def kill(self) -> None:
-        if self._process is not None:
-            with contextlib.suppress(ProcessLookupError):
-                self._process.kill()
-            await self._process.wait()
+        self._server.kill()
 
     async def ask(self, op: int, body: bytes = b"") -> Reader:
         """One request on a new connection, which no client under test has a part in."""

@@ -1,0 +1,107 @@
+"""Child processes and `seriatim serve`, for the tests and scripts in Python.
+
+It does not import our client, because the compatibility tests run with that of an earlier release.
+"""
+
+from __future__ import annotations
+
+import json
+import signal
+import subprocess
+import time
+from pathlib import Path
+from typing import Any, Callable, TypeVar, Union
+
+Self = TypeVar("Self", bound="Process")
+
+
+def wait_until(what: str, probe: Callable[[], Any], seconds: float = 60) -> Any:
+    """Polls until `probe` returns a true value, and returns that value."""
+    deadline, pause = time.monotonic() + seconds, 0.001
+    while not (value := probe()):
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"waited {seconds} s for this: {what}")
+        time.sleep(pause)
+        pause = min(pause * 1.5, 0.1)
+    return value
+
+
+class Process:
+    """A child process whose output goes to a file. The end of a `with` block kills it."""
+
+    def __init__(self, log: Path) -> None:
+        self.log = log
+
+    def __enter__(self: Self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+
+    def spawn(self: Self, *command: object) -> Self:
+        with self.log.open("wb") as output:
+            self.process = subprocess.Popen([str(word) for word in command], stdout=output, stderr=output)
+        return self
+
+    def check_running(self) -> None:
+        if self.process.poll() is not None:
+            raise RuntimeError(f"{self.process.args!r} ended with {self.process.returncode}:\n{self.log.read_text()[-4000:]}")
+
+    def wait_until(self, what: str, probe: Callable[[], Any]) -> Any:
+        """Like the function of this name, but fails when the process ends."""
+
+        def while_running() -> Any:
+            self.check_running()
+            return probe()
+
+        return wait_until(what, while_running)
+
+    def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
+        """Returns the exit code. A process that ignores the signal for 30 s is killed."""
+        self.process.send_signal(number)
+        try:
+            return self.process.wait(30)
+        except subprocess.TimeoutExpired:
+            self.kill()
+            return self.process.returncode
+
+    def kill(self) -> None:
+        if hasattr(self, "process"):
+            self.process.kill()
+            self.process.wait()
+
+
+class Server(Process):
+    """`seriatim serve`, with its log beside its data directory. A restart keeps the data and the address for clients."""
+
+    def __init__(self, binary: Union[str, Path], data: Path, *options: str, address: str = "127.0.0.1:0") -> None:
+        super().__init__(data.with_suffix(".log"))
+        self.binary, self.data, self.options, self.address = binary, data, options, address
+        self.ports: dict[str, str] = {}
+        """The addresses of the last start, by their names in the ports file."""
+        self._ports_file = data.with_suffix(".ports")
+
+    def launch(self, *more: str) -> None:
+        """Starts it with further options for this run, and does not wait."""
+        self._ports_file.unlink(missing_ok=True)
+        options = [*self.options, *more, *([] if "--dev" in self.options else ["--data", self.data])]
+        self.spawn(self.binary, "serve", "--listen", self.address, "--ports-file", self._ports_file, *options)
+
+    def listens(self) -> bool:
+        """Reads the addresses, once it listens. Fails if it has ended."""
+        self.check_running()
+        if not self._ports_file.exists():  # It appears whole, by rename.
+            return False
+        self.ports = json.loads(self._ports_file.read_text())
+        self.address = self.ports["client"]
+        return True
+
+    def start(self, *more: str) -> Server:
+        """Starts it and waits until it listens."""
+        self.launch(*more)
+        try:
+            wait_until("the server listens", self.listens)
+        except BaseException:
+            self.kill()
+            raise
+        return self
