@@ -8,8 +8,10 @@ use seriatim_fuzz::{begin_with, within};
 use seriatim_tephra::{Call, Message, Reply, SnapshotFile, announced, next_frame};
 
 fn seeds() -> Vec<Vec<u8>> {
-    let frames =
-        include_str!("../../../formats/tephra/tests/frames.txt").lines().skip(1).filter_map(|line| line.split(' ').nth(1));
+    let frames = include_str!("../../../formats/tephra/tests/frames.txt")
+        .lines()
+        .skip(1)
+        .filter_map(|line| line.split(' ').nth(1));
     let file = "08d00f101804060e000414904e120002180018904e12040000021402046162000002160202630000";
     let bytes =
         |hex: &str| (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect();
