@@ -48,7 +48,7 @@ impl<S: Storage> GroupCommit<S> {
     }
 
     /// Applies newly committed groups, at most a turn's share, so that heartbeats are answered in between.
-    pub fn follow(&mut self, options: &Options, _now: Now) -> Result<(), Failure> {
+    pub fn follow(&mut self, options: &Options) -> Result<(), Failure> {
         let mut bytes = 0;
         while bytes < FOLLOW_BYTES && self.next_committed()? {
             if let Some(image) = self.member_mut().take_state() {
@@ -129,11 +129,6 @@ impl<S: Storage> GroupCommit<S> {
         }
         self.run.writer.set_in_flight(prepared);
         Ok(prepared.is_some())
-    }
-
-    /// Whether the last proposed group is published or lost.
-    pub fn has_no_proposal(&self) -> bool {
-        !self.is_in_flight()
     }
 
     /// Starts deciding. The start mark must be committed.

@@ -184,10 +184,10 @@ impl<S: Storage> GroupCommit<S> {
 #[cfg(feature = "cluster")]
 impl<S: Storage> GroupCommit<S> {
     /// Applies the committed groups, perhaps without adding them to the conflict index.
-    pub fn follow_with_bugs(&mut self, on: &BugFlags, options: &crate::Options, now: Now) -> Result<(), Failure> {
+    pub fn follow_with_bugs(&mut self, on: &BugFlags, options: &crate::Options) -> Result<(), Failure> {
         match on.history_forgotten {
-            true => self.as_if_leader(|this| this.follow(options, now)),
-            false => self.follow(options, now),
+            true => self.as_if_leader(|this| this.follow(options)),
+            false => self.follow(options),
         }
     }
 

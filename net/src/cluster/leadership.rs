@@ -139,7 +139,7 @@ impl Leadership {
                 Ok(Some(RoleChange::Deposed))
             }
             (Role::Follower | Role::TakingOver(..), _) => {
-                group_commit.follow(&self.options, clock.now())?;
+                group_commit.follow(&self.options)?;
                 self.take_over(group_commit, clock)
             }
         }
@@ -170,7 +170,7 @@ impl Leadership {
         };
         match &mut self.role {
             Role::TakingOver(mark, marked) if *marked == term => {
-                if !group_commit.has_no_proposal() {
+                if group_commit.is_in_flight() {
                     return Ok(None);
                 }
                 clock.advance();

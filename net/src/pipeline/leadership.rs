@@ -88,7 +88,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.end_sliced();
         self.handler.group_commit.step_down(&options, |core| self.reports.core.replace(core));
         self.begin_run(&leader);
-        self.handler.group_commit.follow(&options, self.clock.now())
+        self.handler.group_commit.follow(&options)
     }
 
     /// Redirects every authenticated connection to `leader` and closes it. Unanswered commits are in doubt.

@@ -23,7 +23,7 @@ impl Leadership {
         if !is_on || self.term().is_some() {
             return Ok(None);
         }
-        group_commit.follow_with_bugs(on, &self.options, clock.now())?;
+        group_commit.follow_with_bugs(on, &self.options)?;
         let Standing::Leads(term) = group_commit.member().standing() else { return Ok(None) };
         match &mut self.role {
             Role::TakingOver(mark, marked) if *marked == term => {
