@@ -98,6 +98,9 @@ impl Default for ServerLimits {
     }
 }
 
+/// A step in a turn of the pipeline `P`.
+type TurnStep<P, T> = fn(&mut P) -> T;
+
 /// A started pipeline and its recovery report.
 pub type Started<N, C, S, B> = (Pipeline<N, C, S, B>, RecoveryReport);
 
@@ -150,7 +153,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Runs a step of the turn. With an injector, `around` gets the step, and may act before, after or instead of it.
     #[inline(always)]
-    fn step<T>(&mut self, real: fn(&mut Self) -> T, around: fn(&mut Self, fn(&mut Self) -> T) -> T) -> T {
+    fn step<T>(&mut self, real: TurnStep<Self, T>, around: fn(&mut Self, TurnStep<Self, T>) -> T) -> T {
         if self.injector.is_none() { real(self) } else { around(self, real) }
     }
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Fuzzes one target: verify/fuzz/run.sh TARGET [RUNS] [OPTION OF LIBFUZZER...]
-# Inputs that add coverage are saved in fuzz/corpus/TARGET, and a failing input in fuzz/crash-*.
+# Inputs that add coverage are saved beside it in corpus/TARGET, and a failing input as crash-*.
 set -euo pipefail
 cd "$(dirname "$0")"
 target=${1:?"segment, image, events, requests, replies or tephra"} runs=${2:-1000000}

@@ -198,6 +198,7 @@ pub enum Mismatch {
 
 impl Mismatch {
     /// Fails with this mismatch, unless a check has injected the bug of overlooking it.
+    #[expect(clippy::result_large_err, reason = "it is rare, and becomes an `Error` at once")]
     pub(crate) fn refuse(self) -> Result<(), Mismatch> {
         if OVERLOOKED.get().is_some_and(|is_overlooked| is_overlooked(&self)) { Ok(()) } else { Err(self) }
     }
