@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,9 +11,7 @@ use seriatim_net::{
     BugHooks, Clock, ConnectionId, Failure, Network, NetworkEvent, NoBugs, Options, Pipeline, ReadOutcome,
     RecoveryReport, ServerLimits, StartError,
 };
-use seriatim_wal::{
-    Buffer, FileBytes, FileName, Files, Finished, Job, Listing, LockError, MemoryStorage, SegmentWrite, Storage, Wait,
-};
+use seriatim_wal::{MemoryStorage, Stallable};
 use seriatim_wire::{
     BeginRequest, CleanBound, FrameBuffer, Frames, Hello, Op, PruneReport, Reply, State, StoreReply, StoreRequest,
     request,
@@ -139,97 +136,6 @@ impl Network for FakeNetwork {
 /// The error code of a failed disk.
 const EIO: i32 = 5;
 
-/// Storage in memory whose writes can be held up, or fail.
-pub struct Gated {
-    inner: MemoryStorage,
-    stalled: Arc<AtomicBool>,
-    stalls_after_next: Arc<AtomicBool>,
-    broken: Arc<AtomicBool>,
-    /// Duration of the next write, in ms on `clock`.
-    next_takes_ms: Arc<AtomicU64>,
-    clock: FakeClock,
-}
-
-impl Files for Gated {
-    fn display(&self, file: FileName) -> String {
-        self.inner.display(file)
-    }
-
-    fn directory(&self) -> String {
-        self.inner.directory()
-    }
-
-    fn list(&mut self) -> io::Result<Listing> {
-        self.inner.list()
-    }
-
-    fn load(&mut self, file: FileName, bytes: u64) -> io::Result<FileBytes> {
-        self.inner.load(file, bytes)
-    }
-
-    fn head(&mut self, file: FileName, bytes: usize) -> io::Result<Vec<u8>> {
-        self.inner.head(file, bytes)
-    }
-
-    fn sync(&mut self, file: FileName) -> io::Result<()> {
-        self.inner.sync(file)
-    }
-}
-
-impl Storage for Gated {
-    fn lock(&mut self) -> Result<(), LockError> {
-        self.inner.lock()
-    }
-
-    fn create(&mut self, file: FileName, content: &[u8]) -> io::Result<()> {
-        self.inner.create(file, content)
-    }
-
-    fn random(&mut self) -> u64 {
-        self.inner.random()
-    }
-
-    fn open_writer(&mut self, count: usize, bytes: usize) -> io::Result<Vec<Buffer>> {
-        self.inner.open_writer(count, bytes)
-    }
-
-    fn is_durable(&self) -> bool {
-        self.inner.is_durable()
-    }
-
-    fn write_path(&self) -> String {
-        self.inner.write_path()
-    }
-
-    fn write(&mut self, write: SegmentWrite) {
-        self.inner.write(write)
-    }
-
-    fn written(&mut self, wait: Wait) -> Option<io::Result<Buffer>> {
-        if self.stalled.load(Ordering::Relaxed) {
-            return None;
-        }
-        let written = self.inner.written(wait)?;
-        self.stalled.fetch_or(self.stalls_after_next.swap(false, Ordering::Relaxed), Ordering::Relaxed);
-        self.clock.pass(Duration::from_millis(self.next_takes_ms.swap(0, Ordering::Relaxed)));
-        Some(if self.broken.load(Ordering::Relaxed) { Err(io::Error::from_raw_os_error(EIO)) } else { written })
-    }
-
-    fn start(&mut self, job: Job) {
-        self.inner.start(job)
-    }
-
-    fn finished(&mut self, wait: Wait) -> Option<Finished> {
-        self.inner.finished(wait)
-    }
-
-    fn clear_wake(&mut self) {}
-
-    fn wake_fd(&self) -> Option<BorrowedFd<'_>> {
-        None
-    }
-}
-
 /// The disk, clock and settings, which survive a crash.
 pub struct Machine {
     pub disk: MemoryStorage,
@@ -247,7 +153,7 @@ pub struct Machine {
 
 /// A pipeline that runs on a machine, turn by turn. Dropping it is a crash.
 pub struct Harness<P: BugHooks = NoBugs> {
-    pub pipeline: Pipeline<FakeNetwork, FakeClock, Gated, P>,
+    pub pipeline: Pipeline<FakeNetwork, FakeClock, Stallable<MemoryStorage>, P>,
     pub report: RecoveryReport,
     clock: FakeClock,
     stalled: Arc<AtomicBool>,
@@ -277,7 +183,12 @@ impl Machine {
         let (stalled, broken) = (self.stalled.clone(), self.broken.clone());
         let (next_takes_ms, clock) = (self.next_takes_ms.clone(), self.clock.clone());
         let stalls_after_next = self.stalls_after_next.clone();
-        let storage = Gated { inner: self.disk.clone(), stalled, stalls_after_next, broken, next_takes_ms, clock };
+        let storage = Stallable::new(self.disk.clone(), |_, _| false).on_poll(move |poll| {
+            let written = if stalled.load(Ordering::Relaxed) { None } else { poll() }?;
+            stalled.fetch_or(stalls_after_next.swap(false, Ordering::Relaxed), Ordering::Relaxed);
+            clock.pass(Duration::from_millis(next_takes_ms.swap(0, Ordering::Relaxed)));
+            Some(if broken.load(Ordering::Relaxed) { Err(io::Error::from_raw_os_error(EIO)) } else { written })
+        });
         let started =
             Pipeline::start(FakeNetwork::default(), self.clock.clone(), storage, &self.options, self.limits.clone());
         let (pipeline, report) = started?;

@@ -15,10 +15,14 @@ pub enum Stall {
     Jobs,
 }
 
+type Written = Option<io::Result<Buffer>>;
+type OnPoll = Box<dyn FnMut(&mut dyn FnMut() -> Written) -> Written + Send>;
+
 /// Wraps a storage. The end of a hang does not signal [`Storage::wake_fd`]: the next poll notices it.
 pub struct Stallable<S> {
     inner: S,
     hangs: Box<dyn FnMut(Stall, Wait) -> bool + Send>,
+    on_poll: OnPoll,
     held: Option<SegmentWrite>,
     is_blocking: bool,
 }
@@ -27,13 +31,18 @@ impl<S> Stallable<S> {
     /// `hangs` returns whether a part hangs now. For a blocking call ([`Wait::Yes`]) it is called until it returns false,
     /// so it should pause before it returns true.
     pub fn new(inner: S, hangs: impl FnMut(Stall, Wait) -> bool + Send + 'static) -> Stallable<S> {
-        Stallable { inner, hangs: Box::new(hangs), held: None, is_blocking: false }
+        Stallable { inner, hangs: Box::new(hangs), on_poll: Box::new(|poll| poll()), held: None, is_blocking: false }
     }
 
     /// If true, the first poll of a write that does not hang waits for it. The caller sees what a process sees that is
     /// preempted right after each submission.
     pub fn blocking(self, is_blocking: bool) -> Stallable<S> {
         Stallable { is_blocking, ..self }
+    }
+
+    /// `on_poll` answers each poll of a write. It may skip the inner storage's poll, its argument, or replace the result.
+    pub fn on_poll(self, on_poll: impl FnMut(&mut dyn FnMut() -> Written) -> Written + Send + 'static) -> Stallable<S> {
+        Stallable { on_poll: Box::new(on_poll), ..self }
     }
 
     fn passes(&mut self, part: Stall, wait: Wait) -> bool {
@@ -138,7 +147,7 @@ impl<S: Storage> Storage for Stallable<S> {
         if let Some(write) = self.held.take() {
             self.inner.write(write);
         }
-        self.inner.written(if self.is_blocking { Wait::Yes } else { wait })
+        (self.on_poll)(&mut || self.inner.written(if self.is_blocking { Wait::Yes } else { wait }))
     }
 
     fn start(&mut self, job: Job) {
