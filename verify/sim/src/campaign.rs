@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use crate::cluster;
 use crate::frame_fuzz;
 use crate::hot_keys::HotKeyBug;
 use crate::probes::Probes;
+use crate::run_options::{Outcome, RunOptions};
 use crate::violation::Violation;
-use crate::world::{Outcome, RunOptions, run};
+use crate::world;
 
 /// Number of runs between progress messages.
 const PROGRESS_EVERY: u64 = 1_000;
@@ -111,11 +111,7 @@ impl Campaign {
     }
 
     fn run_seed(&self, seed: u64) -> Outcome {
-        let run = match self.run {
-            RunOptions { nodes: 1.., .. } => cluster::run,
-            RunOptions { storm: true, .. } => frame_fuzz::run,
-            _ => run,
-        };
+        let run = if self.run.storm && self.run.nodes == 0 { frame_fuzz::run } else { world::run };
         let mut outcome = run(seed, &self.run);
         if self.twice && outcome.violation.is_none() {
             let again = run(seed, &self.run);

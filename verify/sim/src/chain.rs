@@ -1,14 +1,9 @@
-//! Chained begins: how often clients send one with a commit, and the check of its snapshot.
+//! The check of a chained begin's snapshot.
 
 use seriatim_core::{CommitError, CommitNumber, Snapshot};
 
 use crate::invariants;
 use crate::violation::{CheckResult, ensure};
-
-/// One commit in this many carries a chained begin. A third of the runs have none, as with clients that never chain.
-pub(crate) fn chain_one_in(seed: u64) -> Option<u32> {
-    [Some(2), None, Some(6)][(seed % 3) as usize]
-}
 
 /// The replies to a commit and to the chained begin that was sent with it. They may arrive in either order.
 #[derive(Default)]

@@ -5,16 +5,16 @@ mod maintenance;
 
 use std::sync::Arc;
 
+use rustc_hash::{FxHashMap, FxHashSet};
 use seriatim_core::{ChangeSet, CommitError, InvalidCause, Snapshot, Status, WritePointer};
 use seriatim_wire::{Fenced, ListKind, State, TransactionInfo};
 
-use crate::client::{Call, CallContext, CallResult};
-use crate::disk::{DiskWrite, lock};
+use crate::call::{Call, CallContext, CallResult};
+use crate::disk::lock;
 use crate::invariants;
 use crate::log_reader::WrittenGroup;
 use crate::probes::Probe;
 use crate::reference::TxState;
-use crate::server::Bounds;
 use crate::store::{BULK, Key, LATE, Version, first_value};
 use crate::violation::{CheckResult, ensure, violation};
 use crate::world::World;
@@ -25,38 +25,43 @@ const FULL_CHECK_ONE_IN: u32 = 16;
 /// Time without faults after which every decision is durable.
 const DURABLE_WITHIN_US: u64 = 500_000;
 
-impl World {
-    /// Checks a group that has become durable.
-    pub fn check_durable(&mut self, persisted: DiskWrite) -> CheckResult {
-        let Some(group) = WrittenGroup::read(&persisted.bytes) else {
-            return violation(invariants::DURABLE, "a log write is not a valid group");
-        };
-        let first = group.first_lsn;
-        let is_first_block = persisted.bytes.starts_with(b"SERIASEG");
-        if let Some(in_doubt) = self.in_doubt.take()
-            && first != self.reference.next_lsn()
-        {
-            self.probes.hit(Probe::UntoldTailKept);
-            self.take_group(in_doubt)?;
-        } else if is_first_block {
-            self.probes.hit_if(self.was_in_doubt, Probe::TornTailCut);
-        }
-        self.was_in_doubt = false;
-        self.probes.hit_if(is_first_block && self.server.is_some(), Probe::SegmentRolled);
-        self.take_group(persisted)
+/// What the clients have received so far, which later replies must respect.
+#[derive(Default)]
+pub(crate) struct Received {
+    /// The highest commit number and the highest pointer.
+    csn: u64,
+    pointer: u64,
+    pointers: FxHashSet<u64>,
+    /// The transactions that were open at each fence request, by worker step.
+    fences: FxHashMap<u64, Vec<WritePointer>>,
+}
+
+impl Received {
+    pub fn csn(&self) -> u64 {
+        self.csn
     }
 
-    fn take_group(&mut self, persisted: DiskWrite) -> CheckResult {
-        let Some(group) = WrittenGroup::read(&persisted.bytes) else {
+    pub fn pointer(&self) -> u64 {
+        self.pointer
+    }
+
+    pub fn fence_requested(&mut self, step: u64, open: Vec<WritePointer>) {
+        self.fences.insert(step, open);
+    }
+}
+
+impl World {
+    /// Passes a group that has become durable to the reference model.
+    pub fn check_group(&mut self, bytes: &[u8]) -> CheckResult {
+        let Some(group) = WrittenGroup::read(bytes) else {
             return violation(invariants::DURABLE, "a log write is not a valid group");
         };
         self.probes.hit_if(group.records == 0, Probe::ClosingGroup);
         let bound = self.knobs.options.log.group_bytes_max;
         self.probes.hit_if(group.end() - group.header_at > bound / 4 * 3, Probe::GroupFull);
-        let before = (self.reference.csn(), group.first_lsn, u64::from(group.records));
         let seen = self.reference.group(&group)?;
-        let values = [("first", before.1), ("records", before.2), ("csn", self.reference.csn())];
-        self.trace.mix_bytes(&persisted.bytes);
+        let values = [("first", group.first_lsn), ("records", group.records.into()), ("csn", self.reference.csn())];
+        self.trace.mix_bytes(bytes);
         self.note("durable", &values);
         self.probes.add(Probe::Expired, seen.expired);
         self.probes.add(Probe::SurvivorExpired, seen.survivors_expired);
@@ -71,7 +76,9 @@ impl World {
         self.probes.add(Probe::PrunedUnaccounted, seen.forgotten_unaccounted);
         self.probes.add(Probe::TruncatedBefore, seen.truncated_before);
         self.probes.add(Probe::SpareRemoved, seen.stores_removed);
-        self.persisted.push(persisted);
+        self.probes.add(Probe::SlicedCommit, seen.sliced_commits);
+        self.probes.add(Probe::OpenAtTakeover, seen.survivors);
+        self.probes.add(Probe::CommittedUnderNext, seen.committed_after_restart);
         if seen.is_reset {
             self.follow_reset(&seen.forgotten);
         }
@@ -85,43 +92,30 @@ impl World {
             return Ok(());
         };
         let Some(client) = self.clients.iter().find(|client| client.session() == known.session) else { return Ok(()) };
-        let Some(channel) = client.connection().and_then(|connection| self.connections.get(&connection)) else {
-            return Ok(());
-        };
+        let since_us = client.connection().and_then(|connection| self.connections.works_since_us(connection));
         // Disk and server faults can delay a decision's log write until the client is back.
         let before_us = self.now().saturating_sub(DURABLE_WITHIN_US);
-        let is_there = !channel.is_cut() && channel.received_us.is_some_and(|received_us| received_us < before_us);
-        ensure(!is_there || self.disturbed_to_us >= before_us, invariants::ROLLED_BACK, || {
-            format!(
-                "{tx} was ended for a disconnect, but its client has been connected since {:?}",
-                channel.received_us
-            )
+        let is_there = since_us.is_some_and(|since_us| since_us < before_us) && self.disturbances.until_us < before_us;
+        // A client of a cluster may be connected to another member, and replication may take any time.
+        ensure(!is_there || self.knobs.is_cluster(), invariants::ROLLED_BACK, || {
+            format!("{tx} was ended for a disconnect, but its client has been connected since {since_us:?}")
         })
     }
 
-    /// Records an interrupted or failed write. The log of the next server run shows whether it survived.
-    pub fn record_in_doubt(&mut self, in_doubt: Option<DiskWrite>) -> CheckResult {
-        let Some(in_doubt) = in_doubt else { return Ok(()) };
-        let Some(group) = WrittenGroup::read(&in_doubt.bytes) else {
-            return violation(invariants::DURABLE, "a log write is not a valid group");
-        };
-        if let Some(before) = self.in_doubt.take()
-            && group.first_lsn != self.reference.next_lsn()
-        {
-            self.take_group(before)?;
-        }
-        self.was_in_doubt = true;
-        self.in_doubt = Some(in_doubt);
-        Ok(())
-    }
-
     /// Checks a reply, even if no worker waits for it any more.
-    pub fn check_reply(&mut self, call: Call, result: &CallResult, context: &CallContext, step: u64) -> CheckResult {
+    pub fn check_reply(
+        &mut self,
+        client: usize,
+        call: Call,
+        result: &CallResult,
+        context: &CallContext,
+        step: u64,
+    ) -> CheckResult {
         match (call, result) {
             (Call::Begin(count), CallResult::Begun(Ok((first, snapshot)))) => {
                 self.probes.hit_if(count > 1, Probe::BlockBegun);
                 let mut pointers = (first.0..first.0 + u64::from(count)).map(WritePointer);
-                pointers.try_for_each(|tx| self.check_begun(tx, snapshot, context))
+                pointers.try_for_each(|tx| self.check_begun(self.clients[client].target, tx, snapshot, context))
             }
             (Call::Fence(_), CallResult::Fenced(fenced)) => self.check_fence(step, *fenced),
             (Call::State, CallResult::State(state)) => self.check_state(state, context),
@@ -136,6 +130,9 @@ impl World {
             (Call::Timestamps(count), CallResult::Timestamps(Ok(first))) => self.check_pointer(*first, count, context),
             (Call::Commit(tx, is_checked), CallResult::Committed(Ok(csn))) => {
                 self.probes.hit_if(is_checked, Probe::CommittedChecked);
+                let is_older =
+                    self.reference.transactions.get(&tx).is_some_and(|known| known.boots < self.reference.boots.len());
+                self.probes.hit_if(is_older && !context.has_ended, Probe::AcknowledgedByNext);
                 self.check_committed(tx, csn.0)
             }
             (Call::Commit(tx, _), CallResult::Committed(Err(error)))
@@ -164,7 +161,7 @@ impl World {
 
     /// A fence may pass only after all transactions that were open at its request have ended durably.
     fn check_fence(&mut self, step: u64, fenced: Fenced) -> CheckResult {
-        let open = self.fences.remove(&step).unwrap_or_default();
+        let open = self.received.fences.remove(&step).unwrap_or_default();
         let Fenced::Passed = fenced else {
             self.probes.hit(Probe::FenceTimedOut);
             return Ok(());
@@ -177,6 +174,13 @@ impl World {
     /// The server's counters and boot token must reflect durable state.
     fn check_state(&self, state: &State, context: &CallContext) -> CheckResult {
         let (csn, lsn) = (self.reference.csn(), self.reference.next_lsn());
+        self.check_visible(state.visibility_bound)?;
+        if self.knobs.is_cluster() {
+            // Any member answers, however far behind, and with the position in its own log.
+            return ensure(state.csn.0 <= csn, invariants::DURABLE, || {
+                format!("commit {} of {csn} is reported", state.csn)
+            });
+        }
         ensure(
             (context.acked_csn..=csn).contains(&state.csn.0) && state.durable_lsn < lsn,
             invariants::DURABLE,
@@ -188,7 +192,6 @@ impl World {
                 )
             },
         )?;
-        self.check_visible(state.visibility_bound)?;
         ensure(self.reference.boots.contains(&state.boot), invariants::DURABLE, || {
             "the server replied before its start record was durable".to_owned()
         })
@@ -233,22 +236,28 @@ impl World {
         let is_durable = known.is_some_and(|known| known.checkpoints.contains(&pointer));
         ensure(is_durable, invariants::DURABLE, || format!("{tx} got checkpoint {pointer}, which is not durable"))?;
         ensure(pointer > tx, invariants::ABOVE_SNAPSHOT, || format!("{tx} was given {pointer}"))?;
-        self.issued_pointer = self.issued_pointer.max(pointer.0);
+        self.received.pointer = self.received.pointer.max(pointer.0);
         // A repeated request returns the same pointer, so a duplicate is no violation.
-        self.issued.insert(pointer.0);
+        self.received.pointers.insert(pointer.0);
         Ok(())
     }
 
     /// Checks the reply to a begin.
-    fn check_begun(&mut self, tx: WritePointer, snapshot: &Arc<Snapshot>, context: &CallContext) -> CheckResult {
+    fn check_begun(
+        &mut self,
+        node: usize,
+        tx: WritePointer,
+        snapshot: &Arc<Snapshot>,
+        context: &CallContext,
+    ) -> CheckResult {
         ensure(tx > snapshot.read_pointer, invariants::ABOVE_SNAPSHOT, || {
             format!("{tx} was begun on a snapshot with read pointer {}", snapshot.read_pointer)
         })?;
         self.check_pointer(tx, 1, context)?;
-        self.queues.check_snapshot(tx, snapshot)?;
+        self.nodes[node].queues.check_snapshot(tx, snapshot)?;
         let id = ("snapshot", snapshot.id.number);
         self.note("begun", &[("tx", tx.0), id, ("read", snapshot.read_pointer.0), ("csn", snapshot.csn.0)]);
-        let disk = lock(&self.disk);
+        let disk = lock(&self.nodes[node].disk);
         let is_stalled = disk.behavior.stalled_to_us > self.clock.now_us() && disk.is_writing();
         drop(disk);
         self.probes.hit_if(is_stalled, Probe::Stalled);
@@ -265,9 +274,11 @@ impl World {
             format!("{first} is behind the clock, which read {} ms at the request", context.wall_ms)
         })?;
         for pointer in first.0..first.0 + count {
-            ensure(self.issued.insert(pointer), invariants::POINTERS, || format!("{pointer} was issued twice"))?;
+            ensure(self.received.pointers.insert(pointer), invariants::POINTERS, || {
+                format!("{pointer} was issued twice")
+            })?;
         }
-        self.issued_pointer = self.issued_pointer.max(first.0 + count - 1);
+        self.received.pointer = self.received.pointer.max(first.0 + count - 1);
         Ok(())
     }
 
@@ -291,7 +302,7 @@ impl World {
             }
         }
         // Later snapshots must contain at least these commits.
-        self.acked_csn = self.acked_csn.max(csn);
+        self.received.csn = self.received.csn.max(csn);
         Ok(())
     }
 
@@ -318,7 +329,7 @@ impl World {
         ensure(tx_state == Some(TxState::Committed(csn)), invariants::DURABLE, || {
             format!("{tx} was acknowledged as commit {csn}, but the log says {tx_state:?}")
         })?;
-        self.acked_csn = self.acked_csn.max(csn);
+        self.received.csn = self.received.csn.max(csn);
         Ok(())
     }
 
@@ -331,14 +342,14 @@ impl World {
                 self.check_refused(tx, tx_state)
             }
             CommitError::TooOld { snapshot, mark, .. } => {
-                self.probes.hit(Probe::TooOld);
+                self.probes.hit(if self.knobs.is_cluster() { Probe::TooOldSaid } else { Probe::TooOld });
                 ensure(snapshot < mark && mark.0 <= self.reference.csn(), invariants::FIRST_COMMITTER, || {
                     format!("{tx} on {snapshot} was too old for mark {mark}; {} are durable", self.reference.csn())
                 })?;
                 self.check_refused(tx, tx_state)
             }
             CommitError::Expired { .. } => {
-                self.probes.hit(Probe::ExpiredAtCommit);
+                self.probes.hit(if self.knobs.is_cluster() { Probe::ExpiredSaid } else { Probe::ExpiredAtCommit });
                 let is_invalid = matches!(
                     tx_state,
                     Some(TxState::Invalid(InvalidCause::Expired) | TxState::Aborted | TxState::Truncated)
@@ -373,7 +384,7 @@ impl World {
         winner: Option<WritePointer>,
         label: Option<&str>,
     ) -> CheckResult {
-        self.probes.hit(Probe::Conflict);
+        self.probes.hit(if self.knobs.is_cluster() { Probe::ConflictSaid } else { Probe::Conflict });
         self.probes.hit_if(winner.is_none(), Probe::WinnerForgotten);
         let Some(committed) = csn.checked_sub(1).and_then(|index| self.reference.commits.get(index as usize)).copied()
         else {
@@ -397,7 +408,7 @@ impl World {
         ensure(wrote && csn > began, invariants::FIRST_COMMITTER, || {
             format!("{tx} on {began} lost {id:#x} to {committed}, commit {csn}")
         })?;
-        self.acked_csn = self.acked_csn.max(csn);
+        self.received.csn = self.received.csn.max(csn);
         Ok(())
     }
 
@@ -435,25 +446,35 @@ impl World {
                 TxState::Aborted | TxState::Truncated => true,
                 _ => false,
             },
+            // Followers may apply an outcome before a leader whose disk hangs, but then no client has learned of it.
+            Status::Deciding if self.knobs.is_cluster() => {
+                !matches!(tx_state, TxState::Committed(csn) if csn <= context.acked_csn)
+            }
             Status::Open | Status::Deciding => !context.has_ended,
             Status::Recorded => known.was_recorded(),
-            Status::Forgotten if tx < self.reference.maintenance.floor => true,
-            Status::Forgotten => match tx_state {
-                TxState::Committed(_) | TxState::Aborted => {
-                    self.probes.hit(Probe::OutcomeForgotten);
-                    let since = self.reference.outcomes - known.outcomes_at_end;
-                    since >= self.knobs.options.outcomes_max as u64
-                }
-                TxState::Truncated => true,
-                // Its begin is not durable yet, or was lost in a crash whose recovery is still to come.
-                TxState::Issued => true,
-                TxState::Open | TxState::Refused | TxState::Recorded | TxState::Invalid(_) => false,
-            },
+            Status::Forgotten => {
+                self.probes.hit_if(is_committed, Probe::OutcomeForgotten);
+                self.may_be_forgotten(tx)
+            }
         };
         if let Status::Committed(csn) = status {
-            self.acked_csn = self.acked_csn.max(csn.0);
+            self.received.csn = self.received.csn.max(csn.0);
         }
         ensure(fits, invariants::OUTCOME, || format!("{tx} was reported as {status:?}, but the log says {tx_state:?}"))
+    }
+
+    fn may_be_forgotten(&self, tx: WritePointer) -> bool {
+        let known = &self.reference.transactions[&tx];
+        match known.tx_state {
+            _ if tx < self.reference.maintenance.floor => true,
+            TxState::Committed(_) | TxState::Aborted => {
+                self.reference.outcomes - known.outcomes_at_end >= self.knobs.options.outcomes_max as u64
+            }
+            TxState::Truncated => true,
+            // Its begin is not durable yet, or was lost in a crash whose recovery is still to come.
+            TxState::Issued => true,
+            TxState::Open | TxState::Refused | TxState::Recorded | TxState::Invalid(_) => false,
+        }
     }
 
     /// An acknowledged invalidation must be durable.
@@ -482,11 +503,7 @@ impl World {
     }
 
     /// The visibility bound must not pass any reader, with or without a transaction.
-    pub fn check_bound(&self, bounds: &Bounds) -> CheckResult {
-        self.check_visible(bounds.visible)
-    }
-
-    fn check_visible(&self, bound: WritePointer) -> CheckResult {
+    pub fn check_visible(&self, bound: WritePointer) -> CheckResult {
         for (tx, snapshot, reads_to_us) in self.clients.iter().flat_map(|client| client.readers()) {
             let may_be_gone = match tx {
                 // A transaction reads nothing after its batch is recorded.
@@ -508,14 +525,21 @@ impl World {
         })
     }
 
-    /// Reports a liveness violation with the unfinished work.
-    pub fn check_unfinished(&self) -> CheckResult {
-        let busy: Vec<String> = self.clients.iter().flat_map(|client| client.busy()).collect();
-        let open: Vec<WritePointer> = self.open_transactions().take(5).collect();
-        violation(
-            invariants::LIVE,
-            format!("still busy: {busy:?}; still open: {open:?}; server up: {}", self.server.is_some()),
-        )
+    /// Every server must know the outcome of each commit that it may not have forgotten.
+    pub fn check_outcomes(&self) -> CheckResult {
+        for node in self.nodes.iter().filter(|node| !self.knobs.is_cluster() || self.is_member(node)) {
+            let Some(server) = &node.server else { continue };
+            for (tx, csn) in self.reference.commits.iter().zip(1..=self.received.csn) {
+                let status = server.pipeline.inspect_status(*tx).1;
+                let is_known = matches!(status, Status::Committed(number) if number.0 == csn);
+                ensure(
+                    is_known || (status == Status::Forgotten && self.may_be_forgotten(*tx)),
+                    invariants::LOST,
+                    || format!("{tx} is commit {csn}, but node {} has it as {status:?}", node.index),
+                )?;
+            }
+        }
+        Ok(())
     }
 
     /// Transactions that are open or refused according to the log.

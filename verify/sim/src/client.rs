@@ -1,36 +1,39 @@
-//! Simulated clients of a standalone server.
+//! Simulated clients.
 //!
-//! They handle a lost connection as the real client does: they reconnect, resend idempotent requests, repeat a commit
+//! They handle a lost connection as the real client does: they find the leader, resend idempotent requests, repeat a commit
 //! and accept the second reply, and settle a commit that remains in doubt.
 
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 use seriatim_client::{Answer, Session};
-use seriatim_core::{BATCH_LEASE_MS_MAX, BeginError, CommitError, CommitNumber, Snapshot, Status, WritePointer};
+use seriatim_core::{BATCH_LEASE_MS_MAX, Snapshot, WritePointer};
 use seriatim_net::Clock;
 use seriatim_wire::{
-    BatchAction, BatchInfo, BatchReply, BatchRequest, ErrorCode, Fenced, Hello, ImageRequest, ListKind, ListRequest,
-    RecordRequest, SequencerId, State, StoreReply, StoreRequest, TransactionInfo, Truncated,
+    BatchAction, BatchRequest, ErrorCode, Hello, ImageRequest, ListRequest, RecordRequest, SequencerId,
 };
 
+use crate::call::{Call, CallContext, CallResult, LISTED_MAX, unpack};
 use crate::chain::ChainCheck;
-use crate::client_network::Connection;
 use crate::invariants;
-use crate::job::Job;
+use crate::job::{Job, Role};
+use crate::network::{Arrival, node_at};
 use crate::probes::Probe;
 use crate::queue::Event;
 use crate::store::PARTS;
 use crate::violation::{CheckResult, violation};
 use crate::worker::Worker;
-use crate::world::World;
+use crate::world::{Phase, World};
 
 /// A session, its connection and the workers that share it.
 pub(crate) struct Client {
+    pub role: Role,
     session: u64,
     link: Option<Link>,
+    /// The node of the connection, or the next one to try.
+    pub target: usize,
     attempt: u64,
-    /// Consecutive failed connection attempts.
+    /// Connection attempts since the last reply to a call.
     failures: u32,
     /// The newest snapshot from the previous connection.
     kept: Option<Arc<Snapshot>>,
@@ -47,6 +50,8 @@ struct Link {
     /// The server's sequencer ID, known after its hello.
     store: SequencerId,
     will_flush: bool,
+    /// Time at which the server was last heard.
+    heard_us: u64,
 }
 
 /// A call that awaits its result, with its index in the reply.
@@ -60,86 +65,6 @@ struct Waiting {
     chain: Option<u64>,
 }
 
-/// A request from a worker.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Call {
-    /// Begins this many transactions with consecutive pointers. The worker uses the first and abandons the rest.
-    Begin(u32),
-    Snapshot,
-    Timestamps(u64),
-    Fence(u64),
-    State,
-    List(ListKind),
-    Check(WritePointer),
-    Checkpoint(WritePointer, u32),
-    /// If the flag is set, sends only the digest of the change set checked before.
-    Commit(WritePointer, bool),
-    Abort(WritePointer),
-    Invalidate(WritePointer),
-    Settle(WritePointer),
-    Status(WritePointer),
-    Truncate(WritePointer),
-    TruncateBefore(WritePointer),
-    Store(StoreRequest<'static>),
-    /// Commits as an atomic batch.
-    Record(WritePointer),
-    /// Leases the oldest batch that has no applier.
-    Lease,
-    /// Reports these parts of a batch as applied.
-    Applied(WritePointer, u64),
-    /// Makes a waiting batch available again.
-    Retry(WritePointer),
-    Image,
-    Reset,
-}
-
-/// Maximum number of entries requested in a list.
-pub(crate) const LISTED_MAX: u32 = 100;
-
-/// The state at the time of a call, against which its reply is checked.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct CallContext {
-    /// The highest commit number that any client had received.
-    pub acked_csn: u64,
-    /// The highest pointer that any client had received.
-    pub issued_pointer: u64,
-    /// The call's transaction had ended durably.
-    pub has_ended: bool,
-    /// The wall clock, or 0 if it has stepped.
-    pub wall_ms: u64,
-    /// The caller's session.
-    pub session: u64,
-    pub label: Option<&'static str>,
-    /// How many stores had been removed.
-    pub stores_removed: u64,
-}
-
-/// The result of a call.
-#[derive(Clone, Debug)]
-pub(crate) enum CallResult {
-    Begun(Result<(WritePointer, Arc<Snapshot>), BeginError>),
-    Snapshot(Arc<Snapshot>),
-    Timestamps(Result<WritePointer, BeginError>),
-    Checked(Result<(), CommitError>),
-    Checkpoint(Result<WritePointer, CommitError>),
-    Committed(Result<CommitNumber, CommitError>),
-    Status(Status),
-    Ended(bool),
-    Truncated,
-    TruncatedBefore(Truncated),
-    Reset(WritePointer),
-    Store(StoreReply),
-    Recorded(Result<(), CommitError>),
-    Leased(Vec<BatchInfo>),
-    /// An image or its first page, and the total size in bytes.
-    Image(Vec<u8>, u64),
-    Fenced(Fenced),
-    State(Box<State>),
-    Listed(Vec<TransactionInfo>),
-    /// The server rejected the request.
-    Error(ErrorCode, u64),
-}
-
 impl Client {
     pub fn session(&self) -> u64 {
         self.session
@@ -147,6 +72,19 @@ impl Client {
 
     pub fn connection(&self) -> Option<u64> {
         self.link.as_ref().map(|link| link.connection)
+    }
+
+    pub fn connection_to(&self, node: usize) -> Option<u64> {
+        self.connection().filter(|_| self.target == node)
+    }
+
+    /// True if the client is connected and has heard nothing since `at_us`.
+    pub fn is_unanswered_since(&self, at_us: u64) -> bool {
+        self.link.as_ref().is_some_and(|link| link.heard_us <= at_us)
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.workers.iter().all(Worker::is_idle)
     }
 
     /// Active readers: the transaction if any, the snapshot, and the expiry of a snapshot without a transaction.
@@ -171,71 +109,98 @@ impl Client {
 }
 
 impl World {
-    /// Adds a client, or replaces a dead one.
-    pub fn add_client(&mut self, slot: usize) {
-        let workers = (0..self.knobs.workers).map(|_| Worker::default()).collect();
-        let session = self.rng.u64(1..1 << 62);
-        let client = Client { session, link: None, attempt: 0, failures: 0, kept: None, left_us: 0, workers };
-        match self.clients.get_mut(slot) {
-            Some(old) => {
-                let attempt = old.attempt;
-                *old = Client { attempt, ..client };
-            }
-            None => self.clients.push(client),
-        }
-        self.connect_later(slot, 0);
-        for worker in 0..self.knobs.workers {
-            self.idle(slot, worker);
-        }
+    pub fn add_client(&mut self, role: Role) {
+        let client = self.new_client(role, 0);
+        self.clients.push(client);
+        self.start_client(self.clients.len() - 1);
     }
 
-    fn connect_later(&mut self, client: usize, delay_us: u64) {
-        let at = self.now() + delay_us;
-        self.clients[client].attempt += 1;
-        let attempt = self.clients[client].attempt;
-        self.queue.push(at, Event::Connect { client, attempt });
+    /// Replaces a client that dies. The server may not notice the disconnect for a while.
+    pub fn replace_client(&mut self, client: usize) {
+        self.note("client died", &[("client", client as u64)]);
+        if let Some(connection) = self.clients[client].connection() {
+            self.cut(connection);
+        }
+        self.clients[client] = self.new_client(self.clients[client].role, self.clients[client].attempt);
+        self.start_client(client);
     }
 
-    pub fn connect(&mut self, client: usize, attempt: u64) -> CheckResult {
-        if self.clients[client].attempt != attempt || self.clients[client].link.is_some() {
-            return Ok(());
-        }
-        if self.server.is_none() {
-            self.clients[client].failures += 1;
-            let pause_us = 2_000u64 << self.clients[client].failures.min(6);
-            let delay_us = self.rng.u64(pause_us / 2..=pause_us);
-            self.connect_later(client, delay_us);
-            return Ok(());
-        }
-        self.last_connection += 1;
-        let connection = self.last_connection;
-        self.connections.insert(connection, Connection::new(client));
-        let send_capacity = self.knobs.window_bytes;
-        if let Some(server) = self.server.as_mut() {
-            server.pipeline.network().open(connection, send_capacity);
-        }
-        self.wake_server(self.knobs.turn_us);
+    fn new_client(&mut self, role: Role, attempt: u64) -> Client {
+        let count = if role == Role::Operator { 1 } else { self.knobs.work.workers };
+        let (session, workers) = (self.rng.u64(1..1 << 62), (0..count).map(|_| Worker::default()).collect());
+        Client { role, session, link: None, target: 0, attempt, failures: 0, kept: None, left_us: 0, workers }
+    }
+
+    fn start_client(&mut self, client: usize) {
+        self.reconnect(client, Some(0));
+        (0..self.clients[client].workers.len()).for_each(|worker| self.idle(client, worker));
+    }
+
+    /// Schedules a connection to `target` at once, or else to the next node with exponential backoff.
+    fn reconnect(&mut self, client: usize, target: Option<usize>) {
         let me = &mut self.clients[client];
-        me.failures = 0;
+        // Writers find a new leader while readers still talk to the old one.
+        let doublings = me.failures.min(if me.role == Role::Writer && self.phase == Phase::Safety { 3 } else { 6 });
+        let longest_us = 3_000 << if target.is_some() { 0 } else { doublings };
+        me.target = target.unwrap_or((me.target + 1) % self.nodes.len());
+        (me.attempt, me.failures) = (me.attempt + 1, me.failures + 1);
+        let at = self.clock.now_us() + self.rng.u64(longest_us / 8..=longest_us);
+        self.queue.push(at, Event::Connect { client, attempt: me.attempt });
+    }
+
+    /// A client without a connection tries this node now.
+    pub fn connect_to(&mut self, client: usize, node: usize) {
+        self.clients[client].target = node;
+        self.connect(client, self.clients[client].attempt);
+    }
+
+    pub fn connect(&mut self, client: usize, attempt: u64) {
+        let (me, node) = (&self.clients[client], self.clients[client].target);
+        if me.attempt != attempt || me.link.is_some() {
+            return;
+        }
+        let Some(connection) = self.open_connection(client, node) else { return self.reconnect(client, None) };
+        let (now, me) = (self.clock.now_us(), &mut self.clients[client]);
         let mut session = Session::new(&Hello::new(me.session));
         session.set_current_snapshot(me.kept.take());
-        let gone_us = self.clock.now_us() - me.left_us;
-        let grace_us = self.knobs.limits.grace_ms * 1_000;
-        self.probes.hit_if(me.left_us > 0 && gone_us < grace_us, Probe::BackInGrace);
+        let is_in_grace = me.left_us > 0 && now - me.left_us < self.knobs.limits.grace_ms * 1_000;
+        self.probes.hit_if(is_in_grace, Probe::BackInGrace);
+        let (waiting, chains) = Default::default();
         me.link = Some(Link {
             connection,
             session,
-            waiting: FxHashMap::default(),
-            chains: FxHashMap::default(),
+            waiting,
+            chains,
             store: SequencerId(0),
             will_flush: false,
+            heard_us: now,
         });
-        self.note("connect", &[("client", client as u64), ("connection", connection)]);
+        self.note("connect", &[("client", client as u64), ("node", node as u64), ("connection", connection)]);
         for worker in 0..self.clients[client].workers.len() {
             self.put(client, worker);
         }
         self.flush_soon(client);
-        Ok(())
+    }
+
+    /// Makes the node's readers send a ping now, so that its next turn reads their connections. They send their next
+    /// requests before that turn ends at `over_us`.
+    pub fn ping_from_readers(&mut self, node: usize, over_us: u64) {
+        for client in 0..self.clients.len() {
+            let me = &mut self.clients[client];
+            let Some(link) = me.link.as_mut().filter(|_| me.role == Role::Reader && me.target == node) else {
+                continue;
+            };
+            let (connection, mut bytes) = (link.connection, Vec::new());
+            if self.connections.is_drained(connection, self.clock.now_us()) {
+                link.session.ping(b"");
+                link.session.take_output(&mut bytes);
+                self.arrive(node, connection, Arrival::Bytes(bytes));
+                for worker in 0..self.clients[client].workers.len() {
+                    let at = self.rng.u64(self.now()..over_us);
+                    self.idle_until(client, worker, at);
+                }
+            }
+        }
     }
 
     fn flush_soon(&mut self, client: usize) {
@@ -246,8 +211,8 @@ impl World {
         }
     }
 
-    pub fn flush(&mut self, client: usize) -> CheckResult {
-        let Some(link) = self.clients[client].link.as_mut() else { return Ok(()) };
+    pub fn flush(&mut self, client: usize) {
+        let Some(link) = self.clients[client].link.as_mut() else { return };
         link.will_flush = false;
         let mut bytes = Vec::new();
         link.session.take_output(&mut bytes);
@@ -255,7 +220,6 @@ impl World {
         if !bytes.is_empty() {
             self.send_to_server(connection, bytes);
         }
-        Ok(())
     }
 
     /// Starts a worker's call, which is sent as soon as there is a connection.
@@ -275,10 +239,10 @@ impl World {
         }
         self.reference.asked(call);
         if matches!(call, Call::Fence(_)) {
-            let open = self.reference.unended().collect();
-            self.fences.insert(step, open);
+            self.received.fence_requested(step, self.reference.unended().collect());
         }
-        let at = self.now() + self.knobs.call_us;
+        // The server gives up a membership change by itself, after some seconds.
+        let at = self.now() + if matches!(call, Call::Manage(_)) { 6_000_000 } else { self.knobs.work.call_us };
         self.queue.push(at, Event::TimeOut { client, worker, step });
         self.put(client, worker);
     }
@@ -325,11 +289,16 @@ impl World {
             }
             Call::Applied(tx, parts) => Ok(session.batch(&BatchRequest::Applied { tx, parts })),
             Call::Retry(tx) => Ok(session.batch(&BatchRequest::Manage { tx, act: BatchAction::Retry })),
+            Call::Manage(operation) => Ok(operation.put(session)),
             Call::Reset => Ok(session.reset(link.store)),
             Call::Image => Ok(session.image(ImageRequest { number: 0, offset: 0 })),
         };
         let slot = slot.expect("change sets are small");
         worker_state.set_sent();
+        if matches!(call, Call::Commit(..) | Call::Record(_)) {
+            let is_elsewhere = std::mem::replace(&mut worker_state.commit_node, me.target) != me.target;
+            self.probes.hit_if(is_elsewhere && worker_state.is_in_doubt(), Probe::CommitRepeatedElsewhere);
+        }
         let waiting = Waiting { index: slot.index, worker, step: worker_state.step(), call, context, chain: None };
         link.waiting.entry(slot.request).or_default().push(waiting);
         self.flush_soon(client);
@@ -388,10 +357,10 @@ impl World {
         let me = &self.clients[client];
         let tx = me.workers[worker].call().and_then(Call::tx);
         let has_ended = tx.and_then(|tx| self.reference.tx_state(tx)).is_some_and(|tx_state| tx_state.has_ended());
-        let wall_ms = if self.clock.has_stepped() { 0 } else { self.clock.wall_ms() };
+        let wall_ms = if self.clock.has_stepped() || self.knobs.is_cluster() { 0 } else { self.clock.wall_ms() };
         CallContext {
-            acked_csn: self.acked_csn,
-            issued_pointer: self.issued_pointer,
+            acked_csn: self.received.csn(),
+            issued_pointer: self.received.pointer(),
             has_ended,
             wall_ms,
             session: me.session,
@@ -404,6 +373,7 @@ impl World {
     pub fn receive(&mut self, client: usize, bytes: &[u8]) -> CheckResult {
         if let Some(link) = self.clients[client].link.as_mut() {
             link.session.receive(bytes);
+            link.heard_us = self.clock.now_us();
         }
         loop {
             let Some(link) = self.clients[client].link.as_mut() else { return Ok(()) };
@@ -415,6 +385,13 @@ impl World {
             };
             if let Answer::Error(error) = &answer {
                 self.probes.hit_if(error.code == ErrorCode::TooManyConnections, Probe::TooManyConnections);
+                if matches!(error.code, ErrorCode::NotLeader | ErrorCode::ShuttingDown) {
+                    let leader = node_at(error.message);
+                    self.probes.hit(if leader.is_some() { Probe::Redirected } else { Probe::NobodyLeads });
+                    drop(answer);
+                    self.disconnect(client, leader);
+                    return Ok(());
+                }
             }
             if let Answer::Hello(hello) = &answer {
                 link.store = hello.store;
@@ -424,7 +401,7 @@ impl World {
             }
             let mut asked = waiting.remove(&request).unwrap_or_default();
             asked.sort_by_key(|waiting| waiting.index);
-            let result = unpack(&answer, &asked);
+            let result = unpack(&answer, asked.iter().map(|waiting| waiting.index));
             drop(answer);
             if result.len() != asked.len() {
                 return violation(
@@ -433,7 +410,8 @@ impl World {
                 );
             }
             for (Waiting { worker, step, call, context, chain, .. }, result) in asked.into_iter().zip(result) {
-                self.check_reply(call, &result, &context, step)?;
+                self.clients[client].failures = 0;
+                self.check_reply(client, call, &result, &context, step)?;
                 if let Some(chain) = chain {
                     self.clients[client].workers[worker].forget_next(step);
                     self.chain_answered(client, worker, chain, &result)?;
@@ -443,109 +421,28 @@ impl World {
         }
     }
 
-    pub fn client_sees_end(&mut self, connection: u64) -> CheckResult {
-        let Some(channel) = self.connections.remove(&connection) else { return Ok(()) };
-        let client = channel.client;
+    pub fn client_sees_end(&mut self, connection: u64) {
+        let Some(client) = self.connections.remove(connection) else { return };
         if self.clients[client].connection() == Some(connection) {
             self.note("client sees end", &[("connection", connection), ("client", client as u64)]);
-            self.connection_lost(client);
-            let delay_us = self.rng.u64(..3_000);
-            self.connect_later(client, delay_us);
+            self.connection_lost(client, None);
         }
-        Ok(())
+    }
+
+    /// Closes the connection and opens another, to `target` if given.
+    pub fn disconnect(&mut self, client: usize, target: Option<usize>) {
+        let Some(connection) = self.clients[client].connection() else { return };
+        self.note("disconnect", &[("connection", connection), ("client", client as u64)]);
+        self.close_at_server(connection);
+        self.connection_lost(client, target);
     }
 
     /// Drops the connection. The server may have executed the requests already sent.
-    fn connection_lost(&mut self, client: usize) {
-        let now = self.now();
+    fn connection_lost(&mut self, client: usize, target: Option<usize>) {
         let me = &mut self.clients[client];
         let Some(link) = me.link.take() else { return };
-        me.kept = link.session.current_snapshot().cloned();
-        me.left_us = now;
-        me.workers.iter_mut().for_each(Worker::connection_lost);
-    }
-
-    /// Replaces a client that dies. The server may not notice the disconnect for a while.
-    pub fn replace_client(&mut self, client: usize) {
-        self.note("client died", &[("client", client as u64)]);
-        if let Some(connection) = self.clients[client].connection() {
-            self.cut(connection);
-        }
-        self.add_client(client);
-    }
-}
-
-impl Call {
-    /// The transaction that the call refers to.
-    pub fn tx(self) -> Option<WritePointer> {
-        match self {
-            Call::Begin(_)
-            | Call::Snapshot
-            | Call::Timestamps(_)
-            | Call::Fence(_)
-            | Call::State
-            | Call::List(_)
-            | Call::TruncateBefore(_)
-            | Call::Store(_)
-            | Call::Lease
-            | Call::Image
-            | Call::Reset => None,
-            Call::Check(tx)
-            | Call::Checkpoint(tx, _)
-            | Call::Commit(tx, _)
-            | Call::Abort(tx)
-            | Call::Invalidate(tx)
-            | Call::Settle(tx)
-            | Call::Status(tx)
-            | Call::Record(tx)
-            | Call::Applied(tx, _)
-            | Call::Retry(tx)
-            | Call::Truncate(tx) => Some(tx),
-        }
-    }
-}
-
-/// Splits a reply into one result for each call, in index order.
-fn unpack(answer: &Answer<'_>, asked: &[Waiting]) -> Vec<CallResult> {
-    let indices = asked.iter().map(|waiting| waiting.index);
-    let pointer = |first: WritePointer, index: u32| WritePointer(first.0 + u64::from(index));
-    match answer {
-        Answer::Begun(Ok(begun)) => indices
-            .map(|index| CallResult::Begun(Ok((pointer(begun.block.first, index), begun.snapshot.clone()))))
-            .collect(),
-        Answer::Begun(Err(error)) => indices.map(|_| CallResult::Begun(Err(*error))).collect(),
-        Answer::Committed(outcomes) => outcomes.clone().map(CallResult::Committed).collect(),
-        Answer::Aborted(statuses) | Answer::Status(statuses) | Answer::Settled(statuses) => {
-            statuses.clone().map(CallResult::Status).collect()
-        }
-        Answer::Invalidated(ended) => ended.iter().map(CallResult::Ended).collect(),
-        Answer::Truncated(forgotten) => forgotten.iter().map(|_| CallResult::Truncated).collect(),
-        Answer::TruncatedBefore(truncated) => indices.map(|_| CallResult::TruncatedBefore(*truncated)).collect(),
-        Answer::Reset(floor) => indices.map(|_| CallResult::Reset(*floor)).collect(),
-        Answer::Batch(reply) => indices.map(|_| batch_result(reply)).collect(),
-        Answer::Store(reply) => indices.map(|_| CallResult::Store(reply.clone())).collect(),
-        Answer::Image(page) => indices.map(|_| CallResult::Image(page.bytes.to_vec(), page.total)).collect(),
-        Answer::Snapshot(snapshot) => indices.map(|_| CallResult::Snapshot(snapshot.clone())).collect(),
-        Answer::Timestamps(Ok(block)) => {
-            indices.map(|index| CallResult::Timestamps(Ok(pointer(block.first, index)))).collect()
-        }
-        Answer::Timestamps(Err(error)) => indices.map(|_| CallResult::Timestamps(Err(*error))).collect(),
-        Answer::Checked(checks) => checks.clone().map(CallResult::Checked).collect(),
-        Answer::Checkpoints(pointers) => pointers.clone().map(CallResult::Checkpoint).collect(),
-        Answer::Fenced(fenced) => indices.map(|_| CallResult::Fenced(*fenced)).collect(),
-        Answer::State(state) => indices.map(|_| CallResult::State(Box::new(state.clone()))).collect(),
-        Answer::List(listing) => indices.map(|_| CallResult::Listed(listing.clone().collect())).collect(),
-        Answer::Error(error) => indices.map(|_| CallResult::Error(error.code, error.asked)).collect(),
-        _ => Vec::new(),
-    }
-}
-
-fn batch_result(reply: &BatchReply) -> CallResult {
-    match reply {
-        BatchReply::Recorded(recorded) => CallResult::Recorded(recorded.clone().map(|_| ())),
-        BatchReply::Leased(lines) | BatchReply::Listed(lines) => CallResult::Leased(lines.clone()),
-        BatchReply::Applied(status) | BatchReply::Failed(status) | BatchReply::Managed(status) => {
-            CallResult::Status(*status)
-        }
+        (me.kept, me.left_us) = (link.session.current_snapshot().cloned(), self.clock.now_us());
+        (0..me.workers.len()).for_each(|worker| self.call_interrupted(client, worker));
+        self.reconnect(client, target);
     }
 }

@@ -59,3 +59,68 @@ impl Clock for SimClock {
         Duration::from_micros(self.now_us())
     }
 }
+
+/// A machine's clock, shared by its clones. It may drift, and the process may pause between any two reads.
+#[derive(Clone)]
+pub(crate) struct NodeClock(Arc<Drift>);
+
+struct Drift {
+    /// The true time that the process has reached. It is ahead of the simulation while the process blocks on its disk,
+    /// and behind while the process is paused.
+    process_time: SimClock,
+    /// Milliseconds that the monotonic clock advances in one true second.
+    rate: u64,
+    /// The monotonic clock at virtual time 0.
+    first_us: u64,
+    /// Clock reads left until the time jumps to `wakes_us`. Relaxed, here and below: there is one thread.
+    clock_reads: AtomicU64,
+    wakes_us: AtomicU64,
+}
+
+impl NodeClock {
+    pub fn new(process_time: SimClock, rate: u64, first_us: u64) -> NodeClock {
+        let (clock_reads, wakes_us) = (AtomicU64::new(0), AtomicU64::new(0));
+        NodeClock(Arc::new(Drift { process_time, rate, first_us, clock_reads, wakes_us }))
+    }
+
+    /// The true time that the process has reached.
+    pub fn process_time(&self) -> &SimClock {
+        &self.0.process_time
+    }
+
+    /// Simulates a pause: the time jumps to `wakes_us` at read number `clock_reads` from now. 0 cancels the pause.
+    pub fn pause_after(&self, clock_reads: u64, wakes_us: u64) {
+        self.0.clock_reads.store(clock_reads, Ordering::Relaxed);
+        self.0.wakes_us.store(wakes_us, Ordering::Relaxed);
+    }
+
+    /// Converts a duration on this clock to true µs.
+    pub fn to_real(&self, here: Duration) -> u64 {
+        u64::try_from(here.as_micros()).unwrap_or(50_000).saturating_mul(1_000) / self.0.rate
+    }
+
+    fn count_read(&self) {
+        let Drift { process_time, clock_reads, wakes_us, .. } = &*self.0;
+        match clock_reads.load(Ordering::Relaxed) {
+            0 => {}
+            left => {
+                clock_reads.store(left - 1, Ordering::Relaxed);
+                if left == 1 {
+                    process_time.advance_to(wakes_us.load(Ordering::Relaxed));
+                }
+            }
+        }
+    }
+}
+
+impl Clock for NodeClock {
+    fn wall_ms(&self) -> u64 {
+        self.count_read();
+        self.0.process_time.wall_ms()
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.count_read();
+        Duration::from_micros(self.0.first_us + self.0.process_time.now_us() * self.0.rate / 1_000)
+    }
+}

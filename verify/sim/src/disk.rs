@@ -8,6 +8,7 @@
 //! are atomic, with one exception: the start of a recycled segment is zeroed before the rename.
 
 mod cache;
+mod stalls;
 mod storage;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -16,7 +17,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use seriatim_wal::{BLOCK_BYTES, FileName, Finished, Job, SegmentWrite, Source};
 
-pub(crate) use storage::SimStorage;
+pub(crate) use stalls::{NodeStorage, Stalls};
 
 use crate::clock::SimClock;
 use crate::injected_bugs::{Bug, is_injected};
@@ -25,7 +26,7 @@ use crate::injected_bugs::{Bug, is_injected};
 const SECTOR_BYTES: usize = 512;
 
 /// Latencies and faults of a disk. The simulation changes them during a run.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct DiskBehavior {
     /// Range of the duration of a write, in µs.
     pub write_us: (u64, u64),
@@ -63,8 +64,6 @@ pub(crate) struct Disk {
     pub has_failed: bool,
     /// Count of random numbers that the current process has drawn. The first is its boot token.
     drawn: u64,
-    pub refused_for_space: u64,
-    pub recycled: u64,
     /// The contents of the medium where they differ from the page cache.
     stale: Vec<DiskWrite>,
     /// Overwriting needs free space.
@@ -83,6 +82,7 @@ pub(crate) struct DiskCounts {
     pub cache_lost: u64,
     pub writes_refused: u64,
     pub reserve_used: u64,
+    pub recycled: u64,
 }
 
 struct PendingWrite {
@@ -142,8 +142,6 @@ impl Disk {
             orphan: None,
             has_failed: false,
             drawn: 0,
-            refused_for_space: 0,
-            recycled: 0,
             stale: Vec::new(),
             released_bytes: None,
             refused: None,
@@ -357,7 +355,6 @@ impl Disk {
     fn put(&mut self, file: FileName, content: Vec<u8>) -> io::Result<()> {
         let before = self.files.get(&file).map_or(0, |file| file.len() as u64);
         if self.used_bytes() - before + content.len() as u64 > self.behavior.capacity_bytes {
-            self.refused_for_space += 1;
             return Err(io::ErrorKind::StorageFull.into());
         }
         self.files.insert(file, content);
@@ -404,7 +401,7 @@ impl Disk {
             Source::Recycle(old) => {
                 self.complete_orphan(Some(old));
                 self.forget_stale(segment, 0);
-                self.recycled += 1;
+                self.seen.recycled += 1;
                 let mut content = self.files.remove(&FileName::Segment(old)).ok_or(io::ErrorKind::NotFound)?;
                 content.resize(bytes, 0);
                 content[..BLOCK_BYTES].fill(0);

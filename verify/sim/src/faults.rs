@@ -1,14 +1,14 @@
-//! Fault injection for a standalone server.
+//! Fault injection: crashes, pauses, and faults of disks, clocks, connections and clients.
 
 use seriatim_core::WRITES_WITHOUT_DEADLINE_MS;
-use seriatim_wal::FileName;
+use seriatim_wal::Stall;
 use seriatim_wire::{Hello, Op, request};
 
-use crate::client::Call;
 use crate::disk::lock;
-use crate::job::Job;
+use crate::injected_bugs::{Bug, is_injected};
+use crate::job::Role;
 use crate::knobs::{Fault, pick};
-use crate::log_reader::WrittenGroup;
+use crate::network::Arrival;
 use crate::probes::Probe;
 use crate::queue::Event;
 use crate::violation::CheckResult;
@@ -17,15 +17,8 @@ use crate::world::{Phase, World};
 /// Operations for garbage requests: they neither end other clients' transactions nor begin transactions that stay open.
 const NOISY_OPS: [Op; 7] = [Op::Commit, Op::Status, Op::Settle, Op::Snapshot, Op::Timestamps, Op::List, Op::Ping];
 
-/// A flipped bit on the disk.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Damage {
-    pub file: FileName,
-    pub offset: u64,
-    pub bit: u8,
-    /// False if the bit is in the only usable image.
-    pub leaves_image: bool,
-}
+/// Clock reads in a turn before the member reads client requests: two at the start, one after receiving peer messages.
+const CLOCK_READS_BEFORE_REQUESTS: u64 = 3;
 
 /// Maximum duration of a suspension.
 const SUSPEND_MS_MAX: u64 = 30 * 3_600_000;
@@ -33,143 +26,150 @@ const SUSPEND_MS_MAX: u64 = 30 * 3_600_000;
 /// A day, in ms.
 const DAY_MS: i64 = 24 * 3_600_000;
 
+/// The times of faults that excuse or hold up something.
+#[derive(Default)]
+pub(crate) struct Disturbances {
+    /// End of the latest disk or server fault, possibly in the future, or the time of the last change of leader.
+    pub until_us: u64,
+    /// Time of the last server start or clock step, after which the pointer window must catch up.
+    pub stepped_us: u64,
+    /// Workers start no job until this time.
+    pub quiet_to_us: u64,
+}
+
+impl Disturbances {
+    pub fn extend_to(&mut self, at_us: u64) {
+        self.until_us = self.until_us.max(at_us);
+    }
+}
+
 impl World {
     pub fn inject_fault(&mut self) -> CheckResult {
-        if self.phase == Phase::Liveness {
+        if self.phase != Phase::Safety {
             return Ok(());
         }
-        let at = self.within(self.knobs.fault_us);
+        let (now, at) = (self.now(), self.within(self.knobs.faults.every_us));
         self.queue.push(at, Event::Fault);
-        let now = self.now();
-        if self.full_to_us > 0 {
-            self.disturbed_to_us = self.disturbed_to_us.max(now);
-        }
-        if now >= self.full_to_us && self.full_to_us > 0 {
-            self.full_to_us = 0;
-            lock(&self.disk).behavior.capacity_bytes = u64::MAX;
-            self.probes.hit_if(self.server.is_some(), Probe::DiskFullPassed);
-        }
-        let fault = pick(&mut self.rng, &self.knobs.faults);
-        self.note("fault", &[("kind", fault as u64)]);
+        self.free_disk_space(now);
+        let fault = pick(&mut self.rng, &self.knobs.faults.weights);
+        // Most faults hit the leader.
+        let node = match self.leader() {
+            Some(leader) if !self.once_in(3) => leader,
+            _ => self.rng.usize(..self.nodes.len()),
+        };
+        let (client, leads) = (self.rng.usize(..self.clients.len()), self.nodes[node].leads.is_some());
+        self.note("fault", &[("kind", fault as u64), ("node", node as u64)]);
         match fault {
-            Fault::Cut => {
-                let client = self.rng.usize(..self.clients.len());
-                if let Some(connection) = self.clients[client].connection() {
-                    self.cut(connection);
-                }
+            Fault::Cut => self.clients[client].connection().into_iter().for_each(|connection| self.cut(connection)),
+            Fault::Die => self.replace_client(client),
+            Fault::Crash => self.crash(node)?,
+            Fault::CrashMany => {
+                let spared = self.rng.bool().then_some(node);
+                (0..self.nodes.len()).filter(|other| Some(*other) != spared).try_for_each(|other| self.crash(other))?;
+                self.probes.hit_if(spared.is_none(), Probe::AllCrashed);
             }
-            Fault::Die => {
-                let client = self.rng.usize(..self.clients.len());
-                self.replace_client(client);
+            Fault::Kill => self.kill(node)?,
+            Fault::Stop => self.stop(node),
+            Fault::Partition => self.start_partition(node),
+            Fault::Pause | Fault::PauseInTurn => {
+                let to_us = self.within(self.knobs.faults.pause_us);
+                let clock_reads = (fault == Fault::PauseInTurn).then(|| self.prepare_pause_in_turn(node, to_us));
+                self.pause_server(node, clock_reads, to_us);
+                self.disturbances.extend_to(to_us);
+                self.probes.hit_if(leads && to_us - now > 1_000_000, Probe::LeaderSleptLong);
             }
-            Fault::Crash => self.crash()?,
-            Fault::Kill => self.kill()?,
-            Fault::Stop => self.stop()?,
             Fault::Stall => {
                 // Less than one pointer window, or several.
-                let stall_us = if self.once_in(4) { 5_000_000 } else { 300_000 };
-                let to_us = now + self.rng.u64(1_000..stall_us);
-                lock(&self.disk).behavior.stalled_to_us = to_us;
-                self.disturbed_to_us = self.disturbed_to_us.max(to_us);
+                let longest_us = if self.once_in(4) { 5_000_000 } else { 300_000 };
+                let to_us = self.within((1_000, longest_us));
+                lock(&self.nodes[node].disk).behavior.stalled_to_us = to_us;
+                self.disturbances.extend_to(to_us);
+                self.probes.hit_if(leads, Probe::LeaderStalled);
             }
-            Fault::Fail => lock(&self.disk).behavior.fails_next = true,
+            Fault::Hang => {
+                let part = if self.once_in(3) { Stall::Jobs } else { Stall::Writes };
+                let to_us = self.within((800_000, 4_000_000));
+                self.nodes[node].stalls.hang(part, to_us);
+            }
+            Fault::Slow => self.nodes[node].stalls.slow_to_us = self.within((100_000, 5_000_000)),
             Fault::Fill => {
-                let mut disk = lock(&self.disk);
+                self.nodes[node].full_to_us = self.within((5_000, 3 * self.knobs.faults.down_us.1));
+                let mut disk = lock(&self.nodes[node].disk);
                 disk.behavior.capacity_bytes = disk.used_bytes();
-                self.full_to_us = now + self.rng.u64(5_000..300_000);
-                self.disturbed_to_us = self.disturbed_to_us.max(self.full_to_us);
+                self.disturbances.extend_to(self.nodes[node].full_to_us);
+                self.probes.hit_if(leads, Probe::LeaderFull);
             }
-            Fault::StepClock => self.step_clock(),
+            Fault::Fail => lock(&self.nodes[node].disk).behavior.fails_next = true,
+            Fault::StepClock => self.step_clock(node),
             Fault::Image => {
-                if let Some(server) = self.server.as_mut() {
+                if let Some(server) = &mut self.nodes[node].server {
                     server.pipeline.save_image_now();
-                    self.probes.hit_if(lock(&self.disk).images().next().is_some(), Probe::ImageSaved);
-                    self.wake_server((0, 100));
+                    self.probes.hit_if(lock(&self.nodes[node].disk).images().next().is_some(), Probe::ImageSaved);
+                    self.wake_server(node, (0, 100));
                 }
             }
             Fault::Damage if self.once_in(3) => self.damage_image()?,
             Fault::Damage => self.damage()?,
-            Fault::Noise => self.noise(),
-            Fault::Freeze => {
-                let to_us = now + self.rng.u64(1_000..2_000_000);
-                self.disturbed_to_us = self.disturbed_to_us.max(to_us);
-                if let Some(server) = self.server.as_mut() {
-                    server.freeze_to(to_us);
-                    self.probes.hit(Probe::ServerFrozen);
-                    self.wake_server((0, 1));
-                }
-            }
+            Fault::LoseDirectory => self.lose_directory(node)?,
+            Fault::Noise => self.noise(node),
             Fault::Suspend => self.suspend()?,
-            Fault::Quiet => self.quiet_to_us = now + self.rng.u64(100_000..8_000_000),
+            Fault::Quiet => self.disturbances.quiet_to_us = self.within((100_000, 8_000_000)),
         }
         Ok(())
     }
 
+    fn free_disk_space(&mut self, at_us: u64) {
+        for node in self.nodes.iter_mut().filter(|node| node.full_to_us > 0) {
+            self.disturbances.extend_to(self.clock.now_us());
+            if at_us >= node.full_to_us {
+                node.full_to_us = 0;
+                lock(&node.disk).behavior.capacity_bytes = u64::MAX;
+                self.probes.hit_if(node.server.is_some() && self.phase == Phase::Safety, Probe::DiskFullPassed);
+            }
+        }
+    }
+
+    /// Returns the clock read at which the node pauses. A leader is left with readers, whose requests arrive meanwhile.
+    fn prepare_pause_in_turn(&mut self, node: usize, to_us: u64) -> u64 {
+        if self.nodes[node].leads.is_some() {
+            self.block_clients(node, |role| role == Role::Writer);
+            self.heal_partition_at(to_us);
+            self.nodes[node].clock.process_time().advance_to(self.now());
+            self.ping_from_readers(node, to_us);
+            self.probes.hit(Probe::LeaderSlept);
+        }
+        let reads_max = if self.once_in(3) { 16 } else { 4 };
+        // Only one point in a turn exposes this bug, and a random pause would hit it one time in four.
+        if is_injected(Bug::OldLook) { CLOCK_READS_BEFORE_REQUESTS } else { self.rng.u64(1..reads_max) }
+    }
+
     /// Suspends all processes while the clocks advance. Store writes in flight complete first.
     fn suspend(&mut self) -> CheckResult {
-        while let Some((write, _)) = self.writes_in_flight.first_key_value() {
-            self.complete_write(*write)?;
-        }
+        let delayed: Vec<u64> = self.store.delayed().map(|(number, ..)| number).collect();
+        delayed.into_iter().try_for_each(|write| self.complete_write(write))?;
         self.clock.advance_to(self.now() + self.rng.u64(WRITES_WITHOUT_DEADLINE_MS..SUSPEND_MS_MAX) * 1_000);
-        self.disturbed_to_us = self.disturbed_to_us.max(self.now());
+        self.disturbances.extend_to(self.now());
         self.probes.hit(Probe::Night);
         self.note("suspended", &[]);
         Ok(())
     }
 
-    fn step_clock(&mut self) {
-        let ms = match self.rng.u8(..4) {
+    fn step_clock(&mut self, node: usize) {
+        // A member that is days ahead refuses to lead, and nobody here would correct its clock.
+        let ms = match self.rng.u8(..if self.knobs.is_cluster() { 3 } else { 4 }) {
             0 => self.rng.i64(-50..50),
             1 => self.rng.i64(-9_000..9_000),
             2 => self.rng.i64(-600_000..600_000),
             _ => self.rng.i64(-3 * DAY_MS..9 * DAY_MS),
         };
-        self.probes.hit_if(self.server.is_some() && ms.unsigned_abs() > seriatim_net::STEP_MS_MAX, Probe::ClockSlewed);
-        self.clock.step_wall_ms(ms);
-        self.stepped_us = self.now();
-    }
-
-    /// Crashes the server and flips a bit in a durable group other than the last.
-    fn damage(&mut self) -> CheckResult {
-        self.crash()?;
-        if self.damaged.is_some() {
-            return Ok(());
-        }
-        let count = self.persisted.len();
-        let victim = self.rng.usize(..count.max(1));
-        // Damage to the last group is indistinguishable from a torn write.
-        let Some(persisted) = self.persisted.get(victim).filter(|_| victim + 1 < count) else { return Ok(()) };
-        let mut disk = lock(&self.disk);
-        let Some(group) = WrittenGroup::read(&persisted.bytes).filter(|_| disk.holds(persisted)) else { return Ok(()) };
-        let at = self.rng.usize(group.header_at..group.end());
-        let (segment, offset, bit) = (persisted.segment, persisted.offset + at as u64, self.rng.u8(..8));
-        let file = FileName::Segment(segment);
-        if disk.flip(file, offset, bit) {
-            self.damaged = Some(Damage { file, offset, bit, leaves_image: true });
-        }
-        drop(disk);
-        self.note("damaged", &[("segment", segment), ("offset", offset)]);
-        Ok(())
-    }
-
-    /// Crashes the server and flips a bit in the newest image.
-    fn damage_image(&mut self) -> CheckResult {
-        self.crash()?;
-        let mut disk = lock(&self.disk);
-        // With `images_kept` at 1 an older image may still exist, but the log that follows it is gone.
-        let leaves_image = disk.images().count() > 1 && self.knobs.options.log.images_kept > 1;
-        let Some((file, length)) = disk.images().next_back().filter(|_| self.damaged.is_none()) else { return Ok(()) };
-        let (offset, bit) = (self.rng.u64(..length as u64), self.rng.u8(..8));
-        if disk.flip(file, offset, bit) {
-            self.damaged = Some(Damage { file, offset, bit, leaves_image });
-        }
-        drop(disk);
-        self.note("damaged an image", &[("offset", offset), ("others", leaves_image.into())]);
-        Ok(())
+        let node = &self.nodes[node];
+        self.probes.hit_if(node.server.is_some() && ms.unsigned_abs() > seriatim_net::STEP_MS_MAX, Probe::ClockSlewed);
+        node.clock.process_time().step_wall_ms(ms);
+        self.disturbances.stepped_us = self.now();
     }
 
     /// Opens a connection that sends garbage, sometimes after an almost valid request.
-    fn noise(&mut self) {
+    fn noise(&mut self, node: usize) {
         let mut bytes = Vec::new();
         if self.rng.bool() {
             Hello::new(self.rng.u64(1..)).encode(&mut bytes, 1);
@@ -185,51 +185,44 @@ impl World {
             }
         }
         bytes.extend((0..self.rng.usize(..200)).map(|_| self.rng.u8(128..)));
-        self.last_connection += 1;
-        let (connection, ends) = (self.last_connection, self.rng.bool());
+        let connection = self.connections.next_id();
         self.note("noise", &[("connection", connection), ("bytes", bytes.len() as u64)]);
-        let Some(server) = self.server.as_mut() else { return };
-        let network = server.pipeline.network();
-        network.open(connection, 1 << 16);
-        network.deliver(connection, &bytes);
-        if ends {
-            network.end(connection);
-        } else {
-            self.noisy.push(connection);
-        }
-        self.probes.hit(Probe::Noise);
-        self.wake_server(self.knobs.turn_us);
-    }
-
-    /// Closes the connections that sent garbage.
-    pub fn close_noisy(&mut self) {
-        let Some(server) = self.server.as_mut() else { return };
-        for connection in self.noisy.drain(..) {
-            server.pipeline.network().end(connection);
-        }
-        self.wake_server(self.knobs.turn_us);
-    }
-
-    /// Restores the flipped bit.
-    pub fn repair(&mut self) {
-        if let Some(Damage { file, offset, bit, .. }) = self.damaged.take() {
-            lock(&self.disk).flip(file, offset, bit);
+        self.arrive(node, connection, Arrival::Opened(1 << 16));
+        self.arrive(node, connection, Arrival::Bytes(bytes));
+        if self.rng.bool() {
+            self.arrive(node, connection, Arrival::End);
+        } else if let Some(server) = &mut self.nodes[node].server {
+            server.noisy.push(connection);
+            self.probes.hit(Probe::Noise);
         }
     }
 
-    /// True after the final check. Once all workers are idle, starts applying leftover batches and then that check.
-    pub fn is_finished(&mut self) -> Result<bool, crate::violation::Violation> {
-        if self.is_done || !self.steps.is_multiple_of(32) {
-            return Ok(self.is_done);
-        }
-        let all_idle = self.clients.iter().all(|client| client.workers.iter().all(|worker| worker.is_idle()));
-        if all_idle && self.server.is_some() && self.open_transactions().next().is_none() {
-            let left = self.unapplied_batches().next();
-            match left {
-                Some(tx) => self.last_call(Job::last_batches(), Call::Retry(tx)),
-                None => self.last_call(Job::final_read(), Call::Snapshot),
+    /// Ends all faults and starts the liveness phase.
+    pub fn heal(&mut self) {
+        self.note("healed", &[]);
+        self.phase = Phase::Liveness;
+        self.disturbances.quiet_to_us = 0;
+        self.cluster.partition = Default::default();
+        let (net, work) = (&mut self.knobs.net, &mut self.knobs.work);
+        (net.lost, net.slow, net.duplicated, net.delay_us) = (0, 0, 0, (20, 500));
+        // A member's clients find out by a timeout that its machine is gone.
+        work.call_us = if self.knobs.options.cluster.is_some() { 2_000_000 } else { 10_000_000 };
+        work.manage_us = (1_000, 200_000);
+        // The final read has to end before its snapshot expires.
+        work.think_us.1 = work.think_us.1.min(5_000);
+        self.knobs.behavior.write_us = (50, 500);
+        self.free_disk_space(u64::MAX);
+        self.repair();
+        for index in 0..self.nodes.len() {
+            let node = &mut self.nodes[index];
+            node.stalls.end();
+            let mut disk = lock(&node.disk);
+            disk.behavior = self.knobs.behavior;
+            self.disturbances.extend_to(disk.next_us().unwrap_or(0));
+            drop(disk);
+            for connection in node.server.as_mut().map(|server| std::mem::take(&mut server.noisy)).unwrap_or_default() {
+                self.arrive(index, connection, Arrival::End);
             }
         }
-        Ok(false)
     }
 }

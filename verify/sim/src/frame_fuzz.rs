@@ -26,9 +26,9 @@ use crate::disk::{Disk, DiskBehavior};
 use crate::invariants;
 use crate::network::{Sent, SimNetwork};
 use crate::probes::Probes;
+use crate::run_options::{Outcome, RunOptions};
 use crate::trace::Trace;
 use crate::violation::{CheckResult, catch, ensure, violation};
-use crate::world::{Outcome, RunOptions};
 
 /// Numbers of fuzzing and of well-behaved connections.
 const FUZZERS: usize = 16;
@@ -117,15 +117,7 @@ struct Pending {
 
 fn start(clock: &SimClock, random: &mut fastrand::Rng, disk: MemoryStorage) -> Result<FuzzedPipeline, StartError> {
     // `SimNetwork` needs a simulated disk to check for write failures. This one is never written.
-    let behavior = DiskBehavior {
-        write_us: (0, 0),
-        job_us: (0, 0),
-        stalled_to_us: 0,
-        fails_next: false,
-        capacity_bytes: 0,
-        same_boot: false,
-    };
-    let unused = Arc::new(Mutex::new(Disk::new(clock.clone(), random.fork(), behavior)));
+    let unused = Arc::new(Mutex::new(Disk::new(clock.clone(), random.fork(), DiskBehavior::default())));
     let network = SimNetwork::new(clock.clone(), random.fork(), unused);
     let mut options = Options { invalid_max: 500, outcomes_max: 1 << 16, ..Options::default() };
     options.limits.open_max = 1 << 13;

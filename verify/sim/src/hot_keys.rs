@@ -1,11 +1,6 @@
-//! The runs that use queues and adds, and the bugs that only they can find.
+//! Queues and adds: the bugs that only runs with hot keys can find.
 
 use std::cell::Cell;
-
-use seriatim_wire::Queue;
-
-use crate::store::{Key, change_id};
-use crate::world::RunOptions;
 
 /// A bug of queues or adds that the simulation can inject; see [`Campaign::run_with`](crate::Campaign::run_with).
 /// [`Bug`](crate::Bug) is exhaustive, and so has no variants for them.
@@ -32,9 +27,9 @@ thread_local! {
 }
 
 impl HotKeyBug {
-    /// Whether cluster runs must find it too. Their clients have no store.
+    /// Whether cluster runs must find it too. They must find them all.
     pub fn also_breaks_cluster(self) -> bool {
-        self == HotKeyBug::LeaseOutlivesHolder
+        true
     }
 
     /// Selects the bug for all runs on this thread.
@@ -49,14 +44,4 @@ impl HotKeyBug {
     pub(crate) fn any_is_injected() -> bool {
         INJECTED.get().is_some()
     }
-}
-
-/// Two runs in five have hot keys. Those with another injected bug have none: it would only take longer to find.
-pub(crate) fn has_hot_keys(seed: u64, options: &RunOptions) -> bool {
-    HotKeyBug::any_is_injected() || (options.plant.is_none() && matches!(seed % 5, 2 | 4))
-}
-
-/// The queue of a key. The waiting time is often short, so that some waiters do not get their turn.
-pub(crate) fn draw_queue(rng: &mut fastrand::Rng, key: Key) -> Queue {
-    Queue { id: change_id(key), wait_ms: if rng.u8(..4) == 0 { rng.u32(..300) } else { rng.u32(300..=5_000) } }
 }

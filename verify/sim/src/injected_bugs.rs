@@ -67,7 +67,7 @@ bugs! {
     BUGS {
         LostUpdate, "lost-update", hook = lost_update, also_cluster = true:
             "commits are not checked for conflicts",
-        ReadsUnchecked, "reads-unchecked", hook = reads_unchecked:
+        ReadsUnchecked, "reads-unchecked", hook = reads_unchecked, also_cluster = true:
             "the reads of serializable transactions are not checked",
         EarlyVisible, "early-visible", hook = early_visible, also_cluster = true:
             "commits become visible before they are durable",
@@ -77,7 +77,7 @@ bugs! {
             "commits and aborts are acknowledged before they are durable",
         UnloggedRefusal, "unlogged-refusal", hook = unlogged_refusal, also_cluster = true:
             "refusals are answered before they are durable",
-        UnloggedCheckpoint, "checkpoint-unlogged", hook = unlogged_checkpoint:
+        UnloggedCheckpoint, "checkpoint-unlogged", hook = unlogged_checkpoint, also_cluster = true:
             "checkpoints are answered before they are durable",
         AbortOnDisconnect, "abort-on-disconnect", hook = abort_on_disconnect:
             "a disconnect aborts transactions that may have written",
@@ -127,19 +127,19 @@ bugs! {
             "a write that finds a copy-on-write disk full ends the server",
         RetrySyncsOnly, "retry-syncs-only":
             "a write that found the disk full is synced again but not written again",
-        CleanEarly, "clean-early", hook = clean_early:
+        CleanEarly, "clean-early", hook = clean_early, also_cluster = true:
             "the clean bound passes an ended transaction whose client may still write",
         LongBeginUnlogged, "long-begin-unlogged", hook = long_begin_unlogged:
             "a begin with a long timeout is answered before it is durable",
-        CleanedBeyond, "cleaned-beyond", hook = cleaned_beyond:
+        CleanedBeyond, "cleaned-beyond", hook = cleaned_beyond, also_cluster = true:
             "the server records a higher clean bound than the store acknowledged",
-        HalfBatch, "half-batch", batch = HalfBatch:
+        HalfBatch, "half-batch", batch = HalfBatch, also_cluster = true:
             "an atomic batch is visible before it is fully applied",
-        ReplayOlder, "replay-older", batch = ReplayOlder:
+        ReplayOlder, "replay-older", batch = ReplayOlder, also_cluster = true:
             "a batch that another applier takes over supersedes newer writes",
         LateApplier, "late-applier", batch = LateApplier:
             "versions that supersede a batch are collected while an applier may still write it",
-        GarbageByPointer, "gc-by-pointer-order", hook = bound_by_pointers:
+        GarbageByPointer, "gc-by-pointer-order", hook = bound_by_pointers, also_cluster = true:
             "the visibility bound is the smallest open pointer",
     }
     /// The bugs that only cluster members can have. Random runs rarely find some other vote and lease bugs, so

@@ -1,46 +1,88 @@
-//! Parameters of a standalone run: every seed draws its own limits, delays, faults and workload.
+//! Parameters of a run: every seed draws its own limits, delays, faults and workload.
+//!
+//! Times are in µs unless the name says otherwise; pairs are inclusive ranges.
 
 use seriatim_core::Limits;
-use seriatim_net::{Options, ServerLimits};
+use seriatim_net::{ClusterOptions, ClusterStart, Options, ServerLimits};
+use seriatim_wal::SequencerId;
 
 use crate::disk::DiskBehavior;
+use crate::hot_keys::HotKeyBug;
+use crate::injected_bugs::Bug;
+use crate::run_options::RunOptions;
 
-/// The parameters of one run. Times are in µs unless the name says otherwise; pairs are inclusive ranges.
-#[derive(Clone, Debug)]
+/// Milliseconds that a member's monotonic clock advances in one true second.
+pub(crate) const CLOCK_RATES: (u64, u64) = (900, 1_100);
+
+/// The parameters of one run.
 pub(crate) struct Knobs {
     pub options: Options,
     pub limits: ServerLimits,
     pub behavior: DiskBehavior,
-    pub clients: usize,
-    pub workers: usize,
+    /// Probability, out of 256, that the writes of a turn complete within that turn.
+    pub instant_writes: u8,
+    /// Ordinary commits are decided and logged like large ones.
+    pub slices_commits: bool,
+    pub net: NetworkKnobs,
+    pub work: Workload,
+    pub faults: FaultPlan,
+}
+
+/// The behaviour of the networks.
+pub(crate) struct NetworkKnobs {
     /// Delay between an arrival and the turn that handles it.
     pub turn_us: (u64, u64),
-    pub net_us: (u64, u64),
+    pub delay_us: (u64, u64),
     /// Probability, out of 256, that a packet takes a hundred times as long.
-    pub net_slow: u8,
+    pub slow: u8,
+    /// Probabilities, out of 256, that a message between members is lost or duplicated.
+    pub lost: u8,
+    pub duplicated: u8,
     /// Maximum bytes in flight to a client; the server's writes then block.
     pub window_bytes: usize,
+}
+
+/// What the clients do.
+pub(crate) struct Workload {
+    pub clients: usize,
+    pub workers: usize,
     /// Delay between two steps of a worker.
     pub think_us: (u64, u64),
-    /// Delay between two faults.
-    pub fault_us: (u64, u64),
-    /// Relative weights of the faults and of the jobs.
-    pub faults: Vec<(Fault, u32)>,
+    /// Relative weights of the jobs.
     pub jobs: Vec<(JobKind, u32)>,
     /// Some begins wait in queues.
     pub has_queues: bool,
+    /// One commit in this many carries a chained begin.
+    pub chain_one_in: Option<u32>,
     /// One change set in this many is padded with extra change IDs.
     pub wide_one_in: u8,
+    /// A client moves to a random member before one job in this many.
+    pub switch_one_in: u32,
     /// Timeouts that transactions request, in ms.
     pub timeout_ms: (u64, u64),
     /// Timeout of a call.
     pub call_us: u64,
-    /// How long a server is down after a crash.
-    pub down_us: (u64, u64),
     /// Probability, out of 256, that a write to the store is delayed.
     pub late_writes: u8,
     /// Delay between two garbage collections.
     pub collect_us: (u64, u64),
+    /// Delay between two actions of a cluster's operator.
+    pub manage_us: (u64, u64),
+}
+
+/// Which faults come when.
+pub(crate) struct FaultPlan {
+    pub weights: Vec<(Fault, u32)>,
+    /// Delay between two faults.
+    pub every_us: (u64, u64),
+    /// Durations of a server's absence after a crash, of a pause and of a partition.
+    pub down_us: (u64, u64),
+    pub pause_us: (u64, u64),
+    pub partition_us: (u64, u64),
+    /// Start of the faults, from the start of the run.
+    pub from_us: u64,
+    /// Their duration in a cluster, where most events are heartbeats and so are no measure.
+    pub lasts_us: u64,
 }
 
 /// A kind of fault.
@@ -68,14 +110,26 @@ pub(crate) enum Fault {
     Image,
     /// A bit of durable data flips while the server is down.
     Damage,
-    /// The server's process pauses.
-    Freeze,
+    /// The server's process pauses between two turns.
+    Pause,
     /// Clients start no work for a while.
     Quiet,
     /// A connection sends garbage.
     Noise,
     /// All processes are suspended for more than a day while the clocks advance.
     Suspend,
+    /// All machines crash, or all but one.
+    CrashMany,
+    /// The network is partitioned.
+    Partition,
+    /// A member pauses in the middle of a turn.
+    PauseInTurn,
+    /// A data directory is lost permanently.
+    LoseDirectory,
+    /// The writes or the background jobs of a disk hang for seconds.
+    Hang,
+    /// Each write of a disk takes about 2 s, for a while.
+    Slow,
 }
 
 /// A kind of job.
@@ -125,6 +179,8 @@ pub(crate) enum JobKind {
     Set,
     /// Only reads that counter.
     Sum,
+    /// Changes the members of a cluster.
+    Manage,
 }
 
 impl JobKind {
@@ -146,7 +202,34 @@ impl JobKind {
 }
 
 impl Knobs {
-    pub fn draw(rng: &mut fastrand::Rng) -> Knobs {
+    pub fn draw(rng: &mut fastrand::Rng, seed: u64, run: &RunOptions) -> Knobs {
+        let mut knobs = Knobs::of_server(rng);
+        // A third of the runs have none, as with clients that never chain.
+        knobs.work.chain_one_in = [Some(2), None, Some(6)][(seed % 3) as usize];
+        knobs.behavior.same_boot = run.plant == Some(Bug::SameBoot);
+        knobs.options.batch_plant = run.plant.and_then(Bug::in_batches);
+        knobs.options.log.cuts_damage = run.plant == Some(Bug::CutMiddle);
+        if run.nodes > 0 {
+            knobs.slices_commits = run.plant.is_none() && seed.is_multiple_of(3);
+            knobs.add_peers(rng, run);
+        }
+        // Two runs in five have hot keys. Those with another injected bug have none: it would only take longer to find.
+        if HotKeyBug::any_is_injected() || (run.plant.is_none() && matches!(seed % 5, 2 | 4)) {
+            knobs.add_hot_keys(rng);
+        }
+        knobs
+    }
+
+    pub fn is_cluster(&self) -> bool {
+        self.options.cluster.is_some()
+    }
+
+    /// The true µs for which a client can rely on a period that a server measures, whose clock may be fast.
+    pub fn reliable_us(&self, ms: u64) -> u64 {
+        if self.is_cluster() { ms * 1_000_000 / CLOCK_RATES.1 } else { ms * 1_000 }
+    }
+
+    fn of_server(rng: &mut fastrand::Rng) -> Knobs {
         let crowded = rng.u8(..3) == 0;
         let clients = rng.usize(1..=5);
         let limits = Limits {
@@ -182,46 +265,87 @@ impl Knobs {
                 connections_max: if rng.u8(..8) == 0 { clients + rng.usize(..3) } else { 1_000 },
                 ..ServerLimits::default()
             },
-            behavior: DiskBehavior {
-                write_us,
-                job_us: (100, 5_000),
-                stalled_to_us: 0,
-                fails_next: false,
-                capacity_bytes: u64::MAX,
-                same_boot: false,
+            behavior: DiskBehavior { write_us, job_us: (100, 5_000), capacity_bytes: u64::MAX, ..Default::default() },
+            instant_writes: 0,
+            slices_commits: false,
+            net: NetworkKnobs {
+                turn_us: if rng.bool() { (1, 50) } else { (20, 2_000) },
+                delay_us: (20, 20 << rng.u32(1..8)),
+                slow: [0, 2, 10][rng.usize(..3)],
+                lost: [0, 3, 25][rng.usize(..3)],
+                duplicated: [0, 10][rng.usize(..2)],
+                window_bytes: if rng.u8(..5) == 0 { rng.usize(16..400) } else { 1 << 20 },
             },
-            clients,
-            workers: if crowded { rng.usize(4..=8) } else { rng.usize(1..=3) },
-            turn_us: if rng.bool() { (1, 50) } else { (20, 2_000) },
-            net_us: (20, 20 << rng.u32(1..8)),
-            net_slow: [0, 2, 10][rng.usize(..3)],
-            window_bytes: if rng.u8(..5) == 0 { rng.usize(16..400) } else { 1 << 20 },
-            think_us: (10, 20 << rng.u32(..9)),
-            fault_us: (1_000, 16_000 << rng.u32(..6)),
-            faults: draw_faults(rng),
-            jobs: draw_jobs(rng),
-            has_queues: false,
-            wide_one_in: [3, 24, 200][rng.usize(..3)],
-            timeout_ms: (20, 100 << rng.u32(..6)),
-            call_us: rng.u64(50_000..5_000_000),
-            down_us: (1_000, 100_000),
-            late_writes: [0, 6, 40][rng.usize(..3)],
-            collect_us: (5_000, 200_000),
+            work: Workload {
+                clients,
+                workers: if crowded { rng.usize(4..=8) } else { rng.usize(1..=3) },
+                think_us: (10, 20 << rng.u32(..9)),
+                jobs: draw_jobs(rng),
+                has_queues: false,
+                chain_one_in: None,
+                wide_one_in: [3, 24, 200][rng.usize(..3)],
+                switch_one_in: [8, 30, 1_000][rng.usize(..3)],
+                timeout_ms: (20, 100 << rng.u32(..6)),
+                call_us: rng.u64(50_000..5_000_000),
+                late_writes: [0, 6, 40][rng.usize(..3)],
+                collect_us: (5_000, 200_000),
+                manage_us: (50_000, 400_000 << rng.u32(..5)),
+            },
+            faults: FaultPlan {
+                weights: draw_faults(rng),
+                every_us: (1_000, 16_000 << rng.u32(..6)),
+                down_us: (1_000, 100_000),
+                pause_us: (1_000, 2_000_000),
+                partition_us: (100_000, 600_000 << rng.u32(..3)),
+                from_us: 0,
+                lasts_us: 0,
+            },
         }
     }
 
+    /// Makes the servers members of a cluster. An election takes a second, so clients and faults slow down to match.
+    fn add_peers(&mut self, rng: &mut fastrand::Rng, run: &RunOptions) {
+        let Knobs { options, limits, behavior, net, work, faults, .. } = self;
+        options.log.store = Some(SequencerId(7));
+        options.cluster = Some(ClusterOptions {
+            birth: ClusterStart::Joiner,
+            peers: String::new(),
+            clients: String::new(),
+            rack: String::new(),
+            two_racks: false,
+            plant: run.plant.and_then(Bug::in_raft),
+            strict: rng.u8(..8) == 0,
+        });
+        // The reaction to a stalled disk is timed by a new client, for which there must be room.
+        (options.limits.open_max, limits.connections_max) = (256, 1_000);
+        limits.grace_ms = rng.u64(100..5_000);
+        behavior.job_us = (100, 20_000);
+        self.instant_writes = [4, 32, 128][rng.usize(..3)];
+        net.delay_us = (20, 100 << rng.u32(..8));
+        (work.clients, work.workers) = (rng.usize(2..=5), rng.usize(1..=2));
+        work.think_us = (100, 2_000 << rng.u32(..5));
+        work.timeout_ms = (100, 1_000 << rng.u32(..4));
+        work.call_us = rng.u64(200_000..4_000_000);
+        faults.weights = draw_cluster_faults(rng);
+        faults.every_us = (50_000, 300_000 << rng.u32(..5));
+        faults.down_us = (1_000, 100_000 << rng.u32(..6));
+        faults.pause_us = (50_000, 600_000 << rng.u32(..3));
+        faults.from_us = if rng.u8(..4) == 0 { rng.u64(..3_000_000) } else { 4_000_000 };
+        faults.lasts_us = run.events * rng.u64(2_000..10_000);
+    }
+
     /// Adds queued begins, and the jobs of the counter with adds.
-    pub fn add_hot_keys(&mut self, rng: &mut fastrand::Rng) {
-        self.has_queues = true;
-        self.jobs.push((JobKind::Add, 15 << rng.u32(..3)));
-        self.jobs.extend(weigh(rng, [(JobKind::Set, 4), (JobKind::Sum, 6)]));
+    fn add_hot_keys(&mut self, rng: &mut fastrand::Rng) {
+        self.work.has_queues = true;
+        self.work.jobs.push((JobKind::Add, 15 << rng.u32(..3)));
+        self.work.jobs.extend(weigh(rng, [(JobKind::Set, 4), (JobKind::Sum, 6)]));
         // Folds wait for the visibility bound, which lags by this age.
         self.options.snapshot_age_ms = self.options.snapshot_age_ms.min(50 << rng.u32(..4));
     }
 }
 
 /// Randomizes the weights. Many become zero, so that runs differ in which things happen and not only how often.
-pub(crate) fn weigh<T, const N: usize>(rng: &mut fastrand::Rng, usual: [(T, u32); N]) -> Vec<(T, u32)> {
+fn weigh<T, const N: usize>(rng: &mut fastrand::Rng, usual: [(T, u32); N]) -> Vec<(T, u32)> {
     let mut weight = |usual: u32| match rng.u8(..4) {
         0 => 0,
         1 => usual * 4,
@@ -243,10 +367,34 @@ fn draw_faults(rng: &mut fastrand::Rng) -> Vec<(Fault, u32)> {
         (Fault::StepClock, 3),
         (Fault::Image, 5),
         (Fault::Damage, 2),
-        (Fault::Freeze, 2),
+        (Fault::Pause, 2),
         (Fault::Quiet, 1),
         (Fault::Noise, 3),
         (Fault::Suspend, 1),
+    ];
+    weigh(rng, usual)
+}
+
+fn draw_cluster_faults(rng: &mut fastrand::Rng) -> Vec<(Fault, u32)> {
+    let usual = [
+        (Fault::Crash, 8),
+        (Fault::CrashMany, 3),
+        (Fault::Kill, 4),
+        (Fault::Stop, 3),
+        (Fault::Partition, 12),
+        (Fault::Pause, 5),
+        (Fault::PauseInTurn, 10),
+        (Fault::Stall, 4),
+        (Fault::Fill, 2),
+        (Fault::Fail, 1),
+        (Fault::StepClock, 2),
+        (Fault::Image, 5),
+        (Fault::Cut, 5),
+        (Fault::LoseDirectory, 1),
+        (Fault::Hang, 2),
+        (Fault::Slow, 1),
+        (Fault::Die, 2),
+        (Fault::Noise, 1),
     ];
     weigh(rng, usual)
 }

@@ -1,28 +1,30 @@
 //! Deterministic simulation of Seriatim with fault injection.
 //!
-//! The production pipeline runs turn by turn on one thread, on a simulated disk, network and clock that fail at random.
-//! Clients use the production session code to run transactions on multi-version stores and to clean those stores. All
-//! randomness derives from the seed, so the seed alone reproduces a failure.
+//! A world of one or more nodes runs on one thread. Each node runs the production pipeline turn by turn, on a simulated
+//! disk, network and clock that fail at random. A standalone server is one node without peers. Clients use the
+//! production session code to run transactions on multi-version stores and to clean those stores, whichever node leads.
+//! All randomness derives from the seed, so the seed alone reproduces a failure.
 //!
 //! ```text
-//!   queue ──▶ world ──▶ server (the pipeline) ──▶ disk ──▶ log_reader ──▶ reference ─┐
-//!     ▲         │            ▲       │                                               ▼
-//!     └─────────┴── network ─┘       └── network ──▶ clients ──▶ store ───────────▶ checker
-//!                                                       └──────▶ recorder ──▶ `seriatim-history`
+//!   queue ──▶ world ──▶ nodes (the pipeline) ──▶ durable groups ──▶ log_reader ──▶ reference ─┐
+//!     ▲         │        ▲  ▲    │  │                                                         ▼
+//!     │         │        │  peers┘  └── network ──▶ clients ──▶ store ─────────────────────▶ checker
+//!     └─────────┴─ network                             └──────▶ recorder ──▶ `seriatim-history`
 //! ```
 //!
 //! **A run** draws its own limits, delays, faults and workload (`knobs.rs`). Its safety phase injects faults
-//! (`faults.rs`): connections break at any byte; the disk stalls, tears writes, fills up, fails and is corrupted;
-//! machines crash; processes are killed or suspended for a day; clocks step; clients die. In the liveness phase the
-//! faults stop, all clients must finish within a limit of virtual time, and the final state is compared with the
-//! commits.
+//! (`faults.rs`): connections break at any byte; disks stall, tear writes, fill up and fail; machines crash; processes
+//! are killed or paused; clocks step; clients die. A standalone server is also corrupted and suspended for a day; a
+//! cluster is partitioned and resized, and its clocks drift (`cluster.rs`). In the liveness phase the faults stop, all
+//! clients must finish within a limit of virtual time, and the final state is compared with the commits.
 //!
-//! **There are three checkers.** The reference model (`reference.rs`) is a simple sequencer built on sorted maps. It
-//! decodes each log write independently as it becomes durable and rejects illegal events. The online checker
-//! (`checker.rs`) compares every reply, snapshot, read and bound with that model. At the end, `recorder.rs` passes the
-//! clients' observations to `seriatim-history`, which does not see the log. In addition, `reply_monitor.rs` verifies on
-//! every connection that begins do not wait for the disk. Only queued and chained begins do, and `chain.rs` verifies that a chained one sees
-//! the commit that it was sent with.
+//! **Every run has three checkers.** The reference model (`reference.rs`) is a simple sequencer built on sorted maps. It
+//! decodes each group independently and rejects illegal events. It gets a group when that is durable: on the disk of a
+//! standalone server (`standalone.rs`), or committed by a cluster (`agreement.rs`). The online checker (`checker.rs`)
+//! compares every reply, snapshot, read and bound with that model. At the end, `recorder.rs` passes the clients'
+//! observations to `seriatim-history`, which does not see the log. In addition, `reply_monitor.rs` verifies that the
+//! begins of a standalone server do not wait for the disk. Only queued and chained begins do, and `chain.rs` verifies
+//! that a chained one sees the commit that it was sent with.
 //!
 //! **Hot keys** (`hot_keys.rs`). In some runs, begins wait in queues, which `queue_checker.rs` checks after each turn, and
 //! transactions add to a counter, which the store folds (`store/counter.rs`, `checker/counter.rs`).
@@ -31,8 +33,6 @@
 //! of each [`Probe`]; otherwise the binary fails. A hash of the trace verifies determinism.
 //!
 //! **Frame fuzzing** is a separate kind of run that uses the same network and invariants (`frame_fuzz.rs`).
-//!
-//! **Clusters** have their own kind of run, with their own faults and checker (`cluster.rs`).
 //!
 //! Add a fault to `faults.rs`, a workload to `job.rs` and `worker.rs`, and an invariant to `invariants.rs` and the
 //! checker. Give each a knob, a probe, and an injected bug that only it exposes.
@@ -45,6 +45,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
+mod call;
 mod campaign;
 mod chain;
 mod checker;
@@ -63,13 +64,16 @@ mod job;
 mod knobs;
 mod log_reader;
 mod network;
+mod node;
+mod peers;
 mod probes;
 mod queue;
 mod queue_checker;
 mod recorder;
 mod reference;
 mod reply_monitor;
-mod server;
+mod run_options;
+mod standalone;
 mod store;
 mod trace;
 mod violation;
@@ -83,5 +87,6 @@ pub use deprecated::*;
 pub use hot_keys::{HOT_KEY_BUGS, HotKeyBug};
 pub use injected_bugs::{BUGS, Bug, CLUSTER_BUGS, bugs_of_cluster};
 pub use probes::{Probe, Probes};
+pub use run_options::{Outcome, RunOptions};
 pub use violation::Violation;
-pub use world::{Outcome, RunOptions, run};
+pub use world::run;

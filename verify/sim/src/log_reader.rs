@@ -1,5 +1,6 @@
-//! An independent decoder of log writes. It follows `wal/FORMAT.md` and shares no code with the log.
+//! An independent decoder of log writes and replicated groups. It follows `wal/FORMAT.md` and shares no code with the log.
 
+use seriatim_core::SliceRecord;
 use seriatim_core::event::{Event, IdBytes, PointerContext};
 
 /// Alignment of groups in a segment.
@@ -26,6 +27,12 @@ pub(crate) struct WrittenGroup<'a> {
     /// Offset of the group header in the write.
     pub header_at: usize,
     payload: &'a [u8],
+}
+
+/// A record of a group.
+pub(crate) enum Record<'a> {
+    Event(Event<IdBytes<'a>>),
+    Sliced(SliceRecord<'a>),
 }
 
 impl<'a> WrittenGroup<'a> {
@@ -66,15 +73,16 @@ impl<'a> WrittenGroup<'a> {
         self.header_at + HEADER_BYTES + self.payload.len()
     }
 
-    /// The events, in order. An invalid record yields `None` and ends the iteration.
-    pub fn events(&self) -> impl Iterator<Item = Option<Event<IdBytes<'a>>>> {
+    /// The records, in order. An invalid record yields `None` and ends the iteration.
+    pub fn decode(&self) -> impl Iterator<Item = Option<Record<'a>>> {
         let mut rest = self.payload;
         let mut context = PointerContext::default();
         std::iter::from_fn(move || {
             let (kind, after) = rest.split_first()?;
             let read = take_payload(after).and_then(|(payload, after)| {
                 rest = after;
-                Event::decode(*kind, payload, &mut context).ok()
+                let sliced = SliceRecord::decode(*kind, payload).map(Record::Sliced);
+                sliced.or_else(|_| Event::decode(*kind, payload, &mut context).map(Record::Event)).ok()
             });
             if read.is_none() {
                 rest = &[];

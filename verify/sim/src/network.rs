@@ -11,8 +11,17 @@ use seriatim_wire::FrameBuffer;
 
 use crate::clock::SimClock;
 use crate::disk::{Disk, lock};
-use crate::queue_checker::QueueTraffic;
-use crate::reply_monitor::{PendingRequest, ReplyMonitor, TrafficCounts};
+use crate::reply_monitor::{PendingRequest, QueueTraffic, ReplyMonitor, TrafficCounts};
+
+/// A node's client address and peer address.
+pub(crate) fn addresses(node: usize) -> (String, String) {
+    (format!("n{node}:7600"), format!("n{node}:7602"))
+}
+
+/// The node that has this address.
+pub(crate) fn node_at(address: &str) -> Option<usize> {
+    address.strip_prefix('n')?.split_once(':')?.0.parse().ok()
+}
 
 /// The [`Network`] of one server process.
 pub(crate) struct SimNetwork {
@@ -42,7 +51,8 @@ pub(crate) struct SimNetwork {
 
 /// A client's action on a connection.
 pub(crate) enum Arrival {
-    Opened,
+    /// With the size of the server's send buffer.
+    Opened(usize),
     Bytes(Vec<u8>),
     /// The client closed its side, or the connection broke.
     End,
@@ -97,13 +107,9 @@ impl SimNetwork {
         let now_us = self.clock.now_us();
         while let Some((_, connection, arrival)) = self.later.pop_front_if(|(at_us, _, _)| *at_us <= now_us) {
             match arrival {
-                Arrival::Opened => self.open(connection, usize::MAX >> 1),
-                Arrival::Bytes(bytes) => {
-                    self.deliver(connection, &bytes);
-                }
-                Arrival::End => {
-                    self.end(connection);
-                }
+                Arrival::Opened(send_capacity) => self.open(connection, send_capacity),
+                Arrival::Bytes(bytes) => self.deliver(connection, &bytes),
+                Arrival::End => self.end(connection),
             }
         }
     }
@@ -124,16 +130,17 @@ impl SimNetwork {
         self.events.push(NetworkEvent::Opened(id));
     }
 
-    /// Delivers bytes to the server. Returns false if the connection is closed.
-    pub fn deliver(&mut self, connection: u64, bytes: &[u8]) -> bool {
+    /// True if neither side has closed the connection.
+    pub fn is_open(&self, connection: u64) -> bool {
+        self.sockets.get(&ConnectionId(connection)).is_some_and(|socket| !socket.is_closed && !socket.has_ended)
+    }
+
+    /// Delivers bytes to the server, if the connection is open.
+    pub fn deliver(&mut self, connection: u64, bytes: &[u8]) {
         let id = ConnectionId(connection);
-        match self.sockets.get_mut(&id) {
-            Some(socket) if !socket.is_closed && !socket.has_ended => {
-                socket.inbox.extend_from_slice(bytes);
-                self.events.push(NetworkEvent::Readable(id));
-                true
-            }
-            _ => false,
+        if let Some(socket) = self.sockets.get_mut(&id).filter(|socket| !socket.is_closed && !socket.has_ended) {
+            socket.inbox.extend_from_slice(bytes);
+            self.events.push(NetworkEvent::Readable(id));
         }
     }
 
@@ -143,12 +150,11 @@ impl SimNetwork {
     }
 
     /// Signals that the client has closed its side or the connection has broken.
-    pub fn end(&mut self, connection: u64) -> bool {
+    pub fn end(&mut self, connection: u64) {
         let id = ConnectionId(connection);
-        let Some(socket) = self.sockets.get_mut(&id).filter(|socket| !socket.has_ended) else { return false };
+        let Some(socket) = self.sockets.get_mut(&id).filter(|socket| !socket.has_ended) else { return };
         socket.has_ended = true;
         self.events.push(NetworkEvent::Readable(id));
-        true
     }
 
     /// Frees send buffer space after the client has read `bytes`. Returns true if the server was blocked.

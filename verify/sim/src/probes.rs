@@ -184,14 +184,42 @@ pub(crate) enum HotProbe {
     Folded,
 }
 
-/// In the order of [`HotProbe`], each with whether clusters reach it. Their clients have no store.
-const HOT: [(&str, bool); 5] = [
-    ("a queued begin waited for its predecessor's commit", true),
-    ("a queued begin waited for a lease to expire", true),
-    ("a queued begin reached its waiting time", true),
-    ("concurrent adds to a counter committed", true),
-    ("adds to a counter were folded", false),
+/// In the order of [`HotProbe`].
+const HOT: [&str; 5] = [
+    "a queued begin waited for its predecessor's commit",
+    "a queued begin waited for a lease to expire",
+    "a queued begin reached its waiting time",
+    "concurrent adds to a counter committed",
+    "adds to a counter were folded",
 ];
+
+/// The states of a server that cluster runs must reach too, which shows that their clients make every kind of call.
+const ALSO_OF_A_CLUSTER: &[Probe] = {
+    use Probe::*;
+    &[
+        Unaccounted,
+        SurvivorExpired,
+        GraceInvalidated,
+        LongCommitted,
+        Checkpointed,
+        CommittedChecked,
+        NeedChanges,
+        SerializableRefused,
+        GarbageCollected,
+        FencePassed,
+        SkewAllowed,
+        Held,
+        AppliedByOthers,
+        AppliedLate,
+        CleanedInvalid,
+        BoundUnknown,
+        Pruned,
+        PrunedUnaccounted,
+        TruncatedBefore,
+        ImageTaken,
+        Reset,
+    ]
+};
 
 /// The number of times each rare state was reached.
 #[derive(Clone, PartialEq, Eq)]
@@ -257,11 +285,10 @@ impl Probes {
     }
 
     fn all(&self) -> impl Iterator<Item = (u64, &'static str)> {
-        let probes = self.table.iter().map(|(probe, text)| (self.count(*probe), *text));
-        let hot = self.hot.into_iter().zip(HOT).filter(|(_, (_, in_cluster))| *in_cluster || self.table == OF_A_SERVER);
-        probes
-            .chain([(self.worker_requests, "a worker decided a request")])
-            .chain(hot.map(|(count, (text, _))| (count, text)))
+        let shared =
+            OF_A_SERVER.iter().filter(|(probe, _)| self.table == OF_A_CLUSTER && ALSO_OF_A_CLUSTER.contains(probe));
+        let probes = self.table.iter().chain(shared).map(|(probe, text)| (self.count(*probe), *text));
+        probes.chain([(self.worker_requests, "a worker decided a request")]).chain(self.hot.into_iter().zip(HOT))
     }
 }
 

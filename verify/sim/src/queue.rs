@@ -1,21 +1,23 @@
-//! The event queue, and the events of a standalone run.
+//! The event queue and its events.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-/// A scheduled event. Connections, clients and workers are identified by number.
+/// A scheduled event. Nodes, connections, clients and workers are identified by number.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// The server runs a turn, unless it has restarted or the turn was rescheduled.
-    Turn { incarnation: u64 },
-    /// The server is started, if it is down.
-    Start,
-    /// A disk write or background job may have completed.
-    Disk { incarnation: u64 },
+    /// A server runs a turn, unless it has restarted or the turn was rescheduled.
+    Turn { node: usize, incarnation: u64 },
+    /// A server is started, if it is down.
+    Start { node: usize },
+    /// A machine crashes, unless its server has restarted.
+    Crash { node: usize, incarnation: u64 },
+    /// A message of one member reaches another.
+    Message { node: usize, to: u64, from: u64, bytes: Vec<u8> },
     /// Bytes reach the server.
     ToServer { connection: u64, bytes: Vec<u8> },
     /// The server sees the end of a connection.
-    ServerSeesEnd { connection: u64 },
+    ServerSeesEnd { node: usize, connection: u64 },
     /// Bytes reach the client.
     ToClient { connection: u64, bytes: Vec<u8> },
     /// The client sees the end of a connection.
@@ -32,57 +34,54 @@ pub(crate) enum Event {
     StoreWrite { write: u64 },
     /// A random fault is injected.
     Fault,
+    /// A network partition heals, unless a newer one has replaced it.
+    HealPartition { generation: u64 },
     /// The store collects garbage.
     Collect,
 }
 
 /// Events ordered by virtual time.
-pub(crate) struct Queue<E = Event> {
-    heap: BinaryHeap<Entry<E>>,
+#[derive(Default)]
+pub(crate) struct Queue {
+    heap: BinaryHeap<Entry>,
     pushed: u64,
 }
 
-struct Entry<E> {
+struct Entry {
     at_us: u64,
     /// Insertion order, which breaks ties.
     sequence: u64,
-    event: E,
+    event: Event,
 }
 
-impl<E> Default for Queue<E> {
-    fn default() -> Queue<E> {
-        Queue { heap: BinaryHeap::new(), pushed: 0 }
-    }
-}
-
-impl<E> Queue<E> {
-    pub fn push(&mut self, at_us: u64, event: E) {
+impl Queue {
+    pub fn push(&mut self, at_us: u64, event: Event) {
         self.pushed += 1;
         self.heap.push(Entry { at_us, sequence: self.pushed, event });
     }
 
-    pub fn pop(&mut self) -> Option<(u64, E)> {
+    pub fn pop(&mut self) -> Option<(u64, Event)> {
         self.heap.pop().map(|entry| (entry.at_us, entry.event))
     }
 }
 
-impl<E> Ord for Entry<E> {
+impl Ord for Entry {
     /// Reversed, because `BinaryHeap` pops the greatest entry.
-    fn cmp(&self, other: &Entry<E>) -> Ordering {
+    fn cmp(&self, other: &Entry) -> Ordering {
         (other.at_us, other.sequence).cmp(&(self.at_us, self.sequence))
     }
 }
 
-impl<E> PartialOrd for Entry<E> {
-    fn partial_cmp(&self, other: &Entry<E>) -> Option<Ordering> {
+impl PartialOrd for Entry {
+    fn partial_cmp(&self, other: &Entry) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl<E> PartialEq for Entry<E> {
-    fn eq(&self, other: &Entry<E>) -> bool {
+impl PartialEq for Entry {
+    fn eq(&self, other: &Entry) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl<E> Eq for Entry<E> {}
+impl Eq for Entry {}

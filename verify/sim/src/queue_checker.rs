@@ -16,19 +16,11 @@ use crate::injected_bugs::SimHooks;
 use crate::invariants;
 use crate::network::SimNetwork;
 use crate::probes::{HotProbe, Probes};
+use crate::reply_monitor::QueueTraffic;
 use crate::violation::{CheckResult, ensure};
 
 /// The lease that the protocol promises.
 const LEASE: Duration = Duration::from_millis(250);
-
-/// What a connection's traffic shows of a queued begin, by its request ID.
-pub(crate) enum QueueTraffic {
-    Read(u64, Queue),
-    /// With its transaction, unless it was refused.
-    Answered(u64, Option<WritePointer>),
-    /// The server has closed the connection, or has announced that it will.
-    Ended,
-}
 
 /// The checker of one machine.
 #[derive(Default)]

@@ -11,8 +11,8 @@ use seriatim_core::{Snapshot, WritePointer};
 use seriatim_history::{CounterRow, CounterUse, History, Interval, Isolation, Outcome, Read, Row, SnapshotPoint};
 
 use crate::invariants;
-use crate::reference::{Reference, Write};
-use crate::store::{ADDS, Key, PLAIN};
+use crate::reference::Reference;
+use crate::store::{ADDS, Key, PLAIN, Write};
 use crate::violation::{CheckResult, violation};
 
 /// The observations of all clients. Times are in µs.

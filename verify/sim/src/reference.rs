@@ -1,7 +1,8 @@
 //! The reference model: a deliberately simple sequencer that tracks the durable state.
 //!
 //! It receives each group as it becomes durable, in log order, and validates each event. The checker compares the
-//! server's replies and snapshots with it.
+//! server's replies and snapshots with it. In a cluster a group is durable once it is committed, and each leader's start
+//! record begins a server run, so the model needs to know nothing of members.
 
 mod stores;
 
@@ -9,13 +10,15 @@ use std::collections::BTreeMap;
 
 use rustc_hash::FxHashMap;
 use seriatim_core::event::{Begin, Event, IdBytes};
-use seriatim_core::{ChangeId, ChangeSet, InvalidCause, Kind, SURVIVOR_TIMEOUT_MS_MIN, SequencerTime, WritePointer};
+use seriatim_core::{
+    ChangeId, ChangeSet, InvalidCause, Kind, SURVIVOR_TIMEOUT_MS_MIN, SequencerTime, SliceRecord, WritePointer,
+};
 
 pub(crate) use stores::Maintenance;
 
 use crate::invariants;
-use crate::log_reader::WrittenGroup;
-use crate::store::{KEYS, Key, Version};
+use crate::log_reader::{Record, WrittenGroup};
+use crate::store::{KEYS, Key, Version, Write};
 use crate::violation::{CheckResult, ensure, violation};
 
 /// The durable state of a transaction.
@@ -49,13 +52,6 @@ pub(crate) struct Requested {
     pub truncate: bool,
     /// Bit mask of the batch parts reported as applied.
     pub applied: u64,
-}
-
-/// A write of a transaction that asked to commit.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Write {
-    pub key: Key,
-    pub version: Version,
 }
 
 /// The contents of a commit request.
@@ -142,7 +138,10 @@ pub(crate) struct Reference {
     greatest_named: u64,
     /// The first pointer of the current server run.
     run_first: u64,
-    pub sequencer_ms: u64,
+    sequencer_ms: u64,
+    commit_time_ms: u64,
+    /// The transaction whose commit is being logged in slices, and its IDs so far.
+    slices: (WritePointer, Vec<[u8; 8]>),
     /// The boot token of each server run.
     pub boots: Vec<u64>,
     pub maintenance: Maintenance,
@@ -151,8 +150,7 @@ pub(crate) struct Reference {
 /// The effects of one group, for probes and further checks.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct GroupEffects {
-    pub commits: u64,
-    pub refusals: u64,
+    pub sliced_commits: u64,
     pub expired: u64,
     pub disconnected_invalid: u64,
     pub disconnected_aborted: u64,
@@ -186,6 +184,8 @@ impl Reference {
             greatest_named: 0,
             run_first: 0,
             sequencer_ms: 0,
+            commit_time_ms: 0,
+            slices: Default::default(),
             boots: Vec::new(),
             maintenance: Maintenance::default(),
         }
@@ -264,29 +264,32 @@ impl Reference {
                 self.next_lsn - 1
             )
         })?;
-        ensure(group.first_csn == self.csn() + 1, invariants::DURABLE, || {
+        ensure(group.first_csn == self.csn() + 1, invariants::NUMBERS, || {
             format!("a group starts with commit {}, after {}", group.first_csn, self.csn())
         })?;
         let mut records = 0;
-        for event in group.events() {
+        for record in group.decode() {
             records += 1;
-            let Some(event) = event else {
-                violation(invariants::DURABLE, format!("record {} is not a valid event", self.next_lsn + records - 1))?;
-                unreachable!("`violation` returns an error");
-            };
-            self.event(&event, group.sequencer_ms, &mut effects)?;
+            match record {
+                Some(Record::Event(event)) => self.event(&event, group.sequencer_ms, &mut effects)?,
+                Some(Record::Sliced(record)) => self.sliced(record, &mut effects)?,
+                None => violation(invariants::DURABLE, format!("record {} is not valid", self.next_lsn + records - 1))?,
+            }
         }
         self.next_lsn += records;
         ensure(records == u64::from(group.records), invariants::DURABLE, || {
             format!("{records} records instead of {}", group.records)
         })?;
-        ensure(group.commits == self.csn(), invariants::DURABLE, || {
+        ensure(group.commits == self.csn(), invariants::NUMBERS, || {
             format!("a group ends with commit {}, not {}", self.csn(), group.commits)
         })?;
         ensure(group.sequencer_ms >= self.sequencer_ms, invariants::POINTERS, || {
             format!("sequencer time goes back from {} to {}", self.sequencer_ms, group.sequencer_ms)
         })?;
-        self.sequencer_ms = group.sequencer_ms;
+        ensure(group.commit_time_ms >= self.commit_time_ms, invariants::TIMES, || {
+            format!("commit time {} follows {}", group.commit_time_ms, self.commit_time_ms)
+        })?;
+        (self.sequencer_ms, self.commit_time_ms) = (group.sequencer_ms, group.commit_time_ms);
         self.forget_old();
         Ok(effects)
     }
@@ -309,13 +312,11 @@ impl Reference {
         match event {
             Event::Begin(begin) => self.begin(begin),
             Event::Commit { tx, stored } => {
-                effects.commits += 1;
                 let begun = self.transactions.get(tx).map_or(0, |known| known.boots);
                 effects.committed_after_restart += u64::from(begun != self.boots.len());
                 self.commit(*tx, stored)
             }
             Event::Refused { tx } => {
-                effects.refusals += 1;
                 let known = self.open(*tx, "refused")?;
                 known.tx_state = TxState::Refused;
                 Ok(())
@@ -353,6 +354,24 @@ impl Reference {
             Event::BatchAside { .. } => Ok(()),
             Event::Reset { floor } => self.reset(*floor, effects),
         }
+    }
+
+    /// Joins the slices of a commit. A first slice replaces those of a commit that was cut short.
+    fn sliced(&mut self, record: SliceRecord<'_>, effects: &mut GroupEffects) -> CheckResult {
+        let (SliceRecord::Slice { tx, offset: before, .. } | SliceRecord::Commit { tx, len: before }) = record;
+        if before == 0 {
+            self.slices = (tx, Vec::new());
+        }
+        ensure((self.slices.0, self.slices.1.len() as u64) == (tx, before), invariants::DURABLE, || {
+            format!("the slices with the first {before} IDs of {tx} are missing")
+        })?;
+        if let SliceRecord::Slice { ids, .. } = record {
+            self.slices.1.extend_from_slice(ids);
+            return Ok(());
+        }
+        effects.sliced_commits += 1;
+        let (_, ids) = std::mem::take(&mut self.slices);
+        self.event(&Event::Commit { tx, stored: IdBytes::new(&ids) }, self.sequencer_ms, effects)
     }
 
     /// Records the first appearance of pointers in the log. They must be above all earlier ones.

@@ -4,10 +4,8 @@
 //! chained begin is exempt, and so is a queued one once it waits in its queue, and one with a long timeout.
 
 use seriatim_core::event::take_varint;
-use seriatim_core::{BeginOptions, Kind};
+use seriatim_core::{BeginOptions, Kind, WritePointer};
 use seriatim_wire::{BODY_BYTES_MAX, FLAG_CHAINED, FrameBuffer, Op, Queue, Reply, Request, SnapshotBytes};
-
-use crate::queue_checker::QueueTraffic;
 
 /// Turns after which an immediate reply is overdue, unless its request is queued behind a scan.
 const OVERDUE_TURNS: u64 = 2;
@@ -32,6 +30,15 @@ pub(crate) struct ReplyMonitor {
     queued: Vec<u64>,
     /// Their traffic, until the network takes it.
     pub queue_traffic: Vec<QueueTraffic>,
+}
+
+/// What a connection's traffic shows of a queued begin, by its request ID.
+pub(crate) enum QueueTraffic {
+    Read(u64, Queue),
+    /// With its transaction, unless it was refused.
+    Answered(u64, Option<WritePointer>),
+    /// The server has closed the connection, or has announced that it will.
+    Ended,
 }
 
 /// An unanswered query or scan.

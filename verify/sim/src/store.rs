@@ -6,6 +6,7 @@
 
 mod counter;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use seriatim_core::{ChangeId, Snapshot, WritePointer};
@@ -71,6 +72,13 @@ pub(crate) struct Version {
     pub value: i64,
 }
 
+/// A write of a transaction that asked to commit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Write {
+    pub key: Key,
+    pub version: Version,
+}
+
 /// All versions of all keys.
 pub(crate) struct Store {
     /// By key, sorted by pointer.
@@ -79,11 +87,36 @@ pub(crate) struct Store {
     pub collected: u64,
     /// The adds up to this pointer are part of a plain version.
     folded: WritePointer,
+    /// Writes on their way from clients, by number, each with its transaction.
+    in_flight: BTreeMap<u64, (WritePointer, Write)>,
+    sent: u64,
 }
 
 impl Store {
     pub fn new() -> Store {
-        Store { versions: vec![Vec::new(); KEYS], collected: 0, folded: WritePointer(0) }
+        Store {
+            versions: vec![Vec::new(); KEYS],
+            collected: 0,
+            folded: WritePointer(0),
+            in_flight: BTreeMap::new(),
+            sent: 0,
+        }
+    }
+
+    /// Holds a write back, and returns its number.
+    pub fn delay(&mut self, tx: WritePointer, write: Write) -> u64 {
+        self.sent += 1;
+        self.in_flight.insert(self.sent, (tx, write));
+        self.sent
+    }
+
+    /// The delayed writes, each with its number and transaction.
+    pub fn delayed(&self) -> impl Iterator<Item = (u64, WritePointer, Write)> + '_ {
+        self.in_flight.iter().map(|(number, (tx, write))| (*number, *tx, *write))
+    }
+
+    pub fn take_delayed(&mut self, number: u64) -> Option<(WritePointer, Write)> {
+        self.in_flight.remove(&number)
     }
 
     /// The newest version visible in the snapshot.
@@ -109,8 +142,9 @@ impl Store {
         self.versions.iter().flatten()
     }
 
-    /// Removes the versions with these pointers from all keys.
+    /// Removes the versions with these pointers from all keys, and the delayed writes of these transactions.
     pub fn remove_all(&mut self, pointers: &[WritePointer]) {
+        self.in_flight.retain(|_, (tx, _)| !pointers.contains(tx));
         for versions in &mut self.versions {
             versions.retain(|version| !pointers.contains(&version.pointer));
         }

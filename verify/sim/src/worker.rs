@@ -12,17 +12,20 @@ use std::sync::Arc;
 
 use seriatim_core::{BeginOptions, ChangeSet, Changes, Snapshot, Submission, WritePointer};
 
-use crate::client::Call;
+use crate::call::Call;
 use crate::invariants;
-use crate::job::{Ending, Job, Stage};
-use crate::knobs::JobKind;
+use crate::job::{Ending, Job, Role, Stage};
+use crate::knobs::{JobKind, pick};
 use crate::probes::Probe;
 use crate::queue::Event;
 use crate::recorder::Observed;
-use crate::reference::{Submitted, TxState, Write};
-use crate::store::{ACCOUNTS, ADDS, DEPOSIT, PLAIN, Version, first_value};
+use crate::reference::{Submitted, TxState};
+use crate::store::{ACCOUNTS, ADDS, DEPOSIT, PLAIN, Version, Write, first_value};
 use crate::violation::{CheckResult, ensure};
 use crate::world::{Phase, World};
+
+/// The usual jobs of a reader, with their weights.
+const QUERIES: [(JobKind, u32); 2] = [(JobKind::Read, 1), (JobKind::Timestamps, 2)];
 
 /// A logical thread of a client, which runs one job at a time.
 #[derive(Default)]
@@ -36,6 +39,8 @@ pub(crate) struct Worker {
     requested_us: u64,
     /// The call was sent on the current connection.
     is_sent: bool,
+    /// The node to which the last commit was sent.
+    pub commit_node: usize,
     /// Commit number of the winner of the last conflict, which the next snapshot must contain.
     pub saw_winner: u64,
 }
@@ -64,13 +69,8 @@ impl Worker {
         self.next.take_if(|next| next.step == step);
     }
 
-    /// Handles a lost connection: a commit that was sent is now in doubt.
-    pub fn connection_lost(&mut self) {
-        self.next = None;
-        let was_sent = std::mem::take(&mut self.is_sent);
-        if let (Some(Call::Commit(..) | Call::Record(_)), Some(job), true) = (self.call, self.job.as_mut(), was_sent) {
-            job.in_doubt = true;
-        }
+    pub fn is_in_doubt(&self) -> bool {
+        self.job.as_ref().is_some_and(|job| job.in_doubt)
     }
 
     pub fn is_idle(&self) -> bool {
@@ -92,13 +92,13 @@ impl Worker {
     pub fn submission(&self, is_checked: bool) -> Submission<'_> {
         let job = self.job.as_ref().expect("a committing worker has a job");
         let changes = if is_checked { Changes::Checked(job.changes.digest()) } else { Changes::Given(&job.changes) };
-        Submission { changes, checkpoints: job.checkpoints.len() as u32 + u32::from(job.miscounts) }
+        Submission { changes, checkpoints: job.checkpoints.len() as u32 + u32::from(job.plan.miscounts) }
     }
 
     /// The worker's transaction if any, its snapshot, and the expiry of a snapshot without a transaction.
     pub fn reader(&self) -> Option<(Option<WritePointer>, &Arc<Snapshot>, u64)> {
         let job = self.job.as_ref()?;
-        Some((job.tx, job.snapshot.as_ref()?, job.reads_to_us))
+        Some((job.tx, job.snapshot.as_ref()?, job.reading.until_us))
     }
 
     /// The transaction and its write deadline, while the worker may still write.
@@ -149,13 +149,40 @@ impl World {
         self.queue.push(at, Event::Wake { client, worker, step });
     }
 
-    /// Ends the job and, in the safety phase, schedules the next one.
+    /// Ends the job and schedules the next one.
     pub fn idle(&mut self, client: usize, worker: usize) {
+        let role = self.clients[client].role;
+        let pause_us = match role {
+            // A resize takes many changes, and should happen while faults are still injected.
+            Role::Operator if !self.is_complete() && !self.once_in(8) => (1_000, 200_000),
+            Role::Operator => self.knobs.work.manage_us,
+            Role::Prober => (20_000, 200_000),
+            Role::Writer | Role::Reader => self.knobs.work.think_us,
+        };
+        let at = self.within(pause_us).max(self.disturbances.quiet_to_us);
+        self.idle_until(client, worker, at);
+    }
+
+    pub fn idle_until(&mut self, client: usize, worker: usize, at_us: u64) {
         let step = self.next_step(client, worker);
         self.worker(client, worker).job = None;
-        if self.phase == Phase::Safety {
-            let at = self.within(self.knobs.think_us).max(self.quiet_to_us);
-            self.queue.push(at, Event::Wake { client, worker, step });
+        self.queue.push(at_us, Event::Wake { client, worker, step });
+    }
+
+    /// Handles a lost connection. A commit that was sent is now in doubt, and is repeated or settled.
+    pub fn call_interrupted(&mut self, client: usize, worker: usize) {
+        let state = self.worker(client, worker);
+        state.next = None;
+        match (state.call, std::mem::take(&mut state.is_sent)) {
+            (Some(Call::Commit(tx, _) | Call::Record(tx)), true) => {
+                self.job(client, worker).in_doubt = true;
+                if self.once_in(4) {
+                    self.call_now(client, worker, Call::Settle(tx));
+                }
+            }
+            // The operator reads the membership again instead of retrying.
+            (Some(Call::Manage(_)), _) => self.idle(client, worker),
+            _ => {}
         }
     }
 
@@ -164,20 +191,19 @@ impl World {
         self.note("reset", &[("dropped", dropped.len() as u64)]);
         self.probes.hit(Probe::Reset);
         self.store.remove_all(dropped);
-        self.writes_in_flight.retain(|_, (tx, _)| !dropped.contains(tx));
         for client in 0..self.clients.len() {
-            for worker in 0..self.knobs.workers {
-                if self.worker(client, worker).call != Some(Call::Reset) {
+            for worker in 0..self.clients[client].workers.len() {
+                if !matches!(self.worker(client, worker).call, Some(Call::Reset | Call::Manage(_))) {
                     self.idle(client, worker);
                 }
             }
         }
     }
 
-    /// Runs a final job on the first worker, after all workers have finished.
-    pub fn last_call(&mut self, job: Job, call: Call) {
-        self.clients[0].workers[0].job = Some(job);
-        self.call_now(0, 0, call);
+    pub fn start_job(&mut self, client: usize, worker: usize, job: Job) {
+        let call = job.first_call;
+        self.worker(client, worker).job = Some(job);
+        self.call_now(client, worker, call);
     }
 
     fn call_now(&mut self, client: usize, worker: usize, call: Call) {
@@ -193,10 +219,10 @@ impl World {
         if self.worker(client, worker).step != step {
             return Ok(());
         }
-        let think_us = self.knobs.think_us;
+        let think_us = self.knobs.work.think_us;
         let Some(job) = self.worker(client, worker).job.as_ref() else { return self.begin_job(client, worker) };
         match job.stage {
-            Stage::Read(index) if index < job.reads.len() => {
+            Stage::Read(index) if index < job.reading.keys.len() => {
                 self.read(client, worker, index)?;
                 if self.worker(client, worker).job.is_some() {
                     self.resume_later(client, worker, Stage::Read(index + 1), think_us);
@@ -224,24 +250,36 @@ impl World {
     }
 
     fn begin_job(&mut self, client: usize, worker: usize) -> CheckResult {
-        if self.phase == Phase::Liveness {
-            self.next_step(client, worker);
-            return Ok(());
+        match self.clients[client].role {
+            Role::Operator => match self.next_operation()? {
+                Some(operation) => self.start_job(client, worker, Job::new(JobKind::Manage, Call::Manage(operation))),
+                None => self.idle(client, worker),
+            },
+            Role::Prober => self.start_job(client, worker, Job::patient_write()),
+            _ if self.phase != Phase::Safety => {}
+            _ if self.now() < self.disturbances.quiet_to_us => self.idle(client, worker),
+            _ => {
+                if self.knobs.is_cluster() && self.once_in(self.knobs.work.switch_one_in) {
+                    // Switching nodes lets some clients discover a new leader early.
+                    let other = self.rng.usize(..self.nodes.len());
+                    self.disconnect(client, Some(other));
+                }
+                let job = self.draw_job(client);
+                self.start_job(client, worker, job);
+            }
         }
-        if self.now() < self.quiet_to_us {
-            self.idle(client, worker);
-            return Ok(());
-        }
-        let job = Job::draw(&mut self.rng, &self.knobs, &self.reference);
-        let call = job.first_call();
-        self.worker(client, worker).job = Some(job);
-        self.call_now(client, worker, call);
         Ok(())
+    }
+
+    fn draw_job(&mut self, client: usize) -> Job {
+        let only_asks = self.clients[client].role == Role::Reader && !self.once_in(64);
+        let kind = pick(&mut self.rng, if only_asks { &QUERIES } else { &self.knobs.work.jobs });
+        Job::draw(kind, &mut self.rng, &self.knobs, &self.reference)
     }
 
     fn read(&mut self, client: usize, worker: usize, index: usize) -> CheckResult {
         let job = self.clients[client].workers[worker].job.as_ref().expect("a reader has a job");
-        let (key, tx) = (job.reads[index], job.tx);
+        let (key, tx) = (job.reading.keys[index], job.tx);
         let snapshot = job.snapshot.clone().expect("a reader has a snapshot");
         // A client learns that its transaction has ended only at its next request. Until then it may miss collected
         // versions.
@@ -249,15 +287,15 @@ impl World {
             Some(tx) => {
                 matches!(self.reference.tx_state(tx), Some(TxState::Issued | TxState::Open | TxState::Refused))
             }
-            None => self.now() < job.reads_to_us,
+            None => self.now() < job.reading.until_us,
         };
         if key == ADDS {
-            self.job(client, worker).adds = self.store.visible_adds(&snapshot);
+            self.job(client, worker).reading.adds = self.store.visible_adds(&snapshot);
             return Ok(());
         }
         if key == PLAIN {
             let Some(tx) = tx.filter(|_| is_held) else { return Ok(()) };
-            let sum = self.store.sum(&job.adds, &snapshot);
+            let sum = self.store.sum(&job.reading.adds, &snapshot);
             self.recorder.read_counter(tx, sum);
             return self.check_sum(&snapshot, sum);
         }
@@ -272,24 +310,24 @@ impl World {
             let version = found.map(|version| version.pointer);
             match tx {
                 Some(tx) => self.recorder.read(tx, key, version),
-                None => self.job(client, worker).observed.reads.push((key, version)),
+                None => self.job(client, worker).reading.observed.reads.push((key, version)),
             }
         }
-        self.job(client, worker).values.push(found.map_or(first_value(key), |version| version.value));
+        self.job(client, worker).reading.values.push(found.map_or(first_value(key), |version| version.value));
         Ok(())
     }
 
     /// Checks the sum after all accounts were read in one snapshot, and reads the counter with adds.
     fn finish_reading(&mut self, client: usize, worker: usize) -> CheckResult {
         let job = self.job(client, worker);
-        let sum: i64 = job.values.iter().sum();
-        let (count, is_final) = (job.values.len(), job.is_final);
+        let sum: i64 = job.reading.values.iter().sum();
+        let (count, is_final) = (job.reading.values.len(), job.reading.is_final);
         let expected = DEPOSIT * count as i64;
         ensure(sum == expected && count == ACCOUNTS.len(), invariants::READ, || {
             format!("{count} accounts sum up to {sum}")
         })?;
         let job = self.job(client, worker);
-        let (observed, reads_to_us) = (std::mem::take(&mut job.observed), job.reads_to_us);
+        let (observed, reads_to_us) = (std::mem::take(&mut job.reading.observed), job.reading.until_us);
         let snapshot = job.snapshot.clone().expect("a reader has a snapshot");
         let counter =
             (self.now() < reads_to_us).then(|| self.store.sum(&self.store.visible_adds(&snapshot), &snapshot));
@@ -299,7 +337,7 @@ impl World {
             // A dead client's commit may have arrived meanwhile. The final read is then repeated.
             if snapshot.csn.0 == self.reference.csn() {
                 self.check_final(&snapshot)?;
-                self.is_done = true;
+                self.phase = Phase::Done;
             }
         }
         self.idle(client, worker);
@@ -311,7 +349,7 @@ impl World {
         let job = self.job(client, worker);
         let (is_pair, is_skew) = (job.kind == JobKind::Pair, job.kind == JobKind::Skew);
         job.plan_writes(&mut rng);
-        let (values, tx) = (job.values.clone(), job.tx);
+        let (values, tx) = (job.reading.values.clone(), job.tx);
         let is_open = tx.and_then(|tx| self.reference.tx_state(tx)) == Some(TxState::Open);
         self.probes.hit_if(is_skew && is_open && values == [0, 0], Probe::WriteSkew);
         ensure(!is_pair || !is_open || values != [0, 0], invariants::FIRST_COMMITTER, || {
@@ -320,10 +358,10 @@ impl World {
     }
 
     fn write(&mut self, client: usize, worker: usize, index: usize) -> CheckResult {
-        let (think_us, now) = (self.knobs.think_us, self.now());
+        let (think_us, now) = (self.knobs.work.think_us, self.now());
         let job = self.job(client, worker);
         let tx = job.tx.expect("a writer has a transaction");
-        if index > 0 && job.wanted_checkpoints > job.checkpoints.len() as u32 {
+        if index > 0 && job.plan.wanted_checkpoints > job.checkpoints.len() as u32 {
             let call = Call::Checkpoint(tx, job.checkpoints.len() as u32 + 1);
             self.call_now(client, worker, call);
             return Ok(());
@@ -341,9 +379,9 @@ impl World {
         let write = Write { key, version };
         job.written.push(write);
         let mut delay_us = 0;
-        if !is_deferred && self.rng.u8(..) < self.knobs.late_writes {
-            delay_us = self.rng.u64(1_000..=self.knobs.options.write_delay_ms * 1_000);
-            self.send_write(tx, write, now + delay_us);
+        if !is_deferred && self.rng.u8(..) < self.knobs.work.late_writes {
+            delay_us = self.rng.u64(1_000..=self.knobs.reliable_us(self.knobs.options.write_delay_ms));
+            self.queue.push(now + delay_us, Event::StoreWrite { write: self.store.delay(tx, write) });
         } else if !is_deferred {
             self.check_write(tx, pointer)?;
             self.store.write(key, version);
@@ -356,16 +394,16 @@ impl World {
     fn end_job(&mut self, client: usize, worker: usize) -> CheckResult {
         let job = self.job(client, worker);
         let tx = job.tx.expect("a finishing job has a transaction");
-        match job.ending {
+        match job.plan.ending {
             Ending::Commit => {
                 job.gather_changes();
                 let (changes, writes) = (job.changes.clone(), job.written.clone());
-                let call = match (job.is_batch, job.in_two_steps) {
+                let call = match (job.plan.is_batch, job.plan.in_two_steps) {
                     (true, _) => Call::Record(tx),
                     (_, true) => Call::Check(tx),
                     _ => Call::Commit(tx, false),
                 };
-                let (acked_csn, now) = (self.acked_csn, self.now());
+                let (acked_csn, now) = (self.received.csn(), self.now());
                 self.recorder.commit_requested(tx, now);
                 if let Some(known) = self.reference.transaction_mut(tx) {
                     known.submitted = Some(Submitted { changes, writes, acked_csn });
@@ -388,11 +426,15 @@ impl World {
         self.call_now(client, worker, Call::Abort(tx));
     }
 
-    pub fn time_out(&mut self, client: usize, worker: usize, step: u64) -> CheckResult {
+    pub fn time_out(&mut self, client: usize, worker: usize, step: u64) {
         let state = self.worker(client, worker);
-        let Some(call) = state.call.filter(|_| state.step == step) else { return Ok(()) };
-        let was_sent = state.is_sent;
+        let Some(call) = state.call.filter(|_| state.step == step) else { return };
+        let (was_sent, requested_us) = (state.is_sent, state.requested_us);
         self.note("timed out", &[("client", client as u64), ("worker", worker as u64)]);
+        if self.knobs.is_cluster() && self.clients[client].is_unanswered_since(requested_us) {
+            self.probes.hit(Probe::TimedOut);
+            self.disconnect(client, None);
+        }
         match call {
             Call::Commit(tx, _) | Call::Record(tx) => {
                 let job = self.job(client, worker);
@@ -409,9 +451,9 @@ impl World {
             | Call::List(_)
             | Call::Lease
             | Call::Image
+            | Call::Manage(_)
             | Call::Reset => self.idle(client, worker),
             call => self.call_now(client, worker, call),
         }
-        Ok(())
     }
 }

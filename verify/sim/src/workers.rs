@@ -9,9 +9,9 @@ use crate::hot_keys::HotKeyBug;
 use crate::injected_bugs::SimHooks;
 use crate::network::SimNetwork;
 use crate::probes::Probes;
-use crate::world::RunOptions;
+use crate::run_options::RunOptions;
 
-/// The scheduler of a run's workers.
+/// The scheduler of a node's workers.
 pub(crate) struct Workers {
     pub count: usize,
     rng: fastrand::Rng,

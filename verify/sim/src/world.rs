@@ -1,75 +1,28 @@
-//! The main loop of a standalone run: one server with its disk, clients, network and clock.
+//! The main loop of a run: nodes with their disks and clocks, clients, a store, and the networks between them.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
-
-use rustc_hash::{FxHashMap, FxHashSet};
-use seriatim_core::WritePointer;
-
+use crate::call::Call;
+use crate::checker::Received;
 use crate::client::Client;
-use crate::client_network::Connection;
+use crate::client_network::Connections;
 use crate::clock::SimClock;
-use crate::disk::{Disk, DiskWrite, lock};
-use crate::faults::Damage;
-use crate::hot_keys::has_hot_keys;
-use crate::injected_bugs::{Bug, is_injected};
+use crate::cluster::{Cluster, REDUNDANT};
+use crate::disk::lock;
+use crate::faults::Disturbances;
+use crate::injected_bugs::{inject, slice_small_commits};
 use crate::invariants;
-use crate::knobs::Knobs;
-use crate::log_reader::WrittenGroup;
+use crate::job::{Job, Role};
+use crate::knobs::{JobKind, Knobs};
+use crate::node::Node;
 use crate::probes::{HotProbe, Probe, Probes};
 use crate::queue::{Event, Queue};
-use crate::queue_checker::QueueChecker;
 use crate::recorder::Recorder;
-use crate::reference::{Reference, Write};
-use crate::server::Server;
-use crate::store::Store;
+use crate::reference::Reference;
+use crate::run_options::{Outcome, RunOptions};
+use crate::standalone::LocalLog;
+use crate::store::{Store, Write};
 use crate::trace::Trace;
-use crate::violation::{CheckResult, Violation, catch, ensure};
+use crate::violation::{CheckResult, Violation, catch, ensure, violation};
 use crate::workers::Workers;
-
-/// Options for one run.
-#[derive(Clone, Copy, Debug)]
-pub struct RunOptions {
-    /// Number of events in the safety phase, in which faults are injected.
-    pub events: u64,
-    /// Print every event.
-    pub trace: bool,
-    /// The bug to inject.
-    pub plant: Option<Bug>,
-    /// Fuzz the server with malformed frames instead, until it has sent `events` replies.
-    pub storm: bool,
-    /// Number of cluster members, or 0 for a standalone server.
-    pub nodes: usize,
-}
-
-impl Default for RunOptions {
-    fn default() -> RunOptions {
-        RunOptions { events: 2_000, trace: false, plant: None, storm: false, nodes: 0 }
-    }
-}
-
-/// The result of one run.
-#[derive(Clone)]
-pub struct Outcome {
-    /// The seed.
-    pub seed: u64,
-    /// Hash of the trace, equal for equal runs of the same build.
-    pub hash: u64,
-    /// Simulated events.
-    pub events: u64,
-    /// Commits.
-    pub commits: u64,
-    /// Server starts.
-    pub starts: u64,
-    /// Virtual time, in ms.
-    pub virtual_ms: u64,
-    /// Counts of the rare states reached.
-    pub probes: Probes,
-    /// The violated invariant, if any.
-    pub violation: Option<Violation>,
-    /// The end of the trace, if the run failed.
-    pub last_lines: Vec<String>,
-}
 
 /// The phase of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -78,140 +31,88 @@ pub(crate) enum Phase {
     Safety,
     /// The faults have stopped, and all clients must finish.
     Liveness,
+    /// The final state has been checked.
+    Done,
 }
 
-/// The state of one standalone run.
+/// The state of one run. A standalone server is its only node.
 pub(crate) struct World {
     pub knobs: Knobs,
-    pub chain_one_in: Option<u32>,
-    pub workers: Workers,
     pub rng: fastrand::Rng,
     pub clock: SimClock,
     pub queue: Queue,
-    pub disk: Arc<Mutex<Disk>>,
-    pub server: Option<Server>,
-    /// Number of server starts.
-    pub incarnation: u64,
-    pub connections: FxHashMap<u64, Connection>,
-    pub last_connection: u64,
-    pub last_step: u64,
-    /// The final state has been checked.
-    pub is_done: bool,
+    pub phase: Phase,
+    pub events: u64,
+    pub nodes: Vec<Node>,
+    pub cluster: Cluster,
+    pub local_log: LocalLog,
+    pub disturbances: Disturbances,
+    pub connections: Connections,
     pub clients: Vec<Client>,
+    /// The last ID given to a step of a worker.
+    pub last_step: u64,
     pub store: Store,
     pub reference: Reference,
+    pub received: Received,
     pub recorder: Recorder,
-    pub queues: QueueChecker,
-    /// A write that may or may not have survived. The log of the next server run decides.
-    pub in_doubt: Option<DiskWrite>,
-    pub was_in_doubt: bool,
-    /// Every pointer that a client has received.
-    pub issued: FxHashSet<u64>,
-    /// The durable groups, among which corruption picks its target.
-    pub persisted: Vec<DiskWrite>,
-    /// The current corruption on the disk.
-    pub damaged: Option<Damage>,
-    /// Writes in flight from clients to the store, by number.
-    pub writes_in_flight: BTreeMap<u64, (WritePointer, Write)>,
-    pub last_write: u64,
-    /// The transactions that were open at each fence request, by worker step.
-    pub fences: FxHashMap<u64, Vec<WritePointer>>,
-    /// The highest commit number and the highest pointer that any client has received.
-    pub acked_csn: u64,
-    pub issued_pointer: u64,
     pub probes: Probes,
     pub trace: Trace,
-    pub phase: Phase,
-    /// Open connections that have sent garbage.
-    pub noisy: Vec<u64>,
-    /// Workers start no job until this time.
-    pub quiet_to_us: u64,
-    /// End of the latest disk or server fault, possibly in the future.
-    pub disturbed_to_us: u64,
-    /// Time of the last server start or clock step, after which the pointer window must catch up.
-    pub stepped_us: u64,
-    /// The disk is full until this time.
-    pub full_to_us: u64,
-    pub events: u64,
-    pub steps: u64,
 }
 
-/// Virtual time allowed to finish after the faults stop: the longest deadline plus a margin.
-const LIVENESS_US: u64 = 120_000_000;
+/// Virtual time allowed to finish after the faults stop. It covers elections, state transfers and the longest deadline.
+pub(crate) const LIVENESS_US: u64 = 120_000_000;
 
 /// Runs one seed.
 pub fn run(seed: u64, options: &RunOptions) -> Outcome {
-    crate::injected_bugs::inject(options.plant);
+    inject(options.plant);
     let mut world = World::new(seed, options);
+    slice_small_commits(world.knobs.slices_commits);
     let checked = catch(|| world.simulate(options.events)).map_err(|found| world.with_history(found));
-    let seen = lock(&world.disk).seen;
-    world.probes.add(Probe::CachedOnly, seen.cached_only);
-    world.probes.add(Probe::CacheLost, seen.cache_lost);
-    world.probes.add(Probe::OverwriteRefused, seen.writes_refused);
-    world.probes.add(Probe::ReserveUsed, seen.reserve_used);
+    for node in &world.nodes {
+        let seen = lock(&node.disk).seen;
+        world.probes.add(Probe::CachedOnly, seen.cached_only);
+        world.probes.add(Probe::CacheLost, seen.cache_lost);
+        world.probes.add(Probe::OverwriteRefused, seen.writes_refused);
+        world.probes.add(Probe::ReserveUsed, seen.reserve_used);
+    }
     Outcome {
         seed,
         hash: world.trace.hash(),
         events: world.events,
         commits: world.reference.csn(),
-        starts: world.incarnation,
+        starts: world.nodes.iter().map(|node| node.incarnation).sum(),
         virtual_ms: world.clock.now_us() / 1_000,
         last_lines: if checked.is_err() { world.trace.last_lines() } else { Vec::new() },
         violation: checked.err(),
-        probes: world.probes.clone(),
+        probes: world.probes,
     }
 }
 
 impl World {
     fn new(seed: u64, options: &RunOptions) -> World {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let mut knobs = Knobs::draw(&mut rng);
-        if has_hot_keys(seed, options) {
-            knobs.add_hot_keys(&mut rng);
-        }
-        knobs.behavior.same_boot = is_injected(Bug::SameBoot);
-        knobs.options.batch_plant = options.plant.and_then(Bug::in_batches);
-        knobs.options.log.cuts_damage = is_injected(Bug::CutMiddle);
+        let knobs = Knobs::draw(&mut rng, seed, options);
         let clock = SimClock::new();
-        let mut disk = Disk::new(clock.clone(), rng.fork(), knobs.behavior);
-        disk.may_grow = true;
+        let count = if knobs.is_cluster() { options.nodes.max(REDUNDANT) } else { 1 };
+        let node = |index| Node::new(index, &mut rng, &knobs, &clock, Workers::draw(seed, options));
         World {
-            chain_one_in: crate::chain::chain_one_in(seed),
-            workers: Workers::draw(seed, options),
-            clients: Vec::new(),
-            rng,
+            nodes: (0..count).map(node).collect(),
+            cluster: Cluster::draw(&mut rng, &knobs, options.nodes, clock.now_us()),
             queue: Queue::default(),
-            disk: Arc::new(Mutex::new(disk)),
-            server: None,
-            incarnation: 0,
-            connections: FxHashMap::default(),
-            last_connection: 0,
+            phase: Phase::Safety,
+            events: 0,
+            local_log: LocalLog::default(),
+            disturbances: Disturbances::default(),
+            connections: Connections::default(),
+            clients: Vec::new(),
             last_step: 0,
-            is_done: false,
             store: Store::new(),
             reference: Reference::new(),
+            received: Received::default(),
             recorder: Recorder::default(),
-            queues: QueueChecker::default(),
-            in_doubt: None,
-            was_in_doubt: false,
-            issued: FxHashSet::default(),
-            persisted: Vec::new(),
-            damaged: None,
-            writes_in_flight: BTreeMap::new(),
-            last_write: 0,
-            fences: FxHashMap::default(),
-            acked_csn: 0,
-            issued_pointer: 0,
-            probes: Probes::default(),
+            probes: if knobs.is_cluster() { Probes::of_cluster() } else { Probes::default() },
             trace: Trace::new(options.trace),
-            phase: Phase::Safety,
-            noisy: Vec::new(),
-            quiet_to_us: 0,
-            disturbed_to_us: 0,
-            stepped_us: 0,
-            full_to_us: 0,
-            events: 0,
-            steps: 0,
+            rng,
             clock,
             knobs,
         }
@@ -236,28 +137,81 @@ impl World {
     }
 
     fn simulate(&mut self, events: u64) -> CheckResult {
-        self.queue.push(self.now(), Event::Start);
-        for client in 0..self.knobs.clients {
-            self.add_client(client);
+        let is_cluster = self.knobs.is_cluster();
+        for node in 0..self.nodes.len() {
+            self.queue.push(self.now(), Event::Start { node });
         }
-        let at = self.within(self.knobs.fault_us);
+        for client in 0..self.knobs.work.clients {
+            self.add_client(if is_cluster && client % 2 == 1 { Role::Reader } else { Role::Writer });
+        }
+        let at = self.within(self.knobs.faults.every_us) + self.knobs.faults.from_us;
         self.queue.push(at, Event::Fault);
-        let at = self.within(self.knobs.collect_us);
-        self.queue.push(at, Event::Collect);
-        while self.events < events {
-            self.step()?;
-        }
-        self.heal();
-        let until = self.now() + LIVENESS_US;
-        while !self.is_finished()? {
-            self.step()?;
-            if self.now() > until {
-                return self.check_unfinished();
+        self.queue.push(self.now(), Event::Collect);
+        if is_cluster {
+            self.add_client(Role::Operator);
+            self.run_for(self.knobs.faults.from_us + self.knobs.faults.lasts_us)?;
+            self.heal();
+            self.check_stalls()?;
+        } else {
+            while self.events < events {
+                self.step()?;
             }
+            self.heal();
         }
+        self.finish()?;
         let skews = self.recorder.check(&self.reference)?;
         self.probes.add(Probe::SkewAllowed, skews);
         Ok(())
+    }
+
+    /// Lets all work end, applies leftover batches, and checks the final state of the store and of every server.
+    fn finish(&mut self) -> CheckResult {
+        let until = self.now() + LIVENESS_US;
+        while self.phase != Phase::Done {
+            (0..32).try_for_each(|_| self.step())?;
+            ensure(self.now() <= until, invariants::LIVE, || self.describe_unfinished())?;
+            let is_idle = self.phase != Phase::Done && self.clients.iter().all(Client::is_idle);
+            if is_idle && self.leader().is_some() && self.open_transactions().next().is_none() {
+                let left = self.unapplied_batches().next();
+                self.start_job(0, 0, left.map_or_else(Job::final_read, |tx| Job::new(JobKind::Apply, Call::Retry(tx))));
+            }
+        }
+        self.run_until(invariants::LIVE, "a member lags", LIVENESS_US, World::has_converged)?;
+        self.probes.hit_if(self.reference.csn() > 200, Probe::ManyCommits);
+        self.check_outcomes()
+    }
+
+    /// Runs until the condition holds. Taking longer than `within_us` violates `invariant`.
+    pub fn run_until(
+        &mut self,
+        invariant: &'static str,
+        failure: &str,
+        within_us: u64,
+        is_done: impl Fn(&World) -> bool,
+    ) -> CheckResult {
+        let until = self.now() + within_us;
+        while !is_done(self) {
+            self.step()?;
+            ensure(self.now() <= until, invariant, || {
+                format!("{failure} after {} ms; {}", within_us / 1_000, self.describe_unfinished())
+            })?;
+        }
+        Ok(())
+    }
+
+    pub fn run_for(&mut self, time_us: u64) -> CheckResult {
+        let end_us = self.now() + time_us;
+        while self.now() < end_us {
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    fn describe_unfinished(&self) -> String {
+        let busy: Vec<String> = self.clients.iter().flat_map(Client::busy).collect();
+        let open: Vec<_> = self.open_transactions().take(5).collect();
+        let nodes: Vec<String> = self.nodes.iter().map(Node::describe).collect();
+        format!("still busy: {busy:?}; still open: {open:?}; nodes: {nodes:?}")
     }
 
     /// Adds the verdict of the history checker to a violation of the counter, since it names the transactions involved.
@@ -272,111 +226,36 @@ impl World {
 
     fn step(&mut self) -> CheckResult {
         let Some((at, event)) = self.queue.pop() else {
-            return crate::violation::violation(invariants::LIVE, "the event queue is empty");
+            return violation(invariants::LIVE, "the event queue is empty");
         };
         self.clock.advance_to(at);
-        self.steps += 1;
         // `turn` counts only the turns that have work.
         self.events += u64::from(!matches!(event, Event::Turn { .. }));
-        self.take_persisted()?;
+        self.advance_lifecycle()?;
         match event {
-            Event::Turn { incarnation } => self.turn(incarnation, at),
-            Event::Start => self.start(),
-            Event::Disk { incarnation } => {
-                if incarnation == self.incarnation {
-                    lock(&self.disk).complete_due();
-                    self.take_persisted()?;
-                    self.watch_disk();
-                    self.wake_server((0, 20));
-                }
-                Ok(())
-            }
-            Event::ToServer { connection, bytes } => self.arrive_at_server(connection, &bytes),
-            Event::ServerSeesEnd { connection } => self.server_sees_end(connection),
-            Event::ToClient { connection, bytes } => self.arrive_at_client(connection, bytes),
+            Event::Turn { node, incarnation } => self.turn(node, incarnation, at)?,
+            Event::Start { node } => self.start(node)?,
+            Event::Crash { node, incarnation } => self.crash_now(node, incarnation)?,
+            Event::Message { node, to, from, bytes } => self.deliver(node, to, from, bytes),
+            Event::ToServer { connection, bytes } => self.arrive_at_server(connection, bytes),
+            Event::ServerSeesEnd { node, connection } => self.server_sees_end(node, connection),
+            Event::ToClient { connection, bytes } => self.arrive_at_client(connection, &bytes)?,
             Event::ClientSeesEnd { connection } => self.client_sees_end(connection),
             Event::Connect { client, attempt } => self.connect(client, attempt),
             Event::Flush { client } => self.flush(client),
-            Event::Wake { client, worker, step } => self.wake(client, worker, step),
+            Event::Wake { client, worker, step } => self.wake(client, worker, step)?,
             Event::TimeOut { client, worker, step } => self.time_out(client, worker, step),
-            Event::StoreWrite { write } => self.complete_write(write),
-            Event::Fault => self.inject_fault(),
-            Event::Collect => self.collect(),
-        }
-    }
-
-    /// Passes newly durable groups to the reference model.
-    pub fn take_persisted(&mut self) -> CheckResult {
-        let persisted = lock(&self.disk).take_persisted();
-        for persisted in persisted {
-            let group = WrittenGroup::read(&persisted.bytes);
-            let last = self.persisted.last().and_then(|last| WrittenGroup::read(&last.bytes));
-            if let Some((group, last)) = group.zip(last) {
-                let (time, before) = (group.commit_time_ms, last.commit_time_ms);
-                ensure(time >= before, invariants::TIMES, || format!("commit time {time} follows {before}"))?;
-            }
-            if group.is_some_and(|group| group.is_copy) {
-                self.check_copy(persisted)?
-            } else {
-                self.check_durable(persisted)?
-            }
+            Event::StoreWrite { write } => self.complete_write(write)?,
+            Event::Fault => self.inject_fault()?,
+            Event::HealPartition { generation } => self.heal_partition(generation),
+            Event::Collect => self.collect()?,
         }
         Ok(())
-    }
-
-    /// The group that recovery writes again must be the in-doubt write or the last durable group.
-    fn check_copy(&mut self, copy: DiskWrite) -> CheckResult {
-        let is_original = |other: DiskWrite| {
-            let groups = WrittenGroup::read(&copy.bytes).zip(WrittenGroup::read(&other.bytes));
-            groups.is_some_and(|(copy, other)| copy.is_same_as(&other))
-        };
-        self.probes.hit(Probe::LastGroupCopied);
-        let was_in_doubt = std::mem::take(&mut self.was_in_doubt);
-        if self.in_doubt.take().is_some_and(is_original) {
-            self.probes.hit(Probe::UntoldTailKept);
-            return self.check_durable(copy);
-        }
-        self.probes.hit_if(was_in_doubt, Probe::TornTailCut);
-        ensure(self.persisted.pop().is_some_and(is_original), invariants::DURABLE, || {
-            "recovery did not resume from the last durable group".to_owned()
-        })?;
-        self.note("copied", &[("segment", copy.segment)]);
-        self.persisted.push(copy);
-        Ok(())
-    }
-
-    /// Ends all faults and starts the liveness phase.
-    fn heal(&mut self) {
-        self.note("healed", &[]);
-        self.phase = Phase::Liveness;
-        self.quiet_to_us = 0;
-        self.full_to_us = 0;
-        self.knobs.net_slow = 0;
-        self.knobs.net_us = (20, 500);
-        self.knobs.call_us = 10_000_000;
-        let mut disk = lock(&self.disk);
-        disk.behavior.capacity_bytes = u64::MAX;
-        disk.behavior.fails_next = false;
-        disk.behavior.stalled_to_us = 0;
-        disk.behavior.write_us = (50, 500);
-        drop(disk);
-        self.repair();
-        self.close_noisy();
-        if self.server.is_none() {
-            self.queue.push(self.now(), Event::Start);
-        }
-    }
-
-    /// Schedules a delayed write to the store.
-    pub fn send_write(&mut self, tx: WritePointer, write: Write, at_us: u64) {
-        self.last_write += 1;
-        self.writes_in_flight.insert(self.last_write, (tx, write));
-        self.queue.push(at_us, Event::StoreWrite { write: self.last_write });
     }
 
     /// Completes a delayed write to the store.
     pub fn complete_write(&mut self, write: u64) -> CheckResult {
-        let Some((tx, Write { key, version })) = self.writes_in_flight.remove(&write) else { return Ok(()) };
+        let Some((tx, Write { key, version })) = self.store.take_delayed(write) else { return Ok(()) };
         self.note("late write", &[("tx", tx.0), ("key", key as u64)]);
         self.check_write(tx, version.pointer)?;
         self.store.write(key, version);
@@ -385,14 +264,14 @@ impl World {
 
     /// Collects garbage in the store, up to the visibility bound.
     fn collect(&mut self) -> CheckResult {
-        let at = self.within(self.knobs.collect_us);
+        let at = self.within(self.knobs.work.collect_us);
         self.queue.push(at, Event::Collect);
-        let Some(bounds) = self.bounds() else { return Ok(()) };
-        self.check_bound(&bounds)?;
-        let has_folded = self.store.fold(bounds.visible, &bounds.snapshot);
+        let Some((visible, snapshot)) = self.leader().and_then(|leader| self.bounds(leader)) else { return Ok(()) };
+        self.check_visible(visible)?;
+        let has_folded = self.store.fold(visible, &snapshot);
         self.probes.hit_hot(HotProbe::Folded, has_folded);
         let before = self.store.collected;
-        self.store.collect(bounds.visible, &bounds.snapshot);
+        self.store.collect(visible, &snapshot);
         self.probes.hit_if(self.store.collected > before, Probe::GarbageCollected);
         Ok(())
     }

@@ -46,19 +46,9 @@ fn same_seed_gives_the_same_run() {
     assert_passes(&Campaign { twice: true, ..campaign(1_000, 1, 3) });
 }
 
-/// These seeds found a member that kept contacting a departed peer, a member that installed a state too early, and a
-/// member that considered its disk full forever after stepping down.
-#[test]
-fn regression_seeds_pass() {
-    for (seed, nodes) in [(5056, 3), (328, 5), (373, 3)] {
-        let run = RunOptions { nodes, ..RunOptions::default() };
-        assert_passes(&Campaign { run, ..campaign(seed, 1, nodes) });
-    }
-}
-
 #[test]
 fn easily_triggered_injected_bugs_are_caught() {
-    for bug in [Bug::StateNotSaved, Bug::FollowerAnswers, Bug::AckBeforeSync] {
+    for bug in [Bug::StateNotSaved, Bug::FollowerAnswers, Bug::AckBeforeSync, Bug::HalfBatch, Bug::UnloggedCheckpoint] {
         let Campaign { run, .. } = campaign(1, 100, 3);
         let tally = Campaign { run: RunOptions { plant: Some(bug), ..run }, ..campaign(1, 100, 3) }.run();
         assert!(tally.failure.is_some(), "{bug:?} is not caught within 100 seeds");

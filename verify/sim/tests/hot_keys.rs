@@ -23,6 +23,7 @@ fn both_checkers_find_an_add_that_overlooks_a_write() {
 fn both_checkers_find_a_fold_that_drops_an_add() {
     assert_found(HotKeyBug::FoldDropsAdd, 0, "the counter at commit");
     assert_found(HotKeyBug::FoldDropsAdd, 0, "unwritten-read");
+    assert_found(HotKeyBug::FoldDropsAdd, 3, "unwritten-read");
 }
 
 #[test]

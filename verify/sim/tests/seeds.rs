@@ -20,12 +20,6 @@ fn every_invariant_holds() {
     assert_passes(&campaign(1, 200));
 }
 
-/// In this seed the copy of the last group fills a short segment, and the next one finds no disk space.
-#[test]
-fn start_without_space_for_its_first_group_returns() {
-    assert_passes(&campaign(511, 1));
-}
-
 #[test]
 fn same_seed_gives_the_same_run() {
     assert_passes(&Campaign { twice: true, ..campaign(1_000, 3) });

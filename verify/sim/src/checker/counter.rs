@@ -25,7 +25,7 @@ impl World {
 
     /// Of the changes between a job's snapshot and its commit, only a blind add may have missed any, and only adds.
     pub fn check_counter_commit(&mut self, client: usize, worker: usize, csn: u64) -> CheckResult {
-        let Some(Job { kind: kind @ (JobKind::Add | JobKind::Set), snapshot: Some(snapshot), reads, .. }) =
+        let Some(Job { kind: kind @ (JobKind::Add | JobKind::Set), snapshot: Some(snapshot), reading, .. }) =
             &self.clients[client].workers[worker].job
         else {
             return Ok(());
@@ -33,7 +33,7 @@ impl World {
         let begun = snapshot.csn.0;
         let missed =
             |key: usize| self.reference.history[key].iter().rfind(|write| begun < write.csn && write.csn < csn);
-        let is_blind = *kind == JobKind::Add && reads.is_empty();
+        let is_blind = *kind == JobKind::Add && reading.keys.is_empty();
         self.probes.hit_hot(HotProbe::AddsPassed, is_blind && missed(ADDS).is_some());
         let rival = missed(PLAIN).or(missed(ADDS).filter(|_| !is_blind));
         ensure(rival.is_none(), invariants::COUNTER, || {

@@ -4,7 +4,7 @@ use seriatim_core::{Status, WritePointer};
 use seriatim_net::SavedState;
 use seriatim_wire::{CleanBound, PruneReport, StoreReply, Truncated};
 
-use crate::client::CallContext;
+use crate::call::CallContext;
 use crate::invariants;
 use crate::probes::Probe;
 use crate::reference::TxState;
@@ -55,7 +55,7 @@ impl World {
             format!("the clean bound is {clean}, but {open:?} has not ended")
         })?;
         let may_write = |tx| matches!(self.reference.tx_state(tx), Some(TxState::Invalid(_) | TxState::Truncated));
-        let mut late = self.writes_in_flight.values().map(|(tx, write)| (*tx, write.version.pointer));
+        let mut late = self.store.delayed().map(|(_, tx, write)| (tx, write.version.pointer));
         let late = late.find(|(tx, pointer)| *pointer <= clean && may_write(*tx));
         ensure(late.is_none(), invariants::CLEAN, || {
             format!("the clean bound is {clean}, but write {late:?} is in flight")
@@ -115,12 +115,12 @@ impl World {
             Err(error) => return violation(invariants::PROTOCOL, format!("cannot decode an image: {error}")),
         };
         self.probes.hit(Probe::ImageTaken);
+        // A member numbers the records of its own log.
+        let is_logged = lsn < self.reference.next_lsn() || self.knobs.is_cluster();
         let (csn, last) = (published.csn().0, self.reference.csn());
-        ensure(
-            (context.acked_csn..=last).contains(&csn) && lsn < self.reference.next_lsn(),
-            invariants::DURABLE,
-            || format!("an image up to record {lsn} has {csn} commits, expected {} to {last}", context.acked_csn),
-        )?;
+        ensure((context.acked_csn..=last).contains(&csn) && is_logged, invariants::DURABLE, || {
+            format!("an image up to record {lsn} has {csn} commits, expected {} to {last}", context.acked_csn)
+        })?;
         for (tx, known) in &self.reference.transactions {
             let status = published.status(*tx);
             let fits = match (status, known.tx_state) {

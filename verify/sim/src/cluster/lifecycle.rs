@@ -7,16 +7,14 @@ use std::collections::VecDeque;
 
 use seriatim_quorum::raft::Standing;
 
-use super::Cluster;
-use super::knobs::Knobs;
+use super::REDUNDANT;
+use crate::knobs::Knobs;
 use crate::network::Arrival;
 use crate::violation::CheckResult;
-use crate::world::Phase;
-
-/// The smallest number of voters that tolerates the loss of one.
-pub(super) const REDUNDANT: usize = 3;
+use crate::world::{Phase, World};
 
 /// The operator's plan.
+#[derive(Default)]
 pub(super) struct Lifecycle {
     /// The number of voters that the operator is working towards.
     pub size: usize,
@@ -28,8 +26,7 @@ pub(super) struct Lifecycle {
 
 impl Lifecycle {
     pub fn draw(rng: &mut fastrand::Rng, knobs: &Knobs, nodes: usize, now_us: u64) -> Lifecycle {
-        let at =
-            |percent: u64| now_us + knobs.faults_from_us + (knobs.faults_to_us - knobs.faults_from_us) * percent / 100;
+        let at = |percent: u64| now_us + knobs.faults.from_us + knobs.faults.lasts_us * percent / 100;
         // Most of the faults hit the size that was asked for.
         let next = match nodes {
             REDUNDANT.. => vec![(0, nodes), (at(rng.u64(60..100)), rng.usize(1..REDUNDANT)), (0, nodes)],
@@ -46,41 +43,38 @@ impl Lifecycle {
     }
 }
 
-impl Cluster {
+impl World {
     /// Goes on to the next stage if the current one is complete.
-    pub fn advance_lifecycle(&mut self) {
-        let Some(&(at_us, size)) = self.lifecycle.next.front() else { return };
+    pub fn advance_lifecycle(&mut self) -> CheckResult {
+        let Some(&(at_us, size)) = self.cluster.lifecycle.next.front() else { return Ok(()) };
         let is_early = self.phase == Phase::Safety && self.now() < at_us;
-        if is_early || self.checker.acked_csn == 0 || !self.is_complete() {
-            return;
+        if is_early || self.received.csn() == 0 || !self.is_complete() {
+            return Ok(());
         }
-        let Some(leader) = self.leader() else { return };
-        if self.lifecycle.restarts > 0 {
-            self.lifecycle.restarts -= 1;
+        let Some(leader) = self.leader() else { return Ok(()) };
+        if self.cluster.lifecycle.restarts > 0 {
+            self.cluster.lifecycle.restarts -= 1;
             return self.crash_now(leader, self.nodes[leader].incarnation);
         }
         self.note("resize", &[("voters", size as u64)]);
-        self.lifecycle.size = size;
-        self.lifecycle.next.pop_front();
+        self.cluster.lifecycle.size = size;
+        self.cluster.lifecycle.next.pop_front();
+        Ok(())
     }
 
     /// Sometimes opens a connection to a member that is elected and does not serve yet, just before its turn. That state
     /// lasts a few turns, which clients that pause between their attempts hardly ever hit.
-    pub fn connect_during_election(&mut self, node: usize) -> CheckResult {
-        let Some((member, _, None)) = self.nodes[node].inspect() else { return Ok(()) };
+    pub fn connect_during_election(&mut self, node: usize) {
+        let Some((member, _, None)) = self.nodes[node].inspect() else { return };
         if matches!(member.standing(), Standing::Follows(_)) || self.rng.bool() {
-            return Ok(());
+            return;
         }
         if let Some(client) = self.clients.iter().position(|client| client.connection().is_none()) {
             return self.connect_to(client, node);
         }
         // A load balancer's health check: it connects and closes.
-        let now_us = self.now();
-        self.last_connection += 1;
-        if let Some(server) = &mut self.nodes[node].server {
-            server.pipeline.network().arrive(now_us, self.last_connection, Arrival::Opened);
-            server.pipeline.network().arrive(now_us, self.last_connection, Arrival::End);
-        }
-        Ok(())
+        let connection = self.connections.next_id();
+        self.arrive(node, connection, Arrival::Opened(1 << 16));
+        self.arrive(node, connection, Arrival::End);
     }
 }

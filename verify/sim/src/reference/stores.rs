@@ -5,7 +5,7 @@ use seriatim_core::{InvalidCause, StoreName, WritePointer};
 use seriatim_wire::StoreRequest;
 
 use super::{GroupEffects, Reference, TxRecord, TxState};
-use crate::client::Call;
+use crate::call::Call;
 use crate::invariants;
 use crate::violation::{CheckResult, ensure};
 

@@ -4,18 +4,16 @@ use seriatim_core::{BATCH_LEASE_MS_MAX, Status, WritePointer};
 use seriatim_wire::{BatchInfo, Writes, put_write};
 
 use super::Worker;
-use crate::client::Call;
+use crate::call::Call;
 use crate::invariants;
 use crate::job::{LeasedBatch, Stage};
 use crate::knobs::JobKind;
 use crate::probes::Probe;
-use crate::reference::{TxState, Write};
-use crate::store::{PARTS, Version};
+use crate::reference::TxState;
+use crate::store::{PARTS, Version, Write};
 use crate::violation::{CheckResult, ensure};
 use crate::world::World;
 
-/// Time for which an applier may write, counted from before its request.
-const LEASE_US: u64 = BATCH_LEASE_MS_MAX * 1_000;
 /// Delay of an applier that pauses.
 const PAUSE_US: (u64, u64) = (1_000_000, 31_000_000);
 
@@ -33,7 +31,7 @@ impl Worker {
 impl World {
     /// Handles a recorded commit, which is now certain. The worker applies the batch, applies one part, or abandons it.
     pub(super) fn recorded(&mut self, client: usize, worker: usize, tx: WritePointer) {
-        let until_us = self.worker(client, worker).requested_us + LEASE_US;
+        let until_us = self.worker(client, worker).requested_us + self.knobs.reliable_us(BATCH_LEASE_MS_MAX);
         let mut writes = std::mem::take(&mut self.job(client, worker).written);
         self.note("recorded", &[("client", client as u64), ("tx", tx.0)]);
         if self.once_in(4) {
@@ -69,13 +67,13 @@ impl World {
             format!("leased batch {} has writes {writes:?}, but its client submitted {submitted:?}", line.tx)
         })?;
         self.probes.hit(Probe::AppliedByOthers);
-        let until_us = self.worker(client, worker).requested_us + LEASE_US;
+        let until_us = self.worker(client, worker).requested_us + self.knobs.reliable_us(BATCH_LEASE_MS_MAX);
         self.apply_soon(client, worker, LeasedBatch { tx: line.tx, writes, parts, until_us });
         Ok(())
     }
 
     fn apply_soon(&mut self, client: usize, worker: usize, batch: LeasedBatch) {
-        let time_us = if self.once_in(16) { PAUSE_US } else { self.knobs.think_us };
+        let time_us = if self.once_in(16) { PAUSE_US } else { self.knobs.work.think_us };
         self.job(client, worker).batch = Some(batch);
         self.resume_later(client, worker, Stage::Apply, time_us);
     }

@@ -2,7 +2,7 @@
 
 use seriatim_core::Kind;
 
-use crate::client::Call;
+use crate::call::Call;
 use crate::job::Job;
 use crate::queue::Event;
 use crate::world::{Phase, World};
@@ -18,13 +18,13 @@ pub(crate) struct NextJob {
 impl World {
     /// Sometimes chains a begin to the commit that a worker has just put into the session.
     pub fn chain_sometimes(&mut self, client: usize, worker: usize) {
-        let Some(one_in) = self.chain_one_in else { return };
-        if self.phase != Phase::Safety || self.now() < self.quiet_to_us || !self.once_in(one_in) {
+        let Some(one_in) = self.knobs.work.chain_one_in else { return };
+        if self.phase != Phase::Safety || self.now() < self.disturbances.quiet_to_us || !self.once_in(one_in) {
             return;
         }
-        let job = Job::draw(&mut self.rng, &self.knobs, &self.reference);
+        let job = self.draw_job(client);
         // As in the real client, a LONG begin is not chained: its abort would leave it invalid.
-        if job.first_call() != Call::Begin(1) || job.options.kind == Kind::Long {
+        if job.first_call != Call::Begin(1) || job.options.kind == Kind::Long {
             return;
         }
         self.last_step += 1;
@@ -41,7 +41,7 @@ impl World {
         (state.step, state.job) = (step, Some(job));
         state.set_call(Call::Begin(1), requested_us);
         state.set_sent();
-        let at = self.now() + self.knobs.call_us;
+        let at = self.now() + self.knobs.work.call_us;
         self.queue.push(at, Event::TimeOut { client, worker, step });
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use seriatim_core::Snapshot;
 use seriatim_wire::{ListKind, StoreRefusal, StoreReply, StoreRequest, TransactionInfo};
 
-use crate::client::{Call, LISTED_MAX};
+use crate::call::{Call, LISTED_MAX};
 use crate::invariants;
 use crate::job::Stage;
 use crate::knobs::JobKind;
@@ -40,7 +40,7 @@ impl World {
             }
             (StoreRequest::CleanBound, StoreReply::CleanBound(bounds)) => {
                 let job = self.job(client, worker);
-                job.clean = bounds.clean;
+                job.cleaning.bound = bounds.clean;
                 let call = match job.kind {
                     JobKind::Spare => Call::Store(StoreRequest::Cleaned { name: SPARE, bound: bounds.clean }),
                     // The snapshot for cleaning must be newer than the bound.
@@ -74,10 +74,10 @@ impl World {
 
     /// Starts cleaning with this snapshot.
     pub(super) fn begin_cleaning(&mut self, client: usize, worker: usize, snapshot: Arc<Snapshot>) {
-        let think_us = self.knobs.think_us;
+        let think_us = self.knobs.work.think_us;
         let job = self.job(client, worker);
         job.snapshot = Some(snapshot);
-        let first = job.cleans.start;
+        let first = job.cleaning.keys.start;
         match job.kind {
             JobKind::Truncate => self.call_now(client, worker, Call::List(ListKind::Invalid)),
             _ => self.resume_later(client, worker, Stage::Clean(first), think_us),
@@ -87,24 +87,24 @@ impl World {
     /// Lowers the bound to where truncation is safe. A transaction with checkpoints may have an uncleaned pointer above
     /// the bound, and an incomplete list says nothing about later transactions.
     pub(super) fn limit_truncation(&mut self, client: usize, worker: usize, entries: &[TransactionInfo]) {
-        let think_us = self.knobs.think_us;
+        let think_us = self.knobs.work.think_us;
         let job = self.job(client, worker);
         let cut = entries.last().filter(|_| entries.len() >= LISTED_MAX as usize);
         let stays =
             entries.iter().find(|entry| entry.checkpoints > 0).into_iter().chain(cut).map(|entry| entry.tx).min();
         if let Some(stays) = stays {
-            job.clean.0 = job.clean.0.min(stays.0 - 1);
+            job.cleaning.bound.0 = job.cleaning.bound.0.min(stays.0 - 1);
         }
-        let first = job.cleans.start;
+        let first = job.cleaning.keys.start;
         self.resume_later(client, worker, Stage::Clean(first), think_us);
     }
 
     /// Removes invalid versions from the next keys. After the last key it reports to the server, or simulates a client
     /// that dies first.
     pub(super) fn clean(&mut self, client: usize, worker: usize, from: usize) {
-        let think_us = self.knobs.think_us;
+        let think_us = self.knobs.work.think_us;
         let job = self.clients[client].workers[worker].job.as_ref().expect("a cleaning worker has a job");
-        let (end, bound, store_name) = (job.cleans.end, job.clean, job.store_name);
+        let (end, bound, store_name) = (job.cleaning.keys.end, job.cleaning.bound, job.cleaning.store_name);
         let snapshot = job.snapshot.clone().expect("a cleaning worker has a snapshot");
         let to = end.min(from + KEYS_AT_ONCE);
         let cleaned: u64 = (from..to).map(|key| self.store.clean(key, bound, &snapshot)).sum();

@@ -3,14 +3,14 @@
 use seriatim_core::{BeginError, CommitError, CommitNumber, Full, InvalidCause, Kind, Status, WritePointer};
 use seriatim_wire::ErrorCode;
 
-use crate::client::{Call, CallResult};
+use crate::call::{Call, CallResult};
 use crate::invariants;
 use crate::job::Stage;
 use crate::knobs::JobKind;
 use crate::probes::Probe;
 use crate::recorder::Observed;
-use crate::reference::{TxState, Write};
-use crate::store::range_id;
+use crate::reference::TxState;
+use crate::store::{Write, range_id};
 use crate::violation::{CheckResult, ensure, violation};
 use crate::world::{Phase, World};
 
@@ -27,7 +27,7 @@ impl World {
         if state.step != step || state.call != Some(call) {
             return Ok(());
         }
-        let (think_us, now) = (self.knobs.think_us, self.now());
+        let (think_us, now) = (self.knobs.work.think_us, self.now());
         match (call, result) {
             (_, CallResult::Error(code, asked)) => self.refused_by_server(client, worker, call, code, asked),
             (Call::Begin(_), CallResult::Begun(Ok((tx, snapshot)))) => {
@@ -37,16 +37,16 @@ impl World {
                 let limits = &self.knobs.options.limits;
                 let (short_ms, long_ms) = (limits.short_timeout_ms, limits.long_timeout_ms);
                 let is_logged = self.reference.tx_state(tx) != Some(TxState::Issued);
-                let job = self.job(client, worker);
+                let job = self.clients[client].workers[worker].job.as_mut().expect("a begin has a job");
                 let usual_ms = if job.options.kind == Kind::Long { long_ms } else { short_ms };
                 let timeout_ms = job.options.timeout_ms.unwrap_or(usual_ms);
                 // After a crash the clean bound allows only for the default timeout.
                 ensure(is_logged || timeout_ms <= short_ms, invariants::CLEAN, || {
                     format!("{tx} may write for {timeout_ms} ms, but its begin is not durable")
                 })?;
-                job.writes_to_us = requested_us + timeout_ms.saturating_sub(DEADLINE_MARGIN_MS) * 1_000;
+                job.writes_to_us = requested_us + self.knobs.reliable_us(timeout_ms.saturating_sub(DEADLINE_MARGIN_MS));
                 if !matches!(job.kind, JobKind::Bulk | JobKind::Late) {
-                    let observed = Observed::new(&snapshot, job.is_serializable, (requested_us, now));
+                    let observed = Observed::new(&snapshot, job.plan.is_serializable, (requested_us, now));
                     self.recorder.begun(tx, observed);
                 }
                 let job = self.job(client, worker);
@@ -66,10 +66,10 @@ impl World {
             }
             (Call::Snapshot, CallResult::Snapshot(snapshot)) => {
                 let requested_us = self.worker(client, worker).requested_us;
-                let reads_to_us = requested_us + u64::from(self.knobs.options.snapshot_age_ms) * 1_000;
+                let reads_to_us = requested_us + self.knobs.reliable_us(self.knobs.options.snapshot_age_ms.into());
                 let job = self.job(client, worker);
-                job.observed = Observed::new(&snapshot, false, (requested_us, now));
-                (job.snapshot, job.reads_to_us) = (Some(snapshot), reads_to_us);
+                job.reading.observed = Observed::new(&snapshot, false, (requested_us, now));
+                (job.snapshot, job.reading.until_us) = (Some(snapshot), reads_to_us);
                 self.resume_later(client, worker, Stage::Read(0), think_us);
             }
             (Call::Timestamps(_) | Call::Status(_) | Call::Fence(_) | Call::State | Call::List(_), _) => {
@@ -94,7 +94,7 @@ impl World {
                 _ => self.roll_back(client, worker, tx),
             },
             (Call::Commit(tx, _), CallResult::Committed(Ok(csn))) => {
-                ensure(!self.job(client, worker).miscounts, invariants::TABLE, || {
+                ensure(!self.job(client, worker).plan.miscounts, invariants::TABLE, || {
                     format!("{tx} committed with a wrong number of checkpoints")
                 })?;
                 let next = self.worker(client, worker).next.take();
@@ -109,6 +109,10 @@ impl World {
             (Call::Record(tx), CallResult::Recorded(Ok(()))) => self.recorded(client, worker, tx),
             (Call::Record(tx), CallResult::Recorded(Err(error))) => {
                 self.commit_refused(client, worker, tx, call, error)?
+            }
+            (Call::Manage(operation), CallResult::Managed(changed)) => {
+                self.operation_finished(operation, changed);
+                self.idle(client, worker);
             }
             (Call::Lease, CallResult::Leased(lines)) => self.leased(client, worker, &lines)?,
             (Call::Applied(tx, _), CallResult::Status(status)) => self.applied(client, worker, tx, status),
@@ -128,12 +132,13 @@ impl World {
     /// Handles a request that the server rejected.
     fn refused_by_server(&mut self, client: usize, worker: usize, call: Call, code: ErrorCode, asked: u64) {
         self.probes.hit_if(code == ErrorCode::DiskFull, Probe::DiskFull);
+        self.probes.hit_if(code == ErrorCode::DiskFull, Probe::DiskFullSaid);
         let is_ring = code == ErrorCode::Overloaded && asked == Full::EventRing as u64;
         self.probes.hit_if(is_ring, Probe::RingFull);
-        let in_doubt = self.worker(client, worker).job.as_ref().is_some_and(|job| job.in_doubt);
+        let in_doubt = self.worker(client, worker).is_in_doubt();
         match call {
-            // No retry: a concurrent reset serves as well.
-            Call::Reset => self.idle(client, worker),
+            // No retry: a concurrent reset serves as well, and the operator looks again.
+            Call::Reset | Call::Manage(_) => self.idle(client, worker),
             Call::Commit(tx, _) | Call::Record(tx) if in_doubt => self.pause(client, worker, Call::Settle(tx)),
             call => self.pause(client, worker, call),
         }
@@ -142,10 +147,13 @@ impl World {
     fn begin_refused(&mut self, client: usize, worker: usize, call: Call, error: BeginError) -> CheckResult {
         match error {
             BeginError::Overloaded(full) => {
-                if full == Full::Window {
+                self.probes.hit(Probe::BeginRefused);
+                // A leader's window also waits for the network and the disks of others.
+                if full == Full::Window && !self.knobs.is_cluster() {
                     self.probes.hit(Probe::WindowOverloaded);
                     let requested_us = self.worker(client, worker).requested_us;
-                    let excused_to_us = self.disturbed_to_us.max(self.stepped_us) + WINDOW_RENEWED_US;
+                    let excused_to_us =
+                        self.disturbances.until_us.max(self.disturbances.stepped_us) + WINDOW_RENEWED_US;
                     ensure(requested_us < excused_to_us, invariants::BEGIN, || {
                         format!(
                             "a begin sent at {requested_us} found the pointer window exhausted without a recent fault"
@@ -172,7 +180,7 @@ impl World {
         self.check_counter_commit(client, worker, csn.0)?;
         let job = self.job(client, worker);
         // Appliers have already written an atomic batch.
-        let is_deferred = job.options.deferred && !job.is_batch;
+        let is_deferred = job.options.deferred && !job.plan.is_batch;
         let written = std::mem::take(&mut job.written);
         let values = (job.options.kind, job.checkpoints.len());
         self.probes.hit_if(values.0 == Kind::Long, Probe::LongCommitted);
@@ -196,7 +204,8 @@ impl World {
         call: Call,
         error: CommitError,
     ) -> CheckResult {
-        let (in_doubt, serializable) = (self.job(client, worker).in_doubt, self.job(client, worker).is_serializable);
+        let (in_doubt, serializable) =
+            (self.job(client, worker).in_doubt, self.job(client, worker).plan.is_serializable);
         self.note("refused", &[("client", client as u64), ("tx", tx.0), ("doubt", in_doubt.into())]);
         match error {
             CommitError::Conflict { csn, change_id, .. } => {
@@ -211,9 +220,9 @@ impl World {
                 self.roll_back(client, worker, tx);
             }
             CommitError::NotInProgress { ended, .. } => self.commit_after_end(client, worker, tx, ended)?,
-            CommitError::CheckpointMismatch { .. } if self.job(client, worker).miscounts => {
+            CommitError::CheckpointMismatch { .. } if self.job(client, worker).plan.miscounts => {
                 self.probes.hit(Probe::Miscounted);
-                self.job(client, worker).miscounts = false;
+                self.job(client, worker).plan.miscounts = false;
                 self.call_now(client, worker, call);
             }
             CommitError::NeedChanges { .. } => {
@@ -236,7 +245,7 @@ impl World {
         match ended {
             Status::Committed(csn) => {
                 ensure(in_doubt, invariants::OUTCOME, || format!("{tx} had committed before its commit request"))?;
-                self.probes.hit(Probe::RepeatedCommitted);
+                self.probes.hit(if self.knobs.is_cluster() { Probe::RepeatedCommit } else { Probe::RepeatedCommitted });
                 self.committed(client, worker, tx, csn)?;
             }
             Status::Refused | Status::Aborted | Status::Invalid(_) => {
@@ -252,15 +261,18 @@ impl World {
     }
 
     fn settled(&mut self, client: usize, worker: usize, tx: WritePointer, status: Status) -> CheckResult {
+        let is_elsewhere = self.worker(client, worker).commit_node != self.clients[client].target;
         match status {
             // Only the transaction's owner may roll it back.
             _ if self.job(client, worker).kind == JobKind::Query => self.idle(client, worker),
             Status::Committed(csn) => {
                 self.probes.hit(Probe::SettledCommitted);
+                self.probes.hit_if(is_elsewhere, Probe::SettledElsewhere);
                 self.committed(client, worker, tx, csn)?;
             }
             Status::Refused | Status::Aborted | Status::Invalid(_) => {
                 self.probes.hit(Probe::SettledOpen);
+                self.probes.hit_if(is_elsewhere, Probe::SettledLost);
                 self.roll_back(client, worker, tx);
             }
             Status::Recorded => self.recorded(client, worker, tx),
