@@ -1,24 +1,33 @@
 //! The main loop of a run: nodes with their disks and clocks, clients, a store, and the networks between them.
 
+mod checker;
+mod client;
+mod client_network;
+mod cluster;
+mod faults;
+mod node;
+mod standalone;
+mod worker;
+
+use self::checker::Received;
+use self::client::Client;
+use self::client_network::Connections;
+use self::cluster::{Cluster, REDUNDANT};
+use self::faults::Disturbances;
+use self::node::Node;
+use self::standalone::LocalLog;
 use crate::call::Call;
-use crate::checker::Received;
-use crate::client::Client;
-use crate::client_network::Connections;
 use crate::clock::SimClock;
-use crate::cluster::{Cluster, REDUNDANT};
 use crate::disk::lock;
-use crate::faults::Disturbances;
 use crate::injected_bugs::{inject, slice_small_commits};
 use crate::invariants;
 use crate::job::{Job, Role};
 use crate::knobs::{JobKind, Knobs};
-use crate::node::Node;
 use crate::probes::{HotProbe, Probe, Probes};
 use crate::queue::{Event, Queue};
 use crate::recorder::Recorder;
 use crate::reference::Reference;
 use crate::run_options::{Outcome, RunOptions};
-use crate::standalone::LocalLog;
 use crate::store::{Store, Write};
 use crate::trace::Trace;
 use crate::violation::{CheckResult, Violation, catch, ensure, violation};

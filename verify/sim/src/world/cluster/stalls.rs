@@ -10,8 +10,8 @@ use seriatim_wire::{Alarm, AlarmInfo, Alarms};
 use super::REDUNDANT;
 use crate::invariants;
 use crate::job::Role;
-use crate::node::Node;
 use crate::violation::{CheckResult, ensure};
+use crate::world::node::Node;
 use crate::world::{LIVENESS_US, World};
 
 /// Limit from the start of a stall until another member serves, and again until a new transaction has committed.

@@ -22,7 +22,7 @@ use crate::probes::Probe;
 use crate::queue::Event;
 use crate::store::PARTS;
 use crate::violation::{CheckResult, violation};
-use crate::worker::Worker;
+use crate::world::worker::Worker;
 use crate::world::{Phase, World};
 
 /// A session, its connection and the workers that share it.

@@ -15,8 +15,8 @@ mod stalls;
 use seriatim_quorum::raft::Members;
 
 use crate::knobs::Knobs;
-use crate::node::Node;
 use crate::world::World;
+use crate::world::node::Node;
 use agreement::Agreement;
 use lifecycle::Lifecycle;
 use partition::Partition;

@@ -7,9 +7,9 @@ use seriatim_wire::MembersRefusal;
 
 use super::REDUNDANT;
 use crate::call::AdminOperation;
-use crate::node::Node;
 use crate::probes::Probe;
 use crate::violation::{CheckResult, Violation};
+use crate::world::node::Node;
 use crate::world::{Phase, World};
 
 impl World {
