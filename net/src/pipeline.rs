@@ -365,12 +365,13 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                     self.decide_frame(connection, &frame);
                     frames.allow(self.limits.body_bytes_max);
                 }
-                Ok(Some(frame)) if is_scan(connection, &frame) && !self.large.may_scan() => {
-                    pause = Some(Pause::Scan);
-                    break;
-                }
+                // Before the scans: one that waits for a majority must not use up this turn's scan.
                 Ok(Some(frame)) if self.needs_confirmation(connection, frame.op) => {
                     pause = Some(Pause::Confirmation);
+                    break;
+                }
+                Ok(Some(frame)) if is_scan(connection, &frame) && !self.large.may_scan() => {
+                    pause = Some(Pause::Scan);
                     break;
                 }
                 Ok(Some(frame)) if self.needs_sliced_queue(connection, &frame) => {

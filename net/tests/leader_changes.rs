@@ -1,7 +1,7 @@
 //! Open transactions are checked exactly, whichever member leads when they commit.
 
-use seriatim_core::{CommitError, CommitNumber};
-use seriatim_wire::request;
+use seriatim_core::{CommitError, CommitNumber, WritePointer};
+use seriatim_wire::{ListKind, ListRequest, request};
 
 use crate::common::cluster::Cluster;
 use crate::common::{change_set, large_set};
@@ -95,4 +95,18 @@ fn step_down_closes_a_connection_that_was_already_ending() {
     cluster.leader().disconnect(client);
     cluster.pass_ms(3_000);
     assert!(!cluster.members[0].leads() && cluster.members[0].is_closed(client));
+}
+
+#[test]
+fn concurrent_scans_are_answered_by_a_strict_leader() {
+    let mut cluster = Cluster::with_strict_begins(true);
+    let page = ListRequest { kind: ListKind::Open, after: WritePointer(0), max: 10 };
+    let clients = [1, 2].map(|session| cluster.leader().connect(session));
+    let asked = clients.map(|client| (client, cluster.leader().send(client, |out, id| request::list(out, id, &page))));
+    // Two turns of the leader for each round trip, as when it has other work.
+    for _ in 0..20 {
+        cluster.leader().turn();
+        cluster.pass_ms(2);
+    }
+    assert_eq!(asked.map(|(client, id)| cluster.leader().has_reply(client, id)), [true, true]);
 }

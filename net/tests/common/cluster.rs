@@ -89,9 +89,14 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn of_three() -> Cluster {
+        Cluster::with_strict_begins(false)
+    }
+
+    pub fn with_strict_begins(strict: bool) -> Cluster {
         let links = Arc::default();
         let start = |(place, birth)| {
             let mut machine = Machine::of_member(birth);
+            machine.options.cluster.as_mut().unwrap().strict = strict;
             machine.options.log.store = Some(SequencerId(7));
             machine.options.limits.conflict_index_bytes = 16 << 20;
             // Member IDs come from the storage's random number generator, which must differ between members.
