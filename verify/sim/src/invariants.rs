@@ -15,6 +15,7 @@ pub(crate) const QUEUE_ANSWERS: &str = "a queued begin is answered or its connec
 pub(crate) const QUEUE_ORDER: &str = "queued begins take turns in order of arrival";
 pub(crate) const QUEUE_SEES: &str = "a queued begin sees the commit before it";
 pub(crate) const QUEUE_PROMPT: &str = "a queued begin waits no longer than it must";
+pub(crate) const RESERVED: &str = "a reservation keeps others from its IDs, and from no others";
 pub(crate) const COUNTER: &str = "adds pass only each other, and each counts once";
 pub(crate) const ROLLED_BACK: &str = "only its client can declare a transaction rolled back";
 pub(crate) const SNAPSHOT: &str = "a snapshot is exactly the commits up to its number";

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, Kind, Snapshot, WritePointer};
+use seriatim_core::{BeginOptions, ChangeId, ChangeSet, Kind, Priority, Snapshot, WritePointer};
 use seriatim_wire::{ListKind, Queue, StoreRequest};
 
 use crate::call::Call;
@@ -36,6 +36,9 @@ pub(crate) struct Job {
     pub options: BeginOptions,
     /// The queue in which its begin waits.
     pub queue: Option<Queue>,
+    pub priority: Option<Priority>,
+    /// Its reservation is certainly in force until this time.
+    pub reserved_to_us: u64,
     pub label: Option<&'static str>,
     pub plan: Plan,
     pub stage: Stage,
@@ -172,6 +175,13 @@ impl Job {
             // A queue is only advice, so any job may wait in the counter's, which makes it long.
             let key = job.reading.keys.last().copied().filter(|_| rng.bool()).unwrap_or(PLAIN);
             job.queue = Some(draw_queue(rng, key));
+            if work.has_priorities && rng.bool() {
+                let keys = job.reading.keys.iter().filter(|_| rng.u8(..4) > 0);
+                let mut priority = Priority::new(change_id(key));
+                priority.reserved = keys.map(|key| change_id(*key)).collect();
+                (priority.age_ms, priority.lease_ms) = (rng.u32(..500), rng.u32(..600));
+                job.priority = Some(priority);
+            }
             // The checker takes the time of the reply for that of the begin, so it must not wait for the disk.
             let usual_ms = knobs.options.limits.short_timeout_ms;
             job.options.timeout_ms = Some(job.options.timeout_ms.map_or(usual_ms, |ms| ms.min(usual_ms)));
@@ -197,6 +207,8 @@ impl Job {
             first_call,
             options: BeginOptions::default(),
             queue: None,
+            priority: None,
+            reserved_to_us: 0,
             label: None,
             plan: Plan::default(),
             stage: Stage::Read(0),

@@ -52,6 +52,8 @@ pub(crate) struct Workload {
     pub jobs: Vec<(JobKind, u32)>,
     /// Some begins wait in queues.
     pub has_queues: bool,
+    /// Some of those have a priority, and may reserve their keys.
+    pub has_priorities: bool,
     /// One commit in this many carries a chained begin.
     pub chain_one_in: Option<u32>,
     /// One change set in this many is padded with extra change IDs.
@@ -216,6 +218,7 @@ impl Knobs {
         // Two runs in five have hot keys. Those with another injected bug have none: it would only take longer to find.
         if HotKeyBug::any_is_injected() || (run.plant.is_none() && matches!(seed % 5, 2 | 4)) {
             knobs.add_hot_keys(rng);
+            knobs.work.has_priorities = !HotKeyBug::any_is_injected() && seed % 10 == 4;
         }
         knobs
     }
@@ -282,6 +285,7 @@ impl Knobs {
                 think_us: (10, 20 << rng.u32(..9)),
                 jobs: draw_jobs(rng),
                 has_queues: false,
+                has_priorities: false,
                 chain_one_in: None,
                 wide_one_in: [3, 24, 200][rng.usize(..3)],
                 switch_one_in: [8, 30, 1_000][rng.usize(..3)],

@@ -27,7 +27,8 @@
 //! that a chained one sees the commit that it was sent with.
 //!
 //! **Hot keys** (`hot_keys.rs`). In some runs, begins wait in queues, which `queue_checker.rs` checks after each turn, and
-//! transactions add to a counter, which the store folds (`store/counter.rs`, `checker/counter.rs`).
+//! transactions add to a counter, which the store folds (`store/counter.rs`, `checker/counter.rs`). In some of those,
+//! begins also have priorities and reserve their keys.
 //!
 //! **The simulation tests itself.** It must find each bug in [`BUGS`] and [`HOT_KEY_BUGS`], and a long campaign must reach the rare state
 //! of each [`Probe`]; otherwise the binary fails. A hash of the trace verifies determinism.

@@ -182,15 +182,19 @@ pub(crate) enum HotProbe {
     WaitedOut,
     AddsPassed,
     Folded,
+    StillQueued,
+    LostToReservation,
 }
 
 /// In the order of [`HotProbe`].
-const HOT: [&str; 5] = [
+const HOT: [&str; 7] = [
     "a queued begin waited for its predecessor's commit",
     "a queued begin waited for a lease to expire",
     "a queued begin reached its waiting time",
     "concurrent adds to a counter committed",
     "adds to a counter were folded",
+    "a begin with priority had to queue again",
+    "a commit was refused for a reservation",
 ];
 
 /// The states of a server that cluster runs must reach too, which shows that their clients make every kind of call.

@@ -21,6 +21,8 @@ use crate::violation::{CheckResult, ensure};
 
 /// The lease that the protocol promises.
 const LEASE: Duration = Duration::from_millis(250);
+/// The shortest waiting time of a begin with priority.
+const PRIORITY_WAIT_MS_MIN: u32 = 10;
 
 /// The checker of one machine.
 #[derive(Default)]
@@ -30,6 +32,8 @@ pub(crate) struct QueueChecker {
     queues: BTreeMap<ChangeId, Served>,
     /// The commit that a transaction's snapshot must include, until its client has the reply.
     must_see: FxHashMap<WritePointer, CommitNumber>,
+    /// A begin of this run had a priority. It may overtake others and hold them up, so only waiting times are checked.
+    has_priorities: bool,
     turn: u64,
     /// The times of the turn before and of this one.
     before: Duration,
@@ -111,13 +115,13 @@ impl QueueChecker {
         // Pointers increase, so they give the order within a turn.
         begun.sort_by_key(|(tx, _)| std::cmp::Reverse(*tx));
         while let Some((tx, waiter)) = begun.pop() {
-            if now < waiter.patient_until {
+            if now < waiter.patient_until && !self.has_priorities {
                 let mut others = self.waiters.iter().chain(begun.iter().map(|(_, other)| other));
                 let passed = others.find(|other| other.arrived_before(&waiter));
                 ensure(passed.is_none(), invariants::QUEUE_ORDER, || format!("{waiter:?} overtook {passed:?}"))?;
                 self.pass_lease(tx, &waiter, first_end, probes)?;
             } else {
-                probes.hit_hot(HotProbe::WaitedOut, waiter.joined.is_some());
+                probes.hit_hot(HotProbe::WaitedOut, waiter.joined.is_some() && !self.has_priorities);
             }
             self.queues.entry(waiter.queue.id).or_default().leases.push((tx, now + LEASE));
             self.waiters
@@ -156,6 +160,7 @@ impl QueueChecker {
                     let is_it = |waiter: &mut Waiter| (waiter.connection, waiter.request) == (connection, request);
                     begun.extend(self.waiters.extract_if(.., is_it).filter_map(|waiter| Some((tx?, waiter))));
                 }
+                QueueTraffic::Priority => self.has_priorities = true,
                 QueueTraffic::Ended => self.waiters.retain(|waiter| waiter.connection != connection),
             }
         }
@@ -198,12 +203,13 @@ impl QueueChecker {
                 continue;
             }
             let (_, joined_at) = *waiter.joined.get_or_insert((self.turn, self.now));
-            let wait = Duration::from_millis(waiter.queue.wait_ms.into());
+            let wait_ms = waiter.queue.wait_ms.max(if self.has_priorities { PRIORITY_WAIT_MS_MIN } else { 0 });
+            let wait = Duration::from_millis(wait_ms.into());
             ensure(self.before <= joined_at + wait, invariants::QUEUE_PROMPT, || {
                 format!("{waiter:?} has exceeded its waiting time at {:?}", self.now)
             })?;
             let is_due = self.queues.get(&waiter.queue.id).is_none_or(|served| served.leases.is_empty());
-            ensure(!(is_due && waiter.was_due), invariants::QUEUE_PROMPT, || {
+            ensure(!(is_due && waiter.was_due) || self.has_priorities, invariants::QUEUE_PROMPT, || {
                 format!("{waiter:?} still waits at {:?}, a turn after the last lease ended", self.now)
             })?;
             waiter.was_due = is_due;

@@ -35,6 +35,8 @@ pub(crate) struct ReplyMonitor {
 /// What a connection's traffic shows of a queued begin, by its request ID.
 pub(crate) enum QueueTraffic {
     Read(u64, Queue),
+    /// A begin with priority was read.
+    Priority,
     /// With its transaction, unless it was refused.
     Answered(u64, Option<WritePointer>),
     /// The server has closed the connection, or has announced that it will.
@@ -96,6 +98,7 @@ impl ReplyMonitor {
                 Ok(Request::Begin(begin)) => {
                     if let Some(queue) = Queue::of(&frame) {
                         self.queued.push(frame.id);
+                        self.queue_traffic.extend(Queue::priority_of(&frame).map(|_| QueueTraffic::Priority));
                         self.queue_traffic.push(QueueTraffic::Read(frame.id, queue));
                     }
                     let BeginOptions { kind, timeout_ms, .. } = begin.options;

@@ -6,14 +6,14 @@ mod maintenance;
 use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
-use seriatim_core::{ChangeSet, CommitError, InvalidCause, Snapshot, Status, WritePointer};
+use seriatim_core::{ChangeId, ChangeSet, CommitError, InvalidCause, Snapshot, Status, WritePointer};
 use seriatim_wire::{Fenced, ListKind, State, TransactionInfo};
 
 use crate::call::{Call, CallContext, CallResult};
 use crate::disk::lock;
 use crate::invariants;
 use crate::log_reader::WrittenGroup;
-use crate::probes::Probe;
+use crate::probes::{HotProbe, Probe};
 use crate::reference::TxState;
 use crate::store::{BULK, Key, LATE, Version, first_value};
 use crate::violation::{CheckResult, ensure, violation};
@@ -34,6 +34,8 @@ pub(crate) struct Received {
     pointers: FxHashSet<u64>,
     /// The transactions that were open at each fence request, by worker step.
     fences: FxHashMap<u64, Vec<WritePointer>>,
+    /// The change IDs that any begin has asked to reserve.
+    reserved: FxHashSet<u64>,
 }
 
 impl Received {
@@ -43,6 +45,10 @@ impl Received {
 
     pub fn pointer(&self) -> u64 {
         self.pointer
+    }
+
+    pub fn reservation_requested(&mut self, ids: &[ChangeId]) {
+        self.reserved.extend(ids.iter().map(|id| id.0));
     }
 
     pub fn fence_requested(&mut self, step: u64, open: Vec<WritePointer>) {
@@ -384,6 +390,12 @@ impl World {
         winner: Option<WritePointer>,
         label: Option<&str>,
     ) -> CheckResult {
+        if csn == 0 {
+            self.probes.hit_hot(HotProbe::LostToReservation, true);
+            return ensure(self.received.reserved.contains(&id), invariants::RESERVED, || {
+                format!("{tx} lost {id:#x} to a reservation that nobody asked for")
+            });
+        }
         self.probes.hit(if self.knobs.is_cluster() { Probe::ConflictSaid } else { Probe::Conflict });
         self.probes.hit_if(winner.is_none(), Probe::WinnerForgotten);
         let Some(committed) = csn.checked_sub(1).and_then(|index| self.reference.commits.get(index as usize)).copied()

@@ -257,8 +257,13 @@ impl World {
         let slot = match call {
             Call::Begin(count) => {
                 let (options, label) = (worker_state.options(), worker_state.label().map(Arc::from));
-                let queue = worker_state.job.as_ref().and_then(|job| job.queue);
-                let queued = queue.and_then(|queue| session.begin_queued(options, label.as_ref(), queue));
+                let job = worker_state.job.as_mut().expect("a begin has a job");
+                let priority = job.priority.as_ref();
+                let queued =
+                    job.queue.and_then(|queue| session.begin_with_priority(options, label.as_ref(), queue, priority));
+                // Before the server's hello, a begin cannot queue.
+                job.priority.take_if(|_| queued.is_none());
+                job.priority.iter().for_each(|priority| self.received.reservation_requested(&priority.reserved));
                 Ok(queued.unwrap_or_else(|| session.begin_as(options, label.as_ref(), count)))
             }
             Call::Snapshot => Ok(session.snapshot()),

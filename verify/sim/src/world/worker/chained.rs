@@ -22,7 +22,7 @@ impl World {
         if self.phase != Phase::Safety || self.now() < self.disturbances.quiet_to_us || !self.once_in(one_in) {
             return;
         }
-        let job = self.draw_job(client);
+        let job = Job { priority: None, ..self.draw_job(client) };
         // As in the real client, a LONG begin is not chained: its abort would leave it invalid.
         if job.first_call != Call::Begin(1) || job.options.kind == Kind::Long {
             return;

@@ -5,9 +5,9 @@ use seriatim_wire::ErrorCode;
 
 use crate::call::{Call, CallResult};
 use crate::invariants;
-use crate::job::Stage;
+use crate::job::{Job, Stage};
 use crate::knobs::JobKind;
-use crate::probes::Probe;
+use crate::probes::{HotProbe, Probe};
 use crate::recorder::Observed;
 use crate::reference::TxState;
 use crate::store::{Write, range_id};
@@ -44,6 +44,11 @@ impl World {
                 ensure(is_logged || timeout_ms <= short_ms, invariants::CLEAN, || {
                     format!("{tx} may write for {timeout_ms} ms, but its begin is not durable")
                 })?;
+                if let (Some(queue), Some(priority)) = (job.queue, &job.priority) {
+                    // At the end of its waiting time, a transaction may begin without its reservation.
+                    job.reserved_to_us =
+                        requested_us + self.knobs.reliable_us(priority.lease_ms.min(queue.wait_ms).into());
+                }
                 job.writes_to_us = requested_us + self.knobs.reliable_us(timeout_ms.saturating_sub(DEADLINE_MARGIN_MS));
                 if !matches!(job.kind, JobKind::Bulk | JobKind::Late) {
                     let observed = Observed::new(&snapshot, job.plan.is_serializable, (requested_us, now));
@@ -133,6 +138,7 @@ impl World {
     fn refused_by_server(&mut self, client: usize, worker: usize, call: Call, code: ErrorCode, asked: u64) {
         self.probes.hit_if(code == ErrorCode::DiskFull, Probe::DiskFull);
         self.probes.hit_if(code == ErrorCode::DiskFull, Probe::DiskFullSaid);
+        self.probes.hit_hot(HotProbe::StillQueued, code == ErrorCode::StillQueued);
         let is_ring = code == ErrorCode::Overloaded && asked == Full::EventRing as u64;
         self.probes.hit_if(is_ring, Probe::RingFull);
         let in_doubt = self.worker(client, worker).is_in_doubt();
@@ -209,6 +215,7 @@ impl World {
         self.note("refused", &[("client", client as u64), ("tx", tx.0), ("doubt", in_doubt.into())]);
         match error {
             CommitError::Conflict { csn, change_id, .. } => {
+                self.check_reservation(client, worker, change_id, csn.0)?;
                 let job = self.job(client, worker);
                 let was_read = serializable && job.changes.writes.iter().all(|id| id.0 != change_id);
                 self.probes.hit_if(was_read, Probe::SerializableRefused);
@@ -237,6 +244,20 @@ impl World {
             error => return violation(invariants::TABLE, format!("a commit within its limits was refused: {error}")),
         }
         Ok(())
+    }
+
+    /// No commit may change an ID while it is reserved. Reservations end with the server run.
+    fn check_reservation(&self, client: usize, worker: usize, id: u64, csn: u64) -> CheckResult {
+        let Some(Job { tx: Some(tx), priority: Some(priority), reserved_to_us, .. }) =
+            &self.clients[client].workers[worker].job
+        else {
+            return Ok(());
+        };
+        let is_held =
+            self.now() < *reserved_to_us && self.reference.transactions[tx].boots == self.reference.boots.len();
+        ensure(csn == 0 || !is_held || priority.reserved.iter().all(|own| own.0 != id), invariants::RESERVED, || {
+            format!("{tx} lost {id:#x} to commit {csn} during its reservation")
+        })
     }
 
     /// Handles a commit whose transaction had already ended, through an earlier attempt or otherwise.
