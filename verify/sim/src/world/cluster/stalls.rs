@@ -8,6 +8,7 @@ use seriatim_wal::Stall;
 use seriatim_wire::{Alarm, AlarmInfo, Alarms};
 
 use super::REDUNDANT;
+use crate::injected_bugs::{Bug, is_injected};
 use crate::invariants;
 use crate::job::Role;
 use crate::violation::{CheckResult, ensure};
@@ -56,7 +57,8 @@ impl World {
                 && world.leader().is_some()
         })?;
         let leader = self.leader().expect("it was just awaited");
-        let scenario = self.rng.u8(..8);
+        // Only slow disks expose this bug.
+        let scenario = if is_injected(Bug::WindowFixed) { 0 } else { self.rng.u8(..8) };
         self.note("stall scenario", &[("kind", scenario.into()), ("leader", leader as u64)]);
         match scenario {
             0 => self.all_disks_slow(leader)?,
@@ -121,7 +123,8 @@ impl World {
         }
         let term = self.term();
         self.run_for(WINDOW_USED_US)?;
-        self.expect_commit(LIVENESS_US)?;
+        // The first may have begun in the old window, and have waited for the disk since.
+        (0..2).try_for_each(|_| self.expect_commit(LIVENESS_US))?;
         self.expect_term(term)
     }
 
