@@ -181,6 +181,8 @@ impl Job {
                 priority.reserved = keys.map(|key| change_id(*key)).collect();
                 (priority.age_ms, priority.lease_ms) = (rng.u32(..500), rng.u32(..600));
                 job.priority = Some(priority);
+                // Some have to queue again.
+                job.queue.iter_mut().for_each(|queue| queue.wait_ms >>= rng.u32(..8));
             }
             // The checker takes the time of the reply for that of the begin, so it must not wait for the disk.
             let usual_ms = knobs.options.limits.short_timeout_ms;
