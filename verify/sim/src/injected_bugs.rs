@@ -127,7 +127,7 @@ bugs! {
             "a write that finds a copy-on-write disk full ends the server",
         RetrySyncsOnly, "retry-syncs-only":
             "a write that found the disk full is synced again but not written again",
-        CleanEarly, "clean-early", hook = clean_early, also_cluster = true:
+        CleanEarly, "clean-early", hook = clean_early:
             "the clean bound passes an ended transaction whose client may still write",
         LongBeginUnlogged, "long-begin-unlogged", hook = long_begin_unlogged:
             "a begin with a long timeout is answered before it is durable",
