@@ -357,7 +357,7 @@ fn imported_module(importer: &Path, imported: &str, modules: &BTreeSet<PathBuf>)
 fn no_crate_has_import_cycles() {
     let mut sources = sources();
     // The parts of the simulator still refer to each other.
-    sources.retain(|(name, _)| split_at_part(name, "src").is_some_and(|(krate, _)| krate != "verify/sim"));
+    sources.retain(|(name, _)| split_at_part(name, "src").is_some());
     let module = |name: &String| Path::new(name).with_extension("");
     let modules: BTreeSet<PathBuf> = sources.iter().map(|(name, _)| module(name)).collect();
     let mut imports = BTreeMap::<PathBuf, Vec<PathBuf>>::new();
