@@ -36,7 +36,8 @@ final class Checkout {
     /** The first group of a pattern in the protocol's page. */
     static String inProtocol(String pattern) {
         Matcher match =
-                Pattern.compile(pattern, Pattern.MULTILINE).matcher(read("formats/wire/PROTOCOL.md"));
+                Pattern.compile(pattern, Pattern.MULTILINE)
+                        .matcher(read("formats/wire/PROTOCOL.md"));
         assertTrue(pattern, match.find());
         return match.group(1);
     }
