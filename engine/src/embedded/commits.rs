@@ -43,7 +43,10 @@ impl Shared {
         scratch.commits = list;
         self.wait_for(due.ticket)?;
         for (index, tx) in lookups {
-            outcomes[index] = not_in_progress(self.lock_writer()?.group_commit.published(), tx);
+            // If the log has failed since, this outcome stays unknown. The others are durable, and must not be lost with it.
+            if let Ok(writer) = self.lock_writer() {
+                outcomes[index] = not_in_progress(writer.group_commit.published(), tx);
+            }
         }
         Ok(outcomes)
     }
