@@ -5,7 +5,6 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use seriatim_client::Client;
 use seriatim_core::{Status, WritePointer};
 use seriatim_wire::{BatchAction, BatchInfo, Writes};
 
@@ -13,6 +12,7 @@ use crate::args::CommonArgs;
 use crate::format::duration;
 use crate::tx::{EndArgs, StatusReport, TxArgs, pointer};
 use seriatim_console::output::{Outcome, escape};
+use seriatim_console::target::TimedClient;
 
 /// Batches per list request.
 const PAGE: u32 = 1_000;
@@ -171,7 +171,7 @@ fn show(args: &TxArgs) -> Outcome {
     Ok(ExitCode::SUCCESS)
 }
 
-fn find(client: &Client, tx: WritePointer, with_writes: bool) -> Result<BatchInfo, Box<dyn std::error::Error>> {
+fn find(client: &TimedClient, tx: WritePointer, with_writes: bool) -> Result<BatchInfo, Box<dyn std::error::Error>> {
     let found = client.list_batches(WritePointer(tx.0 - 1), 1, with_writes)?.pop().filter(|line| line.tx == tx);
     match found {
         Some(line) => Ok(line),

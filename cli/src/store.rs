@@ -146,7 +146,11 @@ pub fn run(command: &StoreCommand) -> Outcome {
             if *strict && client.registry()?.is_none() {
                 return Err("this server is too old for --strict".into());
             }
-            let client = if *strict { client.with_registered_stores() } else { client.clone() };
+            let client = match strict {
+                // A strict registration takes three calls.
+                true => client.with_registered_stores().with_request_timeout(client.time_left() / 3),
+                false => client.clone(),
+            };
             let changed = client.register_store(&args.name)?;
             let report = Changed { name: args.name.to_string(), changed };
             args.common.output.print(&report, |report, out| match report.changed {
