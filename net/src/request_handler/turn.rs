@@ -157,12 +157,15 @@ impl<L: LogView> Handler<L> {
         if !all.iter().all(is_plain) {
             return Taken::No;
         }
-        let aborts = all.iter().map(|tx| {
-            let due = decide::abort(core, tx).ok().flatten().filter(|due| matches!(due.answer, Answer::Known(_)));
-            due.inspect(|_| self.counts.aborted.add(1))
-        });
-        let Some(due) = aborts.collect::<Option<Due<_>>>() else { return Taken::No };
-        let due = due.map(|statuses| PendingReply::Statuses(Op::Abort, origin.id, statuses));
+        let (mut due, mut statuses) = (Due::now(()), Vec::with_capacity(all.len()));
+        for tx in all.iter() {
+            let Ok(Some(ended @ Due { answer: Answer::Known(_), .. })) = decide::abort(core, tx) else {
+                return Taken::No;
+            };
+            self.counts.aborted.add(1);
+            statuses.push(due.absorb(ended));
+        }
+        let due = due.map(|()| PendingReply::Statuses(Op::Abort, origin.id, statuses));
         self.answer(origin, due);
         Taken::Yes
     }
