@@ -131,6 +131,7 @@ class Keeper:
 
     def forget(self, notify: Callable[[], None]) -> None:
         self._waiters.pop(notify, None)
+        self._close_unwanted_offer()
         self._alarm.ring()
 
     def take(self) -> Optional[Link]:
@@ -141,6 +142,11 @@ class Keeper:
         self._offer_is_wanted = False
         if (offer := self.take()) is not None:
             offer.close()
+
+    def _close_unwanted_offer(self) -> None:
+        """The thread calls it after it has offered, and a waiter after it has left. So the later one sees both."""
+        if self._offer and not self._offer_is_wanted and not self._is_wanted():
+            self.withdraw()
 
     def close(self) -> None:
         self._closed = True
@@ -255,8 +261,7 @@ class Keeper:
             self.route.greeted(candidate)
             if self.FOR_LOOPS and (self._offer_is_wanted or self._is_wanted()) and not self._offer:
                 self._offer[0] = link
-                if not self._offer_is_wanted and not self._is_wanted():
-                    self.withdraw()
+                self._close_unwanted_offer()
             else:
                 old, self.link = self.link, link
                 if old is not None:

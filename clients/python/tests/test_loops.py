@@ -135,6 +135,43 @@ class Loops(WithServer):
 
         asyncio.run(asyncio.wait_for(main(), 20))
 
+    def test_connection_made_during_the_cancellation_is_closed(self) -> None:
+        greeted, withdrawn, offered = threading.Event(), threading.Event(), threading.Event()
+        links = []
+
+        class Interleaved(aio._Keeper):
+            """Offers the connection after the caller has withdrawn, and before its task has ended."""
+
+            def _greet(self, *arguments):
+                links.append(super()._greet(*arguments))
+                greeted.set()
+                withdrawn.wait(20)
+                return links[-1]
+
+            def _take_turn(self, deadline):
+                taken = super()._take_turn(deadline)
+                if links:
+                    offered.set()
+                return taken
+
+            def withdraw(self):
+                super().withdraw()
+                if not withdrawn.is_set():
+                    withdrawn.set()
+                    offered.wait(20)
+
+        async def main() -> None:
+            client = aio.connect(self.server.address)
+            task = asyncio.ensure_future(client.__aenter__())
+            await asyncio.to_thread(greeted.wait, 20)
+            connecting = client._connection.connecting
+            task.cancel()
+            await asyncio.wait([task, connecting])
+            self.assertEqual([link.lost is None for link in links], [False])
+
+        with mock.patch.object(aio.Client, "_KEEPER", Interleaved), mock.patch.object(aio, "TICK_SECONDS", 20):
+            asyncio.run(main())
+
     def test_blocking_client_refuses_async_functions(self) -> None:
         async def nothing(*_: object) -> None:
             pass
