@@ -26,6 +26,18 @@ def wait_until(what: str, probe: Callable[[], Any], seconds: float = 60) -> Any:
     return value
 
 
+class Listener:
+    address: str
+
+    @property
+    def host(self) -> str:
+        return self.address.split(":")[0]
+
+    @property
+    def port(self) -> int:
+        return int(self.address.split(":")[1])
+
+
 class Process:
     """A child process whose output goes to a file. The end of a `with` block kills it."""
 
@@ -71,7 +83,7 @@ class Process:
             self.process.wait()
 
 
-class Server(Process):
+class Server(Process, Listener):
     """`seriatim serve`, with its log beside its data directory. A restart keeps the data and the address for clients."""
 
     def __init__(self, binary: Union[str, Path], data: Path, *options: str, address: str = "127.0.0.1:0") -> None:

@@ -6,11 +6,12 @@ import asyncio
 import random
 import sys
 
+from proxy import Proxy, replace
+
 from seriatim.wire import ERROR, Reader, text
 
 from .network import Impostor, Name
-from .proxy import Proxy, replace
-from .servers import Cluster, own_host
+from .servers import Cluster, Server, own_host
 
 _NOT_LEADER = 11
 _LOOKUPS_MS = (0, 300, 1200, 2500)
@@ -19,7 +20,7 @@ _CUT_EVERY_SECONDS = 0.3
 
 class BadNetwork:
     def __init__(self) -> None:
-        self._ways: list[tuple[Name, Impostor, Proxy]] = []
+        self._ways: list[tuple[Name, Impostor, Proxy[Server]]] = []
         self.cuts = 0
 
     @property
@@ -28,7 +29,7 @@ class BadNetwork:
 
     async def start(self, cluster: Cluster) -> None:
         for member in cluster.members:
-            proxy = await Proxy(member).start()
+            proxy = await Proxy(member).start(own_host())
             proxy.trap(ERROR, replace(self._redirect_to_a_name), times=sys.maxsize)
             frozen = await Impostor("frozen", own_host(), proxy.port).start()
             self._ways.append((Name(frozen.host, proxy.host, lookup_ms=1200), frozen, proxy))

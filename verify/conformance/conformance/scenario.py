@@ -8,10 +8,11 @@ from collections.abc import Awaitable, Coroutine
 from pathlib import Path
 from typing import Any, Callable, NamedTuple, Optional, Union
 
+from proxy import Proxy
+
 from .adapter import LANGUAGES, Adapter, AdapterExited, Failure, Json, StepError
 from .handles import PATIENT, Client, patiently
 from .network import Impostor, Manner
-from .proxy import Proxy
 from .servers import Cluster, Server, command, own_host
 
 
@@ -23,7 +24,7 @@ class Stage:
         self._futures = futures
         self._numbers = itertools.count()
         self._clients: list[Client] = []
-        self._started: list[Union[Server, Cluster, Proxy, Impostor]] = []
+        self._started: list[Union[Server, Cluster, Proxy[Server], Impostor]] = []
 
     async def server(self, *options: str, host: Optional[str] = None) -> Server:
         server = Server(self.directory / f"server-{next(self._numbers)}", *options, host=host)
@@ -35,10 +36,10 @@ class Stage:
         self._started.append(cluster)
         return await cluster.start()
 
-    async def proxy(self, server: Server, port: int = 0) -> Proxy:
+    async def proxy(self, server: Server, port: int = 0) -> Proxy[Server]:
         proxy = Proxy(server)
         self._started.append(proxy)
-        return await proxy.start(port)
+        return await proxy.start(own_host(), port)
 
     async def impostor(self, manner: Manner, port: int = 0) -> Impostor:
         impostor = Impostor(manner, own_host(), port)
@@ -59,7 +60,7 @@ class Stage:
         server = await self.server()
         return server, await self._connect_patiently(server.address, options)
 
-    async def proxied(self, **options: object) -> tuple[Server, Proxy, Client]:
+    async def proxied(self, **options: object) -> tuple[Server, Proxy[Server], Client]:
         proxy = await self.proxy(await self.server())
         return proxy.server, proxy, await self._connect_patiently(proxy.address, options)
 

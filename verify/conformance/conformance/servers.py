@@ -10,19 +10,17 @@ import os
 import secrets
 import signal
 import subprocess
-import sys
 from collections.abc import Awaitable
 from pathlib import Path
 from typing import Callable, Optional
+
+import kit
 
 from seriatim import messages
 from seriatim.messages import Op
 from seriatim.wire import Frames, Reader, frame, u64
 
 from .adapter import ROOT, Failure, Json
-
-sys.path.insert(0, str(ROOT / "verify/kit"))
-import kit
 
 BINARY = os.environ.get("SERIATIM_BIN", str(ROOT / "target/debug/seriatim"))
 CERTIFICATES = ROOT / "cli/tests/certificates"
@@ -60,19 +58,7 @@ async def command(*arguments: str) -> Optional[Json]:
     return dict(json.loads(output)) if process.returncode == 0 else None
 
 
-class Listener:
-    address: str
-
-    @property
-    def host(self) -> str:
-        return self.address.split(":")[0]
-
-    @property
-    def port(self) -> int:
-        return int(self.address.split(":")[1])
-
-
-class Server(Listener):
+class Server(kit.Listener):
     """`seriatim serve`. After a kill it starts again at the same addresses."""
 
     def __init__(self, directory: Path, *options: str, host: Optional[str] = None) -> None:

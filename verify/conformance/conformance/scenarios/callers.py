@@ -6,11 +6,12 @@ import asyncio
 import contextlib
 from typing import Optional
 
+from proxy import hold, refuse
+
 from seriatim.messages import Op
 
 from ..adapter import StepError
 from ..handles import NEVER, Stores, Transaction
-from ..proxy import hold, refuse
 from ..scenario import Stage, equal, expect, fails, scenario
 from ..servers import until
 

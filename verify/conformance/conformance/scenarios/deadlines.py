@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import time
 
+from proxy import REPLY, Trap, hold
+
 from seriatim.messages import Op
 from seriatim.wire import Reader
 
 from ..handles import NEVER
-from ..proxy import REPLY, Trap, hold
 from ..scenario import Stage, equal, expect, fails, scenario
 from ..servers import Server, until
 

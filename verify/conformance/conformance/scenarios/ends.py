@@ -7,12 +7,13 @@ import contextlib
 import time
 from typing import Optional
 
+from proxy import Proxy, answer
+
 from seriatim.messages import Op
 from seriatim.wire import Reader, text, u64, varint
 
 from ..adapter import StepError
 from ..handles import Client, Stores, Transaction
-from ..proxy import Proxy, answer
 from ..scenario import Stage, equal, expect, fails, scenario
 from ..servers import Server, until
 
@@ -227,7 +228,7 @@ async def snapshot_names_crash_intervals(stage: Stage) -> None:
     equal(named, [False, True, False], "invalid: committed, possibly issued before the crash, committed")
 
 
-def _registered(proxy: Proxy) -> list[str]:
+def _registered(proxy: Proxy[Server]) -> list[str]:
     return [Reader(frame.body).text() for frame in proxy.seen(Op.REGISTER_STORE)]
 
 
@@ -242,7 +243,7 @@ async def participants_are_registered(stage: Stage) -> None:
             await client.step("register_store", store="rome")
         stores, replies = Stores(client, "a"), list[int]()
 
-        async def note(proxy: Proxy = proxy, replies: list[int] = replies) -> None:
+        async def note(proxy: Proxy[Server] = proxy, replies: list[int] = replies) -> None:
             replies.append(len(proxy.seen(Op.REGISTER_STORE + 0x80)))
 
         stores.before_answer = note

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import signal
 
+from proxy import REPLY, hold
+
 from seriatim.messages import Op
 
 from ..adapter import StepError
 from ..handles import PATIENT, Transaction
-from ..proxy import REPLY, hold
 from ..scenario import Stage, equal, expect, scenario
 
 

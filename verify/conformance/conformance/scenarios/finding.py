@@ -7,12 +7,13 @@ import contextlib
 import time
 from typing import get_args
 
+from proxy import REPLY, Connection, Frame, cut, hold, refuse
+
 from seriatim.messages import Op
 
 from ..adapter import StepError
 from ..handles import NEVER, PATIENT
 from ..network import Manner, Name
-from ..proxy import REPLY, Connection, Frame, cut, hold, refuse
 from ..scenario import Stage, equal, expect, fails, scenario
 from ..servers import CERTIFICATES, own_host, tls, until
 

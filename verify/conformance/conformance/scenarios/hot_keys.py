@@ -6,13 +6,14 @@ import asyncio
 import itertools
 from typing import Optional
 
+from proxy import Frame
+
 from seriatim import change_id
 from seriatim.messages import Op
 from seriatim.wire import PRIORITY, QUEUED, Reader
 
 from ..adapter import StepError
 from ..handles import Client, Transaction
-from ..proxy import Frame
 from ..scenario import Stage, equal, expect, fails, scenario
 from ..servers import until
 

@@ -6,12 +6,13 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Optional
 
+from proxy import REPLY, Action, Connection, answer, cut, hold, refuse, repeat, replace
+
 from seriatim.messages import Op
 from seriatim.wire import Reader, u64
 
 from ..adapter import StepError
 from ..handles import NEVER, PATIENT, Stores, Transaction, patiently
-from ..proxy import REPLY, Action, Connection, answer, cut, hold, refuse, repeat, replace
 from ..scenario import Stage, equal, expect, fails, scenario
 
 OVERLOADED, SHUTTING_DOWN, NOT_LEADER, UNAUTHORIZED = 7, 9, 11, 12

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import random
 
+from proxy import REPLY, Connection, Frame, hold
+
 from seriatim import change_id, messages
 from seriatim.messages import Op
 from seriatim.wire import CHAINED, Reader, u64
 
-from ..proxy import REPLY, Connection, Frame, hold
 from ..scenario import Stage, equal, expect, fails, scenario
 
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import shutil
 
+from proxy import REPLY, replace
+
 from seriatim.messages import Op
 from seriatim.wire import Reader, u64
 
 from ..adapter import StepError
 from ..handles import Stores
-from ..proxy import REPLY, replace
 from ..scenario import Stage, equal, expect, fails, scenario
 
 

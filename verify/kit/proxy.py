@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import struct
-from typing import Callable, NamedTuple, Optional
+from typing import Callable, Generic, NamedTuple, Optional, TypeVar
+
+from kit import Listener
 
 from seriatim.wire import ERROR, text, varint
 
-from .servers import Listener, Server, own_host
+Server = TypeVar("Server", bound=Listener)
 
 _HEADER = struct.Struct("<IBBHQ")
 REPLY = 0x80
@@ -105,7 +107,7 @@ class Trap:
             connection.send(frame)
 
 
-class Proxy(Listener):
+class Proxy(Listener, Generic[Server]):
     def __init__(self, server: Server) -> None:
         self.server = server
         self.address = ""
@@ -119,8 +121,8 @@ class Proxy(Listener):
         self._traps: list[Trap] = []
         self._listener: Optional[asyncio.AbstractServer] = None
 
-    async def start(self, port: int = 0) -> Proxy:
-        listener = self._listener = await asyncio.start_server(self._serve, own_host(), port)
+    async def start(self, host: str, port: int = 0) -> Proxy[Server]:
+        listener = self._listener = await asyncio.start_server(self._serve, host, port)
         self.address = "{}:{}".format(*listener.sockets[0].getsockname())
         return self
 
