@@ -5,17 +5,24 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import struct
-from typing import Callable, Generic, NamedTuple, Optional, TypeVar
+import sys
+import threading
+from collections.abc import Container
+from typing import Callable, Generic, NamedTuple, Optional, TypeVar, Union
 
 from kit import Listener
 
 from seriatim.wire import ERROR, text, varint
 
 Server = TypeVar("Server", bound=Listener)
+Result = TypeVar("Result")
+Ops = Union[int, Container[int]]
 
 _HEADER = struct.Struct("<IBBHQ")
 REPLY = 0x80
 """Added to a request's op for that of its reply."""
+REPLIES = range(REPLY, 256)
+ALWAYS = sys.maxsize
 
 
 class Frame(NamedTuple):
@@ -87,8 +94,8 @@ def refuse(code: int, closes: bool = False, asked: int = 0) -> Action:
 
 
 class Trap:
-    def __init__(self, op: int, action: Action, times: int) -> None:
-        self.op, self.action, self.times = op, action, times
+    def __init__(self, ops: Ops, action: Action, times: int) -> None:
+        self.ops, self.action, self.times = [ops] if isinstance(ops, int) else ops, action, times
         self.caught: list[tuple[Connection, Frame]] = []
         self._sprung = asyncio.Event()
 
@@ -126,9 +133,9 @@ class Proxy(Listener, Generic[Server]):
         self.address = "{}:{}".format(*listener.sockets[0].getsockname())
         return self
 
-    def trap(self, op: int, action: Action, times: int = 1) -> Trap:
-        """Applies `action` to the next frames with this op, instead of forwarding them. Earlier traps come first."""
-        self._traps.append(Trap(op, action, times))
+    def trap(self, ops: Ops, action: Action, times: int = 1) -> Trap:
+        """Applies `action` to the next frames with these ops, instead of forwarding them. Earlier traps come first."""
+        self._traps.append(Trap(ops, action, times))
         return self._traps[-1]
 
     def seen(self, op: int) -> list[Frame]:
@@ -176,5 +183,39 @@ class Proxy(Listener, Generic[Server]):
                 self.frames.append(frame)
                 if self.down and op < REPLY:
                     continue
-                trap = next((trap for trap in self._traps if trap.op == op and len(trap.caught) < trap.times), None)
+                trap = next((trap for trap in self._traps if op in trap.ops and len(trap.caught) < trap.times), None)
                 trap.spring(connection, frame) if trap else connection.send(frame)
+
+
+class ProxyThread(Proxy[Server]):
+    """A running proxy with an event loop of its own, for callers that have none or block theirs."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server)
+        listens = threading.Event()
+
+        async def serve() -> None:
+            self._loop, self._closing = asyncio.get_running_loop(), asyncio.Event()
+            await self.start("127.0.0.1")
+            listens.set()
+            await self._closing.wait()
+            await self.kill()
+
+        self._thread = threading.Thread(target=asyncio.run, args=(serve(),), daemon=True)
+        self._thread.start()
+        listens.wait()
+
+    def call(self, function: Callable[..., Result], *arguments: object) -> Result:
+        """Calls a function on the proxy's thread, as is necessary to send a frame or to close a connection."""
+
+        async def call() -> Result:
+            return function(*arguments)
+
+        return asyncio.run_coroutine_threadsafe(call(), self._loop).result()
+
+    def trap(self, ops: Ops, action: Action, times: int = 1) -> Trap:
+        return self.call(super().trap, ops, action, times)
+
+    def close(self) -> None:
+        self._loop.call_soon_threadsafe(self._closing.set)
+        self._thread.join()

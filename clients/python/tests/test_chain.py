@@ -3,21 +3,21 @@
 import asyncio
 import contextlib
 import os
-import socket
 import threading
 import unittest
 from collections.abc import Iterator
-from typing import Any, Callable, Optional
+from typing import Any
 from unittest import mock
+
+from proxy import ALWAYS, REPLY, cut
 
 import seriatim
 from seriatim import Outcome, State, aio, chain, messages
 from seriatim.link import Link
 from seriatim.messages import Op
-from seriatim.wire import CHAINED, Frame, Reader
+from seriatim.wire import CHAINED, Reader
 
-from .server import Proxy, Server
-from .test_server import once
+from .server import Server
 
 BEGIN, COMMIT, ABORT, CHAINED_BEGIN = (Op.BEGIN, 0), (Op.COMMIT, 0), (Op.ABORT, 0), (Op.BEGIN, CHAINED)
 
@@ -46,21 +46,6 @@ def write(tx: Any, key: str = "alice") -> int:
     return int(tx.write_pointer)
 
 
-class LosesAnAbort(Proxy):
-    """Disconnects instead of forwarding the first write that starts with an abort."""
-
-    has_lost = False
-
-    def _requests(self, client: socket.socket, server: socket.socket) -> None:
-        with contextlib.suppress(OSError):
-            while data := client.recv(1 << 16):
-                if data[4:5] == bytes([Op.ABORT]) and not self.has_lost:
-                    self.has_lost = True
-                    break
-                server.sendall(data)
-            server.shutdown(socket.SHUT_RDWR)
-
-
 class Chains(unittest.TestCase):
     def setUp(self) -> None:
         self.server = Server("--dev")
@@ -76,10 +61,10 @@ class Chains(unittest.TestCase):
         self.addCleanup(client.close)
         return client
 
-    def through(self, passes: Callable[[Frame], Optional[bool]]) -> str:
-        proxy = Proxy(self.server, passes)
-        self.addCleanup(proxy.close)
-        return proxy.address
+    def losing_commit_replies(self, times: int) -> seriatim.Client:
+        proxy = self.server.proxy(self)
+        proxy.trap(Op.COMMIT + REPLY, cut, times)
+        return self.connect(proxy.address)
 
     def assert_ended(self, commits: int, aborts: int) -> None:
         self.client.abort(self.client.run(lambda tx: tx.write_pointer))  # Its commit publishes all earlier ends.
@@ -134,12 +119,12 @@ class Chains(unittest.TestCase):
         self.assert_ended(2, 1)
 
     def test_next_sees_a_commit_whose_reply_was_lost(self) -> None:
-        with self.connect(self.through(once(Op.COMMIT))).chain() as transactions:
+        with self.losing_commit_replies(1).chain() as transactions:
             first = transactions.run(write, retries=0)
             self.assertTrue(transactions.run(lambda tx: tx.is_visible(first)))
 
     def test_commit_in_doubt_is_unknown(self) -> None:
-        client = self.connect(self.through(lambda reply: reply.op != Op.COMMIT + 0x80))
+        client = self.losing_commit_replies(ALWAYS)
         with client.chain() as transactions, transactions.transaction() as tx:
             write(tx)
             self.assertRaises(seriatim.UnknownOutcome, tx.commit, timeout=1)
@@ -158,13 +143,13 @@ class Chains(unittest.TestCase):
                         write(tx)
 
         for run in (blocking, lambda address: asyncio.run(tasks(address))):
-            proxy = LosesAnAbort(self.server, lambda reply: True)
-            self.addCleanup(proxy.close)
+            proxy = self.server.proxy(self)
+            abort = proxy.trap(Op.ABORT, cut)
             # The second block finds its spare stale, and aborts it along with its own begin.
             with mock.patch.object(chain, "_SPARE_SECONDS_MAX", 0.0):
                 run(proxy.address)
             self.client.run(write)  # Its commit publishes all earlier ends.
-            self.assertEqual((proxy.has_lost, self.client.state().numbers["open"]), (True, 0))
+            self.assertEqual((len(abort.caught), self.client.state().numbers["open"]), (1, 0))
 
     def test_stale_spare_is_replaced(self) -> None:
         with mock.patch.object(chain, "_SPARE_SECONDS_MAX", 0.0), self.client.chain() as transactions:

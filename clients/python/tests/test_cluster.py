@@ -7,13 +7,14 @@ import time
 import unittest
 from typing import Any, Callable, Optional
 
+from proxy import REPLY, cut
+
 import seriatim
 from seriatim import aio, messages
 from seriatim.messages import Op
 from seriatim.wire import ERROR, Frames, frame, text, varint
 
-from .server import Proxy, Server
-from .test_server import once
+from .server import Server
 
 _HEADER_BYTES = 16
 
@@ -143,8 +144,8 @@ class Cluster(unittest.TestCase):
 
     def test_in_doubt_commit_is_retried_at_the_next_leader(self) -> None:
         def check(commit: Callable[..., Optional[int]]) -> None:
-            proxy = Proxy(self.server, once(Op.COMMIT))
-            self.addCleanup(proxy.close)
+            proxy = self.server.proxy(self)
+            proxy.trap(Op.COMMIT + REPLY, cut)
             with seriatim.connect(self.server.address) as client:
                 before = client.snapshot().csn
             self.assertEqual(commit([proxy.address, self.server.address]), before + 1)

@@ -17,11 +17,14 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Callable
 
+from kit import wait_until
+from proxy import REPLY, hold
+
 import seriatim
 from seriatim import Outcome, State, aio, errors, fork
 from seriatim.messages import Op
 
-from .server import CA_FILE, TLS_OPTIONS, Proxy, Server
+from .server import CA_FILE, TLS_OPTIONS, Server
 from .test_server import WithServer
 
 
@@ -81,15 +84,14 @@ class Forks(WithServer):
             self.in_child(lambda: tx.write_pointer)
 
     def test_fork_while_another_thread_waits_for_a_reply(self) -> None:
-        asked, forked = threading.Event(), threading.Event()
-        proxy = Proxy(self.server, lambda reply: reply.op != Op.STATE + 0x80 or asked.set() or forked.wait(30))
-        self.addCleanup(proxy.close)
+        proxy = self.server.proxy(self)
+        reply = proxy.trap(Op.STATE + REPLY, hold)
         client = self.connect(proxy.address)
         with ThreadPoolExecutor(1) as thread:
             state = thread.submit(client.state)
-            asked.wait()
+            wait_until("the reply is held", lambda: reply.caught)
             self.in_child(lambda: commit(client))
-            forked.set()
+            proxy.call(reply.release)
             self.assertTrue(state.result().durable)
 
     def test_fork_waits_for_a_call_into_openssl(self) -> None:

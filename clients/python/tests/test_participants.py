@@ -7,12 +7,14 @@ import unittest
 from typing import Any
 from unittest import mock
 
+from proxy import ALWAYS, REPLY, hold
+
 import seriatim
 from seriatim import Outcome, State, aio
 from seriatim.messages import Op
 from seriatim.session import Session
 
-from .server import Proxy, Server
+from .server import Server
 
 
 class Store:
@@ -98,8 +100,8 @@ class Participants(unittest.TestCase):
         self.assertIs(asyncio.run(main()), State.INVALID)  # The flush may have written after the rollback.
 
     def test_abort_keeps_to_its_timeout(self) -> None:
-        proxy = Proxy(self.server, lambda frame: None if frame.op & 0x7F in (Op.ABORT, Op.STATUS) else True)
-        self.addCleanup(proxy.close)
+        proxy = self.server.proxy(self)
+        proxy.trap((Op.ABORT + REPLY, Op.STATUS + REPLY), hold, ALWAYS)
         with seriatim.connect(proxy.address, timeout=60) as client, client.transaction() as tx:
             tx.enlist(Store())
             start = time.monotonic()

@@ -13,39 +13,29 @@ import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, Callable, Optional
+from typing import Any, Callable
 from unittest import mock
+
+from kit import wait_until
+from proxy import ALWAYS, REPLIES, REPLY, hold
 
 import seriatim
 from seriatim import State, aio, keeper
 from seriatim.errors import Late, Overloaded
 from seriatim.messages import Op
 from seriatim.session import Session, _pause
-from seriatim.wire import Frame
 
-from .server import Proxy, refusing
+from .server import refusing
 from .test_cluster import commit_blocking, commit_in_a_task
 from .test_server import WithServer
 
 
-class WithProxy(WithServer):
-    def proxy(self, passes: Callable[[Frame], Optional[bool]] = lambda _: True) -> Proxy:
-        self.hellos = threading.Semaphore(0)
-
-        def count(reply: Frame) -> Optional[bool]:
-            if reply.op == Op.HELLO + 0x80:
-                self.hellos.release()
-            return passes(reply)
-
-        proxy = Proxy(self.server, count)
-        self.addCleanup(proxy.close)
-        return proxy
-
+class WithName(WithServer):
     def by_name(self) -> str:
         return self.server.address.replace("127.0.0.1", "localhost")
 
 
-class BlockedLoops(WithProxy):
+class BlockedLoops(WithName):
     def test_blocked_loop_does_not_cost_the_connection(self) -> None:
         async def main() -> None:
             async with aio.connect(self.server.address, reply_timeout=0.5) as client:
@@ -64,17 +54,19 @@ class BlockedLoops(WithProxy):
                 with self.assertRaisesRegex(seriatim.Unavailable, "the event loop was blocked"):
                     await call
 
-        asyncio.run(main(self.proxy(lambda reply: reply.op != Op.STATE + 0x80 or None).address))
+        proxy = self.server.proxy(self)
+        proxy.trap(Op.STATE + REPLY, hold, ALWAYS)
+        asyncio.run(main(proxy.address))
 
     @unittest.skipUnless(sys.platform == "linux", "needs POLLRDHUP")
     def test_blocked_loop_keeps_its_transactions_connected(self) -> None:
-        async def main(proxy: Proxy) -> None:
+        async def main() -> None:
             async with aio.connect(proxy.address) as client, client.transaction():
-                self.hellos.acquire()
-                proxy._sockets[1].shutdown(socket.SHUT_RDWR)
-                self.assertTrue(self.hellos.acquire(timeout=5))
+                proxy.call(proxy.disconnect)
+                wait_until("the client is back", lambda: len(proxy.seen(Op.HELLO + REPLY)) > 1, 5)
 
-        asyncio.run(main(self.proxy()))
+        proxy = self.server.proxy(self)
+        asyncio.run(main())
 
     def test_lookup_needs_no_thread_of_the_loops_executor(self) -> None:
         async def main() -> None:
@@ -90,7 +82,7 @@ class BlockedLoops(WithProxy):
         asyncio.run(main())
 
 
-class Threads(WithProxy):
+class Threads(WithName):
     def test_client_connects_without_any_thread(self) -> None:
         with refusing() as refused, mock.patch("_thread.start_new_thread", side_effect=RuntimeError("can't start new thread")):
             for commit in (commit_blocking, commit_in_a_task):
@@ -179,12 +171,10 @@ class Threads(WithProxy):
         self.assertEqual(self.output(program), "True\n")
 
     def test_idle_transaction_leaves_a_frozen_member(self) -> None:
-        frozen = threading.Event()
-        first = Proxy(self.server, lambda _: not frozen.is_set() or None)
-        self.addCleanup(first.close)
-        with self.connect([first.address, self.proxy().address], silence_timeout=0.3).transaction():
-            frozen.set()
-            self.assertTrue(self.hellos.acquire(timeout=10))
+        first, second = self.server.proxy(self), self.server.proxy(self)
+        with self.connect([first.address, second.address], silence_timeout=0.3).transaction():
+            first.trap(REPLIES, hold, ALWAYS)
+            wait_until("the client is at the second member", lambda: second.seen(Op.HELLO + REPLY), 10)
 
     def test_unanswered_abort_is_sent_again_without_a_call(self) -> None:
         client, observer = self.connect(), self.connect()

@@ -8,16 +8,18 @@ import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, Optional
+from typing import Any
 from unittest import mock
+
+from proxy import REPLY, cut
 
 import seriatim
 from seriatim import State, aio, messages
 from seriatim.messages import Begin, Op
 from seriatim.snapshot import PointerSet
-from seriatim.wire import Frame, Reader, u64
+from seriatim.wire import Reader, u64
 
-from .server import Proxy, Server
+from .server import Server
 
 
 class Versions:
@@ -38,19 +40,6 @@ class Versions:
 
 def add(store: Versions, tx: Any) -> None:
     store.put(tx, "sum", store.get(tx, "sum") + 1)
-
-
-def once(op: Op) -> Any:
-    """A proxy filter that disconnects at the first reply to `op`."""
-    cut: list[Frame] = []
-
-    def passes(reply: Frame) -> Optional[bool]:
-        if reply.op != op + 0x80 or cut:
-            return True
-        cut.append(reply)
-        return False
-
-    return passes
 
 
 class WithServer(unittest.TestCase):
@@ -314,8 +303,8 @@ class Asyncio(WithServer):
 
                 self.assertEqual(len(set(await asyncio.gather(*(one(str(n)) for n in range(50))))), 50)
 
-        proxy = Proxy(self.server, once(Op.COMMIT))
-        self.addCleanup(proxy.close)
+        proxy = self.server.proxy(self)
+        proxy.trap(Op.COMMIT + REPLY, cut)
         asyncio.run(run())
 
     def test_cancelled_commit_rolls_back_only_if_uncommitted(self) -> None:

@@ -6,33 +6,30 @@ import select
 import socket
 import threading
 import time
-from typing import Any, Callable, Optional
+from typing import Any, Callable
 from unittest import mock
+
+from proxy import ALWAYS, REPLIES, REPLY, Connection, Frame
 
 import seriatim
 from seriatim import aio
 from seriatim.keeper import Alarm
 from seriatim.link import _RECEIVE
 from seriatim.messages import Op
-from seriatim.wire import Frame
 
-from .server import Proxy
 from .test_server import WithServer
 
 
 class Timeouts(WithServer):
     def dying(self) -> str:
         """An address whose first connection loses every reply after the hello."""
-        hellos = 0
+        proxy = self.server.proxy(self)
 
-        def passes(reply: Frame) -> Optional[bool]:
-            nonlocal hellos
-            hello = reply.op == Op.HELLO + 0x80
-            hellos += hello
-            return hello or hellos > 1 or None
+        def lose(connection: Connection, reply: Frame) -> None:
+            if reply.op == Op.HELLO + REPLY or connection is not proxy.connections[0]:
+                connection.send(reply)
 
-        proxy = Proxy(self.server, passes)
-        self.addCleanup(proxy.close)
+        proxy.trap(REPLIES, lose, ALWAYS)
         return proxy.address
 
     def setups(self) -> list[dict[str, Any]]:

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import random
-import sys
 
-from proxy import Proxy, replace
+from proxy import ALWAYS, Proxy, replace
 
 from seriatim.wire import ERROR, Reader, text
 
@@ -30,7 +29,7 @@ class BadNetwork:
     async def start(self, cluster: Cluster) -> None:
         for member in cluster.members:
             proxy = await Proxy(member).start(own_host())
-            proxy.trap(ERROR, replace(self._redirect_to_a_name), times=sys.maxsize)
+            proxy.trap(ERROR, replace(self._redirect_to_a_name), times=ALWAYS)
             frozen = await Impostor("frozen", own_host(), proxy.port).start()
             self._ways.append((Name(frozen.host, proxy.host, lookup_ms=1200), frozen, proxy))
 
