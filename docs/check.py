@@ -20,14 +20,13 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 from pathlib import Path
 from typing import Iterator, NamedTuple, Optional
 
 import charts
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "verify/kit"))
-from kit import Server
+from kit import Process, Server
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
@@ -240,21 +239,17 @@ class Runner:
         files = "".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
         site = f"server {{ listen unix:{path}; {block.text} }}"
         settings.write_text(f"daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {files} {site} }}")
-        process = subprocess.Popen([program, "-p", self.directory, "-e", "nginx.log", "-c", settings])
 
         def status(method: str, route: str) -> int:
             connection = http.client.HTTPConnection("db.example")
             with socket.socket(socket.AF_UNIX) as connection.sock:
-                while connection.sock.connect_ex(path) and process.poll() is None:
-                    time.sleep(0.01)
+                nginx.wait_until("nginx listens", lambda: connection.sock.connect_ex(path) == 0)
                 connection.request(method, route, headers={"x-seriatim": "1"})
                 return connection.getresponse().status
 
-        try:
+        command = program, "-p", self.directory, "-e", "stderr", "-c", settings
+        with Process(self.directory / "nginx.log").spawn(*command) as nginx:
             found = [status("GET", "/status"), status("POST", "/transactions/1/invalidate")]
-        finally:
-            process.kill()
-            process.wait()
         return None if found == [200, 403] else f"{block.where()}: a read and a write through nginx get {found}"
 
     def parse(self, where: str, line: str) -> Optional[str]:

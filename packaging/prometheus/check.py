@@ -124,14 +124,14 @@ def check(seriatim: str, scratch: pathlib.Path) -> list[str]:
         )
         if problems := promtool("check", "config", config):
             return wrong + problems
-        log = scratch / "prometheus.log"
-        storage = f"--storage.tsdb.path={scratch / 'prometheus'}"
-        with Process(log).spawn(
-            "prometheus", f"--config.file={config}", storage, "--web.listen-address=127.0.0.1:0"
-        ) as process:
+        options = (
+            f"--config.file={config}",
+            f"--storage.tsdb.path={scratch / 'prometheus'}",
+            "--web.listen-address=127.0.0.1:0",
+        )
+        with Process(scratch / "prometheus.log").spawn("prometheus", *options) as process:
             look = process.wait_until
-            listens = re.compile(r'msg="Listening on" address=(\S+)')
-            prometheus = Prometheus(look("Prometheus listens", lambda: listens.search(log.read_text()))[1])
+            prometheus = Prometheus(process.says(r'msg="Listening on" address=(\S+)')[1])
             look("Prometheus is ready", prometheus.is_ready)
             # Rates are differences: one scrape before the load, and one after it.
             look("a first scrape", lambda: prometheus.values("up == 1"))

@@ -24,7 +24,7 @@ from pathlib import Path
 from statistics import median
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "verify/kit"))
-from kit import Process, Server
+import kit
 
 ROOT = Path(__file__).resolve().parents[2]
 CLIENTS = ("rust", "java", "go", "node", "python", "asyncio")
@@ -44,11 +44,10 @@ def server(side: str, binary: Path, directory: Path) -> Iterator[str]:
             with socket.create_server(("127.0.0.1", 0)) as unused:  # To Redis, port 0 means no TCP.
                 port = unused.getsockname()[1]
             options = f"--bind 127.0.0.1 --port {port} --appendonly yes --appendfsync always --auto-aof-rewrite-percentage 0"
-            with Process(Path(data, "log")).spawn("redis-server", *options.split(), "--save", "", "--dir", data) as redis:
-                redis.wait_until("Redis listens", lambda: "ready to accept" in redis.log.read_text().lower())
+            with kit.redis(Path(data, "log"), *options.split()):
                 yield f"127.0.0.1:{port}"
         else:
-            with Server(binary, Path(data, "data"), "--admin", "off").start() as ours:
+            with kit.Server(binary, Path(data, "data"), "--admin", "off").start() as ours:
                 yield ours.address
 
 

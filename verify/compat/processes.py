@@ -5,16 +5,14 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import sys
 import tempfile
 import unittest
 from pathlib import Path
 from typing import Any, Callable
 
-import seriatim
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "verify/kit"))
 import kit
+
+import seriatim
 
 ROOT = Path(__file__).resolve().parents[2]
 # The release under test is the one whose Python client is on the path.

@@ -5,4 +5,4 @@ cd "$(dirname "$0")"
 ./build.sh
 # Side by side, since the tests mostly wait for other processes.
 printf '%s\n' 8ad96bf fbb9ef8 | xargs -P 2 -I RELEASE bash -c \
-    'set -o pipefail; PYTHONPATH=../../target/compat/$0/clients/python python3 -B -m unittest --verbose "$@" 2>&1 | sed "s/^/$0: /"' RELEASE "$@"
+    'set -o pipefail; PYTHONPATH=../kit:../../target/compat/$0/clients/python python3 -B -m unittest --verbose "$@" 2>&1 | sed "s/^/$0: /"' RELEASE "$@"

@@ -11,6 +11,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Callable
 
+import kit
 from processes import IS_FIRST, NEW, OLD, Case, run, run_json, wait_until
 
 import seriatim
@@ -89,17 +90,9 @@ class Tables(Case):
         for program in (OLD_PROGRAM, NEW_PROGRAM):
             self.assert_whole(program)
 
-    def start(self, *command: object, **options: Any) -> None:
-        process = subprocess.Popen(
-            [str(word) for word in command], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, **options
-        )
-        self.addCleanup(process.wait)
-        self.addCleanup(process.terminate)
-
     def start_redis(self, name: str) -> Path:
         socket = self.directory / name
-        self.start("redis-server", "--port", 0, "--save", "", "--unixsocket", socket)
-        wait_until("Redis listens", socket.exists)
+        self.addCleanup(kit.redis(socket.with_suffix(".log"), "--port", 0, "--unixsocket", socket).kill)
         return socket
 
     def test_old_embedded_database_opens_whole(self) -> None:
@@ -177,7 +170,8 @@ class Tables(Case):
         options = {"cwd": home, **UNPRIVILEGED}
         initdb = [str(programs / "initdb"), "-D", "data", "-U", "tester", "-A", "trust", "--no-sync"]
         subprocess.run(initdb, check=True, capture_output=True, **options)
-        self.start(programs / "postgres", "-D", "data", "-k", home, "-h", "", "-F", **options)
+        postgres = kit.Process(home / "log").spawn(programs / "postgres", "-D", "data", "-k", home, "-h", "", "-F", **options)
+        self.addCleanup(postgres.stop)
         wait_until("PostgreSQL answers", lambda: bool(run(programs / "pg_isready", "-h", home)))
         self.upgrade([f"bank=postgres://tester@{str(home).replace('/', '%2F')}/postgres"])
 

@@ -1,6 +1,6 @@
 """Writes stored-RELEASE.tar.gz with that release. It documents the contents; an archive that is committed must not change.
 
-Run it as `PYTHONPATH=target/compat/RELEASE/clients/python python3 verify/compat/write_stored.py`, after verify/compat/build.sh.
+Run it as `PYTHONPATH=verify/kit:target/compat/RELEASE/clients/python python3 verify/compat/write_stored.py`, after verify/compat/build.sh.
 """
 
 import json

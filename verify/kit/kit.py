@@ -1,4 +1,4 @@
-"""Child processes and `seriatim serve`, for the tests and scripts in Python.
+"""Child processes, `seriatim serve` and Redis, for the tests and scripts in Python.
 
 It does not import our client, because the compatibility tests run with that of an earlier release.
 """
@@ -6,6 +6,7 @@ It does not import our client, because the compatibility tests run with that of 
 from __future__ import annotations
 
 import json
+import re
 import signal
 import subprocess
 import time
@@ -50,9 +51,10 @@ class Process:
     def __exit__(self, *_: object) -> None:
         self.kill()
 
-    def spawn(self: Self, *command: object) -> Self:
+    def spawn(self: Self, *command: object, **options: Any) -> Self:
+        """The options are those of `Popen`."""
         with self.log.open("wb") as output:
-            self.process = subprocess.Popen([str(word) for word in command], stdout=output, stderr=output)
+            self.process = subprocess.Popen([str(word) for word in command], stdout=output, stderr=output, **options)
         return self
 
     def check_running(self) -> None:
@@ -67,6 +69,14 @@ class Process:
             return probe()
 
         return wait_until(what, while_running)
+
+    def says(self, pattern: str) -> Any:
+        """Waits for a pattern in its output, and returns the match. Kills the process if that fails."""
+        try:
+            return self.wait_until(f"the output {pattern!r}", lambda: re.search(pattern, self.log.read_text()))
+        except BaseException:
+            self.kill()
+            raise
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
         """Returns the exit code. A process that ignores the signal for 30 s is killed."""
@@ -117,3 +127,10 @@ class Server(Process, Listener):
             self.kill()
             raise
         return self
+
+
+def redis(log: Path, *options: object) -> Process:
+    """A running Redis that takes no snapshots, with its files beside its log."""
+    process = Process(log).spawn("redis-server", "--save", "", "--dir", log.parent, *options)
+    process.says("(?i)ready to accept")
+    return process

@@ -18,16 +18,14 @@ import tempfile
 import threading
 import urllib.request
 from contextlib import ExitStack, contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Iterator, Optional
 
-from browser import TIMEOUT_S, Browser, chromium
+from browser import Browser, chromium, wait_for
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "verify/kit"))
 import kit
 
-wait_for = partial(kit.wait_until, seconds=TIMEOUT_S)
 CERTIFICATES = Path(__file__).resolve().parents[2] / "cli/tests/certificates"
 
 

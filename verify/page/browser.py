@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import base64
 import json
-import re
-import subprocess
+import sys
+import tempfile
 import urllib.error
 import urllib.request
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, Iterator, Optional
 
-TIMEOUT_S = 20
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "verify/kit"))
+import kit
+
+wait_for = partial(kit.wait_until, seconds=20)
 # The key of an element reference in WebDriver responses.
 ELEMENT = "element-6066-11e4-a52e-4f735466cecf"
 
@@ -74,17 +78,11 @@ class Browser:
 
 @contextmanager
 def chromium() -> Iterator[Browser]:
-    driver = subprocess.Popen(["chromedriver", "--port=0"], stdout=subprocess.PIPE, text=True)
-    try:
-        assert driver.stdout is not None
-        told = next((line for line in driver.stdout if "successfully on port" in line), None)
-        if told is None:
-            raise RuntimeError("chromedriver did not start")
-        browser = Browser(f"http://127.0.0.1:{re.findall('[0-9]+', told)[-1]}")
+    with tempfile.NamedTemporaryFile() as log, kit.Process(Path(log.name)).spawn("chromedriver", "--port=0") as driver:
+        port = driver.says(r"successfully on port (\d+)\.")[1]
+        browser = Browser(f"http://127.0.0.1:{port}")
         try:
             yield browser
         finally:
             browser.call("DELETE", "")
-    finally:
-        driver.terminate()
-        driver.wait()
+            driver.stop()

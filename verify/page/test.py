@@ -16,15 +16,11 @@ from pathlib import Path
 from typing import Callable, Optional
 from urllib.parse import urlsplit
 
-from browser import TIMEOUT_S, Browser, chromium
+from browser import Browser, chromium, wait_for
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "clients/python"))
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "verify/kit"))
-import kit
-
 import seriatim
 
-wait_for = partial(kit.wait_until, seconds=TIMEOUT_S)
 SIZES = {"phone": (390, 844), "desktop": (1280, 800), "wall": (1920, 1080)}
 
 
