@@ -3,9 +3,8 @@
 import asyncio
 import contextlib
 import os
-import threading
-import unittest
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from unittest import mock
 
@@ -17,7 +16,7 @@ from seriatim.link import Link
 from seriatim.messages import Op
 from seriatim.wire import CHAINED, Reader
 
-from .server import Server
+from .fixtures import WithServer
 
 BEGIN, COMMIT, ABORT, CHAINED_BEGIN = (Op.BEGIN, 0), (Op.COMMIT, 0), (Op.ABORT, 0), (Op.BEGIN, CHAINED)
 
@@ -46,20 +45,10 @@ def write(tx: Any, key: str = "alice") -> int:
     return int(tx.write_pointer)
 
 
-class Chains(unittest.TestCase):
+class Chains(WithServer):
     def setUp(self) -> None:
-        self.server = Server("--dev")
-        self.addCleanup(self.server.close)
-        self.client = self.connect(self.server.address)
-        # A busy machine must not make a spare stale.
-        patch = mock.patch.object(chain, "_SPARE_SECONDS_MAX", 600.0)
-        patch.start()
-        self.addCleanup(patch.stop)
-
-    def connect(self, address: str, **options: Any) -> seriatim.Client:
-        client = seriatim.connect(address, **options)
-        self.addCleanup(client.close)
-        return client
+        super().setUp()
+        self.patch(chain, "_SPARE_SECONDS_MAX", 600.0)  # A busy machine must not make a spare stale.
 
     def losing_commit_replies(self, times: int) -> seriatim.Client:
         proxy = self.server.proxy(self)
@@ -84,7 +73,7 @@ class Chains(unittest.TestCase):
     def test_server_without_the_feature_gets_plain_begins(self) -> None:
         self.assertEqual([messages.read_features(Reader(rest)) for rest in (b"", b"\1", b"\3" + bytes(9))], [0, 0, 3])
         with mock.patch.object(messages, "read_features", return_value=0):
-            client = self.connect(self.server.address)
+            client = self.connect()
         with writes() as seen, client.chain() as transactions:
             for _ in range(2):
                 transactions.run(write, retries=0)
@@ -159,8 +148,9 @@ class Chains(unittest.TestCase):
         self.assert_ended(3, 2)
 
     def test_end_without_a_server_raises_nothing(self) -> None:
-        with self.connect(self.server.address, timeout=1).chain() as transactions:
+        with self.client.chain() as transactions:
             transactions.run(write)
+            self.client._timeout = 0.1  # Only now: a busy machine must not fail the run.
             self.server.kill()
 
     def test_chain_works_only_in_its_block(self) -> None:
@@ -192,11 +182,8 @@ class Chains(unittest.TestCase):
                 for _ in range(50):
                     transactions.run(lambda tx: write(tx, key), retries=0)
 
-        threads = [threading.Thread(target=work, args=(key,)) for key in "abcd"]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
+        with ThreadPoolExecutor(4) as threads:
+            list(threads.map(work, "abcd"))
         self.assertEqual(self.client.state().numbers["csn"], 200)
 
     def test_tasks_use_every_spare_but_the_last(self) -> None:

@@ -8,7 +8,6 @@ import re
 import socket
 import threading
 import time
-import unittest
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -17,7 +16,7 @@ import seriatim
 from seriatim import State, aio
 from seriatim.session import Session
 
-from .server import Server
+from .fixtures import WithServer, with_tasks
 
 
 def later(seconds: float) -> Any:
@@ -26,19 +25,24 @@ def later(seconds: float) -> Any:
     return mock.patch("time.monotonic", lambda: now() + seconds)
 
 
-class Ends(unittest.TestCase):
-    def setUp(self) -> None:
-        self.server = Server("--dev")
-        self.addCleanup(self.server.close)
-        self.client = seriatim.connect(self.server.address)
-        self.addCleanup(self.client.close)
-
+class Ends(WithServer):
     def test_a_block_cut_off_in_a_write_is_invalid(self) -> None:
-        for error, state in ((TimeoutError, State.INVALID), (KeyboardInterrupt, State.INVALID), (KeyError, State.ABORTED)):
-            with self.assertRaises(error), self.client.transaction() as tx:
-                tx.on_rollback(lambda: None)
-                raise error(tx.write_pointer)
-            self.assertIs(self.client.status(tx.id).state, state)
+        def fail(error: BaseException, state: State) -> None:
+            with self.subTest(error=error, cause=error.__cause__, context=error.__context__):
+                with self.assertRaises(type(error)), self.client.transaction() as tx:
+                    tx.on_rollback({tx.write_pointer: 1}.clear)
+                    raise error
+                self.assert_state(tx, state)
+
+        fail(KeyError(), State.ABORTED)
+        of_drivers = type("ReadTimeout", (Exception,), {})(), RuntimeError("Command timed out"), ConnectionResetError()
+        for error in (TimeoutError(), KeyboardInterrupt(), *of_drivers):
+            fail(error, State.INVALID)
+        for timeout in (TimeoutError, socket.timeout, concurrent.futures.TimeoutError):
+            for link in ("__cause__", "__context__"):
+                wrapper = KeyError()
+                setattr(wrapper, link, timeout())
+                fail(wrapper, State.INVALID)
 
     def test_first_example_leaves_nothing_after_a_conflict(self) -> None:
         page = (Path(__file__).parents[3] / "docs/python.md").read_text()
@@ -60,42 +64,21 @@ class Ends(unittest.TestCase):
         self.assertEqual(list(example["rows"]["alice"].values()), [10, 11])
         self.assertFalse(self.client.register_store("coins"), "the example has registered its store")
 
-    def test_a_drivers_timeout_or_lost_connection_is_invalid(self) -> None:
-        for error in (type("ReadTimeout", (Exception,), {})(), RuntimeError("Command timed out"), ConnectionResetError()):
-            with self.subTest(error=error):
-                with self.assertRaises(type(error)), self.client.transaction() as tx:
-                    tx.on_rollback({tx.write_pointer: 1}.clear)
-                    raise error
-                self.assertIs(self.client.status(tx.id).state, State.INVALID)
-
-    def test_a_task_that_was_given_the_pointer_prevents_an_abort(self) -> None:
-        async def main(is_awaited: bool) -> int:
+    @with_tasks
+    async def test_a_task_that_was_given_the_pointer_prevents_an_abort(self, client: aio.Client) -> None:
+        unrelated = asyncio.ensure_future(asyncio.Event().wait())
+        for is_awaited, state in ((False, State.INVALID), (True, State.ABORTED)):
             arrives = asyncio.Event()
-            unrelated = asyncio.ensure_future(asyncio.Event().wait())
-            async with aio.connect(self.server.address) as client:
-                with self.assertRaises(KeyError):
-                    async with client.transaction() as tx:
-                        await tx.on_rollback({tx.write_pointer: 1}.clear)
-                        write = asyncio.ensure_future(arrives.wait())
-                        if is_awaited:
-                            arrives.set()
-                            await write
-                        raise KeyError
-            unrelated.cancel()
-            return tx.id
-
-        states = [self.client.status(asyncio.run(main(is_awaited))).state for is_awaited in (False, True)]
-        self.assertEqual(states, [State.INVALID, State.ABORTED])
-
-    def test_a_wrapped_timeout_is_invalid(self) -> None:
-        for timeout in (TimeoutError, socket.timeout, concurrent.futures.TimeoutError):
-            for link in ("__cause__", "__context__"):
-                with self.assertRaises(KeyError), self.client.transaction() as tx:
-                    tx.on_rollback(lambda: None)
-                    error = KeyError(tx.write_pointer)
-                    setattr(error, link, timeout())
-                    raise error
-                self.assertIs(self.client.status(tx.id).state, State.INVALID)
+            with self.assertRaises(KeyError):
+                async with client.transaction() as tx:
+                    await tx.on_rollback({tx.write_pointer: 1}.clear)
+                    write = asyncio.ensure_future(arrives.wait())
+                    if is_awaited:
+                        arrives.set()
+                        await write
+                    raise KeyError
+            self.assert_state(tx, state)
+        unrelated.cancel()
 
     def test_an_ended_pointer_allows_no_abort_by_id_or_by_rollbacks(self) -> None:
         for abort in (lambda tx: self.client.abort(tx.id), lambda tx: tx.abort()):
@@ -130,8 +113,11 @@ class Ends(unittest.TestCase):
 
         self.assertIs(self.client.status(asyncio.run(main())).state, State.INVALID)
 
-    def test_a_task_that_outlasts_its_block_stays_invisible(self) -> None:
-        async def write(tx: aio.Transaction, arrives: asyncio.Event) -> int:
+    @with_tasks
+    async def test_a_task_that_outlasts_its_block_stays_invisible(self, client: aio.Client) -> None:
+        arrives = asyncio.Event()
+
+        async def write(tx: aio.Transaction) -> int:
             version = tx.write_pointer
             await arrives.wait()
             return version
@@ -139,18 +125,13 @@ class Ends(unittest.TestCase):
         async def fail() -> None:
             raise KeyError
 
-        async def main() -> int:
-            arrives = asyncio.Event()
-            async with aio.connect(self.server.address) as client:
-                with self.assertRaises(KeyError):
-                    async with client.transaction() as tx:
-                        await tx.on_rollback(lambda: None)
-                        late = asyncio.ensure_future(write(tx, arrives))
-                        await asyncio.gather(late, fail())
-            arrives.set()
-            return await late
-
-        version = asyncio.run(main())
+        with self.assertRaises(KeyError):
+            async with client.transaction() as tx:
+                await tx.on_rollback(lambda: None)
+                late = asyncio.ensure_future(write(tx))
+                await asyncio.gather(late, fail())
+        arrives.set()
+        version = await late
         self.client.run(lambda tx: tx.write("other"))
         self.assertFalse(self.client.snapshot().is_visible(version))
 
@@ -186,30 +167,26 @@ class Ends(unittest.TestCase):
             self.assertIs(self.client.abort(tx.write_pointer).state, State.INVALID)
             self.assertIs(tx.abort().state, State.INVALID)
 
-    def test_a_caught_argument_error_of_record_is_no_commit(self) -> None:
-        with self.assertRaises(seriatim.WrongType), self.client.transaction(deferred=True) as tx:
-            with contextlib.suppress(seriatim.WrongType):
-                tx.record({"bern": "text"})
-        self.assertIs(self.client.status(tx.id).state, State.ABORTED)
-
-    def test_a_caught_wrong_timeout_of_record_is_no_commit(self) -> None:
-        async def main() -> None:
-            async with aio.connect(self.server.address) as client, client.transaction(deferred=True) as tx:
-                with contextlib.suppress(seriatim.WrongType):
-                    await tx.record({"bern": b""}, timeout="1")
-
-        self.assertRaises(seriatim.WrongType, asyncio.run, main())
-        with self.assertRaises(seriatim.WrongType), self.client.transaction(deferred=True) as tx:
-            with contextlib.suppress(seriatim.WrongType):
-                tx.record({"bern": b""}, timeout="1")
-        self.assertEqual(self.client.state().numbers["csn"], 0)
-
-    def test_a_caught_error_of_the_writes_is_no_commit(self) -> None:
+    def test_a_caught_error_of_record_is_no_commit(self) -> None:
         released = memoryview(b"writes")
         released.release()
-        with self.assertRaises(ValueError), self.client.transaction(deferred=True) as tx, contextlib.suppress(ValueError):
-            tx.record({"bern": released})
-        self.assertIs(self.client.status(tx.id).state, State.ABORTED)
+        for kind, message, deferred, record in (
+            (seriatim.CommitRefused, "1 to 64 stores", False, lambda tx: tx.record({})),
+            (seriatim.WrongType, "writes", True, lambda tx: tx.record({"bern": "text"})),
+            (seriatim.WrongType, "timeout", True, lambda tx: tx.record({"bern": b""}, timeout="1")),
+            (ValueError, "released", True, lambda tx: tx.record({"bern": released})),
+        ):
+            with self.assertRaisesRegex(kind, message), self.client.transaction(deferred=deferred) as tx:
+                self.assertRaises(kind, record, tx)
+            self.assert_state(tx, State.ABORTED)
+
+    @with_tasks
+    async def test_a_tasks_caught_error_of_record_is_no_commit(self, client: aio.Client) -> None:
+        with self.assertRaises(seriatim.WrongType):
+            async with client.transaction(deferred=True) as tx:
+                with contextlib.suppress(seriatim.WrongType):
+                    await tx.record({"bern": b""}, timeout="1")
+        self.assert_state(tx, State.ABORTED)
 
     def test_a_result_after_an_own_abort_may_be_too_old(self) -> None:
         with self.assertRaises(seriatim.SnapshotTooOld), contextlib.ExitStack() as clock, self.client.transaction() as tx:

@@ -24,8 +24,8 @@ import seriatim
 from seriatim import Outcome, State, aio, errors, fork
 from seriatim.messages import Op
 
+from .fixtures import WithServer
 from .server import CA_FILE, TLS_OPTIONS, Server
-from .test_server import WithServer
 
 
 def commit(client: seriatim.Client) -> int:
@@ -67,7 +67,7 @@ class Forks(WithServer):
         self.assertIsNone(link.lost)
 
     def test_child_cannot_end_an_inherited_transaction(self) -> None:
-        client, undone = self.connect(), []
+        client, undone = self.client, []
 
         def child() -> None:
             uses = tx.commit, tx.abort, tx.invalidate, lambda: tx.write("a"), lambda: tx.record({"a": b""})
@@ -92,7 +92,7 @@ class Forks(WithServer):
             wait_until("the reply is held", lambda: reply.caught)
             self.in_child(lambda: commit(client))
             proxy.call(reply.release)
-            self.assertTrue(state.result().durable)
+            self.assertEqual(state.result().numbers["csn"], 0)  # From before the child's commit.
 
     def test_fork_waits_for_a_call_into_openssl(self) -> None:
         entered, library_lock = threading.Event(), threading.Lock()

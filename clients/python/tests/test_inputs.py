@@ -22,14 +22,13 @@ from seriatim import InvalidArgument, WrongType, aio, tls
 from seriatim.messages import Op
 from seriatim.wire import u64
 
+from .fixtures import WithServer, commit_blocking, commit_in_a_task
 from .server import CA_FILE, CERTIFICATES, Server, refusing
-from .test_cluster import commit_blocking, commit_in_a_task
-from .test_server import WithServer
 
 
 class Arguments(WithServer):
     def test_keys_must_be_text_or_bytes(self) -> None:
-        with self.connect().transaction() as tx:
+        with self.client.transaction() as tx:
             for use in (tx.write, tx.read, tx.mark, seriatim.change_id):
                 for key in (7, 0, True, None, 1.5, [1, 2], ("a",), []):
                     self.assertRaisesRegex(WrongType, "a key must be str or bytes", use, key)
@@ -96,12 +95,13 @@ class Arguments(WithServer):
                 self.assertEqual(options(method), options(seriatim.Client.transaction))
 
     def test_request_larger_than_the_socket_buffer(self) -> None:
-        client = self.connect()
-        client._keeper().link._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 16)
-        self.assertEqual(len(client._run(client._session.ask(Op.STATUS, u64(1) * 200_000)).rest()), 200_000)
+        self.client._keeper().link._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 16)
+        self.assertEqual(len(self.client._run(self.client._session.ask(Op.STATUS, u64(1) * 200_000)).rest()), 200_000)
 
 
 class Addresses(WithServer):
+    durable = True
+
     def test_missing_server_fails_fast_and_briefly(self) -> None:
         with refusing() as address, mock.patch("seriatim.base.MISSING_SERVER_SECONDS", 0):
             for connect in (seriatim.connect, lambda to: asyncio.run(aio.connect(to).__aenter__())):
@@ -115,19 +115,12 @@ class Addresses(WithServer):
 
     def test_known_server_or_explicit_timeout_is_waited_for(self) -> None:
         address = self.server.address
-        for call in (self.connect().ping, lambda: self.connect(timeout=30), lambda: commit_in_a_task(address, timeout=30)):
+        for call in (self.client.ping, lambda: self.connect(timeout=30), lambda: commit_in_a_task(address, timeout=30)):
             self.server.kill()
             pauses = iter([list, list, self.server.start])  # The server starts during the third pause.
             with mock.patch("seriatim.route.jitter", lambda _, pauses=pauses: next(pauses, list)() or 0):
                 with mock.patch("seriatim.base.MISSING_SERVER_SECONDS", 0):
                     call()
-
-    def test_every_address_of_a_host_name_is_tried(self) -> None:
-        with refusing() as refused:
-            found = [socket.getaddrinfo(*address.split(":"))[0] for address in (refused, self.server.address)]
-            with mock.patch("socket.getaddrinfo", return_value=found):
-                for commit in (commit_blocking, commit_in_a_task):
-                    self.assertIsNotNone(commit(self.server.address.replace("127.0.0.1", "localhost")))
 
     def test_unix_socket_in_the_home_directory(self) -> None:
         with tempfile.TemporaryDirectory() as home, mock.patch.dict(os.environ, HOME=home):

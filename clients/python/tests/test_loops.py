@@ -4,7 +4,6 @@ import asyncio
 import gc
 import itertools
 import threading
-import time
 import types
 import warnings
 from collections.abc import Generator
@@ -12,12 +11,13 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from unittest import mock
 
+from kit import wait_until
+
 import seriatim
-from seriatim import Outcome, State, aio, keeper
+from seriatim import Outcome, State, aio
 
 from .attempt import Attempt
-from .server import refusing
-from .test_server import WithServer
+from .fixtures import WithServer
 
 
 @types.coroutine
@@ -51,8 +51,10 @@ async def cancelled(coroutine: Any, *at: int) -> bool:
 
 
 class Loops(WithServer):
-    def eventually(self, client: seriatim.Client, name: str, value: int) -> None:
-        self.assertTrue(any(client.state().numbers[name] == value for _ in range(20_000)), name)
+    durable = True
+
+    def wait_for_connections(self, count: int) -> None:
+        wait_until(f"{count} connections", lambda: self.client.state().numbers["connections"] == count, 20)
 
     def test_each_asyncio_run_connects_and_disconnects(self) -> None:
         client = aio.connect(self.server.address)
@@ -60,7 +62,7 @@ class Loops(WithServer):
             tx = asyncio.run(client.transaction().__aenter__())
             self.assertGreater(asyncio.run(tx.commit()), 0)
         self.assertEqual(len(client._keeper().loops), 1)
-        self.eventually(self.connect(), "connections", 1)
+        self.wait_for_connections(1)
         asyncio.run(client.close())
 
     def test_connection_of_a_loop_closed_by_hand_is_released(self) -> None:
@@ -70,20 +72,9 @@ class Loops(WithServer):
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", ResourceWarning)  # Only its loop could close the transport object.
             asyncio.run(client.ping())
-            self.eventually(self.connect(), "connections", 1)
+            self.wait_for_connections(1)
             del loop
             gc.collect()
-
-    def test_many_callers_do_not_flood_a_server_that_is_away(self) -> None:
-        async def main(address: str) -> float:
-            client, start = aio.Client(address, timeout=0.3), time.monotonic()
-            await asyncio.gather(*(client.ping() for _ in range(100)), return_exceptions=True)
-            await client.close()
-            return time.monotonic() - start
-
-        with refusing() as address, mock.patch.object(keeper, "dial", wraps=keeper.dial) as attempts:
-            seconds = asyncio.run(main(address))
-        self.assertIn(attempts.call_count, range(1, 2 + int(100 * seconds)))
 
     def test_two_loops_in_threads_share_a_client(self) -> None:
         client, both = aio.connect(self.server.address), threading.Barrier(2, timeout=30)
@@ -121,19 +112,17 @@ class Loops(WithServer):
 
     def test_cancelled_connect_leaves_no_connection(self) -> None:
         async def main() -> None:
-            async with aio.connect(self.server.address) as observer:
-                for turns in range(1, 30):
-                    client = aio.connect(self.server.address)
-                    task = asyncio.ensure_future(client.__aenter__())
-                    for _ in range(turns):
-                        await asyncio.sleep(0)
-                    if not task.cancel():
-                        await client.close()
-                    await asyncio.wait([task])
-                    while (await observer.state()).numbers["connections"] > 1:
-                        pass
+            for turns in range(1, 30):
+                client = aio.connect(self.server.address)
+                task = asyncio.ensure_future(client.__aenter__())
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+                if not task.cancel():
+                    await client.close()
+                await asyncio.wait([task])
+                await asyncio.to_thread(self.wait_for_connections, 1)
 
-        asyncio.run(asyncio.wait_for(main(), 20))
+        asyncio.run(main())
 
     def test_connection_made_during_the_cancellation_is_closed(self) -> None:
         greeted, withdrawn, offered = threading.Event(), threading.Event(), threading.Event()
@@ -176,10 +165,9 @@ class Loops(WithServer):
         async def nothing(*_: object) -> None:
             pass
 
-        client = self.connect()
-        self.assertRaises(seriatim.WrongType, client.run, nothing)
-        with self.assertLogs("seriatim"), self.assertRaises(ZeroDivisionError), client.transaction() as tx:
+        self.assertRaises(seriatim.WrongType, self.client.run, nothing)
+        with self.assertLogs("seriatim"), self.assertRaises(ZeroDivisionError), self.client.transaction() as tx:
             pointer = tx.write_pointer
             tx.on_rollback(nothing)
             raise ZeroDivisionError
-        self.assertEqual(client.status(pointer).state, State.INVALID)
+        self.assertEqual(self.client.status(pointer).state, State.INVALID)

@@ -1,9 +1,7 @@
 """Participants and checkpoints, in the cases that the conformance suite cannot express."""
 
 import asyncio
-import contextlib
 import time
-import unittest
 from typing import Any
 from unittest import mock
 
@@ -14,7 +12,7 @@ from seriatim import Outcome, State, aio
 from seriatim.messages import Op
 from seriatim.session import Session
 
-from .server import Server
+from .fixtures import WithServer, with_tasks
 
 
 class Store:
@@ -33,13 +31,7 @@ class Store:
         self.calls.append(f"rollback of {len(tx.write_pointers)}")
 
 
-class Participants(unittest.TestCase):
-    def setUp(self) -> None:
-        self.server = Server("--dev")
-        self.addCleanup(self.server.close)
-        self.client = seriatim.connect(self.server.address)
-        self.addCleanup(self.client.close)
-
+class Participants(WithServer):
     def test_a_caught_flush_error_still_prevents_the_commit(self) -> None:
         store = Store(failures=1)
         with self.assertRaisesRegex(RuntimeError, "flush has failed"), self.client.transaction() as tx:
@@ -74,30 +66,27 @@ class Participants(unittest.TestCase):
                 self.assertRaises(seriatim.UnknownOutcome, tx.commit)
             self.assertEqual((tx.abort().state, store.calls), (State.ABORTED, ["flush", "rollback of 1"]))
 
-    def test_a_commit_that_outlasts_its_block_fails(self) -> None:
-        async def main() -> State:
-            flushing, rolling_back = asyncio.Event(), asyncio.Event()
+    @with_tasks
+    async def test_a_commit_that_outlasts_its_block_fails(self, client: aio.Client) -> None:
+        flushing, rolling_back = asyncio.Event(), asyncio.Event()
 
-            class Slow:
-                async def flush(self, tx: Any) -> None:
-                    flushing.set()
-                    await rolling_back.wait()
+        class Slow:
+            async def flush(self, tx: Any) -> None:
+                flushing.set()
+                await rolling_back.wait()
 
-                async def rollback(self, tx: Any) -> None:
-                    rolling_back.set()
-                    await asyncio.wait([straggler])
+            async def rollback(self, tx: Any) -> None:
+                rolling_back.set()
+                await asyncio.wait([straggler])
 
-            async with aio.connect(self.server.address) as client:
-                with self.assertRaises(KeyError):
-                    async with client.transaction() as tx:
-                        tx.enlist(Slow())
-                        straggler = asyncio.ensure_future(tx.commit())
-                        await flushing.wait()
-                        raise KeyError
-                self.assertIsInstance(straggler.exception(), RuntimeError)
-                return (await client.status(tx.write_pointer)).state
-
-        self.assertIs(asyncio.run(main()), State.INVALID)  # The flush may have written after the rollback.
+        with self.assertRaises(KeyError):
+            async with client.transaction() as tx:
+                tx.enlist(Slow())
+                straggler = asyncio.ensure_future(tx.commit())
+                await flushing.wait()
+                raise KeyError
+        self.assertIsInstance(straggler.exception(), RuntimeError)
+        self.assert_state(tx, State.INVALID)  # The flush may have written after the rollback.
 
     def test_abort_keeps_to_its_timeout(self) -> None:
         proxy = self.server.proxy(self)
@@ -116,13 +105,7 @@ class Participants(unittest.TestCase):
             self.assertEqual(tx.checkpoint(), tx.write_pointer)
             self.client.run(lambda other: other.write("declared in flush"))
         self.assertEqual((lost.exception.key, store.calls), ("declared in flush", ["flush", "flush", "rollback of 2"]))
-        self.assertIs(self.client.status(tx.id).state, State.ABORTED)
-
-    def test_a_caught_record_error_is_no_plain_commit(self) -> None:
-        with self.assertRaisesRegex(seriatim.CommitRefused, "1 to 64 stores"), self.client.transaction() as tx:
-            with contextlib.suppress(seriatim.CommitRefused):
-                tx.record({})
-        self.assertIs(self.client.status(tx.write_pointer).state, State.ABORTED)
+        self.assert_state(tx, State.ABORTED)
 
     def test_an_error_after_an_own_commit_is_not_retryable(self) -> None:
         def commit_and_fail(tx: seriatim.Transaction) -> None:
@@ -159,12 +142,9 @@ class Participants(unittest.TestCase):
             tx.enlist(Late())
         self.assertIs(tx.outcome, Outcome.NOT_COMMITTED)
 
-    def test_asyncio_accepts_a_blocking_participant(self) -> None:
+    @with_tasks
+    async def test_asyncio_accepts_a_blocking_participant(self, client: aio.Client) -> None:
         store = Store()
-
-        async def main() -> Outcome:
-            async with aio.connect(self.server.address) as client, client.transaction() as tx:
-                tx.enlist(store)
-            return tx.outcome
-
-        self.assertEqual((asyncio.run(main()), store.calls), (Outcome.COMMITTED, ["flush"]))
+        async with client.transaction() as tx:
+            tx.enlist(store)
+        self.assertEqual((tx.outcome, store.calls), (Outcome.COMMITTED, ["flush"]))

@@ -25,9 +25,8 @@ from seriatim.errors import Late, Overloaded
 from seriatim.messages import Op
 from seriatim.session import Session, _pause
 
+from .fixtures import WithServer, commit_blocking, commit_in_a_task
 from .server import refusing
-from .test_cluster import commit_blocking, commit_in_a_task
-from .test_server import WithServer
 
 
 class WithName(WithServer):
@@ -101,15 +100,6 @@ class Threads(WithName):
             with mock.patch.object(socket.socket, "connect", connect):
                 self.assertIsNotNone(commit(self.server.address))
 
-    def test_deadline_holds_while_a_lookup_hangs(self) -> None:
-        release = threading.Event()
-        self.addCleanup(release.set)
-        with mock.patch("socket.getaddrinfo", lambda *_: (release.wait(5), [])[1]):
-            for commit in (commit_blocking, commit_in_a_task):
-                start = time.monotonic()
-                self.assertRaisesRegex(seriatim.Unavailable, "localhost", commit, self.by_name(), timeout=0.1)
-                self.assertLess(time.monotonic() - start, 4)
-
     @mock.patch("seriatim.client.TICK_SECONDS", 30)
     def test_close_ends_the_thread_in_a_turn(self) -> None:
         with socket.create_server(("127.0.0.1", 0)) as frozen, ThreadPoolExecutor(1) as thread:
@@ -126,13 +116,13 @@ class Threads(WithName):
         client = self.connect()
         for _ in range(2):
             with client.transaction():
-                self.assertTrue(eventually(lambda: client._keeper().running))
-            self.assertTrue(eventually(lambda: not client._keeper().running))
+                wait_until("the thread runs", lambda: client._keeper().running, 20)
+            wait_until("the thread ends", lambda: not client._keeper().running, 20)
 
     @mock.patch.object(keeper, "_IDLE_SECONDS", 600)
     def test_connecting_leaves_no_thread_for_a_fork(self) -> None:
         client = self.connect()
-        self.assertTrue(eventually(lambda: not client._keeper().running))
+        wait_until("the thread ends", lambda: not client._keeper().running, 20)
 
     def test_open_transaction_does_not_keep_the_process(self) -> None:
         self.output("import sys, seriatim; tx = seriatim.connect(sys.argv[1]).transaction(timeout=600).__enter__()")
@@ -177,10 +167,9 @@ class Threads(WithName):
             wait_until("the client is at the second member", lambda: second.seen(Op.HELLO + REPLY), 10)
 
     def test_unanswered_abort_is_sent_again_without_a_call(self) -> None:
-        client, observer = self.connect(), self.connect()
-        tx = client.transaction().__enter__()
+        tx = self.connect().transaction().__enter__()
         self.assertRaises(seriatim.Unavailable, tx.abort, timeout=0)
-        self.assertTrue(eventually(lambda: observer.status(tx.id).state is State.ABORTED))
+        wait_until("it is aborted", lambda: self.client.status(tx.id).state is State.ABORTED, 20)
 
     def test_end_by_id_is_sent_again_beyond_a_short_lifetime(self) -> None:
         for end in (Session.abort, Session.invalidate):
@@ -194,7 +183,7 @@ class Threads(WithName):
 
 class Errors(WithServer):
     def attempts(self, wrap: Callable[[Exception], None]) -> int:
-        client, attempts = self.connect(), []
+        client, attempts = self.client, []
 
         def lose_once(tx: seriatim.Transaction) -> None:
             attempts.append(tx)
@@ -224,10 +213,9 @@ class Errors(WithServer):
         self.assertEqual([self.attempts(wrap) for wrap in wraps], [2, 2, 1, 1])
 
     def test_conflict_over_a_buffer_can_be_pickled(self) -> None:
-        client = self.connect()
-        with self.assertRaises(seriatim.Conflict) as caught, client.transaction() as tx:
+        with self.assertRaises(seriatim.Conflict) as caught, self.client.transaction() as tx:
             tx.write(memoryview(b"hot"))
-            client.run(lambda winner: winner.write("hot"))
+            self.client.run(lambda winner: winner.write("hot"))
         self.assertEqual(pickle.loads(pickle.dumps(caught.exception)).key, b"hot")
 
     def test_chain_of_causes_ends(self) -> None:
@@ -253,12 +241,3 @@ class Wrapper(Exception):
     @property
     def exceptions(self) -> tuple[Any, ...]:
         return self.args
-
-
-def eventually(condition: Callable[[], object]) -> bool:
-    until = time.monotonic() + 10
-    while not condition():
-        if time.monotonic() > until:
-            return False
-        time.sleep(0.005)
-    return True

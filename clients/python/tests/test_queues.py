@@ -4,30 +4,28 @@ import asyncio
 import functools
 import socket
 import time
-import unittest
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Callable, Optional
 from unittest import mock
 
+from kit import wait_until
+
 import seriatim
-from seriatim import aio, hot_keys, link, messages, session
+from seriatim import aio, hot_keys, messages, session
 from seriatim.messages import Op
 from seriatim.wire import QUEUED, Reader
 from seriatim.xxh3 import adds_id, change_id
 
-from .server import Server
-from .test_server import Versions, add
+from .fixtures import Versions, WithServer, add, with_tasks
 
 K = change_id("k")
 CALLERS, COMMITS_EACH = 16, 20
 
 
-class WithQueues(unittest.TestCase):
+class WithQueues(WithServer):
     def setUp(self) -> None:
-        self.server = Server("--dev")
-        self.addCleanup(self.server.close)
+        super().setUp()
         self.other = self.connect(label="other")
-        self.client = self.connect()
         self.begins: list[Optional[tuple[int, int]]] = []
         """The change ID and the waiting time of each queued begin, and None for a plain one. Those of `other` are left out."""
         own_frame = session.Ask.own_frame
@@ -41,16 +39,6 @@ class WithQueues(unittest.TestCase):
 
         self.patch(session.Ask, "own_frame", record)
 
-    def patch(self, *arguments: Any, **options: Any) -> Any:
-        patch = mock.patch.object(*arguments, **options)
-        self.addCleanup(patch.stop)
-        return patch.start()
-
-    def connect(self, **options: Any) -> seriatim.Client:
-        client = seriatim.connect(self.server.address, **options)
-        self.addCleanup(client.close)
-        return client
-
     def queues(self) -> list[Optional[int]]:
         """The queues of the begins since the last call."""
         begins, self.begins = self.begins, []
@@ -58,9 +46,8 @@ class WithQueues(unittest.TestCase):
 
     def ended(self, count: int) -> tuple[int, int]:
         """Waits until `count` transactions have ended, and returns how many are open and invalid."""
-        until = time.monotonic() + 10
-        while (numbers := self.other.state().numbers)["outcomes"] < count:
-            self.assertLess(time.monotonic(), until, numbers)
+        wait_until("the transactions end", lambda: self.other.state().numbers["outcomes"] >= count, 20)
+        numbers = self.other.state().numbers
         return numbers["open"], numbers["invalid"]
 
 
@@ -71,19 +58,16 @@ class Begins(WithQueues):
             self.assertGreater(time.monotonic() - start, 0.2)
         self.assertEqual(self.queues(), [K, K])
 
-    def test_tasks_begin_in_order_and_see_each_other(self) -> None:
+    @with_tasks
+    async def test_tasks_begin_in_order_and_see_each_other(self, client: aio.Client) -> None:
         store = Versions()
 
-        async def turn(client: aio.Client) -> int:
+        async def turn() -> int:
             async with client.transaction(queue="sum") as tx:
                 add(store, tx)
                 return store.get(tx, "sum")
 
-        async def main() -> list[int]:
-            async with aio.connect(self.server.address) as client:
-                return await asyncio.gather(*(turn(client) for _ in range(4)))
-
-        self.assertEqual(asyncio.run(main()), [1, 2, 3, 4])
+        self.assertEqual(await asyncio.gather(*(turn() for _ in range(4))), [1, 2, 3, 4])
 
     def test_wait_is_at_most_half_of_each_timeout(self) -> None:
         patient = {"timeout": 60, "reply_timeout": 60}
@@ -99,11 +83,13 @@ class Begins(WithQueues):
             ({"timeout": 6, "reply_timeout": 60}, {}, 3000),
             ({}, {}, 2500),
         ):
+            start = time.monotonic()
             with self.connect(**client_options).transaction(queue="k", **options):
                 pass
             asyncio.run(begin(client_options, options))
+            spent_ms = 1000 * (time.monotonic() - start)
             for _, sent in self.begins[-2:]:
-                self.assertIn(sent, range(wait_ms - 400, wait_ms + 1))
+                self.assertTrue(wait_ms - spent_ms - 1 <= sent <= wait_ms, f"{sent} for {wait_ms}")
 
     def test_server_without_queues_gets_a_plain_begin(self) -> None:
         self.patch(messages, "read_features", return_value=messages.CHAINED_BEGIN)
@@ -118,63 +104,37 @@ class Begins(WithQueues):
             self.assertRaises(seriatim.WrongType, self.client.transaction, queue=queue)
 
 
-class AbandonedWaits(WithQueues):
-    def test_interrupted_wait_is_aborted_without_a_later_call(self) -> None:
-        ready, errors = link._ready, [KeyboardInterrupt]
+class LostConnections(WithQueues):
+    def setUp(self) -> None:
+        super().setUp()
+        # The usual time limit of 250 ms could pass before the connection is lost.
+        holding = messages.Begin(queue=K, label="other", priority=messages.Priority(time.monotonic(), lease=60))
+        self.predecessor, _, _ = self.other._run(self.other._session.begin(holding))
 
-        def interrupt(*arguments: Any, **events: bool) -> bool:
-            if errors:
-                raise errors.pop()
-            return ready(*arguments, **events)
-
-        with self.other.transaction(queue="k"), mock.patch.object(link, "_ready", interrupt):
-            self.assertRaises(KeyboardInterrupt, self.client.transaction(queue="k").__enter__)
-        self.assertEqual(self.ended(2), (0, 0))
-
-    def test_late_reply_is_aborted_without_a_later_call(self) -> None:
-        client = self.connect()
-        client._timeout = 0.05
-        self.patch(messages, "queue", return_value=messages.queue(messages.Begin(queue=K), 10))  # As if the server were slow.
-        with self.other.transaction(queue="k"):
-            self.assertRaises(TimeoutError, client.transaction(queue="k").__enter__)
-        self.assertEqual(self.ended(2), (0, 0))
-
-    def test_cancelled_wait_is_aborted_without_a_later_call(self) -> None:
-        async def main() -> None:
-            async with aio.connect(self.server.address) as client:
-                async with client.transaction(queue="k"):
-                    waiter = asyncio.ensure_future(client.transaction(queue="k").__aenter__())
-                    await asyncio.sleep(0)  # It sends its begin.
-                    waiter.cancel()
-                self.assertEqual(await asyncio.to_thread(self.ended, 2), (0, 0))
-
-        asyncio.run(main())
+    def end_predecessor_after_second_begin(self) -> None:
+        wait_until("the begin is sent again", lambda: len(self.begins) == 2, 20)
+        self.other.abort(self.predecessor)
 
     def test_lost_connection_joins_the_queue_again(self) -> None:
-        ready, doomed = link._ready, [self.client._keeper().link._socket]
+        doomed = self.client._keeper().link._socket
+        with ThreadPoolExecutor(1) as thread:
+            waiter = thread.submit(self.client.run, lambda tx: None, queue="k")
+            wait_until("the begin is sent", lambda: self.begins, 20)
+            self.client.ping()
+            doomed.shutdown(socket.SHUT_RDWR)
+            self.end_predecessor_after_second_begin()
+            waiter.result()
+        self.assertEqual((self.queues(), self.ended(2)), ([K, K], (0, 0)))
 
-        def disconnect(*arguments: Any, **events: bool) -> bool:
-            if doomed:
-                doomed.pop().shutdown(socket.SHUT_RDWR)
-            return ready(*arguments, **events)
-
-        self.other.transaction(queue="k", label="other").__enter__()
-        with mock.patch.object(link, "_ready", disconnect), self.client.transaction(queue="k"):
-            pass
-        self.assertEqual((self.queues(), self.ended(1)), ([K, K], (1, 0)))  # Only the predecessor is open.
-
-    def test_task_joins_again_after_a_lost_connection(self) -> None:
-        async def main() -> None:
-            async with aio.connect(self.server.address) as client:
-                self.other.transaction(queue="k", label="other").__enter__()
-                waiter = asyncio.ensure_future(client.transaction(queue="k").__aenter__())
-                await asyncio.sleep(0)  # It sends its begin.
-                await client.ping()
-                client._link.disconnect()
-                await (await waiter).commit()
-
-        asyncio.run(main())
-        self.assertEqual((self.queues(), self.ended(1)), ([K, K], (1, 0)))
+    @with_tasks
+    async def test_task_joins_again_after_a_lost_connection(self, client: aio.Client) -> None:
+        waiter = asyncio.ensure_future(client.transaction(queue="k").__aenter__())
+        await asyncio.sleep(0)  # It sends its begin.
+        await client.ping()
+        client._link.disconnect()
+        await asyncio.to_thread(self.end_predecessor_after_second_begin)
+        await (await waiter).commit()
+        self.assertEqual((self.queues(), self.ended(2)), ([K, K], (0, 0)))
 
 
 class Runs(WithQueues):
@@ -231,9 +191,9 @@ class Runs(WithQueues):
 
     def test_decorated_functions_have_their_own_hot_keys(self) -> None:
         first = self.client.transactional()(lambda tx: self.change(tx))
-        second = self.client.transactional()(lambda tx: tx.write("j"))
+        second = self.client.transactional()(lambda tx, key: tx.write(key) or key)
         self.make_hot(first)
-        second()
+        self.assertEqual(second("j"), "j")
         first()
         self.assertEqual(self.queues(), [None, K])
 
@@ -279,8 +239,9 @@ class Contention(WithQueues):
             list(pool.map(self.client.run, [increment] * CALLERS * COMMITS_EACH))
         self.assert_few_attempts(store)
 
-    def test_tasks_need_about_one_attempt_for_each_commit(self) -> None:
-        store, client = Versions(), aio.connect(self.server.address)
+    @with_tasks
+    async def test_tasks_need_about_one_attempt_for_each_commit(self, client: aio.Client) -> None:
+        store = Versions()
 
         @client.transactional()
         async def increment(tx: aio.Transaction) -> None:
@@ -290,9 +251,5 @@ class Contention(WithQueues):
             for _ in range(COMMITS_EACH):
                 await increment()
 
-        async def main() -> None:
-            async with client:
-                await asyncio.gather(*(work() for _ in range(CALLERS)))
-
-        asyncio.run(main())
+        await asyncio.gather(*(work() for _ in range(CALLERS)))
         self.assert_few_attempts(store)

@@ -17,7 +17,7 @@ from seriatim.keeper import Alarm
 from seriatim.link import _RECEIVE
 from seriatim.messages import Op
 
-from .test_server import WithServer
+from .fixtures import WithServer
 
 
 class Timeouts(WithServer):
@@ -70,13 +70,12 @@ class Timeouts(WithServer):
                 self.recovers(client.ping)
 
     def test_unread_reply_keeps_an_idle_connection(self) -> None:
-        client = self.connect()
-        link = client._keeper().link
+        link = self.client._keeper().link
         with mock.patch("seriatim.link._ready", side_effect=KeyboardInterrupt):
-            self.assertRaises(KeyboardInterrupt, client.ping)
+            self.assertRaises(KeyboardInterrupt, self.client.ping)
         select.select([link._socket], [], [], 30)
         with mock.patch("time.monotonic", lambda clock=time.monotonic: clock() + 60):
-            client.ping()
+            self.client.ping()
         self.assertIsNone(link.lost)
 
     def test_each_task_keeps_its_own_deadline(self) -> None:
@@ -91,7 +90,7 @@ class Timeouts(WithServer):
         asyncio.run(asyncio.wait_for(main(), 20))
 
     def test_thread_that_just_returned_is_not_interrupted(self) -> None:
-        link = self.connect()._keeper().link
+        link = self.client._keeper().link
         # The other thread leaves its section and returns while this one examines it.
         link._sections[_RECEIVE] = mock.Mock(stalled=lambda _: link._sections.pop(_RECEIVE))
         self.assertTrue(link.usable())

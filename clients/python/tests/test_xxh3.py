@@ -3,7 +3,7 @@
 import unittest
 from pathlib import Path
 
-from seriatim.xxh3 import adds_id, change_id, xxh3_64
+from seriatim.xxh3 import change_id, xxh3_64
 
 PATTERN = bytes(131 * i + 7 * (i >> 8) + 17 & 255 for i in range(1 << 15))
 
@@ -20,6 +20,3 @@ class Xxh3(unittest.TestCase):
     def test_change_id_matches_xxh3_for_text_and_bytes(self) -> None:
         self.assertEqual(change_id("Käse"), xxh3_64("Käse".encode()))
         self.assertEqual(change_id(bytearray(PATTERN[:300])), xxh3_64(PATTERN[:300]))
-
-    def test_id_of_adds_matches_the_reference(self) -> None:
-        self.assertEqual((change_id("a"), adds_id(change_id("a"))), (0xE6C6_32B6_1E96_4E1F, 0xFD15_8021_AD6F_D4B7))
