@@ -41,6 +41,11 @@ impl HeldIds {
         if self.count.load(Ordering::Relaxed) == 0 { Ok(()) } else { check(&self.holders(), writes, marks) }
     }
 
+    /// Whether a batch will change one of these IDs. The caller has claimed their buckets once.
+    pub fn will_change(&self, ids: &[ChangeId]) -> bool {
+        self.count.load(Ordering::Relaxed) != 0 && check_ids(&self.holders(), ids, |used| used != Use::Reads).is_err()
+    }
+
     /// Holds a batch's IDs, unless they conflict with another batch.
     pub fn hold(&self, tx: WritePointer, batch: &Batch) -> Result<(), Verdict> {
         let mut holders = self.holders();

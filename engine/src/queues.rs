@@ -272,7 +272,7 @@ impl<W> Queue<W> {
 
     /// Begins the first waiter's transaction, unless there is a holder or it has to wait for a reservation.
     fn pass_lease(&mut self, id: ChangeId, serving: &mut Serving<'_, impl FnMut(W, Exit) -> Option<WritePointer>>) {
-        while let (None, Some(first)) = (self.holder, self.waiters.front()) {
+        while let (None, Some(first)) = (self.holder, self.waiters.front_mut()) {
             if self.reservation.is_none() && (!first.reserved().is_empty() || serving.core.is_reserved(id)) {
                 // One that asks for none needs a place among the reservations, or they could follow each other for ever.
                 let ids = if first.reserved().is_empty() { vec![id] } else { first.reserved().to_vec() };
@@ -283,8 +283,13 @@ impl<W> Queue<W> {
                 && !reservation.is_ready()
             {
                 // Other reservations end in time. Only a wait for the disk may not.
-                if !reservation.is_in_force() {
+                if !reservation.awaits_only_disk() {
                     self.lease_until = serving.now + LEASE;
+                    if reservation.is_in_force() {
+                        // It waits for a batch, which may be stuck. Others are refused meanwhile, so for a lease at most.
+                        first.overdue_at = first.overdue_at.min(serving.now + first.lease());
+                        self.first_overdue_at = self.first_overdue_at.min(first.overdue_at);
+                    }
                 }
                 return;
             }
@@ -301,9 +306,9 @@ impl<W> Queue<W> {
 
     fn answer_overdue(&mut self, serving: &mut Serving<'_, impl FnMut(W, Exit) -> Option<WritePointer>>) {
         let now = serving.now;
-        let mut awaits_disk = false;
+        let mut was_in_force = false;
         if let Some(reservation) = self.awaited().filter(|_| now >= self.waiters[0].overdue_at) {
-            awaits_disk = reservation.is_in_force();
+            was_in_force = reservation.is_in_force();
             serving.release(&mut self.reservation);
         }
         let mut index = 0;
@@ -314,8 +319,8 @@ impl<W> Queue<W> {
                 index += 1;
                 continue;
             }
-            // Behind a stalled disk it would ask again for ever. Its commit fails at a deadline.
-            let is_stalled = std::mem::take(&mut awaits_disk) || self.lease_until <= waiter.joined_at;
+            // Behind a stalled disk or batch it would ask again for ever. Its commit fails at a deadline.
+            let is_stalled = std::mem::take(&mut was_in_force) || self.lease_until <= waiter.joined_at;
             let exit = if waiter.priority.is_some() && !is_stalled { Exit::StillQueued } else { Exit::Begin };
             self.waiters.remove(index).and_then(|waiter| serving.answer(waiter, exit));
         }

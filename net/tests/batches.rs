@@ -40,7 +40,7 @@ fn record_as(harness: &mut Harness, client: ConnectionId, request: RecordRequest
 }
 
 /// Records a transaction that writes these keys to both stores.
-fn record(harness: &mut Harness, client: ConnectionId, keys: &[&str]) -> WritePointer {
+pub fn record(harness: &mut Harness, client: ConnectionId, keys: &[&str]) -> WritePointer {
     let (tx, _) = harness.begin_as(client, BeginOptions { deferred: true, ..BeginOptions::default() });
     let parts = BOTH.map(|store| (store, store.as_bytes())).to_vec();
     assert_eq!(record_as(harness, client, to_record(tx, keys, parts)).unwrap().version, tx);
@@ -57,7 +57,7 @@ fn leased(harness: &mut Harness, client: ConnectionId, stores: &[&str]) -> Vec<W
     lease(harness, client, stores).iter().map(|line| line.tx).collect()
 }
 
-fn applied(harness: &mut Harness, client: ConnectionId, tx: WritePointer, parts: u64) -> Status {
+pub fn applied(harness: &mut Harness, client: ConnectionId, tx: WritePointer, parts: u64) -> Status {
     let BatchReply::Applied(status) = ask(harness, client, &BatchRequest::Applied { tx, parts }) else { panic!() };
     status
 }

@@ -213,6 +213,28 @@ fn reservation_waits_for_the_commits_that_came_before_it() {
 }
 
 #[test]
+fn reservation_waits_for_earlier_batches_but_only_for_a_lease() {
+    for is_applied in [true, false] {
+        let mut server = Machine::new().start();
+        let (client, other) = (server.connect(1), server.connect(2));
+        let batch = crate::batches::record(&mut server, other, &["k"]);
+        let id = server.join_with(client, &["k", "more"], 0, 300);
+        assert!(server.turn_of(client, id).is_none());
+        server.pass(MS(299));
+        assert!(server.turn_of(client, id).is_none());
+        if is_applied {
+            crate::batches::applied(&mut server, other, batch, 0b11);
+        } else {
+            server.pass(MS(1));
+        }
+        let (tx, snapshot) = server.turn_of(client, id).unwrap();
+        assert_eq!(snapshot.is_visible(batch), is_applied);
+        assert_eq!(server.refused_for(other, "more"), is_applied.then_some(tx));
+        assert_eq!(server.commit(client, tx, &["k"]).is_ok(), is_applied);
+    }
+}
+
+#[test]
 fn reservations_of_two_queues_take_turns() {
     let mut server = Machine::new().start();
     let client = server.connect(1);

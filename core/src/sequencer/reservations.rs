@@ -3,14 +3,15 @@
 //! A reservation only refuses commits that would have passed, so no fault here can break isolation, and nothing is logged.
 //!
 //! ```text
-//!  reserve ──▶ first for all its IDs ──▶ in force ──▶ earlier commits published ──▶ its transaction begins ──▶ drop
+//!  reserve ──▶ first for all its IDs ──▶ in force ──▶ earlier batches and commits published ──▶ its transaction begins ──▶ drop
 //! ```
 //! Each ID has a list: the reservation in force, then those that wait, the oldest first. The lists agree on that order, so there
 //! is no deadlock, and the oldest waits only for those in force.
 //!
 //! A commit checks here while it holds its bucket claims. A reservation comes into force, then claims its buckets once, and then
-//! reads the last commit number. So a commit either sees it, or has a number that its transaction's snapshot waits for. A
-//! [large commit](super::LargeCommit) that has been checked already can still win.
+//! reads the last commit number. So a commit either sees it, or has a number that its transaction's snapshot waits for. A batch
+//! holds its IDs from before that check until it has a number, so the reservation waits for their release before it reads the last
+//! one. A blind batch, and a [large commit](super::LargeCommit) that has been checked already, can still win.
 
 use std::collections::hash_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -51,7 +52,8 @@ pub struct Reservation {
     rank: Rank,
     /// As reads.
     ids: ChangeSet,
-    /// The last commit that may have changed an ID; known once the reservation is in force.
+    is_in_force: bool,
+    /// The last commit that may have changed an ID; known once the reservation is in force, and no batch will change one.
     last_commit: Option<CommitNumber>,
 }
 
@@ -87,7 +89,7 @@ impl Sequencer {
         let filter = &self.reservations.filter;
         filter.store(ids.iter().fold(filter.load(Ordering::Relaxed), |bits, id| bits | bit(id)), Ordering::Relaxed);
         let ids = ChangeSet { reads: ids.into_iter().collect(), ..ChangeSet::default() };
-        Reservation { sequencer: Arc::clone(self), rank, ids, last_commit: None }
+        Reservation { sequencer: Arc::clone(self), rank, ids, is_in_force: false, last_commit: None }
     }
 
     /// Whether a reservation of this ID is in force.
@@ -130,7 +132,7 @@ impl Sequencer {
 impl Reservation {
     /// Puts the reservation in force if its turn has come. True once a new snapshot has every earlier change of its IDs.
     pub fn is_ready(&mut self) -> bool {
-        if self.last_commit.is_none() {
+        if !self.is_in_force {
             let mut lists = self.sequencer.reservations.lock();
             if let Some(taken) = self.ids.reads.iter().position(|id| lists.by_id[id][0] != self.rank) {
                 // The next poll most likely stops there too.
@@ -140,13 +142,21 @@ impl Reservation {
             lists.in_force.insert(self.rank, None);
             drop(lists);
             drop(self.sequencer.index.claim(&self.ids, &mut Scratch::new()));
+            self.is_in_force = true;
+        }
+        if self.last_commit.is_none() && !self.sequencer.held_ids.will_change(&self.ids.reads) {
             self.last_commit = Some(self.sequencer.decided_csn());
         }
-        Some(self.sequencer.snapshot().csn) >= self.last_commit
+        self.last_commit.is_some_and(|last| self.sequencer.snapshot().csn >= last)
     }
 
     /// Whether it waits for no other reservation.
     pub fn is_in_force(&self) -> bool {
+        self.is_in_force
+    }
+
+    /// Whether it waits for nothing but the publication of commits.
+    pub fn awaits_only_disk(&self) -> bool {
         self.last_commit.is_some()
     }
 
