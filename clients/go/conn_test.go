@@ -27,7 +27,7 @@ func blockWriter(t *testing.T, f *fake, client *Client) (unblock func()) {
 }
 
 func TestAServerThatDoesNotReadHoldsUpNoCaller(t *testing.T) {
-	f, client := fakeAndClient(t, WithReplyTimeout(time.Minute))
+	f, client := fakeAndClient(t)
 	tx := f.begin(client)
 	unblock := blockWriter(t, f, client)
 	brief, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
@@ -40,7 +40,7 @@ func TestAServerThatDoesNotReadHoldsUpNoCaller(t *testing.T) {
 }
 
 func TestEqualBeginsShareAFrameAndRetryAlone(t *testing.T) {
-	f, client := fakeAndClient(t, WithReplyTimeout(time.Minute))
+	f, client := fakeAndClient(t)
 	unblock := blockWriter(t, f, client)
 	ids := make(chan uint64, 6)
 	for i, label := range []string{"a", "b", "a", "c", "b", "a"} {
@@ -69,10 +69,10 @@ func TestEqualBeginsShareAFrameAndRetryAlone(t *testing.T) {
 
 func TestAConnectionIsReplacedThoughItsCallerHasLeft(t *testing.T) {
 	f, client := fakeAndClient(t, WithReplyTimeout(200*time.Millisecond))
+	first := client.conn.Load()
 	leaving, leave := context.WithCancel(ctx)
 	result := inBackground(func() error { return errOf(client.Status(leaving, 1)) })
 	f.next(opStatus)
-	first := client.conn.Load()
 	leave()
 	is(t, <-result, context.Canceled)
 	eventually(t, "the reply timeout", first.broken.Load)
@@ -91,8 +91,6 @@ func TestAQueuedBeginWaitsForHalfOfItsLifetime(t *testing.T) {
 func TestCloseDeliversTheAbortsThatAreUnderWay(t *testing.T) {
 	f, client := fakeAndClient(t)
 	tx := f.begin(client)
-	cancelled, cancel := context.WithCancel(ctx)
-	cancel()
 	check(t, tx.Rollback(cancelled))
 	check(t, client.Close())
 	equal(t, f.next(opAbort).body, appendU64(nil, tx.ID()))

@@ -20,6 +20,12 @@ const root = "../.."
 
 var ctx = context.Background()
 
+var cancelled = func() context.Context {
+	ended, cancel := context.WithCancel(ctx)
+	cancel()
+	return ended
+}()
+
 func check(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
@@ -130,9 +136,10 @@ func newFake(t *testing.T) *fake {
 	return f
 }
 
+// With the default limits, a stall of the machine would add a connection and a request.
 func fakeAndClient(t *testing.T, options ...Option) (*fake, *Client) {
 	f := newFake(t)
-	return f, connect(t, f.address, options...)
+	return f, connect(t, f.address, append([]Option{WithTimeout(time.Minute), WithReplyTimeout(time.Minute)}, options...)...)
 }
 
 func (f *fake) serve(socket net.Conn) {
@@ -204,16 +211,27 @@ func (f *fake) begin(client *Client) (tx *Tx) {
 	return tx
 }
 
-// A journal is a participant that notes its calls.
+// A journal is a participant that notes its calls, and then runs its hooks.
 type journal struct {
-	calls []string
+	calls     []string
+	flush     func() error
+	committed func()
 }
 
-func (j *journal) note(call string) error {
-	j.calls = append(j.calls, call)
+func (j *journal) Flush(context.Context, *Tx) error {
+	if j.calls = append(j.calls, "flush"); j.flush == nil {
+		return nil
+	}
+	return j.flush()
+}
+
+func (j *journal) Rollback(context.Context, *Tx) error {
+	j.calls = append(j.calls, "rollback")
 	return nil
 }
 
-func (j *journal) Flush(context.Context, *Tx) error    { return j.note("flush") }
-func (j *journal) Rollback(context.Context, *Tx) error { return j.note("rollback") }
-func (j *journal) Committed(context.Context, *Tx)      { j.note("committed") }
+func (j *journal) Committed(context.Context, *Tx) {
+	if j.calls = append(j.calls, "committed"); j.committed != nil {
+		j.committed()
+	}
+}

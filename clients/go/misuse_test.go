@@ -8,33 +8,10 @@ import (
 	"testing"
 )
 
-// hooks is a participant made of functions.
-type hooks struct {
-	flush     func() error
-	committed func()
-}
-
-func (h *hooks) Rollback(context.Context, *Tx) error { return nil }
-
-func (h *hooks) Flush(context.Context, *Tx) error {
-	if h.flush == nil {
-		return nil
-	}
-	return h.flush()
-}
-
-func (h *hooks) Committed(context.Context, *Tx) {
-	if h.committed != nil {
-		h.committed()
-	}
-}
-
 func TestMisuse(t *testing.T) {
 	var log strings.Builder
 	client := connect(t, realServer(t), WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
 	own := errors.New("no funds")
-	cancelled, cancel := context.WithCancel(ctx)
-	cancel()
 
 	t.Run("a write after the abort is invisible", func(t *testing.T) {
 		var late *Tx
@@ -58,7 +35,7 @@ func TestMisuse(t *testing.T) {
 		is(t, client.Run(ctx, func(tx *Tx) error { tx.Add("a"); return nil }, Long()), ErrCommitRefused)
 	})
 	t.Run("there is no commit after a flush has panicked", func(t *testing.T) {
-		tx, store := must(client.Begin(ctx)), new(hooks)
+		tx, store := must(client.Begin(ctx)), new(journal)
 		store.flush = func() error { store.flush = nil; panic("boom") }
 		check(t, tx.Enlist(store))
 		equal(t, recovered(func() { tx.Checkpoint(ctx) }), "boom")
@@ -66,14 +43,14 @@ func TestMisuse(t *testing.T) {
 	})
 	t.Run("a panic after the commit does not hide it", func(t *testing.T) {
 		tx, second := must(client.Begin(ctx)), new(journal)
-		check(t, errors.Join(tx.Enlist(&hooks{committed: func() { panic("boom") }}), tx.Enlist(second)))
+		check(t, errors.Join(tx.Enlist(&journal{committed: func() { panic("boom") }}), tx.Enlist(second)))
 		equal(t, recovered(func() { check(t, tx.Commit(ctx)) }), nil)
 		equal(t, []any{second.calls, strings.Contains(log.String(), "boom")}, []any{[]string{"flush", "committed"}, true})
 	})
 	t.Run("an observer is told the outcome", func(t *testing.T) {
 		tx := must(client.Begin(ctx))
 		var told []any
-		check(t, tx.Enlist(&hooks{committed: func() {
+		check(t, tx.Enlist(&journal{committed: func() {
 			outcome, err := tx.Settle(ctx)
 			told = []any{outcome, err, OutcomeOf(tx.Rollback(ctx))}
 		}}))
@@ -90,7 +67,7 @@ func TestMisuse(t *testing.T) {
 				outcome Outcome
 			}{
 				{func(*Tx) error { return fail() }, NotCommitted},
-				{func(tx *Tx) error { return tx.Enlist(&hooks{flush: fail}) }, NotCommitted},
+				{func(tx *Tx) error { return tx.Enlist(&journal{flush: fail}) }, NotCommitted},
 				{func(tx *Tx) error { return errors.Join(tx.Commit(ctx), fail()) }, Committed},
 			} {
 				err := client.Run(ctx, test.fn)
@@ -103,7 +80,7 @@ func TestMisuse(t *testing.T) {
 		flushing, resume := make(chan struct{}), make(chan struct{})
 		var late <-chan error
 		err := client.Run(ctx, func(tx *Tx) error {
-			check(t, tx.Enlist(&hooks{flush: func() error { close(flushing); <-resume; return nil }}))
+			check(t, tx.Enlist(&journal{flush: func() error { close(flushing); <-resume; return nil }}))
 			late = inBackground(func() error { return tx.Commit(ctx) })
 			<-flushing
 			return own
@@ -118,23 +95,6 @@ func TestMisuse(t *testing.T) {
 		is(t, tx.Commit(ctx), ErrTxDone)
 		check(t, tx.Rollback(ctx))
 	})
-}
-
-func TestAStoreThatEnlistsDuringACommitIsFlushed(t *testing.T) {
-	f, client := fakeAndClient(t)
-	tx, store := f.begin(client), new(journal)
-	stoppable, stop := context.WithCancel(ctx)
-	result := inBackground(func() error { return errOf(tx.Checkpoint(stoppable)) })
-	f.next(opCheckpoint)
-	stop()
-	is(t, <-result, context.Canceled)
-	result = inBackground(func() error { return tx.Commit(ctx) })
-	again := f.next(opCheckpoint) // holds the commit between its flush and its request
-	check(t, tx.Enlist(store))
-	again.reply(appendU64([]byte{0}, 2000)...)
-	f.next(opCommit).reply(0, 2)
-	check(t, <-result)
-	equal(t, store.calls, []string{"flush", "committed"})
 }
 
 func TestAChainSeesTheCommitsOfOverlappingTransactions(t *testing.T) {

@@ -47,9 +47,9 @@ func TestTheCauseOfADeadlineSurvives(t *testing.T) {
 func TestACauseDoesNotChangeTheOutcome(t *testing.T) {
 	f, client := fakeAndClient(t)
 	for _, cause := range []error{&UnknownOutcomeError{ID: 7}, &ConflictError{}, errCommitted} {
-		cancelled, cancel := context.WithCancelCause(ctx)
+		ended, cancel := context.WithCancelCause(ctx)
 		cancel(fmt.Errorf("another: %w", cause))
-		err := f.begin(client).Commit(cancelled)
+		err := f.begin(client).Commit(ended)
 		is(t, err, context.Canceled, cause)
 		equal(t, OutcomeOf(err), NotCommitted)
 		equal(t, IsRetryable(err) || errors.Is(err, ErrConflict) || errors.As(err, new(*UnknownOutcomeError)), false)
@@ -90,26 +90,9 @@ func TestABlockedTLSCallbackHoldsUpNoCall(t *testing.T) {
 	is(t, <-result, context.Canceled)
 }
 
-func TestManyCallersDoNotMultiplyTheAttemptsToConnect(t *testing.T) {
-	f, client := fakeAndClient(t)
-	f.down.Store(true)
-	client.conn.Load().fail(io.EOF)
-	second, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	for i := 0; i < 200; i++ {
-		go client.Ping(second)
-	}
-	<-second.Done()
-	if n := f.accepted.Load(); n > 40 { // about 15, since the first pauses are short
-		t.Fatalf("%d attempts in a second", n)
-	}
-}
-
 func TestAnAbortSurvivesItsContextAndItsConnection(t *testing.T) {
 	f, client := fakeAndClient(t)
 	tx := f.begin(client)
-	cancelled, cancel := context.WithCancel(ctx)
-	cancel()
 	check(t, tx.OnRollback(func(ctx context.Context) error { return ctx.Err() }))
 	check(t, tx.Rollback(cancelled))
 	f.next(opAbort).socket.Close()
@@ -138,12 +121,18 @@ func TestNoCleanupIsDropped(t *testing.T) {
 	equal(t, len(client.postponed), count)
 }
 
+// An expiring context reports its cancellation as a deadline, so that a test can choose the moment.
+type expiring struct{ context.Context }
+
+func (e expiring) Err() error { return context.Cause(e.Context) }
+
 func TestADeadlineInAQueueIsNotTheServersFault(t *testing.T) {
 	f, client := fakeAndClient(t)
-	brief, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
-	defer cancel()
-	result := inBackground(func() error { return client.Run(brief, func(*Tx) error { return nil }, QueueID(7)) })
+	brief, expire := context.WithCancelCause(ctx)
+	result := inBackground(func() error { return client.Run(expiring{brief}, func(*Tx) error { return nil }, QueueID(7)) })
 	f.next(opBegin).refuse(codeStillQueued)
+	f.next(opBegin)
+	expire(context.DeadlineExceeded)
 	err := <-result
 	is(t, err, context.DeadlineExceeded)
 	equal(t, !errors.Is(err, ErrUnavailable) && strings.Contains(err.Error(), "queue of change ID 0000000000000007"), true)

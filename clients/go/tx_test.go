@@ -55,7 +55,7 @@ func TestAnUnknownOutcomeDoesNotLookRetryable(t *testing.T) {
 
 func TestACommitFirstRepeatsAnUnansweredCheckpoint(t *testing.T) {
 	f, client := fakeAndClient(t)
-	tx := f.begin(client)
+	tx, late := f.begin(client), new(journal)
 	stoppable, stop := context.WithCancel(ctx)
 	result := inBackground(func() error { return errOf(tx.Checkpoint(stoppable)) })
 	first := f.next(opCheckpoint)
@@ -64,12 +64,14 @@ func TestACommitFirstRepeatsAnUnansweredCheckpoint(t *testing.T) {
 	result = inBackground(func() error { return tx.Commit(ctx) })
 	again := f.next(opCheckpoint)
 	equal(t, again.body, first.body)
+	check(t, tx.Enlist(late)) // The commit is between its flush and its request, and must flush again.
 	again.reply(appendU64([]byte{0}, 2000)...)
 	commit := f.next(opCommit)
 	equal(t, commit.body[8:], []byte{4, 1, 0})
 	commit.reply(0, 2)
 	check(t, <-result)
 	equal(t, tx.checkpoints, []uint64{2000})
+	equal(t, late.calls, []string{"flush", "committed"})
 }
 
 func TestAChainDiscardsASpareThatLacksItsCommit(t *testing.T) {
@@ -201,46 +203,23 @@ func TestOutcomesAreRightInRaces(t *testing.T) {
 	}
 }
 
-func TestAFunctionCutOffInAWriteLeavesItInvalid(t *testing.T) {
-	client := connect(t, realServer(t))
-	for failure, want := range map[error]State{context.DeadlineExceeded: StateInvalid, errors.New("no funds"): StateAborted} {
-		var id uint64
-		is(t, client.Run(ctx, func(tx *Tx) error {
-			id = tx.WritePointer()
-			check(t, tx.Enlist(new(journal)))
-			return failure
-		}), failure)
-		equal(t, must(client.Status(ctx, id)).State, want)
-	}
-}
-
-func TestADriversTimeoutOrLostConnectionLeavesItInvalid(t *testing.T) {
-	client := connect(t, realServer(t))
-	for _, failure := range []error{errors.New("pool: Timeout"), io.ErrUnexpectedEOF, &net.OpError{Op: "read", Err: errors.New("reset")}} {
-		var id uint64
-		is(t, client.Run(ctx, func(tx *Tx) error {
-			id = tx.WritePointer()
-			return errors.Join(tx.Enlist(new(journal)), failure)
-		}), failure)
-		equal(t, must(client.Status(ctx, id)).State, StateInvalid)
-	}
-}
-
-func TestAGoroutineThatTookThePointerPreventsAnAbort(t *testing.T) {
+func TestAFailedRunAbortsOnlyIfNoWriteCanFollow(t *testing.T) {
 	client, own := connect(t, realServer(t)), errors.New("no funds")
-	for _, inRollback := range []bool{false, true} {
+	stateAfter := func(failure error, work func(*Tx) error) State {
 		var id uint64
-		is(t, client.Run(ctx, func(tx *Tx) error {
-			write := func(context.Context) error {
-				return <-inBackground(func() error { id = tx.WritePointer(); return nil })
-			}
-			if inRollback {
-				return errors.Join(tx.OnRollback(write), own)
-			}
-			return errors.Join(tx.Enlist(new(journal)), write(ctx), own)
-		}), own)
-		equal(t, must(client.Status(ctx, id)).State, StateInvalid)
+		is(t, client.Run(ctx, func(tx *Tx) error { id = tx.ID(); check(t, work(tx)); return failure }), failure)
+		return must(client.Status(ctx, id)).State
 	}
+	write := func(tx *Tx) error { tx.WritePointer(); return tx.Enlist(new(journal)) }
+	equal(t, stateAfter(own, write), StateAborted)
+	reset := &net.OpError{Op: "read", Err: errors.New("reset")}
+	for _, cutOff := range []error{context.DeadlineExceeded, errors.New("pool: Timeout"), io.ErrUnexpectedEOF, reset} {
+		equal(t, stateAfter(cutOff, write), StateInvalid)
+	}
+
+	inGoroutine := func(tx *Tx) error { return <-inBackground(func() error { tx.WritePointer(); return nil }) }
+	equal(t, stateAfter(own, func(tx *Tx) error { return errors.Join(tx.Enlist(new(journal)), inGoroutine(tx)) }), StateInvalid)
+	equal(t, stateAfter(own, func(tx *Tx) error { return tx.OnRollback(func(context.Context) error { return inGoroutine(tx) }) }), StateInvalid)
 }
 
 func TestIsVisiblePanicsWhereSeesFails(t *testing.T) {
@@ -264,13 +243,22 @@ func TestIsVisiblePanicsWhereSeesFails(t *testing.T) {
 
 func TestAWithheldPointerAllowsNeitherCommitNorAbort(t *testing.T) {
 	client := connect(t, realServer(t))
-	tx := must(client.Begin(ctx))
-	tx.WritePointer()
-	tx.life.length = 0 // The client's deadline comes before the server's.
-	equal(t, tx.WritePointer(), neverVisible)
-	is(t, tx.Commit(ctx), ErrExpired)
-	check(t, tx.Abort(ctx))
-	equal(t, must(client.Status(ctx, tx.ID())).State, StateInvalid)
+	withheld := func(stores ...*journal) *Tx {
+		tx := must(client.Begin(ctx))
+		for _, store := range stores {
+			check(t, tx.Enlist(store))
+		}
+		tx.WritePointer()
+		tx.life.length = 0 // The client's deadline comes before the server's.
+		equal(t, tx.WritePointer(), neverVisible)
+		return tx
+	}
+	refused, byID, byParticipants := withheld(), withheld(new(journal)), withheld(new(journal))
+	is(t, refused.Commit(ctx), ErrExpired)
+	check(t, errors.Join(refused.Abort(ctx), errOf(client.Abort(ctx, byID.ID())), byParticipants.Abort(ctx)))
+	for _, tx := range []*Tx{refused, byID, byParticipants} {
+		equal(t, must(client.Status(ctx, tx.ID())).State, StateInvalid)
+	}
 }
 
 func TestARollbackReportsStaleReads(t *testing.T) {
@@ -279,23 +267,4 @@ func TestARollbackReportsStaleReads(t *testing.T) {
 	must(client.Invalidate(ctx, tx.pointer))
 	tx.life.snapshotAge = 0
 	is(t, tx.Rollback(ctx), ErrSnapshotTooOld)
-}
-
-func TestAWithheldPointerAllowsNoAbortByIDOrByParticipants(t *testing.T) {
-	client := connect(t, realServer(t))
-	for name, abort := range map[string]func(*Tx) error{
-		"by ID":           func(tx *Tx) error { return errOf(client.Abort(ctx, tx.ID())) },
-		"by participants": func(tx *Tx) error { return tx.Abort(ctx) },
-	} {
-		abort := abort
-		t.Run(name, func(t *testing.T) {
-			tx := must(client.Begin(ctx))
-			check(t, tx.Enlist(new(journal)))
-			tx.WritePointer()
-			tx.life.length = 0
-			equal(t, tx.WritePointer(), neverVisible)
-			check(t, abort(tx))
-			equal(t, must(client.Status(ctx, tx.ID())).State, StateInvalid)
-		})
-	}
 }
