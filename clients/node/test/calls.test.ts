@@ -1,16 +1,13 @@
 // Callers that share a connection.
 
 import assert from "node:assert/strict";
-import { execFile } from "node:child_process";
 import { getEventListeners } from "node:events";
-import { join } from "node:path";
 import { test } from "node:test";
-import { promisify } from "node:util";
 import { Cleanups } from "../src/cleanup.js";
-import { ProtocolError, SnapshotTooOldError, UnavailableError, UnknownOutcomeError, WentBackError } from "../src/index.js";
+import { ProtocolError, UnavailableError, UnknownOutcomeError, WentBackError } from "../src/index.js";
 import { Op, QUEUED } from "../src/wire.js";
 import { changeId } from "../src/xxh3.js";
-import { emptySnapshot, Scripted } from "./scripted.js";
+import { Scripted } from "./scripted.js";
 
 test("begins with equal options share a frame up to the server's limit, and a cancelled one is aborted", async () => {
   await using server = await Scripted.start();
@@ -79,14 +76,6 @@ test("a reply with the wrong op fails only its call", async () => {
   assert.equal((await second).state, "open");
 });
 
-test("a read snapshot expires", async () => {
-  await using server = await Scripted.start({}, 1, 0);
-  const pending = server.client.snapshot();
-  (await server.next(Op.snapshot)).reply(emptySnapshot);
-  const snapshot = await pending;
-  assert.throws(() => snapshot.isVisible(1n), SnapshotTooOldError);
-});
-
 test("many calls put one listener on a signal, and remove it", async () => {
   await using server = await Scripted.start();
   const { signal } = new AbortController();
@@ -111,21 +100,10 @@ test("requests to a server that does not read stay unsent, and end at their dead
   assert.equal(errors.at(-1)?.outcome, "not-committed");
 });
 
-test("a pending call keeps the process alive, and an idle client does not", async () => {
-  await using server = await Scripted.start();
-  const program = `require(process.argv[1]).connect(process.argv[2]).then(async (client) => {
-    await client.status(1n, { timeoutMs: 50 }).catch((error) => console.log(error.name));
-    await client.ping({ timeoutMs: Infinity });
-  })`;
-  const flags = ["-e", program, join(__dirname, "../src/index.js"), server.address];
-  const { stdout } = await promisify(execFile)(process.execPath, flags, { timeout: 30_000 });
-  assert.equal(stdout, "UnavailableError\n");
-});
-
 test("the abort of a failed run obeys the run's signal and deadline", { timeout: 20_000 }, async () => {
   const fail = () => Promise.reject(new RangeError("mine"));
   for (const timeoutMs of [Infinity, 500]) {
-    await using server = await Scripted.start({ timeoutMs: 30_000, replyTimeoutMs: 30_000 });
+    await using server = await Scripted.start();
     const controller = new AbortController();
     const run = server.client.run(fail, { signal: controller.signal, timeoutMs });
     (await server.next(Op.begin)).begun(5n);

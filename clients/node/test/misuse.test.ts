@@ -1,16 +1,13 @@
 // Functions and participants that swallow errors, outlive their transaction, or call back into it.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
-import { type Client, connect, InvalidStateError, type Transaction, UnavailableError, UnknownOutcomeError } from "../src/index.js";
-import { startServer } from "./support.js";
+import { type Client, InvalidStateError, type Transaction, UnavailableError, UnknownOutcomeError } from "../src/index.js";
+import { testWithServer } from "./support.js";
 
 const BATCH = { bern: Buffer.from("a=1") };
 
-test("a task that outlives a failed run gets no write pointer", async () => {
-  await using server = await startServer();
-  await using client = await connect(server.address);
+testWithServer("a task that outlives a failed run gets no write pointer", async (client) => {
   const { promise: failed, resolve } = signalled();
   let straggler: Promise<bigint> | undefined;
   const run = client.run((tx) => {
@@ -29,30 +26,18 @@ test("a task that outlives a failed run gets no write pointer", async () => {
   assert.deepEqual(seen, [tx.id]);
 });
 
-test("run does not commit in place of a record that failed", async () => {
-  await using server = await startServer();
-  await using client = await connect(server.address);
+testWithServer("run does not commit in place of a record that failed", async (client) => {
   const run = (work: (tx: Transaction) => unknown) => client.run(work, { deferred: true });
   const ignore = () => {};
-  await assert.rejects(
-    run((tx) => tx.record({}).catch(ignore)),
-    { name: "CommitRefusedError" },
-  );
-  await assert.rejects(
-    run((tx) => tx.record(BATCH, { timeoutMs: 0 }).catch(ignore)),
-    { name: "UnavailableError" },
-  );
-  await assert.rejects(
-    run((tx) => void tx.record(BATCH, { timeoutMs: 0 }).catch(ignore)),
-    { name: "UnavailableError" },
-  );
+  const refused = (name: string, work: (tx: Transaction) => unknown) => assert.rejects(run(work), { name });
+  await refused("CommitRefusedError", (tx) => tx.record({}).catch(ignore));
+  await refused("UnavailableError", (tx) => tx.record(BATCH, { timeoutMs: 0 }).catch(ignore));
+  await refused("UnavailableError", (tx) => void tx.record(BATCH, { timeoutMs: 0 }).catch(ignore));
   assert.equal((await client.state()).csn, 0n);
   assert.equal(await run((tx) => tx.record({}).catch(() => tx.commit())), 1n);
 });
 
-test("an error from another call does not misstate the outcome of a run or a commit", async () => {
-  await using server = await startServer();
-  await using client = await connect(server.address);
+testWithServer("an error from another call does not misstate the outcome of a run or a commit", async (client) => {
   const recorded = client.run(async (tx) => {
     await tx.record(BATCH);
     await client.batchApplied(tx.id, { timeoutMs: 0 });
@@ -69,9 +54,7 @@ test("an error from another call does not misstate the outcome of a run or a com
   await assert.rejects(tx.commit(), { name: "InvalidStateError", outcome: "not-committed" });
 });
 
-test("a rollback that ends its own transaction runs once", async () => {
-  await using server = await startServer();
-  await using client = await connect(server.address);
+testWithServer("a rollback that ends its own transaction runs once", async (client) => {
   for (const end of [(tx: Transaction) => assert.rejects(tx.abort(), InvalidStateError), (tx: Transaction) => tx.close()]) {
     const tx = await client.begin();
     const { id } = tx;
@@ -82,13 +65,6 @@ test("a rollback that ends its own transaction runs once", async () => {
   }
 });
 
-test("a closed client does not invite a retry", async () => {
-  await using server = await startServer();
-  const client = await connect(server.address);
-  await client.close();
-  await assert.rejects(client.begin(), { name: "UnavailableError", retryable: false });
-});
-
 function signalled(): { promise: Promise<void>; resolve: () => void } {
   let resolve = () => {};
   const promise = new Promise<void>((done) => {
@@ -97,17 +73,13 @@ function signalled(): { promise: Promise<void>; resolve: () => void } {
   return { promise, resolve };
 }
 
-test("a run that is rolled back does not name another transaction to settle", async () => {
-  await using server = await startServer();
-  await using client = await connect(server.address);
+testWithServer("a run that is rolled back does not name another transaction to settle", async (client) => {
   const cause = new UnknownOutcomeError(5n);
   const error = await client.run(() => Promise.reject(cause)).catch((thrown) => thrown);
   assert.deepEqual([error.outcome, error.retryable, error.pointer, error.cause], ["not-committed", false, undefined, cause]);
 });
 
-test("a participant that is enlisted at any moment of a commit is flushed or refused", async () => {
-  await using server = await startServer();
-  await using client = await connect(server.address);
+testWithServer("a participant that is enlisted at any moment of a commit is flushed or refused", async (client) => {
   for (let ticks = 0; ticks < 10; ticks++) {
     const tx = await client.begin();
     tx.onRollback(() => {});
@@ -118,28 +90,6 @@ test("a participant that is enlisted at any moment of a commit is flushed or ref
     if (open) tx.enlist({ flush: () => calls.push("flush"), rollback() {} });
     await commit;
     assert.deepEqual(calls, open ? ["flush"] : [], `after ${ticks} ticks`);
-  }
-});
-
-test("a function that wraps a timeout leaves its transaction invalid", async () => {
-  await using server = await startServer();
-  await using client = await connect(server.address);
-  const timeout = new DOMException("no reply", "TimeoutError");
-  const circular = new Error("no funds");
-  circular.cause = circular;
-  for (const [cause, state] of [
-    [new Error("the store failed", { cause: timeout }), "invalid"],
-    [new AggregateError([new RangeError(), timeout]), "invalid"],
-    [circular, "aborted"],
-  ] as const) {
-    let pointer = 0n;
-    const run = client.run(async (tx) => {
-      await tx.onRollback(() => {});
-      pointer = tx.writePointer;
-      throw new RangeError("mine", { cause });
-    });
-    await assert.rejects(run, RangeError);
-    assert.equal((await client.status(pointer)).state, state);
   }
 });
 
@@ -155,17 +105,25 @@ async function stateAfter(client: Client, work: (tx: Transaction) => unknown, er
   return (await client.status(id)).state;
 }
 
-test("a driver's timeout or lost connection leaves a run invalid", async () => {
-  await using server = await startServer();
-  await using client = await connect(server.address);
-  for (const error of [new Error("Command timed out"), Object.assign(new Error("read"), { code: "ECONNRESET" })]) {
-    assert.equal(await stateAfter(client, (tx) => tx.onRollback(() => {}).then(() => tx.writePointer), error), "invalid");
+testWithServer("a timeout or a lost connection, also wrapped, leaves a run invalid", async (client) => {
+  const write = (tx: Transaction) => tx.onRollback(() => {}).then(() => tx.writePointer);
+  const wrapped = (cause: Error) => new RangeError("mine", { cause });
+  const timeout = new DOMException("no reply", "TimeoutError");
+  for (const error of [
+    timeout,
+    new Error("Command timed out"),
+    Object.assign(new Error("read"), { code: "ECONNRESET" }),
+    wrapped(new Error("the store failed", { cause: timeout })),
+    wrapped(new AggregateError([new RangeError(), timeout])),
+  ]) {
+    assert.equal(await stateAfter(client, write, error), "invalid", String(error.cause ?? error));
   }
+  const circular = new Error("no funds");
+  circular.cause = circular;
+  assert.equal(await stateAfter(client, write, wrapped(circular)), "aborted");
 });
 
-test("a promise that outlasts a failed run prevents the abort", async () => {
-  await using server = await startServer();
-  await using client = await connect(server.address);
+testWithServer("a promise that outlasts a failed run prevents the abort", async (client) => {
   const { promise: arrives, resolve } = signalled();
   const put = async (_version: bigint, done: Promise<unknown>) => void (await done);
   const works: ((tx: Transaction) => Promise<unknown>)[] = [

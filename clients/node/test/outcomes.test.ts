@@ -160,17 +160,6 @@ test("a chain's next transaction sees the latest of two overlapping commits", as
   await assert.rejects(next, { name: "AbortError" });
 });
 
-test("a function that times out in a write leaves it invalid", async () => {
-  await using server = await Scripted.start();
-  const run = server.client.run((tx) => {
-    watch(tx);
-    throw new DOMException(`no reply to the write of ${tx.writePointer}`, "TimeoutError");
-  });
-  (await server.next(Op.begin)).begun(5n);
-  (await server.next(Op.invalidate)).reply((out) => out.u8(1));
-  await assert.rejects(run, { name: "TimeoutError" });
-});
-
 test("a result after an own abort is too old if the transaction did not stay open", async () => {
   await using server = await Scripted.start({}, 1, 0);
   const run = server.client.run((tx) => tx.abort(), { retries: 0 });

@@ -6,16 +6,13 @@ import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { promisify } from "node:util";
-import { connect } from "../src/index.js";
-import { ROOT, readText, startServer, temporaryDirectory } from "./support.js";
+import { ROOT, readText, temporaryDirectory, testWithServer } from "./support.js";
 
 const run = promisify(execFile);
 const PACKAGE = join(ROOT, "clients/node");
 
-test("every program compiles, runs and commits", async (t) => {
+testWithServer("every program compiles, runs and commits", async (client, address, t) => {
   using directory = temporaryDirectory();
-  await using server = await startServer();
-  await using client = await connect(server.address);
   const tsc = (...flags: string[]) => run(join(PACKAGE, "node_modules/.bin/tsc"), flags, { cwd: directory.path });
   await tsc("-p", PACKAGE, "--outDir", "node_modules/seriatim/dist");
   copyFileSync(join(PACKAGE, "package.json"), join(directory.path, "node_modules/seriatim/package.json"));
@@ -25,7 +22,7 @@ test("every program compiles, runs and commits", async (t) => {
   assert.ok(blocks.length >= 8);
   const files = blocks.map(([, language, code = ""], index) => {
     const file = `block${index}.${code.includes("require(") ? "c" : "m"}${language}`;
-    writeFileSync(join(directory.path, file), code.replaceAll("127.0.0.1:7600", server.address));
+    writeFileSync(join(directory.path, file), code.replaceAll("127.0.0.1:7600", address));
     return file;
   });
   const types = ["--types", "node", "--typeRoots", join(PACKAGE, "node_modules/@types")];

@@ -11,7 +11,7 @@ import { promisify } from "node:util";
 import { ConflictError, connect, NotInProgressError, UnavailableError, UnknownOutcomeError } from "../src/index.js";
 import { Op } from "../src/wire.js";
 import { Scripted } from "./scripted.js";
-import { startServer, temporaryDirectory } from "./support.js";
+import { temporaryDirectory, testWithServer } from "./support.js";
 
 const LIMIT = { timeout: 20_000 };
 const DISK_FULL = 8;
@@ -39,9 +39,7 @@ test("errors become JSON, with pointers as strings", () => {
   assert.deepEqual(json(new UnknownOutcomeError(5n, { cause: circular })).cause, { name: "RangeError", message: "mine" });
 });
 
-test("the stack of an error names its own caller", async () => {
-  await using server = await startServer();
-  await using client = await connect(server.address);
+testWithServer("the stack of an error names its own caller", async (client) => {
   async function placeOrder(): Promise<void> {
     const tx = await client.begin();
     tx.write("order");
@@ -55,9 +53,7 @@ test("the stack of an error names its own caller", async () => {
   await Promise.all([...both, client.close()]);
 });
 
-test("run retries a wrapped conflict, unless beside a doubt", async () => {
-  await using server = await startServer();
-  await using client = await connect(server.address);
+testWithServer("run retries a wrapped conflict, unless beside a doubt", async (client) => {
   const conflict = new ConflictError({ key: "a", changeId: 1n, csn: 2n, winner: undefined, label: "" });
   for (const [error, expected] of [
     [new Error("outer", { cause: new AggregateError([conflict]) }), 2],
@@ -99,6 +95,15 @@ test("a blocked event loop does not use up a turn", LIMIT, async () => {
   assert.equal(server.connections, 2, "its own client's, and one more");
 });
 
+test("a pending call keeps the process alive, and an idle client does not", async () => {
+  await using server = await Scripted.start();
+  const body = `
+    const client = await connect(address);
+    await client.status(1n, { timeoutMs: 50 }).catch((error) => console.log(error.name));
+    await client.ping({ timeoutMs: Infinity });`;
+  assert.equal(await program(body, server.address), "UnavailableError\n");
+});
+
 test("a full stack in one caller stops no later call", async () => {
   await using server = await Scripted.start();
   const body = `
@@ -114,9 +119,7 @@ test("a full stack in one caller stops no later call", async () => {
   assert.equal(await program(body, server.address), "UnavailableError\n");
 });
 
-test("a request without memory for its buffer fails alone", LIMIT, async (t) => {
-  await using server = await startServer();
-  await using client = await connect(server.address);
+testWithServer("a request without memory for its buffer fails alone", async (client, _, t) => {
   const tx = await client.begin({ deferred: true });
   const record = tx.record({ bern: new Uint8Array(100_000) });
   const other = client.state();

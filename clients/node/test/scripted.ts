@@ -30,12 +30,8 @@ export class Received {
 
   /** Answers a begin, with a full snapshot in which nothing is excluded. */
   begun(first: bigint, count = 1): void {
-    this.reply((out) => emptySnapshot(out.u8(0).u64(first).varint(count)));
+    this.reply((out) => out.u8(0).u64(first).varint(count).u8(2).u64(7n).varint(0).u8(0).varint(0).varint(200).u8(0));
   }
-}
-
-export function emptySnapshot(out: Writer): void {
-  out.u8(2).u64(7n).varint(0).u8(0).varint(0).varint(200).u8(0);
 }
 
 function welcome(out: Writer, snapshotAgeMs: number): void {
@@ -59,7 +55,8 @@ export class Scripted {
     const scripted = new Scripted();
     scripted.#snapshotAgeMs = snapshotAgeMs;
     await once(scripted.#server.listen(0, "127.0.0.1"), "listening");
-    scripted.#client = await connect(Array(members).fill(scripted.address), options);
+    // With the default limits, a stall of the machine could add a connection and a request.
+    scripted.#client = await connect(Array(members).fill(scripted.address), { timeoutMs: 30_000, replyTimeoutMs: 30_000, ...options });
     return scripted;
   }
 

@@ -1,23 +1,18 @@
 // The calls that the conformance suite does not make, against a real server.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
 import { connect, InvalidStateError, WrongStoreError } from "../src/index.js";
-import { startServer } from "./support.js";
+import { testWithServer } from "./support.js";
 
-test("state names the sequencer, and a client can insist on it", async () => {
-  await using server = await startServer();
-  await using client = await connect(server.address);
+testWithServer("state names the sequencer, and a client can insist on it", async (client, address) => {
   await using tx = await client.begin();
   const state = await client.state();
   assert.deepEqual([state.open, state.durable, state.nextPointer > tx.id], [1, false, true]);
-  await (await connect(server.address, { sequencerId: state.sequencerId })).close();
-  await assert.rejects(connect(server.address, { sequencerId: new Uint8Array(16) }), WrongStoreError);
+  await (await connect(address, { sequencerId: state.sequencerId })).close();
+  await assert.rejects(connect(address, { sequencerId: new Uint8Array(16) }), WrongStoreError);
 });
 
-test("transactions are ended by their pointer", async () => {
-  await using server = await startServer();
-  await using client = await connect(server.address);
+testWithServer("transactions are ended by their pointer", async (client) => {
   const { id: pointer } = await client.begin();
   assert.deepEqual([await client.invalidate(pointer), await client.invalidate(pointer)], [true, false]);
   assert.equal((await client.snapshot()).isInvalid(pointer), true);
@@ -25,9 +20,7 @@ test("transactions are ended by their pointer", async () => {
   assert.equal((await client.snapshot()).isInvalid(pointer), false);
 });
 
-test("a batch has the write pointer as its version, and is applied part by part", async () => {
-  await using server = await startServer();
-  await using client = await connect(server.address);
+testWithServer("a batch has the write pointer as its version, and is applied part by part", async (client) => {
   await using tx = await client.begin({ deferred: true });
   await tx.record({ bern: Buffer.from("b"), rome: Buffer.from("r") });
   await client.batchApplied(tx.id, { parts: [] });
@@ -38,9 +31,7 @@ test("a batch has the write pointer as its version, and is applied part by part"
   assert.equal((await client.batchApplied(tx.id, { parts: [0] })).state, "committed");
 });
 
-test("a closed chain leaves no transaction open", async () => {
-  await using server = await startServer();
-  await using client = await connect(server.address);
+testWithServer("a closed chain leaves no transaction open", async (client) => {
   const chain = client.chain();
   for (let count = 0; count < 3; count++) await chain.run((tx) => tx.write("a"));
   await client.ping();
@@ -49,7 +40,8 @@ test("a closed chain leaves no transaction open", async () => {
   await assert.rejects(chain.begin(), InvalidStateError);
 });
 
-test("TLS to a server without it says what to check", async () => {
-  await using server = await startServer();
-  await assert.rejects(connect(server.address, { tls: true, timeoutMs: 500 }), /both sides use TLS/);
+testWithServer("TLS to a server without it says what to check", async (_, address) => {
+  const message = (timeoutMs: number) => connect(address, { tls: true, timeoutMs }).then(String, String);
+  const quick = await message(500); // On a busy machine, it may pass before the first answer.
+  assert.match(/both sides use TLS/.test(quick) ? quick : await message(10_000), /both sides use TLS/);
 });

@@ -5,7 +5,9 @@ import { once } from "node:events";
 import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
+import { type Client, connect } from "../src/index.js";
 import { Reader } from "../src/wire.js";
 
 /** The tests run from target/clients/node/build/test. */
@@ -33,23 +35,25 @@ export function temporaryDirectory(): Disposable & { path: string } {
   return { path, [Symbol.dispose]: () => rmSync(path, { recursive: true }) };
 }
 
-export async function startServer(): Promise<AsyncDisposable & { address: string }> {
-  const directory = temporaryDirectory();
-  const ports = join(directory.path, "ports");
-  const flags = ["--dev", "--listen", "127.0.0.1:0", "--admin", "off", "--ports-file", ports, "--conflict-index-mb", "4"];
-  const child = spawn(process.env.SERIATIM_BIN ?? join(ROOT, "target/debug/seriatim"), ["serve", ...flags], { stdio: "ignore" });
-  await once(child, "spawn");
-  const exited = once(child, "exit");
-  while (!existsSync(ports)) {
-    if (child.exitCode !== null || child.signalCode !== null) throw new Error("the server did not start");
-    await setTimeout(5);
-  }
-  return {
-    address: JSON.parse(readFileSync(ports, "utf8")).client,
-    async [Symbol.asyncDispose]() {
+/** Defines a test that has its own server, and a client of it. */
+export function testWithServer(name: string, body: (client: Client, address: string, t: TestContext) => Promise<void>): void {
+  test(name, { timeout: 240_000 }, async (t) => {
+    using directory = temporaryDirectory();
+    const ports = join(directory.path, "ports");
+    const flags = ["--dev", "--listen", "127.0.0.1:0", "--admin", "off", "--ports-file", ports, "--conflict-index-mb", "4"];
+    const child = spawn(process.env.SERIATIM_BIN ?? join(ROOT, "target/debug/seriatim"), ["serve", ...flags], { stdio: "ignore" });
+    await once(child, "spawn");
+    const exited = once(child, "exit");
+    t.after(async () => {
       child.kill("SIGKILL");
       await exited;
-      directory[Symbol.dispose]();
-    },
-  };
+    });
+    while (!existsSync(ports)) {
+      if (child.exitCode !== null || child.signalCode !== null) throw new Error("the server did not start");
+      await setTimeout(5);
+    }
+    const address = JSON.parse(readFileSync(ports, "utf8")).client;
+    await using client = await connect(address);
+    await body(client, address, t);
+  });
 }
