@@ -6,9 +6,9 @@ import static org.junit.Assert.assertSame;
 import static org.junit.Assert.assertThrows;
 import static org.junit.Assert.assertTrue;
 
+import org.junit.After;
 import org.junit.ClassRule;
 import org.junit.Test;
-import org.junit.rules.ExternalResource;
 import org.junit.rules.Timeout;
 
 import java.io.IOException;
@@ -28,33 +28,34 @@ import java.util.stream.Stream;
 
 /** What the conformance suite does not reach, against a real server. */
 public final class ClientTest {
-    @ClassRule public static final ExternalResource SERVER = new Server();
+    @ClassRule public static final Server SERVER = new Server();
     @ClassRule public static final Timeout TIMEOUT = Timeout.seconds(120);
 
-    private static Client connect() {
-        return Client.connect(((Server) SERVER).address());
+    private final Client client = SERVER.connect();
+
+    /** Each test has its own client. */
+    @After
+    public void closeClient() {
+        client.close();
     }
 
     /** Reading the write pointer counts as a write. */
     @Test
     public void closeAbortsOnlyIfNoWriteRemains() {
-        try (Client client = connect()) {
-            Transaction untouched = client.begin();
-            untouched.close();
-            assertEquals(Status.State.ABORTED, client.status(untouched.id()).state());
-            Transaction written = client.begin();
-            long id = written.writePointer();
-            written.close();
-            assertTrue(client.snapshot().isInvalid(id));
-            assertThrows(IllegalStateException.class, written::commit);
-        }
+        Transaction untouched = client.begin();
+        untouched.close();
+        assertEquals(Status.State.ABORTED, client.status(untouched.id()).state());
+        Transaction written = client.begin();
+        long id = written.writePointer();
+        written.close();
+        assertTrue(client.snapshot().isInvalid(id));
+        assertThrows(IllegalStateException.class, written::commit);
     }
 
     /** The writes that it leaves behind must stay invisible. */
     @Test
     public void abortWithFailedRollbackInvalidates() {
-        try (Client client = connect();
-                Transaction tx = client.begin()) {
+        try (Transaction tx = client.begin()) {
             IOException failure = new IOException("disk");
             tx.onRollback(
                     () -> {
@@ -68,41 +69,32 @@ public final class ClientTest {
     /** A checked exception comes back as it is, and a swallowed conflict is no success. */
     @Test
     public void runReportsFailures() {
-        try (Client client = connect()) {
-            IOException own = new IOException("no funds");
-            assertSame(
-                    own,
-                    assertThrows(
-                            IOException.class,
-                            () ->
-                                    client.run(
-                                            tx -> {
-                                                throw own;
-                                            })));
-            byte[] key = {1, 2};
-            ConflictException conflict =
-                    assertThrows(
-                            ConflictException.class,
-                            () ->
-                                    client.run(
-                                            TransactionOptions.defaults().withRetries(0),
-                                            tx -> {
-                                                client.run(winner -> winner.write(key));
-                                                tx.write(key);
-                                                key[0] = 9;
-                                                return assertThrows(
-                                                        ConflictException.class, tx::commit);
-                                            }));
-            assertArrayEquals(new byte[] {1, 2}, conflict.binaryKey().orElseThrow());
-            assertTrue(Arrays.toString(conflict.getStackTrace()).contains("runReportsFailures"));
-        }
+        IOException own = new IOException("no funds");
+        TransactionFunction<Void, IOException> failing =
+                tx -> {
+                    throw own;
+                };
+        assertSame(own, assertThrows(IOException.class, () -> client.run(failing)));
+
+        byte[] key = {1, 2};
+        TransactionFunction<?, RuntimeException> losing =
+                tx -> {
+                    client.run(winner -> winner.write(key));
+                    tx.write(key);
+                    key[0] = 9;
+                    return assertThrows(ConflictException.class, tx::commit);
+                };
+        TransactionOptions once = TransactionOptions.defaults().withRetries(0);
+        ConflictException conflict =
+                assertThrows(ConflictException.class, () -> client.run(once, losing));
+        assertArrayEquals(new byte[] {1, 2}, conflict.binaryKey().orElseThrow());
+        assertTrue(Arrays.toString(conflict.getStackTrace()).contains("runReportsFailures"));
     }
 
     /** By parts, and after a failure. */
     @Test
     public void appliesBatches() {
-        try (Client client = connect();
-                Transaction tx = client.begin(TransactionOptions.defaults().withDeferred(true))) {
+        try (Transaction tx = client.begin(TransactionOptions.defaults().withDeferred(true))) {
             Batch batch =
                     tx.write("batch")
                             .record(Map.of("bern", new byte[] {1}, "rome", new byte[] {2}));
@@ -120,20 +112,12 @@ public final class ClientTest {
     /** The sequencer ID in the state is the one that a client can pin. */
     @Test
     public void pinsTheSequencer() {
-        try (Client client = connect()) {
-            String address = ((Server) SERVER).address();
-            assertTrue(client.state().numbers().get("connections") >= 1);
-            Client.connect(
-                            address,
-                            ClientOptions.defaults().withSequencerId(client.state().sequencerId()))
-                    .close();
-            assertThrows(
-                    WrongStoreException.class,
-                    () ->
-                            Client.connect(
-                                    address,
-                                    ClientOptions.defaults().withSequencerId(new byte[16])));
-        }
+        assertTrue(client.state().numbers().get("connections") >= 1);
+        ClientOptions right =
+                ClientOptions.defaults().withSequencerId(client.state().sequencerId());
+        Client.connect(SERVER.address(), right).close();
+        ClientOptions wrong = ClientOptions.defaults().withSequencerId(new byte[16]);
+        assertThrows(WrongStoreException.class, () -> Client.connect(SERVER.address(), wrong));
     }
 
     /**
@@ -141,77 +125,72 @@ public final class ClientTest {
      */
     @Test
     public void interruptsNeverFalsifyOutcomes() throws InterruptedException {
-        try (Client client = connect()) {
-            Queue<Transaction> finished = new ConcurrentLinkedQueue<>();
-            Runnable caller =
-                    () -> {
-                        while (finished.size() < 200) {
-                            try (Transaction tx = client.begin()) {
-                                finished.add(tx);
-                                tx.write(UUID.randomUUID().toString()).commit();
-                            } catch (CancelledException e) {
-                                Thread.interrupted();
-                            }
+        Queue<Transaction> finished = new ConcurrentLinkedQueue<>();
+        Runnable caller =
+                () -> {
+                    while (finished.size() < 200) {
+                        try (Transaction tx = client.begin()) {
+                            finished.add(tx);
+                            tx.write(UUID.randomUUID().toString()).commit();
+                        } catch (CancelledException e) {
+                            Thread.interrupted();
                         }
-                    };
-            List<Thread> threads =
-                    Stream.generate(() -> new Thread(caller)).limit(8).collect(Collectors.toList());
-            threads.forEach(Thread::start);
-            for (int i = 0; threads.stream().anyMatch(Thread::isAlive); i++) {
-                client.ping();
-                threads.get(i % threads.size()).interrupt();
-            }
-            for (Thread thread : threads) {
-                thread.join();
-            }
-            assertTrue(finished.size() >= 200);
-            Map<Transaction, CompletableFuture<Status>> statuses =
-                    finished.stream()
-                            .collect(Collectors.toMap(tx -> tx, tx -> client.settleAsync(tx.id())));
-            statuses.forEach(
-                    (tx, status) ->
-                            assertTrue(
-                                    tx.outcome() == Outcome.UNKNOWN
-                                            || tx.outcome() == status.join().outcome()));
+                    }
+                };
+        List<Thread> threads =
+                Stream.generate(() -> new Thread(caller)).limit(8).collect(Collectors.toList());
+        threads.forEach(Thread::start);
+        for (int i = 0; threads.stream().anyMatch(Thread::isAlive); i++) {
+            client.ping();
+            threads.get(i % threads.size()).interrupt();
         }
+        for (Thread thread : threads) {
+            thread.join();
+        }
+        assertTrue(finished.size() >= 200);
+        Map<Transaction, CompletableFuture<Status>> statuses =
+                finished.stream()
+                        .collect(Collectors.toMap(tx -> tx, tx -> client.settleAsync(tx.id())));
+        statuses.forEach(
+                (tx, status) ->
+                        assertTrue(
+                                tx.outcome() == Outcome.UNKNOWN
+                                        || tx.outcome() == status.join().outcome()));
     }
 
     /** Threads, chains and futures increment one counter in a store of versions. */
     @Test
     public void hotKeyLosesNoUpdate() {
-        try (Client client = connect()) {
-            NavigableMap<Long, Integer> versions = new ConcurrentSkipListMap<>();
-            Function<Transaction, Integer> increment =
-                    tx -> {
-                        int next =
-                                1
-                                        + versions.descendingMap().entrySet().stream()
-                                                .filter(entry -> tx.isVisible(entry.getKey()))
-                                                .mapToInt(Map.Entry::getValue)
-                                                .findFirst()
-                                                .orElse(0);
-                        versions.put(tx.write("hot").writePointer(), next);
-                        return next;
-                    };
-            TransactionOptions patient = TransactionOptions.defaults().withRetries(1000);
-            List<CompletableFuture<?>> callers = new ArrayList<>();
-            for (int i = 0; i < 4; i++) {
-                callers.add(
-                        client.runAsync(
-                                patient, increment.andThen(CompletableFuture::completedFuture)));
-                callers.add(
-                        CompletableFuture.runAsync(
-                                () -> {
-                                    try (Chain chain = client.chain(patient)) {
-                                        for (int round = 0; round < 5; round++) {
-                                            chain.run(increment::apply);
-                                        }
-                                    }
-                                },
-                                client.engine().executor()));
-            }
-            callers.forEach(CompletableFuture::join);
-            assertEquals(Integer.valueOf(4 + 4 * 5 + 1), client.run(increment::apply));
+        NavigableMap<Long, Integer> versions = new ConcurrentSkipListMap<>();
+        Function<Transaction, Integer> increment =
+                tx -> {
+                    Stream<Long> newestFirst = versions.descendingKeySet().stream();
+                    int old =
+                            newestFirst
+                                    .filter(tx::isVisible)
+                                    .findFirst()
+                                    .map(versions::get)
+                                    .orElse(0);
+                    versions.put(tx.write("hot").writePointer(), old + 1);
+                    return old + 1;
+                };
+        TransactionOptions patient = TransactionOptions.defaults().withRetries(1000);
+        Runnable chained =
+                () -> {
+                    try (Chain chain = client.chain(patient)) {
+                        for (int round = 0; round < 5; round++) {
+                            chain.run(increment::apply);
+                        }
+                    }
+                };
+        List<CompletableFuture<?>> callers = new ArrayList<>();
+        for (int i = 0; i < 4; i++) {
+            callers.add(
+                    client.runAsync(
+                            patient, increment.andThen(CompletableFuture::completedFuture)));
+            callers.add(CompletableFuture.runAsync(chained, client.engine().executor()));
         }
+        callers.forEach(CompletableFuture::join);
+        assertEquals(Integer.valueOf(4 + 4 * 5 + 1), client.run(increment::apply));
     }
 }

@@ -6,7 +6,6 @@ import static org.junit.Assert.assertTrue;
 
 import org.junit.ClassRule;
 import org.junit.Test;
-import org.junit.rules.TemporaryFolder;
 
 import java.io.IOException;
 import java.lang.reflect.Method;
@@ -24,7 +23,7 @@ import javax.tools.ToolProvider;
 
 /** Compiles and runs every Java block of the pages, as the body of a main method. */
 public final class PagesTest {
-    @ClassRule public static final TemporaryFolder SERVER = new Server();
+    @ClassRule public static final Server SERVER = new Server();
 
     private static final String WRAPPER =
             "import java.nio.file.*; import java.time.*; import java.util.*; import"
@@ -37,27 +36,17 @@ public final class PagesTest {
         Path folder = SERVER.newFolder().toPath();
         List<String> names = new ArrayList<>();
         List<String> arguments =
-                new ArrayList<>(
-                        List.of(
-                                "-proc:none",
-                                "-Xlint:all,-path",
-                                "-Werror",
-                                "-cp",
-                                System.getProperty("java.class.path")));
-        Matcher block =
-                Pattern.compile("```java\n(.*?)```", Pattern.DOTALL)
-                        .matcher(
-                                Checkout.read("docs/java.md")
-                                        + Checkout.read("clients/java/README.md"));
+                new ArrayList<>(List.of("-proc:none", "-Xlint:all,-path", "-Werror"));
+        arguments.addAll(List.of("-cp", System.getProperty("java.class.path")));
+        String pages = Checkout.read("docs/java.md") + Checkout.read("clients/java/README.md");
+        Matcher block = Pattern.compile("```java\n(.*?)```", Pattern.DOTALL).matcher(pages);
         while (block.find()) {
             String name = "Example" + names.size();
             names.add(name);
-            String body = block.group(1).replace("127.0.0.1:7600", ((Server) SERVER).address());
-            arguments.add(
-                    Files.writeString(
-                                    folder.resolve(name + ".java"),
-                                    String.format(WRAPPER, name, body))
-                            .toString());
+            String body = block.group(1).replace("127.0.0.1:7600", SERVER.address());
+            Path source = folder.resolve(name + ".java");
+            Files.writeString(source, String.format(WRAPPER, name, body));
+            arguments.add(source.toString());
         }
         assertTrue(names.size() >= 8);
         assertEquals(
@@ -79,7 +68,7 @@ public final class PagesTest {
     private static void refusedCommitLeavesNothingInvalid(Class<?> example)
             throws ReflectiveOperationException {
         Method main = example.getMethod("main", String[].class);
-        try (Client client = Client.connect(((Server) SERVER).address());
+        try (Client client = SERVER.connect();
                 Transaction rival = client.begin()) {
             // A batch holds its keys until it is applied.
             rival.write("alice").record(Map.of("bern", new byte[1]));

@@ -10,6 +10,7 @@ import java.net.ServerSocket;
 import java.net.Socket;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
+import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 
@@ -32,6 +33,12 @@ final class Peer implements AutoCloseable {
         }
     }
 
+    /** With the default limits, a stall of the machine would add a connection and a request. */
+    static final ClientOptions PATIENT =
+            ClientOptions.defaults()
+                    .withTimeout(Duration.ofMinutes(1))
+                    .withReplyTimeout(Duration.ofMinutes(1));
+
     private final ServerSocket listener =
             new ServerSocket(0, 8, InetAddress.getByName("127.0.0.1"));
     private final Client client;
@@ -39,7 +46,7 @@ final class Peer implements AutoCloseable {
     private long pointer = 100;
 
     Peer() throws IOException {
-        this(ClientOptions.defaults());
+        this(PATIENT);
     }
 
     Peer(ClientOptions options) throws IOException {
@@ -109,13 +116,8 @@ final class Peer implements AutoCloseable {
     }
 
     void refuse(Request request, int code) throws IOException {
-        socket.getOutputStream()
-                .write(
-                        frame(
-                                Frames.ERROR,
-                                0,
-                                request.id,
-                                new Encoder().u16(code).u8(0).u8(0).u8(0).text("no").toArray()));
+        byte[] body = new Encoder().u16(code).u8(0).u8(0).u8(0).text("no").toArray();
+        socket.getOutputStream().write(frame(Frames.ERROR, 0, request.id, body));
     }
 
     /**
@@ -126,16 +128,8 @@ final class Peer implements AutoCloseable {
         int count = begin.body[1];
         long first = pointer;
         pointer += count;
-        reply(
-                begin,
-                new Encoder()
-                        .u8(0)
-                        .u64(first)
-                        .varint(count)
-                        .u8(2)
-                        .u64(1)
-                        .varint(0)
-                        .bytes(new byte[4]));
+        Encoder begun = new Encoder().u8(0).u64(first).varint(count);
+        reply(begin, begun.u8(2).u64(1).varint(0).bytes(new byte[4]));
         return first;
     }
 

@@ -8,7 +8,6 @@ import static org.junit.Assert.assertTrue;
 
 import org.junit.ClassRule;
 import org.junit.Test;
-import org.junit.rules.ExternalResource;
 import org.junit.rules.Timeout;
 
 import java.io.IOException;
@@ -30,14 +29,10 @@ import java.util.stream.Collectors;
 
 /** A client in a process that runs out of memory or stack, stalls, or hosts other applications. */
 public final class ProcessTest {
-    @ClassRule public static final ExternalResource SERVER = new Server();
+    @ClassRule public static final Server SERVER = new Server();
     @ClassRule public static final Timeout TIMEOUT = Timeout.seconds(240);
 
     private static final int PATIENCE_SECONDS = 20;
-
-    private static String address() {
-        return ((Server) SERVER).address();
-    }
 
     private static Set<Thread> clientThreads() {
         return Thread.getAllStackTraces().keySet().stream()
@@ -100,7 +95,7 @@ public final class ProcessTest {
     /** Wherever in a call it strikes. */
     @Test
     public void stackOverflowHarmsNoOtherCaller() throws Exception {
-        Jvm.run("-Xint", FullStack.class, address());
+        Jvm.run("-Xint", FullStack.class, SERVER.address());
     }
 
     /** Makes calls with every amount of stack that is too little. */
@@ -212,7 +207,7 @@ public final class ProcessTest {
                 });
         late.orTimeout(1, TimeUnit.MILLISECONDS);
         blocked.join();
-        try (Client client = Client.connect(address())) {
+        try (Client client = SERVER.connect()) {
             AtomicInteger attempts = new AtomicInteger();
             client.runAsync(tx -> CompletableFuture.completedFuture(loseOnce(client, tx, attempts)))
                     .get(PATIENCE_SECONDS, TimeUnit.SECONDS);
@@ -234,7 +229,7 @@ public final class ProcessTest {
         for (int i = 0; i < 2; i++) {
             try (URLClassLoader loader = new URLClassLoader(new URL[0], own)) {
                 thread.setContextClassLoader(loader);
-                try (Client client = Client.connect(address())) {
+                try (Client client = SERVER.connect()) {
                     thread.setContextClassLoader(own);
                     assertSame(loader, client.runAsync(look).join());
                 }
@@ -245,7 +240,7 @@ public final class ProcessTest {
     /** Its futures still complete. */
     @Test
     public void closedClientLeavesNoThread() throws Exception {
-        Client client = Client.connect(address());
+        Client client = SERVER.connect();
         Thread worker =
                 client.runAsync(tx -> CompletableFuture.completedFuture(Thread.currentThread()))
                         .join();
@@ -264,7 +259,7 @@ public final class ProcessTest {
     /** By join, by get, and by both. */
     @Test
     public void wrappedConflictIsRetried() throws Exception {
-        try (Client client = Client.connect(address())) {
+        try (Client client = SERVER.connect()) {
             AtomicInteger joins = new AtomicInteger();
             client.run(tx -> loseOnce(client, tx, joins).commitAsync().join());
             AtomicInteger gets = new AtomicInteger();
@@ -287,7 +282,7 @@ public final class ProcessTest {
     /** After the last attempt, and after the function's own commit, it comes back unchanged. */
     @Test
     public void wrappedConflictIsNotAlwaysRetried() {
-        try (Client client = Client.connect(address())) {
+        try (Client client = SERVER.connect()) {
             IOException wrapped = new IOException(new ConflictException(1, "a", 1, 1, ""));
             for (boolean commits : List.of(false, true)) {
                 AtomicInteger attempts = new AtomicInteger();

@@ -14,7 +14,7 @@ import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
 /** A real server, for the tests of one class. */
-final class Server extends TemporaryFolder {
+public final class Server extends TemporaryFolder {
     private static final String ARGUMENTS =
             "serve --data data --listen 127.0.0.1:0 --admin off --ports-file ports"
                     + " --conflict-index-mb 4 --no-busy-poll";
@@ -64,5 +64,9 @@ final class Server extends TemporaryFolder {
 
     String address() {
         return address;
+    }
+
+    Client connect() {
+        return Client.connect(address);
     }
 }

@@ -7,7 +7,6 @@ import static org.junit.Assert.assertTrue;
 
 import org.junit.ClassRule;
 import org.junit.Test;
-import org.junit.rules.TemporaryFolder;
 import org.junit.rules.Timeout;
 
 import java.io.InputStream;
@@ -24,12 +23,12 @@ import javax.net.ssl.TrustManagerFactory;
 
 /** The user's own context, and the runtime's trust store. The conformance suite covers CA files. */
 public final class TlsTest {
-    @ClassRule public static final TemporaryFolder SERVER = serving("ca-ip.pem");
+    @ClassRule public static final Server SERVER = serving("ca-ip.pem");
 
     /** Its certificate does not name 127.0.0.1. */
-    @ClassRule public static final TemporaryFolder MISNAMED = serving("ca.pem");
+    @ClassRule public static final Server MISNAMED = serving("ca.pem");
 
-    @ClassRule public static final TemporaryFolder NAMED = serving("names.pem");
+    @ClassRule public static final Server NAMED = serving("names.pem");
 
     @ClassRule public static final Timeout TIMEOUT = Timeout.seconds(120);
 
@@ -43,10 +42,6 @@ public final class TlsTest {
 
     private static Path file(String name) {
         return Checkout.ROOT.resolve("cli/tests/certificates").resolve(name);
-    }
-
-    private static String address() {
-        return ((Server) SERVER).address();
     }
 
     private static KeyStore roots(String... names) throws Exception {
@@ -73,24 +68,24 @@ public final class TlsTest {
     @Test
     public void ownContext() throws Exception {
         for (String protocol : new String[] {"TLSv1.2", "TLSv1.3"}) {
-            try (Client client = Client.connect(address(), trusting(protocol, "ca-ip.pem"))) {
+            try (Client client =
+                    Client.connect(SERVER.address(), trusting(protocol, "ca-ip.pem"))) {
                 Batch batch = client.run(tx -> tx.record(Map.of("bern", new byte[200_000])));
                 assertEquals(Status.State.COMMITTED, client.batchApplied(batch.id()).state());
             }
         }
     }
 
+    private static void assertUntrusted(String address, ClientOptions options) {
+        assertThrows(UntrustedException.class, () -> Client.connect(address, options));
+    }
+
     /** Another issuer, no issuer at all, and another host. */
     @Test
     public void ownContextRefuses() throws Exception {
-        assertThrows(
-                UntrustedException.class,
-                () -> Client.connect(address(), trusting("TLS", "second.pem")));
-        assertThrows(UntrustedException.class, () -> Client.connect(address(), trusting("TLS")));
-        String misnamed = ((Server) MISNAMED).address();
-        assertThrows(
-                UntrustedException.class,
-                () -> Client.connect(misnamed, trusting("TLS", "ca.pem")));
+        assertUntrusted(SERVER.address(), trusting("TLS", "second.pem"));
+        assertUntrusted(SERVER.address(), trusting("TLS"));
+        assertUntrusted(MISNAMED.address(), trusting("TLS", "ca.pem"));
     }
 
     /** Before anything is sent. */
@@ -108,7 +103,7 @@ public final class TlsTest {
         try (OutputStream out = Files.newOutputStream(store)) {
             roots("ca-ip.pem").store(out, "secret".toCharArray());
         }
-        Jvm.run("-Djavax.net.ssl.trustStore=" + store, Child.class, address());
+        Jvm.run("-Djavax.net.ssl.trustStore=" + store, Child.class, SERVER.address());
     }
 
     /** The runtime refuses to check such a name, so the client does. */
@@ -116,7 +111,7 @@ public final class TlsTest {
     public void hostWithUnderscoreIsChecked() throws Exception {
         Path hosts = NAMED.getRoot().toPath().resolve("hosts");
         Files.writeString(hosts, "127.0.0.1 my_db.test other_db.test\n");
-        String port = ((Server) NAMED).address().split(":")[1];
+        String port = NAMED.address().split(":")[1];
         Jvm.run("-Djdk.net.hosts.file=" + hosts, Underscores.class, port);
     }
 
@@ -132,13 +127,9 @@ public final class TlsTest {
                             ClientOptions.defaults().withTls(file("names.pem")),
                             trusting("TLS", "names.pem"))) {
                 Client.connect(named, options).close();
-                assertThrows(
-                        UntrustedException.class,
-                        () -> Client.connect("other_db.test:" + arguments[0], options));
+                assertUntrusted("other_db.test:" + arguments[0], options);
             }
-            assertThrows(
-                    UntrustedException.class,
-                    () -> Client.connect(named, trusting("TLS", "second.pem")));
+            assertUntrusted(named, trusting("TLS", "second.pem"));
         }
     }
 

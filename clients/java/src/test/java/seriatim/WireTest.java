@@ -89,35 +89,21 @@ public final class WireTest {
     public void transactionsAreAsOnThePage() throws IOException {
         try (Peer peer = new Peer()) {
             CompletableFuture<Snapshot> base = peer.client().snapshotAsync();
-            peer.reply(
-                    peer.expect(Op.SNAPSHOT),
-                    new Encoder()
-                            .u8(2)
-                            .u64(77)
-                            .varint(41)
-                            .u8(0)
-                            .varint(POINTER - 1 << 1)
-                            .u8(0)
-                            .u8(0));
+            Encoder full = new Encoder().u8(2).u64(77).varint(41).u8(0).varint(POINTER - 1 << 1);
+            peer.reply(peer.expect(Op.SNAPSHOT), full.u8(0).u8(0));
             base.join();
             CompletableFuture<Transaction> begin = peer.client().beginAsync();
-            Peer.Request request = peer.expect(Op.BEGIN);
-            assertArrayEquals(Checkout.body("begin"), request.body());
-            peer.reply(request, Checkout.body("begin reply, difference"));
+            answer(peer, Op.BEGIN, "begin", "begin reply, difference");
             Transaction tx = begin.join();
             assertEquals(POINTER, tx.writePointer());
             assertEquals(1, tx.snapshot().csn());
 
             CompletableFuture<Long> commit = tx.write("a").write("").commitAsync();
-            request = peer.expect(Op.COMMIT);
-            assertArrayEquals(Checkout.body("commit of a and the empty key"), request.body());
-            peer.reply(request, Checkout.body("commit reply, conflict"));
+            answer(peer, Op.COMMIT, "commit of a and the empty key", "commit reply, conflict");
             assertEquals(Optional.of("a"), Peer.failure(ConflictException.class, commit).key());
 
             CompletableFuture<Status> abort = tx.abortAsync();
-            request = peer.expect(Op.ABORT);
-            assertArrayEquals(Checkout.body("abort"), request.body());
-            peer.reply(request, Checkout.body("abort reply, aborted"));
+            answer(peer, Op.ABORT, "abort", "abort reply, aborted");
             assertEquals(Status.State.ABORTED, abort.join().state());
         }
     }
@@ -126,44 +112,28 @@ public final class WireTest {
     @Test(timeout = 30_000)
     public void storesAreAsOnThePage() throws IOException {
         try (Peer peer = new Peer()) {
-            assertTrue(
-                    answer(
-                                    peer,
-                                    peer.client().registerStoreAsync("purses"),
-                                    Op.REGISTER_STORE,
-                                    "register store",
-                                    "register store reply, new")
-                            .join());
-            assertEquals(
-                    POINTER - 1,
-                    answer(
-                                    peer,
-                                    peer.client().cleanBoundAsync(),
-                                    Op.CLEAN_BOUND,
-                                    "clean bound",
-                                    "clean bound reply")
-                            .join()
-                            .visibility());
-            Peer.failure(
-                    StoreRefusedException.class,
-                    answer(
-                            peer,
-                            peer.client().storeCleanedAsync("purses", POINTER),
-                            Op.STORE_CLEANED,
-                            "store cleaned",
-                            "store cleaned reply, refused"));
+            CompletableFuture<Boolean> isNew = peer.client().registerStoreAsync("purses");
+            answer(peer, Op.REGISTER_STORE, "register store", "register store reply, new");
+            assertTrue(isNew.join());
+
+            CompletableFuture<CleanBound> bound = peer.client().cleanBoundAsync();
+            answer(peer, Op.CLEAN_BOUND, "clean bound", "clean bound reply");
+            assertEquals(POINTER - 1, bound.join().visibility());
+
+            CompletableFuture<?> cleaned = peer.client().storeCleanedAsync("purses", POINTER);
+            answer(peer, Op.STORE_CLEANED, "store cleaned", "store cleaned reply, refused");
+            Peer.failure(StoreRefusedException.class, cleaned);
         }
         assertEquals(
                 "UnknownOp: op 14 is not known",
                 ServerException.read(Checkout.decoder(Checkout.body("error"))).getMessage());
     }
 
-    private static <T> T answer(Peer peer, T call, Op op, String request, String reply)
-            throws IOException {
+    /** Expects one example of the page, and replies with another. */
+    private static void answer(Peer peer, Op op, String request, String reply) throws IOException {
         Peer.Request received = peer.expect(op);
         assertArrayEquals(Checkout.body(request), received.body());
         peer.reply(received, Checkout.body(reply));
-        return call;
     }
 
     /** With a body larger than the buffer. */
@@ -262,15 +232,12 @@ public final class WireTest {
         for (int round = 0; round < 400; round++) {
             long offset = random.nextInt(64) - 32;
             int index = random.nextInt(3) == 0 ? -1 : random.nextInt(4) * 85;
+            long head = (offset << 1 ^ offset >> 63) + 1 << 2;
             Encoder delta =
-                    new Encoder()
-                            .varint((offset << 1 ^ offset >> 63) + 1 << 2 | (index < 0 ? 0 : 1));
-            sets.add(
-                    sets.get(round)
-                            .changed(
-                                    Checkout.decoder(
-                                            (index < 0 ? delta : delta.u8(index)).u8(0).toArray()),
-                                    near));
+                    index < 0
+                            ? new Encoder().varint(head)
+                            : new Encoder().varint(head | 1).u8(index);
+            sets.add(sets.get(round).changed(Checkout.decoder(delta.u8(0).toArray()), near));
             models.add(new HashMap<>(models.get(round)));
             models.get(round + 1).put(near + offset, index);
         }
