@@ -73,8 +73,8 @@ public final class Client implements AutoCloseable {
                 new Client(Engine.start(addresses, options), new HotKeys(), options.timeout());
         CompletableFuture<Client> connected = client.pingAsync().thenApply(pong -> client);
         connected.whenComplete(
-                (same, error) -> {
-                    if (error != null) {
+                (result, error) -> {
+                    if (result != client) { // Also if the future's holder has completed it.
                         client.close();
                     }
                 });

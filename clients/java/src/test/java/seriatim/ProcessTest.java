@@ -12,6 +12,9 @@ import org.junit.rules.Timeout;
 
 import java.io.IOException;
 import java.io.UncheckedIOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.net.Socket;
 import java.net.URL;
 import java.net.URLClassLoader;
 import java.time.Duration;
@@ -24,6 +27,7 @@ import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.LockSupport;
+import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.stream.Collectors;
 
@@ -253,6 +257,24 @@ public final class ProcessTest {
         for (Thread thread : own) {
             thread.join(PATIENCE_SECONDS * 1000);
             assertFalse(thread.getName(), thread.isAlive());
+        }
+    }
+
+    /** As by {@code completeOnTimeout}. The holder gets no client that it could close. */
+    @Test
+    public void connectCompletedByItsHolderLeavesNoConnection() throws IOException {
+        List<Consumer<CompletableFuture<Client>>> ends =
+                List.of(future -> future.cancel(true), future -> future.complete(null));
+        try (ServerSocket silent = new ServerSocket(0, 8, InetAddress.getByName("127.0.0.1"))) {
+            for (Consumer<CompletableFuture<Client>> end : ends) {
+                CompletableFuture<Client> connecting =
+                        Client.connectAsync("127.0.0.1:" + silent.getLocalPort(), Peer.PATIENT);
+                try (Socket socket = silent.accept()) {
+                    socket.setSoTimeout(PATIENCE_SECONDS * 1000);
+                    end.accept(connecting);
+                    socket.getInputStream().readAllBytes(); // Ends when the client has closed.
+                }
+            }
         }
     }
 
