@@ -1,19 +1,11 @@
 //! Backups of logs that are being written, torn, recycled or damaged.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::common::{Writer, payload, records, small};
-use seriatim_wal::{
-    ArchiveError, Archived, DiskOptions, DiskStorage, Fault, ForeignReason, Inspection, Lsn, OpenError, Storage,
-    archive,
-};
-
-fn disk(directory: &Path) -> Box<dyn Storage> {
-    Box::new(DiskStorage::new(directory, DiskOptions::default()))
-}
+use crate::common::{Writer, disk, names, records, small};
+use seriatim_wal::{ArchiveError, Archived, Fault, ForeignReason, Inspection, Lsn, OpenError, archive};
 
 /// A directory for a log and one for its archive.
 struct Places {
@@ -23,10 +15,12 @@ struct Places {
 }
 
 impl Places {
-    fn new() -> Places {
+    /// Also returns a writer of the new log.
+    fn new() -> (Places, Writer) {
         let parent = tempfile::tempdir().unwrap();
         let [data, archive] = ["data", "archive"].map(|name| parent.path().join(name));
-        Places { _parent: parent, data, archive }
+        let (writer, _) = Writer::open(disk(&data), small());
+        (Places { _parent: parent, data, archive }, writer)
     }
 
     fn copy(&self) -> Archived {
@@ -45,11 +39,7 @@ impl Places {
 
 /// Writes some segments of records, and an image at their end.
 fn write_segments(writer: &mut Writer) {
-    for _ in 0..40 {
-        let number = writer.taken.len() as u64;
-        writer.append(1, &payload(number, 4_000)).unwrap();
-        writer.flush();
-    }
+    writer.fill(40, 4_000);
     writer.save_image(b"state".to_vec());
 }
 
@@ -63,8 +53,7 @@ fn write_until_recycled(places: &Places, writer: &mut Writer, segment: u64) {
 
 #[test]
 fn archive_keeps_recycled_segments() {
-    let places = Places::new();
-    let (mut writer, _) = Writer::open(disk(&places.data), small());
+    let (places, mut writer) = Places::new();
     for _ in 0..6 {
         write_segments(&mut writer);
         places.copy();
@@ -88,8 +77,7 @@ fn archive_keeps_recycled_segments() {
 
 #[test]
 fn segments_recycled_before_backup_leave_a_gap() {
-    let places = Places::new();
-    let (mut writer, _) = Writer::open(disk(&places.data), small());
+    let (places, mut writer) = Places::new();
     write_segments(&mut writer);
     places.copy();
     let before = writer.taken.len() as u64;
@@ -106,8 +94,7 @@ fn segments_recycled_before_backup_leave_a_gap() {
 
 #[test]
 fn a_log_is_copied_while_it_is_written_and_recycled() {
-    let places = Places::new();
-    let (mut writer, _) = Writer::open(disk(&places.data), small());
+    let (places, mut writer) = Places::new();
     write_segments(&mut writer);
     let has_ended = AtomicBool::new(false);
     let copies = std::thread::scope(|scope| {
@@ -137,14 +124,9 @@ fn a_log_is_copied_while_it_is_written_and_recycled() {
 
 #[test]
 fn backup_skips_a_torn_group_and_resumes_after_restart() {
-    let places = Places::new();
-    let (mut writer, _) = Writer::open(disk(&places.data), small());
-    for number in 0..3 {
-        writer.append(1, &payload(number, 4_500)).unwrap();
-        writer.flush();
-    }
-    let taken = writer.taken.clone();
-    drop(writer);
+    let (places, mut writer) = Places::new();
+    writer.fill(3, 4_500);
+    let taken = writer.end();
     let segment = places.data.join("segment-00000000000000000001");
     let whole = fs::read(&segment).unwrap();
     let mut torn = whole.clone();
@@ -154,24 +136,18 @@ fn backup_skips_a_torn_group_and_resumes_after_restart() {
     fs::write(&segment, &torn).unwrap();
     places.copy();
     assert_eq!(places.stretches(), [(1, 2)]);
-    drop(Writer::reopen(disk(&places.data), small(), &taken[..2]));
+    Writer::reopen(disk(&places.data), small(), &taken[..2]);
     let mut writer = Writer::reopen(disk(&places.data), small(), &taken[..2]);
-    writer.append(1, b"further").unwrap();
-    writer.flush();
+    writer.commit(1, b"further");
     places.copy();
     assert_eq!(places.stretches(), [(1, 3)]);
 }
 
 #[test]
 fn interrupted_backup_resumes() {
-    let places = Places::new();
-    let (mut writer, _) = Writer::open(disk(&places.data), small());
+    let (places, mut writer) = Places::new();
     write_segments(&mut writer);
     places.copy();
-    let names = |path: &Path| {
-        let entries = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        entries.collect::<BTreeSet<String>>()
-    };
     let all = names(&places.archive);
     // Images come last, and segments in order.
     let order = |name: &&String| (name.starts_with("image"), (*name).clone());
@@ -188,12 +164,10 @@ fn interrupted_backup_resumes() {
 
 #[test]
 fn archive_accepts_only_its_source_directory() {
-    let (places, other) = (Places::new(), Places::new());
-    for data in [&places.data, &other.data] {
-        let (mut writer, _) = Writer::open(disk(data), small());
-        writer.append(1, b"x").unwrap();
-        writer.flush();
-    }
+    let [places, other] = [Places::new(), Places::new()].map(|(places, mut writer)| {
+        writer.commit(1, b"x");
+        places
+    });
     places.copy();
     let refused = archive(&other.data, &places.archive).unwrap_err();
     let is_other =
@@ -207,9 +181,7 @@ fn archive_accepts_only_its_source_directory() {
     // Both the archive and the source are used as data directories.
     let taken = vec![(1, b"x".to_vec())];
     for data in [&places.archive, &places.data] {
-        let mut writer = Writer::reopen(disk(data), small(), &taken);
-        writer.append(1, b"y").unwrap();
-        writer.flush();
+        Writer::reopen(disk(data), small(), &taken).commit(1, b"y");
     }
     let refused = archive(&places.data, &places.archive).unwrap_err();
     assert!(matches!(refused, ArchiveError::Served { .. }), "{refused}");
@@ -217,8 +189,7 @@ fn archive_accepts_only_its_source_directory() {
 
 #[test]
 fn damage_is_reported_in_source_and_archive() {
-    let places = Places::new();
-    let (mut writer, _) = Writer::open(disk(&places.data), small());
+    let (places, mut writer) = Places::new();
     write_segments(&mut writer);
     drop(writer);
     places.copy();

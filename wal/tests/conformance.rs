@@ -10,35 +10,22 @@ use seriatim_wal::{
 };
 
 /// A directory that can be reopened.
-trait Medium {
-    fn storage(&self) -> Box<dyn Storage>;
+enum Medium {
+    Memory(MemoryStorage),
+    Disk(tempfile::TempDir, fn(&Path) -> DiskStorage),
 }
 
-struct InMemory(MemoryStorage);
-
-impl Medium for InMemory {
+impl Medium {
     fn storage(&self) -> Box<dyn Storage> {
-        Box::new(self.0.clone())
+        match self {
+            Medium::Memory(storage) => Box::new(storage.clone()),
+            Medium::Disk(directory, open) => Box::new(open(directory.path())),
+        }
     }
 }
 
-fn in_memory() -> InMemory {
-    InMemory(MemoryStorage::new())
-}
-
-struct OnDisk {
-    directory: tempfile::TempDir,
-    open: fn(&Path) -> DiskStorage,
-}
-
-impl Medium for OnDisk {
-    fn storage(&self) -> Box<dyn Storage> {
-        Box::new((self.open)(self.directory.path()))
-    }
-}
-
-fn on_disk(open: fn(&Path) -> DiskStorage) -> OnDisk {
-    OnDisk { directory: tempfile::tempdir().unwrap(), open }
+fn on_disk(open: fn(&Path) -> DiskStorage) -> Medium {
+    Medium::Disk(tempfile::tempdir().unwrap(), open)
 }
 
 fn disk(path: &Path, engine: Engine, sync: SyncMode) -> DiskStorage {
@@ -84,7 +71,7 @@ macro_rules! cases {
 }
 
 suite! {
-    memory: in_memory();
+    memory: Medium::Memory(MemoryStorage::new());
     disk: on_disk(|path| DiskStorage::new(path, DiskOptions::default()));
     growing_disk: on_disk(|path| DiskStorage::growing(path, DiskOptions::default()));
     uring_direct: on_disk(|path| disk(path, Engine::Uring, SyncMode::Direct));
@@ -94,7 +81,7 @@ suite! {
     lossy: on_disk(|path| DiskStorage::lossy(path, Duration::from_micros(200)));
 }
 
-fn new_directory_keeps_its_sequencer_id(medium: &impl Medium) {
+fn new_directory_keeps_its_sequencer_id(medium: &Medium) {
     let (writer, recovered) = Writer::open(medium.storage(), small());
     let store = writer.log.store();
     assert_eq!((recovered.durable, recovered.last_stamp, recovered.groups().count()), (Lsn::ZERO, None, 0));
@@ -103,7 +90,7 @@ fn new_directory_keeps_its_sequencer_id(medium: &impl Medium) {
     assert_eq!((writer.log.store(), recovered.store), (store, store));
 }
 
-fn durable_records_are_recovered(medium: &impl Medium) {
+fn durable_records_are_recovered(medium: &Medium) {
     let (mut writer, _) = Writer::open(medium.storage(), small());
     for (number, bytes) in [0, 1, 127, 128, 4096 - 152 - 2, 4096 - 152 - 1, 5000, 11_000].into_iter().enumerate() {
         writer.append(number as u8, &payload(number as u64, bytes)).unwrap();
@@ -112,9 +99,7 @@ fn durable_records_are_recovered(medium: &impl Medium) {
         }
     }
     writer.flush();
-    let Writer { log, taken, .. } = writer;
-    let (digest, stamp) = (log.digest(), stamp(1, taken.len() as u64));
-    drop(log);
+    let (digest, stamp, taken) = (writer.log.digest(), writer.stamp(), writer.end());
     let (writer, recovered) = Writer::open(medium.storage(), small());
     assert_eq!(records(&recovered), taken);
     assert_eq!(writer.log.digest(), digest);
@@ -122,23 +107,19 @@ fn durable_records_are_recovered(medium: &impl Medium) {
     assert_eq!(recovered.cut, None);
 }
 
-fn drop_loses_only_the_open_group(medium: &impl Medium) {
+fn drop_loses_only_the_open_group(medium: &Medium) {
     let (mut writer, _) = Writer::open(medium.storage(), small());
-    writer.append(1, b"durable").unwrap();
-    writer.flush();
+    writer.commit(1, b"durable");
     let durable = writer.taken.clone();
     writer.append(1, b"in memory").unwrap();
     assert_eq!((writer.log.durable(), writer.log.appended()), (Lsn(1), Lsn(2)));
     drop(writer);
     let mut writer = Writer::reopen(medium.storage(), small(), &durable);
-    writer.append(2, b"after").unwrap();
-    writer.flush();
-    let taken = writer.taken.clone();
-    drop(writer);
-    Writer::reopen(medium.storage(), small(), &taken);
+    writer.commit(2, b"after");
+    writer.restart(medium.storage(), small());
 }
 
-fn records_fill_one_group_while_the_other_is_in_flight(medium: &impl Medium) {
+fn records_fill_one_group_while_the_other_is_in_flight(medium: &Medium) {
     let (mut writer, _) = Writer::open(medium.storage(), small());
     for turn in 0..50u64 {
         writer.append(1, &payload(turn, 100)).unwrap();
@@ -154,73 +135,54 @@ fn records_fill_one_group_while_the_other_is_in_flight(medium: &impl Medium) {
     }
     writer.flush();
     assert!(writer.groups <= 51);
-    let taken = writer.taken.clone();
-    drop(writer);
-    Writer::reopen(medium.storage(), small(), &taken);
+    writer.restart(medium.storage(), small());
 }
 
-fn records_are_recovered_across_segments(medium: &impl Medium) {
+fn records_are_recovered_across_segments(medium: &Medium) {
     let (mut writer, _) = Writer::open(medium.storage(), small());
     for number in 0..60 {
         writer.append(3, &payload(number, 6000)).unwrap();
-        writer.append(4, &payload(number, 9)).unwrap();
-        writer.flush();
+        writer.commit(4, &payload(number, 9));
     }
     assert!(writer.log.stats().segments_used >= 8, "{:?}", writer.log.stats());
-    let taken = writer.taken.clone();
-    drop(writer);
-    let mut writer = Writer::reopen(medium.storage(), small(), &taken);
+    let mut writer = writer.restart(medium.storage(), small());
     writer.append(5, b"more").unwrap();
     writer.close();
-    let taken = writer.taken.clone();
-    drop(writer);
-    Writer::reopen(medium.storage(), small(), &taken);
+    writer.restart(medium.storage(), small());
 }
 
-fn an_image_replaces_the_log_before_it(medium: &impl Medium) {
+fn an_image_replaces_the_log_before_it(medium: &Medium) {
     let (mut writer, _) = Writer::open(medium.storage(), small());
     let mut used_max = 0;
     for number in 0..200 {
-        writer.append(3, &payload(number, 6000)).unwrap();
-        writer.flush();
+        writer.commit(3, &payload(number, 6000));
         if number % 20 == 19 {
             writer.save_image(format!("state {number}").into_bytes());
         }
         used_max = used_max.max(writer.log.stats().segments_used);
     }
     assert!(used_max <= 10, "{used_max} segments in use at once");
-    let taken = writer.taken.clone();
-    drop(writer);
+    let taken = writer.end();
     let (writer, recovered) = Writer::open(medium.storage(), small());
     let image = recovered.image.as_ref().unwrap();
     assert_eq!((image.covers, image.bytes()), (Lsn(200), &b"state 199"[..]));
     assert_eq!(recovered.groups().count(), 0);
     drop((writer, recovered));
     let mut writer = Writer::reopen(medium.storage(), small(), &taken);
-    for number in 200..230 {
-        writer.append(3, &payload(number, 6000)).unwrap();
-        writer.flush();
-    }
-    let taken = writer.taken.clone();
-    drop(writer);
-    Writer::reopen(medium.storage(), small(), &taken);
+    writer.fill(30, 6000);
+    writer.restart(medium.storage(), small());
 }
 
-fn damaged_image_falls_back_to_the_previous_one(medium: &impl Medium) {
+fn damaged_image_falls_back_to_the_previous_one(medium: &Medium) {
     let (mut writer, _) = Writer::open(medium.storage(), Options { images_kept: 2, ..small() });
     for number in 0..40 {
-        writer.append(3, &payload(number, 6000)).unwrap();
-        writer.flush();
+        writer.commit(3, &payload(number, 6000));
         if number % 10 == 9 {
             writer.save_image(payload(number, 10_000));
         }
     }
-    let taken = writer.taken.clone();
-    drop(writer);
-    let mut storage = medium.storage();
-    let newest = FileName::Image(40);
-    storage.create(newest, b"SERIAIMG, and then the pen broke").unwrap();
-    drop(storage);
+    let taken = writer.end();
+    medium.storage().create(FileName::Image(40), b"SERIAIMG, and then the pen broke").unwrap();
     let (writer, recovered) = Writer::open(medium.storage(), small());
     assert_eq!(recovered.bad_images.len(), 1);
     assert_eq!(recovered.bad_images[0].covers, Lsn(40));
@@ -235,49 +197,35 @@ fn damaged_image_falls_back_to_the_previous_one(medium: &impl Medium) {
     assert_eq!(recovered.image.unwrap().covers, Lsn(40));
 }
 
-fn fallback_image_keeps_its_segments(medium: &impl Medium) {
+fn fallback_image_keeps_its_segments(medium: &Medium) {
     let options = Options { images_kept: 2, segments_ahead: 1, ..small() };
     let mut taken = Vec::new();
     // After one image, and again after several.
     for images in [1, 3] {
-        let (mut writer, recovered) = Writer::open(medium.storage(), options.clone());
-        drop(recovered);
-        writer.taken.clone_from(&taken);
+        let mut writer = Writer::reopen(medium.storage(), options.clone(), &taken);
         let mut covers = 0;
         for _ in 0..images {
-            for number in 0..29 {
-                writer.append(3, &payload(number, 6000)).unwrap();
-                writer.flush();
-            }
+            writer.fill(29, 6000);
             covers = writer.log.durable().0;
             writer.save_image(b"state".to_vec());
         }
         // Overwrite the recycled segments.
-        for number in 0..29 {
-            writer.append(3, &payload(number, 6000)).unwrap();
-            writer.flush();
-        }
-        taken.clone_from(&writer.taken);
-        drop(writer);
+        writer.fill(29, 6000);
+        taken = writer.end();
         medium.storage().create(FileName::Image(covers), b"damaged").unwrap();
-        drop(Writer::reopen(medium.storage(), options.clone(), &taken));
+        Writer::reopen(medium.storage(), options.clone(), &taken);
     }
 }
 
-fn recovered_groups_stay_readable_during_writes(medium: &impl Medium) {
+fn recovered_groups_stay_readable_during_writes(medium: &Medium) {
     let options = Options { images_kept: 1, segments_ahead: 1, ..small() };
     let (mut writer, _) = Writer::open(medium.storage(), options.clone());
-    for number in 0..30 {
-        writer.append(3, &payload(number, 6000)).unwrap();
-        writer.flush();
-    }
-    let taken = writer.taken.clone();
-    drop(writer);
+    writer.fill(30, 6000);
+    let taken = writer.end();
     let (mut writer, recovered) = Writer::open(medium.storage(), options.clone());
     writer.taken = taken.clone();
     for number in 30..90 {
-        writer.append(3, &payload(number, 6000)).unwrap();
-        writer.flush();
+        writer.commit(3, &payload(number, 6000));
         if number % 20 == 9 {
             writer.save_image(b"state".to_vec());
         }
@@ -287,28 +235,23 @@ fn recovered_groups_stay_readable_during_writes(medium: &impl Medium) {
     drop(recovered);
     writer.settle();
     assert!(writer.log.stats().segments_used < before, "obsolete segments are released");
-    let taken = writer.taken.clone();
-    drop(writer);
-    drop(Writer::reopen(medium.storage(), options, &taken));
+    writer.restart(medium.storage(), options);
 }
 
-fn stale_term_is_refused(medium: &impl Medium) {
+fn stale_term_is_refused(medium: &Medium) {
     let (mut writer, _) = Writer::open(medium.storage(), small());
     writer.token = 7;
-    writer.append(1, b"x").unwrap();
-    writer.flush();
+    writer.commit(1, b"x");
     writer.append(1, b"y").unwrap();
     let refused = writer.log.submit(&stamp(6, 2)).unwrap_err();
     assert!(matches!(refused, SubmitError::OldToken { token: 6, newest: 7 }));
     writer.flush();
-    let taken = writer.taken.clone();
-    drop(writer);
-    let mut writer = Writer::reopen(medium.storage(), small(), &taken);
+    let mut writer = writer.restart(medium.storage(), small());
     writer.append(1, b"z").unwrap();
     assert!(matches!(writer.log.submit(&stamp(6, 3)), Err(SubmitError::OldToken { token: 6, newest: 7 })));
 }
 
-fn a_full_group_and_a_too_large_record_are_refused(medium: &impl Medium) {
+fn a_full_group_and_a_too_large_record_are_refused(medium: &Medium) {
     let (mut writer, _) = Writer::open(medium.storage(), small());
     let limit = match writer.append(1, &[0; 70_000]).unwrap_err() {
         AppendError::TooLarge { bytes: 70_000, bytes_max } => bytes_max,
@@ -327,26 +270,20 @@ fn a_full_group_and_a_too_large_record_are_refused(medium: &impl Medium) {
     };
     assert!(matches!(full, AppendError::Full { bytes: 16_048, bytes_max: 16_384 }), "{full}");
     writer.flush();
-    let taken = writer.taken.clone();
-    drop(writer);
-    Writer::reopen(medium.storage(), small(), &taken);
+    writer.restart(medium.storage(), small());
 }
 
-fn multi_megabyte_group_is_recovered(medium: &impl Medium) {
+fn multi_megabyte_group_is_recovered(medium: &Medium) {
     let options = Options { segment_bytes: 4 << 20, segments_ahead: 1, ..Options::default() };
     let (mut writer, _) = Writer::open(medium.storage(), options.clone());
     for number in 0..3 {
-        writer.append(1, &payload(number, 100)).unwrap();
-        writer.flush();
-        writer.append(2, &payload(number, 3 << 20)).unwrap();
-        writer.flush();
+        writer.commit(1, &payload(number, 100));
+        writer.commit(2, &payload(number, 3 << 20));
     }
-    let taken = writer.taken.clone();
-    drop(writer);
-    Writer::reopen(medium.storage(), options, &taken);
+    writer.restart(medium.storage(), options);
 }
 
-fn a_second_opener_is_refused(medium: &impl Medium) {
+fn a_second_opener_is_refused(medium: &Medium) {
     let (writer, _) = Writer::open(medium.storage(), small());
     let refused = Log::open(medium.storage(), small()).err().unwrap();
     assert!(matches!(refused, OpenError::Locked { .. }), "{refused}");
@@ -354,15 +291,14 @@ fn a_second_opener_is_refused(medium: &impl Medium) {
     Writer::open(medium.storage(), small());
 }
 
-fn wrong_sequencer_id_is_refused(medium: &impl Medium) {
-    let (writer, _) = Writer::open(medium.storage(), small());
-    drop(writer);
+fn wrong_sequencer_id_is_refused(medium: &Medium) {
+    drop(Writer::open(medium.storage(), small()));
     let other = Options { store: Some(SequencerId(1)), ..small() };
     let refused = Log::open(medium.storage(), other).err().unwrap();
     assert!(matches!(refused, OpenError::Foreign { reason: ForeignReason::OtherStore { expected: 1, .. }, .. }));
 }
 
-fn closing_group_is_written_once(medium: &impl Medium) {
+fn closing_group_is_written_once(medium: &Medium) {
     let (mut writer, _) = Writer::open(medium.storage(), small());
     let stamp = writer.stamp();
     assert_eq!(writer.log.close_group(&stamp).unwrap(), None, "nothing to close");
@@ -375,14 +311,13 @@ fn closing_group_is_written_once(medium: &impl Medium) {
     assert_eq!(writer.log.close_group(&stamp).unwrap(), None, "closed");
     let stats = writer.log.stats();
     assert_eq!((stats.groups, stats.closing_groups, stats.records), (1, 1, 1));
-    let taken = writer.taken.clone();
-    drop(writer);
+    let taken = writer.end();
     let (_, recovered) = Writer::open(medium.storage(), small());
     assert_eq!(recovered.groups().count(), 2);
     assert_eq!(records(&recovered), taken);
 }
 
-fn restarts_do_not_waste_disk_space(medium: &impl Medium) {
+fn restarts_do_not_waste_disk_space(medium: &Medium) {
     let mut taken = Vec::new();
     for start in 0..20u64 {
         let mut writer = Writer::reopen(medium.storage(), small(), &taken);
@@ -398,7 +333,7 @@ fn restarts_do_not_waste_disk_space(medium: &impl Medium) {
 }
 
 /// In an embedded sequencer, any thread may submit a group and leave it to another.
-fn write_survives_the_exit_of_its_submitting_thread(medium: &impl Medium) {
+fn write_survives_the_exit_of_its_submitting_thread(medium: &Medium) {
     let (mut writer, _) = Writer::open(medium.storage(), small());
     for number in 0..20 {
         writer.append(1, &payload(number, 100)).unwrap();
@@ -406,11 +341,10 @@ fn write_survives_the_exit_of_its_submitting_thread(medium: &impl Medium) {
         std::thread::scope(|scope| scope.spawn(|| writer.log.submit(&stamp)).join()).unwrap().unwrap();
         writer.flush();
     }
-    drop(writer.log);
-    Writer::reopen(medium.storage(), small(), &writer.taken);
+    writer.restart(medium.storage(), small());
 }
 
-fn wake_fd_signals_writes_and_jobs(medium: &impl Medium) {
+fn wake_fd_signals_writes_and_jobs(medium: &Medium) {
     use rustix::event::{PollFd, PollFlags, poll};
     let (mut writer, _) = Writer::open(medium.storage(), small());
     let tell = |log: &Log<Box<dyn Storage>>| {
@@ -447,7 +381,7 @@ fn wake_fd_signals_writes_and_jobs(medium: &impl Medium) {
     }
 }
 
-fn random_steps_match_a_plain_list(medium: &impl Medium) {
+fn random_steps_match_a_plain_list(medium: &Medium) {
     let seed = seed();
     let mut random = Random(seed);
     let mut writer = Writer::open(medium.storage(), small()).0;
@@ -456,8 +390,7 @@ fn random_steps_match_a_plain_list(medium: &impl Medium) {
             0 => {
                 let durable = writer.log.durable().0 as usize;
                 let in_flight = writer.log.is_in_flight();
-                let mut taken = std::mem::take(&mut writer.taken);
-                drop(writer);
+                let mut taken = writer.end();
                 let (reopened, recovered) = Writer::open(medium.storage(), small());
                 let kept = recovered.durable.0 as usize;
                 assert!(kept == durable || (in_flight && kept > durable), "seed {seed}, step {step}");
@@ -470,14 +403,8 @@ fn random_steps_match_a_plain_list(medium: &impl Medium) {
                 let _ = writer.log.save_image(covers, Box::new(move |out| out.write_all(&covers.0.to_le_bytes())));
             }
             2..5 => writer.settle(),
-            5..8 => {
-                let stamp = writer.stamp();
-                writer.log.submit(&stamp).unwrap();
-            }
-            8 => {
-                let stamp = writer.stamp();
-                writer.log.close_group(&stamp).unwrap();
-            }
+            5..8 => _ = writer.log.submit(&writer.stamp()).unwrap(),
+            8 => _ = writer.log.close_group(&writer.stamp()).unwrap(),
             _ => {
                 let limit = 1 << random.below(14);
                 let bytes = random.below(limit) as usize;

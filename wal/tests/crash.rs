@@ -8,21 +8,21 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use crate::common::{Random, Writer, payload, records, seed, small, stamp};
-use seriatim_wal::{DiskOptions, DiskStorage, Engine, Log, Lsn, OpenError, Options, Storage, SyncMode};
+use seriatim_wal::{DiskOptions, DiskStorage, Engine, Log, Lsn, OpenError, Options, SyncMode};
 
 const ROLE: &str = "SERIATIM_CHILD_ROLE";
 const DIRECTORY: &str = "SERIATIM_CHILD_DIRECTORY";
 
-fn storage(role: &str, directory: &Path) -> Box<dyn Storage> {
+fn storage(role: &str, directory: &Path) -> DiskStorage {
     let options = |engine| DiskOptions { engine, sync: SyncMode::Direct };
-    Box::new(match role {
+    match role {
         "lossy" | "lossy and early" => DiskStorage::lossy(directory, Duration::from_millis(1)),
         "lossy and stuck" => DiskStorage::lossy(directory, Duration::from_secs(3600)),
         "uring" => DiskStorage::new(directory, options(Engine::Uring)),
         "growing" => DiskStorage::growing(directory, DiskOptions::default()),
         "thread" => DiskStorage::new(directory, options(Engine::Thread)),
         _ => DiskStorage::new(directory, DiskOptions::default()),
-    })
+    }
 }
 
 fn options(role: &str) -> Options {
@@ -192,18 +192,15 @@ fn lossy_storage_exposes_acknowledgement_before_sync() {
 fn dropped_lossy_storage_loses_unsynced_writes() {
     let directory = tempfile::tempdir().unwrap();
     let (mut writer, _) = Writer::open(storage("lossy", directory.path()), small());
-    writer.append(1, b"synced").unwrap();
-    writer.flush();
-    let durable = writer.taken.clone();
-    drop(writer);
-    let stuck = Box::new(DiskStorage::lossy(directory.path(), Duration::from_secs(3600)));
+    writer.commit(1, b"synced");
+    let durable = writer.end();
+    let stuck = storage("lossy and stuck", directory.path());
     let mut writer = Writer::reopen(stuck, small(), &durable);
     writer.append(1, b"never synced").unwrap();
-    let stamp = writer.stamp();
-    writer.log.submit(&stamp).unwrap().unwrap();
+    writer.log.submit(&writer.stamp()).unwrap().unwrap();
     assert_eq!(writer.log.poll().unwrap().map(|group| *group.header()), None);
     drop(writer);
-    drop(Writer::reopen(storage("lossy", directory.path()), small(), &durable));
+    Writer::reopen(storage("lossy", directory.path()), small(), &durable);
 }
 
 #[test]
@@ -223,9 +220,9 @@ fn a_log_dropped_in_flight_writes_its_own_bytes() {
     for engine in [Engine::Uring, Engine::Thread] {
         for sync in [SyncMode::Direct, SyncMode::Buffered] {
             let directory = tempfile::tempdir().unwrap();
-            let open = || Box::new(DiskStorage::new(directory.path(), DiskOptions { engine, sync }));
+            let open = || DiskStorage::new(directory.path(), DiskOptions { engine, sync });
             let options = Options { segment_bytes: 4 << 20, segments_ahead: 1, ..Options::default() };
-            let mut taken: Vec<(u8, Vec<u8>)> = Vec::new();
+            let mut taken = Vec::new();
             for round in 0..10 {
                 let mut writer = Writer::reopen(open(), options.clone(), &taken);
                 // One that fits the registered part of a buffer, and one that does not.
@@ -234,13 +231,12 @@ fn a_log_dropped_in_flight_writes_its_own_bytes() {
                 while writer.log.submit(&stamp).unwrap().is_none() {
                     writer.settle();
                 }
-                taken.clone_from(&writer.taken);
-                drop(writer);
+                taken = writer.end();
                 // Overwrite any memory that was just freed.
                 let garbage: Vec<Vec<u8>> = (0..8).map(|_| vec![0xee; 2_200_000]).collect();
                 assert!(std::hint::black_box(garbage).len() == 8);
             }
-            drop(Writer::reopen(open(), options, &taken));
+            Writer::reopen(open(), options, &taken);
         }
     }
 }

@@ -1,26 +1,17 @@
 //! Damage to durable data: opening fails with file and offset, and leaves the directory unchanged.
 
-use crate::common::{Random, Writer, payload, records, seed, small};
-use seriatim_wal::{Fault, FileName, ForeignReason, Log, Lsn, MemoryStorage, OpenError, Options, Storage};
+use crate::common::{Random, Records, Writer, payload, records, seed, small};
+use seriatim_wal::{Fault, FileName, Files, ForeignReason, Log, Lsn, MemoryStorage, OpenError, Options, Storage};
 
 const BLOCK: usize = 4096;
 
-fn boxed(storage: &MemoryStorage) -> Box<dyn Storage> {
-    Box::new(storage.clone())
-}
-
 /// A log of `groups` groups of two blocks, seven to a segment, closed at the end.
-fn closed_log(groups: u64) -> (MemoryStorage, Vec<(u8, Vec<u8>)>) {
+fn closed_log(groups: u64) -> (MemoryStorage, Records) {
     let storage = MemoryStorage::with_seed(groups);
-    let (mut writer, _) = Writer::open(boxed(&storage), small());
-    for number in 0..groups {
-        writer.append(1, &payload(number, 7000)).unwrap();
-        writer.flush();
-    }
+    let (mut writer, _) = Writer::open(storage.clone(), small());
+    writer.fill(groups, 7000);
     writer.close();
-    let taken = writer.taken.clone();
-    drop(writer);
-    (storage, taken)
+    (storage, writer.end())
 }
 
 fn change(storage: &MemoryStorage, file: FileName, change: impl FnOnce(&mut Vec<u8>)) -> MemoryStorage {
@@ -31,13 +22,20 @@ fn change(storage: &MemoryStorage, file: FileName, change: impl FnOnce(&mut Vec<
     changed
 }
 
+/// A copy of the directory without one file.
+fn without(storage: &MemoryStorage, file: FileName) -> MemoryStorage {
+    let rest = storage.fork();
+    rest.set_file(file, None);
+    rest
+}
+
 fn refusal(storage: &MemoryStorage) -> OpenError {
     let files = |storage: &MemoryStorage| -> Vec<_> {
-        let names = boxed(storage).list().unwrap().files;
+        let names = storage.clone().list().unwrap().files;
         names.iter().map(|(name, _)| (*name, storage.file(*name))).collect()
     };
     let before = files(storage);
-    let refused = Log::open(boxed(storage), small()).err().expect("a directory that is refused");
+    let refused = Log::open(storage.clone(), small()).err().expect("a directory that is refused");
     assert!(files(storage) == before, "a refused directory was changed");
     refused
 }
@@ -73,7 +71,7 @@ fn damage_before_the_last_group_reports_file_and_offset() {
             let what = format!("seed {seed}, segment {segment}, byte {at}, bit {bit}");
             let is_padding = if at < BLOCK { at >= 128 } else { in_group >= 152 + 3 + 7000 };
             if is_padding {
-                drop(Writer::reopen(boxed(&changed), small(), &taken));
+                Writer::reopen(changed.clone(), small(), &taken);
                 continue;
             }
             let offset = if at < BLOCK { 0 } else { at - in_group };
@@ -98,15 +96,9 @@ fn damage_error_names_location_cause_proof_and_next_step() {
 #[test]
 fn log_with_a_gap_is_refused() {
     let (storage, _) = closed_log(17);
-    let without = storage.fork();
-    without.set_file(FileName::Segment(2), None);
-    assert_eq!(
-        corruption(&without),
-        (name(3), 0, Fault::SegmentChain { previous: 2, previous_end: 15 * BLOCK as u32 })
-    );
-    let without = storage.fork();
-    without.set_file(FileName::Segment(1), None);
-    let missing = refusal(&without);
+    let chain = Fault::SegmentChain { previous: 2, previous_end: 15 * BLOCK as u32 };
+    assert_eq!(corruption(&without(&storage, FileName::Segment(2))), (name(3), 0, chain));
+    let missing = refusal(&without(&storage, FileName::Segment(1)));
     assert!(matches!(missing, OpenError::Missing { first: Lsn(1), last: Lsn(7), .. }), "{missing}");
     // Zeros from the middle of a group to the end of its segment.
     let cut = change(&storage, FileName::Segment(2), |file| file[6 * BLOCK..].fill(0));
@@ -154,9 +146,9 @@ fn damaged_last_group_is_treated_as_torn() {
     let (storage, taken) = closed_log(3);
     // The closing group, and then the group before it with it.
     let changed = change(&storage, FileName::Segment(1), |file| file[7 * BLOCK + 50] ^= 1);
-    drop(Writer::reopen(boxed(&changed), small(), &taken));
+    Writer::reopen(changed.clone(), small(), &taken);
     let changed = change(&storage, FileName::Segment(1), |file| file[5 * BLOCK..].fill(0));
-    drop(Writer::reopen(boxed(&changed), small(), &taken[..2]));
+    Writer::reopen(changed.clone(), small(), &taken[..2]);
 }
 
 /// Damages each of the two groups before the last one, from every offset on. A successor proves that this is not a torn
@@ -166,14 +158,10 @@ fn partly_lost_group_with_a_successor_is_refused() {
     let seed = seed();
     let mut random = Random(seed);
     let storage = MemoryStorage::with_seed(7);
-    let (mut writer, _) = Writer::open(boxed(&storage), small());
+    let (mut writer, _) = Writer::open(storage.clone(), small());
     let bytes = 2_000;
-    for number in 0..4 {
-        writer.append(1, &payload(number, bytes)).unwrap();
-        writer.flush();
-    }
-    let taken = writer.taken.clone();
-    drop(writer);
+    writer.fill(4, bytes);
+    let taken = writer.end();
     let meaningful = 152 + 3 + bytes;
     for group in [2, 3] {
         let start = group * BLOCK;
@@ -185,7 +173,7 @@ fn partly_lost_group_with_a_successor_is_refused() {
                 });
                 let what = format!("group {group} from byte {from}, garbage {with_garbage}, seed {seed}");
                 if from >= meaningful {
-                    drop(Writer::reopen(boxed(&changed), small(), &taken));
+                    Writer::reopen(changed.clone(), small(), &taken);
                 } else if changed.file(FileName::Segment(1)) != storage.file(FileName::Segment(1)) {
                     let (file, offset, _) = corruption(&changed);
                     assert_eq!((file, offset), (name(1), start as u64), "{what}");
@@ -200,18 +188,15 @@ fn partly_lost_group_with_a_successor_is_refused() {
 fn a_flipped_bit_is_refused_or_changes_nothing() {
     let storage = MemoryStorage::with_seed(16);
     let options = Options { segments_ahead: 1, ..small() };
-    let (mut writer, _) = Writer::open(boxed(&storage), options.clone());
+    let (mut writer, _) = Writer::open(storage.clone(), options.clone());
     for number in 0..12 {
-        writer.append(1, &payload(number, 3_500)).unwrap();
-        writer.flush();
+        writer.commit(1, &payload(number, 3_500));
         if number == 3 || number == 8 {
             writer.save_image(payload(100 + number, 4_000));
         }
     }
     writer.close();
-    let taken = writer.taken.clone();
-    let covers = [4, 9];
-    drop(writer);
+    let (taken, covers) = (writer.end(), [4, 9]);
     let (mut refused, mut recovered_all) = (0, 0);
     for file in [FileName::Segment(1), FileName::Image(covers[0]), FileName::Image(covers[1])] {
         let bits = storage.file(file).unwrap().len() * 8;
@@ -219,7 +204,7 @@ fn a_flipped_bit_is_refused_or_changes_nothing() {
             // Vary the bit's position within the byte.
             let bit = bit + bit / 16 % 16;
             let changed = change(&storage, file, |file| file[bit / 8] ^= 1 << (bit % 8));
-            match Log::open(boxed(&changed), options.clone()) {
+            match Log::open(changed.clone(), options.clone()) {
                 Ok((_, recovered)) => {
                     let image = recovered.image.as_ref();
                     let covered = image.map_or(0, |image| image.covers.0);
@@ -264,7 +249,7 @@ fn random_damage_refuses_or_recovers_all() {
                 }
             }
         });
-        match Log::open(boxed(&changed), small()) {
+        match Log::open(changed.clone(), small()) {
             Ok((_, recovered)) => assert!(records(&recovered) == taken, "seed {seed}, trial {trial}"),
             Err(OpenError::Corrupt { .. } | OpenError::Missing { .. }) => {}
             Err(other) => panic!("seed {seed}, trial {trial}: {other}"),
@@ -277,14 +262,13 @@ fn random_damage_refuses_or_recovers_all() {
 fn groups_of_a_diverged_copy_are_ignored() {
     let (storage, taken) = closed_log(3);
     let histories = [storage.fork(), storage.fork()];
-    boxed(&histories[1]).random();
+    histories[1].clone().random();
     let mut both = Vec::new();
     for (number, history) in histories.iter().enumerate() {
-        let mut writer = Writer::reopen(boxed(history), small(), &taken);
+        let mut writer = Writer::reopen(history.clone(), small(), &taken);
         let groups = if number == 0 { 2 } else { 6 };
         for group in 0..groups {
-            writer.append(2, &payload(group + 100 * number as u64, 7000)).unwrap();
-            writer.flush();
+            writer.commit(2, &payload(group + 100 * number as u64, 7000));
         }
         both.push(writer.taken.clone());
     }
@@ -294,7 +278,7 @@ fn groups_of_a_diverged_copy_are_ignored() {
         assert!(file[..BLOCK] != other[..BLOCK], "the same salt twice");
         file[5 * BLOCK..].copy_from_slice(&other[5 * BLOCK..]);
     });
-    drop(Writer::reopen(boxed(&grafted), small(), &both[0]));
+    Writer::reopen(grafted.clone(), small(), &both[0]);
 }
 
 /// The previous segment has the same length in both copies, but different records.
@@ -305,7 +289,7 @@ fn segment_of_a_diverged_copy_is_refused() {
     for (number, history) in histories.iter().enumerate() {
         let mut taken = taken.clone();
         for start in 0..2u64 {
-            let mut writer = Writer::reopen(boxed(history), small(), &taken);
+            let mut writer = Writer::reopen(history.clone(), small(), &taken);
             writer.append(2, &payload(start + 10 * number as u64, 500)).unwrap();
             writer.close();
             taken.clone_from(&writer.taken);
@@ -326,9 +310,8 @@ fn newer_format_version_is_refused() {
         let sum = crc32c::crc32c(&file[..header_bytes - 4]);
         file[header_bytes - 4..header_bytes].copy_from_slice(&sum.to_le_bytes());
     };
-    let (mut writer, _) = Writer::open(boxed(&storage), small());
-    writer.log.save_image(Lsn(3), Box::new(|out| out.write_all(b"state"))).unwrap();
-    writer.log.image_saved().unwrap().unwrap();
+    let (mut writer, _) = Writer::open(storage.clone(), small());
+    writer.save_image(b"state".to_vec());
     drop(writer);
     for (file, header_bytes) in [(FileName::Identity, 64), (FileName::Segment(1), 128), (FileName::Image(3), 64)] {
         let newer = refusal(&change(&storage, file, |bytes| reversion(bytes, header_bytes)));
@@ -352,9 +335,7 @@ fn files_of_another_sequencer_are_refused() {
         let refused = refusal(&mixed);
         let OpenError::Foreign { reason: ForeignReason::OtherStore { .. }, .. } = refused else { panic!("{refused}") };
     }
-    let headless = storage.fork();
-    headless.set_file(FileName::Identity, None);
-    let refused = refusal(&headless);
+    let refused = refusal(&without(&storage, FileName::Identity));
     assert!(matches!(refused, OpenError::Foreign { reason: ForeignReason::NoIdentity, .. }), "{refused}");
     for bit in 64..64 * 8 {
         let changed = change(&storage, FileName::Identity, |file| file[bit / 8] ^= 1 << (bit % 8));
@@ -367,9 +348,8 @@ fn files_of_another_sequencer_are_refused() {
 fn a_segment_under_another_name_is_refused() {
     let (storage, _) = closed_log(17);
     for (from, to) in [(3, 5), (2, 9), (1, 9)] {
-        let renamed = storage.fork();
+        let renamed = without(&storage, FileName::Segment(from));
         renamed.set_file(FileName::Segment(to), storage.file(FileName::Segment(from)));
-        renamed.set_file(FileName::Segment(from), None);
         let refused = refusal(&renamed);
         let OpenError::Foreign { file, reason: ForeignReason::Misnamed { segment } } = &refused else {
             panic!("{refused}")
@@ -381,11 +361,8 @@ fn a_segment_under_another_name_is_refused() {
 #[test]
 fn a_log_that_ends_before_its_image_is_refused() {
     let storage = MemoryStorage::new();
-    let (mut writer, _) = Writer::open(boxed(&storage), small());
-    for number in 0..3 {
-        writer.append(1, &payload(number, 7000)).unwrap();
-        writer.flush();
-    }
+    let (mut writer, _) = Writer::open(storage.clone(), small());
+    writer.fill(3, 7000);
     writer.save_image(b"state".to_vec());
     drop(writer);
     let cut = change(&storage, FileName::Segment(1), |file| file[5 * BLOCK..].fill(0));
@@ -396,21 +373,19 @@ fn a_log_that_ends_before_its_image_is_refused() {
 #[test]
 fn damaged_images_fall_back_until_records_are_missing() {
     let storage = MemoryStorage::new();
-    let (mut writer, _) = Writer::open(boxed(&storage), Options { images_kept: 2, ..small() });
+    let (mut writer, _) = Writer::open(storage.clone(), Options { images_kept: 2, ..small() });
     for number in 0..60 {
-        writer.append(1, &payload(number, 7000)).unwrap();
-        writer.flush();
+        writer.commit(1, &payload(number, 7000));
         if number % 20 == 19 {
             writer.save_image(payload(number, 3000));
         }
     }
-    let taken = writer.taken.clone();
-    drop(writer);
+    let taken = writer.end();
     assert_eq!(storage.file(FileName::Image(20)), None, "two are kept");
     let newest = FileName::Image(60);
     for cut in (0..3000 + 64 + 40).step_by(256) {
         let torn = change(&storage, newest, |file| file.truncate(cut));
-        let (_, recovered) = Writer::open(boxed(&torn), small());
+        let (_, recovered) = Writer::open(torn.clone(), small());
         assert_eq!((recovered.image.as_ref().unwrap().covers, recovered.bad_images.len()), (Lsn(40), 1));
         assert_eq!(recovered.bad_images[0].to_string(), format!("memory/{newest} is damaged and was skipped"));
         assert_eq!(records(&recovered), taken[40..]);
@@ -433,17 +408,10 @@ fn damaged_images_fall_back_until_records_are_missing() {
 fn a_damaged_image_is_not_counted_among_those_kept() {
     let options = Options { images_kept: 2, segments_ahead: 1, ..small() };
     let storage = MemoryStorage::new();
-    let (mut writer, _) = Writer::open(boxed(&storage), options.clone());
-    let fill = |writer: &mut Writer, records: u64| {
-        for number in 0..records {
-            writer.append(1, &payload(number, 7000)).unwrap();
-            writer.flush();
-        }
-    };
-    fill(&mut writer, 20);
+    let (mut writer, _) = Writer::open(storage.clone(), options.clone());
+    writer.fill(20, 7000);
     writer.save_image(b"first".to_vec());
-    let mut taken = writer.taken.clone();
-    drop(writer);
+    let mut taken = writer.end();
     let damage = |image: u64| {
         let name = FileName::Image(image);
         storage.set_file(name, Some(change(&storage, name, |file| file[70] ^= 1).file(name).unwrap()));
@@ -451,25 +419,23 @@ fn a_damaged_image_is_not_counted_among_those_kept() {
     damage(20);
     for round in 0..2 {
         // The second round finds a valid image that is newer than the damaged one.
-        let mut writer = Writer::reopen(boxed(&storage), options.clone(), &taken);
-        fill(&mut writer, 20);
+        let mut writer = Writer::reopen(storage.clone(), options.clone(), &taken);
+        writer.fill(20, 7000);
         if round == 0 {
             writer.save_image(b"second".to_vec());
         }
         taken = writer.taken.clone();
     }
     damage(40);
-    let (mut writer, recovered) = Writer::open(boxed(&storage), options.clone());
+    let (mut writer, recovered) = Writer::open(storage.clone(), options.clone());
     assert!(recovered.image.is_none());
     assert_eq!((recovered.bad_images.len(), records(&recovered)), (2, taken.clone()));
     drop(recovered);
     writer.taken = taken;
     for _ in 0..2 {
-        fill(&mut writer, 20);
+        writer.fill(20, 7000);
         writer.save_image(b"whole".to_vec());
     }
     assert_eq!(storage.file(FileName::Image(20)), None, "there are enough valid images");
-    let taken = writer.taken.clone();
-    drop(writer);
-    drop(Writer::reopen(boxed(&storage), options, &taken));
+    writer.restart(storage.clone(), options);
 }

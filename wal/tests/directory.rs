@@ -3,33 +3,16 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::common::{Writer, payload, records, small};
-use seriatim_wal::{
-    DiskOptions, DiskStorage, FileName, ForeignReason, Log, Lsn, MemoryStorage, OpenError, Options, SequencerId,
-    Storage,
-};
-
-fn disk(directory: &Path) -> Box<dyn Storage> {
-    Box::new(DiskStorage::new(directory, DiskOptions::default()))
-}
-
-fn names(directory: &Path) -> Vec<String> {
-    let entries = fs::read_dir(directory).unwrap();
-    let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-    names.sort();
-    names
-}
+use crate::common::{Writer, disk, names, payload, records, small};
+use seriatim_wal::{FileName, ForeignReason, Log, Lsn, MemoryStorage, OpenError, Options, SequencerId};
 
 #[test]
 fn missing_directory_is_created() {
     let parent = tempfile::tempdir().unwrap();
     let directory = parent.path().join("a").join("b");
     let (mut writer, _) = Writer::open(disk(&directory), small());
-    writer.append(1, b"x").unwrap();
-    writer.flush();
-    let taken = writer.taken.clone();
-    drop(writer);
-    drop(Writer::reopen(disk(&directory), small(), &taken));
+    writer.commit(1, b"x");
+    writer.restart(disk(&directory), small());
 }
 
 #[test]
@@ -82,32 +65,21 @@ fn temporary_files_are_removed_at_open() {
 fn segments_of_another_length_are_read_and_not_written() {
     let directory = tempfile::tempdir().unwrap();
     let (mut writer, _) = Writer::open(disk(directory.path()), small());
-    for number in 0..20 {
-        writer.append(1, &payload(number, 6000)).unwrap();
-        writer.flush();
-    }
-    let taken = writer.taken.clone();
-    drop(writer);
+    writer.fill(20, 6000);
+    let taken = writer.end();
     let larger = Options { segment_bytes: 256 << 10, group_bytes_max: 200 << 10, ..Options::default() };
     let mut writer = Writer::reopen(disk(directory.path()), larger.clone(), &taken);
-    writer.append(1, &payload(7, 200_000)).unwrap();
-    writer.flush();
-    let taken = writer.taken.clone();
-    drop(writer);
-    let mut writer = Writer::reopen(disk(directory.path()), small(), &taken);
-    writer.append(1, &payload(8, 10_000)).unwrap();
-    writer.flush();
-    let taken = writer.taken.clone();
-    drop(writer);
-    drop(Writer::reopen(disk(directory.path()), larger, &taken));
+    writer.commit(1, &payload(7, 200_000));
+    let mut writer = writer.restart(disk(directory.path()), small());
+    writer.commit(1, &payload(8, 10_000));
+    writer.restart(disk(directory.path()), larger);
 }
 
 #[test]
 fn panic_in_an_image_writer_fails_only_that_image() {
     let directory = tempfile::tempdir().unwrap();
     let (mut writer, _) = Writer::open(disk(directory.path()), small());
-    writer.append(1, b"x").unwrap();
-    writer.flush();
+    writer.commit(1, b"x");
     writer.log.save_image(Lsn(1), Box::new(|_| panic!("an image that cannot be drawn"))).unwrap();
     let failed = loop {
         if let Some(saved) = writer.log.image_saved() {
@@ -116,10 +88,7 @@ fn panic_in_an_image_writer_fails_only_that_image() {
         std::thread::yield_now();
     };
     assert!(failed.source.to_string().contains("panicked"), "{failed:?}");
-    for number in 0..40 {
-        writer.append(1, &payload(number, 6000)).unwrap();
-        writer.flush();
-    }
+    writer.fill(40, 6000);
     writer.save_image(b"drawn".to_vec());
 }
 
@@ -127,17 +96,14 @@ fn panic_in_an_image_writer_fails_only_that_image() {
 fn golden_run() -> MemoryStorage {
     let storage = MemoryStorage::with_seed(1);
     let options = Options { store: Some(SequencerId(0x5e71_a71e)), created_ms: 1_700_000_000_000, ..small() };
-    let (mut writer, _) = Writer::open(Box::new(storage.clone()), options.clone());
+    let (mut writer, _) = Writer::open(storage.clone(), options.clone());
     for number in 0..3u64 {
         writer.append(number as u8, &payload(number, 100 << (2 * number))).unwrap();
-        writer.append(200, b"").unwrap();
-        writer.flush();
+        writer.commit(200, b"");
     }
     writer.close();
     writer.save_image(payload(77, 500));
-    let taken = writer.taken.clone();
-    drop(writer);
-    let mut writer = Writer::reopen(Box::new(storage.clone()), options, &taken);
+    let mut writer = writer.restart(storage.clone(), options);
     writer.token = 2;
     writer.append(32, b"after the image").unwrap();
     writer.close();

@@ -5,7 +5,7 @@ use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::common::{Writer, payload, records, small};
+use crate::common::{Records, Writer, payload, records, small};
 use seriatim_wal::{
     AppendError, Buffer, FileBytes, FileName, Files, Finished, Job, Listing, LockError, Log, Lsn, MemoryStorage,
     OpenError, Options, SaveError, SegmentWrite, Source, Stamp, Storage, SubmitError, Wait,
@@ -18,7 +18,6 @@ pub struct Faults {
     pub write_fails_at: AtomicU64,
     /// Writes find no space, as on a copy-on-write file system.
     is_full: AtomicBool,
-    prepare_fails: AtomicBool,
     save_fails: AtomicBool,
     sync_fails: AtomicBool,
     writes: AtomicU64,
@@ -157,9 +156,6 @@ impl Storage for Faulty {
             self.faults.made_or_removed.fetch_add(1, Ordering::Relaxed);
         }
         match job {
-            Job::Prepare { segment, .. } if self.faults.prepare_fails.load(Ordering::Relaxed) => {
-                self.finished.push(Finished::Prepared { segment, result: Err(broken()) });
-            }
             Job::Save { file, .. } if self.faults.save_fails.load(Ordering::Relaxed) => {
                 self.finished.push(Finished::Saved { file, result: Err(io::ErrorKind::StorageFull.into()) });
             }
@@ -197,7 +193,7 @@ fn broken() -> io::Error {
 }
 
 /// Writes two-block groups until an append fails, and returns the error.
-fn fill(writer: &mut Writer) -> AppendError {
+fn fill_up(writer: &mut Writer) -> AppendError {
     loop {
         if let Err(error) = writer.append(1, &payload(writer.taken.len() as u64, 7000)) {
             return error;
@@ -210,25 +206,21 @@ fn fill(writer: &mut Writer) -> AppendError {
 fn full_disk_refuses_appends_until_space_is_freed() {
     let storage = MemoryStorage::new();
     storage.set_capacity_bytes(5 * (64 << 10) + 64);
-    let (mut writer, _) = Writer::open(Box::new(storage.clone()), small());
-    let answer = fill(&mut writer);
+    let (mut writer, _) = Writer::open(storage.clone(), small());
+    let answer = fill_up(&mut writer);
     assert!(matches!(answer, AppendError::DiskFull(_)), "{answer}");
     assert!(writer.log.stats().segment_shortage);
     // Five segments of seven groups; the last block of each is too small for another.
     assert_eq!(writer.taken.len(), 35);
     // A record that fits the current segment is still accepted.
-    writer.append(2, b"small").unwrap();
-    writer.flush();
+    writer.commit(2, b"small");
     let full = writer.append(2, b"small").unwrap_err();
     assert!(matches!(full, AppendError::DiskFull(_)), "{full}");
     storage.set_capacity_bytes(u64::MAX);
     assert_eq!(writer.log.poll().unwrap().map(|group| *group.header()), None);
-    writer.append(2, b"room again").unwrap();
-    writer.flush();
+    writer.commit(2, b"room again");
     assert!(!writer.log.stats().segment_shortage);
-    let taken = writer.taken.clone();
-    drop(writer);
-    drop(Writer::reopen(Box::new(storage), small(), &taken));
+    writer.restart(storage, small());
 }
 
 #[test]
@@ -249,40 +241,33 @@ fn full_copy_on_write_disk_does_not_poison_the_log() {
     faults.is_full.store(true, Ordering::Relaxed);
     writer.log.close_group(&writer.stamp()).unwrap().unwrap();
     assert_eq!(writer.log.wait().unwrap_err().error.kind(), io::ErrorKind::StorageFull);
-    drop(writer.log);
-    Writer::reopen(Box::new(storage), small(), &writer.taken);
+    writer.restart(storage, small());
 }
 
 #[test]
 fn image_frees_space_on_a_full_disk() {
     let storage = MemoryStorage::new();
     storage.set_capacity_bytes(5 * (64 << 10) + 1024);
-    let (mut writer, recovered) = Writer::open(Box::new(storage.clone()), Options { images_kept: 1, ..small() });
+    let (mut writer, recovered) = Writer::open(storage.clone(), Options { images_kept: 1, ..small() });
     // `Recovered` prevents recycling.
     drop(recovered);
     for image in 0..10u8 {
-        let answer = fill(&mut writer);
+        let answer = fill_up(&mut writer);
         assert!(matches!(answer, AppendError::DiskFull(_)), "{answer}");
         writer.save_image(vec![image; 100]);
         writer.settle();
     }
     assert!(writer.taken.len() > 10 * 20);
-    let taken = writer.taken.clone();
-    drop(writer);
-    drop(Writer::reopen(Box::new(storage), small(), &taken));
+    writer.restart(storage, small());
 }
 
 #[test]
 fn steady_load_only_recycles_segments() {
     let (storage, faults) = (MemoryStorage::new(), Arc::new(Faults::default()));
-    let (mut writer, recovered) = Writer::open(Faulty::boxed(&storage, &faults), small());
-    drop(recovered);
+    let (mut writer, _) = Writer::open(Faulty::boxed(&storage, &faults), small());
     // Each image frees four segments.
     let mut grow = || {
-        for number in 0..28 {
-            writer.append(1, &payload(number, 7000)).unwrap();
-            writer.flush();
-        }
+        writer.fill(28, 7000);
         writer.save_image(b"state".to_vec());
     };
     (0..5).for_each(|_| grow());
@@ -295,20 +280,16 @@ fn steady_load_only_recycles_segments() {
 #[test]
 fn surplus_spare_segments_are_removed_after_a_burst() {
     let storage = MemoryStorage::new();
-    let (mut writer, _) = Writer::open(Box::new(storage.clone()), small());
+    let (mut writer, _) = Writer::open(storage.clone(), small());
     let segments = || {
-        let files = Box::new(storage.clone()).list().unwrap().files;
+        let files = storage.clone().list().unwrap().files;
         files.iter().filter(|(file, _)| matches!(file, FileName::Segment(_))).count()
     };
-    for number in 0..700 {
-        writer.append(1, &payload(number, 7000)).unwrap();
-        writer.flush();
-    }
+    writer.fill(700, 7000);
     assert!(segments() > 90, "{} segments", segments());
     for _ in 0..small().images_kept {
         writer.save_image(b"state".to_vec());
-        writer.append(1, b"next").unwrap();
-        writer.flush();
+        writer.commit(1, b"next");
     }
     assert!(segments() < 8, "{} segments", segments());
 }
@@ -319,16 +300,15 @@ fn surplus_spare_segments_are_removed_after_a_burst() {
 fn log_opens_after_losing_the_first_group_after_an_image() {
     let options = Options { images_kept: 1, segments_ahead: 1, ..small() };
     let storage = MemoryStorage::new();
-    let (mut writer, _) = Writer::open(Box::new(storage.clone()), options.clone());
-    writer.append(1, b"a").unwrap();
-    writer.flush();
+    let (mut writer, _) = Writer::open(storage.clone(), options.clone());
+    writer.commit(1, b"a");
     writer.save_image(b"all of it".to_vec());
     let closed = Stamp { token: 1, sequencer_time_ms: 77, ..writer.stamp() };
     writer.log.close_group(&closed).unwrap().expect("a group to close");
     writer.settle();
     drop(writer);
     for _ in 0..3 {
-        let (mut writer, recovered) = Writer::open(Box::new(storage.clone()), options.clone());
+        let (mut writer, recovered) = Writer::open(storage.clone(), options.clone());
         assert_eq!((recovered.image.as_ref().unwrap().covers, recovered.durable), (Lsn(1), Lsn(1)));
         assert_eq!(recovered.last_stamp, Some(closed), "the stamp of a closing group is not lost");
         drop(recovered);
@@ -336,7 +316,7 @@ fn log_opens_after_losing_the_first_group_after_an_image() {
         writer.log.submit(&closed).unwrap().expect("a group in flight");
         // The write is never polled and is lost, but the background jobs have run.
     }
-    let (_, recovered) = Writer::open(Box::new(storage), options);
+    let (_, recovered) = Writer::open(storage, options);
     assert_eq!(recovered.durable, Lsn(1));
 }
 
@@ -344,18 +324,16 @@ fn log_opens_after_losing_the_first_group_after_an_image() {
 fn a_full_disk_can_be_opened_and_read() {
     let storage = MemoryStorage::new();
     storage.set_capacity_bytes(5 * (64 << 10) + 64);
-    let (mut writer, _) = Writer::open(Box::new(storage.clone()), small());
-    fill(&mut writer);
-    let taken = writer.taken.clone();
-    drop(writer);
+    let (mut writer, _) = Writer::open(storage.clone(), small());
+    fill_up(&mut writer);
+    let taken = writer.end();
     storage.set_capacity_bytes(storage.used_bytes());
-    let mut writer = Writer::reopen(Box::new(storage.clone()), small(), &taken);
+    let mut writer = Writer::reopen(storage.clone(), small(), &taken);
     let answer = writer.append(1, b"x").unwrap_err();
     assert!(matches!(answer, AppendError::DiskFull(_)), "{answer}");
     storage.set_capacity_bytes(u64::MAX);
     writer.log.poll().unwrap();
-    writer.append(1, b"x").unwrap();
-    writer.flush();
+    writer.commit(1, b"x");
 }
 
 #[test]
@@ -363,34 +341,28 @@ fn current_segment_stays_writable_on_a_full_disk() {
     let storage = MemoryStorage::new();
     storage.set_capacity_bytes(64 + (64 << 10));
     let options = Options { segments_ahead: 1, ..small() };
-    let (mut writer, _) = Writer::open(Box::new(storage.clone()), options.clone());
-    for number in 0..7 {
-        writer.append(1, &payload(number, 7000)).unwrap();
-        writer.flush();
-    }
+    let (mut writer, _) = Writer::open(storage.clone(), options.clone());
+    writer.fill(7, 7000);
     assert!(writer.append(1, &payload(7, 7000)).is_err());
     writer.append(1, b"fits").unwrap();
     let answer = writer.append(1, &payload(8, 7000)).unwrap_err();
     assert!(matches!(answer, AppendError::DiskFull(_)), "{answer}");
     writer.flush();
-    let taken = writer.taken.clone();
-    drop(writer);
-    drop(Writer::reopen(Box::new(storage), options, &taken));
+    writer.restart(storage, options);
 }
 
 #[test]
 fn prepare_io_error_is_not_reported_as_disk_full() {
-    let (storage, faults) = (MemoryStorage::new(), Arc::new(Faults::default()));
-    let (mut writer, _) = Writer::open(Faulty::boxed(&storage, &faults), small());
-    faults.prepare_fails.store(true, Ordering::Relaxed);
-    let answer = fill(&mut writer);
+    let storage = MemoryStorage::new();
+    let (mut writer, _) = Writer::open(storage.clone(), small());
+    storage.set_prepare_error(Some(5));
+    let answer = fill_up(&mut writer);
     assert!(matches!(answer, AppendError::NoSegment(_)), "{answer}");
     assert_eq!(writer.log.segment_failure().unwrap().raw_os_error(), Some(5));
-    faults.prepare_fails.store(false, Ordering::Relaxed);
+    storage.set_prepare_error(None);
     writer.settle();
     writer.settle();
-    writer.append(1, b"again").unwrap();
-    writer.flush();
+    writer.commit(1, b"again");
 }
 
 #[test]
@@ -428,10 +400,9 @@ fn failed_write_poisons_the_log_permanently() {
             assert_eq!(writer.log.durable(), durable);
         }
         assert_eq!(faults.writes.load(Ordering::Relaxed), writes);
-        let taken = writer.taken.clone();
-        drop(writer);
+        let taken = writer.end();
         // Recovery finds all durable records, and possibly the failed group.
-        let (_, recovered) = Writer::open(Box::new(storage), small());
+        let (_, recovered) = Writer::open(storage, small());
         let found = records(&recovered);
         assert!(found.len() >= durable.0 as usize && found[..] == taken[..found.len()]);
     }
@@ -439,7 +410,7 @@ fn failed_write_poisons_the_log_permanently() {
 
 /// Writes records and images, and returns whether the log was poisoned. Adds every record to `appended`, and counts the
 /// acknowledged ones in `durable`.
-fn live(log: &mut Log<Box<dyn Storage>>, appended: &mut Vec<(u8, Vec<u8>)>, durable: &mut usize) -> bool {
+fn live(log: &mut Log<Box<dyn Storage>>, appended: &mut Records, durable: &mut usize) -> bool {
     for number in 0..14 {
         let record = (1, payload(number, 7000));
         let mut attempts = 0;
@@ -521,11 +492,10 @@ fn fail_each_operation(faults: fn() -> Faults) {
 fn open_fails_if_the_last_segment_cannot_be_synced() {
     let (storage, faults) = (MemoryStorage::new(), Arc::new(Faults::default()));
     let (mut writer, _) = Writer::open(Faulty::boxed(&storage, &faults), small());
-    writer.append(1, b"x").unwrap();
-    writer.flush();
+    writer.commit(1, b"x");
     drop(writer);
     faults.sync_fails.store(true, Ordering::Relaxed);
-    let refused = seriatim_wal::Log::open(Faulty::boxed(&storage, &faults), small()).err().unwrap();
+    let refused = Log::open(Faulty::boxed(&storage, &faults), small()).err().unwrap();
     assert!(matches!(refused, OpenError::Io { action: "sync", .. }), "{refused}");
 }
 
@@ -533,11 +503,9 @@ fn open_fails_if_the_last_segment_cannot_be_synced() {
 fn failed_image_keeps_the_previous_image_and_the_log() {
     let (storage, faults) = (MemoryStorage::new(), Arc::new(Faults::default()));
     let (mut writer, _) = Writer::open(Faulty::boxed(&storage, &faults), Options { images_kept: 1, ..small() });
-    writer.append(1, b"a").unwrap();
-    writer.flush();
+    writer.commit(1, b"a");
     writer.save_image(b"first".to_vec());
-    writer.append(1, b"b").unwrap();
-    writer.flush();
+    writer.commit(1, b"b");
     faults.save_fails.store(true, Ordering::Relaxed);
     let covers = writer.log.durable();
     writer.log.save_image(covers, Box::new(|_| Ok(()))).unwrap();
@@ -548,16 +516,15 @@ fn failed_image_keeps_the_previous_image_and_the_log() {
     // An error from the content writer also fails the image.
     writer.log.save_image(covers, Box::new(|_| Err(broken()))).unwrap();
     assert!(writer.log.image_saved().unwrap().is_err());
-    let taken = writer.taken.clone();
-    drop(writer);
-    let (_, recovered) = Writer::open(Box::new(storage), small());
+    let taken = writer.end();
+    let (_, recovered) = Writer::open(storage, small());
     assert_eq!(recovered.image.as_ref().unwrap().bytes(), b"first");
     assert_eq!(records(&recovered), taken[1..]);
 }
 
 #[test]
 fn image_of_unsynced_or_covered_records_is_refused() {
-    let (mut writer, _) = Writer::open(Box::new(MemoryStorage::new()), small());
+    let (mut writer, _) = Writer::open(MemoryStorage::new(), small());
     writer.append(1, b"a").unwrap();
     let appended = writer.log.appended();
     let refused = writer.log.save_image(appended, Box::new(|_| Ok(()))).unwrap_err();
@@ -576,16 +543,15 @@ fn image_of_unsynced_or_covered_records_is_refused() {
 fn memory_storage_is_deterministic() {
     let run = || {
         let storage = MemoryStorage::with_seed(7);
-        let (mut writer, _) = Writer::open(Box::new(storage.clone()), Options { images_kept: 1, ..small() });
+        let (mut writer, _) = Writer::open(storage.clone(), Options { images_kept: 1, ..small() });
         for number in 0..40 {
-            writer.append(1, &payload(number, 7000)).unwrap();
-            writer.flush();
+            writer.commit(1, &payload(number, 7000));
             if number == 30 {
                 writer.save_image(b"state".to_vec());
             }
         }
         drop(writer);
-        let files = Box::new(storage.clone()).list().unwrap().files;
+        let files = storage.clone().list().unwrap().files;
         let content: Vec<_> = files.iter().map(|(file, _)| storage.file(*file)).collect();
         (files, content)
     };

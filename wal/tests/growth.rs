@@ -20,11 +20,6 @@ fn growing(storage: &MemoryStorage) -> Box<dyn Storage> {
     Faulty::boxed(storage, &Arc::new(Faults::growing()))
 }
 
-fn commit(writer: &mut Writer, bytes: usize) {
-    writer.append(1, &payload(writer.taken.len() as u64, bytes)).unwrap();
-    writer.flush();
-}
-
 fn segment_kib(storage: &MemoryStorage) -> Vec<u64> {
     let files = storage.clone().list().unwrap().files;
     files.iter().filter(|(file, _)| matches!(file, FileName::Segment(_))).map(|(_, bytes)| bytes >> 10).collect()
@@ -33,9 +28,9 @@ fn segment_kib(storage: &MemoryStorage) -> Vec<u64> {
 #[test]
 fn new_log_allocates_under_1_mb_and_takes_the_largest_record() {
     let directory = tempfile::tempdir().unwrap();
-    let open = || Box::new(DiskStorage::growing(&directory, DiskOptions::default()));
+    let open = || DiskStorage::growing(&directory, DiskOptions::default());
     let mut writer = Writer::reopen(open(), Options::default(), &[]);
-    commit(&mut writer, 100);
+    writer.fill(1, 100);
     while writer.log.stats().segments_ready < Options::default().segments_ahead {
         writer.settle();
         std::thread::yield_now();
@@ -43,17 +38,15 @@ fn new_log_allocates_under_1_mb_and_takes_the_largest_record() {
     let files = std::fs::read_dir(&directory).unwrap();
     let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().blocks() * 512).sum();
     assert!(bytes < 1_000_000, "{bytes} bytes");
-    writer.append(1, &vec![7; RECORD_BYTES_MAX]).unwrap();
-    writer.flush();
-    drop(writer.log);
-    Writer::reopen(open(), Options::default(), &writer.taken);
+    writer.commit(1, &vec![7; RECORD_BYTES_MAX]);
+    writer.restart(open(), Options::default());
 }
 
 #[test]
 fn segments_grow_with_use_up_to_the_configured_length() {
     let storage = memory();
     let mut writer = Writer::reopen(growing(&storage), small(), &[]);
-    (0..30).for_each(|_| commit(&mut writer, 100));
+    writer.fill(30, 100);
     assert_eq!(segment_kib(&storage), [8, 8, 8, 16, 24, 32, 56, 64, 64]);
 }
 
@@ -61,7 +54,7 @@ fn segments_grow_with_use_up_to_the_configured_length() {
 fn large_group_on_a_full_disk_waits_for_space() {
     let storage = memory();
     let mut writer = Writer::reopen(growing(&storage), small(), &[]);
-    commit(&mut writer, 100);
+    writer.fill(1, 100);
     storage.set_capacity_bytes(storage.used_bytes());
     writer.append(1, &payload(1, 10_000)).unwrap();
     for _ in 0..3 {
@@ -82,7 +75,7 @@ fn lost_first_block_of_a_replaced_segment_is_detected() {
     let storage = memory();
     let mut writer = Writer::reopen(growing(&storage), small(), &[]);
     for bytes in [100, 10_000, 100] {
-        commit(&mut writer, bytes);
+        writer.fill(1, bytes);
     }
     let name = FileName::Segment(writer.log.durable_group().unwrap().header().segment);
     drop(writer);
@@ -99,7 +92,7 @@ fn crash_at_any_step_reopens_with_fixed_or_growing_segments() {
     let check = |writer: &Writer| {
         let durable = &writer.taken[..writer.log.durable().0 as usize];
         Writer::reopen(growing(&storage.fork()), small(), durable);
-        Writer::reopen(Box::new(storage.fork()), small(), durable);
+        Writer::reopen(storage.fork(), small(), durable);
     };
     for run in 0..12 {
         let opened = if run == 5 { Box::new(storage.clone()) } else { growing(&storage) };
@@ -123,23 +116,23 @@ fn deferred_probe_loses_no_record_even_if_it_fails() {
     for (engine, fails) in [(Engine::Uring, false), (Engine::Thread, false), (Engine::Auto, true)] {
         let directory = tempfile::tempdir().unwrap();
         let probe = directory.path().join("probe.tmp");
-        let open = || Box::new(DiskStorage::growing(&directory, DiskOptions { engine, ..DiskOptions::default() }));
+        let open = || DiskStorage::growing(&directory, DiskOptions { engine, ..DiskOptions::default() });
         let mut writer = Writer::reopen(open(), Options::default(), &[]);
         if fails {
             std::fs::create_dir(&probe).unwrap();
         }
         while writer.log.write_path().ends_with("(not probed yet)") {
-            commit(&mut writer, 10);
+            writer.fill(1, 10);
         }
         let path = writer.log.write_path();
         assert!(writer.groups >= 32 && path.contains(if fails { "(not probed: " } else { "(probed: " }), "{path}");
-        (0..5).for_each(|_| commit(&mut writer, 5000));
+        writer.fill(5, 5000);
         drop(writer.log);
         assert_eq!(std::fs::remove_dir(&probe).is_ok(), fails);
 
         // This run is closed just after its probe has started.
         let mut writer = Writer::reopen(open(), Options::default(), &writer.taken);
-        (0..32).for_each(|_| commit(&mut writer, 10));
+        writer.fill(32, 10);
         drop(writer);
         assert!(!probe.exists());
     }
@@ -149,8 +142,8 @@ fn deferred_probe_loses_no_record_even_if_it_fails() {
 fn recovery_keeps_unused_segment_space_out_of_memory() {
     let directory = tempfile::tempdir().unwrap();
     let options = Options { segment_bytes: 16 << 20, segments_ahead: 1, ..Options::default() };
-    let open = || Box::new(DiskStorage::lossy(&directory, std::time::Duration::ZERO));
-    commit(&mut Writer::reopen(open(), options.clone(), &[]), 100);
+    let open = || DiskStorage::lossy(&directory, std::time::Duration::ZERO);
+    Writer::reopen(open(), options.clone(), &[]).fill(1, 100);
     let _opened = Writer::open(open(), options);
     let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
     let (_, mapping) = maps.split_once(directory.path().file_name().unwrap().to_str().unwrap()).unwrap();
@@ -165,8 +158,8 @@ fn log_reopens_with_less_free_space_than_one_segment() {
     let mut taken = Vec::new();
     // The prepared segments last for two of these starts.
     for _ in 0..6 {
-        let mut writer = Writer::reopen(Box::new(storage.clone()), Options::default(), &taken);
-        commit(&mut writer, 100);
+        let mut writer = Writer::reopen(storage.clone(), Options::default(), &taken);
+        writer.fill(1, 100);
         taken = writer.taken;
         storage.set_capacity_bytes(storage.used_bytes() + (100 << 10));
     }

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-use crate::common::{Writer, payload};
-use seriatim_wal::{DiskOptions, DiskStorage, Fault, FileName, Log, OpenError, Options, Storage};
+use crate::common::{Records, Writer, disk, payload};
+use seriatim_wal::{Fault, FileName, Log, OpenError, Options};
 
 const SEGMENT_BYTES: u64 = 8 << 20;
 /// The padded length of every group. Groups straddle the 2 MiB parts that recovery fetches.
@@ -16,10 +16,6 @@ const GROUP_BYTES: u64 = 700 << 10;
 
 fn options() -> Options {
     Options { segment_bytes: SEGMENT_BYTES, ..Options::default() }
-}
-
-fn disk(directory: &Path) -> Box<dyn Storage> {
-    Box::new(DiskStorage::new(directory, DiskOptions::default()))
 }
 
 fn segment(directory: &TempDir, number: u64) -> PathBuf {
@@ -31,13 +27,10 @@ fn offset_of_group(index: u64) -> u64 {
 }
 
 /// Eleven groups in segment 1, and nine in segment 2.
-fn long_log() -> (TempDir, Vec<(u8, Vec<u8>)>) {
+fn long_log() -> (TempDir, Records) {
     let directory = tempfile::tempdir().unwrap();
     let (mut writer, _) = Writer::open(disk(directory.path()), options());
-    for number in 0..20 {
-        writer.append(1, &payload(number, GROUP_BYTES as usize - 1000)).unwrap();
-        writer.flush();
-    }
+    writer.fill(20, GROUP_BYTES as usize - 1000);
     (directory, writer.taken)
 }
 
@@ -62,8 +55,7 @@ fn long_log_is_recovered_over_restarts() {
     let (directory, mut taken) = long_log();
     for run in 0..3 {
         let mut writer = Writer::reopen(disk(directory.path()), options(), &taken);
-        writer.append(2, &payload(run, 3 << 20)).unwrap();
-        writer.flush();
+        writer.commit(2, &payload(run, 3 << 20));
         taken = writer.taken;
     }
 }

@@ -4,11 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::common::{Writer, payload, records, small};
+use crate::common::{Records, Writer, payload, records, small};
 use crate::faults::{Faults, Faulty};
 use seriatim_wal::{BLOCK_BYTES, Fault, FileName, Files, Inspection, Log, MemoryStorage, OpenError, Options, archive};
-
-type Records = Vec<(u8, Vec<u8>)>;
 
 /// Numbers of two-block groups, and whether a closing group follows. The last group is, in turn: the log's first, in
 /// the middle of a segment, a closing group, a segment's last, and the second segment's first.
@@ -19,10 +17,7 @@ fn written((groups, is_closed): (u64, bool)) -> (MemoryStorage, Records, (u64, u
     let storage = MemoryStorage::new();
     storage.assume_page_cache();
     let mut writer = reopen(&storage, &[]);
-    for number in 0..groups {
-        writer.append(1, &payload(number, 7000)).unwrap();
-        writer.flush();
-    }
+    writer.fill(groups, 7000);
     if is_closed {
         writer.close();
     }
@@ -31,14 +26,13 @@ fn written((groups, is_closed): (u64, bool)) -> (MemoryStorage, Records, (u64, u
 }
 
 fn reopen(storage: &MemoryStorage, taken: &[(u8, Vec<u8>)]) -> Writer {
-    Writer::reopen(Box::new(storage.clone()), small(), taken)
+    Writer::reopen(storage.clone(), small(), taken)
 }
 
 /// A run that adds one record.
 fn go_on(storage: &MemoryStorage, taken: &[(u8, Vec<u8>)]) -> Records {
     let mut writer = reopen(storage, taken);
-    writer.append(2, b"next run").unwrap();
-    writer.flush();
+    writer.commit(2, b"next run");
     writer.taken
 }
 
@@ -199,9 +193,8 @@ fn later_header_at_the_apparent_end_is_damage() {
 #[test]
 fn last_group_larger_than_the_new_segments_is_copied() {
     let (storage, taken, _) = written((1, false));
-    let mut writer = Writer::reopen(Box::new(storage.clone()), Options { segment_bytes: 1 << 20, ..small() }, &taken);
-    writer.append(1, &payload(1, 200_000)).unwrap();
-    writer.flush();
+    let mut writer = Writer::reopen(storage.clone(), Options { segment_bytes: 1 << 20, ..small() }, &taken);
+    writer.commit(1, &payload(1, 200_000));
     drop(writer.log);
     reopen(&storage, &go_on(&storage, &writer.taken));
 }
@@ -223,7 +216,7 @@ fn start_on_a_nearly_full_disk_takes_a_short_segment() {
     let options = Options { segment_bytes: 4 << 20, ..small() };
     storage.set_capacity_bytes(2 << 20);
     for run in 0..4 {
-        let mut writer = Writer::reopen(Box::new(storage.clone()), options.clone(), &taken);
+        let mut writer = Writer::reopen(storage.clone(), options.clone(), &taken);
         assert!(writer.log.shortage().is_some());
         while writer.append(1, &payload(run, 7000)).is_ok() {
             writer.flush();
@@ -232,8 +225,7 @@ fn start_on_a_nearly_full_disk_takes_a_short_segment() {
         if run == 3 {
             storage.set_capacity_bytes(u64::MAX);
             (0..2).for_each(|_| writer.settle());
-            writer.append(1, &payload(run, 1 << 20)).unwrap();
-            writer.flush();
+            writer.commit(1, &payload(run, 1 << 20));
         }
         taken = writer.taken;
     }
@@ -247,7 +239,7 @@ fn start_on_a_full_disk_removes_covered_segments() {
     reopen(&storage, &taken).save_image(b"state".to_vec());
     (5..9).for_each(|ready| storage.set_file(FileName::Segment(ready), None));
     storage.set_capacity_bytes(storage.used_bytes());
-    Writer::reopen(Box::new(storage), Options { images_kept: 1, ..small() }, &taken);
+    Writer::reopen(storage, Options { images_kept: 1, ..small() }, &taken);
 }
 
 #[test]

@@ -11,10 +11,9 @@ fn peak_over_restarts(groups: u64) -> (u64, usize) {
     let (mut storage, mut taken, mut peak) = (MemoryStorage::new(), Vec::new(), (0, 0));
     storage.assume_page_cache();
     for run in 0..100 {
-        let mut writer = Writer::reopen(Box::new(storage.clone()), small(), &taken);
+        let mut writer = Writer::reopen(storage.clone(), small(), &taken);
         for _ in 0..groups {
-            writer.append(1, &payload(run, 7000)).unwrap();
-            writer.flush();
+            writer.commit(1, &payload(run, 7000));
             if writer.log.wants_image(IMAGE_EVERY) {
                 writer.log.save_image(writer.log.durable(), Box::new(|_| Ok(()))).unwrap();
             }
@@ -44,19 +43,17 @@ fn short_runs_do_not_pile_up_segments() {
 #[test]
 fn failed_image_is_retried_later_and_after_a_restart() {
     let storage = MemoryStorage::new();
-    let mut writer = Writer::reopen(Box::new(storage.clone()), small(), &[]);
+    let mut writer = Writer::reopen(storage.clone(), small(), &[]);
     for expected in [64, 8] {
         for _ in 0..expected {
             assert!(!writer.log.wants_image(IMAGE_EVERY));
-            writer.append(1, b"one block").unwrap();
-            writer.flush();
+            writer.commit(1, b"one block");
         }
         assert!(writer.log.wants_image(IMAGE_EVERY));
         writer.log.save_image(writer.log.durable(), Box::new(|_| Err(std::io::Error::other("no")))).unwrap();
         writer.log.wait_for_image().unwrap_err();
     }
-    drop(writer.log);
-    let writer = Writer::reopen(Box::new(storage), small(), &writer.taken);
+    let writer = writer.restart(storage, small());
     assert_eq!(writer.log.bytes_since_image(), 72 * 4096);
     assert!(writer.log.wants_image(IMAGE_EVERY));
 }
@@ -65,7 +62,7 @@ fn failed_image_is_retried_later_and_after_a_restart() {
 fn commit_times_never_go_back() {
     let storage = MemoryStorage::new();
     for run in [[(500, 500), (400, 500)], [(100, 500), (600, 600)]] {
-        let (mut writer, _) = Writer::open(Box::new(storage.clone()), small());
+        let (mut writer, _) = Writer::open(storage.clone(), small());
         for (commit_time_ms, expected) in run {
             writer.log.append(1, b"x").unwrap();
             writer.log.submit(&Stamp { commit_time_ms, ..Stamp::default() }).unwrap().unwrap();

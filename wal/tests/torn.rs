@@ -1,7 +1,7 @@
 //! Torn writes: whichever part reached the disk, recovery returns all earlier groups and never a partial one.
 
-use crate::common::{Random, Writer, payload, records, seed, small};
-use seriatim_wal::{Fault, FileName, Lsn, MemoryStorage, Options, Storage};
+use crate::common::{Random, Records, Writer, payload, records, seed, small};
+use seriatim_wal::{Fault, FileName, Lsn, MemoryStorage, Options};
 
 const BLOCK: usize = 4096;
 const SECTOR: usize = 512;
@@ -14,37 +14,26 @@ struct LastWrite {
     /// The write's byte range in the file.
     range: std::ops::Range<usize>,
     /// All records, and how many were durable before the write.
-    taken: Vec<(u8, Vec<u8>)>,
+    taken: Records,
     durable: usize,
-}
-
-fn boxed(storage: &MemoryStorage) -> Box<dyn Storage> {
-    Box::new(storage.clone())
 }
 
 /// A log whose last group has `payload_bytes`. That group starts a new segment if `rolls`.
 fn last_write(payload_bytes: usize, rolls: bool, recycled: bool) -> LastWrite {
     let storage = MemoryStorage::with_seed(payload_bytes as u64);
     let options = Options { segments_ahead: 1, images_kept: 1, ..small() };
-    let (mut writer, _) = Writer::open(boxed(&storage), options);
-    let fill = |writer: &mut Writer, groups: u64| {
-        for number in 0..groups {
-            writer.append(1, &payload(number, 7000)).unwrap();
-            writer.flush();
-        }
-    };
+    let (mut writer, _) = Writer::open(storage.clone(), options);
     // Seven groups of two blocks fill a segment's sixteen blocks but for one.
     if recycled {
-        fill(&mut writer, 35);
+        writer.fill(35, 7000);
         writer.save_image(vec![1; 10]);
-        fill(&mut writer, 14);
+        writer.fill(14, 7000);
         writer.save_image(vec![2; 10]);
     }
-    fill(&mut writer, if rolls { 7 } else { 3 });
+    writer.fill(if rolls { 7 } else { 3 }, 7000);
     let before = storage.fork();
     let durable = writer.taken.len();
-    writer.append(2, &payload(99, payload_bytes)).unwrap();
-    writer.flush();
+    writer.commit(2, &payload(99, payload_bytes));
     let after = storage.fork();
     // Ignore segments that were removed or prepared meanwhile.
     let changed = |segment: &u64| {
@@ -82,18 +71,15 @@ impl LastWrite {
     /// Checks that recovery returns all or none of the write, and that a later write survives. Returns whether the
     /// write was recovered.
     fn check(&self, storage: &MemoryStorage, what: &str) -> bool {
-        let (mut writer, recovered) = Writer::open(boxed(storage), small());
+        let (mut writer, recovered) = Writer::open(storage.clone(), small());
         let kept = recovered.durable.0 as usize;
         assert!(kept == self.durable || kept == self.taken.len(), "{what}: {kept} records");
         let covered = recovered.image.as_ref().map_or(0, |image| image.covers.0 as usize);
         assert_eq!(records(&recovered), self.taken[covered..kept], "{what}");
         drop(recovered);
         writer.taken = self.taken[..kept].to_vec();
-        writer.append(3, b"after the crash").unwrap();
-        writer.flush();
-        let taken = writer.taken.clone();
-        drop(writer);
-        drop(Writer::reopen(boxed(storage), small(), &taken));
+        writer.commit(3, b"after the crash");
+        writer.restart(storage.clone(), small());
         kept == self.taken.len()
     }
 }
@@ -167,16 +153,16 @@ fn garbage_in_the_last_write_recovers() {
 #[test]
 fn torn_write_is_reported() {
     let write = last_write(14_000, false, false);
-    let (_, recovered) = Writer::open(boxed(&write.with(|sector| sector < 10)), small());
+    let (_, recovered) = Writer::open(write.with(|sector| sector < 10), small());
     let cut = recovered.cut.unwrap();
     assert_eq!((cut.offset, cut.records, cut.fault), (write.range.start as u64, 1, Fault::Digest));
     assert_eq!(cut.file, format!("memory/{}", FileName::Segment(write.segment)));
-    let (_, recovered) = Writer::open(boxed(&write.before), small());
+    let (_, recovered) = Writer::open(write.before.clone(), small());
     assert_eq!(recovered.cut, None, "nothing was begun");
 
     let write = last_write(14_000, true, false);
     let storage = write.with(|sector| sector > 0);
-    let (_, recovered) = Writer::open(boxed(&storage), small());
+    let (_, recovered) = Writer::open(storage.clone(), small());
     let cut = recovered.cut.unwrap();
     assert_eq!((cut.offset, cut.records, cut.fault), (0, 1, Fault::SegmentHeader));
     assert_eq!(storage.file(FileName::Segment(write.segment)), None, "it is not used again");
@@ -187,18 +173,16 @@ fn torn_write_is_reported() {
 fn late_write_of_a_killed_process_is_ignored() {
     let write = last_write(14_000, false, false);
     let storage = write.with(|_| false);
-    let (mut writer, recovered) = Writer::open(boxed(&storage), small());
+    let (mut writer, recovered) = Writer::open(storage.clone(), small());
     assert_eq!(recovered.durable, Lsn(write.durable as u64));
     drop(recovered);
     writer.taken = write.taken[..write.durable].to_vec();
-    writer.append(3, b"another history").unwrap();
-    writer.flush();
-    let taken = writer.taken.clone();
-    drop(writer);
+    writer.commit(3, b"another history");
+    let taken = writer.end();
     let name = FileName::Segment(write.segment);
     assert_eq!(storage.file(name).unwrap().len(), write.range.start, "cut to its end");
     storage.set_file(name, write.after.file(name));
-    drop(Writer::reopen(boxed(&storage), small(), &taken));
+    Writer::reopen(storage.clone(), small(), &taken);
 }
 
 /// How the end of a file may look after a crash, from some byte on.

@@ -1,13 +1,17 @@
 //! Test helpers: a log writer that tracks the expected records, and a seeded random number generator.
-#![allow(dead_code)] // each test file uses its part
 
-use seriatim_wal::{AppendError, Group, Log, Lsn, Options, Recovered, Stamp, Storage};
+use std::path::Path;
+
+use seriatim_wal::{AppendError, DiskOptions, DiskStorage, Log, Lsn, Options, Recovered, Stamp, Storage};
+
+/// Kinds and payloads.
+pub type Records = Vec<(u8, Vec<u8>)>;
 
 /// A log and its expected content.
 pub struct Writer {
     pub log: Log<Box<dyn Storage>>,
     /// Every appended record, from LSN 1 on.
-    pub taken: Vec<(u8, Vec<u8>)>,
+    pub taken: Records,
     pub token: u64,
     /// Groups that this writer made durable.
     pub groups: u64,
@@ -15,6 +19,18 @@ pub struct Writer {
 
 pub fn small() -> Options {
     Options { segment_bytes: 64 << 10, group_bytes_max: 16 << 10, ..Options::default() }
+}
+
+pub fn disk(directory: &Path) -> DiskStorage {
+    DiskStorage::new(directory, DiskOptions::default())
+}
+
+/// The names in a directory, in order.
+pub fn names(directory: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(directory).unwrap();
+    let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    names.sort();
+    names
 }
 
 pub fn stamp(token: u64, commits: u64) -> Stamp {
@@ -28,20 +44,43 @@ pub fn stamp(token: u64, commits: u64) -> Stamp {
 }
 
 impl Writer {
-    pub fn open(storage: Box<dyn Storage>, options: Options) -> (Writer, Recovered) {
+    pub fn open(storage: impl Storage + 'static, options: Options) -> (Writer, Recovered) {
+        let storage: Box<dyn Storage> = Box::new(storage);
         let (log, recovered) = Log::open(storage, options).unwrap_or_else(|error| panic!("{error}: {error:?}"));
-        let writer = Writer { log, taken: Vec::new(), token: 1, groups: 0 };
-        (writer, recovered)
+        (Writer { log, taken: Vec::new(), token: 1, groups: 0 }, recovered)
     }
 
     /// Opens the log and checks that the records after the image match `taken`.
-    pub fn reopen(storage: Box<dyn Storage>, options: Options, taken: &[(u8, Vec<u8>)]) -> Writer {
+    pub fn reopen(storage: impl Storage + 'static, options: Options, taken: &[(u8, Vec<u8>)]) -> Writer {
         let (mut writer, recovered) = Writer::open(storage, options);
         let covered = recovered.image.as_ref().map_or(0, |image| image.covers.0 as usize);
         assert_eq!(records(&recovered), taken[covered..], "records recovered after record {covered}");
         assert_eq!(recovered.durable, Lsn(taken.len() as u64));
         writer.taken = taken.to_vec();
         writer
+    }
+
+    /// Drops the log, as a crash would, and returns the appended records.
+    pub fn end(self) -> Records {
+        self.taken
+    }
+
+    /// Drops the log, opens it again and checks that every appended record is there.
+    pub fn restart(self, storage: impl Storage + 'static, options: Options) -> Writer {
+        Writer::reopen(storage, options, &self.end())
+    }
+
+    /// Appends a record and makes it durable.
+    pub fn commit(&mut self, kind: u8, payload: &[u8]) {
+        self.append(kind, payload).unwrap();
+        self.flush();
+    }
+
+    /// Commits `groups` records of `bytes` each, all different, one to a group.
+    pub fn fill(&mut self, groups: u64, bytes: usize) {
+        for _ in 0..groups {
+            self.commit(1, &payload(self.taken.len() as u64, bytes));
+        }
     }
 
     pub fn append(&mut self, kind: u8, payload: &[u8]) -> Result<Lsn, AppendError> {
@@ -80,8 +119,7 @@ impl Writer {
 
     pub fn close(&mut self) {
         self.flush();
-        let stamp = self.stamp();
-        self.log.close_group(&stamp).unwrap();
+        self.log.close_group(&self.stamp()).unwrap();
         self.settle();
         assert!(!self.log.wants_closing());
     }
@@ -99,9 +137,8 @@ impl Writer {
     }
 }
 
-pub fn records(recovered: &Recovered) -> Vec<(u8, Vec<u8>)> {
-    let groups: Vec<Group<'_>> = recovered.groups().collect();
-    groups.iter().flat_map(|group| group.records()).map(|record| (record.kind, record.payload.to_vec())).collect()
+pub fn records(recovered: &Recovered) -> Records {
+    recovered.groups().flat_map(|group| group.records()).map(|record| (record.kind, record.payload.to_vec())).collect()
 }
 
 /// A payload whose every byte depends on its number.
@@ -130,10 +167,7 @@ impl Random {
 /// `SERIATIM_SEED`, or a random seed. It is printed so that a failure can be reproduced.
 pub fn seed() -> u64 {
     let asked = std::env::var("SERIATIM_SEED").ok().map(|seed| seed.parse().expect("SERIATIM_SEED is a number"));
-    let seed = asked.unwrap_or_else(|| {
-        use std::hash::{BuildHasher, Hasher};
-        std::collections::hash_map::RandomState::new().build_hasher().finish()
-    });
+    let seed = asked.unwrap_or_else(|| fastrand::u64(..));
     println!("SERIATIM_SEED={seed}");
     seed
 }
