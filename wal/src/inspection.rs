@@ -122,15 +122,12 @@ impl Inspection {
     /// # Errors
     /// If one cannot be read.
     pub fn segments(&mut self) -> Result<Vec<SegmentFile>, OpenError> {
-        let segment = |(name, bytes): &(FileName, u64)| match name {
-            FileName::Segment(segment) => Some((*segment, *bytes)),
-            _ => None,
-        };
-        let segments: Vec<_> = self.listing.files.iter().filter_map(segment).collect();
-        segments
-            .into_iter()
-            .map(|(segment, bytes)| Ok(SegmentFile { segment, bytes, state: self.state_of(segment)? }))
-            .collect()
+        let mut segments = Vec::new();
+        for (name, bytes) in self.listing.files.clone() {
+            let FileName::Segment(segment) = name else { continue };
+            segments.push(SegmentFile { segment, bytes, state: self.state_of(segment)? });
+        }
+        Ok(segments)
     }
 
     fn state_of(&mut self, segment: u64) -> Result<SegmentState, OpenError> {
@@ -201,11 +198,6 @@ impl Inspection {
     /// # Errors
     /// If one cannot be read.
     pub fn images(&mut self) -> Result<Vec<FoundImage>, OpenError> {
-        let image = |(name, bytes): &(FileName, u64)| match name {
-            FileName::Image(covers) => Some((Lsn(*covers), *bytes)),
-            _ => None,
-        };
-        let images: Vec<_> = self.listing.files.iter().filter_map(image).collect();
         let check = |(covers, bytes): (Lsn, u64)| {
             let name = FileName::Image(covers.0);
             let file = self.files.load(name, u64::MAX).map_err(io_error(&self.files, "read", name))?;
@@ -215,7 +207,7 @@ impl Inspection {
             });
             Ok(FoundImage { covers, path: self.files.display(name), bytes, checked })
         };
-        images.into_iter().map(check).collect()
+        self.listing.images().map(check).collect()
     }
 
     /// Runs recovery read-only, and returns the newest image and the groups after it.

@@ -125,17 +125,10 @@ impl Inspection {
 
     fn images_between(&mut self, first: Lsn, last: Lsn) -> Result<Vec<ArchivedImage>, OpenError> {
         let mut images = Vec::new();
-        for (name, bytes) in &self.listing.files {
-            let FileName::Image(covers) = *name else { continue };
-            if (first..=last).contains(&Lsn(covers)) {
-                let head = self.files.head(*name, BLOCK_BYTES).map_err(io_error(&self.files, "read", *name))?;
-                let created_ms = image_created_ms(&head);
-                images.extend(created_ms.map(|created_ms| ArchivedImage {
-                    covers: Lsn(covers),
-                    created_ms,
-                    bytes: *bytes,
-                }));
-            }
+        for (covers, bytes) in self.listing.images().filter(|(covers, _)| (first..=last).contains(covers)) {
+            let name = FileName::Image(covers.0);
+            let head = self.files.head(name, BLOCK_BYTES).map_err(io_error(&self.files, "read", name))?;
+            images.extend(image_created_ms(&head).map(|created_ms| ArchivedImage { covers, created_ms, bytes }));
         }
         Ok(images)
     }
@@ -181,20 +174,8 @@ impl Inspection {
                 return Err(OpenError::Corrupt { file, offset, fault, successor: None });
             }
         }
-        let (store, bad_images, cut, _pin) = (self.store, Vec::new(), None, Arc::new(()));
         let latest_time_ms = last_stamp.map_or(0, |stamp| stamp.commit_time_ms);
-        Ok(Recovered {
-            store,
-            image,
-            bad_images,
-            cut,
-            durable,
-            last_stamp,
-            latest_time_ms,
-            extents,
-            last_group: None,
-            _pin,
-        })
+        Ok(Recovered { image, last_stamp, latest_time_ms, ..Recovered::new(self.store, extents, durable) })
     }
 
     /// Verifies every segment of an archive, and returns file, offset and fault for each damaged one.

@@ -84,6 +84,12 @@ pub(crate) struct Extent {
 }
 
 impl Recovered {
+    /// Only these groups: no image, stamp or torn write, and no hold on any segment.
+    pub(crate) fn new(store: SequencerId, extents: Vec<Extent>, durable: Lsn) -> Recovered {
+        let (image, bad_images, cut, last_stamp, last_group, _pin) = Default::default();
+        Recovered { store, image, bad_images, cut, durable, last_stamp, latest_time_ms: 0, extents, last_group, _pin }
+    }
+
     /// The greatest commit time found, in ms since the Unix epoch; 0 if there is none. It is that of
     /// [`Recovered::last_stamp`], unless an earlier version wrote the log with a clock that had gone back.
     pub fn latest_time_ms(&self) -> u64 {

@@ -30,7 +30,7 @@ use crate::recovered::{BadImage, Cut, Extent, Image, Recovered};
 use crate::segment::{FirstBlock, SegmentHeader};
 use crate::segment_sizes::SegmentSizes;
 use crate::storage::{FETCH_BYTES, FileBytes, Files, Listing};
-use crate::tail_check::{TailCheck, TailChecks};
+use crate::tail_check::{Proof, TailCheck, TailChecks};
 
 /// Where the log ends.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -88,11 +88,7 @@ pub(crate) fn recover(
     initial_segment_bytes: Option<u64>,
     pin: Arc<()>,
 ) -> Result<(Findings, TailChecks), OpenError> {
-    let mut images: Vec<Lsn> = listing
-        .files
-        .iter()
-        .filter_map(|(file, _)| if let FileName::Image(lsn) = file { Some(Lsn(*lsn)) } else { None })
-        .collect();
+    let mut images: Vec<Lsn> = listing.images().map(|(covers, _)| covers).collect();
     let (image, bad_images) = newest_image(files, store, &mut images)?;
     let covers = image.as_ref().map_or(Lsn::ZERO, |image| image.covers);
     let segments = Segments::classify(files, store, listing)?;
@@ -162,19 +158,7 @@ pub(crate) fn check_all(files: &mut dyn Files, store: SequencerId, listing: &Lis
     let Walk { extents, tail, cut, tail_checks, latest_time_ms, .. } = walk;
     tail_checks.run()?;
     let durable = Lsn(tail.next.0 - 1);
-    let (image, bad_images, _pin) = (None, Vec::new(), Arc::new(()));
-    Ok(Recovered {
-        store,
-        image,
-        bad_images,
-        cut,
-        durable,
-        last_stamp: tail.stamp,
-        latest_time_ms,
-        extents,
-        last_group: None,
-        _pin,
-    })
+    Ok(Recovered { cut, last_stamp: tail.stamp, latest_time_ms, ..Recovered::new(store, extents, durable) })
 }
 
 /// Loads the newest valid image and removes the invalid ones from `images`. They must not count as fallbacks, because
@@ -418,7 +402,13 @@ impl<'a> Walk<'a> {
         if let Some(fault) = fault {
             if !self.cuts_damage {
                 let place = (self.files.display(name), reached);
-                self.tail_checks.push(TailCheck::for_generation(header.origin, bytes.clone(), end, place, fault));
+                self.tail_checks.push(TailCheck::new(
+                    Proof::Generation(header.origin),
+                    bytes.clone(),
+                    end,
+                    place,
+                    fault,
+                ));
             }
             if was_begun(&bytes[end..], header.origin) {
                 let records = GroupHeader::read(&bytes, end, header.origin).map_or(0, |header| header.records);
@@ -481,14 +471,11 @@ impl<'a> Walk<'a> {
     /// lose acknowledged records.
     fn check_skipped(&mut self, header: &SegmentHeader) -> Result<(), OpenError> {
         let SegmentHeader { origin, first, digest, previous, previous_end, .. } = *header;
+        let name = FileName::Segment(origin.segment);
         let bytes = Arc::new(self.load_lazily(origin.segment, u64::MAX)?);
         // The tail check fetches the rest.
         let fetch_to = |needed| bytes.fetch(0..needed);
-        fetch_group(&bytes, BLOCK_BYTES, origin, fetch_to).map_err(io_error(
-            self.files,
-            "read",
-            FileName::Segment(origin.segment),
-        ))?;
+        fetch_group(&bytes, BLOCK_BYTES, origin, fetch_to).map_err(io_error(self.files, "read", name))?;
         let group = GroupHeader::check(&bytes, BLOCK_BYTES, bytes.len(), origin, first, digest);
         let (end, fault) = (BLOCK_BYTES + group.map_or(0, |group| group.padded_bytes()), group.err());
         // The original is gone too, so the loss is reported.
@@ -500,12 +487,11 @@ impl<'a> Walk<'a> {
                 return Err(self.corrupt(origin.segment, BLOCK_BYTES as u64, fault, None));
             }
             let records = GroupHeader::read(&bytes, BLOCK_BYTES, origin).map_or(0, |group| group.records);
-            let file = self.files.display(FileName::Segment(origin.segment));
-            self.cut = Some(Cut { file, offset: BLOCK_BYTES as u64, records, fault });
+            self.cut = Some(Cut { file: self.files.display(name), offset: BLOCK_BYTES as u64, records, fault });
         }
         let fault = fault.unwrap_or(Fault::SegmentChain { previous, previous_end });
-        let place = (self.files.display(FileName::Segment(origin.segment)), BLOCK_BYTES as u64);
-        self.tail_checks.push(TailCheck::for_generation(origin, bytes, end, place, fault));
+        let place = (self.files.display(name), BLOCK_BYTES as u64);
+        self.tail_checks.push(TailCheck::new(Proof::Generation(origin), bytes, end, place, fault));
         Ok(())
     }
 
@@ -518,15 +504,8 @@ impl<'a> Walk<'a> {
         let head = self.files.head(name, 2 * BLOCK_BYTES).map_err(io_error(self.files, "read", name))?;
         let first = GroupHeader::read_any_salt(&head, BLOCK_BYTES, self.store, id);
         let bytes = Arc::new(self.load_lazily(id, u64::MAX)?);
-        let place = (self.files.display(name), 0);
-        self.tail_checks.push(TailCheck::for_any_generation(
-            self.store,
-            id,
-            bytes,
-            BLOCK_BYTES,
-            place,
-            Fault::SegmentHeader,
-        ));
+        let (proof, place) = (Proof::AnyGeneration(self.store, id), (self.files.display(name), 0));
+        self.tail_checks.push(TailCheck::new(proof, bytes, BLOCK_BYTES, place, Fault::SegmentHeader));
         let is_copy = |group: GroupHeader| {
             group.first < self.tail.next || self.last_group.is_some_and(|last| last.previous == group.previous)
         };

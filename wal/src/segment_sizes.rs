@@ -8,7 +8,7 @@ use crate::field::BLOCK_BYTES;
 const GROWTH_FACTOR: u64 = 2;
 
 /// The segment lengths of one run: `max`, and the multiples of `min` below it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct SegmentSizes {
     min: u64,
     pub max: u64,

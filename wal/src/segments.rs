@@ -37,6 +37,7 @@ pub(crate) struct Handover {
 ///
 /// A file moves through existing → ready → active → used → spare, and is then removed or becomes ready under a new
 /// number.
+#[derive(Default)]
 pub(crate) struct Segments {
     sizes: SegmentSizes,
     /// Padded bytes of the groups placed in this run.
@@ -89,42 +90,19 @@ struct Preparing {
 
 impl Segments {
     pub(crate) fn new(sizes: SegmentSizes, ahead: usize, handover: Handover, pin: Arc<()>) -> Segments {
-        Segments {
-            sizes,
-            placed_bytes: 0,
-            waiting_bytes: 0,
-            short_bytes: None,
-            ahead,
-            active: None,
-            used: VecDeque::new(),
-            ready: VecDeque::new(),
-            existing: VecDeque::new(),
-            spare: VecDeque::new(),
-            preparing: None,
-            failed: None,
-            shortage: None,
-            next_id: 1,
-            handover,
-            empty_tail: 0,
-            covered: Lsn::ZERO,
-            pin,
-        }
+        Segments { sizes, ahead, next_id: 1, handover, pin, ..Segments::default() }
     }
 
     /// Adopts the segments from recovery. Both lists are in order, the last `empty_tail` of `used` hold no complete group,
     /// and `next_id` is above every number found.
     pub(crate) fn with_found(
-        mut self,
+        self,
         used: Vec<(u64, Lsn)>,
         empty_tail: usize,
         existing: Vec<(u64, u64)>,
         next_id: u64,
     ) -> Segments {
-        self.used = used.into();
-        self.empty_tail = empty_tail;
-        self.existing = existing.into();
-        self.next_id = next_id;
-        self
+        Segments { used: used.into(), empty_tail, existing: existing.into(), next_id, ..self }
     }
 
     /// Assigns a position to a group of `padded` bytes that starts with record `first`; `None` if no segment is ready

@@ -43,6 +43,7 @@ use std::sync::Arc;
 pub use buffer::Buffer;
 
 use crate::file_name::FileName;
+use crate::lsn::Lsn;
 
 /// Read access to a directory of segments and images.
 pub trait Files {
@@ -294,6 +295,14 @@ pub struct Listing {
 }
 
 impl Listing {
+    /// The last record that each image covers, and its length, in order.
+    pub(crate) fn images(&self) -> impl Iterator<Item = (Lsn, u64)> {
+        self.files.iter().filter_map(|&(name, bytes)| match name {
+            FileName::Image(covers) => Some((Lsn(covers), bytes)),
+            _ => None,
+        })
+    }
+
     /// The length of a file; 0 if it is not there.
     pub(crate) fn bytes_of(&self, file: FileName) -> u64 {
         self.files.binary_search_by_key(&file, |(name, _)| *name).map_or(0, |at| self.files[at].1)

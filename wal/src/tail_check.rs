@@ -17,7 +17,7 @@ pub(crate) struct TailCheck {
     bytes: Arc<FileBytes>,
     /// Offset of the apparent end, where the scan starts.
     from: usize,
-    group: Proof,
+    proof: Proof,
     file: String,
     /// The offset and fault to report if the scan finds a header.
     offset: u64,
@@ -25,7 +25,7 @@ pub(crate) struct TailCheck {
 }
 
 /// The group headers that count as proof.
-enum Proof {
+pub(crate) enum Proof {
     /// Headers of one file generation.
     Generation(Origin),
     /// Headers with this segment number, of any generation.
@@ -33,31 +33,13 @@ enum Proof {
 }
 
 impl TailCheck {
-    /// Scans for a group of generation `origin` that was written for a block after `from`.
-    pub(crate) fn for_generation(
-        origin: Origin,
-        bytes: Arc<FileBytes>,
-        from: usize,
-        (file, offset): (String, u64),
-        fault: Fault,
-    ) -> TailCheck {
-        TailCheck { bytes, from, group: Proof::Generation(origin), file, offset, fault }
-    }
-
-    /// Scans for such a group of any generation of `segment`.
-    pub(crate) fn for_any_generation(
-        store: SequencerId,
-        segment: u64,
-        bytes: Arc<FileBytes>,
-        from: usize,
-        (file, offset): (String, u64),
-        fault: Fault,
-    ) -> TailCheck {
-        TailCheck { bytes, from, group: Proof::AnyGeneration(store, segment), file, offset, fault }
+    /// Scans for a header that is such a `proof` and was written for a block after `from`.
+    pub(crate) fn new(proof: Proof, bytes: Arc<FileBytes>, from: usize, place: (String, u64), fault: Fault) -> Self {
+        TailCheck { bytes, from, proof, file: place.0, offset: place.1, fault }
     }
 
     fn run(self) -> Result<(), OpenError> {
-        let is_proof = |at: usize| match self.group {
+        let is_proof = |at: usize| match self.proof {
             Proof::Generation(origin) => GroupHeader::is_successor(&self.bytes, at, origin, self.from),
             Proof::AnyGeneration(store, segment) => GroupHeader::salt_at(&self.bytes, at).is_some_and(|salt| {
                 GroupHeader::is_successor(&self.bytes, at, Origin { store, segment, salt }, self.from)

@@ -83,24 +83,11 @@ impl<S: Storage> Log<S> {
         })??;
         let has_page_cache = storage.has_page_cache();
         let handover = if has_page_cache { continue_at_proven(&mut findings) } else { continue_at_end(&mut findings) };
-        let Findings {
-            recovered,
-            tail,
-            used,
-            empty_tail,
-            ready,
-            waste,
-            overlong,
-            images,
-            next_segment,
-            backlog,
-            sizes,
-            ..
-        } = findings;
-        for file in waste {
+        let Findings { recovered, tail, .. } = findings;
+        for file in findings.waste {
             storage.start(Job::Remove(file));
         }
-        for (segment, end) in overlong {
+        for (segment, end) in findings.overlong {
             storage.start(Job::Seal { segment, bytes: Some(end) });
         }
         let in_doubt = recovered.last_group.as_ref().filter(|_| has_page_cache);
@@ -109,12 +96,12 @@ impl<S: Storage> Log<S> {
         let [open, other]: [Buffer; 2] = buffers
             .and_then(|buffers| buffers.try_into().map_err(|_| io::ErrorKind::OutOfMemory.into()))
             .map_err(|source| OpenError::Io { action: "open the writer of", file: storage.directory(), source })?;
-        let segments = Segments::new(sizes, options.segments_ahead, handover, pin);
+        let segments = Segments::new(findings.sizes, options.segments_ahead, handover, pin);
         let durable = recovered.durable;
         let damaged = recovered.bad_images.iter().map(|bad| bad.covers).collect();
-        let images = Images::new(images, damaged, options.images_kept, backlog);
+        let images = Images::new(findings.images, damaged, options.images_kept, findings.backlog);
         let mut log = Log {
-            segments: segments.with_found(used, empty_tail, ready, next_segment),
+            segments: segments.with_found(findings.used, findings.empty_tail, findings.ready, findings.next_segment),
             storage,
             options,
             store,

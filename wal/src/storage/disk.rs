@@ -427,23 +427,23 @@ mod tests {
         assert_eq!(was_cold[1], was_cold[0]);
     }
 
+    /// A storage with buffered writes whose segment 1 is ready, and its buffer of one block.
+    fn prepared(directory: &Path, engine: Engine) -> (DiskStorage, Buffer) {
+        let mut storage = DiskStorage::new(directory, DiskOptions { engine, sync: SyncMode::Buffered });
+        storage.lock().unwrap();
+        let buffer = storage.open_writer(1, 4096).unwrap().remove(0);
+        storage.start(Job::Prepare { segment: 1, bytes: 1 << 16, source: Source::New, is_urgent: true, again: false });
+        storage.finished(Wait::Yes).unwrap();
+        (storage, buffer)
+    }
+
     #[test]
     fn methods_alternate_in_one_segment_and_lose_no_block() {
         use super::Sync::{Buffered, Direct, DirectThenFlush};
         const ORDER: [Sync; 7] = [Direct, Buffered, DirectThenFlush, Direct, DirectThenFlush, Buffered, Direct];
         for engine in [Engine::Uring, Engine::Thread] {
             let directory = tempfile::tempdir().unwrap();
-            let mut storage = DiskStorage::new(directory.path(), DiskOptions { engine, sync: SyncMode::Buffered });
-            storage.lock().unwrap();
-            let mut buffer = storage.open_writer(1, 4096).unwrap().remove(0);
-            storage.start(Job::Prepare {
-                segment: 1,
-                bytes: 1 << 16,
-                source: Source::New,
-                is_urgent: true,
-                again: false,
-            });
-            storage.finished(Wait::Yes).unwrap();
+            let (mut storage, mut buffer) = prepared(directory.path(), engine);
             let mut expected = Vec::new();
             for (block, sync) in (1..).zip(ORDER) {
                 storage.switch_to(sync).unwrap();
@@ -462,12 +462,8 @@ mod tests {
     fn write_refused_for_space_is_retried_by_every_engine() {
         for engine in [Engine::Uring, Engine::Thread] {
             let directory = tempfile::tempdir().unwrap();
-            let mut storage = DiskStorage::new(directory.path(), DiskOptions { engine, sync: SyncMode::Buffered });
-            storage.lock().unwrap();
-            let mut buffer = storage.open_writer(1, 4096).unwrap().remove(0);
+            let (mut storage, mut buffer) = prepared(directory.path(), engine);
             buffer.fill(7);
-            storage.start(Job::Prepare { segment: 1, bytes: 8192, source: Source::New, is_urgent: true, again: false });
-            storage.finished(Wait::Yes).unwrap();
             let full = File::options().write(true).open("/dev/full").unwrap();
             let segment = storage.open.insert(1, Arc::new(full)).unwrap();
             storage.write(SegmentWrite { segment: 1, offset: 0, buffer, range: 0..4096 });

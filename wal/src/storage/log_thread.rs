@@ -3,10 +3,10 @@
 use std::fs::File;
 use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::io::{Errno, ReadWriteFlags};
 
@@ -24,7 +24,8 @@ pub(crate) struct LogThread {
     pub(crate) failed: Option<SegmentWrite>,
     is_busy: bool,
     thread: Option<JoinHandle<()>>,
-    crash: Option<Arc<Crash>>,
+    /// Never sent to. Dropping it is the crash that ends the delay of a lossy write.
+    alive: Option<Sender<()>>,
 }
 
 impl LogThread {
@@ -51,10 +52,9 @@ impl LogThread {
     /// A thread that holds each write in memory for `delay`. Dropping it loses that write, as killing the process
     /// would.
     pub(crate) fn lossy(delay: Duration, wake: Wake) -> io::Result<LogThread> {
-        let crash = Arc::new(Crash::default());
-        let crashed = Arc::clone(&crash);
-        LogThread::spawn(wake, Some(crash), move |file, write| {
-            if crashed.within(delay) {
+        let (alive, crash) = channel();
+        LogThread::spawn(wake, Some(alive), move |file, write| {
+            if crash.recv_timeout(delay) == Err(RecvTimeoutError::Disconnected) {
                 return Err(io::Error::other("the log was dropped before the sync"));
             }
             file.write_all_at(&write.buffer[write.range.clone()], write.offset)
@@ -63,7 +63,7 @@ impl LogThread {
 
     fn spawn(
         wake: Wake,
-        crash: Option<Arc<Crash>>,
+        alive: Option<Sender<()>>,
         mut perform: impl FnMut(&File, &SegmentWrite) -> io::Result<()> + Send + 'static,
     ) -> io::Result<LogThread> {
         let (writes, todo) = channel::<(Arc<File>, SegmentWrite)>();
@@ -77,7 +77,7 @@ impl LogThread {
                 wake.notify();
             }
         })?;
-        Ok(LogThread { writes: Some(writes), results, failed: None, is_busy: false, thread: Some(thread), crash })
+        Ok(LogThread { writes: Some(writes), results, failed: None, is_busy: false, thread: Some(thread), alive })
     }
 
     pub(crate) fn write(&mut self, file: Arc<File>, write: SegmentWrite) {
@@ -112,41 +112,12 @@ impl LogThread {
 
 impl Drop for LogThread {
     fn drop(&mut self) {
-        if let Some(crash) = &self.crash {
-            crash.happen();
-        }
+        self.alive = None;
         self.writes = None;
         if let Some(thread) = self.thread.take() {
             // An error means that the thread panicked. Its write was never reported complete.
             let _ = thread.join();
         }
-    }
-}
-
-/// A crash that may happen while a write is delayed.
-#[derive(Default)]
-struct Crash {
-    happened: Mutex<bool>,
-    condition: Condvar,
-}
-
-impl Crash {
-    fn happen(&self) {
-        *self.happened.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        self.condition.notify_all();
-    }
-
-    /// Waits at most `delay` for the crash, and returns whether it happened.
-    fn within(&self, delay: Duration) -> bool {
-        let until = Instant::now() + delay;
-        let mut happened = self.happened.lock().unwrap_or_else(PoisonError::into_inner);
-        while !*happened {
-            let Some(rest) = until.checked_duration_since(Instant::now()).filter(|rest| !rest.is_zero()) else {
-                return false;
-            };
-            happened = self.condition.wait_timeout(happened, rest).unwrap_or_else(PoisonError::into_inner).0;
-        }
-        true
     }
 }
 

@@ -26,6 +26,7 @@ pub struct MemoryStorage {
     finished: VecDeque<Finished>,
 }
 
+#[derive(Default)]
 struct Directory {
     files: BTreeMap<FileName, SparseFile>,
     capacity_bytes: u64,
@@ -44,12 +45,7 @@ impl Default for MemoryStorage {
 
 impl Clone for MemoryStorage {
     fn clone(&self) -> MemoryStorage {
-        MemoryStorage {
-            directory: Arc::clone(&self.directory),
-            holds_lock: false,
-            writing: None,
-            finished: VecDeque::new(),
-        }
+        MemoryStorage::of(Arc::clone(&self.directory))
     }
 }
 
@@ -61,20 +57,12 @@ impl MemoryStorage {
 
     /// An empty directory whose random numbers come from `seed`.
     pub fn with_seed(seed: u64) -> MemoryStorage {
-        MemoryStorage {
-            directory: Arc::new(Mutex::new(Directory {
-                files: BTreeMap::new(),
-                capacity_bytes: u64::MAX,
-                locked: false,
-                prepare_error: None,
-                has_page_cache: false,
-                initial_segment_bytes: None,
-                random: seed,
-            })),
-            holds_lock: false,
-            writing: None,
-            finished: VecDeque::new(),
-        }
+        let directory = Directory { capacity_bytes: u64::MAX, random: seed, ..Directory::default() };
+        MemoryStorage::of(Arc::new(Mutex::new(directory)))
+    }
+
+    fn of(directory: Arc<Mutex<Directory>>) -> MemoryStorage {
+        MemoryStorage { directory, holds_lock: false, writing: None, finished: VecDeque::new() }
     }
 
     /// Limits the total size of all files from now on.
@@ -119,12 +107,9 @@ impl MemoryStorage {
     /// An independent copy of the directory, as a crash would leave it now.
     pub fn fork(&self) -> MemoryStorage {
         let now = self.shared();
-        let copy = MemoryStorage::with_seed(now.random ^ 0x5851_f42d_4c95_7f2d);
-        copy.shared().files.clone_from(&now.files);
-        copy.shared().capacity_bytes = now.capacity_bytes;
-        copy.shared().has_page_cache = now.has_page_cache;
-        copy.shared().initial_segment_bytes = now.initial_segment_bytes;
-        copy
+        let random = now.random ^ 0x5851_f42d_4c95_7f2d;
+        let copy = Directory { files: now.files.clone(), locked: false, prepare_error: None, random, ..*now };
+        MemoryStorage::of(Arc::new(Mutex::new(copy)))
     }
 
     fn shared(&self) -> MutexGuard<'_, Directory> {
