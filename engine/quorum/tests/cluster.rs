@@ -6,7 +6,7 @@ mod stalls;
 
 use std::time::Duration;
 
-use members::{Cluster, SEQUENCER_ID, member_with_id, options, remembered};
+use members::{Cluster, SEQUENCER_ID, TWO_RACKS, member_with_id, options, remembered};
 use seriatim_quorum::raft::{
     Change, ChangeRefusal, Forgetful, LEASE, MemberId, MemberRecord, Members, Memory, Raft, RaftBug, RaftOptions,
     Reach, Standing, TICK,
@@ -14,9 +14,14 @@ use seriatim_quorum::raft::{
 use seriatim_quorum::{AbortEffect, CommitError, Outcome, Prepared, QuorumCommit, ReplicatedLog, Term};
 use seriatim_wal::{Digest, FileName, Log, Stamp};
 
+/// The other two of three members, in order.
+fn followers(leader: MemberId) -> [MemberId; 2] {
+    [[2, 3], [1, 3], [1, 2]][leader as usize - 1]
+}
+
 #[test]
 fn restarted_follower_catches_up() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     cluster.commit(b"a");
     cluster.until_all_have(b"a");
     cluster.kill(3);
@@ -28,22 +33,18 @@ fn restarted_follower_catches_up() {
 
 #[test]
 fn crash_of_all_members_loses_nothing() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     cluster.commit(b"a");
     cluster.commit(b"b");
-    for id in 1..=3 {
-        cluster.kill(id);
-    }
-    for id in 1..=3 {
-        cluster.restart(id);
-    }
+    (1..=3).for_each(|id| cluster.kill(id));
+    (1..=3).for_each(|id| cluster.restart(id));
     cluster.commit(b"c");
     cluster.until_all_have(b"abc");
 }
 
 #[test]
 fn a_group_that_a_majority_has_outlives_its_leader() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     let leader = cluster.leader().unwrap();
     cluster.prepare(leader, b"x");
     // It reaches the others; their answers do not come back.
@@ -57,7 +58,7 @@ fn a_group_that_a_majority_has_outlives_its_leader() {
 
 #[test]
 fn unreplicated_group_is_lost_with_its_leader() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     let leader = cluster.leader().unwrap();
     cluster.prepare(leader, b"x");
     cluster.kill(leader);
@@ -68,14 +69,13 @@ fn unreplicated_group_is_lost_with_its_leader() {
 
 #[test]
 fn deposed_leader_reports_an_unknown_outcome() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     let old = cluster.leader().unwrap();
-    let others: Vec<_> = (1..=3).filter(|id| *id != old).collect();
-    cluster.cut = others.iter().flat_map(|other| [(old, *other), (*other, old)]).collect();
+    cluster.partition(&[old], &[1, 2, 3]);
     let prepared = cluster.prepare(old, b"x");
     cluster.until("another one leads", |cluster| cluster.leader().is_some_and(|leader| leader != old));
     cluster.until("the old one knows", |cluster| cluster.raft(old).leader_term().is_none());
-    assert_eq!(cluster.raft(old).commit_2phase(&prepared).unwrap(), Outcome::Unknown);
+    assert_eq!(cluster.outcome(old, &prepared), Outcome::Unknown);
     cluster.commit(b"y");
     cluster.cut.clear();
     cluster.until_all_have(b"y");
@@ -83,21 +83,18 @@ fn deposed_leader_reports_an_unknown_outcome() {
 
 #[test]
 fn leader_without_majority_commits_nothing_and_steps_down() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     let leader = cluster.leader().unwrap();
     (1..=3).filter(|id| *id != leader).for_each(|id| cluster.kill(id));
     let prepared = cluster.prepare(leader, b"x");
-    for _ in 0..20 {
-        cluster.step();
-        assert_eq!(cluster.raft(leader).commit_2phase(&prepared).unwrap(), Outcome::Pending);
-    }
+    cluster.assert_pending(leader, &prepared, 20);
     cluster.until("it steps down", |cluster| cluster.raft(leader).leader_term().is_none());
-    assert_eq!(cluster.raft(leader).commit_2phase(&prepared).unwrap(), Outcome::Unknown);
+    assert_eq!(cluster.outcome(leader, &prepared), Outcome::Unknown);
 }
 
 #[test]
 fn commit_must_match_the_prepared_group() {
-    let mut cluster = Cluster::of(1, RaftOptions::default());
+    let mut cluster = Cluster::of(1);
     let term = cluster.raft(1).leader_term().unwrap();
     let nothing = Prepared { token: term, commit_time_ms: 0, digest: Digest(0) };
     assert!(matches!(cluster.raft(1).commit_2phase(&nothing), Err(CommitError::NotPrepared)));
@@ -105,12 +102,12 @@ fn commit_must_match_the_prepared_group() {
     let other = Prepared { commit_time_ms: prepared.commit_time_ms + 1, ..prepared };
     assert!(matches!(cluster.raft(1).commit_2phase(&other), Err(CommitError::Differs { .. })));
     assert!(cluster.nodes[&1].state.is_empty());
-    assert_eq!(cluster.raft(1).commit_2phase(&prepared).unwrap(), Outcome::Committed);
+    assert_eq!(cluster.outcome(1, &prepared), Outcome::Committed);
 }
 
 #[test]
 fn abort_discards_only_the_open_group() {
-    let mut cluster = Cluster::of(1, RaftOptions::default());
+    let mut cluster = Cluster::of(1);
     let term = cluster.raft(1).leader_term().unwrap();
     assert_eq!(cluster.raft(1).abort_2phase(term), AbortEffect::IgnoredUnseen);
     cluster.raft(1).append(1, b"x").unwrap();
@@ -119,12 +116,12 @@ fn abort_discards_only_the_open_group() {
     assert_eq!(cluster.raft(1).abort_2phase(term), AbortEffect::Discarded(1));
     let prepared = cluster.prepare(1, b"y");
     assert_eq!(cluster.raft(1).abort_2phase(term), AbortEffect::TooLate);
-    assert_eq!(cluster.raft(1).commit_2phase(&prepared).unwrap(), Outcome::Committed);
+    assert_eq!(cluster.outcome(1, &prepared), Outcome::Committed);
 }
 
 #[test]
 fn commit_times_never_go_back() {
-    let mut cluster = Cluster::of(1, RaftOptions::default());
+    let mut cluster = Cluster::of(1);
     for (says, stands) in [(9_000, 9_000), (5, 9_000), (9_001, 9_001)] {
         let raft = cluster.raft(1);
         raft.append(1, b"x").unwrap();
@@ -137,14 +134,12 @@ fn commit_times_never_go_back() {
 
 #[test]
 fn lagging_member_gets_the_image_despite_message_loss() {
-    let mut cluster = Cluster::of(1, RaftOptions::default());
+    let mut cluster = Cluster::of(1);
     cluster.commit(b"old");
     cluster.found(2, Members::default());
     cluster.cut = vec![(1, 2)];
     cluster.raft(1).change(&Change::Add(member_with_id(2))).unwrap();
-    for _ in 0..100 {
-        cluster.step();
-    }
+    cluster.run(500);
     cluster.cut.clear();
     cluster.commit(b"new");
     cluster.until_all_have(b"oldnew");
@@ -154,23 +149,21 @@ fn lagging_member_gets_the_image_despite_message_loss() {
 
 #[test]
 fn second_joiner_gets_an_image_that_lists_it() {
-    let mut cluster = Cluster::of(1, RaftOptions::default());
+    let mut cluster = Cluster::of(1);
     cluster.commit(b"a");
     cluster.found(2, Members::default());
     cluster.found(3, Members::default());
     cluster.cut = vec![(1, 2)];
     for id in [2, 3] {
         cluster.raft(1).change(&Change::Add(member_with_id(id))).unwrap();
-        for _ in 0..100 {
-            cluster.step();
-        }
+        cluster.run(500);
     }
     cluster.until("it has the state", |cluster| cluster.nodes[&3].state == b"a");
 }
 
 #[test]
 fn last_member_leads_after_removal_and_crash() {
-    let mut cluster = Cluster::of(2, RaftOptions::default());
+    let mut cluster = Cluster::of(2);
     let left = cluster.leader().unwrap();
     let gone = 3 - left;
     cluster.raft(left).change(&Change::Remove(gone)).unwrap();
@@ -178,8 +171,7 @@ fn last_member_leads_after_removal_and_crash() {
         let raft = cluster.raft(left);
         raft.members().get(gone).is_none() && raft.has_saved_members()
     });
-    cluster.kill(gone);
-    cluster.nodes.remove(&gone);
+    cluster.destroy(gone);
     cluster.restart(left);
     cluster.commit(b"a");
     cluster.until_all_have(b"a");
@@ -187,14 +179,12 @@ fn last_member_leads_after_removal_and_crash() {
 
 #[test]
 fn healed_partition_does_not_change_the_term() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     let leader = cluster.leader().unwrap();
-    let away = (1..=3).find(|id| *id != leader).unwrap();
+    let away = followers(leader)[0];
     let term = cluster.raft(leader).leader_term();
-    cluster.cut = (1..=3).flat_map(|other| [(away, other), (other, away)]).collect();
-    for _ in 0..1_000 {
-        cluster.step();
-    }
+    cluster.partition(&[away], &[1, 2, 3]);
+    cluster.run(5_000);
     cluster.cut.clear();
     cluster.commit(b"a");
     cluster.until_all_have(b"a");
@@ -203,32 +193,27 @@ fn healed_partition_does_not_change_the_term() {
 
 #[test]
 fn lease_expires_before_another_leader_serves() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     let old = cluster.leader().unwrap();
-    cluster.until("it has a lease", |cluster| {
-        let now = cluster.now;
-        cluster.raft(old).holds_lease(now)
-    });
-    cluster.cut = (1..=3).flat_map(|other| [(old, other), (other, old)]).collect();
+    cluster.until("it has a lease", |cluster| cluster.has_lease(old));
+    cluster.partition(&[old], &[1, 2, 3]);
     let cut_at = cluster.now;
     cluster.until("another one leads", |cluster| cluster.leader().is_some_and(|leader| leader != old));
-    let now = cluster.now;
-    assert!(!cluster.raft(old).holds_lease(now));
-    assert!(now - cut_at > LEASE);
+    assert!(!cluster.has_lease(old));
+    assert!(cluster.now - cut_at > LEASE);
 }
 
 #[test]
 fn failed_transfer_ends_the_lease_but_not_confirmation() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     let old = cluster.leader().unwrap();
-    let to = (1..=3).find(|id| *id != old).unwrap();
+    let to = followers(old)[0];
     // The target receives nothing, so the transfer fails.
     cluster.cut = vec![(old, to)];
     assert_eq!(cluster.raft(old).hand_over(Some(to)), Ok(to));
     for _ in 0..200 {
         cluster.step();
-        let now = cluster.now;
-        assert!(!cluster.raft(old).holds_lease(now));
+        assert!(!cluster.has_lease(old));
     }
     let round = cluster.raft(old).ask_who_leads();
     assert!(cluster.raft(old).confirmed() < round);
@@ -242,18 +227,17 @@ fn failed_transfer_ends_the_lease_but_not_confirmation() {
 
 #[test]
 fn members_change_one_at_a_time_and_the_last_voter_stays() {
-    let mut cluster = Cluster::of(1, RaftOptions::default());
+    let mut cluster = Cluster::of(1);
     assert_eq!(cluster.raft(1).change(&Change::Remove(1)), Err(ChangeRefusal::LastVoter(1)));
     assert_eq!(cluster.raft(1).change(&Change::Promote(9)), Err(ChangeRefusal::NotFound(9)));
     cluster.join(2);
     cluster.join(3);
     let leader = cluster.leader().unwrap();
-    let other = (1..=3).find(|id| *id != leader).unwrap();
+    let other = followers(leader)[0];
     cluster.raft(leader).change(&Change::Remove(other)).unwrap();
     assert_eq!(cluster.raft(leader).change(&Change::Remove(other)), Err(ChangeRefusal::UnderWay));
     cluster.until("it is out", |cluster| cluster.raft(leader).members().get(other).is_none());
-    cluster.kill(other);
-    cluster.nodes.remove(&other);
+    cluster.destroy(other);
     cluster.commit(b"a");
     cluster.until_all_have(b"a");
 }
@@ -262,12 +246,11 @@ fn members_change_one_at_a_time_and_the_last_voter_stays() {
 fn leader_removed_by_its_predecessor_steps_down() {
     let mut chosen = 0;
     for wait in 0..12 {
-        let mut cluster = Cluster::of(3, RaftOptions::default());
+        let mut cluster = Cluster::of(3);
         let old = cluster.leader().unwrap();
         (0..wait).for_each(|_| cluster.step());
         // Either of the two others may be elected, so in half of the runs it is the removed one.
-        let out = (1..=3).filter(|id| *id != old).nth(wait % 2).unwrap();
-        let third = 6 - old - out;
+        let (out, third) = (followers(old)[wait % 2], followers(old)[1 - wait % 2]);
         cluster.raft(old).change(&Change::Remove(out)).unwrap();
         // Both followers have the removal, and the leader crashes before their acknowledgements arrive.
         cluster.step();
@@ -282,8 +265,7 @@ fn leader_removed_by_its_predecessor_steps_down() {
         cluster.until("another one leads", |cluster| {
             cluster.raft(out).members().get(out).is_none() && cluster.leader().is_some_and(|leader| leader != out)
         });
-        cluster.kill(out);
-        cluster.nodes.remove(&out);
+        cluster.destroy(out);
         cluster.commit(b"a");
         cluster.until_all_have(b"a");
     }
@@ -292,7 +274,7 @@ fn leader_removed_by_its_predecessor_steps_down() {
 
 #[test]
 fn two_racks_blocks_commits_in_one_rack() {
-    let mut cluster = Cluster::of(3, RaftOptions { two_racks: true, plant: None });
+    let mut cluster = Cluster::with(3, TWO_RACKS);
     cluster.commit(b"a");
     // Members 1 and 3 are in one rack, 2 in the other.
     cluster.until("one of the larger rack leads", |cluster| match cluster.leader() {
@@ -302,21 +284,16 @@ fn two_racks_blocks_commits_in_one_rack() {
     let leader = cluster.leader().unwrap();
     cluster.kill(2);
     let prepared = cluster.prepare(leader, b"b");
-    for _ in 0..100 {
-        cluster.step();
-        assert_eq!(cluster.raft(leader).commit_2phase(&prepared).unwrap(), Outcome::Pending);
-    }
+    cluster.assert_pending(leader, &prepared, 100);
     cluster.restart(2);
-    cluster.until("both racks have it", |cluster| {
-        cluster.raft(leader).commit_2phase(&prepared).unwrap() == Outcome::Committed
-    });
+    cluster.until_committed(leader, &prepared);
 }
 
 /// Turns that it takes to commit on the first member, one after the other.
 fn turns_of_commits(cluster: &mut Cluster) -> Vec<u32> {
     let commit = |number: u32| {
         let (prepared, mut turns) = (cluster.prepare(1, &number.to_le_bytes()), 0);
-        while cluster.raft(1).commit_2phase(&prepared).unwrap() == Outcome::Pending {
+        while cluster.outcome(1, &prepared) == Outcome::Pending {
             cluster.step();
             turns += 1;
         }
@@ -327,7 +304,7 @@ fn turns_of_commits(cluster: &mut Cluster) -> Vec<u32> {
 
 #[test]
 fn slow_or_dead_follower_delays_no_commit() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     assert_eq!(cluster.leader(), Some(1));
     let with_all = turns_of_commits(&mut cluster);
     cluster.slow = Some((3, Duration::from_secs(10)));
@@ -338,11 +315,10 @@ fn slow_or_dead_follower_delays_no_commit() {
 
 #[test]
 fn deposed_leader_discards_uncommitted_groups() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     cluster.commit(b"a");
     let old = cluster.leader().unwrap();
-    let others: Vec<_> = (1..=3).filter(|id| *id != old).collect();
-    cluster.partition(&[old], &others);
+    cluster.partition(&[old], &[1, 2, 3]);
     // One record is in flight, and two are in the open group.
     cluster.prepare(old, b"x");
     cluster.raft(old).append(1, b"y").unwrap();
@@ -359,7 +335,7 @@ fn deposed_leader_discards_uncommitted_groups() {
 
 #[test]
 fn disabling_two_racks_resumes_with_one_rack() {
-    let mut cluster = Cluster::of(3, RaftOptions { two_racks: true, plant: None });
+    let mut cluster = Cluster::with(3, TWO_RACKS);
     cluster.commit(b"a");
     cluster.until_all_have(b"a");
     // Members 1 and 3 are in one rack, 2 in the other.
@@ -367,10 +343,7 @@ fn disabling_two_racks_resumes_with_one_rack() {
     cluster.until("one of the larger rack leads", |cluster| cluster.leader().is_some());
     let leader = cluster.leader().unwrap();
     let prepared = cluster.prepare(leader, b"b");
-    for _ in 0..100 {
-        cluster.step();
-        assert_eq!(cluster.raft(leader).commit_2phase(&prepared).unwrap(), Outcome::Pending);
-    }
+    cluster.assert_pending(leader, &prepared, 100);
     cluster.options.two_racks = false;
     cluster.restart(1);
     cluster.restart(3);
@@ -381,7 +354,7 @@ fn disabling_two_racks_resumes_with_one_rack() {
 
 #[test]
 fn lacks_racks_detects_a_single_rack() {
-    let mut cluster = Cluster::of(1, RaftOptions { two_racks: true, plant: None });
+    let mut cluster = Cluster::with(1, TWO_RACKS);
     assert!(cluster.raft(1).lacks_racks());
     cluster.join(3);
     assert!(cluster.raft(1).lacks_racks(), "odd ones are in one rack");
@@ -395,7 +368,7 @@ fn lacks_racks_detects_a_single_rack() {
 
 #[test]
 fn force_new_continues_with_the_only_survivor() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     cluster.commit(b"a");
     cluster.until_all_have(b"a");
     cluster.kill(1);
@@ -421,14 +394,12 @@ fn force_new_continues_with_the_only_survivor() {
 
 #[test]
 fn a_large_group_is_the_same_on_every_member() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     let leader = cluster.leader().unwrap();
     let raft = cluster.raft(leader);
     (0..4096).for_each(|number: u32| raft.append(1, &number.to_le_bytes()).unwrap());
     let prepared = raft.prepare_2phase(&Stamp::default()).unwrap().unwrap();
-    cluster.until("a majority has it", |cluster| {
-        cluster.raft(leader).commit_2phase(&prepared).unwrap() == Outcome::Committed
-    });
+    cluster.until_committed(leader, &prepared);
     cluster.commit(b"and another");
     cluster.until("all have both", |cluster| {
         let digests: Vec<_> = (1..=3).map(|id| cluster.raft(id).group().map(|group| group.header().digest)).collect();
@@ -438,13 +409,9 @@ fn a_large_group_is_the_same_on_every_member() {
 
 #[test]
 fn follower_acknowledges_only_durable_groups() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     let leader = cluster.leader().unwrap();
-    let (one, other) = match leader {
-        1 => (2, 3),
-        2 => (1, 3),
-        _ => (1, 2),
-    };
+    let [one, other] = followers(leader);
     cluster.kill(other);
     let prepared = cluster.prepare(leader, b"x");
     let now = cluster.now;
@@ -464,18 +431,16 @@ fn follower_acknowledges_only_durable_groups() {
         true
     });
     assert!(said.is_empty(), "{} messages", said.len());
-    assert_eq!(cluster.raft(leader).commit_2phase(&prepared).unwrap(), Outcome::Pending);
-    cluster.until("a majority has it", |cluster| {
-        cluster.raft(leader).commit_2phase(&prepared).unwrap() == Outcome::Committed
-    });
+    assert_eq!(cluster.outcome(leader, &prepared), Outcome::Pending);
+    cluster.until_committed(leader, &prepared);
 }
 
 #[test]
 fn a_group_that_one_survivor_has_is_committed_by_all_or_by_none() {
     for survivor_has_it in [true, false] {
-        let mut cluster = Cluster::of(3, RaftOptions::default());
+        let mut cluster = Cluster::of(3);
         let leader = cluster.leader().unwrap();
-        let others: Vec<_> = (1..=3).filter(|id| *id != leader).collect();
+        let others = followers(leader);
         let deaf = if survivor_has_it { &others[1..] } else { &others[..] };
         cluster.cut = deaf.iter().map(|id| (leader, *id)).collect();
         cluster.prepare(leader, b"x");
@@ -492,7 +457,7 @@ fn a_group_that_one_survivor_has_is_committed_by_all_or_by_none() {
 
 #[test]
 fn new_leader_publishes_earlier_commits_before_serving() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     let old = cluster.leader().unwrap();
     cluster.prepare(old, b"x");
     cluster.step();
@@ -505,13 +470,13 @@ fn new_leader_publishes_earlier_commits_before_serving() {
 
 #[test]
 fn leader_resends_a_lost_log_tail() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     cluster.commit(b"a");
     cluster.until_all_have(b"a");
     cluster.commit(b"b");
     let leader = cluster.leader().unwrap();
     cluster.until_all_have(b"ab");
-    let other = (1..=3).find(|id| *id != leader).unwrap();
+    let other = followers(leader)[0];
     cluster.options.plant = Some(RaftBug::LastEntryForgotten);
     cluster.restart(other);
     cluster.commit(b"c");
@@ -521,12 +486,11 @@ fn leader_resends_a_lost_log_tail() {
 
 #[test]
 fn a_directory_that_has_lost_its_images_does_not_vote() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     cluster.commit(b"a");
     cluster.kill(3);
     let disk = cluster.nodes[&3].disk.clone();
-    let mut storage = disk.clone();
-    for (file, _) in seriatim_wal::Files::list(&mut storage).unwrap().files {
+    for (file, _) in seriatim_wal::Files::list(&mut disk.clone()).unwrap().files {
         if matches!(file, FileName::Image(_)) {
             disk.set_file(file, None);
         }
@@ -543,7 +507,7 @@ fn a_directory_that_has_lost_its_images_does_not_vote() {
 impl Cluster {
     /// A cluster in which member 2 is the leader and holds a lease.
     fn led_by_the_second(count: u64, bug: Option<RaftBug>) -> Cluster {
-        let mut cluster = Cluster::of(count, RaftOptions { plant: bug, ..RaftOptions::default() });
+        let mut cluster = Cluster::with(count, RaftOptions { plant: bug, ..RaftOptions::default() });
         cluster.until("another one than the founder leads", |cluster| match cluster.leader() {
             Some(2) => true,
             Some(leader) => cluster.raft(leader).hand_over(Some(2)).is_err(),
@@ -551,22 +515,21 @@ impl Cluster {
         });
         // The founder's image lists no other member, because it was saved before they joined.
         cluster.commit(b"a");
-        cluster.until("it has a lease", |cluster| {
-            let now = cluster.now;
-            cluster.raft(2).holds_lease(now)
-        });
+        cluster.until("it has a lease", |cluster| cluster.has_lease(2));
         cluster
     }
 
-    /// Partitions two sets of members from each other.
-    fn partition(&mut self, some: &[MemberId], others: &[MemberId]) {
-        self.cut.extend(some.iter().flat_map(|one| others.iter().flat_map(|other| [(*one, *other), (*other, *one)])));
+    /// Kills a member for good.
+    fn destroy(&mut self, id: MemberId) {
+        self.kill(id);
+        self.nodes.remove(&id);
     }
 
-    fn pass(&mut self, time: Duration) {
-        let until = self.now + time;
-        while self.now < until {
+    #[track_caller]
+    fn assert_pending(&mut self, leader: MemberId, prepared: &Prepared, steps: u32) {
+        for _ in 0..steps {
             self.step();
+            assert_eq!(self.outcome(leader, prepared), Outcome::Pending);
         }
     }
 
@@ -574,25 +537,24 @@ impl Cluster {
     fn has_split_brain(&mut self) -> bool {
         (0..400).any(|_| {
             self.step();
-            let (now, leader) = (self.now, self.leader());
-            leader.is_some_and(|leader| leader != 2) && self.raft(2).holds_lease(now)
+            self.leader().is_some_and(|leader| leader != 2) && self.has_lease(2)
         })
     }
 }
 
 /// Whether a fault causes a split brain at any of 20 timings.
-fn has_split_brain(count: u64, bug: Option<RaftBug>, fault: fn(&mut Cluster, Duration)) -> bool {
+fn has_split_brain(count: u64, bug: Option<RaftBug>, fault: fn(&mut Cluster, u64)) -> bool {
     (0..80).step_by(4).any(|steps| {
         let mut cluster = Cluster::led_by_the_second(count, bug);
-        fault(&mut cluster, Duration::from_millis(500 + steps * 5));
+        fault(&mut cluster, 500 + steps * 5);
         cluster.has_split_brain()
     })
 }
 
 /// Cuts the leader off from member 3, which starts to campaign, and later from member 1.
-fn isolate_leader(cluster: &mut Cluster, after: Duration) {
+fn isolate_leader(cluster: &mut Cluster, after_ms: u64) {
     cluster.partition(&[2], &[3]);
-    cluster.pass(after);
+    cluster.run(after_ms);
     cluster.partition(&[2], &[1]);
 }
 
@@ -604,8 +566,8 @@ fn vote_promise_prevents_split_brain() {
 
 #[test]
 fn restarted_member_honours_its_vote_promise() {
-    let fault = |cluster: &mut Cluster, after| {
-        isolate_leader(cluster, after);
+    let fault = |cluster: &mut Cluster, after_ms| {
+        isolate_leader(cluster, after_ms);
         cluster.restart(1);
     };
     assert!(!has_split_brain(3, None, fault));
@@ -614,9 +576,9 @@ fn restarted_member_honours_its_vote_promise() {
 
 #[test]
 fn late_answers_do_not_extend_the_lease() {
-    let fault = |cluster: &mut Cluster, after| {
+    let fault = |cluster: &mut Cluster, after_ms| {
         cluster.slow = Some((2, Duration::from_millis(450)));
-        cluster.pass(after);
+        cluster.run(after_ms);
         cluster.cut = (1..=3).map(|other| (2, other)).collect();
     };
     assert!(!has_split_brain(3, None, fault));
@@ -625,8 +587,8 @@ fn late_answers_do_not_extend_the_lease() {
 
 #[test]
 fn lease_needs_a_majority() {
-    let fault = |cluster: &mut Cluster, after| {
-        cluster.pass(after);
+    let fault = |cluster: &mut Cluster, after_ms| {
+        cluster.run(after_ms);
         cluster.partition(&[2, 3], &[1, 4, 5]);
     };
     assert!(!has_split_brain(5, None, fault));
@@ -635,14 +597,14 @@ fn lease_needs_a_majority() {
 
 #[test]
 fn lease_ignores_learners() {
-    let fault = |cluster: &mut Cluster, after| {
+    let fault = |cluster: &mut Cluster, after_ms| {
         for id in [4, 5] {
             cluster.found(id, Members::default());
             cluster.until("a learner is known", |cluster| {
                 cluster.raft(2).change(&Change::Add(member_with_id(id))).is_ok()
             });
         }
-        cluster.pass(after);
+        cluster.run(after_ms);
         cluster.partition(&[2, 4, 5], &[1, 3]);
     };
     assert!(!has_split_brain(3, None, fault));
@@ -669,9 +631,9 @@ fn vote_is_persisted() {
 
 #[test]
 fn membership_is_saved_once_a_majority_knows_its_commit() {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     let leader = cluster.leader().unwrap();
-    let out = (1..=3).find(|id| *id != leader).unwrap();
+    let out = followers(leader)[0];
     cluster.raft(leader).change(&Change::Remove(out)).unwrap();
     cluster.until("the leader knows", |cluster| cluster.raft(leader).members().get(out).is_none());
     assert!(!cluster.raft(leader).has_saved_members(), "the other one has not heard of it");
@@ -680,7 +642,7 @@ fn membership_is_saved_once_a_majority_knows_its_commit() {
 
 #[test]
 fn unreachable_learner_is_not_promoted() {
-    let mut cluster = Cluster::of(1, RaftOptions::default());
+    let mut cluster = Cluster::of(1);
     cluster.found(2, Members::default());
     cluster.kill(2);
     cluster.raft(1).change(&Change::Add(member_with_id(2))).unwrap();
@@ -691,8 +653,7 @@ fn unreachable_learner_is_not_promoted() {
         cluster.restart(2);
         cluster.until_all_have(b"a");
         cluster.kill(2);
-        let killed = cluster.now;
-        cluster.until("3 s have passed", |cluster| cluster.now > killed + Duration::from_secs(3));
+        cluster.run(3_005);
     }
     cluster.commit(b"b");
 }

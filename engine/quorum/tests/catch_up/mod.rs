@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use seriatim_quorum::raft::{Change, MemberId, Members, NotCaughtUp, RaftOptions};
+use seriatim_quorum::raft::{Change, MemberId, Members, NotCaughtUp};
 
 use crate::members::{Cluster, HANGS, member_with_id};
 
 /// Three members that have caught up. Member 1 leads.
 fn caught_up_cluster() -> Cluster {
-    let mut cluster = Cluster::of(3, RaftOptions::default());
+    let mut cluster = Cluster::of(3);
     cluster.until("all have caught up", |cluster| (1..=3).all(|id| cluster.raft(id).check_caught_up().is_ok()));
     cluster
 }
@@ -85,7 +85,7 @@ fn member_that_the_leader_does_not_hear_is_behind() {
 fn isolated_follower_or_leader_has_no_leader() {
     for id in [3, 1] {
         let mut cluster = caught_up_cluster();
-        cluster.cut = (1..=3).flat_map(|other| [(id, other), (other, id)]).collect();
+        cluster.partition(&[id], &[1, 2, 3]);
         let since = cluster.now;
         cluster.until("it notices", |cluster| cluster.raft(id).check_caught_up() == Err(NotCaughtUp::NoLeader));
         assert!(cluster.now - since <= Duration::from_secs(1));

@@ -11,6 +11,7 @@ use seriatim_wal::{Log, MemoryStorage, Options, Recovered, SequencerId, Stall, S
 pub const SEQUENCER_ID: SequencerId = SequencerId(1);
 /// The sync time of a disk that hangs.
 pub const HANGS: Duration = Duration::MAX;
+pub const TWO_RACKS: RaftOptions = RaftOptions { two_racks: true, plant: None };
 
 pub fn options() -> Options {
     Options { segment_bytes: 1 << 20, store: Some(SEQUENCER_ID), ..Options::default() }
@@ -42,6 +43,7 @@ struct Timing {
     syncs: BTreeMap<MemberId, Duration>,
 }
 
+#[derive(Default)]
 pub struct Cluster {
     timing: Arc<Mutex<Timing>>,
     pub now: Duration,
@@ -57,18 +59,13 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    pub fn of(count: u64) -> Cluster {
+        Cluster::with(count, RaftOptions::default())
+    }
+
     /// One founder, and the others join and are promoted.
-    pub fn of(count: u64, options: RaftOptions) -> Cluster {
-        let mut cluster = Cluster {
-            timing: Arc::default(),
-            now: Duration::ZERO,
-            nodes: BTreeMap::new(),
-            in_flight: VecDeque::new(),
-            slow: None,
-            late: VecDeque::new(),
-            cut: Vec::new(),
-            options,
-        };
+    pub fn with(count: u64, options: RaftOptions) -> Cluster {
+        let mut cluster = Cluster { options, ..Cluster::default() };
         cluster.found(1, Members::founder(member_with_id(1)));
         cluster.until("a founder leads", |cluster| cluster.leader() == Some(1));
         for id in 2..=count {
@@ -115,9 +112,17 @@ impl Cluster {
     }
 
     pub fn leader(&self) -> Option<MemberId> {
-        let leads = |node: &Node| node.raft.as_ref().is_some_and(|raft| raft.leader_term().is_some());
-        let term = |node: &Node| node.raft.as_ref().and_then(QuorumCommit::leader_term);
-        self.nodes.iter().filter(|(_, node)| leads(node)).max_by_key(|(_, node)| term(node)).map(|(id, _)| *id)
+        let terms = self.nodes.iter().filter_map(|(id, node)| Some((node.raft.as_ref()?.leader_term()?, *id)));
+        terms.max().map(|(_, id)| id)
+    }
+
+    pub fn has_lease(&self, id: MemberId) -> bool {
+        self.nodes[&id].raft.as_ref().unwrap().holds_lease(self.now)
+    }
+
+    /// Drops the messages between two sets of members.
+    pub fn partition(&mut self, some: &[MemberId], others: &[MemberId]) {
+        self.cut.extend(some.iter().flat_map(|one| others.iter().flat_map(|other| [(*one, *other), (*other, *one)])));
     }
 
     pub fn kill(&mut self, id: MemberId) {
@@ -126,7 +131,6 @@ impl Cluster {
     }
 
     pub fn restart(&mut self, id: MemberId) {
-        let (now, options) = (self.now, self.options);
         let storage = self.timed(id, &self.nodes[&id].disk);
         let node = self.nodes.get_mut(&id).unwrap();
         node.raft = None;
@@ -134,7 +138,7 @@ impl Cluster {
         let (memory, state) = remembered(&recovered);
         node.state = state;
         drop(recovered);
-        node.raft = Some(Raft::start(log, memory, options, now).unwrap());
+        node.raft = Some(Raft::start(log, memory, self.options, self.now).unwrap());
     }
 
     /// Advances time by 5 ms, delivers messages and drives all members.
@@ -182,6 +186,13 @@ impl Cluster {
         }
     }
 
+    pub fn run(&mut self, ms: u64) {
+        let end = self.now + Duration::from_millis(ms);
+        while self.now < end {
+            self.step();
+        }
+    }
+
     pub fn until(&mut self, what: &str, mut done: impl FnMut(&mut Cluster) -> bool) {
         for _ in 0..4_000 {
             if done(self) {
@@ -204,10 +215,17 @@ impl Cluster {
         self.until("there is a leader", |cluster| cluster.leader().is_some());
         let leader = self.leader().unwrap();
         let prepared = self.prepare(leader, record);
-        self.until("a majority has it", |cluster| {
-            cluster.raft(leader).commit_2phase(&prepared).unwrap() == Outcome::Committed
-        });
+        self.until_committed(leader, &prepared);
         self.nodes.get_mut(&leader).unwrap().state.extend_from_slice(record);
+    }
+
+    pub fn until_committed(&mut self, leader: MemberId, prepared: &Prepared) {
+        self.until("a majority has it", |cluster| cluster.outcome(leader, prepared) == Outcome::Committed);
+    }
+
+    /// Commits the prepared group if a majority has it.
+    pub fn outcome(&mut self, leader: MemberId, prepared: &Prepared) -> Outcome {
+        self.raft(leader).commit_2phase(prepared).unwrap()
     }
 
     pub fn until_all_have(&mut self, state: &[u8]) {

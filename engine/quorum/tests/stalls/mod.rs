@@ -1,17 +1,17 @@
-//! Leadership when disks hang or are slow.
+//! Leadership when disks hang or are slow. A leader that still has its lease has made no attempt to hand over.
 
 use std::time::Duration;
 
-use seriatim_quorum::raft::{ChangeRefusal, MemberId, RaftOptions, Standing};
+use seriatim_quorum::raft::{ChangeRefusal, RaftOptions, Standing};
 
-use crate::members::{Cluster, HANGS};
+use crate::members::{Cluster, HANGS, TWO_RACKS};
 
 const SLOW: Duration = Duration::from_secs(2);
 
 /// An idle cluster that member 1 leads, whose first members then get these sync times.
 fn cluster_with(count: u64, options: RaftOptions, syncs: &[Duration]) -> Cluster {
-    let mut cluster = Cluster::of(count, options);
-    run(&mut cluster, 500);
+    let mut cluster = Cluster::with(count, options);
+    cluster.run(500);
     (1..).zip(syncs).for_each(|(id, sync)| cluster.set_sync_time(id, *sync));
     cluster
 }
@@ -20,34 +20,21 @@ fn three(syncs: &[Duration]) -> Cluster {
     cluster_with(3, RaftOptions::default(), syncs)
 }
 
-fn run(cluster: &mut Cluster, ms: u64) {
-    let end = cluster.now + Duration::from_millis(ms);
-    while cluster.now < end {
-        cluster.step();
-    }
-}
-
-/// Any attempt to hand over would have ended the lease.
-fn has_lease(cluster: &mut Cluster, id: MemberId) -> bool {
-    let now = cluster.now;
-    cluster.raft(id).holds_lease(now)
-}
-
 #[test]
 fn leader_with_hung_or_slow_disk_hands_over() {
     for sync in [HANGS, SLOW] {
         let mut cluster = three(&[sync]);
         cluster.prepare(1, b"a");
-        run(&mut cluster, 900);
-        assert!(has_lease(&mut cluster, 1));
-        run(&mut cluster, 200);
+        cluster.run(900);
+        assert!(cluster.has_lease(1));
+        cluster.run(200);
         let next = cluster.leader().filter(|next| *next != 1).expect("a successor");
         cluster.commit(b"b");
         // Long enough for the answers that wait for the disk to reach their limit.
-        run(&mut cluster, 500_000);
+        cluster.run(500_000);
         cluster.set_sync_time(1, Duration::ZERO);
         cluster.until_all_have(b"ab");
-        assert!(has_lease(&mut cluster, next));
+        assert!(cluster.has_lease(next));
     }
 }
 
@@ -58,9 +45,9 @@ fn leader_that_hangs_on_election_hands_over() {
     cluster.raft(1).hand_over(Some(2)).unwrap();
     cluster.until("it campaigns", |cluster| cluster.raft(2).term() > term);
     cluster.set_sync_time(2, HANGS);
-    run(&mut cluster, 500);
+    cluster.run(500);
     assert_eq!(cluster.raft(2).standing(), Standing::Elected);
-    run(&mut cluster, 700);
+    cluster.run(700);
     assert!(matches!(cluster.leader(), Some(1 | 3)));
 }
 
@@ -69,8 +56,8 @@ fn hung_leader_stays_without_another_majority() {
     for (count, hung) in [(1, 1), (2, 1), (3, 2), (3, 3), (5, 3)] {
         let mut cluster = cluster_with(count, RaftOptions::default(), &vec![HANGS; hung]);
         cluster.prepare(1, b"a");
-        run(&mut cluster, 10_000);
-        assert!(has_lease(&mut cluster, 1), "{hung} of {count}");
+        cluster.run(10_000);
+        assert!(cluster.has_lease(1), "{hung} of {count}");
     }
 }
 
@@ -78,26 +65,26 @@ fn hung_leader_stays_without_another_majority() {
 fn hung_leader_hands_over_once_the_others_recover() {
     let mut cluster = three(&[HANGS; 3]);
     cluster.prepare(1, b"a");
-    run(&mut cluster, 10_000);
+    cluster.run(10_000);
     [2, 3].into_iter().for_each(|id| cluster.set_sync_time(id, Duration::ZERO));
-    run(&mut cluster, 200);
+    cluster.run(200);
     assert!(matches!(cluster.leader(), Some(2 | 3)));
 }
 
 #[test]
 fn hung_leader_stays_if_two_racks_need_it() {
-    let mut cluster = cluster_with(3, RaftOptions { two_racks: true, plant: None }, &[HANGS]);
+    let mut cluster = cluster_with(3, TWO_RACKS, &[HANGS]);
     cluster.prepare(1, b"a");
-    run(&mut cluster, 1_200);
+    cluster.run(1_200);
     let next = cluster.leader().filter(|next| *next != 1).expect("member 3 is in the same rack");
     cluster.set_sync_time(1, Duration::ZERO);
     cluster.raft(next).hand_over(Some(2)).unwrap();
-    run(&mut cluster, 500);
+    cluster.run(500);
     // Member 2 is alone in its rack.
     cluster.set_sync_time(2, HANGS);
     cluster.prepare(2, b"b");
-    run(&mut cluster, 10_000);
-    assert!(has_lease(&mut cluster, 2));
+    cluster.run(10_000);
+    assert!(cluster.has_lease(2));
 }
 
 #[test]
@@ -105,7 +92,7 @@ fn leader_stays_when_all_disks_are_slow() {
     let mut cluster = three(&[SLOW * 2, SLOW * 3 / 5, SLOW * 3 / 5]);
     for _ in 0..10 {
         cluster.commit(b"a");
-        assert!(has_lease(&mut cluster, 1));
+        assert!(cluster.has_lease(1));
     }
 }
 
@@ -115,7 +102,7 @@ fn election_ends_although_votes_take_seconds() {
         let mut cluster = three(&syncs);
         cluster.commit(b"a");
         cluster.kill(1);
-        run(&mut cluster, 60_000);
+        cluster.run(60_000);
         assert!(cluster.leader().is_some(), "{syncs:?}");
         assert!(syncs[1] == syncs[2] || cluster.leader() == Some(2), "the quick member wins");
     }
@@ -125,12 +112,12 @@ fn election_ends_although_votes_take_seconds() {
 fn slow_member_is_not_handed_the_lead() {
     let mut cluster = three(&[Duration::ZERO, Duration::ZERO, SLOW]);
     cluster.commit(b"a");
-    run(&mut cluster, 1_200);
+    cluster.run(1_200);
     assert_eq!(cluster.raft(1).hand_over(Some(3)), Err(ChangeRefusal::NotCaughtUp(3, 1)));
-    assert!(has_lease(&mut cluster, 1));
-    run(&mut cluster, 1_200);
+    assert!(cluster.has_lease(1));
+    cluster.run(1_200);
     // It has caught up, and declines.
     cluster.raft(1).hand_over(Some(3)).unwrap();
-    run(&mut cluster, 10_000);
+    cluster.run(10_000);
     assert_eq!(cluster.raft(1).hand_over(None), Ok(2));
 }
