@@ -12,7 +12,7 @@
 //! - The process may pause between reading the clock and replying. The leader reads the clock after the request, so the
 //!   reply was true at a moment when the request was outstanding.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::members::MemberId;
@@ -32,7 +32,7 @@ pub(super) struct Lease {
     rounds: VecDeque<Round>,
     last_round: u64,
     /// The last round that each member has answered.
-    answered: Vec<(MemberId, u64)>,
+    answered: BTreeMap<MemberId, u64>,
     /// Expiry of the lease.
     until: Duration,
     /// A majority has answered this round.
@@ -88,19 +88,13 @@ impl Lease {
         if round > self.last_round {
             return;
         }
-        match self.answered.iter_mut().find(|(member, _)| *member == from) {
-            Some((_, last)) => *last = round.max(*last),
-            None => self.answered.push((from, round)),
-        }
+        self.answered.entry(from).and_modify(|last| *last = round.max(*last)).or_insert(round);
         self.count(voters, me);
     }
 
     /// Recomputes the lease from the answers. Also needed after a membership change.
     pub fn count(&mut self, voters: &[MemberId], me: MemberId) {
-        let answered = |voter: MemberId| {
-            let other = self.answered.iter().find(|(member, _)| *member == voter).map_or(0, |(_, round)| *round);
-            if voter == me { self.last_round } else { other }
-        };
+        let answered = |voter| if voter == me { self.last_round } else { *self.answered.get(&voter).unwrap_or(&0) };
         let mut rounds: Vec<u64> = voters.iter().map(|voter| answered(*voter)).collect();
         rounds.sort_unstable_by(|a, b| b.cmp(a));
         // The greatest round that a majority has answered.

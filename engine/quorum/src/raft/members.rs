@@ -85,12 +85,7 @@ impl Members {
     }
 
     pub(super) fn take(from: &mut Decoder<'_>) -> Option<Members> {
-        let count = from.u64()?;
-        let mut members = Vec::new();
-        for _ in 0..count {
-            members.push(take_member(from)?);
-        }
-        Some(Members(members))
+        (0..from.u64()?).map(|_| take_member(from)).collect::<Option<_>>().map(Members)
     }
 }
 

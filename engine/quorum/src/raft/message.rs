@@ -132,10 +132,7 @@ fn take_core(from: &mut Decoder<'_>, message: &mut Message) -> Option<()> {
     message.request_snapshot = from.u64()?;
     message.reject = from.u8()? != 0;
     message.context = Bytes::copy_from_slice(from.bytes()?);
-    let mut entries = Vec::new();
-    for _ in 0..from.u64()? {
-        entries.push(take_entry(from.bytes()?)?);
-    }
+    let entries: Vec<_> = (0..from.u64()?).map(|_| take_entry(from.bytes()?)).collect::<Option<_>>()?;
     message.set_entries(entries.into());
     let index = from.u64()?;
     if index != 0 {
@@ -152,11 +149,7 @@ fn take_core(from: &mut Decoder<'_>, message: &mut Message) -> Option<()> {
 }
 
 fn take_ids(from: &mut Decoder<'_>) -> Option<Vec<u64>> {
-    let mut ids = Vec::new();
-    for _ in 0..from.u64()? {
-        ids.push(from.u64()?);
-    }
-    Some(ids)
+    (0..from.u64()?).map(|_| from.u64()).collect()
 }
 
 #[cfg(test)]

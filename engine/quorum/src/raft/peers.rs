@@ -1,5 +1,6 @@
 //! The messages that wait for the caller to send them, and what this member knows of the others' presence.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft::eraftpb::MessageType;
@@ -22,7 +23,7 @@ pub(super) struct Peers {
     /// Members that were sent an image, each with the deadline for its acknowledgement.
     sent_states: Vec<(MemberId, Duration)>,
     /// When the last message of each member arrived.
-    heard: Vec<(MemberId, Duration)>,
+    heard: BTreeMap<MemberId, Duration>,
     /// ID and peer address that the leader has announced.
     leader: Option<(MemberId, String)>,
 }
@@ -85,14 +86,11 @@ impl Peers {
     }
 
     pub fn note_heard(&mut self, from: MemberId, now: Duration) {
-        match self.heard.iter_mut().find(|(member, _)| *member == from) {
-            Some((_, at)) => *at = now,
-            None => self.heard.push((from, now)),
-        }
+        self.heard.insert(from, now);
     }
 
     pub fn heard_at(&self, id: MemberId) -> Option<Duration> {
-        self.heard.iter().find(|(member, _)| *member == id).map(|(_, at)| *at)
+        self.heard.get(&id).copied()
     }
 
     pub fn is_present(&self, id: MemberId, now: Duration) -> bool {
