@@ -237,6 +237,22 @@ fn no_placeholders_or_ignored_tests_remain() {
     }
 }
 
+/// `core` has to stay deterministic, and its loom models see only what passes through `sync.rs`.
+#[test]
+fn core_has_no_io_or_clock_and_takes_atomics_from_sync() {
+    let mut sources = sources();
+    sources.retain(|(name, _)| name.starts_with("core/") && split_at_part(name, "src").is_some());
+    assert!(sources.len() > 15, "the sources were not found");
+    for (name, text) in sources {
+        for reach in ["std::net", "std::fs", "std::io", "SystemTime", "Instant::now", "thread::spawn"] {
+            assert!(!text.contains(reach), "{name}: `{reach}` belongs to another crate");
+        }
+        for source in ["std::sync::atomic", "core::sync::atomic", "loom::", "std::thread", "std::hint"] {
+            assert!(name == "core/src/sync.rs" || !text.contains(source), "{name}: take `{source}` from crate::sync");
+        }
+    }
+}
+
 /// A unit with `ProcSubset=pid`, like the shipped one, sees only the directories of processes. Code that takes a missing file
 /// for "unknown" would turn its feature off without a word.
 #[test]
