@@ -35,6 +35,10 @@ fn csn(decision: Decision) -> u64 {
     }
 }
 
+fn conflict(tx: WritePointer, change_id: u64, csn: u64, winner: WritePointer) -> CommitError {
+    CommitError::Conflict { tx, change_id, csn: CommitNumber(csn), winner: Some(winner), label: None }
+}
+
 /// T begins while A's commit waits for the disk. T's pointer is above every version that T can read, so a store that
 /// orders versions by pointer keeps T's write above A's.
 #[test]
@@ -54,14 +58,7 @@ fn pointer_order_is_commit_order_for_one_key() {
     }
     // A transaction that did not see A loses regardless of its pointer. One that saw A has a greater pointer.
     for begun in [early, t] {
-        let lost = CommitError::Conflict {
-            tx: begun.first,
-            change_id: 7,
-            csn: CommitNumber(1),
-            winner: Some(a.first),
-            label: None,
-        };
-        assert_eq!(refusal(commit(&sequencer, begun.first, &[7])), lost);
+        assert_eq!(refusal(commit(&sequencer, begun.first, &[7])), conflict(begun.first, 7, 1, a.first));
     }
     assert_eq!(csn(commit(&sequencer, late.first, &[7])), 2);
     assert!(late.first > a.first);
@@ -133,22 +130,15 @@ fn transaction_ends_once_in_any_request_order() {
         Decision::Ending { ticket } => Some(ticket),
         other => panic!("{other:?}"),
     };
-    let ended = |end| match end {
-        End::Ended { .. } => None,
-        End::Ending { ticket } => Some(ticket),
-        other => panic!("{other:?}"),
-    };
-    let asks: [Ask; 3] = [
-        commit,
-        |sequencer, tx| match sequencer.invalidate(tx, InvalidCause::Expired) {
+    fn ended(end: End) -> Option<Ticket> {
+        match end {
+            End::Ended { .. } => None,
             End::Ending { ticket } => Some(ticket),
-            _ => None,
-        },
-        |sequencer, tx| match sequencer.abort(tx) {
-            End::Ending { ticket } => Some(ticket),
-            _ => None,
-        },
-    ];
+            other => panic!("{other:?}"),
+        }
+    }
+    let expire: Ask = |sequencer, tx| ended(sequencer.invalidate(tx, InvalidCause::Expired));
+    let asks = [commit, expire, |sequencer, tx| ended(sequencer.abort(tx))];
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
         let (sequencer, mut harness) = started(small());
         let tx = begin(&sequencer).first;
@@ -172,10 +162,7 @@ fn commit_at_the_deadline_expires_the_transaction() {
     let (a, b) = (begin(&sequencer), begin(&sequencer));
     let mut scratch = Scratch::new();
     let just_before = SequencerTime(a.deadline.0 - 1);
-    assert!(matches!(
-        sequencer.commit(just_before, a.first, &writes(&[1]), &mut scratch),
-        Decision::Committed { csn: CommitNumber(1), .. }
-    ));
+    assert_eq!(csn(sequencer.commit(just_before, a.first, &writes(&[1]), &mut scratch)), 1);
     let expired = sequencer.commit(b.deadline, b.first, &writes(&[2]), &mut scratch);
     assert_eq!(refusal(expired), CommitError::Expired { tx: b.first });
     harness.publish();
@@ -319,7 +306,7 @@ fn reads_are_checked_as_writes_are() {
     let mut scratch = Scratch::new();
     assert_eq!(csn(sequencer.commit(NOW, a, &changes(2, 1), &mut scratch)), 1);
     let lost = refusal(sequencer.commit(NOW, b, &changes(1, 2), &mut scratch));
-    assert_eq!(lost, CommitError::Conflict { tx: b, change_id: 2, csn: CommitNumber(1), winner: Some(a), label: None });
+    assert_eq!(lost, conflict(b, 2, 1, a));
 }
 
 /// Marks are stored and not checked: two writers of one range do not conflict, but with its reader they do.
@@ -327,17 +314,13 @@ fn reads_are_checked_as_writes_are() {
 fn marks_conflict_only_with_reads() {
     let (sequencer, _harness) = started(small());
     let [a, b, reader] = [(); 3].map(|()| begin(&sequencer).first);
-    let range = ChangeId(900);
-    let write = |id: u64| ChangeSet { marks: [range].into_iter().collect(), ..writes(&[id]) };
+    let range = 900;
+    let (write, read) = (|id| change_set(&[id], &[], &[range]), change_set(&[], &[range], &[]));
     let mut scratch = Scratch::new();
     assert_eq!(csn(sequencer.commit(NOW, a, &write(1), &mut scratch)), 1);
     assert_eq!(csn(sequencer.commit(NOW, b, &write(2), &mut scratch)), 2);
-    let read = ChangeSet { reads: [range].into_iter().collect(), ..ChangeSet::default() };
     let lost = refusal(sequencer.commit(NOW, reader, &read, &mut scratch));
-    assert_eq!(
-        lost,
-        CommitError::Conflict { tx: reader, change_id: 900, csn: CommitNumber(2), winner: Some(b), label: None }
-    );
+    assert_eq!(lost, conflict(reader, 900, 2, b));
 }
 
 /// Recovery replays commits into the index; what it could not see is below the floor.
@@ -369,9 +352,7 @@ fn recovered_transaction_sees_replayed_conflicts() {
     let tx = WritePointer;
     let too_old = CommitError::TooOld { tx: tx(601), snapshot: CommitNumber(9), mark: CommitNumber(10) };
     assert_eq!(refusal(commit(&sequencer, tx(601), &[8])), too_old);
-    let lost =
-        CommitError::Conflict { tx: tx(602), change_id: 7, csn: CommitNumber(11), winner: Some(tx(500)), label: None };
-    assert_eq!(refusal(commit(&sequencer, tx(602), &[7])), lost);
+    assert_eq!(refusal(commit(&sequencer, tx(602), &[7])), conflict(tx(602), 7, 11, tx(500)));
     assert_eq!(csn(commit(&sequencer, tx(603), &[8])), 12);
     let refused = CommitError::NotInProgress { tx: tx(604), ended: Status::Refused };
     assert_eq!(commit(&sequencer, tx(604), &[8]), Decision::Denied(refused));
@@ -461,15 +442,8 @@ fn sliced_commit_decides_like_a_whole_one() {
     let mut committed = 0;
     for seed in 0..2_000 {
         let outcomes = [true, false].map(|is_sliced| {
-            let limits = Limits {
-                open_max: 16,
-                conflict_index_bytes: 4 << 10,
-                event_ring_slots: 64,
-                winners: 16,
-                ..Limits::default()
-            };
-            let ((sequencer, mut harness), mut rng) =
-                (harness::harness(limits, 10, 1_000), fastrand::Rng::with_seed(seed));
+            let limits = Limits { open_max: 16, ..small() };
+            let ((sequencer, mut harness), mut rng) = (harness(limits, 10, 1_000), fastrand::Rng::with_seed(seed));
             let mut set = |len| {
                 let [writes, reads, marks] = [(); 3].map(|()| (0..len).map(|_| ChangeId(rng.u64(..64))).collect());
                 (ChangeSet { writes, reads, marks }, rng.u8(..4))
@@ -496,8 +470,7 @@ fn sliced_commit_decides_like_a_whole_one() {
                     _ => {
                         // A batch that read an ID refuses its writer only while it is held, so one that commits reads none.
                         let reads = if way == 2 { changes.reads.clone() } else { ChangeIds::new() };
-                        let batch =
-                            std::sync::Arc::new(Batch { changes: ChangeSet { reads, ..changes }, parts, at_ms: 0 });
+                        let batch = Arc::new(Batch { changes: ChangeSet { reads, ..changes }, parts, at_ms: 0 });
                         sequencer.record(NOW, other, 0, &batch, false, scratch).is_ok()
                             && (way == 2 || sequencer.commit_recorded(other, &batch, scratch).is_ok())
                     }

@@ -82,6 +82,15 @@ fn harness(limits: Limits) -> (Arc<Sequencer>, Harness) {
     harness::harness(limits, FIRST, 3_000_000)
 }
 
+/// Runs `work` on another thread.
+fn spawn<T: Send + 'static>(
+    sequencer: &Arc<Sequencer>,
+    work: impl FnOnce(&Sequencer) -> T + Send + 'static,
+) -> thread::JoinHandle<T> {
+    let sequencer = sequencer.clone();
+    thread::spawn(move || work(&sequencer))
+}
+
 /// Fails if a pointer other than those in `handed_out` is in progress.
 fn only_in_progress(harness: &mut Harness, handed_out: &[u64]) -> Result<(), String> {
     let snapshot = harness.published.next_snapshot();
@@ -99,10 +108,7 @@ fn every_number_has_its_commit(harness: &Harness) -> Result<(), String> {
 fn begin_against_publish(begin: fn(&Sequencer) -> Begun) -> impl Fn() -> Seen {
     move || {
         let (sequencer, mut harness) = harness(limits());
-        let beginner = thread::spawn({
-            let sequencer = sequencer.clone();
-            move || begin(&sequencer)
-        });
+        let beginner = spawn(&sequencer, begin);
         sequencer.timestamps(1).unwrap();
         harness.publish();
         let begun = beginner.join().unwrap();
@@ -137,10 +143,7 @@ fn plain_begin_is_covered_by_the_log_or_waits() {
             sequencer.admit(NOW, &BeginOptions::default(), Writer::Plain, &[(1, Owner::from(0))]).unwrap()
         };
         admit(&sequencer);
-        let beginner = thread::spawn({
-            let sequencer = sequencer.clone();
-            move || admit(&sequencer)
-        });
+        let beginner = spawn(&sequencer, admit);
         harness.publisher.sample_plain_begins(0);
         harness.publisher.close_plain_begins(0).unwrap();
         let admitted = beginner.join().unwrap();
@@ -180,10 +183,7 @@ fn tick_puts_no_skipped_pointer_in_progress() {
 fn workers_tick_is_logged_before_its_pointers() {
     model(3, &["began after the tick", "began before the tick"], || {
         let (sequencer, mut harness) = harness(limits());
-        let ticker = thread::spawn({
-            let sequencer = sequencer.clone();
-            move || sequencer.tick(1)
-        });
+        let ticker = spawn(&sequencer, |sequencer| sequencer.tick(1));
         let publish = |harness: &mut Harness| {
             let mut events = Vec::new();
             harness.publisher.drain(usize::MAX, |_, event| events.push(event));
@@ -229,10 +229,7 @@ fn against_commit(end: fn(&Sequencer, WritePointer) -> End) -> impl Fn() -> Seen
     move || {
         let (sequencer, mut harness) = harness(limits());
         let tx = begin(&sequencer).first;
-        let committer = thread::spawn({
-            let sequencer = sequencer.clone();
-            move || commit(&sequencer, tx, &[7])
-        });
+        let committer = spawn(&sequencer, move |sequencer| commit(sequencer, tx, &[7]));
         let ended = end(&sequencer, tx);
         let decision = committer.join().unwrap();
         let (seen, ticket, winner) = match (decision, ended) {
@@ -266,10 +263,7 @@ fn against_checkpoint(end: fn(&Sequencer, WritePointer) -> bool) -> impl Fn() ->
     move || {
         let (sequencer, mut harness) = harness(limits());
         let tx = begin(&sequencer).first;
-        let taker = thread::spawn({
-            let sequencer = sequencer.clone();
-            move || sequencer.checkpoint(NOW, tx, 1)
-        });
+        let taker = spawn(&sequencer, move |sequencer| sequencer.checkpoint(NOW, tx, 1));
         let ended = end(&sequencer, tx);
         let taken = taker.join().unwrap();
         // Panics if the checkpoint follows the end.
@@ -311,12 +305,9 @@ fn two_step_commit_takes_the_set_with_its_digest() {
         let (sequencer, mut harness) = harness(limits());
         let (tx, rival) = (begin(&sequencer).first, begin(&sequencer).first);
         let check =
-            |sequencer: &Sequencer, ids: &[u64]| sequencer.can_commit(NOW, tx, &writes(ids), &mut Scratch::new());
+            move |sequencer: &Sequencer, ids: &[u64]| sequencer.can_commit(NOW, tx, &writes(ids), &mut Scratch::new());
         assert!(matches!(check(&sequencer, &[1]), Advice::Passes { .. }));
-        let other = thread::spawn({
-            let sequencer = sequencer.clone();
-            move || sequencer.can_commit(NOW, tx, &writes(&[2]), &mut Scratch::new())
-        });
+        let other = spawn(&sequencer, move |sequencer| check(sequencer, &[2]));
         let named = Submission { changes: Changes::Checked(writes(&[1]).digest()), checkpoints: 0 };
         let decision = sequencer.commit(NOW, tx, named, &mut Scratch::new());
         let advice = other.join().unwrap();
@@ -347,10 +338,7 @@ fn two_commits(before: &[u64], first: &'static [u64], second: &'static [u64]) ->
     }
     let (a, b) = (begin(&sequencer).first, begin(&sequencer).first);
     harness.publish();
-    let other = thread::spawn({
-        let sequencer = sequencer.clone();
-        move || commit(&sequencer, b, second)
-    });
+    let other = spawn(&sequencer, move |sequencer| commit(sequencer, b, second));
     let first = commit(&sequencer, a, first);
     let second = other.join().unwrap();
     harness.publish();
@@ -379,10 +367,7 @@ fn a_reservation_refuses_or_awaits_a_commit() {
         let (sequencer, mut harness) = harness(limits());
         let tx = begin(&sequencer).first;
         harness.publish();
-        let writer = thread::spawn({
-            let sequencer = sequencer.clone();
-            move || commit(&sequencer, tx, &[1])
-        });
+        let writer = spawn(&sequencer, move |sequencer| commit(sequencer, tx, &[1]));
         let mut reservation = sequencer.reserve(vec![ChangeId(1)], 0);
         match (reservation.is_ready(), writer.join().unwrap()) {
             (false, Decision::Committed { .. }) => Ok("awaited"),
@@ -412,10 +397,8 @@ fn bulk_and_single_commit_have_one_winner() {
         let (sequencer, mut harness) = harness(Limits { conflict_index_bytes: 128, ..limits() });
         let [a, b, rival] = [(); 3].map(|()| begin(&sequencer).first);
         harness.publish();
-        let other = thread::spawn({
-            let sequencer = sequencer.clone();
-            move || matches!(commit(&sequencer, rival, &[3]), Decision::Committed { .. })
-        });
+        let other =
+            spawn(&sequencer, move |sequencer| matches!(commit(sequencer, rival, &[3]), Decision::Committed { .. }));
         let bulk = commit_in_bulk(&sequencer, &[(a, &[2]), (b, &[3])]);
         let single = other.join().unwrap();
         harness.publish();
@@ -440,21 +423,15 @@ fn begin_turn(sequencer: &Sequencer, owners: [u64; 2]) -> Result<Begun, String> 
 fn turns_side_by_side_begin_apart() {
     model(2, &["began on the newer snapshot", "began on the older snapshot"], || {
         let (sequencer, mut harness) = harness(limits());
-        let other = thread::spawn({
-            let sequencer = sequencer.clone();
-            move || begin_turn(&sequencer, [3, 4])
-        });
+        let other = spawn(&sequencer, |sequencer| begin_turn(sequencer, [3, 4]));
         let (mine, _) = sequencer.timestamps(2).unwrap();
         harness.publish();
         let theirs = other.join().unwrap()?;
         ensure(mine.0.abs_diff(theirs.first.0) == 2, || "the blocks overlap".to_owned())?;
         let owners = [0, 1].map(|offset| sequencer.view(WritePointer(theirs.first.0 + offset)).map(|open| open.owner));
         ensure(owners == [Some(3), Some(4)], || format!("the owners are {owners:?}"))?;
-        Ok(if theirs.snapshot.read_pointer.0 == 0 {
-            "began on the older snapshot"
-        } else {
-            "began on the newer snapshot"
-        })
+        let is_older = theirs.snapshot.read_pointer.0 == 0;
+        Ok(if is_older { "began on the older snapshot" } else { "began on the newer snapshot" })
     });
 }
 
@@ -465,10 +442,8 @@ fn turns_side_by_side_have_one_winner() {
         let (sequencer, mut harness) = harness(Limits { conflict_index_bytes: 256, ..limits() });
         let [a, c] = [begin_turn(&sequencer, [1, 2])?.first, begin_turn(&sequencer, [3, 4])?.first];
         harness.publish();
-        let other = thread::spawn({
-            let sequencer = sequencer.clone();
-            move || commit_in_bulk(&sequencer, &[(c, &[3]), (WritePointer(c.0 + 1), &[1])])
-        });
+        let other =
+            spawn(&sequencer, move |sequencer| commit_in_bulk(sequencer, &[(c, &[3]), (WritePointer(c.0 + 1), &[1])]));
         let mine = commit_in_bulk(&sequencer, &[(a, &[1]), (WritePointer(a.0 + 1), &[2])]);
         let theirs = other.join().unwrap();
         harness.publish();
@@ -501,10 +476,7 @@ fn settle_and_refusal_have_one_order() {
         let (sequencer, _harness) = harness(limits());
         let [winner, tx] = [(); 2].map(|()| begin(&sequencer).first);
         assert!(matches!(commit(&sequencer, winner, &[1]), Decision::Committed { .. }));
-        let other = thread::spawn({
-            let sequencer = sequencer.clone();
-            move || commit(&sequencer, tx, &[1])
-        });
+        let other = spawn(&sequencer, move |sequencer| commit(sequencer, tx, &[1]));
         match (sequencer.settle(tx), other.join().unwrap()) {
             (None, Decision::Refused { .. }) => Ok("refused"),
             (Some(End::Ended { .. }), Decision::Ending { .. }) => Ok("settled"),
@@ -545,10 +517,7 @@ fn bulk_commit_and_bulk_abort_have_one_winner() {
         let (sequencer, mut harness) = harness(Limits { conflict_index_bytes: 128, ..limits() });
         let [a, contested, b] = [(); 3].map(|()| begin(&sequencer).first);
         harness.publish();
-        let other = thread::spawn({
-            let sequencer = sequencer.clone();
-            move || sequencer.abort_bulk(&[b, contested]).map(|(count, _)| count)
-        });
+        let other = spawn(&sequencer, move |sequencer| sequencer.abort_bulk(&[b, contested]).map(|(count, _)| count));
         let committed = commit_in_bulk(&sequencer, &[(a, &[2]), (contested, &[3])]);
         let aborted = other.join().unwrap();
         harness.publish();
@@ -577,10 +546,7 @@ fn a_slot_has_one_owner() {
             let taken = sequencer.timestamps(count).ok()?;
             Some((taken.1, taken.0, u64::from(count)))
         };
-        let takers = [1, 2].map(|count| {
-            let sequencer = sequencer.clone();
-            thread::spawn(move || take(&sequencer, count))
-        });
+        let takers = [1, 2].map(|count| spawn(&sequencer, move |sequencer| take(sequencer, count)));
         let mut drained = Vec::new();
         let drain = |harness: &mut Harness, drained: &mut Vec<_>| {
             harness.publisher.drain(usize::MAX, |ticket, event| {
@@ -611,10 +577,7 @@ fn late_abort_ignores_a_reused_entry() {
         assert!(matches!(commit(&sequencer, tx, &[]), Decision::Committed { .. }));
         // The pointer after the next one falls on the same entry.
         sequencer.timestamps(1).unwrap();
-        let late = thread::spawn({
-            let sequencer = sequencer.clone();
-            move || sequencer.abort(tx)
-        });
+        let late = spawn(&sequencer, move |sequencer| sequencer.abort(tx));
         harness.publish();
         let next = begin(&sequencer).first;
         let late = late.join().unwrap();
@@ -639,10 +602,7 @@ fn floor_stays_below_unpublished_begins() {
     ];
     model(2, &outcomes, || {
         let (sequencer, mut harness) = harness(limits());
-        let beginner = thread::spawn({
-            let sequencer = sequencer.clone();
-            move || begin(&sequencer)
-        });
+        let beginner = spawn(&sequencer, begin);
         sequencer.timestamps(1).unwrap();
         let published = harness.publish().last().map(|(ticket, _)| *ticket);
         let floor = harness.publisher.settled_floor(published);
@@ -671,10 +631,7 @@ fn eviction_hides_no_conflict() {
             harness.publish();
         }
         let evicting = begin(&sequencer).first;
-        let evictor = thread::spawn({
-            let sequencer = sequencer.clone();
-            move || commit(&sequencer, evicting, &[9])
-        });
+        let evictor = spawn(&sequencer, move |sequencer| commit(sequencer, evicting, &[9]));
         let decision = commit(&sequencer, old, &[1]);
         let evicted = evictor.join().unwrap();
         ensure(matches!(evicted, Decision::Committed { .. }), || format!("the evicting one: {evicted:?}"))?;
@@ -695,11 +652,8 @@ fn a_refused_commit_leaves_no_trace() {
         let winner = begin(&sequencer).first;
         assert!(matches!(commit(&sequencer, winner, &[1]), Decision::Committed { .. }));
         harness.publish();
-        let loser = thread::spawn({
-            let sequencer = sequencer.clone();
-            // 5 comes first, and passes; 1 does not.
-            move || commit(&sequencer, old, &[5, 1])
-        });
+        // 5 comes first, and passes; 1 does not.
+        let loser = spawn(&sequencer, move |sequencer| commit(sequencer, old, &[5, 1]));
         let free = commit(&sequencer, other, &[5]);
         let lost = loser.join().unwrap();
         let is_conflict = matches!(lost, Decision::Refused { error: CommitError::Conflict { .. }, .. });
@@ -720,10 +674,7 @@ fn truncation_waits_for_unpublished_begins() {
         let (sequencer, mut harness) = harness(limits());
         let lost = begin(&sequencer).first;
         assert!(matches!(sequencer.invalidate(lost, InvalidCause::Asked), End::Ended { .. }));
-        let beginner = thread::spawn({
-            let sequencer = sequencer.clone();
-            move || begin(&sequencer)
-        });
+        let beginner = spawn(&sequencer, begin);
         sequencer.timestamps(1).unwrap();
         let published = harness.publish().last().map(|(ticket, _)| *ticket);
         // As in the server, both open transactions and unpublished begins hold the bound back.
@@ -752,10 +703,7 @@ fn sliced_and_small_commit_have_one_winner() {
     model(3, &["the sliced commit", "the small commit"], || {
         let (sequencer, _harness) = harness(limits());
         let (sliced, small) = (begin(&sequencer).first, begin(&sequencer).first);
-        let other = thread::spawn({
-            let sequencer = sequencer.clone();
-            move || commit(&sequencer, small, &[7])
-        });
+        let other = spawn(&sequencer, move |sequencer| commit(sequencer, small, &[7]));
         let decision = sequencer.start_large(NOW, sliced, 0, writes(&[7]), 0).map(|mut large| large.commit(NOW));
         match (decision, other.join().unwrap()) {
             (Ok(Decision::Committed { .. }), Decision::Refused { .. }) => Ok("the sliced commit"),

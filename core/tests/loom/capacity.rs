@@ -7,8 +7,7 @@ fn race<T: Send + 'static>(
     sequencer: &Arc<Sequencer>,
     work: impl Fn(&Sequencer, usize) -> T + Copy + Send + 'static,
 ) -> [T; 2] {
-    let shared = sequencer.clone();
-    let other = thread::spawn(move || work(&shared, 1));
+    let other = spawn(sequencer, move |sequencer| work(sequencer, 1));
     [work(sequencer, 0), other.join().unwrap()]
 }
 

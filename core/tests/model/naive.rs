@@ -22,7 +22,16 @@ pub struct Tx {
     pub ticket: Option<u64>,
 }
 
+/// Why a transaction cannot be checked, committed or given a checkpoint.
+enum Closed {
+    /// With the ticket to wait for, if the error has an event in this run.
+    Error(CommitError, Option<Ticket>),
+    Ending(Ticket),
+    Unknown,
+}
+
 /// The decided state.
+#[derive(Default)]
 pub struct Naive {
     pub limits: Limits,
     pub exact_index: bool,
@@ -44,20 +53,7 @@ pub struct Naive {
 
 impl Naive {
     pub fn new(limits: Limits, exact_index: bool, next: u64, window_end: u64) -> Naive {
-        Naive {
-            limits,
-            exact_index,
-            next,
-            window_end,
-            csn: 0,
-            table: BTreeMap::new(),
-            ring: VecDeque::new(),
-            next_ticket: 0,
-            index: HashMap::new(),
-            floor: 0,
-            winners: BTreeMap::new(),
-            handed_out: Vec::new(),
-        }
+        Naive { limits, exact_index, next, window_end, ..Naive::default() }
     }
 
     pub fn check_capacity(&self) -> Result<(), Full> {
@@ -142,10 +138,20 @@ impl Naive {
         Ok(ticket)
     }
 
-    fn expire(&mut self, at: u64) -> Result<(CommitError, u64), CommitError> {
+    /// A transaction that is open, not refused and not expired. One that is due expires here.
+    fn open(&mut self, now: SequencerTime, at: u64) -> Result<Tx, Closed> {
         let (tx, cause) = (WritePointer(at), InvalidCause::Expired);
-        let ticket = self.end(at, Status::Invalid(cause), Event::Invalidated { tx, cause });
-        ticket.map(|ticket| (CommitError::Expired { tx }, ticket)).map_err(CommitError::Overloaded)
+        let entry = self.table.get(&at).cloned().ok_or(Closed::Unknown)?;
+        let ticket = entry.ticket.map(Ticket);
+        Err(match entry.status {
+            Status::Open if now < entry.deadline => return Ok(entry),
+            Status::Open => match self.end(at, Status::Invalid(cause), Event::Invalidated { tx, cause }) {
+                Ok(ticket) => Closed::Error(CommitError::Expired { tx }, Some(Ticket(ticket))),
+                Err(full) => Closed::Error(CommitError::Overloaded(full), None),
+            },
+            Status::Refused => Closed::Error(CommitError::NotInProgress { tx, ended: Status::Refused }, ticket),
+            _ => Closed::Ending(ticket.expect("ended in this run")),
+        })
     }
 
     /// The error for these changes, if any. `actual` is the real sequencer's error, which is accepted only where an
@@ -187,24 +193,13 @@ impl Naive {
         if let Err(error) = self.check_len(changes) {
             return Advice::Fails(error);
         }
-        let Some(entry) = self.table.get(&at).cloned() else { return Advice::Unknown };
-        match (entry.status, entry.ticket.map(Ticket)) {
-            (Status::Open, _) => {}
-            (Status::Refused, ticket) => {
-                let error = CommitError::NotInProgress { tx, ended: Status::Refused };
-                return match ticket {
-                    Some(ticket) => Advice::Refused { error, ticket },
-                    None => Advice::Fails(error),
-                };
-            }
-            (_, ticket) => return Advice::Ending { ticket: ticket.expect("ended in this run") },
-        }
-        if now >= entry.deadline {
-            return match self.expire(at) {
-                Ok((error, ticket)) => Advice::Refused { error, ticket: Ticket(ticket) },
-                Err(error) => Advice::Fails(error),
-            };
-        }
+        let entry = match self.open(now, at) {
+            Ok(entry) => entry,
+            Err(Closed::Error(error, Some(ticket))) => return Advice::Refused { error, ticket },
+            Err(Closed::Error(error, None)) => return Advice::Fails(error),
+            Err(Closed::Ending(ticket)) => return Advice::Ending { ticket },
+            Err(Closed::Unknown) => return Advice::Unknown,
+        };
         if entry.kind == Kind::Long && !changes.is_empty() {
             return Advice::Fails(CommitError::LongWithChanges { tx });
         }
@@ -228,24 +223,13 @@ impl Naive {
         {
             return Decision::Denied(error);
         }
-        let Some(entry) = self.table.get(&at).cloned() else { return Decision::Unknown };
-        match (entry.status, entry.ticket.map(Ticket)) {
-            (Status::Open, _) => {}
-            (Status::Refused, ticket) => {
-                let error = CommitError::NotInProgress { tx, ended: Status::Refused };
-                return match ticket {
-                    Some(ticket) => Decision::Refused { error, ticket },
-                    None => Decision::Denied(error),
-                };
-            }
-            (_, ticket) => return Decision::Ending { ticket: ticket.expect("ended in this run") },
-        }
-        if now >= entry.deadline {
-            return match self.expire(at) {
-                Ok((error, ticket)) => Decision::Refused { error, ticket: Ticket(ticket) },
-                Err(error) => Decision::Denied(error),
-            };
-        }
+        let entry = match self.open(now, at) {
+            Ok(entry) => entry,
+            Err(Closed::Error(error, Some(ticket))) => return Decision::Refused { error, ticket },
+            Err(Closed::Error(error, None)) => return Decision::Denied(error),
+            Err(Closed::Ending(ticket)) => return Decision::Ending { ticket },
+            Err(Closed::Unknown) => return Decision::Unknown,
+        };
         let (known, named) = (entry.checkpoints, submission.checkpoints);
         if known != named {
             return Decision::Denied(CommitError::CheckpointMismatch { tx, known, named });
@@ -283,24 +267,13 @@ impl Naive {
 
     pub fn checkpoint(&mut self, now: SequencerTime, at: u64, number: u32) -> Checkpointing {
         let tx = WritePointer(at);
-        let Some(entry) = self.table.get(&at).cloned() else { return Checkpointing::Unknown };
-        match (entry.status, entry.ticket.map(Ticket)) {
-            (Status::Open, _) => {}
-            (Status::Refused, ticket) => {
-                let error = CommitError::NotInProgress { tx, ended: Status::Refused };
-                return match ticket {
-                    Some(ticket) => Checkpointing::Refused { error, ticket },
-                    None => Checkpointing::Denied(error),
-                };
-            }
-            (_, ticket) => return Checkpointing::Ending { ticket: ticket.expect("ended in this run") },
-        }
-        if now >= entry.deadline {
-            return match self.expire(at) {
-                Ok((error, ticket)) => Checkpointing::Refused { error, ticket: Ticket(ticket) },
-                Err(error) => Checkpointing::Denied(error),
-            };
-        }
+        let entry = match self.open(now, at) {
+            Ok(entry) => entry,
+            Err(Closed::Error(error, Some(ticket))) => return Checkpointing::Refused { error, ticket },
+            Err(Closed::Error(error, None)) => return Checkpointing::Denied(error),
+            Err(Closed::Ending(ticket)) => return Checkpointing::Ending { ticket },
+            Err(Closed::Unknown) => return Checkpointing::Unknown,
+        };
         let known = entry.checkpoints;
         if (1..=known).contains(&number) {
             return Checkpointing::Repeated;
