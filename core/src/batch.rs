@@ -75,11 +75,6 @@ impl Batch {
         lists.into_iter().flat_map(|(ids, used)| ids.iter().map(move |id| (*id, used)))
     }
 
-    /// The IDs that later commits are checked against.
-    pub(crate) fn stored(&self) -> ChangeIds {
-        self.changes.stored()
-    }
-
     /// One bit for each part.
     pub fn all_parts(&self) -> u64 {
         all_parts(self.parts.len())

@@ -292,6 +292,12 @@ impl PointerContext {
     }
 }
 
+/// Takes a pointer, or the end of a range of them, that is encoded without a context.
+pub(crate) fn take_pointer(bytes: &mut &[u8]) -> Result<WritePointer, EventError> {
+    let pointer = WritePointer(take_varint(bytes)?);
+    if pointer > WritePointer::MAX { Err(EventError::OutOfRange) } else { Ok(pointer) }
+}
+
 const FLAG_LONG: u8 = 1;
 const FLAG_DEFERRED: u8 = 2;
 const FLAG_DETACHED: u8 = 4;
@@ -556,29 +562,13 @@ mod tests {
             let mut bytes = Vec::new();
             event.encode(&mut writing, &mut bytes);
             let read = Event::decode(event.kind() as u8, &bytes, &mut reading).unwrap();
-            let owned = match read {
-                Event::Commit { tx, stored } => Event::Commit { tx, stored: stored.iter().collect() },
-                Event::Begin(begin) => Event::Begin(begin),
-                Event::Refused { tx } => Event::Refused { tx },
-                Event::Aborted { tx } => Event::Aborted { tx },
-                Event::Invalidated { tx, cause } => Event::Invalidated { tx, cause },
-                Event::Finished { first, count } => Event::Finished { first, count },
-                Event::Tick { old_end, new_start } => Event::Tick { old_end, new_start },
-                Event::Window { end } => Event::Window { end },
-                Event::Checkpoint { tx, pointer } => Event::Checkpoint { tx, pointer },
-                Event::Truncate { tx } => Event::Truncate { tx },
-                Event::TruncateBefore { bound } => Event::TruncateBefore { bound },
-                Event::Reset { floor } => Event::Reset { floor },
-                Event::Start { boot, first, time } => Event::Start { boot, first, time },
-                Event::Stop { next } => Event::Stop { next },
-                Event::StoreRegistered { name, at_ms } => Event::StoreRegistered { name, at_ms },
-                Event::StoreCleaned { name, bound, at_ms } => Event::StoreCleaned { name, bound, at_ms },
-                Event::StoreRemoved { name } => Event::StoreRemoved { name },
-                Event::BatchRecorded { tx, version, batch } => Event::BatchRecorded { tx, version, batch },
-                Event::BatchApplied { tx, parts } => Event::BatchApplied { tx, parts },
-                Event::BatchAside { tx, is_aside } => Event::BatchAside { tx, is_aside },
-            };
-            assert_eq!(owned, event);
+            // The two have different types, because a decoded commit borrows its IDs.
+            match read {
+                Event::Commit { tx, stored } => {
+                    assert_eq!(Event::Commit { tx, stored: stored.iter().collect() }, event)
+                }
+                other => assert_eq!(format!("{other:?}"), format!("{event:?}")),
+            }
         }
     }
 

@@ -9,7 +9,8 @@
 //! bucket at the image's commit number and replays later commits. A transaction with an older snapshot is refused as
 //! too old, so no update is lost.
 
-use crate::encoding::{EventError, put_name, put_varint, take_name, take_varint};
+use crate::encoding::{EventError, put_name, put_varint, take_byte, take_name, take_varint};
+use crate::event::take_pointer;
 use crate::invalid::{InvalidTransaction, Invalids, WRITES_WITHOUT_DEADLINE_MS};
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::pointer_page::{CHUNK_POINTERS, ChunkWords};
@@ -114,14 +115,14 @@ impl Published {
         }
         let mut state = Published::new(outcomes_max);
         state.boot = take_varint(rest)?;
-        state.read_pointer = WritePointer(take_pointer(rest)?);
+        state.read_pointer = take_pointer(rest)?;
         state.csn = CommitNumber(take_varint(rest)?);
-        state.window_end = WritePointer(take_pointer(rest)?);
-        state.floor = WritePointer(take_pointer(rest)?);
+        state.window_end = take_pointer(rest)?;
+        state.floor = take_pointer(rest)?;
         state.time = SequencerTime(take_varint(rest)?);
-        state.stopped_at = Some(WritePointer(take_pointer(rest)?)).filter(|next| next.0 != 0);
-        state.known_to = take_pointer(rest)?;
-        state.named_to = take_pointer(rest)?;
+        state.stopped_at = Some(take_pointer(rest)?).filter(|next| next.0 != 0);
+        state.known_to = take_pointer(rest)?.0;
+        state.named_to = take_pointer(rest)?.0;
         let invalid_version = take_varint(rest)?;
         let mut before = 0;
         take_pairs(rest, |old_end, new_start| {
@@ -139,9 +140,9 @@ impl Published {
             _ => state.take_invalid(rest)?,
         }
         for _ in 0..take_varint(rest)? {
-            let flags = *rest.split_off_first().ok_or(EventError::TooShort)?;
+            let flags = take_byte(rest)?;
             let is_new = state.open.insert(OpenTransaction {
-                tx: WritePointer(take_pointer(rest)?),
+                tx: take_pointer(rest)?,
                 kind: if flags & FLAG_LONG != 0 { Kind::Long } else { Kind::Short },
                 deferred: flags & FLAG_DEFERRED != 0,
                 detached: flags & FLAG_DETACHED != 0,
@@ -149,7 +150,7 @@ impl Published {
                 checkpoints: 0,
                 deadline: SequencerTime(take_varint(rest)?),
                 snapshot: CommitNumber(take_varint(rest)?),
-                settled: WritePointer(take_pointer(rest)?),
+                settled: take_pointer(rest)?,
             });
             if !is_new {
                 return Err(EventError::OutOfRange.into());
@@ -166,7 +167,7 @@ impl Published {
             state.take_checkpoints(rest)?;
             for _ in 0..take_varint(rest)? {
                 let name = take_name(rest)?;
-                let (bound, registered_ms) = (WritePointer(take_pointer(rest)?), take_varint(rest)?);
+                let (bound, registered_ms) = (take_pointer(rest)?, take_varint(rest)?);
                 let acknowledged_ms = take_varint(rest)?;
                 state.stores.insert(name, RegisteredStore { bound, registered_ms, acknowledged_ms });
             }
@@ -179,7 +180,7 @@ impl Published {
 
     fn take_invalid(&mut self, bytes: &mut &[u8]) -> Result<(), EventError> {
         for _ in 0..take_varint(bytes)? {
-            let (first, end) = (take_pointer(bytes)?, take_pointer(bytes)?);
+            let (first, end) = (take_pointer(bytes)?.0, take_pointer(bytes)?.0);
             self.invalid.load_interval(first, end, SequencerTime(take_varint(bytes)?));
         }
         let mut before = (0, 0);
@@ -209,7 +210,7 @@ impl Published {
 
     fn take_checkpoints(&mut self, bytes: &mut &[u8]) -> Result<(), EventError> {
         for _ in 0..take_varint(bytes)? {
-            let tx = take_pointer(bytes)?;
+            let tx = take_pointer(bytes)?.0;
             let count = take_varint(bytes)?;
             let mut pointers = Vec::new();
             for _ in 0..count {
@@ -239,7 +240,7 @@ fn put_invalid(out: &mut Vec<u8>, before: (u64, u64), (tx, word): (u64, u64)) ->
 }
 
 fn take_invalid(bytes: &mut &[u8], before: (u64, u64)) -> Result<(u64, u64), EventError> {
-    let tx = in_range(before.0 + take_pointer(bytes)?)?;
+    let tx = in_range(before.0 + take_pointer(bytes)?.0)?;
     let packed = take_varint(bytes)?;
     let zigzag = packed >> 4;
     let later = (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64);
@@ -275,11 +276,6 @@ fn put_set(out: &mut Vec<u8>, set: &PointerSet) {
             out.extend_from_slice(&word.to_le_bytes());
         }
     });
-}
-
-/// A pointer, or the end of a range of them.
-fn take_pointer(bytes: &mut &[u8]) -> Result<u64, EventError> {
-    in_range(take_varint(bytes)?)
 }
 
 fn in_range(pointer: u64) -> Result<u64, EventError> {

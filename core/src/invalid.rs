@@ -236,8 +236,7 @@ impl Invalids {
     }
 
     pub(crate) fn clear(&mut self) {
-        let version = self.set.version + 1;
-        *self = Invalids { set: Arc::new(InvalidSet { version, ..InvalidSet::default() }), ..Invalids::default() };
+        *self = Invalids::load(self.set.version + 1);
     }
 
     /// The first transaction or interval whose write deadline is after `time`. `time` must not decrease between calls.

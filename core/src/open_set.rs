@@ -174,11 +174,7 @@ impl OpenSet {
     }
 
     /// Calls `report` with every transaction whose deadline has passed, and again each second while it stays open.
-    pub fn for_each_due(&mut self, now: SequencerTime, report: impl FnMut(&OpenTransaction)) {
-        self.for_some_due(now, usize::MAX, report);
-    }
-
-    /// The same, but stops after the word that reaches `count` transactions. The next call continues there.
+    /// Stops after the word that reaches `count` transactions. The next call continues there.
     pub fn for_some_due(&mut self, now: SequencerTime, mut count: usize, mut report: impl FnMut(&OpenTransaction)) {
         let is_due = |due: u64| due < now.0 - now.0 % TICK_MS;
         while count > 0
@@ -269,7 +265,7 @@ mod tests {
 
     fn due(set: &mut OpenSet, now: u64) -> Vec<u64> {
         let mut reported = Vec::new();
-        set.for_each_due(SequencerTime(now), |open| reported.push(open.tx.0));
+        set.for_some_due(SequencerTime(now), usize::MAX, |open| reported.push(open.tx.0));
         reported.sort();
         reported
     }

@@ -371,7 +371,7 @@ impl Published {
 
     /// Calls `name` with every open transaction whose deadline has passed, at most 64 ms late.
     pub fn for_each_due(&mut self, now: SequencerTime, name: impl FnMut(&OpenTransaction)) {
-        self.open.for_each_due(now, name);
+        self.open.for_some_due(now, usize::MAX, name);
     }
 
     /// As [`Published::for_each_due`], but stops after about `count` transactions. The next call names the next ones.

@@ -330,7 +330,7 @@ pub fn resume_with(limits: Limits, from: Resume, recovered: RecoveredConflicts) 
         held_ids,
         reservations: Default::default(),
         large: LargeSlot::default(),
-        admission: admission::Admission::new(),
+        admission: admission::Admission::default(),
     });
     let publisher = Publisher::new(sequencer.clone(), consumer, replacer);
     (sequencer, publisher)

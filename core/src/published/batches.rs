@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use super::{Applied, ApplyError, Published};
 use crate::batch::{BATCH_LEASE_MS_MAX, Batch, BatchPart};
-use crate::encoding::{EventError, put_varint, take_varint};
+use crate::encoding::{EventError, put_varint, take_byte, take_varint};
+use crate::event::take_pointer;
 use crate::invalid::InvalidTransaction;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::transaction::{InvalidCause, Kind};
@@ -104,11 +105,8 @@ impl Batches {
         for _ in 0..take_varint(bytes)? {
             let (tx, version) = (take_pointer(bytes)?, take_pointer(bytes)?);
             let (snapshot, applied) = (CommitNumber(take_varint(bytes)?), take_varint(bytes)?);
-            let is_aside = bytes.split_off_first().ok_or(EventError::TooShort)? == &1;
-            let mut further = Vec::new();
-            for _ in 0..take_varint(bytes)? {
-                further.push(take_pointer(bytes)?);
-            }
+            let is_aside = take_byte(bytes)? == 1;
+            let further = (0..take_varint(bytes)?).map(|_| take_pointer(bytes)).collect::<Result<_, _>>()?;
             let batch = Arc::new(Batch::decode(bytes)?);
             batches.insert(tx, RecordedBatch { batch, version, snapshot, applied, is_aside, further });
         }
@@ -116,13 +114,6 @@ impl Batches {
             batches.late.push_back((SequencerTime(take_varint(bytes)?), take_pointer(bytes)?));
         }
         Ok(batches)
-    }
-}
-
-fn take_pointer(bytes: &mut &[u8]) -> Result<WritePointer, EventError> {
-    match take_varint(bytes)? {
-        pointer if pointer > WritePointer::MAX.0 => Err(EventError::OutOfRange),
-        pointer => Ok(WritePointer(pointer)),
     }
 }
 

@@ -48,6 +48,7 @@ pub struct Admitted {
     pub awaited: Option<Ticket>,
 }
 
+#[derive(Default)]
 pub(crate) struct Admission {
     /// Plain begins are durably allowed, and the publisher has yet to take note of the last one.
     is_in_use: AtomicBool,
@@ -72,14 +73,6 @@ struct State {
 }
 
 impl Admission {
-    pub(crate) fn new() -> Admission {
-        Admission {
-            is_in_use: AtomicBool::new(false),
-            longest_ms: AtomicU64::new(0),
-            state: Mutex::new(State::default()),
-        }
-    }
-
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

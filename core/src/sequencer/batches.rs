@@ -85,7 +85,7 @@ impl Sequencer {
         batch: &Batch,
         scratch: &mut Scratch,
     ) -> Result<(CommitNumber, Ticket), Full> {
-        let mut stored = batch.stored();
+        let mut stored = batch.changes.stored();
         let claims = self.index.claim(&batch.changes, scratch);
         let large = self.large.under_way();
         let (ticket, csn) = self.ring.push_commit(|_, csn| {
