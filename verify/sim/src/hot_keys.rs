@@ -13,6 +13,8 @@ pub enum HotKeyBug {
     FoldDropsAdd,
     /// A queue is not passed on when its holder ends or dies.
     LeaseOutlivesHolder,
+    /// A transaction that asks for a reservation begins without one.
+    ReservationIgnored,
 }
 
 /// The bugs of queues and adds, each with its command-line name and description.
@@ -20,6 +22,7 @@ pub const HOT_KEY_BUGS: &[(&str, HotKeyBug, &str)] = &[
     ("add-overlooks-write", HotKeyBug::AddOverlooksWrite, "an add commits over a concurrent write of its counter"),
     ("fold-drops-add", HotKeyBug::FoldDropsAdd, "a fold leaves out one of the adds that it removes"),
     ("lease-outlives-holder", HotKeyBug::LeaseOutlivesHolder, "a queue is not passed on when its holder ends or dies"),
+    ("reservation-ignored", HotKeyBug::ReservationIgnored, "a transaction begins without the reservation it asked for"),
 ];
 
 thread_local! {

@@ -81,7 +81,7 @@ bugs! {
             "checkpoints are answered before they are durable",
         AbortOnDisconnect, "abort-on-disconnect", hook = abort_on_disconnect:
             "a disconnect aborts transactions that may have written",
-        ReturnIgnored, "return-ignored", hook = return_ignored:
+        ReturnIgnored, "return-ignored", hook = return_ignored, also_cluster = true:
             "a session that reconnects is treated as a new one",
         RefusalSeenEarly, "refusal-seen-early", hook = refusal_seen_early:
             "a status query reports refusals before they are durable",
@@ -127,9 +127,9 @@ bugs! {
             "a write that finds a copy-on-write disk full ends the server",
         RetrySyncsOnly, "retry-syncs-only":
             "a write that found the disk full is synced again but not written again",
-        CleanEarly, "clean-early", hook = clean_early:
+        CleanEarly, "clean-early", hook = clean_early, also_cluster = true:
             "the clean bound passes an ended transaction whose client may still write",
-        LongBeginUnlogged, "long-begin-unlogged", hook = long_begin_unlogged:
+        LongBeginUnlogged, "long-begin-unlogged", hook = long_begin_unlogged, also_cluster = true:
             "a begin with a long timeout is answered before it is durable",
         CleanedBeyond, "cleaned-beyond", hook = cleaned_beyond, also_cluster = true:
             "the server records a higher clean bound than the store acknowledged",
@@ -137,7 +137,7 @@ bugs! {
             "an atomic batch is visible before it is fully applied",
         ReplayOlder, "replay-older", batch = ReplayOlder, also_cluster = true:
             "a batch that another applier takes over supersedes newer writes",
-        LateApplier, "late-applier", batch = LateApplier:
+        LateApplier, "late-applier", batch = LateApplier, also_cluster = true:
             "versions that supersede a batch are collected while an applier may still write it",
         GarbageByPointer, "gc-by-pointer-order", hook = bound_by_pointers, also_cluster = true:
             "the visibility bound is the smallest open pointer",

@@ -27,6 +27,8 @@ pub(crate) enum Role {
     Operator,
     /// Plain transactions after the faults, which show whether a cluster with a stalled disk serves.
     Prober,
+    /// Plain transactions at the end of a run, until one with a pointer above this one has committed.
+    Finisher(u64),
 }
 
 /// One unit of work and its progress.

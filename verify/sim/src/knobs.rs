@@ -211,14 +211,16 @@ impl Knobs {
         knobs.behavior.same_boot = run.plant == Some(Bug::SameBoot);
         knobs.options.batch_plant = run.plant.and_then(Bug::in_batches);
         knobs.options.log.cuts_damage = run.plant == Some(Bug::CutMiddle);
+        knobs.slices_commits = run.plant.is_none() && seed.is_multiple_of(if run.nodes > 0 { 3 } else { 7 });
         if run.nodes > 0 {
-            knobs.slices_commits = run.plant.is_none() && seed.is_multiple_of(3);
             knobs.add_peers(rng, run);
         }
-        // Two runs in five have hot keys. Those with another injected bug have none: it would only take longer to find.
-        if HotKeyBug::any_is_injected() || (run.plant.is_none() && matches!(seed % 5, 2 | 4)) {
+        // Three runs in five have hot keys. Those with another injected bug have none: it would only take longer to find.
+        if HotKeyBug::any_is_injected() || (run.plant.is_none() && matches!(seed % 5, 0 | 2 | 4)) {
             knobs.add_hot_keys(rng);
-            knobs.work.has_priorities = !HotKeyBug::any_is_injected() && seed % 10 == 4;
+            // Priorities turn off the checks of a queue's order, so only one of the three has them.
+            knobs.work.has_priorities = HotKeyBug::ReservationIgnored.is_injected()
+                || (!HotKeyBug::any_is_injected() && seed.is_multiple_of(5));
         }
         knobs
     }
@@ -269,7 +271,7 @@ impl Knobs {
                 ..ServerLimits::default()
             },
             behavior: DiskBehavior { write_us, job_us: (100, 5_000), capacity_bytes: u64::MAX, ..Default::default() },
-            instant_writes: 0,
+            instant_writes: [0, 0, 32][rng.usize(..3)],
             slices_commits: false,
             net: NetworkKnobs {
                 turn_us: if rng.bool() { (1, 50) } else { (20, 2_000) },
@@ -322,6 +324,10 @@ impl Knobs {
         });
         // The reaction to a stalled disk is timed by a new client, for which there must be room.
         (options.limits.open_max, limits.connections_max) = (256, 1_000);
+        if rng.bool() {
+            // No outcome is forgotten, so every member must know every commit.
+            options.outcomes_max = 1 << 14;
+        }
         limits.grace_ms = rng.u64(100..5_000);
         behavior.job_us = (100, 20_000);
         self.instant_writes = [4, 32, 128][rng.usize(..3)];
@@ -398,6 +404,7 @@ fn draw_cluster_faults(rng: &mut fastrand::Rng) -> Vec<(Fault, u32)> {
         (Fault::Hang, 2),
         (Fault::Slow, 1),
         (Fault::Die, 2),
+        (Fault::Quiet, 1),
         (Fault::Noise, 1),
     ];
     weigh(rng, usual)

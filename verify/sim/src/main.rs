@@ -126,7 +126,7 @@ fn run(arguments: &Arguments) -> ExitCode {
                 caught.push(report_bug(arguments, name, what, &campaign(arguments, Some(*bug)).run()));
             }
             for (name, bug, what) in HOT_KEY_BUGS {
-                if is_wanted(*name) && (arguments.nodes.is_none() || bug.also_breaks_cluster()) {
+                if is_wanted(*name) {
                     caught.push(report_bug(arguments, name, what, &campaign(arguments, None).run_with(*bug)));
                 }
             }

@@ -174,9 +174,9 @@ OF_A_CLUSTER {
     ManyCommits: "there were more than 200 commits",
 } }
 
-/// A rare state of queues or adds. [`Probe`] is exhaustive, and so has no variants for them.
+/// Further rare states. [`Probe`] is exhaustive, and so has no variants for them.
 #[derive(Clone, Copy)]
-pub(crate) enum HotProbe {
+pub(crate) enum ExtraProbe {
     FollowedCommit,
     LeaseExpired,
     WaitedOut,
@@ -184,10 +184,13 @@ pub(crate) enum HotProbe {
     Folded,
     StillQueued,
     LostToReservation,
+    BatchUnderNext,
+    CheckpointsUnderNext,
+    AddUnderNext,
 }
 
-/// In the order of [`HotProbe`].
-const HOT: [&str; 7] = [
+/// In the order of [`ExtraProbe`].
+const EXTRA: [&str; 10] = [
     "a queued begin waited for its predecessor's commit",
     "a queued begin waited for a lease to expire",
     "a queued begin reached its waiting time",
@@ -195,6 +198,9 @@ const HOT: [&str; 7] = [
     "adds to a counter were folded",
     "a begin with priority had to queue again",
     "a commit was refused for a reservation",
+    "a batch was recorded in one run and committed in a later one",
+    "a transaction with checkpoints began in one run and committed in a later one",
+    "an add began in one run and committed in a later one",
 ];
 
 /// The states of a server that cluster runs must reach too, which shows that their clients make every kind of call.
@@ -232,7 +238,7 @@ pub struct Probes {
     table: &'static [(Probe, &'static str)],
     /// Requests that workers decided. [`Probe`] is exhaustive, and so has no variant for them.
     pub(crate) worker_requests: u64,
-    hot: [u64; HOT.len()],
+    extra: [u64; EXTRA.len()],
 }
 
 impl Default for Probes {
@@ -241,7 +247,7 @@ impl Default for Probes {
             counts: [0; OF_A_SERVER.len() + OF_A_CLUSTER.len()],
             table: OF_A_SERVER,
             worker_requests: 0,
-            hot: [0; HOT.len()],
+            extra: [0; EXTRA.len()],
         }
     }
 }
@@ -261,8 +267,8 @@ impl Probes {
         self.counts[probe as usize] += u64::from(condition);
     }
 
-    pub(crate) fn hit_hot(&mut self, probe: HotProbe, condition: bool) {
-        self.hot[probe as usize] += u64::from(condition);
+    pub(crate) fn hit_extra(&mut self, probe: ExtraProbe, condition: bool) {
+        self.extra[probe as usize] += u64::from(condition);
     }
 
     /// Counts several occurrences.
@@ -278,7 +284,7 @@ impl Probes {
     /// Adds another run's counts.
     pub fn join(&mut self, other: &Probes) {
         self.counts.iter_mut().zip(&other.counts).for_each(|(ours, theirs)| *ours += theirs);
-        self.hot.iter_mut().zip(&other.hot).for_each(|(ours, theirs)| *ours += theirs);
+        self.extra.iter_mut().zip(&other.extra).for_each(|(ours, theirs)| *ours += theirs);
         self.table = other.table;
         self.worker_requests += other.worker_requests;
     }
@@ -292,7 +298,7 @@ impl Probes {
         let shared =
             OF_A_SERVER.iter().filter(|(probe, _)| self.table == OF_A_CLUSTER && ALSO_OF_A_CLUSTER.contains(probe));
         let probes = self.table.iter().chain(shared).map(|(probe, text)| (self.count(*probe), *text));
-        probes.chain([(self.worker_requests, "a worker decided a request")]).chain(self.hot.into_iter().zip(HOT))
+        probes.chain([(self.worker_requests, "a worker decided a request")]).chain(self.extra.into_iter().zip(EXTRA))
     }
 }
 

@@ -15,7 +15,7 @@ use seriatim_wire::Queue;
 use crate::injected_bugs::SimHooks;
 use crate::invariants;
 use crate::network::SimNetwork;
-use crate::probes::{HotProbe, Probes};
+use crate::probes::{ExtraProbe, Probes};
 use crate::reply_monitor::QueueTraffic;
 use crate::violation::{CheckResult, ensure};
 
@@ -121,7 +121,7 @@ impl QueueChecker {
                 ensure(passed.is_none(), invariants::QUEUE_ORDER, || format!("{waiter:?} overtook {passed:?}"))?;
                 self.pass_lease(tx, &waiter, first_end, probes)?;
             } else {
-                probes.hit_hot(HotProbe::WaitedOut, waiter.joined.is_some() && !self.has_priorities);
+                probes.hit_extra(ExtraProbe::WaitedOut, waiter.joined.is_some() && !self.has_priorities);
             }
             self.queues.entry(waiter.queue.id).or_default().leases.push((tx, now + LEASE));
             self.waiters
@@ -180,11 +180,11 @@ impl QueueChecker {
         let (status, has_waited) = (status(last.tx), waiter.joined.is_some());
         let is_running = matches!(status, Status::Open | Status::Recorded | Status::Deciding);
         if self.now >= last.until && !last.is_deciding {
-            probes.hit_hot(HotProbe::LeaseExpired, has_waited && is_running);
+            probes.hit_extra(ExtraProbe::LeaseExpired, has_waited && is_running);
             return Ok(());
         }
         if let Status::Committed(csn) = status {
-            probes.hit_hot(HotProbe::FollowedCommit, has_waited);
+            probes.hit_extra(ExtraProbe::FollowedCommit, has_waited);
             self.must_see.insert(tx, csn);
         }
         // A batch that has just been recorded is open again, and its lease may be over.

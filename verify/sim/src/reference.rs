@@ -75,6 +75,8 @@ pub(crate) struct TxRecord {
     pub snapshot: u64,
     /// For an atomic batch, the last commit number when it was recorded.
     recorded_after: Option<u64>,
+    /// For an atomic batch, the number of server starts before it was recorded.
+    pub recorded_boots: Option<usize>,
     /// Pointers of its durable checkpoints.
     pub checkpoints: Vec<WritePointer>,
     pub requested: Requested,
@@ -104,6 +106,7 @@ impl TxRecord {
             deadline: SequencerTime::NEVER,
             snapshot,
             recorded_after: None,
+            recorded_boots: None,
             checkpoints: Vec::new(),
             requested: Requested::default(),
             submitted: None,
@@ -158,7 +161,7 @@ pub(crate) struct GroupEffects {
     pub unaccounted: u64,
     pub survivors: u64,
     pub survivors_expired: u64,
-    pub committed_after_restart: u64,
+    pub committed_after_restart: Vec<WritePointer>,
     pub truncated: u64,
     pub truncated_before: u64,
     pub pruned: u64,
@@ -312,8 +315,9 @@ impl Reference {
         match event {
             Event::Begin(begin) => self.begin(begin),
             Event::Commit { tx, stored } => {
-                let begun = self.transactions.get(tx).map_or(0, |known| known.boots);
-                effects.committed_after_restart += u64::from(begun != self.boots.len());
+                if self.transactions.get(tx).is_some_and(|known| known.boots != self.boots.len()) {
+                    effects.committed_after_restart.push(*tx);
+                }
                 self.commit(*tx, stored)
             }
             Event::Refused { tx } => {
@@ -434,9 +438,9 @@ impl Reference {
     /// Records an atomic batch. It will commit, and until then no other transaction may write its write set or, if it
     /// is serializable, its read set.
     fn record(&mut self, tx: WritePointer, version: WritePointer, changes: &ChangeSet) -> CheckResult {
-        let csn = self.csn();
+        let (csn, boots) = (self.csn(), self.boots.len());
         let known = self.open(tx, "recorded")?;
-        (known.tx_state, known.recorded_after) = (TxState::Recorded, Some(csn));
+        (known.tx_state, known.recorded_after, known.recorded_boots) = (TxState::Recorded, Some(csn), Some(boots));
         let (snapshot, submitted) = (known.snapshot, known.submitted.clone());
         let is_asked = version == tx && submitted.is_some_and(|submitted| submitted.changes == *changes);
         ensure(is_asked, invariants::OUTCOME, || {

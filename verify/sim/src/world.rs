@@ -23,7 +23,7 @@ use crate::injected_bugs::{inject, slice_small_commits};
 use crate::invariants;
 use crate::job::{Job, Role};
 use crate::knobs::{JobKind, Knobs};
-use crate::probes::{HotProbe, Probe, Probes};
+use crate::probes::{ExtraProbe, Probe, Probes};
 use crate::queue::{Event, Queue};
 use crate::recorder::Recorder;
 use crate::reference::Reference;
@@ -173,8 +173,24 @@ impl World {
         Ok(())
     }
 
+    /// No fault may leave a server or a session unable to commit.
+    fn commit_from_every_client(&mut self) -> CheckResult {
+        for client in 0..self.clients.len() {
+            if self.clients[client].role != Role::Operator {
+                self.clients[client].role = Role::Finisher(self.received.pointer());
+                if self.clients[client].workers[0].is_idle() {
+                    self.idle(client, 0);
+                }
+            }
+        }
+        self.run_until(invariants::LIVE, "a client does not commit", LIVENESS_US, |world| {
+            !world.clients.iter().any(|client| matches!(client.role, Role::Finisher(_)))
+        })
+    }
+
     /// Lets all work end, applies leftover batches, and checks the final state of the store and of every server.
     fn finish(&mut self) -> CheckResult {
+        self.commit_from_every_client()?;
         let until = self.now() + LIVENESS_US;
         while self.phase != Phase::Done {
             (0..32).try_for_each(|_| self.step())?;
@@ -278,7 +294,7 @@ impl World {
         let Some((visible, snapshot)) = self.leader().and_then(|leader| self.bounds(leader)) else { return Ok(()) };
         self.check_visible(visible)?;
         let has_folded = self.store.fold(visible, &snapshot);
-        self.probes.hit_hot(HotProbe::Folded, has_folded);
+        self.probes.hit_extra(ExtraProbe::Folded, has_folded);
         let before = self.store.collected;
         self.store.collect(visible, &snapshot);
         self.probes.hit_if(self.store.collected > before, Probe::GarbageCollected);

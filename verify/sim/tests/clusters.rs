@@ -12,7 +12,8 @@ fn campaign(first_seed: u64, seeds: u64, nodes: usize) -> Campaign {
 
 #[test]
 fn three_members_keep_every_invariant() {
-    assert_passes(&campaign(1, 8, 3));
+    let missed = assert_passes(&campaign(1, 40, 3)).probes.missed();
+    assert!(!missed.iter().any(|state| state.ends_with("committed in a later one")), "no election: {missed:?}");
 }
 
 #[test]

@@ -34,6 +34,11 @@ fn lease_that_outlives_its_holder_is_found() {
 }
 
 #[test]
+fn ignored_reservation_is_found() {
+    assert_found(HotKeyBug::ReservationIgnored, 0, "during its reservation");
+}
+
+#[test]
 fn short_campaign_reaches_the_states_of_hot_keys() {
     let tally = campaign(1, 40, 0).run();
     assert_eq!(tally.failure.and_then(|failure| failure.violation), None);

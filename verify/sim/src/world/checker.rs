@@ -13,9 +13,9 @@ use crate::call::{Call, CallContext, CallResult};
 use crate::disk::lock;
 use crate::invariants;
 use crate::log_reader::WrittenGroup;
-use crate::probes::{HotProbe, Probe};
+use crate::probes::{ExtraProbe, Probe};
 use crate::reference::TxState;
-use crate::store::{BULK, Key, LATE, Version, first_value};
+use crate::store::{ADDS, BULK, Key, LATE, Version, first_value};
 use crate::violation::{CheckResult, ensure, violation};
 use crate::world::World;
 
@@ -36,6 +36,8 @@ pub(crate) struct Received {
     fences: FxHashMap<u64, Vec<WritePointer>>,
     /// The change IDs that any begin has asked to reserve.
     reserved: FxHashSet<u64>,
+    /// When the last two groups became durable.
+    groups_us: [u64; 2],
 }
 
 impl Received {
@@ -76,7 +78,6 @@ impl World {
         self.probes.add(Probe::InvalidCleaned, seen.rolled_back_invalid);
         self.probes.add(Probe::Unaccounted, seen.unaccounted);
         self.probes.add(Probe::Survived, seen.survivors);
-        self.probes.add(Probe::CommittedAfterRestart, seen.committed_after_restart);
         self.probes.add(Probe::InvalidTruncated, seen.truncated);
         self.probes.add(Probe::Pruned, seen.pruned);
         self.probes.add(Probe::PrunedUnaccounted, seen.forgotten_unaccounted);
@@ -84,26 +85,43 @@ impl World {
         self.probes.add(Probe::SpareRemoved, seen.stores_removed);
         self.probes.add(Probe::SlicedCommit, seen.sliced_commits);
         self.probes.add(Probe::OpenAtTakeover, seen.survivors);
-        self.probes.add(Probe::CommittedUnderNext, seen.committed_after_restart);
+        for known in seen.committed_after_restart.iter().map(|tx| &self.reference.transactions[tx]) {
+            self.probes.hit(if self.knobs.is_cluster() {
+                Probe::CommittedUnderNext
+            } else {
+                Probe::CommittedAfterRestart
+            });
+            let is_older_batch = known.recorded_boots.is_some_and(|boots| boots < self.reference.boots.len());
+            self.probes.hit_extra(ExtraProbe::BatchUnderNext, is_older_batch);
+            self.probes.hit_extra(ExtraProbe::CheckpointsUnderNext, !known.checkpoints.is_empty());
+            let is_add = known
+                .submitted
+                .as_ref()
+                .is_some_and(|submitted| submitted.writes.iter().any(|write| write.key == ADDS));
+            self.probes.hit_extra(ExtraProbe::AddUnderNext, is_add);
+        }
         if seen.is_reset {
             self.follow_reset(&seen.forgotten);
         }
         self.check_forgotten(&seen.forgotten)?;
-        seen.orphans.iter().try_for_each(|tx| self.check_orphan(*tx))
+        let [earlier_us, last_us] = self.received.groups_us;
+        self.received.groups_us = [last_us, self.now()];
+        seen.orphans.iter().try_for_each(|tx| self.check_orphan(*tx, earlier_us))
     }
 
-    /// A transaction may end for a disconnect only if its session really has been without a connection.
-    fn check_orphan(&self, tx: WritePointer) -> CheckResult {
+    /// A transaction may end for a disconnect only if its session really has been without a connection. Replication may
+    /// take any time, but a group is only opened once the one two before it is durable, at `opened_us`.
+    fn check_orphan(&self, tx: WritePointer, opened_us: u64) -> CheckResult {
         let Some(known) = self.reference.transactions.get(&tx).filter(|known| known.session != 0) else {
             return Ok(());
         };
         let Some(client) = self.clients.iter().find(|client| client.session() == known.session) else { return Ok(()) };
-        let since_us = client.connection().and_then(|connection| self.connections.works_since_us(connection));
+        let connection = self.leader().and_then(|leader| client.connection_to(leader));
+        let since_us = connection.and_then(|connection| self.connections.works_since_us(connection));
         // Disk and server faults can delay a decision's log write until the client is back.
-        let before_us = self.now().saturating_sub(DURABLE_WITHIN_US);
+        let before_us = if self.knobs.is_cluster() { opened_us } else { self.now() }.saturating_sub(DURABLE_WITHIN_US);
         let is_there = since_us.is_some_and(|since_us| since_us < before_us) && self.disturbances.until_us < before_us;
-        // A client of a cluster may be connected to another member, and replication may take any time.
-        ensure(!is_there || self.knobs.is_cluster(), invariants::ROLLED_BACK, || {
+        ensure(!is_there, invariants::ROLLED_BACK, || {
             format!("{tx} was ended for a disconnect, but its client has been connected since {since_us:?}")
         })
     }
@@ -391,7 +409,7 @@ impl World {
         label: Option<&str>,
     ) -> CheckResult {
         if csn == 0 {
-            self.probes.hit_hot(HotProbe::LostToReservation, true);
+            self.probes.hit_extra(ExtraProbe::LostToReservation, true);
             return ensure(self.received.reserved.contains(&id), invariants::RESERVED, || {
                 format!("{tx} lost {id:#x} to a reservation that nobody asked for")
             });

@@ -254,6 +254,10 @@ impl World {
         let Some(link) = me.link.as_mut() else { return };
         let (session, worker_state) = (&mut link.session, &mut me.workers[worker]);
         let Some(call) = worker_state.call() else { return };
+        if self.rng.u8(..16) == 0 {
+            // A reply that needs neither a lease nor the disk comes first.
+            session.ping(b"");
+        }
         let slot = match call {
             Call::Begin(count) => {
                 let (options, label) = (worker_state.options(), worker_state.label().map(Arc::from));

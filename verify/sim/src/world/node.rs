@@ -10,6 +10,7 @@ use seriatim_wal::OpenError;
 
 use crate::clock::{NodeClock, SimClock};
 use crate::disk::{Disk, NodeStorage, Stalls, Torn, lock};
+use crate::hot_keys::HotKeyBug;
 use crate::injected_bugs::SimHooks;
 use crate::invariants;
 use crate::knobs::{CLOCK_RATES, Knobs};
@@ -162,6 +163,9 @@ impl World {
         }
         let node = &mut self.nodes[index];
         pipeline.add_workers(node.workers.count);
+        if HotKeyBug::ReservationIgnored.is_injected() {
+            pipeline.set_reservation_max(std::time::Duration::ZERO);
+        }
         node.id = pipeline.member_id().unwrap_or_default();
         node.seen = pipeline.inspect_member().map_or(0, |(member, ..)| member.positions().1);
         node.queues.end_run();
@@ -327,8 +331,9 @@ impl World {
         self.probes.add(Probe::SnapshotDelta, seen.deltas);
         self.probes.add(Probe::DigestChecked, seen.digests);
         self.probes.add(Probe::PartialRead, seen.partial_reads);
-        // A leader's replies wait while it has no lease.
+        // A leader's replies wait while it has no lease, and a turn stops reading a connection at each sliced frame.
         if !self.knobs.is_cluster()
+            && !self.knobs.slices_commits
             && let Some((connection, PendingRequest { id, op, .. })) = network.overdue()
         {
             return violation(invariants::BEGIN, format!("request {id}, op {op}, of connection {connection} waits"));

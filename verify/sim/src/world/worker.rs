@@ -25,7 +25,7 @@ use crate::violation::{CheckResult, ensure};
 use crate::world::{Phase, World};
 
 /// The usual jobs of a reader, with their weights.
-const QUERIES: [(JobKind, u32); 2] = [(JobKind::Read, 1), (JobKind::Timestamps, 2)];
+const QUERIES: [(JobKind, u32); 3] = [(JobKind::Read, 1), (JobKind::Timestamps, 2), (JobKind::Query, 2)];
 
 /// A logical thread of a client, which runs one job at a time.
 #[derive(Default)]
@@ -156,7 +156,7 @@ impl World {
             // A resize takes many changes, and should happen while faults are still injected.
             Role::Operator if !self.is_complete() && !self.once_in(8) => (1_000, 200_000),
             Role::Operator => self.knobs.work.manage_us,
-            Role::Prober => (20_000, 200_000),
+            Role::Prober | Role::Finisher(_) => (20_000, 200_000),
             Role::Writer | Role::Reader => self.knobs.work.think_us,
         };
         let at = self.within(pause_us).max(self.disturbances.quiet_to_us);
@@ -256,6 +256,7 @@ impl World {
                 None => self.idle(client, worker),
             },
             Role::Prober => self.start_job(client, worker, Job::patient_write()),
+            Role::Finisher(_) if worker == 0 => self.start_job(client, worker, Job::patient_write()),
             _ if self.phase != Phase::Safety => {}
             _ if self.now() < self.disturbances.quiet_to_us => self.idle(client, worker),
             _ => {

@@ -5,7 +5,7 @@ use seriatim_core::Snapshot;
 use crate::invariants;
 use crate::job::Job;
 use crate::knobs::JobKind;
-use crate::probes::HotProbe;
+use crate::probes::ExtraProbe;
 use crate::store::{ADDS, PLAIN};
 use crate::violation::{CheckResult, ensure};
 use crate::world::World;
@@ -34,7 +34,7 @@ impl World {
         let missed =
             |key: usize| self.reference.history[key].iter().rfind(|write| begun < write.csn && write.csn < csn);
         let is_blind = *kind == JobKind::Add && reading.keys.is_empty();
-        self.probes.hit_hot(HotProbe::AddsPassed, is_blind && missed(ADDS).is_some());
+        self.probes.hit_extra(ExtraProbe::AddsPassed, is_blind && missed(ADDS).is_some());
         let rival = missed(PLAIN).or(missed(ADDS).filter(|_| !is_blind));
         ensure(rival.is_none(), invariants::COUNTER, || {
             format!("commit {csn} ({kind:?}) began on {begun} and changed the counter over {rival:?}")

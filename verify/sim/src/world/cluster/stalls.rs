@@ -44,7 +44,6 @@ impl World {
     pub fn check_stalls(&mut self) -> CheckResult {
         self.knobs.faults.down_us = (1_000, 20_000);
         self.disturbances.extend_to(self.now());
-        let prober = self.clients.len();
         self.add_client(Role::Prober);
         self.run_until(invariants::LIVE, "no resize", LIVENESS_US, |world| world.cluster.lifecycle.is_over())?;
         self.expect_commit(LIVENESS_US)?;
@@ -87,8 +86,6 @@ impl World {
             }
         }
         self.nodes.iter_mut().for_each(|node| node.stalls.end());
-        // Like every writer, it now finishes its job and starts no other.
-        self.clients[prober].role = Role::Writer;
         let is_quiet = |world: &World| !world.nodes.iter().any(Node::reports_stall);
         self.run_until(invariants::STALL_REPORTED, "the alarm outlasts the stall", LIVENESS_US, is_quiet)
     }

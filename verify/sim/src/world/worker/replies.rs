@@ -5,9 +5,9 @@ use seriatim_wire::ErrorCode;
 
 use crate::call::{Call, CallResult};
 use crate::invariants;
-use crate::job::{Job, Stage};
+use crate::job::{Job, Role, Stage};
 use crate::knobs::JobKind;
-use crate::probes::{HotProbe, Probe};
+use crate::probes::{ExtraProbe, Probe};
 use crate::recorder::Observed;
 use crate::reference::TxState;
 use crate::store::{Write, range_id};
@@ -138,7 +138,7 @@ impl World {
     fn refused_by_server(&mut self, client: usize, worker: usize, call: Call, code: ErrorCode, asked: u64) {
         self.probes.hit_if(code == ErrorCode::DiskFull, Probe::DiskFull);
         self.probes.hit_if(code == ErrorCode::DiskFull, Probe::DiskFullSaid);
-        self.probes.hit_hot(HotProbe::StillQueued, code == ErrorCode::StillQueued);
+        self.probes.hit_extra(ExtraProbe::StillQueued, code == ErrorCode::StillQueued);
         let is_ring = code == ErrorCode::Overloaded && asked == Full::EventRing as u64;
         self.probes.hit_if(is_ring, Probe::RingFull);
         let in_doubt = self.worker(client, worker).is_in_doubt();
@@ -197,6 +197,9 @@ impl World {
                 self.store.write(key, version);
             }
         }
+        if matches!(self.clients[client].role, Role::Finisher(above) if tx.0 > above) {
+            self.clients[client].role = Role::Writer;
+        }
         self.note("committed", &[("client", client as u64), ("tx", tx.0)]);
         self.idle(client, worker);
         Ok(())
@@ -221,7 +224,8 @@ impl World {
                 self.probes.hit_if(was_read, Probe::SerializableRefused);
                 self.probes.hit_if(change_id == range_id().0, Probe::RangeRefused);
                 self.worker(client, worker).saw_winner = csn.0;
-                self.roll_back(client, worker, tx);
+                // A refusal is final, also for a client that asks again.
+                if self.once_in(8) { self.call_now(client, worker, call) } else { self.roll_back(client, worker, tx) }
             }
             CommitError::TooOld { .. } | CommitError::Expired { .. } | CommitError::Held { .. } => {
                 self.roll_back(client, worker, tx);
