@@ -197,33 +197,31 @@ fn end(served: &Served, tx: &str, headers: &[&str]) -> (String, String) {
 
 #[test]
 fn admin_port_lists_and_ends_transactions_if_permitted() {
-    for io_threads in ["0", "1"] {
-        let served = Served::start(&["--io-threads", io_threads]);
-        let client = served.connect();
-        let open = client.begin_as(BeginOptions::default(), "billing").unwrap();
-        let told = json(&served, "/transactions");
-        let (row, tx) = (&told["transactions"][0], open.write_pointer().0.to_string());
-        assert_eq!((row["tx"].as_str(), row["label"].as_str()), (Some(tx.as_str()), Some("billing")), "{told}");
-        assert!(row.get("session").is_none(), "a session ID gives access to its transactions: {told}");
+    let served = Served::start(&[]);
+    let client = served.connect();
+    let open = client.begin_as(BeginOptions::default(), "billing").unwrap();
+    let told = json(&served, "/transactions");
+    let (row, tx) = (&told["transactions"][0], open.write_pointer().0.to_string());
+    assert_eq!((row["tx"].as_str(), row["label"].as_str()), (Some(tx.as_str()), Some("billing")), "{told}");
+    assert!(row.get("session").is_none(), "a session ID gives access to its transactions: {told}");
 
-        let refused = |headers: &[&str], status: &str| {
-            let (head, body) = end(&served, &tx, headers);
-            assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{headers:?}: {head} {body}");
-        };
-        // A foreign web page can send the first request, and with DNS rebinding the second.
-        refused(&["Host: 127.0.0.1:7601"], "403");
-        refused(&["Host: evil.example", "x-seriatim: 1"], "421");
-        let (head, body) = end(&served, &tx, &["Host: 127.0.0.1:7601", "x-seriatim: 1"]);
-        assert!(head.starts_with("HTTP/1.1 200 ") && body.contains("invalid"), "{head} {body}");
-        refused(&["Host: 127.0.0.1:7601", "x-seriatim: 1"], "200");
-        assert!(open.commit(&ChangeSet::default()).is_err());
-        let committed = client.begin(BeginOptions::default()).unwrap();
-        let tx = committed.write_pointer().0.to_string();
-        committed.commit(&ChangeSet::of_writes([&b"k"[..]])).unwrap();
-        let (head, body) = end(&served, &tx, &["Host: localhost", "x-seriatim: 1"]);
-        assert!(head.starts_with("HTTP/1.1 409 ") && body.contains("committed already"), "{head} {body}");
-        assert!(end(&served, "none", &["Host: localhost", "x-seriatim: 1"]).0.starts_with("HTTP/1.1 400 "));
-    }
+    let refused = |headers: &[&str], status: &str| {
+        let (head, body) = end(&served, &tx, headers);
+        assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{headers:?}: {head} {body}");
+    };
+    // A foreign web page can send the first request, and with DNS rebinding the second.
+    refused(&["Host: 127.0.0.1:7601"], "403");
+    refused(&["Host: evil.example", "x-seriatim: 1"], "421");
+    let (head, body) = end(&served, &tx, &["Host: 127.0.0.1:7601", "x-seriatim: 1"]);
+    assert!(head.starts_with("HTTP/1.1 200 ") && body.contains("invalid"), "{head} {body}");
+    refused(&["Host: 127.0.0.1:7601", "x-seriatim: 1"], "200");
+    assert!(open.commit(&ChangeSet::default()).is_err());
+    let committed = client.begin(BeginOptions::default()).unwrap();
+    let tx = committed.write_pointer().0.to_string();
+    committed.commit(&ChangeSet::of_writes([&b"k"[..]])).unwrap();
+    let (head, body) = end(&served, &tx, &["Host: localhost", "x-seriatim: 1"]);
+    assert!(head.starts_with("HTTP/1.1 409 ") && body.contains("committed already"), "{head} {body}");
+    assert!(end(&served, "none", &["Host: localhost", "x-seriatim: 1"]).0.starts_with("HTTP/1.1 400 "));
 }
 
 #[test]

@@ -170,15 +170,7 @@ fn concurrent_large_commits_work_over_tls() {
 
 #[test]
 fn tls_replies_larger_than_the_socket_buffer_arrive_intact() {
-    let served = Served::start(&[
-        "--dev",
-        "--io-threads",
-        "2",
-        "--tls-cert",
-        &certificate("first"),
-        "--tls-key",
-        &certificate("key"),
-    ]);
+    let served = Served::start(&["--dev", "--tls-cert", &certificate("first"), "--tls-key", &certificate("key")]);
     let tls = Some(Tls::trusting(&std::fs::read(certificate("first")).unwrap()).unwrap());
     let mut bulk =
         BulkConnection::connect(served.address.as_str(), &ClientOptions { tls, ..ClientOptions::default() }).unwrap();

@@ -206,14 +206,14 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.large.due_in(self.clock.now().monotonic, self.buffers.has_large()),
             self.handler.group_commit.replication_due_in(self.clock.now().monotonic),
             self.sliced_due_in(),
+            self.admission.due_in(self.clock.now().monotonic),
             self.workers.as_ref().and_then(|workers| workers.due_in(&self.handler)),
             self.handler.images_due_in(),
             self.handler.queues().due_in(self.clock.now().monotonic),
             (self.handler.group_commit.has_backlog() || self.sessions.has_more()).then_some(Duration::ZERO),
         ];
         let due = due.into_iter().flatten().fold(TURN_MAX, Duration::min);
-        let is_idle =
-            self.connections.ready().is_empty() && !self.admission.has_readable() && !self.buffers.has_backlog();
+        let is_idle = self.connections.ready().is_empty() && !self.buffers.has_backlog();
         let is_writing = self.handler.group_commit.log().is_in_flight();
         let timeout = if is_idle && !due.is_zero() { self.prepare_sleep(due, is_writing) } else { Duration::ZERO };
         self.events.clear();
@@ -274,7 +274,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Reads from every ready connection, from a few that exceeded their share of an earlier turn, and from one that is
     /// sending a large frame.
     fn read(&mut self) {
-        self.admission.schedule_readable(&mut self.connections);
+        self.admission.schedule_readable(&mut self.connections, self.clock.now().monotonic);
         self.connections.schedule(self.buffers.take_backlog());
         let group_commit = &self.handler.group_commit;
         let resumed = self.large.resume(self.clock.now().monotonic, |ticket| group_commit.is_released(ticket));
@@ -301,7 +301,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             return;
         }
         connection.reading.note_activity();
+        let competes = connection.phase == Phase::New && !self.large.is_alone(self.clock.now().monotonic);
+        let from = competes.then(|| self.clock.monotonic());
         connection.read(&mut self.network, BufferLimits::turn_bytes(connection));
+        if let Some(from) = from {
+            self.admission.worked(from, self.clock.monotonic());
+        }
     }
 
     /// Decides every complete frame, connection by connection, in the order sent.

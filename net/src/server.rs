@@ -20,8 +20,6 @@ use crate::monitoring::rejections::RejectionCounts;
 use crate::pipeline::current::Current;
 use crate::pipeline::{Pipeline, ServerLimits};
 use crate::tephra::{TephraCounts, TephraOptions};
-use crate::transport::io_threads::IoThreads;
-use crate::transport::network::Network;
 use crate::transport::sockets::{InternalConnector, Sockets, Stop};
 #[cfg(feature = "tls")]
 use crate::transport::tls::Identity;
@@ -41,7 +39,7 @@ const START_RETRY_EVERY: Duration = Duration::from_millis(20);
 /// Maximum number of deciding threads.
 const THREADS_MAX: usize = 64;
 
-type ServerPipeline = Pipeline<Box<dyn Network + Send>, SystemClock, Box<dyn Storage>, NoBugs>;
+type ServerPipeline = Pipeline<Sockets, SystemClock, Box<dyn Storage>, NoBugs>;
 
 /// Puts a wrapper around a storage.
 type Wrap<'a> = &'a dyn Fn(Box<dyn Storage>) -> Box<dyn Storage>;
@@ -80,9 +78,10 @@ pub struct ServerOptions {
     pub limits: ServerLimits,
     /// How long the server busy-polls before every sleep. Default 0: it polls by itself when that pays; see
     /// [`Server::disable_busy_poll`].
+    #[doc(hidden)]
     pub spin: Duration,
-    /// Number of I/O threads for sockets and TLS. They keep TLS handshakes off the event loop, but add two wake-ups to each
-    /// request and rule out workers, so for throughput use [`Server::set_threads`]. Default 0: the deciding threads do the I/O.
+    /// Unless 0, the number of workers: the same as [`Server::set_threads`] with one more.
+    #[doc(hidden)]
     pub io_threads: usize,
     /// Where the other members of a cluster reach this one. Only for members: see [`Options::cluster`].
     #[cfg(feature = "cluster")]
@@ -183,9 +182,8 @@ pub struct Server {
     internal: InternalAccess,
     store: seriatim_wire::SequencerId,
     pipeline: Box<ServerPipeline>,
-    /// Deciding threads, and their maximum.
+    /// Deciding threads.
     threads: usize,
-    threads_max: usize,
     lending: Lending,
 }
 
@@ -262,16 +260,7 @@ impl Server {
             |address| sockets.listen_for_tephra(address).map_err(|source| not_listening(address, source));
         let tephra_address = tephra.map(|tephra| listen_for_tephra(tephra.listen)).transpose()?;
         let connector = sockets.connector(&stop);
-        let (network, stop): (Box<dyn Network + Send>, Stop) = match options.io_threads {
-            0 => {
-                sockets.spin_for(options.spin);
-                (Box::new(sockets), stop)
-            }
-            count => {
-                let (threads, stop) = IoThreads::start((sockets, stop), count, options.spin).map_err(listen)?;
-                (Box::new(threads), stop)
-            }
-        };
+        sockets.spin_for(options.spin);
         #[cfg_attr(
             not(any(feature = "cluster", feature = "tls")),
             expect(unused_mut, reason = "for members and certificates")
@@ -284,7 +273,7 @@ impl Server {
         let (clock, limits) = (SystemClock::default(), options.limits.clone());
         let injector = Injector::of_named(options.plant, settings.batch_plant);
         let (mut pipeline, report) =
-            Pipeline::<_, _, _, NoBugs>::start_with(network, clock, storage, &settings, limits, injector)?;
+            Pipeline::<_, _, _, NoBugs>::start_with(sockets, clock, storage, &settings, limits, injector)?;
         #[cfg(feature = "tls")]
         options.identity.iter().for_each(|identity| identity.count_failures_in(pipeline.rejections()));
         pipeline.watch_log().map_err(listen)?;
@@ -317,13 +306,12 @@ impl Server {
         let (write_path, durable) = (pipeline.write_path(), pipeline.is_durable());
         let store = seriatim_wire::SequencerId(pipeline.sequencer_id().0);
         let (counts, core) = (pipeline.counts(), pipeline.reports().core.clone());
-        // The sockets of I/O threads cannot move to a worker.
-        let threads_max = if options.io_threads == 0 { THREADS_MAX } else { 1 };
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        // I/O threads get their orders only when the loop sleeps.
-        if options.io_threads == 0 {
-            pipeline.adapt_waits(cores > 1);
-        }
+        pipeline.adapt_waits(cores > 1);
+        let threads = match options.io_threads {
+            0 => default_threads(cores),
+            workers => workers.saturating_add(1).min(THREADS_MAX),
+        };
         Ok(Server {
             address,
             tephra_address,
@@ -338,8 +326,7 @@ impl Server {
             internal,
             store,
             pipeline: Box::new(pipeline),
-            threads: default_threads(cores).min(threads_max),
-            threads_max,
+            threads,
             lending: Lending::WhenBusy,
         })
     }
@@ -423,10 +410,9 @@ impl Server {
     }
 
     /// Sets the number of deciding threads, including the one that calls [`Server::run`], to between 1 and 64. The others
-    /// work only while that one is short of time. The default is half of the cores, at most 8. With
-    /// [`ServerOptions::io_threads`], there is only one.
+    /// work only while that one is short of time. The default is half of the cores, at most 8.
     pub fn set_threads(&mut self, threads: usize) {
-        self.threads = threads.clamp(1, self.threads_max);
+        self.threads = threads.clamp(1, THREADS_MAX);
     }
 
     /// Keeps the event loop from busy-polling for the end of a fast sync and for the next request of a quick client. By
@@ -557,6 +543,12 @@ mod tests {
     #[test]
     fn default_threads_are_half_the_cores_up_to_eight() {
         assert_eq!([1, 2, 4, 16, 64].map(default_threads), [1, 1, 2, 8, 8]);
+    }
+
+    #[test]
+    fn io_threads_select_workers() {
+        let options = ServerOptions { io_threads: 2, ..ServerOptions::new(StorageKind::Memory) };
+        assert_eq!(Server::start(options).unwrap().threads(), 3);
     }
 
     #[test]

@@ -1,7 +1,6 @@
-//! Client connections: the [`network::Network`] trait, its implementations over sockets, buffers and tokens.
+//! Client connections: the [`network::Network`] trait, its implementation over sockets, buffers and tokens.
 
 pub(crate) mod connection;
-pub(crate) mod io_threads;
 pub(crate) mod network;
 pub(crate) mod sockets;
 pub(crate) mod table;

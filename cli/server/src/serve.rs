@@ -126,10 +126,10 @@ pub struct ServeArgs {
     #[arg(long)]
     no_busy_poll: bool,
     /// Microseconds to busy-poll before every sleep. Not needed: the server polls by itself when that pays
-    #[arg(long, value_name = "US", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=100_000))]
+    #[arg(long, hide = true, value_name = "US", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=100_000))]
     spin_us: u32,
-    /// Threads for sockets and TLS alone, with one deciding thread; with 0 the deciding threads do this work
-    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=64))]
+    /// Unless 0, the deciding threads beyond the first. Use --threads
+    #[arg(long, hide = true, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=64))]
     io_threads: u8,
     /// Retention of transaction labels
     #[arg(long, value_enum, default_value_t = Labels::Committed)]
@@ -200,8 +200,8 @@ impl ServeArgs {
         options.pipeline.write_delay_ms = u64::from(self.write_delay_secs) * 1000;
         options.spin = Duration::from_micros(self.spin_us.into());
         options.io_threads = self.io_threads.into();
-        if self.io_threads > 0 && self.threads > 1 {
-            self.given.warn_ignored(&["threads"], "with --io-threads, one thread decides");
+        if self.io_threads > 0 && self.threads > 0 {
+            self.given.warn_ignored(&["io-threads"], "--threads sets the number of threads");
         }
         options.pipeline.limits.open_max = self.open_max;
         options.pipeline.limits.conflict_index_bytes = (self.conflict_index_mb as usize) << 20;

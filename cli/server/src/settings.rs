@@ -99,11 +99,14 @@ pub fn command() -> Command {
     command
 }
 
-/// Every setting: all flags except hidden ones, `--config`, `--help`, `--version` and `--output`.
+/// Hidden flags that existing files and environments may still set.
+const RETIRED: [&str; 2] = ["io-threads", "spin-us"];
+
+/// Every setting: all flags except those hidden for tests, `--config`, `--help`, `--version` and `--output`.
 pub fn all(command: &Command) -> impl Iterator<Item = &Arg> {
     command.get_arguments().filter(|arg| {
         let name = arg.get_long().unwrap_or("help");
-        !arg.is_hide_set() && ![FILE_FLAG, "help", "version", "output"].contains(&name)
+        (!arg.is_hide_set() || RETIRED.contains(&name)) && ![FILE_FLAG, "help", "version", "output"].contains(&name)
     })
 }
 

@@ -4,7 +4,7 @@
 //! [`HELLO_BYTES_MAX`](seriatim_wire::HELLO_BYTES_MAX) of buffer. It must send the hello within
 //! [`ServerLimits::hello_within`](super::ServerLimits::hello_within), and no other request is processed.
 //! Unauthenticated connections cannot lock out or delay others: when all slots are taken the oldest of them is closed,
-//! and each turn reads from only a few of them.
+//! each turn reads from only a few of them, and beside active clients they get a quarter of the time at most.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -30,6 +30,13 @@ use crate::transport::tokens::{Authenticator, Credentials};
 /// requests.
 const UNAUTHENTICATED_READS_PER_TURN: usize = 2;
 
+/// Beside active clients, unauthenticated connections get one part in so many of the event loop's time.
+const HANDSHAKE_PARTS: u32 = 4;
+/// How far they may run ahead of that share, so that occasional handshakes never wait.
+const HANDSHAKE_BURST: Duration = Duration::from_millis(10);
+/// A read that took longer than this had lost the processor, and counts as this much.
+const HANDSHAKE_MAX: Duration = Duration::from_millis(10);
+
 /// Authentication settings, and the connections that have not authenticated yet.
 #[derive(Default)]
 pub(super) struct Admission {
@@ -42,6 +49,8 @@ pub(super) struct Admission {
     unauthenticated: BTreeSet<(Duration, ConnectionId)>,
     /// Those among them with input, in the order in which they are read. May include closed ones.
     readable: VecDeque<ConnectionId>,
+    /// The time at which the work for them so far is within their share.
+    repaid_at: Duration,
     pub rejections: Rejections,
 }
 
@@ -61,12 +70,21 @@ impl Admission {
         self.readable.push_back(id);
     }
 
-    pub fn has_readable(&self) -> bool {
-        !self.readable.is_empty()
+    /// Time until an unauthenticated connection is read, if one has input.
+    pub fn due_in(&self, now: Duration) -> Option<Duration> {
+        (!self.readable.is_empty()).then(|| self.repaid_at.saturating_sub(now + HANDSHAKE_BURST))
+    }
+
+    /// Accounts for a read from an unauthenticated connection, which includes its TLS handshake.
+    pub fn worked(&mut self, from: Duration, until: Duration) {
+        self.repaid_at = self.repaid_at.max(from) + HANDSHAKE_PARTS * (until - from).min(HANDSHAKE_MAX);
     }
 
     /// Makes this turn's share of unauthenticated connections ready. Closed ones do not count against the share.
-    pub fn schedule_readable(&mut self, connections: &mut ConnectionTable) {
+    pub fn schedule_readable(&mut self, connections: &mut ConnectionTable, now: Duration) {
+        if self.due_in(now) != Some(Duration::ZERO) {
+            return;
+        }
         let mut heard = 0;
         while heard < UNAUTHENTICATED_READS_PER_TURN
             && let Some(id) = self.readable.pop_front()
@@ -306,4 +324,27 @@ fn names_others(core: &Sequencer, session: u64, request: &Request<'_>) -> bool {
 
 fn changes_any(request: &Request<'_>, matches: impl FnMut(WritePointer) -> bool) -> bool {
     !matches!(request, Request::Status(_)) && names_any(request, matches)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flood_of_handshakes_gets_a_quarter_of_the_time() {
+        let (mut admission, mut connections) = (Admission::default(), ConnectionTable::default());
+        let (id, handshake) = (ConnectionId(1), Duration::from_millis(1));
+        connections.insert(Box::new(Connection::new(id, Duration::ZERO)));
+        (0..1_000).for_each(|_| admission.mark_readable(id));
+        let (mut now, mut reads) = (Duration::ZERO, 0);
+        while now < 1_000 * handshake {
+            admission.schedule_readable(&mut connections, now);
+            for _ in connections.take_ready() {
+                admission.worked(now, now + handshake);
+                (now, reads) = (now + handshake, reads + 1);
+            }
+            now += admission.due_in(now).expect("the flood goes on").max(handshake / 10);
+        }
+        assert!((250..260).contains(&reads), "{reads}");
+    }
 }

@@ -81,7 +81,7 @@ pub trait Network {
     }
 }
 
-/// The implementation is chosen at startup. Dynamic dispatch costs only a few calls per turn.
+/// For programs that choose the implementation at startup.
 impl Network for Box<dyn Network + Send> {
     fn poll(&mut self, timeout: Option<Duration>, events: &mut Vec<NetworkEvent>) -> io::Result<()> {
         (**self).poll(timeout, events)

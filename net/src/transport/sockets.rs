@@ -57,7 +57,7 @@ fn remove_stale_socket(path: &Path) {
 pub struct Sockets {
     poll: Poll,
     events: Events,
-    /// `None` in an I/O thread that only adopts connections.
+    /// `None` in a worker, which only gets connections attached.
     tcp: Option<TcpListener>,
     unix: Option<(UnixListener, PathBuf)>,
     tephra: Option<TcpListener>,
@@ -67,8 +67,6 @@ pub struct Sockets {
     connections: Vec<Option<Connection>>,
     free: Vec<usize>,
     opened: u64,
-    /// Increment of `opened`: the number of instances that share the ID space.
-    step: u64,
     /// In-process connections, which are treated like accepted ones.
     internal: Option<Receiver<std::os::unix::net::UnixStream>>,
     /// Accept again after this time, even without an event from a listener.
@@ -92,7 +90,7 @@ pub struct Stop {
 }
 
 impl Stop {
-    pub(crate) fn new(waker: Arc<Waker>) -> Stop {
+    fn new(waker: Arc<Waker>) -> Stop {
         Stop { asked: Arc::default(), waker }
     }
 
@@ -178,7 +176,6 @@ impl Sockets {
             connections: Vec::new(),
             free: Vec::new(),
             opened: 0,
-            step: 1,
             internal: None,
             accept_again: None,
             spin: Duration::ZERO,
@@ -191,34 +188,12 @@ impl Sockets {
         self.poll.registry().as_fd().try_clone_to_owned()
     }
 
-    /// Makes this instance number `index` of `count` whose connection IDs are disjoint.
-    pub(crate) fn partition_ids(&mut self, index: usize, count: usize) {
-        (self.opened, self.step) = (index as u64, count as u64);
-    }
-
-    /// The number of the instance, out of `count`, that issued a connection ID.
-    pub(crate) fn partition_of(id: ConnectionId, count: usize) -> usize {
-        ((id.0 >> 32) % count as u64) as usize
-    }
-
-    /// Releases a connection for another instance to [`adopt`](Sockets::adopt).
-    pub(crate) fn hand_over(&mut self, id: ConnectionId) -> Option<Stream> {
-        let connection = self.take(id)?;
-        self.free.push(index(id));
-        Some(connection.stream)
-    }
-
     /// Removes a connection, and keeps its index reserved.
     fn take(&mut self, id: ConnectionId) -> Option<Connection> {
         self.connection(id)?;
         let mut connection = self.connections[index(id)].take()?;
         let _ = self.poll.registry().deregister(connection.stream.source());
         Some(connection)
-    }
-
-    /// Takes over a connection. Its first events report input that arrived earlier.
-    pub(crate) fn adopt(&mut self, stream: Stream) -> io::Result<ConnectionId> {
-        self.add(stream)
     }
 
     /// Enables in-process connections.
@@ -302,7 +277,7 @@ impl Sockets {
             self.free.push(index);
             return Err(error);
         }
-        self.opened += self.step;
+        self.opened += 1;
         let id = ConnectionId(self.opened << 32 | index as u64);
         self.connections[index] = Some(Connection { id, stream, peer_ended: false });
         Ok(id)
@@ -436,12 +411,7 @@ impl Network for Sockets {
 }
 
 /// Waits for events, busy-polling for `spin` first.
-pub(crate) fn await_events(
-    poll: &mut Poll,
-    events: &mut Events,
-    timeout: Option<Duration>,
-    spin: Duration,
-) -> io::Result<()> {
+fn await_events(poll: &mut Poll, events: &mut Events, timeout: Option<Duration>, spin: Duration) -> io::Result<()> {
     if !spin.is_zero() && timeout != Some(Duration::ZERO) {
         let started = Instant::now();
         while started.elapsed() < spin {
@@ -489,7 +459,7 @@ fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// A connection's socket, with its encryption if it has any.
-pub(crate) enum Stream {
+enum Stream {
     Tcp(TcpStream),
     #[cfg(feature = "tls")]
     Tls(Box<TlsStream>),

@@ -34,7 +34,7 @@ pub struct Identity {
     failures: Arc<Failures>,
 }
 
-/// Connections that failed in TLS. The pipeline sees only that they closed, and I/O threads may get here at once.
+/// Connections that failed in TLS. The pipeline sees only that they closed, and workers may get here at once.
 struct Failures {
     since: Instant,
     rejections: Mutex<Rejections>,

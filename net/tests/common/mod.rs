@@ -226,11 +226,10 @@ impl Running {
         Running::start(ServerOptions { pipeline: small(), ..ServerOptions::new(StorageKind::Memory) })
     }
 
-    /// A server with one thread, one with I/O threads, and one with workers.
-    pub fn every_way() -> [Running; 3] {
-        let options =
-            |io_threads| ServerOptions { io_threads, pipeline: small(), ..ServerOptions::new(StorageKind::Memory) };
-        [Running::start(options(0)), Running::start(options(2)), Running::with_workers(options(0))]
+    /// A server whose event loop decides, and one with workers.
+    pub fn every_way() -> [Running; 2] {
+        let options = ServerOptions { pipeline: small(), ..ServerOptions::new(StorageKind::Memory) };
+        [Running::start(options.clone()), Running::with_workers(options)]
     }
 
     pub fn connect(&self) -> Raw {

@@ -20,8 +20,8 @@ fn ask(stream: &mut TcpStream, method: &str, arguments: &[Value]) -> Answer {
 
 #[test]
 fn both_protocols_share_a_server_with_any_threads() {
-    for (io_threads, threads) in [(0, 1), (2, 1), (0, 3)] {
-        let settings = ServerOptions { io_threads, pipeline: small(), ..ServerOptions::new(StorageKind::Memory) };
+    for threads in [1, 3] {
+        let settings = ServerOptions { pipeline: small(), ..ServerOptions::new(StorageKind::Memory) };
         let mut server = Server::start_with_tephra(settings, &options()).unwrap();
         server.set_threads(threads);
         server.always_use_workers();

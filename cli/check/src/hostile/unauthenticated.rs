@@ -57,9 +57,7 @@ pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckEr
     write(&files.certificate, CERTIFICATE)?;
     write(&key, KEY)?;
     let arguments = [("--tokens", &files.tokens), ("--tls-cert", &files.certificate), ("--tls-key", &key)];
-    let arguments = arguments.iter().flat_map(|(name, path)| [(*name).into(), path.to_string_lossy().into()]);
-    // Keeps TLS handshakes off the request handler's thread.
-    let arguments = arguments.chain(["--io-threads".into(), "1".into()]).collect();
+    let arguments = arguments.iter().flat_map(|(name, path)| [(*name).into(), path.to_string_lossy().into()]).collect();
     let server = Server::start(ServerSetup { arguments, ..ServerSetup::within(&context.directory) })?;
     let valid = options(CERTIFICATE, &secret)?;
 
