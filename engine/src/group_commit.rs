@@ -28,13 +28,14 @@ mod snapshots;
 mod window;
 mod writer;
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::event::{Event, PointerContext};
 use seriatim_core::{
-    Applied, ChangeId, Effect, Full, Kind, Published, Publisher, RecoveredConflicts, Sequencer, Snapshot, SnapshotId,
-    Status, Ticket, WritePointer,
+    Applied, ChangeSet, CommitError, Decision, Effect, Full, Kind, LargeCommit, Published, Publisher,
+    RecoveredConflicts, Sequencer, SequencerTime, Snapshot, SnapshotId, Status, Ticket, WritePointer,
 };
 use seriatim_quorum::{Outcome, Quorum, QuorumCommit, ReplicatedLog};
 use seriatim_wal::{Log, SaveError, SequencerId, Storage};
@@ -399,15 +400,30 @@ impl<S: Storage> GroupCommit<S> {
         Ok(())
     }
 
-    /// Appends the next slice of `ids`, of at most `ids_max`, if the open group takes one. True when the commit may be decided;
-    /// until then the caller tries again after the next group. If it does not commit, [`Self::forget_slices`] has to follow.
-    pub fn append_slice(&mut self, tx: WritePointer, ids: &[ChangeId], ids_max: usize) -> bool {
-        !self.may_slice
-            || ids.len() <= self.slicing.large_ids
-            || self.run.appender.append_slice(&mut self.log, tx, ids, ids_max)
+    /// Takes a large commit whose IDs are checked one step further: appends at most `ids_max` of them if the open group takes
+    /// a slice, and decides it after the last. `None` if the caller must come again after the next group.
+    pub fn advance_large<C: Borrow<ChangeSet>>(
+        &mut self,
+        tx: WritePointer,
+        commit: &mut LargeCommit<C>,
+        ids_max: usize,
+        now: SequencerTime,
+    ) -> Option<Decision> {
+        let needs_slices = self.may_slice && commit.stored().len() > self.slicing.large_ids && !commit.has_lost();
+        let decision = if self.is_out_of_space() {
+            Decision::Denied(CommitError::Overloaded(Full::Disk))
+        } else if !needs_slices || self.run.appender.append_slice(&mut self.log, tx, commit.stored(), ids_max) {
+            commit.commit(now)
+        } else {
+            return None;
+        };
+        if !matches!(decision, Decision::Committed { .. }) {
+            self.forget_slices(tx);
+        }
+        Some(decision)
     }
 
-    /// This transaction's attempt did not commit.
+    /// This transaction's large commit has failed, or is abandoned.
     pub fn forget_slices(&mut self, tx: WritePointer) {
         self.run.appender.slices().forget(tx);
     }

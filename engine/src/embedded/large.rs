@@ -1,12 +1,9 @@
 //! Large change sets in an embedded sequencer. Their caller works in slices, so that other threads never wait long for a bucket of
 //! the conflict index or for a group of the log.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
-use seriatim_core::{
-    Advice, ChangeSet, Changes, CommitError, Decision, Full, Scratch, SequencerTime, Submission, WritePointer,
-};
+use seriatim_core::{Advice, ChangeSet, Changes, Decision, Scratch, SequencerTime, Submission, WritePointer};
 
 use super::Shared;
 use super::log_writer::Step;
@@ -47,22 +44,15 @@ impl Shared {
             Err(decision) => return Ok(decision),
         };
         while !commit.check(SLICING.step_ids) {}
-        let decision = loop {
-            if self.is_out_of_space.load(Ordering::Relaxed) {
-                break Decision::Denied(CommitError::Overloaded(Full::Disk));
+        loop {
+            let mut writer = self.lock_writer()?;
+            if let Some(decision) = writer.group_commit.advance_large(tx, &mut commit, SLICING.group_ids, self.now()) {
+                // Unlock first: dropping the commit stores its IDs in the conflict index, which takes long.
+                drop(writer);
+                return Ok(decision);
             }
-            if commit.has_lost()
-                || self.lock_writer()?.group_commit.append_slice(tx, commit.stored(), SLICING.group_ids)
-            {
-                break commit.commit(self.now());
-            }
-            self.write_group(Step::Sync)?;
-        };
-        if !matches!(decision, Decision::Committed { .. }) {
-            self.lock_writer()?.group_commit.forget_slices(tx);
+            self.write_group_as(&mut writer, Step::Sync)?;
         }
-        commit.store(usize::MAX);
-        Ok(decision)
     }
 
     /// Checks a change set of any size.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::event::IdBytes;
-use seriatim_core::{Advice, ChangeSet, CommitError, Decision, Full, LargeCommit, Sequencer, WritePointer};
+use seriatim_core::{Advice, ChangeSet, Full, LargeCommit, Sequencer, WritePointer};
 use seriatim_engine::Now;
 use seriatim_engine::driver::decide::{self, CommitAnswers, Due};
 use seriatim_wal::Storage;
@@ -220,15 +220,15 @@ impl<S: Storage> RequestHandler<S> {
                 }
                 Ok(Phase::Advising(changes, done))
             }
-            (Some(Phase::Committing(_)), _) if self.group_commit.is_out_of_space() => {
-                Err(Decision::Denied(CommitError::Overloaded(Full::Disk)))
-            }
             (Some(Phase::Committing(mut commit)), _) => {
                 let group_ids = slicing.group_ids * if is_alone { ALONE_FACTOR } else { 1 };
                 if !commit.check(slicing.step_ids) {
                     Ok(Phase::Committing(commit))
-                } else if commit.has_lost() || self.group_commit.append_slice(tx, commit.stored(), group_ids) {
-                    Err(self.run.sliced.storing.insert(commit).commit(now.sequencer))
+                } else if let Some(decision) =
+                    self.group_commit.advance_large(tx, &mut commit, group_ids, now.sequencer)
+                {
+                    self.run.sliced.storing = Some(commit);
+                    Err(decision)
                 } else {
                     step = Step::WaitsForLog;
                     Ok(Phase::Committing(commit))
@@ -238,9 +238,6 @@ impl<S: Storage> RequestHandler<S> {
         match next {
             Ok(phase) => request.item = Some((tx, phase)),
             Err(decision) => {
-                if !matches!(decision, Decision::Committed { .. }) {
-                    self.group_commit.forget_slices(tx);
-                }
                 count_refusal(&self.counts, &decision);
                 let answer = decide::committed(&self.group_commit, tx, decision);
                 request.answer(answer.map(|one| PendingReply::Commit(rest.id, vec![CommitAnswers::One(one)])), bytes);
