@@ -10,6 +10,8 @@
 //! | repeated checkpoint; settling a refused commit | all decisions so far | looked up |
 //! | not open, and the end is published | nothing | known |
 //! | not open, and the end may be unpublished | all decisions so far | looked up |
+//!
+//! Batches and admin operations are decided by the group commit, and return a [`Due`] too.
 
 use std::sync::Arc;
 
@@ -78,7 +80,7 @@ impl<T> Due<T> {
     }
 
     /// An answer that waits for every decision so far.
-    fn after_all(log: &impl Progress, answer: T) -> Due<T> {
+    pub(crate) fn after_all(log: &impl Progress, answer: T) -> Due<T> {
         let next = log.core().next_ticket().0;
         Due { ticket: (next > log.released_to()).then(|| Ticket(next - 1)), answer }
     }
@@ -334,8 +336,9 @@ mod tests {
         assert_eq!(invalidate(&core, winner).unwrap().ticket, won);
         assert_eq!([settle(&log, loser).unwrap().ticket, checkpoint(&log, now, open, 1).ticket], [taken; 2]);
 
-        let reset = log.reset().unwrap().1;
+        let reset = log.reset().unwrap().ticket;
+        assert_eq!(reset, last());
         let ends = [settle(&log, open).unwrap(), abort_absent(&mut log, open).unwrap()];
-        assert!(ends.iter().all(|due| due.ticket == Some(reset) && due.answer == Answer::Lookup(open)));
+        assert!(ends.iter().all(|due| due.ticket == reset && due.answer == Answer::Lookup(open)));
     }
 }

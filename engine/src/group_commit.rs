@@ -42,6 +42,7 @@ use seriatim_wal::{Log, SaveError, SequencerId, Storage};
 
 use crate::append_guard::AppendGuard;
 use crate::clock::Now;
+use crate::decide::Due;
 use crate::failure::Failure;
 use crate::monitoring::tally::Tally;
 use crate::options::Options;
@@ -254,11 +255,6 @@ impl<S: Storage> GroupCommit<S> {
         self.run.publisher.next_pointer()
     }
 
-    /// The ticket that the next event gets.
-    fn next_ticket(&self) -> Ticket {
-        self.run.publisher.next_ticket()
-    }
-
     /// Queues an event that originates here instead of in the sequencer.
     pub(crate) fn push(&mut self, event: Event) -> Result<Ticket, Full> {
         self.run.publisher.push(event)
@@ -272,12 +268,6 @@ impl<S: Storage> GroupCommit<S> {
     /// Tickets below this one are released.
     pub fn released_to(&self) -> u64 {
         self.run.writer.released_to()
-    }
-
-    /// The ticket of the latest decision; `None` if all tickets are released.
-    pub(crate) fn last_ticket(&self) -> Option<Ticket> {
-        let next = self.run.publisher.next_ticket().0;
-        (next > self.released_to()).then(|| Ticket(next - 1))
     }
 
     /// Whether the log cannot allocate another segment. The segments it has are reserved for decisions already made.
@@ -339,15 +329,15 @@ impl<S: Storage> GroupCommit<S> {
         (details.kind == Kind::Short).then(|| self.run.publisher.push(Event::Aborted { tx }))
     }
 
-    /// Drops all open and invalid transactions. No thread may decide concurrently.
-    pub fn reset(&mut self) -> Result<(WritePointer, Ticket), Full> {
+    /// Drops all open and invalid transactions, and returns the pointer that they lie below. No thread may decide concurrently.
+    pub fn reset(&mut self) -> Result<Due<WritePointer>, Full> {
         // Queue the event first: that can fail, and clearing the table cannot be undone.
         let floor = self.run.publisher.next_pointer();
         let ticket = self.run.publisher.push(Event::Reset { floor })?;
         let cleared = self.run.publisher.reset();
         assert_eq!(cleared, floor, "a pointer was issued during a reset");
         self.run.reset = Some((ticket, floor));
-        Ok((floor, ticket))
+        Ok(Due::after(ticket, floor))
     }
 
     /// Advances the pointer counter to the clock before pointers are issued. The jump is logged ahead of any event that
@@ -463,7 +453,7 @@ impl<S: Storage> GroupCommit<S> {
         self.log.is_prepared()
             || self.log.open_len() > 0
             || self.run.appender.has_queued()
-            || self.last_ticket().is_some()
+            || self.run.publisher.next_ticket().0 > self.released_to()
     }
 
     /// Publishes the group in flight if it has become durable: advances the published state, swaps in the next snapshot

@@ -299,7 +299,7 @@ impl<S: Storage> RequestHandler<S> {
                 each(all, |tx| Ok(Due::now(Answer::Known(log.status(tx)))))?.map(statuses(Op::Status))
             }
             Request::Invalidate(all) => each(all, |tx| decide::invalidate(log.core(), tx))?.map(bools(Op::Invalidate)),
-            Request::Truncate(all) => each(all, |tx| self.truncate(tx))?.map(bools(Op::Truncate)),
+            Request::Truncate(all) => each(all, |tx| self.group_commit.truncate(tx))?.map(bools(Op::Truncate)),
             _ => unreachable!("only lists are passed"),
         })
     }
@@ -310,8 +310,8 @@ impl<S: Storage> RequestHandler<S> {
             return origin.overloaded(Full::EventRing);
         }
         match self.group_commit.batch(request, now, self.decider.scratch()) {
-            Ok((answer, ticket)) => {
-                let due = Due::after(ticket, PendingReply::Batch(origin.id, answer));
+            Ok(due) => {
+                let due = due.map(|answer| PendingReply::Batch(origin.id, answer));
                 self.answer_with_cost(origin, due, Cost { bytes, received_at: None });
             }
             Err(full) => origin.overloaded(full),

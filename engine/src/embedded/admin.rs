@@ -1,19 +1,23 @@
 //! Admin operations, the store registry and atomic batches of an embedded sequencer.
 
+use std::error::Error;
 use std::io::{self, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use seriatim_core::{Full, HotId, RegisteredStore, Scratch, StoreName, Ticket, WritePointer};
+use seriatim_wal::Storage;
 use seriatim_wire::{BatchReply, BatchRequest, CleanBound, Fenced, PruneReport, SequencerId, StoreRefusal, Truncated};
 
-use super::log_writer::{LogWriterGuard, Step};
+use super::log_writer::Step;
 use super::statistics::{EmbeddedStatistics, statistics};
 use super::tracked::Tracked;
 use super::{Embedded, EmbeddedError, MAINTENANCE_EVERY};
-use crate::clock::{Clock, SystemClock};
+use crate::clock::{Clock, Now, SystemClock};
+use crate::decide::{Due, Progress};
 use crate::failure::Failure;
+use crate::group_commit::GroupCommit;
 
 /// The error of a request to register or remove a store, or of a store's cleaning report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -26,28 +30,33 @@ pub enum StoreReportError {
     Overloaded(#[from] Full),
 }
 
-fn refused<T>(answer: Result<Result<T, StoreRefusal>, Full>) -> Result<T, EmbeddedError<StoreReportError>> {
-    answer
-        .map_err(StoreReportError::from)
-        .and_then(|answer| answer.map_err(StoreReportError::from))
-        .map_err(EmbeddedError::Refused)
+fn store_refused(refusal: StoreRefusal) -> EmbeddedError<StoreReportError> {
+    EmbeddedError::Refused(refusal.into())
 }
 
 impl Embedded {
-    /// Becomes the log writer for a change that does not end a transaction. Refused while the disk is full.
-    fn lock_for_change(&self) -> Result<LogWriterGuard<'_>, EmbeddedError<Full>> {
-        let shared = &self.inner.shared;
-        match shared.is_out_of_space.load(Ordering::Relaxed) {
-            true => Err(EmbeddedError::Refused(Full::Disk)),
-            false => Ok(shared.lock_writer()?),
-        }
+    /// Decides a request as the log writer, and waits until its answer is due.
+    fn decide_as_writer<T, E: Error + From<Full>>(
+        &self,
+        decide: impl FnOnce(&mut GroupCommit<Box<dyn Storage>>, Now) -> Result<Due<T>, Full>,
+    ) -> Result<T, EmbeddedError<E>> {
+        let mut writer = self.inner.shared.lock_writer()?;
+        let now = writer.now();
+        let due = decide(&mut writer.group_commit, now).map_err(|full| EmbeddedError::Refused(full.into()))?;
+        drop(writer);
+        self.inner.shared.wait_for(due.ticket)?;
+        Ok(due.answer)
     }
 
-    fn lock_for_store(&self) -> Result<LogWriterGuard<'_>, EmbeddedError<StoreReportError>> {
-        self.lock_for_change().map_err(|error| match error {
-            EmbeddedError::Refused(full) => EmbeddedError::Refused(full.into()),
-            EmbeddedError::Failed(failure) => EmbeddedError::Failed(failure),
-        })
+    /// The same for a change that does not end a transaction. Refused while the disk is full.
+    fn decide_change<T, E: Error + From<Full>>(
+        &self,
+        decide: impl FnOnce(&mut GroupCommit<Box<dyn Storage>>, Now) -> Result<Due<T>, Full>,
+    ) -> Result<T, EmbeddedError<E>> {
+        match self.inner.shared.has_run_out_of_space() {
+            true => Err(EmbeddedError::Refused(Full::Disk.into())),
+            false => self.decide_as_writer(decide),
+        }
     }
 
     /// Forgets an invalid transaction with all its pointers, so that it is no longer excluded. The caller guarantees
@@ -61,10 +70,7 @@ impl Embedded {
     /// # Errors
     /// If the log failed or is full.
     pub fn truncate(&self, tx: WritePointer) -> Result<bool, EmbeddedError<Full>> {
-        let shared = &self.inner.shared;
-        let ticket = self.lock_for_change()?.group_commit.truncate(tx).map_err(EmbeddedError::Refused)?;
-        shared.wait_for(ticket)?;
-        Ok(ticket.is_some())
+        self.decide_change(|log, _| log.truncate(tx))
     }
 
     /// Forgets every invalid transaction below a pointer, as [`Embedded::truncate`] does; refused while one that began
@@ -73,15 +79,7 @@ impl Embedded {
     /// # Errors
     /// If the log failed or is full.
     pub fn truncate_before(&self, bound: WritePointer) -> Result<Truncated, EmbeddedError<Full>> {
-        let shared = &self.inner.shared;
-        let truncated = self.lock_for_change()?.group_commit.truncate_before(bound).map_err(EmbeddedError::Refused)?;
-        match truncated {
-            Ok((forgotten, ticket)) => {
-                shared.wait_for(Some(ticket))?;
-                Ok(Truncated::Done(forgotten))
-            }
-            Err(open) => Ok(Truncated::InProgress(open)),
-        }
+        self.decide_change(|log, _| log.truncate_before(bound))
     }
 
     /// Registers a store, which then reports how far it has cleaned. While it is registered, no invalid transaction
@@ -92,13 +90,7 @@ impl Embedded {
     /// # Errors
     /// See [`StoreReportError`].
     pub fn register_store(&self, name: &StoreName) -> Result<bool, EmbeddedError<StoreReportError>> {
-        let shared = &self.inner.shared;
-        let mut writer = self.lock_for_store()?;
-        let now = writer.now();
-        let ticket = refused(writer.group_commit.register_store(name.clone(), now))?;
-        drop(writer);
-        shared.wait_for(ticket)?;
-        Ok(ticket.is_some())
+        self.decide_change(|log, now| log.register_store(name.clone(), now))?.map_err(store_refused)
     }
 
     /// Unregisters a store whose data is gone or is no longer read in transactions. The name of a
@@ -107,13 +99,7 @@ impl Embedded {
     /// # Errors
     /// See [`StoreReportError`].
     pub fn remove_store(&self, name: &StoreName) -> Result<bool, EmbeddedError<StoreReportError>> {
-        let shared = &self.inner.shared;
-        let mut writer = self.lock_for_store()?;
-        let now = writer.now();
-        let ticket = refused(writer.group_commit.remove_store(name.clone(), now).map(Ok))?;
-        drop(writer);
-        shared.wait_for(ticket)?;
-        Ok(ticket.is_some())
+        self.decide_change(|log, now| log.remove_store(name.clone(), now))
     }
 
     /// How far a store may clean now. Take a snapshot after this call, and clean by that.
@@ -133,12 +119,7 @@ impl Embedded {
     /// # Errors
     /// See [`StoreReportError`].
     pub fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), EmbeddedError<StoreReportError>> {
-        let shared = &self.inner.shared;
-        let mut writer = self.lock_for_store()?;
-        let now = writer.now();
-        let ticket = refused(writer.group_commit.store_cleaned(name.clone(), bound, now))?;
-        drop(writer);
-        Ok(shared.wait_for(Some(ticket))?)
+        self.decide_change(|log, now| log.store_cleaned(name.clone(), bound, now))?.map_err(store_refused)
     }
 
     /// Records, leases, reports on, lists or manages atomic batches, as a server does. Waits until the result is
@@ -150,18 +131,13 @@ impl Embedded {
         let shared = &self.inner.shared;
         request.check().map_err(Failure::InvalidArgument)?;
         // On a full disk, batches that are already recorded can still be applied and committed.
-        let mut writer = match request {
-            BatchRequest::Manage { .. } => self.lock_for_change()?,
-            _ => shared.lock_writer()?,
-        };
-        let now = writer.now();
-        let handled = match shared.batch_bug {
-            None => writer.group_commit.batch(request, now, &mut Scratch::default()),
-            Some(bug) => writer.group_commit.batch_with_bug(request, now, &mut Scratch::default(), bug),
-        };
-        let (answer, ticket) = handled.map_err(EmbeddedError::Refused)?;
-        drop(writer);
-        shared.wait_for(ticket)?;
+        if matches!(request, BatchRequest::Manage { .. }) && shared.has_run_out_of_space() {
+            return Err(EmbeddedError::Refused(Full::Disk));
+        }
+        let answer = self.decide_as_writer(|log, now| match shared.batch_bug {
+            None => log.batch(request, now, &mut Scratch::default()),
+            Some(bug) => log.batch_with_bug(request, now, &mut Scratch::default(), bug),
+        })?;
         Ok(answer.resolve(shared.lock_writer()?.group_commit.published()))
     }
 
@@ -218,10 +194,7 @@ impl Embedded {
     pub fn fence(&self, timeout: Duration) -> Result<Fenced, EmbeddedError<Full>> {
         let shared = &self.inner.shared;
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        let mut writer = shared.lock_writer()?;
-        let now = writer.now();
-        let fence = writer.group_commit.raise_fence(now, timeout_ms).map_err(EmbeddedError::Refused)?;
-        drop(writer);
+        let fence = self.decide_as_writer(|log, now| log.raise_fence(now, timeout_ms).map(Due::now))?;
         loop {
             let mut writer = shared.lock_writer()?;
             shared.write_group_as(&mut writer, Step::Append)?;

@@ -22,6 +22,7 @@ use seriatim_wire::{BatchAction, BatchInfo, BatchReply, BatchRequest, PartInfo, 
 
 use super::{GroupCommit, RunState};
 use crate::clock::Now;
+use crate::decide::Due;
 
 /// Time for which a new batch is left to the client that recorded it: 4 s.
 pub const BATCH_GRACE_MS: u64 = 4_000;
@@ -172,28 +173,28 @@ impl Appliers {
         recorded: &RecordedBatch,
         parts: u64,
         scratch: &mut Scratch,
-    ) -> Result<Answer, Full> {
+    ) -> Result<Due<BatchAnswer>, Full> {
         let status = BatchAnswer::Status(BatchReply::Applied, tx);
         let (batch, before) = (&recorded.batch, recorded.applied);
         let work = self.progress.entry(tx).or_default();
         if let Some(ticket) = work.ended {
-            return Ok((status, Some(ticket)));
+            return Ok(Due::after(ticket, status));
         }
         let applied = (before | work.applied | parts) & batch.all_parts();
         if applied == batch.all_parts() {
             let (csn, ticket) = publisher.sequencer().commit_recorded(tx, batch, scratch)?;
             work.ended = Some(ticket);
             // Looking the outcome up would scan the recent ones.
-            return Ok((BatchAnswer::Known(BatchReply::Applied(Status::Committed(csn))), Some(ticket)));
+            return Ok(Due::after(ticket, BatchAnswer::Known(BatchReply::Applied(Status::Committed(csn)))));
         }
         // End the lease: the remaining parts may be for stores that this applier cannot reach.
         (work.applied, work.is_leased, work.free_at) = (applied, false, Duration::ZERO);
         if applied == before {
             // A returned lease or a repeated report: there is nothing new to log.
-            return Ok((status, None));
+            return Ok(Due::now(status));
         }
         let ticket = publisher.push(Event::BatchApplied { tx, parts: applied })?;
-        Ok((status, Some(ticket)))
+        Ok(Due::after(ticket, status))
     }
 
     /// Records that an applier could not apply a batch.
@@ -204,18 +205,18 @@ impl Appliers {
         tx: WritePointer,
         unreadable: bool,
         now: Now,
-    ) -> Result<Answer, Full> {
+    ) -> Result<Due<BatchAnswer>, Full> {
         let status = BatchAnswer::Status(BatchReply::Failed, tx);
         if published.batch(tx).is_none_or(|recorded| recorded.is_aside) {
-            return Ok((status, None));
+            return Ok(Due::now(status));
         }
         let work = self.progress.entry(tx).or_default();
         work.fail(now.monotonic);
         if work.ended.is_some() || !(unreadable || work.failed >= FAILURES_MAX) {
-            return Ok((status, None));
+            return Ok(Due::now(status));
         }
         let why = if unreadable { "its writes cannot be decoded" } else { "it has failed too often" };
-        Ok((status, Some(set_aside(publisher, tx, why)?)))
+        Ok(Due::after(set_aside(publisher, tx, why)?, status))
     }
 
     fn manage(
@@ -224,10 +225,10 @@ impl Appliers {
         tx: WritePointer,
         batch: &Batch,
         act: BatchAction,
-    ) -> Result<Answer, Full> {
+    ) -> Result<Due<BatchAnswer>, Full> {
         let status = BatchAnswer::Status(BatchReply::Managed, tx);
         if let Some(ticket) = self.progress.get(&tx).and_then(|work| work.ended) {
-            return Ok((status, Some(ticket)));
+            return Ok(Due::after(ticket, status));
         }
         let ticket = match act {
             BatchAction::SetAside => set_aside(publisher, tx, "an operator set it aside")?,
@@ -243,7 +244,7 @@ impl Appliers {
                 ticket
             }
         };
-        Ok((status, Some(ticket)))
+        Ok(Due::after(ticket, status))
     }
 
     fn list(&self, published: &Published, after: WritePointer, max: u32, with_writes: bool) -> Vec<BatchInfo> {
@@ -286,15 +287,18 @@ impl BatchAnswer {
     }
 }
 
-pub(super) type Answer = (BatchAnswer, Option<Ticket>);
-
-fn refused(error: CommitError, ticket: Option<Ticket>) -> Answer {
-    (BatchAnswer::Known(BatchReply::Recorded(Err(error))), ticket)
+fn refused(error: CommitError) -> BatchAnswer {
+    BatchAnswer::Known(BatchReply::Recorded(Err(error)))
 }
 
 impl<S: Storage> GroupCommit<S> {
-    /// Handles a batch request. The answer may be sent once the returned ticket is released.
-    pub fn batch(&mut self, request: BatchRequest<'_>, now: Now, scratch: &mut Scratch) -> Result<Answer, Full> {
+    /// Handles a batch request.
+    pub fn batch(
+        &mut self,
+        request: BatchRequest<'_>,
+        now: Now,
+        scratch: &mut Scratch,
+    ) -> Result<Due<BatchAnswer>, Full> {
         let is_dropped = matches!(request, BatchRequest::Applied { tx, .. } | BatchRequest::Manage { tx, .. } if self.is_reset_pending(tx));
         let (published, RunState { appliers, publisher, .. }) = (&self.published, &mut self.run);
         let recorded = |tx| published.batch(tx).filter(|_| !is_dropped);
@@ -305,25 +309,25 @@ impl<S: Storage> GroupCommit<S> {
                 for tx in exhausted {
                     set_aside(publisher, tx, "no applier could apply it")?;
                 }
-                Ok((BatchAnswer::Known(BatchReply::Leased(leased)), None))
+                Ok(Due::now(BatchAnswer::Known(BatchReply::Leased(leased))))
             }
             BatchRequest::Applied { tx, parts } => match recorded(tx) {
                 Some(recorded) => appliers.applied(publisher, tx, recorded, parts, scratch),
-                None => Ok((BatchAnswer::Status(BatchReply::Applied, tx), self.last_ticket())),
+                None => Ok(Due::after_all(self, BatchAnswer::Status(BatchReply::Applied, tx))),
             },
             BatchRequest::Failed { tx, unreadable } => appliers.failed(publisher, published, tx, unreadable, now),
             BatchRequest::List { after, max, with_writes } => {
                 let page = appliers.list(published, after, max, with_writes);
-                Ok((BatchAnswer::Known(BatchReply::Listed(page)), None))
+                Ok(Due::now(BatchAnswer::Known(BatchReply::Listed(page))))
             }
             BatchRequest::Manage { tx, act } => match recorded(tx) {
                 Some(recorded) => appliers.manage(publisher, tx, &recorded.batch, act),
-                None => Ok((BatchAnswer::Status(BatchReply::Managed, tx), self.last_ticket())),
+                None => Ok(Due::after_all(self, BatchAnswer::Status(BatchReply::Managed, tx))),
             },
         }
     }
 
-    fn record(&mut self, request: RecordRequest<'_>, now: Now, scratch: &mut Scratch) -> Answer {
+    fn record(&mut self, request: RecordRequest<'_>, now: Now, scratch: &mut Scratch) -> Due<BatchAnswer> {
         let RecordRequest { tx, blind, checkpoints, changes, parts } = request;
         // The prefetch overlaps with copying the writes.
         self.core().prefetch(tx, Changes::Given(&changes));
@@ -331,33 +335,35 @@ impl<S: Storage> GroupCommit<S> {
         let batch = Arc::new(Batch { changes, parts: parts.into_iter().map(part).collect(), at_ms: now.wall_ms });
         if self.published().batch(tx).is_some() {
             // A retry after a lost reply must succeed even if a limit has been reached since.
-            return (BatchAnswer::WhetherRecorded(tx, batch), self.last_ticket());
+            return Due::after_all(self, BatchAnswer::WhetherRecorded(tx, batch));
         }
         if self.is_out_of_space() {
-            return refused(CommitError::Overloaded(Full::Disk), None);
+            return Due::now(refused(CommitError::Overloaded(Full::Disk)));
         }
         let (core, bytes, parts) = (self.core().clone(), batch.bytes(), batch.parts.len());
         let max = core.limits().batch_bytes_max;
         if bytes > max || !(1..=BATCH_PARTS_MAX).contains(&parts) {
-            return refused(CommitError::BatchSize { bytes: bytes as u64, parts: parts as u64, max: max as u64 }, None);
+            return Due::now(refused(CommitError::BatchSize {
+                bytes: bytes as u64,
+                parts: parts as u64,
+                max: max as u64,
+            }));
         }
         if self.published().batches_bytes() + batch.cost() > core.limits().batches_bytes_max {
-            return refused(CommitError::Overloaded(Full::Batches), None);
+            return Due::now(refused(CommitError::Overloaded(Full::Batches)));
         }
         match core.record(now.sequencer, tx, checkpoints, &batch, blind, scratch) {
             Ok((version, ticket)) => {
                 if bytes >= core.limits().batch_bytes_warn {
                     self.reporter.warn_of_large_batch(tx, bytes, now);
                 }
-                (
-                    BatchAnswer::Known(BatchReply::Recorded(Ok(Recorded { version, lease_ms: BATCH_GRACE_MS }))),
-                    Some(ticket),
-                )
+                let recorded = Recorded { version, lease_ms: BATCH_GRACE_MS };
+                Due::after(ticket, BatchAnswer::Known(BatchReply::Recorded(Ok(recorded))))
             }
-            Err(Decision::Refused { error, ticket }) => refused(error, Some(ticket)),
-            Err(Decision::Denied(error)) => refused(error, None),
-            Err(Decision::Ending { ticket }) => (BatchAnswer::WhetherRecorded(tx, batch), Some(ticket)),
-            Err(Decision::Unknown) => (BatchAnswer::WhetherRecorded(tx, batch), self.last_ticket()),
+            Err(Decision::Refused { error, ticket }) => Due::after(ticket, refused(error)),
+            Err(Decision::Denied(error)) => Due::now(refused(error)),
+            Err(Decision::Ending { ticket }) => Due::after(ticket, BatchAnswer::WhetherRecorded(tx, batch)),
+            Err(Decision::Unknown) => Due::after_all(self, BatchAnswer::WhetherRecorded(tx, batch)),
             Err(Decision::Committed { .. }) => unreachable!("a batch commits only after it is applied"),
         }
     }

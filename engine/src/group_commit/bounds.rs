@@ -28,6 +28,7 @@ use seriatim_wire::{CleanBound, CleanHolder, PruneReport, StoreRefusal};
 
 use super::GroupCommit;
 use crate::clock::Now;
+use crate::decide::Due;
 use crate::options::Options;
 use crate::transaction_info::describe_open;
 
@@ -290,37 +291,40 @@ impl<S: Storage> GroupCommit<S> {
             .collect()
     }
 
-    /// Registers a store or creates a bookmark; `None` if it is registered already.
-    pub fn register_store(&mut self, name: StoreName, now: Now) -> Result<Result<Option<Ticket>, StoreRefusal>, Full> {
+    /// Registers a store or creates a bookmark; false if it is registered already.
+    pub fn register_store(&mut self, name: StoreName, now: Now) -> Result<Due<Result<bool, StoreRefusal>>, Full> {
         if name.is_reserved() {
-            return Ok(Err(StoreRefusal::Unknown));
+            return Ok(Due::now(Err(StoreRefusal::Unknown)));
         }
         let published = &self.published;
         if published.stores().get(name.as_str()).is_some() {
-            return Ok(Ok(None));
+            return Ok(Due::now(Ok(false)));
         }
         let (stores, is_bookmark) = (published.stores(), name.bookmark_text().is_some());
         let (len, max) =
             if is_bookmark { (stores.bookmarks().len(), BOOKMARKS_MAX) } else { (stores.len(), STORES_MAX) };
         if len + self.run.bounds.registering(is_bookmark, self.run.writer.released_to()) >= max {
-            return Ok(Err(StoreRefusal::TooMany { max: max as u64 }));
+            return Ok(Due::now(Err(StoreRefusal::TooMany { max: max as u64 })));
         }
         self.run.prepare_registration(&self.published, &name, now)?;
         let ticket = self.push(Event::StoreRegistered { name, at_ms: now.wall_ms })?;
         self.run.bounds.note_registration(ticket, is_bookmark);
-        Ok(Ok(Some(ticket)))
+        Ok(Due::after(ticket, Ok(true)))
     }
 
-    /// Unregisters a store, after its bookmarks, or releases a hold; `None` if there is neither.
-    pub fn remove_store(&mut self, name: StoreName, now: Now) -> Result<Option<Ticket>, Full> {
+    /// Unregisters a store, after its bookmarks, or releases a hold; false if there is neither.
+    pub fn remove_store(&mut self, name: StoreName, now: Now) -> Result<Due<bool>, Full> {
         if self.published().stores().get(name.as_str()).is_none() || name.is_reserved() {
-            return self.run.release_hold(&self.published, &name, now);
+            return self
+                .run
+                .release_hold(&self.published, &name, now)
+                .map(|ticket| Due::after(ticket, ticket.is_some()));
         }
         self.run.release_cleared(&self.published, now);
         for name in self.published.stores().bookmarks_of(&name) {
             self.run.publisher.push(Event::StoreRemoved { name: name.clone() })?;
         }
-        self.push(Event::StoreRemoved { name }).map(Some)
+        Ok(Due::after(self.push(Event::StoreRemoved { name })?, true))
     }
 
     /// Records that a store has cleaned up to `bound`. Invalid transactions that every store has cleaned are then
@@ -330,21 +334,21 @@ impl<S: Storage> GroupCommit<S> {
         name: StoreName,
         bound: WritePointer,
         now: Now,
-    ) -> Result<Result<Ticket, StoreRefusal>, Full> {
+    ) -> Result<Due<Result<(), StoreRefusal>>, Full> {
         let published = &self.published;
         let (name, run) = name.split_run().unwrap_or((name, published.boot()));
         if run != published.boot() {
-            return Ok(Err(StoreRefusal::NotHandedOut { bound, greatest: WritePointer(0) }));
+            return Ok(Due::now(Err(StoreRefusal::NotHandedOut { bound, greatest: WritePointer(0) })));
         }
         if published.stores().get(name.as_str()).is_none() || name.is_reserved() {
-            return Ok(Err(StoreRefusal::Unknown));
+            return Ok(Due::now(Err(StoreRefusal::Unknown)));
         }
         let greatest = if name.bookmark_text().is_some() { WritePointer::MAX } else { self.run.bounds.issued() };
         if bound > greatest {
-            return Ok(Err(StoreRefusal::NotHandedOut { bound, greatest }));
+            return Ok(Due::now(Err(StoreRefusal::NotHandedOut { bound, greatest })));
         }
         self.run.release_cleared(&self.published, now);
-        self.push(Event::StoreCleaned { name, bound, at_ms: now.wall_ms }).map(Ok)
+        Ok(Due::after(self.push(Event::StoreCleaned { name, bound, at_ms: now.wall_ms })?, Ok(())))
     }
 
     /// Reports why the invalid set does not shrink.

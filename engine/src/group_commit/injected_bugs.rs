@@ -9,11 +9,12 @@ use seriatim_wal::Storage;
 use seriatim_wire::{BatchReply, BatchRequest};
 
 use super::GroupCommit;
-use super::batches::{Answer, BatchAnswer};
+use super::batches::BatchAnswer;
 use super::bounds::Bounds;
 use super::maintenance::EXPIRIES_PER_TURN;
 use super::window::Window;
 use crate::clock::Now;
+use crate::decide::Due;
 use crate::failure::Failure;
 use crate::replay::apply_event;
 use crate::run::WINDOW_IDLE_MS;
@@ -141,9 +142,9 @@ impl<S: Storage> GroupCommit<S> {
         now: Now,
         scratch: &mut Scratch,
         bug: BatchBug,
-    ) -> Result<Answer, Full> {
-        let mut answer = self.batch(request.clone(), now, scratch)?;
-        match (bug, request, &mut answer.0) {
+    ) -> Result<Due<BatchAnswer>, Full> {
+        let mut due = self.batch(request.clone(), now, scratch)?;
+        match (bug, request, &mut due.answer) {
             (BatchBug::HalfBatch, BatchRequest::Record(record), BatchAnswer::Known(BatchReply::Recorded(Ok(_)))) => {
                 // A commit needs only the change set.
                 let batch = Batch { changes: record.changes, parts: Default::default(), at_ms: now.wall_ms };
@@ -154,7 +155,7 @@ impl<S: Storage> GroupCommit<S> {
             }
             _ => {}
         }
-        Ok(answer)
+        Ok(due)
     }
 
     /// The status of a transaction, including a refusal that is not durable yet.

@@ -1,13 +1,14 @@
 //! Periodic maintenance of the group commit, its admin operations (truncation, fences, images) and its metrics.
 
 use seriatim_core::event::Event;
-use seriatim_core::{End, Full, InvalidCause, Ticket, WritePointer};
+use seriatim_core::{End, Full, InvalidCause, WritePointer};
 use seriatim_wal::Storage;
-use seriatim_wire::{AlarmInfo, Alarms, Fenced};
+use seriatim_wire::{AlarmInfo, Alarms, Fenced, Truncated};
 
 use super::GroupCommit;
 use super::fences::FenceId;
 use crate::clock::Now;
+use crate::decide::Due;
 use crate::monitoring::counts::Counts;
 
 /// Bytes of one table slot. There are [`Limits::open_max`](seriatim_core::Limits::open_max) of them.
@@ -47,37 +48,37 @@ impl<S: Storage> GroupCommit<S> {
         });
     }
 
-    /// Forgets an invalid transaction. `None` if it is not invalid, or lost in a crash.
-    pub fn truncate(&mut self, tx: WritePointer) -> Result<Option<Ticket>, Full> {
+    /// Forgets an invalid transaction. False if it is not invalid, or lost in a crash.
+    pub fn truncate(&mut self, tx: WritePointer) -> Result<Due<bool>, Full> {
         if !self.published().may_truncate(tx) {
-            return Ok(None);
+            return Ok(Due::now(false));
         }
         let ticket = self.push(Event::Truncate { tx })?;
         self.reporter.warn_of_uncleaned_store(&self.published);
-        Ok(Some(ticket))
+        Ok(Due::after(ticket, true))
     }
 
     /// Forgets every invalid transaction below `bound`, and returns their number. If a transaction below `bound` is
     /// open, returns that one instead, since it may still become invalid. Scans all open and invalid transactions.
-    pub fn truncate_before(&mut self, bound: WritePointer) -> Result<Result<(u64, Ticket), WritePointer>, Full> {
+    pub fn truncate_before(&mut self, bound: WritePointer) -> Result<Due<Truncated>, Full> {
         let mut oldest = bound;
         self.core().for_each_open(|open| oldest = oldest.min(open.tx));
         if oldest < bound {
-            return Ok(Err(oldest));
+            return Ok(Due::now(Truncated::InProgress(oldest)));
         }
         let forgotten = self.published().invalid_before(bound);
         let ticket = self.push(Event::TruncateBefore { bound })?;
         if forgotten > 0 {
             self.reporter.warn_of_uncleaned_store(&self.published);
         }
-        Ok(Ok((forgotten, ticket)))
+        Ok(Due::after(ticket, Truncated::Done(forgotten)))
     }
 
     /// Raises a fence at this moment; see `fences.rs`.
     pub fn raise_fence(&mut self, now: Now, timeout_ms: u64) -> Result<FenceId, Full> {
         // Read the pointer first: a begin with a lower pointer already has its ticket.
         let next = self.next_pointer();
-        let (snapshot, decided_to) = (self.published().csn(), self.next_ticket().0);
+        let (snapshot, decided_to) = (self.published().csn(), self.run.publisher.next_ticket().0);
         self.run.fences.raise(next, snapshot, decided_to, now.monotonic, timeout_ms)
     }
 

@@ -5,7 +5,7 @@ use seriatim_engine::Now;
 use seriatim_engine::driver::decide::Due;
 use seriatim_engine::driver::{FenceId, alarms, name as store_name};
 use seriatim_wal::Storage;
-use seriatim_wire::{FLAG_REGISTRY, PruneReport, StoreReply, StoreRequest, Truncated, reply};
+use seriatim_wire::{FLAG_REGISTRY, PruneReport, StoreReply, StoreRequest, reply};
 
 use super::{Origin, PendingReply, RequestHandler};
 use crate::transport::connection::Connection;
@@ -19,22 +19,13 @@ pub(super) struct FenceWaiter {
 }
 
 impl<S: Storage> RequestHandler<S> {
-    /// The answer is true if the transaction is forgotten.
-    pub fn truncate(&mut self, tx: WritePointer) -> Result<Due<bool>, Full> {
-        self.group_commit.truncate(tx).map(|ticket| Due::after(ticket, ticket.is_some()))
-    }
-
     pub(super) fn truncate_before(&mut self, id: u64, bound: WritePointer) -> Result<Due<PendingReply>, Full> {
-        let due = match self.group_commit.truncate_before(bound)? {
-            Ok((forgotten, ticket)) => Due::after(ticket, Truncated::Done(forgotten)),
-            Err(open) => Due::now(Truncated::InProgress(open)),
-        };
+        let due = self.group_commit.truncate_before(bound)?;
         Ok(due.map(|truncated| PendingReply::ready(|output| reply::truncate_before(output, id, truncated))))
     }
 
     pub(super) fn reset(&mut self, id: u64) -> Result<Due<PendingReply>, Full> {
-        let (floor, ticket) = self.group_commit.reset()?;
-        Ok(Due::after(ticket, PendingReply::ready(|output| reply::reset(output, id, floor))))
+        Ok(self.group_commit.reset()?.map(|floor| PendingReply::ready(|output| reply::reset(output, id, floor))))
     }
 
     pub(super) fn store(
@@ -45,24 +36,15 @@ impl<S: Storage> RequestHandler<S> {
     ) -> Result<Due<PendingReply>, Full> {
         let log = &mut self.group_commit;
         let due = match request {
-            StoreRequest::Register { name } => {
-                let ticket = log.register_store(store_name(name), now)?;
-                Due::after(ticket.ok().flatten(), StoreReply::Registered(ticket.map(|ticket| ticket.is_some())))
-            }
-            StoreRequest::Remove { name } => {
-                let ticket = log.remove_store(store_name(name), now)?;
-                Due::after(ticket, StoreReply::Removed(ticket.is_some()))
-            }
+            StoreRequest::Register { name } => log.register_store(store_name(name), now)?.map(StoreReply::Registered),
+            StoreRequest::Remove { name } => log.remove_store(store_name(name), now)?.map(StoreReply::Removed),
             StoreRequest::CleanBound => Due::now(StoreReply::CleanBound(log.clean_bounds(now))),
             StoreRequest::Cleaned { name, bound } => {
-                let ticket = log.store_cleaned(store_name(name), bound, now)?;
-                Due::after(ticket.ok(), StoreReply::Cleaned(ticket.map(drop)))
+                log.store_cleaned(store_name(name), bound, now)?.map(StoreReply::Cleaned)
             }
             StoreRequest::Pruning if origin.has(FLAG_REGISTRY) => {
-                Due::now(StoreReply::Pruning(Box::new(PruneReport {
-                    stores: log.registry(),
-                    ..PruneReport::default()
-                })))
+                let report = PruneReport { stores: log.registry(), ..PruneReport::default() };
+                Due::now(StoreReply::Pruning(Box::new(report)))
             }
             StoreRequest::Pruning => Due::now(StoreReply::Pruning(Box::new(log.prune_report(now)))),
         };

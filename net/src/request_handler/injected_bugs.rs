@@ -85,7 +85,7 @@ impl<S: Storage> RequestHandler<S> {
             }
             (Request::Batch(request), Some(bug)) => {
                 let handled = self.group_commit.batch_with_bug(request, now, self.decider.scratch(), bug);
-                let due = handled.map(|(answer, ticket)| Due::after(ticket, PendingReply::Batch(id, answer)));
+                let due = handled.map(|due| due.map(|answer| PendingReply::Batch(id, answer)));
                 self.answer_or_deny(Origin::of(connection, frame), due);
             }
             (request, _) => self.decide(connection, frame, request, now),

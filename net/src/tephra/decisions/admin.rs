@@ -5,6 +5,7 @@ use seriatim_core::{Full, WritePointer};
 use seriatim_engine::driver::decide::Due;
 use seriatim_tephra::{Pointers, Reply, SnapshotFile};
 use seriatim_wal::Storage;
+use seriatim_wire::Truncated;
 
 use super::{CallContext, Decided, Undecided};
 use crate::request_handler::PendingReply;
@@ -17,8 +18,7 @@ impl<S: Storage> CallContext<'_, S> {
 
     pub(super) fn reset(&mut self) -> Decided {
         self.require_admin()?;
-        let (_, ticket) = self.handler.group_commit.reset()?;
-        Ok(Due::after(ticket, self.ready(Reply::Done)))
+        Ok(self.handler.group_commit.reset()?.map(|_| self.ready(Reply::Done)))
     }
 
     pub(super) fn truncate(&mut self, all: Pointers<'_>) -> Decided {
@@ -29,7 +29,7 @@ impl<S: Storage> CallContext<'_, S> {
             if !self.handler.group_commit.published().checkpoints(tx).iter().all(|pointer| named.contains(pointer)) {
                 continue;
             }
-            let has_changed = match self.handler.truncate(tx) {
+            let has_changed = match self.handler.group_commit.truncate(tx) {
                 // The set is larger than the ring. The next attempt skips those that are forgotten by then.
                 Err(Full::EventRing) => return Err(Undecided::Deferred),
                 truncated => due.absorb(truncated?),
@@ -48,14 +48,12 @@ impl<S: Storage> CallContext<'_, S> {
         let bound = below.filter(|tx| published.checkpoints(*tx).last() >= Some(&bound)).min().unwrap_or(bound);
         // Intervals do not count, since the clients do not see them.
         let has_changed = published.invalid().pointers.first().is_some_and(|first| first < bound);
-        Ok(match self.handler.group_commit.truncate_before(bound)? {
-            Ok((_, ticket)) => Due::after(ticket, self.ready(Reply::Changed(has_changed))),
-            Err(open) => {
-                let text =
-                    format!("transaction {open} began before {time_ms} and is in progress: choose an earlier time");
-                Due::now(self.ready(Reply::InvalidTruncateTime(&text)))
-            }
-        })
+        Ok(self.handler.group_commit.truncate_before(bound)?.map(|truncated| match truncated {
+            Truncated::Done(_) => self.ready(Reply::Changed(has_changed)),
+            Truncated::InProgress(open) => self.ready(Reply::InvalidTruncateTime(&format!(
+                "transaction {open} began before {time_ms} and is in progress: choose an earlier time"
+            ))),
+        }))
     }
 
     /// Tephra's pruning runs Java plug-ins inside its server, which this one cannot.
