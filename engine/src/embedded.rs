@@ -152,8 +152,7 @@ impl Embedded {
     ) -> Result<(Embedded, RecoveryReport), StartError> {
         let clock = SystemClock::default();
         let mut ready = recover_if(storage, options, &clock, SHADOW_REPLAY, check)?;
-        let report = std::mem::take(&mut ready.report);
-        let mut times = ready.times.take().expect("recovery sets the times");
+        let (report, mut times) = ready.take_report_and_times();
         let started = (Instant::now(), times.look(&clock).sequencer);
         // No deltas are sent, so one snapshot is enough, and its memory can be reused at once for the next.
         let mut group_commit = GroupCommit::new(ready, options, 1);
@@ -169,13 +168,7 @@ impl Embedded {
             is_out_of_space: AtomicBool::new(false),
             is_idle: AtomicBool::new(true),
             is_writing: AtomicBool::new(false),
-            writer: Mutex::new(LogWriter {
-                group_commit: Box::new(group_commit),
-                times,
-                clock,
-                failure: None,
-                tracked: Vec::new(),
-            }),
+            writer: Mutex::new(LogWriter::new(group_commit, times, clock)),
             large_sets: Mutex::default(),
             large_commit: Mutex::default(),
             spins,

@@ -77,7 +77,7 @@ pub struct GroupCommit<S: Storage> {
     holds: Holds,
     pacer: Pacer,
     reporter: Reporter,
-    pub(crate) tally: Tally,
+    tally: Tally,
 }
 
 /// The settings that are the same for every run.
@@ -223,6 +223,11 @@ impl<S: Storage> GroupCommit<S> {
         let group = self.log.group()?;
         self.tally.note_sync(took);
         Some((group.header().records.into(), group.header().payload_bytes.into()))
+    }
+
+    /// The events that were appended, by kind.
+    pub(crate) fn tally(&self) -> &Tally {
+        &self.tally
     }
 
     /// The sizes in which large requests are processed.

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use common::harness::Machine;
+use common::harness::{Harness, Machine};
 use seriatim_core::{BeginOptions, LABELS_MAX};
 use seriatim_net::Embedded;
 use seriatim_wal::{MemoryStorage, Stallable};
@@ -91,14 +91,32 @@ fn busy_server_logs_statistics_and_limited_warnings() {
     }
     let warnings = logged("more large sets");
     assert!(matches!(&warnings[..], [one] if one.contains("has 3 change IDs of 5 allowed")), "{warnings:?}");
-    for label in 0..LABELS_MAX {
-        harness.send(client, |out, id| {
-            let label = label.to_string();
-            let options = BeginOptions::default();
-            request::begin(out, id, &BeginRequest { options, count: 1, base: None, label: Some(&label) });
-        });
-    }
+    use_all_labels(&mut harness);
     harness.pass(Duration::from_secs(30));
     let warnings = logged("65535 different labels");
     assert_eq!(warnings.len(), 1, "once is enough: {warnings:?}");
+}
+
+fn use_all_labels(server: &mut Harness) {
+    let (client, options) = (server.connect(7), BeginOptions::default());
+    for label in (0..LABELS_MAX).map(|label| label.to_string()) {
+        let begin = BeginRequest { options, count: 0, base: None, label: Some(&label) };
+        server.send(client, |out, id| request::begin(out, id, &begin));
+    }
+}
+
+#[cfg(feature = "cluster")]
+#[test]
+fn each_run_of_a_leader_warns_of_its_labels() {
+    let (_turn, mut cluster) = (listen(), common::cluster::Cluster::of_three());
+    for run in 0..2 {
+        use_all_labels(cluster.leader());
+        let has_warned = (0..110).any(|_| {
+            cluster.pass_ms(100);
+            !logged("65535 different labels").is_empty()
+        });
+        assert!(has_warned, "run {run}");
+        cluster.transfer_to(1);
+        cluster.transfer_to(0);
+    }
 }

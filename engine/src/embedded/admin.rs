@@ -222,7 +222,7 @@ impl Embedded {
     /// # Errors
     /// If the log failed.
     pub fn statistics(&self) -> Result<EmbeddedStatistics, Failure> {
-        Ok(statistics(&self.inner.shared.lock_writer()?.group_commit))
+        Ok(statistics(&*self.inner.shared.lock_writer()?))
     }
 
     /// The change IDs with the most conflicts, the most certain first; see [`HotId`]. Does not block.

@@ -6,7 +6,7 @@ use seriatim_core::{
 
 use super::Shared;
 use super::log_writer::Step;
-use crate::decide::{Answer, CommitAnswers, Commits, not_in_progress};
+use crate::decide::{Answer, CommitAnswers, Commits, committed, not_in_progress};
 use crate::failure::Failure;
 
 impl Shared {
@@ -23,13 +23,21 @@ impl Shared {
             commits.iter().for_each(|(tx, submission)| list.push(*tx, *submission));
         }
         let (now, mut outcomes, mut lookups) = (self.now(), Vec::with_capacity(commits.len()), Vec::new());
-        let due = Commits::new(&mut list, now).decide_to(
+        let mut absent = Vec::new();
+        let mut due = Commits::new(&mut list, now).decide_to(
             commits.len(),
             self,
             scratch,
             |_, index, scratch| {
                 let (tx, submission) = commits[index];
-                self.commit_singly(now, tx, submission, scratch).map(|decision| (tx, decision))
+                self.commit_singly(now, tx, submission, scratch).map(|decision| match decision {
+                    // Their statuses need the writer's lock, which may take a sync to get. So they share it, below.
+                    Decision::Unknown => {
+                        absent.push((index, tx));
+                        (tx, Decision::Denied(CommitError::NotInProgress { tx, ended: Status::Forgotten }))
+                    }
+                    decision => (tx, decision),
+                })
             },
             |answers| match answers {
                 CommitAnswers::Bulk(bulk) => outcomes.extend(bulk.numbers().map(Ok)),
@@ -41,10 +49,22 @@ impl Shared {
             },
         )?;
         scratch.commits = list;
+        if !absent.is_empty()
+            && let Ok(writer) = self.lock_writer()
+        {
+            for (index, tx) in absent {
+                outcomes[index] = due.absorb(committed(&*writer.group_commit, tx, Decision::Unknown)).resolve(|tx| {
+                    lookups.push((index, tx));
+                    Err(CommitError::NotInProgress { tx, ended: Status::Deciding })
+                });
+            }
+        }
         self.wait_for(due.ticket)?;
-        for (index, tx) in lookups {
-            // If the log has failed since, this outcome stays unknown. The others are durable, and must not be lost with it.
-            if let Ok(writer) = self.lock_writer() {
+        // If the log has failed since, these outcomes stay unknown. The others are durable, and must not be lost with them.
+        if !lookups.is_empty()
+            && let Ok(writer) = self.lock_writer()
+        {
+            for (index, tx) in lookups {
                 outcomes[index] = not_in_progress(writer.group_commit.published(), tx);
             }
         }
@@ -68,5 +88,24 @@ impl Shared {
         }
         self.write_group(Step::Sync)?;
         self.commit(now, tx, submission, scratch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seriatim_core::{BeginOptions, ChangeSet};
+
+    use super::*;
+    use crate::embedded::log_writer::LOCKS;
+    use crate::{Embedded, Options};
+
+    #[test]
+    fn stale_commits_of_a_list_share_the_writers_lock() {
+        let (embedded, changes) = (Embedded::in_memory(&Options::default()).unwrap(), ChangeSet::default());
+        let tx = embedded.begin(&BeginOptions::default()).unwrap().first;
+        let ended = Status::Committed(embedded.commit(tx, &changes).unwrap());
+        LOCKS.set(0);
+        let outcomes = embedded.commit_many([(tx, &changes); 100], &mut Scratch::default()).unwrap();
+        assert_eq!((LOCKS.get(), outcomes), (1, vec![Err(CommitError::NotInProgress { tx, ended }); 100]));
     }
 }

@@ -3,6 +3,7 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::Ordering;
 use std::sync::{LockResult, MutexGuard};
+use std::time::Duration;
 
 use seriatim_wal::Storage;
 
@@ -11,6 +12,7 @@ use super::tracked::Tracked;
 use crate::clock::{Now, SystemClock, Times};
 use crate::failure::Failure;
 use crate::group_commit::GroupCommit;
+use crate::monitoring::counts::Histogram;
 
 /// The state behind the log writer's lock.
 pub(super) struct LogWriter {
@@ -19,6 +21,9 @@ pub(super) struct LogWriter {
     pub(super) clock: SystemClock,
     pub(super) failure: Option<Failure>,
     pub(super) tracked: Vec<Tracked>,
+    submitted_at: Duration,
+    /// In microseconds.
+    pub(super) sync_time: Histogram,
 }
 
 /// What a step does with the open group.
@@ -36,15 +41,24 @@ pub(super) enum Step {
 }
 
 impl LogWriter {
+    pub(super) fn new(group_commit: GroupCommit<Box<dyn Storage>>, times: Times, clock: SystemClock) -> LogWriter {
+        let (group_commit, submitted_at, sync_time) = (Box::new(group_commit), Duration::ZERO, Histogram::default());
+        LogWriter { group_commit, times, clock, failure: None, tracked: Vec::new(), submitted_at, sync_time }
+    }
+
     /// Advances the group commit by one group.
     pub(super) fn step(&mut self, step: Step) -> Result<(), Failure> {
-        let LogWriter { group_commit, times, clock, tracked, .. } = self;
+        let LogWriter { group_commit, times, clock, tracked, submitted_at, sync_time, .. } = self;
         let block = step == Step::Sync;
         let now = times.look(clock);
         // A log in memory has no sync to time, and reading the clock would slow it measurably.
         let is_timed = group_commit.log().is_durable();
+        let note_sync = |group_commit: &mut GroupCommit<_>, took: Duration| {
+            group_commit.note_synced(took);
+            sync_time.note(took.as_micros() as u64);
+        };
         if group_commit.publish(now)? && is_timed {
-            group_commit.tally.synced(now.monotonic);
+            note_sync(group_commit, now.monotonic.saturating_sub(*submitted_at));
         }
         group_commit.tick_after_use(now);
         group_commit.maintain(now);
@@ -58,14 +72,20 @@ impl LogWriter {
         }
         let may_submit = step != Step::Append || group_commit.log().wake_fd().is_none();
         if may_submit && group_commit.submit(now)? {
-            group_commit.tally.submitted(now.monotonic);
+            *submitted_at = now.monotonic;
         }
         let published = if block { group_commit.publish_blocking(now)? } else { group_commit.publish(now)? };
         if published && is_timed {
-            group_commit.tally.synced(times.monotonic(clock));
+            note_sync(group_commit, times.monotonic(clock).saturating_sub(*submitted_at));
         }
         Ok(())
     }
+}
+
+#[cfg(test)]
+thread_local! {
+    /// How often this thread has become the log writer.
+    pub(super) static LOCKS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
 }
 
 /// The log writer's lock. Dropping it, also in a panic, wakes the threads whose tickets are released and the next
@@ -84,6 +104,8 @@ impl<'s> LogWriterGuard<'s> {
             writer.failure.get_or_insert(Failure::Panicked);
             writer
         });
+        #[cfg(test)]
+        LOCKS.set(LOCKS.get() + 1);
         LogWriterGuard { shared, writer: Some(writer) }
     }
 

@@ -12,9 +12,7 @@
 //! Refusal events carry no reason, so there is one number for all. A request that changes nothing, such as a begin
 //! refused for overload, has no event and is not counted.
 
-use seriatim_wal::Storage;
-
-use crate::group_commit::GroupCommit;
+use super::log_writer::LogWriter;
 use crate::monitoring::counts::Histogram;
 
 /// Statistics of an embedded sequencer. Counters start when it is opened, unless noted otherwise.
@@ -58,8 +56,8 @@ pub struct EmbeddedStatistics {
     pub sync_time: Histogram,
 }
 
-pub(super) fn statistics<S: Storage>(group_commit: &GroupCommit<S>) -> EmbeddedStatistics {
-    let (core, published, tally) = (group_commit.core(), group_commit.published(), &group_commit.tally);
+pub(super) fn statistics(LogWriter { group_commit, sync_time, .. }: &LogWriter) -> EmbeddedStatistics {
+    let (core, published, tally) = (group_commit.core(), group_commit.published(), group_commit.tally());
     let log = group_commit.log().stats();
     EmbeddedStatistics {
         begun: tally.begun,
@@ -77,6 +75,6 @@ pub(super) fn statistics<S: Storage>(group_commit: &GroupCommit<S>) -> EmbeddedS
         group_records: log.records,
         group_bytes: log.payload_bytes,
         log_written_bytes: log.written_bytes,
-        sync_time: tally.sync_time.clone(),
+        sync_time: sync_time.clone(),
     }
 }

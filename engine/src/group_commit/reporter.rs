@@ -31,8 +31,8 @@ struct Statistics {
     logged_at: Option<Duration>,
     csn: CommitNumber,
     next: WritePointer,
-    /// The warning that the label table is full was logged.
-    warned_of_labels: bool,
+    /// The run whose label table was full, by its boot ID.
+    full_of_labels: Option<u64>,
     /// A truncation ahead of a store was logged in this period.
     warned_of_truncation: bool,
 }
@@ -93,11 +93,11 @@ impl Reporter {
             at => at,
         };
         let (core, csn, next) = (publisher.sequencer(), published.csn(), publisher.next_pointer());
-        let warned_of_labels = core.labels_are_full();
+        let full_of_labels = core.labels_are_full().then(|| published.boot());
         let logged =
-            Statistics { logged_at: Some(now.monotonic), csn, next, warned_of_labels, warned_of_truncation: false };
+            Statistics { logged_at: Some(now.monotonic), csn, next, full_of_labels, warned_of_truncation: false };
         let before = std::mem::replace(&mut self.statistics, logged);
-        if warned_of_labels && !before.warned_of_labels {
+        if full_of_labels.is_some() && full_of_labels != before.full_of_labels {
             warn!(
                 "the limit of {LABELS_MAX} different labels is reached: new labels are dropped until the next start. \
                  Use a label for the purpose of a transaction, not for a unique ID"

@@ -5,8 +5,6 @@ use std::time::Duration;
 use seriatim_core::event::{Event, EventKind};
 use seriatim_core::{BulkEnds, InvalidCause};
 
-use crate::monitoring::counts::Histogram;
-
 /// Totals since the start.
 #[derive(Default)]
 pub(crate) struct Tally {
@@ -16,11 +14,8 @@ pub(crate) struct Tally {
     pub invalidated: u64,
     /// The part of `invalidated` that missed a deadline.
     pub expired: u64,
-    /// In microseconds.
-    pub sync_time: Histogram,
     /// Times that the last two groups took to become durable.
     last_syncs: [Duration; 2],
-    submitted_at: Duration,
 }
 
 impl Tally {
@@ -43,11 +38,6 @@ impl Tally {
         }
     }
 
-    /// Records the time at which a group was submitted.
-    pub(crate) fn submitted(&mut self, at: Duration) {
-        self.submitted_at = at;
-    }
-
     /// Records the time that a group took to become durable.
     pub(crate) fn note_sync(&mut self, took: Duration) {
         self.last_syncs = [self.last_syncs[1], took];
@@ -56,13 +46,6 @@ impl Tally {
     /// The time that the next group is expected to take. A single slow one does not count.
     pub(crate) fn expected_sync(&self) -> Duration {
         self.last_syncs[0].min(self.last_syncs[1])
-    }
-
-    /// Records the time at which that group was found durable.
-    pub(crate) fn synced(&mut self, at: Duration) {
-        let took = at.saturating_sub(self.submitted_at);
-        self.note_sync(took);
-        self.sync_time.note(took.as_micros() as u64);
     }
 }
 
