@@ -50,7 +50,8 @@ use seriatim_wire::{
 use tokio::sync::{Mutex, Semaphore, oneshot};
 use tokio::time::Instant;
 
-use crate::server::{InternalAccess, Server, retry_while_in_use};
+use crate::pipeline::InternalAccess;
+use crate::server::{Server, retry_while_in_use};
 use internal_client::{InternalClient, Refused, unavailable, unexpected};
 use status::About;
 
@@ -139,7 +140,6 @@ impl Admin {
         let site = Arc::new(Site {
             registry,
             counts,
-            cleaning: server.cleaning(),
             hot_ids,
             about,
             internal,
@@ -225,7 +225,6 @@ async fn until(first: impl Future<Output = ()>, second: impl Future) {
 struct Site {
     registry: Registry,
     counts: Arc<Counts>,
-    cleaning: seriatim_engine::driver::SharedCleaning,
     hot_ids: Box<dyn Fn() -> Vec<HotId> + Send + Sync>,
     about: About,
     internal: InternalAccess,
@@ -318,7 +317,7 @@ impl Site {
         // If the pipeline does not reply, the metrics are still reported.
         let members = self.members().await.unwrap_or_default();
         let mut status = status::status(&self.about, &self.counts, up, wall_ms, members.as_ref());
-        let cleaning = self.cleaning.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+        let cleaning = self.internal.cleaning.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
         status["cleaning"] = status::cleaning(&cleaning);
         Ok(status)
     }

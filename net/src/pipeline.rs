@@ -17,7 +17,7 @@
 
 mod admission;
 mod backpressure;
-pub(crate) mod current;
+mod current;
 mod injected_bugs;
 mod large;
 #[cfg(feature = "cluster")]
@@ -56,6 +56,7 @@ use crate::transport::network::{ConnectionId, Network, NetworkEvent};
 use crate::transport::table::ConnectionTable;
 use crate::worker::pool::Workers;
 use admission::Admission;
+pub(crate) use admission::InternalAccess;
 use backpressure::BufferLimits;
 use current::Current;
 use large::{LARGE_BYTES, LargeRequests, is_large};

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use seriatim_core::{HotId, Sequencer};
+use seriatim_core::HotId;
 use seriatim_engine::driver::{Injector, memory_check, random};
 use seriatim_engine::{
     Clock, Count, Counts, Failure, InjectedBug, NoBugs, Options, RecoveryReport, StartError, SystemClock,
@@ -15,12 +15,9 @@ use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, OpenError, Storage};
 
 #[cfg(feature = "cluster")]
 use crate::cluster::peers::{MemberId, PeerOptions, PeerSockets, Peers};
-use crate::monitoring::catch_up::CatchUpReport;
-use crate::monitoring::rejections::RejectionCounts;
-use crate::pipeline::current::Current;
-use crate::pipeline::{Pipeline, ServerLimits};
-use crate::tephra::{TephraCounts, TephraOptions};
-use crate::transport::sockets::{InternalConnector, Sockets, Stop};
+use crate::pipeline::{InternalAccess, Pipeline, ServerLimits};
+use crate::tephra::TephraOptions;
+use crate::transport::sockets::{Sockets, Stop};
 #[cfg(feature = "tls")]
 use crate::transport::tls::Identity;
 use crate::transport::tokens::Authenticator;
@@ -153,19 +150,6 @@ impl ServerOptions {
     }
 }
 
-/// Access to the pipeline for clients inside this process.
-#[derive(Clone)]
-#[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
-pub(crate) struct InternalAccess {
-    pub connector: InternalConnector,
-    /// The credential of internal clients. It never leaves the process.
-    pub secret: [u8; 32],
-    /// External clients must present a token.
-    pub asks_for_tokens: bool,
-    pub rejections: RejectionCounts,
-    pub catch_up: CatchUpReport,
-}
-
 /// A server that has recovered and listens, and serves once it is run.
 pub struct Server {
     address: SocketAddr,
@@ -173,14 +157,10 @@ pub struct Server {
     stop: Stop,
     report: RecoveryReport,
     write_path: String,
-    durable: bool,
     #[cfg(feature = "cluster")]
     member: Option<(MemberId, SocketAddr)>,
-    counts: Arc<Counts>,
-    core: Current<Sequencer>,
     #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
     internal: InternalAccess,
-    store: seriatim_wire::SequencerId,
     pipeline: Box<ServerPipeline>,
     /// Deciding threads.
     threads: usize,
@@ -293,19 +273,7 @@ impl Server {
             }
             None => None,
         };
-        let asks_for_tokens = options.gate.is_some();
-        let internal = InternalAccess {
-            connector,
-            secret: random(),
-            asks_for_tokens,
-            rejections: pipeline.rejections(),
-            catch_up: pipeline.reports().catch_up.clone(),
-        };
-        pipeline.trust(internal.secret);
         options.gate.into_iter().for_each(|gate| pipeline.ask_for_tokens(gate));
-        let (write_path, durable) = (pipeline.write_path(), pipeline.is_durable());
-        let store = seriatim_wire::SequencerId(pipeline.sequencer_id().0);
-        let (counts, core) = (pipeline.counts(), pipeline.reports().core.clone());
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         pipeline.adapt_waits(cores > 1);
         let threads = match options.io_threads {
@@ -317,14 +285,10 @@ impl Server {
             tephra_address,
             stop,
             report,
-            write_path,
-            durable,
+            write_path: pipeline.write_path(),
             #[cfg(feature = "cluster")]
             member,
-            counts,
-            core,
-            internal,
-            store,
+            internal: pipeline.admit_internal(connector),
             pipeline: Box::new(pipeline),
             threads,
             lending: Lending::WhenBusy,
@@ -347,21 +311,6 @@ impl Server {
         self.tephra_address
     }
 
-    #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
-    pub(crate) fn tephra_counts(&self) -> Option<Arc<TephraCounts>> {
-        self.pipeline.tephra_counts()
-    }
-
-    #[cfg(feature = "admin")]
-    pub(crate) fn queue_counts(&self) -> Arc<seriatim_engine::driver::QueueCounts> {
-        self.pipeline.queue_counts()
-    }
-
-    #[cfg(feature = "admin")]
-    pub(crate) fn cleaning(&self) -> seriatim_engine::driver::SharedCleaning {
-        self.pipeline.cleaning()
-    }
-
     /// Sets the thresholds of the alarms about cleaning.
     pub fn set_cleaning_alarms(&mut self, thresholds: crate::CleaningAlarms) {
         self.pipeline.set_cleaning_alarms(thresholds);
@@ -374,7 +323,7 @@ impl Server {
 
     /// Whether acknowledged commits survive a crash and a power failure.
     pub fn is_durable(&self) -> bool {
-        self.durable
+        self.pipeline.is_durable()
     }
 
     /// A description of the I/O method that wrote the log at the start.
@@ -384,12 +333,12 @@ impl Server {
 
     /// The server's metrics.
     pub fn counts(&self) -> Arc<Counts> {
-        self.counts.clone()
+        self.pipeline.counts()
     }
 
     /// The sequencer ID.
     pub fn store(&self) -> seriatim_wire::SequencerId {
-        self.store
+        self.pipeline.sequencer_id()
     }
 
     #[cfg(feature = "admin")]
@@ -400,7 +349,7 @@ impl Server {
     /// A function that returns the change IDs with the most conflicts, from any thread while the server runs. See
     /// [`HotId`].
     pub fn hot_ids(&self) -> impl Fn() -> Vec<HotId> + Send + Sync + 'static {
-        let core = self.core.clone();
+        let core = self.pipeline.reports().core.clone();
         move || core.read(|core| core.hot_ids(SystemClock::default().wall_ms()))
     }
 

@@ -212,8 +212,8 @@ impl Embedded {
     /// # Errors
     /// If writing to `out` fails, or the log failed.
     pub fn dump_image(&self, out: &mut dyn Write) -> io::Result<()> {
-        let file = self.inner.shared.lock_writer().map_err(io::Error::other)?.group_commit.image_file();
-        out.write_all(&file)
+        let encode = self.inner.shared.lock_writer().map_err(io::Error::other)?.group_commit.image_builder();
+        out.write_all(&encode())
     }
 
     /// Current statistics, which cost begins and commits nothing. Waits for the log writer, so for at most one or two

@@ -92,12 +92,7 @@ impl<S: Storage> GroupCommit<S> {
         self.run.fences.lower(fence);
     }
 
-    /// The published state as a whole image file. Copies all of it.
-    pub fn image_file(&self) -> Vec<u8> {
-        self.image_builder()()
-    }
-
-    /// A function that returns [`Self::image_file`] as it is now. Only the call takes long.
+    /// A function that returns the published state of this moment as a whole image file. Only the call takes long.
     pub fn image_builder(&self) -> Box<dyn FnOnce() -> Vec<u8> + Send> {
         let (write, state) = (self.log().image_writer(), self.published().clone());
         Box::new(move || {

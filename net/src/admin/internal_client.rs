@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::server::InternalAccess;
+use crate::pipeline::InternalAccess;
 
 /// Timeout for a reply from the pipeline: 5 s.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);

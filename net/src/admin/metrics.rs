@@ -36,9 +36,9 @@ pub(super) fn registry(server: &Server, revision: &str, dropped_log_lines: fn() 
     registry.register_collector(Box::new(ServerMetrics {
         counts,
         worker_requests,
-        queues: server.queue_counts(),
-        cleaning: server.cleaning(),
-        tephra: server.tephra_counts(),
+        queues: server.internal().queues,
+        cleaning: server.internal().cleaning,
+        tephra: server.internal().tephra,
         rejections,
         dropped_log_lines,
         started_s,

@@ -7,10 +7,12 @@
 //! each turn reads from only a few of them, and beside active clients they get a quarter of the time at most.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{Sequencer, WritePointer};
 use seriatim_engine::Clock;
+use seriatim_engine::driver::{QueueCounts, SharedCleaning, random};
 use seriatim_wal::Storage;
 use seriatim_wire::{
     BatchRequest, ErrorCode, ErrorReply, FLAG_REGISTRY, Features, Frame, Hello, HelloLimits, HelloReply, Request, Role,
@@ -19,10 +21,13 @@ use seriatim_wire::{
 use subtle::ConstantTimeEq;
 
 use super::Pipeline;
+use crate::monitoring::catch_up::CatchUpReport;
 use crate::monitoring::rejections::{Rejection, RejectionCounts, Rejections};
 use crate::request_handler::names_any;
+use crate::tephra::TephraCounts;
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
+use crate::transport::sockets::InternalConnector;
 use crate::transport::table::ConnectionTable;
 use crate::transport::tokens::{Authenticator, Credentials};
 
@@ -36,6 +41,22 @@ const HANDSHAKE_PARTS: u32 = 4;
 const HANDSHAKE_BURST: Duration = Duration::from_millis(10);
 /// A read that took longer than this had lost the processor, and counts as this much.
 const HANDSHAKE_MAX: Duration = Duration::from_millis(10);
+
+/// Access to the pipeline, and to its metrics beyond [`Counts`](crate::Counts), for the admin port.
+#[derive(Clone)]
+#[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
+pub(crate) struct InternalAccess {
+    pub connector: InternalConnector,
+    /// The credential of internal clients. It never leaves the process.
+    pub secret: [u8; 32],
+    /// External clients must present a token.
+    pub asks_for_tokens: bool,
+    pub rejections: RejectionCounts,
+    pub catch_up: CatchUpReport,
+    pub cleaning: SharedCleaning,
+    pub queues: Arc<QueueCounts>,
+    pub tephra: Option<Arc<TephraCounts>>,
+}
 
 /// Authentication settings, and the connections that have not authenticated yet.
 #[derive(Default)]
@@ -104,9 +125,18 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.admission.authenticator = Some(authenticator);
     }
 
-    /// Also accepts this secret, with full rights. It never leaves the process.
-    pub(crate) fn trust(&mut self, secret: [u8; 32]) {
-        self.admission.internal_secret = Some(secret);
+    /// Admits clients inside this process, with full rights.
+    pub(crate) fn admit_internal(&mut self, connector: InternalConnector) -> InternalAccess {
+        InternalAccess {
+            connector,
+            secret: *self.admission.internal_secret.insert(random()),
+            asks_for_tokens: self.admission.authenticator.is_some(),
+            rejections: self.rejections(),
+            catch_up: self.reports.catch_up.clone(),
+            cleaning: self.handler.cleaning.report.clone(),
+            queues: self.handler.queue_counts.clone(),
+            tephra: self.tephra.as_ref().map(|gateway| gateway.counts.clone()),
+        }
     }
 
     pub(crate) fn rejections(&self) -> RejectionCounts {
@@ -163,7 +193,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             };
             return self.deny_with(connection, id, unauthorized(Role::Client, None, message));
         };
-        let store = seriatim_wire::SequencerId(self.handler.group_commit.sequencer_id().0);
+        let store = self.sequencer_id();
         if hello.store.is_some_and(|wanted| wanted != store) {
             let message = format!("this server's sequencer ID is {store}");
             return self.deny_with(connection, id, ErrorReply::new(ErrorCode::WrongStore, &message));

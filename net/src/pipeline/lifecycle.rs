@@ -9,13 +9,13 @@ use seriatim_core::{Snapshot, Status, WritePointer};
 use seriatim_engine::driver::{GroupCommit, Injector, SHADOW_REPLAY, recover, recover_with_bugs};
 use seriatim_engine::{BugHooks, Clock, Counts, Failure, Options, StartError};
 use seriatim_wal::Storage;
-use seriatim_wire::{ErrorCode, ErrorReply};
+use seriatim_wire::{ErrorCode, ErrorReply, SequencerId};
 
 use super::{Current, Pipeline, Reports, Schedule, ServerLimits, Started, TURN_MAX};
 use crate::loop_clock::LoopClock;
 use crate::monitoring::syncs::SyncMonitor;
 use crate::request_handler::RequestHandler;
-use crate::tephra::{Gateway, TephraCounts, TephraOptions};
+use crate::tephra::{Gateway, TephraOptions};
 use crate::transport::network::{ConnectionId, Network};
 
 /// How long a stopping pipeline keeps trying to send its last replies.
@@ -100,8 +100,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.handler.group_commit.log().is_durable()
     }
 
-    pub(crate) fn sequencer_id(&self) -> seriatim_wal::SequencerId {
-        self.handler.group_commit.sequencer_id()
+    pub(crate) fn sequencer_id(&self) -> SequencerId {
+        SequencerId(self.handler.group_commit.sequencer_id().0)
     }
 
     /// A description of the I/O method that writes the log.
@@ -149,16 +149,6 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.handler.cleaning.thresholds = thresholds;
     }
 
-    #[cfg(feature = "admin")]
-    pub(crate) fn cleaning(&self) -> seriatim_engine::driver::SharedCleaning {
-        self.handler.cleaning.report.clone()
-    }
-
-    #[cfg(feature = "admin")]
-    pub(crate) fn queue_counts(&self) -> Arc<seriatim_engine::driver::QueueCounts> {
-        self.handler.queue_counts.clone()
-    }
-
     pub(crate) fn reports(&self) -> &Reports {
         &self.reports
     }
@@ -169,10 +159,6 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.handler.group_commit.keep_window_short();
         let gateway = self.tephra.insert(Box::new(Gateway::new(options.clone(), Arc::default())));
         gateway.begin_run(&mut self.handler.group_commit, self.clock.now());
-    }
-
-    pub(crate) fn tephra_counts(&self) -> Option<Arc<TephraCounts>> {
-        self.tephra.as_ref().map(|gateway| gateway.counts.clone())
     }
 
     /// The visibility bound and the newest snapshot, for garbage collection. Versions at or below the bound are settled

@@ -89,7 +89,7 @@ impl Images {
         if held.encoding.is_some() {
             connection.waiting += 1;
         } else {
-            held.file = log.image_file();
+            held.file = log.image_builder()();
             if !held.write_page(&mut connection.output, id, 0, now) {
                 return;
             }
