@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::common::harness::{Harness, Machine};
 use seriatim_core::{ChangeId, ChangeSet, Status, WritePointer};
 use seriatim_net::ConnectionId;
-use seriatim_wire::{ErrorCode, Op, Reply, request};
+use seriatim_wire::{ErrorCode, Op, request};
 
 /// A server whose buffer limits are 1 MiB.
 fn harness() -> Harness {
@@ -24,7 +24,7 @@ fn halves(id: u64, bytes: usize) -> [Vec<u8>; 2] {
 
 fn say(harness: &mut Harness, connection: ConnectionId, bytes: &[u8]) {
     harness.send(connection, |out, _| out.extend_from_slice(bytes));
-    (0..10).for_each(|_| harness.turn());
+    harness.turns(10);
 }
 
 #[test]
@@ -88,8 +88,8 @@ fn stalled_disk_queues_commits_then_refuses_them() {
     let [client, behind, busy] = [1, 2, 3].map(|session| harness.connect(session));
     let commit = |harness: &mut Harness, connection: ConnectionId, tx: WritePointer, ids: u64| {
         let changes = ChangeSet { marks: (0..ids).map(ChangeId).collect(), ..ChangeSet::default() };
-        let id = harness.send(connection, |out, id| request::commit(out, id, [(tx, &changes)]));
-        (0..10).for_each(|_| harness.turn());
+        let id = harness.send_submission(connection, tx, &changes);
+        harness.turns(10);
         id
     };
     let [one, two] = [client, behind].map(|connection| harness.begin(connection).0);
@@ -103,14 +103,10 @@ fn stalled_disk_queues_commits_then_refuses_them() {
     let refused = loop {
         let tx = harness.begin(busy).0;
         let id = commit(&mut harness, busy, tx, 7_000);
-        match harness.reply(
-            busy,
-            id,
-            |reply| matches!(reply, Reply::Error(error) if error.code == ErrorCode::Overloaded),
-        ) {
-            Some(is_overloaded) => break is_overloaded,
-            None => taken.push(id),
+        if harness.has_reply(busy, id) {
+            break harness.error(busy, id) == Some(ErrorCode::Overloaded);
         }
+        taken.push(id);
     };
     assert!(refused && (1..20).contains(&taken.len()), "{} were taken", taken.len());
     harness.stall_disk(false);

@@ -4,8 +4,8 @@
 
 use std::io::Write;
 
-use crate::common::{Raw, Refused, Running, change_set, small};
-use seriatim_core::{BeginError, BeginOptions, ChangeSet, CommitError, Status, WritePointer};
+use crate::common::{BEGIN, Raw, Refused, Running, SHORT, change_set, expecting, in_memory, many_keys, small, timeout};
+use seriatim_core::{BeginError, ChangeSet, CommitError, Status, WritePointer};
 use seriatim_net::{Server, ServerOptions, StartError, StorageKind};
 use seriatim_wal::OpenError;
 use seriatim_wire::{
@@ -16,7 +16,7 @@ use seriatim_wire::{
 fn beside_a_bystander(connect: impl Fn(&Running) -> Raw, case: impl Fn(&mut Raw)) {
     for server in Running::every_way() {
         let mut bystander = server.connect();
-        let (tx, _) = bystander.begin_as(&BeginOptions::default(), 1).unwrap();
+        let tx = bystander.begin();
         let mut raw = connect(&server);
         case(&mut raw);
         bystander.commit_changes(tx, &change_set(&["bystander"])).expect("the bystander is not hurt");
@@ -41,10 +41,6 @@ fn refusal(raw: &mut Raw, bytes: &[u8]) -> Refused {
     raw.receive(0, |reply| panic!("{reply:?}")).unwrap_err()
 }
 
-fn hello_refusal(raw: &mut Raw, hello: &Hello<'_>) -> Refused {
-    raw.ask(|out, id| hello.encode(out, id), |reply| panic!("{reply:?}")).unwrap_err()
-}
-
 #[test]
 fn a_frame_of_four_gib_is_refused_by_its_header() {
     beside_a_bystander(Running::connect, |raw| {
@@ -58,7 +54,7 @@ fn a_frame_of_four_gib_is_refused_by_its_header() {
 #[test]
 fn unsupported_version_error_names_the_supported_one() {
     beside_a_bystander(silent, |raw| {
-        let refused = hello_refusal(raw, &Hello { version_min: 7, version_max: 9, ..Hello::new(1) });
+        let refused = raw.refusal(|out, id| Hello { version_min: 7, version_max: 9, ..Hello::new(1) }.encode(out, id));
         assert_eq!((refused.code, refused.closes), (ErrorCode::BadVersion, true));
         assert_eq!((refused.asked, refused.limit), (9, 1));
         assert!(refused.message.contains("version 1") && refused.message.contains("7 to 9"), "{}", refused.message);
@@ -87,7 +83,7 @@ fn garbage_before_the_hello_is_refused_and_closed() {
 #[test]
 fn a_request_before_the_hello_is_refused_and_closed() {
     beside_a_bystander(silent, |raw| {
-        let refused = raw.ask(request::state, |reply| panic!("{reply:?}")).unwrap_err();
+        let refused = raw.refusal(request::state);
         assert_eq!((refused.code, refused.closes), (ErrorCode::NotHello, true));
         assert_eq!(refused.asked, Op::State as u64);
         assert!(raw.is_closed());
@@ -104,7 +100,7 @@ fn bad_magic_or_second_hello_is_refused() {
         assert_eq!((refused.code, refused.closes), (ErrorCode::NotHello, true));
     });
     beside_a_bystander(Running::connect, |raw| {
-        let refused = hello_refusal(raw, &Hello::new(1));
+        let refused = raw.refusal(|out, id| Hello::new(1).encode(out, id));
         assert_eq!((refused.code, refused.closes), (ErrorCode::NotHello, true));
     });
 }
@@ -112,7 +108,7 @@ fn bad_magic_or_second_hello_is_refused() {
 #[test]
 fn hello_with_another_sequencer_id_is_refused() {
     beside_a_bystander(silent, |raw| {
-        let refused = hello_refusal(raw, &Hello { store: Some(SequencerId(42)), ..Hello::new(1) });
+        let refused = raw.refusal(|out, id| Hello { store: Some(SequencerId(42)), ..Hello::new(1) }.encode(out, id));
         assert_eq!((refused.code, refused.closes), (ErrorCode::WrongStore, true));
     });
 }
@@ -120,7 +116,7 @@ fn hello_with_another_sequencer_id_is_refused() {
 #[test]
 fn truncated_frame_at_end_of_stream_closes() {
     beside_a_bystander(Running::connect, |raw| {
-        let (tx, _) = raw.begin_as(&BeginOptions::default(), 1).unwrap();
+        let tx = raw.begin();
         let mut frame = Vec::new();
         request::commit(&mut frame, 99, [(tx, &change_set(&["a", "b"]))]);
         raw.stream.write_all(&frame[..frame.len() - 1]).unwrap();
@@ -132,7 +128,7 @@ fn truncated_frame_at_end_of_stream_closes() {
 #[test]
 fn truncated_body_is_malformed_and_closes() {
     beside_a_bystander(Running::connect, |raw| {
-        let (tx, _) = raw.begin_as(&BeginOptions::default(), 1).unwrap();
+        let tx = raw.begin();
         let mut frame = Vec::new();
         request::commit(&mut frame, 99, [(tx, &change_set(&["a"])), (tx, &change_set(&["b"]))]);
         let body = frame.len() - 16;
@@ -150,7 +146,7 @@ fn an_unknown_op_is_refused_and_the_connection_goes_on() {
         let refused = refusal(raw, &header(0, 0x55, 77));
         assert_eq!((refused.code, refused.closes), (ErrorCode::UnknownOp, false));
         assert!(refused.message.contains("0x55"), "{}", refused.message);
-        raw.begin_as(&BeginOptions::default(), 1).expect("goes on");
+        raw.begin_as(SHORT, 1).expect("goes on");
     });
 }
 
@@ -173,24 +169,24 @@ fn oversized_change_set_leaves_the_transaction_open() {
     pipeline.limits.change_ids_warn = 40;
     let server = Running::start(ServerOptions { pipeline, ..ServerOptions::new(StorageKind::Memory) });
     let mut raw = server.connect();
-    let (tx, _) = raw.begin_as(&BeginOptions::default(), 1).unwrap();
-    let keys: Vec<String> = (0..51).map(|key| key.to_string()).collect();
-    let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-    let too_many: ChangeSet = change_set(&keys);
+    let tx = raw.begin();
+    let too_many = many_keys("key", 51);
     assert_eq!(raw.commit_changes(tx, &too_many), Err(CommitError::ChangeSetTooLarge { len: 51, max: 50 }));
     assert_eq!(raw.statuses(Op::Status, tx), Status::Open);
-    raw.commit_changes(tx, &change_set(&keys[..50])).expect("fifty are allowed");
+    raw.commit_changes(tx, &many_keys("key", 50)).expect("fifty are allowed");
 }
 
 #[test]
 fn timeouts_out_of_range_are_refused() {
     beside_a_bystander(Running::connect, |raw| {
-        let ask = |timeout_ms| BeginOptions { timeout_ms: Some(timeout_ms), ..BeginOptions::default() };
-        assert_eq!(raw.begin_as(&ask(0), 1).unwrap_err(), BeginError::TimeoutNotPositive);
+        assert_eq!(raw.begin_as(timeout(0), 1).unwrap_err(), BeginError::TimeoutNotPositive);
         let max_ms = 24 * 3_600_000;
         // A negative number of a careless client arrives as an enormous one.
         for asked_ms in [max_ms + 1, -1i64 as u64] {
-            assert_eq!(raw.begin_as(&ask(asked_ms), 1).unwrap_err(), BeginError::TimeoutTooLong { asked_ms, max_ms });
+            assert_eq!(
+                raw.begin_as(timeout(asked_ms), 1).unwrap_err(),
+                BeginError::TimeoutTooLong { asked_ms, max_ms }
+            );
         }
     });
 }
@@ -199,21 +195,18 @@ fn timeouts_out_of_range_are_refused() {
 fn blocks_out_of_range_are_refused() {
     beside_a_bystander(Running::connect, |raw| {
         for count in [0, (1 << 20) + 1, u32::MAX] {
-            let refused = raw.begin_as(&BeginOptions::default(), count).unwrap_err();
+            let refused = raw.begin_as(SHORT, count).unwrap_err();
             assert_eq!(refused, BeginError::BlockSize { asked: u64::from(count), max: 1 << 20 });
         }
         let id = raw.send(|out, id| request::timestamps(out, id, u64::MAX));
-        let refused = raw.receive(id, |reply| match reply {
-            Reply::Timestamps(Err(error)) => error,
-            other => panic!("{other:?}"),
-        });
+        let refused = raw.receive(id, expecting!(Reply::Timestamps(Err(error)) => error));
         assert_eq!(refused.unwrap(), BeginError::BlockSize { asked: u64::MAX, max: 1 << 20 });
     });
 }
 
 #[test]
 fn connection_over_the_limit_gets_an_error() {
-    let mut options = ServerOptions { pipeline: small(), ..ServerOptions::new(StorageKind::Memory) };
+    let mut options = in_memory();
     options.limits.connections_max = 2;
     let server = Running::start(options);
     let (mut first, _second) = (server.connect(), server.connect());
@@ -221,7 +214,7 @@ fn connection_over_the_limit_gets_an_error() {
     let refused = third.receive(0, |reply| panic!("{reply:?}")).unwrap_err();
     assert_eq!((refused.code, refused.closes), (ErrorCode::TooManyConnections, true));
     assert_eq!((refused.asked, refused.limit), (2, 2));
-    first.begin_as(&BeginOptions::default(), 1).expect("established connections stay");
+    first.begin_as(SHORT, 1).expect("established connections stay");
 }
 
 #[test]
@@ -242,7 +235,7 @@ fn send_without_reading(server: &Running) {
             Ok(count) => sent += count,
             Err(_) => {
                 blocked += 1;
-                let (tx, _) = bystander.begin_as(&BeginOptions::default(), 1).unwrap();
+                let tx = bystander.begin();
                 bystander.commit_changes(tx, &change_set(&["k"])).unwrap();
             }
         }
@@ -251,26 +244,20 @@ fn send_without_reading(server: &Running) {
     deaf.stream.set_nonblocking(false).unwrap();
     let whole = sent / frame.len();
     for _ in 0..whole {
-        let echoed = deaf.receive(1, |reply| match reply {
-            Reply::Ping(bytes) => bytes.len(),
-            other => panic!("{other:?}"),
-        });
+        let echoed = deaf.receive(1, expecting!(Reply::Ping(bytes) => bytes.len()));
         assert_eq!(echoed, Ok(1 << 20));
     }
 }
 
 #[test]
 fn commits_in_one_frame_are_answered_in_order() {
-    let server = Running::in_memory();
+    let server = Running::start(in_memory());
     let mut raw = server.connect();
-    let (first, _) = raw.begin_as(&BeginOptions::default(), 64).unwrap();
+    let first = raw.begin_as(SHORT, 64).unwrap();
     let sets: Vec<(WritePointer, ChangeSet)> =
         (0..64).map(|n| (WritePointer(first.0 + n), change_set(&[&(n / 2).to_string()]))).collect();
     let id = raw.send(|out, id| request::commit(out, id, sets.iter().map(|(tx, set)| (*tx, set))));
-    let outcomes = raw.receive(id, |reply| match reply {
-        Reply::Commit(outcomes) => outcomes.collect::<Vec<_>>(),
-        other => panic!("{other:?}"),
-    });
+    let outcomes = raw.receive(id, expecting!(Reply::Commit(outcomes) => outcomes.collect::<Vec<_>>()));
     for (n, outcome) in outcomes.unwrap().into_iter().enumerate() {
         match n % 2 {
             0 => assert_eq!(outcome.unwrap().0, n as u64 / 2 + 1),
@@ -281,10 +268,10 @@ fn commits_in_one_frame_are_answered_in_order() {
 
 #[test]
 fn reset_needs_the_sequencer_id_and_drops_all_state() {
-    let server = Running::in_memory();
+    let server = Running::start(in_memory());
     let mut raw = server.connect();
-    let (open, _) = raw.begin_as(&BeginOptions::default(), 1).unwrap();
-    let refused = raw.ask(|out, id| request::reset(out, id, SequencerId(1)), |reply| panic!("{reply:?}")).unwrap_err();
+    let open = raw.begin();
+    let refused = raw.refusal(|out, id| request::reset(out, id, SequencerId(1)));
     assert_eq!((refused.code, refused.closes), (ErrorCode::WrongStore, false));
     assert_eq!(raw.statuses(Op::Status, open), Status::Open);
     let floor = raw.reset();
@@ -293,7 +280,7 @@ fn reset_needs_the_sequencer_id_and_drops_all_state() {
     assert_eq!(outcome, Err(CommitError::NotInProgress { tx: open, ended: Status::Forgotten }));
     let state = raw.state();
     assert_eq!((state.open, state.invalid, state.excluded), (0, 0, 0));
-    let (next, _) = raw.begin_as(&BeginOptions::default(), 1).unwrap();
+    let next = raw.begin();
     assert!(next >= floor, "ids never go back");
     raw.commit_changes(next, &change_set(&["k"])).unwrap();
 }
@@ -349,7 +336,7 @@ fn a_second_server_on_the_same_directory_is_refused() {
 
 #[test]
 fn non_loopback_address_is_refused_by_default() {
-    let mut options = ServerOptions { pipeline: small(), ..ServerOptions::new(StorageKind::Memory) };
+    let mut options = in_memory();
     options.listen = "0.0.0.0:0".parse().unwrap();
     match Server::start(options).map(|server| server.address()) {
         Err(StartError::NotLoopback { .. }) => {}
@@ -372,13 +359,10 @@ fn an_unsupported_frame_flag_is_malformed() {
 fn begin_with_unknown_base_gets_a_full_snapshot() {
     beside_a_bystander(Running::connect, |raw| {
         let base = Some(seriatim_core::SnapshotId { boot: 1, number: 99 });
-        let asked = BeginRequest { options: BeginOptions::default(), count: 1, base, label: None };
+        let asked = BeginRequest { base, ..BEGIN };
         let whole = raw.ask(
             |out, id| request::begin(out, id, &asked),
-            |reply| match reply {
-                Reply::Begin(Ok((_, snapshot))) => snapshot.is_whole(),
-                other => panic!("{other:?}"),
-            },
+            expecting!(Reply::Begin(Ok((_, snapshot))) => snapshot.is_whole()),
         );
         assert_eq!(whole, Ok(true));
     });
@@ -389,7 +373,7 @@ fn fence_limit_is_enforced_and_freed_on_disconnect() {
     beside_a_bystander(Running::connect, |raw| {
         // The bystander's transaction is open, so all of them wait.
         let waiting: Vec<u64> = (0..64).map(|_| raw.send(|out, id| request::fence(out, id, 60_000))).collect();
-        let refused = raw.ask(|out, id| request::fence(out, id, 60_000), |reply| panic!("{reply:?}")).unwrap_err();
+        let refused = raw.refusal(|out, id| request::fence(out, id, 60_000));
         assert_eq!((refused.code, refused.closes), (ErrorCode::Overloaded, false), "{refused:?}");
         assert_eq!(waiting.len(), 64);
         let mut again = Raw::connect(raw.stream.peer_addr().unwrap());
@@ -407,17 +391,14 @@ fn image_reader_limit_refuses_only_the_new_reader() {
     let page = |raw: &mut Raw, number, offset| {
         raw.ask(
             |out, id| request::image(out, id, ImageRequest { number, offset }),
-            |reply| match reply {
-                Reply::Image(page) => (page.number, page.total, page.bytes.len() as u64),
-                other => panic!("{other:?}"),
-            },
+            expecting!(Reply::Image(page) => (page.number, page.total, page.bytes.len() as u64)),
         )
     };
-    let server = Running::in_memory();
+    let server = Running::start(in_memory());
     let mut filler = server.connect();
     // More than one page, so that readers are in the middle of it: an outcome takes a byte or two.
     for _ in 0..300 {
-        let (first, _) = filler.begin_as(&BeginOptions::default(), 4_000).unwrap();
+        let first = filler.begin_as(SHORT, 4_000).unwrap();
         let txs = (0..4_000).map(|index| WritePointer(first.0 + index));
         filler.ask(|out, id| request::pointers(out, Op::Invalidate, id, txs), |_| ()).unwrap();
     }
@@ -443,7 +424,7 @@ fn label_with_invalid_utf8_is_malformed() {
     beside_a_bystander(Running::connect, |raw| {
         let mut bytes = Vec::new();
         let label = "a label";
-        let asked = BeginRequest { options: BeginOptions::default(), count: 1, base: None, label: Some(label) };
+        let asked = BeginRequest { label: Some(label), ..BEGIN };
         request::begin(&mut bytes, 9, &asked);
         let at = bytes.windows(label.len()).position(|window| window == label.as_bytes()).unwrap();
         bytes[at] = 0xff;
@@ -465,16 +446,13 @@ fn count_beyond_32_bits_is_refused_on_a_live_connection() {
                     frame.finish();
                 }
             };
-            let refusal = raw.ask(with_count(Op::Begin, 1), |reply| match reply {
-                Reply::Begin(Err(error)) => error,
-                other => panic!("{other:?}"),
-            });
+            let refusal = raw.ask(with_count(Op::Begin, 1), expecting!(Reply::Begin(Err(error)) => error));
             assert_eq!(refusal.unwrap(), BeginError::BlockSize { asked, max: small().limits.block_max.into() });
             for (op, zeroes_before) in [(Op::Checkpoint, 8), (Op::LeaseBatches, 0), (Op::ListBatches, 8)] {
-                let refused = raw.ask(with_count(op, zeroes_before), |reply| panic!("{reply:?}")).unwrap_err();
+                let refused = raw.refusal(with_count(op, zeroes_before));
                 assert_eq!((refused.code, refused.closes, refused.asked), (ErrorCode::LimitExceeded, false, asked));
             }
         }
-        raw.begin_as(&BeginOptions::default(), 1).expect("the connection lives");
+        raw.begin_as(SHORT, 1).expect("the connection lives");
     });
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::common::harness::{Harness, Machine};
+use crate::common::{change_set, expecting};
 use seriatim_core::{
     BATCH_PARTS_MAX, BeginOptions, ChangeId, ChangeSet, CommitError, InvalidCause, Status, WritePointer,
 };
@@ -18,18 +19,11 @@ const BOTH: [&str; 2] = ["bern", "rome"];
 const LEASE_MS: u64 = 10_000;
 
 fn ask(harness: &mut Harness, client: ConnectionId, asked: &BatchRequest<'_>) -> BatchReply {
-    let id = harness.send(client, |out, id| request::batch(out, id, asked));
-    harness.settle_down();
-    let said = harness.reply(client, id, |reply| match reply {
-        Reply::Batch(said) => said,
-        other => panic!("{other:?}"),
-    });
-    said.expect("an answer")
+    harness.ask(client, |out, id| request::batch(out, id, asked), expecting!(Reply::Batch(said) => said))
 }
 
 fn to_record<'a>(tx: WritePointer, keys: &[&str], parts: Vec<(&'a str, &'a [u8])>) -> RecordRequest<'a> {
-    let changes = ChangeSet::of_writes(keys.iter().map(|key| key.as_bytes()));
-    RecordRequest { tx, blind: false, checkpoints: 0, changes, parts }
+    RecordRequest { tx, blind: false, checkpoints: 0, changes: change_set(keys), parts }
 }
 
 fn record_as(harness: &mut Harness, client: ConnectionId, request: RecordRequest<'_>) -> Result<Recorded, CommitError> {
@@ -78,18 +72,11 @@ fn list(harness: &mut Harness, client: ConnectionId) -> Vec<BatchInfo> {
     lines
 }
 
-fn finish(harness: &mut Harness, client: ConnectionId) -> WritePointer {
-    let (tx, _) = harness.begin(client);
-    harness.commit(client, tx, &[]).expect("commits");
-    tx
-}
-
 #[test]
 fn batch_is_visible_once_all_parts_are_applied() {
-    let mut harness = Machine::new().start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let tx = record(&mut harness, client, &["a", "b"]);
-    let later = finish(&mut harness, client);
+    let later = harness.finish(client, &[]);
     let snapshot = harness.snapshot(client);
     assert!(snapshot.is_visible(later) && !snapshot.is_visible(tx));
     assert_eq!(applied(&mut harness, client, tx, 0b01), Status::Recorded);
@@ -104,14 +91,10 @@ fn batch_is_visible_once_all_parts_are_applied() {
 /// The writes are in the log, so they outlive both the client and the server process.
 #[test]
 fn orphaned_batch_is_leased_after_the_grace_period() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let tx = record(&mut harness, client, &["a"]);
     harness.disconnect(client);
-    drop(harness);
-    let mut harness = machine.start();
-    let applier = harness.connect(8);
+    let (mut harness, applier) = harness.restart();
     assert_eq!(harness.status_by(applier, Op::Status, tx), Status::Recorded);
     assert!(leased(&mut harness, applier, &BOTH).is_empty(), "its client may still apply it");
     harness.pass(4 * SECOND);
@@ -148,9 +131,7 @@ fn apply(harness: &mut Harness, stores: &mut Stores, mut steps: usize) {
 fn batch_stays_atomic_across_a_crash_at_any_step() {
     for size in [1_u32, 2, 100, 10_000] {
         for steps in 0..=4 {
-            let machine = Machine::new();
-            let mut harness = machine.start();
-            let client = harness.connect(7);
+            let (mut harness, client) = Machine::new().start_connected();
             let (tx, _) = harness.begin(client);
             let mut parts = [Vec::new(), Vec::new()];
             let keys: Vec<_> = (0..size).map(|key| key.to_string()).collect();
@@ -163,9 +144,7 @@ fn batch_stays_atomic_across_a_crash_at_any_step() {
             let mut stores = Stores::default();
             apply(&mut harness, &mut stores, steps);
             assert_eq!(harness.snapshot(client).is_visible(tx), steps == 4, "{size} writes, {steps} steps");
-            drop(harness);
-            let mut harness = machine.start();
-            let client = harness.connect(7);
+            let (mut harness, client) = harness.restart();
             assert_eq!(harness.snapshot(client).is_visible(tx), steps == 4, "{size} writes, {steps} steps");
             apply(&mut harness, &mut stores, usize::MAX);
             assert!(harness.snapshot(client).is_visible(tx), "{size} writes, {steps} steps");
@@ -178,8 +157,7 @@ fn batch_stays_atomic_across_a_crash_at_any_step() {
 /// Expiry, disconnect, abort and settle end other transactions, but not a batch.
 #[test]
 fn only_an_operator_can_discard_a_batch() {
-    let mut harness = Machine::new().start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let tx = record(&mut harness, client, &["a"]);
     harness.disconnect(client);
     harness.pass(100 * SECOND);
@@ -202,8 +180,7 @@ fn only_an_operator_can_discard_a_batch() {
 
 #[test]
 fn write_to_a_held_key_is_refused_naming_the_batch() {
-    let mut harness = Machine::new().start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let (before, _) = harness.begin(client);
     let tx = record(&mut harness, client, &["a", "b"]);
     let held = |tx, batch| Err(CommitError::Held { tx, change_id: ChangeId::of(b"b").0, batch });
@@ -225,9 +202,7 @@ fn write_to_a_held_key_is_refused_naming_the_batch() {
 /// Under its original write pointer, the batch would be hidden by an earlier commit with a higher pointer.
 #[test]
 fn blind_batch_version_exceeds_earlier_commits() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let (tx, _) = harness.begin(client);
     let (other, _) = harness.begin(client);
     harness.commit(client, other, &["a"]).unwrap();
@@ -235,9 +210,7 @@ fn blind_batch_version_exceeds_earlier_commits() {
     let version = record_as(&mut harness, client, asked.clone()).unwrap().version;
     assert!(version > other && other > tx);
     assert_eq!(record_as(&mut harness, client, asked).unwrap().version, version, "asked again after a lost reply");
-    drop(harness);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = harness.restart();
     assert!(!harness.snapshot(client).is_visible(version));
     applied(&mut harness, client, tx, 1);
     let snapshot = harness.snapshot(client);
@@ -247,8 +220,7 @@ fn blind_batch_version_exceeds_earlier_commits() {
 /// A reads x and writes y, B reads y and writes x. A is recorded; B sees neither, so it would be before A, and A before B.
 #[test]
 fn serializable_batch_holds_its_read_keys() {
-    let mut harness = Machine::new().start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let (a, _) = harness.begin(client);
     let mut asked = to_record(a, &["y"], vec![("bern", b"")]);
     asked.changes.reads.push(ChangeId::of(b"x"));
@@ -261,8 +233,7 @@ fn serializable_batch_holds_its_read_keys() {
 /// order.
 #[test]
 fn batch_that_read_a_pending_write_is_refused() {
-    let mut harness = Machine::new().start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let a = record(&mut harness, client, &["x"]);
     let (b, _) = harness.begin(client);
     let mut asked = to_record(b, &["y"], vec![("bern", b"")]);
@@ -271,18 +242,14 @@ fn batch_that_read_a_pending_write_is_refused() {
     let (c, _) = harness.begin(client);
     let mut changes = ChangeSet::of_writes([b"y".as_slice()]);
     changes.reads.push(ChangeId::of(b"x"));
-    let id = harness.send(client, |out, id| request::commit(out, id, [(c, &changes)]));
-    harness.settle_down();
-    assert!(harness.outcome(client, id).unwrap().is_ok(), "an immediate commit serializes before the batch");
+    assert!(harness.submit(client, c, &changes).is_ok(), "an immediate commit serializes before the batch");
 }
 
 /// A reset drops the batch as soon as it is decided. A later event about that batch could not be replayed.
 #[test]
 fn batch_behind_a_pending_reset_is_dropped() {
     for gives_up in [false, true] {
-        let machine = Machine::new();
-        let mut harness = machine.start();
-        let client = harness.connect(7);
+        let (mut harness, client) = Machine::new().start_connected();
         let tx = record(&mut harness, client, &["a"]);
         let store = harness.state(client).store;
         harness.stall_disk(true);
@@ -297,9 +264,7 @@ fn batch_behind_a_pending_reset_is_dropped() {
         harness.stall_disk(false);
         harness.settle_down();
         assert_eq!(harness.status_by(client, Op::Status, tx), Status::Forgotten);
-        drop(harness);
-        let mut harness = machine.start();
-        let client = harness.connect(7);
+        let (mut harness, client) = harness.restart();
         assert!(list(&mut harness, client).is_empty());
     }
 }
@@ -308,13 +273,12 @@ fn batch_behind_a_pending_reset_is_dropped() {
 /// yet.
 #[test]
 fn bounds_wait_for_late_appliers() {
-    let mut harness = Machine::new().start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let tx = record(&mut harness, client, &["a"]);
-    finish(&mut harness, client);
+    harness.finish(client, &[]);
     assert_eq!(harness.pruning(client).holder, CleanHolder::Recorded(tx));
     applied(&mut harness, client, tx, 0b11);
-    finish(&mut harness, client);
+    harness.finish(client, &[]);
     // 30 s for the longest lease, and 300 s for a write that was on its way.
     for passed in [0, 30, 295] {
         harness.pass(passed * SECOND);
@@ -324,7 +288,7 @@ fn bounds_wait_for_late_appliers() {
         assert!(matches!(holder, CleanHolder::Applying { tx: held, .. } if held == tx), "{holder:?}");
     }
     harness.pass(20 * SECOND);
-    finish(&mut harness, client);
+    harness.finish(client, &[]);
     harness.pass(70 * SECOND);
     let bounds = harness.clean_bound(client);
     assert!(bounds.clean > tx && bounds.visible > tx, "{bounds:?}");
@@ -332,8 +296,7 @@ fn bounds_wait_for_late_appliers() {
 
 #[test]
 fn failing_store_quarantines_only_its_own_batches() {
-    let mut harness = Machine::new().start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let (tx, _) = harness.begin(client);
     record_as(&mut harness, client, to_record(tx, &["a"], vec![("bern", b"")])).unwrap();
     let other = record(&mut harness, client, &["b"]);
@@ -364,16 +327,12 @@ fn failing_store_quarantines_only_its_own_batches() {
 
 #[test]
 fn unreadable_batch_stays_quarantined_after_restart() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let tx = record(&mut harness, client, &["a"]);
     harness.pass(4 * SECOND);
     assert_eq!(leased(&mut harness, client, &BOTH), [tx]);
     failed(&mut harness, client, tx, true);
-    drop(harness);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = harness.restart();
     harness.pass(400 * SECOND);
     assert!(leased(&mut harness, client, &BOTH).is_empty());
     assert!(list(&mut harness, client)[0].is_aside);
@@ -381,8 +340,7 @@ fn unreadable_batch_stays_quarantined_after_restart() {
 
 #[test]
 fn a_batch_is_given_to_one_applier_at_a_time() {
-    let mut harness = Machine::new().start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let tx = record(&mut harness, client, &["a"]);
     harness.pass(4 * SECOND);
     assert_eq!(leased(&mut harness, client, &BOTH), [tx]);
@@ -397,8 +355,7 @@ fn a_batch_is_given_to_one_applier_at_a_time() {
 /// One lease request scans a bounded number of batches, and the next request continues from there.
 #[test]
 fn backlog_of_one_store_does_not_starve_another() {
-    let mut harness = Machine::new().start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     for number in 0..(1_u32 << 14) + 10 {
         let (tx, _) = harness.begin(client);
         let parts = vec![("bern", &b""[..])];
@@ -420,8 +377,7 @@ fn backlog_of_one_store_does_not_starve_another() {
 fn batch_is_applied_despite_a_clock_step() {
     for step_ms in [-3_600_000, -1_000, 1_000, 3_600_000] {
         let machine = Machine::new();
-        let mut harness = machine.start();
-        let client = harness.connect(7);
+        let (mut harness, client) = machine.start_connected();
         let tx = record(&mut harness, client, &["a"]);
         machine.clock.step_wall_ms(step_ms);
         harness.pass(9 * SECOND);
@@ -436,8 +392,7 @@ fn stale_batches_are_leased_at_the_configured_rate() {
     for (bytes_s, seconds) in [(10 << 10, 9..=14), (0, 60..=60)] {
         let mut machine = Machine::new();
         machine.options = Options { replay_bytes_s: bytes_s, ..machine.options.clone() };
-        let mut harness = machine.start();
-        let client = harness.connect(7);
+        let (mut harness, client) = machine.start_connected();
         for number in 0..100 {
             let (tx, _) = harness.begin(client);
             let (key, writes) = (number.to_string(), vec![0; 512]);
@@ -461,8 +416,7 @@ fn stale_batches_are_leased_at_the_configured_rate() {
 
 #[test]
 fn batch_over_the_limits_is_refused_and_not_recorded() {
-    let mut harness = Machine::new().start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let (tx, _) = harness.begin(client);
     let large = vec![0; (1 << 20) + 1];
     let many = vec![("bern", &b""[..]); BATCH_PARTS_MAX + 1];
@@ -476,9 +430,7 @@ fn batch_over_the_limits_is_refused_and_not_recorded() {
 
 #[test]
 fn record_repeated_with_other_writes_is_refused() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let mut client = harness.connect(7);
+    let (mut harness, mut client) = Machine::new().start_connected();
     let (tx, _) = harness.begin(client);
     let with = |keys, store, writes: &'static str| to_record(tx, keys, vec![(store, writes.as_bytes())]);
     // The first repetition arrives before the record is durable; the second round follows a restart.
@@ -490,9 +442,7 @@ fn record_repeated_with_other_writes_is_refused() {
             assert_eq!(record_as(&mut harness, client, other), Err(refused));
         }
         assert_eq!(record_as(&mut harness, client, with(&["b", "a"], "bern", "x")).unwrap().version, tx);
-        drop(harness);
-        harness = machine.start();
-        client = harness.connect(7);
+        (harness, client) = harness.restart();
     }
     harness.pass(5 * SECOND);
     assert_eq!(lease(&mut harness, client, &BOTH)[0].parts[0].writes.as_deref(), Some(&b"x"[..]));

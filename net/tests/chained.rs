@@ -1,26 +1,16 @@
 //! Chained begins: a begin that is sent with a commit, and decided once that commit is published.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_core::{BeginError, BeginOptions, CommitError, CommitNumber, Full, Snapshot, WritePointer};
+use seriatim_core::{BeginError, CommitError, CommitNumber, Full, WritePointer};
 use seriatim_net::ConnectionId;
-use seriatim_wire::{BeginRequest, ErrorCode, FLAG_CHAINED, Op, Reply, request};
+use seriatim_wire::{ErrorCode, FLAG_CHAINED, Op, request};
 
 use crate::common::harness::{Harness, Machine};
-
-type Begun = Result<(WritePointer, Arc<Snapshot>), BeginError>;
+use crate::common::{BEGIN, large_set, read_begun};
 
 fn send_chained(server: &mut Harness, client: ConnectionId) -> u64 {
-    let begin = BeginRequest { options: BeginOptions::default(), count: 1, base: None, label: None };
-    server.send(client, |out, id| request::chained_begin(out, id, &begin))
-}
-
-fn begun(server: &mut Harness, client: ConnectionId, id: u64) -> Option<Begun> {
-    server.reply(client, id, |reply| match reply {
-        Reply::Begin(begun) => begun.map(|(block, snapshot)| (block.first, snapshot.decode(None).unwrap())),
-        other => panic!("{other:?}"),
-    })
+    server.send(client, |out, id| request::chained_begin(out, id, &BEGIN))
 }
 
 /// A client whose commit and chained begin wait for a stalled disk, with its transaction and the two request IDs.
@@ -42,7 +32,7 @@ fn chained_begin_is_answered_with_its_commit_and_sees_it() {
     server.stall_disk(false);
     server.turn();
     assert_eq!(server.outcome(client, commit), Some(Ok(CommitNumber(1))));
-    let (next, snapshot) = begun(&mut server, client, begin).unwrap().unwrap();
+    let (next, snapshot) = server.reply(client, begin, read_begun).unwrap().unwrap();
     assert!(snapshot.is_visible(tx) && next > snapshot.read_pointer);
     assert_eq!(server.commit(client, next, &["a"]), Ok(CommitNumber(2)));
 }
@@ -56,7 +46,7 @@ fn chained_begin_after_a_conflict_sees_the_winner() {
     let (commit, begin) = (server.send_commit(client, loser, &["a"]), send_chained(&mut server, client));
     server.settle_down();
     assert!(matches!(server.outcome(client, commit), Some(Err(CommitError::Conflict { .. }))));
-    assert!(begun(&mut server, client, begin).unwrap().unwrap().1.is_visible(winner));
+    assert!(server.reply(client, begin, read_begun).unwrap().unwrap().1.is_visible(winner));
 }
 
 #[test]
@@ -67,17 +57,16 @@ fn only_chained_begins_of_that_connection_wait() {
     let other = server.connect(2);
     let begin = send_chained(&mut server, other);
     server.turn();
-    assert!(matches!(begun(&mut server, other, begin), Some(Ok(_))));
+    assert!(matches!(server.reply(other, begin, read_begun), Some(Ok(_))));
 }
 
 /// A client that has sent a commit of many IDs, with its transaction and the request ID.
 fn sliced() -> (Harness, ConnectionId, WritePointer, u64) {
     let mut machine = Machine::new();
     machine.options.limits.conflict_index_bytes = 16 << 20;
-    let mut server = machine.start();
-    let client = server.connect(1);
-    let ((tx, _), changes) = (server.begin(client), crate::common::large_set());
-    let commit = server.send(client, |out, id| request::commit(out, id, [(tx, &changes)]));
+    let (mut server, client) = machine.start_connected();
+    let (tx, _) = server.begin(client);
+    let commit = server.send_submission(client, tx, &large_set());
     (server, client, tx, commit)
 }
 
@@ -87,7 +76,7 @@ fn chained_begin_waits_for_a_sliced_commit() {
     let begin = send_chained(&mut server, client);
     (0..200).for_each(|_| server.settle_down());
     assert_eq!(server.outcome(client, commit), Some(Ok(CommitNumber(1))));
-    assert!(begun(&mut server, client, begin).unwrap().unwrap().1.is_visible(tx));
+    assert!(server.reply(client, begin, read_begun).unwrap().unwrap().1.is_visible(tx));
 }
 
 #[test]
@@ -110,7 +99,7 @@ fn closing_behind_a_sliced_commit_begins_nothing() {
     server.shut(client);
     (0..200).for_each(|_| server.settle_down());
     assert_eq!(server.outcome(client, commit), Some(Ok(CommitNumber(1))));
-    assert_eq!(begun(&mut server, client, begin).unwrap().unwrap_err(), BeginError::Overloaded(Full::Window));
+    assert_eq!(server.reply(client, begin, read_begun).unwrap().unwrap_err(), BeginError::Overloaded(Full::Window));
 }
 
 #[test]
@@ -131,23 +120,21 @@ fn closing_connection_begins_nothing() {
 
 #[test]
 fn chained_begin_read_with_the_close_is_refused() {
-    let mut server = Machine::new().start();
-    let client = server.connect(1);
+    let (mut server, client) = Machine::new().start_connected();
     let begin = send_chained(&mut server, client);
     server.shut(client);
     server.turn();
-    assert_eq!(begun(&mut server, client, begin).unwrap().unwrap_err(), BeginError::Overloaded(Full::Window));
+    assert_eq!(server.reply(client, begin, read_begun).unwrap().unwrap_err(), BeginError::Overloaded(Full::Window));
 }
 
 #[test]
 fn stopping_server_commits_and_refuses_the_chained_begin() {
-    let machine = Machine::new();
-    let mut server = machine.start();
+    let mut server = Machine::new().start();
     let (client, _, commit, begin) = stalled(&mut server);
     server.stall_disk(false);
     server.stop();
     assert_eq!(server.outcome(client, commit), Some(Ok(CommitNumber(1))));
-    assert_eq!(begun(&mut server, client, begin).unwrap().unwrap_err(), BeginError::Overloaded(Full::Window));
+    assert_eq!(server.reply(client, begin, read_begun).unwrap().unwrap_err(), BeginError::Overloaded(Full::Window));
 }
 
 #[test]
@@ -157,22 +144,17 @@ fn chained_begins_beyond_the_limit_are_refused() {
     let begins: Vec<_> = (0..1024).map(|_| send_chained(&mut server, client)).collect();
     server.settle_down();
     assert!(!server.has_reply(client, begins[1022]));
-    let refusal = begun(&mut server, client, begins[1023]).unwrap().unwrap_err();
+    let refusal = server.reply(client, begins[1023], read_begun).unwrap().unwrap_err();
     assert_eq!(refusal, BeginError::Overloaded(Full::EventRing));
 }
 
 #[test]
 fn chained_flag_on_another_request_is_malformed() {
-    let mut server = Machine::new().start();
-    let client = server.connect(1);
+    let (mut server, client) = Machine::new().start_connected();
     let id = server.send(client, |out, id| {
         request::pointers(out, Op::Abort, id, []);
         out[5] = FLAG_CHAINED;
     });
     server.turn();
-    let code = server.reply(client, id, |reply| match reply {
-        Reply::Error(error) => error.code,
-        other => panic!("{other:?}"),
-    });
-    assert_eq!(code, Some(ErrorCode::Malformed));
+    assert_eq!(server.error(client, id), Some(ErrorCode::Malformed));
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::common::expecting;
 use crate::common::harness::{FakeClock, Harness, Machine};
 use seriatim_core::WritePointer;
 use seriatim_net::{Clock, STEP_MS_MAX, StartError};
@@ -129,8 +130,7 @@ fn start_with_clock_far_ahead_needs_accept_clock() {
         other => panic!("{other:?}"),
     }
     machine.options.accept_clock = true;
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = machine.start_connected();
     assert!(harness.begin(client).0.ms_since_epoch() >= machine.clock.wall_ms());
 }
 
@@ -163,8 +163,7 @@ fn monotonic_step_back_causes_no_crash_or_delay() {
 #[test]
 fn two_million_pointers_in_one_millisecond_are_unique() {
     const BLOCK_MAX: u64 = 1 << 20;
-    let machine = Machine::new();
-    let mut harness = machine.start();
+    let mut harness = Machine::new().start();
     let clients = [1, 2, 3, 4].map(|session| harness.connect(session));
     let small = (0..BLOCK_MAX / 1_024).map(|n| (clients[n as usize % 4], 1_024));
     let asked: Vec<_> = small
@@ -175,10 +174,8 @@ fn two_million_pointers_in_one_millisecond_are_unique() {
     let mut blocks: Vec<(u64, u64)> = asked
         .into_iter()
         .map(|(client, id)| {
-            let block = harness.reply(client, id, |reply| match reply {
-                Reply::Timestamps(Ok(block)) => (block.first.0, block.count),
-                other => panic!("{other:?}"),
-            });
+            let block =
+                harness.reply(client, id, expecting!(Reply::Timestamps(Ok(block)) => (block.first.0, block.count)));
             block.expect("timestamps wait for nothing")
         })
         .collect();

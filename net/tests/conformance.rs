@@ -3,11 +3,11 @@
 //! The cases follow the behaviour of Apache Tephra's TransactionManager where that is sound; where this sequencer differs
 //! on purpose the case says how and why.
 
-use crate::common::{OverTcp, System, cases, small};
+use crate::common::{System, cases, many_keys, small, timeout};
 use seriatim_core::{BeginError, BeginOptions, CommitError, InvalidCause, Kind, Status, WritePointer};
-use seriatim_net::{Embedded, StorageKind};
 
 cases! {
+    small(); given:
     a_timeout_of_zero_is_refused
     a_timeout_over_the_limit_is_refused
     a_change_set_within_the_limit_commits
@@ -30,28 +30,23 @@ cases! {
     a_conflict_names_the_winner
     empty_commit_never_conflicts
     a_snapshot_shows_what_was_acknowledged_before_it
-    a_retry_after_a_conflict_sees_the_winner
-}
-
-fn short(timeout_ms: u64) -> BeginOptions {
-    BeginOptions { timeout_ms: Some(timeout_ms), ..BeginOptions::default() }
+    a_retry_after_a_conflict_sees_the_winner;
+    starting:
 }
 
 fn a_timeout_of_zero_is_refused(system: &impl System) {
-    assert_eq!(system.begin_with(&short(0)).unwrap_err(), BeginError::TimeoutNotPositive);
+    assert_eq!(system.begin_with(&timeout(0)).unwrap_err(), BeginError::TimeoutNotPositive);
 }
 
 fn a_timeout_over_the_limit_is_refused(system: &impl System) {
     let (day_ms, max_ms) = (24 * 3_600_000, 24 * 3_600_000);
-    let error = system.begin_with(&short(10 * day_ms)).unwrap_err();
+    let error = system.begin_with(&timeout(10 * day_ms)).unwrap_err();
     assert_eq!(error, BeginError::TimeoutTooLong { asked_ms: 10 * day_ms, max_ms });
 }
 
 fn a_change_set_within_the_limit_commits(system: &impl System) {
-    let keys: Vec<String> = (0..50).map(|key| format!("key {key}")).collect();
-    let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
     let tx = system.begin().tx;
-    system.commit(tx, &keys).unwrap();
+    system.submit(tx, (&many_keys("key", 50)).into()).unwrap();
     assert!(system.snapshot().is_visible(tx));
 }
 
@@ -203,7 +198,7 @@ fn long_has_no_change_set_and_abort_invalidates_it(system: &impl System) {
 }
 
 fn an_expired_transaction_is_invalid_and_its_commit_refused(system: &impl System) {
-    let tx = system.begin_with(&short(1)).unwrap().tx;
+    let tx = system.begin_with(&timeout(1)).unwrap().tx;
     while system.status(tx) != Status::Invalid(InvalidCause::Expired) {
         std::thread::yield_now();
     }

@@ -6,15 +6,16 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::common::{Begun, OverTcp, System, cases_that_start, small};
+use crate::common::{Begun, System, cases, small, timeout};
 use seriatim_core::{
     BeginOptions, ChangeId, CommitError, CommitNumber, InvalidCause, Kind, LabelRetention, Limits, PointerSet,
     Snapshot, Status, WritePointer,
 };
-use seriatim_net::{Embedded, Options, StorageKind};
+use seriatim_net::{Options, StorageKind};
 use seriatim_wire::Fenced;
 
-cases_that_start! {
+cases! {
+    small(); given:
     the_second_of_two_checked_commits_conflicts
     a_check_sees_commits_without_a_begin_in_between
     a_checked_commit_happens_once
@@ -25,26 +26,23 @@ cases_that_start! {
     a_check_reserves_nothing_and_its_conflict_is_advice
     a_refused_commit_in_two_steps_is_refused_for_good
     commit_of_unchecked_set_needs_changes
-    repeated_keys_count_against_the_limit
     checkpoints_of_open_transactions_are_invisible
     a_checkpoint_pointer_is_no_transaction
     numbered_checkpoint_is_idempotent
     commit_with_wrong_checkpoint_count_is_refused
     the_newest_checkpoint_of_a_committed_transaction_is_visible
-    a_long_with_a_checkpoint_pins_nothing
     abort_ends_checkpoints_unknown_to_the_client
-    conflict_label_follows_the_retention_setting
     winners_at_the_same_time_are_not_mixed_up
     fence_waits_for_open_transactions
-    a_fence_passes_when_the_readers_have_ended
+    a_fence_passes_when_the_readers_have_ended;
+    starting:
+    repeated_keys_count_against_the_limit
+    a_long_with_a_checkpoint_pins_nothing
+    conflict_label_follows_the_retention_setting
     a_clean_stop_changes_nothing
     a_crash_changes_nothing_that_was_durable
     long_and_its_checkpoint_survive_a_restart
     a_short_with_a_huge_timeout_stays_short
-}
-
-fn in_memory<S: System>() -> S {
-    S::start(StorageKind::Memory, &small())
 }
 
 fn on_disk<S: System>(directory: &Path) -> S {
@@ -77,8 +75,7 @@ fn need_changes(tx: WritePointer) -> Result<CommitNumber, CommitError> {
     Err(CommitError::NeedChanges { tx })
 }
 
-fn the_second_of_two_checked_commits_conflicts<S: System>() {
-    let system: S = in_memory();
+fn the_second_of_two_checked_commits_conflicts(system: &impl System) {
     let (t1, t2) = (system.begin().tx, system.begin().tx);
     system.can_commit(t1, &["c1", "c2"]).unwrap();
     system.can_commit(t2, &["c2", "c3"]).unwrap();
@@ -86,8 +83,7 @@ fn the_second_of_two_checked_commits_conflicts<S: System>() {
     assert!(conflicts(system.commit_checked(t2, &["c2", "c3"])));
 }
 
-fn a_check_sees_commits_without_a_begin_in_between<S: System>() {
-    let system: S = in_memory();
+fn a_check_sees_commits_without_a_begin_in_between(system: &impl System) {
     let t: Vec<WritePointer> = (0..5).map(|_| system.begin().tx).collect();
     for (tx, key) in [(t[0], "c1"), (t[1], "c2")] {
         system.can_commit(tx, &[key]).unwrap();
@@ -98,8 +94,7 @@ fn a_check_sees_commits_without_a_begin_in_between<S: System>() {
     system.can_commit(t[4], &["c3"]).unwrap();
 }
 
-fn a_checked_commit_happens_once<S: System>() {
-    let system: S = in_memory();
+fn a_checked_commit_happens_once(system: &impl System) {
     let tx = system.begin().tx;
     system.can_commit(tx, &["a"]).unwrap();
     let csn = system.commit_checked(tx, &["a"]).unwrap();
@@ -112,8 +107,7 @@ fn a_checked_commit_happens_once<S: System>() {
     assert_eq!(system.commit_checked(tx, &["a"]), Err(CommitError::NotInProgress { tx, ended }));
 }
 
-fn check_of_ended_or_unknown_transaction_is_refused<S: System>() {
-    let system: S = in_memory();
+fn check_of_ended_or_unknown_transaction_is_refused(system: &impl System) {
     let t1 = system.begin().tx;
     let csn = system.commit(t1, &[]).unwrap();
     let ended = Status::Committed(csn);
@@ -132,8 +126,7 @@ fn check_of_ended_or_unknown_transaction_is_refused<S: System>() {
     assert_eq!(system.can_commit(invalid, &["a"]), Err(CommitError::NotInProgress { tx: invalid, ended }));
 }
 
-fn ended_transaction_drops_its_checked_set<S: System>() {
-    let system: S = in_memory();
+fn ended_transaction_drops_its_checked_set(system: &impl System) {
     let (t1, t2) = (system.begin().tx, system.begin().tx);
     system.can_commit(t1, &["k"]).unwrap();
     assert!(system.invalidate(t1));
@@ -143,8 +136,7 @@ fn ended_transaction_drops_its_checked_set<S: System>() {
     assert_eq!(system.commit_checked(t1, &["k"]), Err(CommitError::NotInProgress { tx: t1, ended }));
 }
 
-fn a_second_check_replaces_the_first<S: System>() {
-    let system: S = in_memory();
+fn a_second_check_replaces_the_first(system: &impl System) {
     let (tx, other, third) = (system.begin().tx, system.begin().tx, system.begin().tx);
     system.can_commit(tx, &["k1"]).unwrap();
     system.can_commit(tx, &["k2"]).unwrap();
@@ -154,8 +146,7 @@ fn a_second_check_replaces_the_first<S: System>() {
     assert!(conflicts(system.commit(third, &["k2"])));
 }
 
-fn failed_check_keeps_the_previous_set<S: System>() {
-    let system: S = in_memory();
+fn failed_check_keeps_the_previous_set(system: &impl System) {
     let (winner, tx) = (system.begin().tx, system.begin().tx);
     system.can_commit(tx, &["a"]).unwrap();
     system.commit(winner, &["b"]).unwrap();
@@ -163,8 +154,7 @@ fn failed_check_keeps_the_previous_set<S: System>() {
     system.commit_checked(tx, &["a"]).unwrap();
 }
 
-fn a_check_reserves_nothing_and_its_conflict_is_advice<S: System>() {
-    let system: S = in_memory();
+fn a_check_reserves_nothing_and_its_conflict_is_advice(system: &impl System) {
     let (winner, tx) = (system.begin().tx, system.begin().tx);
     system.can_commit(tx, &["k"]).unwrap();
     system.commit(winner, &["k"]).unwrap();
@@ -176,8 +166,7 @@ fn a_check_reserves_nothing_and_its_conflict_is_advice<S: System>() {
 }
 
 /// Tephra drops the set with the refusal and lets a second commit pass unchecked.
-fn a_refused_commit_in_two_steps_is_refused_for_good<S: System>() {
-    let system: S = in_memory();
+fn a_refused_commit_in_two_steps_is_refused_for_good(system: &impl System) {
     let (winner, loser) = (system.begin().tx, system.begin().tx);
     system.can_commit(loser, &["k"]).unwrap();
     system.commit(winner, &["k"]).unwrap();
@@ -192,8 +181,7 @@ fn a_refused_commit_in_two_steps_is_refused_for_good<S: System>() {
 }
 
 /// Tephra commits without any check.
-fn commit_of_unchecked_set_needs_changes<S: System>() {
-    let system: S = in_memory();
+fn commit_of_unchecked_set_needs_changes(system: &impl System) {
     let tx = system.begin().tx;
     assert_eq!(system.commit_checked(tx, &["k"]), need_changes(tx));
     assert_eq!(system.status(tx), Status::Open);
@@ -230,15 +218,14 @@ fn five_commits(system: &impl System) {
     }
 }
 
-fn checkpoints_of_open_transactions_are_invisible<S: System>() {
-    let system: S = in_memory();
+fn checkpoints_of_open_transactions_are_invisible(system: &impl System) {
     let t: Vec<WritePointer> = (0..3).map(|_| system.begin().tx).collect();
-    five_commits(&system);
+    five_commits(system);
     let mut c = [WritePointer(0); 3];
     for index in [2, 1, 0] {
         c[index] = system.checkpoint(t[index], 1).unwrap();
     }
-    five_commits(&system);
+    five_commits(system);
     let hidden = |hidden: &[WritePointer], seen: &[WritePointer]| {
         let Begun { tx, snapshot } = system.begin();
         excluded(&snapshot);
@@ -264,8 +251,7 @@ fn checkpoints_of_open_transactions_are_invisible<S: System>() {
 }
 
 /// Tephra takes one for a transaction: it commits, aborts or invalidates that part alone.
-fn a_checkpoint_pointer_is_no_transaction<S: System>() {
-    let system: S = in_memory();
+fn a_checkpoint_pointer_is_no_transaction(system: &impl System) {
     let tx = system.begin().tx;
     let part = system.checkpoint(tx, 1).unwrap();
     let not_there = CommitError::NotInProgress { tx: part, ended: Status::Forgotten };
@@ -281,8 +267,7 @@ fn a_checkpoint_pointer_is_no_transaction<S: System>() {
 }
 
 /// Tephra's client repeats a checkpoint whose answer was lost, and each repetition adds a pointer.
-fn numbered_checkpoint_is_idempotent<S: System>() {
-    let system: S = in_memory();
+fn numbered_checkpoint_is_idempotent(system: &impl System) {
     let tx = system.begin().tx;
     let first = system.checkpoint(tx, 1).unwrap();
     assert_eq!(system.checkpoint(tx, 1), Ok(first));
@@ -299,8 +284,7 @@ fn numbered_checkpoint_is_idempotent<S: System>() {
     assert_eq!(system.checkpoint(tx, 3), Err(CommitError::NotInProgress { tx, ended }));
 }
 
-fn commit_with_wrong_checkpoint_count_is_refused<S: System>() {
-    let system: S = in_memory();
+fn commit_with_wrong_checkpoint_count_is_refused(system: &impl System) {
     let tx = system.begin().tx;
     system.checkpoint(tx, 1).unwrap();
     for named in [0, 2] {
@@ -311,8 +295,7 @@ fn commit_with_wrong_checkpoint_count_is_refused<S: System>() {
 }
 
 /// A read pointer below the last checkpoint of a committed transaction would hide its last writes.
-fn the_newest_checkpoint_of_a_committed_transaction_is_visible<S: System>() {
-    let system: S = in_memory();
+fn the_newest_checkpoint_of_a_committed_transaction_is_visible(system: &impl System) {
     let tx = system.begin().tx;
     let last = (1..=3).map(|number| system.checkpoint(tx, number).unwrap()).last().unwrap();
     system.commit_after(tx, &[], 3).unwrap();
@@ -335,8 +318,7 @@ fn a_long_with_a_checkpoint_pins_nothing<S: System>() {
 }
 
 /// Tephra takes the pointers from the caller's object, so pointers unknown to the caller stay in progress.
-fn abort_ends_checkpoints_unknown_to_the_client<S: System>() {
-    let system: S = in_memory();
+fn abort_ends_checkpoints_unknown_to_the_client(system: &impl System) {
     let (short, invalid) = (system.begin().tx, system.begin().tx);
     for tx in [short, invalid] {
         system.checkpoint(tx, 1).unwrap();
@@ -374,8 +356,7 @@ fn conflict_label_follows_the_retention_setting<S: System>() {
 }
 
 /// Tephra keeps change sets of commits without a begin in between under one pointer, with the client of the last.
-fn winners_at_the_same_time_are_not_mixed_up<S: System>() {
-    let system: S = in_memory();
+fn winners_at_the_same_time_are_not_mixed_up(system: &impl System) {
     let t: Vec<WritePointer> = ["A", "B", "C"].map(|label| system.begin_labelled(label).tx).into();
     let losers = [system.begin().tx, system.begin().tx, system.begin().tx];
     for (index, key) in ["a", "b", "c"].iter().enumerate() {
@@ -394,8 +375,7 @@ fn winners_at_the_same_time_are_not_mixed_up<S: System>() {
 const NOT_AT_ALL: Duration = Duration::ZERO;
 const A_MINUTE: Duration = Duration::from_secs(60);
 
-fn fence_waits_for_open_transactions<S: System>() {
-    let system: S = in_memory();
+fn fence_waits_for_open_transactions(system: &impl System) {
     let (r1, r2) = (system.begin().tx, system.begin_long().tx);
     // An open transaction above every read pointer counts too.
     assert!(system.snapshot().read_pointer < r1);
@@ -406,8 +386,7 @@ fn fence_waits_for_open_transactions<S: System>() {
     assert_eq!(system.fence(NOT_AT_ALL), Fenced::Passed);
 }
 
-fn a_fence_passes_when_the_readers_have_ended<S: System>() {
-    let system: S = in_memory();
+fn a_fence_passes_when_the_readers_have_ended(system: &impl System) {
     let readers: Vec<WritePointer> = (0..3).map(|_| system.begin_with(&timeout(300)).unwrap().tx).collect();
     system.commit(readers[1], &["k"]).unwrap();
     // The others end while it waits: their deadline passes.
@@ -416,10 +395,6 @@ fn a_fence_passes_when_the_readers_have_ended<S: System>() {
         assert!(matches!(system.status(reader), Status::Invalid(_)));
     }
     assert_eq!(system.fence(NOT_AT_ALL), Fenced::Passed, "no transaction is left to wait for");
-}
-
-fn timeout(timeout_ms: u64) -> BeginOptions {
-    BeginOptions { timeout_ms: Some(timeout_ms), ..BeginOptions::default() }
 }
 
 /// Commits the checked set, and like a client resends the changes if the server no longer has them.

@@ -3,14 +3,16 @@
 //! In Apache Tephra, a service in the manager polls plug-ins for bounds every few hours and takes the minimum. Here the
 //! stores report their bounds, and the invalid set is pruned up to the minimum. Otherwise the cases follow Tephra's.
 
-use crate::common::{OverTcp, System, cases_that_start, small};
-use seriatim_core::{BeginOptions, InvalidCause, Kind, RegisteredStore, STORES_MAX, Status, StoreName, WritePointer};
-use seriatim_net::{Embedded, EmbeddedError, Options, StorageKind, StoreReportError};
+use crate::common::{OverTcp, System, cases, expecting, small, timeout};
+use seriatim_core::{InvalidCause, Kind, RegisteredStore, STORES_MAX, Status, StoreName, WritePointer};
+use seriatim_net::{Embedded, EmbeddedError, Options, StoreReportError};
 use seriatim_wire::{
     CleanBound, CleanHolder, Op, PruneReport, Reply, StoreRefusal, StoreReply, StoreRequest, Truncated, request,
 };
 
-cases_that_start! {
+cases! {
+    // No time is allowed for late writes after a transaction's deadline.
+    Options { write_delay_ms: 0, ..small() }; given:
     store_registration_and_removal_are_idempotent
     store_over_the_limit_is_refused
     open_transaction_holds_the_clean_bound
@@ -25,7 +27,8 @@ cases_that_start! {
     new_store_blocks_pruning_until_removed
     prune_report_counts_only_invalid_transactions
     truncation_by_id_removes_only_those_listed
-    truncation_by_time_is_blocked_by_open_transactions
+    truncation_by_time_is_blocked_by_open_transactions;
+    starting:
 }
 
 /// The operations of stores and operators.
@@ -46,7 +49,7 @@ trait AdminOperations: System {
 
     /// Creates an expired transaction, whose client can no longer write.
     fn one_invalid(&self) -> WritePointer {
-        let tx = self.begin_with(&BeginOptions { timeout_ms: Some(1), ..BeginOptions::default() }).unwrap().tx;
+        let tx = self.begin_with(&timeout(1)).unwrap().tx;
         while self.status(tx) != Status::Invalid(InvalidCause::Expired) {
             std::thread::yield_now();
         }
@@ -119,14 +122,7 @@ impl AdminOperations for Embedded {
 
 impl OverTcp {
     fn ask_store(&self, asked: StoreRequest<'_>) -> StoreReply {
-        let said = self.connect().ask(
-            |out, id| request::store(out, id, asked),
-            |reply| match reply {
-                Reply::Store(said) => said,
-                other => panic!("{other:?}"),
-            },
-        );
-        said.expect("no error frame")
+        self.call(|out, id| request::store(out, id, asked), expecting!(Reply::Store(said) => said))
     }
 }
 
@@ -157,43 +153,25 @@ impl AdminOperations for OverTcp {
     }
 
     fn registry(&self) -> Vec<(StoreName, RegisteredStore)> {
-        let stores = self.connect().ask(request::registry, |reply| match reply {
-            Reply::Store(StoreReply::Pruning(report)) => report.stores,
-            other => panic!("{other:?}"),
-        });
-        stores.expect("no error frame")
+        self.call(request::registry, expecting!(Reply::Store(StoreReply::Pruning(report)) => report.stores))
     }
 
     fn truncate(&self, tx: WritePointer) -> bool {
-        let forgotten = self.connect().ask(
+        self.call(
             |out, id| request::pointers(out, Op::Truncate, id, [tx]),
-            |reply| match reply {
-                Reply::Truncate(forgotten) => forgotten.iter().next().expect("one answer"),
-                other => panic!("{other:?}"),
-            },
-        );
-        forgotten.expect("no error frame")
+            expecting!(Reply::Truncate(forgotten) => forgotten.iter().next().expect("one answer")),
+        )
     }
 
     fn truncate_before(&self, bound: WritePointer) -> Truncated {
-        let truncated = self.connect().ask(
+        self.call(
             |out, id| request::truncate_before(out, id, bound),
-            |reply| match reply {
-                Reply::TruncateBefore(truncated) => truncated,
-                other => panic!("{other:?}"),
-            },
-        );
-        truncated.expect("no error frame")
+            expecting!(Reply::TruncateBefore(truncated) => truncated),
+        )
     }
 }
 
-/// A system that allows no time for late writes after a transaction's deadline.
-fn start<S: System>() -> S {
-    S::start(StorageKind::Memory, &Options { write_delay_ms: 0, ..small() })
-}
-
-fn store_registration_and_removal_are_idempotent<S: AdminOperations>() {
-    let system: S = start();
+fn store_registration_and_removal_are_idempotent(system: &impl AdminOperations) {
     assert_eq!([system.register("a"), system.register("a"), system.register("b")], [Ok(true), Ok(false), Ok(true)]);
     let report = system.pruning();
     assert_eq!(report.stores.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["a", "b"]);
@@ -204,8 +182,7 @@ fn store_registration_and_removal_are_idempotent<S: AdminOperations>() {
     assert_eq!(system.pruning().stores.len(), 1);
 }
 
-fn bookmark_only_rises_and_is_no_store<S: AdminOperations>() {
-    let system: S = start();
+fn bookmark_only_rises_and_is_no_store(system: &impl AdminOperations) {
     let (tx, far) = (system.one_invalid(), WritePointer(WritePointer::MAX.0 - 1));
     assert_eq!([system.register("\0high"), system.register("\0high")], [Ok(true), Ok(false)]);
     assert_eq!([system.cleaned("\0high", far), system.cleaned("\0high", tx)], [Ok(()), Ok(())]);
@@ -218,8 +195,7 @@ fn bookmark_only_rises_and_is_no_store<S: AdminOperations>() {
     assert_eq!(listed, [(name("\0high"), far), (name("\0low"), WritePointer(0)), (name("a"), clean)]);
 }
 
-fn removing_a_database_removes_its_bookmarks<S: AdminOperations>() {
-    let system: S = start();
+fn removing_a_database_removes_its_bookmarks(system: &impl AdminOperations) {
     for entry in ["\0tables/01/x", "\0tables/02/x", "tables/01/a", "tables/02/a"] {
         assert_eq!(system.register(entry), Ok(true));
     }
@@ -228,8 +204,7 @@ fn removing_a_database_removes_its_bookmarks<S: AdminOperations>() {
     assert_eq!(left, [name("\0tables/02/x"), name("tables/02/a")]);
 }
 
-fn store_over_the_limit_is_refused<S: AdminOperations>() {
-    let system: S = start();
+fn store_over_the_limit_is_refused(system: &impl AdminOperations) {
     for store in 0..STORES_MAX {
         assert_eq!(system.register(&format!("store {store}")), Ok(true));
     }
@@ -240,8 +215,7 @@ fn store_over_the_limit_is_refused<S: AdminOperations>() {
     assert_eq!(system.register("one more"), Ok(true));
 }
 
-fn open_transaction_holds_the_clean_bound<S: AdminOperations>() {
-    let system: S = start();
+fn open_transaction_holds_the_clean_bound(system: &impl AdminOperations) {
     let open = system.begin_labelled("nightly").tx;
     let newer = system.begin().tx;
     system.commit(newer, &[]).unwrap();
@@ -255,10 +229,8 @@ fn open_transaction_holds_the_clean_bound<S: AdminOperations>() {
     assert_eq!(system.pruning().holder, CleanHolder::Nothing);
 }
 
-fn possible_late_writer_holds_the_clean_bound<S: AdminOperations>() {
-    let system: S = start();
-    let zombie =
-        system.begin_with(&BeginOptions { timeout_ms: Some(3_600_000), ..BeginOptions::default() }).unwrap().tx;
+fn possible_late_writer_holds_the_clean_bound(system: &impl AdminOperations) {
+    let zombie = system.begin_with(&timeout(3_600_000)).unwrap().tx;
     assert!(system.invalidate(zombie));
     let newer = system.begin().tx;
     system.commit(newer, &[]).unwrap();
@@ -274,8 +246,7 @@ fn possible_late_writer_holds_the_clean_bound<S: AdminOperations>() {
     assert_eq!(system.clean_bound().clean, newer);
 }
 
-fn acknowledging_an_unissued_bound_is_refused<S: AdminOperations>() {
-    let system: S = start();
+fn acknowledging_an_unissued_bound_is_refused(system: &impl AdminOperations) {
     let tx = system.begin().tx;
     system.commit(tx, &[]).unwrap();
     assert_eq!(system.cleaned("a", WritePointer(0)), Err(StoreRefusal::Unknown));
@@ -292,8 +263,7 @@ fn acknowledging_an_unissued_bound_is_refused<S: AdminOperations>() {
     assert_eq!(system.registered("a").unwrap().bound, WritePointer(0), "it may have different data now");
 }
 
-fn an_acknowledged_bound_does_not_go_back<S: AdminOperations>() {
-    let system: S = start();
+fn an_acknowledged_bound_does_not_go_back(system: &impl AdminOperations) {
     system.register("a").unwrap();
     let tx = system.begin().tx;
     system.commit(tx, &[]).unwrap();
@@ -307,8 +277,7 @@ fn an_acknowledged_bound_does_not_go_back<S: AdminOperations>() {
 }
 
 /// Two stores, three rounds: the lowest bound decides, and invalid transactions above it remain.
-fn invalid_set_is_pruned_to_the_lowest_store_bound<S: AdminOperations>() {
-    let system: S = start();
+fn invalid_set_is_pruned_to_the_lowest_store_bound(system: &impl AdminOperations) {
     for store in ["a", "b"] {
         system.register(store).unwrap();
     }
@@ -335,10 +304,9 @@ fn invalid_set_is_pruned_to_the_lowest_store_bound<S: AdminOperations>() {
     assert_eq!(system.pruning().invalid, 0);
 }
 
-fn transaction_is_pruned_only_with_all_its_pointers<S: AdminOperations>() {
-    let system: S = start();
+fn transaction_is_pruned_only_with_all_its_pointers(system: &impl AdminOperations) {
     system.register("a").unwrap();
-    let tx = system.begin_with(&BeginOptions { timeout_ms: Some(300), ..BeginOptions::default() }).unwrap().tx;
+    let tx = system.begin_with(&timeout(300)).unwrap().tx;
     let between = system.begin().tx;
     let further = system.checkpoint(tx, 1).unwrap();
     system.commit(between, &[]).unwrap();
@@ -352,8 +320,7 @@ fn transaction_is_pruned_only_with_all_its_pointers<S: AdminOperations>() {
     assert_eq!(system.invalid(), []);
 }
 
-fn without_a_store_nothing_is_forgotten<S: AdminOperations>() {
-    let system: S = start();
+fn without_a_store_nothing_is_forgotten(system: &impl AdminOperations) {
     let tx = system.one_invalid();
     let bounds = system.may_clean(tx);
     assert_eq!(system.cleaned("a", bounds.clean), Err(StoreRefusal::Unknown));
@@ -361,8 +328,7 @@ fn without_a_store_nothing_is_forgotten<S: AdminOperations>() {
     assert_eq!(system.invalid(), [tx], "no store has reported a clean bound");
 }
 
-fn new_store_blocks_pruning_until_removed<S: AdminOperations>() {
-    let system: S = start();
+fn new_store_blocks_pruning_until_removed(system: &impl AdminOperations) {
     system.register("old").unwrap();
     let tx = system.one_invalid();
     let bounds = system.may_clean(tx);
@@ -374,8 +340,7 @@ fn new_store_blocks_pruning_until_removed<S: AdminOperations>() {
     assert_eq!(system.invalid(), []);
 }
 
-fn prune_report_counts_only_invalid_transactions<S: AdminOperations>() {
-    let system: S = start();
+fn prune_report_counts_only_invalid_transactions(system: &impl AdminOperations) {
     let open = [system.begin_long().tx, system.begin().tx, system.begin_long().tx];
     assert_eq!(system.pruning().invalid, 0);
     for tx in open {
@@ -384,8 +349,7 @@ fn prune_report_counts_only_invalid_transactions<S: AdminOperations>() {
     assert_eq!(system.pruning().invalid, 3);
 }
 
-fn truncation_by_id_removes_only_those_listed<S: AdminOperations>() {
-    let system: S = start();
+fn truncation_by_id_removes_only_those_listed(system: &impl AdminOperations) {
     let [l1, s2, l3] = [system.begin_long().tx, system.begin().tx, system.begin_long().tx];
     assert!(!system.truncate(s2), "it is open");
     for tx in [l1, s2, l3] {
@@ -398,8 +362,7 @@ fn truncation_by_id_removes_only_those_listed<S: AdminOperations>() {
     assert_eq!(system.status(s2), Status::Forgotten);
 }
 
-fn truncation_by_time_is_blocked_by_open_transactions<S: AdminOperations>() {
-    let system: S = start();
+fn truncation_by_time_is_blocked_by_open_transactions(system: &impl AdminOperations) {
     let [l1, s2] = [system.begin_long().tx, system.begin().tx];
     let l3 = system.begin_long().tx;
     assert_eq!(system.truncate_before(l3), Truncated::InProgress(l1));

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::common::{change_set, small};
+use crate::common::{change_set, many_keys, small};
 use seriatim_core::{BeginError, BeginOptions, CommitError, Full, HotId, Status, StoreName, WritePointer};
 use seriatim_net::{Embedded, EmbeddedError, Failure, SavedState, StoreReportError};
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, Stall, Stallable};
@@ -21,9 +21,7 @@ fn full_disk_refuses_new_work_and_recovers() {
             Ok(begun) => begun.first,
             Err(error) => break matches!(error, EmbeddedError::Refused(BeginError::Overloaded(Full::Disk))),
         };
-        let keys: Vec<String> = (0..2_000).map(|key| format!("{tx} {key}")).collect();
-        let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-        match embedded.commit(tx, &change_set(&keys)) {
+        match embedded.commit(tx, &many_keys(tx, 2_000)) {
             Ok(csn) => committed.push((tx, csn)),
             Err(error) => break matches!(error, EmbeddedError::Refused(CommitError::Overloaded(Full::Disk))),
         }
@@ -171,8 +169,7 @@ fn commit_without_log_space_returns_and_settles_later() {
     let embedded = open();
     let tx = embedded.begin(&BeginOptions::default()).unwrap().first;
     disk.set_capacity_bytes(disk.used_bytes());
-    let keys: Vec<String> = (0..10_000).map(|key| key.to_string()).collect();
-    let outcome = embedded.commit(tx, &change_set(&keys.iter().map(String::as_str).collect::<Vec<_>>()));
+    let outcome = embedded.commit(tx, &many_keys("key", 10_000));
     assert!(matches!(outcome, Err(EmbeddedError::Failed(Failure::DiskFull))), "{outcome:?}");
     assert!(!embedded.snapshot().is_visible(tx));
 

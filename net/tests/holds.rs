@@ -1,46 +1,33 @@
 //! Cleaning registered stores never forgets a transaction that may have written to another, and forgets all the rest.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use seriatim_core::{BeginOptions, ChangeId, StoreName, UNREGISTERED_PARTICIPANTS, WritePointer};
 use seriatim_net::{ConnectionId, Embedded, Options};
-use seriatim_wire::{AlarmInfo, Op, StoreRefusal, StoreReply, StoreRequest};
+use seriatim_wire::StoreRefusal::Unknown;
+use seriatim_wire::{AlarmInfo, Op, StoreReply, StoreRequest};
 
 use crate::common::harness::{Harness, Machine};
-use crate::common::small;
+use crate::common::{small, timeout};
 
 const TABLES: &str = "tables/01/a";
 const HOLD: &str = "unregistered writers";
 const SECOND: Duration = Duration::from_secs(1);
 
-fn start(machine: &Machine) -> (Harness, ConnectionId) {
-    machine.stalled.store(false, Relaxed);
-    let mut server = machine.start();
-    let client = server.connect(7);
-    (server, client)
-}
-
 fn with_tables(machine: &Machine) -> (Harness, ConnectionId) {
-    let (mut server, client) = start(machine);
+    let (mut server, client) = machine.start_connected();
     server.ask_store(client, StoreRequest::Register { name: TABLES });
     (server, client)
 }
 
-fn invalidate(server: &mut Harness, client: ConnectionId, tx: WritePointer) -> WritePointer {
-    server.send_pointers(client, Op::Invalidate, tx);
-    server.settle_down();
-    tx
-}
-
 fn plain_invalid(server: &mut Harness, client: ConnectionId) -> WritePointer {
     let (tx, _) = server.begin(client);
-    invalidate(server, client, tx)
+    server.invalidate(client, tx)
 }
 
 fn registered_invalid(server: &mut Harness, client: ConnectionId) -> WritePointer {
     let tx = server.begin_registered(client, BeginOptions::default());
-    invalidate(server, client, tx)
+    server.invalidate(client, tx)
 }
 
 /// Waits out the default timeout and write delay, cleans a store, and returns the names of the stores and holds.
@@ -57,16 +44,14 @@ fn is_invalid(server: &mut Harness, client: ConnectionId, tx: WritePointer) -> b
 
 #[test]
 fn plain_transaction_is_held_until_it_is_released() {
-    let machine = Machine::new();
-    let (mut server, client) = with_tables(&machine);
+    let (mut server, client) = with_tables(&Machine::new());
     let (before, plain) = (registered_invalid(&mut server, client), plain_invalid(&mut server, client));
     assert_eq!(clean_late(&mut server, client, TABLES), [TABLES, HOLD]);
     assert_eq!([before, plain].map(|tx| is_invalid(&mut server, client, tx)), [false, true]);
     server.pipeline.save_image_now();
     server.settle_down();
     server.stop();
-    drop(server);
-    let (mut server, client) = start(&machine);
+    let (mut server, client) = server.restart();
     assert_eq!(clean_late(&mut server, client, TABLES), [TABLES, HOLD]);
     assert_eq!(server.ask_store(client, StoreRequest::Remove { name: HOLD }), StoreReply::Removed(true));
     assert_eq!(server.pruning(client).invalid, 0);
@@ -78,8 +63,7 @@ fn plain_transaction_is_held_until_it_is_released() {
 
 #[test]
 fn only_a_store_registered_by_hand_covers_plain_writers() {
-    let machine = Machine::new();
-    let (mut server, client) = start(&machine);
+    let (mut server, client) = Machine::new().start_connected();
     let plain = plain_invalid(&mut server, client);
     let alias = StoreName::new("alias").unwrap().alias_bookmark();
     server.ask_store(client, StoreRequest::Register { name: alias.as_str() });
@@ -93,12 +77,11 @@ fn only_a_store_registered_by_hand_covers_plain_writers() {
 
 #[test]
 fn plain_transactions_that_leave_nothing_hold_nothing() {
-    let machine = Machine::new();
-    let (mut server, client) = with_tables(&machine);
+    let (mut server, client) = with_tables(&Machine::new());
     let (committed, _) = server.begin(client);
     registered_invalid(&mut server, client);
     let (deferred, _) = server.begin_as(client, BeginOptions { deferred: true, ..BeginOptions::default() });
-    invalidate(&mut server, client, deferred);
+    server.invalidate(client, deferred);
     let rolled_back = plain_invalid(&mut server, client);
     registered_invalid(&mut server, client);
     server.commit(client, committed, &[]).unwrap();
@@ -106,25 +89,21 @@ fn plain_transactions_that_leave_nothing_hold_nothing() {
     assert_eq!(clean_late(&mut server, client, TABLES), [TABLES]);
     assert_eq!(server.pruning(client).invalid, 0);
     server.pass(3 * SECOND);
-    drop(server);
-    let (mut server, client) = start(&machine);
+    let (mut server, client) = server.restart();
     assert_eq!(clean_late(&mut server, client, TABLES), [TABLES], "plain begins had ended before the crash");
     assert_eq!(server.pruning(client).invalid, 0);
 }
 
 #[test]
 fn tables_alone_resume_pruning_after_a_crash() {
-    let machine = Machine::new();
-    let (mut server, client) = start(&machine);
+    let (mut server, client) = Machine::new().start_connected();
     // A database registers in its first transaction, which survives the crash.
     server.begin_registered(client, BeginOptions::default());
     server.ask_store(client, StoreRequest::Register { name: TABLES });
     server.stall_disk(true);
     let lost = server.begin_registered(client, BeginOptions::default());
-    drop(server);
-    let (mut server, client) = start(&machine);
-    let (plain, _) = server.begin(client);
-    server.commit(client, plain, &[]).unwrap();
+    let (mut server, client) = server.restart();
+    server.finish(client, &[]);
     assert!(is_invalid(&mut server, client, lost));
     assert_eq!(clean_late(&mut server, client, TABLES), [TABLES]);
     assert_eq!(server.pruning(client).invalid, 0);
@@ -133,19 +112,16 @@ fn tables_alone_resume_pruning_after_a_crash() {
 #[test]
 fn strict_store_resumes_pruning_after_a_crash() {
     for has_plain_begin in [false, true] {
-        let machine = Machine::new();
-        let (mut server, client) = start(&machine);
+        let (mut server, client) = Machine::new().start_connected();
         let mark = StoreName::new("orders").unwrap().alias_bookmark();
         for name in [mark.as_str(), "orders"] {
             server.ask_store(client, StoreRequest::Register { name });
         }
         if has_plain_begin {
-            let (plain, _) = server.begin(client);
-            server.commit(client, plain, &[]).unwrap();
+            server.finish(client, &[]);
             server.pass(3 * SECOND);
         }
-        drop(server);
-        let (mut server, client) = start(&machine);
+        let (mut server, client) = server.restart();
         assert_eq!(clean_late(&mut server, client, "orders"), ["orders"]);
         assert_eq!(server.pruning(client).invalid, 0);
     }
@@ -153,8 +129,7 @@ fn strict_store_resumes_pruning_after_a_crash() {
 
 #[test]
 fn crash_is_held_if_it_may_have_lost_a_plain_begin() {
-    let machine = Machine::new();
-    let (mut server, client) = with_tables(&machine);
+    let (mut server, client) = with_tables(&Machine::new());
     server.stall_disk(true);
     let first = server.send_begin(client, BeginOptions::default(), 1);
     server.settle_down();
@@ -166,8 +141,7 @@ fn crash_is_held_if_it_may_have_lost_a_plain_begin() {
     server.stall_disk(true);
     server.clock_only(Duration::from_millis(20));
     let (lost, _) = server.begin(client);
-    drop(server);
-    let (mut server, client) = start(&machine);
+    let (mut server, client) = server.restart();
     assert_eq!(clean_late(&mut server, client, TABLES), [TABLES, HOLD]);
     assert!(is_invalid(&mut server, client, lost));
 }
@@ -215,7 +189,7 @@ fn next_leader_holds_only_the_plain_transaction() {
 #[test]
 fn embedded_sequencer_holds_only_the_plain_transaction() {
     let sequencer = Embedded::in_memory(&Options { write_delay_ms: 0, ..small() }).unwrap();
-    let (tables, brief) = (StoreName::new(TABLES).unwrap(), BeginOptions { timeout_ms: Some(1), ..Default::default() });
+    let (tables, brief) = (StoreName::new(TABLES).unwrap(), timeout(1));
     sequencer.register_store(&tables).unwrap();
     sequencer.begin_registered(&brief, None, None).unwrap();
     sequencer.begin_registered(&brief, None, Some(ChangeId(1))).unwrap();
@@ -232,24 +206,16 @@ fn embedded_sequencer_holds_only_the_plain_transaction() {
 
 #[test]
 fn clients_cannot_change_the_sequencers_bookmarks() {
-    let machine = Machine::new();
-    let (mut server, client) = with_tables(&machine);
+    let (mut server, client) = with_tables(&Machine::new());
     let (name, bound) = ("\0server/plain/until", WritePointer(1));
-    assert_eq!(
-        server.ask_store(client, StoreRequest::Register { name }),
-        StoreReply::Registered(Err(StoreRefusal::Unknown))
-    );
-    assert_eq!(
-        server.ask_store(client, StoreRequest::Cleaned { name, bound }),
-        StoreReply::Cleaned(Err(StoreRefusal::Unknown))
-    );
+    assert_eq!(server.ask_store(client, StoreRequest::Register { name }), StoreReply::Registered(Err(Unknown)));
+    assert_eq!(server.ask_store(client, StoreRequest::Cleaned { name, bound }), StoreReply::Cleaned(Err(Unknown)));
     assert_eq!(server.ask_store(client, StoreRequest::Remove { name }), StoreReply::Removed(false));
 }
 
 #[test]
 fn alarms_follow_stores_bounds_and_invalid_transactions() {
-    let machine = Machine::new();
-    let (mut server, client) = start(&machine);
+    let (mut server, client) = Machine::new().start_connected();
     let mut thresholds = seriatim_net::CleaningAlarms::default();
     (thresholds.after, thresholds.invalid_max) = (600 * SECOND, 1);
     server.pipeline.set_cleaning_alarms(thresholds);
@@ -269,7 +235,7 @@ fn alarms_follow_stores_bounds_and_invalid_transactions() {
     assert_eq!(alarms_after(&mut server, 20), [AlarmInfo::STORE_NOT_CLEANED]);
     server.ask_store(client, StoreRequest::Cleaned { name: TABLES, bound: WritePointer(1) });
     assert_eq!(alarms_after(&mut server, 2), [AlarmInfo::STORE_NOT_CLEANED], "a report without progress");
-    server.begin_registered(client, BeginOptions { timeout_ms: Some(3_000_000), ..BeginOptions::default() });
+    server.begin_registered(client, timeout(3_000_000));
     server.clean(client, TABLES);
     assert_eq!(alarms_after(&mut server, 600), []);
     assert_eq!(alarms_after(&mut server, 310), [AlarmInfo::CLEANING_HELD_BACK]);

@@ -7,30 +7,26 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::common::harness::{Harness, Machine};
+use crate::common::{SHORT, expecting, many_keys, read_begun, read_status, timeout};
 use seriatim_core::{BeginError, BeginOptions, CommitError, Full, InvalidCause, POINTERS_PER_MS, Status, WritePointer};
 use seriatim_net::{BugHooks, ConnectionId, WINDOW_MS};
-use seriatim_wire::{BeginRequest, ErrorCode, ListKind, ListRequest, Op, Reply, request};
+use seriatim_wire::{ErrorCode, ListKind, ListRequest, Op, Reply, request};
 
 const MS: Duration = Duration::from_millis(1);
+const DETACHED: BeginOptions = BeginOptions { detached: true, ..SHORT };
 
-fn refused_begin(harness: &mut Harness, connection: ConnectionId, id: u64) -> BeginError {
-    harness
-        .reply(connection, id, |reply| match reply {
-            Reply::Begin(Err(error)) => error,
-            other => panic!("{other:?}"),
-        })
-        .expect("a begin waits for nothing")
+fn refused_begin(harness: &mut Harness, client: ConnectionId, id: u64) -> BeginError {
+    harness.reply(client, id, read_begun).expect("a begin waits for nothing").unwrap_err()
 }
 
 /// A client writes to the store and crashes. If its transaction counted as rolled back, the write would become visible.
 #[test]
 fn disconnect_invalidates_after_grace_and_aborts_deferred() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
+    let mut harness = Machine::new().start();
     let (client, other) = (harness.connect(7), harness.connect(8));
     let (dirty, _) = harness.begin(client);
     let deferred = harness.begin_as(client, BeginOptions { deferred: true, ..BeginOptions::default() }).0;
-    let detached = harness.begin_as(client, BeginOptions { detached: true, ..BeginOptions::default() }).0;
+    let detached = harness.begin_as(client, DETACHED).0;
     // Complete requests sent before the disconnect are still executed.
     let (committed, _) = harness.begin(client);
     let late = harness.send_commit(client, committed, &["k"]);
@@ -49,9 +45,7 @@ fn disconnect_invalidates_after_grace_and_aborts_deferred() {
 
 #[test]
 fn reconnect_within_grace_keeps_transactions() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let (tx, _) = harness.begin(client);
     harness.disconnect(client);
     harness.pass(Duration::from_secs(3));
@@ -70,8 +64,7 @@ impl BugHooks for AbortOnDisconnect {
 /// The injected bug shows that the disconnect test can fail.
 #[test]
 fn injected_abort_on_disconnect_exposes_dirty_writes() {
-    let machine = Machine::new();
-    let mut harness = machine.try_start::<AbortOnDisconnect>().expect("starts");
+    let mut harness = Machine::new().try_start::<AbortOnDisconnect>().expect("starts");
     let (client, other) = (harness.connect(7), harness.connect(8));
     let (dirty, _) = harness.begin(client);
     harness.disconnect(client);
@@ -83,22 +76,16 @@ fn injected_abort_on_disconnect_exposes_dirty_writes() {
 /// by pointer would lose the update.
 #[test]
 fn pointers_exceed_the_read_pointer_of_their_snapshot() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let mut open = Vec::new();
     for round in 0..200u32 {
-        let id = harness.send_begin(client, BeginOptions::default(), 1 + round % 5);
+        let count = 1 + round % 5;
+        let id = harness.send_begin(client, SHORT, count);
         let commit = open.pop().map(|tx| harness.send_commit(client, tx, &["k"]));
         harness.turn();
-        let (first, count, snapshot) = harness
-            .reply(client, id, |reply| match reply {
-                Reply::Begin(Ok((block, snapshot))) => (block.first, block.count, snapshot.decode(None).unwrap()),
-                other => panic!("{other:?}"),
-            })
-            .unwrap();
+        let (first, snapshot) = harness.reply(client, id, read_begun).unwrap().unwrap();
         assert!(first > snapshot.read_pointer);
-        open.extend((0..count).map(|index| WritePointer(first.0 + index)));
+        open.extend((0..u64::from(count)).map(|index| WritePointer(first.0 + index)));
         if let Some(commit) = commit {
             harness.settle_down();
             let _ = harness.outcome(client, commit);
@@ -110,16 +97,8 @@ fn pointers_exceed_the_read_pointer_of_their_snapshot() {
 #[test]
 fn a_million_refused_begins_leave_nothing_in_progress() {
     let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
-    let fill = harness.send_begin(client, BeginOptions::default(), machine.options.limits.open_max);
-    harness.turn();
-    let first = harness
-        .reply(client, fill, |reply| match reply {
-            Reply::Begin(Ok((block, _))) => block.first,
-            other => panic!("{other:?}"),
-        })
-        .unwrap();
+    let (mut harness, client) = machine.start_connected();
+    let all = harness.begin_many(client, machine.options.limits.open_max);
     for _ in 0..1_000 {
         let refused: Vec<u64> = (0..1_000).map(|_| harness.send_begin(client, BeginOptions::default(), 1)).collect();
         harness.turn();
@@ -127,12 +106,11 @@ fn a_million_refused_begins_leave_nothing_in_progress() {
             assert_eq!(refused_begin(&mut harness, client, id), BeginError::Overloaded(Full::OpenTransactions));
         }
     }
-    for offset in 0..u64::from(machine.options.limits.open_max) {
-        harness.send_pointers(client, Op::Abort, WritePointer(first.0 + offset));
+    for tx in all {
+        harness.send_pointers(client, Op::Abort, tx);
     }
     harness.settle_down();
-    let (last, _) = harness.begin(client);
-    harness.commit(client, last, &[]).unwrap();
+    harness.finish(client, &[]);
     assert_eq!(harness.snapshot(client).excluded_len(), 0);
 }
 
@@ -140,9 +118,7 @@ fn a_million_refused_begins_leave_nothing_in_progress() {
 /// the window, the begin is refused at once.
 #[test]
 fn exhausted_window_refuses_begins_at_once() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     harness.begin(client);
     harness.settle_down();
     harness.stall_disk(true);
@@ -174,9 +150,7 @@ fn a_slow_start_uses_up_no_window() {
 /// A begin that is refused late leaves an empty slot in the event order. Later requests must not wait for that slot.
 #[test]
 fn refused_begin_blocks_no_later_request() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let ((winner, _), (loser, _)) = (harness.begin(client), harness.begin(client));
     harness.commit(client, winner, &["k"]).unwrap();
     assert!(harness.commit(client, loser, &["k"]).is_err());
@@ -205,19 +179,14 @@ fn crash_excludes_the_unaccounted_window_as_one_interval() {
     let machine = Machine::new();
     let mut greatest = WritePointer(0);
     for crashes in 1..=5 {
-        let mut harness = machine.start();
-        let client = harness.connect(7);
+        let (mut harness, client) = machine.start_connected();
         let (kept, _) = harness.begin(client);
         assert!(kept > greatest, "{kept} after {greatest}");
         harness.commit(client, kept, &["k"]).unwrap();
         // Handed out, and the crash comes before its begin is durable.
         harness.stall_disk(true);
         let (lost, _) = harness.begin(client);
-        drop(harness);
-        machine.stalled.store(false, Ordering::Relaxed);
-
-        let mut harness = machine.start();
-        let client = harness.connect(8);
+        let (mut harness, client) = harness.restart();
         assert_eq!(harness.status_by(client, Op::Status, lost), Status::Invalid(InvalidCause::Unaccounted));
         assert!(matches!(harness.status_by(client, Op::Status, kept), Status::Committed(_)));
         let (next, snapshot) = harness.begin(client);
@@ -231,13 +200,11 @@ fn crash_excludes_the_unaccounted_window_as_one_interval() {
 /// A begin causes no write of its own, so a commit waits for one write only. A lone begin is still written after 10 ms.
 #[test]
 fn a_begin_is_written_with_its_commit_or_after_ten_milliseconds() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     harness.settle_down();
     let before = harness.lsn(client);
     let (tx, _) = harness.begin(client);
-    (0..5).for_each(|_| harness.turn());
+    harness.turns(5);
     assert_eq!(harness.lsn(client), before, "a begin causes no write");
     harness.commit(client, tx, &["k"]).unwrap();
     let after = harness.lsn(client);
@@ -245,18 +212,14 @@ fn a_begin_is_written_with_its_commit_or_after_ten_milliseconds() {
     let (alone, _) = harness.begin(client);
     harness.pass(20 * MS);
     assert!(harness.lsn(client) > after);
-    drop(harness);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = harness.restart();
     assert_eq!(harness.status_by(client, Op::Status, alone), Status::Open, "it survives a crash from then on");
 }
 
 /// The passing of time alone must cause few writes.
 #[test]
 fn an_idle_sequencer_writes_a_few_groups_a_minute() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     harness.begin(client);
     harness.pass(Duration::from_secs(10));
     let before = harness.lsn(client);
@@ -268,9 +231,7 @@ fn an_idle_sequencer_writes_a_few_groups_a_minute() {
 /// If a crash undid a refusal after the client had rolled back, a delayed duplicate would commit.
 #[test]
 fn refusal_is_durable_before_its_reply() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let ((winner, _), (loser, _)) = (harness.begin(client), harness.begin(client));
     harness.settle_down();
     harness.stall_disk(true);
@@ -282,24 +243,18 @@ fn refusal_is_durable_before_its_reply() {
     harness.settle_down();
     harness.outcome(client, won).unwrap().unwrap();
     assert!(matches!(harness.outcome(client, lost).unwrap(), Err(CommitError::Conflict { .. })));
-    drop(harness);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = harness.restart();
     let again = harness.commit(client, loser, &["k"]);
     assert_eq!(again, Err(CommitError::NotInProgress { tx: loser, ended: Status::Refused }));
     assert_eq!(harness.status_by(client, Op::Abort, loser), Status::Aborted);
-    drop(harness);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = harness.restart();
     assert_eq!(harness.status_by(client, Op::Status, loser), Status::Aborted);
 }
 
 /// A loser that got its conflict before the winner is visible would retry on the same snapshot and lose again.
 #[test]
 fn conflict_retry_sees_the_winner() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     for _ in 0..20 {
         let ((winner, _), (loser, _)) = (harness.begin(client), harness.begin(client));
         let won = harness.send_commit(client, winner, &["k"]);
@@ -319,10 +274,9 @@ fn conflict_retry_sees_the_winner() {
 /// Concurrent commit, abort and expiry of a transaction have one outcome, which all clients receive.
 #[test]
 fn a_commit_under_way_wins_over_abort_and_expiry() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
+    let mut harness = Machine::new().start();
     let (client, other) = (harness.connect(7), harness.connect(8));
-    let (tx, _) = harness.begin_as(client, BeginOptions { timeout_ms: Some(200), ..BeginOptions::default() });
+    let (tx, _) = harness.begin_as(client, timeout(200));
     harness.settle_down();
     harness.stall_disk(true);
     let commit = harness.send_commit(client, tx, &["k"]);
@@ -334,18 +288,17 @@ fn a_commit_under_way_wins_over_abort_and_expiry() {
     harness.stall_disk(false);
     harness.settle_down();
     let csn = harness.outcome(client, commit).unwrap().unwrap();
-    let aborted = harness.reply(other, abort, |reply| match reply {
-        Reply::Abort(mut statuses) => statuses.next().unwrap(),
-        other => panic!("{other:?}"),
-    });
-    assert_eq!(aborted, Some(Status::Committed(csn)), "the client learns that it must not roll back");
+    assert_eq!(
+        harness.reply(other, abort, read_status),
+        Some(Status::Committed(csn)),
+        "the client learns that it must not roll back"
+    );
 }
 
 /// A recovered state is a prefix of what was decided: never a commit without the one before it, nor one without its begin.
 #[test]
 fn recovery_yields_a_prefix_of_the_decisions() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
+    let mut harness = Machine::new().start();
     let (a, b) = (harness.connect(7), harness.connect(8));
     let mut sent = Vec::new();
     for round in 0..40 {
@@ -357,10 +310,7 @@ fn recovery_yields_a_prefix_of_the_decisions() {
         sent.push(tx);
     }
     harness.stall_disk(true);
-    drop(harness);
-    machine.stalled.store(false, Ordering::Relaxed);
-    let mut harness = machine.start();
-    let client = harness.connect(9);
+    let (mut harness, client) = harness.restart();
     let numbers: Vec<u64> = sent
         .iter()
         .map_while(|tx| match harness.status_by(client, Op::Status, *tx) {
@@ -381,8 +331,7 @@ fn recovery_yields_a_prefix_of_the_decisions() {
 /// A begin sent after a commit was acknowledged, on whatever connection, sees it.
 #[test]
 fn a_begin_sent_after_an_acknowledgement_sees_the_commit() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
+    let mut harness = Machine::new().start();
     let (a, b) = (harness.connect(7), harness.connect(8));
     for _ in 0..50 {
         let (tx, _) = harness.begin(a);
@@ -402,19 +351,16 @@ fn a_begin_sent_after_an_acknowledgement_sees_the_commit() {
 #[test]
 fn deadlines_ignore_downtime_and_clock_steps() {
     let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
-    let thirty = harness.begin_as(client, BeginOptions { detached: true, ..BeginOptions::default() }).0;
-    let one =
-        harness.begin_as(client, BeginOptions { detached: true, timeout_ms: Some(1_000), ..BeginOptions::default() }).0;
+    let (mut harness, client) = machine.start_connected();
+    let thirty = harness.begin_as(client, DETACHED).0;
+    let one = harness.begin_as(client, BeginOptions { timeout_ms: Some(1_000), ..DETACHED }).0;
     harness.settle_down();
     machine.clock.step_wall_ms(3_600_000);
     harness.pass(Duration::from_millis(500));
     assert_eq!(harness.status_by(client, Op::Status, one), Status::Open, "a step of the wall clock is no time");
     drop(harness);
     machine.clock.pass(Duration::from_secs(3_600));
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = machine.start_connected();
     harness.pass(Duration::from_millis(4_500));
     assert_eq!(harness.status_by(client, Op::Status, one), Status::Open, "survivors keep five seconds");
     harness.pass(Duration::from_millis(1_000));
@@ -430,15 +376,13 @@ fn deadlines_ignore_downtime_and_clock_steps() {
 fn leftover_window_does_not_block_the_next_run() {
     for back_ms in [0, 40_000, 12 * 3_600_000] {
         let machine = Machine::new();
-        let mut harness = machine.start();
-        let client = harness.connect(7);
+        let (mut harness, client) = machine.start_connected();
         harness.begin(client);
         harness.pass(Duration::from_secs(20));
         harness.pipeline.stop().unwrap();
         drop(harness);
         machine.clock.step_wall_ms(-back_ms);
-        let mut harness = machine.start();
-        let client = harness.connect(7);
+        let (mut harness, client) = machine.start_connected();
         for second in 0..60 {
             harness.begin(client);
             harness.pass(Duration::from_secs(1));
@@ -451,16 +395,13 @@ fn leftover_window_does_not_block_the_next_run() {
 #[test]
 fn transaction_older_than_the_image_is_too_old() {
     let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
-    let old = harness.begin_as(client, BeginOptions { detached: true, ..BeginOptions::default() }).0;
-    let (winner, _) = harness.begin(client);
-    harness.commit(client, winner, &["k"]).unwrap();
+    let (mut harness, client) = machine.start_connected();
+    let old = harness.begin_as(client, DETACHED).0;
+    harness.finish(client, &["k"]);
     harness.pipeline.save_image_now();
     harness.settle_down();
-    let (later, _) = harness.begin(client);
-    harness.commit(client, later, &["j"]).unwrap();
-    let young = harness.begin_as(client, BeginOptions { detached: true, ..BeginOptions::default() }).0;
+    harness.finish(client, &["j"]);
+    let young = harness.begin_as(client, DETACHED).0;
     harness.settle_down();
     drop(harness);
     let mut harness = machine.start();
@@ -478,8 +419,7 @@ fn transaction_older_than_the_image_is_too_old() {
 /// A status query settles nothing. After a settle, the client's delayed commit must be refused, also after a crash.
 #[test]
 fn settled_transaction_stays_settled_after_a_crash() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
+    let mut harness = Machine::new().start();
     let (client, other) = (harness.connect(7), harness.connect(8));
     let (tx, _) = harness.begin(client);
     assert_eq!(harness.status_by(other, Op::Status, tx), Status::Open, "a status query changes nothing");
@@ -490,9 +430,7 @@ fn settled_transaction_stays_settled_after_a_crash() {
     harness.stall_disk(false);
     harness.settle_down();
     assert!(harness.has_reply(other, settled));
-    drop(harness);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = harness.restart();
     let ended = Status::Invalid(InvalidCause::Settled);
     assert_eq!(harness.commit(client, tx, &["k"]), Err(CommitError::NotInProgress { tx, ended }), "the late commit");
 }
@@ -500,9 +438,7 @@ fn settled_transaction_stays_settled_after_a_crash() {
 /// The decided state has forgotten the transaction already, the published state still holds it.
 #[test]
 fn settle_behind_a_reset_waits_for_its_sync() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let (tx, _) = harness.begin(client);
     harness.settle_down();
     let store = harness.state(client).store;
@@ -513,19 +449,13 @@ fn settle_behind_a_reset_waits_for_its_sync() {
     assert!(!harness.has_reply(client, settled), "whether it is forgotten is not durable");
     harness.stall_disk(false);
     harness.settle_down();
-    let status = harness.reply(client, settled, |reply| match reply {
-        Reply::Settle(mut statuses) => statuses.next().expect("one status"),
-        other => panic!("{other:?}"),
-    });
-    assert_eq!(status, Some(Status::Forgotten));
+    assert_eq!(harness.reply(client, settled, read_status), Some(Status::Forgotten));
 }
 
 /// Not even its begin is durable, so the published state has never seen it; after a crash it might be open all the same.
 #[test]
 fn reset_is_durable_before_status_says_forgotten() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let store = harness.state(client).store;
     harness.stall_disk(true);
     // With a write in flight, the following events stay in the ring.
@@ -541,11 +471,7 @@ fn reset_is_durable_before_status_says_forgotten() {
     harness.stall_disk(false);
     harness.settle_down();
     for id in waiting {
-        let status = harness.reply(client, id, |reply| match reply {
-            Reply::Settle(mut statuses) | Reply::Abort(mut statuses) => statuses.next().expect("one status"),
-            other => panic!("{other:?}"),
-        });
-        assert_eq!(status, Some(Status::Forgotten));
+        assert_eq!(harness.reply(client, id, read_status), Some(Status::Forgotten));
     }
     assert_eq!(harness.status_by(client, Op::Status, tx), Status::Forgotten);
 }
@@ -553,14 +479,10 @@ fn reset_is_durable_before_status_says_forgotten() {
 /// A commit's reply is lost in a crash. Repeating the commit, or settling it, returns the outcome.
 #[test]
 fn a_commit_repeated_after_a_crash_answers_how_the_first_ended() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let (tx, _) = harness.begin(client);
     let csn = harness.commit(client, tx, &["k"]).unwrap();
-    drop(harness);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = harness.restart();
     let ended = Status::Committed(csn);
     assert_eq!(harness.commit(client, tx, &["k"]), Err(CommitError::NotInProgress { tx, ended }));
     assert_eq!(harness.status_by(client, Op::Settle, tx), ended);
@@ -570,8 +492,7 @@ fn a_commit_repeated_after_a_crash_answers_how_the_first_ended() {
 #[test]
 fn full_disk_is_reported_and_clears_when_space_returns() {
     let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = machine.start_connected();
     machine.disk.set_capacity_bytes(machine.disk.used_bytes());
     let mut committed = Vec::new();
     let refused = loop {
@@ -586,9 +507,7 @@ fn full_disk_is_reported_and_clears_when_space_returns() {
             Ok(tx) => tx,
             Err(code) => break code,
         };
-        let keys: Vec<String> = (0..2_000).map(|key| format!("{tx} {key}")).collect();
-        let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-        let commit = harness.send_commit(client, tx, &keys);
+        let commit = harness.send_submission(client, tx, &many_keys(tx, 2_000));
         harness.settle_down();
         // A transaction begun before the disk filled up is still answered, from reserved space.
         match harness.reply(client, commit, |reply| matches!(reply, Reply::Error(_))).expect("answered") {
@@ -598,9 +517,7 @@ fn full_disk_is_reported_and_clears_when_space_returns() {
         assert!(committed.len() < 10_000, "the disk never filled up");
     };
     assert_eq!(refused, ErrorCode::DiskFull);
-    drop(harness);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = harness.restart();
     let snapshot = harness.snapshot(client);
     assert!(
         committed.iter().all(|tx| snapshot.is_visible(*tx)),
@@ -611,9 +528,7 @@ fn full_disk_is_reported_and_clears_when_space_returns() {
     let (tx, snapshot) = harness.begin(client);
     harness.commit(client, tx, &["k"]).expect("disk space is available again");
     assert!(committed.iter().all(|tx| snapshot.is_visible(*tx)), "nothing acknowledged was lost");
-    drop(harness);
-    let mut harness = machine.start();
-    let client = harness.connect(8);
+    let (mut harness, client) = harness.restart();
     let snapshot = harness.snapshot(client);
     assert!(committed.iter().all(|tx| snapshot.is_visible(*tx)), "nor by a restart");
 }
@@ -621,46 +536,34 @@ fn full_disk_is_reported_and_clears_when_space_returns() {
 #[test]
 fn pointers_encode_the_time_and_come_in_blocks() {
     let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = machine.start_connected();
     harness.pass(1_000 * MS);
     let (tx, _) = harness.begin(client);
     let now_ms = seriatim_net::Clock::wall_ms(&machine.clock);
     assert!(now_ms - tx.ms_since_epoch() <= 1, "{tx} at {now_ms}");
     assert_eq!(tx.0 / POINTERS_PER_MS, tx.ms_since_epoch());
-    let asked = BeginRequest { options: BeginOptions::default(), count: 64, base: None, label: None };
-    let id = harness.send(client, |out, id| request::begin(out, id, &asked));
-    harness.turn();
-    let count = harness.reply(client, id, |reply| match reply {
-        Reply::Begin(Ok((block, _))) => block.count,
-        other => panic!("{other:?}"),
-    });
-    assert_eq!(count, Some(64));
+    assert_eq!(harness.begin_many(client, 64).len(), 64);
 }
 
 /// A list request scans all open transactions. A burst of them must not delay other clients by more than one scan.
 #[test]
 fn list_burst_delays_other_clients_by_one_scan() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
+    let mut harness = Machine::new().start();
     let (curious, other) = (harness.connect(7), harness.connect(8));
-    let begin = harness.send_begin(curious, BeginOptions::default(), 300);
-    harness.turn();
-    assert!(harness.has_reply(curious, begin));
+    harness.begin_many(curious, 300);
     let page = ListRequest { kind: ListKind::Open, after: WritePointer(0), max: 100 };
     let lists: Vec<u64> = (0..20).map(|_| harness.send(curious, |out, id| request::list(out, id, &page))).collect();
     let ping = harness.send(other, |out, id| request::ping(out, id, b"?"));
     harness.turn();
     assert!(harness.has_reply(other, ping));
     assert_eq!(lists.iter().filter(|id| harness.has_reply(curious, **id)).count(), 1);
-    for _ in 0..lists.len() {
-        harness.turn();
-    }
+    harness.turns(lists.len());
     for id in lists {
-        let listed = harness.reply(curious, id, |reply| match reply {
-            Reply::List(listing) => listing.map(|entry| entry.tx.0).collect::<Vec<_>>(),
-            other => panic!("{other:?}"),
-        });
+        let listed = harness.reply(
+            curious,
+            id,
+            expecting!(Reply::List(listing) => listing.map(|entry| entry.tx.0).collect::<Vec<_>>()),
+        );
         let listed = listed.expect("every list is answered");
         assert_eq!(listed.len(), 100);
         assert!(listed.is_sorted() && listed[99] - listed[0] == 99, "the first hundred");
@@ -670,8 +573,7 @@ fn list_burst_delays_other_clients_by_one_scan() {
 /// An endless stream of list requests must neither starve other clients' lists nor pile up in memory.
 #[test]
 fn list_flood_starves_no_client_and_is_not_buffered() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
+    let mut harness = Machine::new().start();
     let (flooder, other) = (harness.connect(7), harness.connect(8));
     let asked = ListRequest { kind: ListKind::Open, after: WritePointer(0), max: 1 };
     let flood = |harness: &mut Harness| {
@@ -700,25 +602,22 @@ fn list_flood_starves_no_client_and_is_not_buffered() {
 #[test]
 fn non_reading_client_causes_no_spin_and_loses_no_reply() {
     const ASKED: usize = 100_000;
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     harness.block(client, true);
     let asked: Vec<u64> = (0..ASKED).map(|_| harness.send(client, request::state)).collect();
-    (0..20).for_each(|_| harness.turn());
+    harness.turns(20);
     assert!(harness.unread(client) > 0, "the output limit stops reading");
     assert!(harness.waits() > Some(Duration::ZERO), "nothing can be done before the client reads");
     harness.shut(client);
     harness.block(client, false);
-    (0..40).for_each(|_| harness.turn());
+    harness.turns(40);
     assert_eq!(asked.iter().filter(|id| harness.has_reply(client, **id)).count(), ASKED);
     assert!(harness.is_closed(client));
 }
 
 /// Two connections, and a transaction of the first whose refusal waits for the stalled disk.
 fn with_unsynced_refusal() -> (Harness, [ConnectionId; 2], WritePointer) {
-    let machine = Machine::new();
-    let mut harness = machine.start();
+    let mut harness = Machine::new().start();
     let (client, other) = (harness.connect(7), harness.connect(8));
     let ((winner, _), (loser, _)) = (harness.begin(client), harness.begin(client));
     harness.commit(client, winner, &["k"]).unwrap();
@@ -728,13 +627,6 @@ fn with_unsynced_refusal() -> (Harness, [ConnectionId; 2], WritePointer) {
     (harness, [client, other], loser)
 }
 
-fn status_now(harness: &mut Harness, connection: ConnectionId, id: u64) -> Option<Status> {
-    harness.reply(connection, id, |reply| match reply {
-        Reply::Status(mut statuses) | Reply::Settle(mut statuses) => statuses.next().expect("one status"),
-        other => panic!("{other:?}"),
-    })
-}
-
 /// A client that learns of a refusal rolls back. If the refusal were not durable, a crash would reopen the transaction,
 /// and a delayed commit would succeed.
 #[test]
@@ -742,7 +634,7 @@ fn status_reports_a_refusal_only_once_durable() {
     let (mut harness, [_, other], loser) = with_unsynced_refusal();
     let look = harness.send_pointers(other, Op::Status, loser);
     harness.turn();
-    assert_eq!(status_now(&mut harness, other, look), Some(Status::Deciding));
+    assert_eq!(harness.reply(other, look, read_status), Some(Status::Deciding));
     harness.stall_disk(false);
     assert_eq!(harness.status_by(other, Op::Status, loser), Status::Refused);
 }
@@ -760,5 +652,5 @@ fn settle_returns_only_durable_outcomes() {
     while !harness.has_reply(other, settle) {
         harness.turn();
     }
-    assert!(matches!(status_now(&mut harness, other, settle), Some(Status::Refused | Status::Aborted)));
+    assert!(matches!(harness.reply(other, settle, read_status), Some(Status::Refused | Status::Aborted)));
 }

@@ -4,19 +4,13 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::common::change_set;
 use crate::common::harness::{Harness, Machine};
-use seriatim_core::{
-    BeginOptions, Changes, CommitError, CommitNumber, InvalidCause, Kind, Status, Submission, WritePointer,
-};
+use crate::common::{LONG, change_set, expecting, timeout};
+use seriatim_core::{BeginOptions, Changes, CommitError, InvalidCause, Kind, Status, Submission, WritePointer};
 use seriatim_net::ConnectionId;
 use seriatim_wire::{Fenced, ImageRequest, Op, Reply, Truncated, request};
 
 const MS: Duration = Duration::from_millis(1);
-
-fn timeout(timeout_ms: u64) -> BeginOptions {
-    BeginOptions { timeout_ms: Some(timeout_ms), ..BeginOptions::default() }
-}
 
 fn long(timeout_ms: u64) -> BeginOptions {
     BeginOptions { kind: Kind::Long, ..timeout(timeout_ms) }
@@ -29,10 +23,7 @@ fn send_checkpoint(harness: &mut Harness, connection: ConnectionId, tx: WritePoi
 type Given = Result<WritePointer, CommitError>;
 
 fn checkpointed(harness: &mut Harness, connection: ConnectionId, id: u64) -> Option<Given> {
-    harness.reply(connection, id, |reply| match reply {
-        Reply::Checkpoint(mut given) => given.next().expect("one answer"),
-        other => panic!("{other:?}"),
-    })
+    harness.reply(connection, id, expecting!(Reply::Checkpoint(mut given) => given.next().expect("one answer")))
 }
 
 fn checkpoint(harness: &mut Harness, connection: ConnectionId, tx: WritePointer, number: u32) -> Given {
@@ -41,31 +32,13 @@ fn checkpoint(harness: &mut Harness, connection: ConnectionId, tx: WritePointer,
     checkpointed(harness, connection, id).expect("an answer")
 }
 
-fn can_commit(
-    harness: &mut Harness,
-    connection: ConnectionId,
-    tx: WritePointer,
-    keys: &[&str],
-) -> Result<(), CommitError> {
+fn can_commit(harness: &mut Harness, client: ConnectionId, tx: WritePointer, keys: &[&str]) -> Result<(), CommitError> {
     let changes = change_set(keys);
-    let id = harness.send(connection, |out, id| request::can_commit(out, id, [(tx, &changes)]));
-    harness.settle_down();
-    let advice = harness.reply(connection, id, |reply| match reply {
-        Reply::CanCommit(mut advice) => advice.next().expect("one answer"),
-        other => panic!("{other:?}"),
-    });
-    advice.expect("an answer")
-}
-
-fn submit(
-    harness: &mut Harness,
-    connection: ConnectionId,
-    tx: WritePointer,
-    submission: Submission<'_>,
-) -> Result<CommitNumber, CommitError> {
-    let id = harness.send(connection, |out, id| request::commit(out, id, [(tx, submission)]));
-    harness.settle_down();
-    harness.outcome(connection, id).expect("an outcome")
+    harness.ask(
+        client,
+        |out, id| request::can_commit(out, id, [(tx, &changes)]),
+        expecting!(Reply::CanCommit(mut advice) => advice.next().expect("one answer")),
+    )
 }
 
 fn checked(keys: &[&str]) -> Submission<'static> {
@@ -73,10 +46,7 @@ fn checked(keys: &[&str]) -> Submission<'static> {
 }
 
 fn fenced(harness: &mut Harness, connection: ConnectionId, id: u64) -> Option<Fenced> {
-    harness.reply(connection, id, |reply| match reply {
-        Reply::Fence(fenced) => fenced,
-        other => panic!("{other:?}"),
-    })
+    harness.reply(connection, id, expecting!(Reply::Fence(fenced) => fenced))
 }
 
 fn send_fence(harness: &mut Harness, connection: ConnectionId, timeout: Duration) -> u64 {
@@ -91,28 +61,22 @@ fn invalid(harness: &mut Harness, connection: ConnectionId) -> Vec<WritePointer>
 /// reply waits for the sync, and a commit with a different checkpoint count is refused.
 #[test]
 fn checkpoint_waits_for_sync_and_its_loss_stops_the_commit() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let (tx, _) = harness.begin(client);
     let kept = checkpoint(&mut harness, client, tx, 1).unwrap();
     harness.stall_disk(true);
     let asked = send_checkpoint(&mut harness, client, tx, 2);
     harness.settle_down();
     assert!(!harness.has_reply(client, asked), "it could still be lost");
-    drop(harness);
-    machine.stalled.store(false, Ordering::Relaxed);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = harness.restart();
     // A client that had got an early reply would commit with two checkpoints.
-    let survived = harness.state(client).open == 1;
-    assert!(survived);
+    assert_eq!(harness.state(client).open, 1);
     let changes = change_set(&["k"]);
     let both = Submission { checkpoints: 2, ..Submission::from(&changes) };
-    let error = submit(&mut harness, client, tx, both).unwrap_err();
+    let error = harness.submit(client, tx, both).unwrap_err();
     assert_eq!(error, CommitError::CheckpointMismatch { tx, known: 1, named: 2 });
     let again = checkpoint(&mut harness, client, tx, 2).unwrap();
-    submit(&mut harness, client, tx, both).unwrap();
+    harness.submit(client, tx, both).unwrap();
     let snapshot = harness.snapshot(client);
     assert!([tx, kept, again].iter().all(|pointer| snapshot.is_visible(*pointer)));
 }
@@ -120,19 +84,15 @@ fn checkpoint_waits_for_sync_and_its_loss_stops_the_commit() {
 /// A checked set is not durable. A commit that relied on it after a crash would pass without any check.
 #[test]
 fn checked_set_lost_in_a_crash_is_requested_again() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let ((t1, _), (t2, _)) = (harness.begin(client), harness.begin(client));
     for tx in [t1, t2] {
         can_commit(&mut harness, client, tx, &["k"]).unwrap();
     }
     harness.settle_down();
-    drop(harness);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = harness.restart();
     for tx in [t1, t2] {
-        assert_eq!(submit(&mut harness, client, tx, checked(&["k"])), Err(CommitError::NeedChanges { tx }));
+        assert_eq!(harness.submit(client, tx, checked(&["k"])), Err(CommitError::NeedChanges { tx }));
     }
     harness.commit(client, t1, &["k"]).unwrap();
     assert!(matches!(harness.commit(client, t2, &["k"]), Err(CommitError::Conflict { .. })));
@@ -143,9 +103,8 @@ fn checked_set_lost_in_a_crash_is_requested_again() {
 fn expired_long_stays_invalid_after_abort() {
     let mut machine = Machine::new();
     machine.options.limits.long_timeout_ms = 2_000;
-    let mut harness = machine.start();
-    let client = harness.connect(7);
-    let (forgotten, _) = harness.begin_as(client, BeginOptions { kind: Kind::Long, ..BeginOptions::default() });
+    let (mut harness, client) = machine.start_connected();
+    let (forgotten, _) = harness.begin_as(client, LONG);
     let (kept, _) = harness.begin_as(client, long(0));
     harness.pass(5_000 * MS);
     let ended = Status::Invalid(InvalidCause::Expired);
@@ -165,9 +124,7 @@ fn expired_long_stays_invalid_after_abort() {
 /// Expiry invalidates a transaction with its checkpoints. The client's abort removes them from the invalid set.
 #[test]
 fn expired_checkpoints_stay_invalid_until_abort() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let (s1, _) = harness.begin_as(client, timeout(2_000));
     let (s2, _) = harness.begin_as(client, timeout(2_000));
     let ((l1, _), (l2, _)) = (harness.begin_as(client, long(100_000)), harness.begin_as(client, long(100_000)));
@@ -186,7 +143,7 @@ fn expired_checkpoints_stay_invalid_until_abort() {
     assert_eq!(snapshot.invalid.pointers.iter().collect::<Vec<_>>(), [s1, s2, s2c]);
     assert_eq!(harness.state(client).invalid, 3);
     can_commit(&mut harness, client, x, &["\n"]).unwrap();
-    submit(&mut harness, client, x, checked(&["\n"])).unwrap();
+    harness.submit(client, x, checked(&["\n"])).unwrap();
     let ended = Status::Invalid(InvalidCause::Expired);
     assert_eq!(can_commit(&mut harness, client, s1, &["k"]), Err(CommitError::NotInProgress { tx: s1, ended }));
     assert_eq!(harness.status_by(client, Op::Abort, s1), Status::Aborted);
@@ -219,12 +176,9 @@ fn checkpoint_is_never_logged_after_the_end() {
         let answers = [(client, before), (other, after), (client, late)]
             .map(|(connection, id)| checkpointed(&mut harness, connection, id).unwrap());
         assert!(answers[2].is_err(), "{answers:?}");
-        let open = harness.state(client).open;
-        assert_eq!(open, 0);
+        assert_eq!(harness.state(client).open, 0);
         let hidden = invalid(&mut harness, client);
-        drop(harness);
-        let mut harness = machine.start();
-        let client = harness.connect(7);
+        let (mut harness, client) = harness.restart();
         assert_eq!((invalid(&mut harness, client), harness.state(client).open), (hidden, 0), "{answers:?}");
     }
 }
@@ -232,9 +186,7 @@ fn checkpoint_is_never_logged_after_the_end() {
 /// A truncation logged before the transaction end that permits it could not be replayed.
 #[test]
 fn a_truncation_follows_the_ends_that_it_relies_on() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let ((dirty, _), (open, _)) = (harness.begin(client), harness.begin(client));
     assert_eq!(harness.status_by(client, Op::Settle, dirty), Status::Invalid(InvalidCause::Settled));
     let (bound, _) = harness.begin(client);
@@ -246,19 +198,14 @@ fn a_truncation_follows_the_ends_that_it_relies_on() {
     harness.settle_down();
     harness.outcome(client, commit).unwrap().unwrap();
     let said = |harness: &mut Harness, id| {
-        harness.reply(client, id, |reply| match reply {
-            Reply::TruncateBefore(truncated) => truncated,
-            other => panic!("{other:?}"),
-        })
+        harness.reply(client, id, expecting!(Reply::TruncateBefore(truncated) => truncated))
     };
     assert_eq!(said(&mut harness, early), Some(Truncated::InProgress(open)));
     assert_eq!(said(&mut harness, late), Some(Truncated::InProgress(open)), "decided, and not published yet");
     let last = truncate(&mut harness);
     harness.settle_down();
     assert_eq!(said(&mut harness, last), Some(Truncated::Done(1)));
-    drop(harness);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = harness.restart();
     assert_eq!(invalid(&mut harness, client), []);
     assert!(matches!(harness.status_by(client, Op::Status, open), Status::Committed(_)));
 }
@@ -266,20 +213,16 @@ fn a_truncation_follows_the_ends_that_it_relies_on() {
 /// A transaction's checked set is dropped when the transaction ends, however it ends.
 #[test]
 fn expiry_drops_the_checked_set_and_replays_equally() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let (tx, _) = harness.begin_as(client, timeout(200));
     can_commit(&mut harness, client, tx, &["k"]).unwrap();
     harness.pass(1_500 * MS);
     let ended = Status::Invalid(InvalidCause::Expired);
-    assert_eq!(submit(&mut harness, client, tx, checked(&["k"])), Err(CommitError::NotInProgress { tx, ended }));
+    assert_eq!(harness.submit(client, tx, checked(&["k"])), Err(CommitError::NotInProgress { tx, ended }));
     let (other, _) = harness.begin(client);
     harness.commit(client, other, &["k"]).unwrap();
     let before = harness.snapshot(client);
-    drop(harness);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = harness.restart();
     let after = harness.snapshot(client);
     assert_eq!((after.is_visible(tx), after.is_visible(other)), (false, true));
     assert_eq!(after.invalid.pointers.iter().collect::<Vec<_>>(), before.invalid.pointers.iter().collect::<Vec<_>>());
@@ -290,8 +233,7 @@ fn expiry_drops_the_checked_set_and_replays_equally() {
 /// This includes the first decision in a log, and those that join another client's group.
 #[test]
 fn replies_wait_for_the_sync() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
+    let mut harness = Machine::new().start();
     let clients: Vec<ConnectionId> = (1..=8).map(|session| harness.connect(session)).collect();
     harness.stall_disk(true);
     let mut asked = Vec::new();
@@ -313,8 +255,7 @@ fn replies_wait_for_the_sync() {
 /// commit after it.
 #[test]
 fn fence_waits_only_for_earlier_transactions() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
+    let mut harness = Machine::new().start();
     let (client, operator) = (harness.connect(7), harness.connect(8));
     let ((r17, _), (r18, snapshot)) = (harness.begin(client), harness.begin(client));
     assert!(r17 > snapshot.read_pointer, "no snapshot excludes it");
@@ -335,8 +276,7 @@ fn fence_waits_only_for_earlier_transactions() {
 /// A timed-out fence reports the number of open transactions, and a retry waits for them.
 #[test]
 fn timed_out_fence_reports_a_count_and_can_be_retried() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
+    let mut harness = Machine::new().start();
     let (client, operator) = (harness.connect(7), harness.connect(8));
     let readers: Vec<WritePointer> = (0..3).map(|_| harness.begin(client).0).collect();
     let first = send_fence(&mut harness, operator, 100 * MS);
@@ -354,8 +294,7 @@ fn timed_out_fence_reports_a_count_and_can_be_retried() {
 /// A begin may be answered before a fence, and not be durable yet when the fence counts open transactions.
 #[test]
 fn a_fence_waits_for_begins_that_are_not_durable_yet() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
+    let mut harness = Machine::new().start();
     let (client, operator) = (harness.connect(7), harness.connect(8));
     harness.settle_down();
     harness.stall_disk(true);
@@ -376,25 +315,17 @@ fn a_fence_waits_for_begins_that_are_not_durable_yet() {
 /// would expose writes of transactions that the reset dropped.
 #[test]
 fn reset_keeps_commits_visible_and_pointers_increasing() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let ((t1, _), (t2, _), (t3, _)) = (harness.begin(client), harness.begin(client), harness.begin(client));
     harness.commit(client, t1, &["c1", "c2"]).unwrap();
     can_commit(&mut harness, client, t2, &["c3", "c4"]).unwrap();
     let store = harness.state(client).store;
-    let reset = harness.send(client, |out, id| request::reset(out, id, store));
-    harness.settle_down();
-    let floor = harness.reply(client, reset, |reply| match reply {
-        Reply::Reset { floor } => floor,
-        other => panic!("{other:?}"),
-    });
-    assert!(floor.unwrap() > t3);
+    let floor =
+        harness.ask(client, |out, id| request::reset(out, id, store), expecting!(Reply::Reset { floor } => floor));
+    assert!(floor > t3);
     for restarted in [false, true] {
         if restarted {
-            drop(harness);
-            harness = machine.start();
-            harness.connect(7);
+            (harness, _) = harness.restart();
         }
         let client = harness.connect(9);
         assert_eq!((harness.state(client).open, invalid(&mut harness, client)), (0, vec![]));
@@ -403,7 +334,7 @@ fn reset_keeps_commits_visible_and_pointers_increasing() {
         let ended = Status::Forgotten;
         assert_eq!(harness.commit(client, t3, &["x"]), Err(CommitError::NotInProgress { tx: t3, ended }));
         assert_eq!(
-            submit(&mut harness, client, t2, checked(&["c3", "c4"])),
+            harness.submit(client, t2, checked(&["c3", "c4"])),
             Err(CommitError::NotInProgress { tx: t2, ended })
         );
         harness.status_by(client, Op::Abort, next);
@@ -413,14 +344,10 @@ fn reset_keeps_commits_visible_and_pointers_increasing() {
 /// Labels are not logged. After a restart a conflict still names its winner, if known, but without a label.
 #[test]
 fn winner_before_a_crash_conflicts_without_a_label() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let ((winner, _), (loser, _)) = (harness.begin(client), harness.begin(client));
     let csn = harness.commit(client, winner, &["k"]).unwrap();
-    drop(harness);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = harness.restart();
     match harness.commit(client, loser, &["k"]) {
         Err(CommitError::Conflict { csn: theirs, winner: named, label: None, .. }) => {
             assert_eq!((theirs, named), (csn, Some(winner)));
@@ -434,8 +361,7 @@ fn winner_before_a_crash_conflicts_without_a_label() {
 #[test]
 fn failed_write_stops_the_server_without_a_reply() {
     let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = machine.start_connected();
     let ((tx, _), (other, _)) = (harness.begin(client), harness.begin(client));
     harness.settle_down();
     machine.broken.store(true, Ordering::Relaxed);
@@ -446,9 +372,7 @@ fn failed_write_stops_the_server_without_a_reply() {
     harness.try_turn().expect_err("for good");
     machine.broken.store(false, Ordering::Relaxed);
     harness.try_turn().expect_err("whatever the disk says later");
-    drop(harness);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = harness.restart();
     let status = harness.status_by(client, Op::Settle, tx);
     assert!(matches!(status, Status::Committed(_) | Status::Invalid(InvalidCause::Settled)), "{status:?}");
     harness.commit(client, other, &["j"]).unwrap();
@@ -459,8 +383,7 @@ fn failed_write_stops_the_server_without_a_reply() {
 #[test]
 fn check_and_checkpoint_report_only_durable_refusals() {
     let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = machine.start_connected();
     let ((winner, _), (refused, _)) = (harness.begin(client), harness.begin(client));
     let (late, _) = harness.begin_as(client, timeout(100));
     harness.commit(client, winner, &["k"]).unwrap();
@@ -496,9 +419,7 @@ fn check_and_checkpoint_report_only_durable_refusals() {
         *error == CommitError::Expired { tx: late } || *error == CommitError::NotInProgress { tx: late, ended: expired }
     };
     assert!(told[2..].iter().all(is_over), "{told:?}");
-    drop(harness);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = harness.restart();
     assert_eq!(harness.status_by(client, Op::Status, late), expired);
     assert_eq!(harness.status_by(client, Op::Status, refused), Status::Refused);
 }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use crate::common::harness::{Harness, Machine};
-use seriatim_core::{BeginOptions, InvalidCause, Kind, POINTERS_PER_MS, Status, WritePointer};
+use crate::common::{LONG, expecting, timeout};
+use seriatim_core::{InvalidCause, POINTERS_PER_MS, Status, WritePointer};
 use seriatim_net::ConnectionId;
-use seriatim_wire::{
-    CleanHolder, ListKind, ListRequest, Op, Reply, StoreRefusal, StoreReply, StoreRequest, Truncated, request,
-};
+use seriatim_wire::ListKind::Invalid;
+use seriatim_wire::{CleanHolder, Op, Reply, StoreRefusal, StoreReply, StoreRequest, Truncated, request};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -21,70 +21,35 @@ fn cleaned(harness: &mut Harness, client: ConnectionId, name: &str, bound: Write
 }
 
 fn truncate(harness: &mut Harness, client: ConnectionId, transactions: &[WritePointer]) -> Vec<bool> {
-    let named = transactions.to_vec();
-    let id = harness.send(client, |out, id| request::pointers(out, Op::Truncate, id, named));
-    harness.settle_down();
-    let forgotten = harness.reply(client, id, |reply| match reply {
-        Reply::Truncate(forgotten) => forgotten.iter().collect(),
-        other => panic!("{other:?}"),
-    });
-    forgotten.expect("an answer")
+    harness.ask(
+        client,
+        |out, id| request::pointers(out, Op::Truncate, id, transactions.to_vec()),
+        expecting!(Reply::Truncate(forgotten) => forgotten.iter().collect()),
+    )
 }
 
 fn truncate_before(harness: &mut Harness, client: ConnectionId, bound: WritePointer) -> Truncated {
-    let id = harness.send(client, |out, id| request::truncate_before(out, id, bound));
-    harness.settle_down();
-    let truncated = harness.reply(client, id, |reply| match reply {
-        Reply::TruncateBefore(truncated) => truncated,
-        other => panic!("{other:?}"),
-    });
-    truncated.expect("an answer")
+    harness.ask(
+        client,
+        |out, id| request::truncate_before(out, id, bound),
+        expecting!(Reply::TruncateBefore(truncated) => truncated),
+    )
 }
 
-/// The invalid transactions and intervals as pointers and lengths.
-fn invalid(harness: &mut Harness, client: ConnectionId) -> Vec<(WritePointer, u64)> {
-    let asked = ListRequest { kind: ListKind::Invalid, after: WritePointer(0), max: 100 };
-    let id = harness.send(client, |out, id| request::list(out, id, &asked));
-    harness.turn();
-    let listed = harness.reply(client, id, |reply| match reply {
-        Reply::List(list) => list.map(|entry| (entry.tx, entry.count)).collect(),
-        other => panic!("{other:?}"),
-    });
-    listed.expect("a list waits for nothing")
-}
-
-fn begin_for(harness: &mut Harness, client: ConnectionId, timeout_ms: u64) -> WritePointer {
-    harness.begin_as(client, BeginOptions { timeout_ms: Some(timeout_ms), ..BeginOptions::default() }).0
-}
-
-fn begin_long(harness: &mut Harness, client: ConnectionId) -> WritePointer {
-    harness.begin_as(client, BeginOptions { kind: Kind::Long, ..BeginOptions::default() }).0
-}
-
-fn invalidate(harness: &mut Harness, client: ConnectionId, tx: WritePointer) {
-    harness.send_pointers(client, Op::Invalidate, tx);
-    harness.settle_down();
-    assert!(matches!(harness.status_by(client, Op::Status, tx), Status::Invalid(_)));
-}
-
-/// Begins and commits a transaction, which becomes the greatest finished pointer.
-fn finish(harness: &mut Harness, client: ConnectionId) -> WritePointer {
-    let (tx, _) = harness.begin(client);
-    harness.commit(client, tx, &[]).expect("commits");
-    tx
+/// The invalid transactions, without the intervals that crashes have left.
+fn single_invalid(harness: &mut Harness, client: ConnectionId) -> Vec<WritePointer> {
+    harness.list(client, Invalid).into_iter().filter(|(_, count)| *count == 1).map(|(tx, _)| tx).collect()
 }
 
 /// A client learns late that its transaction is invalid, and its last write arrives later still. If the transaction
 /// were pruned by then, that write would become visible.
 #[test]
 fn pruning_waits_for_possible_late_writes() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     register(&mut harness, client, "a");
-    let zombie = begin_for(&mut harness, client, 20_000);
-    invalidate(&mut harness, client, zombie);
-    finish(&mut harness, client);
+    let zombie = harness.begin_as(client, timeout(20_000)).0;
+    harness.invalidate(client, zombie);
+    harness.finish(client, &[]);
     let before = WritePointer(zombie.0 - 1);
     // 20 s to its deadline, and 300 s for a write that was on its way.
     for passed in [0, 19, 280, 20] {
@@ -99,7 +64,7 @@ fn pruning_waits_for_possible_late_writes() {
     let bounds = harness.clean_bound(client);
     assert!(bounds.clean > zombie);
     assert_eq!(cleaned(&mut harness, client, "a", bounds.clean), Ok(()));
-    assert_eq!(invalid(&mut harness, client), []);
+    assert_eq!(harness.list(client, Invalid), []);
 }
 
 /// The clean bound is limited by the newest finished transaction, the oldest open one, and the oldest that may still
@@ -107,23 +72,21 @@ fn pruning_waits_for_possible_late_writes() {
 /// write below it.
 #[test]
 fn clean_bound_stays_below_every_possible_writer() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let below = |tx: WritePointer| WritePointer(tx.0 - 1);
-    let first = finish(&mut harness, client);
+    let first = harness.finish(client, &[]);
     assert_eq!(harness.clean_bound(client).clean, first, "no transaction holds the bound");
-    let past = begin_for(&mut harness, client, 1);
+    let past = harness.begin_as(client, timeout(1)).0;
     harness.pass(302 * SECOND);
-    let newest = finish(&mut harness, client);
+    let newest = harness.finish(client, &[]);
     assert_eq!(harness.status_by(client, Op::Status, past), Status::Invalid(InvalidCause::Expired));
     assert_eq!(harness.clean_bound(client).clean, newest, "invalid, and it no longer writes");
-    let open = begin_for(&mut harness, client, 3_600_000);
+    let open = harness.begin_as(client, timeout(3_600_000)).0;
     assert_eq!(harness.clean_bound(client).clean, newest, "open above what is finished");
-    let writing = begin_for(&mut harness, client, 3_600_000);
-    invalidate(&mut harness, client, writing);
+    let writing = harness.begin_as(client, timeout(3_600_000)).0;
+    harness.invalidate(client, writing);
     assert_eq!(harness.clean_bound(client).clean, newest);
-    let newest = finish(&mut harness, client);
+    let newest = harness.finish(client, &[]);
     assert_eq!(harness.clean_bound(client).clean, below(open), "in progress, and below the invalid one");
     harness.commit(client, open, &[]).unwrap();
     assert_eq!(harness.clean_bound(client).clean, below(writing));
@@ -136,18 +99,14 @@ fn clean_bound_stays_below_every_possible_writer() {
 #[test]
 fn crash_interval_is_pruned_by_bounds_but_not_by_id() {
     let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
-    finish(&mut harness, client);
+    let (mut harness, client) = machine.start_connected();
+    harness.finish(client, &[]);
     let (lost, _) = harness.begin(client);
     // Its begin was answered, and the machine dies before it is on disk.
     harness.stall_disk(true);
     let (unheard, _) = harness.begin(client);
-    drop(harness);
-    machine.stalled.store(false, std::sync::atomic::Ordering::Relaxed);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
-    let left = invalid(&mut harness, client);
+    let (mut harness, client) = harness.restart();
+    let left = harness.list(client, Invalid);
     let [(first, length)] = left[..] else { panic!("{left:?}") };
     assert!((first.0..first.0 + length).contains(&unheard.0));
     let is_lost = harness.status_by(client, Op::Status, lost) == Status::Invalid(InvalidCause::Unaccounted);
@@ -156,46 +115,44 @@ fn crash_interval_is_pruned_by_bounds_but_not_by_id() {
         assert_eq!(truncate(&mut harness, client, &[tx]), [false]);
         assert_eq!(harness.status_by(client, Op::Abort, tx), Status::Invalid(InvalidCause::Unaccounted));
     }
-    assert_eq!(invalid(&mut harness, client), left);
+    assert_eq!(harness.list(client, Invalid), left);
     if !is_lost {
         harness.status_by(client, Op::Abort, lost);
     }
     register(&mut harness, client, "a");
     harness.clock_only(30 * SECOND);
-    finish(&mut harness, client);
+    harness.finish(client, &[]);
     assert_eq!(harness.clean_bound(client).clean, WritePointer(first.0 - 1), "and five minutes for late writes");
     harness.pass(302 * SECOND);
-    let finished = finish(&mut harness, client);
+    let finished = harness.finish(client, &[]);
     assert_eq!(harness.clean_bound(client).clean, finished);
     let middle = WritePointer(first.0 + length / 2);
     assert_eq!(cleaned(&mut harness, client, "a", middle), Ok(()));
-    assert_eq!(invalid(&mut harness, client), [(WritePointer(middle.0 + 1), length - length / 2 - 1)], "cut");
+    assert_eq!(harness.list(client, Invalid), [(WritePointer(middle.0 + 1), length - length / 2 - 1)], "cut");
     let mid_ms = WritePointer(middle.0 + POINTERS_PER_MS);
     assert_eq!(truncate_before(&mut harness, client, mid_ms), Truncated::Done(1), "manual truncation");
-    assert_eq!(invalid(&mut harness, client)[0].0, mid_ms);
+    assert_eq!(harness.list(client, Invalid)[0].0, mid_ms);
     assert_eq!(cleaned(&mut harness, client, "a", finished), Ok(()));
-    assert_eq!(invalid(&mut harness, client), []);
+    assert_eq!(harness.list(client, Invalid), []);
 }
 
 /// T1 loads its snapshot, U commits over what T1 reads, T2 begins, and only then T1 takes its pointer: pointers are in
 /// another order than snapshots. A bound made of open pointers lets U's predecessor be collected under T1.
 #[test]
 fn visibility_bound_respects_every_open_snapshot() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let visible = |harness: &mut Harness| {
         // The bound is computed once per clock reading.
         harness.pass(Duration::from_millis(1));
         harness.clean_bound(client).visible
     };
-    let k40 = finish(&mut harness, client);
+    let k40 = harness.finish(client, &[]);
     assert_eq!(visible(&mut harness), WritePointer(0), "what the run before had shown may be read for a minute");
     harness.pass(62 * SECOND);
     assert_eq!(visible(&mut harness), k40);
-    let (reader, snapshot) = harness.begin_as(client, BeginOptions { kind: Kind::Long, ..BeginOptions::default() });
-    let k50 = finish(&mut harness, client);
-    let later = begin_for(&mut harness, client, 3_600_000);
+    let (reader, snapshot) = harness.begin_as(client, LONG);
+    let k50 = harness.finish(client, &[]);
+    let later = harness.begin_as(client, timeout(3_600_000)).0;
     harness.pass(62 * SECOND);
     assert!(k50 > reader && !snapshot.is_visible(k50));
     assert_eq!(visible(&mut harness), k40, "the reader needs what k50 replaced");
@@ -212,14 +169,12 @@ fn visibility_bound_respects_every_open_snapshot() {
 /// The server does not track readers without a transaction, so the bound lags by the time they are allowed to read.
 #[test]
 fn visibility_bound_protects_snapshot_only_readers() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     harness.pass(62 * SECOND);
     let mut taken = Vec::new();
     let started = harness.now();
     for _ in 0..400 {
-        finish(&mut harness, client);
+        harness.finish(client, &[]);
         let snapshot = harness.snapshot(client);
         taken.push((harness.now() - started, snapshot.settled()));
         harness.pass(Duration::from_millis(437));
@@ -238,9 +193,7 @@ fn visibility_bound_protects_snapshot_only_readers() {
 #[test]
 fn pruning_and_stores_recover_from_log_or_image() {
     for image_after in [None, Some(0), Some(1), Some(2)] {
-        let machine = Machine::new();
-        let mut harness = machine.start();
-        let client = harness.connect(7);
+        let (mut harness, client) = Machine::new().start_connected();
         let mut step = 0;
         let mut may_save = |harness: &mut Harness| {
             if image_after == Some(step) {
@@ -251,27 +204,22 @@ fn pruning_and_stores_recover_from_log_or_image() {
         };
         register(&mut harness, client, "a");
         register(&mut harness, client, "b");
-        let gone = begin_for(&mut harness, client, 1);
-        let kept = begin_for(&mut harness, client, 1_000);
+        let gone = harness.begin_as(client, timeout(1)).0;
+        let kept = harness.begin_as(client, timeout(1_000)).0;
         harness.pass(302 * SECOND);
-        let finished = finish(&mut harness, client);
+        let finished = harness.finish(client, &[]);
         may_save(&mut harness);
         let bounds = harness.clean_bound(client);
         assert_eq!(bounds.clean, finished);
         cleaned(&mut harness, client, "a", finished).unwrap();
         may_save(&mut harness);
         cleaned(&mut harness, client, "b", gone).unwrap();
-        assert_eq!(invalid(&mut harness, client), [(kept, 1)]);
+        assert_eq!(harness.list(client, Invalid), [(kept, 1)]);
         may_save(&mut harness);
         let before = harness.pruning(client);
-        drop(harness);
-
-        let mut harness = machine.start();
-        let client = harness.connect(7);
+        let (mut harness, client) = harness.restart();
         assert_eq!(harness.report.image.is_some(), image_after.is_some());
-        // Ignore the interval left by the crash.
-        let left: Vec<_> = invalid(&mut harness, client).into_iter().filter(|(_, count)| *count == 1).collect();
-        assert_eq!(left, [(kept, 1)], "image {image_after:?}");
+        assert_eq!(single_invalid(&mut harness, client), [kept], "image {image_after:?}");
         assert_eq!(harness.status_by(client, Op::Status, kept), Status::Invalid(InvalidCause::Expired));
         assert_eq!(harness.status_by(client, Op::Status, gone), Status::Forgotten);
         let after = harness.pruning(client);
@@ -282,21 +230,18 @@ fn pruning_and_stores_recover_from_log_or_image() {
         let refused = Err(StoreRefusal::NotHandedOut { bound, greatest: finished });
         assert_eq!(cleaned(&mut harness, client, "b", bound), refused);
         assert_eq!(cleaned(&mut harness, client, "b", finished), Ok(()));
-        let left: Vec<_> = invalid(&mut harness, client).into_iter().filter(|(_, count)| *count == 1).collect();
-        assert_eq!(left, []);
+        assert_eq!(single_invalid(&mut harness, client), []);
     }
 }
 
 /// Pruning must not rely on a store's acknowledgement that a crash could undo.
 #[test]
 fn pruning_waits_for_a_durable_acknowledgement() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     register(&mut harness, client, "a");
-    let gone = begin_for(&mut harness, client, 1);
+    let gone = harness.begin_as(client, timeout(1)).0;
     harness.pass(302 * SECOND);
-    let finished = finish(&mut harness, client);
+    let finished = harness.finish(client, &[]);
     assert_eq!(harness.clean_bound(client).clean, finished);
     harness.stall_disk(true);
     let id = harness.send(client, |out, id| {
@@ -304,29 +249,25 @@ fn pruning_waits_for_a_durable_acknowledgement() {
     });
     harness.settle_down();
     assert!(!harness.has_reply(client, id));
-    assert_eq!(invalid(&mut harness, client), [(gone, 1)]);
+    assert_eq!(harness.list(client, Invalid), [(gone, 1)]);
     harness.stall_disk(false);
     harness.settle_down();
     assert!(harness.has_reply(client, id));
-    assert_eq!(invalid(&mut harness, client), []);
+    assert_eq!(harness.list(client, Invalid), []);
 }
 
 /// A LONG that was aborted, one that was invalidated, one that was both: all invalid, over a restart too.
 #[test]
 fn uncommitted_long_stays_invalid_after_restart() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
-    let all = [(); 3].map(|()| begin_long(&mut harness, client));
+    let (mut harness, client) = Machine::new().start_connected();
+    let all = [(); 3].map(|()| harness.begin_as(client, LONG).0);
     let [aborted, invalidated, both] = all;
     let is = Status::Invalid;
     assert_eq!(harness.status_by(client, Op::Abort, aborted), is(InvalidCause::LongAborted));
-    invalidate(&mut harness, client, invalidated);
-    invalidate(&mut harness, client, both);
+    harness.invalidate(client, invalidated);
+    harness.invalidate(client, both);
     assert_eq!(harness.status_by(client, Op::Abort, both), is(InvalidCause::Asked));
-    drop(harness);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = harness.restart();
     let causes = [InvalidCause::LongAborted, InvalidCause::Asked, InvalidCause::Asked];
     for (tx, cause) in all.into_iter().zip(causes) {
         assert_eq!(harness.status_by(client, Op::Status, tx), is(cause));
@@ -339,26 +280,19 @@ fn uncommitted_long_stays_invalid_after_restart() {
 /// Truncations by ID and by time are both replayed.
 #[test]
 fn truncation_survives_a_restart() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = Machine::new().start_connected();
     let mut all = Vec::new();
     for pause_ms in [0, 100, 1_900, 100] {
         harness.pass(Duration::from_millis(pause_ms));
-        let tx = begin_long(&mut harness, client);
-        invalidate(&mut harness, client, tx);
+        let tx = harness.begin_as(client, LONG).0;
+        harness.invalidate(client, tx);
         all.push(tx);
     }
     assert_eq!(truncate(&mut harness, client, &[all[0], all[2]]), [true, true]);
     let bound = WritePointer::at_ms(all[0].ms_since_epoch() + 2_000);
     assert_eq!(truncate_before(&mut harness, client, bound), Truncated::Done(1));
-    let names = |harness: &mut Harness, client| -> Vec<WritePointer> {
-        invalid(harness, client).into_iter().filter(|(_, count)| *count == 1).map(|(tx, _)| tx).collect()
-    };
-    assert_eq!(names(&mut harness, client), all[3..]);
-    drop(harness);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
-    assert_eq!(names(&mut harness, client), all[3..]);
+    assert_eq!(single_invalid(&mut harness, client), all[3..]);
+    let (mut harness, client) = harness.restart();
+    assert_eq!(single_invalid(&mut harness, client), all[3..]);
     assert_eq!(harness.state(client).open, 0);
 }

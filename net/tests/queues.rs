@@ -3,19 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError, Contender, Priority, Snapshot, WritePointer};
+use seriatim_core::{ChangeId, CommitError, Contender, Priority, Snapshot, WritePointer};
 use seriatim_net::ConnectionId;
-use seriatim_wire::{BeginRequest, ErrorCode, FLAG_CHAINED, Op, Queue, Reply, request};
+use seriatim_wire::{ErrorCode, FLAG_CHAINED, Op, Queue, Reply, request};
 
 use crate::common::harness::{Harness, Machine};
+use crate::common::{BEGIN, change_set, read_begun};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
-const BEGIN: BeginRequest<'_> = BeginRequest {
-    options: BeginOptions { kind: seriatim_core::Kind::Short, timeout_ms: None, deferred: false, detached: false },
-    count: 1,
-    base: None,
-    label: None,
-};
 
 impl Harness {
     fn join(&mut self, client: ConnectionId, key: &str, wait_ms: u32) -> u64 {
@@ -34,8 +29,7 @@ impl Harness {
 
     fn is_still_queued(&mut self, client: ConnectionId, id: u64) -> bool {
         self.turn();
-        let is_it = |reply: Reply<'_>| matches!(reply, Reply::Error(error) if error.code == ErrorCode::StillQueued);
-        self.reply(client, id, is_it) == Some(true)
+        self.error(client, id) == Some(ErrorCode::StillQueued)
     }
 
     /// Commits a new transaction outside the queue, and returns the reservation's holder if that refuses it.
@@ -50,10 +44,7 @@ impl Harness {
 
     fn turn_of(&mut self, client: ConnectionId, id: u64) -> Option<(WritePointer, Arc<Snapshot>)> {
         self.turn();
-        self.reply(client, id, |reply| match reply {
-            Reply::Begin(Ok((block, snapshot))) => (block.first, snapshot.decode(None).unwrap()),
-            other => panic!("{other:?}"),
-        })
+        self.reply(client, id, read_begun).map(Result::unwrap)
     }
 
     /// A connection whose transaction is first in the queue of `k`.
@@ -92,8 +83,7 @@ fn any_end_or_refusal_passes_the_lease_on() {
         let (client, tx) = server.holder();
         let id = server.join(client, "k", 5_000);
         if op == Op::Commit {
-            let (outsider, _) = server.begin(client);
-            server.commit(client, outsider, &["k"]).unwrap();
+            server.finish(client, &["k"]);
             assert!(!server.has_reply(client, id));
             assert!(matches!(server.commit(client, tx, &["k"]), Err(CommitError::Conflict { .. })));
         } else {
@@ -150,7 +140,7 @@ fn begins_beyond_the_limits_do_not_wait() {
     let (client, _) = server.holder();
     let mut answered = |key: &dyn Fn(usize) -> String, count: usize| {
         let all: Vec<u64> = (0..count).map(|number| server.join(client, &key(number), 5_000)).collect();
-        (0..20).for_each(|_| server.turn());
+        server.turns(20);
         all.into_iter().filter(|id| server.has_reply(client, *id)).count()
     };
     // Two begins for each of 1025 keys, of which 1023 get a queue beside that of `k`.
@@ -160,15 +150,13 @@ fn begins_beyond_the_limits_do_not_wait() {
 
 #[test]
 fn queued_begin_cannot_be_chained() {
-    let mut server = Machine::new().start();
-    let client = server.connect(1);
+    let (mut server, client) = Machine::new().start_connected();
     let id = server.send(client, |out, id| {
         request::queued_begin(out, id, Queue { id: ChangeId(1), wait_ms: 1 }, &BEGIN);
         out[5] |= FLAG_CHAINED;
     });
     server.turn();
-    let is_malformed = |reply: Reply<'_>| matches!(reply, Reply::Error(error) if error.code == ErrorCode::Malformed);
-    assert_eq!(server.reply(client, id, is_malformed), Some(true));
+    assert_eq!(server.error(client, id), Some(ErrorCode::Malformed));
 }
 
 #[test]
@@ -236,8 +224,7 @@ fn reservation_waits_for_earlier_batches_but_only_for_a_lease() {
 
 #[test]
 fn reservations_of_two_queues_take_turns() {
-    let mut server = Machine::new().start();
-    let client = server.connect(1);
+    let (mut server, client) = Machine::new().start_connected();
     let [first, second] = [["a", "b"], ["b", "a"]].map(|keys| server.join_with(client, &keys, 0, 250));
     for id in [first, second] {
         let (tx, _) = server.turn_of(client, id).unwrap();
@@ -248,8 +235,7 @@ fn reservations_of_two_queues_take_turns() {
 
 #[test]
 fn overdue_waiter_with_priority_keeps_its_place() {
-    let mut server = Machine::new().start();
-    let client = server.connect(1);
+    let (mut server, client) = Machine::new().start_connected();
     let id = server.join_with(client, &["k"], 0, 5_000);
     let (holder, _) = server.turn_of(client, id).unwrap();
     let old = server.join_with(client, &["k"], 0, 0);
@@ -269,8 +255,7 @@ fn overdue_waiter_with_priority_keeps_its_place() {
 fn oldest_waiter_passes_the_reservations_of_other_queues() {
     // It asks for no reservation, or has asked again; whatever the order of the queues' IDs.
     for (lease_ms, others) in [(0, ["a", "b"]), (0, ["c", "d"]), (250, ["a", "b"])] {
-        let mut server = Machine::new().start();
-        let client = server.connect(1);
+        let (mut server, client) = Machine::new().start_connected();
         let [first, second] = others.map(|own| server.join_with(client, &[own, "k"], 0, 250));
         let (holder, _) = server.turn_of(client, first).unwrap();
         let oldest = server.join_with(client, &["k"], 1_000, lease_ms);
@@ -292,8 +277,7 @@ fn priority_without_a_wait_does_not_spin() {
 
 #[test]
 fn too_many_reserved_ids_are_an_error() {
-    let mut server = Machine::new().start();
-    let client = server.connect(1);
+    let (mut server, client) = Machine::new().start_connected();
     let id = server.send(client, |out, id| {
         let mut priority = Priority::new(ChangeId(1));
         priority.reserved = (0..4096).map(ChangeId).collect();
@@ -306,8 +290,7 @@ fn too_many_reserved_ids_are_an_error() {
         out[..4].copy_from_slice(&len.to_le_bytes());
     });
     server.turn();
-    let is_it = |reply: Reply<'_>| matches!(reply, Reply::Error(error) if error.code == ErrorCode::Malformed);
-    assert_eq!(server.reply(client, id, is_it), Some(true));
+    assert_eq!(server.error(client, id), Some(ErrorCode::Malformed));
 }
 
 #[test]
@@ -381,8 +364,7 @@ impl Run {
             Stage::Working(tx, 0) => {
                 let Err(error) = server.commit(client, tx, &self.keys) else { return false };
                 let CommitError::Conflict { change_id, .. } = error else { panic!("{error}") };
-                let changes = ChangeSet::of_writes(self.keys.iter().map(|key| key.as_bytes()));
-                self.contender.failed(Some(ChangeId(change_id)), &changes, now);
+                self.contender.failed(Some(ChangeId(change_id)), &change_set(&self.keys), now);
                 (self.attempts, self.stage) = (self.attempts + 1, Stage::Idle);
                 assert!(self.attempts < 4, "a reservation has lost: {error}");
             }

@@ -1,7 +1,7 @@
 //! Idempotence of log replay and of duplicate requests.
 
 use crate::common::harness::{Harness, Machine};
-use crate::common::{change_set, small};
+use crate::common::{change_set, expecting, small};
 use seriatim_core::{BeginOptions, CommitError, CommitNumber, Kind, Status, WritePointer};
 use seriatim_net::{ConnectionId, SavedState};
 use seriatim_wal::Log;
@@ -17,10 +17,11 @@ type Named<'r> = (&'static str, &'r dyn Fn(&mut Vec<u8>));
 fn image(harness: &mut Harness, client: ConnectionId) -> SavedState {
     let id = harness.send(client, |out, id| request::image(out, id, ImageRequest { number: 0, offset: 0 }));
     harness.turn();
-    let file = harness.reply(client, id, |reply| match reply {
-        Reply::Image(page) if page.total == page.bytes.len() as u64 => page.bytes.to_vec(),
-        other => panic!("{other:?}"),
-    });
+    let file = harness.reply(
+        client,
+        id,
+        expecting!(Reply::Image(page) if page.total == page.bytes.len() as u64 => page.bytes.to_vec()),
+    );
     SavedState::read(&file.expect("an image waits for nothing")).expect("an image")
 }
 
@@ -49,8 +50,7 @@ fn run_some(harness: &mut Harness, client: ConnectionId) -> Transactions {
 #[test]
 fn repeated_replay_gives_the_same_state() {
     let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = machine.start_connected();
     run_some(&mut harness, client);
     let served = image(&mut harness, client).published.save_image();
     drop(harness);
@@ -65,14 +65,12 @@ fn repeated_replay_gives_the_same_state() {
 #[test]
 fn repeated_restarts_keep_the_same_transactions() {
     let machine = Machine::new();
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = machine.start_connected();
     let known = run_some(&mut harness, client);
     drop(harness);
     let known = [known.committed, known.refused, known.aborted, known.invalid, known.open, known.long];
     let mut starts = (0..=TIMES[1]).map(|_| {
-        let mut harness = machine.start();
-        let client = harness.connect(7);
+        let (mut harness, client) = machine.start_connected();
         let state = image(&mut harness, client).published;
         let mut open: Vec<_> = state.open().copied().collect();
         open.sort_by_key(|open| open.tx);
@@ -89,9 +87,7 @@ fn repeated_restarts_keep_the_same_transactions() {
 #[test]
 fn duplicate_requests_change_nothing() {
     for times in TIMES {
-        let machine = Machine::new();
-        let mut harness = machine.start();
-        let client = harness.connect(7);
+        let (mut harness, client) = Machine::new().start_connected();
         let Transactions { committed, refused, aborted, invalid, open, long } = run_some(&mut harness, client);
         let (more, changes) = (harness.begin(client).0, change_set(&["j"]));
         let (bound, name) = (WritePointer(committed.0 + 1), "orders");
@@ -118,7 +114,7 @@ fn duplicate_requests_change_nothing() {
                     harness.send(client, |out, _| request(out));
                 }
                 // Time stands still, so nothing else happens meanwhile.
-                (0..6).for_each(|_| harness.turn());
+                harness.turns(6);
                 assert!(harness.has_reply(client, 900), "{name}");
                 image(&mut harness, client).published.save_image()
             };

@@ -11,7 +11,7 @@ use seriatim_wal::Log;
 use seriatim_wire::{ListKind, ListRequest, Op, Reply, request};
 
 use crate::common::harness::{Harness, Machine};
-use crate::common::{change_set, large_set};
+use crate::common::{change_set, expecting, large_set};
 
 /// Turns within which a large commit is read, decided, logged and stored.
 const TURNS: usize = 24;
@@ -23,10 +23,6 @@ fn machine() -> Machine {
     machine
 }
 
-fn turns(server: &mut Harness, count: usize) {
-    (0..count).for_each(|_| server.turn());
-}
-
 /// A server with a connection, and three durable open transactions.
 fn start(machine: &Machine) -> (Harness, ConnectionId, [WritePointer; 3]) {
     let mut server = machine.start();
@@ -34,10 +30,6 @@ fn start(machine: &Machine) -> (Harness, ConnectionId, [WritePointer; 3]) {
     let open = [(); 3].map(|()| server.begin(client).0);
     server.settle_down();
     (server, client, open)
-}
-
-fn send(server: &mut Harness, client: ConnectionId, tx: WritePointer, changes: &ChangeSet) -> u64 {
-    server.send(client, |out, id| request::commit(out, id, [(tx, changes)]))
 }
 
 fn winner(outcome: &Result<CommitNumber, CommitError>) -> Option<WritePointer> {
@@ -56,12 +48,12 @@ fn small_commit_at_any_slice_has_one_winner_at_once() {
     for (turn, key) in (0..TURNS).flat_map(|turn| [(turn, "large 0"), (turn, "large 79999")]) {
         let (mut server, client, [large, small, _]) = start(&machine());
         let other = server.connect(2);
-        let large_id = send(&mut server, client, large, &changes);
-        turns(&mut server, turn);
+        let large_id = server.send_submission(client, large, &changes);
+        server.turns(turn);
         let small_id = server.send_commit(other, small, &[key]);
         server.turn();
         let of_small = server.outcome(other, small_id).expect("an answer within its turn");
-        turns(&mut server, TURNS);
+        server.turns(TURNS);
         let of_large = server.outcome(client, large_id).unwrap();
         match of_large {
             Ok(_) => assert_eq!(winner(&of_small), Some(large), "turn {turn}: {of_small:?}"),
@@ -78,11 +70,11 @@ fn crash_or_image_at_any_slice_loses_no_conflict() {
     for (turn, saves_image) in (0..TURNS).flat_map(|turn| [(turn, false), (turn, true)]) {
         let machine = machine();
         let (mut server, client, [large, small, _]) = start(&machine);
-        let id = send(&mut server, client, large, &changes);
-        turns(&mut server, turn);
+        let id = server.send_submission(client, large, &changes);
+        server.turns(turn);
         if saves_image {
             server.pipeline.save_image_now();
-            turns(&mut server, TURNS);
+            server.turns(TURNS);
         }
         let is_committed = server.outcome(client, id).is_some();
         committed += usize::from(is_committed && !saves_image);
@@ -90,8 +82,8 @@ fn crash_or_image_at_any_slice_loses_no_conflict() {
         if !is_committed {
             // The slices of the first attempt are still in the log.
             let (mut server, client, _) = start(&machine);
-            let id = send(&mut server, client, large, &changes);
-            turns(&mut server, TURNS);
+            let id = server.send_submission(client, large, &changes);
+            server.turns(TURNS);
             assert_eq!(server.outcome(client, id), Some(Ok(CommitNumber(1))), "turn {turn}");
         }
         let (mut server, client, _) = start(&machine);
@@ -106,11 +98,11 @@ fn crash_or_image_at_any_slice_loses_no_conflict() {
 #[test]
 fn only_frames_about_a_large_commit_wait_behind_it() {
     let (mut server, client, [large, small, _]) = start(&machine());
-    let large_id = send(&mut server, client, large, &large_set());
+    let large_id = server.send_submission(client, large, &large_set());
     let small_id = server.send_commit(client, small, &["a"]);
     let settle_id = server.send_pointers(client, Op::Settle, large);
     server.shut(client);
-    turns(&mut server, TURNS);
+    server.turns(TURNS);
     assert_eq!(
         [small_id, large_id].map(|id| server.outcome(client, id)),
         [1, 2].map(|csn| Some(Ok(CommitNumber(csn))))
@@ -124,15 +116,15 @@ fn pings_and_shorter_requests_overtake_queued_ones() {
     let other = server.connect(2);
     let marks = |len| ChangeSet { marks: large_set().writes[..len].into(), ..ChangeSet::default() };
     server.stall_disk(true);
-    let long = [first, second].map(|tx| send(&mut server, client, tx, &marks(80_000)));
+    let long = [first, second].map(|tx| server.send_submission(client, tx, &marks(80_000)));
     server.send_pointers(client, Op::Settle, second);
     let ping = server.send(client, |out, id| request::ping(out, id, &[]));
-    turns(&mut server, TURNS);
+    server.turns(TURNS);
     assert!(server.has_reply(client, ping));
-    let short = send(&mut server, other, shorter, &marks(20_000));
-    turns(&mut server, TURNS);
+    let short = server.send_submission(other, shorter, &marks(20_000));
+    server.turns(TURNS);
     server.stall_disk(false);
-    turns(&mut server, 3 * TURNS);
+    server.turns(3 * TURNS);
     let outcomes = [(client, long[0]), (other, short), (client, long[1])].map(|(from, id)| server.outcome(from, id));
     assert_eq!(outcomes, [1, 2, 3].map(|csn| Some(Ok(CommitNumber(csn)))));
 }
@@ -141,11 +133,11 @@ fn pings_and_shorter_requests_overtake_queued_ones() {
 fn connection_with_a_full_queue_is_resumed() {
     let (mut server, client, [large, ..]) = start(&machine());
     server.stall_disk(true);
-    send(&mut server, client, large, &large_set());
+    server.send_submission(client, large, &large_set());
     let behind: Vec<_> = (0..300).map(|_| server.send_pointers(client, Op::Status, large)).collect();
-    turns(&mut server, 400);
+    server.turns(400);
     server.stall_disk(false);
-    turns(&mut server, 400);
+    server.turns(400);
     assert!(behind.iter().all(|id| server.has_reply(client, *id)));
 }
 
@@ -153,8 +145,8 @@ fn connection_with_a_full_queue_is_resumed() {
 fn stop_finishes_the_long_request_under_way() {
     let machine = machine();
     let (mut server, client, [large, ..]) = start(&machine);
-    let id = send(&mut server, client, large, &large_set());
-    turns(&mut server, 8);
+    let id = server.send_submission(client, large, &large_set());
+    server.turns(8);
     assert!(!server.has_reply(client, id));
     server.pipeline.stop().unwrap();
     drop(server);
@@ -166,13 +158,13 @@ fn settling_a_large_commit_under_way_refuses_it() {
     let (mut server, client, [large, next, _]) = start(&machine());
     let other = server.connect(1);
     server.stall_disk(true);
-    let id = send(&mut server, client, large, &large_set());
-    turns(&mut server, TURNS);
+    let id = server.send_submission(client, large, &large_set());
+    server.turns(TURNS);
     assert_ne!(server.waits(), Some(Duration::ZERO), "no busy wait for the disk");
     server.send_pointers(other, Op::Settle, large);
     server.stall_disk(false);
-    let next_id = send(&mut server, other, next, &large_set());
-    turns(&mut server, 2 * TURNS);
+    let next_id = server.send_submission(other, next, &large_set());
+    server.turns(2 * TURNS);
     let ended = Status::Invalid(InvalidCause::Settled);
     assert_eq!(server.outcome(client, id), Some(Err(CommitError::NotInProgress { tx: large, ended })));
     assert_eq!(server.outcome(other, next_id), Some(Ok(CommitNumber(1))));
@@ -186,11 +178,8 @@ fn checked_large_set_commits_in_slices_among_small_items() {
     let checked = Submission { changes: Changes::Checked(changes.digest()), checkpoints: 0 };
     let items = [(before, (&a).into()), (large, checked), (after, (&common).into())];
     let id = server.send(client, |out, id| request::commit(out, id, items));
-    turns(&mut server, 2 * TURNS);
-    let outcomes = server.reply(client, id, |reply| match reply {
-        Reply::Commit(outcomes) => outcomes.collect::<Vec<_>>(),
-        other => panic!("{other:?}"),
-    });
+    server.turns(2 * TURNS);
+    let outcomes = server.reply(client, id, expecting!(Reply::Commit(outcomes) => outcomes.collect::<Vec<_>>()));
     let outcomes = outcomes.unwrap();
     assert_eq!((&outcomes[..2], winner(&outcomes[2])), (&[Ok(CommitNumber(1)), Ok(CommitNumber(2))][..], Some(large)));
     drop(server);
@@ -215,23 +204,13 @@ fn embedded_large_commit_is_logged_in_slices() {
     assert_eq!(winner(&outcomes[0]), Some(two_steps));
 }
 
-fn begin_many(server: &mut Harness, client: ConnectionId, count: u32) -> Vec<WritePointer> {
-    let id = server.send_begin(client, BeginOptions::default(), count);
-    server.turn();
-    let first = server.reply(client, id, |reply| match reply {
-        Reply::Begin(Ok((block, _))) => block.first.0,
-        other => panic!("{other:?}"),
-    });
-    (first.unwrap()..).take(count as usize).map(WritePointer).collect()
-}
-
 #[test]
 fn many_transactions_end_over_several_turns() {
     for cause in ["abort", "deadline", "disconnect"] {
         let machine = machine();
         let mut server = machine.start();
         let (client, observer) = (server.connect(1), server.connect(2));
-        let all = begin_many(&mut server, client, 40_000);
+        let all = server.begin_many(client, 40_000);
         server.settle_down();
         match cause {
             "abort" => _ = server.send(client, |out, id| request::pointers(out, Op::Abort, id, all)),
@@ -260,7 +239,7 @@ fn pages_list_published_and_unpublished_begins_in_order() {
     for round in 0..9 {
         // Three rounds each: behind an end, published with no end after them, not published.
         server.stall_disk(round >= 6);
-        open.extend(begin_many(&mut server, client, 300));
+        open.extend(server.begin_many(client, 300));
         if round < 3 {
             server.commit(client, open.remove(open.len() - 100), &[]).unwrap();
         }

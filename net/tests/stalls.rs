@@ -9,9 +9,7 @@ use crate::common::harness::Machine;
 
 #[test]
 fn hung_write_raises_an_alarm_until_it_ends() {
-    let machine = Machine::new();
-    let mut server = machine.start();
-    let client = server.connect(7);
+    let (mut server, client) = Machine::new().start_connected();
     let (tx, _) = server.begin(client);
     server.stall_disk(true);
     server.send_commit(client, tx, &["k"]);
@@ -26,8 +24,7 @@ fn hung_write_raises_an_alarm_until_it_ends() {
 fn no_begin_is_refused_while_every_sync_takes_seconds() {
     for tenths in [8, 20, 50] {
         let machine = Machine::new();
-        let mut server = machine.start();
-        let client = server.connect(7);
+        let (mut server, client) = machine.start_connected();
         for sync in 0..20 {
             server.stall_disk(true);
             for _ in 0..tenths {
@@ -54,8 +51,7 @@ fn io_error_of_a_new_segment_is_not_called_a_full_disk() {
     let refused = machine.try_start::<seriatim_net::NoBugs>().err().unwrap().to_string();
     assert!(refused.starts_with("cannot make a segment"), "{refused}");
     machine.disk.set_prepare_error(None);
-    let mut server = machine.start();
-    let client = server.connect(7);
+    let (mut server, client) = machine.start_connected();
     machine.disk.set_prepare_error(Some(EIO));
     // Each new window of pointers takes a block of the segment.
     for _ in 0..100_000 {

@@ -73,8 +73,7 @@ fn busy_server_logs_statistics_and_limited_warnings() {
     let _turn = listen();
     let mut machine = Machine::new();
     (machine.options.limits.change_ids_warn, machine.options.limits.change_ids_max) = (3, 5);
-    let mut harness = machine.start();
-    let client = harness.connect(7);
+    let (mut harness, client) = machine.start_connected();
     for _ in 0..35 {
         let (tx, _) = harness.begin(client);
         harness.commit(client, tx, &["k"]).unwrap();

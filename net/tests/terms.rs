@@ -1,25 +1,21 @@
 //! What a run allowed its clients still holds after it has ended, and no longer than they can use it.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use seriatim_core::event::Event;
-use seriatim_core::{BeginOptions, ChangeId, Kind, Status, Unregistered, WritePointer};
+use seriatim_core::{BeginOptions, ChangeId, Status, Unregistered, WritePointer};
 use seriatim_net::{ConnectionId, Embedded, SavedState, Until};
 use seriatim_wal::{Log, MemoryStorage};
 use seriatim_wire::{BeginRequest, CleanHolder, Op, Queue, request};
 
 use crate::common::harness::{Harness, Machine};
-use crate::common::small;
+use crate::common::{BEGIN, LONG, small, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
-const LONG: BeginOptions = BeginOptions { kind: Kind::Long, timeout_ms: None, deferred: false, detached: false };
 
 /// Starts a server and commits a transaction, above which the bounds do not rise.
 fn start(machine: &Machine) -> (Harness, ConnectionId) {
-    machine.stalled.store(false, Relaxed);
-    let mut server = machine.start();
-    let client = server.connect(7);
+    let (mut server, client) = machine.start_connected();
     let tx = server.begin_registered(client, BeginOptions::default());
     server.commit(client, tx, &[]).unwrap();
     (server, client)
@@ -79,11 +75,11 @@ fn change_of_leader_blocks_cleaning_for_one_timeout() {
 
 #[test]
 fn begin_with_a_long_timeout_waits_for_the_disk() {
-    let patient = BeginOptions { timeout_ms: Some(30_001), ..BeginOptions::default() };
+    let patient = timeout(30_001);
     for options in [LONG, BeginOptions { timeout_ms: Some(0), ..LONG }, patient] {
         let machine = Machine::new();
         let (mut server, client) = start(&machine);
-        let begin = BeginRequest { options, count: 1, base: None, label: None };
+        let begin = BeginRequest { options, ..BEGIN };
         server.stall_disk(true);
         let ids = [
             server.send(client, |out, id| request::begin(out, id, &begin)),
@@ -132,8 +128,7 @@ fn restore_allows_a_lost_begin_the_longest_timeout() {
 #[test]
 fn restore_allows_for_the_clients_that_the_log_has_seen() {
     let machine = Machine::new();
-    let mut server = machine.start();
-    let client = server.connect(7);
+    let (mut server, client) = machine.start_connected();
     server.clean(client, "tables/01/a");
     let mut early = state_of(&machine);
     let outcome = |state: &SavedState| {
@@ -175,14 +170,13 @@ fn smaller_snapshot_age_waits_for_earlier_snapshots() {
 fn smaller_write_delay_waits_for_earlier_writers() {
     let mut machine = Machine::new();
     let (mut server, client) = start(&machine);
-    let (survivor, _) = server.begin_as(client, BeginOptions { timeout_ms: Some(200_000), ..BeginOptions::default() });
+    let (survivor, _) = server.begin_as(client, timeout(200_000));
     server.stop();
     drop(server);
     machine.options.write_delay_ms = 1_000;
     let (mut server, client) = start(&machine);
     server.pass(100 * SECOND);
-    server.send_pointers(client, Op::Invalidate, survivor);
-    server.settle_down();
+    server.invalidate(client, survivor);
     assert_eq!(blocked_s(&mut server, client), 400);
     server.pass(402 * SECOND);
     let (own, _) = server.begin(client);

@@ -1,16 +1,17 @@
 //! Authentication, authorization, and limits for unauthenticated connections.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use crate::common::harness::FakeClock;
-use crate::common::{Raw, Refused, Running, change_set, small};
-use seriatim_core::{BeginOptions, Status, WritePointer};
+use crate::common::harness::{FakeClock, Harness, Machine};
+use crate::common::{Raw, Running, SHORT, change_set, expecting, in_memory, small};
+use seriatim_core::{Status, WritePointer};
 use seriatim_net::{
     Authenticator, ConnectionId, Network, NetworkEvent, NoBugs, Pipeline, ReadOutcome, ServerLimits, ServerOptions,
-    StorageKind, Tokens,
+    Tokens,
 };
 use seriatim_wal::MemoryStorage;
 use seriatim_wire::{
@@ -33,34 +34,20 @@ fn guarded() -> (Running, Authenticator) {
         line(Role::Client, "billing"),
         line(Role::Admin, "boss"),
     ]));
-    let options =
-        ServerOptions { pipeline: small(), gate: Some(gate.clone()), ..ServerOptions::new(StorageKind::Memory) };
+    let options = ServerOptions { gate: Some(gate.clone()), ..in_memory() };
     (Running::start(options), gate)
-}
-
-fn say_hello(raw: &mut Raw, session: u64, token: &str) -> Result<(), Refused> {
-    let hello = Hello { credentials: token.as_bytes(), ..Hello::new(session) };
-    let reply = raw.ask(
-        |out, id| hello.encode(out, id),
-        |reply| match reply {
-            Reply::Hello(hello) => hello,
-            other => panic!("{other:?}"),
-        },
-    );
-    raw.hello = Some(reply?);
-    Ok(())
 }
 
 fn connect_as(server: &Running, session: u64, token: &str) -> Raw {
     let mut raw = Raw::silent(server.address);
-    say_hello(&mut raw, session, token).expect("welcome");
+    raw.say_hello(session, token).expect("welcome");
     raw
 }
 
 /// Asserts that a request is denied for lack of the role admin.
 #[track_caller]
 fn is_denied(raw: &mut Raw, write: impl FnOnce(&mut Vec<u8>, u64)) {
-    let refused = raw.ask(write, |reply| panic!("{reply:?}")).unwrap_err();
+    let refused = raw.refusal(write);
     assert_eq!((refused.code, refused.closes), (ErrorCode::Unauthorized, false), "{refused:?}");
     assert_eq!((refused.asked, refused.limit), (Role::Admin.number(), Role::Client.number()));
 }
@@ -69,17 +56,14 @@ fn is_denied(raw: &mut Raw, write: impl FnOnce(&mut Vec<u8>, u64)) {
 fn long_list_may_not_name_future_pointers() {
     let (server, _) = guarded();
     let mut raw = connect_as(&server, 1, "orders");
-    let (own, _) = raw.begin_as(&BeginOptions::default(), 1).unwrap();
+    let own = raw.begin();
     let future = seriatim_core::WritePointer::at_ms(own.ms_since_epoch() + 3_600_000);
     let list = |last| std::iter::repeat_n(own, 20_000).chain([last]);
     is_denied(&mut raw, |out, id| request::pointers(out, Op::Abort, id, list(future)));
     assert_eq!(raw.statuses(Op::Status, own), Status::Open);
     let aborted = raw.ask(
         |out, id| request::pointers(out, Op::Abort, id, list(own)),
-        |reply| match reply {
-            Reply::Abort(statuses) => statuses.filter(|status| *status == Status::Aborted).count(),
-            other => panic!("{other:?}"),
-        },
+        expecting!(Reply::Abort(statuses) => statuses.filter(|status| *status == Status::Aborted).count()),
     );
     assert_eq!(aborted.unwrap(), 20_001);
 }
@@ -89,13 +73,13 @@ fn unknown_token_is_refused() {
     let (server, _) = guarded();
     for token in ["", "order", "orders ", "Orders"] {
         let mut raw = Raw::silent(server.address);
-        let refused = say_hello(&mut raw, 1, token).unwrap_err();
+        let refused = raw.say_hello(1, token).unwrap_err();
         assert_eq!((refused.code, refused.closes), (ErrorCode::Unauthorized, true), "{token}");
         assert_eq!((refused.asked, refused.limit), (Role::Client.number(), 0));
         assert!(raw.is_closed());
     }
     for token in ["orders", "boss"] {
-        connect_as(&server, 1, token).begin_as(&BeginOptions::default(), 1).expect("begins");
+        connect_as(&server, 1, token).begin_as(SHORT, 1).expect("begins");
     }
 }
 
@@ -103,7 +87,7 @@ fn unknown_token_is_refused() {
 fn client_role_is_denied_admin_operations() {
     let (server, _) = guarded();
     let (mut client, mut admin) = (connect_as(&server, 7, "orders"), connect_as(&server, 8, "boss"));
-    let (open, _) = client.begin_as(&BeginOptions::default(), 1).unwrap();
+    let open = client.begin();
     let store = client.hello.unwrap().store;
     is_denied(&mut client, |out, id| request::reset(out, id, store));
     is_denied(&mut client, |out, id| request::reset(out, id, SequencerId(1)));
@@ -128,7 +112,7 @@ fn client_role_is_denied_admin_operations() {
 fn a_transaction_is_ended_by_its_own_session_or_an_admin() {
     let (server, _) = guarded();
     let (mut owner, mut other) = (connect_as(&server, 7, "orders"), connect_as(&server, 8, "billing"));
-    let (first, _) = owner.begin_as(&BeginOptions::default(), 3).unwrap();
+    let first = owner.begin_as(SHORT, 3).unwrap();
     let [first, second, third] = [0, 1, 2].map(|n| WritePointer(first.0 + n));
     for op in [Op::Abort, Op::Invalidate, Op::Settle] {
         is_denied(&mut other, |out, id| request::pointers(out, op, id, [first]));
@@ -147,79 +131,72 @@ fn a_transaction_is_ended_by_its_own_session_or_an_admin() {
 fn token_reload_closes_revoked_and_updates_roles() {
     let (server, gate) = guarded();
     let (mut revoked, mut promoted) = (connect_as(&server, 1, "orders"), connect_as(&server, 2, "billing"));
-    let (tx, _) = revoked.begin_as(&BeginOptions::default(), 1).unwrap();
+    let tx = revoked.begin();
     gate.replace(tokens(&[line(Role::Admin, "billing")]));
     assert!(revoked.is_closed());
     let mut raw = Raw::silent(server.address);
-    assert_eq!(say_hello(&mut raw, 1, "orders").unwrap_err().code, ErrorCode::Unauthorized);
+    assert_eq!(raw.say_hello(1, "orders").unwrap_err().code, ErrorCode::Unauthorized);
     assert_eq!(promoted.statuses(Op::Abort, tx), Status::Aborted, "an admin now");
 }
 
 #[test]
 fn connection_without_hello_times_out() {
     let limits = ServerLimits { hello_within: Duration::from_millis(1), ..ServerLimits::default() };
-    let server = Running::start(ServerOptions { limits, pipeline: small(), ..ServerOptions::new(StorageKind::Memory) });
+    let server = Running::start(ServerOptions { limits, ..in_memory() });
     assert!(Raw::silent(server.address).is_closed());
 }
 
 #[test]
 fn connection_limit_evicts_the_oldest_unauthenticated() {
     let limits = ServerLimits { connections_max: 3, ..ServerLimits::default() };
-    let server = Running::start(ServerOptions { limits, pipeline: small(), ..ServerOptions::new(StorageKind::Memory) });
+    let server = Running::start(ServerOptions { limits, ..in_memory() });
     let mut known = server.connect();
     let [mut older, mut younger] = [(); 2].map(|()| Raw::silent(server.address));
     let mut late = server.connect();
     let refused = older.receive(0, |reply| panic!("{reply:?}")).unwrap_err();
     assert_eq!((refused.code, refused.closes), (ErrorCode::TooManyConnections, true));
-    say_hello(&mut younger, 0, "").expect("its place was not taken");
+    younger.say_hello(0, "").expect("its place was not taken");
     for raw in [&mut known, &mut younger, &mut late] {
-        raw.begin_as(&BeginOptions::default(), 1).expect("established connections stay");
+        raw.begin_as(SHORT, 1).expect("established connections stay");
     }
 }
 
-/// Connections that come all at once.
-#[derive(Default)]
-struct Crowd {
-    has_come: bool,
-    read_in_this_turn: usize,
-    /// Total reads, and the maximum in one turn.
-    reads: Arc<[AtomicUsize; 2]>,
-}
-
-impl Network for Crowd {
-    fn poll(&mut self, _: Option<Duration>, events: &mut Vec<NetworkEvent>) -> io::Result<()> {
-        if !std::mem::replace(&mut self.has_come, true) {
-            events.extend((1..=100).map(|id| NetworkEvent::Opened(ConnectionId(id))));
+/// Opens 100 connections whose reads take 1 ms each, like TLS handshakes, and runs `turn` until all are read. Returns the
+/// milliseconds that this took.
+fn read_crowd(server: &mut Harness, mut turn: impl FnMut(&mut Harness)) -> u128 {
+    let (crowd, started) = ([(); 100].map(|()| server.open()), server.now());
+    let (clock, (sender, reads)) = (server.machine.clock.clone(), mpsc::channel());
+    server.pipeline.network().on_read = Some(Box::new(move |id| {
+        if crowd.contains(&id) {
+            clock.pass(Duration::from_millis(1));
+            sender.send(id).unwrap();
         }
-        self.read_in_this_turn = 0;
-        Ok(())
+    }));
+    let mut unread = BTreeSet::from(crowd);
+    while !unread.is_empty() {
+        turn(server);
+        assert!(reads.try_iter().inspect(|id| assert!(unread.remove(id))).count() <= 2, "reads in one turn");
+        assert!(server.now() - started < Duration::from_secs(1), "{} are not read", unread.len());
     }
-
-    fn read(&mut self, _: ConnectionId, _: &mut FrameBuffer, _: usize) -> ReadOutcome {
-        self.read_in_this_turn += 1;
-        self.reads[0].fetch_add(1, Ordering::Relaxed);
-        self.reads[1].fetch_max(self.read_in_this_turn, Ordering::Relaxed);
-        ReadOutcome::Drained
-    }
-
-    fn write(&mut self, _: ConnectionId, bytes: &[u8]) -> io::Result<usize> {
-        Ok(bytes.len())
-    }
-
-    fn close(&mut self, _: ConnectionId) {}
+    (server.now() - started).as_millis()
 }
 
-/// With TLS, each read may cost a handshake.
 #[test]
 fn unauthenticated_reads_are_limited_per_turn() {
-    let crowd = Crowd::default();
-    let reads = crowd.reads.clone();
-    let (storage, limits) = (MemoryStorage::new(), ServerLimits::default());
-    let (mut pipeline, _) =
-        Pipeline::<_, _, _, NoBugs>::start(crowd, FakeClock::new(), storage, &small(), limits).unwrap();
-    (0..60).for_each(|_| pipeline.turn().unwrap());
-    let [all, most] = [0, 1].map(|which: usize| reads[which].load(Ordering::Relaxed));
-    assert!(all == 100 && most <= 2, "{all} reads, {most} in one turn");
+    let took = read_crowd(&mut Machine::new().start(), |server| server.clock_only(Duration::from_micros(100)));
+    assert_eq!(took, 105, "without clients, each turn reads two");
+}
+
+#[test]
+fn handshakes_get_a_quarter_of_the_time_beside_a_client() {
+    let (mut server, client) = Machine::new().start_connected();
+    server.state(client);
+    let took = read_crowd(&mut server, |server| {
+        server.machine.clock.pass(Duration::from_micros(100));
+        server.state(client);
+    });
+    assert!(server.waits() <= Some(Duration::from_millis(8)), "the loop wakes for the next handshake");
+    assert!((380..=400).contains(&took), "{took} ms");
 }
 
 /// One connection that sends without end, read as a socket is.

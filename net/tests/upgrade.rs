@@ -79,9 +79,7 @@ fn first_version_directory_opens_with_its_state() {
         // Data that this version adds is recovered too.
         harness.pipeline.save_image_now();
         harness.settle_down();
-        drop(harness);
-        let mut harness = machine.start();
-        let client = harness.connect(9);
+        let (mut harness, client) = harness.restart();
         assert_eq!(harness.status_by(client, Op::Status, LONG), Status::Committed(CommitNumber(4)));
         assert_eq!(harness.status_by(client, Op::Status, next), Status::Open);
     }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use seriatim_core::{BeginError, BeginOptions, CommitError, CommitNumber, InvalidCause, Status, WritePointer};
-use seriatim_net::{Authenticator, ConnectionId, Server, ServerOptions, StorageKind, Tokens};
-use seriatim_wire::{BeginRequest, ErrorCode, Hello, ListKind, ListRequest, Op, Reply, Role, request};
+use seriatim_core::{BeginOptions, CommitError, CommitNumber, InvalidCause, Status, WritePointer};
+use seriatim_net::{Authenticator, ConnectionId, Server, Tokens};
+use seriatim_wire::{BeginRequest, ErrorCode, Hello, ListKind, Op, Role, request};
 
 use crate::common::harness::{Harness, Machine};
-use crate::common::{Running, change_set, small};
+use crate::common::{BEGIN, Running, SHORT, change_set, in_memory, read_begun};
 
 /// A server with one worker, whose first ticket is released.
 fn with_worker(machine: &Machine) -> Harness {
@@ -34,29 +34,17 @@ fn lent(server: &mut Harness, session: u64) -> ConnectionId {
     lend(server, client)
 }
 
-fn begun(server: &mut Harness, client: ConnectionId, id: u64) -> Result<WritePointer, BeginError> {
-    let read = |reply: Reply<'_>| match reply {
-        Reply::Begin(begun) => begun.map(|(block, _)| block.first),
-        other => panic!("{other:?}"),
-    };
-    server.reply(client, id, read).expect("a reply")
-}
-
 fn begin_on_worker(server: &mut Harness, client: ConnectionId) -> WritePointer {
     let id = server.send_begin(client, BeginOptions::default(), 1);
     server.turn_worker(0);
-    begun(server, client, id).unwrap()
+    server.begun(client, id).unwrap()
 }
 
-fn open_transactions(server: &mut Harness, client: ConnectionId) -> Vec<WritePointer> {
-    let list = ListRequest { kind: ListKind::Open, after: WritePointer(0), max: 100 };
-    let id = server.send(client, |out, id| request::list(out, id, &list));
-    server.turn();
-    let read = |reply: Reply<'_>| match reply {
-        Reply::List(page) => page.map(|entry| entry.tx).collect(),
-        other => panic!("{other:?}"),
-    };
-    server.reply(client, id, read).expect("a list")
+/// The worker decides, the event loop writes, and the worker sends the replies that are due.
+fn decide_and_reply(server: &mut Harness) {
+    server.turn_worker(0);
+    server.settle_down();
+    server.turn_worker(0);
 }
 
 #[test]
@@ -66,9 +54,7 @@ fn worker_replies_to_a_commit_only_once_it_is_durable() {
     let tx = begin_on_worker(&mut server, client);
     server.stall_disk(true);
     let commit = server.send_commit(client, tx, &["a"]);
-    server.turn_worker(0);
-    server.settle_down();
-    server.turn_worker(0);
+    decide_and_reply(&mut server);
     assert!(!server.has_reply(client, commit));
     server.stall_disk(false);
     server.turn();
@@ -90,12 +76,10 @@ fn turn_of_64_connections_makes_one_reservation_each_way() {
     server.turn_worker(0);
     let mut commits = Vec::new();
     for (client, begin) in clients.iter().zip(begins) {
-        let tx = begun(&mut server, *client, begin).unwrap();
+        let tx = server.begun(*client, begin).unwrap();
         commits.push(server.send_commit(*client, tx, &[]));
     }
-    server.turn_worker(0);
-    server.settle_down();
-    server.turn_worker(0);
+    decide_and_reply(&mut server);
     let outcome = |(client, commit): (&ConnectionId, u64)| server.outcome(*client, commit).unwrap().unwrap().0;
     let mut numbers: Vec<_> = clients.iter().zip(commits).map(outcome).collect();
     numbers.sort_unstable();
@@ -109,9 +93,7 @@ fn hot_key_in_one_turn_has_one_winner() {
     let clients = [1, 2, 3].map(|session| lent(&mut server, session));
     let all = clients.map(|client| (client, begin_on_worker(&mut server, client)));
     let commits = all.map(|(client, tx)| (client, server.send_commit(client, tx, &["hot"])));
-    server.turn_worker(0);
-    server.settle_down();
-    server.turn_worker(0);
+    decide_and_reply(&mut server);
     let outcomes = commits.map(|(client, commit)| server.outcome(client, commit).unwrap());
     let lost = outcomes.iter().filter(|outcome| matches!(outcome, Err(CommitError::Conflict { .. })));
     assert_eq!((outcomes.contains(&Ok(CommitNumber(1))), lost.count()), (true, 2));
@@ -123,7 +105,7 @@ fn refused_begin_does_not_fail_the_others_of_its_turn() {
     let client = lent(&mut server, 1);
     let begins = [1, 0, 2].map(|count| server.send_begin(client, BeginOptions::default(), count));
     server.turn_worker(0);
-    assert_eq!(begins.map(|id| begun(&mut server, client, id).is_ok()), [true, false, true]);
+    assert_eq!(begins.map(|id| server.reply(client, id, read_begun).unwrap().is_ok()), [true, false, true]);
 }
 
 #[test]
@@ -133,8 +115,7 @@ fn other_request_returns_the_connection_with_its_replies() {
     let tx = begin_on_worker(&mut server, client);
     server.stall_disk(true);
     let commit = server.send_commit(client, tx, &["a"]);
-    let chained = BeginRequest { options: BeginOptions::default(), count: 1, base: None, label: None };
-    let begin = server.send(client, |out, id| request::chained_begin(out, id, &chained));
+    let begin = server.send(client, |out, id| request::chained_begin(out, id, &BEGIN));
     let status = server.send_pointers(client, Op::Status, tx);
     assert!(server.turn_worker(0));
     server.turn();
@@ -142,23 +123,19 @@ fn other_request_returns_the_connection_with_its_replies() {
     server.stall_disk(false);
     server.turn();
     assert_eq!(server.outcome(client, commit), Some(Ok(CommitNumber(1))));
-    assert!(begun(&mut server, client, begin).unwrap() > tx);
+    assert!(server.begun(client, begin).unwrap() > tx);
 }
 
 #[test]
 fn repeated_commit_on_a_worker_gets_the_outcome() {
     let mut server = with_worker(&Machine::new());
     let client = server.connect(1);
-    let id = server.send_begin(client, BeginOptions::default(), 1);
-    server.turn();
-    let tx = begun(&mut server, client, id).unwrap();
+    let (tx, _) = server.begin(client);
     for expected in
         [Ok(CommitNumber(1)), Err(CommitError::NotInProgress { tx, ended: Status::Committed(CommitNumber(1)) })]
     {
         let commit = server.send_commit(client, tx, &["a"]);
-        server.turn_worker(0);
-        server.settle_down();
-        server.turn_worker(0);
+        decide_and_reply(&mut server);
         assert_eq!(server.outcome(client, commit), Some(expected));
     }
     assert_eq!(server.pipeline.worker_requests().get(), 2);
@@ -170,9 +147,9 @@ fn list_has_the_unpublished_begins_of_workers() {
     let (client, admin) = (lent(&mut server, 1), server.connect(2));
     server.stall_disk(true);
     let all = [(); 2].map(|()| begin_on_worker(&mut server, client));
-    assert_eq!(open_transactions(&mut server, admin), all);
+    assert_eq!(server.list(admin, ListKind::Open), all.map(|tx| (tx, 1)));
     let later = begin_on_worker(&mut server, client);
-    assert_eq!(open_transactions(&mut server, admin), [all[0], all[1], later], "the worker has resumed");
+    assert_eq!(server.list(admin, ListKind::Open), [all[0], all[1], later].map(|tx| (tx, 1)), "the worker has resumed");
 }
 
 #[test]
@@ -241,8 +218,7 @@ fn worker_keeps_ownership_and_revocation_of_tokens() {
     let commit = server.send_commit(other, tx, &["a"]);
     server.turn_worker(0);
     server.turn();
-    let is_denied = |reply: Reply<'_>| matches!(reply, Reply::Error(error) if error.code == ErrorCode::Unauthorized);
-    assert_eq!(server.reply(other, commit, is_denied), Some(true));
+    assert_eq!(server.error(other, commit), Some(ErrorCode::Unauthorized));
     gate.replace(tokens("billing"));
     server.pass(Duration::from_millis(50));
     assert!(server.is_closed(owner) && server.pipeline.lent() == 0);
@@ -252,15 +228,14 @@ fn worker_keeps_ownership_and_revocation_of_tokens() {
 fn threads_give_every_commit_its_own_number() {
     const CLIENTS: u64 = 6;
     const COMMITS: u64 = 300;
-    let mut server =
-        Server::start(ServerOptions { pipeline: small(), ..ServerOptions::new(StorageKind::Memory) }).unwrap();
+    let mut server = Server::start(in_memory()).unwrap();
     server.set_threads(3);
     server.always_use_workers();
     let (requests, running) = (server.worker_requests(), Running::of(server));
     let client = |client: u64| {
         let mut raw = running.connect();
         let commit = |round: u64| {
-            let (tx, _) = raw.begin_as(&BeginOptions::default(), 1).unwrap();
+            let tx = raw.begin();
             if round.is_multiple_of(7) {
                 // Sends the connection back to the event loop.
                 assert_eq!(raw.statuses(Op::Status, tx), Status::Open);
@@ -283,18 +258,12 @@ fn threads_give_every_commit_its_own_number() {
 
 #[test]
 fn worker_holds_a_begin_that_must_be_durable_first() {
-    let machine = Machine::new();
-    let mut server = with_worker(&machine);
+    let mut server = with_worker(&Machine::new());
     let operator = server.connect(2);
     server.ask_store(operator, seriatim_wire::StoreRequest::Register { name: "tables/01/a" });
     let client = lent(&mut server, 1);
     let mut send = |timeout_ms, is_registered| {
-        let begin = BeginRequest {
-            options: BeginOptions { timeout_ms, ..Default::default() },
-            count: 1,
-            base: None,
-            label: None,
-        };
+        let begin = BeginRequest { options: BeginOptions { timeout_ms, ..SHORT }, ..BEGIN };
         server.send(client, |out, id| match is_registered {
             true => request::registered(out, |out| request::begin(out, id, &begin)),
             false => request::begin(out, id, &begin),

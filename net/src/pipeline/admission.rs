@@ -355,26 +355,3 @@ fn names_others(core: &Sequencer, session: u64, request: &Request<'_>) -> bool {
 fn changes_any(request: &Request<'_>, matches: impl FnMut(WritePointer) -> bool) -> bool {
     !matches!(request, Request::Status(_)) && names_any(request, matches)
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn flood_of_handshakes_gets_a_quarter_of_the_time() {
-        let (mut admission, mut connections) = (Admission::default(), ConnectionTable::default());
-        let (id, handshake) = (ConnectionId(1), Duration::from_millis(1));
-        connections.insert(Box::new(Connection::new(id, Duration::ZERO)));
-        (0..1_000).for_each(|_| admission.mark_readable(id));
-        let (mut now, mut reads) = (Duration::ZERO, 0);
-        while now < 1_000 * handshake {
-            admission.schedule_readable(&mut connections, now);
-            for _ in connections.take_ready() {
-                admission.worked(now, now + handshake);
-                (now, reads) = (now + handshake, reads + 1);
-            }
-            now += admission.due_in(now).expect("the flood goes on").max(handshake / 10);
-        }
-        assert!((250..260).contains(&reads), "{reads}");
-    }
-}

@@ -153,7 +153,7 @@ impl Cluster {
 
     pub fn commit(&mut self, tx: WritePointer, changes: &ChangeSet) -> Result<CommitNumber, CommitError> {
         let client = self.leader().connect(1);
-        let id = self.leader().send(client, |out, id| request::commit(out, id, [(tx, changes)]));
+        let id = self.leader().send_submission(client, tx, changes);
         self.pass_ms(400);
         self.leader().outcome(client, id).expect("an outcome")
     }

@@ -6,16 +6,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use seriatim_core::{BeginOptions, ChangeSet, CommitError, CommitNumber, Snapshot, Status, WritePointer};
+use seriatim_core::{BeginOptions, CommitError, CommitNumber, Snapshot, Status, Submission, WritePointer};
 use seriatim_net::{
     BugHooks, Clock, ConnectionId, Failure, Network, NetworkEvent, NoBugs, Options, Pipeline, ReadOutcome,
     RecoveryReport, ServerLimits, StartError,
 };
 use seriatim_wal::{MemoryStorage, Stallable};
 use seriatim_wire::{
-    BeginRequest, CleanBound, FrameBuffer, Frames, Hello, Op, PruneReport, Reply, State, StoreReply, StoreRequest,
-    request,
+    BeginRequest, CleanBound, ErrorCode, FrameBuffer, Frames, Hello, ListKind, ListRequest, Op, PruneReport, Reply,
+    State, StoreReply, StoreRequest, request,
 };
+
+use super::{BEGIN, SHORT, change_set, expecting, read_begun, read_outcome, read_status};
 
 /// A wall clock and a monotonic clock that only the test advances.
 #[derive(Clone)]
@@ -78,6 +80,8 @@ pub struct FakeNetwork {
     pipes: BTreeMap<ConnectionId, Pipe>,
     /// The timeout of the server's last poll.
     waits: Option<Duration>,
+    /// Called at each read.
+    pub on_read: Option<Box<dyn FnMut(ConnectionId)>>,
 }
 
 #[derive(Default)]
@@ -101,6 +105,7 @@ impl Network for FakeNetwork {
     }
 
     fn read(&mut self, id: ConnectionId, into: &mut FrameBuffer, max: usize) -> ReadOutcome {
+        self.on_read.iter_mut().for_each(|on_read| on_read(id));
         let Some(pipe) = self.pipes.get_mut(&id) else { return ReadOutcome::Closed };
         let rest = pipe.to_server.split_off(max.min(pipe.to_server.len()));
         into.extend(&std::mem::replace(&mut pipe.to_server, rest));
@@ -136,7 +141,8 @@ impl Network for FakeNetwork {
 /// The error code of a failed disk.
 const EIO: i32 = 5;
 
-/// The disk, clock and settings, which survive a crash.
+/// The disk, clock and settings, which survive a crash. Its clones share disk and clock.
+#[derive(Clone)]
 pub struct Machine {
     pub disk: MemoryStorage,
     pub clock: FakeClock,
@@ -155,8 +161,7 @@ pub struct Machine {
 pub struct Harness<P: BugHooks = NoBugs> {
     pub pipeline: Pipeline<FakeNetwork, FakeClock, Stallable<MemoryStorage>, P>,
     pub report: RecoveryReport,
-    clock: FakeClock,
-    stalled: Arc<AtomicBool>,
+    pub machine: Machine,
     replies: BTreeMap<(ConnectionId, u64), Vec<u8>>,
     next_id: u64,
 }
@@ -179,10 +184,16 @@ impl Machine {
         self.try_start().unwrap_or_else(|error| panic!("{error}"))
     }
 
+    /// A server with a client of session 7.
+    pub fn start_connected(&self) -> (Harness, ConnectionId) {
+        let mut server = self.start();
+        let client = server.connect(7);
+        (server, client)
+    }
+
     pub fn try_start<P: BugHooks>(&self) -> Result<Harness<P>, StartError> {
-        let (stalled, broken) = (self.stalled.clone(), self.broken.clone());
-        let (next_takes_ms, clock) = (self.next_takes_ms.clone(), self.clock.clone());
-        let stalls_after_next = self.stalls_after_next.clone();
+        self.stalled.store(false, Ordering::Relaxed);
+        let Machine { stalled, stalls_after_next, broken, next_takes_ms, clock, .. } = self.clone();
         let storage = Stallable::new(self.disk.clone(), |_, _| false).on_poll(move |poll| {
             let written = if stalled.load(Ordering::Relaxed) { None } else { poll() }?;
             stalled.fetch_or(stalls_after_next.swap(false, Ordering::Relaxed), Ordering::Relaxed);
@@ -192,20 +203,17 @@ impl Machine {
         let started =
             Pipeline::start(FakeNetwork::default(), self.clock.clone(), storage, &self.options, self.limits.clone());
         let (pipeline, report) = started?;
-        Ok(Harness {
-            pipeline,
-            report,
-            clock: self.clock.clone(),
-            stalled: self.stalled.clone(),
-            replies: BTreeMap::new(),
-            next_id: 1,
-        })
+        Ok(Harness { pipeline, report, machine: self.clone(), replies: BTreeMap::new(), next_id: 1 })
     }
 }
 
 impl<P: BugHooks> Harness<P> {
     pub fn turn(&mut self) {
         self.try_turn().unwrap_or_else(|failure| panic!("{failure}"));
+    }
+
+    pub fn turns(&mut self, count: usize) {
+        (0..count).for_each(|_| self.turn());
     }
 
     pub fn try_turn(&mut self) -> Result<(), Failure> {
@@ -221,6 +229,13 @@ impl<P: BugHooks> Harness<P> {
         wakes
     }
 
+    /// Crashes, unless it has stopped, and starts again with a new client.
+    pub fn restart(self) -> (Harness, ConnectionId) {
+        let machine = self.machine.clone();
+        drop(self);
+        machine.start_connected()
+    }
+
     /// Stops the server cleanly.
     pub fn stop(&mut self) {
         self.pipeline.stop().unwrap_or_else(|failure| panic!("{failure}"));
@@ -230,10 +245,8 @@ impl<P: BugHooks> Harness<P> {
     /// Runs turns until all work is durable, including lazily written begins.
     pub fn settle_down(&mut self) {
         self.turn();
-        self.clock.pass(Duration::from_millis(10));
-        for _ in 0..6 {
-            self.turn();
-        }
+        self.machine.clock.pass(Duration::from_millis(10));
+        self.turns(6);
     }
 
     /// Advances time, with a turn every 50 ms.
@@ -242,7 +255,7 @@ impl<P: BugHooks> Harness<P> {
         let mut left = time;
         while left > Duration::ZERO {
             let now = left.min(step);
-            self.clock.pass(now);
+            self.machine.clock.pass(now);
             self.turn();
             left -= now;
         }
@@ -250,18 +263,18 @@ impl<P: BugHooks> Harness<P> {
 
     /// Advances time in one step, as if the server had been paused, and runs a turn.
     pub fn clock_only(&mut self, time: Duration) {
-        self.clock.pass(time);
+        self.machine.clock.pass(time);
         self.turn();
     }
 
     /// The monotonic clock.
     pub fn now(&self) -> Duration {
-        self.clock.monotonic()
+        self.machine.clock.monotonic()
     }
 
     /// Stalls or resumes log writes.
     pub fn stall_disk(&self, stalled: bool) {
-        self.stalled.store(stalled, Ordering::Relaxed);
+        self.machine.stalled.store(stalled, Ordering::Relaxed);
     }
 
     /// A connection that has sent nothing.
@@ -277,13 +290,13 @@ impl<P: BugHooks> Harness<P> {
     /// A connection to the listener for Tephra's clients.
     pub fn open_tephra(&mut self) -> ConnectionId {
         let id = self.open();
-        self.pipeline.network().pipes.get_mut(&id).expect("connected").is_tephra = true;
+        self.pipe(id, None).is_tephra = true;
         id
     }
 
     /// Takes the next reply of such a connection, without its frame.
     pub fn take_thrift_message(&mut self, id: ConnectionId) -> Option<Vec<u8>> {
-        let received = &mut self.pipeline.network().pipes.get_mut(&id).expect("connected").to_client;
+        let received = &mut self.pipe(id, None).to_client;
         let bytes = u32::from_be_bytes(*received.first_chunk()?) as usize;
         Some(received.drain(..4 + bytes).skip(4).collect())
     }
@@ -291,33 +304,30 @@ impl<P: BugHooks> Harness<P> {
     /// A connection that has said hello.
     pub fn connect(&mut self, session: u64) -> ConnectionId {
         let id = self.open();
-        let hello = self.send(id, |out, id| Hello::new(session).encode(out, id));
-        self.turn();
-        self.reply(id, hello, |_| ()).expect("welcome");
+        self.query(id, |out, id| Hello::new(session).encode(out, id), |_| ());
         id
+    }
+
+    /// The pipe of a connection, after an event for the server if there is one.
+    fn pipe(&mut self, id: ConnectionId, event: Option<NetworkEvent>) -> &mut Pipe {
+        let network = self.pipeline.network();
+        network.events.extend(event);
+        network.pipes.get_mut(&id).expect("connected")
     }
 
     /// Closes the client's end.
     pub fn disconnect(&mut self, id: ConnectionId) {
-        let network = self.pipeline.network();
-        network.pipes.get_mut(&id).expect("connected").ended = true;
-        network.events.push(NetworkEvent::Readable(id));
+        self.pipe(id, Some(NetworkEvent::Readable(id))).ended = true;
     }
 
     /// Stops or resumes the client's reading.
     pub fn block(&mut self, id: ConnectionId, is_blocked: bool) {
-        let network = self.pipeline.network();
-        network.pipes.get_mut(&id).expect("connected").is_blocked = is_blocked;
-        if !is_blocked {
-            network.events.push(NetworkEvent::Writable(id));
-        }
+        self.pipe(id, (!is_blocked).then_some(NetworkEvent::Writable(id))).is_blocked = is_blocked;
     }
 
     /// The client sends nothing more, and waits for its answers.
     pub fn shut(&mut self, id: ConnectionId) {
-        let network = self.pipeline.network();
-        network.pipes.get_mut(&id).expect("connected").is_shut = true;
-        network.events.push(NetworkEvent::Readable(id));
+        self.pipe(id, Some(NetworkEvent::Readable(id))).is_shut = true;
     }
 
     /// True if the server has closed the connection.
@@ -339,22 +349,37 @@ impl<P: BugHooks> Harness<P> {
     pub fn send(&mut self, connection: ConnectionId, write: impl FnOnce(&mut Vec<u8>, u64)) -> u64 {
         let id = self.next_id;
         self.next_id += 1;
-        let network = self.pipeline.network();
-        let pipe = network.pipes.get_mut(&connection).expect("connected");
-        write(&mut pipe.to_server, id);
-        network.events.push(NetworkEvent::Readable(connection));
+        write(&mut self.pipe(connection, Some(NetworkEvent::Readable(connection))).to_server, id);
         id
+    }
+
+    /// Sends a request, and returns its reply once all work is durable.
+    pub fn ask<T>(
+        &mut self,
+        client: ConnectionId,
+        write: impl FnOnce(&mut Vec<u8>, u64),
+        read: impl FnOnce(Reply<'_>) -> T,
+    ) -> T {
+        let id = self.send(client, write);
+        self.settle_down();
+        self.reply(client, id, read).expect("a reply")
+    }
+
+    /// Sends a request that must be answered within one turn, and returns its reply.
+    pub fn query<T>(
+        &mut self,
+        client: ConnectionId,
+        write: impl FnOnce(&mut Vec<u8>, u64),
+        read: impl FnOnce(Reply<'_>) -> T,
+    ) -> T {
+        let id = self.send(client, write);
+        self.turn();
+        self.reply(client, id, read).expect("it waits for nothing")
     }
 
     /// Asks about stores, and waits for the answer.
     pub fn ask_store(&mut self, client: ConnectionId, asked: StoreRequest<'_>) -> StoreReply {
-        let id = self.send(client, |out, id| request::store(out, id, asked));
-        self.settle_down();
-        let said = self.reply(client, id, |reply| match reply {
-            Reply::Store(said) => said,
-            other => panic!("{other:?}"),
-        });
-        said.expect("an answer")
+        self.ask(client, |out, id| request::store(out, id, asked), expecting!(Reply::Store(said) => said))
     }
 
     pub fn clean_bound(&mut self, client: ConnectionId) -> CleanBound {
@@ -372,19 +397,15 @@ impl<P: BugHooks> Harness<P> {
     }
 
     /// Begins a transaction whose stores are registered.
-    pub fn begin_registered(&mut self, connection: ConnectionId, options: BeginOptions) -> WritePointer {
-        let begin = BeginRequest { options, count: 1, base: None, label: None };
-        let id = self.send(connection, |out, id| request::registered(out, |out| request::begin(out, id, &begin)));
-        self.turn();
-        self.begun(connection, id).expect("a reply")
+    pub fn begin_registered(&mut self, client: ConnectionId, options: BeginOptions) -> WritePointer {
+        let begin = BeginRequest { options, ..BEGIN };
+        let write = |out: &mut Vec<u8>, id| request::registered(out, |out| request::begin(out, id, &begin));
+        self.query(client, write, read_begun).expect("it begins").0
     }
 
     /// The pointer in the reply to a begin, if the server has sent it.
     pub fn begun(&mut self, connection: ConnectionId, id: u64) -> Option<WritePointer> {
-        self.reply(connection, id, |reply| match reply {
-            Reply::Begin(Ok((block, _))) => block.first,
-            other => panic!("{other:?}"),
-        })
+        self.reply(connection, id, expecting!(Reply::Begin(Ok((block, _))) => block.first))
     }
 
     pub fn pruning(&mut self, client: ConnectionId) -> PruneReport {
@@ -417,82 +438,104 @@ impl<P: BugHooks> Harness<P> {
         }
     }
 
-    pub fn send_begin(&mut self, connection: ConnectionId, options: BeginOptions, count: u32) -> u64 {
-        self.send(connection, |out, id| {
-            request::begin(out, id, &BeginRequest { options, count, base: None, label: None })
-        })
+    pub fn send_begin(&mut self, client: ConnectionId, options: BeginOptions, count: u32) -> u64 {
+        self.send(client, |out, id| request::begin(out, id, &BeginRequest { options, count, ..BEGIN }))
     }
 
-    pub fn send_commit(&mut self, connection: ConnectionId, tx: WritePointer, keys: &[&str]) -> u64 {
-        let changes: ChangeSet = super::change_set(keys);
-        self.send(connection, |out, id| request::commit(out, id, [(tx, &changes)]))
+    pub fn send_commit(&mut self, client: ConnectionId, tx: WritePointer, keys: &[&str]) -> u64 {
+        self.send_submission(client, tx, &change_set(keys))
     }
 
-    pub fn send_pointers(&mut self, connection: ConnectionId, op: Op, tx: WritePointer) -> u64 {
-        self.send(connection, |out, id| request::pointers(out, op, id, [tx]))
+    pub fn send_submission<'c>(
+        &mut self,
+        client: ConnectionId,
+        tx: WritePointer,
+        set: impl Into<Submission<'c>>,
+    ) -> u64 {
+        self.send(client, |out, id| request::commit(out, id, [(tx, set)]))
     }
 
-    pub fn begin(&mut self, connection: ConnectionId) -> (WritePointer, Arc<Snapshot>) {
-        self.begin_as(connection, BeginOptions::default())
+    pub fn send_pointers(&mut self, client: ConnectionId, op: Op, tx: WritePointer) -> u64 {
+        self.send(client, |out, id| request::pointers(out, op, id, [tx]))
     }
 
-    pub fn begin_as(&mut self, connection: ConnectionId, options: BeginOptions) -> (WritePointer, Arc<Snapshot>) {
-        let id = self.send_begin(connection, options, 1);
-        self.turn();
-        self.reply(connection, id, |reply| match reply {
-            Reply::Begin(Ok((block, snapshot))) => (block.first, snapshot.decode(None).expect("a snapshot")),
-            other => panic!("{other:?}"),
-        })
-        .expect("a begin waits for nothing")
+    pub fn begin(&mut self, client: ConnectionId) -> (WritePointer, Arc<Snapshot>) {
+        self.begin_as(client, SHORT)
     }
 
-    pub fn outcome(&mut self, connection: ConnectionId, id: u64) -> Option<Result<CommitNumber, CommitError>> {
-        self.reply(connection, id, |reply| match reply {
-            Reply::Commit(mut outcomes) => outcomes.next().expect("one outcome"),
-            other => panic!("{other:?}"),
-        })
+    pub fn begin_as(&mut self, client: ConnectionId, options: BeginOptions) -> (WritePointer, Arc<Snapshot>) {
+        let begin = BeginRequest { options, ..BEGIN };
+        self.query(client, |out, id| request::begin(out, id, &begin), read_begun).expect("it begins")
+    }
+
+    pub fn begin_many(&mut self, client: ConnectionId, count: u32) -> Vec<WritePointer> {
+        let write = |out: &mut Vec<u8>, id| request::begin(out, id, &BeginRequest { count, ..BEGIN });
+        let block = self.query(client, write, expecting!(Reply::Begin(Ok((block, _))) => block));
+        (block.first.0..block.first.0 + block.count).map(WritePointer).collect()
+    }
+
+    pub fn outcome(&mut self, client: ConnectionId, id: u64) -> Option<Result<CommitNumber, CommitError>> {
+        self.reply(client, id, read_outcome)
+    }
+
+    /// The code of the error frame that answers a request; `None` if there is another reply, or none.
+    pub fn error(&mut self, client: ConnectionId, id: u64) -> Option<ErrorCode> {
+        self.reply(client, id, |reply| if let Reply::Error(error) = reply { Some(error.code) } else { None })?
     }
 
     pub fn commit(
         &mut self,
-        connection: ConnectionId,
+        client: ConnectionId,
         tx: WritePointer,
         keys: &[&str],
     ) -> Result<CommitNumber, CommitError> {
-        let id = self.send_commit(connection, tx, keys);
-        self.settle_down();
-        self.outcome(connection, id).expect("an outcome")
+        self.submit(client, tx, &change_set(keys))
     }
 
-    pub fn status_by(&mut self, connection: ConnectionId, op: Op, tx: WritePointer) -> Status {
-        let id = self.send_pointers(connection, op, tx);
-        self.settle_down();
-        self.reply(connection, id, |reply| match reply {
-            Reply::Status(mut s) | Reply::Abort(mut s) | Reply::Settle(mut s) => s.next().expect("one status"),
-            other => panic!("{other:?}"),
-        })
-        .expect("a status")
+    pub fn submit<'c>(
+        &mut self,
+        client: ConnectionId,
+        tx: WritePointer,
+        set: impl Into<Submission<'c>>,
+    ) -> Result<CommitNumber, CommitError> {
+        self.ask(client, |out, id| request::commit(out, id, [(tx, set)]), read_outcome)
+    }
+
+    /// Begins and commits a transaction, which becomes the greatest finished pointer.
+    pub fn finish(&mut self, client: ConnectionId, keys: &[&str]) -> WritePointer {
+        let (tx, _) = self.begin(client);
+        self.commit(client, tx, keys).expect("it commits");
+        tx
+    }
+
+    pub fn invalidate(&mut self, client: ConnectionId, tx: WritePointer) -> WritePointer {
+        let write = |out: &mut Vec<u8>, id| request::pointers(out, Op::Invalidate, id, [tx]);
+        assert!(self.ask(client, write, expecting!(Reply::Invalidate(ended) => ended.iter().eq([true]))));
+        tx
+    }
+
+    pub fn status_by(&mut self, client: ConnectionId, op: Op, tx: WritePointer) -> Status {
+        self.ask(client, |out, id| request::pointers(out, op, id, [tx]), read_status)
+    }
+
+    /// The first hundred transactions or intervals of a list, as pointers and lengths.
+    pub fn list(&mut self, client: ConnectionId, kind: ListKind) -> Vec<(WritePointer, u64)> {
+        let page = ListRequest { kind, after: WritePointer(0), max: 100 };
+        let read = expecting!(Reply::List(page) => page.map(|entry| (entry.tx, entry.count)).collect());
+        self.query(client, |out, id| request::list(out, id, &page), read)
     }
 
     pub fn snapshot(&mut self, connection: ConnectionId) -> Arc<Snapshot> {
-        let id = self.send(connection, |out, id| request::snapshot(out, id, None));
-        self.turn();
-        self.reply(connection, id, |reply| match reply {
-            Reply::Snapshot(snapshot) => snapshot.decode(None).expect("a snapshot"),
-            other => panic!("{other:?}"),
-        })
-        .expect("a snapshot waits for nothing")
+        self.query(
+            connection,
+            |out, id| request::snapshot(out, id, None),
+            expecting!(Reply::Snapshot(snapshot) => snapshot.decode(None).expect("a snapshot")),
+        )
     }
 
     /// The server's counters.
     pub fn state(&mut self, connection: ConnectionId) -> State {
-        let id = self.send(connection, request::state);
-        self.turn();
-        self.reply(connection, id, |reply| match reply {
-            Reply::State(state) => state,
-            other => panic!("{other:?}"),
-        })
-        .expect("questions wait for nothing")
+        self.query(connection, request::state, expecting!(Reply::State(state) => state))
     }
 
     /// The last durable record.

@@ -12,8 +12,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use seriatim_core::{
-    BeginError, BeginOptions, ChangeSet, Changes, CommitError, CommitNumber, Kind, Snapshot, Status, Submission,
-    WritePointer,
+    BeginError, BeginOptions, ChangeId, ChangeSet, Changes, CommitError, CommitNumber, Kind, Snapshot, Status,
+    Submission, WritePointer,
 };
 use seriatim_net::{Embedded, EmbeddedError, Failure, Options, Server, ServerOptions, Stop, StorageKind};
 use seriatim_wire::{
@@ -27,43 +27,67 @@ pub struct Begun {
     pub snapshot: Arc<Snapshot>,
 }
 
-/// Makes one test in process and one over TCP of every case; a case takes `&impl System`, over [`small`].
+/// Makes one test in process and one over TCP of every case. Those after `given` take a system with these options, and
+/// those after `starting` start their own.
 macro_rules! cases {
-    ($($name:ident)*) => {
-        mod in_process {
-            $(#[test] fn $name() {
-                super::$name(&<super::Embedded as super::System>::start(super::StorageKind::Memory, &super::small()));
+    ($options:expr; given: $($given:ident)*; starting: $($starting:ident)*) => {
+        cases!(in_process, seriatim_net::Embedded, $options; $($given)*; $($starting)*);
+        cases!(over_tcp, crate::common::OverTcp, $options; $($given)*; $($starting)*);
+    };
+    ($module:ident, $system:ty, $options:expr; $($given:ident)*; $($starting:ident)*) => {
+        mod $module {
+            use super::*;
+            $(#[test] fn $given() {
+                super::$given(&<$system as System>::start(seriatim_net::StorageKind::Memory, &$options));
             })*
-        }
-        mod over_tcp {
-            $(#[test] fn $name() {
-                super::$name(&<super::OverTcp as super::System>::start(super::StorageKind::Memory, &super::small()));
-            })*
+            $(#[test] fn $starting() { super::$starting::<$system>(); })*
         }
     };
 }
 pub(crate) use cases;
 
-/// The same for cases that start their systems themselves.
-macro_rules! cases_that_start {
-    ($($name:ident)*) => {
-        mod in_process {
-            $(#[test] fn $name() { super::$name::<super::Embedded>(); })*
-        }
-        mod over_tcp {
-            $(#[test] fn $name() { super::$name::<super::OverTcp>(); })*
+/// A reader of a reply that must match the pattern.
+macro_rules! expecting {
+    ($pattern:pat $(if $guard:expr)? => $value:expr) => {
+        |reply: seriatim_wire::Reply<'_>| match reply {
+            $pattern $(if $guard)? => $value,
+            other => panic!("{other:?}"),
         }
     };
 }
-pub(crate) use cases_that_start;
+pub(crate) use expecting;
+
+pub const SHORT: BeginOptions = BeginOptions { kind: Kind::Short, timeout_ms: None, deferred: false, detached: false };
+pub const LONG: BeginOptions = BeginOptions { kind: Kind::Long, ..SHORT };
+pub const BEGIN: BeginRequest<'_> = BeginRequest { options: SHORT, count: 1, base: None, label: None };
+
+pub fn timeout(timeout_ms: u64) -> BeginOptions {
+    BeginOptions { timeout_ms: Some(timeout_ms), ..SHORT }
+}
+
+/// The outcome in the reply to one commit.
+pub fn read_outcome(reply: Reply<'_>) -> Result<CommitNumber, CommitError> {
+    let Reply::Commit(mut outcomes) = reply else { panic!("{reply:?}") };
+    outcomes.next().expect("one outcome")
+}
+
+/// The status in the reply to an abort, a settle or a query of one transaction.
+pub fn read_status(reply: Reply<'_>) -> Status {
+    let (Reply::Abort(mut all) | Reply::Settle(mut all) | Reply::Status(mut all)) = reply else { panic!("{reply:?}") };
+    all.next().expect("one status")
+}
+
+/// The first pointer and the snapshot in the reply to a begin.
+pub fn read_begun(reply: Reply<'_>) -> Result<(WritePointer, Arc<Snapshot>), BeginError> {
+    let Reply::Begin(begun) = reply else { panic!("{reply:?}") };
+    begun.map(|(block, snapshot)| (block.first, snapshot.decode(None).expect("a snapshot")))
+}
 
 /// A sequencer as the conformance cases see it.
 pub trait System: Sized {
     /// Starts a sequencer, which stops cleanly when dropped.
     fn start(storage: StorageKind, options: &Options) -> Self;
-    /// Begins with a label of its own.
-    fn begin_labelled(&self, label: &str) -> Begun;
-    fn begin_with(&self, options: &BeginOptions) -> Result<Begun, BeginError>;
+    fn begin_by(&self, options: &BeginOptions, label: Option<&str>) -> Result<Begun, BeginError>;
     fn can_commit_changes(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), CommitError>;
     fn submit(&self, tx: WritePointer, submission: Submission<'_>) -> Result<CommitNumber, CommitError>;
     fn checkpoint(&self, tx: WritePointer, number: u32) -> Result<WritePointer, CommitError>;
@@ -75,8 +99,16 @@ pub trait System: Sized {
     fn snapshot(&self) -> Arc<Snapshot>;
     fn timestamps(&self, count: u32) -> Result<WritePointer, BeginError>;
 
+    fn begin_with(&self, options: &BeginOptions) -> Result<Begun, BeginError> {
+        self.begin_by(options, None)
+    }
+
+    fn begin_labelled(&self, label: &str) -> Begun {
+        self.begin_by(&SHORT, Some(label)).expect("a default begin is taken")
+    }
+
     fn begin(&self) -> Begun {
-        self.begin_with(&BeginOptions::default()).expect("a default begin is taken")
+        self.begin_with(&SHORT).expect("a default begin is taken")
     }
 
     fn commit(&self, tx: WritePointer, keys: &[&str]) -> Result<CommitNumber, CommitError> {
@@ -108,8 +140,14 @@ pub trait System: Sized {
     }
 
     fn begin_long(&self) -> Begun {
-        self.begin_with(&BeginOptions { kind: Kind::Long, ..BeginOptions::default() }).expect("a LONG begin is taken")
+        self.begin_with(&LONG).expect("a LONG begin is taken")
     }
+}
+
+/// The writes of keys that start with `prefix`.
+pub fn many_keys(prefix: impl std::fmt::Display, count: usize) -> ChangeSet {
+    let ids = (0..count).map(|number| ChangeId::of(format!("{prefix} {number}").as_bytes()));
+    ChangeSet { writes: ids.collect(), ..ChangeSet::default() }
 }
 
 pub fn change_set(keys: &[&str]) -> ChangeSet {
@@ -134,11 +172,6 @@ impl System for Embedded {
         .unwrap_or_else(|error| panic!("{error}"))
     }
 
-    fn begin_labelled(&self, label: &str) -> Begun {
-        let begun = Embedded::begin_as(self, &BeginOptions::default(), label).expect("begins");
-        Begun { tx: begun.first, snapshot: begun.snapshot }
-    }
-
     fn can_commit_changes(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), CommitError> {
         or_refused(Embedded::can_commit(self, tx, changes))
     }
@@ -155,9 +188,9 @@ impl System for Embedded {
         or_refused(Embedded::fence(self, timeout)).expect("fences are not too many")
     }
 
-    fn begin_with(&self, options: &BeginOptions) -> Result<Begun, BeginError> {
-        let begun = or_refused(Embedded::begin(self, options))?;
-        Ok(Begun { tx: begun.first, snapshot: begun.snapshot })
+    fn begin_by(&self, options: &BeginOptions, label: Option<&str>) -> Result<Begun, BeginError> {
+        let begun = label.map_or_else(|| Embedded::begin(self, options), |label| self.begin_as(options, label));
+        or_refused(begun).map(|begun| Begun { tx: begun.first, snapshot: begun.snapshot })
     }
 
     fn abort(&self, tx: WritePointer) -> Status {
@@ -196,6 +229,10 @@ pub fn small() -> Options {
     options
 }
 
+pub fn in_memory() -> ServerOptions {
+    ServerOptions { pipeline: small(), ..ServerOptions::new(StorageKind::Memory) }
+}
+
 /// A server on its own thread; stopped when dropped.
 pub struct Running {
     pub address: SocketAddr,
@@ -208,28 +245,18 @@ impl Running {
         Running::of(Server::start(options).expect("starts"))
     }
 
-    /// A server whose two workers get every connection that they can serve.
-    pub fn with_workers(options: ServerOptions) -> Running {
-        let mut server = Server::start(options).expect("starts");
-        server.set_threads(3);
-        server.always_use_workers();
-        Running::of(server)
-    }
-
     pub fn of(server: Server) -> Running {
         let (address, stop) = (server.address(), server.stop_handle());
         let thread = std::thread::spawn(move || server.run());
         Running { address, stop, thread: Some(thread) }
     }
 
-    pub fn in_memory() -> Running {
-        Running::start(ServerOptions { pipeline: small(), ..ServerOptions::new(StorageKind::Memory) })
-    }
-
-    /// A server whose event loop decides, and one with workers.
+    /// A server whose event loop decides, and one whose two workers get every connection that they can serve.
     pub fn every_way() -> [Running; 2] {
-        let options = ServerOptions { pipeline: small(), ..ServerOptions::new(StorageKind::Memory) };
-        [Running::start(options.clone()), Running::with_workers(options)]
+        let mut server = Server::start(in_memory()).expect("starts");
+        server.set_threads(3);
+        server.always_use_workers();
+        [Running::start(in_memory()), Running::of(server)]
     }
 
     pub fn connect(&self) -> Raw {
@@ -281,23 +308,15 @@ impl Raw {
 
     /// Connects and says hello.
     pub fn connect(address: SocketAddr) -> Raw {
-        Raw::connect_as(address, 0)
+        let mut raw = Raw::silent(address);
+        raw.say_hello(0, "").expect("welcome");
+        raw
     }
 
-    /// Connects as a session.
-    pub fn connect_as(address: SocketAddr, session: u64) -> Raw {
-        let mut raw = Raw::silent(address);
-        raw.hello = Some(
-            raw.ask(
-                |out, id| Hello::new(session).encode(out, id),
-                |reply| match reply {
-                    Reply::Hello(hello) => hello,
-                    other => panic!("{other:?}"),
-                },
-            )
-            .expect("welcome"),
-        );
-        raw
+    pub fn say_hello(&mut self, session: u64, token: &str) -> Result<(), Refused> {
+        let hello = Hello { credentials: token.as_bytes(), ..Hello::new(session) };
+        self.hello = Some(self.ask(|out, id| hello.encode(out, id), expecting!(Reply::Hello(hello) => hello))?);
+        Ok(())
     }
 
     pub fn send(&mut self, write: impl FnOnce(&mut Vec<u8>, u64)) -> u64 {
@@ -338,6 +357,16 @@ impl Raw {
         self.receive(id, read)
     }
 
+    /// Asks what must get no error frame.
+    pub fn call<T>(&mut self, write: impl FnOnce(&mut Vec<u8>, u64), read: impl FnOnce(Reply<'_>) -> T) -> T {
+        self.ask(write, read).expect("no error frame")
+    }
+
+    /// Asks what must get an error frame.
+    pub fn refusal(&mut self, write: impl FnOnce(&mut Vec<u8>, u64)) -> Refused {
+        self.ask(write, |reply| panic!("{reply:?}")).unwrap_err()
+    }
+
     /// True if the server has closed the connection, after whatever it still sends.
     pub fn is_closed(&mut self) -> bool {
         let mut rest = [0; 4096];
@@ -350,24 +379,14 @@ impl Raw {
         }
     }
 
-    pub fn begin_as(
-        &mut self,
-        options: &BeginOptions,
-        count: u32,
-    ) -> Result<(WritePointer, Arc<Snapshot>), BeginError> {
-        self.begin_by(&BeginRequest { options: *options, count, base: None, label: None })
+    /// Begins `count` transactions, and returns the first.
+    pub fn begin_as(&mut self, options: BeginOptions, count: u32) -> Result<WritePointer, BeginError> {
+        let begin = BeginRequest { options, count, ..BEGIN };
+        self.call(|out, id| request::begin(out, id, &begin), read_begun).map(|(tx, _)| tx)
     }
 
-    pub fn begin_by(&mut self, asked: &BeginRequest<'_>) -> Result<(WritePointer, Arc<Snapshot>), BeginError> {
-        let begun = self.ask(
-            |out, id| request::begin(out, id, asked),
-            |reply| match reply {
-                Reply::Begin(Ok((block, snapshot))) => Ok((block.first, snapshot.decode(None).expect("a snapshot"))),
-                Reply::Begin(Err(error)) => Err(error),
-                other => panic!("{other:?}"),
-            },
-        );
-        begun.expect("no error frame")
+    pub fn begin(&mut self) -> WritePointer {
+        self.begin_as(SHORT, 1).expect("a default begin is taken")
     }
 
     pub fn commit_changes<'c>(
@@ -375,60 +394,32 @@ impl Raw {
         tx: WritePointer,
         submission: impl Into<Submission<'c>>,
     ) -> Result<CommitNumber, CommitError> {
-        let outcome = self.ask(
-            |out, id| request::commit(out, id, [(tx, submission)]),
-            |reply| match reply {
-                Reply::Commit(mut outcomes) => outcomes.next().expect("one outcome"),
-                other => panic!("{other:?}"),
-            },
-        );
-        outcome.expect("no error frame")
+        self.call(|out, id| request::commit(out, id, [(tx, submission)]), read_outcome)
     }
 
     pub fn state(&mut self) -> State {
-        let state = self.ask(request::state, |reply| match reply {
-            Reply::State(state) => state,
-            other => panic!("{other:?}"),
-        });
-        state.expect("no error frame")
+        self.call(request::state, expecting!(Reply::State(state) => state))
     }
 
     pub fn statuses(&mut self, op: Op, tx: WritePointer) -> Status {
-        let status = self.ask(
-            |out, id| request::pointers(out, op, id, [tx]),
-            |reply| match reply {
-                Reply::Abort(mut statuses) | Reply::Status(mut statuses) | Reply::Settle(mut statuses) => {
-                    statuses.next().expect("one status")
-                }
-                other => panic!("{other:?}"),
-            },
-        );
-        status.expect("no error frame")
+        self.call(|out, id| request::pointers(out, op, id, [tx]), read_status)
     }
 
     pub fn reset(&mut self) -> WritePointer {
         let store = self.hello.expect("said hello").store;
-        let floor = self.ask(
-            |out, id| request::reset(out, id, store),
-            |reply| match reply {
-                Reply::Reset { floor } => floor,
-                other => panic!("{other:?}"),
-            },
-        );
-        floor.expect("no error frame")
+        self.call(|out, id| request::reset(out, id, store), expecting!(Reply::Reset { floor } => floor))
     }
 }
 
 /// A server in this process, asked over TCP.
 pub struct OverTcp {
-    pub server: Running,
+    server: Running,
     raw: std::cell::RefCell<Raw>,
 }
 
 impl OverTcp {
-    /// Another connection to the same server.
-    pub fn connect(&self) -> Raw {
-        self.server.connect()
+    pub fn call<T>(&self, write: impl FnOnce(&mut Vec<u8>, u64), read: impl FnOnce(Reply<'_>) -> T) -> T {
+        self.raw.borrow_mut().call(write, read)
     }
 }
 
@@ -441,25 +432,16 @@ impl System for OverTcp {
         OverTcp { server, raw }
     }
 
-    fn begin_labelled(&self, label: &str) -> Begun {
-        let asked = BeginRequest { options: BeginOptions::default(), count: 1, base: None, label: Some(label) };
-        let (tx, snapshot) = self.raw.borrow_mut().begin_by(&asked).expect("begins");
-        Begun { tx, snapshot }
-    }
-
-    fn begin_with(&self, options: &BeginOptions) -> Result<Begun, BeginError> {
-        self.raw.borrow_mut().begin_as(options, 1).map(|(tx, snapshot)| Begun { tx, snapshot })
+    fn begin_by(&self, options: &BeginOptions, label: Option<&str>) -> Result<Begun, BeginError> {
+        let begin = BeginRequest { options: *options, label, ..BEGIN };
+        self.call(|out, id| request::begin(out, id, &begin), read_begun).map(|(tx, snapshot)| Begun { tx, snapshot })
     }
 
     fn can_commit_changes(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), CommitError> {
-        let advice = self.raw.borrow_mut().ask(
+        self.call(
             |out, id| request::can_commit(out, id, [(tx, changes)]),
-            |reply| match reply {
-                Reply::CanCommit(mut advice) => advice.next().expect("one answer"),
-                other => panic!("{other:?}"),
-            },
-        );
-        advice.expect("no error frame")
+            expecting!(Reply::CanCommit(mut advice) => advice.next().expect("one answer")),
+        )
     }
 
     fn submit(&self, tx: WritePointer, submission: Submission<'_>) -> Result<CommitNumber, CommitError> {
@@ -467,25 +449,17 @@ impl System for OverTcp {
     }
 
     fn checkpoint(&self, tx: WritePointer, number: u32) -> Result<WritePointer, CommitError> {
-        let given = self.raw.borrow_mut().ask(
+        self.call(
             |out, id| request::checkpoint(out, id, [(tx, number)]),
-            |reply| match reply {
-                Reply::Checkpoint(mut given) => given.next().expect("one answer"),
-                other => panic!("{other:?}"),
-            },
-        );
-        given.expect("no error frame")
+            expecting!(Reply::Checkpoint(mut given) => given.next().expect("one answer")),
+        )
     }
 
     fn fence(&self, timeout: Duration) -> Fenced {
-        let fenced = self.raw.borrow_mut().ask(
+        self.call(
             |out, id| request::fence(out, id, timeout.as_millis() as u64),
-            |reply| match reply {
-                Reply::Fence(fenced) => fenced,
-                other => panic!("{other:?}"),
-            },
-        );
-        fenced.expect("no error frame")
+            expecting!(Reply::Fence(fenced) => fenced),
+        )
     }
 
     fn abort(&self, tx: WritePointer) -> Status {
@@ -493,14 +467,10 @@ impl System for OverTcp {
     }
 
     fn invalidate(&self, tx: WritePointer) -> bool {
-        let ended = self.raw.borrow_mut().ask(
+        self.call(
             |out, id| request::pointers(out, Op::Invalidate, id, [tx]),
-            |reply| match reply {
-                Reply::Invalidate(ended) => ended.iter().next().expect("one answer"),
-                other => panic!("{other:?}"),
-            },
-        );
-        ended.expect("no error frame")
+            expecting!(Reply::Invalidate(ended) => ended.iter().next().expect("one answer")),
+        )
     }
 
     fn status(&self, tx: WritePointer) -> Status {
@@ -512,30 +482,21 @@ impl System for OverTcp {
     }
 
     fn snapshot(&self) -> Arc<Snapshot> {
-        let snapshot = self.raw.borrow_mut().ask(
+        self.call(
             |out, id| request::snapshot(out, id, None),
-            |reply| match reply {
-                Reply::Snapshot(snapshot) => snapshot.decode(None).expect("a snapshot"),
-                other => panic!("{other:?}"),
-            },
-        );
-        snapshot.expect("no error frame")
+            expecting!(Reply::Snapshot(snapshot) => snapshot.decode(None).expect("a snapshot")),
+        )
     }
 
     fn timestamps(&self, count: u32) -> Result<WritePointer, BeginError> {
-        let block = self.raw.borrow_mut().ask(
+        self.call(
             |out, id| request::timestamps(out, id, u64::from(count)),
-            |reply| match reply {
-                Reply::Timestamps(block) => block.map(|block| block.first),
-                other => panic!("{other:?}"),
-            },
-        );
-        block.expect("no error frame")
+            expecting!(Reply::Timestamps(block) => block.map(|block| block.first)),
+        )
     }
 }
 
 /// A change set that is decided and logged in slices: writes of the keys `large 0` to `large 79999`.
 pub fn large_set() -> ChangeSet {
-    let ids = (0..80_000).map(|number| seriatim_core::ChangeId::of(format!("large {number}").as_bytes()));
-    ChangeSet { writes: ids.collect(), ..ChangeSet::default() }
+    many_keys("large", 80_000)
 }

@@ -7,7 +7,7 @@ use seriatim_net::{Server, ServerOptions, StartError, StorageKind};
 
 use super::client::{Answer, Value, answer, call};
 use super::{keys, options};
-use crate::common::{Running, small};
+use crate::common::{Running, in_memory};
 
 fn ask(stream: &mut TcpStream, method: &str, arguments: &[Value]) -> Answer {
     stream.write_all(&call(method, arguments)).unwrap();
@@ -21,8 +21,7 @@ fn ask(stream: &mut TcpStream, method: &str, arguments: &[Value]) -> Answer {
 #[test]
 fn both_protocols_share_a_server_with_any_threads() {
     for threads in [1, 3] {
-        let settings = ServerOptions { pipeline: small(), ..ServerOptions::new(StorageKind::Memory) };
-        let mut server = Server::start_with_tephra(settings, &options()).unwrap();
+        let mut server = Server::start_with_tephra(in_memory(), &options()).unwrap();
         server.set_threads(threads);
         server.always_use_workers();
         let mut streams = [(); 2].map(|()| TcpStream::connect(server.tephra_address().unwrap()).unwrap());
@@ -34,7 +33,7 @@ fn both_protocols_share_a_server_with_any_threads() {
             assert_eq!(ask(stream, "canCommitOrThrow", &[tx.clone(), keys(&[&"k".repeat(600_000)])]), Answer::Void);
             assert_eq!(ask(stream, "commitOrThrow", &[tx]), Answer::Void);
             assert_eq!(native.state().read_pointer.0, started.number(1) as u64);
-            native.begin_as(&Default::default(), 1).unwrap();
+            native.begin();
             assert_eq!(ask(stream, "resetState", &[]), Answer::Void);
             assert_eq!(native.state().open, 0);
         }
