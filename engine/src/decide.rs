@@ -19,9 +19,6 @@ use seriatim_core::{
     Advice, BulkCommitted, Checkpointing, CommitError, CommitList, CommitNumber, Decision, End, Full, InvalidCause,
     Published, Scratch, Sequencer, SequencerTime, Status, Ticket, WritePointer,
 };
-use seriatim_wal::Storage;
-
-use crate::group_commit::GroupCommit;
 
 /// The decided state and the progress of the log, as a deciding thread knows them.
 pub trait Progress {
@@ -42,20 +39,6 @@ pub trait Progress {
     /// Whether an answer that waits for this ticket may be given.
     fn is_released(&self, ticket: Ticket) -> bool {
         ticket.0 < self.released_to()
-    }
-}
-
-impl<S: Storage> Progress for GroupCommit<S> {
-    fn core(&self) -> &Arc<Sequencer> {
-        GroupCommit::core(self)
-    }
-
-    fn status(&self, tx: WritePointer) -> Status {
-        GroupCommit::status(self, tx)
-    }
-
-    fn released_to(&self) -> u64 {
-        GroupCommit::released_to(self)
     }
 }
 
@@ -181,7 +164,8 @@ pub fn checkpoint(
     }
 }
 
-/// Aborts a transaction. The answer is known if this call ended it. `None` if it needs [`abort_absent`].
+/// Aborts a transaction. The answer is known if this call ended it. `None` if it is not in the table, and needs the
+/// group commit's `abort_absent`.
 pub fn abort(core: &Sequencer, tx: WritePointer) -> Result<Option<Due<Answer<Status>>>, Full> {
     ended(tx, core.abort(tx))
 }
@@ -189,14 +173,6 @@ pub fn abort(core: &Sequencer, tx: WritePointer) -> Result<Option<Due<Answer<Sta
 /// Aborts as many of the first transactions as can be decided together, and returns their number.
 pub fn abort_bulk(core: &Sequencer, all: &[WritePointer]) -> Option<Due<usize>> {
     core.abort_bulk(all).map(|(count, ticket)| Due::after(ticket, count))
-}
-
-/// Aborts a transaction that is not in the table. If it is invalid, its rollback is recorded.
-pub fn abort_absent<S: Storage>(log: &mut GroupCommit<S>, tx: WritePointer) -> Result<Due<Answer<Status>>, Full> {
-    Ok(match log.abort_invalid(tx) {
-        Some(ticket) => Due::after(ticket?, Answer::Known(Status::Aborted)),
-        None => not_open(log, tx, |status| status),
-    })
 }
 
 /// Invalidates a transaction. The answer is whether this call ended it.
@@ -227,7 +203,7 @@ fn ended(tx: WritePointer, end: End) -> Result<Option<Due<Answer<Status>>>, Full
 
 /// The answer about a transaction that is not in the table.
 #[cold]
-fn not_open<T>(log: &impl Progress, tx: WritePointer, answer: impl FnOnce(Status) -> T) -> Due<Answer<T>> {
+pub(crate) fn not_open<T>(log: &impl Progress, tx: WritePointer, answer: impl FnOnce(Status) -> T) -> Due<Answer<T>> {
     match log.status(tx) {
         // A reset that is not published yet has dropped it, or this thread cannot tell.
         Status::Open | Status::Refused | Status::Deciding => Due::after_all(log, Answer::Lookup(tx)),
@@ -302,6 +278,7 @@ mod tests {
 
     use super::*;
     use crate::clock::SystemClock;
+    use crate::group_commit::GroupCommit;
     use crate::options::Options;
     use crate::recovery::recover;
 
@@ -338,7 +315,7 @@ mod tests {
 
         let reset = log.reset().unwrap().ticket;
         assert_eq!(reset, last());
-        let ends = [settle(&log, open).unwrap(), abort_absent(&mut log, open).unwrap()];
+        let ends = [settle(&log, open).unwrap(), log.abort_absent(open).unwrap()];
         assert!(ends.iter().all(|due| due.ticket == reset && due.answer == Answer::Lookup(open)));
     }
 }

@@ -326,7 +326,7 @@ impl Embedded {
         let shared = self.inner.shared.check_process()?;
         let due = match decide::abort(&shared.core, tx).transpose() {
             Some(due) => due,
-            None => decide::abort_absent(&mut shared.lock_writer()?.group_commit, tx),
+            None => shared.lock_writer()?.group_commit.abort_absent(tx),
         };
         Ok(shared.block_on(due.map_err(EmbeddedError::Refused)?, Published::status)?)
     }

@@ -42,7 +42,7 @@ use seriatim_wal::{Log, SaveError, SequencerId, Storage};
 
 use crate::append_guard::AppendGuard;
 use crate::clock::Now;
-use crate::decide::Due;
+use crate::decide::{Answer, Due, Progress, not_open};
 use crate::failure::Failure;
 use crate::monitoring::tally::Tally;
 use crate::options::Options;
@@ -328,10 +328,12 @@ impl<S: Storage> GroupCommit<S> {
         !self.is_out_of_space() && !self.has_stopped() && !self.is_following()
     }
 
-    /// Records the rollback of a transaction that is already invalid. `None` unless it is an invalid SHORT transaction.
-    pub fn abort_invalid(&mut self, tx: WritePointer) -> Option<Result<Ticket, Full>> {
-        let details = self.published.invalid_transaction(tx)?;
-        (details.kind == Kind::Short).then(|| self.run.publisher.push(Event::Aborted { tx }))
+    /// Aborts a transaction that is not in the table. If it is an invalid SHORT one, its rollback is recorded.
+    pub fn abort_absent(&mut self, tx: WritePointer) -> Result<Due<Answer<Status>>, Full> {
+        if self.published.invalid_transaction(tx).is_some_and(|invalid| invalid.kind == Kind::Short) {
+            return Ok(Due::after(self.push(Event::Aborted { tx })?, Answer::Known(Status::Aborted)));
+        }
+        Ok(not_open(self, tx, |status| status))
     }
 
     /// Drops all open and invalid transactions, and returns the pointer that they lie below. No thread may decide concurrently.
@@ -582,5 +584,19 @@ impl<S: Storage> GroupCommit<S> {
                 return Ok(());
             }
         }
+    }
+}
+
+impl<S: Storage> Progress for GroupCommit<S> {
+    fn core(&self) -> &Arc<Sequencer> {
+        GroupCommit::core(self)
+    }
+
+    fn status(&self, tx: WritePointer) -> Status {
+        GroupCommit::status(self, tx)
+    }
+
+    fn released_to(&self) -> u64 {
+        GroupCommit::released_to(self)
     }
 }

@@ -116,7 +116,7 @@ impl<L: LogView> Handler<L> {
 impl<S: Storage> RequestHandler<S> {
     pub fn abort(&mut self, tx: WritePointer) -> Result<Due<Answer<Status>>, Full> {
         let Some(due) = decide::abort(self.group_commit.core(), tx)? else {
-            return decide::abort_absent(&mut self.group_commit, tx);
+            return self.group_commit.abort_absent(tx);
         };
         self.counts.aborted.add(matches!(due.answer, Answer::Known(_)).into());
         Ok(due)
