@@ -13,7 +13,7 @@ const CRATES: [(&str, &str); 24] = [
     ("formats/files", ""),
     ("formats/wire", "types"),
     ("formats/tephra", "core"),
-    ("verify/kit", "wire"),
+    ("verify/kit", "core wire"),
     ("engine/quorum", "wal"),
     ("client/finding", ""),
     ("engine", "core wal quorum wire"),

@@ -1,22 +1,14 @@
 //! Concurrent callers of one client, against a healthy server.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Barrier};
+use std::sync::Barrier;
 use std::time::Duration;
 
-use crate::fake::{Fake, Seen, Verdict};
+use crate::support::*;
 use seriatim_client::{Answer, BulkConnection, Client, ClientOptions, Error, Outcome};
 use seriatim_core::*;
-use seriatim_kit::wait_until;
+use seriatim_kit::{ScriptedServer, Verdict, wait_until};
 use seriatim_wire::*;
-
-fn changes(key: &[u8]) -> ChangeSet {
-    ChangeSet::of_writes([key])
-}
-
-fn connect(fake: &Fake) -> Client {
-    Client::connect(fake.address(), ClientOptions::default()).unwrap()
-}
 
 #[test]
 fn client_is_send_and_sync() {
@@ -28,46 +20,45 @@ fn client_is_send_and_sync() {
 
 #[test]
 fn every_call_gets_its_own_answer() {
-    for fake in [Fake::tcp(), Fake::unix()] {
-        let client = connect(&fake);
-        let one = client.begin(BeginOptions::default()).unwrap();
-        let two = client.begin(BeginOptions::default()).unwrap();
-        assert!(one.id() < two.id() && two.snapshot().in_progress.contains(one.id()));
+    for server in [ScriptedServer::tcp(), ScriptedServer::unix()] {
+        let client = connect(&server);
+        let one = client.begin(SHORT).unwrap();
+        let two = client.begin(SHORT).unwrap();
+        assert!(one.id() < two.id() && !two.snapshot().is_visible(one.id()));
         assert!(one.is_visible(one.id()) && !one.is_visible(two.id()) && !two.is_visible(one.id()));
         assert_eq!(client.status(one.id()).unwrap(), Status::Open);
-        assert_eq!(one.commit(&changes(b"a")).unwrap(), CommitNumber(1));
+        assert_eq!(one.commit(&changes()).unwrap(), CommitNumber(1));
         assert_eq!(client.status(one.id()).unwrap(), Status::Committed(CommitNumber(1)));
         assert!(client.snapshot().unwrap().is_visible(one.id()).unwrap());
         assert_eq!(client.snapshot().unwrap().csn(), CommitNumber(1));
         assert_eq!(two.abort().unwrap(), Status::Aborted);
-        let three = client.begin(BeginOptions::default()).unwrap();
+        let three = client.begin(SHORT).unwrap();
         assert!(three.invalidate().unwrap() && !client.invalidate(three.id()).unwrap());
-        let four = client.begin(BeginOptions::default()).unwrap().leave_open();
+        let four = client.begin(SHORT).unwrap().leave_open();
         assert_eq!(client.settle(four).unwrap(), Status::Invalid(InvalidCause::Settled));
         let block = client.timestamps(10).unwrap();
         assert!(block.count == 10 && block.first > four);
         assert_eq!(client.state().unwrap().csn, CommitNumber(1));
         let page = client.list(ListRequest { kind: ListKind::Open, after: WritePointer(0), max: 10 }).unwrap();
         assert!(!page.more && page.entries.is_empty());
-        assert!(client.reset(SequencerId(7)).unwrap() > block.first);
         client.ping().unwrap();
-        let again = one.commit(&changes(b"a")).unwrap_err();
+        let again = one.commit(&changes()).unwrap_err();
         assert_eq!(again.outcome(), Outcome::Committed(CommitNumber(1)));
+        assert!(client.reset(SequencerId(7)).unwrap() > block.first);
     }
 }
 
 #[test]
 fn acknowledged_commit_is_visible_to_later_begin() {
-    let fake = Fake::tcp();
-    let client = connect(&fake);
+    let (_server, client) = connected();
     for _ in 0..50 {
-        let tx = client.begin(BeginOptions::default()).unwrap();
+        let tx = client.begin(SHORT).unwrap();
         let pointer = tx.write_pointer();
         std::thread::scope(|scope| {
             // Another thread keeps frames open and in flight.
-            scope.spawn(|| (0..5).for_each(|_| drop(client.begin(BeginOptions::default()).unwrap())));
-            tx.commit(&changes(b"k")).unwrap();
-            assert!(client.begin(BeginOptions::default()).unwrap().is_visible(pointer));
+            scope.spawn(|| (0..5).for_each(|_| drop(client.begin(SHORT).unwrap())));
+            tx.commit(&changes()).unwrap();
+            assert!(client.begin(SHORT).unwrap().is_visible(pointer));
         });
     }
 }
@@ -75,53 +66,45 @@ fn acknowledged_commit_is_visible_to_later_begin() {
 #[test]
 fn calls_during_a_write_share_the_next_frame() {
     const CALLERS: usize = 12;
-    let fake = Fake::unix();
-    let client = connect(&fake);
-    let slow = client.begin(BeginOptions::default()).unwrap();
-    let ready: Vec<_> = (0..3).map(|_| client.begin(BeginOptions::default()).unwrap()).collect();
+    let server = ScriptedServer::unix();
+    let client = connect(&server);
+    let slow = client.begin(SHORT).unwrap();
+    let ready: Vec<_> = (0..3).map(|_| client.begin(SHORT).unwrap()).collect();
     // The server does not read, and the change set exceeds the socket buffer, so the writer blocks.
-    fake.close_gate();
-    let many = ChangeSet { writes: (0..CHANGE_IDS_MAX as u64).map(ChangeId).collect(), ..ChangeSet::default() };
+    server.pause();
+    let many = ChangeSet { reads: (0..1 << 18).map(ChangeId).collect(), ..ChangeSet::default() };
     std::thread::scope(|scope| {
         scope.spawn(|| slow.commit(&many).unwrap());
         wait_until("the long commit is under way", || client.in_flight() == 1);
         // One of these may still find the writer's role free or get into the long one's write; the rest cannot.
-        let begins: Vec<_> =
-            (0..CALLERS).map(|_| scope.spawn(|| client.begin(BeginOptions::default()).unwrap())).collect();
-        let commits: Vec<_> = ready.iter().map(|tx| scope.spawn(|| tx.commit(&changes(b"x")).unwrap())).collect();
+        let begins: Vec<_> = (0..CALLERS).map(|_| scope.spawn(|| client.begin(SHORT).unwrap())).collect();
+        let commits: Vec<_> = ready.iter().map(|tx| scope.spawn(|| tx.commit(&changes()).unwrap())).collect();
         wait_until("all are waiting", || client.in_flight() == 1 + CALLERS + ready.len());
-        fake.open_gate();
+        server.resume();
         let pointers: BTreeSet<WritePointer> =
             begins.into_iter().map(|begin| begin.join().unwrap().leave_open()).collect();
         let numbers: BTreeSet<CommitNumber> = commits.into_iter().map(|commit| commit.join().unwrap()).collect();
         assert_eq!((pointers.len(), numbers.len()), (CALLERS, ready.len()), "no two callers got the same answer");
     });
-    let seen = fake.seen();
-    let begins: Vec<u32> =
-        seen.iter().filter_map(|s| if let Seen::Begin { count, .. } = s { Some(*count) } else { None }).collect();
-    let commits: Vec<usize> =
-        seen.iter().filter_map(|s| if let Seen::Commit(items) = s { Some(items.len()) } else { None }).collect();
-    assert_eq!(begins[4..].iter().sum::<u32>(), CALLERS as u32);
+    let (begins, commits) = (begin_sizes(&server), commit_sizes(&server));
+    assert_eq!(begins[4..].iter().sum::<usize>(), CALLERS);
     assert!(begins[4..].len() <= 2, "begins came in frames of {:?}", &begins[4..]);
     assert!(commits.len() <= 3, "commits came in frames of {commits:?}");
 }
 
 #[test]
 fn begins_with_different_options_do_not_share() {
-    let fake = Fake::tcp();
-    let client = connect(&fake);
+    let (server, client) = connected();
     let options = [
         BeginOptions::default(),
-        BeginOptions { deferred: true, ..BeginOptions::default() },
-        BeginOptions { kind: Kind::Long, timeout_ms: Some(0), detached: true, ..BeginOptions::default() },
+        BeginOptions { deferred: true, ..SHORT },
+        BeginOptions { kind: Kind::Long, timeout_ms: Some(0), detached: true, ..SHORT },
     ];
     let transactions: Vec<_> = options.iter().map(|options| client.begin(*options).unwrap()).collect();
     assert!(transactions.iter().map(|tx| tx.options()).eq(options));
-    let seen = fake.seen();
-    for options in options {
-        assert!(seen.iter().any(|s| matches!(s, Seen::Begin { options: sent, .. } if *sent == options)));
-    }
-    let error = transactions[2].commit(&changes(b"k")).unwrap_err();
+    let sent = server.requests(|request| if let Request::Begin(begin) = request { Some(begin.options) } else { None });
+    assert_eq!(sent, options);
+    let error = transactions[2].commit(&changes()).unwrap_err();
     assert!(matches!(error, Error::Commit(CommitError::LongWithChanges { .. })));
     assert_eq!(error.outcome(), Outcome::Undecided);
     transactions[2].commit(&ChangeSet::default()).unwrap();
@@ -131,8 +114,8 @@ fn begins_with_different_options_do_not_share() {
 fn concurrent_callers_each_get_their_own_outcome() {
     const CALLERS: usize = 16;
     const EACH: usize = 150;
-    for fake in [Fake::tcp(), Fake::unix()] {
-        let client = connect(&fake);
+    for server in [ScriptedServer::tcp(), ScriptedServer::unix()] {
+        let client = connect(&server);
         let start = Barrier::new(CALLERS);
         let results: Vec<(WritePointer, CommitNumber)> = std::thread::scope(|scope| {
             let callers: Vec<_> = (0..CALLERS)
@@ -142,12 +125,12 @@ fn concurrent_callers_each_get_their_own_outcome() {
                         start.wait();
                         (0..EACH)
                             .filter_map(|round| {
-                                let tx = client.begin(BeginOptions::default()).unwrap();
+                                let tx = client.begin(SHORT).unwrap();
                                 if (caller + round) % 5 == 0 {
                                     assert_eq!(tx.abort().unwrap(), Status::Aborted);
                                     return None;
                                 }
-                                Some((tx.write_pointer(), tx.commit(&changes(b"k")).unwrap()))
+                                Some((tx.write_pointer(), tx.commit(&changes()).unwrap()))
                             })
                             .collect::<Vec<_>>()
                     })
@@ -157,10 +140,10 @@ fn concurrent_callers_each_get_their_own_outcome() {
         });
         assert_eq!(results.len(), CALLERS * EACH * 4 / 5);
         for (pointer, csn) in results {
-            assert_eq!(fake.status_of(pointer), Status::Committed(csn));
+            assert_eq!(server.sequencer.status(pointer), Status::Committed(csn));
         }
         assert_eq!(client.in_flight(), 0);
-        assert!(fake.sequencer.lock().unwrap().snapshot.in_progress.is_empty());
+        assert!(server.sequencer.snapshot().in_progress.is_empty());
     }
 }
 
@@ -169,20 +152,20 @@ fn concurrent_callers_each_get_their_own_outcome() {
 #[test]
 fn callers_never_miss_a_role_handover() {
     for callers in [2, 3, 4, 8] {
-        let fake = Fake::unix();
+        let server = ScriptedServer::unix();
         let options = ClientOptions { request_timeout: Duration::from_secs(10), ..ClientOptions::default() };
-        let client = Client::connect(fake.address(), options).unwrap();
+        let client = connect_with(&server, options);
         std::thread::scope(|scope| {
             for caller in 0..callers {
                 let client = &client;
                 scope.spawn(move || {
                     for round in 0..1_500 {
                         match (round + caller) % 4 {
-                            0 => drop(client.begin(BeginOptions::default()).unwrap()),
+                            0 => drop(client.begin(SHORT).unwrap()),
                             1 => client.ping().unwrap(),
                             2 => assert_eq!(client.status(WritePointer(1)).unwrap(), Status::Forgotten),
                             _ => {
-                                client.begin(BeginOptions::default()).unwrap().commit(&changes(b"k")).unwrap();
+                                client.begin(SHORT).unwrap().commit(&changes()).unwrap();
                             }
                         }
                     }
@@ -190,19 +173,15 @@ fn callers_never_miss_a_role_handover() {
             }
         });
         assert!(client.flush(Duration::from_secs(10)));
-        assert_eq!(fake.sequencer.lock().unwrap().connections, 1);
+        assert_eq!(server.connections(), 1);
     }
 }
 
 #[test]
 fn timeout_of_one_call_does_not_affect_others() {
-    let fake = Fake::with(|_, request, _, _| match request {
-        // The first status never gets an answer, everything else does.
-        Request::Status(_) => Verdict::Done,
-        _ => Verdict::Serve,
-    });
     let options = ClientOptions { request_timeout: Duration::from_millis(200), ..ClientOptions::default() };
-    let client = Client::connect(fake.address(), options).unwrap();
+    let (server, client) = connected_with(options);
+    server.on(Op::Status, 1, Verdict::Done);
     std::thread::scope(|scope| {
         let lost = scope.spawn(|| client.status(WritePointer(1)));
         // Answers keep coming meanwhile, so the connection is not taken for dead.
@@ -213,19 +192,18 @@ fn timeout_of_one_call_does_not_affect_others() {
         assert!(matches!(error, Error::TimedOut { sent: true, .. }), "{error:?}");
     });
     client.ping().unwrap();
-    assert_eq!(fake.sequencer.lock().unwrap().connections, 1);
+    assert_eq!(server.connections(), 1);
 }
 
 #[test]
 fn calls_over_the_limit_fail_with_queue_full() {
-    let fake = Fake::tcp();
-    let client = Client::connect(fake.address(), ClientOptions { calls_max: 2, ..ClientOptions::default() }).unwrap();
-    fake.close_gate();
+    let (server, client) = connected_with(ClientOptions { calls_max: 2, ..ClientOptions::default() });
+    server.pause();
     std::thread::scope(|scope| {
         let waiting = [scope.spawn(|| client.ping()), scope.spawn(|| client.ping())];
         wait_until("two wait", || client.in_flight() == 2);
-        assert!(matches!(client.begin(BeginOptions::default()), Err(Error::QueueFull { max: 2 })));
-        fake.open_gate();
+        assert!(matches!(client.begin(SHORT), Err(Error::QueueFull { max: 2 })));
+        server.resume();
         waiting.into_iter().for_each(|caller| caller.join().unwrap().unwrap());
     });
     client.ping().unwrap();
@@ -233,9 +211,9 @@ fn calls_over_the_limit_fail_with_queue_full() {
 
 #[test]
 fn expired_snapshot_refuses_reads() {
-    let fake = Fake::with(|_, _, _, _| Verdict::Serve);
-    fake.sequencer.lock().unwrap().hello.limits.snapshot_age_ms = 0;
-    let snapshot = connect(&fake).snapshot().unwrap();
+    let server = ScriptedServer::tcp();
+    server.greeting().limits.snapshot_age_ms = 0;
+    let snapshot = connect(&server).snapshot().unwrap();
     wait_until("its time is over", || snapshot.get().is_err());
     let error = snapshot.is_visible(WritePointer(1)).unwrap_err();
     assert!(matches!(error, Error::SnapshotTooOld { max: Duration::ZERO, .. }) && error.is_retryable());
@@ -243,63 +221,38 @@ fn expired_snapshot_refuses_reads() {
 
 #[test]
 fn refusal_reaches_only_its_caller() {
-    let refused = Arc::new(std::sync::Mutex::new(WritePointer(0)));
-    let loser = Arc::clone(&refused);
-    let fake = Fake::with(move |sequencer, request, id, out| {
-        let Request::Commit(items) = request else { return Verdict::Serve };
-        let outcomes: Vec<_> = items
-            .clone()
-            .map(|item| match item.tx {
-                tx if tx == *loser.lock().unwrap() => {
-                    sequencer.status.insert(tx, Status::Refused);
-                    Err(CommitError::Conflict { tx, change_id: 3, csn: CommitNumber(1), winner: None, label: None })
-                }
-                tx => sequencer.commit(tx),
-            })
-            .collect();
-        reply::commit(out, id, outcomes);
-        Verdict::Done
-    });
-    let client = connect(&fake);
-    let (winner, loser) =
-        (client.begin(BeginOptions::default()).unwrap(), client.begin(BeginOptions::default()).unwrap());
-    *refused.lock().unwrap() = loser.id();
-    winner.commit(&changes(b"k")).unwrap();
-    let error = loser.commit(&changes(b"k")).unwrap_err();
-    assert!(matches!(error, Error::Commit(CommitError::Conflict { change_id: 3, .. })), "{error:?}");
+    let (_server, client) = connected();
+    let ([winner, loser], changes) = ([(); 2].map(|()| client.begin(SHORT).unwrap()), changes());
+    winner.commit(&changes).unwrap();
+    let (error, id) = (loser.commit(&changes).unwrap_err(), changes.writes[0].0);
+    assert!(matches!(error, Error::Commit(CommitError::Conflict { change_id, .. }) if change_id == id), "{error:?}");
     assert!(error.is_retryable() && error.outcome() == Outcome::NotCommitted);
     assert_eq!(loser.abort().unwrap(), Status::Aborted);
 }
 
 #[test]
 fn rejected_request_keeps_the_connection() {
-    let fake = Fake::with(|_, request, id, out| match request {
-        Request::List(_) => {
-            reply::error(out, id, &ErrorReply { asked: 11, ..ErrorReply::new(ErrorCode::UnknownOp, "op 11") });
-            Verdict::Done
-        }
-        Request::Begin(_) => {
-            reply::begin_refused(out, id, &BeginError::Overloaded(Full::OpenTransactions));
-            Verdict::Done
-        }
-        _ => Verdict::Serve,
+    let (server, client) = connected();
+    server.script(Op::List, 1, |call| {
+        reply::error(call.out, call.id, &ErrorReply { asked: 11, ..ErrorReply::new(ErrorCode::UnknownOp, "op 11") });
+        Verdict::Done
     });
-    let client = connect(&fake);
+    server.on(Op::Begin, 1, Verdict::Overloaded(Full::OpenTransactions));
     let list = ListRequest { kind: ListKind::Open, after: WritePointer(0), max: 1 };
     match client.list(list).unwrap_err() {
         Error::Server(error) => assert_eq!((error.code, error.asked), (ErrorCode::UnknownOp, 11)),
         other => panic!("{other:?}"),
     }
-    let error = client.begin(BeginOptions::default()).unwrap_err();
+    let error = client.begin(SHORT).unwrap_err();
     assert!(matches!(error, Error::Begin(BeginError::Overloaded(Full::OpenTransactions))) && error.is_retryable());
     client.ping().unwrap();
-    assert_eq!(fake.sequencer.lock().unwrap().connections, 1);
+    assert_eq!(server.connections(), 1);
 }
 
 #[test]
 fn bulk_connection_keeps_many_requests_in_flight() {
-    let fake = Fake::unix();
-    let mut bulk = BulkConnection::connect(fake.address(), &ClientOptions::default()).unwrap();
+    let server = ScriptedServer::unix();
+    let mut bulk = BulkConnection::connect(server.address(), &ClientOptions::default()).unwrap();
     let mut committed = 0;
     for _ in 0..4 {
         bulk.session().begin(BeginOptions::default(), 64);
@@ -315,43 +268,40 @@ fn bulk_connection_keeps_many_requests_in_flight() {
             other => panic!("{other:?}"),
         }
         for tx in begun_block.into_iter().flat_map(Block::iter) {
-            bulk.session().commit(tx, &changes(b"k")).unwrap();
+            bulk.session().commit(tx, &changes()).unwrap();
         }
     }
     assert!(bulk.take_answer().unwrap().is_none());
-    let frames = fake.seen().iter().filter(|s| matches!(s, Seen::Commit(_))).count();
+    let frames = server.count(Op::Commit);
     assert!(frames <= 4, "256 commits came in {frames} frames");
-    let client = connect(&fake);
+    let client = connect(&server);
     let other = client.bulk_connection().unwrap();
     assert_eq!(other.hello().store, client.hello().store);
 }
 
 #[test]
 fn pipeline_shares_frames_and_returns_each_outcome() {
-    let fake = Fake::tcp();
-    let client = connect(&fake);
-    let long = BeginOptions { kind: Kind::Long, ..BeginOptions::default() };
+    let (server, client) = connected();
+    let long = BeginOptions { kind: Kind::Long, ..SHORT };
     let mut begins = client.pipeline();
-    (0..30).for_each(|_| begins.begin(BeginOptions::default()));
+    (0..30).for_each(|_| begins.begin(SHORT));
     begins.begin(long);
     let begun: Vec<_> = begins.send().begun.into_iter().map(Result::unwrap).collect();
     assert!(begun.windows(2).take(29).all(|pair| pair[0].id() < pair[1].id()));
     let ended = begun[3].abort().unwrap();
-    let (changes, mut commits) = (changes(b"k"), client.pipeline());
-    begun.iter().for_each(|tx| commits.commit(tx, &changes));
+    let (changes, mut commits) = ([(); 31].map(|()| changes()), client.pipeline());
+    begun.iter().zip(&changes).for_each(|(tx, changes)| commits.commit(tx, changes));
     commits.begin(long);
     let outcomes = commits.send();
     assert_eq!(outcomes.begun.len(), 1);
     for (at, (tx, outcome)) in begun.iter().zip(outcomes.committed).enumerate() {
         match outcome {
-            Ok(csn) => assert_eq!(fake.status_of(tx.id()), Status::Committed(csn)),
+            Ok(csn) => assert_eq!(server.sequencer.status(tx.id()), Status::Committed(csn)),
             Err(Error::Commit(CommitError::NotInProgress { ended: how, .. })) => assert_eq!((at, how), (3, ended)),
             // Refused here, and never sent.
             Err(error) => assert!(at == 30 && matches!(error, Error::Commit(CommitError::LongWithChanges { .. }))),
         }
     }
-    let seen = fake.seen();
-    assert!(seen.iter().any(|seen| matches!(seen, Seen::Begin { count: 30, .. })));
-    assert!(seen.iter().any(|seen| matches!(seen, Seen::Commit(items) if items.len() == 30)));
+    assert!(begin_sizes(&server).contains(&30) && commit_sizes(&server).contains(&30));
     assert!(client.pipeline().send().begun.is_empty());
 }

@@ -1,112 +1,63 @@
 //! Leader discovery and failover, against members that fail, step down or hang.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use crate::fake::{Fake, Hook, Seen, Sequencer, Verdict};
+use crate::support::{SHORT, changes};
 use seriatim_client::{Address, AsyncClient, Cause, Client, ClientOptions, Error, Outcome};
 use seriatim_core::*;
-use seriatim_kit::wait_until;
+use seriatim_kit::{ALWAYS, Call, ScriptedServer, Verdict, wait_until};
 use seriatim_wire::*;
 
-const SHORT: BeginOptions = BeginOptions { kind: Kind::Short, timeout_ms: None, deferred: false, detached: false };
 const NO_LEADER: usize = usize::MAX;
 
-fn changes() -> ChangeSet {
-    ChangeSet::of_writes([b"k".as_slice()])
-}
-
-/// State that all members share.
-struct Shared {
-    /// The replicated state.
-    state: Mutex<Sequencer>,
-    leader: AtomicUsize,
-    addresses: OnceLock<Vec<String>>,
-    /// Overrides the leader's handling of requests.
-    script: Mutex<Option<Hook>>,
-}
-
-impl Shared {
-    fn serve(&self, me: usize, request: &Request<'_>, id: u64, out: &mut Vec<u8>) -> Verdict {
-        let leads = self.leader.load(Ordering::SeqCst) == me;
-        match request {
-            Request::Hello(_) | Request::Ping(_) | Request::State => return Verdict::Serve,
-            Request::Members => {
-                reply::members(out, id, &self.members(me));
-                return Verdict::Done;
-            }
-            _ if !leads => {
-                reply::error(out, id, &ErrorReply::new(ErrorCode::NotLeader, self.address_of_leader()));
-                return Verdict::Close;
-            }
-            _ => {}
-        }
-        let mut state = self.state.lock().unwrap();
-        let mut script = self.script.lock().unwrap();
-        match script.as_mut().map_or(Verdict::Serve, |script| script(&mut state, request, id, out)) {
-            Verdict::Serve => {
-                state.serve(request.clone(), id, out);
-                Verdict::Done
-            }
-            verdict => verdict,
-        }
-    }
-
-    fn address_of_leader(&self) -> &str {
-        let addresses = self.addresses.get().expect("all have started");
-        addresses.get(self.leader.load(Ordering::SeqCst)).map_or("", String::as_str)
-    }
-
-    fn members(&self, me: usize) -> Members {
-        let line = |(n, client): (usize, &String)| MemberInfo {
-            id: n as u64 + 1,
-            client: client.clone(),
-            ..MemberInfo::default()
-        };
-        let lines = self.addresses.get().expect("all have started").iter().enumerate().map(line).collect();
-        let leader = self.leader.load(Ordering::SeqCst).wrapping_add(1) as u64;
-        Members { me: me as u64 + 1, leader, lines, ..Members::default() }
-    }
-}
-
+/// Members that share one sequencer.
 struct Cluster {
-    members: Vec<Fake>,
-    shared: Arc<Shared>,
+    members: [ScriptedServer; 3],
+    leader: Arc<AtomicUsize>,
+}
+
+/// The script of the member at the index `me`. It leaves to the sequencer what a leader decides.
+fn as_member(me: usize, leader: usize, addresses: &[String], call: &mut Call<'_>) -> Verdict {
+    match call.op {
+        Op::Hello | Op::Ping | Op::State => Verdict::Serve,
+        Op::Members => {
+            let line = |(id, client): (u64, &String)| MemberInfo { id, client: client.clone(), ..Default::default() };
+            let (me, leader, lines) = (me as u64 + 1, leader.wrapping_add(1) as u64, (1..).zip(addresses).map(line));
+            reply::members(call.out, call.id, &Members { me, leader, lines: lines.collect(), ..Members::default() });
+            Verdict::Done
+        }
+        _ if me == leader => Verdict::Serve,
+        _ => {
+            let redirect = ErrorReply::new(ErrorCode::NotLeader, addresses.get(leader).map_or("", String::as_str));
+            reply::error(call.out, call.id, &redirect);
+            Verdict::Close
+        }
+    }
 }
 
 impl Cluster {
     /// Three members, of which this one leads.
     fn led_by(leader: usize) -> Cluster {
-        let shared = Arc::new(Shared {
-            state: Mutex::new(Sequencer::new()),
-            leader: AtomicUsize::new(leader),
-            addresses: OnceLock::new(),
-            script: Mutex::default(),
-        });
-        let member = |me| {
-            let shared = Arc::clone(&shared);
-            Fake::with(move |_, request, id, out| shared.serve(me, request, id, out))
-        };
-        let members: Vec<Fake> = (0..3).map(member).collect();
-        shared.addresses.set(members.iter().map(|member| member.address().to_string()).collect()).unwrap();
-        Cluster { members, shared }
+        let (first, leader) = (ScriptedServer::tcp(), Arc::new(AtomicUsize::new(leader)));
+        let [second, third] = [(); 2].map(|()| ScriptedServer::over(Arc::clone(&first.sequencer)));
+        let members = [first, second, third];
+        for (me, member) in members.iter().enumerate() {
+            let (leader, addresses) = (Arc::clone(&leader), members.each_ref().map(|it| it.address().to_owned()));
+            member.script_all(move |call| as_member(me, leader.load(Ordering::SeqCst), &addresses, call));
+        }
+        Cluster { members, leader }
     }
 
     /// Starts a new leader on the replicated state.
     fn lead(&self, leader: usize) {
-        let boot = 0xb007 + leader as u64;
-        self.shared.state.lock().unwrap().start_again(boot);
-        self.members[leader].sequencer.lock().unwrap().hello.boot = boot;
-        self.shared.leader.store(leader, Ordering::SeqCst);
-    }
-
-    fn script(&self, script: impl FnMut(&mut Sequencer, &Request<'_>, u64, &mut Vec<u8>) -> Verdict + Send + 'static) {
-        *self.shared.script.lock().unwrap() = Some(Box::new(script));
+        self.members[leader].sequencer.restart();
+        self.leader.store(leader, Ordering::SeqCst);
     }
 
     fn addresses(&self) -> Vec<Address> {
-        self.members.iter().map(Fake::address).collect()
+        self.members.iter().map(|member| member.address().into()).collect()
     }
 
     fn connect(&self, options: ClientOptions) -> Client {
@@ -114,11 +65,7 @@ impl Cluster {
     }
 
     fn hellos(&self) -> [usize; 3] {
-        [0, 1, 2].map(|n| self.members[n].seen().iter().filter(|seen| matches!(seen, Seen::Hello { .. })).count())
-    }
-
-    fn has_seen(&self, member: usize, what: fn(&Seen) -> bool) -> bool {
-        self.members[member].seen().iter().any(what)
+        self.members.each_ref().map(|member| member.count(Op::Hello))
     }
 }
 
@@ -130,13 +77,13 @@ fn follower_redirects_to_the_leader() {
     let client = Client::connect(cluster.members[0].address(), options).unwrap();
     let tx = client.begin(SHORT).unwrap();
     assert_eq!(tx.commit(&changes()).unwrap(), CommitNumber(1));
-    assert_eq!(client.reset(SequencerId(7)).unwrap(), cluster.shared.state.lock().unwrap().next);
+    assert_eq!(client.reset(SequencerId(7)).unwrap(), WritePointer(tx.id().0 + 1));
     assert_eq!(cluster.hellos(), [1, 0, 1]);
     // A new connection goes straight to the leader. One that has all addresses finds it.
-    assert_eq!(*client.bulk_connection().unwrap().address(), cluster.members[2].address());
+    assert_eq!(*client.bulk_connection().unwrap().address(), cluster.addresses()[2]);
     assert_eq!(cluster.hellos(), [1, 0, 2]);
     let bulk = seriatim_client::BulkConnection::connect(cluster.addresses(), &ClientOptions::default()).unwrap();
-    assert_eq!(*bulk.address(), cluster.members[2].address());
+    assert_eq!(*bulk.address(), cluster.addresses()[2]);
 }
 
 #[test]
@@ -145,8 +92,7 @@ fn call_without_leader_waits_and_tries_all_members() {
     let client = cluster.connect(ClientOptions { attempts_max: 1, ..ClientOptions::default() });
     std::thread::scope(|scope| {
         let begun = scope.spawn(|| client.begin(SHORT).map(|tx| tx.commit(&changes())));
-        let was_asked = |member| cluster.has_seen(member, |seen| matches!(seen, Seen::Begin { .. }));
-        wait_until("every member was asked", || (0..3).all(was_asked));
+        wait_until("every member was asked", || cluster.members.iter().all(|member| member.count(Op::Begin) > 0));
         cluster.lead(1);
         assert_eq!(begun.join().unwrap().unwrap().unwrap(), CommitNumber(1));
     });
@@ -175,27 +121,16 @@ fn commit_in_flight_is_resolved_after_failover() {
         let cluster = Cluster::led_by(0);
         let client = cluster.connect(ClientOptions::default());
         let tx = client.begin(SHORT).unwrap();
-        let mut commits = 0;
-        cluster.script(move |state, request, id, out| match request {
-            Request::Commit(items) => {
-                commits += 1;
-                match (commits, before_death) {
-                    (1, Some(Status::Committed(_))) => assert!(items.clone().all(|item| state.commit(item.tx).is_ok())),
-                    (1, Some(ended)) => state.status.extend(items.clone().map(|item| (item.tx, ended))),
-                    (1, None) => {}
-                    // The new leader is overloaded, so the client has to settle.
-                    (2, Some(Status::Committed(_))) => {
-                        reply::commit(out, id, [Err(CommitError::Overloaded(Full::EventRing))]);
-                    }
-                    _ => return Verdict::Serve,
-                }
-                Verdict::Done
-            }
-            _ => Verdict::Serve,
+        let (id, has_committed) = (tx.id(), matches!(before_death, Some(Status::Committed(_))));
+        cluster.members[0].script(Op::Commit, 1, move |call| {
+            before_death.inspect(|ended| call.sequencer.another_ends(id, *ended));
+            Verdict::Done
         });
+        // The new leader is overloaded, so the client has to settle.
+        cluster.members[1].on(Op::Commit, has_committed.into(), Verdict::Overloaded(Full::EventRing));
         let outcome = std::thread::scope(|scope| {
             let committed = scope.spawn(|| tx.commit(&changes()));
-            wait_until("the commit arrives", || cluster.has_seen(0, |seen| matches!(seen, Seen::Commit(_))));
+            wait_until("the commit arrives", || cluster.members[0].count(Op::Commit) > 0);
             cluster.members[0].stop();
             cluster.lead(1);
             committed.join().unwrap()
@@ -206,8 +141,7 @@ fn commit_in_flight_is_resolved_after_failover() {
             }
             outcome => assert_eq!(outcome.unwrap(), CommitNumber(1), "{before_death:?}"),
         }
-        let was_settled = (1..3).any(|member| cluster.has_seen(member, |seen| matches!(seen, Seen::Settle(_))));
-        assert_eq!(was_settled, matches!(before_death, Some(Status::Committed(_))));
+        assert_eq!(cluster.members.iter().any(|member| member.count(Op::Settle) > 0), has_committed);
     }
 }
 
@@ -216,26 +150,21 @@ fn deposed_leaders_commit_is_resolved_by_successor() {
     let cluster = Cluster::led_by(0);
     let client = cluster.connect(ClientOptions::default());
     let tx = client.begin(SHORT).unwrap();
-    let (leader, next) = (Arc::clone(&cluster.shared), cluster.members[1].address().to_string());
-    cluster.script(move |state, request, _, out| match request {
-        Request::Commit(items) if leader.leader.swap(1, Ordering::SeqCst) == 0 => {
-            assert!(items.clone().all(|item| state.commit(item.tx).is_ok()));
-            reply::error(out, 0, &ErrorReply::new(ErrorCode::NotLeader, &next));
-            Verdict::Close
-        }
-        _ => Verdict::Serve,
+    let (leader, next) = (Arc::clone(&cluster.leader), cluster.members[1].address().to_owned());
+    cluster.members[0].script(Op::Commit, 1, move |call| {
+        leader.store(1, Ordering::SeqCst);
+        reply::error(call.out, 0, &ErrorReply::new(ErrorCode::NotLeader, &next));
+        Verdict::ServeAndClose
     });
     assert_eq!(tx.commit(&changes()).unwrap(), CommitNumber(1));
     assert_eq!(cluster.hellos(), [1, 1, 0]);
-    // Break the reference cycle.
-    *cluster.shared.script.lock().unwrap() = None;
 }
 
 #[test]
 fn connect_error_lists_all_members() {
     let cluster = Cluster::led_by(0);
     let client = cluster.connect(ClientOptions { attempts_max: 1, ..ClientOptions::default() });
-    cluster.members.iter().for_each(Fake::stop);
+    cluster.members.iter().for_each(ScriptedServer::stop);
     let gone =
         [client.begin(SHORT).unwrap_err(), Client::connect(cluster.addresses(), ClientOptions::default()).unwrap_err()];
     for error in gone {
@@ -250,7 +179,7 @@ fn call_fails_once_every_member_refuses() {
     let cluster = Cluster::led_by(0);
     let client = cluster.connect(ClientOptions::default());
     for member in &cluster.members {
-        member.sequencer.lock().unwrap().hello.store = SequencerId(8);
+        member.greeting().sequencer_id = SequencerId(8);
     }
     cluster.members[0].restart();
     let error = client.begin(SHORT).unwrap_err();
@@ -263,7 +192,7 @@ fn call_fails_once_every_member_refuses() {
 fn silent_leader_causes_failover() {
     let options = ClientOptions { silence_max: Duration::from_millis(50), ..ClientOptions::default() };
     let fall_silent = |cluster: &Cluster| {
-        cluster.members[0].close_gate();
+        cluster.members[0].pause();
         cluster.lead(1);
     };
     let cluster = Cluster::led_by(0);
@@ -286,10 +215,10 @@ fn slow_leader_that_answers_pings_is_kept() {
     let (silence_max, request_timeout) = (Duration::from_millis(250), Duration::from_millis(900));
     let client = cluster.connect(ClientOptions { silence_max, request_timeout, ..ClientOptions::default() });
     let tx = client.begin(SHORT).unwrap();
-    cluster.script(|_, request, _, _| if let Request::Commit(_) = request { Verdict::Done } else { Verdict::Serve });
+    cluster.members[0].on(Op::Commit, ALWAYS, Verdict::Done);
     let error = tx.commit(&changes()).unwrap_err();
     assert!(matches!(error, Error::Unknown { cause: Cause::Silent, .. }), "{error:?}");
-    assert!(cluster.has_seen(0, |seen| *seen == Seen::Other), "it was asked whether it is there");
+    assert!(cluster.members[0].count(Op::Ping) > 0, "it was asked whether it is there");
     assert_eq!(cluster.hellos(), [1, 0, 0]);
 }
 
@@ -299,11 +228,11 @@ fn any_member_lists_and_leader_changes_members() {
     let client = cluster.connect(ClientOptions::default());
     let members = client.members().unwrap();
     let leader = members.leading().unwrap();
-    assert_eq!((members.me, leader.id, leader.client.as_str()), (1, 2, &*cluster.members[1].address().to_string()));
-    cluster.script(|_, request, id, out| {
-        let Request::ChangeMembers(change) = request else { return Verdict::Serve };
+    assert_eq!((members.me, leader.id, leader.client.as_str()), (1, 2, cluster.members[1].address()));
+    cluster.members[1].script_all(|call| {
+        let Request::ChangeMembers(change) = &call.request else { return Verdict::Serve };
         let refused = Err(MembersRefusal::NotCaughtUp { behind: 5 });
-        reply::change_members(out, id, if change.id() == 3 { Ok(()) } else { refused });
+        reply::change_members(call.out, call.id, if change.id() == 3 { Ok(()) } else { refused });
         Verdict::Done
     });
     client.change_members(MembersChange::Transfer { id: 3 }).unwrap();

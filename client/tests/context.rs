@@ -1,42 +1,17 @@
 //! The transaction context: the order of calls, and the result of a failure at each step.
 //!
-//! The scenarios follow Apache Tephra's context tests, with the participants `d1` and `d2`; the rows number its
-//! scenarios. Where a Tephra participant returns false, ours declines. Rows 62 to 68 are tested with `TransactionView`
-//! in `core`. Row 61 needs a log and a restart, and is in the context tests of `kv`.
-//!
-//! | Tephra row | test |
-//! |---|---|
-//! | 69 | `commit_calls_participants_in_order` |
-//! | 70 | `failure_after_commit_is_reported_without_rollback` |
-//! | 71 | `failed_flush_rolls_back_all_and_invalidates` |
-//! | 72 | `declined_flush_invalidates` |
-//! | 73 | `failed_rollback_invalidates_and_reports_flush_error` |
-//! | 74 | `declined_flush_and_dirty_rollback_invalidate` |
-//! | 75 | `conflict_at_commit_rolls_back_all_and_aborts` |
-//! | 76 | `conflict_at_check_prevents_flush` |
-//! | 77 | `failed_rollback_invalidates_and_reports_changes_error` |
-//! | 78 | `failed_start_aborts_without_rollback` |
-//! | 79 | `participant_added_while_active_starts_and_commits` |
-//! | 80 | `participant_added_while_active_can_fail_the_commit` |
-//! | 81 | `remove_fails_while_active_or_if_absent` |
-//! | 82 | `remove_succeeds_after_failed_finish` |
-//! | 83 | `panic_in_name_keeps_the_original_error` |
+//! The scenarios follow Apache Tephra's tests of contexts and executors, which `verify/TESTS.md` numbers. Where a Tephra
+//! participant returns false, ours declines.
 
 use std::error::Error as _;
 use std::sync::Arc;
 
 use crate::double::*;
+use crate::support::ASKED;
 use seriatim_client::*;
 use seriatim_core::*;
 
-const STARTED: &str = "begin, d1 start, d2 start";
 const CHECKED: &str = "d1 changes, d2 changes, can commit";
-const FLUSHED: &str = "d1 flush, d2 flush";
-const ROLLED_BACK: &str = "d1 rollback, d2 rollback";
-
-fn plan() -> Plan {
-    Plan::default()
-}
 
 /// Starts and finishes, with nothing done in between.
 fn finish(harness: &Harness) -> Result<Committed, ContextError> {
@@ -47,6 +22,14 @@ fn finish(harness: &Harness) -> Result<Committed, ContextError> {
     finished
 }
 
+/// The failures of a context and of an executor whose `d1` follows this plan. The executor must not retry.
+fn failures(plan: Plan) -> [(Harness, ContextError); 2] {
+    let [by_hand, executed] = [plan; 2].map(Harness::planned);
+    let (error, gave_up) = (finish(&by_hand).unwrap_err(), executed.executor().execute(|_| Ok(())).unwrap_err());
+    assert_eq!(gave_up.attempts, 1);
+    [(by_hand, error), (executed, gave_up.last)]
+}
+
 fn is_committed(status: Status) -> bool {
     matches!(status, Status::Committed(_))
 }
@@ -55,11 +38,8 @@ fn is_committed(status: Status) -> bool {
 fn commit_calls_participants_in_order() {
     let harness = Harness::new();
     let committed = finish(&harness).unwrap();
-    assert_eq!(
-        harness.journal.take_text(),
-        format!("{STARTED}, {CHECKED}, {FLUSHED}, commit checked, d1 after, d2 after")
-    );
-    assert_eq!(harness.service.status(committed.tx), Status::Committed(committed.csn));
+    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, {FLUSHED}, commit checked, {AFTER}"));
+    assert_eq!(harness.sequencer.status(committed.tx), Status::Committed(committed.csn));
     assert!(!committed.settled);
     // The keys of both participants were sent as hashes.
     let ids = harness.service.submitted();
@@ -79,61 +59,52 @@ fn failure_after_commit_is_reported_without_rollback() {
         [(Step::AfterCommit, "after, too".into())]
     );
     assert!(harness.journal.take_text().ends_with("commit checked, d1 after, d2 after"));
-    assert!(matches!(error.state(), TransactionState::Committed(_)) && is_committed(harness.service.last_status()));
+    assert!(matches!(error.state(), TransactionState::Committed(_)) && is_committed(harness.sequencer.last_status()));
     assert!(!error.is_retryable() && !error.ended_without_commit());
 }
 
 #[test]
 fn failed_flush_rolls_back_all_and_invalidates() {
-    let harness = Harness::planned(Plan { flush: Act::Fail("flush"), ..plan() });
-    let error = finish(&harness).unwrap_err();
-    assert_eq!(step_and_message(error.failure()), (Step::Flush, "flush".into()));
-    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
-    assert_eq!(
-        (error.state(), harness.service.last_status()),
-        (TransactionState::Invalidated, Status::Invalid(InvalidCause::Asked))
-    );
-    assert!(error.suppressed().is_empty() && !error.is_retryable());
-    assert_eq!(error.to_string(), "participant d1: flush failed: flush");
-    assert_eq!(error.failure().source().unwrap().to_string(), "flush");
+    for (harness, error) in failures(Plan { flush: Act::Fail("flush"), ..plan() }) {
+        assert_eq!(step_and_message(error.failure()), (Step::Flush, "flush".into()));
+        assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
+        assert_eq!((error.state(), harness.sequencer.last_status()), (TransactionState::Invalidated, ASKED));
+        assert!(error.suppressed().is_empty() && !error.is_retryable());
+        assert_eq!(error.to_string(), "participant d1: flush failed: flush");
+        assert_eq!(error.failure().source().unwrap().to_string(), "flush");
+    }
 }
 
 #[test]
 fn declined_flush_invalidates() {
-    let harness = Harness::planned(Plan { flush: Act::Decline, ..plan() });
-    let error = finish(&harness).unwrap_err();
-    assert!(error.failure().source().unwrap().is::<Declined>());
-    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
-    assert_eq!(
-        (error.state(), harness.service.last_status()),
-        (TransactionState::Invalidated, Status::Invalid(InvalidCause::Asked))
-    );
+    for (harness, error) in failures(Plan { flush: Act::Decline, ..plan() }) {
+        assert!(error.failure().source().unwrap().is::<Declined>());
+        assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
+        assert_eq!((error.state(), harness.sequencer.last_status()), (TransactionState::Invalidated, ASKED));
+    }
 }
 
 #[test]
 fn failed_rollback_invalidates_and_reports_flush_error() {
-    let harness = Harness::planned(Plan { flush: Act::Fail("flush"), rollback: Act::Fail("rollback"), ..plan() });
-    let error = finish(&harness).unwrap_err();
-    assert_eq!(step_and_message(error.failure()), (Step::Flush, "flush".into()));
-    assert_eq!(
-        error.suppressed().iter().map(step_and_message).collect::<Vec<_>>(),
-        [(Step::Rollback, "rollback".into())]
-    );
-    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
-    assert_eq!(
-        (error.state(), harness.service.last_status()),
-        (TransactionState::Invalidated, Status::Invalid(InvalidCause::Asked))
-    );
+    for (harness, error) in failures(Plan { flush: Act::Fail("flush"), rollback: Act::Fail("rollback"), ..plan() }) {
+        assert_eq!(step_and_message(error.failure()), (Step::Flush, "flush".into()));
+        assert_eq!(
+            error.suppressed().iter().map(step_and_message).collect::<Vec<_>>(),
+            [(Step::Rollback, "rollback".into())]
+        );
+        assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
+        assert_eq!((error.state(), harness.sequencer.last_status()), (TransactionState::Invalidated, ASKED));
+    }
 }
 
 #[test]
 fn declined_flush_and_dirty_rollback_invalidate() {
-    let harness = Harness::planned(Plan { flush: Act::Decline, rollback: Act::Decline, ..plan() });
-    let error = finish(&harness).unwrap_err();
-    assert!(error.failure().source().unwrap().is::<Declined>());
-    assert!(matches!(error.suppressed(), [Failure::Dirty { name }] if name == "d1"));
-    assert!(harness.journal.take_text().ends_with(&format!("{ROLLED_BACK}, invalidate")));
-    assert_eq!(error.state(), TransactionState::Invalidated);
+    for (harness, error) in failures(Plan { flush: Act::Decline, rollback: Act::Decline, ..plan() }) {
+        assert!(error.failure().source().unwrap().is::<Declined>());
+        assert!(matches!(error.suppressed(), [Failure::Dirty { name }] if name == "d1"));
+        assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
+        assert_eq!(error.state(), TransactionState::Invalidated);
+    }
 }
 
 #[test]
@@ -147,7 +118,7 @@ fn conflict_at_commit_rolls_back_all_and_aborts() {
         harness.journal.take_text(),
         format!("{STARTED}, {CHECKED}, {FLUSHED}, commit checked, {ROLLED_BACK}, abort")
     );
-    assert_eq!((error.state(), harness.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((error.state(), harness.sequencer.last_status()), (TransactionState::Aborted, Status::Aborted));
 }
 
 #[test]
@@ -158,16 +129,17 @@ fn conflict_at_check_prevents_flush() {
     assert_eq!(error.conflict().unwrap().step, Step::CanCommit);
     assert!(error.is_conflict());
     assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, {ROLLED_BACK}, abort"));
-    assert_eq!((error.state(), harness.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((error.state(), harness.sequencer.last_status()), (TransactionState::Aborted, Status::Aborted));
 }
 
 #[test]
 fn failed_rollback_invalidates_and_reports_changes_error() {
-    let harness = Harness::planned(Plan { changes: Act::Fail("changes"), rollback: Act::Fail("rollback"), ..plan() });
-    let error = finish(&harness).unwrap_err();
-    assert_eq!(step_and_message(error.failure()), (Step::Changes, "changes".into()));
-    assert_eq!(harness.journal.take_text(), format!("{STARTED}, d1 changes, {ROLLED_BACK}, invalidate"));
-    assert_eq!(error.state(), TransactionState::Invalidated);
+    for (harness, error) in failures(Plan { changes: Act::Fail("changes"), rollback: Act::Fail("rollback"), ..plan() })
+    {
+        assert_eq!(step_and_message(error.failure()), (Step::Changes, "changes".into()));
+        assert_eq!(harness.journal.take_text(), format!("{STARTED}, d1 changes, {ROLLED_BACK}, invalidate"));
+        assert_eq!(error.state(), TransactionState::Invalidated);
+    }
 }
 
 #[test]
@@ -178,7 +150,7 @@ fn failed_start_aborts_without_rollback() {
     assert_eq!(step_and_message(error.failure()), (Step::Start, "start".into()));
     assert!(context.current().is_none());
     assert_eq!(harness.journal.take_text(), "begin, d1 start, abort");
-    assert_eq!((error.state(), harness.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((error.state(), harness.sequencer.last_status()), (TransactionState::Aborted, Status::Aborted));
 }
 
 #[test]
@@ -190,11 +162,8 @@ fn participant_added_while_active_starts_and_commits() {
     assert_eq!(harness.d2.view().id(), tx);
     assert!(!context.add(harness.d2.clone()).unwrap(), "it takes part once");
     context.finish().unwrap();
-    assert_eq!(
-        harness.journal.take_text(),
-        format!("{STARTED}, {CHECKED}, {FLUSHED}, commit checked, d1 after, d2 after")
-    );
-    assert!(is_committed(harness.service.status(tx)));
+    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, {FLUSHED}, commit checked, {AFTER}"));
+    assert!(is_committed(harness.sequencer.status(tx)));
 }
 
 #[test]
@@ -222,18 +191,17 @@ fn remove_fails_while_active_or_if_absent() {
     context.finish().unwrap();
     assert!(context.remove(&d1).unwrap() && !context.remove(&d1).unwrap());
     assert!(!context.remove(&d2).unwrap());
-    assert!(is_committed(harness.service.status(tx)));
+    assert!(is_committed(harness.sequencer.status(tx)));
 }
 
 #[test]
 fn remove_succeeds_after_failed_finish() {
     let harness = Harness::planned(Plan { flush: Act::Fail("flush"), ..plan() });
     let [d1, _] = harness.participants();
-    let mut context = harness.context();
-    context.start(StartOptions::default()).unwrap();
+    let mut context = harness.started(StartOptions::default());
     context.finish().unwrap_err();
     assert!(context.remove(&d1).unwrap());
-    assert_eq!(harness.service.last_status(), Status::Invalid(InvalidCause::Asked));
+    assert_eq!(harness.sequencer.last_status(), ASKED);
     context.start(StartOptions::default()).unwrap();
     context.finish().unwrap();
 }

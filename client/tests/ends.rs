@@ -6,23 +6,23 @@ use std::time::Duration;
 use std::{io, thread};
 
 use crate::double::{Harness, TestClock};
-use crate::fake::Fake;
+use crate::support::*;
 use seriatim_client::{
-    AsyncClient, AsyncTx, BoxError, Client, ClientOptions, Error, Retries, StartOptions, TransactionContext,
-    TransactionState,
+    AsyncClient, AsyncTx, BoxError, ClientOptions, Error, Retries, StartOptions, TransactionContext, TransactionState,
 };
 use seriatim_core::*;
-use seriatim_kit::wait_until;
+use seriatim_kit::{ScriptedServer, wait_until};
 
-fn connect(fake: &Fake) -> Client {
-    Client::connect(fake.address(), ClientOptions::default()).unwrap()
+fn without_snapshot_age() -> ScriptedServer {
+    let server = ScriptedServer::tcp();
+    server.greeting().limits.snapshot_age_ms = 0;
+    server
 }
 
 #[test]
 fn withheld_pointer_fits_an_i64_and_names_its_transaction() {
-    let fake = Fake::tcp();
-    let client = connect(&fake);
-    let tx = client.begin(BeginOptions::default()).unwrap();
+    let (_server, client) = connected();
+    let tx = client.begin(SHORT).unwrap();
     let csn = tx.commit(&ChangeSet::default()).unwrap();
     assert!((1 << 62..=WritePointer::MAX.0).contains(&tx.write_pointer().0));
     assert_eq!(client.status(tx.write_pointer()).unwrap(), Status::Committed(csn));
@@ -30,9 +30,8 @@ fn withheld_pointer_fits_an_i64_and_names_its_transaction() {
 
 #[test]
 fn abort_by_id_after_a_withheld_pointer_only_settles() {
-    let fake = Fake::tcp();
-    let client = connect(&fake);
-    let tx = client.begin(BeginOptions { timeout_ms: Some(1_000), ..BeginOptions::default() }).unwrap();
+    let (_server, client) = connected();
+    let tx = client.begin(BeginOptions { timeout_ms: Some(1_000), ..SHORT }).unwrap();
     assert_eq!(tx.write_pointer(), tx.id());
     wait_until("its deadline passes", || tx.write_pointer() != tx.id());
     assert!(matches!(client.abort(tx.id()).unwrap(), Status::Invalid(_)));
@@ -40,12 +39,11 @@ fn abort_by_id_after_a_withheld_pointer_only_settles() {
 
 #[test]
 fn leaving_an_ended_transaction_open_withholds_its_pointer() {
-    let fake = Fake::tcp();
-    let client = connect(&fake);
-    let tx = client.begin(BeginOptions { timeout_ms: Some(1), ..BeginOptions::default() }).unwrap();
+    let (_server, client) = connected();
+    let tx = client.begin(BeginOptions { timeout_ms: Some(1), ..SHORT }).unwrap();
     wait_until("its deadline passes", || tx.write_pointer() != tx.id());
     assert_eq!(tx.write_pointer(), tx.leave_open());
-    let untouched = client.begin(BeginOptions { timeout_ms: Some(1), ..BeginOptions::default() }).unwrap();
+    let untouched = client.begin(BeginOptions { timeout_ms: Some(1), ..SHORT }).unwrap();
     let begun = std::time::Instant::now();
     wait_until("its deadline passes", || begun.elapsed().as_millis() > 1);
     assert_eq!(untouched.id(), untouched.leave_open(), "the caller names it by this from now on");
@@ -53,15 +51,14 @@ fn leaving_an_ended_transaction_open_withholds_its_pointer() {
 
 #[test]
 fn greater_snapshot_age_revives_no_snapshot() {
-    let fake = Fake::tcp();
-    fake.sequencer.lock().unwrap().hello.limits.snapshot_age_ms = 0;
-    let client = connect(&fake);
-    let tx = client.begin(BeginOptions::default()).unwrap();
+    let server = without_snapshot_age();
+    let client = connect(&server);
+    let tx = client.begin(SHORT).unwrap();
     tx.abort().unwrap();
     let mut context = TransactionContext::new(Arc::new(client.clone()), []);
     client.invalidate(context.start(StartOptions::default()).unwrap().id()).unwrap();
-    fake.sequencer.lock().unwrap().hello.limits.snapshot_age_ms = 60_000;
-    fake.restart();
+    server.greeting().limits.snapshot_age_ms = 60_000;
+    server.restart();
     wait_until("it has reconnected", || client.ping().is_ok() && client.hello().limits.snapshot_age_ms > 0);
     assert!(matches!(tx.sees(WritePointer(1)), Err(Error::SnapshotTooOld { .. })));
     assert!(format!("{:?}", context.abort()).contains("SnapshotTooOld"));
@@ -69,10 +66,9 @@ fn greater_snapshot_age_revives_no_snapshot() {
 
 #[test]
 fn check_reads_reports_an_end_by_somebody_else() {
-    let fake = Fake::tcp();
-    fake.sequencer.lock().unwrap().hello.limits.snapshot_age_ms = 0;
-    let client = connect(&fake);
-    let tx = client.begin(BeginOptions::default()).unwrap();
+    let server = without_snapshot_age();
+    let client = connect(&server);
+    let tx = client.begin(SHORT).unwrap();
     tx.check_reads().unwrap();
     client.invalidate(tx.id()).unwrap();
     assert!(matches!(tx.check_reads(), Err(Error::SnapshotTooOld { .. })));
@@ -84,9 +80,8 @@ fn panics(read: impl FnOnce() -> bool) -> bool {
 
 #[test]
 fn is_visible_panics_where_sees_fails() {
-    let fake = Fake::tcp();
-    fake.sequencer.lock().unwrap().hello.limits.snapshot_age_ms = 0;
-    let tx = connect(&fake).begin(BeginOptions::default()).unwrap();
+    let server = without_snapshot_age();
+    let tx = connect(&server).begin(SHORT).unwrap();
     assert!(tx.is_visible(tx.id()));
     tx.abort().unwrap();
     assert!(panics(|| tx.is_visible(tx.id())));
@@ -94,10 +89,9 @@ fn is_visible_panics_where_sees_fails() {
 
 #[test]
 fn is_visible_panics_only_after_an_async_run() {
-    let fake = Fake::tcp();
-    fake.sequencer.lock().unwrap().hello.limits.snapshot_age_ms = 0;
+    let server = without_snapshot_age();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    let client = runtime.block_on(AsyncClient::connect(fake.address(), ClientOptions::default())).unwrap();
+    let client = runtime.block_on(AsyncClient::connect(server.address(), ClientOptions::default())).unwrap();
     let kept = std::sync::OnceLock::new();
     let read = async |tx: AsyncTx| {
         wait_until("its deadline passes", || tx.sees(tx.id()).is_err());
@@ -105,7 +99,7 @@ fn is_visible_panics_only_after_an_async_run() {
         assert!(kept.get_or_init(|| tx.clone()).is_visible(tx.id()));
         Err::<((), ChangeSet), _>(Error::OtherWrites { tx: tx.id() })
     };
-    let options = BeginOptions { timeout_ms: Some(1), ..BeginOptions::default() };
+    let options = BeginOptions { timeout_ms: Some(1), ..SHORT };
     let error = runtime.block_on(client.run_with(options, Retries::default(), read)).unwrap_err();
     assert!(matches!(error, Error::SnapshotTooOld { .. }), "{error}");
     assert!(panics(|| kept.get().unwrap().is_visible(WritePointer(1))));
@@ -154,8 +148,8 @@ fn pointer_withheld_by_a_view_allows_no_commit() {
 
 #[test]
 fn pointer_withheld_by_a_view_allows_no_abort_by_id() {
-    let (fake, clock) = (Fake::tcp(), TestClock::new());
-    let client = Arc::new(connect(&fake));
+    let (server, clock) = (ScriptedServer::tcp(), TestClock::new());
+    let client = Arc::new(connect(&server));
     let mut context = TransactionContext::new(client.clone(), []).with_clock(clock.clone());
     let view = context.start(StartOptions::default()).unwrap().clone();
     view.write_pointer();
@@ -172,7 +166,7 @@ fn taken_pointer_without_participants_invalidates() {
         let mut context = TransactionContext::new(harness.service.clone(), []);
         context.start(StartOptions::default()).unwrap().write_pointer();
         end(context);
-        assert!(matches!(harness.service.last_status(), Status::Invalid(_)));
+        assert!(matches!(harness.sequencer.last_status(), Status::Invalid(_)));
     }
 }
 

@@ -1,24 +1,8 @@
 //! Retries and pauses of the executor, on a manual clock.
 //!
-//! The scenarios follow Apache Tephra's executor tests, which square a number; the rows number its scenarios.
-//!
-//! | Tephra row | test |
-//! |---|---|
-//! | 84 | `success_returns_the_value_and_its_commit` |
-//! | 85 | `failure_after_commit_is_never_retried` |
-//! | 86 | `failed_flush_invalidates_without_retry` |
-//! | 87 | `declined_flush_is_not_retried` |
-//! | 88 | `a_failed_flush_and_a_failed_rollback_invalidate` |
-//! | 89 | `declined_flush_and_dirty_rollback_invalidate` |
-//! | 90 | `repeated_conflicts_stop_after_twenty_retries` |
-//! | 91 | `two_conflicts_are_retried_by_default` |
-//! | 92 | `conflict_at_commit_fails_if_retries_are_off` |
-//! | 93 | `conflict_at_check_fails_if_retries_are_off` |
-//! | 94 | `failed_changes_and_a_failed_rollback_invalidate` |
-//! | 95 | `a_failed_closure_and_a_dirty_rollback_invalidate` |
-//! | 96 | `a_failed_start_aborts_and_runs_no_closure` |
+//! The scenarios follow Apache Tephra's executor tests, which square a number. Those of failed participants are in
+//! `context.rs`.
 
-use std::error::Error as _;
 use std::time::Duration;
 
 use crate::double::*;
@@ -27,12 +11,6 @@ use seriatim_core::{BeginError, BeginOptions, CommitError, Full, Kind, Status, W
 
 const ONCE: &str = "begin, d1 start, d2 start, d1 changes, d2 changes, can commit, d1 flush, d2 flush, commit checked";
 const CHECKED: &str = "begin, d1 start, d2 start, d1 changes, d2 changes, can commit";
-const AFTER: &str = "d1 after, d2 after";
-const ROLLED_BACK: &str = "d1 rollback, d2 rollback";
-
-fn plan() -> Plan {
-    Plan::default()
-}
 
 fn square(harness: &Harness) -> Result<Executed<u32>, ExecuteError> {
     square_with(harness.executor())
@@ -53,7 +31,7 @@ fn success_returns_the_value_and_its_commit() {
     let executed = square(&harness).unwrap();
     assert_eq!((executed.value, executed.attempts), (100, 1));
     assert_eq!(harness.journal.take_text(), format!("{ONCE}, {AFTER}"));
-    assert_eq!(harness.service.status(executed.committed.tx), Status::Committed(executed.committed.csn));
+    assert_eq!(harness.sequencer.status(executed.committed.tx), Status::Committed(executed.committed.csn));
     assert!(harness.clock.slept().is_empty());
 }
 
@@ -69,42 +47,6 @@ fn failure_after_commit_is_never_retried() {
 }
 
 #[test]
-fn failed_flush_invalidates_without_retry() {
-    let harness = Harness::planned(Plan { flush: Act::Fail("flush"), ..plan() });
-    let gave_up = square(&harness).unwrap_err();
-    assert_eq!((gave_up.attempts, step_and_message(gave_up.last.failure())), (1, (Step::Flush, "flush".into())));
-    assert_eq!(gave_up.last.state(), TransactionState::Invalidated);
-    assert_eq!(harness.journal.take_text(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
-}
-
-#[test]
-fn declined_flush_is_not_retried() {
-    let harness = Harness::planned(Plan { flush: Act::Decline, ..plan() });
-    let gave_up = square(&harness).unwrap_err();
-    assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::Invalidated));
-    assert!(gave_up.last.failure().source().unwrap().is::<Declined>());
-    assert_eq!(harness.journal.take_text(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
-}
-
-#[test]
-fn a_failed_flush_and_a_failed_rollback_invalidate() {
-    let harness = Harness::planned(Plan { flush: Act::Fail("flush"), rollback: Act::Fail("rollback"), ..plan() });
-    let gave_up = square(&harness).unwrap_err();
-    assert_eq!(step_and_message(gave_up.last.failure()), (Step::Flush, "flush".into()));
-    assert_eq!(gave_up.last.state(), TransactionState::Invalidated);
-    assert_eq!(harness.journal.take_text(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
-}
-
-#[test]
-fn declined_flush_and_dirty_rollback_invalidate() {
-    let harness = Harness::planned(Plan { flush: Act::Decline, rollback: Act::Decline, ..plan() });
-    let gave_up = square(&harness).unwrap_err();
-    assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::Invalidated));
-    assert!(gave_up.last.failure().source().unwrap().is::<Declined>());
-    assert_eq!(harness.journal.take_text(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
-}
-
-#[test]
 fn repeated_conflicts_stop_after_twenty_retries() {
     let harness = Harness::new();
     conflicts(&harness, 1000);
@@ -112,7 +54,7 @@ fn repeated_conflicts_stop_after_twenty_retries() {
     assert_eq!(gave_up.attempts, 21);
     // The last failure is there, typed, with its own transaction.
     assert_eq!(gave_up.last.conflict().unwrap().tx, WritePointer(120));
-    assert_eq!((gave_up.last.state(), harness.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((gave_up.last.state(), harness.sequencer.last_status()), (TransactionState::Aborted, Status::Aborted));
     assert_eq!(
         gave_up.to_string(),
         "gave up after 21 attempts: transaction 120 conflicts on change ID 0x0000000000000001 with commit 7 (transaction 50)"
@@ -133,7 +75,7 @@ fn two_conflicts_are_retried_by_default() {
     assert_eq!((executed.value, executed.attempts), (100, 3));
     let refused = format!("{ONCE}, {ROLLED_BACK}, abort");
     assert_eq!(harness.journal.take_text(), format!("{refused}, {refused}, {ONCE}, {AFTER}"));
-    assert!(matches!(harness.service.last_status(), Status::Committed(_)));
+    assert!(matches!(harness.sequencer.last_status(), Status::Committed(_)));
     assert_eq!(harness.clock.slept().len(), 2);
 }
 
@@ -144,7 +86,7 @@ fn conflict_at_commit_fails_if_retries_are_off() {
     let gave_up = square_with(harness.executor().with_retries(Retries::none())).unwrap_err();
     assert!(gave_up.last.is_conflict() && gave_up.attempts == 1);
     assert_eq!(harness.journal.take_text(), format!("{ONCE}, {ROLLED_BACK}, abort"));
-    assert_eq!(harness.service.last_status(), Status::Aborted);
+    assert_eq!(harness.sequencer.last_status(), Status::Aborted);
 }
 
 #[test]
@@ -154,18 +96,6 @@ fn conflict_at_check_fails_if_retries_are_off() {
     let gave_up = square_with(harness.executor().with_retries(Retries::none())).unwrap_err();
     assert_eq!(gave_up.last.conflict().unwrap().step, Step::CanCommit);
     assert_eq!(harness.journal.take_text(), format!("{CHECKED}, {ROLLED_BACK}, abort"));
-}
-
-#[test]
-fn failed_changes_and_a_failed_rollback_invalidate() {
-    let harness = Harness::planned(Plan { changes: Act::Fail("changes"), rollback: Act::Fail("rollback"), ..plan() });
-    let gave_up = square(&harness).unwrap_err();
-    assert_eq!(step_and_message(gave_up.last.failure()), (Step::Changes, "changes".into()));
-    assert_eq!(gave_up.last.state(), TransactionState::Invalidated);
-    assert_eq!(
-        harness.journal.take_text(),
-        format!("begin, d1 start, d2 start, d1 changes, {ROLLED_BACK}, invalidate")
-    );
 }
 
 #[test]
@@ -184,7 +114,7 @@ fn a_failed_start_aborts_and_runs_no_closure() {
     let gave_up = harness.executor().execute(|_| -> Result<(), BoxError> { panic!("it was run") }).unwrap_err();
     assert_eq!(step_and_message(gave_up.last.failure()), (Step::Start, "start".into()));
     assert_eq!(
-        (harness.journal.take_text().as_str(), harness.service.last_status()),
+        (harness.journal.take_text().as_str(), harness.sequencer.last_status()),
         ("begin, d1 start, abort", Status::Aborted)
     );
 }

@@ -1,78 +1,46 @@
 //! Reported outcomes stay correct when connections, replies and servers are lost.
 
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use crate::fake::{Fake, Seen, Sequencer, Verdict};
-use seriatim_client::{Cause, Client, ClientOptions, Error, Outcome, ProtocolError};
+use crate::support::*;
+use seriatim_client::{Cause, Client, ClientOptions, Error, Outcome, ProtocolError, Tx};
 use seriatim_core::*;
-use seriatim_kit::wait_until;
+use seriatim_kit::{ALWAYS, ScriptedServer, Verdict, wait_until};
 use seriatim_wire::*;
 
-const SHORT: BeginOptions = BeginOptions { kind: Kind::Short, timeout_ms: None, deferred: false, detached: false };
-
-fn changes() -> ChangeSet {
-    ChangeSet::of_writes([b"k".as_slice()])
+/// A server, and a transaction whose commit will meet this verdict.
+fn about_to_commit(times: u32, verdict: Verdict) -> (ScriptedServer, Tx) {
+    let (server, client) = connected();
+    server.on(Op::Commit, times, verdict);
+    (server, client.begin(SHORT).unwrap())
 }
 
-fn connect(fake: &Fake) -> Client {
-    Client::connect(fake.address(), ClientOptions::default()).unwrap()
-}
-
-/// Does `what` with the first `times` requests that `of` picks.
-fn first(
-    times: u32,
-    of: fn(&Request<'_>) -> bool,
-    mut what: impl FnMut(&mut Sequencer, &Request<'_>) -> Verdict + Send + 'static,
-) -> impl FnMut(&mut Sequencer, &Request<'_>, u64, &mut Vec<u8>) -> Verdict + Send + 'static {
-    let left = AtomicU32::new(times);
-    move |sequencer, request, _, _| {
-        if of(request) && left.load(Ordering::SeqCst) > 0 {
-            left.fetch_sub(1, Ordering::SeqCst);
-            return what(sequencer, request);
-        }
-        Verdict::Serve
-    }
-}
-
-fn is_commit(request: &Request<'_>) -> bool {
-    matches!(request, Request::Commit(_))
-}
-
-fn hellos(fake: &Fake) -> Vec<u64> {
-    fake.seen().iter().filter_map(|s| if let Seen::Hello { session } = s { Some(*session) } else { None }).collect()
+/// A server, and a client whose calls time out soon.
+fn hasty() -> (ScriptedServer, Client) {
+    connected_with(ClientOptions { request_timeout: Duration::from_millis(100), ..ClientOptions::default() })
 }
 
 #[test]
 fn lost_commit_reply_resolves_as_committed() {
-    let fake = Fake::with(first(1, is_commit, |_, _| Verdict::ServeAndClose));
-    let client = connect(&fake);
-    let tx = client.begin(SHORT).unwrap();
+    let (server, tx) = about_to_commit(1, Verdict::ServeAndClose);
     assert_eq!(tx.commit(&changes()).unwrap(), CommitNumber(1));
-    assert_eq!(fake.status_of(tx.id()), Status::Committed(CommitNumber(1)));
-    let hellos = hellos(&fake);
+    assert_eq!(server.sequencer.status(tx.id()), Status::Committed(CommitNumber(1)));
+    let hellos = server.requests(|request| if let Request::Hello(it) = request { Some(it.session) } else { None });
     assert!(hellos.len() == 2 && hellos[0] == hellos[1], "the same session comes back: {hellos:?}");
 }
 
 #[test]
 fn lost_commit_request_is_resent() {
-    let fake = Fake::with(first(3, is_commit, |_, _| Verdict::Close));
-    let client = connect(&fake);
-    let tx = client.begin(SHORT).unwrap();
+    let (server, tx) = about_to_commit(3, Verdict::Close);
     assert_eq!(tx.commit(&changes()).unwrap(), CommitNumber(1));
-    assert_eq!(hellos(&fake).len(), 4);
+    assert_eq!(server.count(Op::Hello), 4);
 }
 
 #[test]
 fn lost_refusal_resolves_as_not_committed() {
     for ended in [Status::Refused, Status::Aborted, Status::Invalid(InvalidCause::Disconnected)] {
-        let fake = Fake::with(first(1, is_commit, move |sequencer, request| {
-            let Request::Commit(items) = request else { unreachable!() };
-            sequencer.status.extend(items.clone().map(|item| (item.tx, ended)));
-            Verdict::Close
-        }));
-        let client = connect(&fake);
-        let tx = client.begin(SHORT).unwrap();
+        let (server, tx) = about_to_commit(1, Verdict::Close);
+        server.sequencer.another_ends(tx.id(), ended);
         let error = tx.commit(&changes()).unwrap_err();
         assert!(matches!(error, Error::NotCommitted { ended: how, .. } if how == ended), "{error:?}");
         assert!(error.outcome() == Outcome::NotCommitted && error.is_retryable());
@@ -82,58 +50,37 @@ fn lost_refusal_resolves_as_not_committed() {
 #[test]
 fn inconclusive_resend_is_settled() {
     // The resent commit meets an overload. The first may still arrive, so the client has to settle.
-    let commits = AtomicU32::new(0);
-    let fake = Fake::with(move |_, request, id, out| match request {
-        Request::Commit(_) if commits.fetch_add(1, Ordering::SeqCst) == 0 => Verdict::Close,
-        Request::Commit(_) => {
-            reply::commit(out, id, [Err(CommitError::Overloaded(Full::EventRing))]);
-            Verdict::Done
-        }
-        _ => Verdict::Serve,
-    });
-    let client = connect(&fake);
-    let tx = client.begin(SHORT).unwrap();
+    let (server, tx) = about_to_commit(1, Verdict::Close);
+    server.on(Op::Commit, ALWAYS, Verdict::Overloaded(Full::EventRing));
     let error = tx.commit(&changes()).unwrap_err();
     let settled = Status::Invalid(InvalidCause::Settled);
     assert!(matches!(error, Error::NotCommitted { ended, .. } if ended == settled), "{error:?}");
-    assert_eq!(fake.status_of(tx.id()), settled);
-    assert!(fake.seen().contains(&Seen::Settle(vec![tx.id()])));
+    assert_eq!(server.sequencer.status(tx.id()), settled);
+    assert_eq!(server.count(Op::Settle), 1);
 }
 
 #[test]
 fn commit_timed_out_in_queue_may_still_succeed() {
-    let fake = Fake::tcp();
-    let tx = connect(&fake).begin(SHORT).unwrap().leave_open();
+    let server = ScriptedServer::tcp();
+    let tx = connect(&server).begin(SHORT).unwrap().leave_open();
     let hasty = ClientOptions { request_timeout: Duration::ZERO, ..ClientOptions::default() };
-    let error = Client::connect(fake.address(), hasty).unwrap().commit(tx, &changes()).unwrap_err();
+    let error = connect_with(&server, hasty).commit(tx, &changes()).unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown, "{error:?}");
-    wait_until("the commit arrives", || fake.status_of(tx) == Status::Committed(CommitNumber(1)));
+    wait_until("the commit arrives", || server.sequencer.status(tx) == Status::Committed(CommitNumber(1)));
 }
 
 #[test]
 fn first_commit_under_overload_is_undecided() {
-    let fake = Fake::with(|_, request, id, out| match request {
-        Request::Commit(_) => {
-            reply::commit(out, id, [Err(CommitError::Overloaded(Full::EventRing))]);
-            Verdict::Done
-        }
-        _ => Verdict::Serve,
-    });
-    let client = connect(&fake);
-    let tx = client.begin(SHORT).unwrap();
+    let (server, tx) = about_to_commit(ALWAYS, Verdict::Overloaded(Full::EventRing));
     let error = tx.commit(&changes()).unwrap_err();
     assert!(error.outcome() == Outcome::Undecided && error.is_retryable());
-    assert!(!fake.seen().iter().any(|s| matches!(s, Seen::Settle(_))));
+    assert_eq!(server.count(Op::Settle), 0);
 }
 
 #[test]
 fn forgotten_outcome_stays_unknown() {
-    let fake = Fake::with(first(1, is_commit, |sequencer, _| {
-        sequencer.status.clear();
-        Verdict::Close
-    }));
-    let client = connect(&fake);
-    let tx = client.begin(SHORT).unwrap();
+    let (server, tx) = about_to_commit(1, Verdict::Close);
+    server.sequencer.another_ends(tx.id(), Status::Forgotten);
     let error = tx.commit(&changes()).unwrap_err();
     assert!(matches!(error, Error::Unknown { cause: Cause::Forgotten, .. }), "{error:?}");
     assert!(error.outcome() == Outcome::Unknown && !error.is_retryable());
@@ -141,15 +88,14 @@ fn forgotten_outcome_stays_unknown() {
 
 #[test]
 fn commit_to_dead_server_is_unknown_only_if_sent() {
-    let fake = Fake::with(first(1, is_commit, |_, _| Verdict::Close));
-    let options = ClientOptions { attempts_max: 3, ..ClientOptions::default() };
-    let client = Client::connect(fake.address(), options).unwrap();
+    let (server, client) = connected_with(ClientOptions { attempts_max: 3, ..ClientOptions::default() });
+    server.on(Op::Commit, 1, Verdict::Close);
     let (one, two) = (client.begin(SHORT).unwrap(), client.begin(SHORT).unwrap());
     // Gone for good, once the commit has been read.
     let down = std::thread::scope(|scope| {
         let stopped = scope.spawn(|| {
-            wait_until("the commit has been read", || fake.seen().iter().any(|s| matches!(s, Seen::Commit(_))));
-            fake.stop();
+            wait_until("the commit has been read", || server.count(Op::Commit) > 0);
+            server.stop();
         });
         // The resend races with the shutdown. Both results are correct.
         let outcome = one.commit(&changes());
@@ -158,7 +104,7 @@ fn commit_to_dead_server_is_unknown_only_if_sent() {
     });
     match down {
         Err(error) => assert!(matches!(error, Error::Unknown { .. }) && !error.is_retryable(), "{error:?}"),
-        Ok(csn) => assert_eq!(fake.status_of(one.id()), Status::Committed(csn)),
+        Ok(csn) => assert_eq!(server.sequencer.status(one.id()), Status::Committed(csn)),
     }
     let lost = client.ping().unwrap_err();
     assert!(matches!(lost, Error::Connect { .. } | Error::Lost(_)), "{lost:?}");
@@ -169,10 +115,8 @@ fn commit_to_dead_server_is_unknown_only_if_sent() {
 
 #[test]
 fn waiting_callers_share_a_connect_failure() {
-    let fake = Fake::tcp();
-    let client =
-        Client::connect(fake.address(), ClientOptions { attempts_max: 4, ..ClientOptions::default() }).unwrap();
-    fake.stop();
+    let (server, client) = connected_with(ClientOptions { attempts_max: 4, ..ClientOptions::default() });
+    server.stop();
     std::thread::scope(|scope| {
         let callers: Vec<_> = (0..12).map(|_| scope.spawn(|| client.begin(SHORT))).collect();
         for caller in callers {
@@ -185,20 +129,11 @@ fn waiting_callers_share_a_connect_failure() {
 #[test]
 fn request_is_resent_after_shutdown_reply() {
     for code in [ErrorCode::ShuttingDown, ErrorCode::LogFailed] {
-        let left = AtomicU32::new(2);
-        let fake = Fake::with(move |_, request, id, out| {
-            let picked = matches!(request, Request::Begin(_) | Request::Commit(_));
-            if picked && left.load(Ordering::SeqCst) > 0 {
-                left.fetch_sub(1, Ordering::SeqCst);
-                reply::error(out, id, &ErrorReply::new(code, "restarting"));
-                return Verdict::Done;
-            }
-            Verdict::Serve
-        });
-        let client = connect(&fake);
+        let (server, client) = connected();
+        server.on(Op::Begin, 2, Verdict::Error(code));
         let tx = client.begin(SHORT).unwrap();
         assert_eq!(tx.commit(&changes()).unwrap(), CommitNumber(1));
-        assert_eq!(hellos(&fake).len(), 3, "{code:?}");
+        assert_eq!(server.count(Op::Hello), 3, "{code:?}");
     }
 }
 
@@ -206,59 +141,35 @@ fn request_is_resent_after_shutdown_reply() {
 fn commits_happen_once_under_random_disconnects() {
     for seed in 1..=6u64 {
         println!("seed {seed}");
-        let mut random = seed;
-        let fake = Fake::with(move |_, request, _, _| {
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            match (request, (random >> 33) % 23) {
-                (Request::Hello(_), _) => Verdict::Serve,
-                (_, 0) => Verdict::Close,
-                (_, 1) => Verdict::ServeAndClose,
-                _ => Verdict::Serve,
-            }
-        });
+        let server = lossy(seed, 23, 0);
         let options = ClientOptions { attempts_max: 1_000, ..ClientOptions::default() };
-        let client = Client::connect(fake.address(), options).unwrap();
-        let committed: u64 = std::thread::scope(|scope| {
-            let callers: Vec<_> = (0..8)
-                .map(|_| {
-                    scope.spawn(|| {
-                        let mut committed = 0;
-                        for _ in 0..40 {
-                            let tx = client.begin(SHORT).unwrap();
-                            let csn = tx.commit(&changes()).unwrap_or_else(|error| panic!("seed {seed}: {error:?}"));
-                            assert_eq!(fake.status_of(tx.id()), Status::Committed(csn), "seed {seed}");
-                            committed += 1;
-                        }
-                        committed
-                    })
-                })
-                .collect();
-            callers.into_iter().map(|caller| caller.join().unwrap()).sum()
-        });
-        assert_eq!(
-            fake.sequencer.lock().unwrap().snapshot.csn,
-            CommitNumber(committed),
-            "seed {seed}: one commit each"
-        );
+        let client = connect_with(&server, options);
+        let commit_forty = || {
+            for _ in 0..40 {
+                let tx = client.begin(SHORT).unwrap();
+                let csn = tx.commit(&changes()).unwrap_or_else(|error| panic!("seed {seed}: {error:?}"));
+                assert_eq!(server.sequencer.status(tx.id()), Status::Committed(csn), "seed {seed}");
+            }
+        };
+        std::thread::scope(|scope| (0..8).for_each(|_| drop(scope.spawn(commit_forty))));
+        assert_eq!(server.sequencer.snapshot().csn, CommitNumber(8 * 40), "seed {seed}: one commit each");
     }
 }
 
 #[test]
 fn silent_server_times_out_and_client_reconnects() {
-    let fake = Fake::with(first(1, |request| matches!(request, Request::Status(_)), |_, _| Verdict::Done));
-    let options = ClientOptions { request_timeout: Duration::from_millis(100), ..ClientOptions::default() };
-    let client = Client::connect(fake.address(), options).unwrap();
+    let (server, client) = hasty();
+    server.on(Op::Status, 1, Verdict::Done);
     let error = client.status(WritePointer(1)).unwrap_err();
     assert!(matches!(error, Error::TimedOut { sent: true, .. }) && error.is_retryable(), "{error:?}");
     assert_eq!(client.status(WritePointer(1)).unwrap(), Status::Forgotten);
-    assert_eq!(hellos(&fake).len(), 2);
+    assert_eq!(server.count(Op::Hello), 2);
 }
 
 #[test]
 fn timed_out_commit_is_unknown() {
-    let fake = Fake::with(first(1, is_commit, |_, _| Verdict::Done));
-    let options = ClientOptions { request_timeout: Duration::from_millis(100), ..ClientOptions::default() };
-    let client = Client::connect(fake.address(), options).unwrap();
+    let (server, client) = hasty();
+    server.on(Op::Commit, 1, Verdict::Done);
     let tx = client.begin(SHORT).unwrap();
     let error = tx.commit(&changes()).unwrap_err();
     assert!(matches!(error, Error::Unknown { cause: Cause::Silent, .. }), "{error:?}");
@@ -267,20 +178,17 @@ fn timed_out_commit_is_unknown() {
 
 #[test]
 fn other_sequencer_id_is_refused() {
-    let fake = Fake::tcp();
+    let server = ScriptedServer::tcp();
     let other = ClientOptions { store: Some(SequencerId(8)), ..ClientOptions::default() };
-    match Client::connect(fake.address(), other).unwrap_err() {
+    match Client::connect(server.address(), other).unwrap_err() {
         Error::Connect { cause: Cause::Server(error), .. } => assert_eq!(error.code, ErrorCode::WrongStore),
         error => panic!("{error:?}"),
     }
-    let client = connect(&fake);
+    let client = connect(&server);
     let tx = client.begin(SHORT).unwrap();
-    {
-        // The same address, another data directory.
-        let mut sequencer = fake.sequencer.lock().unwrap();
-        sequencer.hello.store = SequencerId(9);
-        sequencer.hook(Box::new(first(1, is_commit, |_, _| Verdict::Close)));
-    }
+    // The same address, another data directory.
+    server.greeting().sequencer_id = SequencerId(9);
+    server.on(Op::Commit, 1, Verdict::Close);
     let error = tx.commit(&changes()).unwrap_err();
     assert!(matches!(error, Error::Unknown { .. }), "{error:?}");
     let error = client.begin(SHORT).unwrap_err();
@@ -289,96 +197,69 @@ fn other_sequencer_id_is_refused() {
 
 #[test]
 fn begin_on_a_wrong_delta_is_aborted_and_repeated() {
-    let forged = AtomicU32::new(0);
-    let fake = Fake::with(move |sequencer, request, id, out| match request {
-        Request::Begin(begin) if begin.base.is_some() && forged.fetch_add(1, Ordering::SeqCst) == 0 => {
-            // A difference from a snapshot that this client never had.
-            let mut base = Snapshot::clone(&sequencer.snapshot);
-            base.id.number += 1_000;
-            let mut new = base.clone();
-            new.id.number += 1;
-            let block = sequencer.begin(1);
-            reply::begin(out, id, block, &new, Some(&base));
-            Verdict::Done
-        }
-        _ => Verdict::Serve,
+    let (server, client) = connected();
+    let first = client.begin(SHORT).unwrap().leave_open();
+    server.script(Op::Begin, 1, |call| {
+        // A difference from a snapshot that this client never had.
+        let begun = call.sequencer.begin(SHORT, 1, None).unwrap();
+        let later = |by| SnapshotId { number: begun.snapshot.id.number + by, ..begun.snapshot.id };
+        let [base, new] = [1_000, 1_001].map(|by| Snapshot { id: later(by), ..Snapshot::clone(&begun.snapshot) });
+        reply::begin(call.out, call.id, Block { first: begun.first, count: 1 }, &new, Some(&base));
+        Verdict::Done
     });
-    let client = connect(&fake);
-    let [first, second] = [(); 2].map(|()| client.begin(SHORT).unwrap().leave_open());
+    let second = client.begin(SHORT).unwrap().leave_open();
     assert_eq!(second.0, first.0 + 2);
     assert!(client.flush(Duration::from_secs(30)));
-    assert_eq!(fake.status_of(WritePointer(first.0 + 1)), Status::Aborted);
-    assert_eq!(hellos(&fake).len(), 1);
-    let bases: Vec<_> = fake
-        .seen()
-        .iter()
-        .filter_map(|s| if let Seen::Begin { base, .. } = s { Some(base.is_some()) } else { None })
-        .collect();
+    assert_eq!(server.sequencer.status(WritePointer(first.0 + 1)), Status::Aborted);
+    assert_eq!(server.count(Op::Hello), 1);
+    let bases =
+        server.requests(|request| if let Request::Begin(it) = request { Some(it.base.is_some()) } else { None });
     assert_eq!(bases, [false, true, false]);
 }
 
 #[test]
 fn second_reply_to_a_request_is_ignored() {
-    let fake = Fake::with(|sequencer, request, id, out| {
-        if let Request::Commit(_) = request {
-            let start = out.len();
-            sequencer.serve(request.clone(), id, out);
-            out.extend_from_within(start..);
-            return Verdict::Done;
-        }
-        Verdict::Serve
+    let (server, client) = connected();
+    server.script(Op::Commit, ALWAYS, |call| {
+        let start = call.out.len();
+        call.serve();
+        call.out.extend_from_within(start..);
+        Verdict::Done
     });
-    let client = connect(&fake);
     let numbers = [(); 3].map(|()| client.begin(SHORT).unwrap().commit(&changes()).unwrap().0);
-    assert_eq!((numbers, hellos(&fake).len()), ([1, 2, 3], 1));
+    assert_eq!((numbers, server.count(Op::Hello)), ([1, 2, 3], 1));
 }
 
 #[test]
 fn snapshots_that_never_match_give_a_protocol_error() {
-    let fake = Fake::with(|sequencer, request, id, out| {
-        let Request::Begin(_) = request else { return Verdict::Serve };
-        sequencer.serve(request.clone(), id, out);
+    let (server, client) = connected();
+    server.script(Op::Begin, ALWAYS, |call| {
+        call.serve();
         // The last byte of the digest.
-        *out.last_mut().unwrap() ^= 1;
+        *call.out.last_mut().unwrap() ^= 1;
         Verdict::Done
     });
-    let client = connect(&fake);
     let error = client.begin(SHORT).unwrap_err();
     assert!(matches!(error, Error::Lost(Cause::Protocol(ProtocolError::Decode(_)))), "{error:?}");
-    assert!(client.flush(Duration::from_secs(30)) && fake.open_transactions() == 0);
+    assert!(client.flush(Duration::from_secs(30)) && server.sequencer.unended().is_empty());
 }
 
 #[test]
 fn overloads_are_retried_on_request() {
-    let mut requests = 0;
-    let fake = Fake::with(move |_, request, id, out| {
-        requests += 1;
-        match request {
-            Request::Begin(_) if requests % 2 == 0 => {
-                reply::begin_refused(out, id, &BeginError::Overloaded(Full::EventRing))
-            }
-            Request::Commit(_) if requests % 2 == 0 => {
-                reply::commit(out, id, [Err(CommitError::Overloaded(Full::EventRing))])
-            }
-            _ => return Verdict::Serve,
-        }
-        Verdict::Done
-    });
-    let client = connect(&fake);
+    let (server, client) = connected();
+    server.on(Op::Begin, 1, Verdict::Overloaded(Full::EventRing));
+    server.on(Op::Commit, 1, Verdict::Overloaded(Full::EventRing));
     client.set_retry_overloads(true);
     assert_eq!(client.begin(SHORT).unwrap().commit(&changes()).unwrap(), CommitNumber(1));
-    assert_eq!(fake.seen().len(), 5, "a hello, two begins and two commits");
+    assert_eq!(server.requests(|_| Some(())).len(), 5, "a hello, two begins and two commits");
 }
 
 #[test]
 fn lasting_overload_is_reported_by_the_deadline() {
-    let fake = Fake::with(|_, request, id, out| {
-        let Request::Begin(_) = request else { return Verdict::Serve };
-        reply::begin_refused(out, id, &BeginError::Overloaded(Full::Disk));
-        Verdict::Done
-    });
+    let server = ScriptedServer::tcp();
+    server.on(Op::Begin, ALWAYS, Verdict::Overloaded(Full::Disk));
     // A full disk asks for a pause of 1 s, which leaves no time for a second attempt.
-    let client = connect(&fake).with_request_timeout(Duration::from_secs(2));
+    let client = connect(&server).with_request_timeout(Duration::from_secs(2));
     client.set_retry_overloads(true);
     assert!(matches!(client.begin(SHORT), Err(Error::Begin(BeginError::Overloaded(Full::Disk)))));
 }
@@ -393,27 +274,27 @@ fn ended_transaction_is_retryable_only_after_a_mishap() {
 
 #[test]
 fn dropped_transaction_is_ended_after_reconnect() {
-    let fake = Fake::with(first(2, |request| matches!(request, Request::Invalidate(_)), |_, _| Verdict::Close));
-    let client = connect(&fake);
+    let (server, client) = connected();
+    server.on(Op::Invalidate, 2, Verdict::Close);
     let tx = client.begin(SHORT).unwrap();
     let id = tx.write_pointer();
     drop(tx);
     assert!(client.flush(Duration::from_secs(30)));
-    assert_eq!(fake.status_of(id), Status::Invalid(InvalidCause::Asked));
+    assert_eq!(server.sequencer.status(id), Status::Invalid(InvalidCause::Asked));
 }
 
 #[test]
 fn decreasing_pointer_is_rejected() {
-    let fake = Fake::tcp();
-    let client = connect(&fake);
+    let (server, client) = connected();
     let first = client.begin(SHORT).unwrap().leave_open();
     client.timestamps(100).unwrap();
-    {
-        // The server has lost its last second, and starts again.
-        let mut sequencer = fake.sequencer.lock().unwrap();
-        sequencer.next = WritePointer(first.0 + 1);
-    }
-    fake.restart();
+    // The server has lost its last second, and starts again.
+    server.script(Op::Begin, 2, move |call| {
+        let snapshot = Snapshot { id: call.sequencer.snapshot().id, ..Snapshot::default() };
+        reply::begin(call.out, call.id, Block { first: WritePointer(first.0 + 1), count: 1 }, &snapshot, None);
+        Verdict::Done
+    });
+    server.restart();
     for _ in 0..2 {
         match client.begin(SHORT).unwrap_err() {
             Error::Lost(Cause::Protocol(ProtocolError::PointerWentBack { pointer, greatest })) => {
@@ -422,6 +303,5 @@ fn decreasing_pointer_is_rejected() {
             error => panic!("{error:?}"),
         }
     }
-    fake.sequencer.lock().unwrap().next = WritePointer(first.0 + 1_000);
     client.begin(SHORT).unwrap().commit(&changes()).unwrap();
 }

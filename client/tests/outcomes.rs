@@ -6,19 +6,11 @@ use std::time::Duration;
 
 use crate::double::*;
 use seriatim_client::*;
-use seriatim_core::{BeginError, CommitError, CommitNumber, Full, InvalidCause, Kind, Status, WritePointer};
-
-const TX: WritePointer = WritePointer(100);
-const ROLLED_BACK: &str = "d1 rollback, d2 rollback";
-
-fn plan() -> Plan {
-    Plan::default()
-}
+use seriatim_core::{BeginError, CommitError, CommitNumber, Full, InvalidCause, Kind, Status};
 
 /// A started context, and its journal empty.
 fn started(harness: &Harness) -> TransactionContext {
-    let mut context = harness.context();
-    assert_eq!(context.start(StartOptions::default()).unwrap().id(), TX);
+    let context = harness.started(StartOptions::default());
     harness.journal.take();
     context
 }
@@ -37,7 +29,7 @@ fn lost_commit_reply_is_settled_without_rollback() {
     harness.service.script("commit checked", Script::Lost(lost()));
     let committed = context.finish().unwrap();
     assert_eq!((committed.tx, committed.settled), (TX, true));
-    assert_eq!(harness.service.status(TX), Status::Committed(committed.csn));
+    assert_eq!(harness.sequencer.status(TX), Status::Committed(committed.csn));
     assert_eq!(from_commit(&harness), "settle, d1 after, d2 after");
 }
 
@@ -49,7 +41,7 @@ fn lost_commit_request_is_settled_before_rollback() {
     let error = context.finish().unwrap_err();
     // Settling made it invalid, so that the commit would be refused if it came now; a clean rollback makes it aborted.
     assert_eq!(from_commit(&harness), format!("settle, {ROLLED_BACK}, abort"));
-    assert_eq!((error.state(), harness.service.status(TX)), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((error.state(), harness.sequencer.status(TX)), (TransactionState::Aborted, Status::Aborted));
     assert!(matches!(
         error.failure(),
         Failure::Sequencer { source: Error::NotCommitted { ended: Status::Invalid(InvalidCause::Settled), .. }, .. }
@@ -89,7 +81,7 @@ fn settle_timeout_is_unknown_without_rollback() {
         "{told}"
     );
     // It had committed, and has not been taken back.
-    assert!(matches!(harness.service.status(TX), Status::Committed(_)));
+    assert!(matches!(harness.sequencer.status(TX), Status::Committed(_)));
     // The context is ready for the next one.
     context.start(StartOptions::default()).unwrap();
     context.finish().unwrap();
@@ -116,10 +108,9 @@ fn permanent_sequencer_failure_is_unknown_at_once() {
 #[test]
 fn a_forgotten_outcome_is_unknown_at_once() {
     let harness = Harness::new();
-    let mut context = harness.context();
-    context.start(StartOptions { form: CommitForm::OneStep, ..Default::default() }).unwrap();
+    let mut context = harness.started(StartOptions { form: CommitForm::OneStep, ..Default::default() });
     harness.service.script("commit", Script::Instead(lost()));
-    harness.service.another_ends(TX, Status::Forgotten);
+    harness.sequencer.another_ends(TX, Status::Forgotten);
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::Unknown { .. }) && error.suppressed().is_empty());
     assert_eq!(error.state(), TransactionState::Unknown);
@@ -142,17 +133,16 @@ fn already_committed_reply_counts_as_success() {
 fn an_expired_transaction_is_rolled_back_and_cleaned() {
     let harness = Harness::new();
     let mut context = started(&harness);
-    harness.service.another_ends(TX, Status::Invalid(InvalidCause::Expired));
+    harness.sequencer.another_ends(TX, Status::Invalid(InvalidCause::Expired));
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::Sequencer { step: Step::CanCommit, .. }));
-    assert_eq!((error.state(), harness.service.status(TX)), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((error.state(), harness.sequencer.status(TX)), (TransactionState::Aborted, Status::Aborted));
 }
 
 #[test]
 fn nothing_is_flushed_past_the_deadline() {
     let harness = Harness::new();
-    let mut context = harness.context();
-    context.start(StartOptions { timeout_ms: Some(5_000), ..Default::default() }).unwrap();
+    let mut context = harness.started(StartOptions { timeout_ms: Some(5_000), ..Default::default() });
     harness.journal.take();
     harness.clock.pass(Duration::from_millis(5_000));
     let error = context.finish().unwrap_err();
@@ -187,18 +177,18 @@ fn overloaded_commit_aborts_without_settling() {
 fn commit_by_another_client_prevents_rollback() {
     let harness = Harness::new();
     let mut context = started(&harness);
-    let ended = Status::Committed(CommitNumber(9));
-    harness.service.another_ends(TX, ended);
+    let ended = Status::Committed(CommitNumber(1));
+    harness.sequencer.another_ends(TX, ended);
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::EndedByOther { tx: TX, ended: by } if *by == ended));
-    assert_eq!(error.state(), TransactionState::Committed(CommitNumber(9)));
+    assert_eq!(error.state(), TransactionState::Committed(CommitNumber(1)));
     assert!(!harness.journal.take_text().contains("rollback"));
     // An abort learns of it too late, and says so.
     let tx = context.start(StartOptions::default()).unwrap().id();
-    harness.service.another_ends(tx, ended);
+    harness.sequencer.another_ends(tx, Status::Committed(CommitNumber(2)));
     let error = context.abort().unwrap_err();
     assert!(matches!(error.failure(), Failure::EndedByOther { .. }));
-    assert_eq!(error.state(), TransactionState::Committed(CommitNumber(9)));
+    assert_eq!(error.state(), TransactionState::Committed(CommitNumber(2)));
 }
 
 #[test]
@@ -232,11 +222,11 @@ fn dirty_rollback_reports_an_earlier_outcome() {
         (Status::Invalid(InvalidCause::Expired), TransactionState::Invalidated, false),
         // Another client aborted although writes remain.
         (Status::Aborted, TransactionState::Aborted, true),
-        (Status::Committed(CommitNumber(3)), TransactionState::Committed(CommitNumber(3)), true),
+        (Status::Committed(CommitNumber(1)), TransactionState::Committed(CommitNumber(1)), true),
     ] {
         let mut context = harness.context();
         let tx = context.start(StartOptions::default()).unwrap().id();
-        harness.service.another_ends(tx, ended);
+        harness.sequencer.another_ends(tx, ended);
         let error = context.abort().unwrap_err();
         assert!(matches!(error.failure(), Failure::Dirty { name } if name == "d1"));
         let by_other = error.suppressed().iter().any(|f| matches!(f, Failure::EndedByOther { .. }));
@@ -262,9 +252,9 @@ fn participant_panic_is_a_resumable_failure() {
         assert_eq!(error.failure().panic().unwrap().message(), "at the disco");
         // The transaction was ended first.
         let committed = step == Step::AfterCommit;
-        assert_eq!(matches!(harness.service.status(TX), Status::Committed(_)), committed);
-        assert_eq!(harness.service.status(TX) == Status::Aborted, !committed && step != Step::Flush);
-        assert_eq!(matches!(harness.service.status(TX), Status::Invalid(_)), step == Step::Flush);
+        assert_eq!(matches!(harness.sequencer.status(TX), Status::Committed(_)), committed);
+        assert_eq!(harness.sequencer.status(TX) == Status::Aborted, !committed && step != Step::Flush);
+        assert_eq!(matches!(harness.sequencer.status(TX), Status::Invalid(_)), step == Step::Flush);
         assert!(!error.is_retryable());
         let resume = std::panic::AssertUnwindSafe(|| error.resume_panic());
         let panic = std::panic::catch_unwind(resume).unwrap_err();
@@ -321,13 +311,13 @@ fn dropped_context_abandons_its_transaction() {
     let harness = Harness::new();
     drop(started(&harness));
     assert_eq!(harness.journal.take_text(), "abandon written");
-    assert!(matches!(harness.service.status(TX), Status::Invalid(_)));
+    assert!(matches!(harness.sequencer.status(TX), Status::Invalid(_)));
     // Without participants nothing was written.
     let mut context = TransactionContext::new(harness.service.clone(), []);
     let tx = context.start(StartOptions::default()).unwrap().id();
     drop(context);
     assert_eq!(
-        (harness.journal.take_text().as_str(), harness.service.status(tx)),
+        (harness.journal.take_text().as_str(), harness.sequencer.status(tx)),
         ("begin, abandon unwritten", Status::Aborted)
     );
     // A participant that was added later may have written.

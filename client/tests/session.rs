@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use crate::support::SHORT;
 use seriatim_client::{Answer, AnswerPlace, ProtocolError, Session};
 use seriatim_core::*;
 use seriatim_wire::*;
 
-const SHORT: BeginOptions = BeginOptions { kind: Kind::Short, timeout_ms: None, deferred: false, detached: false };
 const BOOT: u64 = 5;
 
 fn pointer(n: u64) -> WritePointer {
@@ -61,9 +61,9 @@ fn base_of((id, op, body): &(u64, Op, Vec<u8>)) -> Option<SnapshotId> {
     }
 }
 
-fn reply_begin(session: &mut Session, id: u64, count: u64, new: &Snapshot, base: Option<&Snapshot>) {
+fn reply_begin(session: &mut Session, id: u64, new: &Snapshot, base: Option<&Snapshot>) {
     let mut out = Vec::new();
-    reply::begin(&mut out, id, Block { first: pointer(200 + id), count }, new, base);
+    reply::begin(&mut out, id, Block { first: pointer(200 + id), count: 1 }, new, base);
     session.receive(&out);
 }
 
@@ -72,6 +72,14 @@ fn begun(session: &mut Session) -> Result<Arc<Snapshot>, ProtocolError> {
         Some((_, Answer::Begun(Ok(begun)))) => Ok(begun.snapshot),
         other => panic!("{other:?}"),
     }
+}
+
+/// Sends a begin, and answers it with a snapshot or with its difference from `base`.
+fn begin_on(session: &mut Session, new: &Snapshot, base: Option<&Snapshot>) -> Result<Arc<Snapshot>, ProtocolError> {
+    let id = session.begin(SHORT, 1).request;
+    sent(session);
+    reply_begin(session, id, new, base);
+    begun(session)
 }
 
 #[test]
@@ -139,7 +147,7 @@ fn delta_applies_to_the_base_of_its_request() {
     let one = snapshot(1, &[7]);
     let first = session.begin(SHORT, 1).request;
     assert_eq!(base_of(&sent(&mut session)[0]), None);
-    reply_begin(&mut session, first, 1, &one, None);
+    reply_begin(&mut session, first, &one, None);
     assert_eq!(begun(&mut session).unwrap().id, one.id);
     // Three begins under way, all with the same base; each answer is a difference from that one.
     let mut ids = Vec::new();
@@ -149,7 +157,7 @@ fn delta_applies_to_the_base_of_its_request() {
     }
     for (number, id) in [(2, ids[0]), (3, ids[1]), (4, ids[2])] {
         let new = snapshot(number, &[7 + number]);
-        reply_begin(&mut session, id, 1, &new, Some(&one));
+        reply_begin(&mut session, id, &new, Some(&one));
         let read = begun(&mut session).unwrap();
         assert_eq!((read.id, &read.in_progress), (new.id, &new.in_progress));
     }
@@ -163,46 +171,32 @@ fn newest_snapshot_is_kept_and_shared() {
     let mut session = session(HelloLimits::default());
     let ids = [session.begin(SHORT, 1).request, session.snapshot().request];
     sent(&mut session);
-    reply_begin(&mut session, ids[0], 1, &snapshot(9, &[1]), None);
+    reply_begin(&mut session, ids[0], &snapshot(9, &[1]), None);
     let newer = begun(&mut session).unwrap();
     let mut out = Vec::new();
     reply::snapshot(&mut out, ids[1], &snapshot(8, &[1]), None);
     session.receive(&out);
     assert!(matches!(session.next_answer(), Ok(Some((_, Answer::Snapshot(older)))) if older.id.number == 8));
     assert!(Arc::ptr_eq(session.current_snapshot().unwrap(), &newer));
-    let id = session.begin(SHORT, 1).request;
-    sent(&mut session);
-    reply_begin(&mut session, id, 1, &newer, Some(&newer));
-    assert!(Arc::ptr_eq(&begun(&mut session).unwrap(), &newer));
+    assert!(Arc::ptr_eq(&begin_on(&mut session, &newer, Some(&newer)).unwrap(), &newer));
 }
 
 #[test]
 fn delta_from_wrong_base_fails_and_clears_snapshot() {
     let mut session = session(HelloLimits::default());
-    let id = session.begin(SHORT, 1).request;
-    sent(&mut session);
-    reply_begin(&mut session, id, 1, &snapshot(5, &[1]), None);
-    begun(&mut session).unwrap();
-    let id = session.begin(SHORT, 1).request;
-    sent(&mut session);
-    reply_begin(&mut session, id, 1, &snapshot(6, &[1, 2]), Some(&snapshot(4, &[])));
+    begin_on(&mut session, &snapshot(5, &[1]), None).unwrap();
+    let error = begin_on(&mut session, &snapshot(6, &[1, 2]), Some(&snapshot(4, &[]))).unwrap_err();
     let wrong = DecodeError::WrongBase { new: 6, named: 4, have: Some(5) };
-    assert_eq!(begun(&mut session).unwrap_err(), ProtocolError::Decode(wrong));
+    assert_eq!(error, ProtocolError::Decode(wrong));
     assert!(session.current_snapshot().is_none());
 }
 
 #[test]
 fn a_digest_that_does_not_match_is_a_typed_error() {
     let mut session = session(HelloLimits::default());
-    let id = session.begin(SHORT, 1).request;
-    sent(&mut session);
-    reply_begin(&mut session, id, 1, &snapshot(5, &[1]), None);
-    begun(&mut session).unwrap();
-    let id = session.begin(SHORT, 1).request;
-    sent(&mut session);
+    begin_on(&mut session, &snapshot(5, &[1]), None).unwrap();
     // The server's idea of number 5 is another one.
-    reply_begin(&mut session, id, 1, &snapshot(64, &[1, 3, 2_000]), Some(&snapshot(5, &[1, 2_000])));
-    let error = begun(&mut session).unwrap_err();
+    let error = begin_on(&mut session, &snapshot(64, &[1, 3, 2_000]), Some(&snapshot(5, &[1, 2_000]))).unwrap_err();
     assert!(matches!(error, ProtocolError::Decode(DecodeError::DigestMismatch { number: 64, .. })), "{error}");
     assert!(session.current_snapshot().is_none());
 }
@@ -300,12 +294,12 @@ fn snapshot_missing_a_known_commit_is_rejected() {
     reply::commit(&mut out, commit.request, [Ok(CommitNumber(8))]);
     session.receive(&out);
     assert!(matches!(session.next_answer(), Ok(Some((_, Answer::Committed(_))))));
-    reply_begin(&mut session, early.request, 1, &snapshot(7, &[]), None);
+    reply_begin(&mut session, early.request, &snapshot(7, &[]), None);
     assert_eq!(begun(&mut session).unwrap().csn, CommitNumber(7));
 
     let (late, too_late) = (session.begin(SHORT, 1), session.greatest_commit());
     sent(&mut session);
-    reply_begin(&mut session, late.request, 1, &snapshot(7, &[]), None);
+    reply_begin(&mut session, late.request, &snapshot(7, &[]), None);
     let refused = ProtocolError::SnapshotWentBack { csn: CommitNumber(7), known: CommitNumber(8) };
     assert_eq!((begun(&mut session).unwrap_err(), too_late), (refused, CommitNumber(8)));
 }

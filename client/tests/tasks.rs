@@ -2,30 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::Duration;
 
-use crate::fake::{Fake, Seen, Verdict};
+use crate::support::*;
 use seriatim_client::{AsyncClient, AsyncTx, Cause, ClientOptions, Error, Outcome, Retries};
 use seriatim_core::*;
-use seriatim_kit::wait_until;
+use seriatim_kit::{ALWAYS, ScriptedServer, Verdict, wait_until};
 use seriatim_wire::*;
 use tokio::runtime::Runtime;
-
-const SHORT: BeginOptions = BeginOptions { kind: Kind::Short, timeout_ms: None, deferred: false, detached: false };
-const DEFERRED: BeginOptions = BeginOptions { deferred: true, ..SHORT };
-const ASKED: Status = Status::Invalid(InvalidCause::Asked);
-
-fn changes() -> ChangeSet {
-    ChangeSet::of_writes([b"k".as_slice()])
-}
-
-async fn connect(fake: &Fake) -> AsyncClient {
-    AsyncClient::connect(fake.address(), ClientOptions::default()).await.unwrap()
-}
 
 /// Polls a future at most `polls` times, then drops it. Returns its output if it finished.
 fn cancel_after<F: Future>(future: F, polls: u32) -> Option<F::Output> {
@@ -48,12 +35,12 @@ fn cancel_after<F: Future>(future: F, polls: u32) -> Option<F::Output> {
 
 #[test]
 fn every_call_gets_its_own_answer() {
-    for fake in [Fake::tcp(), Fake::unix()] {
+    for server in [ScriptedServer::tcp(), ScriptedServer::unix()] {
         Runtime::new().unwrap().block_on(async {
-            let client = connect(&fake).await;
+            let client = AsyncClient::connect(server.address(), ClientOptions::default()).await.unwrap();
             let one = client.begin(SHORT).await.unwrap();
             let two = client.begin_as(SHORT, "two").await.unwrap();
-            assert!(one.id() < two.id() && two.snapshot().in_progress.contains(one.id()));
+            assert!(one.id() < two.id() && !two.snapshot().is_visible(one.id()));
             assert!(one.is_visible(one.id()) && !one.is_visible(two.id()) && !two.is_visible(one.id()));
             assert_eq!(client.status(one.id()).await.unwrap(), Status::Open);
             assert_eq!(one.commit(&changes()).await.unwrap(), CommitNumber(1));
@@ -68,18 +55,17 @@ fn every_call_gets_its_own_answer() {
             let again = one.commit(&changes()).await.unwrap_err();
             assert_eq!(again.outcome(), Outcome::Committed(CommitNumber(1)));
         });
-        assert_eq!(fake.sequencer.lock().unwrap().connections, 1);
+        assert_eq!(server.connections(), 1);
     }
 }
 
 #[test]
 fn many_tasks_share_one_connection_and_its_frames() {
     const TASKS: usize = 200;
-    let fake = Fake::tcp();
-    let pointers: BTreeSet<WritePointer> = Runtime::new().unwrap().block_on(async {
-        let client = connect(&fake).await;
+    let (server, client, runtime) = connected_async();
+    let pointers: BTreeSet<WritePointer> = runtime.block_on(async {
         // Nothing is read until all have asked.
-        fake.close_gate();
+        server.pause();
         let tasks: Vec<_> = (0..TASKS)
             .map(|_| {
                 let client = client.clone();
@@ -91,7 +77,7 @@ fn many_tasks_share_one_connection_and_its_frames() {
             })
             .collect();
         wait_until("all have asked", || client.blocking().in_flight() == TASKS);
-        fake.open_gate();
+        server.resume();
         let mut pointers = BTreeSet::new();
         for task in tasks {
             pointers.insert(task.await.unwrap());
@@ -100,77 +86,47 @@ fn many_tasks_share_one_connection_and_its_frames() {
         pointers
     });
     assert_eq!(pointers.len(), TASKS);
-    assert!(pointers.iter().all(|tx| matches!(fake.status_of(*tx), Status::Committed(_))));
-    let sequencer = fake.sequencer.lock().unwrap();
-    assert_eq!(sequencer.connections, 1);
-    let begins = sequencer.seen.iter().filter(|seen| matches!(seen, Seen::Begin { .. })).count();
+    assert!(pointers.iter().all(|tx| matches!(server.sequencer.status(*tx), Status::Committed(_))));
+    assert_eq!(server.connections(), 1);
+    let begins = server.count(Op::Begin);
     // The batch size depends on the machine's load.
     assert!(begins < TASKS, "{TASKS} begins came in {begins} frames");
 }
 
 #[test]
 fn run_is_spawnable_and_retries_conflicts() {
-    let left = AtomicU32::new(2);
-    let fake = Fake::with(move |sequencer, request, id, out| match request {
-        Request::Commit(items) if left.load(Ordering::SeqCst) > 0 => {
-            left.fetch_sub(1, Ordering::SeqCst);
-            let refused = items.clone().map(|item| {
-                sequencer.status.insert(item.tx, Status::Refused);
-                Err(CommitError::Conflict {
-                    tx: item.tx,
-                    change_id: 3,
-                    csn: CommitNumber(1),
-                    winner: None,
-                    label: None,
-                })
-            });
-            reply::commit(out, id, refused.collect::<Vec<_>>());
-            Verdict::Done
-        }
-        _ => Verdict::Serve,
+    let (server, client, runtime) = connected_async();
+    let (cloned, sequencer) = (client.clone(), Arc::clone(&server.sequencer));
+    let task = runtime.spawn(async move {
+        let lose_twice = async |tx: AsyncTx| {
+            let changes = changes();
+            if sequencer.begun().len() <= 2 {
+                sequencer.another_commits(&changes, None);
+            }
+            Ok::<_, Error>((tx.write_pointer(), changes))
+        };
+        cloned.run(lose_twice).await
     });
-    let runtime = Runtime::new().unwrap();
-    let (client, attempts) = runtime.block_on(async {
-        let client = connect(&fake).await;
-        let attempts = Arc::new(Mutex::new(Vec::new()));
-        let (cloned, tried) = (client.clone(), Arc::clone(&attempts));
-        let task = tokio::spawn(async move {
-            let run = cloned.run(async |tx: AsyncTx| {
-                tried.lock().unwrap().push(tx.write_pointer());
-                Ok::<_, Error>((tx.id(), changes()))
-            });
-            run.await
-        });
-        let committed = task.await.unwrap().unwrap();
-        assert!(matches!(fake.status_of(committed), Status::Committed(_)));
-        (client, attempts.lock().unwrap().clone())
-    });
+    let (committed, attempts) = (runtime.block_on(task).unwrap().unwrap(), server.sequencer.begun());
+    assert!(matches!(server.sequencer.status(committed), Status::Committed(_)));
     assert_eq!(attempts.len(), 3);
     // The losers reported no rollback, so they become invalid.
-    wait_until("the losers have ended", || attempts[..2].iter().all(|tx| fake.status_of(*tx) == ASKED));
+    wait_until("the losers have ended", || attempts[..2].iter().all(|tx| server.sequencer.status(*tx) == ASKED));
     runtime.block_on(async {
         let own = client.run(async |_| Err::<((), ChangeSet), _>(Error::QueueFull { max: 0 })).await;
         assert!(matches!(own, Err(Error::QueueFull { max: 0 })), "what the closure fails with is not run again");
-        fake.sequencer.lock().unwrap().hook(Box::new(|_, request, id, out| {
-            if let Request::Begin(_) = request {
-                reply::begin_refused(out, id, &BeginError::Overloaded(Full::OpenTransactions));
-                return Verdict::Done;
-            }
-            Verdict::Serve
-        }));
+        server.on(Op::Begin, ALWAYS, Verdict::Overloaded(Full::OpenTransactions));
         let retries = Retries::fixed(3, Duration::ZERO).on_retryable();
         let full = client.run_with(SHORT, retries, async |_| Ok::<_, Error>(((), changes()))).await;
         assert!(matches!(full, Err(Error::Begin(BeginError::Overloaded(_)))));
     });
-    let begins = fake.seen().iter().filter(|seen| matches!(seen, Seen::Begin { .. })).count();
-    assert_eq!(begins, 3 + 1 + 4);
+    assert_eq!(server.count(Op::Begin), 3 + 1 + 4);
 }
 
 #[test]
 fn drop_aborts_only_if_nothing_was_written() {
-    let fake = Fake::tcp();
-    Runtime::new().unwrap().block_on(async {
-        let client = connect(&fake).await;
+    let (server, client, runtime) = connected_async();
+    runtime.block_on(async {
         for (options, dirty, ended) in
             [(SHORT, false, Status::Aborted), (SHORT, true, ASKED), (DEFERRED, true, Status::Aborted)]
         {
@@ -183,16 +139,14 @@ fn drop_aborts_only_if_nothing_was_written() {
             assert_eq!(client.status(id).await.unwrap(), Status::Open, "a clone is left");
             drop(clone);
             assert!(client.blocking().flush(Duration::from_secs(30)));
-            assert_eq!(fake.status_of(id), ended);
+            assert_eq!(server.sequencer.status(id), ended);
         }
     });
 }
 
 #[test]
 fn cancellation_at_any_await_leaves_nothing_open() {
-    let fake = Fake::tcp();
-    let runtime = Runtime::new().unwrap();
-    let client = runtime.block_on(connect(&fake));
+    let (server, client, runtime) = connected_async();
     let _entered = runtime.enter();
     let mut polls = 0;
     loop {
@@ -206,7 +160,7 @@ fn cancellation_at_any_await_leaves_nothing_open() {
         let done = cancel_after(work, polls);
         // The ping's reply follows all earlier replies.
         client.blocking().ping().unwrap();
-        wait_until("all have ended", || client.blocking().in_flight() == 0 && fake.open_transactions() == 0);
+        wait_until("all have ended", || client.blocking().in_flight() == 0 && server.sequencer.unended().is_empty());
         if let Some(done) = done {
             done.unwrap();
             break;
@@ -218,28 +172,24 @@ fn cancellation_at_any_await_leaves_nothing_open() {
 
 #[test]
 fn cancelled_begin_is_aborted() {
-    let fake = Fake::tcp();
-    let runtime = Runtime::new().unwrap();
-    let client = runtime.block_on(connect(&fake));
+    let (server, client, runtime) = connected_async();
     let _entered = runtime.enter();
-    fake.close_gate();
+    server.pause();
     let mut context = Context::from_waker(Waker::noop());
     for _ in 0..10 {
         assert!(pin!(client.begin(SHORT)).poll(&mut context).is_pending());
     }
     assert_eq!(client.blocking().in_flight(), 0);
-    fake.open_gate();
-    let aborted = |status: &Status| *status == Status::Aborted;
-    wait_until("ten have ended", || {
-        fake.sequencer.lock().unwrap().status.values().filter(|one| aborted(one)).count() == 10
-    });
+    server.resume();
+    let is_aborted = |tx: &WritePointer| server.sequencer.status(*tx) == Status::Aborted;
+    wait_until("ten have ended", || server.sequencer.begun().into_iter().filter(is_aborted).count() == 10);
     // Cancel after the reply has arrived.
     let mut begin = Box::pin(client.begin(SHORT));
     assert!(begin.as_mut().poll(&mut context).is_pending());
-    wait_until("it has begun", || fake.open_transactions() == 1);
+    wait_until("it has begun", || server.sequencer.unended().len() == 1);
     runtime.block_on(client.status(WritePointer(1))).unwrap();
     drop(begin);
-    wait_until("it has ended", || fake.open_transactions() == 0);
+    wait_until("it has ended", || server.sequencer.unended().is_empty());
 }
 
 #[test]
@@ -247,24 +197,10 @@ fn commits_happen_once_under_loss_and_duplication() {
     const TASKS: u64 = 16;
     const EACH: u64 = 25;
     for seed in 1..=4u64 {
-        let mut random = seed;
-        let fake = Fake::with(move |sequencer, request, id, _| {
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            match (request, (random >> 33) % 10) {
-                (Request::Hello(_), _) => Verdict::Serve,
-                (_, 0) => Verdict::Close,
-                (_, 1) => Verdict::ServeAndClose,
-                (Request::Commit(items), 2 | 3) => {
-                    // The same commits arrive twice.
-                    sequencer.serve(Request::Commit(items.clone()), id, &mut Vec::new());
-                    Verdict::Serve
-                }
-                _ => Verdict::Serve,
-            }
-        });
+        let server = lossy(seed, 10, 2);
         Runtime::new().unwrap().block_on(async {
             let options = ClientOptions { attempts_max: 1_000, ..ClientOptions::default() };
-            let client = AsyncClient::connect(fake.address(), options).await.unwrap();
+            let client = AsyncClient::connect(server.address(), options).await.unwrap();
             let tasks: Vec<_> = (0..TASKS)
                 .map(|_| {
                     let client = client.clone();
@@ -293,26 +229,25 @@ fn commits_happen_once_under_loss_and_duplication() {
                 .collect();
             for task in tasks {
                 for (tx, csn) in task.await.unwrap() {
-                    match fake.status_of(tx) {
+                    match server.sequencer.status(tx) {
                         Status::Committed(decided) => assert_eq!(csn.unwrap_or(decided), decided, "seed {seed}"),
                         other => panic!("seed {seed}: {tx} is said to have committed, and is {other:?}"),
                     }
                 }
             }
         });
-        let csn = fake.sequencer.lock().unwrap().snapshot.csn;
+        let csn = server.sequencer.snapshot().csn;
         assert_eq!(csn, CommitNumber(TASKS * EACH), "seed {seed}: one commit each");
     }
 }
 
 #[test]
 fn calls_and_open_transactions_survive_restarts() {
-    let fake = Fake::tcp();
-    Runtime::new().unwrap().block_on(async {
-        let client = connect(&fake).await;
+    let (server, client, runtime) = connected_async();
+    runtime.block_on(async {
         let open = client.begin(SHORT).await.unwrap();
         for round in 0..20 {
-            fake.close_gate();
+            server.pause();
             let tasks: Vec<_> = (0..8)
                 .map(|_| {
                     let client = client.clone();
@@ -320,11 +255,11 @@ fn calls_and_open_transactions_survive_restarts() {
                 })
                 .collect();
             wait_until("all have asked", || client.blocking().in_flight() == 8);
-            fake.restart();
-            fake.open_gate();
+            server.restart();
+            server.resume();
             for task in tasks {
                 let tx = task.await.unwrap().unwrap();
-                assert!(matches!(fake.status_of(tx), Status::Committed(_)), "round {round}");
+                assert!(matches!(server.sequencer.status(tx), Status::Committed(_)), "round {round}");
             }
         }
         open.commit(&changes()).await.unwrap();
@@ -333,23 +268,20 @@ fn calls_and_open_transactions_survive_restarts() {
 
 #[test]
 fn dead_and_silent_servers_give_typed_errors() {
-    let fake = Fake::tcp();
+    let server = ScriptedServer::tcp();
     let options = ClientOptions { request_timeout: Duration::from_millis(100), attempts_max: 3, ..Default::default() };
     Runtime::new().unwrap().block_on(async {
-        let client = AsyncClient::connect(fake.address(), options).await.unwrap();
+        let client = AsyncClient::connect(server.address(), options).await.unwrap();
         let tx = client.begin(SHORT).await.unwrap();
-        fake.sequencer.lock().unwrap().hook(Box::new(|_, request, _, _| match request {
-            Request::Hello(_) => Verdict::Serve,
-            _ => Verdict::Done,
-        }));
+        server.script_all(|call| if call.op == Op::Hello { Verdict::Serve } else { Verdict::Done });
         let silent = client.status(tx.id()).await.unwrap_err();
         assert!(matches!(silent, Error::TimedOut { sent: true, .. }), "{silent:?}");
         let unknown = tx.commit(&changes()).await.unwrap_err();
         assert!(matches!(unknown, Error::Unknown { cause: Cause::Silent, .. }), "{unknown:?}");
-        fake.stop();
+        server.stop();
         let gone = client.begin(SHORT).await.unwrap_err();
         assert!(matches!(gone, Error::Connect { .. } | Error::Lost(_)) && gone.is_retryable(), "{gone:?}");
-        let refused = AsyncClient::connect(fake.address(), ClientOptions::default()).await.unwrap_err();
+        let refused = AsyncClient::connect(server.address(), ClientOptions::default()).await.unwrap_err();
         assert!(matches!(refused, Error::Connect { .. }));
     });
 }
@@ -357,10 +289,10 @@ fn dead_and_silent_servers_give_typed_errors() {
 /// Roles pass between blocking callers and I/O threads. A missed handover would show as a timeout.
 #[test]
 fn threads_and_tasks_never_miss_a_role_handover() {
-    let fake = Fake::unix();
+    let server = ScriptedServer::unix();
     let runtime = Runtime::new().unwrap();
     let options = ClientOptions { request_timeout: Duration::from_secs(10), ..ClientOptions::default() };
-    let client = runtime.block_on(AsyncClient::connect(fake.address(), options)).unwrap();
+    let client = runtime.block_on(AsyncClient::connect(server.address(), options)).unwrap();
     std::thread::scope(|scope| {
         for _ in 0..2 {
             let blocking = client.blocking();
@@ -385,52 +317,38 @@ fn threads_and_tasks_never_miss_a_role_handover() {
         tasks.into_iter().for_each(|task| runtime.block_on(task).unwrap());
     });
     assert!(client.blocking().flush(Duration::from_secs(10)));
-    assert_eq!(fake.open_transactions(), 0);
-    assert_eq!(fake.sequencer.lock().unwrap().connections, 1);
+    assert_eq!(server.sequencer.unended().len(), 0);
+    assert_eq!(server.connections(), 1);
 }
 
 #[test]
 fn pipeline_shares_frames_and_resends_lost_commits() {
-    let lose = Arc::new(AtomicU32::new(0));
-    let left = Arc::clone(&lose);
-    let fake = Fake::with(move |_, request, _, _| {
-        if matches!(request, Request::Commit(_)) && left.load(Ordering::SeqCst) > 0 {
-            left.fetch_sub(1, Ordering::SeqCst);
-            return Verdict::ServeAndClose;
-        }
-        Verdict::Serve
-    });
-    Runtime::new().unwrap().block_on(async {
-        let client = connect(&fake).await;
+    let (server, client, runtime) = connected_async();
+    server.on(Op::Commit, 1, Verdict::ServeAndClose);
+    runtime.block_on(async {
         let mut begins = client.pipeline();
         (0..50).for_each(|_| begins.begin(SHORT));
         let begun: Vec<AsyncTx> = begins.send().await.begun.into_iter().map(Result::unwrap).collect();
-        lose.store(1, Ordering::SeqCst);
-        let changes = changes();
-        let mut commits = client.pipeline();
-        begun.iter().for_each(|tx| commits.commit(tx, &changes));
+        let (changes, mut commits) = ([(); 50].map(|()| changes()), client.pipeline());
+        begun.iter().zip(&changes).for_each(|(tx, changes)| commits.commit(tx, changes));
         for (tx, outcome) in begun.iter().zip(commits.send().await.committed) {
-            assert_eq!(fake.status_of(tx.id()), Status::Committed(outcome.unwrap()));
+            assert_eq!(server.sequencer.status(tx.id()), Status::Committed(outcome.unwrap()));
         }
     });
-    assert_eq!(fake.sequencer.lock().unwrap().snapshot.csn, CommitNumber(50));
-    let seen = fake.seen();
-    assert!(seen.iter().any(|seen| matches!(seen, Seen::Begin { count: 50, .. })), "fifty begins share a frame");
-    assert!(seen.iter().any(|seen| matches!(seen, Seen::Commit(items) if items.len() == 50)));
+    assert_eq!(server.sequencer.snapshot().csn, CommitNumber(50));
+    assert!(begin_sizes(&server).contains(&50) && commit_sizes(&server).contains(&50), "fifty share a frame");
 }
 
 #[test]
 fn cancelled_pipeline_leaves_nothing_open() {
-    let fake = Fake::tcp();
-    let runtime = Runtime::new().unwrap();
-    let client = runtime.block_on(connect(&fake));
+    let (server, client, runtime) = connected_async();
     let _entered = runtime.enter();
     for polls in 0.. {
         let mut pipeline = client.pipeline();
         (0..20).for_each(|_| pipeline.begin(SHORT));
         let done = cancel_after(pipeline.send(), polls).is_some();
         client.blocking().ping().unwrap();
-        wait_until("all have ended", || client.blocking().in_flight() == 0 && fake.open_transactions() == 0);
+        wait_until("all have ended", || client.blocking().in_flight() == 0 && server.sequencer.unended().is_empty());
         if done {
             break;
         }
@@ -440,9 +358,7 @@ fn cancelled_pipeline_leaves_nothing_open() {
 #[test]
 fn cached_timestamps_increase_with_few_requests() {
     const EACH: usize = 5_000;
-    let fake = Fake::tcp();
-    let runtime = Runtime::new().unwrap();
-    let client = runtime.block_on(connect(&fake));
+    let (server, client, runtime) = connected_async();
     let ascending = |numbers: Vec<WritePointer>| {
         assert!(numbers.windows(2).all(|pair| pair[0] < pair[1]));
         numbers
@@ -461,7 +377,7 @@ fn cached_timestamps_increase_with_few_requests() {
         .collect();
     let numbers = (0..EACH).map(|at| {
         if at % 1_000 == 0 {
-            fake.restart();
+            server.restart();
         }
         client.blocking().timestamp().unwrap()
     });
@@ -472,51 +388,41 @@ fn cached_timestamps_increase_with_few_requests() {
     all.sort();
     all.dedup();
     assert_eq!(all.len(), 5 * EACH, "none was handed out twice");
-    let asked = fake.seen().iter().filter(|seen| **seen == Seen::Other).count();
+    let asked = server.count(Op::Timestamps);
     assert!(asked < EACH / 10, "{asked} questions for {} numbers", 5 * EACH);
 }
 
 #[test]
 fn last_drop_ends_transactions_then_disconnects() {
-    let fake = Fake::tcp();
-    let runtime = Runtime::new().unwrap();
-    let client = runtime.block_on(connect(&fake));
+    let (server, client, runtime) = connected_async();
     let tx = runtime.block_on(client.begin(SHORT)).unwrap();
     let id = tx.write_pointer();
     drop(client);
-    assert_eq!(fake.sequencer.lock().unwrap().ended, 0, "a transaction holds its client");
+    assert_eq!(server.disconnects(), 0, "a transaction holds its client");
     drop(tx);
-    wait_until("the connection has ended", || fake.sequencer.lock().unwrap().ended == 1);
-    assert_eq!(fake.status_of(id), ASKED);
+    wait_until("the connection has ended", || server.disconnects() == 1);
+    assert_eq!(server.sequencer.status(id), ASKED);
 }
 
 #[test]
 fn cancelled_calls_still_time_out_a_dead_connection() {
-    let fake = Fake::with(|sequencer, request, _, _| match request {
-        Request::Snapshot { .. } if sequencer.connections == 1 => Verdict::Done,
-        _ => Verdict::Serve,
-    });
+    let server = ScriptedServer::tcp();
+    server.script(Op::Snapshot, ALWAYS, |call| if call.connection == 1 { Verdict::Done } else { Verdict::Serve });
     let runtime = Runtime::new().unwrap();
     let options = ClientOptions { request_timeout: Duration::from_millis(200), ..ClientOptions::default() };
-    let client = runtime.block_on(AsyncClient::connect(fake.address(), options)).unwrap();
+    let client = runtime.block_on(AsyncClient::connect(server.address(), options)).unwrap();
     let impatient = async || tokio::time::timeout(Duration::from_millis(20), client.snapshot()).await;
     wait_until("a call gets through", || matches!(runtime.block_on(impatient()), Ok(Ok(_))));
 }
 
 #[test]
 fn commit_counts_a_checkpoint_whose_future_was_dropped() {
-    let fake = Fake::with(|_, request, id, out| match request {
-        Request::Checkpoint(items) => {
-            reply::checkpoint(out, id, items.clone().map(|(tx, _)| Ok(WritePointer(tx.0 + 1_000))));
-            Verdict::Done
-        }
-        _ => Verdict::Serve,
-    });
-    Runtime::new().unwrap().block_on(async {
-        let tx = connect(&fake).await.begin(SHORT).await.unwrap();
+    let (_server, client, runtime) = connected_async();
+    runtime.block_on(async {
+        let tx = client.begin(SHORT).await.unwrap();
         assert!(pin!(tx.checkpoint()).poll(&mut Context::from_waker(Waker::noop())).is_pending());
         tx.commit(&changes()).await.unwrap();
-        assert_eq!(tx.checkpoint_pointers(), [WritePointer((tx.id().0 + 1_000) | 1 << 62)], "one, withheld");
+        assert_eq!(tx.checkpoint_pointers(), [WritePointer((tx.id().0 + 1) | 1 << 62)], "one, withheld");
     });
 }
 
@@ -528,29 +434,28 @@ fn panic_in_a_waker_or_a_closure_leaves_the_client_usable() {
             panic!("in a waker");
         }
     }
-    let fake = Fake::tcp();
-    Runtime::new().unwrap().block_on(async {
-        let client = connect(&fake).await;
+    let (server, client, runtime) = connected_async();
+    runtime.block_on(async {
         let mut call = pin!(client.snapshot());
         assert!(call.as_mut().poll(&mut Context::from_waker(&Arc::new(Panics).into())).is_pending());
         let spawned = client.clone();
         let panics = async |_: AsyncTx| -> Result<((), ChangeSet), Error> { panic!("in a closure") };
         assert!(tokio::spawn(async move { spawned.run(panics).await }).await.unwrap_err().is_panic());
         client.begin(SHORT).await.unwrap().commit(&changes()).await.unwrap();
-        wait_until("all have ended", || fake.open_transactions() == 0);
+        wait_until("all have ended", || server.sequencer.unended().is_empty());
     });
 }
 
 #[test]
 fn client_outlives_its_runtime_and_takes_endless_timeouts() {
-    let (fake, endless) = (Fake::tcp(), Duration::MAX);
+    let (server, endless) = (ScriptedServer::tcp(), Duration::MAX);
     let options = ClientOptions {
         request_timeout: endless,
         connect_timeout: endless,
         silence_max: endless,
         ..Default::default()
     };
-    let client = Runtime::new().unwrap().block_on(AsyncClient::connect(fake.address(), options)).unwrap();
+    let client = Runtime::new().unwrap().block_on(AsyncClient::connect(server.address(), options)).unwrap();
     for _ in 0..2 {
         Runtime::new().unwrap().block_on(client.run(async |_: AsyncTx| Ok::<_, Error>(((), changes())))).unwrap();
     }

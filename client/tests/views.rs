@@ -10,12 +10,7 @@ use seriatim_core::{
     WritePointer,
 };
 
-const STARTED: &str = "begin, d1 start, d2 start";
-const CHANGES: &str = "d1 changes, d2 changes";
-const FLUSHED: &str = "d1 flush, d2 flush";
 const UPDATED: &str = "d1 update, d2 update";
-const AFTER: &str = "d1 after, d2 after";
-const ROLLED_BACK: &str = "d1 rollback, d2 rollback";
 
 fn options() -> StartOptions {
     StartOptions::default()
@@ -54,8 +49,8 @@ fn checkpoint_flushes_then_updates_participants() {
 fn a_checkpoint_that_fails_anywhere_ends_it() {
     type Break = fn(&Harness);
     let cases: [(Step, Break, String); 4] = [
-        (Step::Flush, |harness| harness.d2.plan(Plan { flush: Act::Fail("flush"), ..Plan::default() }), FLUSHED.into()),
-        (Step::Update, |harness| harness.d1.plan(Plan { update: Act::Fail("update"), ..Plan::default() }), {
+        (Step::Flush, |harness| harness.d2.plan(Plan { flush: Act::Fail("flush"), ..plan() }), FLUSHED.into()),
+        (Step::Update, |harness| harness.d1.plan(Plan { update: Act::Fail("update"), ..plan() }), {
             format!("{FLUSHED}, checkpoint, d1 update")
         }),
         (Step::Checkpoint, |harness| harness.service.script("checkpoint", Script::Instead(lost())), {
@@ -69,8 +64,7 @@ fn a_checkpoint_that_fails_anywhere_ends_it() {
     for (step, break_it, told) in cases {
         let harness = Harness::new();
         break_it(&harness);
-        let mut context = harness.context();
-        context.start(options()).unwrap();
+        let mut context = harness.started(options());
         let error = context.checkpoint().unwrap_err();
         assert!(
             matches!(error.failure(), Failure::Participant { step: at, .. } | Failure::Sequencer { step: at, .. } if *at == step)
@@ -80,7 +74,7 @@ fn a_checkpoint_that_fails_anywhere_ends_it() {
             _ => ("abort", (TransactionState::Aborted, Status::Aborted)),
         };
         assert_eq!(harness.journal.take_text(), format!("{STARTED}, {told}, {ROLLED_BACK}, {request}"));
-        assert_eq!((error.state(), harness.service.last_status()), ended);
+        assert_eq!((error.state(), harness.sequencer.last_status()), ended);
         assert!(context.current().is_none());
     }
 }
@@ -90,24 +84,11 @@ fn stale_checkpoint_pointer_aborts() {
     let harness = Harness::new();
     let mut context = harness.context();
     let tx = context.start(options()).unwrap().id();
-    harness.service.hands_out_next(tx);
+    harness.service.hand_out_stale_checkpoints();
     let error = context.checkpoint().unwrap_err();
     assert!(matches!(error.failure(), Failure::StaleCheckpoint { pointer, newest } if (*pointer, *newest) == (tx, tx)));
     assert!(!harness.journal.take_text().contains("update"));
     assert_eq!(error.state(), TransactionState::Aborted);
-}
-
-#[test]
-fn an_abort_after_checkpoints_ends_all_pointers() {
-    let harness = Harness::new();
-    let mut context = harness.context();
-    context.start(options()).unwrap();
-    context.checkpoint().unwrap();
-    let pointers: Vec<WritePointer> = context.checkpoint().unwrap().pointers().collect();
-    assert_eq!(pointers.len(), 3);
-    assert_eq!(context.abort().unwrap(), TransactionState::Aborted);
-    let next = context.start(options()).unwrap();
-    assert!(pointers.iter().all(|pointer| !next.snapshot().in_progress.contains(*pointer)));
 }
 
 #[test]
@@ -131,7 +112,8 @@ fn conflict_names_key_participant_winner_and_label() {
         let mut context = harness.context();
         let tx = context.start(StartOptions { form, ..options() }).unwrap().id();
         harness.d2.reports(&["one", "accounts/\u{7}"], &[], &[]);
-        let winner = harness.service.another_commits(&[b"accounts/\x07"], "night batch");
+        let winner =
+            harness.sequencer.another_commits(&ChangeSet::of_writes([&b"accounts/\x07"[..]]), Some("night batch"));
         let error = context.finish().unwrap_err();
         let conflict = error.conflict().unwrap();
         let key = conflict.key.as_ref().unwrap();
@@ -150,10 +132,9 @@ fn conflict_names_key_participant_winner_and_label() {
 #[test]
 fn conflict_names_nameless_participant_by_position() {
     let harness = Harness::new();
-    harness.d2.plan(Plan { name: Act::Panic("nameless"), ..Plan::default() });
-    let mut context = harness.context();
-    context.start(options()).unwrap();
-    harness.service.another_commits(&[b"d2"], "x");
+    harness.d2.plan(Plan { name: Act::Panic("nameless"), ..plan() });
+    let mut context = harness.started(options());
+    harness.sequencer.another_commits(&ChangeSet::of_writes([&b"d2"[..]]), None);
     let error = context.finish().unwrap_err();
     assert_eq!(error.conflict().unwrap().key.as_ref().unwrap().participant, "participant 2");
     assert!(matches!(error.suppressed(), [Failure::Participant { step: Step::Name, .. }]));
@@ -166,8 +147,7 @@ fn reads_and_marks_are_checked_only_if_serializable() {
         let harness = Harness::new();
         harness.d1.reports(&["w"], &["r"], &["m"]);
         harness.d2.reports(&[], &["w", "r"], &[]);
-        let mut context = harness.context();
-        context.start(StartOptions { isolation, ..options() }).unwrap();
+        let mut context = harness.started(StartOptions { isolation, ..options() });
         context.finish().unwrap();
         let [sent] = &harness.service.submitted()[..] else { panic!("one commit") };
         let of = |keys: &[&str]| if isolation == Isolation::Serializable { ids(keys) } else { Vec::new() };
@@ -176,7 +156,7 @@ fn reads_and_marks_are_checked_only_if_serializable() {
 
         // Another transaction writes a key of the read set.
         context.start(StartOptions { isolation, ..options() }).unwrap();
-        harness.service.another_commits(&[b"r"], "x");
+        harness.sequencer.another_commits(&ChangeSet::of_writes([&b"r"[..]]), None);
         let finished = context.finish();
         assert_eq!(finished.is_ok(), isolation == Isolation::Snapshot);
         if let Err(error) = finished {
@@ -187,25 +167,9 @@ fn reads_and_marks_are_checked_only_if_serializable() {
 }
 
 #[test]
-fn write_skew_is_refused_if_serializable() {
-    let harness = Harness::new();
-    for isolation in [Isolation::Snapshot, Isolation::Serializable] {
-        let mut one = TransactionContext::new(harness.service.clone(), [harness.d1.clone() as Arc<dyn Participant>]);
-        let mut two = TransactionContext::new(harness.service.clone(), [harness.d2.clone() as Arc<dyn Participant>]);
-        harness.d1.reports(&["a"], &["b"], &[]);
-        harness.d2.reports(&["b"], &["a"], &[]);
-        one.start(StartOptions { isolation, ..options() }).unwrap();
-        two.start(StartOptions { isolation, ..options() }).unwrap();
-        one.finish().unwrap();
-        assert_eq!(two.finish().is_err_and(|error| error.is_conflict()), isolation == Isolation::Serializable);
-    }
-}
-
-#[test]
 fn one_step_and_empty_commits_skip_the_check() {
     let harness = Harness::new();
-    let mut context = harness.context();
-    context.start(StartOptions { form: CommitForm::OneStep, ..options() }).unwrap();
+    let mut context = harness.started(StartOptions { form: CommitForm::OneStep, ..options() });
     context.finish().unwrap();
     assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHANGES}, {FLUSHED}, commit, {AFTER}"));
     harness.d1.reports(&[], &["read"], &["mark"]);
@@ -226,7 +190,7 @@ fn long_transaction_has_no_changes_and_aborts_as_invalid() {
     assert_eq!(harness.journal.take_text(), format!("{STARTED}, {FLUSHED}, commit, {AFTER}"));
     let tx = context.start(long()).unwrap().id();
     assert_eq!(context.abort().unwrap(), TransactionState::Invalidated);
-    assert_eq!(harness.service.status(tx), Status::Invalid(InvalidCause::LongAborted));
+    assert_eq!(harness.sequencer.status(tx), Status::Invalid(InvalidCause::LongAborted));
     assert_eq!(harness.journal.take_text(), format!("{STARTED}, {ROLLED_BACK}, abort"));
 }
 
@@ -240,8 +204,7 @@ fn start_options_and_label_reach_the_sequencer() {
         harness.service.begun_with(),
         [BeginOptions { kind: Kind::Short, timeout_ms: Some(5), detached: true, deferred: false }]
     );
-    let mut loser =
-        TransactionContext::new(harness.service.clone(), [Dummy::new("d1", &harness.journal, Plan::default()) as _]);
+    let mut loser = TransactionContext::new(harness.service.clone(), [Dummy::new("d1", &harness.journal, plan()) as _]);
     loser.start(options()).unwrap();
     context.finish().unwrap();
     assert_eq!(loser.finish().unwrap_err().conflict().unwrap().label.as_deref(), Some("ledger"));
@@ -249,39 +212,17 @@ fn start_options_and_label_reach_the_sequencer() {
 
 #[test]
 fn too_many_changes_are_refused_before_anything_is_flushed() {
-    struct Wide;
-    impl Participant for Wide {
-        fn name(&self) -> std::borrow::Cow<'_, str> {
-            "wide".into()
-        }
-        fn start(&self, _: &seriatim_core::TransactionView) -> Result<(), BoxError> {
-            Ok(())
-        }
-        fn update(&self, _: &seriatim_core::TransactionView) -> Result<(), BoxError> {
-            Ok(())
-        }
-        fn changes(&self, changes: &mut KeyedChanges) -> Result<(), BoxError> {
-            (0..=seriatim_core::CHANGE_IDS_MAX as u64).for_each(|id| changes.write_id(ChangeId(id)));
-            Ok(())
-        }
-        fn flush(&self) -> Result<(), BoxError> {
-            panic!("flushed")
-        }
-        fn rollback(&self) -> Result<Rollback, BoxError> {
-            Ok(Rollback::Clean)
-        }
-    }
-    let harness = Harness::new();
-    let mut context = TransactionContext::new(harness.service.clone(), [Arc::new(Wide) as Arc<dyn Participant>]);
-    context.start(options()).unwrap();
-    let error = context.finish().unwrap_err();
     let max = seriatim_core::CHANGE_IDS_MAX as u64;
+    // With the keys of both participants that is one too many.
+    let harness = Harness::planned(Plan { ids: max - 1, ..plan() });
+    let error = harness.started(options()).finish().unwrap_err();
     assert!(matches!(
         error.failure(),
         Failure::Sequencer { step: Step::Changes, source: Error::Commit(CommitError::ChangeSetTooLarge { len, .. }) }
             if *len == max + 1
     ));
-    assert_eq!((error.state(), harness.journal.take_text().as_str()), (TransactionState::Aborted, "begin, abort"));
+    assert_eq!(error.state(), TransactionState::Aborted);
+    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHANGES}, {ROLLED_BACK}, abort"));
 }
 
 #[test]

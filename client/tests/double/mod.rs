@@ -1,14 +1,24 @@
-//! Test doubles for contexts: a scripted sequencer, participants with planned failures, and a manual clock. A shared
+//! Test doubles for contexts: a scripted service, participants with planned failures, and a manual clock. A shared
 //! journal records the order of calls.
-#![allow(dead_code, reason = "each test takes what it needs")]
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use seriatim_client::*;
 use seriatim_core::*;
+use seriatim_kit::TestSequencer;
+
+/// The first transaction of a [`Double`].
+pub const TX: WritePointer = WritePointer(100);
+
+// Parts of a journal.
+pub const STARTED: &str = "begin, d1 start, d2 start";
+pub const CHANGES: &str = "d1 changes, d2 changes";
+pub const FLUSHED: &str = "d1 flush, d2 flush";
+pub const AFTER: &str = "d1 after, d2 after";
+pub const ROLLED_BACK: &str = "d1 rollback, d2 rollback";
 
 /// The calls, in order.
 #[derive(Clone, Default)]
@@ -38,62 +48,30 @@ pub enum Script {
     Lost(Error),
 }
 
-/// A sequencer in a few lines: first committer wins, every answer at once.
+/// A sequencer as a service that records its calls, and fails them as scripted.
 pub struct Double {
+    sequencer: Arc<TestSequencer>,
     journal: Journal,
     state: Mutex<State>,
 }
 
+#[derive(Default)]
 struct State {
-    next: u64,
-    snapshot: Snapshot,
-    open: BTreeMap<WritePointer, Begun>,
-    ended: BTreeMap<WritePointer, Status>,
-    /// The last commit of an id.
-    commits: HashMap<ChangeId, (CommitNumber, WritePointer, Option<Arc<str>>)>,
-    checked: Option<ChangeSet>,
     submitted: Vec<ChangeSet>,
     begun_with: Vec<BeginOptions>,
     scripts: HashMap<&'static str, VecDeque<Script>>,
-}
-
-struct Begun {
-    kind: Kind,
-    snapshot: CommitNumber,
-    label: Option<Arc<str>>,
-    checkpoints: Vec<WritePointer>,
+    has_stale_checkpoints: bool,
 }
 
 impl Double {
-    pub fn new(journal: &Journal) -> Arc<Double> {
-        let state = State {
-            next: 100,
-            snapshot: Snapshot { read_pointer: WritePointer(99), ..Snapshot::default() },
-            open: BTreeMap::new(),
-            ended: BTreeMap::new(),
-            commits: HashMap::new(),
-            checked: None,
-            submitted: Vec::new(),
-            begun_with: Vec::new(),
-            scripts: HashMap::new(),
-        };
-        Arc::new(Double { journal: journal.clone(), state: Mutex::new(state) })
-    }
-
     /// Queues a failure for the next call of this name.
     pub fn script(&self, call: &'static str, script: Script) {
         self.state.lock().unwrap().scripts.entry(call).or_default().push_back(script);
     }
 
-    pub fn status(&self, tx: WritePointer) -> Status {
-        self.state.lock().unwrap().status(tx)
-    }
-
-    /// The status of the newest transaction.
-    pub fn last_status(&self) -> Status {
-        let state = self.state.lock().unwrap();
-        let last = state.open.keys().chain(state.ended.keys()).max().copied();
-        state.status(last.expect("one has begun"))
+    /// Makes each checkpoint return the pointer of its transaction.
+    pub fn hand_out_stale_checkpoints(&self) {
+        self.state.lock().unwrap().has_stale_checkpoints = true;
     }
 
     /// The change sets of all commits that came, in order.
@@ -103,24 +81,6 @@ impl Double {
 
     pub fn begun_with(&self) -> Vec<BeginOptions> {
         self.state.lock().unwrap().begun_with.clone()
-    }
-
-    /// Commits these keys as another client.
-    pub fn another_commits(&self, keys: &[&[u8]], label: &str) -> WritePointer {
-        let mut state = self.state.lock().unwrap();
-        let tx = state.begin(BeginOptions::default(), Some(label)).id();
-        state.commit(tx, &ChangeSet::of_writes(keys.iter().copied()), 0).unwrap();
-        tx
-    }
-
-    /// Ends the transaction as another client.
-    pub fn another_ends(&self, tx: WritePointer, status: Status) {
-        self.state.lock().unwrap().end(tx, status);
-    }
-
-    /// The next pointer is this one, whether it was handed out or not.
-    pub fn hands_out_next(&self, pointer: WritePointer) {
-        self.state.lock().unwrap().next = pointer.0;
     }
 
     fn call<T>(&self, call: &'static str, serve: impl FnOnce(&mut State) -> Result<T, Error>) -> Result<T, Error> {
@@ -137,149 +97,58 @@ impl Double {
     }
 }
 
-impl State {
-    fn begin(&mut self, options: BeginOptions, label: Option<&str>) -> TransactionView {
-        let tx = WritePointer(self.next);
-        self.next += 1;
-        let begun = Begun {
-            kind: options.kind,
-            snapshot: self.snapshot.csn,
-            label: label.map(Arc::from),
-            checkpoints: Vec::new(),
-        };
-        self.open.insert(tx, begun);
-        let view = TransactionView::new(tx, Arc::new(self.snapshot.clone()));
-        self.snapshot.in_progress.insert(tx);
-        view
-    }
-
-    fn status(&self, tx: WritePointer) -> Status {
-        let open = self.open.contains_key(&tx).then_some(Status::Open);
-        open.or(self.ended.get(&tx).copied()).unwrap_or(Status::Forgotten)
-    }
-
-    fn check(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), CommitError> {
-        let Some(begun) = self.open.get(&tx) else {
-            return Err(CommitError::NotInProgress { tx, ended: self.status(tx) });
-        };
-        if begun.kind == Kind::Long && !changes.is_empty() {
-            return Err(CommitError::LongWithChanges { tx });
-        }
-        for id in changes.writes.iter().chain(&changes.reads) {
-            if let Some((csn, winner, label)) = self.commits.get(id)
-                && *csn > begun.snapshot
-            {
-                let (change_id, winner, label) = (id.0, Some(*winner), label.clone());
-                return Err(CommitError::Conflict { tx, change_id, csn: *csn, winner, label });
-            }
-        }
-        Ok(())
-    }
-
-    fn commit(&mut self, tx: WritePointer, changes: &ChangeSet, checkpoints: u32) -> Result<CommitNumber, Error> {
-        self.submitted.push(changes.clone());
-        self.check(tx, changes)?;
-        let known = self.open[&tx].checkpoints.len() as u32;
-        if known != checkpoints {
-            return Err(CommitError::CheckpointMismatch { tx, known, named: checkpoints }.into());
-        }
-        self.snapshot.csn.0 += 1;
-        let csn = self.snapshot.csn;
-        let label = self.open[&tx].label.clone();
-        for id in changes.writes.iter().chain(&changes.marks) {
-            self.commits.insert(*id, (csn, tx, label.clone()));
-        }
-        self.end(tx, Status::Committed(csn));
-        Ok(csn)
-    }
-
-    fn end(&mut self, tx: WritePointer, status: Status) -> bool {
-        let Some(begun) = self.open.remove(&tx) else {
-            let cleaned = status == Status::Aborted && matches!(self.status(tx), Status::Invalid(_));
-            if cleaned {
-                self.ended.insert(tx, status);
-            }
-            return false;
-        };
-        let long_aborted = begun.kind == Kind::Long && status == Status::Aborted;
-        let status = if long_aborted { Status::Invalid(InvalidCause::LongAborted) } else { status };
-        self.ended.insert(tx, status);
-        for pointer in begun.checkpoints.into_iter().chain([tx]) {
-            self.snapshot.in_progress.remove(pointer);
-            self.snapshot.read_pointer = self.snapshot.read_pointer.max(pointer);
-            if matches!(status, Status::Invalid(_)) {
-                Arc::make_mut(&mut self.snapshot.invalid).pointers.insert(pointer);
-            }
-        }
-        true
-    }
-}
-
 impl TransactionService for Double {
     fn begin(&self, options: BeginOptions, label: Option<&str>) -> Result<TransactionView, Error> {
         self.call("begin", |state| {
             state.begun_with.push(options);
-            Ok(state.begin(options, label))
+            let begun = self.sequencer.begin(options, 1, label)?;
+            Ok(TransactionView::new(begun.first, begun.snapshot))
         })
     }
 
     fn can_commit(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), Error> {
-        self.call("can commit", |state| {
-            state.checked = Some(changes.clone());
-            Ok(state.check(tx, changes)?)
-        })
+        self.call("can commit", |_| Ok(self.sequencer.can_commit(tx, changes)?))
     }
 
     fn commit(&self, tx: WritePointer, changes: &ChangeSet, checkpoints: u32) -> Result<CommitNumber, Error> {
-        self.call("commit", |state| state.commit(tx, changes, checkpoints))
+        self.call("commit", |state| {
+            state.submitted.push(changes.clone());
+            Ok(self.sequencer.commit(tx, Submission { changes: Changes::Given(changes), checkpoints })?)
+        })
     }
 
+    /// Fails unless the first step has checked these very changes.
     fn commit_checked(&self, tx: WritePointer, changes: &ChangeSet, checkpoints: u32) -> Result<CommitNumber, Error> {
         self.call("commit checked", |state| {
-            assert_eq!(state.checked.take().as_ref(), Some(changes), "the second step is about what the first checked");
-            state.commit(tx, changes, checkpoints)
+            state.submitted.push(changes.clone());
+            Ok(self.sequencer.commit(tx, Submission { changes: Changes::Checked(changes.digest()), checkpoints })?)
         })
     }
 
     fn checkpoint(&self, tx: WritePointer, number: u32) -> Result<WritePointer, Error> {
         self.call("checkpoint", |state| {
-            let pointer = WritePointer(state.next);
-            let Some(begun) = state.open.get_mut(&tx) else {
-                return Err(CommitError::NotInProgress { tx, ended: state.status(tx) }.into());
-            };
-            assert_eq!(number as usize, begun.checkpoints.len() + 1);
-            begun.checkpoints.push(pointer);
-            state.next += 1;
-            state.snapshot.in_progress.insert(pointer);
-            Ok(pointer)
+            Ok(if state.has_stale_checkpoints { tx } else { self.sequencer.checkpoint(tx, number)? })
         })
     }
 
     fn abort(&self, tx: WritePointer) -> Result<Status, Error> {
-        self.call("abort", |state| {
-            state.end(tx, Status::Aborted);
-            Ok(state.status(tx))
-        })
+        self.call("abort", |_| Ok(self.sequencer.abort(tx)))
     }
 
     fn invalidate(&self, tx: WritePointer) -> Result<bool, Error> {
-        self.call("invalidate", |state| Ok(state.end(tx, Status::Invalid(InvalidCause::Asked))))
+        self.call("invalidate", |_| Ok(self.sequencer.invalidate(tx, InvalidCause::Asked)))
     }
 
     fn settle(&self, tx: WritePointer) -> Result<Status, Error> {
-        self.call("settle", |state| {
-            if state.open.contains_key(&tx) {
-                state.end(tx, Status::Invalid(InvalidCause::Settled));
-            }
-            Ok(state.status(tx))
-        })
+        self.call("settle", |_| Ok(self.sequencer.settle(tx)))
     }
 
     fn abandon(&self, tx: WritePointer, may_have_written: bool) {
-        let written = Status::Invalid(InvalidCause::Disconnected);
-        let status = if may_have_written { written } else { Status::Aborted };
         self.journal.write(if may_have_written { "abandon written" } else { "abandon unwritten" });
-        self.state.lock().unwrap().end(tx, status);
+        match may_have_written {
+            true => _ = self.sequencer.invalidate(tx, InvalidCause::Asked),
+            false => _ = self.sequencer.abort(tx),
+        }
     }
 }
 
@@ -333,6 +202,13 @@ pub struct Plan {
     /// A declined rollback is dirty, and no error.
     pub rollback: Act,
     pub name: Act,
+    /// It also writes this many change IDs without keys.
+    pub ids: u64,
+}
+
+/// The plan in which every step succeeds.
+pub fn plan() -> Plan {
+    Plan::default()
 }
 
 /// Writes its own name as a key, and does otherwise as planned.
@@ -399,6 +275,7 @@ impl Participant for Dummy {
     fn changes(&self, changes: &mut KeyedChanges) -> Result<(), BoxError> {
         self.play("changes", |plan| plan.changes)?;
         let state = self.state.lock().unwrap();
+        (0..state.plan.ids).for_each(|id| changes.write_id(ChangeId(id)));
         state.keys.iter().for_each(|key| changes.write(key));
         state.reads.iter().for_each(|key| changes.read(key));
         state.marks.iter().for_each(|key| changes.mark(key));
@@ -459,6 +336,7 @@ impl Clock for TestClock {
 pub struct Harness {
     pub journal: Journal,
     pub service: Arc<Double>,
+    pub sequencer: Arc<TestSequencer>,
     pub d1: Arc<Dummy>,
     pub d2: Arc<Dummy>,
     pub clock: Arc<TestClock>,
@@ -471,9 +349,14 @@ impl Harness {
 
     /// `d1` follows this plan, and `d2` always succeeds.
     pub fn planned(first: Plan) -> Harness {
-        let journal = Journal::default();
+        let (journal, sequencer) = (Journal::default(), Arc::new(TestSequencer::new(TX)));
         Harness {
-            service: Double::new(&journal),
+            service: Arc::new(Double {
+                sequencer: sequencer.clone(),
+                journal: journal.clone(),
+                state: Mutex::default(),
+            }),
+            sequencer,
             d1: Dummy::new("d1", &journal, first),
             d2: Dummy::new("d2", &journal, Plan::default()),
             clock: TestClock::new(),
@@ -487,6 +370,13 @@ impl Harness {
 
     pub fn context(&self) -> TransactionContext {
         TransactionContext::new(self.service.clone(), self.participants()).with_clock(self.clock.clone())
+    }
+
+    /// A context that has started with these options.
+    pub fn started(&self, options: StartOptions) -> TransactionContext {
+        let mut context = self.context();
+        context.start(options).unwrap();
+        context
     }
 
     pub fn executor(&self) -> TransactionExecutor {

@@ -1,6 +1,5 @@
 //! Garbage collection on every store, including interrupted passes.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::support::{Harness, Op, once, steps};
@@ -165,9 +164,9 @@ fn interrupted_cleaning_can_be_repeated(store: impl Store) {
         assert_eq!(harness.sequencer.invalid(), [dead], "{op:?} {nth}");
         expected(&harness);
         // The acknowledgement alone is lost.
-        harness.sequencer.drops_store_reports.store(true, Ordering::SeqCst);
+        harness.sequencer.script().drops_store_reports = true;
         assert!(matches!(harness.db.clean(&name()), Err(Error::Transport(_))));
-        harness.sequencer.drops_store_reports.store(false, Ordering::SeqCst);
+        harness.sequencer.script().drops_store_reports = false;
         assert_eq!((harness.versions(), harness.sequencer.invalid()), (1, vec![dead]));
         harness.db.clean(&name()).unwrap();
         assert_eq!((harness.versions(), harness.sequencer.invalid()), (1, Vec::new()));

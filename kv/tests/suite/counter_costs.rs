@@ -1,73 +1,22 @@
 //! The cost of reading a counter beside many old transactions, in calls, rows and bytes from the store.
 
-use std::sync::{Arc, Mutex};
-
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::{Db, MemoryStore, Page, PageLimits, Store, StoreError, Table, Versions, View};
+use seriatim_kv::{Db, Table, View};
 use seriatim_net::{Embedded, Options};
 
 use crate::support::counters::{begin, commit_add, read_as_earlier_release, write_add};
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Cost {
-    calls: usize,
-    rows: usize,
-    bytes: usize,
-}
-
-#[derive(Default)]
-struct Metered(MemoryStore, Mutex<Cost>);
-
-impl Metered {
-    fn note<'v>(&self, row: &[u8], rows: impl IntoIterator<Item = &'v Versions>) {
-        if !row.starts_with(&[0xff]) {
-            let mut cost = self.1.lock().unwrap();
-            cost.calls += 1;
-            for version in rows.into_iter().flat_map(|versions| &versions.newest) {
-                cost.rows += 1;
-                cost.bytes += version.value.as_ref().map_or(0, Vec::len);
-            }
-        }
-    }
-}
-
-impl Store for Metered {
-    const VERSIONED: bool = true;
-
-    fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
-        self.note(row, None);
-        self.0.put(row, version, value)
-    }
-
-    fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
-        self.0.remove(row, version)
-    }
-
-    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        self.0.versions(row, at_most, limit).inspect(|versions| self.note(row, [versions]))
-    }
-
-    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        let page = self.0.scan(start, end, at_most, limits)?;
-        self.note(start, page.rows.iter().map(|row| &row.versions));
-        Ok(page)
-    }
-
-    fn flush(&self) -> Result<(), StoreError> {
-        Ok(())
-    }
-}
+use crate::support::store::{Cost, Own};
 
 struct Counter {
     db: Db,
-    store: Arc<Metered>,
+    store: Own,
     sequencer: Embedded,
 }
 
 impl Counter {
     /// A counter with the value 1.
     fn new() -> Counter {
-        let (store, sequencer) = (Arc::new(Metered::default()), Embedded::in_memory(&Options::default()).unwrap());
+        let (store, sequencer) = (Own::default(), Embedded::in_memory(&Options::default()).unwrap());
         let db = Db::new(store.clone(), sequencer.clone());
         db.run(|tx| tx.add(&Table::new("t").with_adds(), b"n", 1)).unwrap();
         Counter { db, store, sequencer }
@@ -91,9 +40,9 @@ impl Counter {
 
     #[track_caller]
     fn cost(&self, view: &View, expected: i64) -> Cost {
-        *self.store.1.lock().unwrap() = Cost::default();
+        self.store.take_cost();
         assert_eq!(view.counter(&Table::new("t").with_adds(), b"n").unwrap(), expected);
-        *self.store.1.lock().unwrap()
+        self.store.take_cost()
     }
 
     /// Reads twice, and returns the costs. The second read must do with one page.

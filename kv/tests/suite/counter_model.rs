@@ -227,7 +227,7 @@ fn run(has_crowds: bool) {
             // A crowd writes past the database, which has to exist by then.
             world.without_interruption(|| world.change(0, Change::Add(0)));
         }
-        while world.sequencer.begun() < 400 {
+        while world.sequencer.begun().len() < 400 {
             world.step();
         }
         (0..2).for_each(|key| world.read(key));

@@ -1,9 +1,8 @@
 //! How transactions end when the store, the sequencer or the closure fails, over every store.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::support::{CommitFault, Harness, Op, once};
+use crate::support::{CommitFault, Harness, Op, last_error, once};
 use seriatim_kv::core::{InvalidCause, Status};
 use seriatim_kv::{Error, KEY_BYTES_MAX, Outcome, RetryPolicy, RunOptions, Store, Table, Tx, VALUE_BYTES_MAX};
 
@@ -44,7 +43,7 @@ fn an_error_in_the_closure_aborts_and_writes_nothing(store: impl Store) {
     let error = failed.unwrap_err();
     assert!(matches!(&error, Error::Closure(reason) if reason.to_string() == "not enough coins"));
     assert_eq!((error.outcome(), error.is_retryable()), (Outcome::NotCommitted, false));
-    assert_eq!((harness.sequencer.begun(), harness.sequencer.last_status()), (1, Status::Aborted));
+    assert_eq!((harness.sequencer.begun().len(), harness.sequencer.last_status()), (1, Status::Aborted));
     assert_eq!(harness.store.take_ops(), []);
 }
 
@@ -60,7 +59,7 @@ fn a_panic_in_the_closure_aborts_and_writes_nothing(store: impl Store) {
     assert_eq!(harness.sequencer.last_status(), Status::Aborted);
     assert_eq!(harness.store.take_ops(), []);
     harness.db.run(put_two).unwrap();
-    assert_eq!((harness.versions(), harness.sequencer.unended()), (2, 0));
+    assert_eq!((harness.versions(), harness.sequencer.unended().len()), (2, 0));
 }
 
 fn a_refusal_is_rolled_back_durably_before_the_abort(store: impl Store) {
@@ -128,15 +127,15 @@ fn a_rollback_that_fails_invalidates(store: impl Store) {
 
 fn a_commit_that_was_not_sent_is_rolled_back_and_run_again(store: impl Store) {
     let harness = Harness::new(store);
-    harness.sequencer.faults.lock().unwrap().push_back(CommitFault::NotSent);
+    harness.sequencer.script().faults.push_back(CommitFault::NotSent);
     let done = harness.db.run_with(RunOptions::default(), put_two).unwrap();
     assert_eq!((done.attempts, done.settled), (2, false));
-    assert_eq!((harness.versions(), harness.sequencer.unended()), (2, 0));
+    assert_eq!((harness.versions(), harness.sequencer.unended().len()), (2, 0));
 }
 
 fn a_lost_reply_is_settled_as_committed(store: impl Store) {
     let harness = Harness::new(store);
-    harness.sequencer.faults.lock().unwrap().push_back(CommitFault::ReplyLost);
+    harness.sequencer.script().faults.push_back(CommitFault::ReplyLost);
     let retry = RetryPolicy { settle_for: Duration::MAX, ..RetryPolicy::once() };
     let done = harness.db.run_with(RunOptions { retry, ..once() }, put_two).unwrap();
     assert_eq!((done.attempts, done.settled), (1, true));
@@ -146,15 +145,15 @@ fn a_lost_reply_is_settled_as_committed(store: impl Store) {
 
 fn a_lost_request_is_settled_as_invalid_and_run_again(store: impl Store) {
     let harness = Harness::new(store);
-    harness.sequencer.faults.lock().unwrap().push_back(CommitFault::RequestLost);
+    harness.sequencer.script().faults.push_back(CommitFault::RequestLost);
     let done = harness.db.run_with(RunOptions::default(), put_two).unwrap();
     assert_eq!((done.attempts, done.settled), (2, false));
-    assert_eq!((harness.versions(), harness.sequencer.unended()), (2, 0), "the invalid attempt was cleaned up");
+    assert_eq!((harness.versions(), harness.sequencer.unended().len()), (2, 0), "the invalid attempt was cleaned up");
 }
 
 fn a_lost_refusal_is_rolled_back_and_run_again(store: impl Store) {
     let harness = Harness::new(store);
-    harness.sequencer.faults.lock().unwrap().push_back(CommitFault::ReplyLost);
+    harness.sequencer.script().faults.push_back(CommitFault::ReplyLost);
     let mut first = true;
     let done = harness.db.run_with(RunOptions::default(), |tx| {
         put_two(tx)?;
@@ -164,22 +163,22 @@ fn a_lost_refusal_is_rolled_back_and_run_again(store: impl Store) {
         Ok(())
     });
     assert_eq!(done.unwrap().attempts, 2);
-    assert_eq!((harness.versions(), harness.sequencer.unended()), (2, 0));
+    assert_eq!((harness.versions(), harness.sequencer.unended().len()), (2, 0));
 }
 
 fn an_outcome_that_cannot_be_learned_is_unknown(store: impl Store) {
     let harness = Harness::new(store);
     let db = &harness.db;
-    harness.sequencer.disconnects_after_commit.store(true, Ordering::SeqCst);
+    harness.sequencer.script().disconnects_after_commit = true;
     let retry = RetryPolicy { settle_for: Duration::ZERO, ..RetryPolicy::default() };
     let options = RunOptions { retry, ..RunOptions::default() };
     for (fault, committed, key) in [(CommitFault::ReplyLost, true, b"a"), (CommitFault::RequestLost, false, b"b")] {
-        harness.sequencer.faults.lock().unwrap().push_back(fault);
+        harness.sequencer.script().faults.push_back(fault);
         let error = db.run_with(options, |tx| tx.put(&table(), key, b"new")).unwrap_err();
         assert!(matches!(error, Error::Unknown { source: Some(_), .. }), "{error}");
         assert_eq!((error.outcome(), error.is_retryable()), (Outcome::Unknown, false));
         assert!(!harness.store.take_ops().contains(&Op::Remove), "what may have committed is not taken back");
-        harness.sequencer.unreachable.store(false, Ordering::SeqCst);
+        harness.sequencer.script().unreachable = false;
         assert_eq!(harness.now(&table(), key).is_some(), committed);
     }
 }
@@ -189,20 +188,18 @@ fn abort_by_another_client_is_rolled_back(store: impl Store) {
     let sequencer = harness.sequencer.clone();
     harness.store.before(move |op| {
         if op == Op::Flush && sequencer.last_status() == Status::Open {
-            sequencer.abort_externally(sequencer.last());
+            sequencer.another_ends(sequencer.last(), Status::Aborted);
         }
         Ok(())
     });
-    let error = harness.db.run_with(once(), put_two).unwrap_err();
-    assert!(matches!(error, Error::RetriesExhausted { last, .. } if matches!(*last, Error::AbortedByOther { .. })));
+    assert!(matches!(last_error(harness.db.run_with(once(), put_two)), Error::AbortedByOther { .. }));
     assert_eq!(harness.versions(), 0);
 }
 
 fn a_deadline_that_passed_stops_the_writes(store: impl Store) {
     let harness = Harness::new(store);
     let options = RunOptions { timeout_ms: Some(0), ..once() };
-    let error = harness.db.run_with(options, put_two).unwrap_err();
-    assert!(matches!(error, Error::RetriesExhausted { last, .. } if matches!(*last, Error::Refused(_))));
+    assert!(matches!(last_error(harness.db.run_with(options, put_two)), Error::Refused(_)));
     assert_eq!((harness.store.take_ops(), harness.sequencer.last_status()), (vec![], Status::Aborted));
 }
 
@@ -217,7 +214,7 @@ fn retries_are_bounded(store: impl Store) {
     });
     let error = error.unwrap_err();
     assert!(matches!(error, Error::RetriesExhausted { attempts: 5, .. }) && error.is_conflict(), "{error}");
-    assert_eq!((runs, harness.versions(), harness.sequencer.unended()), (5, 0, 0));
+    assert_eq!((runs, harness.versions(), harness.sequencer.unended().len()), (5, 0, 0));
 }
 
 fn oversized_write_fails_and_transaction_continues<S: Store>(store: S) {
@@ -255,19 +252,14 @@ fn transaction_keeps_the_snapshot_age_of_its_begin() {
         let harness = Harness::new(seriatim_kv::MemoryStore::new());
         harness.set(&table(), b"a", b"old");
         let sequencer = &harness.sequencer;
-        *sequencer.snapshot_age.lock().unwrap() = Some(Duration::ZERO);
+        sequencer.script().snapshot_age = Some(Duration::ZERO);
         let read = harness.db.run_with(once(), |tx| {
             if is_ended {
-                sequencer.abort_externally(tx.write_pointer());
+                sequencer.another_ends(tx.write_pointer(), Status::Aborted);
             }
-            *sequencer.snapshot_age.lock().unwrap() = Some(Duration::from_secs(3600));
+            sequencer.script().snapshot_age = Some(Duration::from_secs(3600));
             tx.get(&table(), b"a")
         });
-        match read {
-            Err(Error::RetriesExhausted { last, .. }) if is_ended => {
-                assert!(matches!(*last, Error::AbortedByOther { .. }), "{last}");
-            }
-            read => assert!(!is_ended && read.is_ok(), "{read:?}"),
-        }
+        assert!(if is_ended { matches!(last_error(read), Error::AbortedByOther { .. }) } else { read.is_ok() });
     }
 }

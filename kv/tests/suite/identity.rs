@@ -1,20 +1,18 @@
 //! Stores, sequencers and programs that do not belong together are refused; those that do are not.
 
 use std::path::Path;
-use std::sync::{Arc, Barrier, RwLock};
+use std::sync::{Arc, Barrier};
 use std::thread;
 use std::time::Duration;
 
 use seriatim_core::{BeginOptions, ChangeSet, Status, StoreName, WritePointer};
 use seriatim_kit::wait_until;
-use seriatim_kv::{
-    AnyStore, Db, Error, MemoryStore, Mismatch, Page, PageLimits, RunOptions, Store, StoreError, Table, Versions,
-};
+use seriatim_kv::{AnyStore, Db, Error, MemoryStore, Mismatch, PageLimits, RunOptions, Store, Table};
 use seriatim_net::{Embedded, Options};
 use seriatim_wire::{BatchAction, BatchReply, BatchRequest, RecordRequest, put_write};
 
 use crate::support::serving::{Serving, embedded, small};
-use crate::support::{hooked, once};
+use crate::support::{Own, hooked, last_error, name, once};
 
 crate::on_every_store!(
     another_sequencer_is_refused,
@@ -22,34 +20,6 @@ crate::on_every_store!(
     store_replaced_under_a_client_is_refused,
     clients_that_start_at_once_create_one_database,
 );
-
-/// A store of one's own, with only the required calls. Its contents can be exchanged.
-#[derive(Clone, Default)]
-struct Own(Arc<RwLock<MemoryStore>>);
-
-impl Store for Own {
-    const VERSIONED: bool = true;
-
-    fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
-        self.0.read().unwrap().put(row, version, value)
-    }
-
-    fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
-        self.0.read().unwrap().remove(row, version)
-    }
-
-    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        self.0.read().unwrap().versions(row, at_most, limit)
-    }
-
-    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        self.0.read().unwrap().scan(start, end, at_most, limits)
-    }
-
-    fn flush(&self) -> Result<(), StoreError> {
-        Ok(())
-    }
-}
 
 const ALL: &[u8] = &[0xff; 16];
 /// The end of the rows of tables. A copy up to here is what an earlier release would have written.
@@ -66,10 +36,6 @@ fn copy(store: &impl Store, end: &[u8]) -> Own {
     let copy = Own::default();
     versions_of(store, end).iter().for_each(|(row, at)| copy.put(row, at.pointer, at.value.as_deref()).unwrap());
     copy
-}
-
-fn name(name: &str) -> StoreName {
-    StoreName::new(name).unwrap()
 }
 
 fn sharded(sequencer: &Embedded, shards: &[(&str, &Own)]) -> Db {
@@ -532,8 +498,5 @@ fn read_of_an_ended_transaction_fails_as_too_old() {
         assert!(matches!(read, Err(Error::SnapshotTooOld { .. })), "{read:?}");
         read.ok().flatten().ok_or_else(|| Error::abort("no such account"))
     });
-    assert!(
-        matches!(&report, Err(Error::RetriesExhausted { last, .. }) if matches!(**last, Error::Invalidated { .. })),
-        "{report:?}"
-    );
+    assert!(matches!(last_error(report), Error::Invalidated { .. }));
 }

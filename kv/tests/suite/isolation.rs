@@ -4,7 +4,8 @@ use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::{Harness, Op, once};
+use crate::skew;
+use crate::support::{Harness, Op, last_error, number, once};
 use seriatim_kv::core::{Status, WritePointer};
 use seriatim_kv::{Db, Error, Isolation, RunOptions, Store, Table};
 
@@ -28,10 +29,6 @@ crate::on_every_store!(
     value_expires_after_time_to_live,
 );
 
-fn number(bytes: Option<Vec<u8>>) -> u64 {
-    bytes.map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().unwrap()))
-}
-
 fn a_lost_update_is_refused_and_the_retry_keeps_both(store: impl Store) {
     let harness = Harness::new(store);
     let table = Table::new("counters");
@@ -52,7 +49,7 @@ fn a_lost_update_is_refused_and_the_retry_keeps_both(store: impl Store) {
     assert_eq!(done.unwrap().attempts, 2);
     assert_eq!(number(harness.now(&table, b"n")), 11);
     assert_eq!(harness.versions(), 2, "the refused attempt left a version");
-    assert_eq!(harness.sequencer.unended(), 0);
+    assert_eq!(harness.sequencer.unended().len(), 0);
 }
 
 fn a_conflict_names_table_key_and_winner(store: impl Store) {
@@ -73,46 +70,12 @@ fn a_conflict_names_table_key_and_winner(store: impl Store) {
     assert_eq!((table.as_str(), key.as_slice(), named), ("t", &b"k\0"[..], Some(winner.get())));
 }
 
-/// Two doctors are on call, and each signs off if the other stays. Returns both results.
-fn write_skew(harness: &Harness<impl Store>, isolation: Isolation) -> (Result<(), Error>, Result<(), Error>) {
-    let table = Table::new("on_call");
-    harness.set(&table, b"alice", b"yes");
-    harness.set(&table, b"bob", b"yes");
-    let options = RunOptions { isolation, ..once() };
-    let sign_off = |mine: &'static [u8], other: &'static [u8], between: &mut dyn FnMut()| {
-        let done = harness.db.run_with(options, |tx| {
-            if tx.get(&table, other)?.as_deref() == Some(b"yes") {
-                tx.put(&table, mine, b"no")?;
-            }
-            between();
-            Ok(())
-        });
-        done.map(|done| done.value)
-    };
-    let mut second = None;
-    let first = sign_off(b"alice", b"bob", &mut || second = Some(sign_off(b"bob", b"alice", &mut || {})));
-    (first, second.unwrap())
-}
-
 fn write_skew_is_possible_under_snapshot_isolation(store: impl Store) {
-    let harness = Harness::new(store);
-    let (first, second) = write_skew(&harness, Isolation::Snapshot);
-    first.unwrap();
-    second.unwrap();
-    let table = Table::new("on_call");
-    assert_eq!(harness.now(&table, b"alice").as_deref(), Some(&b"no"[..]));
-    assert_eq!(harness.now(&table, b"bob").as_deref(), Some(&b"no"[..]));
+    skew::key_write_skew_commits_under_snapshot(&Harness::new(store).db);
 }
 
 fn write_skew_is_refused_where_both_are_serializable(store: impl Store) {
-    let harness = Harness::new(store);
-    let (first, second) = write_skew(&harness, Isolation::Serializable);
-    second.unwrap();
-    let error = first.unwrap_err();
-    let Error::RetriesExhausted { last, .. } = &error else { panic!("{error}") };
-    let Error::Conflict { key, .. } = &**last else { panic!("{last}") };
-    assert_eq!(key, b"bob", "the conflict is on what was read");
-    assert_eq!(harness.now(&Table::new("on_call"), b"alice").as_deref(), Some(&b"yes"[..]));
+    skew::key_write_skew_is_refused_if_serializable(&Harness::new(store).db);
 }
 
 fn a_serializable_scan_refuses_phantoms(store: impl Store) {
@@ -124,9 +87,8 @@ fn a_serializable_scan_refuses_phantoms(store: impl Store) {
         assert_eq!(tx.scan(&table, ..)?.count(), 1);
         harness.db.run_with(options, |other| other.put(&table, b"phantom", b"")).map(drop)
     });
-    let Err(Error::RetriesExhausted { last, .. }) = &refused else { panic!("{refused:?}") };
-    assert!(matches!(&**last, Error::RangeConflict { prefix, .. } if prefix.is_empty()), "{last}");
-    assert_eq!((harness.versions(), harness.sequencer.unended()), (1, 0), "what was refused was taken back");
+    assert!(matches!(last_error(refused), Error::RangeConflict { prefix, .. } if prefix.is_empty()));
+    assert_eq!((harness.versions(), harness.sequencer.unended().len()), (1, 0), "what was refused was taken back");
     // Its own writes into the range are no conflict.
     let own = harness.db.run_with(options, |tx| {
         let seen = tx.scan(&table, ..)?.count();

@@ -28,7 +28,7 @@ mod recorded;
 mod sequencers;
 #[cfg(all(feature = "postgres", feature = "redis"))]
 mod servers;
-#[cfg(all(feature = "client", feature = "embedded"))]
+#[cfg_attr(not(all(feature = "client", feature = "embedded")), allow(unused))]
 mod skew;
 mod stress;
 mod support;

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::atomic::Ordering;
 
 use seriatim_kv::core::WritePointer;
 use seriatim_kv::{Error, PageLimits, Scan, Store, StoreName, Table, Versions, View};
@@ -58,12 +57,12 @@ fn clean(harness: &Harness<impl Store>, random: &mut fastrand::Rng) {
     match random.u8(0..6) {
         0 => harness.store.fail_from(Op::Remove, random.usize(1..20), random.bool()),
         1 => harness.store.fail_from(Op::Flush, random.usize(1..3), random.bool()),
-        2 => harness.sequencer.drops_store_reports.store(true, Ordering::SeqCst),
+        2 => harness.sequencer.script().drops_store_reports = true,
         _ => {}
     }
     let cleaned = harness.db.clean(&name);
     harness.store.unhook();
-    harness.sequencer.drops_store_reports.store(false, Ordering::SeqCst);
+    harness.sequencer.script().drops_store_reports = false;
     if let Ok(cleaned) = cleaned {
         assert!(harness.sequencer.invalid().iter().all(|tx| *tx > cleaned.bounds.clean));
     }
@@ -85,7 +84,7 @@ fn views_agree(store: impl Store, cleans: bool) {
             0 => harness.store.fail_from(Op::Put, random.usize(1..4), random.bool()),
             1 => harness.store.fail_from(Op::Flush, 1, random.bool()),
             3 => harness.store.leave_versions_from(random.usize(1..5)),
-            2 => harness.sequencer.faults.lock().unwrap().push_back(CommitFault::RequestLost),
+            2 => harness.sequencer.script().faults.push_back(CommitFault::RequestLost),
             _ => harness.store.unhook(),
         }
         let done = harness.db.run_with(once(), |tx| {
@@ -109,7 +108,7 @@ fn views_agree(store: impl Store, cleans: bool) {
             Ok(_) => model = after,
             Err(_) => assert!(fate < 5, "step {step}"),
         }
-        harness.sequencer.faults.lock().unwrap().clear();
+        harness.sequencer.script().faults.clear();
         harness.store.unhook();
         let view = harness.db.snapshot().unwrap();
         harness.sequencer.add_reader(view.snapshot());
@@ -128,7 +127,7 @@ fn views_agree(store: impl Store, cleans: bool) {
         let key = key(&mut random);
         assert_eq!(view.get(&table, &key).unwrap(), then.get(&key).cloned(), "{key:02x?} at step {step}");
     }
-    assert_eq!(harness.sequencer.unended(), 0);
+    assert_eq!(harness.sequencer.unended().len(), 0);
     if cleans {
         views.iter().for_each(|(view, _)| harness.sequencer.remove_reader(view.snapshot()));
         harness.db.clean(&StoreName::new("model").unwrap()).unwrap();

@@ -3,11 +3,9 @@
 use std::sync::Arc;
 
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::{
-    AnyStore, Db, Error, MemoryStore, Page, PageLimits, Store, StoreError, StoreName, Table, Version, Versions, backup,
-};
+use seriatim_kv::{AnyStore, Db, Error, MemoryStore, PageLimits, Store, StoreName, Table, Version, Versions, backup};
 
-use crate::support::{Harness, Sequencer, once};
+use crate::support::{Harness, Own, Sequencer, once};
 
 crate::on_every_store!(
     pages_are_bounded_and_miss_no_version,
@@ -115,39 +113,9 @@ fn shards_with_short_pages_miss_no_row() {
     assert_eq!(db.clean(&StoreName::new("store").unwrap()).unwrap().outdated, 40);
 }
 
-/// A store with only the required methods, whose first page of all rows is empty.
-struct SlowStarter(MemoryStore);
-
-impl Store for SlowStarter {
-    const VERSIONED: bool = true;
-
-    fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
-        self.0.put(row, version, value)
-    }
-
-    fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
-        self.0.remove(row, version)
-    }
-
-    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        self.0.versions(row, at_most, limit)
-    }
-
-    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        if start.is_empty() {
-            return Ok(Page { rows: Vec::new(), next: Some(vec![0]) });
-        }
-        self.0.scan(start, end, at_most, limits)
-    }
-
-    fn flush(&self) -> Result<(), StoreError> {
-        Ok(())
-    }
-}
-
 #[test]
 fn empty_page_does_not_make_a_store_empty() {
-    let store = Arc::new(SlowStarter(MemoryStore::new()));
+    let store = Own::with_empty_first_page();
     assert!(AnyStore::from(store.clone()).is_empty().unwrap());
     store.put(b"row", WritePointer(1), None).unwrap();
     assert!(!AnyStore::from(store).is_empty().unwrap());

@@ -8,7 +8,7 @@ use seriatim_kv::{Db, Error, MemoryStore, PageLimits, Replayed, RunOptions, Stor
 use seriatim_net::{Embedded, Options};
 use seriatim_wire::{BatchAction, BatchReply, BatchRequest, RecordRequest, put_write};
 
-use crate::support::{HookedStore, Op, Sequencer, hooked, once};
+use crate::support::{HookedStore, Op, Sequencer, hooked, last_error, name, once, version_count};
 
 type Shard = Arc<HookedStore<MemoryStore>>;
 
@@ -23,7 +23,7 @@ fn harness() -> Harness {
     let options = Options { replay_bytes_s: u64::MAX, ..Options::default() };
     let sequencer = Embedded::in_memory(&options).unwrap();
     let shards: Vec<Shard> = (0..3).map(|_| Arc::new(hooked(MemoryStore::new()))).collect();
-    let named = ["a", "b", "c"].map(|name| StoreName::new(name).unwrap()).into_iter().zip(shards.iter().cloned());
+    let named = ["a", "b", "c"].map(name).into_iter().zip(shards.iter().cloned());
     Harness { db: Db::sharded(named, sequencer.clone()), shards, sequencer }
 }
 
@@ -70,10 +70,8 @@ fn partly_applied_batch_is_invisible_until_replayed() {
     let done = set_all(&harness, &table, b"2");
     assert!(done.pending && done.csn.is_none());
     assert_eq!(all(&harness, &table), vec![Some(b"1".to_vec()); 20], "no half of it");
-    let Err(Error::RetriesExhausted { last, .. }) = harness.db.run_with(once(), |tx| tx.put(&table, &[7], b"3")) else {
-        panic!("its keys are held");
-    };
-    assert!(matches!(*last, Error::Refused(CommitError::Held { batch, .. }) if batch == done.tx), "{last:?}");
+    let held = last_error(harness.db.run_with(once(), |tx| tx.put(&table, &[7], b"3")));
+    assert!(matches!(held, Error::Refused(CommitError::Held { batch, .. }) if batch == done.tx), "{held:?}");
     assert_eq!(harness.db.replay().unwrap(), Replayed::default(), "its client may be about to apply it");
     release(&harness, done.tx);
     assert_eq!(harness.db.replay().unwrap(), Replayed { failed: 1, ..Replayed::default() });
@@ -109,7 +107,7 @@ fn hanging_store_does_not_delay_other_stores() {
     assert_eq!(harness.db.replay().unwrap(), Replayed::default(), "it is left alone for a while");
     // Another applier gets the untried batches at once. Only one batch counts as failed.
     harness.shards[0].unhook();
-    let other = Db::sharded([(StoreName::new("a").unwrap(), harness.shards[0].clone())], harness.sequencer.clone());
+    let other = Db::sharded([(name("a"), harness.shards[0].clone())], harness.sequencer.clone());
     assert_eq!(other.replay().unwrap(), Replayed { committed: 7, ..Replayed::default() });
 }
 
@@ -163,21 +161,16 @@ fn conflicting_batch_writes_nothing() {
         tx.put(&table, b"x", b"mine")
     });
     assert!(matches!(lost, Err(Error::Conflict { .. }) | Err(Error::RetriesExhausted { .. })), "{lost:?}");
-    let versions = |shard: &Shard| {
-        let every = PageLimits { rows: 100, versions: 100 };
-        let rows = shard.scan(b"", &[0xff], WritePointer::MAX, every).unwrap().rows;
-        rows.iter().map(|row| row.versions.newest.len()).sum::<usize>()
-    };
-    assert_eq!(harness.shards.iter().map(versions).sum::<usize>(), 1);
+    assert_eq!(harness.shards.iter().map(version_count).sum::<usize>(), 1);
 }
 
 #[test]
 fn record_after_other_writes_fails_and_writes_nothing() {
     let (store, sequencer) = (Arc::new(hooked(MemoryStore::new())), Arc::new(Sequencer::default()));
-    let db = Db::sharded([(StoreName::new("a").unwrap(), store.clone())], sequencer.clone());
+    let db = Db::sharded([(name("a"), store.clone())], sequencer.clone());
     let options = RunOptions { recorded: true, ..RunOptions::default() };
     let error = db.run_with(options, |tx| tx.put(&Table::new("t"), b"key", b"mine")).unwrap_err();
     assert!(matches!(error, Error::Refused(CommitError::NotInProgress { ended: Status::Recorded, .. })), "{error:?}");
     assert_eq!(store.take_ops(), []);
-    assert_eq!((sequencer.begun(), sequencer.unended()), (1, 1), "neither retried nor aborted");
+    assert_eq!((sequencer.begun().len(), sequencer.unended().len()), (1, 1), "neither retried nor aborted");
 }

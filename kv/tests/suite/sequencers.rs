@@ -4,20 +4,15 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use seriatim_client::{Client, ClientOptions};
 use seriatim_kv::core::{CommitError, InvalidCause, Status, WritePointer};
 use seriatim_kv::{Coordinator, Db, Error, MemoryStore, RetryPolicy, RunOptions, StoreName, Table};
-use seriatim_net::{Embedded, Options, Server, ServerOptions, StorageKind};
+use seriatim_net::{Embedded, Options};
 
 use crate::support::serving::{Serving, embedded, small};
-use crate::support::{HookedStore, hooked};
+use crate::support::{hooked, last_error, number, once, version_count};
 
 const THREADS: u64 = 4;
 const ROUNDS: u64 = 50;
-
-fn number(bytes: Option<Vec<u8>>) -> u64 {
-    bytes.map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().unwrap()))
-}
 
 /// Snapshots expire after 20 ms, and there is no allowance for delayed writes.
 fn forgetful() -> Options {
@@ -49,36 +44,35 @@ fn count_together(db: &Db, store: &MemoryStore) {
 
 fn check_conflict_names_key_and_aborts(db: &Db, coordinator: &impl Coordinator) {
     let table = Table::new("t");
-    let once = RunOptions { retry: RetryPolicy::once(), ..RunOptions::default() };
     let mut loser = None;
-    let refused = db.run_with(once, |tx| {
+    let refused = db.run_with(once(), |tx| {
         loser = Some(tx.write_pointer());
         db.run(|other| other.put(&table, b"k", b"theirs"))?;
         tx.put(&table, b"k", b"mine")
     });
-    let error = refused.unwrap_err();
-    let Error::RetriesExhausted { last, .. } = &error else { panic!("{error}") };
-    assert!(matches!(&**last, Error::Conflict { key, winner: Some(_), .. } if key == b"k"), "{last}");
+    assert!(matches!(last_error(refused), Error::Conflict { key, winner: Some(_), .. } if key == b"k"));
     assert_eq!(coordinator.settle(loser.unwrap()).unwrap(), Status::Aborted);
     assert_eq!(db.snapshot().unwrap().get(&table, b"k").unwrap().as_deref(), Some(&b"theirs"[..]));
 }
 
 /// Cleans until each key has one version and no transaction is invalid. The bounds advance as snapshots and write
 /// deadlines expire.
-fn clean_all(db: &Db, store: &HookedStore<Arc<MemoryStore>>, memory: &MemoryStore, coordinator: &impl Coordinator) {
+fn clean_all(coordinator: impl Coordinator + Clone) {
+    let store = Arc::new(hooked(MemoryStore::new()));
+    let db = Db::new(store.clone(), coordinator.clone());
     let (table, name) = (Table::new("t"), StoreName::new("t").unwrap());
     for value in [b"1", b"2", b"3"] {
         db.run(|tx| tx.put(&table, b"a", value)).unwrap();
     }
     store.leave_versions_from(2);
-    let quick = RunOptions { timeout_ms: Some(1_000), retry: RetryPolicy::once(), ..RunOptions::default() };
+    let quick = RunOptions { timeout_ms: Some(1_000), ..once() };
     let failed = db.run_with(quick, |tx| {
         tx.put(&table, b"a", b"half")?;
         tx.put(&table, b"b", b"half")
     });
     failed.unwrap_err();
     store.unhook();
-    assert_eq!((memory.version_count(), coordinator.snapshot().unwrap().invalid.len()), (4, 1));
+    assert_eq!((version_count(&store), coordinator.snapshot().unwrap().invalid.len()), (4, 1));
     let cleaned = db.clean(&name).unwrap();
     assert_eq!(cleaned.invalid, 0, "its client may write for a second");
     let (mut invalid, mut outdated) = (0, cleaned.outdated);
@@ -88,32 +82,17 @@ fn clean_all(db: &Db, store: &HookedStore<Arc<MemoryStore>>, memory: &MemoryStor
         outdated += cleaned.outdated;
         assert_eq!(db.snapshot().unwrap().get(&table, b"a").unwrap().as_deref(), Some(&b"3"[..]));
     }
-    assert_eq!((memory.version_count(), coordinator.snapshot().unwrap().invalid.len()), (1, 0));
+    assert_eq!((version_count(&store), coordinator.snapshot().unwrap().invalid.len()), (1, 0));
 }
 
 #[test]
 fn a_store_is_cleaned_over_an_embedded_sequencer() {
-    let sequencer = Embedded::in_memory(&forgetful()).unwrap();
-    let memory = Arc::new(MemoryStore::new());
-    let store = Arc::new(hooked(memory.clone()));
-    let db = Db::new(store.clone(), sequencer.clone());
-    clean_all(&db, &store, &memory, &sequencer);
+    clean_all(Embedded::in_memory(&forgetful()).unwrap());
 }
 
 #[test]
 fn a_store_is_cleaned_over_a_server() {
-    let mut options = ServerOptions::new(StorageKind::Memory);
-    options.pipeline = forgetful();
-    let server = Server::start(options).unwrap();
-    let (address, stop) = (server.address(), server.stop_handle());
-    let running = thread::spawn(move || server.run());
-    let client = Client::connect(address, ClientOptions::default()).unwrap();
-    let memory = Arc::new(MemoryStore::new());
-    let store = Arc::new(hooked(memory.clone()));
-    let db = Db::new(store.clone(), client.clone());
-    clean_all(&db, &store, &memory, &client);
-    stop.stop();
-    running.join().unwrap().unwrap();
+    clean_all(Serving::with(forgetful()).client());
 }
 
 /// Past the maximum snapshot age, reads are valid only if the transaction stayed open. Otherwise their versions may
@@ -141,7 +120,7 @@ fn read_after_snapshot_expiry_fails() {
     assert!(first.is_err() || matches!(rest, Some(Error::SnapshotTooOld { .. })), "{rest:?}");
 
     let read = |timeout_ms: u64, wait: &dyn Fn(WritePointer)| {
-        let options = RunOptions { timeout_ms: Some(timeout_ms), retry: RetryPolicy::once(), ..RunOptions::default() };
+        let options = RunOptions { timeout_ms: Some(timeout_ms), ..once() };
         db.run_with(options, |tx| {
             let value = tx.get(&table, &[0; 8])?;
             wait(tx.write_pointer());
@@ -155,16 +134,11 @@ fn read_after_snapshot_expiry_fails() {
         assert!(matches!(sequencer.settle(tx).unwrap(), Status::Invalid(InvalidCause::Settled)));
         grown_old(Instant::now());
     });
-    let Err(Error::RetriesExhausted { last, .. }) = &ended else { panic!("{ended:?}") };
-    assert!(matches!(**last, Error::Invalidated { cause: InvalidCause::Settled, .. }), "{ended:?}");
-    let expired = read(1, &|_| grown_old(Instant::now()));
-    let Err(Error::RetriesExhausted { last, .. }) = &expired else { panic!("{expired:?}") };
-    let is_expired = |error: &Error| match error {
-        Error::Refused(CommitError::Expired { .. }) => true,
-        Error::Invalidated { cause, .. } => *cause == InvalidCause::Expired,
-        _ => false,
-    };
-    assert!(is_expired(last), "{expired:?}");
+    assert!(matches!(last_error(ended), Error::Invalidated { cause: InvalidCause::Settled, .. }));
+    match last_error(read(1, &|_| grown_old(Instant::now()))) {
+        Error::Refused(CommitError::Expired { .. }) | Error::Invalidated { cause: InvalidCause::Expired, .. } => {}
+        other => panic!("{other}"),
+    }
 }
 
 #[test]
@@ -185,7 +159,7 @@ fn shared_client_loses_no_increment() {
     count_together(&db, &store);
     check_conflict_names_key_and_aborts(&db, &client);
     serving.stop();
-    let error = db.run_with(RunOptions { retry: RetryPolicy::once(), ..RunOptions::default() }, |_| Ok(()));
+    let error = db.run_with(once(), |_| Ok(()));
     let error = error.unwrap_err();
     assert!(error.is_retryable() && matches!(error, Error::RetriesExhausted { .. }), "{error}");
 }

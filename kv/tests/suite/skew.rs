@@ -5,8 +5,9 @@ use std::thread;
 
 use seriatim_kv::{Db, Error, Isolation, MemoryStore, RetryPolicy, RunOptions, Table, Tx};
 
-use crate::support::once;
+#[cfg(all(feature = "client", feature = "embedded"))]
 use crate::support::serving::{Serving, embedded};
+use crate::support::{last_error, once};
 
 /// Runs every case over both, as `in_process::case` and `over_tcp::case`.
 macro_rules! on_every_sequencer {
@@ -25,6 +26,7 @@ macro_rules! on_every_sequencer {
     };
 }
 
+#[cfg(all(feature = "client", feature = "embedded"))]
 on_every_sequencer!(
     key_write_skew_commits_under_snapshot,
     key_write_skew_is_refused_if_serializable,
@@ -97,13 +99,13 @@ fn sign_off_by_count(me: usize) -> impl Fn(&mut Tx<'_>) -> Result<(), Error> {
     }
 }
 
-fn key_write_skew_commits_under_snapshot(db: &Db) {
+pub fn key_write_skew_commits_under_snapshot(db: &Db) {
     all_on_call(db);
     overlapping(db, Isolation::Snapshot, sign_off(0), sign_off(1)).unwrap();
     assert_eq!(still_on_call(db), 0, "which no order of the two would have come to");
 }
 
-fn key_write_skew_is_refused_if_serializable(db: &Db) {
+pub fn key_write_skew_is_refused_if_serializable(db: &Db) {
     all_on_call(db);
     let refused = overlapping(db, Isolation::Serializable, sign_off(0), sign_off(1)).unwrap_err();
     assert!(
@@ -112,6 +114,7 @@ fn key_write_skew_is_refused_if_serializable(db: &Db) {
         "the conflict is on what was read: {refused}"
     );
     assert_eq!(still_on_call(db), 1);
+    assert_eq!(db.snapshot().unwrap().get(&doctors(), ON_CALL[0]).unwrap().unwrap(), b"yes");
 }
 
 fn range_write_skew_commits_under_snapshot(db: &Db) {
@@ -165,8 +168,7 @@ fn a_key_that_was_not_there_is_checked_against_every_writer(db: &Db) {
         db.run(|other| other.put(&table, b"new", b"theirs"))?;
         tx.put(&table, b"mine", b"there was none")
     });
-    let Err(Error::RetriesExhausted { last, .. }) = &refused else { panic!("{refused:?}") };
-    assert!(matches!(&**last, Error::Conflict { key, .. } if key == b"new"), "{last}");
+    assert!(matches!(last_error(refused), Error::Conflict { key, .. } if key == b"new"));
 }
 
 fn every_kind_of_write_into_a_scanned_range_is_refused(db: &Db) {

@@ -5,7 +5,7 @@ use std::thread;
 
 use seriatim_kv::{Db, Error, RetryPolicy, RunOptions, Store, Table};
 
-use crate::support::{Harness, steps};
+use crate::support::{Harness, number, steps};
 
 crate::on_every_store!(coins_are_neither_made_nor_lost);
 
@@ -14,10 +14,6 @@ const COINS: u64 = 100;
 const MOVERS: u64 = 4;
 const MOVES: u64 = 100;
 
-fn coins(bytes: Option<Vec<u8>>) -> u64 {
-    bytes.map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().unwrap()))
-}
-
 fn move_coins(db: &Db, accounts: &Table, ledger: &Table, mover: u64, moves: u64, random: &mut fastrand::Rng) {
     let retry = RetryPolicy { attempts_max: 10_000, ..RetryPolicy::default() };
     for sequence in 0..moves {
@@ -25,7 +21,7 @@ fn move_coins(db: &Db, accounts: &Table, ledger: &Table, mover: u64, moves: u64,
         let to = (from + random.u32(1..ACCOUNTS)) % ACCOUNTS;
         let amount = random.u64(1..10);
         let done = db.run_with(RunOptions { retry, ..RunOptions::default() }, |tx| {
-            let [have, there] = [from, to].map(|account| tx.get(accounts, &account.to_be_bytes()).map(coins));
+            let [have, there] = [from, to].map(|account| tx.get(accounts, &account.to_be_bytes()).map(number));
             let (have, there) = (have?, there?);
             let amount = amount.min(have);
             tx.put(accounts, &from.to_be_bytes(), &(have - amount).to_le_bytes())?;
@@ -47,7 +43,7 @@ fn coins_are_neither_made_nor_lost(store: impl Store) {
     let (stop, audits) = (AtomicBool::new(false), AtomicU64::new(0));
     let audit = |db: &Db| {
         let view = db.snapshot().unwrap();
-        let total: u64 = view.scan(&accounts, ..).unwrap().map(|entry| coins(Some(entry.unwrap().value))).sum();
+        let total: u64 = view.scan(&accounts, ..).unwrap().map(|entry| number(Some(entry.unwrap().value))).sum();
         assert_eq!(total, u64::from(ACCOUNTS) * COINS, "at {:?}", view.snapshot().csn);
         audits.fetch_add(1, Ordering::Relaxed);
     };
@@ -71,7 +67,7 @@ fn coins_are_neither_made_nor_lost(store: impl Store) {
     });
     audit(&harness.db);
     let rows = harness.db.snapshot().unwrap().scan(&ledger, ..).unwrap().count() as u64;
-    assert_eq!((rows, harness.sequencer.unended()), (MOVERS * moves, 0));
+    assert_eq!((rows, harness.sequencer.unended().len()), (MOVERS * moves, 0));
     // Each transfer left its three versions, and each refused attempt none.
     assert_eq!(harness.versions() as u64, u64::from(ACCOUNTS) + 3 * MOVERS * moves);
 }

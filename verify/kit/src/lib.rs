@@ -1,10 +1,13 @@
-//! Launchers of servers and stores, a proxy that injects network faults, and polling, for tests and checks.
+//! Launchers of servers and stores, a proxy that injects network faults, a scripted server, and polling, for tests and
+//! checks.
 #![forbid(unsafe_code)]
 
 pub mod postgres;
 mod process;
 mod proxy;
 mod redis;
+mod scripted_server;
+mod sequencer;
 mod server;
 mod supervised;
 mod wait;
@@ -13,6 +16,8 @@ pub use process::{Process, StartError, free_ports, installed, open_log, resident
 pub use proxy::{Fault, Link, Proxy, Unit, Way, connect, frames};
 pub use redis::Redis;
 pub use rustix::process::Signal;
+pub use scripted_server::{ALWAYS, Call, Greeting, ScriptedServer, Verdict};
+pub use sequencer::TestSequencer;
 pub use server::{Ports, serve};
 pub use supervised::{Script, Supervised};
 pub use wait::{TIMEOUT, poll, until, wait_until};

@@ -89,7 +89,7 @@ fn a_conflict_names_key_winner_and_label_in_either_form(harness: &Harness) {
         assert_eq!((error.state(), harness.status(tx)), (TransactionState::Aborted, Status::Aborted));
         assert_eq!((harness.versions(), error.suppressed().len()), ([0, 0], 0));
     }
-    assert_eq!([harness.left.rollbacks(), harness.right.rollbacks()], [2, 2]);
+    assert_eq!(harness.rollbacks(), [2, 2]);
 }
 
 fn conflict_after_check_fails_commit_and_rolls_back(harness: &Harness) {

@@ -20,17 +20,19 @@ fn a_commit_whose_reply_was_lost_is_settled_and_kept() {
     let committed = context.finish().unwrap();
     assert_eq!((committed.tx, committed.settled), (tx, true), "the client gave up, and the context asked");
     assert_eq!(remote.status(tx), Status::Committed(committed.csn));
-    assert_eq!((remote.now(), remote.rollbacks()), ([Some(1), Some(2)], [0, 0]));
+    assert_eq!((remote.now("k"), remote.rollbacks()), ([Some(1), Some(2)], [0, 0]));
     assert_eq!([remote.left.committed(), remote.right.committed()], [[committed.csn], [committed.csn]]);
 }
 
 #[test]
-fn commit_is_resent_after_lost_reply() {
-    let remote = Remote::new(16);
-    let (mut context, tx) = remote.about_to_commit(Fault::LoseReply);
-    let committed = context.finish().unwrap();
-    assert_eq!(remote.status(tx), Status::Committed(committed.csn));
-    assert_eq!((remote.now(), remote.rollbacks(), remote.proxy.connections()), ([Some(1), Some(2)], [0, 0], 2));
+fn commit_is_resent_after_lost_request_or_reply() {
+    for fault in [Fault::LoseRequest, Fault::LoseReply] {
+        let remote = Remote::new(16);
+        let (mut context, tx) = remote.about_to_commit(fault);
+        let committed = context.finish().unwrap();
+        assert_eq!(remote.status(tx), Status::Committed(committed.csn));
+        assert_eq!((remote.now("k"), remote.rollbacks(), remote.proxy.connections()), ([Some(1), Some(2)], [0, 0], 2));
+    }
 }
 
 #[test]
@@ -46,21 +48,13 @@ fn lost_commit_request_is_settled_before_rollback() {
     );
     // A clean rollback makes an abort of it.
     assert_eq!((error.state(), remote.status(tx)), (TransactionState::Aborted, Status::Aborted));
-    assert_eq!((remote.now(), remote.rollbacks()), ([None, None], [1, 1]));
-    assert_eq!([&remote.left, &remote.right].map(|table| table.store.version_count()), [0, 0]);
+    assert_eq!((remote.now("k"), remote.rollbacks()), ([None, None], [1, 1]));
+    assert_eq!(remote.versions(), [0, 0]);
     // A commit that comes late after all is refused.
     assert!(matches!(
         remote.observer.commit(tx, &writes(&["left/k"])).unwrap_err(),
         Error::Commit(CommitError::NotInProgress { ended: Status::Aborted, .. })
     ));
-}
-
-#[test]
-fn commit_is_resent_after_lost_request() {
-    let remote = Remote::new(16);
-    let (mut context, tx) = remote.about_to_commit(Fault::LoseRequest);
-    let committed = context.finish().unwrap();
-    assert_eq!((remote.status(tx), remote.rollbacks()), (Status::Committed(committed.csn), [0, 0]));
 }
 
 #[test]
@@ -76,13 +70,13 @@ fn failed_settle_is_unknown_without_rollback() {
     // The commit had succeeded.
     remote.proxy.fault(Fault::None);
     let Status::Committed(csn) = remote.service.settle(tx).unwrap() else { panic!("{:?}", remote.status(tx)) };
-    assert_eq!(remote.now(), [Some(1), Some(2)]);
+    assert_eq!(remote.now("k"), [Some(1), Some(2)]);
     // The context works again once the connection does.
     let next = context.start(StartOptions::default()).unwrap();
     assert!(next.snapshot().csn >= csn && next.is_visible(tx));
     remote.left.put("k", 3);
     context.finish().unwrap();
-    assert_eq!(remote.now(), [Some(3), Some(2)]);
+    assert_eq!(remote.now("k"), [Some(3), Some(2)]);
 }
 
 #[test]
@@ -98,7 +92,7 @@ fn a_checkpoint_whose_reply_was_lost_takes_no_second_pointer() {
     remote.left.put("k", 1);
     // The counts are the same on both sides.
     context.finish().unwrap();
-    assert_eq!(remote.now(), [Some(1), None]);
+    assert_eq!(remote.now("k"), [Some(1), None]);
 }
 
 #[test]
@@ -140,7 +134,7 @@ fn executor_never_retries_a_possible_commit() {
     // Known not to have committed: that alone is run again.
     let executed = add_one(SETTLE_FOR_DEFAULT, vec![Fault::None, Fault::LoseRequest]).unwrap();
     assert_eq!((executed.attempts, executed.committed.settled), (2, false));
-    assert_eq!(remote.now(), [Some(3), None], "each of the three counts once");
+    assert_eq!(remote.now("k"), [Some(3), None], "each of the three counts once");
 }
 
 #[test]

@@ -9,20 +9,15 @@ use seriatim_client::{
 };
 use seriatim_kit::wait_until;
 use seriatim_kv::EmbeddedService;
-use seriatim_kv::core::{
-    BeginOptions, ChangeSet, CommitError, InvalidCause, Status, StoreName, UNREGISTERED_PARTICIPANTS,
-};
+use seriatim_kv::core::{BeginOptions, ChangeSet, CommitError, InvalidCause, Status, UNREGISTERED_PARTICIPANTS};
 use seriatim_net::{Embedded, Options};
 
 use super::harness::{Harness, context};
 use super::table::TestTable;
+use crate::support::name;
 use crate::support::serving::{Serving, embedded, small};
 
 crate::on_every_service!(closure_cut_off_in_a_write_is_invalid);
-
-fn name(text: &str) -> StoreName {
-    StoreName::new(text).unwrap()
-}
 
 fn without_snapshot_age() -> Options {
     Options { snapshot_age_ms: 0, ..small() }

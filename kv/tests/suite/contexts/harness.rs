@@ -31,8 +31,12 @@ impl Harness {
 
     pub fn over_tcp() -> Harness {
         let serving = Serving::start();
-        let client = serving.client();
-        Harness::new(Arc::new(client.clone()), Asked::OverTcp(client), Some(serving))
+        Harness::over(serving.client(), serving)
+    }
+
+    /// A harness whose service is this client of the server.
+    pub fn over(client: Client, serving: Serving) -> Harness {
+        Harness::new(Arc::new(client), Asked::OverTcp(serving.client()), Some(serving))
     }
 
     fn new(service: Arc<dyn TransactionService>, asked: Asked, serving: Option<Serving>) -> Harness {
@@ -66,6 +70,10 @@ impl Harness {
     pub fn now(&self, key: &str) -> [Option<u64>; 2] {
         let snapshot = self.snapshot();
         [self.left.at(&snapshot, key), self.right.at(&snapshot, key)]
+    }
+
+    pub fn rollbacks(&self) -> [usize; 2] {
+        [self.left.rollbacks(), self.right.rollbacks()]
     }
 
     /// The number of versions in both stores, visible or not.

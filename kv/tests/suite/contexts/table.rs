@@ -49,12 +49,7 @@ impl TestTable {
 
     /// The newest value that the active transaction may read.
     pub fn get(&self, key: &str) -> Option<u64> {
-        self.visible(key).first().copied()
-    }
-
-    /// Every value that the active transaction may read of its own, newest first, and then the newest committed one.
-    pub fn all(&self, key: &str) -> Vec<u64> {
-        self.visible(key)
+        self.all(key).first().copied()
     }
 
     /// The newest value that a snapshot holds.
@@ -86,7 +81,8 @@ impl TestTable {
         self.state.lock().unwrap()
     }
 
-    fn visible(&self, key: &str) -> Vec<u64> {
+    /// Every value that the active transaction may read of its own, newest first, and then the newest committed one.
+    pub fn all(&self, key: &str) -> Vec<u64> {
         let mut state = self.state();
         state.read.insert(key.to_owned());
         let view = state.view.clone().expect("a transaction is active");

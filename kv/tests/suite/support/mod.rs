@@ -1,4 +1,4 @@
-//! Test support: a naive sequencer that can lose messages, and a store with a hook before every write.
+//! Test support: a sequencer that can lose messages, and a store with a hook before every write.
 
 pub mod counters;
 #[cfg(feature = "postgres")]
@@ -13,10 +13,11 @@ pub mod store;
 use std::cell::Cell;
 use std::sync::Arc;
 
-use seriatim_kv::{Db, PageLimits, RetryPolicy, RunOptions, Store, Table};
+use seriatim_kv::core::WritePointer;
+use seriatim_kv::{Db, Error, PageLimits, RetryPolicy, RunOptions, Store, StoreName, Table};
 
 pub use sequencer::{CommitFault, Sequencer};
-pub use store::{HookedStore, Op, hooked};
+pub use store::{HookedStore, Op, Own, hooked};
 
 /// A database, with handles to its store and sequencer.
 pub struct Harness<S: Store> {
@@ -44,9 +45,32 @@ impl<S: Store> Harness<S> {
 
     /// The number of versions in the store, visible or not.
     pub fn versions(&self) -> usize {
-        let all = PageLimits { rows: usize::MAX, versions: usize::MAX };
-        let page = self.store.scan(b"", &[0xff; 8], seriatim_kv::core::WritePointer::MAX, all).unwrap();
-        page.rows.iter().map(|row| row.versions.newest.len()).sum()
+        version_count(&self.store)
+    }
+}
+
+/// The number of versions in a store, without those of its identity.
+pub fn version_count(store: &impl Store) -> usize {
+    let all = PageLimits { rows: usize::MAX, versions: usize::MAX };
+    let page = store.scan(b"", &[0xff; 8], WritePointer::MAX, all).unwrap();
+    page.rows.iter().map(|row| row.versions.newest.len()).sum()
+}
+
+pub fn name(name: &str) -> StoreName {
+    StoreName::new(name).unwrap()
+}
+
+/// A value as a number; 0 if there is none.
+pub fn number(bytes: Option<Vec<u8>>) -> u64 {
+    bytes.map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().unwrap()))
+}
+
+/// The error of the last attempt of a run that gave up.
+#[track_caller]
+pub fn last_error<T>(result: Result<T, Error>) -> Error {
+    match result.map(drop) {
+        Err(Error::RetriesExhausted { last, .. }) => *last,
+        other => panic!("the run did not give up: {other:?}"),
     }
 }
 

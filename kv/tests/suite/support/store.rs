@@ -1,10 +1,11 @@
-//! A store that calls a hook before each write, to observe, fail or panic.
+//! A store that calls a hook before each write, to observe, fail or panic, and a store as a program would write one.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
-use seriatim_kv::StoreError;
+use seriatim_kv::core::WritePointer;
 use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
+use seriatim_kv::{MemoryStore, Page, PageLimits, Store, StoreError, Versions};
 
 /// A call that changes the store or makes it durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,5 +97,74 @@ impl Interceptor for Hooks {
             StoreCall::Versions | StoreCall::Scan => {}
         }
         forward()
+    }
+}
+
+/// The puts and reads of tables that a store has served.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Cost {
+    pub calls: usize,
+    pub rows: usize,
+    pub bytes: usize,
+}
+
+/// A store of one's own, with only the required methods. Clones share its rows.
+#[derive(Clone, Default)]
+pub struct Own {
+    rows: Arc<MemoryStore>,
+    cost: Arc<Mutex<Cost>>,
+    has_empty_first_page: bool,
+}
+
+impl Own {
+    /// A store whose scan of all rows starts with an empty page.
+    pub fn with_empty_first_page() -> Own {
+        Own { has_empty_first_page: true, ..Own::default() }
+    }
+
+    /// The cost since the last call.
+    pub fn take_cost(&self) -> Cost {
+        std::mem::take(&mut self.cost.lock().unwrap())
+    }
+
+    fn note<'v>(&self, row: &[u8], rows: impl IntoIterator<Item = &'v Versions>) {
+        if !row.starts_with(&[0xff]) {
+            let mut cost = self.cost.lock().unwrap();
+            cost.calls += 1;
+            for version in rows.into_iter().flat_map(|versions| &versions.newest) {
+                cost.rows += 1;
+                cost.bytes += version.value.as_ref().map_or(0, Vec::len);
+            }
+        }
+    }
+}
+
+impl Store for Own {
+    const VERSIONED: bool = true;
+
+    fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
+        self.note(row, None);
+        self.rows.put(row, version, value)
+    }
+
+    fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
+        self.rows.remove(row, version)
+    }
+
+    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        self.rows.versions(row, at_most, limit).inspect(|versions| self.note(row, [versions]))
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
+        if self.has_empty_first_page && start.is_empty() {
+            return Ok(Page { rows: Vec::new(), next: Some(vec![0]) });
+        }
+        let page = self.rows.scan(start, end, at_most, limits)?;
+        self.note(start, page.rows.iter().map(|row| &row.versions));
+        Ok(page)
+    }
+
+    fn flush(&self) -> Result<(), StoreError> {
+        Ok(())
     }
 }
