@@ -86,6 +86,16 @@ impl<'a> Reader<'a> {
         std::str::from_utf8(self.bytes(length)?).map_err(|_| DecodeError::NotText { what })
     }
 
+    /// Validates the items that fill the rest, and counts them.
+    pub fn count<T>(mut self, take: impl Fn(&mut Self) -> Result<T, DecodeError>) -> Result<usize, DecodeError> {
+        let mut count = 0;
+        while !self.is_empty() {
+            take(&mut self)?;
+            count += 1;
+        }
+        Ok(count)
+    }
+
     /// All remaining bytes.
     pub fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)

@@ -182,11 +182,7 @@ pub struct Checkpoints<'a> {
 
 impl<'a> Checkpoints<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Checkpoints<'a>, DecodeError> {
-        let (mut reader, mut left) = (Reader(body), 0);
-        while !reader.is_empty() {
-            take_checkpoint_item(&mut reader)?;
-            left += 1;
-        }
+        let left = Reader(body).count(take_checkpoint_item)?;
         Ok(Checkpoints { rest: Reader(body), left })
     }
 }

@@ -282,11 +282,7 @@ impl<'a, T> Results<'a, T> {
         body: &'a [u8],
         take: fn(&mut Reader<'a>) -> Result<Result<T, CommitError>, DecodeError>,
     ) -> Result<Results<'a, T>, DecodeError> {
-        let (mut reader, mut left) = (Reader(body), 0);
-        while !reader.is_empty() {
-            let _ = take(&mut reader)?;
-            left += 1;
-        }
+        let left = Reader(body).count(take)?;
         Ok(Results { rest: Reader(body), left, take })
     }
 }
@@ -315,11 +311,7 @@ pub struct Statuses<'a> {
 
 impl<'a> Statuses<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Statuses<'a>, DecodeError> {
-        let (mut reader, mut left) = (Reader(body), 0);
-        while !reader.is_empty() {
-            take_status(&mut reader)?;
-            left += 1;
-        }
+        let left = Reader(body).count(take_status)?;
         Ok(Statuses { rest: Reader(body), left })
     }
 }
@@ -364,112 +356,5 @@ impl<'a> Bools<'a> {
     /// True if there is none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
-    }
-}
-
-/// One of every status and every outcome there is.
-#[cfg(test)]
-pub(crate) mod examples {
-    use super::*;
-
-    pub(crate) fn statuses() -> Vec<Status> {
-        use InvalidCause::*;
-        let causes = [Asked, Expired, Disconnected, Settled, LongAborted, Unaccounted];
-        [Status::Open, Status::Deciding, Status::Committed(CommitNumber(1 << 40))]
-            .into_iter()
-            .chain([Status::Refused, Status::Aborted, Status::Forgotten])
-            .chain(causes.map(Status::Invalid))
-            .collect()
-    }
-
-    pub(crate) fn begin_errors() -> Vec<BeginError> {
-        let full = [Full::Window, Full::OpenTransactions, Full::EventRing, Full::Invalid, Full::Disk];
-        [
-            BeginError::TimeoutNotPositive,
-            BeginError::TimeoutTooLong { asked_ms: u64::MAX, max_ms: 86_400_000 },
-            BeginError::BlockSize { asked: 0, max: 1024 },
-        ]
-        .into_iter()
-        .chain(full.map(BeginError::Overloaded))
-        .collect()
-    }
-
-    pub(crate) fn outcomes() -> Vec<Result<CommitNumber, CommitError>> {
-        let tx = WritePointer(1_700_000_000_000_000_005);
-        let conflict = |winner: Option<WritePointer>| {
-            let label = winner.map(|_| "nightly".into());
-            CommitError::Conflict { tx, change_id: u64::MAX, csn: CommitNumber(9), winner, label }
-        };
-        let mut outcomes = vec![
-            Ok(CommitNumber(1_000_000)),
-            Ok(CommitNumber(1_000_001)),
-            Err(conflict(None)),
-            Err(conflict(Some(WritePointer(7)))),
-            Ok(CommitNumber(999_000)),
-            Err(CommitError::TooOld { tx, snapshot: CommitNumber(4), mark: CommitNumber(1 << 33) }),
-            Err(CommitError::Expired { tx }),
-            Err(CommitError::ChangeSetTooLarge { len: 1 << 21, max: 1 << 20 }),
-            Err(CommitError::LongWithChanges { tx }),
-            Err(CommitError::NeedChanges { tx }),
-            Err(CommitError::CheckpointMismatch { tx, known: 300, named: 0 }),
-            Err(CommitError::TooManyCheckpoints { tx, max: 32_767 }),
-        ];
-        outcomes.extend(statuses().into_iter().map(|ended| Err(CommitError::NotInProgress { tx, ended })));
-        let full = [Full::Window, Full::OpenTransactions, Full::EventRing, Full::Invalid, Full::Disk];
-        outcomes.extend(full.map(|full| Err(CommitError::Overloaded(full))));
-        outcomes
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn outcomes_round_trip() {
-        let (mut body, mut last) = (Vec::new(), 0);
-        for outcome in examples::outcomes() {
-            put_outcome(&mut body, &outcome, &mut last);
-        }
-        let read = Outcomes::decode(&body).unwrap();
-        assert_eq!(read.len(), examples::outcomes().len());
-        assert!(read.eq(examples::outcomes()));
-    }
-
-    #[test]
-    fn check_and_checkpoint_results_round_trip() {
-        let errors: Vec<CommitError> = examples::outcomes().into_iter().filter_map(Result::err).collect();
-        let checks: Vec<_> = [Ok(())].into_iter().chain(errors.iter().cloned().map(Err)).collect();
-        let checkpoints: Vec<_> = [Ok(WritePointer(77))].into_iter().chain(errors.into_iter().map(Err)).collect();
-        let (mut body, mut other) = (Vec::new(), Vec::new());
-        checks.iter().for_each(|check| put_advice(&mut body, check));
-        checkpoints.iter().for_each(|checkpoint| put_checkpoint(&mut other, checkpoint));
-        assert!(Results::of_checks(&body).unwrap().eq(checks));
-        assert!(Results::of_checkpoints(&other).unwrap().eq(checkpoints));
-    }
-
-    #[test]
-    fn neighbouring_commits_cost_two_bytes() {
-        let (mut body, mut last) = (Vec::new(), 0);
-        for csn in 5_000_000..5_000_100 {
-            put_outcome(&mut body, &Ok(CommitNumber(csn)), &mut last);
-        }
-        assert!(body.len() <= 2 * 100 + 4, "{}", body.len());
-    }
-
-    #[test]
-    fn statuses_and_begin_errors_round_trip() {
-        let mut body = Vec::new();
-        for status in examples::statuses() {
-            put_status(&mut body, status);
-        }
-        assert!(Statuses::decode(&body).unwrap().eq(examples::statuses()));
-        for error in examples::begin_errors() {
-            let mut body = Vec::new();
-            put_begin_error(&mut body, &error);
-            let mut reader = Reader(&body);
-            assert_eq!(take_begin_error(&mut reader), Ok(Some(error)));
-            assert!(reader.is_empty());
-        }
     }
 }

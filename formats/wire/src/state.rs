@@ -253,12 +253,7 @@ impl<'a> Listing<'a> {
             more @ 0..=1 => more == 1,
             flags => return Err(DecodeError::UnknownFlags { what: "list", flags: u32::from(flags) }),
         };
-        let (rest, mut left) = (reader, 0);
-        while !reader.is_empty() {
-            TransactionInfo::decode(&mut reader)?;
-            left += 1;
-        }
-        Ok(Listing { more, rest, left })
+        Ok(Listing { more, rest: reader, left: reader.count(TransactionInfo::decode)? })
     }
 }
 

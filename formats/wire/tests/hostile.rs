@@ -1,6 +1,6 @@
 //! Untrusted input is decoded or rejected, never causes a panic, and takes memory only in proportion to its size.
 
-use crate::common::{Random, frame, replies, requests, snapshot};
+use crate::common::{frame, replies, requests, snapshot};
 use seriatim_wire::*;
 
 /// Reads everything that can be read of a request, as a server would.
@@ -72,15 +72,12 @@ fn random_bytes_never_panic() {
     let ops: Vec<u8> = (0..=34).chain(0x80..=0xa2).chain([0xff]).collect();
     let mut read = 0;
     for seed in 0..60_000u64 {
-        let mut random = Random::new(seed);
-        let len = [0, 1, 3, 8, 17, 40, 120][random.below(7) as usize];
-        let body = if random.below(2) == 0 {
-            random.bytes(len)
-        } else {
-            // Small numbers get further than random ones: they are plausible counts, flags and forms.
-            random.bytes(len).iter().map(|byte| byte % 5).collect()
-        };
-        let frame = Frame { op: ops[random.below(ops.len() as u64) as usize], flags: 0, id: seed, body: &body };
+        let mut random = fastrand::Rng::with_seed(seed);
+        let len = [0, 1, 3, 8, 17, 40, 120][random.usize(..7)];
+        // Small numbers get further than random ones: they are plausible counts, flags and forms.
+        let most = if random.bool() { u8::MAX } else { 4 };
+        let body: Vec<u8> = (0..len).map(|_| random.u8(..=most)).collect();
+        let frame = Frame { op: ops[random.usize(..ops.len())], flags: 0, id: seed, body: &body };
         let outcome = std::panic::catch_unwind(|| use_both(&frame));
         let (request, reply) = outcome.unwrap_or_else(|_| panic!("seed {seed}: {frame:?}"));
         read += usize::from(request || reply);
@@ -92,16 +89,16 @@ fn random_bytes_never_panic() {
 fn corrupted_frames_never_panic() {
     let frames: Vec<Vec<u8>> = requests().into_iter().chain(replies()).collect();
     for seed in 0..120_000u64 {
-        let mut random = Random::new(seed ^ 0x5eed_0000_0000);
-        let good = &frames[random.below(frames.len() as u64) as usize];
+        let mut random = fastrand::Rng::with_seed(seed ^ 0x5eed_0000_0000);
+        let good = &frames[random.usize(..frames.len())];
         let mut bytes = good.clone();
-        for _ in 0..=random.below(3) {
-            let at = random.below(bytes.len() as u64) as usize;
-            match random.below(5) {
-                0 => bytes[at] ^= 1 << random.below(8),
-                1 => bytes[at] = [0, 1, 0x7f, 0x80, 0xff][random.below(5) as usize],
+        for _ in 0..=random.u64(..3) {
+            let at = random.usize(..bytes.len());
+            match random.u64(..5) {
+                0 => bytes[at] ^= 1 << random.u64(..8),
+                1 => bytes[at] = [0, 1, 0x7f, 0x80, 0xff][random.usize(..5)],
                 2 => bytes.truncate(at.max(HEADER_BYTES)),
-                3 => bytes.insert(at, random.next() as u8),
+                3 => bytes.insert(at, random.u8(..)),
                 _ => {
                     let end = (at + 10).min(bytes.len());
                     bytes[at..end].fill(0xff);

@@ -1,12 +1,12 @@
 //! Round trips of checks, checkpoints, truncation, fences and images.
 
-use crate::common::{answer, change_set, frame, pointer, read, written};
+use crate::common::{answer, change_set, frame, outcomes, pointer, read, written};
 use seriatim_types::*;
 use seriatim_wire::*;
 
 #[test]
 fn submissions_round_trip() {
-    let mut random = crate::common::Random::new(11);
+    let mut random = fastrand::Rng::with_seed(11);
     for n in 0..200 {
         let (tx, changes) = (pointer(n), change_set(&mut random));
         let checkpoints = [0, 1, 127, 128, u32::MAX][n as usize % 5];
@@ -30,7 +30,7 @@ fn submissions_round_trip() {
 
 #[test]
 fn check_rejects_digests_and_checkpoints() {
-    let mut random = crate::common::Random::new(12);
+    let mut random = fastrand::Rng::with_seed(12);
     let sets: Vec<(WritePointer, ChangeSet)> = (0..20).map(|n| (pointer(n), change_set(&mut random))).collect();
     let bytes = written(|out| request::can_commit(out, 1, sets.iter().map(|(tx, set)| (*tx, set))));
     let Request::CanCommit(items) = read(&bytes) else { panic!("not a check") };
@@ -69,29 +69,12 @@ fn checkpoint_and_admin_requests_round_trip() {
 #[test]
 fn check_checkpoint_and_admin_replies_round_trip() {
     let tx = pointer(9);
-    let conflict = CommitError::Conflict {
-        tx,
-        change_id: 8,
-        csn: CommitNumber(7),
-        winner: Some(pointer(6)),
-        label: Some("nightly – ß".into()),
-    };
-    let refusals = [
-        conflict,
-        CommitError::NeedChanges { tx },
-        CommitError::CheckpointMismatch { tx, known: 3, named: u32::MAX },
-        CommitError::TooManyCheckpoints { tx, max: CHECKPOINTS_MAX },
-        CommitError::NotInProgress { tx, ended: Status::Forgotten },
-        CommitError::Overloaded(Full::Images),
-    ];
-    let checks: Vec<Result<(), CommitError>> =
-        std::iter::once(Ok(())).chain(refusals.iter().cloned().map(Err)).collect();
+    let checks: Vec<_> = outcomes().into_iter().map(|outcome| outcome.map(drop)).collect();
     let bytes = written(|out| reply::can_commit(out, 1, checks.iter().cloned()));
     let Reply::CanCommit(read_back) = answer(&bytes) else { panic!("not checks") };
     assert_eq!(read_back.collect::<Vec<_>>(), checks);
 
-    let taken: Vec<Result<WritePointer, CommitError>> =
-        std::iter::once(Ok(pointer(5))).chain(refusals.iter().cloned().map(Err)).collect();
+    let taken: Vec<_> = outcomes().into_iter().map(|outcome| outcome.map(|csn| pointer(csn.0))).collect();
     let bytes = written(|out| reply::checkpoint(out, 1, taken.iter().cloned()));
     let Reply::Checkpoint(read_back) = answer(&bytes) else { panic!("not checkpoints") };
     assert_eq!(read_back.collect::<Vec<_>>(), taken);

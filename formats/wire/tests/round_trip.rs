@@ -1,7 +1,7 @@
 //! Messages round-trip, and the examples in `PROTOCOL.md` match the encoder.
 
 use crate::common::{
-    answer, change_set, frame, hot_ids, listed, outcomes, pointer, read, snapshot, state, statuses, written,
+    OVERLOADS, answer, change_set, frame, hot_ids, listed, outcomes, pointer, read, snapshot, state, statuses, written,
 };
 use seriatim_types::*;
 use seriatim_wire::*;
@@ -69,7 +69,7 @@ fn begin_options_round_trip() {
 
 #[test]
 fn transaction_requests_round_trip() {
-    let mut random = crate::common::Random::new(7);
+    let mut random = fastrand::Rng::with_seed(7);
     let sets: Vec<(WritePointer, ChangeSet)> = (0..50).map(|n| (pointer(n), change_set(&mut random))).collect();
     let bytes = written(|out| request::commit(out, 1, sets.iter().map(|(tx, set)| (*tx, set))));
     let Request::Commit(items) = read(&bytes) else { panic!("not a commit") };
@@ -125,15 +125,23 @@ fn replies_round_trip() {
         written(|out| reply::snapshot_encoded(out, 1, &encoded_before))
     );
 
-    let refused = BeginError::Overloaded(Full::Window);
-    let bytes = written(|out| reply::begin_refused(out, 1, &refused));
-    assert!(matches!(answer(&bytes), Reply::Begin(Err(read)) if read == refused));
+    let refusals = [
+        BeginError::TimeoutNotPositive,
+        BeginError::TimeoutTooLong { asked_ms: u64::MAX, max_ms: 86_400_000 },
+        BeginError::BlockSize { asked: 0, max: 1024 },
+    ];
+    for refused in refusals.into_iter().chain(OVERLOADS.map(BeginError::Overloaded)) {
+        let bytes = written(|out| reply::begin_refused(out, 1, &refused));
+        assert!(matches!(answer(&bytes), Reply::Begin(Err(read)) if read == refused));
+    }
     for result in [Ok(block), Err(BeginError::TimeoutNotPositive)] {
         let bytes = written(|out| reply::timestamps(out, 1, &result));
         assert!(matches!(answer(&bytes), Reply::Timestamps(read) if read == result));
     }
     let bytes = written(|out| reply::commit(out, 1, outcomes()));
-    assert!(matches!(answer(&bytes), Reply::Commit(read) if read.clone().eq(outcomes())));
+    assert!(
+        matches!(answer(&bytes), Reply::Commit(read) if read.len() == outcomes().len() && read.clone().eq(outcomes()))
+    );
     let bytes = written(|out| reply::statuses(out, Op::Settle, 1, statuses()));
     assert!(matches!(answer(&bytes), Reply::Settle(read) if read.clone().eq(statuses())));
     let bytes = written(|out| reply::bools(out, Op::Invalidate, 1, [true, false]));
@@ -301,6 +309,12 @@ fn too_many_members_or_bad_addresses_are_rejected() {
         assert_eq!(add(id, peer, rack).check(), Err(MembersRefusal::NoSuchAddress), "{id} {peer} {rack}");
     }
     assert_eq!(MembersChange::Remove { id: 0 }.check(), Err(MembersRefusal::NoSuchAddress));
+}
+
+#[test]
+fn neighbouring_commits_cost_two_bytes() {
+    let bytes = written(|out| reply::commit(out, 1, (5_000_000..5_000_100).map(|csn| Ok(CommitNumber(csn)))));
+    assert!(bytes.len() <= HEADER_BYTES + 2 * 100 + 4, "{}", bytes.len());
 }
 
 #[test]

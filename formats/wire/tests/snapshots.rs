@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::common::{NOW_MS, Random, pointer};
+use crate::common::{NOW_MS, pointer};
 use seriatim_types::*;
 use seriatim_wire::*;
 
@@ -20,16 +20,16 @@ fn assert_same(read: &Snapshot, sent: &Snapshot, context: &str) {
 }
 
 /// Changes a snapshot as a busy sequencer would.
-fn step(random: &mut Random, at: &Snapshot) -> Snapshot {
+fn step(random: &mut fastrand::Rng, at: &Snapshot) -> Snapshot {
     let mut next = at.clone();
-    next.id.number += 1 + random.below(3);
-    for _ in 0..random.below(20) {
-        let n = random.below(100_000) * [1, 1_000][random.below(2) as usize];
-        match random.below(3) {
+    next.id.number += 1 + random.u64(..3);
+    for _ in 0..random.u64(..20) {
+        let n = random.u64(..100_000) * [1, 1_000][random.usize(..2)];
+        match random.u64(..3) {
             0 => {
                 next.in_progress.insert(pointer(n));
             }
-            1 => next.in_progress.insert_range(pointer(n).0, pointer(n + random.below(600)).0),
+            1 => next.in_progress.insert_range(pointer(n).0, pointer(n + random.u64(..600)).0),
             _ => {
                 let some: Vec<WritePointer> =
                     next.in_progress.iter().skip(n as usize % 50).step_by(3).take(90).collect();
@@ -45,17 +45,17 @@ fn step(random: &mut Random, at: &Snapshot) -> Snapshot {
             next.in_progress.remove(pointer);
         }
     }
-    next.csn.0 += random.below(100);
-    next.read_pointer = pointer(random.below(200_000_000));
-    if random.below(4) == 0 {
+    next.csn.0 += random.u64(..100);
+    next.read_pointer = pointer(random.u64(..200_000_000));
+    if random.u64(..4) == 0 {
         let invalid = Arc::make_mut(&mut next.invalid);
         invalid.version += 1;
-        invalid.pointers.insert(pointer(random.below(50_000_000)));
-        if random.below(3) == 0 {
-            let first = invalid.intervals.last().map_or(5, |(_, end)| *end) + random.below(5);
-            invalid.intervals.push((first, first + 1 + random.below(1_000_000)));
+        invalid.pointers.insert(pointer(random.u64(..50_000_000)));
+        if random.u64(..3) == 0 {
+            let first = invalid.intervals.last().map_or(5, |(_, end)| *end) + random.u64(..5);
+            invalid.intervals.push((first, first + 1 + random.u64(..1_000_000)));
         }
-        if random.below(5) == 0 {
+        if random.u64(..5) == 0 {
             invalid.intervals.clear();
         }
     }
@@ -65,13 +65,13 @@ fn step(random: &mut Random, at: &Snapshot) -> Snapshot {
 #[test]
 fn deltas_and_full_snapshots_round_trip() {
     for seed in 0..25 {
-        let mut random = Random::new(seed);
+        let mut random = fastrand::Rng::with_seed(seed);
         let mut recent = vec![Snapshot { id: SnapshotId { boot: 9, number: 1 }, ..Snapshot::default() }];
         for number in 0..100 {
             let next = step(&mut random, recent.last().unwrap());
             recent.push(next);
             let new = recent.last().unwrap();
-            let base = &recent[random.below(recent.len() as u64) as usize];
+            let base = &recent[random.usize(..recent.len())];
             let context = format!("seed {seed} step {number}");
             let bytes = encoded(new, Some(base));
             assert_same(&decode_snapshot(&bytes, Some(base)).expect(&context), new, &context);
@@ -163,10 +163,10 @@ fn at_least_every_64th_difference_carries_a_digest() {
 fn begin_reply_takes_at_most_64_bytes_busy_and_32_idle() {
     const CONNECTIONS: usize = 16;
     const FRAME: u64 = 64;
-    let mut random = Random::new(3);
+    let mut random = fastrand::Rng::with_seed(3);
     let mut invalid = InvalidSet { version: 1, ..InvalidSet::default() };
     for _ in 0..100_000 {
-        invalid.pointers.insert(WritePointer(pointer(0).0 - random.below(86_400_000 * POINTERS_PER_MS)));
+        invalid.pointers.insert(WritePointer(pointer(0).0 - random.u64(..86_400_000 * POINTERS_PER_MS)));
     }
     let mut newest = Snapshot {
         id: SnapshotId { boot: u64::MAX, number: 1_000_000 },
@@ -194,7 +194,7 @@ fn begin_reply_takes_at_most_64_bytes_busy_and_32_idle() {
             next.0 += 1;
         }
         while open.len() > 1_000 {
-            let ended = open.swap_remove(random.below(open.len() as u64) as usize);
+            let ended = open.swap_remove(random.usize(..open.len()));
             newest.in_progress.remove(ended);
             newest.read_pointer = newest.read_pointer.max(ended);
             newest.csn.0 += 1;
@@ -213,14 +213,14 @@ fn begin_reply_takes_at_most_64_bytes_busy_and_32_idle() {
 
 #[test]
 fn oversized_snapshot_spans_several_frames() {
-    let mut random = Random::new(11);
+    let mut random = fastrand::Rng::with_seed(11);
     let mut invalid = InvalidSet { version: 1, ..InvalidSet::default() };
     let mut at = pointer(0).0;
     for _ in 0..600_000 {
-        at += 256 + random.below(512);
+        at += 256 + random.u64(..512);
         let mut words = [0; 4];
         // One bit in each byte: as long as any chunk can be, and quick to count.
-        words.fill_with(|| 0x0101_0101_0101_0101 << random.below(8));
+        words.fill_with(|| 0x0101_0101_0101_0101 << random.u64(..8));
         invalid.pointers.put_chunk(at >> 8, words);
     }
     let new = Snapshot { id: SnapshotId { boot: 1, number: 1 }, invalid: Arc::new(invalid), ..Snapshot::default() };

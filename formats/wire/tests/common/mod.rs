@@ -1,37 +1,38 @@
-//! Shared test helpers: seeded random numbers, sample frames, encoding and decoding.
-#![allow(dead_code, unused_imports, reason = "each test takes what it needs")]
+//! Shared test helpers: sample frames, encoding and decoding.
 
-use seriatim_types::ChangeSet;
+use seriatim_types::{CommitError, CommitNumber, Full, WritePointer};
 pub use seriatim_wire::samples::{
-    NOW_MS, hot_ids, listed, members, members_changed, members_changes, outcomes, pointer, replies, snapshot, state,
+    NOW_MS, change_set, hot_ids, listed, members, members_changed, members_changes, pointer, replies, snapshot, state,
     statuses, store_replies,
 };
 use seriatim_wire::{BODY_BYTES_MAX, Frame, Frames, Reply, Request, samples};
 
-/// A seeded random number generator.
-pub struct Random(fastrand::Rng);
-
-impl Random {
-    pub fn new(seed: u64) -> Random {
-        Random(fastrand::Rng::with_seed(seed))
-    }
-
-    pub fn next(&mut self) -> u64 {
-        self.0.u64(..)
-    }
-
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.0.u64(..bound)
-    }
-
-    pub fn bytes(&mut self, count: usize) -> Vec<u8> {
-        (0..count).map(|_| self.next() as u8).collect()
-    }
+/// The sample outcomes, and those at the edges of their encoding.
+pub fn outcomes() -> Vec<Result<CommitNumber, CommitError>> {
+    let tx = pointer(9);
+    let conflict = |winner, label: Option<&str>| CommitError::Conflict {
+        tx,
+        change_id: u64::MAX,
+        csn: CommitNumber(9),
+        winner,
+        label: label.map(Into::into),
+    };
+    let errors = [
+        conflict(None, None),
+        conflict(Some(WritePointer(7)), Some("nightly – ß")),
+        CommitError::TooOld { tx, snapshot: CommitNumber(4), mark: CommitNumber(1 << 33) },
+        CommitError::ChangeSetTooLarge { len: 1 << 21, max: 1 << 20 },
+        CommitError::CheckpointMismatch { tx, known: 300, named: 0 },
+        CommitError::CheckpointMismatch { tx, known: 3, named: u32::MAX },
+    ];
+    let mut outcomes = [1_000_000, 1_000_001, 999_000].map(|csn| Ok(CommitNumber(csn))).to_vec();
+    outcomes.extend(errors.into_iter().chain(OVERLOADS.map(CommitError::Overloaded)).map(Err));
+    outcomes.extend(samples::outcomes());
+    outcomes
 }
 
-pub fn change_set(random: &mut Random) -> ChangeSet {
-    samples::change_set(&mut random.0)
-}
+pub const OVERLOADS: [Full; 6] =
+    [Full::Window, Full::OpenTransactions, Full::EventRing, Full::Invalid, Full::Disk, Full::Images];
 
 pub fn requests() -> Vec<Vec<u8>> {
     samples::requests(pointer(0), &mut fastrand::Rng::with_seed(1))
