@@ -23,8 +23,12 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::error::Error;
+use crate::load::Load;
 use open_loop::HALF;
 pub use table::write_table;
+
+/// Warm-up of a load on a server.
+pub(crate) const WARM_UP: Duration = Duration::from_millis(200);
 
 /// Parameters of a benchmark run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,19 +76,45 @@ impl Bound {
     }
 }
 
-/// The two sides of a benchmark, set up for repeated measurement.
-trait Pair {
-    /// Measures the baseline, in the benchmark's unit.
-    fn baseline(&mut self) -> Result<f64, Error>;
-    /// Measures the sequencer, in the same unit.
-    fn product(&mut self) -> Result<f64, Error>;
-    /// A remark for the report.
-    fn note(&self) -> Option<String> {
-        None
+/// Both sides of a round, in the benchmark's unit. The baseline is measured first.
+struct Round {
+    baseline: f64,
+    product: f64,
+}
+
+/// A benchmark's share of one pass.
+struct Pass<'p> {
+    sizes: Sizes,
+    /// The number of rounds that `measured` has after this pass.
+    until: usize,
+    measured: &'p mut Measured,
+    progress: &'p mut dyn FnMut(u32, f64),
+}
+
+impl Pass<'_> {
+    /// Measures the rounds of this pass, at least one.
+    fn rounds(&mut self, mut round: impl FnMut() -> Result<Round, Error>) -> Result<(), Error> {
+        while self.measured.rounds.len() < self.until {
+            let round = round()?;
+            (self.progress)(self.measured.rounds.len() as u32 + 1, round.product / round.baseline);
+            self.measured.rounds.push(round);
+        }
+        Ok(())
+    }
+
+    /// Sets the remark for the report.
+    fn note(&mut self, note: String) {
+        self.measured.note = Some(note);
+    }
+
+    /// The default load, for the duration of a side.
+    fn load(&self) -> Load {
+        Load { warmup: WARM_UP, measured: self.sizes.side, seed: self.sizes.seed, ..Load::default() }
     }
 }
 
-type Prepare = fn(&Sizes) -> Result<Box<dyn Pair>, Error>;
+/// Sets a benchmark up, and measures its rounds.
+type Run = fn(&mut Pass<'_>) -> Result<(), Error>;
 
 /// A benchmark and its target.
 pub struct Benchmark {
@@ -97,8 +127,7 @@ pub struct Benchmark {
     /// The target for the ratio of product to baseline.
     pub bound: Bound,
     rounds: Rounds,
-    /// `None` if the benchmark is not implemented.
-    prepare: Option<Prepare>,
+    run: Run,
 }
 
 /// Summary statistics over rounds.
@@ -154,22 +183,15 @@ pub struct Outcome {
 /// All benchmarks, in order.
 pub fn benchmarks() -> Vec<Benchmark> {
     use Bound::{AtLeast, AtMost};
-    let new = |id, what, unit, bound, prepare: Prepare| Benchmark {
-        id,
-        what,
-        unit,
-        bound,
-        rounds: ANY,
-        prepare: Some(prepare),
-    };
+    let new = |id, what, unit, bound, run: Run| Benchmark { id, what, unit, bound, rounds: ANY, run };
     vec![
         new("P1", "begin+commit in process, 64 at a time", "tx/s", AtLeast(0.4), in_process::turns),
         new("P1/one", "the same, begun one by one", "tx/s", AtLeast(0.25), in_process::one_by_one),
         new("P2", "P1 with 10 000 open and 1 000 000 invalid", "tx/s", AtLeast(0.9), in_process::many_open),
         new("P3", "P1 with one open for 1 000 000 commits", "tx/s", AtLeast(0.9), in_process::one_open),
-        new("P4/1", "durable server: begins at depth 1", "begins/s", AtLeast(0.85), served::begins_1),
-        new("P4/16", "durable server: begins at depth 16", "begins/s", AtLeast(0.85), served::begins_16),
-        new("P4/128", "durable server: begins at depth 128", "begins/s", AtLeast(0.85), served::begins_128),
+        new("P4/1", "durable server: begins at depth 1", "begins/s", AtLeast(0.85), served::begins::<1>),
+        new("P4/16", "durable server: begins at depth 16", "begins/s", AtLeast(0.85), served::begins::<16>),
+        new("P4/128", "durable server: begins at depth 128", "begins/s", AtLeast(0.85), served::begins::<128>),
         new("P5", "durable begin+commit over loopback, 16 x 64", "tx/s", AtLeast(0.5), served::transactions),
         new("P5/chained", "the same with chained begins", "tx/s", AtLeast(0.5), served::chained),
         new("P6", "durable commit, one client, one at a time: p50", "us", AtMost(1.15), served::one_commit).of(TAIL),
@@ -245,9 +267,12 @@ pub fn measure(
         // Each pass has a different, reproducible seed.
         let seed = sizes.seed.wrapping_add(u64::from(pass - 1) << 32);
         for (benchmark, measured) in zip(benchmarks, &mut measured) {
-            let until = benchmark.rounds_of(sizes.rounds) * pass / passes;
-            let failed = |source| Error::Bar { id: benchmark.id, source: Box::new(source) };
-            benchmark.visit(&Sizes { seed, ..*sizes }, until, measured, progress).map_err(failed)?;
+            let until = (benchmark.rounds_of(sizes.rounds) * pass / passes) as usize;
+            if measured.rounds.len() < until {
+                let progress = &mut |round, ratio| progress(benchmark, round, ratio);
+                let run = (benchmark.run)(&mut Pass { sizes: Sizes { seed, ..*sizes }, until, measured, progress });
+                run.map_err(|source| Error::Bar { id: benchmark.id, source: Box::new(source) })?;
+            }
         }
     }
     Ok(zip(benchmarks, measured).map(|(benchmark, measured)| benchmark.outcome(measured)).collect())
@@ -256,8 +281,7 @@ pub fn measure(
 /// The measurements of one benchmark so far.
 #[derive(Default)]
 struct Measured {
-    /// Product and baseline of every round.
-    rounds: Vec<(f64, f64)>,
+    rounds: Vec<Round>,
     note: Option<String>,
 }
 
@@ -278,34 +302,14 @@ impl Benchmark {
         asked.saturating_mul(times).clamp(least, most)
     }
 
-    /// Measures until `measured` has `until` rounds.
-    fn visit(
-        &self,
-        sizes: &Sizes,
-        until: u32,
-        measured: &mut Measured,
-        progress: &mut dyn FnMut(&Benchmark, u32, f64),
-    ) -> Result<(), Error> {
-        let Some(prepare) = self.prepare.filter(|_| measured.rounds.len() < until as usize) else { return Ok(()) };
-        let mut pair = prepare(sizes)?;
-        while measured.rounds.len() < until as usize {
-            let baseline = pair.baseline()?;
-            let product = pair.product()?;
-            measured.rounds.push((product, baseline));
-            progress(self, measured.rounds.len() as u32, product / baseline);
-        }
-        measured.note = pair.note();
-        Ok(())
-    }
-
     fn outcome(&self, Measured { rounds, note }: Measured) -> Outcome {
-        let ratio = Spread::of(rounds.iter().map(|(product, baseline)| product / baseline));
+        let ratio = Spread::of(rounds.iter().map(|round| round.product / round.baseline));
         Outcome {
             id: self.id,
             what: self.what,
             unit: self.unit,
-            product: Spread::of(rounds.iter().map(|(product, _)| *product)),
-            yardstick: Spread::of(rounds.iter().map(|(_, baseline)| *baseline)),
+            product: Spread::of(rounds.iter().map(|round| round.product)),
+            yardstick: Spread::of(rounds.iter().map(|round| round.baseline)),
             ratio,
             bar: self.bound.value(),
             bound: match self.bound {
@@ -335,32 +339,18 @@ mod tests {
         assert_eq!([called("P1"), called("P1/one"), called("P10"), called("P"), called("P17/20k")], [2, 1, 2, 0, 2]);
     }
 
-    struct Slow;
-
-    impl Pair for Slow {
-        fn baseline(&mut self) -> Result<f64, Error> {
-            Ok(2.0)
-        }
-        fn product(&mut self) -> Result<f64, Error> {
-            Ok(1.0)
-        }
-    }
-
     fn slow(bound: Bound) -> Benchmark {
-        Benchmark { id: "P", what: "", unit: "", bound, rounds: ANY, prepare: Some(|_| Ok(Box::new(Slow))) }
+        let run: Run = |pass| pass.rounds(|| Ok(Round { baseline: 2.0, product: 1.0 }));
+        Benchmark { id: "P", what: "", unit: "", bound, rounds: ANY, run }
     }
 
     #[test]
-    fn unimplemented_or_missed_benchmark_is_no_error() {
-        let benchmarks = [
-            Benchmark { prepare: None, ..slow(Bound::AtLeast(0.4)) },
-            slow(Bound::AtLeast(0.6)),
-            slow(Bound::AtMost(0.5)),
-        ];
+    fn missed_target_is_no_error() {
+        let benchmarks = [slow(Bound::AtLeast(0.6)), slow(Bound::AtMost(0.5))];
         let outcomes = measure(&benchmarks, &Sizes::default(), &mut |_, _, _| {}).expect("measured");
         let met: Vec<_> = outcomes.iter().map(|outcome| outcome.met).collect();
-        assert_eq!(met, [None, Some(false), Some(true)]);
-        assert_eq!((outcomes[2].rounds, outcomes[2].ratio.map(|ratio| ratio.max)), (21, Some(0.5)));
+        assert_eq!(met, [Some(false), Some(true)]);
+        assert_eq!((outcomes[1].rounds, outcomes[1].ratio.map(|ratio| ratio.max)), (21, Some(0.5)));
     }
 
     #[test]

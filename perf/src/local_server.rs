@@ -40,13 +40,9 @@ impl LocalServer {
     }
 
     /// Starts a server over custom storage. `storage` receives the path of a directory that does not exist yet.
-    pub fn over<S, F>(storage: F) -> Result<LocalServer, Error>
-    where
-        S: Storage + 'static,
-        F: FnOnce(PathBuf) -> Result<S, Error>,
-    {
+    pub fn over<S: Storage + 'static>(storage: impl FnOnce(&Path) -> S) -> Result<LocalServer, Error> {
         let directory = scratch()?;
-        let server = Server::start_over(Box::new(storage(data(&directory))?), options(&directory))?;
+        let server = Server::start_over(Box::new(storage(&data(&directory))), options(&directory))?;
         Ok(LocalServer::run(server, directory))
     }
 

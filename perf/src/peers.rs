@@ -22,15 +22,13 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::benchmarks::Spread;
+use crate::benchmarks::{Spread, WARM_UP};
 use crate::error::Error;
 use crate::load::{Kind, Load};
 use crate::local_server::LocalServer;
 use crate::machine::RunInfo;
 use crate::report::Report;
 
-/// Warm-up of each run of Seriatim or of a Java system.
-const WARM_UP: Duration = Duration::from_millis(200);
 /// Keys per transaction where the other system detects conflicts too.
 const WRITES: u32 = 10;
 /// Keys that transactions draw from.

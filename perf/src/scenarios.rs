@@ -10,7 +10,7 @@ use serde::Serialize;
 use seriatim_core::{BeginOptions, Kind, WritePointer};
 use seriatim_net::Embedded;
 
-use crate::benchmarks::in_process::{Driver, rate, rate_on, server_options};
+use crate::benchmarks::in_process::{Driver, rate, server_options, sum_on};
 use crate::error::{Error, refused};
 use crate::preload::BEGIN;
 use crate::rng::seed_of;
@@ -100,7 +100,7 @@ impl Scenario {
         if self.threads == 1 {
             return rate(side, turn, || turn_through(&mut driver, &mut queue, turn));
         }
-        rate_on(self.threads, |thread| {
+        sum_on(self.threads, |thread| {
             let mut driver = Driver::new(&sequencer, seed_of(seed, 2 + thread), WRITES);
             rate(side, turn, || driver.turn(turn))
         })

@@ -1,7 +1,7 @@
 //! A high-resolution timer for a poll, whose own timeout has only millisecond resolution.
 
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 use mio::event::Source;
@@ -34,11 +34,5 @@ impl Timer {
         let time = Itimerspec { it_interval: never_again, it_value: wait };
         timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &time)?;
         Ok(())
-    }
-}
-
-impl AsFd for Timer {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.0.as_fd()
     }
 }

@@ -11,7 +11,7 @@ use seriatim_core::{BeginOptions, ChangeSet, CommitError, Scratch, WritePointer}
 use seriatim_net::{Embedded, Options};
 use seriatim_wal::{GROUP_HEADER_BYTES, Log, MemoryStorage};
 
-use super::{Pair, Sizes};
+use super::{Pass, Round, Sizes};
 use crate::baseline::table::Table;
 use crate::error::{Error, refused};
 use crate::keys::Keys;
@@ -27,12 +27,6 @@ const TURN: usize = 64;
 /// Change IDs per transaction while the index is prefilled.
 const FILL_WRITES: u32 = 64;
 
-/// An embedded sequencer over memory storage.
-struct Harness {
-    sequencer: Embedded,
-    options: Options,
-}
-
 /// Options that put the conflict index in huge pages, as `seriatim serve` does.
 pub(crate) fn server_options() -> Options {
     let mut options = Options::default();
@@ -40,23 +34,20 @@ pub(crate) fn server_options() -> Options {
     options
 }
 
-impl Harness {
-    /// Prefills the conflict index, which has 16 million slots by default, with `ids` change IDs.
-    fn filled(storage: MemoryStorage, seed: u64, ids: u64) -> Result<Harness, Error> {
-        let options = server_options();
-        let (sequencer, _) = Embedded::over(Box::new(storage), &options)?;
-        let harness = Harness { sequencer, options };
-        let mut driver = Driver::new(&harness.sequencer, seed_of(seed, 1), FILL_WRITES);
-        for _ in 0..ids / (TURN as u64 * u64::from(FILL_WRITES)) {
-            driver.turn(TURN)?;
-        }
-        Ok(harness)
+/// An embedded sequencer over memory storage. Its conflict index, which has 16 million slots, is prefilled with `ids`
+/// change IDs.
+fn filled(seed: u64, ids: u64) -> Result<Embedded, Error> {
+    let (sequencer, _) = Embedded::over(Box::new(MemoryStorage::new()), &server_options())?;
+    let mut driver = Driver::new(&sequencer, seed_of(seed, 1), FILL_WRITES);
+    for _ in 0..ids / (TURN as u64 * u64::from(FILL_WRITES)) {
+        driver.turn(TURN)?;
     }
+    Ok(sequencer)
+}
 
-    /// Prefills the index to more than half.
-    fn usual(sizes: &Sizes) -> Result<Harness, Error> {
-        Harness::filled(MemoryStorage::new(), sizes.seed, 12_000_000)
-    }
+/// Prefills the index to more than half.
+fn half_full(seed: u64) -> Result<Embedded, Error> {
+    filled(seed, 12_000_000)
 }
 
 /// One thread's turns: begin some transactions, draw their ids, commit them, wait once.
@@ -129,8 +120,8 @@ pub(crate) fn rate(side: Duration, count: usize, mut turn: impl FnMut() -> Resul
     }
 }
 
-/// Calls `share` with each thread's index on `threads` threads, and sums the rates.
-pub(crate) fn rate_on(threads: u64, share: impl Fn(u64) -> Result<f64, Error> + Sync) -> Result<f64, Error> {
+/// Calls `share` with each thread's index on `threads` threads, and sums the results.
+pub(crate) fn sum_on(threads: u64, share: impl Fn(u64) -> Result<f64, Error> + Sync) -> Result<f64, Error> {
     std::thread::scope(|scope| {
         let share = &share;
         let shares: Vec<_> = (0..threads).map(|thread| scope.spawn(move || share(thread))).collect();
@@ -140,250 +131,160 @@ pub(crate) fn rate_on(threads: u64, share: impl Fn(u64) -> Result<f64, Error> + 
 }
 
 /// P1: against the same table without a sequencer.
-struct AgainstTable {
-    harness: Harness,
-    table: Table,
-    side: Duration,
-    seed: u64,
-    one_by_one: bool,
-}
-
-fn against_table(sizes: &Sizes, one_by_one: bool) -> Result<Box<dyn Pair>, Error> {
-    let harness = Harness::usual(sizes)?;
-    let table = Table::half_full(harness.options.limits.conflict_index_bytes, sizes.seed);
-    Ok(Box::new(AgainstTable { harness, table, side: sizes.side, seed: sizes.seed, one_by_one }))
-}
-
-/// P1.
-pub(super) fn turns(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    against_table(sizes, false)
+pub(super) fn turns(pass: &mut Pass<'_>) -> Result<(), Error> {
+    against_table(pass, |driver| driver.turn(TURN))
 }
 
 /// P1, one by one.
-pub(super) fn one_by_one(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    against_table(sizes, true)
+pub(super) fn one_by_one(pass: &mut Pass<'_>) -> Result<(), Error> {
+    against_table(pass, |driver| driver.turn_one_by_one())
 }
 
-impl Pair for AgainstTable {
-    fn baseline(&mut self) -> Result<f64, Error> {
-        self.seed += 1;
-        let mut keys = Keys::new(seed_of(self.seed, 2), KEYS, WRITES);
-        rate(self.side, TURN, || {
+fn against_table(pass: &mut Pass<'_>, turn: impl Fn(&mut Driver<'_>) -> Result<(), Error>) -> Result<(), Error> {
+    let Sizes { side, mut seed, .. } = pass.sizes;
+    let sequencer = half_full(seed)?;
+    let mut table = Table::half_full(server_options().limits.conflict_index_bytes, seed);
+    pass.rounds(|| {
+        seed += 1;
+        let mut keys = Keys::new(seed_of(seed, 2), KEYS, WRITES);
+        let baseline = rate(side, TURN, || {
             for _ in 0..TURN {
-                self.table.transaction(&keys.next().writes);
+                table.transaction(&keys.next().writes);
             }
             Ok(())
-        })
-    }
-
-    fn product(&mut self) -> Result<f64, Error> {
-        let mut driver = Driver::new(&self.harness.sequencer, seed_of(self.seed, 3), WRITES);
-        let one_by_one = self.one_by_one;
-        rate(self.side, TURN, || if one_by_one { driver.turn_one_by_one() } else { driver.turn(TURN) })
-    }
+        })?;
+        let mut driver = Driver::new(&sequencer, seed_of(seed, 3), WRITES);
+        Ok(Round { baseline, product: rate(side, TURN, || turn(&mut driver))? })
+    })
 }
 
-/// P2 and P3: a sequencer with open or invalid transactions against one without.
-struct AgainstUsual {
-    usual: Harness,
-    burdened: Harness,
-    /// Transactions held open.
-    open: Vec<WritePointer>,
-    /// Whether open transactions commit in random order and are replaced by new ones.
-    rolling: bool,
-    side: Duration,
-    rng: fastrand::Rng,
-}
-
-/// P2.
-pub(super) fn many_open(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
+/// P2: the open transactions commit in random order, and are replaced by new ones.
+pub(super) fn many_open(pass: &mut Pass<'_>) -> Result<(), Error> {
     const OPEN: usize = 10_000;
     const INVALID: usize = 1_000_000;
-    let (usual, burdened) = (Harness::usual(sizes)?, Harness::usual(sizes)?);
-    let mut driver = Driver::new(&burdened.sequencer, seed_of(sizes.seed, 4), WRITES);
+    let seed = pass.sizes.seed;
+    let (usual, burdened) = (half_full(seed)?, half_full(seed)?);
+    let mut driver = Driver::new(&burdened, seed_of(seed, 4), WRITES);
     for _ in 0..INVALID / 1_000 {
-        driver.begin(1_000)?;
-        for tx in std::mem::take(&mut driver.transactions) {
-            burdened.sequencer.invalidate(tx).map_err(refused)?;
+        for tx in driver.begin(1_000)?.drain(..) {
+            burdened.invalidate(tx).map_err(refused)?;
         }
     }
-    driver.begin(OPEN)?;
-    let open = driver.transactions;
-    let rng = fastrand::Rng::with_seed(sizes.seed);
-    Ok(Box::new(AgainstUsual { usual, burdened, open, rolling: true, side: sizes.side, rng }))
+    let mut open = std::mem::take(driver.begin(OPEN)?);
+    against_usual(pass, &usual, &burdened, |begun, rng| {
+        for tx in begun {
+            let place = rng.usize(..open.len());
+            std::mem::swap(tx, &mut open[place]);
+        }
+    })
 }
 
 /// P3.
-pub(super) fn one_open(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
+pub(super) fn one_open(pass: &mut Pass<'_>) -> Result<(), Error> {
     const COMMITS: usize = 1_000_000;
-    let (usual, burdened) = (Harness::usual(sizes)?, Harness::usual(sizes)?);
-    let options = BeginOptions { timeout_ms: Some(3_600_000), ..BEGIN };
-    let open = vec![burdened.sequencer.begin(&options).map_err(refused)?.first];
-    for harness in [&usual, &burdened] {
-        let mut driver = Driver::new(&harness.sequencer, seed_of(sizes.seed, 5), WRITES);
+    let seed = pass.sizes.seed;
+    let (usual, burdened) = (half_full(seed)?, half_full(seed)?);
+    burdened.begin(&BeginOptions { timeout_ms: Some(3_600_000), ..BEGIN }).map_err(refused)?;
+    for sequencer in [&usual, &burdened] {
+        let mut driver = Driver::new(sequencer, seed_of(seed, 5), WRITES);
         for _ in 0..COMMITS / TURN {
             driver.turn(TURN)?;
         }
     }
-    let rng = fastrand::Rng::with_seed(sizes.seed);
-    Ok(Box::new(AgainstUsual { usual, burdened, open, rolling: false, side: sizes.side, rng }))
+    against_usual(pass, &usual, &burdened, |_, _| {})
 }
 
-impl Pair for AgainstUsual {
-    fn baseline(&mut self) -> Result<f64, Error> {
-        let mut driver = Driver::new(&self.usual.sequencer, self.rng.u64(..), WRITES);
-        rate(self.side, TURN, || driver.turn(TURN))
-    }
-
-    fn product(&mut self) -> Result<f64, Error> {
-        let mut driver = Driver::new(&self.burdened.sequencer, self.rng.u64(..), WRITES);
-        let (open, rng, rolling) = (&mut self.open, &mut self.rng, self.rolling);
-        rate(self.side, TURN, || {
-            driver.begin(TURN)?;
-            if rolling {
-                for tx in &mut driver.transactions {
-                    let place = rng.usize(..open.len());
-                    std::mem::swap(tx, &mut open[place]);
-                }
-            }
+/// A sequencer with open or invalid transactions against one without. `exchange` may replace the transactions that a
+/// turn has begun by others to commit.
+fn against_usual(
+    pass: &mut Pass<'_>,
+    usual: &Embedded,
+    burdened: &Embedded,
+    mut exchange: impl FnMut(&mut [WritePointer], &mut fastrand::Rng),
+) -> Result<(), Error> {
+    let (side, mut rng) = (pass.sizes.side, fastrand::Rng::with_seed(pass.sizes.seed));
+    pass.rounds(|| {
+        let mut driver = Driver::new(usual, rng.u64(..), WRITES);
+        let baseline = rate(side, TURN, || driver.turn(TURN))?;
+        let mut driver = Driver::new(burdened, rng.u64(..), WRITES);
+        let product = rate(side, TURN, || {
+            exchange(driver.begin(TURN)?, &mut rng);
             driver.commit().map(drop)
-        })
-    }
+        })?;
+        Ok(Round { baseline, product })
+    })
 }
 
-/// P12.
-struct TwoThreads {
-    harness: Harness,
-    side: Duration,
-    seed: u64,
-    /// Transactions of a turn.
-    turn: usize,
-}
-
-/// P12: two threads against one, on one sequencer.
-pub(super) fn two_threads<const TURN: usize>(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    let harness = Harness::usual(sizes)?;
+/// P12: two threads against one, on one sequencer, with `TURN` transactions in a turn.
+pub(super) fn two_threads<const TURN: usize>(pass: &mut Pass<'_>) -> Result<(), Error> {
+    let Sizes { side, mut seed, .. } = pass.sizes;
+    let sequencer = half_full(seed)?;
+    let turns = |seed, time| {
+        let mut driver = Driver::new(&sequencer, seed, WRITES);
+        rate(time, TURN, || driver.turn(TURN))
+    };
     // Until the log in memory reuses its segments, the log writer spends half of its time in page faults.
-    let mut driver = Driver::new(&harness.sequencer, seed_of(sizes.seed, 9), WRITES);
-    rate(8 * sizes.side, TURN, || driver.turn(TURN))?;
-    Ok(Box::new(TwoThreads { harness, side: sizes.side, seed: sizes.seed, turn: TURN }))
-}
-
-impl TwoThreads {
-    fn on(&mut self, threads: u64) -> Result<f64, Error> {
-        self.seed += threads;
-        let (sequencer, side, seed, turn) = (&self.harness.sequencer, self.side, self.seed, self.turn);
-        rate_on(threads, |thread| {
-            let mut driver = Driver::new(sequencer, seed_of(seed, 10 + thread), WRITES);
-            rate(side, turn, || driver.turn(turn))
-        })
-    }
-}
-
-impl Pair for TwoThreads {
-    fn baseline(&mut self) -> Result<f64, Error> {
-        self.on(1)
-    }
-
-    fn product(&mut self) -> Result<f64, Error> {
-        self.on(2)
-    }
-}
-
-/// P7.
-struct LogBytes {
-    seed: u64,
-    note: Option<String>,
+    turns(seed_of(seed, 9), 8 * side)?;
+    let mut on = |threads| {
+        seed += threads;
+        sum_on(threads, |thread| turns(seed_of(seed, 10 + thread), side))
+    };
+    pass.rounds(|| Ok(Round { baseline: on(1)?, product: on(2)? }))
 }
 
 /// P7: bytes of the log for each transaction, without the padding of its groups.
-pub(super) fn log_bytes(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    Ok(Box::new(LogBytes { seed: sizes.seed, note: None }))
-}
-
-impl Pair for LogBytes {
-    fn baseline(&mut self) -> Result<f64, Error> {
-        Ok(f64::from(8 * WRITES + 16))
-    }
-
-    fn product(&mut self) -> Result<f64, Error> {
-        const TURNS: u64 = 1_000;
-        let storage = MemoryStorage::new();
-        let options = Options::default();
+pub(super) fn log_bytes(pass: &mut Pass<'_>) -> Result<(), Error> {
+    const TURNS: u64 = 1_000;
+    let each = |bytes: usize| bytes as f64 / (TURNS * TURN as u64) as f64;
+    let (seed, mut padded) = (pass.sizes.seed, 0);
+    pass.rounds(|| {
+        let (storage, options) = (MemoryStorage::new(), Options::default());
         let (sequencer, _) = Embedded::over(Box::new(storage.clone()), &options)?;
-        let mut driver = Driver::new(&sequencer, self.seed, WRITES);
+        let mut driver = Driver::new(&sequencer, seed, WRITES);
         for _ in 0..TURNS {
             driver.turn(TURN)?;
         }
         drop(sequencer);
-        let open = |error: seriatim_wal::OpenError| Error::Refused(error.to_string());
-        let (_log, recovered) = Log::open(storage, options.log).map_err(open)?;
-        let (mut bytes, mut padded) = (0, 0);
-        for group in recovered.groups().filter(|group| group.header().records > 0) {
-            bytes += GROUP_HEADER_BYTES + group.header().payload_bytes as usize;
-            padded += group.header().padded_bytes();
-        }
-        let each = |bytes: usize| bytes as f64 / (TURNS * TURN as u64) as f64;
-        self.note = Some(format!("with padding {:.1} bytes", each(padded)));
-        Ok(each(bytes))
-    }
-
-    fn note(&self) -> Option<String> {
-        self.note.clone()
-    }
+        let (_log, recovered) = Log::open(storage, options.log).map_err(|error| Error::Refused(error.to_string()))?;
+        let groups = || recovered.groups().filter(|group| group.header().records > 0);
+        padded = groups().map(|group| group.header().padded_bytes()).sum();
+        let bytes = groups().map(|group| GROUP_HEADER_BYTES + group.header().payload_bytes as usize).sum();
+        Ok(Round { baseline: f64::from(8 * WRITES + 16), product: each(bytes) })
+    })?;
+    pass.note(format!("with padding {:.1} bytes", each(padded)));
+    Ok(())
 }
 
-/// P11.
-struct TooOld {
-    harness: Harness,
-    seed: u64,
-    note: Option<String>,
-}
-
-/// IDs that fill the buckets of the default index: six for each, which holds four.
-const FULL_INDEX_IDS: u64 = 24_000_000;
-/// Commits of five seconds at 100 000 a second.
-const AGE: u64 = 500_000;
-/// The share that the design allows.
-const TOO_OLD_MAX: f64 = 0.001;
-
-/// P11: the share of transactions refused as too old after [`AGE`] commits. Age is counted in commits, so the load is
-/// not paced.
-pub(super) fn too_old(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    let harness = Harness::filled(MemoryStorage::new(), sizes.seed, FULL_INDEX_IDS)?;
-    Ok(Box::new(TooOld { harness, seed: sizes.seed, note: None }))
-}
-
-impl Pair for TooOld {
-    fn baseline(&mut self) -> Result<f64, Error> {
-        Ok(TOO_OLD_MAX)
-    }
-
-    fn product(&mut self) -> Result<f64, Error> {
-        /// Transactions per turn that are held until they reach the age.
-        const WAITING: usize = 4;
-        self.seed += 1;
-        let mut driver = Driver::new(&self.harness.sequencer, seed_of(self.seed, 6), WRITES);
-        let (mut old, mut commits, mut tried, mut too_old) = (VecDeque::new(), 0, 0u64, 0u64);
+/// P11: the share of transactions refused as too old. Age is counted in commits, so the load is not paced.
+pub(super) fn too_old(pass: &mut Pass<'_>) -> Result<(), Error> {
+    /// IDs that fill the buckets of the default index: six for each, which holds four.
+    const FULL_INDEX_IDS: u64 = 24_000_000;
+    /// Commits of five seconds at 100 000 a second.
+    const AGE: u64 = 500_000;
+    /// The share that the design allows.
+    const TOO_OLD_MAX: f64 = 0.001;
+    /// Transactions per turn that are held until they reach the age.
+    const WAITING: usize = 4;
+    let (mut seed, mut tried, mut too_old) = (pass.sizes.seed, 0, 0);
+    let sequencer = filled(seed, FULL_INDEX_IDS)?;
+    pass.rounds(|| {
+        (seed, tried, too_old) = (seed + 1, 0, 0);
+        let mut driver = Driver::new(&sequencer, seed_of(seed, 6), WRITES);
+        let (mut old, mut commits) = (VecDeque::new(), 0);
         while tried < 100_000 {
-            driver.begin(TURN)?;
-            old.extend(driver.transactions.drain(TURN - WAITING..).map(|tx| (tx, commits)));
+            old.extend(driver.begin(TURN)?.drain(TURN - WAITING..).map(|tx| (tx, commits)));
             commits += driver.transactions.len() as u64 - driver.commit()?.len() as u64;
             while let Some((tx, _)) = old.pop_front_if(|(_, begun)| commits - *begun >= AGE) {
                 driver.transactions.push(tx);
             }
-            tried += driver.transactions.len() as u64;
-            let refusals = driver.commit()?;
-            too_old += refusals.iter().filter(|error| matches!(error, CommitError::TooOld { .. })).count() as u64;
+            tried += driver.transactions.len();
+            too_old += driver.commit()?.iter().filter(|error| matches!(error, CommitError::TooOld { .. })).count();
         }
         for (tx, _) in old {
-            self.harness.sequencer.abort(tx).map_err(refused)?;
+            sequencer.abort(tx).map_err(refused)?;
         }
-        self.note = Some(format!("{too_old} of {tried} in the last round"));
-        Ok(too_old as f64 / tried as f64)
-    }
-
-    fn note(&self) -> Option<String> {
-        self.note.clone()
-    }
+        Ok(Round { baseline: TOO_OLD_MAX, product: too_old as f64 / tried as f64 })
+    })?;
+    pass.note(format!("{too_old} of {tried} in the last round"));
+    Ok(())
 }

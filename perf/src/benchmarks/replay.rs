@@ -8,7 +8,7 @@ use seriatim_core::{ChangeId, ChangeSet, WritePointer};
 use seriatim_net::BATCH_GRACE_MS;
 use seriatim_wire::{BatchReply, BatchRequest, RecordRequest};
 
-use super::{Pair, Sizes};
+use super::{Pass, Round};
 use crate::blocking_connection::BlockingConnection;
 use crate::connection::recorded::STORE;
 use crate::error::Error;
@@ -27,84 +27,40 @@ const MEASURED: Duration = Duration::from_secs(3);
 /// Pause after a lease request that returned nothing.
 const PAUSE: Duration = Duration::from_millis(20);
 
-struct Recorded {
-    server: LocalServer,
-    load: Load,
-}
-
 /// P14.
-pub(super) fn recorded(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    let warmup = Duration::from_millis(200);
-    let load = Load { warmup, measured: sizes.side, seed: sizes.seed, ..Load::default() };
-    Ok(Box::new(Recorded { server: LocalServer::start()?, load }))
-}
-
-impl Pair for Recorded {
-    fn baseline(&mut self) -> Result<f64, Error> {
-        self.load.seed += 1;
-        Ok(self.server.drive(&self.load)?.tx_per_s)
-    }
-
-    fn product(&mut self) -> Result<f64, Error> {
-        Ok(self.server.drive(&Load { recorded: BYTES, ..self.load.clone() })?.tx_per_s)
-    }
-}
-
-struct Replay {
-    server: LocalServer,
-    load: Load,
-    /// How long the last batches took.
-    took: Duration,
+pub(super) fn recorded(pass: &mut Pass<'_>) -> Result<(), Error> {
+    let (server, mut load) = (LocalServer::start()?, pass.load());
+    pass.rounds(|| {
+        let baseline = server.drive(load.reseeded())?.tx_per_s;
+        Ok(Round { baseline, product: server.drive(&Load { recorded: BYTES, ..load.clone() })?.tx_per_s })
+    })
 }
 
 /// P15.
-pub(super) fn replay(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    let load = Load {
-        rate: Some(RATE),
-        connections: 4,
-        depth: 1 << 14,
-        warmup: Duration::from_millis(200),
-        measured: MEASURED,
-        seed: sizes.seed,
-        ..Load::default()
+pub(super) fn replay(pass: &mut Pass<'_>) -> Result<(), Error> {
+    let (server, mut took) = (LocalServer::start()?, Duration::ZERO);
+    let mut load = Load { rate: Some(RATE), connections: 4, depth: 1 << 14, measured: MEASURED, ..pass.load() };
+    let mut commit_p99 = || {
+        let latency = server.drive(load.reseeded())?.commit_us;
+        latency.map(|latency| latency.p99).ok_or_else(|| Error::Refused("nothing was committed".to_owned()))
     };
-    Ok(Box::new(Replay { server: LocalServer::start()?, load, took: Duration::ZERO }))
-}
-
-impl Replay {
-    /// The p99 of commits, in µs.
-    fn commits(&mut self) -> Result<f64, Error> {
-        self.load.seed += 1;
-        let report = self.server.drive(&self.load)?;
-        report.commit_us.map(|latency| latency.p99).ok_or_else(|| Error::Refused("nothing was committed".to_owned()))
-    }
-}
-
-impl Pair for Replay {
-    fn baseline(&mut self) -> Result<f64, Error> {
-        self.commits()
-    }
-
-    fn product(&mut self) -> Result<f64, Error> {
-        leave_batches(&self.server.address)?;
+    pass.rounds(|| {
+        let baseline = commit_p99()?;
+        leave_batches(&server.address)?;
         // Wait out the grace period, during which batches are left to their own clients.
         thread::sleep(Duration::from_millis(BATCH_GRACE_MS));
-        let address = self.server.address.clone();
+        let address = server.address.clone();
         let applier = thread::spawn(move || apply_all(&address));
-        let p99 = self.commits();
-        self.took = applier.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-        match self.took < MEASURED {
-            true => Err(Error::Refused("the batches were applied before the measurement was over".to_owned())),
-            false => p99,
+        let product = commit_p99();
+        took = applier.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        if took < MEASURED {
+            return Err(Error::Refused("the batches were applied before the measurement was over".to_owned()));
         }
-    }
-
-    fn note(&self) -> Option<String> {
-        Some(format!(
-            "{RATE:.0} tx/s; {STALE} batches of {BYTES} bytes were applied in {:.1} s",
-            self.took.as_secs_f64()
-        ))
-    }
+        Ok(Round { baseline, product: product? })
+    })?;
+    let secs = took.as_secs_f64();
+    pass.note(format!("{RATE:.0} tx/s; {STALE} batches of {BYTES} bytes were applied in {secs:.1} s"));
+    Ok(())
 }
 
 /// Logs atomic batches without applying them.

@@ -2,59 +2,35 @@
 //!
 //! The baseline is a fixed byte budget.
 
-use super::{Pair, Sizes};
+use super::{Pass, Round};
 use crate::error::Error;
 use crate::load::{Kind, Load};
 use crate::local_server::LocalServer;
-use crate::report::Report;
 
 /// Number of invalid transactions.
 const INVALID: u32 = 100_000;
 
-struct Replies {
-    server: LocalServer,
-    load: Load,
-    /// Byte budget of a begin reply, excluding the frame header.
-    budget: f64,
-    last: Option<Report>,
-}
-
-impl Replies {
-    fn prepare(load: Load, budget: f64) -> Result<Box<dyn Pair>, Error> {
-        load.check()?;
-        Ok(Box::new(Replies { server: LocalServer::start()?, load, budget, last: None }))
-    }
-}
-
 /// P10 without other traffic: one begin at a time, each in its own frame.
-pub(super) fn quiet(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    let load = Load { kind: Kind::Begin, connections: 1, depth: 1, ..load(sizes) };
-    Replies::prepare(load, 32.0)
+pub(super) fn quiet(pass: &mut Pass<'_>) -> Result<(), Error> {
+    against_budget(pass, 32.0, Load { kind: Kind::Begin, connections: 1, depth: 1, ..Load::default() })
 }
 
 /// P10 under load: frames of 64 begins, and open transactions end in random order.
-pub(super) fn busy(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    let load = Load { rate: Some(100_000.0), burst: 64, rolling: 1_000, depth: 1 << 14, ..load(sizes) };
-    Replies::prepare(load, 64.0)
+pub(super) fn busy(pass: &mut Pass<'_>) -> Result<(), Error> {
+    let load = Load { rate: Some(100_000.0), burst: 64, rolling: 1_000, depth: 1 << 14, ..Load::default() };
+    against_budget(pass, 64.0, load)
 }
 
-fn load(sizes: &Sizes) -> Load {
-    Load { invalidated: INVALID, measured: sizes.side, seed: sizes.seed, ..Load::default() }
-}
-
-impl Pair for Replies {
-    fn baseline(&mut self) -> Result<f64, Error> {
-        Ok(self.budget)
-    }
-
-    fn product(&mut self) -> Result<f64, Error> {
-        self.load.seed += 1;
-        let report = self.last.insert(self.server.drive(&self.load)?);
-        report.bytes_per_begin.ok_or_else(|| Error::Refused("nothing was begun".to_owned()))
-    }
-
-    fn note(&self) -> Option<String> {
-        let report = self.last.as_ref()?;
-        Some(format!("{:.0} a second", report.tx_per_s))
-    }
+/// The budget is for a begin reply without the frame header.
+fn against_budget(pass: &mut Pass<'_>, budget: f64, load: Load) -> Result<(), Error> {
+    let mut load = Load { invalidated: INVALID, measured: pass.sizes.side, seed: pass.sizes.seed, ..load };
+    let (server, mut tx_per_s) = (LocalServer::start()?, 0.0);
+    pass.rounds(|| {
+        let report = server.drive(load.reseeded())?;
+        tx_per_s = report.tx_per_s;
+        let product = report.bytes_per_begin.ok_or_else(|| Error::Refused("nothing was begun".to_owned()))?;
+        Ok(Round { baseline: budget, product })
+    })?;
+    pass.note(format!("{tx_per_s:.0} a second"));
+    Ok(())
 }
