@@ -8,7 +8,7 @@ use seriatim_core::{BeginOptions, WritePointer};
 use seriatim_wire::{ErrorReply, Hello, State};
 
 use crate::error::Error;
-use crate::socket::Blocking;
+use crate::socket::Socket;
 use crate::target::Target;
 
 /// Connect and read timeout.
@@ -22,14 +22,14 @@ type Ask = fn(&mut Session, WritePointer) -> AnswerPlace;
 /// A connection and its session.
 #[derive(Debug)]
 pub(crate) struct BlockingConnection {
-    pub socket: Blocking,
+    pub socket: Socket,
     pub session: Session,
 }
 
 impl BlockingConnection {
     /// Connects and completes the handshake, which provides the server's limits.
     pub fn connect(target: &Target) -> Result<BlockingConnection, Error> {
-        let socket = Blocking::connect(target, TIMEOUT)
+        let socket = Socket::connect(target, TIMEOUT)
             .map_err(|source| Error::Connect { address: target.address.clone(), source })?;
         socket.set_read_timeout(Some(TIMEOUT)).map_err(io_error)?;
         let credentials = target.token.as_ref().map_or(&[][..], Token::bytes);

@@ -124,8 +124,6 @@ impl Connection {
         let lives_long = rolling > 0 || !load.think.is_zero();
         let options = if lives_long { begin_for(load) } else { BEGIN };
         let rolling = connection.begin(options, rolling)?;
-        let polled = connection.socket.into_polled();
-        let socket = polled.map_err(|source| Error::Io { what: "make a socket non-blocking", source })?;
         let seed = seed_of(load.seed, u64::from(index));
         let settings = Settings {
             kind: load.kind,
@@ -136,7 +134,7 @@ impl Connection {
             chains: chains && load.rate.is_none(),
         };
         Ok(Connection {
-            socket,
+            socket: connection.socket,
             session: connection.session,
             keys: Keys::of(load, seed),
             settings,
@@ -159,8 +157,8 @@ impl Connection {
         })
     }
 
-    pub fn socket(&mut self) -> &mut Socket {
-        &mut self.socket
+    pub fn socket(&self) -> &Socket {
+        &self.socket
     }
 
     /// The next time at which the connection has requests to send, even without input.

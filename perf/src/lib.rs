@@ -48,8 +48,9 @@ pub use embedded_driver::{EmbeddedTarget, drive_embedded};
 pub use error::{Error, Failed};
 pub use load::{Arrival, Kind, Load, LoadError};
 pub use machine::{Machine, RunInfo};
-pub use report::{Latency, Report, Second, ServerInfo, Sweep, Transport, WholeRun};
+pub use report::{Latency, Report, ServerInfo, Sweep, Transport, WholeRun};
 pub use server_driver::{drive_server, drive_server_chained};
+pub use tally::Second;
 pub use target::Target;
 pub use watch::{Moment, Phase};
 

@@ -1,5 +1,6 @@
 //! `seriatim-perf`: runs the benchmarks, the scenarios and the comparisons with other systems.
 
+use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -8,7 +9,7 @@ use std::time::{Duration, Instant};
 use clap::builder::PossibleValuesParser;
 use clap::{Parser, Subcommand, ValueEnum};
 use serde::Serialize;
-use seriatim_core::text::escape;
+use seriatim_core::text::{escape, with_causes};
 use seriatim_perf::Error;
 use seriatim_perf::benchmarks::{Benchmark, Outcome, Sizes, benchmarks, measure, write_table};
 use seriatim_perf::peers::{PeerSizes, Shape, System, compare_system, tephra, write_comparisons};
@@ -190,31 +191,13 @@ fn run_benchmarks(args: &BenchmarksArgs) -> io::Result<ExitCode> {
         |benchmark: &Benchmark| args.only.is_empty() || args.only.iter().any(|name| benchmark.is_called(name));
     let chosen: Vec<Benchmark> = all.into_iter().filter(is_chosen).collect();
     let measured = measure(&chosen, &sizes, &mut |benchmark, round, ratio| {
-        if io::stderr().is_terminal() {
-            let _ = write!(io::stderr(), "\r\x1b[K{} round {round}: {ratio:.3}", benchmark.id);
-        }
+        show_progress(format_args!("{} round {round}: {ratio:.3}", benchmark.id));
     });
-    if io::stderr().is_terminal() {
-        let _ = write!(io::stderr(), "\r\x1b[K");
-    }
-    let outcomes = measured.map_err(|error| io::Error::other(chain(&error)))?;
-    let mut out = io::stdout().lock();
-    match args.common.output {
-        Format::Table => write_table(&outcomes, &mut out)?,
-        Format::Json => {
-            let seconds = started.elapsed().as_secs_f64();
-            let report = Report {
-                benchmarks: &outcomes,
-                seed: args.common.seed,
-                seed_str: args.common.seed.to_string(),
-                full: args.full,
-                seconds,
-            };
-            serde_json::to_writer_pretty(&mut out, &report)?;
-            writeln!(out)?;
-        }
-    }
-    out.flush()?;
+    show_progress("");
+    let outcomes = measured.map_err(failure)?;
+    let (seed, seconds) = (args.common.seed, started.elapsed().as_secs_f64());
+    let report = Report { benchmarks: &outcomes, seed, seed_str: seed.to_string(), full: args.full, seconds };
+    print(&report, args.common.output, |report, out| write_table(report.benchmarks, out))?;
     let is_missed = outcomes.iter().any(|outcome| outcome.met == Some(false));
     Ok(if args.strict && is_missed { ExitCode::from(EXIT_MISSED) } else { ExitCode::SUCCESS })
 }
@@ -227,15 +210,10 @@ fn run_peers(args: &PeersArgs) -> io::Result<ExitCode> {
         PeerName::Omid => System::Omid,
     };
     let (rounds, side, shapes) = (args.rounds, Duration::from_millis(args.side_ms), args.shapes.clone());
-    let compared = compare_system(
-        system,
-        &PeerSizes { rounds, side, shapes, seed: args.common.seed },
-        &mut |what, round, ratio| {
-            if io::stderr().is_terminal() {
-                let _ = write!(io::stderr(), "\r\x1b[K{what} round {round} of {rounds}: {ratio:.3}");
-            }
-        },
-    );
+    let sizes = PeerSizes { rounds, side, shapes, seed: args.common.seed };
+    let compared = compare_system(system, &sizes, &mut |what, round, ratio| {
+        show_progress(format_args!("{what} round {round} of {rounds}: {ratio:.3}"));
+    });
     print_comparison(compared, args.common.output, write_comparisons)
 }
 
@@ -244,64 +222,60 @@ fn run_tephra(args: TephraArgs) -> io::Result<ExitCode> {
     (options.only, options.rounds) = (args.only, args.rounds);
     (options.side, options.old) = (Duration::from_millis(args.side_ms), Duration::from_millis(args.old_ms));
     (options.tmpfs, options.server_flags) = (args.tmpfs, args.server_flags);
-    let compared = tephra::compare(&options, &mut |step| {
-        if io::stderr().is_terminal() {
-            let _ = write!(io::stderr(), "\r\x1b[K{step}");
-        }
-    });
+    let compared = tephra::compare(&options, &mut |step| show_progress(step));
     print_comparison(compared, args.output, tephra::write_table)
 }
+
+fn run_scenarios(args: &ScenariosArgs) -> io::Result<ExitCode> {
+    let measured = measure_scenarios(Duration::from_millis(args.side_ms), args.common.seed).map_err(failure)?;
+    print(&measured, args.common.output, |measured, out| {
+        let title = "transactions per second, ten change IDs each";
+        writeln!(out, "{title:<44} {:>14} {:>14}", "one by one", "64 at a time")?;
+        for Measured { situation, one_by_one, turns_of_64 } in measured {
+            writeln!(out, "{situation:<44} {one_by_one:>14.0} {turns_of_64:>14.0}")?;
+        }
+        Ok(())
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Writes a report as a text table.
+type WriteTable<R> = fn(&R, &mut dyn Write) -> io::Result<()>;
 
 /// Clears the progress line, and prints a comparison or the reason why it was skipped.
 fn print_comparison<R: Serialize>(
     compared: Result<R, Error>,
     format: Format,
-    write_table: fn(&R, &mut dyn Write) -> io::Result<()>,
+    write_table: WriteTable<R>,
 ) -> io::Result<ExitCode> {
-    if io::stderr().is_terminal() {
-        let _ = write!(io::stderr(), "\r\x1b[K");
-    }
-    let mut out = io::stdout().lock();
+    show_progress("");
     match (compared, format) {
-        (Ok(report), Format::Table) => write_table(&report, &mut out)?,
-        (Ok(report), Format::Json) => {
-            serde_json::to_writer_pretty(&mut out, &report)?;
-            writeln!(out)?;
-        }
-        (Err(error @ Error::NotInstalled { .. }), Format::Table) => writeln!(out, "skipped: {error}")?,
+        (Ok(report), _) => print(&report, format, write_table)?,
+        (Err(error @ Error::NotInstalled { .. }), Format::Table) => writeln!(io::stdout(), "skipped: {error}")?,
         (Err(error @ Error::NotInstalled { .. }), Format::Json) => {
-            writeln!(out, "{}", serde_json::json!({ "skipped": error.to_string() }))?;
+            writeln!(io::stdout(), "{}", serde_json::json!({ "skipped": error.to_string() }))?;
         }
-        (Err(error), _) => return Err(io::Error::other(chain(&error))),
+        (Err(error), _) => return Err(failure(error)),
     }
-    out.flush()?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn run_scenarios(args: &ScenariosArgs) -> io::Result<ExitCode> {
-    let measured = measure_scenarios(Duration::from_millis(args.side_ms), args.common.seed);
-    let measured = measured.map_err(|error| io::Error::other(chain(&error)))?;
+fn print<R: Serialize>(report: &R, format: Format, write_table: WriteTable<R>) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    match args.common.output {
-        Format::Table => {
-            writeln!(
-                out,
-                "{:<44} {:>14} {:>14}",
-                "transactions per second, ten change IDs each", "one by one", "64 at a time"
-            )?;
-            for Measured { situation, one_by_one, turns_of_64 } in &measured {
-                writeln!(out, "{situation:<44} {one_by_one:>14.0} {turns_of_64:>14.0}")?;
-            }
-        }
-        Format::Json => {
-            serde_json::to_writer_pretty(&mut out, &measured)?;
-            writeln!(out)?;
-        }
+    match format {
+        Format::Table => write_table(report, &mut out)?,
+        Format::Json => writeln!(out, "{}", serde_json::to_string_pretty(report)?)?,
     }
-    Ok(ExitCode::SUCCESS)
+    out.flush()
 }
 
-/// Formats an error with its causes.
-fn chain(error: &dyn std::error::Error) -> String {
-    seriatim_core::text::with_causes(error)
+/// Replaces the progress line of a terminal.
+fn show_progress(text: impl Display) {
+    if io::stderr().is_terminal() {
+        let _ = write!(io::stderr(), "\r\x1b[K{text}");
+    }
+}
+
+fn failure(error: Error) -> io::Error {
+    io::Error::other(with_causes(&error))
 }

@@ -3,8 +3,6 @@
 
 mod chart;
 
-use std::collections::BTreeMap;
-
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use seriatim_core::text::escape;
 
@@ -32,9 +30,8 @@ pub enum PageError {
 /// See [`PageError`].
 pub fn page(runs: &[Report]) -> Result<String, PageError> {
     let first = runs.first().ok_or(PageError::NoRuns)?;
-    let named = Named::all(runs);
     let mut pictures = Vec::new();
-    for chart in charts(&named) {
+    for chart in charts(runs) {
         let lines = chart.lines.len();
         let left_out =
             (lines > LINES_MAX).then(|| format!("{LINES_MAX} of {lines} lines are shown; the table has all of them."));
@@ -62,9 +59,9 @@ pub fn page(runs: &[Report]) -> Result<String, PageError> {
                 }
             }
         }
-        (table(&named))
+        (table(runs))
         h2 { "Commands to reproduce" }
-        @for run in &named { pre { (escape(&run.report.run.command.join(" "))) } }
+        @for report in runs { pre { (escape(&report.run.command.join(" "))) } }
     };
     let page = html! {
         (DOCTYPE)
@@ -92,37 +89,22 @@ th:first-child, td:first-child { text-align: left; }
 .not-valid { color: #a00; } pre { white-space: pre-wrap; font-size: .8rem; background: #f6f6f6; padding: .5rem; }
 ";
 
-/// A run, named by the settings that distinguish it from the others.
-struct Named<'r> {
-    report: &'r Report,
-    /// Name and value of every setting, in words.
-    settings: Vec<(&'static str, String)>,
-    name: String,
+/// The settings that distinguish a run from the others, without `except`; `None` if there are none.
+fn distinction(run: &Report, runs: &[Report], except: &str) -> Option<String> {
+    let all: Vec<_> = runs.iter().map(settings).collect();
+    let differs = |own: &(&str, String)| own.0 != except && all.iter().any(|other| !other.contains(own));
+    let own: Vec<String> =
+        settings(run).into_iter().filter(differs).map(|(name, value)| format!("{name} {value}")).collect();
+    (!own.is_empty()).then(|| own.join(", "))
 }
 
-impl<'r> Named<'r> {
-    fn all(runs: &'r [Report]) -> Vec<Named<'r>> {
-        let settings: Vec<_> = runs.iter().map(settings).collect();
-        let differs = |place: usize| settings.iter().any(|other| other[place] != settings[0][place]);
-        let name = |index: usize, own: &[(&str, String)]| {
-            let distinct = own.iter().enumerate().filter(|(place, _)| differs(*place)).map(|(_, setting)| setting);
-            let distinct: Vec<String> = distinct.map(|(name, value)| format!("{name} {value}")).collect();
-            if distinct.is_empty() { format!("run {}", index + 1) } else { distinct.join(", ") }
-        };
-        let names: Vec<String> = settings.iter().enumerate().map(|(index, own)| name(index, own)).collect();
-        let parts = runs.iter().zip(settings).zip(names);
-        parts.map(|((report, settings), name)| Named { report, settings, name }).collect()
-    }
-
-    /// The name of the run's chart line: its distinguishing settings other than `along`.
-    fn line(&self, along: &str, all: &[Named<'_>]) -> String {
-        let differs = |place: usize| all.iter().any(|other| other.settings[place] != self.settings[place]);
-        let own = self.settings.iter().enumerate().filter(|(place, (name, _))| *name != along && differs(*place));
-        let own: Vec<String> = own.map(|(_, (name, value))| format!("{name} {value}")).collect();
-        if own.is_empty() { "all".to_owned() } else { own.join(", ") }
-    }
+/// Each run with its name.
+fn named(runs: &[Report]) -> impl Iterator<Item = (String, &Report)> {
+    let name = |number, run| distinction(run, runs, "").unwrap_or_else(|| format!("run {number}"));
+    runs.iter().zip(1..).map(move |(run, number)| (name(number, run), run))
 }
 
+/// Name and value of every setting, in words.
 fn settings(report: &Report) -> Vec<(&'static str, String)> {
     let kind = match report.kind {
         Kind::Tx => "transactions",
@@ -151,93 +133,66 @@ fn settings(report: &Report) -> Vec<(&'static str, String)> {
 type CountOf = fn(&Report) -> u32;
 
 /// All charts for which the runs have enough data.
-fn charts(runs: &[Named<'_>]) -> Vec<Chart> {
+fn charts(runs: &[Report]) -> Vec<Chart> {
+    const RATE: &str = "operations per second";
+    let latency = |title: &str, x: &str, x_scale, lines| {
+        let (title, x) = (title.to_owned(), x.to_owned());
+        Chart { title, x, y: "latency, us".to_owned(), x_scale, y_scale: YScale::Logarithmic, lines }
+    };
     // A closed loop sweeps the depth, an open loop the rate.
-    let along = if runs.iter().any(|run| run.report.rate.is_some()) { "rate" } else { "depth" };
-    let latency = |of: fn(&Latency) -> f64| {
-        move |report: &Report| report.tx_us.as_ref().map(|latency| (report.tx_per_s, of(latency)))
-    };
-    let against = |title: &str, of: fn(&Latency) -> f64| Chart {
-        title: title.to_owned(),
-        x: "operations per second".to_owned(),
-        y: "latency, us".to_owned(),
-        x_scale: XScale::Linear,
-        y_scale: YScale::Logarithmic,
-        lines: lines(runs, along, latency(of)),
-    };
-    let mut charts =
-        vec![against("Median latency by throughput", |of| of.p50), against("p99 by throughput", |of| of.p99)];
-    charts.push(Chart {
-        title: "Percentiles".to_owned(),
-        x: "percentile".to_owned(),
-        y: "latency, us".to_owned(),
-        x_scale: XScale::Percentiles,
-        y_scale: YScale::Logarithmic,
-        lines: runs.iter().map(percentiles).collect(),
-    });
-    let counts: [(&str, CountOf); 2] =
-        [("open", |report| report.held + report.rolling), ("invalid", |report| report.invalidated)];
+    let along = if runs.iter().any(|run| run.rate.is_some()) { "rate" } else { "depth" };
+    let by_rate = |of: fn(Latency) -> f64| lines(runs, along, |run| Some((run.tx_per_s, of(run.tx_us?))));
+    let mut charts = vec![
+        latency("Median latency by throughput", RATE, XScale::Linear, by_rate(|of| of.p50)),
+        latency("p99 by throughput", RATE, XScale::Linear, by_rate(|of| of.p99)),
+        latency("Percentiles", "percentile", XScale::Percentiles, named(runs).map(percentiles).collect()),
+    ];
+    let counts: [(&str, CountOf); 2] = [("open", |run| run.held + run.rolling), ("invalid", |run| run.invalidated)];
     for (what, count) in counts {
-        if runs.iter().all(|run| count(run.report) == count(runs[0].report)) {
+        if runs.iter().all(|run| count(run) == count(&runs[0])) {
             continue;
         }
         // A logarithmic axis has no zero, so 0 is plotted at 1.
-        let at = move |report: &Report| f64::from(count(report).max(1));
-        let chart = |title: String, y: &str, y_scale, lines| {
-            let x = format!("transactions {what} beforehand");
-            Chart { title, x, y: y.to_owned(), x_scale: XScale::Counts, y_scale, lines }
-        };
-        let rates = lines(runs, what, move |report| Some((at(report), report.tx_per_s)));
-        charts.push(chart(
-            format!("Throughput by number of {what} transactions"),
-            "operations per second",
-            YScale::Linear,
-            rates,
-        ));
-        let tails = lines(runs, what, move |report| report.tx_us.map(|latency| (at(report), latency.p99)));
-        charts.push(chart(format!("p99 by number of {what} transactions"), "latency, us", YScale::Logarithmic, tails));
+        let at = |run: &Report| f64::from(count(run).max(1));
+        let (by, x) = (format!("by number of {what} transactions"), format!("transactions {what} beforehand"));
+        let rates = lines(runs, what, |run| Some((at(run), run.tx_per_s)));
+        let (title, y) = (format!("Throughput {by}"), RATE.to_owned());
+        charts.push(Chart { title, x: x.clone(), y, x_scale: XScale::Counts, y_scale: YScale::Linear, lines: rates });
+        let tails = lines(runs, what, |run| Some((at(run), run.tx_us?.p99)));
+        charts.push(latency(&format!("p99 {by}"), &x, XScale::Counts, tails));
     }
-    charts.push(Chart {
-        title: "p99 of each second".to_owned(),
-        x: "seconds of the measured time".to_owned(),
-        y: "latency, us".to_owned(),
-        x_scale: XScale::Linear,
-        y_scale: YScale::Logarithmic,
-        lines: runs.iter().map(seconds).collect(),
-    });
+    let seconds = named(runs).map(seconds).collect();
+    charts.push(latency("p99 of each second", "seconds of the measured time", XScale::Linear, seconds));
     // A chart needs at least two points.
     charts.retain(|chart| chart.lines.iter().map(|line| line.points.len()).sum::<usize>() > 1);
     charts
 }
 
-/// The runs as lines, along one setting.
-fn lines(runs: &[Named<'_>], along: &str, point: impl Fn(&Report) -> Option<(f64, f64)>) -> Vec<Line> {
-    let mut lines: BTreeMap<String, Vec<(f64, f64)>> = BTreeMap::new();
-    let mut order = Vec::new();
+/// The runs as lines, along one setting. The other settings name the lines.
+fn lines(runs: &[Report], along: &str, point: impl Fn(&Report) -> Option<(f64, f64)>) -> Vec<Line> {
+    let mut lines: Vec<Line> = Vec::new();
     for run in runs {
-        let Some(point) = point(run.report) else { continue };
-        let name = run.line(along, runs);
-        if !lines.contains_key(&name) {
-            order.push(name.clone());
+        let Some(point) = point(run) else { continue };
+        let name = distinction(run, runs, along).unwrap_or_else(|| "all".to_owned());
+        match lines.iter_mut().find(|line| line.name == name) {
+            Some(line) => line.points.push(point),
+            None => lines.push(Line { name, points: vec![point] }),
         }
-        lines.entry(name).or_default().push(point);
     }
-    order.into_iter().map(|name| Line { points: lines.remove(&name).unwrap_or_default(), name }).collect()
+    lines
 }
 
 /// Latency against 1 / (1 - quantile): 2 is the median, 10 is p90, 100 is p99.
-fn percentiles(run: &Named<'_>) -> Line {
-    let curve = run.report.tx_us_curve.iter().filter(|(quantile, _)| *quantile < 1.0);
-    Line { name: run.name.clone(), points: curve.map(|(quantile, us)| (1.0 / (1.0 - quantile), *us)).collect() }
+fn percentiles((name, run): (String, &Report)) -> Line {
+    let curve = run.tx_us_curve.iter().filter(|(quantile, _)| *quantile < 1.0);
+    Line { name, points: curve.map(|(quantile, us)| (1.0 / (1.0 - quantile), *us)).collect() }
 }
 
-fn seconds(run: &Named<'_>) -> Line {
-    let seconds = run.report.series.iter();
-    let points = seconds.filter_map(|second| Some((second.ended_after, second.p99_us?)));
-    Line { name: run.name.clone(), points: points.collect() }
+fn seconds((name, run): (String, &Report)) -> Line {
+    Line { name, points: run.series.iter().filter_map(|second| Some((second.ended_after, second.p99_us?))).collect() }
 }
 
-fn table(runs: &[Named<'_>]) -> Markup {
+fn table(runs: &[Report]) -> Markup {
     let us = |latency: Option<Latency>, of: fn(&Latency) -> f64| {
         latency.as_ref().map_or("".to_owned(), |latency| format!("{:.0}", of(latency)))
     };
@@ -252,7 +207,7 @@ fn table(runs: &[Named<'_>]) -> Markup {
                         "p50 us", "p99", "p99.9", "p99.99", "max", "client CPU us", "server CPU us",
                     ] { th { (name) } }
                 }
-                @for Named { report, name, .. } in runs {
+                @for (name, report) in named(runs) {
                     tr.not-valid[!report.valid] title=[(!report.valid).then(|| escape(&report.invalid_because.join("; ")).into_owned())] {
                         td { (name) @if !report.valid { " (not valid)" } @if !report.complete { " (incomplete)" } }
                         td { (report.connections) }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::load::{Arrival, Kind, Load};
 use crate::machine::RunInfo;
-use crate::tally::{self, Tally};
+use crate::tally::{Second, Tally};
 
 /// The generator's share of a CPU above which it counts as the bottleneck.
 const GENERATOR_CPU_MAX: f64 = 0.9;
@@ -134,21 +134,6 @@ pub struct Sweep {
     pub complete: bool,
 }
 
-/// A second of a run's measured time.
-#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Second {
-    /// The end of the interval, in seconds since the measurement started.
-    pub ended_after: f64,
-    /// See [`Report::tx_per_s`].
-    pub tx_per_s: f64,
-    /// Median of the [`Report::tx_us`] latencies that ended in this second; `None` if none did.
-    pub p50_us: Option<f64>,
-    /// See `p50_us`.
-    pub p99_us: Option<f64>,
-    /// See `p50_us`.
-    pub max_us: Option<f64>,
-}
-
 /// Latencies in µs, to three digits.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Latency {
@@ -253,7 +238,7 @@ impl Report {
             service_us: Latency::of(&tally.service_ns),
             late_us,
             tx_us_curve: curve(&tally.tx_ns),
-            series: tally.seconds.iter().map(Second::of).collect(),
+            series: tally.seconds.clone(),
             bytes_per_begin: ratio(tally.begin_bytes as f64, tally.begins_answered as f64).filter(|_| has_wire),
             sent_bytes_per_tx: ratio(tally.sent_bytes as f64, done as f64).filter(|_| has_wire),
             received_bytes_per_tx: ratio(tally.received_bytes as f64, done as f64).filter(|_| has_wire),
@@ -317,19 +302,6 @@ fn generator_bottlenecks(cpu_share: Option<f64>, late_us: Option<Latency>, tx_us
 fn curve(ns: &Histogram<u64>) -> Vec<(f64, f64)> {
     let points = ns.iter_quantiles(2);
     points.map(|point| (point.quantile_iterated_to(), point.value_iterated_to() as f64 / 1e3)).collect()
-}
-
-impl Second {
-    fn of(second: &tally::Second) -> Second {
-        let us = |ns: u64| ns as f64 / 1e3;
-        Second {
-            ended_after: second.ended_after.as_secs_f64(),
-            tx_per_s: second.done as f64 / second.length.as_secs_f64(),
-            p50_us: second.tx_ns.map(|percentiles| us(percentiles.p50)),
-            p99_us: second.tx_ns.map(|percentiles| us(percentiles.p99)),
-            max_us: second.tx_ns.map(|percentiles| us(percentiles.max)),
-        }
-    }
 }
 
 impl Latency {

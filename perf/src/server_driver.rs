@@ -18,7 +18,6 @@ use crate::preload::Preload;
 use crate::report::{Measured, Report, ServerInfo, Setting, Transport};
 use crate::schedule::Schedule;
 use crate::server_process;
-use crate::socket::Socket;
 use crate::tally::Tally;
 use crate::target::Target;
 use crate::timer::Timer;
@@ -109,12 +108,11 @@ struct Run {
 }
 
 impl Run {
-    fn new(load: &Load, mut connections: Vec<Connection>, server_pid: Option<u32>) -> Result<Run, Error> {
+    fn new(load: &Load, connections: Vec<Connection>, server_pid: Option<u32>) -> Result<Run, Error> {
         let io = |source| Error::Io { what: "poll the connections", source };
         let poll = Poll::new().map_err(io)?;
-        for (index, connection) in connections.iter_mut().enumerate() {
-            let socket: &mut Socket = connection.socket();
-            socket.register(poll.registry(), Token(index)).map_err(io)?;
+        for (index, connection) in connections.iter().enumerate() {
+            connection.socket().register(poll.registry(), Token(index)).map_err(io)?;
         }
         let timer = Timer::new().map_err(io)?;
         timer.register(poll.registry(), TIMER).map_err(io)?;
@@ -276,7 +274,7 @@ impl Run {
             commits: self.tally.whole.commits + self.tally.whole.begins,
             conflicts: self.tally.whole.conflicts,
             errors: self.tally.whole.errors_len(),
-            p99_us: self.tally.seconds.last().and_then(|second| Some(second.tx_ns?.p99 as f64 / 1e3)),
+            p99_us: self.tally.seconds.last().and_then(|second| second.p99_us),
         }
     }
 }

@@ -7,14 +7,14 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 
-use crate::socket::Blocking;
+use crate::socket::Socket;
 
 /// The server's process ID, if it can be found and is not this process.
-pub(crate) fn of(socket: &Blocking) -> Option<u32> {
+pub(crate) fn of(socket: &Socket) -> Option<u32> {
     let pid = match socket {
-        Blocking::Tcp(stream) => of_tcp(stream),
-        Blocking::Tls(stream) => of_tcp(&stream.sock),
-        Blocking::Unix(stream) => of_unix(stream),
+        Socket::Tcp(stream) => of_tcp(stream),
+        Socket::Tls(stream) => of_tcp(&stream.sock),
+        Socket::Unix(stream) => of_unix(stream),
     };
     pid.filter(|pid| *pid != std::process::id())
 }
@@ -88,7 +88,7 @@ mod tests {
         let _theirs = listener.accept().unwrap();
         assert_eq!(of_tcp(&ours), Some(std::process::id()));
         // A server in this process is not reported.
-        assert_eq!(of(&Blocking::Tcp(ours)), None);
+        assert_eq!(of(&Socket::Tcp(ours)), None);
     }
     #[test]
     fn the_other_end_of_a_unix_socket_is_found_by_its_path() {

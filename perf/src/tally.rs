@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use serde::{Deserialize, Serialize};
 
 /// Latencies are capped at one minute.
 const LATENCY_NS_MAX: u64 = 60_000_000_000;
@@ -36,24 +37,19 @@ impl Ends {
     }
 }
 
-/// A second of the measured time.
-#[derive(Clone, Debug)]
-pub(crate) struct Second {
-    /// The end of the interval, relative to the start of the measurement.
-    pub ended_after: Duration,
-    pub length: Duration,
-    /// Successful operations.
-    pub done: u64,
-    /// Latencies of the operations that ended in the interval.
-    pub tx_ns: Option<Percentiles>,
-}
-
-/// Some latencies of a second, in ns.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Percentiles {
-    pub p50: u64,
-    pub p99: u64,
-    pub max: u64,
+/// A second of a run's measured time.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Second {
+    /// The end of the interval, in seconds since the measurement started.
+    pub ended_after: f64,
+    /// See [`Report::tx_per_s`](crate::Report::tx_per_s).
+    pub tx_per_s: f64,
+    /// Median of the [`Report::tx_us`](crate::Report::tx_us) latencies that ended in this second; `None` if none did.
+    pub p50_us: Option<f64>,
+    /// See `p50_us`.
+    pub p99_us: Option<f64>,
+    /// See `p50_us`.
+    pub max_us: Option<f64>,
 }
 
 /// Counts of the whole run and of its measured time, and the latencies of the latter.
@@ -92,7 +88,6 @@ pub(crate) struct Tally {
 
 impl Tally {
     pub fn new() -> Tally {
-        let histogram = || Histogram::new_with_max(LATENCY_NS_MAX, DIGITS).expect("valid histogram bounds");
         Tally {
             window: None,
             begun: 0,
@@ -189,11 +184,14 @@ impl Tally {
             && now > from
         {
             let latencies = &self.second_ns;
-            let at = |quantile| latencies.value_at_quantile(quantile);
-            let percentiles = || Percentiles { p50: at(0.5), p99: at(0.99), max: latencies.max() };
-            let tx_ns = (!latencies.is_empty()).then(percentiles);
-            let second = Second { ended_after: now - start, length: now - from, done: done - before, tx_ns };
-            self.seconds.push(second);
+            let us = |ns: u64| (!latencies.is_empty()).then_some(ns as f64 / 1e3);
+            self.seconds.push(Second {
+                ended_after: (now - start).as_secs_f64(),
+                tx_per_s: (done - before) as f64 / (now - from).as_secs_f64(),
+                p50_us: us(latencies.value_at_quantile(0.5)),
+                p99_us: us(latencies.value_at_quantile(0.99)),
+                max_us: us(latencies.max()),
+            });
             self.second_from = self.is_measuring().then_some((now, done));
         }
         self.tx_ns.add(&self.second_ns).expect("histograms of the same bounds");
@@ -279,7 +277,12 @@ impl Tally {
     }
 }
 
-fn record(histogram: &mut Histogram<u64>, latency: Duration, count: u64) {
+/// An empty histogram of latencies in ns.
+pub(crate) fn histogram() -> Histogram<u64> {
+    Histogram::new_with_max(LATENCY_NS_MAX, DIGITS).expect("valid histogram bounds")
+}
+
+pub(crate) fn record(histogram: &mut Histogram<u64>, latency: Duration, count: u64) {
     let ns = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX).clamp(1, LATENCY_NS_MAX);
     histogram.record_n(ns, count).expect("held within its bounds");
 }
@@ -315,6 +318,7 @@ mod tests {
         tally.start_measuring(start);
         tally.tx_latency(1, start, start, start + US);
         tally.cut_second(start + 50 * US);
+        tally.begins(1);
         tally.stop_measuring(start + 100 * US);
         tally.commits(1);
         tally.tx_latency(1, start + 99 * US, start + 120 * US, start + 300 * US);
@@ -323,8 +327,8 @@ mod tests {
         tally.cut_second(start + 100 * US);
         assert_eq!((tally.tx_ns.len(), tally.tx_ns.max() / 1000, tally.service_ns.max() / 1000), (4, 201, 180));
         assert_eq!((tally.whole.commits, tally.measured.commits, tally.not_started), (1, 0, 2));
-        let seconds: Vec<_> = tally.seconds.iter().map(|second| (second.length, second.tx_ns.is_some())).collect();
-        assert_eq!(seconds, [(50 * US, true), (50 * US, true)]);
+        let seconds = tally.seconds.iter().map(|second| (second.tx_per_s.round(), second.p50_us.is_some()));
+        assert_eq!(seconds.collect::<Vec<_>>(), [(0.0, true), (20_000.0, true)], "one begin in 50 us");
     }
 
     #[test]

@@ -3,9 +3,10 @@
 use std::net::{SocketAddr, TcpListener};
 use std::num::NonZero;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use seriatim_client::Address;
+use seriatim_kit::{Fault, Proxy};
 use seriatim_net::{Failure, Options, Server, ServerOptions, Stop, StorageKind};
 use seriatim_perf::{
     Arrival, EmbeddedTarget, Error, Kind, Load, LoadError, Moment, Report, Transport, drive_embedded, drive_server,
@@ -53,6 +54,13 @@ impl Running {
     fn address(&self) -> Address {
         Address::from(self.address)
     }
+
+    /// Runs a load to its end, and asserts that its report adds up.
+    fn drive(&self, load: &Load) -> Report {
+        let report = drive_server(load, self.address(), &mut silent).expect("runs");
+        assert_adds_up(&report);
+        report
+    }
 }
 
 impl Drop for Running {
@@ -77,8 +85,7 @@ fn assert_adds_up(report: &Report) {
 #[test]
 fn a_counted_load_on_a_server_adds_up() {
     let server = Running::in_memory();
-    let report = drive_server(&counted(3, 16, 5_000), server.address(), &mut silent).expect("runs");
-    assert_adds_up(&report);
+    let report = server.drive(&counted(3, 16, 5_000));
     assert_eq!((report.whole.begun, report.whole.errors, report.complete), (5_000, 0, true));
     // Without a warm-up everything is measured.
     assert_eq!((report.commits, report.conflicts), (report.whole.commits, report.whole.conflicts));
@@ -96,8 +103,7 @@ fn a_counted_load_on_a_server_adds_up() {
 fn a_load_of_few_keys_conflicts_and_rolls_back() {
     let server = Running::in_memory();
     let load = Load { keys: 50, ..counted(4, 32, 4_000) };
-    let report = drive_server(&load, server.address(), &mut silent).expect("runs");
-    assert_adds_up(&report);
+    let report = server.drive(&load);
     assert!(report.conflicts > 0 && report.commits > 0, "{report:?}");
     assert_eq!(report.whole.errors, 0, "{report:?}");
     // Refused transactions were aborted.
@@ -122,8 +128,7 @@ fn chained_load_adds_up_and_sees_its_own_commits() {
 fn begins_alone_leave_nothing_open() {
     let server = Running::in_memory();
     let load = Load { kind: Kind::Begin, ..counted(2, 32, 5_000) };
-    let report = drive_server(&load, server.address(), &mut silent).expect("runs");
-    assert_adds_up(&report);
+    let report = server.drive(&load);
     assert_eq!((report.begins, report.commits, report.whole.errors), (5_000, 0, 0));
     let (sent, received) = (report.sent_bytes_per_tx.expect("sent"), report.received_bytes_per_tx.expect("received"));
     assert!((1.0..=100.0).contains(&sent) && (1.0..=100.0).contains(&received), "{sent} and {received} bytes");
@@ -143,8 +148,7 @@ fn open_and_invalid(server: &Running) -> (u64, u64) {
 fn blocks_of_timestamps_are_counted_one_by_one() {
     let server = Running::in_memory();
     let load = Load { kind: Kind::Tso, block: 100, ..counted(2, 16, 3_000) };
-    let report = drive_server(&load, server.address(), &mut silent).expect("runs");
-    assert_adds_up(&report);
+    let report = server.drive(&load);
     assert_eq!((report.begins, report.whole.errors, report.block), (3_000, 0, 100));
     assert_eq!(report.tx_us.expect("there were some").count, 3_000);
 }
@@ -156,9 +160,8 @@ fn open_loop_keeps_its_rate_and_measures_from_due_time() {
         let count = 400;
         // With fewer keys, two transactions share one and conflict if a slow machine makes them overlap.
         let load = Load { rate: Some(4_000.0), arrival, burst, keys: u64::MAX, ..counted(3, 1 << 10, count) };
-        let started = std::time::Instant::now();
-        let report = drive_server(&load, server.address(), &mut silent).expect("runs");
-        assert_adds_up(&report);
+        let started = Instant::now();
+        let report = server.drive(&load);
         assert_eq!((report.whole.begun, report.whole.commits, report.not_started), (count, count, 0), "{report:?}");
         // The last transaction is due about 100 ms after the first.
         assert!(started.elapsed() >= Duration::from_millis(60), "{report:?}");
@@ -180,8 +183,7 @@ fn unstarted_transactions_count_with_their_waiting_time() {
         measured: Duration::from_millis(200),
         ..Load::default()
     };
-    let report = drive_server(&load, server.address(), &mut silent).expect("runs");
-    assert_adds_up(&report);
+    let report = server.drive(&load);
     let (latency, service) = (report.tx_us.expect("some"), report.service_us.expect("some"));
     assert!(report.not_started > 0 && latency.count >= report.not_started, "{report:?}");
     assert!(latency.p50 > 20_000.0, "half of them waited for long: {latency:?}");
@@ -217,7 +219,7 @@ fn preload_exists_during_the_run_and_is_removed_after() {
 #[test]
 fn report_round_trips_through_json() {
     let server = Running::in_memory();
-    let report = drive_server(&counted(1, 4, 50), server.address(), &mut silent).expect("runs");
+    let report = server.drive(&counted(1, 4, 50));
     let text = serde_json::to_string(&report).expect("written");
     let mut again: Report = serde_json::from_str(&text).expect("read");
     again.server.durable = report.server.durable;
@@ -235,8 +237,7 @@ fn timed_load_excludes_its_warm_up() {
         measured: Duration::from_millis(100),
         ..Load::default()
     };
-    let report = drive_server(&load, server.address(), &mut silent).expect("runs");
-    assert_adds_up(&report);
+    let report = server.drive(&load);
     assert!(0 < report.commits && report.commits < report.whole.commits, "{report:?}");
     assert!(report.measured_secs >= 0.1, "{report:?}");
 }
@@ -259,8 +260,7 @@ fn begins_are_retried_at_the_open_transaction_limit() {
     pipeline.limits.open_max = 64;
     let server = Running::start(ServerOptions { pipeline, ..ServerOptions::new(StorageKind::Memory) });
     // Twice as many in flight as may be open: some begins are refused, and none is lost.
-    let report = drive_server(&counted(8, 16, 2_000), server.address(), &mut silent).expect("runs");
-    assert_adds_up(&report);
+    let report = server.drive(&counted(8, 16, 2_000));
     assert_eq!(report.whole.begun, 2_000);
     let kinds: Vec<&str> = report.errors.keys().map(String::as_str).collect();
     assert!(kinds.iter().all(|kind| *kind == "begin_overloaded_open"), "{report:?}");
@@ -326,4 +326,49 @@ fn an_embedded_load_on_disk_says_that_it_is_durable() {
     let report = drive_embedded(&counted(2, 8, 200), &target, &small(), one, &mut silent).expect("runs");
     assert_adds_up(&report);
     assert_eq!((report.whole.begun, report.durable), (200, true));
+}
+
+/// A closed loop sends nothing during the pause, so it records only one slow reply per transaction in flight. Gil Tene
+/// calls this coordinated omission.
+#[test]
+fn only_an_open_loop_shows_a_server_pause_in_p99() {
+    let server = Running::start(ServerOptions::new(StorageKind::Memory));
+    let proxy = Proxy::to(server.address).expect("a free port");
+    // One pause of a second, which starts at the first progress report, after a second.
+    let drive = |load: &Load| {
+        let mut pause = Some(Duration::from_secs(1));
+        let report = drive_server(load, Address::from(proxy.address()), &mut |_| {
+            if let Some(pause) = pause.take() {
+                proxy.fault(Fault::PauseUntil(Instant::now() + pause));
+            }
+        });
+        report.expect("runs")
+    };
+    let load = Load {
+        connections: 2,
+        depth: 1 << 12,
+        rate: Some(500.0),
+        warmup: Duration::ZERO,
+        measured: Duration::from_secs(3),
+        seed: 1,
+        ..Load::default()
+    };
+    println!("seed {}", load.seed);
+    let open = drive(&load);
+    let due_us = 1e6;
+    let latency = open.tx_us.expect("there were some");
+    // Everything that was due within the second waited for the rest of it: a third of all, from 0 to 1 s.
+    assert!((1_400..1_600).contains(&latency.count), "{latency:?}");
+    assert!(latency.max > 0.95 * due_us && latency.p99 > 0.9 * due_us, "{latency:?}");
+    assert!(latency.p90 > 0.5 * due_us, "a tenth of all waited for 0.7 s and more: {latency:?}");
+    // Upper bounds are loose, for busy machines.
+    assert!(latency.p50 < 0.5 * due_us, "two thirds of all did not wait: {latency:?}");
+    let slowest = open.series.iter().filter_map(|second| second.max_us).fold(0.0, f64::max);
+    assert!(slowest > 0.95 * due_us, "the series shows when it was: {:?}", open.series);
+
+    // The same server and the same pause, in a closed loop: one slow transaction of thousands.
+    let closed = drive(&Load { depth: 1, rate: None, ..load });
+    let latency = closed.tx_us.expect("there were some");
+    assert!(latency.max > 0.9 * due_us, "{latency:?}");
+    assert!(latency.p99 < 0.5 * due_us, "a closed loop does not see the pause: {latency:?}");
 }

@@ -14,6 +14,7 @@ use rustix::fs::OFlags;
 use rustix::io::{ReadWriteFlags, pwritev2};
 
 use self::ring::Ring;
+use crate::tally::{histogram, record};
 
 /// Block size; every write is a multiple of it.
 pub const BLOCK_BYTES: usize = 4096;
@@ -86,13 +87,11 @@ impl SyncFile {
     /// # Errors
     /// If a write or a sync fails, or a write is short.
     pub fn write(&mut self, bytes: usize, writes: u64) -> io::Result<Synced> {
-        let latency_ns = Histogram::new_with_max(60_000_000_000, 3).expect("valid histogram bounds");
-        let mut synced = Synced { writes: 0, bytes: 0, latency_ns };
+        let mut synced = Synced { writes: 0, bytes: 0, latency_ns: histogram() };
         for _ in 0..writes {
             let started = Instant::now();
             synced.bytes += self.write_once(bytes)? as u64;
-            let ns = started.elapsed().as_nanos() as u64;
-            synced.latency_ns.record(ns.clamp(1, 60_000_000_000)).expect("within bounds");
+            record(&mut synced.latency_ns, started.elapsed(), 1);
             synced.writes += 1;
         }
         Ok(synced)

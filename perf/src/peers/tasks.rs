@@ -11,8 +11,8 @@ use tokio::task::LocalSet;
 use super::child::failed;
 use super::{EMPTY_ROUND, Measured};
 use crate::error::Error;
+use crate::tally::histogram;
 
-const LATENCY_MAX_NS: u64 = 60_000_000_000;
 /// How long the last replies may take.
 const DRAIN_MAX: Duration = Duration::from_secs(60);
 
@@ -48,7 +48,7 @@ pub(super) async fn measure<C, F>(
 where
     F: Future<Output = Result<(), Error>> + 'static,
 {
-    let latency = Histogram::new_with_max(LATENCY_MAX_NS, 3).expect("valid histogram bounds");
+    let latency = histogram();
     let started = Instant::now();
     let round = Round { until: started + side, latency: Rc::new(RefCell::new(latency)) };
     let tasks = LocalSet::new();

@@ -6,7 +6,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use hdrhistogram::Histogram;
 use mio::net::TcpStream;
 use mio::{Events, Poll, Token};
 
@@ -15,6 +14,7 @@ use crate::arrivals::Arrivals;
 use crate::keys::Keys;
 use crate::load::Load;
 use crate::server_driver::POLL_INTERVAL;
+use crate::tally::{histogram, record};
 use crate::timer::Timer;
 
 const TIMER: Token = Token(usize::MAX);
@@ -91,7 +91,7 @@ impl Run<'_> {
             stream.set_nonblocking(true)?;
             ends.push((End::new(TcpStream::from_std(stream), &poll, index)?, VecDeque::new()));
         }
-        let latency_ns = Histogram::new_with_max(60_000_000_000, 3).expect("valid histogram bounds");
+        let latency_ns = histogram();
         let echoed = Echoed { operations: 0, frames: 0, sent: 0, received: 0, elapsed: Duration::ZERO, latency_ns };
         let keys = Keys::new(0, load.draw.0, load.draw.1);
         Ok(Run { load, poll, events: Events::with_capacity(1024), ends, keys, echoed, measured_from: None })
@@ -121,8 +121,7 @@ impl Run<'_> {
             echoed.frames += 1;
             let next = (step + 1) % load.steps.len();
             if self.measured_from.is_none_or(|from| step == 0 && sent_at >= from) {
-                let ns = (now - sent_at).as_nanos() as u64;
-                echoed.latency_ns.record_n(ns.clamp(1, 60_000_000_000), u64::from(operations)).expect("within bounds");
+                record(&mut echoed.latency_ns, now - sent_at, u64::from(operations));
             }
             echoed.operations += if next == 0 { u64::from(operations) } else { 0 };
             due[next] += if next > 0 || self.measured_from.is_none() { operations } else { 0 };
