@@ -41,6 +41,24 @@ fn single_invalid(harness: &mut Harness, client: ConnectionId) -> Vec<WritePoint
     harness.list(client, Invalid).into_iter().filter(|(_, count)| *count == 1).map(|(tx, _)| tx).collect()
 }
 
+/// Each of a program's first transactions registers its store, before any registration is durable.
+#[test]
+fn repeated_registrations_count_once_towards_the_limit() {
+    let machine = Machine::new();
+    let mut harness = machine.start();
+    let client = harness.connect(7);
+    harness.stall_disk(true);
+    let ask = |_| harness.send(client, |out, id| request::store(out, id, StoreRequest::Register { name: "a" }));
+    let ids: Vec<u64> = (0..=seriatim_core::STORES_MAX).map(ask).collect();
+    harness.turn();
+    harness.stall_disk(false);
+    harness.settle_down();
+    for id in ids {
+        let accepted = harness.reply(client, id, |reply| matches!(reply, Reply::Store(StoreReply::Registered(Ok(_)))));
+        assert_eq!(accepted, Some(true), "request {id}");
+    }
+}
+
 /// A client learns late that its transaction is invalid, and its last write arrives later still. If the transaction
 /// were pruned by then, that write would become visible.
 #[test]

@@ -84,8 +84,8 @@ pub(super) struct Bounds {
     visible: Option<(Duration, WritePointer)>,
     /// The highest clean bound issued. It starts at the highest one that a store has acknowledged.
     issued: WritePointer,
-    /// Tickets of registrations that are not published yet, each with whether it is of a bookmark.
-    registering: Vec<(Ticket, bool)>,
+    /// The names whose registration is not published yet, each with the ticket of its first request.
+    registering: Vec<(Ticket, StoreName)>,
 }
 
 impl Bounds {
@@ -233,14 +233,17 @@ impl Bounds {
         published.earlier_terms().map(|(name, _)| Event::StoreRemoved { name: name.clone() }).collect()
     }
 
-    /// The number of bookmarks, or of stores, whose registration is not published yet.
-    fn registering(&mut self, is_bookmark: bool, released_to: u64) -> usize {
+    /// The number of other bookmarks, or of other stores, whose registration is not published yet.
+    fn registering_beside(&mut self, name: &StoreName, released_to: u64) -> usize {
         self.registering.retain(|(ticket, _)| ticket.0 >= released_to);
-        self.registering.iter().filter(|(_, other)| *other == is_bookmark).count()
+        let is_bookmark = |name: &StoreName| name.bookmark_text().is_some();
+        self.registering.iter().filter(|(_, other)| other != name && is_bookmark(other) == is_bookmark(name)).count()
     }
 
-    fn note_registration(&mut self, ticket: Ticket, is_bookmark: bool) {
-        self.registering.push((ticket, is_bookmark));
+    fn note_registration(&mut self, ticket: Ticket, name: StoreName) {
+        if self.registering.iter().all(|(_, other)| *other != name) {
+            self.registering.push((ticket, name));
+        }
     }
 
     /// For an injected bug.
@@ -303,12 +306,12 @@ impl<S: Storage> GroupCommit<S> {
         let (stores, is_bookmark) = (published.stores(), name.bookmark_text().is_some());
         let (len, max) =
             if is_bookmark { (stores.bookmarks().len(), BOOKMARKS_MAX) } else { (stores.len(), STORES_MAX) };
-        if len + self.run.bounds.registering(is_bookmark, self.run.writer.released_to()) >= max {
+        if len + self.run.bounds.registering_beside(&name, self.run.writer.released_to()) >= max {
             return Ok(Due::now(Err(StoreRefusal::TooMany { max: max as u64 })));
         }
         self.run.prepare_registration(&self.published, &name, now)?;
-        let ticket = self.push(Event::StoreRegistered { name, at_ms: now.wall_ms })?;
-        self.run.bounds.note_registration(ticket, is_bookmark);
+        let ticket = self.push(Event::StoreRegistered { name: name.clone(), at_ms: now.wall_ms })?;
+        self.run.bounds.note_registration(ticket, name);
         Ok(Due::after(ticket, Ok(true)))
     }
 
