@@ -121,6 +121,11 @@ impl LargeIds {
         }
     }
 
+    /// Whether the large commit may yet change one of these IDs, having been checked for it.
+    pub fn will_change(&self, ids: &[ChangeId]) -> bool {
+        self.is_undecided() && self.find(ids, WRITES | MARKS).is_some()
+    }
+
     fn is_undecided(&self) -> bool {
         self.csn.is_none() && self.lost.is_none()
     }

@@ -286,7 +286,7 @@ impl<W> Queue<W> {
                 if !reservation.awaits_only_disk() {
                     self.lease_until = serving.now + LEASE;
                     if reservation.is_in_force() {
-                        // It waits for a batch, which may be stuck. Others are refused meanwhile, so for a lease at most.
+                        // A batch or a sliced commit is ahead, and may be stuck. Others are refused, so for a lease at most.
                         first.overdue_at = first.overdue_at.min(serving.now + first.lease());
                         self.first_overdue_at = self.first_overdue_at.min(first.overdue_at);
                     }

@@ -10,8 +10,8 @@
 //!
 //! A commit checks here while it holds its bucket claims. A reservation comes into force, then claims its buckets once, and then
 //! reads the last commit number. So a commit either sees it, or has a number that its transaction's snapshot waits for. A batch
-//! holds its IDs from before that check until it has a number, so the reservation waits for their release before it reads the last
-//! one. A blind batch, and a [large commit](super::LargeCommit) that has been checked already, can still win.
+//! and a [sliced commit](super::LargeCommit) take their numbers later, but show their IDs from before that check until then. So the
+//! reservation waits for those before it reads the last number. Only a blind batch, which is not checked, can still win.
 
 use std::collections::hash_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -53,7 +53,7 @@ pub struct Reservation {
     /// As reads.
     ids: ChangeSet,
     is_in_force: bool,
-    /// The last commit that may have changed an ID; known once the reservation is in force, and no batch will change one.
+    /// The last commit that may have changed an ID; known once the reservation is in force, and nothing that passed earlier will.
     last_commit: Option<CommitNumber>,
 }
 
@@ -97,6 +97,11 @@ impl Sequencer {
     pub fn is_reserved(&self, id: ChangeId) -> bool {
         self.reservations.filter.load(Ordering::Relaxed) & bit(&id) != 0
             && self.reservations.lock().in_force_for(&id).is_some()
+    }
+
+    /// Whether a batch or a sliced commit has passed the check for one of these IDs, and has no commit number yet.
+    fn will_change(&self, ids: &[ChangeId]) -> bool {
+        self.held_ids.will_change(ids) || self.large.under_way().is_some_and(|large| large.will_change(ids))
     }
 
     /// Refuses changes of IDs that are reserved for another transaction. The caller holds their bucket claims.
@@ -144,7 +149,7 @@ impl Reservation {
             drop(self.sequencer.index.claim(&self.ids, &mut Scratch::new()));
             self.is_in_force = true;
         }
-        if self.last_commit.is_none() && !self.sequencer.held_ids.will_change(&self.ids.reads) {
+        if self.last_commit.is_none() && !self.sequencer.will_change(&self.ids.reads) {
             self.last_commit = Some(self.sequencer.decided_csn());
         }
         self.last_commit.is_some_and(|last| self.sequencer.snapshot().csn >= last)
@@ -232,6 +237,19 @@ mod tests {
         assert!(matches!(commit(&sequencer, holder, &[1, 2]), Decision::Committed { .. }));
         harness.publish();
         assert_eq!(lost_to(&sequencer, &writes(&[1])), None, "its holder has ended");
+    }
+
+    #[test]
+    fn reservation_waits_for_a_sliced_commit_that_has_checked_its_ids() {
+        let (sequencer, mut harness) = harness(Limits::default(), 1, 1_000_000);
+        let mut large = sequencer.start_large(NOW, begin(&sequencer).first, 0, writes(&[1, 2]), 7).ok().unwrap();
+        assert!(large.check(2));
+        let mut all = [reserve(&sequencer, &[2]), reserve(&sequencer, &[3])];
+        assert_eq!(all.each_mut().map(Reservation::is_ready), [false, true]);
+        assert!(matches!(large.commit(NOW), Decision::Committed { .. }));
+        assert!(!all[0].is_ready());
+        harness.publish();
+        assert!(all[0].is_ready());
     }
 
     #[test]
