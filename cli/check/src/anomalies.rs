@@ -2,31 +2,44 @@
 //! connections cut. The `history` crate checks the reads, writes and outcome of each transaction.
 //!
 //! ```text
-//!  clients (`work`) ─┬──────────────────────▶ server: SIGKILL, SIGSTOP (`nemesis`)
-//!       │ rows       └──▶ `proxy` ───────────▶
+//!  clients (`work`) ─┬──────────────────────▶ server: SIGKILL, SIGSTOP
+//!       │ rows       └──▶ a proxy ───────────▶
 //!       ▼
 //!  a history ──▶ seriatim-history: checks snapshot isolation and serializability
 //! ```
 //!
 //! To test the check itself, `--inject-bug` starts servers with a known bug, which the checker must find.
 
-mod nemesis;
 mod report;
 pub mod round;
-mod work;
+pub mod work;
 
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::time::Duration;
+
+use seriatim_console::output::{Outcome, note};
+use seriatim_kit::{Proxy, Signal};
 
 use self::report::Report;
-use crate::clients::ClientArgs;
-use crate::error::CheckError;
+use self::round::Round;
+use crate::error::{CheckError, doing};
 use crate::harness::args::CommonArgs;
-use crate::harness::report::{EXIT_USAGE, print_report};
-use crate::harness::run_directory::RunDirectory;
-use crate::harness::server::StorageKind;
-use crate::harness::threads::interruption;
-use seriatim_console::output::{Outcome, note};
+use crate::harness::report::usage_error;
+use crate::harness::run::{Run, run_and_print};
+use crate::harness::server::{Server, ServerSetup, StorageKind};
+
+/// Length of a server pause in ms, chosen so that only some clients time out.
+const STOPPED_MS: std::ops::Range<u64> = 20..1_000;
+/// One in this many clients connects through the proxy.
+const PROXIED_ONE_IN: usize = 4;
+
+#[derive(Clone, Copy)]
+enum Fault {
+    KillServer,
+    StopServer,
+    KillClient,
+    Cut,
+}
 
 /// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
@@ -54,36 +67,55 @@ pub struct AnomaliesArgs {
 /// Runs the check and prints its report.
 pub fn run(args: &AnomaliesArgs) -> Outcome {
     if args.storage == StorageKind::Memory {
-        note!("seriatim: --storage memory loses all data when the server is killed; use --storage disk or lossy");
-        return Ok(ExitCode::from(EXIT_USAGE));
+        return usage_error("--storage memory loses all data when the server is killed; use --storage disk or lossy");
     }
-    print_report(args.common.output, check(args), |report| report.failed)
+    run_and_print("anomalies", args.dir.as_deref(), &args.common, |run| check(args, run), |report| report.failed)
 }
 
-/// Runs one client, for [`run()`].
-pub fn run_client(args: &ClientArgs) -> Outcome {
-    work::run(args)?;
-    Ok(ExitCode::SUCCESS)
+fn check(args: &AnomaliesArgs, run: &Run) -> Result<Report, CheckError> {
+    let (mut report, mut random) = (Report { seed: run.seed, ..Report::default() }, run.random());
+    for round in 1..=args.rounds {
+        run_round(args, &run.part(&format!("round-{round}"))?, random.fork(), &mut report)?;
+        let found: u64 = report.counts.values().sum();
+        note!("round {round} of {}: {} transactions so far, {found} anomalies", args.rounds, report.committed);
+        report.failed = found > 0;
+    }
+    if report.committed == 0 { Err(CheckError::Inconclusive("no transaction committed")) } else { Ok(report) }
 }
 
-fn check(args: &AnomaliesArgs) -> Result<Report, CheckError> {
-    let interrupted = interruption()?;
-    let seed = args.common.seed.announce();
-    let directory = RunDirectory::prepare(args.dir.as_deref(), "anomalies")?;
-    let mut report = Report::new(seed);
-    let mut random = fastrand::Rng::with_seed(seed);
-    let rounds = (1..=args.rounds).try_for_each(|round| {
-        let directory = directory.path().join(format!("round-{round}"));
-        nemesis::run_round(args, &directory, random.fork(), &interrupted, &mut report)?;
-        note!(
-            "round {round} of {}: {} transactions so far, {} anomalies",
-            args.rounds,
-            report.committed,
-            report.found()
-        );
-        Ok(())
-    });
-    let result = rounds.and_then(|()| report.finish());
-    directory.keep_on_failure(&result, |report| report.failed, args.common.inject_bug.is_some());
-    result
+/// Runs a round against a new server and adds its results to the report.
+fn run_round(
+    args: &AnomaliesArgs,
+    run: &Run,
+    mut random: fastrand::Rng,
+    report: &mut Report,
+) -> Result<(), CheckError> {
+    let server =
+        Server::start(ServerSetup { storage: args.storage, bug: run.bug, ..ServerSetup::within(&run.directory) })?;
+    let proxy = Proxy::to(server.address()).map_err(doing("start the proxy"))?;
+    let mut servers = vec![server.address().to_string(); PROXIED_ONE_IN];
+    servers[0] = proxy.address().to_string();
+    let faults = [Fault::KillServer, Fault::StopServer, Fault::KillClient, Fault::KillClient, Fault::Cut];
+    let round = Round { run, servers, clients: args.clients, secs: args.secs };
+    let result = round.run(&faults, &mut random, |fault, pool, random| {
+        match fault {
+            Fault::KillServer => {
+                server.kill();
+                server.restart()?;
+                report.restarts += 1;
+            }
+            Fault::StopServer => {
+                server.signal(Signal::STOP)?;
+                std::thread::sleep(Duration::from_millis(random.u64(STOPPED_MS)));
+                server.signal(Signal::CONT)?;
+                report.stops += 1;
+            }
+            Fault::KillClient => pool.choose_victim(random)?,
+            Fault::Cut => report.cuts += proxy.links().iter().filter(|link| link.cut()).count() as u64,
+        }
+        if server.is_down()? { Err(CheckError::ServerGone) } else { Ok(()) }
+    })?;
+    report.client_kills += result.client_kills;
+    report.add(result.report);
+    Ok(())
 }

@@ -13,7 +13,7 @@
 
 pub mod accounts;
 mod audit;
-mod client;
+pub mod client;
 mod expected_state;
 mod fault_schedule;
 mod report;
@@ -21,14 +21,12 @@ mod rows;
 mod run;
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use crate::harness::args::CommonArgs;
-use crate::harness::report::{EXIT_USAGE, print_report};
+use crate::harness::report::usage_error;
+use crate::harness::run::run_and_print;
 use crate::harness::server::StorageKind;
-use seriatim_console::output::{Outcome, note};
-
-pub use client::BankClientArgs;
+use seriatim_console::output::Outcome;
 
 /// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
@@ -62,14 +60,7 @@ pub struct BankArgs {
 /// Runs the check and prints its report.
 pub fn run(args: &BankArgs) -> Outcome {
     if args.storage == StorageKind::Memory && args.kill_every > 0 {
-        note!("seriatim: --storage memory loses all data when the server is killed; add --kill-every 0");
-        return Ok(ExitCode::from(EXIT_USAGE));
+        return usage_error("--storage memory loses all data when the server is killed; add --kill-every 0");
     }
-    print_report(args.common.output, run::run(args), |report| report.failed)
-}
-
-/// Runs one client, for [`run()`].
-pub fn run_client(args: &BankClientArgs) -> Outcome {
-    client::run(args)?;
-    Ok(ExitCode::SUCCESS)
+    run_and_print("bank", args.dir.as_deref(), &args.common, |run| run::check(args, run), |report| report.failed)
 }

@@ -13,11 +13,9 @@ mod messages;
 pub mod record;
 mod worker;
 
-use std::io::{self, BufRead, BufReader, Write};
-use std::path::PathBuf;
-use std::process::{ChildStdin, ChildStdout, Stdio};
+use std::io::{BufRead, BufReader, Write};
+use std::process::{ChildStdout, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -27,11 +25,12 @@ pub use self::worker::{ClientArgs, Worker};
 
 use seriatim_kit::Process;
 
-use self::messages::{InvalidMessage, Order};
 use self::record::HistoryFile;
 use crate::error::{CheckError, doing};
 use crate::harness::child_process;
+use crate::harness::run::Run;
 use crate::harness::server::open_log;
+use crate::harness::store_host;
 
 /// One in this many kills happens between the two writes of a transaction.
 const HALF_WAY_ONE_IN: u64 = 4;
@@ -40,17 +39,15 @@ const HALF_WAY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long clients may take to end their last transactions.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longest interval between polls of the pool.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// An event from the client with the given number.
 #[derive(Debug)]
 enum Event {
     /// The client has halted between its two writes.
     Halted(u32),
-    /// The client reported a fatal error.
-    Failed(u32, String),
-    /// The client wrote an invalid line.
-    Invalid(u32, InvalidMessage),
+    /// The client reported a fatal error, or wrote an invalid line.
+    Failed(CheckError),
     /// The client's output is closed, and all its messages were processed.
     Ended(u32),
 }
@@ -65,8 +62,8 @@ pub struct ClientSetup {
     pub command: Vec<String>,
     /// Server addresses, assigned to clients round-robin.
     pub servers: Vec<String>,
-    pub store: PathBuf,
-    pub log: PathBuf,
+    /// Its directory has the store host's socket, and gets the clients' log.
+    pub run: Run,
     pub seed: u64,
     pub on_message: OnMessage,
     /// The run's history, if one is written.
@@ -82,7 +79,6 @@ struct Client {
     /// False once its output has ended.
     is_alive: bool,
     process: Process,
-    orders: ChildStdin,
     listener: Option<JoinHandle<()>>,
 }
 
@@ -91,7 +87,6 @@ pub struct ClientPool {
     setup: ClientSetup,
     events: Sender<Event>,
     received: Receiver<Event>,
-    interrupted: Arc<AtomicBool>,
     clients: Vec<Client>,
     next_number: u32,
     /// Clients killed.
@@ -101,20 +96,12 @@ pub struct ClientPool {
 }
 
 impl ClientPool {
-    /// Creates an empty pool. Polling fails once `interrupted` is set.
-    pub fn new(setup: ClientSetup, interrupted: Arc<AtomicBool>) -> ClientPool {
-        let (events, received) = mpsc::channel();
-        let (clients, next_number) = (Vec::new(), 1);
-        ClientPool { setup, events, received, interrupted, clients, next_number, kills: 0, half_way_kills: 0 }
-    }
-
-    /// Starts `count` more clients.
-    pub fn start(&mut self, count: u32) -> Result<(), CheckError> {
-        for _ in 0..count {
-            let client = self.start_one()?;
-            self.clients.push(client);
-        }
-        Ok(())
+    /// Starts `count` clients.
+    pub fn start(setup: ClientSetup, count: u32) -> Result<ClientPool, CheckError> {
+        let ((events, received), clients) = (mpsc::channel(), Vec::new());
+        let mut pool = ClientPool { setup, events, received, clients, next_number: 1, kills: 0, half_way_kills: 0 };
+        pool.clients = (0..count).map(|_| pool.start_one()).collect::<Result<_, _>>()?;
+        Ok(pool)
     }
 
     fn start_one(&mut self) -> Result<Client, CheckError> {
@@ -123,18 +110,14 @@ impl ClientPool {
         Client::start(&self.setup, number, self.events.clone())
     }
 
-    /// Waits at most `wait` for an event, then handles all pending events.
-    pub fn poll(&mut self, wait: Duration) -> Result<(), CheckError> {
-        if self.interrupted.load(Ordering::SeqCst) {
-            return Err(CheckError::Interrupted);
-        }
-        let mut event = self.received.recv_timeout(wait).ok();
+    /// Waits briefly for an event, handles all pending ones, and kills clients that did not reach their halting point in
+    /// time. Fails after SIGINT or SIGTERM.
+    pub fn poll(&mut self) -> Result<(), CheckError> {
+        self.setup.run.check_interrupted()?;
+        let mut event = self.received.recv_timeout(POLL_INTERVAL).ok();
         while let Some(received) = event {
             match received {
-                Event::Failed(number, why) => return Err(CheckError::Client { number, why }),
-                Event::Invalid(number, InvalidMessage(line)) => {
-                    return Err(CheckError::ClientProtocol { number, line });
-                }
+                Event::Failed(error) => return Err(error),
                 Event::Halted(number) => {
                     if let Some(index) = self.clients.iter().position(|client| client.number == number) {
                         self.half_way_kills += 1;
@@ -150,6 +133,10 @@ impl ClientPool {
             }
             event = self.received.try_recv().ok();
         }
+        let stuck = |client: &Client| client.halting.is_some_and(|since| since.elapsed() >= HALF_WAY_TIMEOUT);
+        while let Some(index) = self.clients.iter().position(stuck) {
+            self.replace(index)?;
+        }
         Ok(())
     }
 
@@ -164,19 +151,11 @@ impl ClientPool {
         let chosen = self.kills + self.clients.iter().filter(|client| client.halting.is_some()).count() as u64;
         if chosen.is_multiple_of(HALF_WAY_ONE_IN) {
             self.clients[victim].halting = Some(Instant::now());
-            self.clients[victim].order(Order::Halt).map_err(doing("send a command to a client"))
+            let orders = self.clients[victim].process.stdin.as_mut().expect("the stream is piped");
+            orders.write_all(b"halt\n").map_err(doing("send a command to a client"))
         } else {
             self.replace(victim)
         }
-    }
-
-    /// Kills clients that did not reach their halting point in time.
-    pub fn kill_stuck_victims(&mut self) -> Result<(), CheckError> {
-        let stuck = |client: &Client| client.halting.is_some_and(|since| since.elapsed() >= HALF_WAY_TIMEOUT);
-        while let Some(index) = self.clients.iter().position(stuck) {
-            self.replace(index)?;
-        }
-        Ok(())
     }
 
     fn replace(&mut self, index: usize) -> Result<(), CheckError> {
@@ -188,13 +167,11 @@ impl ClientPool {
 
     /// Lets the clients finish their last transactions, and kills any that take too long.
     pub fn end(&mut self) -> Result<(), CheckError> {
-        for client in &mut self.clients {
-            // A client that has exited cannot be reached; the loop below notices the exit.
-            let _ = client.order(Order::Quit);
-        }
         let give_up = Instant::now() + QUIT_TIMEOUT;
         while self.clients.iter().any(|client| client.is_alive) && Instant::now() < give_up {
-            self.poll(POLL_INTERVAL)?;
+            // A client quits when its input ends. One that halts just now is replaced, so there may be new ones.
+            self.clients.iter_mut().for_each(|client| client.process.stdin = None);
+            self.poll()?;
         }
         self.clients.iter_mut().for_each(Client::kill);
         Ok(())
@@ -204,32 +181,22 @@ impl ClientPool {
 impl Client {
     fn start(setup: &ClientSetup, number: u32, events: Sender<Event>) -> Result<Client, CheckError> {
         let server = &setup.servers[number as usize % setup.servers.len()];
-        let mut arguments = vec!["check".into()];
-        arguments.extend_from_slice(&setup.command);
-        arguments.extend(["--server".into(), server.clone()]);
-        arguments.extend(["--store".into(), setup.store.to_string_lossy().into_owned()]);
-        arguments.extend(["--number".into(), number.to_string()]);
-        arguments.extend(["--seed".into(), setup.seed.wrapping_add(u64::from(number)).to_string()]);
-        if setup.record.is_some() {
-            arguments.push("--record".into());
-        }
-        let log = open_log(&setup.log)?;
-        let started =
-            child_process::start(arguments, |command| command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log));
+        let seed = setup.seed.wrapping_add(number.into());
+        let log = open_log(&setup.run.directory.join("clients.log"))?;
+        let started = child_process::start(|command| {
+            command.arg("check").args(&setup.command).args(setup.record.is_some().then_some("--record"));
+            command.args(["--server", server, "--number", &number.to_string(), "--seed", &seed.to_string()]);
+            command.arg("--store").arg(store_host::socket(&setup.run.directory));
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log)
+        });
         let mut process = started.map_err(doing("start a client"))?;
-        let orders = process.stdin.take().expect("the stream is piped");
         let output = process.stdout.take().expect("the stream is piped");
         let setup = setup.clone();
         let listener = thread::Builder::new()
             .name(format!("client-{number}"))
             .spawn(move || listen(&setup, number, output, &events))
             .map_err(doing("start a thread"))?;
-        Ok(Client { number, halting: None, is_alive: true, process, orders, listener: Some(listener) })
-    }
-
-    /// Sends an order. If the client has exited, the end of its output reports that.
-    fn order(&mut self, order: Order) -> io::Result<()> {
-        self.orders.write_all(format!("{order}\n").as_bytes())
+        Ok(Client { number, halting: None, is_alive: true, process, listener: Some(listener) })
     }
 
     /// Sends SIGKILL and waits until all messages of the client are processed.
@@ -246,19 +213,15 @@ fn listen(setup: &ClientSetup, number: u32, output: ChildStdout, events: &Sender
     // The receiver is gone only if the run is over.
     let send = |event| drop(events.send(event));
     let mut opened = None;
-    let add = |row: Option<String>| {
+    let add = |row: Option<seriatim_history::Row>| {
         if let (Some(row), Some(record)) = (row, &setup.record) {
-            record.add_line(&row);
+            record.add(&row);
         }
     };
-    for line in BufReader::new(output).lines() {
-        let Ok(line) = line else { break };
-        let message = match line.parse::<Message>() {
-            Ok(message) => message,
-            Err(error) => {
-                send(Event::Invalid(number, error));
-                break;
-            }
+    for line in BufReader::new(output).lines().map_while(Result::ok) {
+        let Ok(message) = serde_json::from_str(&line) else {
+            send(Event::Failed(CheckError::ClientProtocol { number, line }));
+            break;
         };
         (setup.on_message)(number, &message);
         match message {
@@ -268,8 +231,8 @@ fn listen(setup: &ClientSetup, number: u32, output: ChildStdout, events: &Sender
                 opened = None;
                 add(Some(row));
             }
-            Message::Halted(_) => send(Event::Halted(number)),
-            Message::Failed(why) => send(Event::Failed(number, why)),
+            Message::Halted => send(Event::Halted(number)),
+            Message::Failed(why) => send(Event::Failed(CheckError::Client { number, why })),
             _ => {}
         }
     }

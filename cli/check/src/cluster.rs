@@ -13,20 +13,21 @@ mod resize;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use clap::ValueEnum;
 use serde::Serialize;
-use seriatim_client::{Client, ClientOptions};
+use seriatim_client::Client;
 
 use self::faults::{Fault, HANDOVER_TIMEOUT};
 use crate::anomalies::round::{Round, RoundResult};
-use crate::error::{CheckError, doing};
-use crate::harness::report::{Durations, Violations, write_counts};
-use crate::harness::server::{StorageKind, connect};
-use crate::harness::threads::{SetOnDrop, joined};
+use crate::error::CheckError;
+use crate::harness::args::value_name;
+use crate::harness::report::{Durations, write_counts};
+use crate::harness::server::StorageKind;
+use crate::harness::threads::alongside;
 use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use crate::{once, pointers};
 use seriatim_console::output::{Outcome, note};
@@ -52,7 +53,7 @@ pub struct ClusterArgs {
     #[arg(long, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=128))]
     clients: u32,
     /// Faults to inject, one at a time. Network faults require root; otherwise use kill,all,stop,transfer,hang,resize
-    #[arg(long, value_enum, value_delimiter = ',', value_name = "FAULT,FAULT", default_values_t = Fault::ALL)]
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "FAULT,FAULT", default_values_t = Fault::value_variants())]
     faults: Vec<Fault>,
     /// Storage for the members' logs
     #[arg(long, value_enum, default_value_t = StorageKind::Disk)]
@@ -87,32 +88,32 @@ pub fn run(args: &ClusterArgs) -> Outcome {
     let cuts = args.faults.iter().any(|fault| fault.cuts());
     let hangs = args.faults.contains(&Fault::Hang);
     let requirements = Requirements { storage: args.storage, nodes: 3, cuts, hangs, ..Requirements::SERVER };
-    harness::run("cluster", &args.harness, requirements, |harness, violations| check(args, harness, violations))
+    harness::run("cluster", &args.harness, requirements, |harness| check(args, harness))
 }
 
-fn check(args: &ClusterArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
-    let mut random = fastrand::Rng::with_seed(harness.seed);
-    let client = connect(harness.servers.addresses(), ClientOptions::default())?;
-    let mut greatest = pointers::run_ahead(&client, harness, violations)?;
+fn check(args: &ClusterArgs, harness: &Harness) -> Result<Results, CheckError> {
+    let (mut random, violations) = (harness.random(), &harness.violations);
+    let client = harness.connect()?;
+    let mut greatest = pointers::run_ahead(&client, harness)?;
     let mut results = Results::default();
     let first = if args.faults.contains(&Fault::Resize) { RESIZE_ROUND } else { 1 };
     for round in first..=args.rounds {
-        let seen = run_round(args, harness, &client, round, &mut random, &mut results, violations);
+        let seen = run_round(args, harness, &client, round, &mut random, &mut results);
         let Seen { result, mut numbers, reported } = match seen {
             // Clients tolerate every injected fault, so a client failure means that the cluster broke a guarantee.
             Err(CheckError::Client { number, why }) => {
-                violations.add(|| format!("client {number} failed: {why}"));
+                violations.add(format!("client {number} failed: {why}"));
                 return Ok(results);
             }
             Err(error @ CheckError::ServerEnded { .. }) if round == RESIZE_ROUND => {
-                violations.add(|| format!("a member did not survive the resize: {error}"));
+                violations.add(format!("a member did not survive the resize: {error}"));
                 return Ok(results);
             }
             seen => seen?,
         };
         greatest = pointers::check_blocks(&mut numbers, greatest, violations);
         once::audit(&client, &reported, violations)?;
-        result.report.anomalies.iter().for_each(|anomaly| violations.add(|| anomaly.to_string()));
+        result.report.anomalies.iter().for_each(|anomaly| violations.add(anomaly));
         results.client_kills += result.client_kills;
         results.transactions += result.report.transactions;
         results.committed += result.report.committed;
@@ -124,7 +125,7 @@ fn check(args: &ClusterArgs, harness: &Harness, violations: &mut Violations) -> 
         note!("{name}: {} transactions, {} violations", results.committed, violations.count());
     }
     for _ in results.handovers.iter().filter(|took| **took >= HANDOVER_TIMEOUT) {
-        violations.add(|| format!("the leader's disk hung for {HANDOVER_TIMEOUT:?}, and no other member served"));
+        violations.add(format!("the leader's disk hung for {HANDOVER_TIMEOUT:?}, and no other member served"));
     }
     results.handover_ms = (!results.handovers.is_empty()).then(|| Durations::of(&mut results.handovers));
     if results.committed == 0 || results.numbers == 0 || results.asked == 0 {
@@ -147,75 +148,42 @@ fn run_round(
     round: u32,
     random: &mut fastrand::Rng,
     results: &mut Results,
-    violations: &mut Violations,
 ) -> Result<Seen, CheckError> {
-    let directory = harness.directory.join(format!("round-{round}"));
-    fs::create_dir(&directory).map_err(doing("create a directory for a round"))?;
-    let addresses = harness.servers.addresses();
-    let connect = |_| connect(addresses, ClientOptions::default());
-    let clients = (0..2 * THREADS).map(connect).collect::<Result<Vec<_>, _>>()?;
+    let run = &harness.part(&format!("round-{round}"))?;
+    let clients = (0..2 * THREADS).map(|_| harness.connect()).collect::<Result<Vec<_>, _>>()?;
     let (takers, committers) = clients.split_at(THREADS as usize);
-    let is_over = AtomicBool::new(false);
     let others: Vec<_> = args.faults.iter().copied().filter(|fault| *fault != Fault::Resize).collect();
     let faults = if round == RESIZE_ROUND || others.is_empty() { vec![Fault::Resize] } else { others };
     let secs = if round == RESIZE_ROUND { RESIZE_SECS } else { args.secs };
-    let (mut next, mut fresh) = (Vec::new(), Vec::new());
-    thread::scope(|scope| {
-        let ends = SetOnDrop(&is_over);
-        let is_over = &is_over;
-        let takers: Vec<_> = takers
-            .iter()
-            .map(|client| {
-                let random = random.fork();
-                scope.spawn(move || pointers::take(client, random, is_over))
-            })
-            .collect();
-        let committers: Vec<_> = (round * THREADS..)
-            .zip(committers)
-            .map(|(number, client)| {
-                scope.spawn(move || {
-                    once::work(client, number, |_| {
-                        thread::sleep(COMMIT_PAUSE);
-                        !is_over.load(Ordering::Relaxed)
-                    })
-                })
-            })
-            .collect();
-        let servers = vec![addresses.to_owned()];
-        let (clients, interrupted) = (args.clients, &harness.interrupted);
-        let round = Round { directory: &directory, servers, clients, secs, interrupted };
-        let result = round.run(random, |pool, random| {
-            if next.is_empty() {
-                next.clone_from(&faults);
-                random.shuffle(&mut next);
-            }
-            let fault = next.pop().expect("refilled above");
+    let takers: Vec<_> = takers.iter().map(|client| (client, random.fork())).collect();
+    let take = |(client, random), is_over: &AtomicBool| pointers::take(client, random, &harness.violations, is_over);
+    let commit = |(number, client), is_over: &AtomicBool| {
+        once::work(client, number, &harness.violations, |_| {
+            thread::sleep(COMMIT_PAUSE);
+            !is_over.load(Ordering::Relaxed)
+        })
+    };
+    let mut reported = Vec::new();
+    let inject_faults = || {
+        let round = Round { run, servers: vec![harness.servers.addresses().into()], clients: args.clients, secs };
+        round.run(&faults, random, |fault, pool, random| {
             let from = Instant::now();
-            fresh.extend(fault.inject(harness, client, random, &mut results.handovers)?);
-            tracing::info!("{fault} took {:?}", from.elapsed());
+            reported.extend(fault.inject(harness, client, random, &mut results.handovers)?);
+            tracing::info!("{} took {:?}", value_name(fault), from.elapsed());
             *results.faults.entry(fault).or_default() += 1;
             pool.choose_victim(random)
-        });
-        drop(ends);
-        let (mut numbers, mut reported) = (Vec::new(), fresh);
-        for taker in takers {
-            let seen = joined(taker);
-            numbers.extend(seen.blocks);
-            seen.broken.into_iter().for_each(|text| violations.add(|| text));
-        }
-        for committer in committers {
-            let (its, broken) = joined(committer);
-            reported.extend(its);
-            broken.into_iter().for_each(|text| violations.add(|| text));
-        }
-        Ok(Seen { result: result?, numbers, reported })
-    })
+        })
+    };
+    let committers = (round * THREADS..).zip(committers);
+    let (taken, (committed, result)) = alongside(takers, take, || alongside(committers, commit, inject_faults))?;
+    reported.extend(committed.concat());
+    Ok(Seen { result, numbers: taken.into_iter().flat_map(|seen| seen.blocks).collect(), reported })
 }
 
 impl fmt::Display for Results {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (fault, count) in &self.faults {
-            writeln!(f, "{:<42} {count:>12}", fault.to_string())?;
+            writeln!(f, "{:<42} {count:>12}", value_name(*fault))?;
         }
         if let Some(took) = &self.handover_ms {
             writeln!(f, "{:<30} {took}", "failover after hang, p50")?;

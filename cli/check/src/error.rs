@@ -54,6 +54,12 @@ pub enum CheckError {
     Interrupted,
 }
 
+impl From<seriatim_client::Error> for CheckError {
+    fn from(error: seriatim_client::Error) -> CheckError {
+        CheckError::Connect(error.into())
+    }
+}
+
 /// Adds what was being done to an error of the operating system.
 pub fn doing(doing: &'static str) -> impl FnOnce(io::Error) -> CheckError {
     move |source| CheckError::Io { doing, source }

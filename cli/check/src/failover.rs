@@ -3,21 +3,20 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde::Serialize;
-use seriatim_client::{ClientOptions, Outcome as CommitOutcome};
+use seriatim_client::Outcome as CommitOutcome;
 
 use crate::error::CheckError;
 use crate::harness::args::value_name;
 use crate::harness::network::Direction;
-use crate::harness::report::{Durations, Violations, write_counts};
-use crate::harness::server::connect;
-use crate::harness::threads::{SetOnDrop, joined};
+use crate::harness::report::{Durations, write_counts};
+use crate::harness::threads::{alongside, lock};
 use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use crate::once;
 use seriatim_console::output::{Outcome, note};
@@ -85,65 +84,38 @@ struct Watch {
 /// Runs the check and prints its report.
 pub fn run(args: &FailoverArgs) -> Outcome {
     let requirements = Requirements { nodes: 3, cuts: args.ends.contains(&LeaderFault::Cut), ..Requirements::SERVER };
-    harness::run("failover", &args.harness, requirements, |harness, violations| check(args, harness, violations))
+    harness::run("failover", &args.harness, requirements, |harness| check(args, harness))
 }
 
-fn check(args: &FailoverArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
-    let client = |_| connect(harness.servers.addresses(), ClientOptions::default());
-    let clients = (0..CLIENTS).map(client).collect::<Result<Vec<_>, _>>()?;
+fn check(args: &FailoverArgs, harness: &Harness) -> Result<Results, CheckError> {
+    let clients = (0..CLIENTS).map(|_| harness.connect()).collect::<Result<Vec<_>, _>>()?;
     let watch = Mutex::new(Watch { since: Instant::now(), served: [None; CLIENTS as usize] });
-    let is_over = AtomicBool::new(false);
-    let mut results = Results::default();
-    let reported = thread::scope(|scope| {
-        let ends = SetOnDrop(&is_over);
-        let workers: Vec<_> = (0..)
-            .zip(&clients)
-            .map(|(number, client)| {
-                let (watch, is_over) = (&watch, &is_over);
-                scope.spawn(move || {
-                    let mut asked = Instant::now();
-                    once::work(client, number, |last| {
-                        if matches!(last, Some(CommitOutcome::Committed(_))) {
-                            let mut watch = lock(watch);
-                            if asked >= watch.since {
-                                watch.served[number as usize].get_or_insert_with(Instant::now);
-                            }
-                        }
-                        thread::sleep(PAUSE);
-                        asked = Instant::now();
-                        !is_over.load(Ordering::Relaxed)
-                    })
-                })
-            })
-            .collect();
-        let timed = time_all(args, harness, &watch, &mut results);
-        drop(ends);
-        let mut reported = Vec::new();
-        for worker in workers {
-            let (its, broken) = joined(worker);
-            reported.extend(its);
-            broken.into_iter().for_each(|text| violations.add(|| text));
-        }
-        timed.map(|()| reported)
-    })?;
-    results.commits = reported.len() as u64;
-    once::audit(&clients[0], &reported, violations)?;
+    let commit = |(number, client), is_over: &AtomicBool| {
+        let mut asked = Instant::now();
+        once::work(client, number, &harness.violations, |last| {
+            if matches!(last, Some(CommitOutcome::Committed(_))) {
+                let mut watch = lock(&watch);
+                if asked >= watch.since {
+                    watch.served[number as usize].get_or_insert_with(Instant::now);
+                }
+            }
+            thread::sleep(PAUSE);
+            asked = Instant::now();
+            !is_over.load(Ordering::Relaxed)
+        })
+    };
+    let (reported, mut results) = alongside((0..).zip(&clients), commit, || time_all(args, harness, &watch))?;
+    results.commits = once::audit(&clients[0], &reported.concat(), &harness.violations)?.len() as u64;
     for (fault, took) in results.unserved_ms.iter().filter(|_| !args.untimed) {
         if took.max > OUTAGE_MAX || (*fault == LeaderFault::Kill && took.p50 > KILLED_P50_MAX) {
-            violations.add(|| format!("{fault}: the outage exceeded its limit"));
+            harness.violations.add(format!("{}: the outage exceeded its limit", value_name(*fault)));
         }
     }
     Ok(results)
 }
 
-fn time_all(
-    args: &FailoverArgs,
-    harness: &Harness,
-    watch: &Mutex<Watch>,
-    results: &mut Results,
-) -> Result<(), CheckError> {
-    let mut random = fastrand::Rng::with_seed(harness.seed);
-    let mut chosen = Vec::new();
+fn time_all(args: &FailoverArgs, harness: &Harness, watch: &Mutex<Watch>) -> Result<Results, CheckError> {
+    let (mut random, mut results, mut chosen) = (harness.random(), Results::default(), Vec::new());
     for fault in &args.ends {
         let mut took = Vec::new();
         for _ in 0..args.rounds {
@@ -154,10 +126,10 @@ fn time_all(
             results.rounds += 1;
         }
         results.unserved_ms.insert(*fault, Durations::of(&mut took));
-        note!("{fault}: {}", results.unserved_ms[fault]);
+        note!("{}: {}", value_name(*fault), results.unserved_ms[fault]);
     }
     results.chosen_ms = Durations::of(&mut chosen);
-    Ok(())
+    Ok(results)
 }
 
 /// Runs one round. Returns the length of the outage for each client.
@@ -194,20 +166,10 @@ fn time(
     Ok(took)
 }
 
-fn lock(watch: &Mutex<Watch>) -> MutexGuard<'_, Watch> {
-    watch.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl fmt::Display for LeaderFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        value_name(self, f)
-    }
-}
-
 impl fmt::Display for Results {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (fault, took) in &self.unserved_ms {
-            writeln!(f, "{:<30} {took}", format!("outage after {fault}, p50"))?;
+            writeln!(f, "{:<30} {took}", format!("outage after {}, p50", value_name(*fault)))?;
         }
         if self.unserved_ms.contains_key(&LeaderFault::Kill) {
             writeln!(f, "{:<30} {}", "leader election, p50", self.chosen_ms)?;

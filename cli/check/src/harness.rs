@@ -7,10 +7,9 @@ pub mod calls;
 pub mod child_process;
 pub mod coordinator;
 pub mod network;
-pub mod process_stats;
 pub mod raw_connection;
 pub mod report;
-pub mod run_directory;
+pub mod run;
 pub mod server;
 pub mod servers;
 pub mod store_host;
@@ -18,24 +17,18 @@ pub mod stores;
 pub mod threads;
 
 use std::fmt::{self, Display};
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::ops::Deref;
 
 use serde::Serialize;
-use seriatim_kit::{TIMEOUT, poll};
-
-use self::args::{CommonArgs, InjectedBug};
-use self::report::{Violations, print_report, write_counts};
-use self::run_directory::RunDirectory;
-use self::server::StorageKind;
-use self::servers::{Servers, ServersSetup};
-use self::threads::interruption;
-use crate::error::CheckError;
+use seriatim_client::{Client, ClientOptions};
 use seriatim_console::output::Outcome;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
+use self::args::CommonArgs;
+use self::report::{Violations, verdict, write_counts};
+use self::run::{Run, run_and_print};
+pub use self::servers::Requirements;
+use self::servers::Servers;
+use crate::error::CheckError;
 
 /// Arguments of the checks that use [`run()`].
 #[derive(Clone, Debug, clap::Args)]
@@ -48,34 +41,11 @@ pub struct HarnessArgs {
     common: CommonArgs,
 }
 
-/// The servers that a check needs.
-#[derive(Clone, Copy, Debug)]
-pub struct Requirements {
-    pub storage: StorageKind,
-    /// Default for `--nodes`.
-    pub nodes: u8,
-    /// Whether members can be partitioned.
-    pub cuts: bool,
-    /// Whether disks can be made to hang.
-    pub hangs: bool,
-    /// Additional arguments for `seriatim serve`.
-    pub arguments: &'static [&'static str],
-}
-
-impl Requirements {
-    /// One server on disk.
-    pub const SERVER: Requirements =
-        Requirements { storage: StorageKind::Disk, nodes: 1, cuts: false, hangs: false, arguments: &[] };
-}
-
-/// The running servers and the context of a check.
+/// A run with its servers, and the violations that its threads have found.
 pub struct Harness {
+    run: Run,
     pub servers: Servers,
-    /// A directory for the check's files.
-    pub directory: PathBuf,
-    pub seed: u64,
-    pub bug: Option<InjectedBug>,
-    pub interrupted: Arc<AtomicBool>,
+    pub violations: Violations,
 }
 
 /// Results of the run. Field names are stable JSON keys.
@@ -95,47 +65,30 @@ pub fn run<F: Serialize + Display>(
     name: &str,
     args: &HarnessArgs,
     requirements: Requirements,
-    check: impl FnOnce(&Harness, &mut Violations) -> Result<F, CheckError>,
+    check: impl FnOnce(&Harness) -> Result<F, CheckError>,
 ) -> Outcome {
-    print_report(args.common.output, run_with_servers(name, args, requirements, check), |report| report.failed)
+    let with_servers = |run: &Run| {
+        let servers =
+            Servers::start(run, Requirements { nodes: args.nodes.unwrap_or(requirements.nodes), ..requirements })?;
+        let harness = Harness { run: run.clone(), servers, violations: Violations::default() };
+        let (results, violations) = (check(&harness)?, harness.violations);
+        Ok(Report { failed: violations.count() > 0, results, violations, seed: run.seed })
+    };
+    run_and_print(name, None, &args.common, with_servers, |report| report.failed)
 }
 
-fn run_with_servers<F>(
-    name: &str,
-    args: &HarnessArgs,
-    requirements: Requirements,
-    check: impl FnOnce(&Harness, &mut Violations) -> Result<F, CheckError>,
-) -> Result<Report<F>, CheckError> {
-    let (interrupted, seed) = (interruption()?, args.common.seed.announce());
-    let directory = RunDirectory::prepare(None, name)?;
-    let setup = ServersSetup {
-        nodes: args.nodes.unwrap_or(requirements.nodes),
-        storage: requirements.storage,
-        bug: args.common.inject_bug,
-        cuts: requirements.cuts,
-        hangs: requirements.hangs,
-        arguments: requirements.arguments,
-    };
-    let mut violations = Violations::default();
-    let result = Servers::start(directory.path(), &setup).and_then(|servers| {
-        let harness = Harness { servers, directory: directory.path().into(), seed, bug: setup.bug, interrupted };
-        check(&harness, &mut violations)
-    });
-    let failed = violations.count() > 0;
-    directory.keep_on_failure(&result, |_| failed, args.common.inject_bug.is_some());
-    result.map(|results| Report { failed, results, violations, seed })
+impl Deref for Harness {
+    type Target = Run;
+
+    fn deref(&self) -> &Run {
+        &self.run
+    }
 }
 
 impl Harness {
-    /// Fails after SIGINT or SIGTERM.
-    pub fn check_interrupted(&self) -> Result<(), CheckError> {
-        if self.interrupted.load(Ordering::Relaxed) { Err(CheckError::Interrupted) } else { Ok(()) }
-    }
-
-    /// Polls until `condition` holds. On timeout, fails with the message `on_timeout`.
-    pub fn wait_until(&self, on_timeout: &'static str, condition: impl Fn() -> bool) -> Result<(), CheckError> {
-        let probe = || if condition() { Some(Ok(())) } else { self.check_interrupted().err().map(Err) };
-        poll(TIMEOUT, POLL_INTERVAL, probe).unwrap_or(Err(CheckError::Inconclusive(on_timeout)))
+    /// A new client with the default options.
+    pub fn connect(&self) -> Result<Client, CheckError> {
+        server::connect(self.servers.addresses(), ClientOptions::default())
     }
 
     /// Kills the leader with SIGKILL and restarts it.
@@ -151,7 +104,7 @@ impl<F: Display> Display for Report<F> {
         let Report { failed, results, violations, seed } = self;
         write!(f, "{results}")?;
         write_counts(f, [("violations", violations.count())])?;
-        violations.examples.iter().try_for_each(|example| writeln!(f, "  {example}"))?;
-        write!(f, "{} (seed {seed})", if *failed { "FAILED" } else { "passed" })
+        violations.examples().iter().try_for_each(|example| writeln!(f, "  {example}"))?;
+        write!(f, "{} (seed {seed})", verdict(*failed))
     }
 }

@@ -8,13 +8,12 @@
 use std::fmt;
 
 use serde::Serialize;
-use seriatim_client::{Answer, BulkConnection, Client, ClientOptions, Error};
+use seriatim_client::{Answer, BulkConnection, Client, Error};
 use seriatim_core::{BeginOptions, ChangeSet, CommitError, WritePointer};
 
 use crate::error::CheckError;
 use crate::harness::calls::{next_begun, pointers};
 use crate::harness::report::{Violations, write_counts};
-use crate::harness::server::connect;
 use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use seriatim_console::output::Outcome;
 
@@ -51,26 +50,25 @@ struct Results {
 
 /// Runs the check and prints its report.
 pub fn run(args: &HeldArgs) -> Outcome {
-    harness::run("held", &args.harness, Requirements::SERVER, |harness, violations| check(args, harness, violations))
+    harness::run("held", &args.harness, Requirements::SERVER, |harness| check(args, harness))
 }
 
-fn check(args: &HeldArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
-    let lost = |error: Error| CheckError::Connect(error.into());
-    let client = connect(harness.servers.addresses(), ClientOptions::default())?;
-    let mut others = client.bulk_connection().map_err(lost)?;
+fn check(args: &HeldArgs, harness: &Harness) -> Result<Results, CheckError> {
+    let client = harness.connect()?;
+    let mut others = client.bulk_connection()?;
     let mut results = Results::default();
     // Detached transactions survive the loss of their connection.
     let options = BeginOptions { timeout_ms: Some(HELD_MS), detached: true, ..BeginOptions::default() };
     others.session().begin(options, 4);
-    let held: Vec<_> = pointers(&next_begun(&mut others, options, 4).map_err(lost)?).collect();
+    let held: Vec<_> = pointers(&next_begun(&mut others, options, 4)?).collect();
     while results.commits < args.thousands * BATCH {
         harness.check_interrupted()?;
-        commit_batch(&mut others, results.commits, args.writes).map_err(lost)?;
+        commit_batch(&mut others, results.commits, args.writes)?;
         results.commits += BATCH;
     }
-    commit_pair(&client, &held[..2], "before the kill", &mut results, violations)?;
+    commit_pair(&client, &held[..2], "before the kill", &mut results, &harness.violations)?;
     harness.kill_and_restart()?;
-    commit_pair(&client, &held[2..], "after the kill", &mut results, violations)?;
+    commit_pair(&client, &held[2..], "after the kill", &mut results, &harness.violations)?;
     Ok(results)
 }
 
@@ -80,25 +78,24 @@ fn commit_pair(
     pair: &[WritePointer],
     when: &str,
     results: &mut Results,
-    violations: &mut Violations,
+    violations: &Violations,
 ) -> Result<(), CheckError> {
     let (touched, untouched) = (pair[0], pair[1]);
     match client.commit(touched, &ChangeSet::of_writes([TOUCHED])) {
         Ok(csn) => {
-            violations.add(|| format!("{touched}, committed {when} as number {csn}, overwrites a concurrent commit"))
+            violations.add(format!("{touched}, committed {when} as number {csn}, overwrites a concurrent commit"))
         }
         Err(Error::Commit(CommitError::Conflict { .. } | CommitError::TooOld { .. })) => results.touched_refused += 1,
-        Err(error) => return Err(CheckError::Connect(error.into())),
+        Err(error) => return Err(error.into()),
     }
     match client.commit(untouched, &ChangeSet::of_writes([when.as_bytes()])) {
         Ok(_) => results.untouched_committed += 1,
         Err(Error::Commit(CommitError::TooOld { .. })) => {}
         Err(Error::Commit(CommitError::Conflict { .. })) => {
-            violations.add(|| {
-                format!("{untouched}, committed {when}, was refused for a key that no other transaction wrote")
-            });
+            violations
+                .add(format!("{untouched}, committed {when}, was refused for a key that no other transaction wrote"));
         }
-        Err(error) => return Err(CheckError::Connect(error.into())),
+        Err(error) => return Err(error.into()),
     }
     Ok(())
 }

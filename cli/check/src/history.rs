@@ -3,11 +3,12 @@
 use std::fs::File;
 use std::io::{self, BufReader, IsTerminal, Read};
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
-use seriatim_history::{History, ReadError};
+use seriatim_history::History;
 
-use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, note};
+use seriatim_console::output::{Outcome, OutputArgs, chain, escape, note};
+
+use crate::harness::report::print_report;
 
 /// Rows between progress messages.
 const PROGRESS_ROWS: u64 = 1_000_000;
@@ -25,42 +26,21 @@ pub struct HistoryArgs {
     output: OutputArgs,
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("cannot read the history {}", file.display())]
-struct HistoryError {
-    file: PathBuf,
-    source: ReadError,
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("cannot open {}", file.display())]
-struct OpenError {
-    file: PathBuf,
-    source: io::Error,
-}
-
-/// An empty history would pass, although its recorder has most likely failed.
-#[derive(Debug, thiserror::Error)]
-#[error("the history {} has no transactions: there is nothing to check", file.display())]
-struct EmptyError {
-    file: PathBuf,
-}
-
 /// Checks the history and prints the report.
 pub fn run(args: &HistoryArgs) -> Outcome {
+    let file = args.file.display();
     let input: Box<dyn Read> = if args.file == Path::new("-") {
         Box::new(io::stdin().lock())
     } else {
-        Box::new(File::open(&args.file).map_err(|source| OpenError { file: args.file.clone(), source })?)
+        Box::new(File::open(&args.file).map_err(|error| format!("cannot open {file}: {error}"))?)
     };
     let history = History::read(BufReader::with_capacity(1 << 20, input), say_progress)
-        .map_err(|source| escape(&chain(&HistoryError { file: args.file.clone(), source })).into_owned())?;
+        .map_err(|error| escape(&format!("cannot read the history {file}: {}", chain(&error))).into_owned())?;
     if history.is_empty() {
-        return Err(EmptyError { file: args.file.clone() }.into());
+        // It would pass, although its recorder has most likely failed.
+        return Err(format!("the history {file} has no transactions: there is nothing to check").into());
     }
-    let report = history.check(args.examples);
-    args.output.print(&report, |report, out| writeln!(out, "{report}"))?;
-    Ok(if report.failed { ExitCode::from(EXIT_FAILED) } else { ExitCode::SUCCESS })
+    print_report(args.output, Ok(history.check(args.examples)), |report| report.failed)
 }
 
 fn say_progress(rows: u64) {

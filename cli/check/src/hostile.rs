@@ -15,21 +15,18 @@ mod stop;
 mod unauthenticated;
 mod well_behaved;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use clap::ValueEnum;
 use serde::Serialize;
 
 use self::report::{Findings, Report, Verdict};
-use crate::error::{CheckError, doing};
-use crate::harness::args::SeedArgs;
+use crate::error::CheckError;
+use crate::harness::args::{CommonArgs, SeedArgs, value_name};
 use crate::harness::report::EXIT_INTERRUPTED;
-use crate::harness::run_directory::RunDirectory;
-use crate::harness::threads::{interruption, joined};
+use crate::harness::run::{Run, in_directory};
+use crate::harness::threads::alongside;
 use seriatim_console::open_files::raise_limit;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, note};
 
@@ -115,33 +112,24 @@ impl HostileArgs {
 
 /// The inputs of a scenario.
 struct Context<'a> {
-    /// An empty directory.
-    directory: PathBuf,
+    /// With an empty directory.
+    run: Run,
     args: &'a HostileArgs,
-    seed: u64,
-    interrupted: &'a AtomicBool,
 }
 
-impl Context<'_> {
-    fn check_interrupted(&self) -> Result<(), CheckError> {
-        if self.interrupted.load(Ordering::SeqCst) { Err(CheckError::Interrupted) } else { Ok(()) }
-    }
+impl std::ops::Deref for Context<'_> {
+    type Target = Run;
 
-    /// Sleeps for `time`; fails early if interrupted.
-    fn wait(&self, time: Duration) -> Result<(), CheckError> {
-        let until = Instant::now() + time;
-        while let Some(left) = until.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
-            self.check_interrupted()?;
-            thread::sleep(left.min(Duration::from_millis(50)));
-        }
-        self.check_interrupted()
+    fn deref(&self) -> &Run {
+        &self.run
     }
 }
 
 /// Runs the check and prints its report.
 pub fn run(args: &HostileArgs) -> Outcome {
     raise_limit();
-    match check(args) {
+    let common = CommonArgs { inject_bug: None, seed: args.seed, output: args.output };
+    match in_directory("hostile", None, &common, |run| check(args, run), |report| report.failed) {
         Ok(report) => {
             args.output.print(&report, |report, out| writeln!(out, "{report}"))?;
             Ok(match (report.failed, report.could_not && !args.only.is_empty()) {
@@ -155,29 +143,17 @@ pub fn run(args: &HostileArgs) -> Outcome {
     }
 }
 
-fn check(args: &HostileArgs) -> Result<Report, CheckError> {
-    let (interrupted, seed) = (interruption()?, args.seed.announce());
-    let directory = RunDirectory::prepare(None, "hostile")?;
+fn check(args: &HostileArgs, run: &Run) -> Result<Report, CheckError> {
     let sized = args.sized();
-    let run = |scenario: Scenario| {
-        let name = scenario.to_possible_value().expect("no value is skipped").get_name().to_owned();
-        let context = Context { directory: directory.path().join(name), args: &sized, seed, interrupted: &interrupted };
-        run_scenario(scenario, &context)
-    };
+    let run_one = |scenario| run_scenario(scenario, &Context { run: run.part(&value_name(scenario))?, args: &sized });
     let all =
         || Scenario::value_variants().iter().copied().filter(|scenario| !args.quick || !scenario.takes_a_minute());
     let scenarios: Vec<Scenario> = if args.only.is_empty() { all().collect() } else { args.only.clone() };
     // Scenarios that mostly wait run concurrently with the rest.
     let (aside, in_turn): (Vec<_>, Vec<_>) = scenarios.into_iter().partition(|scenario| scenario.takes_a_minute());
-    let verdicts = thread::scope(|scope| {
-        let aside: Vec<_> = aside.into_iter().map(|scenario| scope.spawn(move || run(scenario))).collect();
-        let mut verdicts: Vec<_> = in_turn.into_iter().map(run).collect();
-        verdicts.extend(aside.into_iter().map(joined));
-        verdicts.into_iter().collect::<Result<Vec<_>, _>>()
-    });
-    let report = verdicts.map(|verdicts| Report::new(seed, verdicts));
-    directory.keep_on_failure(&report, |report| report.failed, false);
-    report
+    let run_in_turn = || in_turn.into_iter().map(run_one).collect::<Result<Vec<_>, _>>();
+    let (aside, in_turn) = alongside(aside, |scenario, _| run_one(scenario), run_in_turn)?;
+    Ok(Report::new(run.seed, in_turn.into_iter().map(Ok).chain(aside).collect::<Result<_, _>>()?))
 }
 
 impl Scenario {
@@ -189,7 +165,6 @@ impl Scenario {
 /// Runs one scenario. An error becomes its verdict, so that the other scenarios still run.
 fn run_scenario(scenario: Scenario, context: &Context<'_>) -> Result<Verdict, CheckError> {
     context.check_interrupted()?;
-    std::fs::create_dir(&context.directory).map_err(doing("create a directory"))?;
     let (mut findings, started) = (Findings::new(context.args.untimed), Instant::now());
     let result = match scenario {
         Scenario::Malformed => malformed::run(context, &mut findings),

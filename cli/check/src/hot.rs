@@ -20,7 +20,6 @@ use serde::Serialize;
 use seriatim_kv::{Durability, FjallStore, MemoryStore, Store, StoreError};
 
 use crate::error::CheckError;
-use crate::harness::report::Violations;
 use crate::harness::stores::{Postgres, redis_failed, redis_store, start_redis};
 use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use seriatim_console::output::Outcome;
@@ -75,27 +74,19 @@ struct Results {
 /// Runs the check and prints its report.
 pub fn run(args: &HotArgs) -> Outcome {
     let requirements = Requirements { arguments: SERVER_FLAGS, ..Requirements::SERVER };
-    harness::run("hot", &args.harness, requirements, |harness, violations| {
+    harness::run("hot", &args.harness, requirements, |harness| {
         let directory = harness.directory.join("store");
         match args.store {
-            StoreKind::Memory => check(args, harness, Ok(MemoryStore::new()), None, violations),
+            StoreKind::Memory => check(args, harness, Ok(MemoryStore::new()), None),
             // It lives as long as the check, so it need not sync.
-            StoreKind::Fjall => {
-                check(args, harness, FjallStore::open(directory, Durability::Process), None, violations)
-            }
+            StoreKind::Fjall => check(args, harness, FjallStore::open(directory, Durability::Process), None),
             StoreKind::Redis => {
                 let mut server = start_redis(&directory)?;
-                check(
-                    args,
-                    harness,
-                    redis_store(&server),
-                    Some(&mut || server.restart().map_err(redis_failed)),
-                    violations,
-                )
+                check(args, harness, redis_store(&server), Some(&mut || server.restart().map_err(redis_failed)))
             }
             StoreKind::Postgres => {
                 let server = Postgres::start(&harness.directory.join("postgres.log"))?;
-                check(args, harness, server.store(), Some(&mut || server.restart()), violations)
+                check(args, harness, server.store(), Some(&mut || server.restart()))
             }
         }
     })
@@ -106,12 +97,11 @@ fn check<S: Store>(
     harness: &Harness,
     store: Result<S, StoreError>,
     restart_store: Option<Restart<'_>>,
-    violations: &mut Violations,
 ) -> Result<Results, CheckError> {
     let store =
         Arc::new(store.map_err(|error| CheckError::Database { doing: "open the store", source: error.into() })?);
-    let counters = counters::check(args, harness, &store, restart_store, violations)?;
-    Ok(Results { counters, queue: queue::check(harness, store, violations)? })
+    let counters = counters::check(args, harness, &store, restart_store)?;
+    Ok(Results { counters, queue: queue::check(harness, store)? })
 }
 
 impl fmt::Display for Results {

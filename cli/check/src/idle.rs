@@ -4,21 +4,18 @@
 //! without and with the idle connections, because machine speed drifts; the limit applies to the median of the rounds.
 
 use std::fmt;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use serde::Serialize;
 use seriatim_client::Address;
-use seriatim_kit::resident_bytes;
 use seriatim_perf::{Load, drive_server};
 
 use crate::error::{CheckError, doing};
-use crate::harness::process_stats::{cpu_share, median};
 use crate::harness::raw_connection;
-use crate::harness::report::EXIT_USAGE;
+use crate::harness::report::{median, print_report, usage_error, verdict};
 use crate::harness::server::{Server, ServerSetup};
 use seriatim_console::open_files::raise_limit;
-use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, note};
+use seriatim_console::output::{Outcome, OutputArgs};
 
 /// Limit for server memory per idle connection.
 const BYTES_MAX: f64 = 4096.0;
@@ -72,21 +69,16 @@ pub fn run(args: &IdleArgs) -> Outcome {
     let wanted = u64::from(args.connections) + OTHERS;
     let limit = raise_limit();
     if limit < wanted {
-        note!(
-            "seriatim: the check needs {wanted} open files but the limit is {limit}; raise the hard limit (ulimit -Hn {wanted})"
-        );
-        return Ok(ExitCode::from(EXIT_USAGE));
+        let why = format!("the check needs {wanted} open files but the limit is {limit}");
+        return usage_error(&format!("{why}; raise the hard limit (ulimit -Hn {wanted})"));
     }
-    let report = check(args)?;
-    args.output.print(&report, |report, out| writeln!(out, "{report}"))?;
-    Ok(if report.failed { ExitCode::from(EXIT_FAILED) } else { ExitCode::SUCCESS })
+    print_report(args.output, check(args), |report| report.failed)
 }
 
 fn check(args: &IdleArgs) -> Result<Report, CheckError> {
     let directory = tempfile::Builder::new().prefix("seriatim-idle-").tempdir();
     let directory = directory.map_err(doing("create a temporary directory"))?;
     let server = Server::start(ServerSetup::within(directory.path()))?;
-    let pid = server.process_id().ok_or(CheckError::ServerGone)?;
     let side = Duration::from_secs(args.secs) / (2 * args.rounds);
     let work = |seed| p99_us(server.address(), args.busy, side, seed);
     // Bring the server's memory to its steady state.
@@ -97,12 +89,12 @@ fn check(args: &IdleArgs) -> Result<Report, CheckError> {
     for round in 0..args.rounds {
         let seed = u64::from(round) + 1;
         let without = work(seed)?;
-        let before = resident_bytes(pid).map_err(doing("read the server's memory usage"))?;
+        let before = server.resident_bytes()?;
         let idle =
             raw_connection::connect(server.address(), args.connections).map_err(doing("open the idle connections"))?;
         // During this wait the server also frees the handshake buffers.
-        let share = cpu_share(pid, QUIET).map_err(doing("read the server's CPU time"))?;
-        let after = resident_bytes(pid).map_err(doing("read the server's memory usage"))?;
+        let share = server.cpu_share(QUIET)?;
+        let after = server.resident_bytes()?;
         let with = work(seed)?;
         drop(idle);
         alone.push(without);
@@ -143,6 +135,6 @@ impl fmt::Display for Report {
             f,
             "  with idle connections        {p99_us_beside:>10.0} us, {slower:.2} times, {SLOWER_MAX} at most"
         )?;
-        write!(f, "{}", if *failed { "FAILED" } else { "passed" })
+        write!(f, "{}", verdict(*failed))
     }
 }

@@ -14,16 +14,14 @@ mod ledger;
 pub(super) mod load;
 mod report;
 
-use std::collections::HashMap;
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::path::PathBuf;
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use seriatim_client::{Client, ClientOptions, Error};
-use seriatim_core::{CommitNumber, Status, WritePointer};
+use seriatim_core::{Status, WritePointer};
 use seriatim_wire::ErrorCode;
 
 use self::full_disk::FullDisk;
@@ -33,19 +31,19 @@ use self::report::Report;
 use crate::error::{CheckError, doing};
 use crate::harness::args::CommonArgs;
 use crate::harness::child_process::{Denied, Restrictions};
-use crate::harness::report::{EXIT_USAGE, print_report};
-use crate::harness::run_directory::RunDirectory;
+use crate::harness::report::{Durations, usage_error};
+use crate::harness::run::{Run, run_and_print};
 use crate::harness::server::{Server, ServerSetup, StorageKind};
-use crate::harness::threads::interruption;
-use seriatim_console::output::{Outcome, note};
+use seriatim_console::output::Outcome;
 
 /// Timeout of a status request.
 const ASK_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout for the server to react to a full or freed disk; it first uses up its reserve.
+/// Timeout for the server to react to a freed disk.
 const FULL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Number of commits that show that the server has resumed.
 const RESUMED: u64 = 100;
+const NOT_REFUSED: &str = "no request was refused on a full disk";
 /// Starts without a free byte, in each cycle.
 const STARTS_WHEN_FULL: u32 = 4;
 
@@ -94,114 +92,73 @@ pub struct KillsArgs {
 /// Runs the check and prints its report.
 pub fn run(args: &KillsArgs) -> Outcome {
     if args.storage == StorageKind::Memory {
-        note!("seriatim: --storage memory loses all data when the server is killed; use --storage disk or lossy");
-        return Ok(ExitCode::from(EXIT_USAGE));
+        return usage_error("--storage memory loses all data when the server is killed; use --storage disk or lossy");
     }
+    let data = args.data.as_ref().map(std::path::absolute).transpose().map_err(doing("find the directory"))?;
+    if let Some(data) = data.as_ref().filter(|data| data.read_dir().is_ok_and(|mut entries| entries.next().is_some())) {
+        return Err(CheckError::DirectoryInUse(data.clone()).into());
+    }
+    let data = |run: &Run| data.unwrap_or_else(|| run.directory.join("data"));
+    let common = &args.common;
     match args.embedded {
-        true => print_report(args.common.output, check(args, embedded::cycles, |report| report.failed), |report| {
-            report.failed
-        }),
-        false => print_report(args.common.output, check(args, cycles, |report| report.failed), |report| report.failed),
+        true => {
+            run_and_print("kills", None, common, |run| embedded::cycles(args, run, data(run)), |report| report.failed)
+        }
+        false => run_and_print("kills", None, common, |run| cycles(args, run, data(run)), |report| report.failed),
     }
 }
 
-fn check<R>(
-    args: &KillsArgs,
-    cycles: impl FnOnce(&KillsArgs, u64, &Path, PathBuf, &AtomicBool) -> Result<R, CheckError>,
-    has_failed: fn(&R) -> bool,
-) -> Result<R, CheckError> {
-    let interrupted = interruption()?;
-    let seed = args.common.seed.announce();
-    let directory = RunDirectory::prepare(None, "kills")?;
-    let data = match &args.data {
-        Some(data) => std::path::absolute(data).map_err(doing("find the directory"))?,
-        None => directory.path().join("data"),
-    };
-    if std::fs::read_dir(&data).is_ok_and(|mut entries| entries.next().is_some()) {
-        return Err(CheckError::DirectoryInUse(data));
-    }
-    let result = cycles(args, seed, directory.path(), data, &interrupted);
-    directory.keep_on_failure(&result, has_failed, args.common.inject_bug.is_some());
-    result
-}
-
-fn cycles(
-    args: &KillsArgs,
-    seed: u64,
-    directory: &Path,
-    data: PathBuf,
-    interrupted: &AtomicBool,
-) -> Result<Report, CheckError> {
-    let mut random = fastrand::Rng::with_seed(seed);
-    let mut ledger = Ledger::default();
-    let mut report = Report::new(seed);
+fn cycles(args: &KillsArgs, run: &Run, data: PathBuf) -> Result<Report, CheckError> {
+    let (mut random, mut ledger) = (run.random(), Ledger::default());
+    let (mut recoveries, mut resumes) = (Vec::new(), Vec::new());
     let mut full_disk = args.fill.then(|| FullDisk::beside(&data, args.snapshot.clone())).transpose()?;
     let server = Server::start(ServerSetup {
         data,
         storage: args.storage,
-        bug: args.common.inject_bug,
-        restrictions: Restrictions { denied: args.deny, ..Restrictions::default() },
-        ..ServerSetup::within(directory)
+        bug: run.bug,
+        restrictions: Restrictions { deny: args.deny, ..Restrictions::default() },
+        ..ServerSetup::within(&run.directory)
     })?;
     for _ in 0..args.cycles {
-        if interrupted.load(Ordering::SeqCst) {
-            return Err(CheckError::Interrupted);
-        }
+        run.check_interrupted()?;
         let uptime = Duration::from_millis(random.u64(args.load_ms / 10..=args.load_ms));
         let seen = load::run(server.address(), args.threads, |progress| {
             thread::sleep(uptime);
-            let filled = full_disk.as_mut().map_or(Ok(()), |disk| run_full(disk, &server, progress, &mut report));
-            power(args, "off")?;
-            server.kill();
-            filled
+            if let Some(disk) = &mut full_disk {
+                resumes.push(run_full(run, disk, &server, progress)?);
+            }
+            power(args, "off").inspect(|()| server.kill())
         })?;
         power(args, "on")?;
-        let mut cycle = ledger.add_cycle(seen);
+        ledger.add_cycle(&seen);
         for _ in 0..if args.fill { STARTS_WHEN_FULL } else { 1 } {
             server.kill();
             let killed = Instant::now();
             server.restart()?;
-            report.recovered(killed.elapsed());
+            recoveries.push(killed.elapsed());
         }
-        report.cycles += 1;
         let client = connect(server.address())?;
-        verify(&client, &mut cycle.committed, &mut report)?;
+        ledger.verify(&seen.committed, |tx| client.status(tx))?;
         if let Some(disk) = &mut full_disk {
             disk.free()?;
         }
-        for tx in cycle.refused {
-            if let Status::Committed(csn) = settle(&client, tx)? {
-                report.refused_but_committed(tx, csn);
-            }
-        }
-        for tx in cycle.in_doubt {
-            match settle(&client, tx)? {
-                Status::Committed(csn) => {
-                    report.doubtful_committed += 1;
-                    ledger.committed(tx, csn);
-                }
-                _ => report.doubtful_undone += 1,
-            }
-        }
+        ledger.settle(&seen, |tx| settle(&client, tx))?;
     }
-    // Verify once more all commits whose outcomes the server must still retain.
     let client = connect(server.address())?;
-    verify(&client, &mut ledger.remembered(), &mut report)?;
-    server.end();
-    report.finish(&ledger);
-    if report.acknowledged == 0 {
-        return Err(CheckError::Inconclusive("no commit was acknowledged"));
-    }
-    Ok(report)
+    ledger.verify(&ledger.remembered(), |tx| client.status(tx))?;
+    let (recovery_ms, resume_ms) = (Durations::of(&mut recoveries), Durations::of(&mut resumes));
+    let report = Report { recovery_ms, resume_ms, was_filled: args.fill, seed: run.seed, ..ledger.into_report() };
+    if report.acknowledged == 0 { Err(CheckError::Inconclusive("no commit was acknowledged")) } else { Ok(report) }
 }
 
 fn connect(address: &str) -> Result<Client, CheckError> {
     let options = ClientOptions { request_timeout: ASK_TIMEOUT, label: "kills".into(), ..ClientOptions::default() };
-    Client::connect(address, options).map_err(|error| CheckError::Connect(error.into()))
+    Ok(Client::connect(address, options)?)
 }
 
-/// Fills the disk until requests are refused, frees it until commits resume, and fills it again.
-fn run_full(disk: &mut FullDisk, server: &Server, progress: &Progress, report: &mut Report) -> Result<(), CheckError> {
+/// Fills the disk until requests are refused, frees it until commits resume, and fills it again. Returns how long commits
+/// took to resume.
+fn run_full(run: &Run, disk: &mut FullDisk, server: &Server, progress: &Progress) -> Result<Duration, CheckError> {
     // The load may have nothing but commits that wait for space, so another client asks as well.
     let client = connect(server.address())?;
     let refuses =
@@ -210,18 +167,16 @@ fn run_full(disk: &mut FullDisk, server: &Server, progress: &Progress, report: &
     disk.fill()?;
     let refused = progress.disk_full();
     progress.set_heavy(true);
-    wait_for(
-        || progress.disk_full() > refused || (has_snapshots && refuses()),
-        "no request was refused on a full disk",
-    )?;
+    run.wait_until(NOT_REFUSED, || progress.disk_full() > refused || (has_snapshots && refuses()))?;
     progress.set_heavy(false);
     disk.free()?;
     let freed = Instant::now();
     let acknowledged = progress.acknowledged();
-    wait_for(|| progress.acknowledged() > acknowledged + RESUMED, "commits did not resume after disk space was freed")?;
-    report.resumed(freed.elapsed());
+    let has_resumed = || progress.acknowledged() > acknowledged + RESUMED;
+    run.wait_until("commits did not resume after disk space was freed", has_resumed)?;
+    let took = freed.elapsed();
     if !has_snapshots {
-        return disk.fill();
+        return disk.fill().map(|()| took);
     }
     // The first fill also took the reserve that the server released. This one must not: a start has to write, and with shared
     // blocks that needs space.
@@ -229,16 +184,11 @@ fn run_full(disk: &mut FullDisk, server: &Server, progress: &Progress, report: &
     disk.fill()?;
     let refused = progress.disk_full();
     server.signal(Signal::CONT)?;
-    wait_for(|| progress.disk_full() > refused || refuses(), "no request was refused on a full disk")
-}
-
-fn wait_for(condition: impl Fn() -> bool, on_timeout: &'static str) -> Result<(), CheckError> {
-    seriatim_kit::poll(FULL_TIMEOUT, POLL_INTERVAL, || condition().then_some(()))
-        .ok_or(CheckError::Inconclusive(on_timeout))
+    run.wait_until(NOT_REFUSED, || progress.disk_full() > refused || refuses()).map(|()| took)
 }
 
 /// Returns the outcome of a transaction, ending it first if it is open.
-fn settle(client: &Client, tx: WritePointer) -> Result<Status, CheckError> {
+fn settle(client: &Client, tx: WritePointer) -> Result<Status, Error> {
     // The server notices freed disk space only at its next probe.
     let give_up = Instant::now() + FULL_TIMEOUT;
     loop {
@@ -246,25 +196,9 @@ fn settle(client: &Client, tx: WritePointer) -> Result<Status, CheckError> {
             Err(Error::Server(error)) if error.code == ErrorCode::DiskFull && Instant::now() < give_up => {
                 thread::sleep(POLL_INTERVAL);
             }
-            settled => return settled.map_err(|error| CheckError::Connect(error.into())),
+            settled => return settled,
         }
     }
-}
-
-/// Verifies the status of acknowledged commits.
-fn verify(
-    client: &Client,
-    committed: &mut HashMap<WritePointer, CommitNumber>,
-    report: &mut Report,
-) -> Result<(), CheckError> {
-    for (tx, csn) in committed.drain() {
-        let status = client.status(tx).map_err(|error| CheckError::Connect(error.into()))?;
-        report.asked += 1;
-        if status != Status::Committed(csn) {
-            report.lost(tx, csn, status);
-        }
-    }
-    Ok(())
 }
 
 /// Runs the `--power` command, if there is one.

@@ -27,8 +27,6 @@ mod shards;
 mod storm;
 pub mod workload;
 
-use std::process::ExitCode;
-
 use self::harness::{child_process, store_host};
 use self::workload::WorkloadCommand;
 use seriatim_console::output::Outcome;
@@ -107,7 +105,7 @@ pub enum CheckCommand {
     History(history::HistoryArgs),
     /// Run a client process of `check bank`
     #[command(hide = true)]
-    BankClient(bank::BankClientArgs),
+    BankClient(bank::client::BankClientArgs),
     /// Run a client process of `check anomalies`
     #[command(hide = true)]
     AnomaliesClient(clients::ClientArgs),
@@ -146,10 +144,10 @@ pub fn run(command: &CheckCommand) -> Outcome {
         CheckCommand::ShardsClient(args) => shards::run_client(args),
         CheckCommand::Workload(command) => workload::run(command),
         CheckCommand::History(args) => history::run(args),
-        CheckCommand::BankClient(args) => bank::run_client(args),
-        CheckCommand::AnomaliesClient(args) => anomalies::run_client(args),
-        CheckCommand::StoreHost(args) => store_host::run(args).map(|()| ExitCode::SUCCESS),
-        CheckCommand::Child(args) => Err(child_process::exec_child(args).into()),
+        CheckCommand::BankClient(args) => bank::client::run(args),
+        CheckCommand::AnomaliesClient(args) => anomalies::work::run(args),
+        CheckCommand::StoreHost(args) => store_host::run(args),
+        CheckCommand::Child(args) => child_process::exec_child(args),
     }
 }
 

@@ -18,7 +18,7 @@ use self::bank::{Bank, Site};
 use self::operator::Operator;
 use crate::error::CheckError;
 use crate::harness::args::{InjectedBug, value_name};
-use crate::harness::report::{Violations, write_counts};
+use crate::harness::report::write_counts;
 use crate::harness::stores::start_redis;
 use crate::harness::threads::SetOnDrop;
 use crate::harness::{self, Harness, HarnessArgs, Requirements};
@@ -60,12 +60,6 @@ enum Mistake {
     WrongTableKind,
 }
 
-impl fmt::Display for Mistake {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        value_name(self, f)
-    }
-}
-
 /// Results of the run. Field names are stable JSON keys.
 #[derive(Default, Serialize)]
 struct Results {
@@ -86,10 +80,10 @@ struct Trials {
 /// Runs the check and prints its report.
 pub fn run(args: &MistakesArgs) -> Outcome {
     let requirements = Requirements { arguments: SERVER_FLAGS, ..Requirements::SERVER };
-    harness::run("mistakes", &args.harness, requirements, |harness, violations| check(args, harness, violations))
+    harness::run("mistakes", &args.harness, requirements, |harness| check(args, harness))
 }
 
-fn check(args: &MistakesArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
+fn check(args: &MistakesArgs, harness: &Harness) -> Result<Results, CheckError> {
     if harness.servers.all().len() > 1 {
         return Err(CheckError::Impossible("this check needs a standalone server"));
     }
@@ -98,20 +92,23 @@ fn check(args: &MistakesArgs, harness: &Harness, violations: &mut Violations) ->
     }
     let stores = (0..3).map(|number| start_redis(&harness.directory.join(format!("redis-{number}"))));
     let stores = stores.collect::<Result<Vec<_>, _>>()?;
-    let (bank, shop) = (Bank::open(Site::of(harness, &stores, 0))?, Bank::open(Site::of(harness, &stores[..1], 2))?);
+    let (bank, shop) = (
+        Bank::open(&harness.violations, Site::of(harness, &stores, 0))?,
+        Bank::open(&harness.violations, Site::of(harness, &stores[..1], 2))?,
+    );
     let (mut results, stop) = (Results::default(), AtomicBool::new(false));
     let mut operator = Operator::new(harness, &stores, &bank, &shop);
     let made = thread::scope(|scope| {
         let _stop = SetOnDrop(&stop);
         bank.start_load(scope, &stop);
         scope.spawn(|| shop.clean_until(&stop));
-        let mut random = fastrand::Rng::with_seed(harness.seed);
+        let mut random = harness.random();
         let mut mistakes = if args.only.is_empty() { Mistake::value_variants().to_vec() } else { args.only.clone() };
         for _ in 0..args.rounds {
             random.shuffle(&mut mistakes);
             for mistake in &mistakes {
-                operator.make(*mistake, results.mistakes.entry(mistake.to_string()).or_default())?;
-                if bank.has_findings() || shop.has_findings() {
+                operator.make(*mistake, results.mistakes.entry(value_name(*mistake)).or_default())?;
+                if harness.violations.count() > 0 {
                     return Ok(());
                 }
                 bank.wait_for_recovery(harness)?;
@@ -119,12 +116,9 @@ fn check(args: &MistakesArgs, harness: &Harness, violations: &mut Violations) ->
         }
         Ok(())
     });
-    for finding in bank.take_findings().into_iter().chain(shop.take_findings()) {
-        violations.add(|| finding);
-    }
     (results.transfers, results.audits, results.refusals) = bank.counts();
     // A wrong value can keep the run from going on.
-    if violations.count() > 0 { Ok(results) } else { made.map(|()| results) }
+    if harness.violations.count() > 0 { Ok(results) } else { made.map(|()| results) }
 }
 
 impl fmt::Display for Results {

@@ -12,20 +12,19 @@ mod proxy;
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde::Serialize;
 use seriatim_client::{Client, ClientOptions, Outcome as CommitOutcome};
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Status, WritePointer};
 
-use self::proxy::{FaultRates, Proxy};
+use self::proxy::{Counts, FaultRates, Proxy};
 use crate::error::{CheckError, doing};
 use crate::harness::calls::protocol_violation;
 use crate::harness::report::{Violations, write_counts};
 use crate::harness::server::connect;
-use crate::harness::threads::joined;
+use crate::harness::threads::alongside;
 use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use seriatim_console::output::Outcome;
 
@@ -72,10 +71,8 @@ struct Results {
     /// In-doubt commits that had committed.
     unknown_committed: u64,
     kills: u64,
-    replies: u64,
-    replies_lost: u64,
-    requests: u64,
-    requests_repeated: u64,
+    #[serde(flatten)]
+    frames: Counts,
 }
 
 /// A transaction and the outcome reported to its client.
@@ -83,26 +80,24 @@ pub type Ended = (WritePointer, CommitOutcome);
 
 /// Runs the check and prints its report.
 pub fn run(args: &OnceArgs) -> Outcome {
-    harness::run("once", &args.harness, Requirements::SERVER, |harness, violations| check(args, harness, violations))
+    harness::run("once", &args.harness, Requirements::SERVER, |harness| check(args, harness))
 }
 
-fn check(args: &OnceArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
+fn check(args: &OnceArgs, harness: &Harness) -> Result<Results, CheckError> {
     let rates =
         FaultRates { reply_lost: f64::from(args.lost) / 100.0, request_repeated: f64::from(args.repeated) / 100.0 };
     let proxy = Proxy::start(harness.servers.addresses(), rates, harness.seed).map_err(doing("start the proxy"))?;
-    let reported = commit_all(args, harness, &proxy.address(), violations)?;
+    let reported = commit_all(args, harness, &proxy.address())?;
 
-    let client = connect(harness.servers.addresses(), ClientOptions::default())?;
-    let ended = audit(&client, &reported, violations)?;
+    let client = harness.connect()?;
+    let ended = audit(&client, &reported, &harness.violations)?;
     proxy.send_delayed().map_err(doing("send the last requests again"))?;
-    audit(&client, &ended, violations)?;
+    audit(&client, &ended, &harness.violations)?;
 
     let count = |condition: fn(&CommitOutcome) -> bool| {
         reported.iter().filter(|(_, reported)| condition(reported)).count() as u64
     };
     let unknown = reported.iter().zip(&ended).filter(|((_, reported), _)| *reported == CommitOutcome::Unknown);
-    let passed = |count: &AtomicU64| count.load(Ordering::Relaxed);
-    let counts = proxy.counts();
     let results = Results {
         commits: reported.len() as u64,
         told_committed: count(|reported| matches!(reported, CommitOutcome::Committed(_))),
@@ -111,10 +106,7 @@ fn check(args: &OnceArgs, harness: &Harness, violations: &mut Violations) -> Res
         unknown_committed: unknown.filter(|(_, (_, ended))| matches!(ended, CommitOutcome::Committed(_))).count()
             as u64,
         kills: args.kills,
-        replies: passed(&counts.replies),
-        replies_lost: passed(&counts.replies_lost),
-        requests: passed(&counts.requests),
-        requests_repeated: passed(&counts.requests_repeated),
+        frames: proxy.counts(),
     };
     if results.told_committed == 0 {
         return Err(CheckError::Inconclusive("no commit was acknowledged"));
@@ -124,7 +116,7 @@ fn check(args: &OnceArgs, harness: &Harness, violations: &mut Violations) -> Res
 
 /// Compares each reported outcome with the server's status, settling unacknowledged transactions. Returns the final
 /// outcomes.
-pub fn audit(client: &Client, reported: &[Ended], violations: &mut Violations) -> Result<Vec<Ended>, CheckError> {
+pub fn audit(client: &Client, reported: &[Ended], violations: &Violations) -> Result<Vec<Ended>, CheckError> {
     let mut numbers: HashMap<CommitNumber, WritePointer> = HashMap::new();
     let ended = reported.iter().map(|(tx, reported)| {
         let status = match reported {
@@ -132,12 +124,12 @@ pub fn audit(client: &Client, reported: &[Ended], violations: &mut Violations) -
             // After this the transaction can no longer commit.
             _ => client.settle(*tx),
         };
-        let status = status.map_err(|error| CheckError::Connect(error.into()))?;
+        let status = status?;
         check_status(*tx, *reported, status, violations);
         if let Status::Committed(csn) = status
             && let Some(other) = numbers.insert(csn, *tx)
         {
-            violations.add(|| format!("{other} and {tx} share commit number {csn}"));
+            violations.add(format!("{other} and {tx} share commit number {csn}"));
         }
         Ok((*tx, final_outcome(status)))
     });
@@ -145,87 +137,58 @@ pub fn audit(client: &Client, reported: &[Ended], violations: &mut Violations) -
 }
 
 /// Commits from all threads while the server is killed. Returns the reported outcomes.
-fn commit_all(
-    args: &OnceArgs,
-    harness: &Harness,
-    proxy: &str,
-    violations: &mut Violations,
-) -> Result<Vec<Ended>, CheckError> {
+fn commit_all(args: &OnceArgs, harness: &Harness, proxy: &str) -> Result<Vec<Ended>, CheckError> {
     let timeout = Duration::from_millis(args.patience_ms);
     let options = || ClientOptions { connect_timeout: timeout, request_timeout: timeout, ..ClientOptions::default() };
     let clients = args.threads.div_ceil(THREADS_PER_CLIENT);
     let clients = (0..clients).map(|_| connect(proxy, options())).collect::<Result<Vec<_>, _>>()?;
     let done = AtomicU64::new(0);
-    thread::scope(|scope| {
-        let workers: Vec<_> = (0..args.threads)
-            .map(|number| {
-                let (client, done) = (&clients[(number / THREADS_PER_CLIENT) as usize], &done);
-                scope.spawn(move || {
-                    work(client, number, |last| {
-                        let ended = u64::from(last.is_some());
-                        done.fetch_add(ended, Ordering::Relaxed) + ended < args.commits
-                    })
-                })
-            })
-            .collect();
+    let commit = |number: u32, is_over: &AtomicBool| {
+        work(&clients[(number / THREADS_PER_CLIENT) as usize], number, &harness.violations, |last| {
+            let ended = u64::from(last.is_some());
+            done.fetch_add(ended, Ordering::Relaxed) + ended < args.commits && !is_over.load(Ordering::Relaxed)
+        })
+    };
+    let reach = |due| harness.wait_until("commits stopped completing", || done.load(Ordering::Relaxed) >= due);
+    let (reported, ()) = alongside(0..args.threads, commit, || {
         // The kills are evenly spaced, the last one before the end.
-        let killed = (1..=args.kills).try_for_each(|kill| {
-            let due = args.commits * kill / (args.kills + 1);
-            harness.wait_until("commits stopped completing", || done.load(Ordering::Relaxed) >= due)?;
-            harness.kill_and_restart()
-        });
-        let finished = killed.and_then(|()| {
-            harness.wait_until("commits stopped completing", || done.load(Ordering::Relaxed) >= args.commits)
-        });
-        // Stops the workers after an error too.
-        done.store(args.commits, Ordering::Relaxed);
-        let mut reported = Vec::new();
-        for worker in workers {
-            let (its, broken) = joined(worker);
-            reported.extend(its);
-            broken.into_iter().for_each(|text| violations.add(|| text));
+        for kill in 1..=args.kills {
+            reach(args.commits * kill / (args.kills + 1))?;
+            harness.kill_and_restart()?;
         }
-        finished.map(|()| reported)
-    })
+        reach(args.commits)
+    })?;
+    Ok(reported.concat())
 }
 
-/// Begins and commits while `should_continue`, which receives the last outcome, returns true. Returns all outcomes, and
-/// the protocol violations that the client library detected.
+/// Begins and commits while `should_continue`, which receives the last outcome, returns true. Returns all outcomes. The
+/// protocol violations that the client library detects go to `violations`.
 pub fn work(
     client: &Client,
     number: u32,
+    violations: &Violations,
     mut should_continue: impl FnMut(Option<CommitOutcome>) -> bool,
-) -> (Vec<Ended>, Vec<String>) {
-    let (mut reported, mut broken) = (Vec::new(), Vec::new());
-    let mut last = None;
+) -> Vec<Ended> {
+    let (mut reported, mut last) = (Vec::new(), None);
+    let note = |error: &_| protocol_violation(error).into_iter().for_each(|broken| violations.add(broken));
     while should_continue(last.take()) {
-        let tx = match client.begin(BeginOptions::default()) {
-            // No cleanup on drop: only the audit may resolve a commit that stays in doubt.
-            Ok(tx) => tx.leave_open(),
-            Err(error) => {
-                broken.extend(protocol_violation(&error).map(ToString::to_string));
-                continue;
-            }
-        };
+        let Ok(tx) = client.begin(BeginOptions::default()).inspect_err(note) else { continue };
+        // No cleanup on drop: only the audit may resolve a commit that stays in doubt.
+        let tx = tx.leave_open();
         let turn = reported.len() as u64;
         let own = [u64::from(number).to_le_bytes(), turn.to_le_bytes()].concat();
         let hot = (turn % HOT_KEYS).to_le_bytes();
         let key = if turn.is_multiple_of(HOT_EVERY) { &hot[..] } else { &own };
-        let outcome = match client.commit(tx, &ChangeSet::of_writes([key])) {
-            Ok(csn) => CommitOutcome::Committed(csn),
-            Err(error) => {
-                broken.extend(protocol_violation(&error).map(ToString::to_string));
-                error.outcome()
-            }
-        };
+        let committed = client.commit(tx, &ChangeSet::of_writes([key])).inspect_err(note);
+        let outcome = committed.map_or_else(|error| error.outcome(), CommitOutcome::Committed);
         reported.push((tx, outcome));
         last = Some(outcome);
     }
-    (reported, broken)
+    reported
 }
 
 /// Records a violation if `status` contradicts the reported outcome.
-fn check_status(tx: WritePointer, reported: CommitOutcome, status: Status, violations: &mut Violations) {
+fn check_status(tx: WritePointer, reported: CommitOutcome, status: Status, violations: &Violations) {
     let agrees = match (reported, status) {
         (_, Status::Open | Status::Deciding | Status::Forgotten | Status::Recorded) => false,
         (CommitOutcome::Unknown, _) => true,
@@ -234,7 +197,7 @@ fn check_status(tx: WritePointer, reported: CommitOutcome, status: Status, viola
         (CommitOutcome::NotCommitted | CommitOutcome::Undecided, _) => true,
     };
     if !agrees {
-        violations.add(|| format!("transaction {tx} was reported as {reported:?}, and is {status:?}"));
+        violations.add(format!("transaction {tx} was reported as {reported:?}, and is {status:?}"));
     }
 }
 
@@ -255,10 +218,10 @@ impl fmt::Display for Results {
             ("  reported as unknown", self.told_unknown),
             ("    of these committed", self.unknown_committed),
             ("kills", self.kills),
-            ("replies", self.replies),
-            ("  lost", self.replies_lost),
-            ("requests", self.requests),
-            ("  repeated", self.requests_repeated),
+            ("replies", self.frames.replies),
+            ("  lost", self.frames.replies_lost),
+            ("requests", self.frames.requests),
+            ("  repeated", self.frames.requests_repeated),
         ];
         write_counts(f, counts)
     }
@@ -274,8 +237,8 @@ mod tests {
     fn status_must_match_the_reported_outcome() {
         let (one, two) = (CommitNumber(1), CommitNumber(2));
         let contradicts = |reported, status| {
-            let mut violations = Violations::default();
-            check_status(WritePointer(7), reported, status, &mut violations);
+            let violations = Violations::default();
+            check_status(WritePointer(7), reported, status, &violations);
             violations.count() > 0
         };
         let invalid = Status::Invalid(InvalidCause::Settled);

@@ -19,7 +19,7 @@ use crate::error::CheckError;
 use crate::harness::calls::protocol_violation;
 use crate::harness::report::{Violations, write_counts};
 use crate::harness::server::connect;
-use crate::harness::threads::joined;
+use crate::harness::threads::alongside;
 use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use seriatim_console::output::Outcome;
 
@@ -75,13 +75,11 @@ pub struct Issued {
 
 /// Runs the check and prints its report.
 pub fn run(args: &PointersArgs) -> Outcome {
-    harness::run("pointers", &args.harness, Requirements::SERVER, |harness, violations| {
-        check(args, harness, violations)
-    })
+    harness::run("pointers", &args.harness, Requirements::SERVER, |harness| check(args, harness))
 }
 
-fn check(args: &PointersArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
-    let mut random = fastrand::Rng::with_seed(harness.seed);
+fn check(args: &PointersArgs, harness: &Harness) -> Result<Results, CheckError> {
+    let mut random = harness.random();
     let client = |number| {
         let label = format!("pointers-{number}");
         // A request must outlast even a slow restart to count as in flight.
@@ -90,50 +88,37 @@ fn check(args: &PointersArgs, harness: &Harness, violations: &mut Violations) ->
     let clients = (0..args.clients).map(client).collect::<Result<Vec<_>, _>>()?;
     let mut results = Results::default();
     // The highest number of all earlier cycles; every later number must exceed it.
-    let mut greatest = run_ahead(&clients[0], harness, violations)?;
+    let mut greatest = run_ahead(&clients[0], harness)?;
     let goal = |results: &Results| args.restarts + if results.over_a_kill == 0 { EXTRA_RESTARTS } else { 0 };
     // Stop at the first violation: a server with such a bug may not restart.
-    while results.restarts < goal(&results) && violations.count() == 0 {
+    while results.restarts < goal(&results) && harness.violations.count() == 0 {
         harness.check_interrupted()?;
         let uptime = Duration::from_millis(random.u64(args.life_ms / 10..=args.life_ms));
-        let is_over = AtomicBool::new(false);
-        let (seen, killed) = thread::scope(|scope| {
-            let takers: Vec<_> = clients
-                .iter()
-                .map(|client| {
-                    let (random, is_over) = (random.fork(), &is_over);
-                    scope.spawn(move || take(client, random, is_over))
-                })
-                .collect();
+        let takers = clients.iter().map(|client| (client, random.fork()));
+        let take = |(client, random), is_over: &AtomicBool| take(client, random, &harness.violations, is_over);
+        // Pending requests complete at the new server before their threads stop.
+        let (seen, killed) = alongside(takers, take, || {
             thread::sleep(uptime);
             let killed = Instant::now();
-            let restarted = harness.kill_and_restart();
-            // Pending requests complete at the new server before their threads stop.
-            is_over.store(true, Ordering::Relaxed);
-            let seen: Vec<Seen> = takers.into_iter().map(joined).collect();
-            restarted.map(|()| (seen, killed))
+            harness.kill_and_restart().map(|()| killed)
         })?;
         results.restarts += 1;
-        let mut blocks = Vec::new();
-        for seen in seen {
-            results.refused += seen.refused;
-            blocks.extend(seen.blocks);
-            seen.broken.into_iter().for_each(|text| violations.add(|| text));
-        }
+        results.refused += seen.iter().map(|seen| seen.refused).sum::<u64>();
+        let mut blocks: Vec<_> = seen.into_iter().flat_map(|seen| seen.blocks).collect();
         results.blocks += blocks.len() as u64;
         results.numbers += blocks.iter().map(|block| block.last - block.first + 1).sum::<u64>();
         results.over_a_kill +=
             blocks.iter().filter(|block| block.asked < killed && block.received > killed).count() as u64;
-        greatest = check_blocks(&mut blocks, greatest, violations);
+        greatest = check_blocks(&mut blocks, greatest, &harness.violations);
     }
-    if results.over_a_kill == 0 && violations.count() == 0 {
+    if results.over_a_kill == 0 && harness.violations.count() == 0 {
         return Err(CheckError::Inconclusive("no request was in flight when the server was killed"));
     }
     Ok(results)
 }
 
 /// Takes timestamps until they are ahead of the clock. Returns the highest.
-pub fn run_ahead(client: &Client, harness: &Harness, violations: &mut Violations) -> Result<u64, CheckError> {
+pub fn run_ahead(client: &Client, harness: &Harness) -> Result<u64, CheckError> {
     let HelloReply { server_time_ms, limits, .. } = client.hello();
     let goal = WritePointer::at_ms(server_time_ms + AHEAD_MS);
     loop {
@@ -143,8 +128,8 @@ pub fn run_ahead(client: &Client, harness: &Harness, violations: &mut Violations
             Ok(_) => {}
             Err(Error::Begin(BeginError::Overloaded(_))) => thread::sleep(PAUSE_WHEN_FULL),
             Err(error) => {
-                let Some(broken) = protocol_violation(&error) else { return Err(CheckError::Connect(error.into())) };
-                violations.add(|| broken.to_string());
+                let Some(broken) = protocol_violation(&error) else { return Err(error.into()) };
+                harness.violations.add(broken);
                 return Ok(0);
             }
         }
@@ -156,12 +141,10 @@ pub fn run_ahead(client: &Client, harness: &Harness, violations: &mut Violations
 pub struct Seen {
     pub blocks: Vec<Issued>,
     refused: u64,
-    /// Protocol violations detected by the client library.
-    pub broken: Vec<String>,
 }
 
 /// Takes timestamps and write pointers until `is_over` is set.
-pub fn take(client: &Client, mut random: fastrand::Rng, is_over: &AtomicBool) -> Seen {
+pub fn take(client: &Client, mut random: fastrand::Rng, violations: &Violations, is_over: &AtomicBool) -> Seen {
     let mut seen = Seen::default();
     let most = u64::from(client.hello().limits.block);
     while !is_over.load(Ordering::Relaxed) {
@@ -180,7 +163,7 @@ pub fn take(client: &Client, mut random: fastrand::Rng, is_over: &AtomicBool) ->
             }
             Err(error) => {
                 seen.refused += 1;
-                seen.broken.extend(protocol_violation(&error).map(ToString::to_string));
+                protocol_violation(&error).into_iter().for_each(|broken| violations.add(broken));
                 if matches!(error, Error::Begin(BeginError::Overloaded(_))) {
                     thread::sleep(PAUSE_WHEN_FULL);
                 }
@@ -191,7 +174,7 @@ pub fn take(client: &Client, mut random: fastrand::Rng, is_over: &AtomicBool) ->
 }
 
 /// Checks one cycle's blocks against each other and against the previous maximum, `before`. Returns the new maximum.
-pub fn check_blocks(blocks: &mut [Issued], before: u64, violations: &mut Violations) -> u64 {
+pub fn check_blocks(blocks: &mut [Issued], before: u64, violations: &Violations) -> u64 {
     blocks.sort_unstable_by_key(|block| block.first);
     // The greatest number among blocks that start lower: one that starts at or below it shares numbers with them.
     let mut reached = 0;
@@ -199,14 +182,14 @@ pub fn check_blocks(blocks: &mut [Issued], before: u64, violations: &mut Violati
     let (mut serves, mut over) = (None, HashSet::new());
     for block in &*blocks {
         if block.first <= reached {
-            violations.add(|| format!("number {} was issued twice", block.first));
+            violations.add(format!("number {} was issued twice", block.first));
         }
         reached = reached.max(block.last);
         if block.by.is_some() && block.by != serves {
             over.extend(serves);
             serves = block.by;
             if block.by.is_some_and(|run| over.contains(&run)) {
-                violations.add(|| format!("number {} was issued by a deposed leader", block.first));
+                violations.add(format!("number {} was issued by a deposed leader", block.first));
             }
         }
     }
@@ -219,7 +202,7 @@ pub fn check_blocks(blocks: &mut [Issued], before: u64, violations: &mut Violati
             greatest = greatest.max(earlier.last);
         }
         if block.first <= greatest {
-            violations.add(|| format!("number {} was issued after {greatest} had been received", block.first));
+            violations.add(format!("number {} was issued after {greatest} had been received", block.first));
         }
     }
     before.max(reached)
@@ -248,9 +231,8 @@ mod tests {
         let at = |ms| start + Duration::from_millis(ms);
         let block =
             |(first, last, asked, received)| Issued { first, last, asked: at(asked), received: at(received), by: None };
-        let mut violations = Violations::default();
-        let greatest =
-            check_blocks(&mut blocks.iter().copied().map(block).collect::<Vec<_>>(), before, &mut violations);
+        let violations = Violations::default();
+        let greatest = check_blocks(&mut blocks.iter().copied().map(block).collect::<Vec<_>>(), before, &violations);
         (violations.count(), greatest)
     }
 
@@ -270,15 +252,10 @@ mod tests {
     fn number_from_a_deposed_leader_is_a_violation() {
         let now = Instant::now();
         let count = |by: &[Option<u64>]| {
-            let block = |(number, by): (u64, &Option<u64>)| Issued {
-                first: number,
-                last: number,
-                asked: now,
-                received: now,
-                by: *by,
-            };
-            let mut violations = Violations::default();
-            check_blocks(&mut (1..).zip(by).map(block).collect::<Vec<_>>(), 0, &mut violations);
+            let block =
+                |(first, by): (u64, &Option<u64>)| Issued { first, last: first, asked: now, received: now, by: *by };
+            let violations = Violations::default();
+            check_blocks(&mut (1..).zip(by).map(block).collect::<Vec<_>>(), 0, &violations);
             violations.count()
         };
         assert_eq!(count(&[Some(1), None, Some(1), Some(2), None, Some(2)]), 0);

@@ -16,11 +16,10 @@ mod late;
 
 use std::collections::HashMap;
 use std::fmt;
-use std::fs::File;
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -32,8 +31,8 @@ use seriatim_kv::{AnyStore, Db, Durability, Error, RedisStore, RunOptions, Store
 
 use self::coupons::Coupons;
 use self::late::LateStore;
-use crate::bank::accounts::{ACCOUNTS_MIN, Bank, OPENING_BALANCE, TransferId};
-use crate::error::{CheckError, doing};
+use crate::bank::accounts::{ACCOUNTS_MIN, Bank, TransferId};
+use crate::error::{CheckError, doing, running};
 use crate::harness::child_process;
 use crate::harness::report::{Violations, write_counts};
 use crate::harness::server::{connect, open_log};
@@ -120,7 +119,7 @@ struct Results {
 /// Runs the check and prints its report.
 pub fn run(args: &ShardsArgs) -> Outcome {
     let requirements = Requirements { arguments: SERVER_FLAGS, ..Requirements::SERVER };
-    harness::run("shards", &args.harness, requirements, |harness, violations| check(args, harness, violations))
+    harness::run("shards", &args.harness, requirements, |harness| check(args, harness))
 }
 
 /// The processes that the check kills.
@@ -145,35 +144,32 @@ impl Processes<'_> {
     }
 
     fn start_applier(&mut self) -> Result<(), CheckError> {
-        let mut arguments = vec!["replay".to_owned(), "--addr".into(), self.harness.servers.addresses().into()];
-        self.named().into_iter().for_each(|store| arguments.extend(["--store".into(), store]));
         // The applier exits if a store or the sequencer is down at its start; it is then started again.
         self.applier = None;
-        self.applier = Some(self.child("applier.log", arguments)?);
+        self.applier = Some(self.child("applier.log", "replay")?);
         Ok(())
     }
 
     fn start_client(&mut self, late: bool) -> Result<Process, CheckError> {
         self.started += 1;
-        let (number, seed) = (self.started.to_string(), self.random.u64(..).to_string());
-        let mut arguments: Vec<String> =
-            ["check", "shards-client", "--number", &number, "--seed", &seed].map(str::to_owned).into();
-        arguments.extend(["--accounts".into(), self.accounts.to_string()]);
-        arguments.extend(["--addr".into(), self.harness.servers.addresses().into()]);
-        self.named().into_iter().for_each(|store| arguments.extend(["--store".into(), store]));
-        arguments.extend(late.then(|| "--late".into()));
-        self.child(&format!("client-{number}"), arguments)
+        let (number, seed, late) = (self.started, self.random.u64(..), if late { " --late" } else { "" });
+        let line = format!("check shards-client --number {number} --seed {seed} --accounts {}{late}", self.accounts);
+        self.child(&format!("client-{number}"), &line)
     }
 
-    /// Starts a child with its standard output in `file`.
-    fn child(&self, file: &str, arguments: Vec<String>) -> Result<Process, CheckError> {
+    /// Starts a child that gets the sequencer and the stores, with its standard output in `file`.
+    fn child(&self, file: &str, line: &str) -> Result<Process, CheckError> {
         let said = open_log(&self.harness.directory.join(file))?;
         let errors = open_log(&self.harness.directory.join("children.log"))?;
-        child_process::start(arguments, |command| command.stdout(said).stderr(errors)).map_err(doing("start a child"))
+        let started = child_process::start(|command| {
+            command.args(line.split(' ')).args(["--addr", self.harness.servers.addresses()]);
+            command.args(self.named().iter().flat_map(|store| ["--store", store])).stdout(said).stderr(errors)
+        });
+        started.map_err(doing("start a child"))
     }
 }
 
-fn check(args: &ShardsArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
+fn check(args: &ShardsArgs, harness: &Harness) -> Result<Results, CheckError> {
     let shards = (0..args.shards).map(|number| start_redis(&harness.directory.join(format!("shard-{number}"))));
     let mut processes = Processes {
         harness,
@@ -182,28 +178,23 @@ fn check(args: &ShardsArgs, harness: &Harness, violations: &mut Violations) -> R
         clients: Vec::new(),
         started: 0,
         accounts: args.accounts,
-        random: fastrand::Rng::with_seed(harness.seed),
+        random: harness.random(),
     };
     let (bank, coupons, db) = (Bank::new(args.accounts), Coupons::new(), processes.db()?);
-    let opened = bank.open(&db).and_then(|_| coupons.issue(&db, &mut processes.random));
-    opened.map_err(|source| CheckError::Database { doing: "open the accounts", source })?;
+    bank.open(&db).and_then(|_| coupons.issue(&db, &mut processes.random)).map_err(running("open the accounts"))?;
     processes.start_applier()?;
     for index in 0..args.clients {
         let client = processes.start_client(index < args.clients / 2)?;
         processes.clients.push(client);
     }
-    let (over, wrong) = (AtomicBool::new(false), std::sync::Mutex::new(Vec::new()));
-    let (audits, removed) = (AtomicU64::new(0), AtomicU64::new(0));
+    let (over, mut audits, mut cleaned) = (AtomicBool::new(false), 0, 0);
     let mut results = Results::default();
     thread::scope(|scope| {
         let _over = SetOnDrop(&over);
         scope.spawn(|| {
             while !over.load(Ordering::Relaxed) {
-                match audit(&bank, &coupons, &db) {
-                    Ok(seen) => {
-                        audits.fetch_add(1, Ordering::Relaxed);
-                        wrong.lock().expect("the lock is not poisoned").extend(seen);
-                    }
+                match audit(&bank, &coupons, &db, &harness.violations) {
+                    Ok(()) => audits += 1,
                     // A store or the sequencer is down.
                     Err(_) => thread::sleep(PAUSE),
                 }
@@ -213,18 +204,16 @@ fn check(args: &ShardsArgs, harness: &Harness, violations: &mut Violations) -> R
             let name = StoreName::new("shards").expect("a short name");
             while !over.load(Ordering::Relaxed) {
                 // After an error, the next pass catches up.
-                let outdated = db.clean(&name).map_or(0, |cleaned| cleaned.outdated);
-                removed.fetch_add(outdated, Ordering::Relaxed);
+                cleaned += db.clean(&name).map_or(0, |cleaned| cleaned.outdated);
                 thread::sleep(CLEAN_EVERY);
             }
         });
         kill_in_turn(args, &mut processes, &mut results)
     })?;
-    (results.audits, results.cleaned) = (audits.into_inner(), removed.into_inner());
-    wrong.into_inner().expect("the lock is not poisoned").into_iter().for_each(|text| violations.add(|| text));
+    (results.audits, results.cleaned) = (audits, cleaned);
     processes.clients.clear();
-    apply_remaining(&processes, &db, &mut results, violations)?;
-    verify_ledger(&processes, &bank, &db, &mut results, violations)?;
+    results.left = apply_remaining(harness, &db)?;
+    verify_ledger(&processes, &bank, &db, &mut results)?;
     if results.acknowledged == 0 || results.audits == 0 {
         return Err(CheckError::Inconclusive("no transfer was acknowledged, or no audit completed"));
     }
@@ -274,90 +263,62 @@ fn kill_in_turn(args: &ShardsArgs, processes: &mut Processes<'_>, results: &mut 
     Ok(())
 }
 
-/// Waits until all remaining batches are applied.
-fn apply_remaining(
-    processes: &Processes<'_>,
-    db: &Db,
-    results: &mut Results,
-    violations: &mut Violations,
-) -> Result<(), CheckError> {
-    let client = connect(processes.harness.servers.addresses(), ClientOptions::default())?;
+/// Waits until all remaining batches are applied. Returns how many there were.
+fn apply_remaining(harness: &Harness, db: &Db) -> Result<u64, CheckError> {
+    let client = harness.connect()?;
     let left = || client.list_batches(WritePointer(0), 1_000, false).map(|batches| batches.len() as u64);
-    let failed = |error: seriatim_client::Error| CheckError::Connect(error.into());
-    results.left = left().map_err(failed)?;
-    let give_up = Instant::now() + TIMEOUT;
-    while left().map_err(failed)? > 0 {
-        processes.harness.check_interrupted()?;
-        if Instant::now() >= give_up {
-            violations.add(|| "some atomic batches were logged but never applied".into());
-            return Ok(());
-        }
+    let at_first = left()?;
+    let all_applied = harness.holds_within(TIMEOUT, PAUSE, || {
         // Safe to run concurrently with the applier process.
         let _ = db.replay();
-        thread::sleep(PAUSE);
+        Ok(left()? == 0)
+    })?;
+    if !all_applied {
+        harness.violations.add("some atomic batches were logged but never applied");
     }
-    Ok(())
+    Ok(at_first)
 }
 
-fn verify_ledger(
-    processes: &Processes<'_>,
-    bank: &Bank,
-    db: &Db,
-    results: &mut Results,
-    violations: &mut Violations,
-) -> Result<(), CheckError> {
+fn verify_ledger(processes: &Processes<'_>, bank: &Bank, db: &Db, results: &mut Results) -> Result<(), CheckError> {
     let failed = |source: Error| CheckError::Database { doing: "read the bank", source };
-    let view = db.snapshot().map_err(failed)?;
+    let (view, violations) = (db.snapshot().map_err(failed)?, &processes.harness.violations);
     let ledger = bank.transfers(&view).map_err(failed)?;
-    let mut due: HashMap<u32, i64> = (0..bank.count()).map(|account| (account, OPENING_BALANCE as i64)).collect();
-    for (_, transfer, _) in &ledger {
-        *due.entry(transfer.from).or_default() -= transfer.amount as i64;
-        *due.entry(transfer.to).or_default() += transfer.amount as i64;
-    }
+    let mut due = bank.balances_after(&ledger);
     for (account, balance, _) in bank.balances(&view).map_err(failed)? {
         let due = due.remove(&account).unwrap_or_default();
-        if due != balance as i64 {
-            violations.add(|| format!("account {account} holds {balance}, but the ledger implies {due}"));
+        if due != i128::from(balance) {
+            violations.add(format!("account {account} holds {balance}, but the ledger implies {due}"));
         }
     }
-    due.keys().for_each(|account| violations.add(|| format!("account {account} is gone")));
+    due.keys().for_each(|account| violations.add(format!("account {account} is gone")));
     let ledger: HashMap<TransferId, WritePointer> = ledger.into_iter().map(|(id, _, tx)| (id, tx)).collect();
     results.transfers = ledger.len() as u64;
     for client in 1..=processes.started {
         for (sequence, tx) in read_acknowledged(&processes.harness.directory.join(format!("client-{client}")))? {
             results.acknowledged += 1;
             if ledger.get(&TransferId { client, sequence }) != Some(&tx) {
-                violations
-                    .add(|| format!("transfer {sequence} of client {client} was acknowledged as {tx}, and is lost"));
+                violations.add(format!("transfer {sequence} of client {client} was acknowledged as {tx}, and is lost"));
             }
         }
     }
     Ok(())
 }
 
-/// Returns the violations in a new snapshot.
-fn audit(bank: &Bank, coupons: &Coupons, db: &Db) -> Result<Vec<String>, Error> {
+/// Checks a new snapshot.
+fn audit(bank: &Bank, coupons: &Coupons, db: &Db, violations: &Violations) -> Result<(), Error> {
     let view = db.snapshot()?;
     let sum: u64 = bank.balances(&view)?.iter().map(|(_, balance, _)| balance).sum();
-    let wrong_sum =
-        (sum != bank.total()).then(|| format!("the balances in a snapshot sum to {sum}, expected {}", bank.total()));
-    Ok(wrong_sum.into_iter().chain(coupons.miscounted(&view)?).collect())
+    if sum != bank.total() {
+        violations.add(format!("the balances in a snapshot sum to {sum}, expected {}", bank.total()));
+    }
+    coupons.miscounted(&view).map(|wrong| wrong.into_iter().for_each(|text| violations.add(text)))
 }
 
 /// Reads a client's acknowledged transfers, one per line. The last line may be truncated.
 fn read_acknowledged(file: &Path) -> Result<Vec<(u64, WritePointer)>, CheckError> {
-    let file = File::open(file).map_err(doing("read a client's acknowledgements"))?;
-    let mut reported = Vec::new();
-    for line in BufReader::new(file).split(b'\n') {
-        let line = line.map_err(doing("read a client's acknowledgements"))?;
-        let line = String::from_utf8_lossy(&line).into_owned();
-        if let Some((sequence, tx)) = line.strip_suffix('.').and_then(|line| line.split_once(' '))
-            && let (Ok(sequence), Ok(tx)) = (sequence.parse(), tx.parse())
-        {
-            reported.push((sequence, WritePointer(tx)));
-        }
-    }
-    Ok(reported)
+    let text = std::fs::read_to_string(file).map_err(doing("read a client's acknowledgements"))?;
+    let lines = text.lines().filter_map(|line| line.strip_suffix('.')?.split_once(' '));
+    Ok(lines.filter_map(|(sequence, tx)| Some((sequence.parse().ok()?, WritePointer(tx.parse().ok()?)))).collect())
 }
 
 /// Opens the database. With `late`, a random seed, some writes are delayed.

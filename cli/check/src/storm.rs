@@ -11,7 +11,7 @@ use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber
 
 use crate::error::CheckError;
 use crate::harness::calls::{next_begun, pointers};
-use crate::harness::report::{Violations, write_counts};
+use crate::harness::report::write_counts;
 use crate::harness::server::StorageKind;
 use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use seriatim_console::output::Outcome;
@@ -46,18 +46,17 @@ struct Results {
 /// Runs the check and prints its report.
 pub fn run(args: &StormArgs) -> Outcome {
     let requirements = Requirements { storage: args.storage, ..Requirements::SERVER };
-    harness::run("storm", &args.harness, requirements, |harness, violations| check(args, harness, violations))
+    harness::run("storm", &args.harness, requirements, |harness| check(args, harness))
 }
 
-fn check(args: &StormArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
-    let lost = |error: Error| CheckError::Connect(error.into());
+fn check(args: &StormArgs, harness: &Harness) -> Result<Results, CheckError> {
     let connect = |_| BulkConnection::connect(harness.servers.addresses(), &ClientOptions::default());
-    let mut crowd = (0..args.connections).map(connect).collect::<Result<Vec<_>, _>>().map_err(lost)?;
+    let mut crowd = (0..args.connections).map(connect).collect::<Result<Vec<_>, _>>()?;
     let key = ChangeSet { writes: [ChangeId(harness.seed)].into_iter().collect(), ..ChangeSet::default() };
     let mut results = Results::default();
     while results.rounds < args.rounds {
         harness.check_interrupted()?;
-        let outcomes = round(&mut crowd, args.clients, &key).map_err(lost)?;
+        let outcomes = round(&mut crowd, args.clients, &key)?;
         results.rounds += 1;
         let winners: Vec<_> =
             outcomes.iter().filter_map(|(tx, outcome)| Some((*tx, *outcome.as_ref().ok()?))).collect();
@@ -65,13 +64,18 @@ fn check(args: &StormArgs, harness: &Harness, violations: &mut Violations) -> Re
         results.conflicts += (outcomes.len() - winners.len()) as u64;
         let [winner] = winners[..] else {
             let first = &winners[..winners.len().min(2)];
-            violations.add(|| format!("round {} has {} winners, the first {first:?}", results.rounds, winners.len()));
+            harness.violations.add(format!(
+                "round {} has {} winners, the first {first:?}",
+                results.rounds,
+                winners.len()
+            ));
             continue;
         };
         for (tx, outcome) in &outcomes {
             if !outcome.as_ref().map_or_else(|error| is_beaten_by(winner, error), |_| true) {
-                violations
-                    .add(|| format!("{tx} lost round {} to {winner:?}, but received {outcome:?}", results.rounds));
+                harness
+                    .violations
+                    .add(format!("{tx} lost round {} to {winner:?}, but received {outcome:?}", results.rounds));
             }
         }
     }

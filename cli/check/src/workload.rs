@@ -13,8 +13,6 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::AddAssign;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -32,8 +30,9 @@ use seriatim_net::{Embedded, Options};
 
 use crate::harness::args::SeedArgs;
 use crate::harness::coordinator::Wrapper;
-use crate::harness::report::EXAMPLES_MAX;
-use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, note};
+use crate::harness::report::{EXAMPLES_MAX, print_report};
+use crate::harness::threads::alongside;
+use seriatim_console::output::{Outcome, OutputArgs, chain, note};
 use seriatim_console::target::ServerArgs;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -187,8 +186,7 @@ fn run_workload<W: Workload>(name: &'static str, args: &RunArgs, workload: &W) -
     };
     report.differences = report.examples.len() as u64;
     report.examples.truncate(EXAMPLES_MAX);
-    setup.output.print(&report, |report, out| writeln!(out, "{report}"))?;
-    Ok(if report.differences == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+    print_report(setup.output, Ok(report), |report| report.differences > 0)
 }
 
 fn microseconds(ns: u64) -> f64 {
@@ -205,29 +203,26 @@ fn measure<C: Default + Send + AddAssign>(
 ) -> Result<(f64, Totals<C>), Box<dyn std::error::Error>> {
     let isolation = if args.serializable { Isolation::Serializable } else { Isolation::Snapshot };
     let options = RunOptions { isolation, recorded: args.recorded, ..RunOptions::default() };
-    let (is_over, all) = (AtomicBool::new(false), Mutex::new(Totals::new()));
-    let began = Instant::now();
-    thread::scope(|scope| {
-        for worker in 0..threads {
-            let (step, is_over, all) = (&step, &is_over, &all);
-            scope.spawn(move || {
-                let mut random = fastrand::Rng::with_seed(seed.wrapping_add(worker.into()));
-                let (mut totals, started) = (Totals::new(), Instant::now());
-                while !is_over.load(Ordering::Relaxed) {
-                    let asked = Instant::now();
-                    match step(worker, options, &mut random) {
-                        Ok(step) => totals.note(step, asked.elapsed()),
-                        Err(error) => totals.give_up(error),
-                    }
-                }
-                totals.mean_waits_us.push(microseconds(started.elapsed().as_nanos() as u64 / totals.ns.len().max(1)));
-                all.lock().expect("the lock is not poisoned").add(totals);
-            });
+    let work = |worker: u16, is_over: &AtomicBool| {
+        let mut random = fastrand::Rng::with_seed(seed.wrapping_add(worker.into()));
+        let (mut totals, started) = (Totals::new(), Instant::now());
+        while !is_over.load(Ordering::Relaxed) {
+            let asked = Instant::now();
+            match step(worker, options, &mut random) {
+                Ok(step) => totals.note(step, asked.elapsed()),
+                Err(error) => totals.give_up(error),
+            }
         }
+        totals.mean_waits_us.push(microseconds(started.elapsed().as_nanos() as u64 / totals.ns.len().max(1)));
+        totals
+    };
+    let began = Instant::now();
+    let (all, ()) = alongside(0..threads, work, || {
         thread::sleep(Duration::from_secs(args.secs.into()));
-        is_over.store(true, Ordering::Relaxed);
-    });
-    let (took, mut totals) = (began.elapsed(), all.into_inner().expect("the lock is not poisoned"));
+        Ok(())
+    })?;
+    let (took, mut totals) = (began.elapsed(), Totals::new());
+    all.into_iter().for_each(|one| totals.add(one));
     if let Some(error) = totals.doubt {
         return Err(format!("cannot verify the tables, because a commit is in doubt: {}", chain(&error)).into());
     }

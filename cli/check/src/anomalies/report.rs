@@ -6,10 +6,10 @@ use std::fmt;
 use serde::Serialize;
 use seriatim_history::{Anomaly, Kind};
 
-use crate::error::CheckError;
+use crate::harness::report::{verdict, write_table};
 
 /// Results of the run. Field names are stable JSON keys.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Report {
     /// True if there is any anomaly.
     pub failed: bool,
@@ -37,23 +37,6 @@ pub struct Report {
 }
 
 impl Report {
-    pub fn new(seed: u64) -> Report {
-        Report {
-            failed: false,
-            transactions: 0,
-            committed: 0,
-            unknown: 0,
-            write_skews_allowed: 0,
-            restarts: 0,
-            stops: 0,
-            client_kills: 0,
-            cuts: 0,
-            seed,
-            counts: BTreeMap::new(),
-            anomalies: Vec::new(),
-        }
-    }
-
     /// Adds the checker's report on one round.
     pub fn add(&mut self, round: seriatim_history::Report) {
         self.transactions += round.transactions;
@@ -64,19 +47,6 @@ impl Report {
             *self.counts.entry(kind).or_default() += count;
         }
         self.anomalies.extend(round.anomalies);
-    }
-
-    /// Anomalies of all kinds.
-    pub fn found(&self) -> u64 {
-        self.counts.values().sum()
-    }
-
-    /// Sets `failed`. A run without a commit is an error.
-    pub fn finish(self) -> Result<Report, CheckError> {
-        if self.committed == 0 {
-            return Err(CheckError::Inconclusive("no transaction committed"));
-        }
-        Ok(Report { failed: self.found() > 0, ..self })
     }
 }
 
@@ -93,15 +63,11 @@ impl fmt::Display for Report {
             ("connections cut", self.cuts),
             ("seed", self.seed),
         ];
-        for (name, count) in counts {
-            writeln!(f, "{name:<24} {count:>12}")?;
-        }
+        write_table(f, 24, &counts)?;
         for (kind, count) in &self.counts {
             writeln!(f, "{kind:<24} {count:>12}")?;
         }
-        for anomaly in &self.anomalies {
-            writeln!(f, "  {anomaly}")?;
-        }
-        f.write_str(if self.failed { "FAILED" } else { "passed" })
+        self.anomalies.iter().try_for_each(|anomaly| writeln!(f, "  {anomaly}"))?;
+        f.write_str(verdict(self.failed))
     }
 }

@@ -9,7 +9,7 @@
 //!
 //! The checker only uses the writer of each version that was read, so the values are placeholders.
 
-use seriatim_history::{Interval, Isolation, Outcome, Overwrite, Read, Row};
+use seriatim_history::{Isolation, Outcome, Overwrite, Read, Row};
 use seriatim_kv::{Entry, Error, RunOptions, Table};
 
 use crate::clients::record;
@@ -55,7 +55,7 @@ impl Plan {
 }
 
 /// Runs transactions until told to quit.
-pub fn run(args: &ClientArgs) -> Result<(), Box<dyn std::error::Error>> {
+pub fn run(args: &ClientArgs) -> seriatim_console::output::Outcome {
     let table = Table::new("few");
     let mut random = fastrand::Rng::with_seed(args.seed);
     let work = |worker: &Worker, _, halts| {
@@ -69,7 +69,7 @@ pub fn run(args: &ClientArgs) -> Result<(), Box<dyn std::error::Error>> {
             done => done,
         }
     };
-    Ok(Worker::new(args, "anomalies")?.run(work)?)
+    Worker::new(args, "anomalies")?.run(work)
 }
 
 fn write(worker: &Worker, table: &Table, plan: &Plan) -> Result<(), Error> {
@@ -83,7 +83,7 @@ fn write(worker: &Worker, table: &Table, plan: &Plan) -> Result<(), Error> {
             reads.push(read(key, tx.entry(table, key.as_bytes())?.as_ref()));
         }
         let replaced = |read: &Read| Some(Overwrite { key: read.key.clone(), writer: read.writer? });
-        worker.moves(|| Row {
+        worker.recorder.moves(|| Row {
             label: Some(plan.label.into()),
             isolation: plan.isolation,
             // The first committer wins, so the version that was read is the one overwritten.
@@ -101,7 +101,7 @@ fn write(worker: &Worker, table: &Table, plan: &Plan) -> Result<(), Error> {
 fn read_only(worker: &Worker, table: &Table, plan: &Plan) -> Result<(), Error> {
     let sent = record::now();
     let view = worker.db.snapshot()?;
-    let begin = Some(Interval { sent, answered: Some(record::now()) });
+    let begin = record::since(sent);
     let reads = plan.reads.iter().map(|key| Ok(read(key, view.entry(table, key.as_bytes())?.as_ref())));
     let row = Row {
         label: Some(plan.label.into()),
@@ -111,7 +111,7 @@ fn read_only(worker: &Worker, table: &Table, plan: &Plan) -> Result<(), Error> {
         outcome: Outcome::Committed,
         ..Row::default()
     };
-    worker.say(&Message::Closed(record::line(&row)));
+    Message::Closed(row).send();
     Ok(())
 }
 

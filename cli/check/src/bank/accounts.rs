@@ -4,6 +4,7 @@
 //! Most transfers touch one of a few *hot* accounts, so that conflicts are common. The last few accounts are *quiet*:
 //! only transfers that will be killed half-way touch them, so that no later write hides a partial transfer.
 
+use std::collections::HashMap;
 use std::ops::Range;
 
 use seriatim_core::{CommitNumber, WritePointer};
@@ -27,15 +28,7 @@ pub struct Bank {
     count: u32,
 }
 
-/// An intended transfer. The actual amount and direction depend on the balances.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Plan {
-    pub from: u32,
-    pub to: u32,
-    pub amount: u64,
-}
-
-/// A row of the ledger.
+/// A row of the ledger, or a plan: then the actual amount and direction depend on the balances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transfer {
     pub from: u32,
@@ -106,27 +99,27 @@ impl Bank {
     }
 
     /// An ordinary transfer.
-    pub fn plan(&self, random: &mut fastrand::Rng) -> Plan {
+    pub fn plan(&self, random: &mut fastrand::Rng) -> Transfer {
         let busy = self.first_quiet();
         let from = Self::pick(random, busy);
         let to = std::iter::repeat_with(|| Self::pick(random, busy))
             .find(|to| *to != from)
             .expect("the iterator is endless");
-        Plan { from, to, amount: random.u64(1..=AMOUNT_MAX) }
+        Transfer { from, to, amount: random.u64(1..=AMOUNT_MAX) }
     }
 
     /// A transfer between quiet accounts.
-    pub fn quiet_plan(&self, random: &mut fastrand::Rng) -> Plan {
+    pub fn quiet_plan(&self, random: &mut fastrand::Rng) -> Transfer {
         let quiet = self.first_quiet()..self.count;
         let from = random.u32(quiet.clone());
         let to = if from + 1 == quiet.end { quiet.start } else { from + 1 };
-        Plan { from, to, amount: random.u64(1..=AMOUNT_MAX) }
+        Transfer { from, to, amount: random.u64(1..=AMOUNT_MAX) }
     }
 
     /// Moves money and writes a ledger row. No account is overdrawn: the amount is capped at the balance, and an empty
     /// source account reverses the direction.
-    pub fn transfer(&self, tx: &mut Tx<'_>, id: TransferId, plan: Plan) -> Result<Moved, Error> {
-        let Plan { mut from, mut to, amount } = plan;
+    pub fn transfer(&self, tx: &mut Tx<'_>, id: TransferId, plan: Transfer) -> Result<Moved, Error> {
+        let Transfer { mut from, mut to, amount } = plan;
         let ((mut have, one), (mut there, other)) = (self.balance(tx, from)?, self.balance(tx, to)?);
         let read = [(from, one), (to, other)];
         if have == 0 {
@@ -165,6 +158,16 @@ impl Bank {
             }
         });
         rows.collect()
+    }
+
+    /// The balance of every account according to the ledger.
+    pub fn balances_after(&self, ledger: &[(TransferId, Transfer, WritePointer)]) -> HashMap<u32, i128> {
+        let mut due: HashMap<_, i128> = (0..self.count).map(|account| (account, OPENING_BALANCE.into())).collect();
+        for (_, Transfer { from, to, amount }, _) in ledger {
+            *due.entry(*from).or_default() -= i128::from(*amount);
+            *due.entry(*to).or_default() += i128::from(*amount);
+        }
+        due
     }
 
     fn pick(random: &mut fastrand::Rng, busy: u32) -> u32 {

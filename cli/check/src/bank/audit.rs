@@ -5,40 +5,35 @@
 //! catches commits that were visible before they were durable.
 
 use std::collections::HashMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use seriatim_core::{CommitNumber, Snapshot, WritePointer};
-use seriatim_history::{Interval, Outcome, Row};
+use seriatim_history::{Outcome, Row};
 use seriatim_kv::{Db, Error, View};
 
-use super::accounts::{Bank, OPENING_BALANCE, TransferId};
+use super::accounts::{Bank, TransferId};
 use super::expected_state::ExpectedState;
+use super::report::Report;
 use super::rows;
 use crate::clients::record::{self, HistoryFile};
 use crate::harness::store_host::HostedStore;
+use crate::harness::threads::lock;
 
 /// Versions read by a quick audit: more than all clients have in flight.
 const RECENT: u32 = 256;
 /// Violations of each kind that are kept as text.
 const EXAMPLES_MAX: u64 = 4;
 
-/// Results shared by all auditors.
+/// Results shared by all auditors and clients.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// Full audits.
-    pub audits: AtomicU64,
-    /// Quick audits.
-    pub quick_audits: AtomicU64,
-    /// Snapshots whose balances do not add up.
-    pub sum_errors: AtomicU64,
-    /// Reads that a later snapshot contradicts.
-    pub rolled_back: AtomicU64,
-    /// Descriptions of the first violations of each kind.
-    pub examples: Mutex<Vec<String>>,
+    /// The counts so far.
+    pub report: Mutex<Report>,
+    pub expected_state: Mutex<ExpectedState>,
     /// The highest commit number seen by any client or auditor. No later snapshot may have a lower one.
-    pub seen_csn: AtomicU64,
+    seen_csn: AtomicU64,
 }
 
 impl Findings {
@@ -47,18 +42,20 @@ impl Findings {
         self.seen_csn.fetch_max(csn.0, Ordering::SeqCst);
     }
 
-    fn violation(&self, counter: &AtomicU64, describe: impl FnOnce() -> String) {
-        if counter.fetch_add(1, Ordering::Relaxed) < EXAMPLES_MAX {
-            self.examples.lock().unwrap_or_else(PoisonError::into_inner).push(describe());
+    fn violation(&self, count: fn(&mut Report) -> &mut u64, description: String) {
+        let report = &mut *lock(&self.report);
+        *count(report) += 1;
+        if *count(report) <= EXAMPLES_MAX {
+            report.examples.push(description);
         }
     }
 
-    fn wrong_sum(&self, describe: impl FnOnce() -> String) {
-        self.violation(&self.sum_errors, describe);
+    fn wrong_sum(&self, description: String) {
+        self.violation(|report| &mut report.snapshot_sum_errors, description);
     }
 
-    fn report_rollback(&self, describe: impl FnOnce() -> String) {
-        self.violation(&self.rolled_back, describe);
+    fn rollback(&self, description: String) {
+        self.violation(|report| &mut report.reads_taken_back, description);
     }
 }
 
@@ -112,13 +109,13 @@ impl<'a> Auditor<'a> {
     pub fn audit(&mut self) -> Result<(), Error> {
         let sent = record::now();
         let view = self.snapshot()?;
-        let begin = Interval { sent, answered: Some(record::now()) };
+        let begin = record::since(sent);
         let balances = self.bank.balances(&view)?;
         let csn = view.snapshot().csn;
         if let Some(record) = self.record {
             record.add(&Row {
                 label: Some("audit".into()),
-                begin: Some(begin),
+                begin,
                 snapshot: Some(record::point(view.snapshot())),
                 reads: balances.iter().map(|(account, _, version)| rows::read(*account, Some(*version))).collect(),
                 outcome: Outcome::Committed,
@@ -129,12 +126,11 @@ impl<'a> Auditor<'a> {
         for (account, _, version) in balances {
             let before = self.past.accounts.insert(account, version);
             if let Some(before) = before.filter(|before| *before > version) {
-                self.findings.report_rollback(|| {
-                    format!("account {account}: {before:?} was read, and at {csn:?} {version:?} is newest")
-                });
+                self.findings
+                    .rollback(format!("account {account}: {before:?} was read, and at {csn:?} {version:?} is newest"));
             }
         }
-        self.findings.audits.fetch_add(1, Ordering::Relaxed);
+        lock(&self.findings.report).audits += 1;
         Ok(())
     }
 
@@ -159,7 +155,7 @@ impl<'a> Auditor<'a> {
                 }
             }
         }
-        self.findings.quick_audits.fetch_add(1, Ordering::Relaxed);
+        lock(&self.findings.report).quick_audits += 1;
         Ok(())
     }
 
@@ -168,24 +164,17 @@ impl<'a> Auditor<'a> {
     ///
     /// # Errors
     /// As for [`Auditor::audit`].
-    pub fn final_audit(mut self, others: Vec<Auditor<'_>>, expected_state: &ExpectedState) -> Result<u64, Error> {
+    pub fn final_audit(mut self, others: &[Auditor<'_>]) -> Result<u64, Error> {
         self.audit()?;
         let view = self.snapshot()?;
         let csn = view.snapshot().csn;
         let transfers = self.bank.transfers(&view)?;
         let balances = self.bank.balances(&view)?;
 
-        let mut expected: HashMap<u32, i128> = HashMap::new();
-        for (_, transfer, _) in &transfers {
-            *expected.entry(transfer.from).or_default() -= i128::from(transfer.amount);
-            *expected.entry(transfer.to).or_default() += i128::from(transfer.amount);
-        }
-        let wrong = balances.iter().find(|(account, balance, _)| {
-            let moved = expected.get(account).copied().unwrap_or_default();
-            i128::from(*balance) != i128::from(OPENING_BALANCE) + moved
-        });
+        let (due, expected_state) = (self.bank.balances_after(&transfers), lock(&self.findings.expected_state));
+        let wrong = balances.iter().find(|(account, balance, _)| due.get(account) != Some(&i128::from(*balance)));
         if let Some((account, balance, _)) = wrong {
-            self.findings.wrong_sum(|| format!("account {account} holds {balance}, which differs from the ledger"));
+            self.findings.wrong_sum(format!("account {account} holds {balance}, which differs from the ledger"));
         }
 
         let ledger: HashMap<TransferId, WritePointer> =
@@ -194,23 +183,19 @@ impl<'a> Auditor<'a> {
             for (id, seen) in &past.ledger {
                 let Seen { version, csn: seen_csn } = *seen;
                 if ledger.get(id) != Some(&version) {
-                    self.findings
-                        .report_rollback(|| format!("{id:?} by {version:?} was read, and at {csn:?} it is missing"));
+                    self.findings.rollback(format!("{id:?} by {version:?} was read, and at {csn:?} it is missing"));
                 }
-                let reported = expected_state
-                    .acknowledged
-                    .get(id)
-                    .filter(|reported| reported.tx == version && reported.csn > seen_csn);
-                if let Some(reported) = reported {
+                let reported = expected_state.acknowledged.get(id);
+                if let Some(reported) = reported.filter(|reported| reported.tx == version && reported.csn > seen_csn) {
                     let number = reported.csn;
-                    self.findings.report_rollback(|| {
-                        format!("{id:?} by {version:?} was read at {seen_csn:?}, and committed as {number:?}")
-                    });
+                    self.findings.rollback(format!(
+                        "{id:?} by {version:?} was read at {seen_csn:?}, and committed as {number:?}"
+                    ));
                 }
             }
         }
         for csn in expected_state.duplicate_commit_numbers() {
-            self.findings.report_rollback(|| format!("two transfers were acknowledged as {csn:?}"));
+            self.findings.rollback(format!("two transfers were acknowledged as {csn:?}"));
         }
         Ok(expected_state.lost(&ledger))
     }
@@ -229,8 +214,7 @@ impl<'a> Auditor<'a> {
         let (total, count) = (self.bank.total(), self.bank.count());
         if sum != u128::from(total) || balances.len() != count as usize {
             let accounts = balances.len();
-            self.findings
-                .wrong_sum(|| format!("at commit {csn} {accounts} of {count} accounts hold {sum}, not {total}"));
+            self.findings.wrong_sum(format!("at commit {csn} {accounts} of {count} accounts hold {sum}, not {total}"));
         }
     }
 }
@@ -239,19 +223,17 @@ impl PastReads {
     fn compare(&mut self, snapshot: &Snapshot, seen_before: CommitNumber, findings: &Findings) {
         let csn = snapshot.csn;
         if csn < seen_before {
-            findings.report_rollback(|| format!("a snapshot at {csn:?} was taken after {seen_before:?} had been seen"));
+            findings.rollback(format!("a snapshot at {csn:?} was taken after {seen_before:?} had been seen"));
         }
         // Only a restart can make the server lose the outcome of a transaction.
         if snapshot.id.boot != self.boot {
             self.boot = snapshot.id.boot;
             let missing = |version: &WritePointer| !snapshot.is_visible(*version);
             for (id, Seen { version, .. }) in self.ledger.extract_if(|_, seen| missing(&seen.version)) {
-                findings.report_rollback(|| format!("{id:?} by {version:?} was read, and at {csn:?} it is excluded"));
+                findings.rollback(format!("{id:?} by {version:?} was read, and at {csn:?} it is excluded"));
             }
             for (account, version) in self.accounts.extract_if(|_, version| missing(version)) {
-                findings.report_rollback(|| {
-                    format!("account {account} by {version:?} was read, and at {csn:?} is excluded")
-                });
+                findings.rollback(format!("account {account} by {version:?} was read, and at {csn:?} is excluded"));
             }
         }
         self.csn = csn;
@@ -281,9 +263,9 @@ mod tests {
     fn commit_number_regression_is_detected() {
         let (mut past, findings) = (PastReads::default(), Findings::default());
         past.compare(&snapshot(1, 5, &[]), CommitNumber(5), &findings);
-        assert_eq!(findings.rolled_back.load(Ordering::Relaxed), 0);
+        assert_eq!(lock(&findings.report).reads_taken_back, 0);
         past.compare(&snapshot(1, 5, &[]), CommitNumber(6), &findings);
-        assert_eq!(findings.rolled_back.load(Ordering::Relaxed), 1);
+        assert_eq!(lock(&findings.report).reads_taken_back, 1);
     }
 
     #[test]
@@ -296,10 +278,10 @@ mod tests {
         past.accounts.insert(3, WritePointer(11));
         past.compare(&snapshot(2, 6, &[10]), CommitNumber(5), &findings);
         past.compare(&snapshot(3, 7, &[10]), CommitNumber(6), &findings);
-        assert_eq!(findings.rolled_back.load(Ordering::Relaxed), 1);
+        assert_eq!(lock(&findings.report).reads_taken_back, 1);
         assert_eq!(past.ledger.len(), 1);
         past.compare(&snapshot(4, 7, &[10, 11]), CommitNumber(7), &findings);
-        assert_eq!(findings.rolled_back.load(Ordering::Relaxed), 3);
-        assert_eq!(findings.examples.lock().unwrap().len(), 3);
+        assert_eq!(lock(&findings.report).reads_taken_back, 3);
+        assert_eq!(lock(&findings.report).examples.len(), 3);
     }
 }

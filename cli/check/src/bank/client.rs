@@ -1,5 +1,6 @@
 //! A client of the bank: it moves money until it is told to quit, or killed.
 
+use seriatim_console::output::Outcome;
 use seriatim_history::Row;
 use seriatim_kv::Error;
 
@@ -18,7 +19,7 @@ pub struct BankClientArgs {
 }
 
 /// Moves money until told to quit.
-pub fn run(args: &BankClientArgs) -> Result<(), Box<dyn std::error::Error>> {
+pub fn run(args: &BankClientArgs) -> Outcome {
     let bank = Bank::new(args.accounts);
     let mut random = fastrand::Rng::with_seed(args.client.seed);
     let transfer = |worker: &Worker, sequence, halts| {
@@ -26,7 +27,7 @@ pub fn run(args: &BankClientArgs) -> Result<(), Box<dyn std::error::Error>> {
         let id = TransferId { client: args.client.number, sequence };
         let done = worker.db.run_with(worker.options, |tx| {
             let moved = bank.transfer(tx, id, plan)?;
-            worker.moves(|| Row {
+            worker.recorder.moves(|| Row {
                 reads: moved.read.iter().map(|(account, version)| rows::read(*account, *version)).collect(),
                 writes: vec![
                     rows::account_key(moved.transfer.from),
@@ -39,13 +40,12 @@ pub fn run(args: &BankClientArgs) -> Result<(), Box<dyn std::error::Error>> {
         });
         match done {
             Ok(done) => {
-                let csn = done.csn.expect("a transfer writes");
-                worker.say(&Message::Acknowledged { sequence, tx: done.tx, csn });
+                Message::Acknowledged { sequence, tx: done.tx.0, csn: done.csn.expect("a transfer writes").0 }.send()
             }
-            Err(Error::Unknown { .. }) => worker.say(&Message::Unknown { sequence }),
+            Err(Error::Unknown { .. }) => Message::Unknown.send(),
             Err(error) => return Err(error),
         }
         Ok(())
     };
-    Ok(Worker::new(&args.client, "bank")?.run(transfer)?)
+    Worker::new(&args.client, "bank")?.run(transfer)
 }

@@ -1,7 +1,6 @@
 //! The outcomes that clients reported, which the final audit verifies.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use seriatim_core::{CommitNumber, WritePointer};
 
@@ -26,7 +25,7 @@ pub struct ExpectedState {
     pub unknown_settled: u64,
     /// Transfers whose outcome could not be learned.
     pub unknown: u64,
-    pointers: HashSet<WritePointer>,
+    pointers: HashSet<u64>,
 }
 
 impl ExpectedState {
@@ -35,12 +34,13 @@ impl ExpectedState {
         match *message {
             Message::Began(tx) => self.duplicate_write_pointers += u64::from(!self.pointers.insert(tx)),
             Message::Acknowledged { sequence, tx, csn } => {
+                let (tx, csn) = (WritePointer(tx), CommitNumber(csn));
                 self.acknowledged.insert(TransferId { client, sequence }, Committed { tx, csn });
                 return Some(csn);
             }
             Message::Settled => self.unknown_settled += 1,
-            Message::Unknown { .. } => self.unknown += 1,
-            Message::Opened(_) | Message::Closed(_) | Message::Halted(_) | Message::Failed(_) => {}
+            Message::Unknown => self.unknown += 1,
+            Message::Opened(_) | Message::Closed(_) | Message::Halted | Message::Failed(_) => {}
         }
         None
     }
@@ -58,10 +58,6 @@ impl ExpectedState {
     }
 }
 
-pub fn lock(expected_state: &Mutex<ExpectedState>) -> MutexGuard<'_, ExpectedState> {
-    expected_state.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -69,10 +65,10 @@ mod tests {
     #[test]
     fn duplicate_pointer_across_clients_is_detected() {
         let mut expected_state = ExpectedState::default();
-        expected_state.note(1, &Message::Began(WritePointer(5)));
-        expected_state.note(2, &Message::Began(WritePointer(6)));
+        expected_state.note(1, &Message::Began(5));
+        expected_state.note(2, &Message::Began(6));
         assert_eq!(expected_state.duplicate_write_pointers, 0);
-        expected_state.note(2, &Message::Began(WritePointer(5)));
+        expected_state.note(2, &Message::Began(5));
         assert_eq!(expected_state.duplicate_write_pointers, 1);
     }
 
@@ -81,14 +77,14 @@ mod tests {
         let mut expected_state = ExpectedState::default();
         for (sequence, tx) in [(0, 10), (1, 11), (2, 12)] {
             let csn = CommitNumber(sequence + 1);
-            let message = Message::Acknowledged { sequence, tx: WritePointer(tx), csn };
+            let message = Message::Acknowledged { sequence, tx, csn: csn.0 };
             assert_eq!(expected_state.note(7, &message), Some(csn));
         }
         let id = |sequence| TransferId { client: 7, sequence };
         let mut ledger = HashMap::from([(id(0), WritePointer(10)), (id(1), WritePointer(99))]);
         assert_eq!(expected_state.lost(&ledger), 2);
         assert_eq!(expected_state.duplicate_commit_numbers(), []);
-        let again = Message::Acknowledged { sequence: 3, tx: WritePointer(13), csn: CommitNumber(2) };
+        let again = Message::Acknowledged { sequence: 3, tx: 13, csn: 2 };
         expected_state.note(7, &again);
         assert_eq!(expected_state.duplicate_commit_numbers(), [CommitNumber(2)]);
         ledger.insert(id(3), WritePointer(13));

@@ -4,8 +4,10 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::harness::report::{verdict, write_table};
+
 /// Results of the run. Field names are stable JSON keys.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Report {
     /// True if one of the four counts that must be zero is not.
     pub failed: bool,
@@ -69,13 +71,9 @@ impl fmt::Display for Report {
             ("seconds", self.secs),
             ("seed", self.seed),
         ];
-        for (name, count) in counts {
-            writeln!(f, "{name:<24} {count:>12}")?;
-        }
-        for example in &self.examples {
-            writeln!(f, "  {example}")?;
-        }
-        f.write_str(if self.failed { "FAILED" } else { "passed" })
+        write_table(f, 24, &counts)?;
+        self.examples.iter().try_for_each(|example| writeln!(f, "  {example}"))?;
+        f.write_str(verdict(self.failed))
     }
 }
 
@@ -84,24 +82,7 @@ mod tests {
     use super::*;
 
     fn clean() -> Report {
-        Report {
-            failed: false,
-            transfers: 100,
-            acknowledged_lost: 0,
-            snapshot_sum_errors: 0,
-            reads_taken_back: 0,
-            duplicate_write_pointers: 0,
-            restarts: 3,
-            client_kills: 9,
-            half_way_kills: 2,
-            audits: 50,
-            quick_audits: 500,
-            unknown_settled: 4,
-            unknown: 0,
-            secs: 10,
-            seed: 1,
-            examples: vec![],
-        }
+        Report { transfers: 100, restarts: 3, client_kills: 9, unknown_settled: 4, ..Report::default() }
     }
 
     #[test]

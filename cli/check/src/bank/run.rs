@@ -1,8 +1,7 @@
 //! One run of the check, from an empty directory to its report.
 
-use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -12,17 +11,16 @@ use seriatim_kv::{Db, Error};
 
 use super::accounts::{Bank, Opened};
 use super::audit::{Auditor, Findings};
-use super::expected_state::{ExpectedState, lock};
 use super::fault_schedule::FaultSchedule;
 use super::report::Report;
 use super::{BankArgs, rows};
 use crate::clients::record::HistoryFile;
 use crate::clients::{ClientPool, ClientSetup, Message};
 use crate::error::{CheckError, running};
-use crate::harness::run_directory::RunDirectory;
+use crate::harness::run::Run;
 use crate::harness::server::{Server, ServerSetup, connect};
 use crate::harness::store_host::{self, HostedStore};
-use crate::harness::threads::{SetOnDrop, interruption, joined};
+use crate::harness::threads::{alongside, lock};
 
 /// Maximum age of a fresh commit. It is less than a sync of lossy storage takes, so such a commit survives a kill only
 /// if it was durable before it became visible.
@@ -33,33 +31,16 @@ const AUDIT_PAUSE: Duration = Duration::from_millis(20);
 const QUICK_AUDIT_PAUSE: Duration = Duration::from_millis(2);
 /// Pause before an auditor retries while the server is down.
 const SERVER_DOWN_PAUSE: Duration = Duration::from_millis(1);
-const QUICK_AUDITORS: usize = 2;
 
-pub fn run(args: &BankArgs) -> Result<Report, CheckError> {
-    let interrupted = interruption()?;
-    let seed = args.common.seed.announce();
+/// An auditor's next audit.
+type Audit = fn(&mut Auditor<'_>, &FaultSchedule<'_>) -> Result<(), Error>;
+const AUDITS: [Audit; 3] = [quick_audit, quick_audit, full_audit];
+
+pub fn check(args: &BankArgs, run: &Run) -> Result<Report, CheckError> {
     let record = args.history.as_deref().map(HistoryFile::create).transpose()?.map(Arc::new);
-    let directory = RunDirectory::prepare(args.dir.as_deref(), "bank")?;
-    let result = run_in(directory.path(), args, seed, record.clone(), interrupted);
-    let result = result.and_then(|report| record.map_or(Ok(()), |record| record.finish()).map(|()| report));
-    directory.keep_on_failure(&result, |report| report.failed, args.common.inject_bug.is_some());
-    result
-}
-
-fn run_in(
-    directory: &Path,
-    args: &BankArgs,
-    seed: u64,
-    record: Option<Arc<HistoryFile>>,
-    interrupted: Arc<AtomicBool>,
-) -> Result<Report, CheckError> {
-    let path = |name: &str| directory.join(name);
+    let directory = &run.directory;
     let _host = store_host::start(directory)?;
-    let server = Server::start(ServerSetup {
-        storage: args.storage,
-        bug: args.common.inject_bug,
-        ..ServerSetup::within(directory)
-    })?;
+    let server = Server::start(ServerSetup { storage: args.storage, bug: run.bug, ..ServerSetup::within(directory) })?;
     let store = Arc::new(HostedStore::new(&store_host::socket(directory)));
     // The run looks again by itself, and sooner than the client would.
     let (label, request_timeout) = ("bank-auditors".into(), Duration::from_secs(10));
@@ -72,58 +53,45 @@ fn run_in(
         }
     }
 
-    let (expected_state, findings) = (Arc::new(Mutex::new(ExpectedState::default())), Arc::new(Findings::default()));
+    let findings = Arc::new(Findings::default());
     let on_message = {
-        let (expected_state, findings) = (expected_state.clone(), findings.clone());
+        let findings = findings.clone();
         move |client: u32, message: &Message| {
-            let acknowledged = lock(&expected_state).note(client, message);
-            acknowledged.into_iter().for_each(|csn| findings.saw(csn));
+            lock(&findings.expected_state).note(client, message).into_iter().for_each(|csn| findings.saw(csn));
         }
     };
     let setup = ClientSetup {
         command: ["bank-client", "--accounts", &args.accounts.to_string()].map(Into::into).into(),
         servers: vec![server.address().to_string()],
-        store: store_host::socket(directory),
-        log: path("clients.log"),
-        seed,
+        run: run.clone(),
+        seed: run.seed,
         on_message: Arc::new(on_message),
         record: record.clone(),
     };
     let auditor = || Auditor::new(&bank, &db, &store, &findings, record.as_deref());
-    let audits_end = AtomicBool::new(false);
-    let report = thread::scope(|scope| {
-        // Also stops the auditors on an error or panic, so that the scope can end.
-        let ends_audits = SetOnDrop(&audits_end);
-        let mut auditors: Vec<_> = (0..QUICK_AUDITORS)
-            .map(|_| scope.spawn(|| watch(auditor(), &audits_end, |auditor| quick_watch(auditor, &server))))
-            .collect();
-        auditors.push(scope.spawn(|| {
-            watch(auditor(), &audits_end, |auditor| {
-                auditor.audit()?;
-                thread::sleep(AUDIT_PAUSE);
-                Ok(())
-            })
-        }));
-
-        let mut schedule =
-            FaultSchedule::new(args, &server, ClientPool::new(setup, interrupted), seed, &expected_state, &findings);
-        schedule.run()?;
-        schedule.end_clients()?;
-        drop(ends_audits);
-        let mut seen = Vec::new();
-        for auditor in auditors {
-            let watched = joined(auditor);
-            seen.push(watched.map_err(running("audit"))?);
-        }
-        let expected_state = lock(&expected_state);
-        let lost = auditor().final_audit(seen, &expected_state).map_err(running("make the last audit"))?;
-        Ok(schedule.report(seed, lost, &expected_state))
-    })?;
-    server.end();
-    if report.transfers == 0 {
+    let (schedule, mut pool) = (FaultSchedule::new(&server), ClientPool::start(setup, args.clients)?);
+    let inject_faults = || schedule.run(args, &mut pool, &findings, run.random()).and_then(|()| pool.end());
+    let (auditors, ()) = alongside(AUDITS, |audit, end| watch(auditor(), audit, &schedule, end), inject_faults)?;
+    let auditors = auditors.into_iter().collect::<Result<Vec<_>, _>>().map_err(running("audit"))?;
+    let acknowledged_lost = auditor().final_audit(&auditors).map_err(running("make the last audit"))?;
+    let expected_state = lock(&findings.expected_state);
+    if expected_state.acknowledged.is_empty() {
         return Err(CheckError::Inconclusive("no transfer was acknowledged"));
     }
-    Ok(report)
+    record.as_deref().map_or(Ok(()), HistoryFile::finish)?;
+    let report = Report {
+        transfers: expected_state.acknowledged.len() as u64,
+        acknowledged_lost,
+        duplicate_write_pointers: expected_state.duplicate_write_pointers,
+        client_kills: pool.kills,
+        half_way_kills: pool.half_way_kills,
+        unknown_settled: expected_state.unknown_settled,
+        unknown: expected_state.unknown,
+        secs: args.secs,
+        seed: run.seed,
+        ..lock(&findings.report).clone()
+    };
+    Ok(report.finish())
 }
 
 /// The transaction that opened accounts, as a row of the history.
@@ -141,11 +109,12 @@ fn opening(opened: Opened) -> Row {
 /// Repeats an audit until the run ends, retrying while the server is down.
 fn watch<'a>(
     mut auditor: Auditor<'a>,
+    audit: Audit,
+    schedule: &FaultSchedule<'_>,
     end: &AtomicBool,
-    mut audit: impl FnMut(&mut Auditor<'a>) -> Result<(), Error>,
 ) -> Result<Auditor<'a>, Error> {
     while !end.load(Ordering::SeqCst) {
-        match audit(&mut auditor) {
+        match audit(&mut auditor, schedule) {
             Ok(()) => {}
             Err(Error::Transport(error)) if error.transient => thread::sleep(SERVER_DOWN_PAUSE),
             Err(Error::SnapshotTooOld { .. }) => {}
@@ -155,15 +124,19 @@ fn watch<'a>(
     Ok(auditor)
 }
 
+fn full_audit(auditor: &mut Auditor<'_>, _: &FaultSchedule<'_>) -> Result<(), Error> {
+    auditor.audit().inspect(|()| thread::sleep(AUDIT_PAUSE))
+}
+
 /// Runs a quick audit. If a kill is requested, kills the server at the worst moment: right after a fresh commit was
 /// seen.
-fn quick_watch(auditor: &mut Auditor<'_>, server: &Server) -> Result<(), Error> {
+fn quick_audit(auditor: &mut Auditor<'_>, schedule: &FaultSchedule<'_>) -> Result<(), Error> {
     auditor.quick_audit(|age| {
         if age <= FRESH {
-            server.kill_if_requested();
+            schedule.kill_if_requested();
         }
     })?;
-    if !server.is_kill_requested() {
+    if !schedule.is_kill_requested() {
         thread::sleep(QUICK_AUDIT_PAUSE);
     }
     Ok(())

@@ -7,13 +7,14 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use rustix::time::{ClockId, clock_gettime};
 use seriatim_core::Snapshot;
-use seriatim_history::{Row, SnapshotPoint};
+use seriatim_history::{Interval, Row, SnapshotPoint};
 
 use crate::error::{CheckError, doing};
+use crate::harness::threads::lock;
 
 /// An open history file.
 pub struct HistoryFile {
@@ -29,12 +30,8 @@ impl HistoryFile {
 
     /// Appends a row. After a write error nothing more is written, and [`HistoryFile::finish`] returns the error.
     pub fn add(&self, row: &Row) {
-        self.add_line(&line(row));
-    }
-
-    /// Appends an already encoded row.
-    pub fn add_line(&self, line: &str) {
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let line = serde_json::to_string(row).expect("a row is numbers and text");
+        let mut written = lock(&self.written);
         if let Ok(file) = written.as_mut()
             && let Err(error) = writeln!(file, "{line}")
         {
@@ -44,21 +41,21 @@ impl HistoryFile {
 
     /// Flushes and closes the file.
     pub fn finish(&self) -> Result<(), CheckError> {
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = lock(&self.written);
         let ended = std::mem::replace(&mut *written, Err(io::Error::other("the history has ended")));
         ended.and_then(|mut file| file.flush()).map_err(doing("write the history"))
     }
-}
-
-/// Encodes a row as JSON, without a newline.
-pub fn line(row: &Row) -> String {
-    serde_json::to_string(row).expect("a row is numbers and text")
 }
 
 /// The monotonic clock in ns, comparable across processes.
 pub fn now() -> u64 {
     let time = clock_gettime(ClockId::Monotonic);
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+}
+
+/// The time from a request until now.
+pub fn since(sent: u64) -> Option<Interval> {
+    Some(Interval { sent, answered: Some(now()) })
 }
 
 /// A snapshot in the history format.

@@ -1,6 +1,5 @@
 //! The faults of `check cluster`, and the recovery from each.
 
-use std::fmt;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -12,8 +11,8 @@ use seriatim_wire::MembersChange;
 use super::resize::resize;
 use crate::error::CheckError;
 use crate::harness::Harness;
-use crate::harness::args::value_name;
 use crate::harness::network::Direction;
+use crate::harness::report::Violations;
 use crate::harness::server::Server;
 use crate::harness::servers::Servers;
 use crate::once::{self, Ended};
@@ -54,18 +53,6 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub const ALL: [Fault; 9] = [
-        Fault::Kill,
-        Fault::All,
-        Fault::Stop,
-        Fault::Partition,
-        Fault::OneWay,
-        Fault::Flap,
-        Fault::Transfer,
-        Fault::Hang,
-        Fault::Resize,
-    ];
-
     /// Whether the fault needs network namespaces.
     pub fn cuts(self) -> bool {
         matches!(self, Fault::Partition | Fault::OneWay | Fault::Flap)
@@ -83,21 +70,12 @@ impl Fault {
         if self == Fault::All {
             return kill_all(&harness.servers, client, random.bool());
         }
-        self.inject_at_member(harness, random, handovers).map(|()| Vec::new())
-    }
-
-    fn inject_at_member(
-        self,
-        harness: &Harness,
-        random: &mut fastrand::Rng,
-        handovers: &mut Vec<Duration>,
-    ) -> Result<(), CheckError> {
         let servers = &harness.servers;
         let leader = servers.leader()?;
         let index = if random.u8(0..3) > 0 { leader } else { random.usize(..servers.all().len()) };
         let victim = &servers.all()[index];
         let lasts = Duration::from_millis(random.u64(LASTS_MS));
-        match self {
+        let removed = match self {
             Fault::Kill => {
                 victim.kill();
                 thread::sleep(lasts);
@@ -131,7 +109,8 @@ impl Fault {
                 tracing::info!("leadership transfer failed: {error}");
                 Ok(())
             }),
-        }
+        };
+        removed.map(|()| Vec::new())
     }
 }
 
@@ -142,7 +121,7 @@ fn kill_all(servers: &Servers, client: &Client, is_fresh: bool) -> Result<Vec<En
     // A broken cluster may never acknowledge a commit. Kill it anyway; the final audit checks it.
     let give_up = Instant::now() + FRESH_TIMEOUT;
     let is_awaited = |last| is_fresh && !matches!(last, Some(CommitOutcome::Committed(_))) && Instant::now() < give_up;
-    let (reported, _) = once::work(client, u32::MAX, is_awaited);
+    let reported = once::work(client, u32::MAX, &Violations::default(), is_awaited);
     let followers = servers.all().iter().enumerate().filter(|(index, _)| *index != leader);
     followers.for_each(|(_, server)| server.send_kill());
     servers.all()[leader].send_kill();
@@ -154,14 +133,10 @@ fn kill_all(servers: &Servers, client: &Client, is_fresh: bool) -> Result<Vec<En
 /// The time until a transaction begins and commits at another member; at least [`HANDOVER_TIMEOUT`] if none does.
 fn time_handover(harness: &Harness, hung: usize) -> Result<Duration, CheckError> {
     let from = Instant::now();
-    loop {
-        harness.check_interrupted()?;
-        let leader = harness.servers.leader()?;
-        if (leader != hung && harness.servers.all()[leader].commits()) || from.elapsed() >= HANDOVER_TIMEOUT {
-            return Ok(from.elapsed());
-        }
-        thread::sleep(POLL_INTERVAL);
-    }
+    harness.holds_within(HANDOVER_TIMEOUT, POLL_INTERVAL, || {
+        harness.servers.leader().map(|leader| leader != hung && harness.servers.all()[leader].commits())
+    })?;
+    Ok(from.elapsed())
 }
 
 fn cut(servers: &Servers, index: usize, direction: Direction, lasts: Duration) -> Result<(), CheckError> {
@@ -178,11 +153,5 @@ fn transfer(servers: &Servers, random: &mut fastrand::Rng) -> Result<(), Error> 
     match random.choice(others.collect::<Vec<_>>()) {
         Some(other) => client.change_members(MembersChange::Transfer { id: other.id }),
         None => Ok(()),
-    }
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        value_name(self, f)
     }
 }

@@ -12,7 +12,7 @@ use seriatim_wire::MembersChange;
 use crate::error::CheckError;
 use crate::harness::Harness;
 use crate::harness::server::Server;
-use crate::harness::threads::SetOnDrop;
+use crate::harness::threads::alongside;
 
 /// Restarts of the lone founder. Every second one follows a clean stop.
 const RESTARTS: u32 = 3;
@@ -34,14 +34,8 @@ pub fn resize(harness: &Harness) -> Result<(), CheckError> {
         harness.wait_until("a member cannot be removed", is_removed)?;
         other.wipe()?;
     }
-    let is_over = AtomicBool::new(false);
-    thread::scope(|scope| {
-        let _ends = SetOnDrop(&is_over);
-        for _ in 0..CONNECTORS {
-            scope.spawn(|| keep_connecting(founder.address(), &is_over));
-        }
-        (0..RESTARTS).try_for_each(|number| restart(harness, founder, number))
-    })?;
+    let restart_repeatedly = || (0..RESTARTS).try_for_each(|number| restart(harness, founder, number));
+    alongside([founder.address(); CONNECTORS], keep_connecting, restart_repeatedly)?;
     others.iter().try_for_each(Server::restart)?;
     servers.wait_for_votes()
 }

@@ -1,8 +1,6 @@
 //! Flags that several checks share, and the bugs that `--inject-bug` accepts.
 
-use std::fmt;
-
-use seriatim_console::output::{OutputArgs, note, parse_id};
+use seriatim_console::output::{OutputArgs, parse_id};
 use seriatim_kv::Mismatch;
 
 /// Flags of every check that can run against a server with an injected bug.
@@ -29,13 +27,6 @@ impl SeedArgs {
     /// The given seed, or a new random one.
     pub fn choose(self) -> u64 {
         self.seed.unwrap_or_else(|| fastrand::u64(..))
-    }
-
-    /// Chooses the seed and prints it at once, so that it is known even if the run ends without a report.
-    pub fn announce(self) -> u64 {
-        let seed = self.choose();
-        note!("seed {seed}");
-        seed
     }
 }
 
@@ -112,14 +103,7 @@ impl InjectedBug {
     }
 }
 
-impl fmt::Display for InjectedBug {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        value_name(self, f)
-    }
-}
-
 /// The name of a value on the command line.
-pub fn value_name(value: &impl clap::ValueEnum, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let value = value.to_possible_value().expect("no value is skipped");
-    f.write_str(value.get_name())
+pub fn value_name(value: impl clap::ValueEnum) -> String {
+    value.to_possible_value().expect("no value is skipped").get_name().to_owned()
 }

@@ -4,13 +4,13 @@
 //! kernel for SIGKILL on its parent's death. The wrapper command `seriatim check child` makes that request and then
 //! execs the real command.
 
-use std::fmt;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, getpid, getppid, set_parent_process_death_signal, setrlimit};
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch};
+use seriatim_console::output::Outcome;
 use seriatim_kit::Process;
 
 use super::args::value_name;
@@ -29,7 +29,7 @@ pub enum Denied {
 
 impl Denied {
     /// Applies the restriction to this process; it persists across exec.
-    fn impose(self) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    fn impose(self) -> Result<(), Box<dyn std::error::Error>> {
         let code = match self {
             Denied::Eperm => rustix::io::Errno::PERM,
             Denied::Enosys => rustix::io::Errno::NOSYS,
@@ -46,40 +46,28 @@ impl Denied {
     }
 }
 
-impl fmt::Display for Denied {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        value_name(self, f)
-    }
-}
-
 /// Restrictions and options for a child process.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub struct Restrictions {
-    /// How io_uring is denied, if at all.
-    pub denied: Option<Denied>,
-    /// Limit for open files, including sockets.
+    /// Have the kernel deny io_uring to the command.
+    #[arg(long, value_enum)]
+    pub deny: Option<Denied>,
+    /// Files that the command may have open.
+    #[arg(long)]
     pub files: Option<u64>,
-    /// The process whose network namespace the child joins.
+    /// The process whose network namespace the command joins.
+    #[arg(long)]
     pub network: Option<u32>,
     /// The program to run instead of this one.
-    pub program: Option<&'static str>,
+    #[arg(long)]
+    pub program: Option<String>,
 }
 
 /// Arguments of the internal wrapper command.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ChildArgs {
-    /// Have the kernel deny io_uring to the command.
-    #[arg(long, value_enum)]
-    deny: Option<Denied>,
-    /// Files that the command may have open.
-    #[arg(long)]
-    files: Option<u64>,
-    /// The process whose network namespace the command joins.
-    #[arg(long)]
-    network: Option<u32>,
-    /// The program to run instead of this one.
-    #[arg(long)]
-    program: Option<String>,
+    #[command(flatten)]
+    restrictions: Restrictions,
     /// Process id of the parent.
     #[arg(long)]
     parent: i32,
@@ -91,63 +79,38 @@ pub struct ChildArgs {
 /// Requests the parent-death signal, applies the restrictions and execs the command.
 ///
 /// Returns only on failure.
-pub fn exec_child(args: &ChildArgs) -> io::Error {
-    if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
-        return error.into();
+pub fn exec_child(args: &ChildArgs) -> Outcome {
+    let Restrictions { deny, files, network, program } = &args.restrictions;
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    if files.is_some() {
+        setrlimit(Resource::Nofile, Rlimit { current: *files, maximum: *files })?;
     }
-    if let Some(files) = args.files
-        && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: Some(files), maximum: Some(files) })
-    {
-        return error.into();
-    }
-    if let Some(network) = args.network
-        && let Err(error) = network::enter(network)
-    {
-        return error;
-    }
-    if let Some(denied) = args.deny
-        && let Err(error) = denied.impose()
-    {
-        return io::Error::other(error);
-    }
+    network.map(network::enter).transpose()?;
+    deny.map(Denied::impose).transpose()?;
     // The parent may have died before the signal was requested.
     if getppid() != Pid::from_raw(args.parent) {
-        return io::Error::other("the parent is gone");
+        return Err("the parent is gone".into());
     }
-    match args.program.as_ref().map_or_else(std::env::current_exe, |program| Ok(program.into())) {
-        Ok(exe) => Command::new(exe).args(&args.command).exec(),
-        Err(error) => error,
-    }
+    let program = program.as_ref().map_or_else(std::env::current_exe, |program| Ok(program.into()))?;
+    Err(Command::new(program).args(&args.command).exec().into())
 }
 
-/// Starts a subcommand of this program; see [`command`].
-pub fn start<A: AsRef<str>>(
-    arguments: impl IntoIterator<Item = A>,
-    set_up: impl FnOnce(&mut Command) -> &mut Command,
-) -> io::Result<Process> {
-    let arguments = arguments.into_iter().map(|argument| argument.as_ref().to_string());
-    Process::spawn(set_up(command(Restrictions::default())?.args(arguments)))
+/// Starts a subcommand of this program; see [`command`]. `set_up` adds its arguments.
+pub fn start(set_up: impl FnOnce(&mut Command) -> &mut Command) -> io::Result<Process> {
+    Process::spawn(set_up(&mut command(&Restrictions::default())?))
 }
 
 /// The wrapper command, which lacks only the child's arguments.
 ///
 /// The thread that spawns it must live as long as the child: the kernel sends the parent-death signal when that thread
 /// exits.
-pub fn command(restrictions: Restrictions) -> io::Result<Command> {
+pub fn command(restrictions: &Restrictions) -> io::Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["check", "child", "--parent", &getpid().as_raw_nonzero().to_string()]);
-    if let Some(denied) = restrictions.denied {
-        command.args(["--deny", &denied.to_string()]);
-    }
-    if let Some(files) = restrictions.files {
-        command.args(["--files", &files.to_string()]);
-    }
-    if let Some(network) = restrictions.network {
-        command.args(["--network", &network.to_string()]);
-    }
-    if let Some(program) = restrictions.program {
-        command.args(["--program", program]);
-    }
+    command.args(restrictions.deny.map(|deny| format!("--deny={}", value_name(deny))));
+    command.args(restrictions.files.map(|files| format!("--files={files}")));
+    command.args(restrictions.network.map(|network| format!("--network={network}")));
+    command.args(restrictions.program.as_ref().map(|program| format!("--program={program}")));
     // A separate process group, so that Ctrl-C reaches only the parent.
     command.arg("--").stdin(Stdio::null()).process_group(0);
     Ok(command)

@@ -12,11 +12,13 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
+use std::process::{ChildStdin, ChildStdout, Command, Stdio};
+use std::sync::Mutex;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use seriatim_kit::Process;
 
+use super::threads::lock;
 use crate::error::{CheckError, doing};
 use seriatim_console::output::note;
 
@@ -40,25 +42,29 @@ pub struct Network {
 
 /// A shell in a network namespace of its own.
 struct Host {
-    shell: Child,
+    shell: Process,
     orders: ChildStdin,
     output: BufReader<ChildStdout>,
 }
 
 impl Network {
-    /// Creates a network of `hosts` members, and moves this thread and its future children into it.
-    pub fn of(hosts: u8) -> Result<Network, CheckError> {
-        let impossible = CheckError::Impossible(
-            "network partitions require root and the programs unshare, ip and nft: see the packages util-linux, iproute2 and \
-             nftables",
-        );
-        Network::build(hosts).map_err(|error| {
+    /// A network in which members can be partitioned.
+    pub fn with_filters(count: u8) -> Result<Network, CheckError> {
+        let chain = |way| format!("nft 'add chain inet cut {way} {{ type filter hook {way} priority 0; }}'");
+        let filters = format!("nft add table inet cut && {} && {}", chain("input"), chain("output"));
+        let network = Network::of(count)
+            .and_then(|network| network.hosts.iter().try_for_each(|host| lock(host).run(&filters)).map(|()| network));
+        network.map_err(|error| {
             note!("seriatim: cannot create the virtual network: {error}");
-            impossible
+            CheckError::Impossible(
+                "network partitions require root and the programs unshare, ip and nft: see the packages util-linux, iproute2 and \
+                 nftables",
+            )
         })
     }
 
-    fn build(count: u8) -> io::Result<Network> {
+    /// Creates a network of `count` members, and moves this thread and its future children into it.
+    pub fn of(count: u8) -> io::Result<Network> {
         let mut bridge = Host::open()?;
         bridge.run("ip link set lo up && ip link add members type bridge && ip link set members up")?;
         bridge.run(&format!("ip address add {}/24 dev members", address(0)))?;
@@ -72,12 +78,6 @@ impl Network {
                 "ip address add {}/24 dev eth0 && ip link set eth0 up && ip link set lo up",
                 address(number)
             ))?;
-            host.run("nft add table inet cut")?;
-            for direction in ["input", "output"] {
-                host.run(&format!(
-                    "nft 'add chain inet cut {direction} {{ type filter hook {direction} priority 0; }}'"
-                ))?;
-            }
             hosts.push(Mutex::new(host));
         }
         enter(bridge.shell.id())?;
@@ -91,7 +91,7 @@ impl Network {
 
     /// The ID of a process in a member's namespace.
     pub fn process(&self, index: usize) -> u32 {
-        self.with(index, |host| host.shell.id())
+        lock(&self.hosts[index]).shell.id()
     }
 
     /// Partitions a member from the other members and, with `from_all`, from the clients too.
@@ -107,16 +107,17 @@ impl Network {
             Direction::Out => drop_output,
             Direction::Both => format!("{drop_input} && {drop_output}"),
         };
-        self.with(index, |host| host.run(&order)).map_err(doing("partition a member"))
+        lock(&self.hosts[index]).run(&order).map_err(doing("partition a member"))
     }
 
     /// Removes a member's partition.
     pub fn heal(&self, index: usize) -> Result<(), CheckError> {
-        self.with(index, |host| host.run("nft flush table inet cut")).map_err(doing("remove a partition"))
+        lock(&self.hosts[index]).run("nft flush table inet cut").map_err(doing("remove a partition"))
     }
 
-    fn with<T>(&self, index: usize, what: impl FnOnce(&mut Host) -> T) -> T {
-        what(&mut self.hosts[index].lock().unwrap_or_else(PoisonError::into_inner))
+    /// Removes a member's address, so that no packet passes in either direction.
+    pub fn unplug(&self, index: usize) -> Result<(), CheckError> {
+        lock(&self.hosts[index]).run("ip address flush dev eth0").map_err(doing("unplug a host"))
     }
 }
 
@@ -125,7 +126,7 @@ impl Host {
         let mut command = Command::new("unshare");
         // A separate process group, so that Ctrl-C reaches only the check.
         command.args(["--net", "sh"]).stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
-        let mut shell = command.spawn()?;
+        let mut shell = Process::spawn(&mut command)?;
         let orders = shell.stdin.take().expect("the stream is piped");
         let output = BufReader::new(shell.stdout.take().expect("the stream is piped"));
         let mut host = Host { shell, orders, output };
@@ -152,14 +153,6 @@ impl Host {
     }
 }
 
-impl Drop for Host {
-    fn drop(&mut self) {
-        // The only error is that it has ended and was waited for.
-        let _ = self.shell.kill();
-        let _ = self.shell.wait();
-    }
-}
-
 /// Moves this thread and its future children into the network namespace of `process`.
 pub fn enter(process: u32) -> io::Result<()> {
     let network = File::open(format!("/proc/{process}/ns/net"))?;
@@ -167,6 +160,6 @@ pub fn enter(process: u32) -> io::Result<()> {
 }
 
 /// The IP address of a host; number 0 is this process.
-fn address(number: u8) -> String {
+pub fn address(number: u8) -> String {
     format!("10.200.0.{}", number + 1)
 }

@@ -21,17 +21,21 @@ pub fn connect(address: &str, count: u32) -> io::Result<Vec<TcpStream>> {
         Ok(stream)
     };
     let mut streams = (0..count).map(say_hello).collect::<io::Result<Vec<_>>>()?;
-    for stream in &mut streams {
-        let mut answer = FrameBuffer::new(BODY_BYTES_MAX);
-        while answer.next_frame().map_err(io::Error::other)?.is_none() {
-            let count = stream.read(answer.room())?;
-            if count == 0 {
+    streams.iter_mut().try_for_each(|stream| skip_replies(stream, 1))?;
+    Ok(streams)
+}
+
+/// Waits for `count` replies, and discards them.
+pub fn skip_replies(stream: &mut TcpStream, count: u32) -> io::Result<()> {
+    let mut input = FrameBuffer::new(BODY_BYTES_MAX);
+    for _ in 0..count {
+        while input.next_frame().map_err(io::Error::other)?.is_none() {
+            if input.read_from(stream)? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            answer.filled(count);
         }
     }
-    Ok(streams)
+    Ok(())
 }
 
 /// The replies received before a connection closed.

@@ -2,16 +2,19 @@
 
 use std::fmt;
 use std::process::ExitCode;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde::Serialize;
 
 use super::calls::went_back;
+use super::threads::lock;
 use crate::error::CheckError;
-use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain};
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, note};
 
 /// Exit code for invalid usage.
-pub const EXIT_USAGE: u8 = 2;
+const EXIT_USAGE: u8 = 2;
 /// Exit code after Ctrl-C.
 pub const EXIT_INTERRUPTED: u8 = 130;
 
@@ -40,35 +43,58 @@ pub fn print_report<R: Serialize + fmt::Display>(
     }
 }
 
+/// Ends a check whose arguments cannot work.
+pub fn usage_error(why: &str) -> Outcome {
+    note!("seriatim: {why}");
+    Ok(ExitCode::from(EXIT_USAGE))
+}
+
 /// Whether an error shows a server bug. Clients tolerate every injected fault, so a client failure does.
 fn is_finding(error: &CheckError) -> bool {
     matches!(error, CheckError::Client { .. }) || went_back(error)
 }
 
-/// Violations of the server's guarantees: their number, and descriptions of the first few.
+/// Violations of the server's guarantees: their number, and descriptions of the first few. Any thread may add one.
 #[derive(Debug, Default, Serialize)]
 pub struct Violations {
     #[serde(rename = "contradictions")]
-    count: u64,
-    pub(super) examples: Vec<String>,
+    count: AtomicU64,
+    examples: Mutex<Vec<String>>,
 }
 
 impl Violations {
     pub fn count(&self) -> u64 {
-        self.count
+        self.count.load(Ordering::Relaxed)
     }
 
-    pub fn add(&mut self, text: impl FnOnce() -> String) {
-        self.count += 1;
-        if self.examples.len() < EXAMPLES_MAX {
-            self.examples.push(text());
+    pub fn add(&self, description: impl fmt::Display) {
+        if self.count.fetch_add(1, Ordering::Relaxed) < EXAMPLES_MAX as u64 {
+            lock(&self.examples).push(description.to_string());
         }
     }
+
+    pub fn examples(&self) -> Vec<String> {
+        lock(&self.examples).clone()
+    }
+}
+
+pub fn verdict(has_failed: bool) -> &'static str {
+    if has_failed { "FAILED" } else { "passed" }
 }
 
 /// Writes one labelled count per line.
 pub fn write_counts<const N: usize>(f: &mut fmt::Formatter<'_>, counts: [(&str, u64); N]) -> fmt::Result {
-    counts.iter().try_for_each(|(name, count)| writeln!(f, "{name:<42} {count:>12}"))
+    write_table(f, 42, &counts)
+}
+
+/// The same, with labels of another width.
+pub fn write_table(f: &mut fmt::Formatter<'_>, width: usize, counts: &[(&str, u64)]) -> fmt::Result {
+    counts.iter().try_for_each(|(name, count)| writeln!(f, "{name:<width$} {count:>12}"))
+}
+
+pub fn median(mut all: Vec<f64>) -> f64 {
+    all.sort_unstable_by(f64::total_cmp);
+    all[all.len() / 2]
 }
 
 /// Percentiles of durations, in ms.

@@ -1,13 +1,11 @@
 //! The server under test: started, killed and started again on the same directory and the same port.
 
-use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -17,6 +15,7 @@ use seriatim_kit::{Ports, Process, Signal, StartError, poll};
 
 use super::args::{InjectedBug, value_name};
 use super::child_process::{self, Restrictions};
+use super::threads::lock;
 use crate::error::{CheckError, doing};
 
 /// How long a restart is retried.
@@ -94,23 +93,15 @@ impl ServerSetup {
 #[derive(Debug)]
 pub struct Server {
     setup: ServerSetup,
-    process: Mutex<Option<Process>>,
+    process: Mutex<Process>,
     ports: Ports,
-    /// Set while the next auditor that sees a fresh commit should kill the server.
-    kill_requested: AtomicBool,
 }
 
 impl Server {
     /// Starts a server and waits until it listens.
     pub fn start(setup: ServerSetup) -> Result<Server, CheckError> {
-        let mut server = Server {
-            process: Mutex::default(),
-            ports: Ports { client: setup.listen.clone(), peers: setup.peers.clone(), admin: None },
-            setup,
-            kill_requested: AtomicBool::new(false),
-        };
-        server.ports = server.try_start(&[])?;
-        Ok(server)
+        let (process, ports) = launch(&setup, &setup.listen, setup.peers.as_deref(), &[])?;
+        Ok(Server { setup, process: Mutex::new(process), ports })
     }
 
     /// Address on which it listens, over all restarts.
@@ -118,54 +109,38 @@ impl Server {
         &self.ports.client
     }
 
-    /// Asks the next auditor that sees a fresh commit to kill the server.
-    pub fn request_kill(&self) {
-        self.kill_requested.store(true, Ordering::SeqCst);
-    }
-
-    pub fn is_kill_requested(&self) -> bool {
-        self.kill_requested.load(Ordering::SeqCst)
-    }
-
-    /// Sends SIGKILL if a kill is requested, and clears the request.
-    pub fn kill_if_requested(&self) {
-        if self.kill_requested.swap(false, Ordering::SeqCst) {
-            self.send_kill();
-        }
-    }
-
     /// Kills the server with SIGKILL and does not wait for its end.
     pub fn send_kill(&self) {
-        if let Some(process) = &mut *self.process() {
-            // The only error is that it has ended and was waited for.
-            let _ = process.kill();
-        }
+        // The only error is that it has ended and was waited for.
+        let _ = lock(&self.process).kill();
     }
 
     /// Kills the server with SIGKILL and waits for its end.
     pub fn kill(&self) {
-        if let Some(process) = &mut *self.process() {
-            process.end();
-        }
-    }
-
-    pub fn process_id(&self) -> Option<u32> {
-        self.process().as_ref().map(|process| process.id())
+        lock(&self.process).end();
     }
 
     /// Sends the server a signal.
     pub fn signal(&self, signal: Signal) -> Result<(), CheckError> {
-        let process = self.process();
-        process.as_ref().ok_or(CheckError::ServerGone)?.signal(signal).map_err(doing("send the server a signal"))
+        lock(&self.process).signal(signal).map_err(doing("send the server a signal"))
     }
 
     /// How the process ended, once it has; `None` if it still runs after this time.
     pub fn ended_within(&self, time: Duration) -> Result<Option<ExitStatus>, CheckError> {
-        let ended = || {
-            let mut process = self.process();
-            process.as_mut().ok_or(CheckError::ServerGone)?.try_wait().map_err(doing("wait for the server"))
-        };
-        poll(time, POLL_INTERVAL, || ended().transpose()).transpose()
+        let ended = poll(time, POLL_INTERVAL, || lock(&self.process).try_wait().transpose());
+        ended.transpose().map_err(doing("wait for the server"))
+    }
+
+    pub fn resident_bytes(&self) -> Result<u64, CheckError> {
+        seriatim_kit::resident_bytes(lock(&self.process).id()).map_err(doing("read the server's memory usage"))
+    }
+
+    /// Sleeps for `time` and returns the share of one CPU that the server used meanwhile.
+    pub fn cpu_share(&self, time: Duration) -> Result<f64, CheckError> {
+        let used = || cpu_seconds(lock(&self.process).id()).map_err(doing("read the server's CPU time"));
+        let (started, before) = (Instant::now(), used()?);
+        thread::sleep(time);
+        Ok((used()? - before) / started.elapsed().as_secs_f64())
     }
 
     /// The server's standard output and standard error.
@@ -189,10 +164,7 @@ impl Server {
 
     /// True if the process has ended.
     pub fn is_down(&self) -> Result<bool, CheckError> {
-        match &mut *self.process() {
-            Some(process) => Ok(process.try_wait().map_err(doing("wait for the server"))?.is_some()),
-            None => Ok(true),
-        }
+        Ok(self.ended_within(Duration::ZERO)?.is_some())
     }
 
     /// Starts the server again after it was killed.
@@ -207,8 +179,11 @@ impl Server {
     pub fn restart_with(&self, flags: &[&str]) -> Result<(), CheckError> {
         let give_up = Instant::now() + START_TIMEOUT;
         loop {
-            match self.try_start(flags) {
-                Ok(_) => return Ok(()),
+            match launch(&self.setup, self.address(), self.ports.peers.as_deref(), flags) {
+                Ok((process, _)) => {
+                    *lock(&self.process) = process;
+                    return Ok(());
+                }
                 Err(error) if Instant::now() >= give_up => return Err(error),
                 Err(_) => thread::sleep(PAUSE_BETWEEN_STARTS),
             }
@@ -227,11 +202,15 @@ impl Server {
         fs::remove_dir_all(&self.setup.data).map_err(doing("remove a member's data directory"))
     }
 
+    /// A client that gives each step `timeout` and one attempt.
+    pub fn connect_once(&self, timeout: Duration) -> Option<Client> {
+        let options = ClientOptions { connect_timeout: timeout, request_timeout: timeout, ..ClientOptions::default() };
+        Client::connect(self.address(), ClientOptions { attempts_max: 1, ..options }).ok()
+    }
+
     /// Whether a new client of this server can begin and commit a transaction promptly.
     pub fn commits(&self) -> bool {
-        let (connect_timeout, request_timeout) = (COMMIT_TIMEOUT, COMMIT_TIMEOUT);
-        let options = ClientOptions { connect_timeout, request_timeout, attempts_max: 1, ..ClientOptions::default() };
-        let Ok(client) = Client::connect(self.address(), options) else { return false };
+        let Some(client) = self.connect_once(COMMIT_TIMEOUT) else { return false };
         let changes = ChangeSet::of_writes([b"probe".as_slice()]);
         client.begin(BeginOptions::default()).is_ok_and(|tx| tx.commit(&changes).is_ok())
     }
@@ -241,50 +220,46 @@ impl Server {
         let ended = self.ended_within(Duration::ZERO)?;
         ended.map_or(Ok(()), |status| Err(CheckError::ServerEnded { status, log: self.setup.log.clone() }))
     }
-
-    /// Kills the server at the end of a check.
-    pub fn end(&self) {
-        *self.process() = None;
-    }
-
-    fn process(&self) -> MutexGuard<'_, Option<Process>> {
-        self.process.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn try_start(&self, flags: &[&str]) -> Result<Ports, CheckError> {
-        let setup = &self.setup;
-        let mut command = child_process::command(setup.restrictions).map_err(doing("start the server"))?;
-        command.args(["serve", "--listen", &self.ports.client, "--storage", &setup.storage.to_string()]);
-        command.arg("--data").arg(&setup.data);
-        if let Some(peers) = &self.ports.peers {
-            command.args(["--peers", peers]);
-        }
-        // The default admin port, one above the client port, may be in use.
-        if !setup.arguments.iter().any(|argument| argument == "--admin") {
-            command.args(["--admin", "off"]);
-        }
-        if let Some(bug) = setup.bug.filter(|bug| bug.is_in_server()) {
-            command.args(["--inject-bug", &bug.to_string()]);
-        }
-        // The server reads its number of threads from there. A check's load would rarely reach the further ones.
-        if std::env::var_os("SERIATIM_THREADS").is_some() {
-            command.arg("--always-use-workers");
-        }
-        command.args(&setup.arguments).args(flags).stdout(open_log(&setup.log)?).stderr(open_log(&setup.log)?);
-        let (process, ports) = seriatim_kit::serve(&mut command, &setup.ports_file).map_err(|error| match error {
-            StartError::Io(error) => doing("start the server")(error),
-            StartError::Ended(status) => CheckError::ServerEnded { status, log: setup.log.clone() },
-            StartError::Silent => CheckError::ServerSilent { log: setup.log.clone() },
-        })?;
-        *self.process() = Some(process);
-        Ok(ports)
-    }
 }
 
-impl fmt::Display for StorageKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        value_name(self, f)
+fn launch(
+    setup: &ServerSetup,
+    listen: &str,
+    peers: Option<&str>,
+    flags: &[&str],
+) -> Result<(Process, Ports), CheckError> {
+    let mut command = child_process::command(&setup.restrictions).map_err(doing("start the server"))?;
+    command.args(["serve", "--listen", listen, "--storage", &value_name(setup.storage), "--data"]).arg(&setup.data);
+    if let Some(peers) = peers {
+        command.args(["--peers", peers]);
     }
+    // The default admin port, one above the client port, may be in use.
+    if !setup.arguments.iter().any(|argument| argument == "--admin") {
+        command.args(["--admin", "off"]);
+    }
+    if let Some(bug) = setup.bug.filter(|bug| bug.is_in_server()) {
+        command.args(["--inject-bug", &value_name(bug)]);
+    }
+    // The server reads its number of threads from there. A check's load would rarely reach the further ones.
+    if std::env::var_os("SERIATIM_THREADS").is_some() {
+        command.arg("--always-use-workers");
+    }
+    command.args(&setup.arguments).args(flags).stdout(open_log(&setup.log)?).stderr(open_log(&setup.log)?);
+    seriatim_kit::serve(&mut command, &setup.ports_file).map_err(|error| match error {
+        StartError::Io(error) => doing("start the server")(error),
+        StartError::Ended(status) => CheckError::ServerEnded { status, log: setup.log.clone() },
+        StartError::Silent => CheckError::ServerSilent { log: setup.log.clone() },
+    })
+}
+
+fn cpu_seconds(pid: u32) -> io::Result<f64> {
+    // The first field of `schedstat` is the thread's CPU time in ns.
+    let of_thread = |thread: io::Result<fs::DirEntry>| {
+        let stat = fs::read_to_string(thread?.path().join("schedstat"))?;
+        let ran = stat.split_ascii_whitespace().next().and_then(|ran| ran.parse::<f64>().ok());
+        ran.map(|ns| ns / 1e9).ok_or_else(|| io::Error::other("no time in schedstat"))
+    };
+    fs::read_dir(format!("/proc/{pid}/task"))?.map(of_thread).sum()
 }
 
 /// Connects, retrying while the server starts.
@@ -294,7 +269,7 @@ pub fn connect(address: &str, options: ClientOptions) -> Result<Client, CheckErr
         match Client::connect(address, options.clone()) {
             Ok(client) => return Ok(client),
             Err(error) if Instant::now() >= give_up || !error.is_retryable() => {
-                return Err(CheckError::Connect(error.into()));
+                return Err(error.into());
             }
             Err(_) => thread::sleep(CONNECT_PAUSE),
         }

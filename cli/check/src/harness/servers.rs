@@ -1,19 +1,16 @@
 //! The servers of a check: a standalone server, or cluster members that can be killed, paused, restarted and
 //! partitioned.
 
-use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_kit::{TIMEOUT, poll};
 use seriatim_wire::{MemberRole, Members, MembersChange};
 
-use super::args::InjectedBug;
-use super::child_process::Restrictions;
 use super::network::Network;
+use super::run::Run;
 use super::server::{Server, ServerSetup, StorageKind};
-use crate::error::{CheckError, doing};
+use crate::error::CheckError;
 
 /// Timeout for querying a member; a paused one never replies.
 const ASK_TIMEOUT: Duration = Duration::from_millis(300);
@@ -22,19 +19,24 @@ const ASK_EVERY: Duration = Duration::from_millis(10);
 const CLIENT_PORT: u16 = 7600;
 const PEER_PORT: u16 = 7602;
 
-/// The servers to start.
+/// The servers that a check needs.
 #[derive(Clone, Copy, Debug)]
-pub struct ServersSetup {
-    /// 1 for a standalone server, more for a cluster.
+pub struct Requirements {
+    /// 1 for a standalone server, more for a cluster. `--nodes` overrides it.
     pub nodes: u8,
     pub storage: StorageKind,
-    pub bug: Option<InjectedBug>,
     /// Whether each member gets a network namespace, so that it can be partitioned.
     pub cuts: bool,
     /// Whether disks can be made to hang.
     pub hangs: bool,
     /// Additional arguments for `seriatim serve`.
     pub arguments: &'static [&'static str],
+}
+
+impl Requirements {
+    /// One server on disk.
+    pub const SERVER: Requirements =
+        Requirements { storage: StorageKind::Disk, nodes: 1, cuts: false, hangs: false, arguments: &[] };
 }
 
 /// The running servers.
@@ -46,36 +48,32 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// Starts the servers, with their files in `directory`, and waits until they serve.
-    pub fn start(directory: &Path, setup: &ServersSetup) -> Result<Servers, CheckError> {
-        let ServersSetup { nodes, storage, bug, cuts, hangs, arguments: further } = *setup;
-        let further = further.iter().map(|argument| argument.to_string());
+    /// Starts the servers, with their files in the run's directory, and waits until they serve.
+    pub fn start(run: &Run, requirements: Requirements) -> Result<Servers, CheckError> {
+        let Requirements { nodes, storage, cuts, hangs, arguments } = requirements;
+        let setup = |run: &Run| {
+            let arguments = arguments.iter().map(ToString::to_string).collect();
+            ServerSetup { storage, bug: run.bug, arguments, ..ServerSetup::within(&run.directory) }.hanging(hangs)
+        };
         if nodes == 1 {
-            let server = Server::start(
-                ServerSetup { storage, bug, arguments: further.collect(), ..ServerSetup::within(directory) }
-                    .hanging(hangs),
-            )?;
+            let server = Server::start(setup(run))?;
             return Ok(Servers { addresses: server.address().to_owned(), all: vec![server], network: None });
         }
-        let network = cuts.then(|| Network::of(nodes)).transpose()?;
+        let network = cuts.then(|| Network::with_filters(nodes)).transpose()?;
         let mut all: Vec<Server> = Vec::new();
         for number in 0..nodes.into() {
-            let directory = directory.join(format!("member-{}", number + 1));
-            fs::create_dir(&directory).map_err(doing("create a directory for a member"))?;
-            let mut arguments: Vec<String> = match all.first() {
-                None => vec!["--cluster-init".into()],
-                Some(first) => vec!["--join".into(), first.address().into()],
-            };
-            arguments.extend(further.clone());
-            let mut setup = ServerSetup { storage, bug, ..ServerSetup::within(&directory) };
+            let mut setup = setup(&run.part(&format!("member-{}", number + 1))?);
+            setup
+                .arguments
+                .push(all.first().map_or("--cluster-init".into(), |first| format!("--join={}", first.address())));
             setup.peers = Some("127.0.0.1:0".into());
             if let Some(network) = &network {
                 let host = network.host(number);
                 (setup.listen, setup.peers) = (format!("{host}:{CLIENT_PORT}"), Some(format!("{host}:{PEER_PORT}")));
-                setup.restrictions = Restrictions { network: Some(network.process(number)), ..Restrictions::default() };
-                arguments.push("--trust-network".into());
+                setup.restrictions.network = Some(network.process(number));
+                setup.arguments.push("--trust-network".into());
             }
-            all.push(Server::start(ServerSetup { arguments, ..setup }.hanging(hangs))?);
+            all.push(Server::start(setup)?);
         }
         let addresses = all.iter().map(Server::address).collect::<Vec<_>>().join(",");
         let servers = Servers { all, addresses, network };
@@ -96,7 +94,7 @@ impl Servers {
 
     /// The ID of a running member.
     pub fn member_id(&self, server: &Server) -> Result<u64, CheckError> {
-        self.wait_until("a member does not answer", || members(server.address())).map(|members| members.me)
+        self.wait_until("a member does not answer", || members(server)).map(|members| members.me)
     }
 
     /// Sends a membership change to the leader.
@@ -133,7 +131,7 @@ impl Servers {
 
     /// The member that claims leadership in the highest term, and its view of the cluster.
     fn leading(&self) -> Option<(usize, Members)> {
-        let said = self.all.iter().enumerate().filter_map(|(index, server)| Some((index, members(server.address())?)));
+        let said = self.all.iter().enumerate().filter_map(|(index, server)| Some((index, members(server)?)));
         said.filter(|(_, members)| members.leader == members.me).max_by_key(|(_, members)| members.token)
     }
 
@@ -143,8 +141,6 @@ impl Servers {
 }
 
 /// A member's view of the cluster, if it replies promptly.
-fn members(address: &str) -> Option<Members> {
-    let (connect_timeout, request_timeout) = (ASK_TIMEOUT, ASK_TIMEOUT);
-    let options = ClientOptions { connect_timeout, request_timeout, attempts_max: 1, ..ClientOptions::default() };
-    Client::connect(address, options).ok()?.members().ok()
+fn members(server: &Server) -> Option<Members> {
+    server.connect_once(ASK_TIMEOUT)?.members().ok()
 }

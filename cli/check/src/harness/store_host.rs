@@ -16,14 +16,15 @@ mod recent;
 mod server;
 
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use seriatim_console::output::Outcome;
 use seriatim_kit::Process;
 use seriatim_kv::{Durability, FjallStore};
 
 pub use self::client::HostedStore;
-use self::server::StoreHost;
 use super::child_process;
 use super::server::open_log;
 use crate::error::{CheckError, doing};
@@ -43,12 +44,12 @@ pub struct StoreHostArgs {
 }
 
 /// Serves the store until an error occurs.
-pub fn run(args: &StoreHostArgs) -> Result<(), Box<dyn std::error::Error>> {
+pub fn run(args: &StoreHostArgs) -> Outcome {
     // This process is never killed during a run, so it need not sync.
     let store = FjallStore::open(&args.dir, Durability::Process)?;
-    let host = StoreHost::bind(&args.socket, store)?;
+    let listener = UnixListener::bind(&args.socket)?;
     writeln!(std::io::stdout(), "{READY}")?;
-    Ok(host.serve()?)
+    Err(server::serve(&listener, store).into())
 }
 
 /// The path of the host's socket in a run's directory.
@@ -58,11 +59,15 @@ pub fn socket(directory: &Path) -> PathBuf {
 
 /// Starts the store host and waits until it listens.
 pub fn start(directory: &Path) -> Result<Process, CheckError> {
-    let text = |path: PathBuf| path.to_string_lossy().into_owned();
-    let (socket, store) = (text(socket(directory)), text(directory.join("store")));
-    let arguments = ["check", "store-host", "--socket", &socket, "--dir", &store];
     let log = open_log(&directory.join("store.log"))?;
-    let started = child_process::start(arguments, |command| command.stdout(Stdio::piped()).stderr(log));
+    let started = child_process::start(|command| {
+        command
+            .args(["check", "store-host", "--socket"])
+            .arg(socket(directory))
+            .arg("--dir")
+            .arg(directory.join("store"));
+        command.stdout(Stdio::piped()).stderr(log)
+    });
     let mut host = started.map_err(doing("start the store host"))?;
     let output = host.stdout.take().expect("the stream is piped");
     let mut line = String::new();

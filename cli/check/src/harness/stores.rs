@@ -13,7 +13,8 @@ use crate::error::{CheckError, doing};
 /// Starts a Redis server in a new directory.
 pub fn start_redis(directory: &Path) -> Result<Redis, CheckError> {
     fs::create_dir(directory).map_err(doing("create a directory for a store"))?;
-    let command = child_process::command(Restrictions { program: Some(Redis::PROGRAM), ..Restrictions::default() });
+    let command =
+        child_process::command(&Restrictions { program: Some(Redis::PROGRAM.into()), ..Restrictions::default() });
     Redis::start(command.map_err(doing("start redis-server"))?, directory, Redis::SYNCED).map_err(redis_failed)
 }
 

@@ -15,7 +15,6 @@ use super::report::Findings;
 use super::well_behaved::{WellBehaved, while_attacked};
 use crate::error::{CheckError, doing};
 use crate::harness::child_process::Restrictions;
-use crate::harness::process_stats::cpu_share;
 use crate::harness::raw_connection::hello;
 use crate::harness::server::{Server, ServerSetup};
 
@@ -40,15 +39,14 @@ const RECOVERS_WITHIN: Duration = Duration::from_secs(1);
 pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckError> {
     let restrictions = Restrictions { files: Some(FILES), ..Restrictions::default() };
     let server = Server::start(ServerSetup { restrictions, ..ServerSetup::within(&context.directory) })?;
-    let pid = server.process_id().ok_or(CheckError::ServerGone)?;
     let connect = || Client::connect(server.address(), ClientOptions { attempts_max: 1, ..ClientOptions::default() });
     let clients = WellBehaved::connect(context, &server, &ClientOptions::default())?;
-    let writer = connect().map_err(|error| CheckError::Connect(error.into()))?;
+    let writer = connect()?;
     let crowd = |is_over: &AtomicBool| crowd(server.address(), is_over).map_err(doing("open the excess connections"));
 
     let impact = clients.compare(|_, is_over| crowd(is_over))?;
     let (share, failed) = while_attacked(crowd, || {
-        let share = cpu_share(pid, QUIET).map_err(doing("read the server's CPU time"))?;
+        let share = server.cpu_share(QUIET)?;
         let mut failed = 0;
         for _ in 0..LARGE_COMMITS {
             context.check_interrupted()?;
@@ -63,11 +61,7 @@ pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckEr
         Ok((share, failed))
     })?;
     let gone = Instant::now();
-    let mut is_in = connect().is_ok();
-    while !is_in && gone.elapsed() < 10 * RECOVERS_WITHIN {
-        thread::sleep(Duration::from_millis(5));
-        is_in = connect().is_ok();
-    }
+    let is_in = context.holds_within(10 * RECOVERS_WITHIN, Duration::from_millis(5), || Ok(connect().is_ok()))?;
     let recovered = gone.elapsed().as_secs_f64();
 
     findings.note("server's limit of open files", FILES as f64);

@@ -2,21 +2,21 @@
 //! excess with specific errors, bound its memory, and keep serving small transactions.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use seriatim_client::{Answer, BulkConnection, Client, ClientOptions, Error};
 use seriatim_core::{BeginError, BeginOptions, CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, Full};
-use seriatim_kit::resident_bytes;
 
 use super::Context;
 use super::report::Findings;
 use super::well_behaved::{WellBehaved, while_attacked};
-use crate::error::{CheckError, doing};
+use crate::error::CheckError;
 use crate::harness::server::{Server, ServerSetup};
+use crate::harness::threads::lock;
 
 /// Connections that commit maximum-size change sets.
 const CONNECTIONS: u64 = 64;
@@ -46,18 +46,15 @@ struct Tally {
 
 impl Tally {
     fn remark(&self, what: &'static str, error: &Error) {
-        let mut examples = self.examples.lock().unwrap_or_else(PoisonError::into_inner);
-        examples.entry(what).or_insert_with(|| seriatim_console::output::chain(error));
+        lock(&self.examples).entry(what).or_insert_with(|| seriatim_console::output::chain(error));
     }
 }
 
 pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckError> {
     let server = Server::start(ServerSetup::within(&context.directory))?;
-    let pid = server.process_id().ok_or(CheckError::ServerGone)?;
-    let memory = || resident_bytes(pid).map_err(doing("read the server's memory usage"));
     let clients = WellBehaved::connect(context, &server, &ClientOptions::default())?;
     let ids = if context.args.quick { CHANGE_IDS_MAX / 10 } else { CHANGE_IDS_MAX };
-    let (tally, grown, before) = (Tally::default(), AtomicU64::new(0), memory()?);
+    let (tally, grown, before) = (Tally::default(), AtomicU64::new(0), server.resident_bytes()?);
     let attack = |connections, round: u32, is_over: &AtomicBool| {
         thread::scope(|scope| {
             for number in 0..connections {
@@ -66,7 +63,7 @@ pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckEr
                 scope.spawn(move || commit_large(server.address(), ids, seed, tally, is_over));
             }
             while !is_over.load(Ordering::Relaxed) {
-                grown.fetch_max(memory()?.saturating_sub(before), Ordering::Relaxed);
+                grown.fetch_max(server.resident_bytes()?.saturating_sub(before), Ordering::Relaxed);
                 thread::sleep(Duration::from_millis(10));
             }
             Ok(())
@@ -80,29 +77,24 @@ pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckEr
     findings.at_least("  committed over 64 connections", count(&tally.committed), 1.0);
     findings.note("  refused temporarily", count(&tally.refused));
     findings.at_most("  that failed otherwise", count(&tally.failed), 0.0);
-    for (what, example) in tally.examples.into_inner().unwrap_or_else(PoisonError::into_inner) {
+    for (what, example) in lock(&tally.examples).iter() {
         findings.remark(format!("{what}, for example: {example}"));
     }
     clients.check_throughput(&impact, FEWER_MAX, findings);
 
     let (begun, refused, other) = begin_too_many(&server)?;
-    grown.fetch_max(memory()?.saturating_sub(before), Ordering::Relaxed);
+    grown.fetch_max(server.resident_bytes()?.saturating_sub(before), Ordering::Relaxed);
     let gone = Instant::now();
-    let client = Client::connect(server.address(), ClientOptions::default());
-    let client = client.map_err(|error| CheckError::Connect(error.into()))?;
-    let mut may_begin = client.begin(BeginOptions::default()).is_ok();
-    while !may_begin && gone.elapsed() < 4 * RECOVERS_WITHIN {
-        context.wait(Duration::from_millis(10))?;
-        may_begin = client.begin(BeginOptions::default()).is_ok();
-    }
+    let client = Client::connect(server.address(), ClientOptions::default())?;
+    let begins = || Ok(client.begin(BeginOptions::default()).is_ok());
+    let may_begin = context.holds_within(4 * RECOVERS_WITHIN, Duration::from_millis(10), begins)?;
     let recovered_after = gone.elapsed().as_secs_f64();
     findings.note("transactions begun and not ended", f64::from(begun));
     findings.at_least("  refused, since too many are open", f64::from(refused), 1.0);
     findings.at_most("  refused for other reasons", f64::from(other), 0.0);
     findings.at_most("  clients unable to begin afterwards", f64::from(u8::from(!may_begin)), 0.0);
     findings.time_at_most("  seconds until begins succeeded again", recovered_after, RECOVERS_WITHIN.as_secs_f64());
-    let [grown, limit] = [grown.into_inner(), GROWN_MAX].map(|bytes| (bytes >> 20) as f64);
-    findings.at_most("server's memory grew by, MiB", grown, limit);
+    findings.memory_growth(grown.into_inner(), GROWN_MAX);
     Ok(())
 }
 
@@ -147,12 +139,11 @@ fn is_typed(error: &Error) -> bool {
 /// Begins transactions up to the server's limit, then disconnects. Returns the numbers begun, refused for that limit,
 /// and refused for other reasons.
 fn begin_too_many(server: &Server) -> Result<(u32, u32, u32), CheckError> {
-    let lost = |error: Error| CheckError::Connect(error.into());
-    let mut bulk = BulkConnection::connect(server.address(), &ClientOptions::default()).map_err(lost)?;
+    let mut bulk = BulkConnection::connect(server.address(), &ClientOptions::default())?;
     let (mut begun, mut refused, mut other) = (0, 0, 0);
     while refused == 0 && begun + other < 2 * BEGUN {
         bulk.session().begin(BeginOptions::default(), BLOCK);
-        match bulk.next_answer().map_err(lost)?.1 {
+        match bulk.next_answer()?.1 {
             Answer::Begun(Ok(_)) => begun += BLOCK,
             Answer::Begun(Err(BeginError::Overloaded(Full::OpenTransactions))) => refused += BLOCK,
             // Let the log catch up.

@@ -3,14 +3,13 @@
 
 use std::io::{self, Write};
 use std::net::{Shutdown, TcpStream};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use fastrand::Rng;
 use seriatim_client::ClientOptions;
 use seriatim_core::{BeginOptions, ChangeId, ChangeSet, WritePointer};
-use seriatim_kit::resident_bytes;
 use seriatim_wire::{
     BODY_BYTES_MAX, BeginRequest, ErrorCode, Frames, HEADER_BYTES, HELLO_BYTES_MAX, Hello, ListKind, ListRequest, Op,
     Request, request,
@@ -50,18 +49,16 @@ struct Tally {
     wrong: AtomicU64,
     /// The connection was still open at the timeout.
     hung: AtomicU64,
-    example: Mutex<Option<String>>,
+    example: OnceLock<String>,
 }
 
 pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckError> {
     let server = Server::start(ServerSetup::within(&context.directory))?;
-    let pid = server.process_id().ok_or(CheckError::ServerGone)?;
-    let memory = || resident_bytes(pid).map_err(doing("read the server's memory usage"));
     let clients = WellBehaved::connect(context, &server, &ClientOptions::default())?;
     let tally = Tally::default();
     let (share, grown) = (context.args.frames.div_ceil(u64::from(context.args.rounds)), AtomicU64::new(0));
     let impact = clients.compare(|round, is_over| {
-        let (before, until) = (memory()?, share * u64::from(round + 1));
+        let (before, until) = (server.resident_bytes()?, share * u64::from(round + 1));
         on_threads(ATTACKERS, |number| {
             let mut rng = Rng::with_seed(context.seed ^ (u64::from(round) << 32 | number));
             while !is_over.load(Ordering::Relaxed) || tally.frames.load(Ordering::Relaxed) < until {
@@ -70,7 +67,7 @@ pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckEr
             }
             Ok(())
         })?;
-        grown.fetch_max(memory()?.saturating_sub(before), Ordering::Relaxed);
+        grown.fetch_max(server.resident_bytes()?.saturating_sub(before), Ordering::Relaxed);
         Ok(())
     })?;
 
@@ -80,11 +77,11 @@ pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckEr
     findings.note("  connections closed before the error arrived", count(&tally.closed_early));
     findings.at_most("  unexpected replies", count(&tally.wrong), 0.0);
     findings.at_most("  connections neither answered nor closed", count(&tally.hung), 0.0);
-    if let Some(example) = tally.example.into_inner().unwrap_or_else(PoisonError::into_inner) {
+    if let Some(example) = tally.example.into_inner() {
         findings.remark(example);
     }
     clients.check_latency(&impact, SLOWER_MAX, findings);
-    findings.at_most("server's memory grew by, MiB", (grown.into_inner() >> 20) as f64, (GROWN_MAX >> 20) as f64);
+    findings.memory_growth(grown.into_inner(), GROWN_MAX);
     findings.at_most("incorrect server counters", clients.wrong_counters()? as f64, 0.0);
     Ok(())
 }
@@ -117,10 +114,9 @@ fn send(address: &str, case: Case, tally: &Tally, rng: &mut Rng) -> io::Result<(
     };
     what.fetch_add(1, Ordering::Relaxed);
     if !std::ptr::eq(what, &tally.closed_early) {
-        let mut example = tally.example.lock().unwrap_or_else(PoisonError::into_inner);
-        example.get_or_insert_with(|| {
-            format!("expected {:?}, received {received:?}, for {:02x?}", case.answers, case.bytes)
-        });
+        tally
+            .example
+            .get_or_init(|| format!("expected {:?}, received {received:?}, for {:02x?}", case.answers, case.bytes));
     }
     Ok(())
 }

@@ -4,15 +4,14 @@
 use std::time::{Duration, Instant};
 
 use seriatim_client::{Address, ClientOptions};
-use seriatim_kit::resident_bytes;
-use seriatim_perf::{Error, Failed, Load, Report, drive_server};
+use seriatim_perf::{Error, Failed, Load, drive_server};
 
 use super::Context;
 use super::report::Findings;
 use super::well_behaved::{WellBehaved, while_attacked};
-use crate::error::{CheckError, doing};
-use crate::harness::server::{Server, ServerSetup, StorageKind};
-use crate::harness::servers::{Servers, ServersSetup};
+use crate::error::CheckError;
+use crate::harness::server::{Server, ServerSetup};
+use crate::harness::servers::{Requirements, Servers};
 
 /// Offered load as a multiple of the maximum throughput.
 const TIMES: f64 = 10.0;
@@ -25,25 +24,21 @@ const GROWN_MAX: u64 = 512 << 20;
 
 pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckError> {
     let server = Server::start(ServerSetup::within(&context.directory))?;
-    let pid = server.process_id().ok_or(CheckError::ServerGone)?;
-    let memory = || resident_bytes(pid).map_err(doing("read the server's memory usage"));
     let duration = Duration::from_millis(context.args.side_ms);
-    let load = Load { warmup: duration / 4, measured: duration, seed: context.seed, ..Load::default() };
     // This first load also brings the server's memory to its steady state.
-    let capacity = drive(server.address(), &load)?.tx_per_s;
+    let capacity = drive(context, server.address(), None)?;
     let clients = WellBehaved::connect(context, &server, &ClientOptions::default())?;
     clients.p99_us(duration)?;
-    let (baseline, before) = (clients.p99_us(duration)?, memory()?);
+    let (baseline, before) = (clients.p99_us(duration)?, server.resident_bytes()?);
 
     let time = Duration::from_secs(context.args.overload_secs);
-    let overload = Load { rate: Some(TIMES * capacity), depth: 4_096, warmup: Duration::ZERO, measured: time, ..load };
     let mut done = 0.0;
     let mut attack = || {
-        done = drive(server.address(), &overload)?.tx_per_s;
+        done = drive(context, server.address(), Some(TIMES * capacity))?;
         Ok(())
     };
     let overloaded = while_attacked(|_| attack(), || clients.p99_us(time))?;
-    let grown = memory()?.saturating_sub(before);
+    let grown = server.resident_bytes()?.saturating_sub(before);
 
     let since = Instant::now();
     let normal_after = loop {
@@ -63,34 +58,36 @@ pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckEr
         NORMAL_WITHIN.as_secs_f64(),
     );
     findings.at_most("  transactions that failed", clients.failed() as f64, 0.0);
-    findings.at_most("server's memory grew by, MiB", (grown >> 20) as f64, (GROWN_MAX >> 20) as f64);
+    findings.memory_growth(grown, GROWN_MAX);
     Ok(())
 }
 
 /// Overloads a cluster. Heartbeats must still arrive in time, so that the leader does not change.
 pub fn run_cluster(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckError> {
-    let setup =
-        ServersSetup { nodes: 3, storage: StorageKind::Disk, bug: None, cuts: false, hangs: false, arguments: &[] };
-    let servers = Servers::start(&context.directory, &setup)?;
+    let servers = Servers::start(context, Requirements { nodes: 3, ..Requirements::SERVER })?;
     let leader = servers.all()[servers.leader()?].address();
-    let duration = Duration::from_millis(context.args.side_ms);
-    let load = Load { warmup: duration / 4, measured: duration, seed: context.seed, ..Load::default() };
-    let capacity = drive(leader, &load)?.tx_per_s;
+    let capacity = drive(context, leader, None)?;
     let before = servers.term()?;
-    let time = Duration::from_secs(context.args.overload_secs);
-    let overload = Load { rate: Some(TIMES * capacity), depth: 4_096, warmup: Duration::ZERO, measured: time, ..load };
-    let done = drive(leader, &overload)?.tx_per_s;
+    let done = drive(context, leader, Some(TIMES * capacity))?;
     findings.note("maximum throughput of three members, tx/s", capacity);
     findings.note("  throughput under tenfold load", done);
     findings.time_at_most("  leader changes", (servers.term()? - before) as f64, 0.0);
     Ok(())
 }
 
-fn drive(address: &str, load: &Load) -> Result<Report, CheckError> {
-    match drive_server(load, Address::from(address), &mut |_| {}) {
-        Ok(report) => Ok(report),
+/// The throughput of a closed loop, or of an overload at `rate`.
+fn drive(context: &Context<'_>, address: &str, rate: Option<f64>) -> Result<f64, CheckError> {
+    let (side, time) = (Duration::from_millis(context.args.side_ms), Duration::from_secs(context.args.overload_secs));
+    let mut load = Load { warmup: side / 4, measured: side, seed: context.seed, ..Load::default() };
+    if rate.is_some() {
+        load = Load { rate, depth: 4_096, warmup: Duration::ZERO, measured: time, ..load };
+    }
+    match drive_server(&load, Address::from(address), &mut |_| {}) {
+        Ok(report) => Ok(report.tx_per_s),
         // An overloading generator at low priority may still have replies outstanding at the end.
-        Err(Failed { error: Error::Stalled { .. }, partial: Some(report) }) if load.rate.is_some() => Ok(*report),
+        Err(Failed { error: Error::Stalled { .. }, partial: Some(report) }) if load.rate.is_some() => {
+            Ok(report.tx_per_s)
+        }
         Err(failed) => Err(CheckError::Load(failed.error)),
     }
 }

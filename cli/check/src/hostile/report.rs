@@ -3,11 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
-use clap::ValueEnum;
 use serde::Serialize;
 
 use super::Scenario;
 use crate::error::CheckError;
+use crate::harness::args::value_name;
+use crate::harness::report::verdict;
 use seriatim_console::output::chain;
 
 /// A measurement and its limit. Field names are stable JSON keys.
@@ -63,6 +64,11 @@ impl Findings {
         {
             finding.failed = false;
         }
+    }
+
+    /// Records by how many bytes the server's memory grew, and the limit for that.
+    pub fn memory_growth(&mut self, grown: u64, limit: u64) {
+        self.at_most("server's memory grew by, MiB", (grown >> 20) as f64, (limit >> 20) as f64);
     }
 
     /// Adds a remark, such as an example of an error.
@@ -123,7 +129,7 @@ impl fmt::Display for Verdict {
 
 impl Verdict {
     fn line(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self.scenario.to_possible_value().expect("no value is skipped").get_name().to_owned();
+        let name = value_name(self.scenario);
         let verdict = match self.verdict {
             Status::Passed => "passed",
             Status::Failed => "FAILED",
@@ -162,7 +168,7 @@ impl fmt::Display for Report {
             verdict.line(f)?;
             writeln!(f)?;
         }
-        write!(f, "{} (seed {})", if self.failed { "FAILED" } else { "passed" }, self.seed)
+        write!(f, "{} (seed {})", verdict(self.failed), self.seed)
     }
 }
 

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use rustix::net::sockopt::set_socket_recv_buffer_size;
 use seriatim_client::ClientOptions;
-use seriatim_kit::resident_bytes;
 use seriatim_wire::{BODY_BYTES_MAX, FrameWriter, Op, request};
 
 use super::Context;
@@ -50,20 +49,18 @@ struct Peer {
 
 pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckError> {
     let server = Server::start(ServerSetup::within(&context.directory))?;
-    let pid = server.process_id().ok_or(CheckError::ServerGone)?;
-    let memory = || resident_bytes(pid).map_err(doing("read the server's memory usage"));
     let mut clients = WellBehaved::connect(context, &server, &ClientOptions::default())?;
     clients.settled_after = FILLED_AFTER;
     let grown = AtomicU64::new(0);
     let hold = |is_over: &AtomicBool| -> Result<Vec<Peer>, CheckError> {
-        let before = memory()?;
+        let before = server.resident_bytes()?;
         let mut peers = peers(server.address(), context.args.peers).map_err(doing("connect slow clients"))?;
         let mut byte_at = Instant::now();
         while !is_over.load(Ordering::Relaxed) {
             let is_time = byte_at <= Instant::now();
             peers.iter_mut().filter(|peer| peer.never_reads || is_time).for_each(Peer::send);
             byte_at += if is_time { BYTE_EVERY } else { Duration::ZERO };
-            grown.fetch_max(memory()?.saturating_sub(before), Ordering::Relaxed);
+            grown.fetch_max(server.resident_bytes()?.saturating_sub(before), Ordering::Relaxed);
             std::thread::sleep(PAUSE);
         }
         Ok(peers)
@@ -80,8 +77,7 @@ pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckEr
         while_attacked(stay, || context.wait(HELLO_WITHIN))?;
         findings.at_most("clients still connected without a complete hello", unauthenticated as f64, 0.0);
     }
-    let [grown, limit] = [grown.into_inner(), GROWN_MAX].map(|bytes| (bytes >> 20) as f64);
-    findings.at_most("server's memory grew by, MiB", grown, limit);
+    findings.memory_growth(grown.into_inner(), GROWN_MAX);
     findings.at_most("incorrect server counters", clients.wrong_counters()? as f64, 0.0);
     Ok(())
 }

@@ -48,8 +48,7 @@ pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckEr
 
 /// Starts an in-memory server with an injected fault.
 fn start_with_bug(context: &Context<'_>, bug: &str) -> Result<Server, CheckError> {
-    let directory = context.directory.join(bug);
-    std::fs::create_dir(&directory).map_err(doing("create a directory"))?;
+    let directory = context.part(bug)?.directory;
     let arguments = vec!["--inject-bug".into(), bug.into()];
     Server::start(ServerSetup { storage: StorageKind::Memory, arguments, ..ServerSetup::within(&directory) })
 }
@@ -67,22 +66,16 @@ fn under_load(context: &Context<'_>, findings: &mut Findings) -> Result<(), Chec
     let mut stopped = (0.0, None);
     let (mut notified, mut left_hanging) = (0, 0);
     let seen = load::run(server.address(), WORKERS, |_| {
-        let mut live = || {
-            let mut listeners = connect(server.address(), LISTENERS).map_err(doing("connect listeners"))?;
-            thread::sleep(Duration::from_millis(context.args.side_ms));
-            stopped = stop(&server)?;
-            for listener in &mut listeners {
-                listener.set_read_timeout(Some(STOPS_WITHIN)).map_err(doing("listen"))?;
-                let received = read_until_closed(listener).map_err(doing("listen"))?;
-                notified += u32::from(received.errors.last() == Some(&ErrorCode::ShuttingDown));
-                left_hanging += u32::from(!received.is_closed);
-            }
-            Ok(())
-        };
-        let lived = live();
-        // The load threads do not end while the server runs.
-        server.kill();
-        lived
+        let mut listeners = connect(server.address(), LISTENERS).map_err(doing("connect listeners"))?;
+        thread::sleep(Duration::from_millis(context.args.side_ms));
+        stopped = stop(&server)?;
+        for listener in &mut listeners {
+            listener.set_read_timeout(Some(STOPS_WITHIN)).map_err(doing("listen"))?;
+            let received = read_until_closed(listener).map_err(doing("listen"))?;
+            notified += u32::from(received.errors.last() == Some(&ErrorCode::ShuttingDown));
+            left_hanging += u32::from(!received.is_closed);
+        }
+        Ok(())
     })?;
     let (took, code) = stopped;
     findings.time_at_most("under load: seconds to shut down", took, STOPS_WITHIN.as_secs_f64());
@@ -90,13 +83,12 @@ fn under_load(context: &Context<'_>, findings: &mut Findings) -> Result<(), Chec
     findings.at_least("  of 50 idle connections, notified of the shutdown", f64::from(notified), f64::from(LISTENERS));
     findings.at_most("  neither notified nor closed", f64::from(left_hanging), 0.0);
 
+    server.kill();
     server.restart()?;
-    let client = Client::connect(server.address(), ClientOptions::default());
-    let client = client.map_err(|error| CheckError::Connect(error.into()))?;
+    let client = Client::connect(server.address(), ClientOptions::default())?;
     let mut lost = 0;
     for (tx, csn) in &seen.committed {
-        let status = client.status(*tx).map_err(|error| CheckError::Connect(error.into()))?;
-        lost += u32::from(status != Status::Committed(*csn));
+        lost += u32::from(client.status(*tx)? != Status::Committed(*csn));
     }
     findings.at_least("  commits that were acknowledged", seen.committed.len() as f64, 1.0);
     findings.at_most("  of these lost after a restart", f64::from(lost), 0.0);

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use rustix::process::Signal;
 use seriatim_client::{Cause, Client, ClientOptions, Error, Tls};
-use seriatim_kit::resident_bytes;
 use seriatim_net::Tokens;
 use seriatim_wire::{ErrorCode, Role};
 
@@ -102,14 +101,12 @@ fn logins(
     valid: &ClientOptions,
     findings: &mut Findings,
 ) -> Result<(), CheckError> {
-    let pid = server.process_id().ok_or(CheckError::ServerGone)?;
-    let memory = || resident_bytes(pid).map_err(doing("read the server's memory usage"));
     let tokens = std::fs::read_to_string(&files.tokens).map_err(doing("read the tokens"))?;
     let clients = WellBehaved::connect(context, server, valid)?;
     let (tried, accepted, grown) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
     let share = context.args.logins.div_ceil(u64::from(context.args.rounds));
     let impact = clients.compare(|round, is_over| {
-        let (before, until) = (memory()?, share * u64::from(round + 1));
+        let (before, until) = (server.resident_bytes()?, share * u64::from(round + 1));
         // Add a token and keep the existing ones.
         let more = Tokens::line(Role::Client, "newcomer", &format!("{round}"));
         write(&files.tokens, &format!("{tokens}\n{more}\n"))?;
@@ -124,14 +121,13 @@ fn logins(
             }
             Ok(())
         })?;
-        grown.fetch_max(memory()?.saturating_sub(before), Ordering::Relaxed);
+        grown.fetch_max(server.resident_bytes()?.saturating_sub(before), Ordering::Relaxed);
         Ok(())
     })?;
     findings.at_least("logins with a wrong token", tried.into_inner() as f64, context.args.logins as f64);
     findings.at_most("  not rejected as unauthorized", accepted.into_inner() as f64, 0.0);
     clients.check_throughput(&impact, FEWER_MAX, findings);
-    let [grown, limit] = [grown.into_inner(), GROWN_MAX].map(|bytes| (bytes >> 20) as f64);
-    findings.at_most("server's memory grew by, MiB", grown, limit);
+    findings.memory_growth(grown.into_inner(), GROWN_MAX);
     findings.at_most("incorrect server counters", clients.wrong_counters()? as f64, 0.0);
     Ok(())
 }

@@ -3,8 +3,8 @@
 //! The two measurements alternate because machine speed drifts, and limits apply to the median of the rounds. A real
 //! attacker would use another machine, so attacker threads run at the lowest priority.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -14,9 +14,9 @@ use seriatim_core::{BeginOptions, ChangeSet};
 use super::Context;
 use super::report::Findings;
 use crate::error::{CheckError, doing};
-use crate::harness::process_stats::median;
+use crate::harness::report::median;
 use crate::harness::server::Server;
-use crate::harness::threads::joined;
+use crate::harness::threads::{alongside, lock};
 
 /// Number of clients, each with its own connection.
 const CLIENTS: u64 = 4;
@@ -63,7 +63,7 @@ impl<'a> WellBehaved<'a> {
     ) -> Result<WellBehaved<'a>, CheckError> {
         let connect = |number: u64| {
             let options = ClientOptions { attempts_max: 1, session: number + 1, ..options.clone() };
-            Client::connect(server.address(), options).map_err(|error| CheckError::Connect(error.into()))
+            Client::connect(server.address(), options)
         };
         let clients = (0..CLIENTS).map(connect).collect::<Result<_, _>>()?;
         let (committed, failed, example) = Default::default();
@@ -78,13 +78,9 @@ impl<'a> WellBehaved<'a> {
     fn measure(&self, time: Duration) -> Result<Measurement, CheckError> {
         self.context.check_interrupted()?;
         let until = Instant::now() + time;
-        let mut all: Vec<f64> = thread::scope(|scope| {
-            let work = |client| scope.spawn(move || self.work(client, until));
-            let workers: Vec<_> = self.clients.iter().map(work).collect();
-            workers.into_iter().flat_map(joined).collect()
-        });
+        let mut all = alongside(&self.clients, |client, _| self.work(client, until), || Ok(()))?.0.concat();
         if all.is_empty() {
-            let example = self.example.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let example = lock(&self.example).take();
             return Err(CheckError::Unserved(example.unwrap_or_else(|| "no answer".into())));
         }
         all.sort_unstable_by(f64::total_cmp);
@@ -112,9 +108,7 @@ impl<'a> WellBehaved<'a> {
 
     fn fail(&self, error: &Error) {
         self.failed.fetch_add(1, Ordering::Relaxed);
-        let mut example = self.example.lock().unwrap_or_else(PoisonError::into_inner);
-        example.get_or_insert_with(|| seriatim_console::output::chain(error));
-        drop(example);
+        lock(&self.example).get_or_insert_with(|| seriatim_console::output::chain(error));
         thread::sleep(PAUSE);
     }
 
@@ -167,7 +161,7 @@ impl<'a> WellBehaved<'a> {
 
     fn check_errors(&self, findings: &mut Findings) {
         findings.at_most("  transactions that failed", self.failed() as f64, 0.0);
-        if let Some(example) = self.example.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(example) = lock(&self.example).take() {
             findings.remark(example);
         }
     }
@@ -177,7 +171,7 @@ impl<'a> WellBehaved<'a> {
     pub fn wrong_counters(&self) -> Result<u64, CheckError> {
         let give_up = Instant::now() + GONE_WITHIN;
         loop {
-            let state = self.clients[0].state().map_err(|error| CheckError::Connect(error.into()))?;
+            let state = self.clients[0].state()?;
             let counters =
                 [(state.csn.0, self.committed.load(Ordering::Relaxed)), (state.open, 0), (state.connections, CLIENTS)];
             let off = counters.into_iter().filter(|(is, should)| is != should).count() as u64;
@@ -194,17 +188,9 @@ pub fn while_attacked<T>(
     attack: impl FnOnce(&AtomicBool) -> Result<(), CheckError> + Send,
     action: impl FnOnce() -> Result<T, CheckError>,
 ) -> Result<T, CheckError> {
-    let is_over = AtomicBool::new(false);
-    thread::scope(|scope| {
-        let attacker = scope.spawn(|| {
-            lower_priority()?;
-            attack(&is_over)
-        });
-        let done = action();
-        is_over.store(true, Ordering::SeqCst);
-        joined(attacker)?;
-        done
-    })
+    let (attacked, done) =
+        alongside([attack], |attack, is_over| lower_priority().and_then(|()| attack(is_over)), || Ok(action()))?;
+    attacked.into_iter().try_for_each(|end| end).and(done)
 }
 
 /// Gives this thread, and those it spawns, the lowest scheduling priority.
@@ -215,9 +201,5 @@ fn lower_priority() -> Result<(), CheckError> {
 
 /// Calls `work` with each index on `count` threads. Returns the first error.
 pub fn on_threads(count: u64, work: impl Fn(u64) -> Result<(), CheckError> + Sync) -> Result<(), CheckError> {
-    let work = &work;
-    thread::scope(|scope| {
-        let threads: Vec<_> = (0..count).map(|number| scope.spawn(move || work(number))).collect();
-        threads.into_iter().try_for_each(joined)
-    })
+    alongside(0..count, |number, _| work(number), || Ok(()))?.0.into_iter().collect()
 }

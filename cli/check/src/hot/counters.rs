@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use seriatim_client::{Client, ClientOptions};
+use seriatim_client::Client;
 use seriatim_core::Status;
 use seriatim_kv::{Db, Entry, Error, Outcome, RetryPolicy, RunOptions, Store, StoreError, StoreName, Table, View};
 
@@ -20,9 +20,8 @@ use crate::harness::Harness;
 use crate::harness::args::InjectedBug;
 use crate::harness::calls::went_back;
 use crate::harness::coordinator::Wrapper;
-use crate::harness::report::{Violations, write_counts};
-use crate::harness::server::connect;
-use crate::harness::threads::SetOnDrop;
+use crate::harness::report::write_counts;
+use crate::harness::threads::{SetOnDrop, lock};
 
 /// Transaction timeout. It is short because a transaction whose begin was lost in a kill holds back all folds.
 const TIMEOUT_MS: u64 = 1_500;
@@ -78,18 +77,17 @@ pub fn check<S: Store>(
     harness: &Harness,
     store: &Arc<S>,
     restart_store: Option<Restart<'_>>,
-    violations: &mut Violations,
 ) -> Result<Results, CheckError> {
-    let client = || connect(harness.servers.addresses(), ClientOptions::default());
+    let violations = &harness.violations;
     let mut wrapper = Wrapper::default();
     if harness.bug == Some(InjectedBug::AddOverlooksWrite) {
         wrapper.alter = Some(overlook_writes);
     }
     let drops_add = harness.bug == Some(InjectedBug::FoldDropsAdd);
     let cleaned = Arc::new(CleanerStore { store: store.clone(), drops_add, folds: 0.into() });
-    let (cleaner, name) = (Db::new(cleaned.clone(), client()?), StoreName::new("hot").expect("a short name"));
+    let (cleaner, name) = (Db::new(cleaned.clone(), harness.connect()?), StoreName::new("hot").expect("a short name"));
     let run = &Run {
-        db: Db::new(store.clone(), wrapper.around(client()?)),
+        db: Db::new(store.clone(), wrapper.around(harness.connect()?)),
         table: Table::new("counters").with_adds(),
         started: Instant::now(),
         ledger: Mutex::default(),
@@ -99,7 +97,7 @@ pub fn check<S: Store>(
     let mut results = Results::default();
     thread::scope(|scope| {
         let _over = SetOnDrop(&run.is_over);
-        let mut seeds = fastrand::Rng::with_seed(harness.seed);
+        let mut seeds = harness.random();
         let adders = (1..=args.callers).map(|caller| (Debit::Add, caller % LINGERS_ONE_IN == 0));
         for (debit, lingers) in adders.chain([(Debit::ReadAndAdd, false), (Debit::ReadAndWrite, false)]) {
             let mut random = seeds.fork();
@@ -113,13 +111,13 @@ pub fn check<S: Store>(
         }
         kill_repeatedly(args, harness, restart_store, &mut results)?;
         harness.wait_until("too few folds or no plain write have happened", || {
-            cleaned.folds.load(Ordering::Relaxed) >= FOLDS_MIN && run.ledger().count(Debit::ReadAndWrite) > 0
+            cleaned.folds.load(Ordering::Relaxed) >= FOLDS_MIN && lock(&run.ledger).count(Debit::ReadAndWrite) > 0
         })
     })?;
     // Running totals could hide a wrong fold, but they hold only until a restart.
     harness.kill_and_restart()?;
     results.servers_killed += 1;
-    results.in_doubt = settle(&client()?, &mut run.ledger())?;
+    results.in_doubt = settle(&harness.connect()?, &mut lock(&run.ledger))?;
     harness.wait_until("the counters cannot be read at the end", || {
         READS
             .into_iter()
@@ -127,11 +125,11 @@ pub fn check<S: Store>(
             .map_err(|error| run.note(error))
             .is_ok()
     })?;
-    let ledger = std::mem::take(&mut *run.ledger());
+    let ledger = std::mem::take(&mut *lock(&run.ledger));
     let [adds, adds_after_read, writes] =
         [Debit::Add, Debit::ReadAndAdd, Debit::ReadAndWrite].map(|debit| ledger.count(debit));
     let (readings, folds) = (ledger.readings.len() as u64, cleaned.folds.load(Ordering::Relaxed));
-    run.errors.lock().expect("the lock is not poisoned").iter().for_each(|error| violations.add(|| error.to_string()));
+    lock(&run.errors).iter().for_each(|error| violations.add(error));
     history::check(&ledger, violations);
     ledger.verify(violations);
     Ok(Results { adds, adds_after_read, writes, readings, folds, ..results })
@@ -165,7 +163,7 @@ fn kill_repeatedly(
 /// Resolves the commits in doubt, and returns their number.
 fn settle(client: &Client, ledger: &mut Ledger) -> Result<u64, CheckError> {
     for transfer in &ledger.in_doubt {
-        match client.settle(transfer.tx).map_err(|error| CheckError::Connect(error.into()))? {
+        match client.settle(transfer.tx)? {
             Status::Committed(csn) => ledger.committed.push((csn, *transfer)),
             Status::Forgotten => return Err(CheckError::Inconclusive("the outcome of a commit is forgotten")),
             _ => {}
@@ -179,10 +177,6 @@ fn key(counter: usize) -> [u8; 1] {
 }
 
 impl Run {
-    fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().expect("the lock is not poisoned")
-    }
-
     fn repeat(&self, pause: Duration, mut step: impl FnMut() -> Result<(), Error>) {
         while !self.is_over.load(Ordering::Relaxed) {
             thread::sleep(step().map_err(|error| self.note(error)).map_or(PAUSE, |()| pause));
@@ -191,7 +185,7 @@ impl Run {
 
     fn note(&self, error: Error) {
         if matches!(error, Error::NotACounter { .. } | Error::Store(StoreError::Corrupt { .. })) || went_back(&error) {
-            self.errors.lock().expect("the lock is not poisoned").push(error);
+            lock(&self.errors).push(error);
         }
     }
 
@@ -227,8 +221,8 @@ impl Run {
             Ok(())
         });
         match result {
-            Ok(done) => self.ledger().committed.extend(done.csn.zip(last)),
-            Err(error) if error.outcome() == Outcome::Unknown => self.ledger().in_doubt.extend(last),
+            Ok(done) => lock(&self.ledger).committed.extend(done.csn.zip(last)),
+            Err(error) if error.outcome() == Outcome::Unknown => lock(&self.ledger).in_doubt.extend(last),
             Err(error) => return Err(error),
         }
         Ok(())
@@ -248,7 +242,7 @@ impl Run {
 
     /// Records a value at once, since the snapshot may expire before the next one is read.
     fn saw(&self, view: &View, method: &'static str, counter: usize, value: i64) {
-        self.ledger().readings.push(Reading { csn: view.snapshot().csn, method, counter, value });
+        lock(&self.ledger).readings.push(Reading { csn: view.snapshot().csn, method, counter, value });
     }
 
     /// Goes in the opposite order to a scan.

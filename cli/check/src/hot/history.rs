@@ -7,17 +7,17 @@ use super::ledger::{COMMITS, Debit, Ledger, Reading, Transfer};
 use crate::harness::report::Violations;
 
 /// Runs the history checker.
-pub fn check(ledger: &Ledger, violations: &mut Violations) {
+pub fn check(ledger: &Ledger, violations: &Violations) {
     let mut history = History::default();
     let transfers = ledger.committed.iter().map(|(csn, transfer)| of_transfer(*csn, transfer));
     for row in transfers.chain(ledger.readings.iter().map(of_reading)) {
         if let Err(error) = history.push_with_counters(row) {
-            violations.add(|| format!("the history is not valid: {error}"));
+            violations.add(format!("the history is not valid: {error}"));
         }
     }
     let report = history.check(1);
     if report.failed {
-        violations.add(|| format!("the history has anomalies:\n    {}", report.to_string().replace('\n', "\n    ")));
+        violations.add(format!("the history has anomalies:\n    {}", report.to_string().replace('\n', "\n    ")));
     }
 }
 

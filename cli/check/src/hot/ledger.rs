@@ -53,15 +53,14 @@ impl Ledger {
     }
 
     /// Replays the commits. A reading must show those up to its snapshot, and a transfer must have read the latest value.
-    pub fn verify(mut self, violations: &mut Violations) {
+    pub fn verify(mut self, violations: &Violations) {
         self.committed.sort_by_key(|(csn, _)| *csn);
         self.readings.sort_by_key(|reading| reading.csn);
         let (mut due, mut commits) = ([0; ACCOUNTS + 1], self.committed.into_iter().peekable());
         for Reading { csn, method, counter, value } in self.readings {
             while let Some((_, Transfer { tx, from, to, amount, read, .. })) = commits.next_if(|next| next.0 <= csn) {
                 if let Some(read) = read.filter(|read| *read != due[from]) {
-                    violations
-                        .add(|| format!("{tx} read {read} from counter {from}, but committed over {}", due[from]));
+                    violations.add(format!("{tx} read {read} from counter {from}, but committed over {}", due[from]));
                 }
                 due[from] -= amount;
                 due[to] += amount;
@@ -69,8 +68,7 @@ impl Ledger {
             }
             let due = due[counter];
             if value != due {
-                violations
-                    .add(|| format!("{method} of counter {counter} at commit {csn} found {value}, expected {due}"));
+                violations.add(format!("{method} of counter {counter} at commit {csn} found {value}, expected {due}"));
             }
         }
     }
@@ -94,8 +92,8 @@ mod tests {
         let second = Transfer { debit: Debit::ReadAndAdd, read: Some(read), ..first };
         let committed = vec![(CommitNumber(7), second), (CommitNumber(3), first)];
         let readings = vec![Reading { csn: CommitNumber(csn), method: "a get", counter: 1, value }];
-        let mut violations = Violations::default();
-        Ledger { committed, readings, ..Ledger::default() }.verify(&mut violations);
+        let violations = Violations::default();
+        Ledger { committed, readings, ..Ledger::default() }.verify(&violations);
         violations.count()
     }
 

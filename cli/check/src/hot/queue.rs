@@ -2,19 +2,16 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use seriatim_client::ClientOptions;
 use seriatim_core::{BeginOptions, ChangeId};
 use seriatim_kv::{Db, Error, RunOptions, Store, Table};
 
 use crate::error::{CheckError, running};
 use crate::harness::Harness;
-use crate::harness::report::{Violations, write_counts};
-use crate::harness::server::connect;
-use crate::harness::threads::{SetOnDrop, joined};
+use crate::harness::report::write_counts;
+use crate::harness::threads::alongside;
 
 const CALLERS: usize = 8;
 const KEY: &[u8] = b"hot";
@@ -37,36 +34,35 @@ pub struct Results {
     longest_wait_ms: u64,
 }
 
-pub fn check(harness: &Harness, store: impl Store, violations: &mut Violations) -> Result<Results, CheckError> {
-    let db = Db::new(store, connect(harness.servers.addresses(), ClientOptions::default())?);
+pub fn check(harness: &Harness, store: impl Store) -> Result<Results, CheckError> {
+    let db = Db::new(store, harness.connect()?);
     let (table, server) = (Table::new("queued"), &harness.servers.all()[harness.servers.leader()?]);
     let id = table.change_id(KEY).map_err(running("name the key"))?;
-    let (is_over, updates, mut longest) = (AtomicBool::new(false), AtomicU64::new(0), Duration::ZERO);
-    thread::scope(|scope| {
-        let over = SetOnDrop(&is_over);
-        let callers = [(); CALLERS].map(|()| scope.spawn(|| update(&db, &table, &is_over, &updates)));
+    let (updates, mut longest) = (AtomicU64::new(0), Duration::ZERO);
+    let call = |_, is_over: &AtomicBool| update(&db, &table, is_over, &updates);
+    let (ends, ()) = alongside(0..CALLERS, call, || {
         harness.wait_until("no begin was queued", || server.metric(QUEUED).is_ok_and(|queued| queued > 0))?;
         for (fate, dies) in [("hung", false), ("died", true)] {
             let expired = server.metric(EXPIRED)?;
             let wait = wait_behind_holder(harness, id, dies)?;
             longest = longest.max(wait);
             if wait > WAIT_MAX {
-                violations.add(|| format!("a begin waited {} ms behind a holder that {fate}", wait.as_millis()));
+                harness.violations.add(format!("a begin waited {} ms behind a holder that {fate}", wait.as_millis()));
                 break;
             }
             if server.metric(EXPIRED)? == expired {
-                violations.add(|| format!("no lease expired, although its holder {fate}"));
+                harness.violations.add(format!("no lease expired, although its holder {fate}"));
             }
             let before = updates.load(Ordering::Relaxed);
             harness.wait_until("the callers commit no more", || updates.load(Ordering::Relaxed) > before)?;
         }
-        drop(over);
-        callers.into_iter().try_for_each(joined).map_err(running("update the hot key"))
+        Ok(())
     })?;
+    ends.into_iter().try_for_each(|end| end).map_err(running("update the hot key"))?;
     let value = db.run(|tx| tx.get(&table, KEY)).map_err(running("read the hot key"))?;
     let (value, updates) = (number(value.as_deref()), updates.into_inner());
     if value != updates {
-        violations.add(|| format!("the hot key holds {value} after {updates} increments"));
+        harness.violations.add(format!("the hot key holds {value} after {updates} increments"));
     }
     let (queued_begins, expired_leases) = (server.metric(QUEUED)?, server.metric(EXPIRED)?);
     Ok(Results { updates, queued_begins, expired_leases, longest_wait_ms: longest.as_millis() as u64 })
@@ -92,17 +88,15 @@ fn update(db: &Db, table: &Table, is_over: &AtomicBool, updates: &AtomicU64) -> 
 
 /// Begins a transaction in the queue and leaves it open. Returns how long the next begin has to wait.
 fn wait_behind_holder(harness: &Harness, id: ChangeId, dies: bool) -> Result<Duration, CheckError> {
-    let client = || connect(harness.servers.addresses(), ClientOptions::default());
-    let (holder, waiter) = (client()?, client()?);
-    let failed = |error: seriatim_client::Error| CheckError::Connect(error.into());
+    let (holder, waiter) = (harness.connect()?, harness.connect()?);
     let options = BeginOptions { timeout_ms: Some(PROBE_TIMEOUT_MS), ..BeginOptions::default() };
-    let stuck = holder.begin_queued(options, Some("holder"), id).map_err(failed)?.leave_open();
+    let stuck = holder.begin_queued(options, Some("holder"), id)?.leave_open();
     // Of a client's death, the server sees only that its connection closes.
     let _connection = (!dies).then_some(holder);
     let asked = Instant::now();
-    let next = waiter.begin_queued(options, Some("waiter"), id).map_err(failed)?;
+    let next = waiter.begin_queued(options, Some("waiter"), id)?;
     let wait = asked.elapsed();
-    next.abort().and_then(|_| waiter.abort(stuck)).map_err(failed)?;
+    next.abort().and_then(|_| waiter.abort(stuck))?;
     Ok(wait)
 }
 

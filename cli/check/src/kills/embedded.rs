@@ -14,7 +14,6 @@ use std::fmt;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -27,7 +26,8 @@ use seriatim_kv::{BoxError, Db};
 use super::{KillsArgs, power};
 use crate::error::{CheckError, doing};
 use crate::harness::child_process::{self, Restrictions};
-use crate::harness::report::{Durations, write_counts};
+use crate::harness::report::{Durations, verdict, write_counts};
+use crate::harness::run::Run;
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long writes fail at most, if the program does not notice.
@@ -82,9 +82,9 @@ impl Program {
         let (data, threads) = (data.display().to_string(), args.threads.to_string());
         let arguments = ["check", "kills-program", "--data", &data, "--threads", &threads];
         let arguments = arguments.into_iter().chain(has_ballast.then_some("--ballast"));
-        let restrictions = Restrictions { denied: args.deny, ..Restrictions::default() };
+        let restrictions = Restrictions { deny: args.deny, ..Restrictions::default() };
         // Its log would only repeat the injected errors.
-        let process = child_process::command(restrictions).and_then(|mut command| {
+        let process = child_process::command(&restrictions).and_then(|mut command| {
             Process::spawn(command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::null()))
         });
         let mut process = process.map_err(doing("start the program"))?;
@@ -172,22 +172,14 @@ fn newest(journals: &[u64]) -> u64 {
     journals.last().copied().unwrap_or(0)
 }
 
-pub fn cycles(
-    args: &KillsArgs,
-    seed: u64,
-    _: &Path,
-    data: PathBuf,
-    interrupted: &AtomicBool,
-) -> Result<Report, CheckError> {
-    let mut random = fastrand::Rng::with_seed(seed);
+pub fn cycles(args: &KillsArgs, run: &Run, data: PathBuf) -> Result<Report, CheckError> {
+    let (mut random, seed) = (run.random(), run.seed);
     let (counts, report) = (vec![0; args.threads as usize], Report { seed, ..Report::default() });
     let mut observer = Observer { counts, is_ready: false, recoveries: Vec::new(), report };
     let faults: &[_] = if args.fail_writes { &[("fail", "heal"), ("off", "on")] } else { &[("off", "on")] };
     let ballasts = if args.power.is_some() { 3 + args.cycles as usize / CYCLES_PER_BALLAST } else { 0 };
     for (number, (strike, mend)) in faults.iter().cycle().take(faults.len() * args.cycles as usize).enumerate() {
-        if interrupted.load(Ordering::SeqCst) {
-            return Err(CheckError::Interrupted);
-        }
+        run.check_interrupted()?;
         let has_ballast = number % BALLAST_EVERY == 0 && number / BALLAST_EVERY < ballasts;
         let (active, program) = (newest(&journals(&data)), Program::start(args, &data, has_ballast)?);
         if has_ballast {
@@ -239,7 +231,7 @@ impl fmt::Display for Report {
         ];
         write_counts(f, counts)?;
         writeln!(f, "{:<42} {}", "recovery p50", self.recovery_ms)?;
-        write!(f, "{} (seed {})", if self.failed { "FAILED" } else { "passed" }, self.seed)
+        write!(f, "{} (seed {})", verdict(self.failed), self.seed)
     }
 }
 

@@ -1,13 +1,18 @@
-//! Tracks write pointers and commit numbers across restarts, and detects duplicates and regressions.
+//! Tracks write pointers and commit numbers across restarts, and detects losses, duplicates and regressions.
 
 use std::collections::{HashMap, HashSet};
 
-use seriatim_core::{CommitNumber, WritePointer};
+use seriatim_client::Error;
+use seriatim_core::{CommitNumber, Status, WritePointer};
 
-use crate::harness::report::EXAMPLES_MAX;
+use super::report::Report;
+use crate::harness::report::Violations;
 
 /// Commits verified at the end: fewer than the outcomes that a server retains.
 const REMEMBERED_MAX: usize = 200_000;
+
+type Commit = (WritePointer, CommitNumber);
+type Answer = Result<Status, Error>;
 
 /// The observations of the load threads between a start and a kill.
 #[derive(Debug, Default)]
@@ -15,20 +20,10 @@ pub struct Seen {
     /// Pointers that were issued.
     pub begun: Vec<WritePointer>,
     /// Commits that were acknowledged.
-    pub committed: Vec<(WritePointer, CommitNumber)>,
+    pub committed: Vec<Commit>,
     /// Transactions whose commit was sent and not answered.
     pub in_doubt: Vec<WritePointer>,
     /// Transactions whose commit was refused.
-    pub refused: Vec<WritePointer>,
-    /// The error, if the client library saw a snapshot or pointer regress.
-    pub went_back: Option<String>,
-}
-
-/// The transactions to verify after a restart.
-#[derive(Debug)]
-pub struct ToVerify {
-    pub committed: HashMap<WritePointer, CommitNumber>,
-    pub in_doubt: Vec<WritePointer>,
     pub refused: Vec<WritePointer>,
 }
 
@@ -38,59 +33,80 @@ pub struct Ledger {
     pointers: HashSet<WritePointer>,
     greatest: WritePointer,
     commits: HashMap<CommitNumber, WritePointer>,
-    latest: Vec<(WritePointer, CommitNumber)>,
-    /// Acknowledged commits.
-    pub acknowledged: u64,
-    /// Pointers that were issued twice.
-    pub duplicates: u64,
-    /// Pointers not above all those of earlier cycles.
-    pub went_back: u64,
-    /// Commit numbers that two transactions have.
-    pub shared_numbers: u64,
-    /// Descriptions of the first violations.
-    pub examples: Vec<String>,
+    latest: Vec<Commit>,
+    counts: Report,
+    violations: Violations,
 }
 
 impl Ledger {
     /// Records the observations of one cycle.
-    pub fn add_cycle(&mut self, seen: Seen) -> ToVerify {
+    pub fn add_cycle(&mut self, seen: &Seen) {
         let before = self.greatest;
-        for pointer in seen.begun {
-            if !self.pointers.insert(pointer) {
-                self.duplicates += 1;
-                self.example(format!("write pointer {pointer} was issued twice"));
+        for pointer in &seen.begun {
+            if !self.pointers.insert(*pointer) {
+                self.counts.duplicate_write_pointers += 1;
+                self.violations.add(format!("write pointer {pointer} was issued twice"));
             }
-            if pointer <= before {
-                self.went_back += 1;
-                self.example(format!("write pointer {pointer} came after {before}, which was issued before the kill"));
+            if *pointer <= before {
+                self.counts.write_pointers_back += 1;
+                self.violations
+                    .add(format!("write pointer {pointer} came after {before}, which was issued before the kill"));
             }
-            self.greatest = self.greatest.max(pointer);
+            self.greatest = self.greatest.max(*pointer);
         }
-        for (tx, csn) in &seen.committed {
-            self.acknowledged += 1;
-            self.committed(*tx, *csn);
-        }
-        ToVerify { committed: seen.committed.into_iter().collect(), in_doubt: seen.in_doubt, refused: seen.refused }
+        seen.committed.iter().for_each(|(tx, csn)| self.committed(*tx, *csn));
+        self.counts.acknowledged += seen.committed.len() as u64;
+        self.counts.cycles += 1;
     }
 
-    /// Records a confirmed commit.
-    pub fn committed(&mut self, tx: WritePointer, csn: CommitNumber) {
-        if let Some(other) = self.commits.insert(csn, tx).filter(|other| *other != tx) {
-            self.shared_numbers += 1;
-            self.example(format!("{other} and {tx} share commit number {csn}"));
+    /// Verifies the status of acknowledged commits.
+    pub fn verify(&mut self, committed: &[Commit], status: impl Fn(WritePointer) -> Answer) -> Result<(), Error> {
+        for (tx, csn) in committed {
+            let status = status(*tx)?;
+            self.counts.asked += 1;
+            if status != Status::Committed(*csn) {
+                self.counts.acknowledged_lost += 1;
+                self.violations.add(format!("{tx} was acknowledged as commit {csn}, and is {status:?}"));
+            }
         }
-        self.latest.push((tx, csn));
+        Ok(())
+    }
+
+    /// Verifies that refused commits took no effect, and records the outcomes of those in doubt.
+    pub fn settle(&mut self, seen: &Seen, settle: impl Fn(WritePointer) -> Answer) -> Result<(), Error> {
+        for tx in &seen.refused {
+            if let Status::Committed(csn) = settle(*tx)? {
+                self.counts.refused_committed += 1;
+                self.violations.add(format!("{tx} was refused, and is commit {csn}"));
+            }
+        }
+        for tx in &seen.in_doubt {
+            if let Status::Committed(csn) = settle(*tx)? {
+                self.counts.doubtful_committed += 1;
+                self.committed(*tx, csn);
+            } else {
+                self.counts.doubtful_undone += 1;
+            }
+        }
+        Ok(())
     }
 
     /// The latest commits, whose outcomes the server must still retain.
-    pub fn remembered(&self) -> HashMap<WritePointer, CommitNumber> {
+    pub fn remembered(&self) -> Vec<Commit> {
         self.latest.iter().rev().take(REMEMBERED_MAX).copied().collect()
     }
 
-    fn example(&mut self, text: String) {
-        if self.examples.len() < EXAMPLES_MAX {
-            self.examples.push(text);
+    pub fn into_report(self) -> Report {
+        Report { failed: self.violations.count() > 0, examples: self.violations.examples(), ..self.counts }
+    }
+
+    /// Records a confirmed commit.
+    fn committed(&mut self, tx: WritePointer, csn: CommitNumber) {
+        if let Some(other) = self.commits.insert(csn, tx).filter(|other| *other != tx) {
+            self.counts.shared_commit_numbers += 1;
+            self.violations.add(format!("{other} and {tx} share commit number {csn}"));
         }
+        self.latest.push((tx, csn));
     }
 }
 
@@ -98,28 +114,22 @@ impl Ledger {
 mod tests {
     use super::*;
 
-    fn seen(begun: &[u64], committed: &[(u64, u64)]) -> Seen {
-        Seen {
-            begun: begun.iter().copied().map(WritePointer).collect(),
-            committed: committed.iter().map(|(tx, csn)| (WritePointer(*tx), CommitNumber(*csn))).collect(),
-            in_doubt: Vec::new(),
-            refused: Vec::new(),
-            went_back: None,
-        }
-    }
-
     #[test]
     fn duplicate_and_regressing_numbers_are_detected() {
         let mut ledger = Ledger::default();
-        ledger.add_cycle(seen(&[3, 1, 2], &[(1, 1), (3, 2)]));
-        ledger.add_cycle(seen(&[7, 5], &[(5, 3)]));
-        assert_eq!((ledger.duplicates, ledger.went_back, ledger.shared_numbers), (0, 0, 0));
-        ledger.add_cycle(seen(&[6, 8], &[(8, 4)]));
-        assert_eq!((ledger.duplicates, ledger.went_back, ledger.shared_numbers), (0, 1, 0));
-        ledger.add_cycle(seen(&[9, 9], &[]));
-        assert_eq!((ledger.duplicates, ledger.went_back, ledger.shared_numbers), (1, 1, 0));
-        ledger.add_cycle(seen(&[10], &[(10, 4)]));
-        assert_eq!((ledger.duplicates, ledger.went_back, ledger.shared_numbers), (1, 1, 1));
-        assert_eq!((ledger.acknowledged, ledger.examples.len()), (5, 3));
+        let mut add_cycle = |begun: &[u64], committed: &[(u64, u64)]| {
+            let begun = begun.iter().copied().map(WritePointer).collect();
+            let committed = committed.iter().map(|(tx, csn)| (WritePointer(*tx), CommitNumber(*csn))).collect();
+            ledger.add_cycle(&Seen { begun, committed, ..Seen::default() });
+            let counts = &ledger.counts;
+            (counts.duplicate_write_pointers, counts.write_pointers_back, counts.shared_commit_numbers)
+        };
+        add_cycle(&[3, 1, 2], &[(1, 1), (3, 2)]);
+        assert_eq!(add_cycle(&[7, 5], &[(5, 3)]), (0, 0, 0));
+        assert_eq!(add_cycle(&[6, 8], &[(8, 4)]), (0, 1, 0));
+        assert_eq!(add_cycle(&[9, 9], &[]), (1, 1, 0));
+        assert_eq!(add_cycle(&[10], &[(10, 4)]), (1, 1, 1));
+        let report = ledger.into_report();
+        assert_eq!((report.acknowledged, report.examples.len()), (5, 3));
     }
 }

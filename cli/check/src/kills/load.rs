@@ -1,5 +1,6 @@
 //! Threads that begin and commit until the server is gone.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use seriatim_wire::ErrorCode;
 use super::ledger::Seen;
 use crate::error::CheckError;
 use crate::harness::calls::went_back;
-use crate::harness::threads::joined;
+use crate::harness::threads::{alongside, lock};
 use seriatim_console::output::chain;
 
 /// Request timeout. A kill does not incur it, because it closes the connections at once.
@@ -53,37 +54,23 @@ pub fn run(
     control: impl FnOnce(&Progress) -> Result<(), CheckError>,
 ) -> Result<Seen, CheckError> {
     let options = ClientOptions { attempts_max: 1, request_timeout: ANSWER_TIMEOUT, ..ClientOptions::default() };
-    let client = Client::connect(address, options).map_err(|error| CheckError::Connect(error.into()))?;
-    let progress = Progress::default();
-    thread::scope(|scope| {
-        let workers: Vec<_> = (0..threads)
-            .map(|number| {
-                scope.spawn({
-                    let (client, progress) = (&client, &progress);
-                    move || work(client, number, progress)
-                })
-            })
-            .collect();
-        control(&progress)?;
-        let mut all = Seen::default();
-        for (worker, number) in workers.into_iter().zip(0..) {
-            let seen = joined(worker);
-            if let Some(why) = seen.went_back {
-                return Err(CheckError::Client { number, why });
-            }
-            all.begun.extend(seen.begun);
-            all.committed.extend(seen.committed);
-            all.in_doubt.extend(seen.in_doubt);
-            all.refused.extend(seen.refused);
-        }
-        Ok(all)
-    })
+    let client = Client::connect(address, options)?;
+    let (progress, seen) = (Progress::default(), Mutex::default());
+    let work = |number, is_over: &AtomicBool| work(&client, number, &progress, &seen, is_over);
+    let (ends, ()) = alongside(0..threads, work, || control(&progress))?;
+    ends.into_iter().try_for_each(|end| end).map(|()| std::mem::take(&mut *lock(&seen)))
 }
 
 /// Transactions use distinct keys, so that none conflicts. Their sizes vary, and so do those of the log groups.
-fn work(client: &Client, number: u32, progress: &Progress) -> Seen {
-    let mut seen = Seen::default();
-    for turn in 0u64.. {
+/// Fails if the client library sees a snapshot or pointer regress.
+fn work(
+    client: &Client,
+    number: u32,
+    progress: &Progress,
+    seen: &Mutex<Seen>,
+    is_over: &AtomicBool,
+) -> Result<(), CheckError> {
+    for turn in (0u64..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
         let tx = match client.begin(BeginOptions::default()) {
             Ok(tx) => tx,
             Err(error) if is_full(&error, progress) => continue,
@@ -92,31 +79,29 @@ fn work(client: &Client, number: u32, progress: &Progress) -> Seen {
                 thread::sleep(PAUSE_WHEN_FULL);
                 continue;
             }
-            Err(error) => {
-                seen.went_back = went_back(&error).then(|| chain(&error));
-                break;
-            }
+            Err(error) if went_back(&error) => return Err(CheckError::Client { number, why: chain(&error) }),
+            Err(_) => break,
         };
         let pointer = tx.write_pointer();
-        seen.begun.push(pointer);
+        lock(seen).begun.push(pointer);
         let key = |key: u64| [u64::from(number).to_le_bytes(), turn.to_le_bytes(), key.to_le_bytes()].concat();
         let count = if progress.is_heavy.load(Ordering::Relaxed) { HEAVY_KEYS } else { 1 + turn % 7 };
         let keys: Vec<_> = (0..count).map(key).collect();
         match tx.commit(&ChangeSet::of_writes(keys.iter().map(Vec::as_slice))) {
             Ok(csn) => {
                 progress.acknowledged.fetch_add(1, Ordering::Relaxed);
-                seen.committed.push((pointer, csn));
+                lock(seen).committed.push((pointer, csn));
             }
-            Err(error) if is_full(&error, progress) => seen.refused.push(pointer),
+            Err(error) if is_full(&error, progress) => lock(seen).refused.push(pointer),
             Err(error) => {
-                seen.in_doubt.push(pointer);
+                lock(seen).in_doubt.push(pointer);
                 if !matches!(error, Error::Commit(_)) {
                     break;
                 }
             }
         }
     }
-    seen
+    Ok(())
 }
 
 /// Whether a request was refused for a full disk; counts it, and waits a little if so.

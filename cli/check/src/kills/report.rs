@@ -1,13 +1,10 @@
 //! The report of `check kills`.
 
 use std::fmt;
-use std::time::Duration;
 
 use serde::Serialize;
-use seriatim_core::{CommitNumber, Status, WritePointer};
 
-use super::ledger::Ledger;
-use crate::harness::report::{Durations, EXAMPLES_MAX};
+use crate::harness::report::{Durations, verdict, write_table};
 
 /// Results of the run. Field names are stable JSON keys.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -42,57 +39,7 @@ pub struct Report {
     /// Descriptions of the first violations.
     pub examples: Vec<String>,
     #[serde(skip)]
-    recoveries: Vec<Duration>,
-    #[serde(skip)]
-    resumes: Vec<Duration>,
-}
-
-impl Report {
-    pub fn new(seed: u64) -> Report {
-        Report { seed, ..Report::default() }
-    }
-
-    /// Records the duration of a restart.
-    pub fn recovered(&mut self, took: Duration) {
-        self.recoveries.push(took);
-    }
-
-    /// Records how long commits took to resume after a full disk.
-    pub fn resumed(&mut self, took: Duration) {
-        self.resumes.push(took);
-    }
-
-    /// Records a refused commit that took effect.
-    pub fn refused_but_committed(&mut self, tx: WritePointer, csn: CommitNumber) {
-        self.refused_committed += 1;
-        self.example(format!("{tx} was refused, and is commit {csn}"));
-    }
-
-    /// Records an acknowledged commit whose status has changed.
-    pub fn lost(&mut self, tx: WritePointer, csn: CommitNumber, status: Status) {
-        self.acknowledged_lost += 1;
-        self.example(format!("{tx} was acknowledged as commit {csn}, and is {status:?}"));
-    }
-
-    fn example(&mut self, text: String) {
-        if self.examples.len() < EXAMPLES_MAX {
-            self.examples.push(text);
-        }
-    }
-
-    /// Computes the totals and sets `failed`.
-    pub fn finish(&mut self, ledger: &Ledger) {
-        self.acknowledged = ledger.acknowledged;
-        self.duplicate_write_pointers = ledger.duplicates;
-        self.write_pointers_back = ledger.went_back;
-        self.shared_commit_numbers = ledger.shared_numbers;
-        self.examples.extend(ledger.examples.iter().cloned());
-        let refused = self.refused_committed;
-        let counts = [self.acknowledged_lost, refused, ledger.duplicates, ledger.went_back, ledger.shared_numbers];
-        self.failed = counts.iter().any(|count| *count > 0);
-        self.recovery_ms = Durations::of(&mut self.recoveries);
-        self.resume_ms = Durations::of(&mut self.resumes);
-    }
+    pub was_filled: bool,
 }
 
 impl fmt::Display for Report {
@@ -108,14 +55,12 @@ impl fmt::Display for Report {
             ("in doubt: committed", self.doubtful_committed),
             ("in doubt: not committed", self.doubtful_undone),
         ];
-        for (name, count) in counts {
-            writeln!(f, "{name:<30} {count:>12}")?;
-        }
+        write_table(f, 30, &counts)?;
         writeln!(f, "{:<30} {}", "recovery p50", self.recovery_ms)?;
-        if !self.resumes.is_empty() {
+        if self.was_filled {
             writeln!(f, "{:<30} {}", "resumed after full disk, p50", self.resume_ms)?;
         }
         self.examples.iter().try_for_each(|example| writeln!(f, "  {example}"))?;
-        write!(f, "{} (seed {})", if self.failed { "FAILED" } else { "passed" }, self.seed)
+        write!(f, "{} (seed {})", verdict(self.failed), self.seed)
     }
 }

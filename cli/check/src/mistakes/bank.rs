@@ -4,7 +4,6 @@
 //! counter is the sum of the counts, and no count is below what its teller has seen acknowledged.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::SeqCst};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Scope};
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ use seriatim_kv::{
 
 use crate::error::{CheckError, running};
 use crate::harness::Harness;
+use crate::harness::report::Violations;
 
 const ACCOUNTS: u8 = 24;
 const COINS: i64 = 100;
@@ -78,13 +78,13 @@ impl Interceptor for Dies {
     }
 }
 
-pub struct Bank {
+pub struct Bank<'a> {
     pub site: Site,
     pub is_neglected: AtomicBool,
     tellers: [Teller; TELLERS],
     audits: AtomicU64,
     refusals: AtomicU64,
-    findings: Mutex<Vec<String>>,
+    pub violations: &'a Violations,
 }
 
 #[derive(Default)]
@@ -110,10 +110,10 @@ fn change(tx: &mut Tx<'_>, table: &Table, key: u8, by: i64) -> Result<i64, Error
     tx.put(table, &[key], &value.to_be_bytes()).map(|()| value)
 }
 
-impl Bank {
-    pub fn open(site: Site) -> Result<Bank, CheckError> {
-        let (is_neglected, tellers, audits, refusals, findings) = Default::default();
-        let bank = Bank { site, is_neglected, tellers, audits, refusals, findings };
+impl<'a> Bank<'a> {
+    pub fn open(violations: &'a Violations, site: Site) -> Result<Bank<'a>, CheckError> {
+        let (is_neglected, tellers, audits, refusals) = Default::default();
+        let bank = Bank { site, is_neglected, tellers, audits, refusals, violations };
         bank.site.open().and_then(|db| bank.fill(&db)).map_err(running("open the accounts"))?;
         Ok(bank)
     }
@@ -189,7 +189,7 @@ impl Bank {
         Ok(dead.filter(|_| matches!(failed, Err(Error::Store(StoreError::Doubtful { action: "go on", .. })))))
     }
 
-    /// Reads everything at one snapshot, and notes a finding if a value is wrong. Returns whether all are right.
+    /// Reads everything at one snapshot, and notes a violation if a value is wrong. Returns whether all are right.
     pub fn audit(&self, db: &Db, transfers: &Table, client: &str) -> Result<bool, Error> {
         let acknowledged = self.tellers.each_ref().map(|teller| teller.acknowledged.load(SeqCst));
         let view = db.snapshot()?;
@@ -202,7 +202,7 @@ impl Bank {
             && counts.iter().zip(acknowledged).all(|(count, acknowledged)| *count >= acknowledged);
         if !is_right {
             let transfers = format!("{counter} transfers, by teller {counts:?}; acknowledged: {acknowledged:?}");
-            self.note(format!("{client} read {coins} of {expected} coins, and {transfers}"));
+            self.violations.add(format!("{client} read {coins} of {expected} coins, and {transfers}"));
         }
         self.audits.fetch_add(1, SeqCst);
         Ok(is_right)
@@ -221,28 +221,13 @@ impl Bank {
     fn wait_for(&self, harness: &Harness, count: impl Fn(&Teller) -> u64) -> Result<(), CheckError> {
         let before = self.tellers.each_ref().map(&count);
         let has_moved = || self.tellers.iter().zip(before).all(|(teller, before)| count(teller) > before);
-        harness.wait_until("the bank does not work, although all is right", || has_moved() || self.has_findings())
+        harness
+            .wait_until("the bank does not work, although all is right", || has_moved() || self.violations.count() > 0)
     }
 
     /// Transfers, audits and refusals.
     pub fn counts(&self) -> (u64, u64, u64) {
         let transfers: i64 = self.tellers.iter().map(|teller| teller.acknowledged.load(SeqCst)).sum();
         (transfers.cast_unsigned(), self.audits.load(SeqCst), self.refusals.load(SeqCst))
-    }
-
-    pub fn note(&self, finding: String) {
-        self.findings().push(finding);
-    }
-
-    pub fn has_findings(&self) -> bool {
-        !self.findings().is_empty()
-    }
-
-    pub fn take_findings(&self) -> Vec<String> {
-        std::mem::take(&mut self.findings())
-    }
-
-    fn findings(&self) -> MutexGuard<'_, Vec<String>> {
-        self.findings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

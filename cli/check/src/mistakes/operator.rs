@@ -15,6 +15,7 @@ use super::bank::{Bank, Site, transfers};
 use super::{Mistake, SERVER_FLAGS, Trials};
 use crate::error::{CheckError, doing, running};
 use crate::harness::Harness;
+use crate::harness::args::value_name;
 use crate::harness::server::{Server, ServerSetup};
 use seriatim_console::output::chain;
 
@@ -29,13 +30,13 @@ const ATTEMPTS: usize = 5;
 pub struct Operator<'a> {
     harness: &'a Harness,
     stores: &'a [Redis],
-    bank: &'a Bank,
-    shop: &'a Bank,
+    bank: &'a Bank<'a>,
+    shop: &'a Bank<'a>,
     random: fastrand::Rng,
 }
 
 impl<'a> Operator<'a> {
-    pub fn new(harness: &'a Harness, stores: &'a [Redis], bank: &'a Bank, shop: &'a Bank) -> Operator<'a> {
+    pub fn new(harness: &'a Harness, stores: &'a [Redis], bank: &'a Bank<'a>, shop: &'a Bank<'a>) -> Operator<'a> {
         Operator { harness, stores, bank, shop, random: fastrand::Rng::with_seed(!harness.seed) }
     }
 
@@ -43,7 +44,7 @@ impl<'a> Operator<'a> {
         let (bank, scratch) =
             (self.bank, tempfile::tempdir_in(&self.harness.directory).map_err(doing("create a directory"))?);
         let mut try_with =
-            |bank: &Bank, site: &Site, transfers: &Table| try_new_client(bank, site, transfers, mistake, trials);
+            |bank: &Bank<'_>, site: &Site, transfers: &Table| try_new_client(bank, site, transfers, mistake, trials);
         let mut try_at = |site: &Site| try_with(bank, site, &transfers());
         bank.wait_for_recovery(self.harness)?;
         match mistake {
@@ -145,12 +146,12 @@ impl<'a> Operator<'a> {
         server.restart()
     }
 
-    fn progress(&self, bank: &Bank) -> Result<Vec<Progress>, CheckError> {
+    fn progress(&self, bank: &Bank<'_>) -> Result<Vec<Progress>, CheckError> {
         let records = bank.site.open().and_then(|db| db.identities()).map_err(running("read the identity records"))?;
         Ok(records.into_iter().map(|(_, record)| record.map(|record| record.progress).unwrap_or_default()).collect())
     }
 
-    fn wait_for(&self, bank: &Bank, holds: impl Fn(&Progress) -> bool) -> Result<(), CheckError> {
+    fn wait_for(&self, bank: &Bank<'_>, holds: impl Fn(&Progress) -> bool) -> Result<(), CheckError> {
         self.harness.wait_until("the stores make no progress", || {
             thread::sleep(Duration::from_millis(50));
             self.progress(bank).is_ok_and(|all| all.iter().all(&holds))
@@ -166,13 +167,13 @@ impl<'a> Operator<'a> {
 }
 
 /// A new client must be refused, reading and writing alike, or read right values.
-fn try_new_client(bank: &Bank, site: &Site, transfers: &Table, mistake: Mistake, trials: &mut Trials) {
-    let (client, mut unclear) = (format!("after {mistake}, a new client"), String::new());
+fn try_new_client(bank: &Bank<'_>, site: &Site, transfers: &Table, mistake: Mistake, trials: &mut Trials) {
+    let (client, mut unclear) = (format!("after {}, a new client", value_name(mistake)), String::new());
     for _ in 0..ATTEMPTS {
         let is_right = site.open().and_then(|db| {
             bank.audit(&db, transfers, &client).or_else(|refusal| match refusal.mismatch() {
                 Some(_) => db.run(|tx| (0..32).try_for_each(|key| tx.delete(transfers, &[key]))).map(|()| {
-                    bank.note(format!("{client} could write, but not read: {refusal}"));
+                    bank.violations.add(format!("{client} could write, but not read: {refusal}"));
                     false
                 }),
                 None => Err(refusal),
@@ -184,7 +185,7 @@ fn try_new_client(bank: &Bank, site: &Site, transfers: &Table, mistake: Mistake,
             Err(error) => unclear = chain(&error),
         }
     }
-    bank.note(format!("{client} failed without a clear refusal: {unclear}"));
+    bank.violations.add(format!("{client} failed without a clear refusal: {unclear}"));
 }
 
 /// A server on the data directory in `directory`.

@@ -11,12 +11,16 @@
 use std::collections::HashMap;
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use serde::Serialize;
 use seriatim_kit::{Link, Unit, Way, connect, frames};
-use seriatim_wire::{BODY_BYTES_MAX, ErrorCode, ErrorReply, Frame, FrameBuffer, Op, Reply};
+use seriatim_wire::{ErrorCode, ErrorReply, Frame, Op, Reply};
+
+use crate::harness::raw_connection::skip_replies;
+use crate::harness::threads::lock;
 
 /// Share of dropped replies that also close the connection. The rest make the client time out.
 const LOST_WITH_CONNECTION: f64 = 0.75;
@@ -32,13 +36,13 @@ pub struct FaultRates {
     pub request_repeated: f64,
 }
 
-/// Frame counters.
-#[derive(Debug, Default)]
+/// Frame counters. Field names are stable JSON keys.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Counts {
-    pub replies: AtomicU64,
-    pub replies_lost: AtomicU64,
-    pub requests: AtomicU64,
-    pub requests_repeated: AtomicU64,
+    pub replies: u64,
+    pub replies_lost: u64,
+    pub requests: u64,
+    pub requests_repeated: u64,
 }
 
 /// A running proxy.
@@ -55,7 +59,7 @@ struct Shared {
     /// Index of the presumed leader.
     at: AtomicUsize,
     rates: FaultRates,
-    counts: Counts,
+    counts: Mutex<Counts>,
     random: Mutex<fastrand::Rng>,
     delayed: Mutex<Vec<Delayed>>,
 }
@@ -74,7 +78,7 @@ impl Proxy {
             servers: servers.split(',').map(str::to_owned).collect(),
             at: AtomicUsize::new(0),
             rates,
-            counts: Counts::default(),
+            counts: Mutex::default(),
             random: Mutex::new(fastrand::Rng::with_seed(seed)),
             delayed: Mutex::default(),
         });
@@ -95,8 +99,8 @@ impl Proxy {
         self.address.to_string()
     }
 
-    pub fn counts(&self) -> &Counts {
-        &self.shared.counts
+    pub fn counts(&self) -> Counts {
+        *lock(&self.shared.counts)
     }
 
     /// Sends every request that was kept, and waits for the answers.
@@ -117,14 +121,14 @@ impl Shared {
         let (mut out, mut again) = (Vec::new(), Vec::new());
         for (frame, request) in frames(bytes) {
             out.extend_from_slice(request);
-            self.counts.requests.fetch_add(1, Ordering::Relaxed);
+            lock(&self.counts).requests += 1;
             let Some(hello) = hello.get() else {
                 // The hello is never duplicated.
                 hello.get_or_init(|| request.to_vec());
                 continue;
             };
             if self.happens(self.rates.request_repeated) {
-                self.counts.requests_repeated.fetch_add(1, Ordering::Relaxed);
+                lock(&self.counts).requests_repeated += 1;
                 let takes_first = self.happens(0.5);
                 lock(duplicates).insert(frame.id, vec![!takes_first, takes_first]);
                 out.extend_from_slice(request);
@@ -152,9 +156,9 @@ impl Shared {
                 is_cut = true;
                 continue;
             }
-            self.counts.replies.fetch_add(1, Ordering::Relaxed);
+            lock(&self.counts).replies += 1;
             if self.happens(self.rates.reply_lost) {
-                self.counts.replies_lost.fetch_add(1, Ordering::Relaxed);
+                lock(&self.counts).replies_lost += 1;
                 is_cut = self.happens(LOST_WITH_CONNECTION);
             } else {
                 out.extend_from_slice(reply);
@@ -177,15 +181,8 @@ impl Shared {
         let (mut server, _) = self.connect()?;
         server.set_read_timeout(Some(LATE_TIMEOUT))?;
         server.write_all(&[&delayed.hello[..], &delayed.request].concat())?;
-        let mut buffer = FrameBuffer::new(BODY_BYTES_MAX);
-        for _answer in ["to the hello", "to the request"] {
-            while buffer.next_frame().map_err(io::Error::other)?.is_none() {
-                if buffer.read_from(&mut server)? == 0 {
-                    return Err(io::ErrorKind::UnexpectedEof.into());
-                }
-            }
-        }
-        Ok(())
+        // One to the hello, and one to the request.
+        skip_replies(&mut server, 2)
     }
 
     /// Connects to the presumed leader, and also returns its index.
@@ -208,10 +205,6 @@ impl Shared {
 
 /// By request ID, which of the outstanding replies to forward.
 type Duplicates = Mutex<HashMap<u64, Vec<bool>>>;
-
-fn lock<T>(what: &Mutex<T>) -> MutexGuard<'_, T> {
-    what.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 fn is_not_leader(frame: &Frame<'_>) -> bool {
     frame.op == Op::ERROR

@@ -1,7 +1,6 @@
 //! `seriatim bench hot`: many callers change a few keys, by adds, by updates or from a stock.
 
 use std::fmt;
-use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use clap::{Args, ValueEnum};
@@ -12,7 +11,8 @@ use super::rows::{get, key, read, value};
 use super::{SetupArgs, Step, measure, microseconds, open};
 use crate::harness::args::value_name;
 use crate::harness::coordinator::Wrapper;
-use seriatim_console::output::{EXIT_FAILED, Outcome};
+use crate::harness::report::print_report;
+use seriatim_console::output::Outcome;
 
 /// The opening quantity of each stock, which no run exhausts.
 const OPENING: u32 = u32::MAX;
@@ -175,8 +175,7 @@ pub fn run(args: &HotArgs) -> Outcome {
         failed: sum != totals.changes,
         seed,
     };
-    args.setup.output.print(&report, |report, out| writeln!(out, "{report}"))?;
-    Ok(if report.failed { ExitCode::from(EXIT_FAILED) } else { ExitCode::SUCCESS })
+    print_report(args.setup.output, Ok(report), |report| report.failed)
 }
 
 impl fmt::Display for Report {
@@ -184,8 +183,12 @@ impl fmt::Display for Report {
         let Report { callers, keys, per_s, commits, conflicts, given_up, p50_us, p99_us, max_us, sum, seed, .. } = self;
         let each = self.attempts as f64 / *commits as f64;
         let (median, slowest) = (self.median_caller_wait_us, self.slowest_caller_wait_us);
-        value_name(&self.op, f)?;
-        writeln!(f, ", callers {callers}, keys {keys}{}", if self.queue { "" } else { ", no queue" })?;
+        writeln!(
+            f,
+            "{}, callers {callers}, keys {keys}{}",
+            value_name(self.op),
+            if self.queue { "" } else { ", no queue" }
+        )?;
         writeln!(f, "{per_s:.0} commits/s ({commits} commits, {conflicts} conflicts, {each:.2} attempts per commit)")?;
         writeln!(f, "latency: p50 {p50_us:.0} µs, p99 {p99_us:.0} µs, max {max_us:.0} µs")?;
         writeln!(f, "mean wait: median caller {median:.0} µs, slowest caller {slowest:.0} µs")?;

@@ -3,24 +3,20 @@
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use serde::de::DeserializeOwned;
 use seriatim_core::WritePointer;
 use seriatim_kv::{Page, PageLimits, Store, StoreError, Versions};
 
 use super::protocol::{Reply, Request, SentPage, SentVersions, read_frame, write_frame};
+use crate::harness::threads::lock;
 
 /// A store that lives in another process. Any number of threads may use it; each call in progress has a connection of
 /// its own, and idle ones are kept for the next.
 pub struct HostedStore {
     path: PathBuf,
-    idle: Mutex<Vec<Connection>>,
-}
-
-struct Connection {
-    stream: UnixStream,
-    buffer: Vec<u8>,
+    idle: Mutex<Vec<UnixStream>>,
 }
 
 impl HostedStore {
@@ -41,21 +37,12 @@ impl HostedStore {
     fn call<T: DeserializeOwned>(&self, action: &'static str, request: Request<'_>) -> Result<T, StoreError> {
         let refused = |error: io::Error| StoreError::Refused { action, source: error.into() };
         let doubtful = |error: io::Error| StoreError::Doubtful { action, source: error.into() };
-        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        let mut connection = match idle {
-            Some(connection) => connection,
-            None => Connection { stream: UnixStream::connect(&self.path).map_err(refused)?, buffer: Vec::new() },
-        };
-        let Connection { stream, buffer } = &mut connection;
+        let idle = lock(&self.idle).pop();
+        let mut stream = idle.map_or_else(|| UnixStream::connect(&self.path), Ok).map_err(refused)?;
         // Every early return drops the connection. After an I/O error the request is in doubt.
-        if !write_frame(stream, &request).map_err(doubtful)? {
-            return Err(refused(io::Error::new(io::ErrorKind::InvalidInput, "the request exceeds the frame limit")));
-        }
-        if !read_frame(stream, buffer).map_err(doubtful)? {
-            return Err(doubtful(io::ErrorKind::UnexpectedEof.into()));
-        }
-        let reply = postcard::from_bytes(buffer).map_err(|error| doubtful(io::Error::other(error)))?;
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(connection);
+        let body = write_frame(&mut stream, &request).and_then(|()| read_frame(&mut stream)).map_err(doubtful)?;
+        let reply = postcard::from_bytes(&body).map_err(|error| doubtful(io::Error::other(error)))?;
+        lock(&self.idle).push(stream);
         match reply {
             Reply::Done(result) => Ok(result),
             Reply::Refused(why) => Err(refused(io::Error::other(why))),
@@ -96,20 +83,15 @@ mod tests {
 
     use seriatim_kv::MemoryStore;
 
-    use super::super::StoreHost;
-    use super::super::protocol::{PAGE_BYTES_MAX, WRITE_BYTES_MAX};
+    use super::super::{UnixListener, server::serve};
     use super::*;
 
     /// A host that ends with the test's process.
     fn host(directory: &tempfile::TempDir) -> HostedStore {
         let path = directory.path().join("store");
-        let host = StoreHost::bind(&path, MemoryStore::new()).unwrap();
-        thread::spawn(move || host.serve());
+        let listener = UnixListener::bind(&path).unwrap();
+        thread::spawn(move || serve(&listener, MemoryStore::new()));
         HostedStore::new(&path)
-    }
-
-    fn pointers(versions: &Versions) -> Vec<u64> {
-        versions.newest.iter().map(|version| version.pointer.0).collect()
     }
 
     #[test]
@@ -139,22 +121,6 @@ mod tests {
             let (mine, theirs) = (hosted.scan(&row, &end, at_most, limits), plain.scan(&row, &end, at_most, limits));
             assert_eq!(mine.unwrap(), theirs.unwrap());
         }
-    }
-
-    #[test]
-    fn large_values_are_paged_and_larger_ones_refused() {
-        let directory = tempfile::tempdir().unwrap();
-        let store = host(&directory);
-        let large = vec![1; WRITE_BYTES_MAX - 1];
-        for (row, version) in [(b"a", 1), (b"a", 2), (b"b", 3)] {
-            store.put(row, WritePointer(version), Some(&large)).unwrap();
-        }
-        let too_large = vec![1; PAGE_BYTES_MAX + 1];
-        assert!(store.put(b"c", WritePointer(4), Some(&too_large)).unwrap_err().is_definite());
-        let found = store.versions(b"a", WritePointer::MAX, 10).unwrap();
-        assert_eq!((pointers(&found), found.more), (vec![2], true));
-        let page = store.scan(b"a", b"z", WritePointer::MAX, PageLimits::default()).unwrap();
-        assert_eq!((page.rows.len(), page.next.as_deref()), (1, Some(&b"b"[..])));
     }
 
     #[test]

@@ -1,19 +1,11 @@
 //! The wire protocol of the store host. A frame is the length of its body, as a little-endian `u32`, and then a [`Request`]
-//! or a [`Reply`] in postcard's encoding.
+//! or a [`Reply`] in postcard's encoding. Frames have no limit: the rows of the checks are a few bytes long.
 
 use std::io::{self, Read, Write};
 
 use serde::{Deserialize, Serialize};
 use seriatim_core::WritePointer;
 use seriatim_kv::{Page, Row, Version, Versions};
-
-/// The longest body of a frame: 4 MiB, in both directions.
-pub const FRAME_BYTES_MAX: usize = 4 << 20;
-/// A page or a list of versions is ended early when it holds this much, so that its frame stays within the limit
-/// whatever the size of one row.
-pub const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
-/// Maximum size of a row key plus value, so that a page containing the row fits in a frame.
-pub const WRITE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
 
 /// Write pointers travel as their numbers.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -67,49 +59,16 @@ impl From<SentPage> for Page {
     }
 }
 
-/// Reads one frame's body into `body`; false at a clean end of the stream.
-pub fn read_frame(stream: &mut impl Read, body: &mut Vec<u8>) -> io::Result<bool> {
+pub fn read_frame(stream: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut length = [0; 4];
-    match stream.read(&mut length[..1])? {
-        0 => return Ok(false),
-        _ => stream.read_exact(&mut length[1..])?,
-    }
-    let length = u32::from_le_bytes(length) as usize;
-    if length > FRAME_BYTES_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a frame of {length} bytes")));
-    }
-    body.resize(length, 0);
-    stream.read_exact(body)?;
-    Ok(true)
+    stream.read_exact(&mut length)?;
+    let mut body = vec![0; u32::from_le_bytes(length) as usize];
+    stream.read_exact(&mut body).map(|()| body)
 }
 
-/// Writes one frame. False if the body is over the limit, and then nothing was written.
-pub fn write_frame(stream: &mut impl Write, message: &impl Serialize) -> io::Result<bool> {
+pub fn write_frame(stream: &mut impl Write, message: &impl Serialize) -> io::Result<()> {
     let mut frame = postcard::to_extend(message, vec![0; 4]).map_err(io::Error::other)?;
-    let length = frame.len() - 4;
-    if length > FRAME_BYTES_MAX {
-        return Ok(false);
-    }
-    frame[..4].copy_from_slice(&(length as u32).to_le_bytes());
-    stream.write_all(&frame)?;
-    Ok(true)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn frames_are_bounded() {
-        let mut stream = Vec::new();
-        assert!(write_frame(&mut stream, b"body").unwrap());
-        assert!(!write_frame(&mut stream, &"x".repeat(FRAME_BYTES_MAX)).unwrap());
-        let (mut reader, mut body) = (stream.as_slice(), Vec::new());
-        assert!(read_frame(&mut reader, &mut body).unwrap());
-        assert_eq!(body, b"body");
-        assert!(!read_frame(&mut reader, &mut body).unwrap());
-        let too_long = (FRAME_BYTES_MAX as u32 + 1).to_le_bytes();
-        assert_eq!(read_frame(&mut &too_long[..], &mut body).unwrap_err().kind(), io::ErrorKind::InvalidData);
-        assert_eq!(read_frame(&mut &stream[..6], &mut body).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
-    }
+    let length = frame.len() as u32 - 4;
+    frame[..4].copy_from_slice(&length.to_le_bytes());
+    stream.write_all(&frame)
 }

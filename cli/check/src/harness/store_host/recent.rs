@@ -1,9 +1,11 @@
 //! The versions that were put last and not removed since.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use seriatim_core::WritePointer;
+
+use crate::harness::threads::lock;
 
 /// Number of versions kept. At a few thousand transfers per second, of three versions each, this spans many log syncs.
 pub const RECENT_MAX: usize = 1024;
@@ -17,7 +19,7 @@ pub struct Recent {
 impl Recent {
     /// Notes a version after it was put.
     pub fn put(&self, row: &[u8], version: WritePointer) {
-        let mut versions = self.versions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut versions = lock(&self.versions);
         if versions.len() == RECENT_MAX {
             versions.pop_front();
         }
@@ -27,14 +29,12 @@ impl Recent {
     /// Must be called before the version is removed from the store. Then a version that is listed here, and whose
     /// transaction had ended in an earlier snapshot, cannot be left over from a rollback.
     pub fn remove(&self, row: &[u8], version: WritePointer) {
-        let mut versions = self.versions.lock().unwrap_or_else(PoisonError::into_inner);
-        versions.retain(|(other_row, other)| *other != version || other_row != row);
+        lock(&self.versions).retain(|(other_row, other)| *other != version || other_row != row);
     }
 
     /// The last `limit` ones, newest first.
     pub fn newest(&self, limit: usize) -> Vec<(Vec<u8>, WritePointer)> {
-        let versions = self.versions.lock().unwrap_or_else(PoisonError::into_inner);
-        versions.iter().rev().take(limit).cloned().collect()
+        lock(&self.versions).iter().rev().take(limit).cloned().collect()
     }
 }
 
