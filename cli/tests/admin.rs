@@ -3,28 +3,16 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::common::Served;
+use crate::common::{Served, commit, run};
 use serde_json::Value;
 use seriatim_core::{BeginOptions, ChangeId, ChangeSet};
 use seriatim_kit::until;
 use seriatim_kv::Table;
 
-/// Sends a raw request to the admin port. Returns the head and the body of the reply.
-fn send(served: &Served, request: &str) -> (String, String) {
-    let mut stream = TcpStream::connect(served.admin.as_ref().unwrap()).unwrap();
-    stream.write_all(request.as_bytes()).unwrap();
-    let mut reply = String::new();
-    stream.read_to_string(&mut reply).unwrap();
-    let (head, body) = reply.split_once("\r\n\r\n").unwrap_or((&reply, ""));
-    (head.to_owned(), body.to_owned())
-}
-
 fn get(served: &Served, path: &str) -> (String, String) {
-    let accept = "Accept: application/openmetrics-text";
-    send(served, &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{accept}\r\n\r\n"))
+    served.http(&format!("GET {path}"), &["Host: localhost", "Accept: application/openmetrics-text"])
 }
 
 /// The samples of a page of metrics: names with their labels, and their values.
@@ -101,8 +89,7 @@ fn hot_change_ids_are_listed_and_matched_to_keys() {
     };
     assert_eq!(told, serde_json::json!({ "change_ids": [row(purse, 2), row(ChangeId::of(b"k"), 1)] }));
     assert_eq!(served.json(&["tx", "conflicts"]), (0, told));
-    let text = String::from_utf8(served.ask(&["tx", "conflicts"]).1.stdout).unwrap();
-    assert!(text.contains("use adds") && text.contains("use the key's queue"), "{text}");
+    assert!(served.run("tx conflicts").prints(0, "use adds").contains("use the key's queue"));
 
     let keys = |arguments: &[&str]| {
         let (_, told) = served.json(&[&["tx", "conflicts", "--key", "k", "--key", "anna"], arguments].concat());
@@ -148,7 +135,7 @@ fn bad_or_stalled_http_requests_block_no_others() {
     assert!(get(&served, "/nothing").0.starts_with("HTTP/1.1 404 "));
     assert!(get(&served, "/metrics/more").0.starts_with("HTTP/1.1 404 "));
     assert!(get(&served, "/metrics?name=x").0.starts_with("HTTP/1.1 200 "));
-    let (head, _) = send(&served, "POST /metrics HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n");
+    let (head, _) = served.http("POST /metrics", &["Host: localhost", "Content-Length: 0"]);
     assert!(head.starts_with("HTTP/1.1 405 ") && head.to_lowercase().contains("allow: get"), "{head}");
     for garbage in ["no http at all\r\n\r\n".to_owned(), format!("GET /{} HTTP/1.1\r\n\r\n", "x".repeat(100_000))] {
         let mut stream = TcpStream::connect(served.admin.as_ref().unwrap()).unwrap();
@@ -162,25 +149,16 @@ fn bad_or_stalled_http_requests_block_no_others() {
     client.begin(BeginOptions::default()).unwrap().abort().unwrap();
 }
 
-/// Starts a server that must fail. Returns its exit code and stderr.
-fn fails(arguments: &[&str]) -> (i32, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-    let output = command.args(["serve", "--dev", "--listen", "127.0.0.1:0"]).args(arguments).output().unwrap();
-    (output.status.code().unwrap(), String::from_utf8_lossy(&output.stderr).into_owned())
-}
-
 #[test]
 fn admin_port_can_be_off_and_bad_addresses_fail() {
     assert_eq!(Served::start(&["--admin", "off"]).admin, None);
 
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
-    let (code, error) = fails(&["--admin", &address]);
-    assert!(code == 1 && error.contains(&address) && error.contains("--admin off"), "{code}: {error}");
-    let (code, error) = fails(&["--admin", "0.0.0.0:0"]);
-    assert!(code == 1 && error.contains("0.0.0.0:0 can be reached from other machines"), "{code}: {error}");
-    let (code, error) = fails(&["--admin", "nowhere"]);
-    assert!(code == 2 && error.contains("\"off\""), "{code}: {error}");
+    let serve = |admin: &str| run(&format!("serve --dev --listen 127.0.0.1:0 --admin {admin}"));
+    assert!(serve(&address).fails(1, &address).contains("--admin off"));
+    serve("0.0.0.0:0").fails(1, "0.0.0.0:0 can be reached from other machines");
+    serve("nowhere").fails(2, "\"off\"");
 }
 
 fn json(served: &Served, path: &str) -> Value {
@@ -191,8 +169,7 @@ fn json(served: &Served, path: &str) -> Value {
 
 /// Requests the abort of a transaction, with these headers.
 fn end(served: &Served, tx: &str, headers: &[&str]) -> (String, String) {
-    let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
-    send(served, &format!("POST /transactions/{tx}/abort HTTP/1.1\r\n{headers}Content-Length: 0\r\n\r\n"))
+    served.http(&format!("POST /transactions/{tx}/abort"), &[headers, &["Content-Length: 0"]].concat())
 }
 
 #[test]
@@ -216,9 +193,7 @@ fn admin_port_lists_and_ends_transactions_if_permitted() {
     assert!(head.starts_with("HTTP/1.1 200 ") && body.contains("invalid"), "{head} {body}");
     refused(&["Host: 127.0.0.1:7601", "x-seriatim: 1"], "200");
     assert!(open.commit(&ChangeSet::default()).is_err());
-    let committed = client.begin(BeginOptions::default()).unwrap();
-    let tx = committed.write_pointer().0.to_string();
-    committed.commit(&ChangeSet::of_writes([&b"k"[..]])).unwrap();
+    let tx = commit(&client, "k").to_string();
     let (head, body) = end(&served, &tx, &["Host: localhost", "x-seriatim: 1"]);
     assert!(head.starts_with("HTTP/1.1 409 ") && body.contains("committed already"), "{head} {body}");
     assert!(end(&served, "none", &["Host: localhost", "x-seriatim: 1"]).0.starts_with("HTTP/1.1 400 "));
@@ -267,7 +242,7 @@ fn readyz_write_probe_commits_and_is_measured() {
 #[test]
 fn metrics_default_to_the_prometheus_text_format() {
     let served = Served::start(&[]);
-    let (head, page) = send(&served, "GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    let (head, page) = served.http("GET /metrics", &["Host: localhost"]);
     assert!(head.contains("text/plain; version=0.0.4"), "{head}");
     assert!(page.contains("# TYPE seriatim_begun_transactions_total counter\n") && !page.contains("# EOF"), "{page}");
 }
@@ -279,7 +254,7 @@ fn non_loopback_admin_port_is_read_only() {
     served.admin = served.admin.take().map(|admin| admin.replace("0.0.0.0", "127.0.0.1"));
     let (head, body) = end(&served, &open.0.to_string(), &["Host: db.example", "x-seriatim: 1"]);
     assert!(head.starts_with("HTTP/1.1 403 "), "{head} {body}");
-    assert!(send(&served, "GET /status HTTP/1.1\r\nHost: db.example\r\n\r\n").0.starts_with("HTTP/1.1 200 "));
+    assert!(served.http("GET /status", &["Host: db.example"]).0.starts_with("HTTP/1.1 200 "));
 }
 
 /// Lets a disk hang under a commit at `leader`, and expects each server to report its alarm until the hang ends.

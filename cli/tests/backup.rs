@@ -2,37 +2,20 @@
 //! one, and never reuses a write pointer.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::common::Served;
+use crate::common::{Ended, Served, changes, command, commit, run};
 use serde_json::Value;
 use seriatim_core::event::{Begin, Event, PointerContext};
 use seriatim_core::{
-    BeginOptions, ChangeId, ChangeSet, CommitNumber, InvalidCause, Kind, Published, SequencerTime, Status, WritePointer,
+    BeginOptions, ChangeId, CommitNumber, InvalidCause, Kind, Published, SequencerTime, Status, WritePointer,
 };
 use seriatim_kit::Signal;
 use seriatim_wal::{DiskOptions, DiskStorage, Log, Options, Stamp};
 
-/// Runs `seriatim backup …`. Returns the exit code, and the JSON output or else stderr.
-fn backup(arguments: &[&str]) -> (i32, Result<Value, String>) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-    let output = command.arg("backup").args(arguments).args(["-o", "json"]).output().unwrap();
-    let error = String::from_utf8(output.stderr).unwrap();
-    (output.status.code().unwrap(), serde_json::from_slice(&output.stdout).map_err(|_| error))
-}
-
-fn done(arguments: &[&str]) -> Value {
-    let (code, said) = backup(arguments);
-    assert_eq!(code, 0, "{arguments:?}: {said:?}");
-    said.unwrap()
-}
-
-fn refused(arguments: &[&str]) -> String {
-    let (code, said) = backup(arguments);
-    assert_eq!(code, 1, "{arguments:?}: {said:?}");
-    said.unwrap_err()
+fn backup(arguments: &[&str]) -> Ended {
+    Ended::after(command("backup").args(arguments).args(["-o", "json"]))
 }
 
 /// Temporary paths for a restored data directory and for an archive.
@@ -40,10 +23,6 @@ fn places() -> (tempfile::TempDir, String, tempfile::TempDir, String) {
     let [restored, archive] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let (data, to) = (restored.path().join("data"), archive.path().join("archive"));
     (restored, data.to_str().unwrap().to_owned(), archive, to.to_str().unwrap().to_owned())
-}
-
-fn changes(key: u64) -> ChangeSet {
-    ChangeSet::of_writes([key.to_le_bytes().as_slice()])
 }
 
 #[test]
@@ -63,9 +42,7 @@ fn backup_under_load_keeps_commits_and_reuses_no_pointer() {
                     if has_ended.load(Ordering::Relaxed) {
                         break;
                     }
-                    let tx = client.begin(BeginOptions::default()).unwrap();
-                    let pointer = tx.write_pointer();
-                    tx.commit(&changes(number * 3 + worker)).unwrap();
+                    let pointer = commit(&client, format!("{worker} {number}"));
                     committed.lock().unwrap().push(pointer);
                 }
             });
@@ -75,7 +52,7 @@ fn backup_under_load_keeps_commits_and_reuses_no_pointer() {
                 std::thread::yield_now();
             }
             before = committed.lock().unwrap().len();
-            done(&["create", "--data", source, "--to", &archive]);
+            backup(&["create", "--data", source, "--to", &archive]).ok();
         }
         // Commit more after the last backup.
         let further = committed.lock().unwrap().len() + 50;
@@ -88,7 +65,7 @@ fn backup_under_load_keeps_commits_and_reuses_no_pointer() {
     let _lost = served.kill();
     let committed = committed.into_inner().unwrap();
 
-    let report = done(&["restore", &archive, "--to", &data]);
+    let report = backup(&["restore", &archive, "--to", &data]).ok();
     assert!(report["commits"].as_u64().unwrap() >= before as u64, "{report}");
     let served = Served::start_in(restored, &[]);
     let client = served.connect();
@@ -104,15 +81,15 @@ fn backup_under_load_keeps_commits_and_reuses_no_pointer() {
         lost += usize::from(!is_committed);
     }
     assert!(lost > 0, "some commits came after the last backup");
-    tx.commit(&changes(0)).unwrap();
+    tx.commit(&changes("0 0")).unwrap();
     let later = client.begin(BeginOptions::default()).unwrap();
     let is_seen = |pointer: &&WritePointer| later.is_visible(**pointer);
     assert_eq!(committed.iter().filter(is_seen).count(), committed.len() - lost, "lost commits stay invisible");
     assert!(!later.is_visible(open));
 
     // The restored directory has diverged from the archive.
-    let error = refused(&["create", "--data", served.data().to_str().unwrap(), "--to", &archive]);
-    assert!(error.contains("another data directory with this sequencer ID"), "{error}");
+    backup(&["create", "--data", served.data().to_str().unwrap(), "--to", &archive])
+        .fails(1, "another data directory with this sequencer ID");
 }
 
 #[test]
@@ -121,42 +98,31 @@ fn restore_to_a_commit_excludes_later_commits() {
     let served = Served::start(&[]);
     let client = served.connect();
     let early = client.begin(BeginOptions::default()).unwrap();
-    let commit = |key| {
-        let tx = client.begin(BeginOptions::default()).unwrap();
-        let pointer = tx.write_pointer();
-        tx.commit(&changes(key)).unwrap();
-        pointer
-    };
+    let commit = |key: u8| commit(&client, [key]);
     let mut committed: Vec<WritePointer> = (0..10).map(commit).collect();
     // Open at the restore point, committed after it.
     committed.push(early.write_pointer());
-    early.commit(&changes(99)).unwrap();
+    early.commit(&changes([99])).unwrap();
     committed.extend((20..25).map(commit));
     drop(client);
     // Stop cleanly, so that the log accounts for every pointer.
     let source = served.data();
     served.signal(Signal::TERM);
-    while Command::new(env!("CARGO_BIN_EXE_seriatim")).args(["wal", "ls"]).arg(&source).output().unwrap().status.code()
-        != Some(0)
-    {
-        std::thread::yield_now();
-    }
-    done(&["create", "--data", source.to_str().unwrap(), "--to", &archive]);
+    seriatim_kit::wait_until("it has stopped", || run(&format!("wal ls {}", source.display())).code == 0);
+    backup(&["create", "--data", source.to_str().unwrap(), "--to", &archive]).ok();
 
-    let dry = done(&["restore", &archive, "--to", &data, "--until", "commit:10", "--dry-run"]);
+    let dry = backup(&["restore", &archive, "--to", &data, "--until", "commit:10", "--dry-run"]).ok();
     assert_eq!((&dry["commits"], &dry["written"], &dry["were_open"]), (&10.into(), &false.into(), &1.into()));
     assert!(!Path::new(&data).exists(), "a dry run writes nothing");
-    let error = refused(&["restore", &archive, "--to", &data, "--until", "commit:17"]);
-    assert!(error.contains("(commit 16)"), "{error}");
-    let error = refused(&["restore", &archive, "--to", &data, "--until", "2 days ago"]);
-    assert!(error.contains("does not cover that restore point"), "{error}");
-    let early = done(&["restore", &archive, "--to", &data, "--until", "commit:10"]);
-    let error = refused(&["restore", &archive, "--to", &data]);
-    assert!(error.contains("is not empty"), "{error}");
+    backup(&["restore", &archive, "--to", &data, "--until", "commit:17"]).fails(1, "(commit 16)");
+    backup(&["restore", &archive, "--to", &data, "--until", "2 days ago"])
+        .fails(1, "does not cover that restore point");
+    let early = backup(&["restore", &archive, "--to", &data, "--until", "commit:10"]).ok();
+    backup(&["restore", &archive, "--to", &data]).fails(1, "is not empty");
 
     // A restore to the end of the log excludes later pointers too, despite the clean stop.
     let (whole, whole_data, _, _) = places();
-    let late = done(&["restore", &archive, "--to", &whole_data, "--until", "now"]);
+    let late = backup(&["restore", &archive, "--to", &whole_data, "--until", "now"]).ok();
     let end_of = |report: &Value| report["excluded"][1].as_u64().unwrap();
     assert!(end_of(&late) > end_of(&early), "the first of two may have been served");
     for (directory, commits, report) in [(restored, 10, early), (whole, committed.len(), late)] {
@@ -183,20 +149,12 @@ fn member_backup_restores_as_a_standalone_server() {
     let (restored, data, _archive, archive) = places();
     let served = Served::start(&["--cluster-init", "--peers", "127.0.0.1:0", "--admin", "off"]);
     let client = served.connect();
-    let committed: Vec<WritePointer> = (0..20)
-        .map(|key| {
-            let tx = client.begin(BeginOptions::default()).unwrap();
-            let pointer = tx.write_pointer();
-            tx.commit(&changes(key)).unwrap();
-            pointer
-        })
-        .collect();
-    done(&["create", "--data", served.data().to_str().unwrap(), "--to", &archive]);
+    let committed: Vec<WritePointer> = (0..20).map(|key| commit(&client, [key])).collect();
+    backup(&["create", "--data", served.data().to_str().unwrap(), "--to", &archive]).ok();
     let _lost = served.kill();
-    assert_eq!(done(&["verify", &archive])["ok"], true);
-    let error = refused(&["restore", &archive, "--to", &data, "--until", "1 day ago"]);
-    assert!(error.contains("does not cover that restore point"), "{error}");
-    done(&["restore", &archive, "--to", &data, "--until", "commit:12"]);
+    assert_eq!(backup(&["verify", &archive]).ok()["ok"], true);
+    backup(&["restore", &archive, "--to", &data, "--until", "1 day ago"]).fails(1, "does not cover that restore point");
+    backup(&["restore", &archive, "--to", &data, "--until", "commit:12"]).ok();
     let served = Served::start_in(restored, &[]);
     for (place, pointer) in committed.iter().enumerate() {
         let status = client_status(&served, pointer.0);
@@ -279,7 +237,7 @@ fn archive_keeps_recycled_segments_and_reports_gaps() {
     let (restored, data, directory, archive) = places();
     let source = directory.path().join("source");
     let mut test_log = TestLog::new(&source);
-    let create = || done(&["create", "--data", source.to_str().unwrap(), "--to", &archive]);
+    let create = || backup(&["create", "--data", source.to_str().unwrap(), "--to", &archive]).ok();
     for _ in 0..5 {
         test_log.work();
         create();
@@ -289,19 +247,19 @@ fn archive_keeps_recycled_segments_and_reports_gaps() {
         create();
     }
     let commits = test_log.published.csn().0;
-    let listed = done(&["ls", &archive]);
+    let listed = backup(&["ls", &archive]).ok();
     let part = &listed["parts"][0];
     assert_eq!((listed["parts"].as_array().unwrap().len(), &part["from"]["commit"]), (1, &0.into()), "{listed}");
     assert_eq!(part["to"]["commit"], commits);
     for commit in [1, 20, 33, commits] {
         let moments = [format!("commit:{commit}"), (BEGUN_MS + commit * 1_000 + 999).to_string()];
         for until in &moments {
-            let dry = done(&["restore", &archive, "--to", &data, "--until", until, "--dry-run"]);
+            let dry = backup(&["restore", &archive, "--to", &data, "--until", until, "--dry-run"]).ok();
             assert_eq!(dry["commits"], commit, "until {until}");
             assert_eq!(dry["as_of_ms"], BEGUN_MS + commit * 1_000, "until {until}");
         }
     }
-    done(&["restore", &archive, "--to", &data, "--until", "commit:33"]);
+    backup(&["restore", &archive, "--to", &data, "--until", "commit:33"]).ok();
     let served = Served::start_in(restored, &[]);
     let second = client_status(&served, WritePointer::at_ms(BEGUN_MS).0 + 32);
     assert_eq!(second, Status::Committed(CommitNumber(33)));
@@ -321,10 +279,9 @@ fn archive_keeps_recycled_segments_and_reports_gaps() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data").to_str().unwrap().to_owned();
     for until in [format!("commit:{gap}"), (BEGUN_MS + gap * 1_000 + 1).to_string()] {
-        let error = refused(&["restore", &archive, "--to", &data, "--until", &until]);
-        assert!(error.contains(&format!("(commit {after})")), "{error}");
+        backup(&["restore", &archive, "--to", &data, "--until", &until]).fails(1, &format!("(commit {after})"));
     }
-    let dry = done(&["restore", &archive, "--to", &data, "--until", &format!("commit:{after}"), "--dry-run"]);
+    let dry = backup(&["restore", &archive, "--to", &data, "--until", &format!("commit:{after}"), "--dry-run"]).ok();
     assert_eq!(dry["commits"], after);
 }
 
@@ -339,30 +296,27 @@ fn damaged_or_foreign_archive_is_reported() {
     for directory in [&source, &other] {
         TestLog::new(directory).work();
     }
-    done(&["create", "--data", source.to_str().unwrap(), "--to", &archive]);
-    assert_eq!(done(&["verify", &archive])["ok"], true);
-    let error = refused(&["create", "--data", other.to_str().unwrap(), "--to", &archive]);
-    assert!(error.contains("belongs to sequencer"), "{error}");
+    backup(&["create", "--data", source.to_str().unwrap(), "--to", &archive]).ok();
+    assert_eq!(backup(&["verify", &archive]).ok()["ok"], true);
+    backup(&["create", "--data", other.to_str().unwrap(), "--to", &archive]).fails(1, "belongs to sequencer");
 
     let segment = first_segment(&archive);
     let mut bytes = std::fs::read(&segment).unwrap();
     // Damage the third group. The first takes one block, the next ones two each.
     bytes[4096 * 5 + 300] ^= 1;
     std::fs::write(&segment, bytes).unwrap();
-    let (code, verified) = backup(&["verify", &archive]);
-    let verified = verified.unwrap();
+    let (code, verified) = crate::common::report("backup verify", &[&archive]);
     let damage = &verified["damaged"][0];
     assert_eq!((code, &damage["offset"]), (3, &(4096 * 4).into()), "{verified}");
     assert_eq!(damage["file"], segment.to_str().unwrap());
     // A restore works from an image after the damage, or from the log before it.
     for (until, commits) in [("now", 20), ("commit:1", 1)] {
-        let dry = done(&["restore", &archive, "--to", &data, "--until", until, "--dry-run"]);
+        let dry = backup(&["restore", &archive, "--to", &data, "--until", until, "--dry-run"]).ok();
         assert_eq!(dry["commits"], commits);
     }
-    let error = refused(&["restore", &archive, "--to", &data, "--until", "commit:5"]);
-    assert!(error.contains("segment-00000000000000000001 is damaged at byte 16384"), "{error}");
-    let error = refused(&["ls", directory.path().to_str().unwrap()]);
-    assert!(error.contains("identity"), "{error}");
+    backup(&["restore", &archive, "--to", &data, "--until", "commit:5"])
+        .fails(1, "segment-00000000000000000001 is damaged at byte 16384");
+    backup(&["ls", directory.path().to_str().unwrap()]).fails(1, "identity");
 }
 
 #[test]
@@ -376,23 +330,23 @@ fn restore_across_a_gap_is_refused() {
             None => Served::start(&[]),
         };
         let client = served.connect();
-        client.begin(BeginOptions::default()).unwrap().commit(&changes(key)).unwrap();
+        commit(&client, [key]);
         // The next start moves the last group to its new segment, so the commit must not be in the last group.
         let last = client.begin(BeginOptions::default()).unwrap();
         client.settle(last.write_pointer()).unwrap();
         drop((last, client));
         if key == 2 {
-            done(&["create", "--data", served.data().to_str().unwrap(), "--to", &archive]);
+            backup(&["create", "--data", served.data().to_str().unwrap(), "--to", &archive]).ok();
         }
         directory = Some(served.kill());
     }
-    assert_eq!(done(&["restore", &archive, "--to", &data, "--dry-run"])["commits"], 3);
+    assert_eq!(backup(&["restore", &archive, "--to", &data, "--dry-run"]).ok()["commits"], 3);
     std::fs::remove_file(Path::new(&archive).join("segment-00000000000000000002")).unwrap();
-    let error = refused(&["restore", &archive, "--to", &data]);
-    assert!(error.contains("does not cover that restore point") && !Path::new(&data).exists(), "{error}");
-    assert_eq!(done(&["restore", &archive, "--to", &data, "--until", "commit:1", "--dry-run"])["commits"], 1);
-    assert_eq!(done(&["ls", &archive])["parts"].as_array().unwrap().len(), 2);
-    assert_eq!(backup(&["verify", &archive]).0, 3);
+    backup(&["restore", &archive, "--to", &data]).fails(1, "does not cover that restore point");
+    assert!(!Path::new(&data).exists());
+    assert_eq!(backup(&["restore", &archive, "--to", &data, "--until", "commit:1", "--dry-run"]).ok()["commits"], 1);
+    assert_eq!(backup(&["ls", &archive]).ok()["parts"].as_array().unwrap().len(), 2);
+    assert_eq!(backup(&["verify", &archive]).code, 3);
 }
 
 #[test]
@@ -400,20 +354,19 @@ fn archive_that_a_server_has_used_is_refused() {
     let (_restored, data, archives, archive) = places();
     let served = Served::start(&[]);
     let client = served.connect();
-    client.begin(BeginOptions::default()).unwrap().commit(&changes(1)).unwrap();
+    commit(&client, [1]);
     let source = served.data();
     let source = source.to_str().unwrap();
-    done(&["create", "--data", source, "--to", &archive]);
+    backup(&["create", "--data", source, "--to", &archive]).ok();
     // An operator starts a server on the archive by mistake.
     let mistaken = Served::start_in(archives, &["--data", &archive]);
-    mistaken.connect().begin(BeginOptions::default()).unwrap().commit(&changes(2)).unwrap();
+    commit(&mistaken.connect(), [2]);
     let _kept = mistaken.kill();
-    client.begin(BeginOptions::default()).unwrap().commit(&changes(3)).unwrap();
-    let error = refused(&["create", "--data", source, "--to", &archive]);
-    assert!(error.contains("was used as a data directory and is not an archive"), "{error}");
+    commit(&client, [3]);
+    backup(&["create", "--data", source, "--to", &archive])
+        .fails(1, "was used as a data directory and is not an archive");
     for command in [&["verify", &archive][..], &["ls", &archive], &["restore", &archive, "--to", &data]] {
-        let error = refused(command);
-        assert!(error.contains("wal verify"), "{command:?}: {error}");
+        backup(command).fails(1, "wal verify");
     }
-    assert!(refused(&["ls", "/nowhere"]).contains("there is no directory"));
+    backup(&["ls", "/nowhere"]).fails(1, "there is no directory");
 }

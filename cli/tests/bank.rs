@@ -3,7 +3,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -72,10 +72,8 @@ fn unusable_arguments_are_refused() {
 
 /// Starts a long check and waits for its first transfers.
 fn start(directory: &Path) -> Child {
-    let directory = directory.join("run");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-    command.args(BANK.split(' ')).args(["-o", "json", "--secs", "600", "--dir"]).arg(directory);
-    let mut check = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut command = crate::common::command(&format!("{BANK} -o json --secs 600 --dir"));
+    let mut check = command.arg(directory.join("run")).stdout(Stdio::null()).spawn().unwrap();
     let mut progress = BufReader::new(check.stderr.take().unwrap()).lines();
     let moving = |line: &String| line.contains(" transfers") && !line.contains(" 0 transfers");
     progress.find(|line| line.as_ref().is_ok_and(moving)).unwrap().unwrap();

@@ -1,13 +1,9 @@
 //! `seriatim batch`, errors of `seriatim replay`, and the consistency checks of the workloads.
 
 use crate::common::Served;
-use serde_json::{Value, json};
+use serde_json::json;
 use seriatim_client::Writes;
 use seriatim_wire::BatchAction;
-
-fn json(output: &std::process::Output) -> Value {
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
-}
 
 #[test]
 fn batch_can_be_shown_quarantined_retried_and_discarded() {
@@ -17,26 +13,16 @@ fn batch_can_be_shown_quarantined_retried_and_discarded() {
     writes.put("bern", b"alice", b"70").delete("rome", b"bob");
     let tx = client.record(&writes).unwrap().tx.0.to_string();
 
-    let (code, output) = served.ask(&["batch", "ls"]);
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(code == 0 && text.contains(&tx) && text.contains("bern 9 bytes, rome 5 bytes"), "{text}");
-    let (_, output) = served.ask(&["batch", "show", &tx]);
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(text.contains("alice = 70") && text.contains("bob deleted"), "{text}");
-
-    assert_eq!(served.ask(&["batch", "quarantine", &tx]).0, 0);
-    let list = json(&served.ask(&["batch", "ls", "--quarantined", "-o", "json"]).1);
-    assert_eq!(list["batches"].as_array().unwrap().len(), 1);
-    assert_eq!(served.ask(&["batch", "retry", &tx]).0, 0);
-    let list = json(&served.ask(&["batch", "ls", "--quarantined", "-o", "json"]).1);
-    assert!(list["batches"].as_array().unwrap().is_empty());
-
-    let (code, output) = served.ask(&["batch", "discard", &tx]);
-    assert!(code == 1 && String::from_utf8_lossy(&output.stderr).contains("--yes"));
-    assert_eq!(served.ask(&["batch", "discard", &tx, "--yes"]).0, 0);
-    let (code, output) = served.ask(&["batch", "show", &tx]);
-    let error = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(code == 1 && error.contains("the transaction is invalid"), "{error}");
+    let batch = |words: &str| served.run(&format!("batch {}", words.replace("TX", &tx)));
+    assert!(batch("ls").prints(0, "bern 9 bytes, rome 5 bytes").contains(&tx));
+    assert!(batch("show TX").prints(0, "alice = 70").contains("bob deleted"));
+    for (action, quarantined) in [("quarantine TX", 1), ("retry TX", 0)] {
+        assert_eq!(batch(action).code, 0);
+        assert_eq!(batch("ls --quarantined -o json").ok()["batches"].as_array().unwrap().len(), quarantined);
+    }
+    batch("discard TX").fails(1, "--yes");
+    assert_eq!(batch("discard TX --yes").code, 0);
+    batch("show TX").fails(1, "the transaction is invalid");
 }
 
 /// A long outage of a store leaves every batch recorded during it quarantined.
@@ -57,10 +43,9 @@ fn retry_releases_all_batches_or_those_of_one_store() {
     assert_eq!(served.json(&["batch", "retry", "--store", "paris"]), (0, json!({ "retried": 0 })));
     assert_eq!(served.json(&["batch", "retry", "--store", "bern"]), (0, json!({ "retried": 3 })));
     assert_eq!(waiting(), 2);
-    let (code, output) = served.ask(&["batch", "retry", "--all"]);
-    assert!(code == 0 && String::from_utf8_lossy(&output.stdout).starts_with("2 batches"), "{output:?}");
+    assert!(served.run("batch retry --all").prints(0, "").starts_with("2 batches"));
     assert_eq!(waiting(), 0);
-    assert_eq!(served.ask(&["batch", "retry"]).0, 2, "a selection is required");
+    assert_eq!(served.ask(&["batch", "retry"]).code, 2, "a selection is required");
 }
 
 /// A batch occupies server memory until it is applied.
@@ -97,36 +82,29 @@ fn stores_file_errors_leak_no_password() {
         ("", "names no store"),
     ] {
         std::fs::write(file, text).unwrap();
-        let (code, output) = served.ask(&["replay", "--stores", file]);
-        let error = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(code == 1 && error.contains(expected) && !error.contains("secret"), "{text}: {error}");
+        assert!(!served.ask(&["replay", "--stores", file]).fails(1, expected).contains("secret"), "{text}");
     }
-    assert_eq!(served.ask(&["replay"]).0, 2, "stores are required");
+    assert_eq!(served.ask(&["replay"]).code, 2, "stores are required");
 }
 
 #[test]
 fn replay_names_the_unreachable_store() {
     let served = Served::start(&[]);
-    let (code, output) = served.ask(&["replay", "--store", "bern=redis+unix:///nowhere"]);
-    let error = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(code == 1 && error.contains("store bern: the store refused to connect"), "{error}");
-    let (code, output) = served.ask(&["replay", "--store", "redis://127.0.0.1"]);
-    assert!(code == 2 && String::from_utf8_lossy(&output.stderr).contains("NAME=URL"), "{output:?}");
+    served.run("replay --store bern=redis+unix:///nowhere").fails(1, "store bern: the store refused to connect");
+    served.run("replay --store redis://127.0.0.1").fails(2, "NAME=URL");
 }
 
 #[test]
 fn workloads_pass_their_consistency_checks() {
     let served = Served::start(&[]);
     for workload in [
-        &["smallbank", "--customers", "50"][..],
-        &["ycsb", "a", "--records", "200"],
-        &["ycsb", "d", "--records", "200"],
-        &["ycsb", "e", "--records", "200", "--recorded"],
-        &["tpcc", "--warehouses", "1", "--serializable"],
+        "smallbank --customers 50",
+        "ycsb a --records 200",
+        "ycsb d --records 200",
+        "ycsb e --records 200 --recorded",
+        "tpcc --warehouses 1 --serializable",
     ] {
-        let arguments = [&["check"], workload, &["--secs", "1", "-o", "json"]].concat();
-        let (code, output) = served.ask(&arguments);
-        let report = json(&output);
-        assert!(code == 0 && report["transactions"].as_u64().unwrap() > 0, "{workload:?}: {report}");
+        let report = served.run(&format!("check {workload} --secs 1 -o json")).ok();
+        assert!(report["transactions"].as_u64().unwrap() > 0, "{workload}: {report}");
     }
 }

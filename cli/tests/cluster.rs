@@ -3,9 +3,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::common::Served;
+use crate::common::{Served, changes, commit, run};
 use seriatim_client::{Client, ClientOptions, Error};
-use seriatim_core::{BeginOptions, ChangeSet, CommitError, Status};
+use seriatim_core::{BeginOptions, CommitError, Status};
 use seriatim_kit::{Signal, until};
 use seriatim_wire::{MemberInfo, MemberRole, Members, MembersChange};
 
@@ -58,10 +58,6 @@ fn voters(members: &Members) -> impl Iterator<Item = &MemberInfo> {
     members.lines.iter().filter(|line| line.role == MemberRole::Voter)
 }
 
-fn changes() -> ChangeSet {
-    ChangeSet::of_writes([b"k".as_slice()])
-}
-
 #[test]
 fn commit_lost_with_the_leader_stays_open_until_settled() {
     let [mut first, mut second, mut third] = three();
@@ -70,11 +66,11 @@ fn commit_lost_with_the_leader_stays_open_until_settled() {
     let tx = client.begin(BeginOptions::default()).unwrap();
     let pointer = tx.write_pointer();
     // This commit also replicates the earlier begin.
-    client.begin(BeginOptions::default()).unwrap().commit(&changes()).unwrap();
+    commit(&client, "k");
     second.kill();
     third.kill();
     let in_doubt = thread::scope(|scope| {
-        let committed = scope.spawn(|| tx.commit(&changes()));
+        let committed = scope.spawn(|| tx.commit(&changes("k")));
         // On a slow machine the leader may step down first; the commit is not replicated in that case either.
         until("the leader has decided", || (!matches!(client.status(pointer), Ok(Status::Open))).then_some(()));
         first.kill();
@@ -93,12 +89,12 @@ fn commit_lost_with_the_leader_stays_open_until_settled() {
     let all = [&first, &second, &third].map(|member| member.client.as_str()).join(",");
     let client = Client::connect(all.as_str(), ClientOptions::default()).unwrap();
     assert!(matches!(client.status(pointer).unwrap(), Status::Invalid(_)));
-    let refused = client.commit(pointer, &changes()).unwrap_err();
+    let refused = client.commit(pointer, &changes("k")).unwrap_err();
     assert!(
         matches!(refused, Error::Commit(CommitError::NotInProgress { ended: Status::Invalid(_), .. })),
         "{refused}"
     );
-    client.begin(BeginOptions::default()).unwrap().commit(&changes()).unwrap();
+    commit(&client, "k");
 }
 
 #[test]
@@ -107,7 +103,7 @@ fn founder_rejoins_with_a_new_rack_or_an_empty_directory() {
     let others = [second.client.as_str(), &third.client].join(",");
     let client = Client::connect(others.as_str(), ClientOptions::default()).unwrap();
     let tx = client.begin(BeginOptions::default()).unwrap();
-    tx.commit(&changes()).unwrap();
+    tx.commit(&changes("k")).unwrap();
     let arguments = ["--join", &others, "--rack", "a"];
 
     let old = first.members().unwrap().me;
@@ -140,8 +136,8 @@ fn commit_completes_while_the_leaders_disk_hangs() {
     // Makes that begin durable, so that the next leader knows it.
     client.begin(BeginOptions::default()).unwrap().abort().unwrap();
     std::fs::write(&hang, "").unwrap();
-    tx.commit(&changes()).unwrap();
-    client.begin(BeginOptions::default()).unwrap().commit(&changes()).unwrap();
+    tx.commit(&changes("k")).unwrap();
+    commit(&client, "k");
     let hung = all[0].members().unwrap();
     assert_ne!(hung.leader, hung.me);
 }
@@ -152,7 +148,7 @@ fn follower_reports_the_state_of_its_log() {
     let connect = |member: &Member| Client::connect(member.client.as_str(), ClientOptions::default()).unwrap();
     let client = connect(&leader);
     let open = client.begin(BeginOptions::default()).unwrap();
-    let csn = client.begin(BeginOptions::default()).unwrap().commit(&changes()).unwrap();
+    let csn = client.begin(BeginOptions::default()).unwrap().commit(&changes("k")).unwrap();
     let state = until("it has the commit", || connect(&follower).state().ok().filter(|state| state.csn >= csn));
     assert!(state.open == 1 && state.next_pointer > open.id().max(state.read_pointer), "{state:?}");
 }
@@ -166,12 +162,11 @@ fn status_keeps_its_deadline_beside_frozen_members() {
     member.served.as_ref().unwrap().signal(Signal::STOP);
     let frozen = [(); 8].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
     let frozen = frozen.each_ref().map(|listener| listener.local_addr().unwrap().to_string()).join(",");
-    for command in [&["cluster", "status"][..], &["status"]] {
-        let mut run = std::process::Command::new(env!("CARGO_BIN_EXE_seriatim"));
-        run.args(command).args(["--timeout-secs", "2", "--addr", &format!("{},{frozen}", follower.client)]);
-        let (started, output) = (Instant::now(), run.output().unwrap());
+    for command in ["cluster status", "status"] {
+        let (started, ended) =
+            (Instant::now(), run(&format!("{command} --timeout-secs 2 --addr {},{frozen}", follower.client)));
         // A timeout for each address would add up to 18 s.
         assert!(started.elapsed() < Duration::from_secs(5), "{command:?} took {:?}", started.elapsed());
-        assert!(String::from_utf8_lossy(&output.stdout).to_lowercase().contains("leader"), "{output:?}");
+        assert!(ended.out().to_lowercase().contains("leader"), "{ended:?}");
     }
 }

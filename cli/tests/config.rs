@@ -1,14 +1,17 @@
 //! Settings from flags, environment and file, and the generated documentation.
 
-use std::process::{Command, Output};
+use std::process::Command;
 
-use crate::common::Served;
+use crate::common::{BINARY, Ended, Served, command, run};
 
-fn seriatim(arguments: &[&str], environment: &[(&str, &str)]) -> (i32, String, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-    let Output { status, stdout, stderr } = command.args(arguments).envs(environment.iter().copied()).output().unwrap();
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-    (status.code().unwrap(), text(stdout), text(stderr))
+fn run_with(line: &str, environment: &[(&str, &str)]) -> Ended {
+    Ended::after(command(line).envs(environment.iter().copied()))
+}
+
+/// Runs `config check` on a file with this text.
+fn check(text: &str) -> Ended {
+    let file = file(text);
+    run(&format!("config check {}", file.path().display()))
 }
 
 fn file(text: &str) -> tempfile::NamedTempFile {
@@ -22,8 +25,7 @@ fn flag_overrides_environment_overrides_file() {
     let file = file("open-max = 10\nspin-us = 10\nio-threads = 1\nlabels = \"off\"\n");
     let path = file.path().to_str().unwrap();
     let environment = [("SERIATIM_OPEN_MAX", "20"), ("SERIATIM_SPIN_US", "20"), ("SERIATIM_CONFIG", path)];
-    let (code, shown, error) = seriatim(&["config", "show", "--origin", "--open-max", "30"], &environment);
-    assert_eq!(code, 0, "{error}");
+    let shown = run_with("config show --origin --open-max 30", &environment).prints(0, "");
     let line = |name: &str| {
         let line =
             shown.lines().find(|line| line.starts_with(name)).unwrap_or_else(|| panic!("{name} is not in {shown}"));
@@ -40,9 +42,11 @@ fn flag_overrides_environment_overrides_file() {
 fn flag_overrides_conflicting_file_settings() {
     let file = file("storage = \"disk\"\ncluster-init = true\n");
     let path = file.path().to_str().unwrap();
-    let (code, shown, error) = seriatim(&["config", "show", "-c", path, "--dev", "--join", "a:1"], &[]);
-    assert_eq!(code, 0, "{error}");
-    assert!(shown.contains("dev = true") && shown.contains("cluster-init = false"), "{shown}");
+    assert!(
+        run(&format!("config show -c {path} --dev --join a:1"))
+            .prints(0, "dev = true")
+            .contains("cluster-init = false")
+    );
 }
 
 #[test]
@@ -50,11 +54,8 @@ fn unknown_or_invalid_setting_is_refused_with_its_file() {
     let refused = |text: &str| {
         let file = file(text);
         let path = file.path().to_str().unwrap().to_owned();
-        let (check, _, said) = seriatim(&["config", "check", &path], &[]);
-        let (serve, _, also_said) = seriatim(&["serve", "-c", &path], &[]);
-        assert_eq!((check, serve), (3, 2), "{said} {also_said}");
-        assert!(said.contains(&path) && also_said.contains(&path), "{said} {also_said}");
-        said
+        run(&format!("serve -c {path}")).fails(2, &path);
+        run(&format!("config check {path}")).fails(3, &path)
     };
     assert!(refused("lisetn = 1").contains("did you mean listen?"));
     assert!(refused("colour = 1").contains("config default"));
@@ -66,20 +67,16 @@ fn unknown_or_invalid_setting_is_refused_with_its_file() {
 
 #[test]
 fn config_check_reads_referenced_files() {
-    let file = file("tokens = \"/nowhere\"\n");
-    let (code, _, said) = seriatim(&["config", "check", file.path().to_str().unwrap()], &[]);
-    assert!(code == 3 && said.contains("/nowhere"), "{code}: {said}");
+    check("tokens = \"/nowhere\"\n").fails(3, "/nowhere");
 }
 
 #[test]
 fn false_overrides_a_switch_and_conflicting_keys_fail() {
     let switched_on = file("trust-network = true\n");
     let path = switched_on.path().to_str().unwrap();
-    let (_, shown, _) = seriatim(&["config", "show", "-c", path], &[("SERIATIM_TRUST_NETWORK", "false")]);
-    assert!(shown.contains("trust-network = false"), "{shown}");
-    let torn = file("dev = true\nstorage = \"disk\"\n");
-    let (code, _, said) = seriatim(&["config", "check", torn.path().to_str().unwrap()], &[]);
-    assert!(code == 3 && said.contains("cannot be used with"), "{code}: {said}");
+    run_with(&format!("config show -c {path}"), &[("SERIATIM_TRUST_NETWORK", "false")])
+        .prints(0, "trust-network = false");
+    check("dev = true\nstorage = \"disk\"\n").fails(3, "cannot be used with");
 }
 
 #[test]
@@ -91,32 +88,21 @@ fn config_check_refuses_the_same_settings_as_serve() {
         ("conflict-index-mb = 0", "conflict-index-mb"),
         ("cluster-secret = \"/nowhere\"", "/nowhere"),
     ] {
-        let file = file(text);
-        let (code, _, said) = seriatim(&["config", "check", file.path().to_str().unwrap()], &[]);
-        assert!(code == 3 && said.contains(why), "{text}: {code}: {said}");
+        check(text).fails(3, why);
     }
 }
 
 #[test]
 fn invalid_log_filter_does_not_silence_the_log() {
-    let (_, _, said) = seriatim(&["status", "--addr", "127.0.0.1:1"], &[("SERIATIM_LOG", "verbose")]);
-    assert!(said.contains("SERIATIM_LOG is invalid"), "{said}");
+    run_with("status --addr unix:none", &[("SERIATIM_LOG", "verbose")]).fails(1, "SERIATIM_LOG is invalid");
 }
 
 #[test]
 fn server_runs_with_an_unreachable_notify_socket() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-    command.args(["serve", "--dev", "--listen", "127.0.0.1:0", "--admin", "off", "--conflict-index-mb", "1"]);
-    let mut child = command.env("NOTIFY_SOCKET", "/nowhere").stdout(std::process::Stdio::piped()).spawn().unwrap();
-    let hello = std::io::BufReader::new(child.stdout.take().unwrap());
-    let listening = std::io::BufRead::lines(hello)
-        .map_while(Result::ok)
-        .find_map(|line| line.strip_prefix("listening on ").map(str::to_owned));
-    let client = seriatim_client::Client::connect(listening.unwrap().as_str(), Default::default()).unwrap();
-    // The server still serves.
-    client.begin(Default::default()).unwrap().abort().unwrap();
-    child.kill().unwrap();
-    child.wait().unwrap();
+    let mut command = Command::new(BINARY);
+    command.env("NOTIFY_SOCKET", "/nowhere");
+    let served = Served::start_by(command, tempfile::tempdir().unwrap(), &["--dev", "--conflict-index-mb", "1"]);
+    served.connect().begin(Default::default()).unwrap().abort().unwrap();
 }
 
 #[test]
@@ -130,14 +116,14 @@ fn server_uses_its_settings_file() {
 #[test]
 fn address_in_use_error_names_the_flag() {
     let served = Served::start(&["--dev"]);
-    let (code, _, said) = seriatim(&["serve", "--dev", "--admin", "off", "--listen", &served.address], &[]);
-    assert!(code == 1 && said.contains("address in use") && said.contains("--listen"), "{code}: {said}");
+    let second = run(&format!("serve --dev --admin off --listen {}", served.address));
+    assert!(second.fails(1, "address in use").contains("--listen"));
 }
 
 /// The page is written by the program: `seriatim config page > docs/configuration.md`.
 #[test]
 fn configuration_page_is_up_to_date() {
-    let (_, page, _) = seriatim(&["config", "page"], &[]);
+    let page = run("config page").prints(0, "");
     let kept = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
     assert!(
         std::fs::read_to_string(kept).unwrap() == page,
@@ -147,10 +133,9 @@ fn configuration_page_is_up_to_date() {
 
 #[test]
 fn completions_and_manual_pages_are_generated() {
-    let (code, script, _) = seriatim(&["completions", "bash"], &[]);
-    assert!(code == 0 && script.contains("seriatim__subcmd__serve"), "{}", &script[..200]);
+    run("completions bash").prints(0, "seriatim__subcmd__serve");
     let directory = tempfile::tempdir().unwrap();
-    let (code, ..) = seriatim(&["man", directory.path().to_str().unwrap()], &[]);
+    let code = run(&format!("man {}", directory.path().display())).code;
     assert!(code == 0 && directory.path().join("seriatim-serve.1").exists());
 }
 
@@ -162,19 +147,16 @@ fn inject_bug_and_its_old_spelling_inject_the_bug() {
         for tx in [(); 2].map(|()| client.begin(Default::default()).unwrap()) {
             tx.commit(&seriatim_core::ChangeSet::of_writes([&b"k"[..]])).expect("the conflict is missed");
         }
-        let data = served.data();
-        let (code, _, error) = seriatim(&["serve", "--listen", "127.0.0.1:0", "--data", data.to_str().unwrap()], &[]);
-        assert!(code == 1 && error.contains("written by a server with an injected bug"), "{flag}: {error}");
+        let again = run(&format!("serve --listen 127.0.0.1:0 --data {}", served.data().display()));
+        again.fails(1, "written by a server with an injected bug");
     }
 }
 
 #[test]
 fn file_and_environment_cannot_inject_a_bug() {
     for (key, variable) in [("inject-bug", "SERIATIM_INJECT_BUG"), ("plant", "SERIATIM_PLANT")] {
-        let file = file(&format!("{key} = 'lost-update'"));
-        let (code, _, error) = seriatim(&["config", "check", file.path().to_str().unwrap()], &[]);
-        assert!(code == 3 && error.contains("there is no setting"), "{key}: {error}");
+        check(&format!("{key} = 'lost-update'")).fails(3, "there is no setting");
         // If the variable were read, its value would be refused.
-        assert_eq!(seriatim(&["config", "show"], &[(variable, "unknown")]).0, 0, "{variable}");
+        assert_eq!(run_with("config show", &[(variable, "unknown")]).code, 0, "{variable}");
     }
 }

@@ -9,7 +9,7 @@ use seriatim_core::{BeginOptions, ChangeSet};
 use seriatim_kit::{Process, until};
 use seriatim_wire::MemberRole;
 
-use crate::common::Served;
+use crate::common::{BINARY, Ended, Served, command};
 
 const MEMBER: [&str; 4] = ["--admin", "off", "--peers", "127.0.0.1:0"];
 
@@ -32,7 +32,7 @@ impl Names {
     }
 
     fn command(&self) -> Command {
-        let (mut command, path) = (Command::new(env!("CARGO_BIN_EXE_seriatim")), self.0.path());
+        let (mut command, path) = (Command::new(BINARY), self.0.path());
         command.env("LD_PRELOAD", path.join("names.so")).env("SERIATIM_TEST_NAMES", path);
         command.stderr(File::options().create(true).append(true).open(path.join("log")).unwrap());
         command
@@ -164,12 +164,8 @@ fn commands_pass_a_frozen_address() {
     names.set("db.test", 0, "127.0.0.2 127.0.0.1");
     let address = format!("db.test:{}", port(&served.address));
     for command in ["cluster status", "bench tso --count 10 --connections 1"] {
-        let output = names
-            .command()
-            .args(command.split(' '))
-            .args(["--addr", &address, "--tls-ca", certificate])
-            .output()
-            .unwrap();
+        let line = format!("{command} --addr {address} --tls-ca {certificate}");
+        let output = names.command().args(line.split(' ')).output().unwrap();
         // A busy machine may make a run invalid, which is code 3.
         assert!(matches!(output.status.code(), Some(0 | 3)), "{command}: {output:?}");
     }
@@ -205,9 +201,8 @@ fn password_in_place_of_an_address_is_not_printed() {
         "ts encode redis://:secret@127.0.0.1:0",
     ];
     for arguments in commands {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-        let output = command.args(arguments.split(' ')).current_dir(&data).output().unwrap();
-        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        let ended = Ended::after(command(arguments).current_dir(&data));
+        let said = format!("{}{}", ended.out(), ended.errors);
         assert!(said.contains("…@") && !said.contains(":secret"), "{arguments}: {said}");
     }
 }

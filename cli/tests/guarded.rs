@@ -5,9 +5,8 @@ mod inputs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Command, Output};
 
-use crate::common::Served;
+use crate::common::{Ended, Served, command, run};
 use seriatim_client::{Answer, BulkConnection, Cause, Client, ClientOptions, Error, Tls};
 use seriatim_core::{BeginOptions, ChangeSet};
 use seriatim_kit::{Signal, until};
@@ -15,17 +14,15 @@ use seriatim_wire::{ErrorCode, Role};
 
 /// A new token, and its line for the tokens file.
 fn token(role: &str) -> (String, String) {
-    let (code, output) = run(&["token", "new", "--role", role, "--name", "test", "-o", "json"]);
-    assert_eq!(code, 0, "{output:?}");
-    let made: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let made = run(&format!("token new --role {role} --name test -o json")).ok();
     let [token, line] = ["token", "line"].map(|part| made[part].as_str().unwrap().to_owned());
     assert!(token.len() == 64 && !line.contains(&token) && line.starts_with(role), "{made}");
     (token, line)
 }
 
-fn run(arguments: &[&str]) -> (i32, Output) {
-    let output = Command::new(env!("CARGO_BIN_EXE_seriatim")).args(arguments).output().unwrap();
-    (output.status.code().unwrap(), output)
+/// Runs a server that is expected to exit.
+fn serve(arguments: &[&str]) -> Ended {
+    Ended::after(command("serve --dev").args(arguments))
 }
 
 fn connect(served: &Served, token: &str) -> Result<Client, Error> {
@@ -60,10 +57,8 @@ fn tokens_grant_roles_and_are_revoked_on_reload() {
 
     for (token, expected) in [("", 1), (client.as_str(), 1), (admin.as_str(), 0)] {
         std::fs::write(&secret, format!("{token}\n")).unwrap();
-        let (code, output) = served.ask(&["tx", "ls", "--token-file", text(&secret)]);
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(code, expected, "{said}");
-        assert!(code == 0 || said.contains("Unauthorized"), "{said}");
+        let ended = served.ask(&["tx", "ls", "--token-file", text(&secret)]);
+        let said = ended.fails(expected, if expected == 0 { "" } else { "Unauthorized" });
         assert!(token.is_empty() || !said.contains(token), "{said}");
     }
 
@@ -87,9 +82,7 @@ fn invalid_tokens_file_is_refused_with_the_line_number() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("tokens");
     std::fs::write(&file, "# role name hash\nclient me s3cret\n").unwrap();
-    let (code, output) = run(&["serve", "--dev", "--listen", "127.0.0.1:0", "--tokens", text(&file)]);
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(code == 1 && said.contains("line 2") && !said.contains("s3cret"), "{said}");
+    assert!(!serve(&["--listen", "127.0.0.1:0", "--tokens", text(&file)]).fails(1, "line 2").contains("s3cret"));
 }
 
 #[test]
@@ -104,9 +97,8 @@ fn refused_join_names_the_flag_to_correct() {
     for (served, flag, file) in
         [(guarded, "--join-token-file", text(&wrong)), (encrypted, "--join-tls-ca", certificate)]
     {
-        let (code, output) = run(&["serve", "--dev", "--listen", "127.0.0.1:0", "--join", &served.address, flag, file]);
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(code == 1 && said.contains(flag) && !said.contains("--listen address"), "{said}");
+        let said = serve(&["--listen", "127.0.0.1:0", "--join", &served.address, flag, file]).fails(1, flag);
+        assert!(!said.contains("--listen address"), "{said}");
     }
 }
 
@@ -164,8 +156,7 @@ fn concurrent_large_commits_work_over_tls() {
         }
     });
     assert_eq!(client.state().unwrap().csn.0, 160);
-    let (code, output) = served.ask(&["status", "--tls-ca", &certificate("first")]);
-    assert_eq!(code, 0, "{output:?}");
+    served.ask(&["status", "--tls-ca", &certificate("first")]).prints(0, "");
 }
 
 #[test]
@@ -234,12 +225,8 @@ fn non_loopback_address_requires_tls_and_tokens() {
     let (tokens, tls) = (["--tokens", text(&file)], ["--tls-cert", &certificate, "--tls-key", &key]);
     let everywhere = ["--dev", "--listen", "0.0.0.0:0"];
     for guard in [&[][..], &tokens, &tls] {
-        let (code, output) = run(&[&["serve"], &everywhere[..], guard].concat());
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(
-            code == 1 && ["--tls-cert", "--tokens", "--trust-network"].iter().all(|way| said.contains(way)),
-            "{said}"
-        );
+        let said = serve(&[&everywhere[1..], guard].concat()).fails(1, "--trust-network");
+        assert!(said.contains("--tls-cert") && said.contains("--tokens"), "{said}");
     }
     Served::start(&[&everywhere[..], &tokens, &tls].concat());
     Served::start(&[&everywhere[..], &["--trust-network"]].concat());
@@ -255,10 +242,8 @@ fn server_survives_sighup_with_nothing_to_reload() {
 
 #[test]
 fn a_panic_in_any_thread_ends_the_server() {
-    let arguments = ["serve", "--dev", "--listen", "127.0.0.1:0", "--inject-bug", "panic-in-a-thread"];
-    let (code, output) = run(&arguments);
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(code == 101 && said.contains("injected bug") && said.contains("the server exits"), "{code}: {said}");
+    let panicked = serve(&["--listen", "127.0.0.1:0", "--inject-bug", "panic-in-a-thread"]);
+    assert!(panicked.fails(101, "injected bug").contains("the server exits"));
 }
 
 #[test]
@@ -271,9 +256,7 @@ fn bench_works_with_a_token_and_tls() {
     let (first, key) = (certificate("first"), certificate("key"));
     let served = Served::start(&["--dev", "--tokens", text(&tokens), "--tls-cert", &first, "--tls-key", &key]);
     let load = ["bench", "tx", "--connections", "2", "--depth", "8", "--count", "400", "-o", "json"];
-    let (code, output) = served.ask(&[&load[..], &["--tls-ca", &first, "--token-file", text(&secret)]].concat());
-    assert_eq!(code, 0, "{output:?}");
-    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let report = served.ask(&[&load[..], &["--tls-ca", &first, "--token-file", text(&secret)]].concat()).ok();
     assert_eq!(report["commits"].as_u64().unwrap() + report["conflicts"].as_u64().unwrap(), 400, "{report}");
-    assert_eq!(served.ask(&[&load[..], &["--tls-ca", &first]].concat()).0, 1, "a token is required");
+    assert_eq!(served.ask(&[&load[..], &["--tls-ca", &first]].concat()).code, 1, "a token is required");
 }

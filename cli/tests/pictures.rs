@@ -1,9 +1,8 @@
 //! `seriatim bench sweep` and the HTML page of `bench report`.
 
 use std::fs;
-use std::process::Command;
 
-use crate::common::Served;
+use crate::common::{Ended, Served, command};
 use serde_json::Value;
 
 const QUICK: [&str; 6] = ["--secs", "0.1", "--warmup-secs", "0", "--seed", "7"];
@@ -21,10 +20,9 @@ fn sweep_runs_all_combinations_and_renders_as_one_page() {
     let shapes: Vec<_> = runs.iter().map(|run| [&run["connections"], &run["held"], &run["depth"]]).collect();
     assert_eq!((shapes[0], shapes[15]), ([&1.into(), &0.into(), &1.into()], [&2.into(), &100.into(), &8.into()]));
 
-    let (code, output) = served.ask(&[&["bench", "tx", "--rate", "1000", "--secs", "2.1"][..], &QUICK[2..]].concat());
+    let ended = served.ask(&[&["bench", "tx", "--rate", "1000", "--secs", "2.1"][..], &QUICK[2..]].concat());
     // On a busy machine the generator is late.
-    assert_eq!(code, if String::from_utf8_lossy(&output.stdout).contains("NOT VALID") { 3 } else { 0 });
-    assert!(String::from_utf8_lossy(&output.stdout).contains("transactions"));
+    ended.prints(if ended.out().contains("NOT VALID") { 3 } else { 0 }, "transactions");
     let (code, single) = served.json(&[&["bench", "tx", "--rate", "1000", "--secs", "2.1"][..], &QUICK[2..]].concat());
     assert_eq!(code, if single["valid"] == true { 0 } else { 3 });
 
@@ -35,14 +33,10 @@ fn sweep_runs_all_combinations_and_renders_as_one_page() {
     let mut evil = single.clone();
     evil["run"]["command"] = serde_json::json!(["seriatim", "<script>alert(1)</script>", "a & b\u{202e}"]);
     fs::write(path("two.json"), format!("{single}\n{evil}\n")).unwrap();
-    let report = |files: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-        let output =
-            command.args(["bench", "report"]).args(files).args(["--html", &path("page.html")]).output().unwrap();
-        (output.status.code().unwrap(), String::from_utf8_lossy(&output.stderr).into_owned())
-    };
-    let (code, said) = report(&[&path("sweep.json"), &path("two.json")]);
-    assert!(code == 0 && said.contains("18 runs"), "{code}: {said}");
+    let report =
+        |files: &[&str]| Ended::after(command("bench report").args(files).args(["--html", &path("page.html")]));
+    let Ended { code, errors, .. } = report(&[&path("sweep.json"), &path("two.json")]);
+    assert!(code == 0 && errors.contains("18 runs"), "{code}: {errors}");
     let page = fs::read_to_string(path("page.html")).unwrap();
     assert!(page.starts_with("<!DOCTYPE html>") && page.ends_with("</html>"));
     for title in [
@@ -65,18 +59,18 @@ fn sweep_runs_all_combinations_and_renders_as_one_page() {
 
     for (name, text) in [("empty", ""), ("garbage", "no json"), ("other", "{\"a\":1}"), ("half", "{\"runs\":[{}]}")] {
         fs::write(path(name), text).unwrap();
-        let (code, said) = report(&[&path(name)]);
-        assert!(code == 1 && (said.contains(name) || said.contains("no run")), "{name}: {code}: {said}");
+        let said = report(&[&path(name)]).fails(1, "");
+        assert!(said.contains(name) || said.contains("no run"), "{name}: {said}");
     }
-    assert_eq!(report(&["/nowhere/at/all"]).0, 1);
+    assert_eq!(report(&["/nowhere/at/all"]).code, 1);
 }
 
 #[test]
 fn failed_sweep_reports_its_completed_runs() {
     let served = Served::start(&["--dev", "--open-max", "8"]);
-    let (code, output) = served.ask(&[&["bench", "sweep", "--depth", "1,0"][..], &QUICK].concat());
-    let error = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(code == 1 && output.stdout.is_empty() && error.contains("depth"), "before anything was run: {error}");
+    let refused = served.ask(&[&["bench", "sweep", "--depth", "1,0"][..], &QUICK].concat());
+    refused.fails(1, "depth");
+    assert_eq!(refused.out(), "", "before anything was run");
     let sweep = ["bench", "sweep", "--connections", "1", "--depth", "1", "--held", "0,100"];
     let (code, swept) = served.json(&[&sweep[..], &QUICK].concat());
     assert_eq!((code, &swept["complete"], swept["runs"].as_array().map(Vec::len)), (1, &Value::from(false), Some(1)));

@@ -1,8 +1,7 @@
 //! A server among log pipes, resource limits, service managers and health probes.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::io::{self, Write};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::process::{Command, Stdio};
@@ -11,6 +10,8 @@ use std::time::Duration;
 use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeSet};
 use seriatim_kit::{Ports, Signal, until};
+
+use crate::common::{BINARY, http};
 
 struct Process {
     child: seriatim_kit::Process,
@@ -24,7 +25,7 @@ impl Process {
         let stderr = stderr.unwrap_or_else(|| File::create(directory.path().join("log")).unwrap().into());
         let script = format!("{before}; exec \"$0\" serve --listen 127.0.0.1:0 --ports-file ports {arguments}");
         let mut command = Command::new("sh");
-        command.args(["-c", &script, env!("CARGO_BIN_EXE_seriatim")]).current_dir(directory.path());
+        command.args(["-c", &script, BINARY]).current_dir(directory.path());
         Process {
             child: seriatim_kit::Process::spawn(command.stdout(Stdio::null()).stderr(stderr)).unwrap(),
             directory,
@@ -45,11 +46,8 @@ impl Process {
     }
 
     fn send(&self, port: &str, request: &str, host: &str) -> String {
-        let mut stream = TcpStream::connect(self.address(port)).unwrap();
-        stream.write_all(format!("{request} HTTP/1.1\r\nHost: {host}\r\n\r\n").as_bytes()).unwrap();
-        let mut reply = Vec::new();
-        stream.read_to_end(&mut reply).unwrap();
-        String::from_utf8_lossy(&reply).into_owned()
+        let (head, body) = http(&self.address(port), request, &[&format!("Host: {host}")]);
+        head + &body
     }
 
     fn metrics(&self) -> String {

@@ -32,8 +32,6 @@ fn other_writes_are_never_reported_as_recorded() {
 fn store_without_a_name_is_refused_without_its_password() {
     let served = Served::start(&[]);
     for store in ["redis+unix://:hunter2@/nowhere", "redis+unix://:hunter2@/nowhere?db=1", "=redis+unix://:hunter2@/"] {
-        let (code, output) = served.ask(&["replay", "--store", store]);
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert!(code == 2 && said.contains("--store") && !said.contains("hunter2"), "{said}");
+        assert!(!served.ask(&["replay", "--store", store]).fails(2, "--store").contains("hunter2"), "{store}");
     }
 }

@@ -7,7 +7,7 @@ mod mismatches;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use serde_json::Value;
 use seriatim_kit::{Proxy, Redis, Signal, Way, installed, until};
 use seriatim_kv::{AnyStore, Db, Durability, StoreName, Table};
 
-use crate::common::Served;
+use crate::common::{Ended, Served, command};
 
 /// Settings under which cleaning catches up within seconds.
 const QUICK: [&str; 6] = ["--snapshot-age-secs", "1", "--write-delay-secs", "1", "--conflict-index-mb", "4"];
@@ -72,41 +72,11 @@ impl Site {
 
     /// Starts `seriatim tables`, in this directory.
     fn spawn(&self, line: &str) -> Child {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-        command.arg("tables").args(line.split(' ')).args(["-o", "json"]).current_dir(&self.directory);
-        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+        command(&format!("tables {line} -o json")).current_dir(&self.directory).spawn().unwrap()
     }
 
     fn run(&self, line: &str) -> Ended {
         Ended::of(self.spawn(line))
-    }
-}
-
-#[derive(Debug)]
-struct Ended {
-    code: Option<i32>,
-    /// The last line of the output.
-    json: Value,
-    errors: String,
-}
-
-impl Ended {
-    fn of(child: Child) -> Ended {
-        let output = child.wait_with_output().unwrap();
-        let last = String::from_utf8(output.stdout).unwrap().lines().last().map(serde_json::from_str::<Value>);
-        let errors = String::from_utf8(output.stderr).unwrap();
-        Ended { code: output.status.code(), json: last.transpose().unwrap().unwrap_or_default(), errors }
-    }
-
-    #[track_caller]
-    fn ok(self) -> Value {
-        assert_eq!(self.code, Some(0), "{self:?}");
-        self.json
-    }
-
-    #[track_caller]
-    fn fails(self, code: i32, why: &str) {
-        assert!(self.code == Some(code) && format!("{}{}", self.errors, self.json).contains(why), "{self:?}");
     }
 }
 

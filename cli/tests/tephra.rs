@@ -2,9 +2,8 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Output};
 
-use crate::common::Served;
+use crate::common::{Ended, Served, command, commit};
 use seriatim_core::{BeginOptions, WritePointer};
 use seriatim_kit::until;
 use seriatim_tephra::{InProgress, InProgressKind, SnapshotFile};
@@ -27,40 +26,31 @@ fn last_snapshot() -> SnapshotFile {
     }
 }
 
-fn run(directory: &Path, arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_seriatim")).args(arguments).current_dir(directory).output().unwrap()
-}
-
-fn refusal(output: Output) -> String {
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
-    String::from_utf8(output.stderr).unwrap()
+fn run(directory: &Path, line: &str) -> Ended {
+    Ended::after(command(line).current_dir(directory))
 }
 
 #[test]
 fn import_hides_uncommitted_versions_and_export_returns_them() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("last"), last_snapshot().encode()).unwrap();
-    assert!(run(directory.path(), &["tephra", "import", "last", "--data", "data"]).status.success());
+    run(directory.path(), "tephra import last --data data").prints(0, "");
     let served = Served::start_in(directory, &[]);
     let client = served.connect();
     let open = client.begin(BeginOptions { detached: true, ..BeginOptions::default() }).unwrap();
     let visible: Vec<u64> = (1..=7).filter(|offset| open.is_visible(pointer(*offset))).collect();
     assert_eq!(visible, [1, 2, 4, 6]);
-    let committed = client.begin(BeginOptions::default()).unwrap();
-    let last = committed.write_pointer();
-    committed.commit(&Default::default()).unwrap();
+    let last = commit(&client, "k");
 
-    let live = SnapshotFile::decode(&served.ask(&["tephra", "snapshot"]).1.stdout).unwrap();
+    let live = SnapshotFile::decode(&served.ask(&["tephra", "snapshot"]).stdout).unwrap();
     assert_eq!(live.invalid, [3, 5, 7].map(pointer));
     // The first entry keeps all versions, since readers of the previous server are not known yet.
     let in_progress: Vec<_> = live.in_progress.iter().map(|open| open.pointer).collect();
     assert_eq!(in_progress, [WritePointer(1), open.write_pointer()]);
 
     let directory = served.kill();
-    let back = ["tephra", "snapshot", "--data", "data", "--dir", "out"];
-    let output =
-        until("the lock is free", || Some(run(directory.path(), &back)).filter(|output| output.status.success()));
-    let path = directory.path().join(String::from_utf8(output.stdout).unwrap().trim());
+    let back = || Some(run(directory.path(), "tephra snapshot --data data --dir out")).filter(|ended| ended.code == 0);
+    let path = directory.path().join(until("the lock is free", back).out().trim());
     let file = SnapshotFile::decode(&fs::read(&path).unwrap()).unwrap();
     assert!(path.ends_with(format!("snapshot.{}", file.time_ms)));
     assert_eq!(fs::read_dir(directory.path().join("out")).unwrap().count(), 1);
@@ -88,8 +78,7 @@ fn import_refuses_what_would_expose_uncommitted_writes() {
         fs::create_dir(directory.path().join("data")).unwrap();
         fs::write(directory.path().join(&name), content).unwrap();
         fs::write(directory.path().join(&beside), b"x").unwrap();
-        let said = refusal(run(directory.path(), &["tephra", "import", &name, "--data", "data"]));
-        assert!(said.contains(expected), "{said}");
+        run(directory.path(), &format!("tephra import {name} --data data")).fails(1, expected);
         assert_eq!(fs::read_dir(directory.path().join("data")).unwrap().count(), usize::from(beside == "data/file"));
     }
 }
@@ -102,9 +91,7 @@ fn unsafe_or_malformed_settings_are_refused() {
         ("--tephra 0.0.0.0:0 --trust-network --tephra-zookeeper 127.0.0.1:1", "--tephra-host"),
         ("--tephra 127.0.0.1:0 --tephra-zookeeper http://zookeeper", "HOST:PORT"),
     ] {
-        let serve = ["serve", "--dev", "--listen", "127.0.0.1:0"].into_iter().chain(arguments.split(' '));
-        let said = refusal(run(directory.path(), &serve.collect::<Vec<_>>()));
-        assert!(said.contains(expected), "{said}");
+        run(directory.path(), &format!("serve --dev --listen 127.0.0.1:0 {arguments}")).fails(1, expected);
     }
 }
 
@@ -112,11 +99,11 @@ fn unsafe_or_malformed_settings_are_refused() {
 fn restored_directory_is_refused_until_its_mark_is_deleted() {
     let served = Served::start(&[]);
     let directory = tempfile::tempdir().unwrap();
-    let run = |line: &str| run(directory.path(), &line.split(' ').collect::<Vec<_>>());
-    assert!(run(&format!("backup create --data {} --to archive", served.data().display())).status.success());
-    assert!(run("backup restore archive --to data").status.success());
+    let run = |line: &str| run(directory.path(), line);
+    run(&format!("backup create --data {} --to archive", served.data().display())).prints(0, "");
+    run("backup restore archive --to data").prints(0, "");
     for line in ["serve --data data --listen 127.0.0.1:0 --tephra 127.0.0.1:0", "tephra snapshot --data data"] {
-        assert!(refusal(run(line)).contains("then delete data/restored"));
+        run(line).fails(1, "then delete data/restored");
     }
     fs::remove_file(directory.path().join("data/restored")).unwrap();
     Served::start_in(directory, &["--tephra", "127.0.0.1:0"]).connect().ping().unwrap();

@@ -28,7 +28,7 @@ const CRATES: [(&str, &str); 24] = [
     ("verify/compat", "core wal quorum wire net client kv perf history sim"),
     ("cli/console", "core files client"),
     ("cli/discovery", "finding kit"),
-    ("cli/server", "core files wal quorum wire net client console discovery"),
+    ("cli/server", "core files wal quorum wire net client console discovery kit"),
     ("cli/check", "core wal wire net client kv perf history console kit"),
     ("cli", "console server check core files wal quorum wire tephra net client kv perf kit"),
 ];

@@ -3,25 +3,18 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::{Command, Output};
 
-use crate::common::Served;
+use crate::common::{Ended, Served, command, commit, run};
 use serde_json::Value;
-use seriatim_core::{BeginOptions, ChangeSet};
+use seriatim_core::BeginOptions;
 
 /// Commits in each test directory.
 const COMMITS: u64 = 20;
 
-fn seriatim(arguments: &[&str]) -> (i32, Output) {
-    let output = Command::new(env!("CARGO_BIN_EXE_seriatim")).args(arguments).output().unwrap();
-    (output.status.code().unwrap(), output)
-}
-
 /// The JSON values on the lines of the output.
 fn json(arguments: &[&str]) -> (i32, Vec<Value>) {
-    let (code, output) = seriatim(&[arguments, &["-o", "json"]].concat());
-    let lines = String::from_utf8(output.stdout).unwrap();
-    (code, lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect())
+    let ended = Ended::after(command("").args(arguments).args(["-o", "json"]));
+    (ended.code, ended.out().lines().map(|line| serde_json::from_str(line).unwrap()).collect())
 }
 
 /// A server with some commits and an invalid transaction.
@@ -29,8 +22,7 @@ fn served() -> Served {
     let served = Served::start(&[]);
     let client = served.connect();
     for number in 0..COMMITS {
-        let tx = client.begin(BeginOptions::default()).unwrap();
-        tx.commit(&ChangeSet::of_writes([number.to_le_bytes().as_slice()])).unwrap();
+        commit(&client, number.to_le_bytes());
     }
     let invalid = client.begin(BeginOptions::default()).unwrap();
     assert!(client.invalidate(invalid.write_pointer()).unwrap());
@@ -47,10 +39,7 @@ fn inspection_shows_the_log_and_changes_nothing() {
     let served = served();
     let path = served.data();
     let data = path.to_str().unwrap();
-    let (code, output) = seriatim(&["wal", "ls", data]);
-    let error = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(code, 1);
-    assert!(error.contains("in use by a server") && error.contains("copy"), "{error}");
+    assert!(run(&format!("wal ls {data}")).fails(1, "in use by a server").contains("copy"));
     let _directory = served.kill();
 
     let before = content(&path);
@@ -81,7 +70,7 @@ fn inspection_shows_the_log_and_changes_nothing() {
 
     let image = path.parent().unwrap().join("dumped");
     let image = image.to_str().unwrap();
-    assert_eq!(seriatim(&["image", "dump", image, "--data", data]).0, 0);
+    assert_eq!(run(&format!("image dump {image} --data {data}")).code, 0);
     let (code, shown) = json(&["image", "show", image]);
     assert_eq!((code, &shown[0]["commits"], &shown[0]["invalid"]), (0, &COMMITS.into(), &1.into()));
     assert_eq!(json(&["image", "verify", image]).0, 0);
@@ -108,8 +97,7 @@ fn damage_is_named_by_file_and_offset() {
     assert!(refusal.contains(&format!("byte {offset}")) && refusal.contains("restore"), "{refusal}");
     // The intact groups before the damage can still be inspected.
     assert_eq!(json(&["wal", "inspect", &data]).1.len(), 3);
-    let (code, output) = seriatim(&["wal", "tail", &data]);
-    assert_eq!((code, String::from_utf8_lossy(&output.stderr).contains("is damaged at byte")), (1, true));
+    run(&format!("wal tail {data}")).fails(1, "is damaged at byte");
 }
 
 #[test]
@@ -117,10 +105,7 @@ fn empty_directory_and_invalid_image_are_reported() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_str().unwrap();
     for command in ["ls", "verify", "tail", "inspect"] {
-        let (code, output) = seriatim(&["wal", command, path]);
-        let error = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(code, 1, "{command}");
-        assert!(error.contains("not a data directory"), "{error}");
+        run(&format!("wal {command} {path}")).fails(1, "not a data directory");
     }
     std::fs::write(directory.path().join("image"), b"not one").unwrap();
     let (code, verified) = json(&["image", "verify", directory.path().join("image").to_str().unwrap()]);

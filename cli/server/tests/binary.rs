@@ -1,9 +1,8 @@
 //! `seriatim-server` as `cargo run` starts it. `echo` stands in for cargo.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use seriatim_client::{Client, ClientOptions};
 
@@ -21,14 +20,10 @@ fn under_cargo(binary: impl AsRef<Path>) -> Command {
 
 #[test]
 fn serve_runs_without_the_full_binary() {
-    let arguments = ["serve", "--dev", "--listen", "127.0.0.1:0", "--admin", "off"];
-    let mut server = under_cargo(BINARY).args(arguments).stdout(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(server.stdout.take().unwrap()).lines().map_while(Result::ok);
-    let address = lines.find_map(|line| line.strip_prefix("listening on ").map(str::to_owned)).unwrap_or_default();
-    let block = Client::connect(&address, ClientOptions::default()).and_then(|client| client.timestamps(3));
-    server.kill().unwrap();
-    server.wait().unwrap();
-    assert_eq!(block.unwrap().count, 3);
+    let (directory, mut command) = (tempfile::tempdir().unwrap(), under_cargo(BINARY));
+    command.args(["serve", "--dev", "--listen", "127.0.0.1:0", "--admin", "off"]);
+    let (_server, ports) = seriatim_kit::serve(&mut command, &directory.path().join("ports")).unwrap();
+    assert_eq!(Client::connect(&ports.client, ClientOptions::default()).unwrap().timestamps(3).unwrap().count, 3);
 }
 
 #[test]

@@ -1,21 +1,115 @@
-//! A real server for tests of the commands.
+//! Runs commands and real servers for the tests.
 // Not every test binary uses every helper.
 #![allow(dead_code)]
 
-use std::process::{Command, Output, Stdio};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 use seriatim_client::{Client, ClientOptions};
+use seriatim_core::{BeginOptions, ChangeSet, WritePointer};
 use seriatim_kit::{Ports, Process, Signal};
+
+pub const BINARY: &str = env!("CARGO_BIN_EXE_seriatim");
+
+/// `seriatim` with the words of `line`, and its output piped.
+pub fn command(line: &str) -> Command {
+    let mut command = Command::new(BINARY);
+    command.args(line.split_terminator(' ')).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
+pub fn run(line: &str) -> Ended {
+    Ended::after(&mut command(line))
+}
+
+/// Runs a command with `input` on its standard input.
+pub fn feed(line: &str, input: &[u8]) -> Ended {
+    let mut child = command(line).stdin(Stdio::piped()).spawn().unwrap();
+    // It may exit before it has read all input.
+    let _ = child.stdin.take().unwrap().write_all(input);
+    Ended::of(child)
+}
 
 /// Runs a command with JSON output and prints all that it wrote. Returns its exit code, and its report or null.
 pub fn report(line: &str, more: &[&str]) -> (i32, Value) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-    let Output { status, stdout, stderr } =
-        command.args(line.split(' ')).args(["-o", "json"]).args(more).output().unwrap();
-    let (out, err) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
-    println!("{line} {more:?}: {status}\n{err}{out}");
-    (status.code().unwrap(), serde_json::from_str(&out).unwrap_or_default())
+    let ended = Ended::after(command(line).args(["-o", "json"]).args(more));
+    println!("{line} {more:?}: {}\n{}{}", ended.code, ended.errors, ended.out());
+    (ended.code, ended.json())
+}
+
+/// A command that has ended.
+#[derive(Debug)]
+pub struct Ended {
+    /// -1 after a signal.
+    pub code: i32,
+    pub stdout: Vec<u8>,
+    pub errors: String,
+}
+
+impl Ended {
+    pub fn after(command: &mut Command) -> Ended {
+        Ended::of(command.spawn().unwrap())
+    }
+
+    pub fn of(child: Child) -> Ended {
+        let output = child.wait_with_output().unwrap();
+        let errors = String::from_utf8(output.stderr).unwrap();
+        Ended { code: output.status.code().unwrap_or(-1), stdout: output.stdout, errors }
+    }
+
+    pub fn out(&self) -> &str {
+        str::from_utf8(&self.stdout).unwrap()
+    }
+
+    /// The last line of the output, or null if there is none.
+    pub fn json(&self) -> Value {
+        self.out().lines().last().map_or(Value::Null, |line| line.parse().unwrap())
+    }
+
+    /// Asserts success, and returns [`Ended::json`].
+    #[track_caller]
+    pub fn ok(&self) -> Value {
+        self.prints(0, "");
+        self.json()
+    }
+
+    /// Asserts the exit code, and that standard output has `words`. Returns all of it.
+    #[track_caller]
+    pub fn prints(&self, code: i32, words: &str) -> String {
+        assert!(self.code == code && self.out().contains(words), "{}: {}{}", self.code, self.out(), self.errors);
+        self.out().to_owned()
+    }
+
+    /// The same for standard error.
+    #[track_caller]
+    pub fn fails(&self, code: i32, words: &str) -> String {
+        assert!(self.code == code && self.errors.contains(words), "{}: {}", self.code, self.errors);
+        self.errors.clone()
+    }
+}
+
+pub fn changes(key: impl AsRef<[u8]>) -> ChangeSet {
+    ChangeSet::of_writes([key.as_ref()])
+}
+
+/// Begins and commits a transaction that writes `key`.
+pub fn commit(client: &Client, key: impl AsRef<[u8]>) -> WritePointer {
+    let tx = client.begin(BeginOptions::default()).unwrap();
+    tx.commit(&changes(key)).unwrap();
+    tx.id()
+}
+
+/// Sends an HTTP request without a body, such as `GET /status`. Returns the head and the body of the reply.
+pub fn http(address: &str, request: &str, headers: &[&str]) -> (String, String) {
+    let (mut stream, mut reply) = (TcpStream::connect(address).unwrap(), Vec::new());
+    let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
+    stream.write_all(format!("{request} HTTP/1.1\r\n{headers}\r\n").as_bytes()).unwrap();
+    stream.read_to_end(&mut reply).unwrap();
+    let reply = String::from_utf8_lossy(&reply);
+    let (head, body) = reply.split_at(reply.find("\r\n\r\n").map_or(reply.len(), |end| end + 4));
+    (head.to_owned(), body.to_owned())
 }
 
 /// A server process, killed when dropped.
@@ -41,7 +135,7 @@ impl Served {
 
     /// Like [`Served::start_in`], with stderr redirected.
     pub fn start_with_stderr(directory: tempfile::TempDir, arguments: &[&str], stderr: Stdio) -> Served {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
+        let mut command = Command::new(BINARY);
         command.stderr(stderr);
         Served::start_by(command, directory, arguments)
     }
@@ -82,14 +176,22 @@ impl Served {
     }
 
     /// Runs a command against it.
-    pub fn ask(&self, arguments: &[&str]) -> (i32, Output) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-        let output = command.args(arguments).args(["--addr", &self.address]).output().unwrap();
-        (output.status.code().unwrap(), output)
+    pub fn run(&self, line: &str) -> Ended {
+        run(&format!("{line} --addr {}", self.address))
+    }
+
+    /// The same for arguments that may be empty or have spaces.
+    pub fn ask(&self, arguments: &[&str]) -> Ended {
+        Ended::after(command("").args(arguments).args(["--addr", &self.address]))
     }
 
     pub fn json(&self, arguments: &[&str]) -> (i32, Value) {
-        let (code, output) = self.ask(&[arguments, &["-o", "json"]].concat());
-        (code, serde_json::from_slice(&output.stdout).unwrap())
+        let ended = self.ask(&[arguments, &["-o", "json"]].concat());
+        (ended.code, ended.json())
+    }
+
+    /// Sends a request to its admin port.
+    pub fn http(&self, request: &str, headers: &[&str]) -> (String, String) {
+        http(self.admin.as_ref().unwrap(), request, headers)
     }
 }

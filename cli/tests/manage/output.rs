@@ -1,44 +1,22 @@
 //! Rules for the output of every command: ids as strings, escaped text, broken streams, exit codes.
 
 use std::fs::{self, File};
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use serde_json::{Value, json};
 use seriatim_client::Writes;
 use seriatim_core::{BeginOptions, ChangeSet, Status, StoreName};
 
-use super::changes;
-use crate::common::Served;
+use crate::common::{Ended, Served, changes, command, commit, run};
 
 /// Text with a colour code, C1, a bidi override and a forged line.
 const NAME: &str = "東京\u{1b}[31m\u{9b}\u{202e}\nFAKE";
 const LARGE: &str = "18446744073709551557";
 
-fn command(line: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-    command.args(line.split(' '));
-    command
-}
-
-/// Exit code, stdout and stderr.
-fn run(line: &str) -> (i32, String, String) {
-    let output = command(line).output().unwrap();
-    (
-        output.status.code().unwrap(),
-        String::from_utf8(output.stdout).unwrap(),
-        String::from_utf8(output.stderr).unwrap(),
-    )
-}
-
 fn http(served: &Served, request: &str) -> Value {
-    let mut stream = TcpStream::connect(served.admin.as_ref().unwrap()).unwrap();
-    stream.write_all(format!("{request} HTTP/1.1\r\nHost: localhost\r\nx-seriatim: 1\r\n\r\n").as_bytes()).unwrap();
-    let mut reply = String::new();
-    stream.read_to_string(&mut reply).unwrap();
-    assert!(reply.starts_with("HTTP/1.1 200"), "{request}: {reply}");
-    serde_json::from_str(reply.split_once("\r\n\r\n").unwrap().1).unwrap()
+    let (head, body) = served.http(request, &["Host: localhost", "x-seriatim: 1"]);
+    assert!(head.starts_with("HTTP/1.1 200"), "{request}: {head}{body}");
+    body.parse().unwrap()
 }
 
 fn is_large(value: &Value) -> bool {
@@ -70,17 +48,17 @@ fn assert_escaped(text: &str, source: &str) {
 }
 
 fn check_json(line: &str) {
-    let (_, out, error) = run(&format!("{line} -o json"));
-    assert!(!out.is_empty() && !out.contains(['\u{9b}', '\u{202e}']), "{line}: {out:?} {error}");
-    out.lines().for_each(|value| assert_id_strings(&serde_json::from_str(value).unwrap(), line));
+    let ended = run(&format!("{line} -o json"));
+    assert!(!ended.out().is_empty() && !ended.out().contains(['\u{9b}', '\u{202e}']), "{line}: {ended:?}");
+    ended.out().lines().for_each(|value| assert_id_strings(&serde_json::from_str(value).unwrap(), line));
 }
 
 /// Checks both formats, and returns the text.
 fn check(line: &str) -> String {
     check_json(line);
-    let (_, out, error) = run(line);
-    assert_escaped(&format!("{out}{error}"), line);
-    out
+    let ended = run(line);
+    assert_escaped(&format!("{}{}", ended.out(), ended.errors), line);
+    ended.out().to_owned()
 }
 
 fn check_server_and_its_files(arguments: &[&str]) {
@@ -120,7 +98,7 @@ fn check_server_and_its_files(arguments: &[&str]) {
     others.split("; ").for_each(|line| drop(check(&format!("{line} {at}"))));
     let directory = served.kill();
     let root = directory.path().display();
-    assert_eq!(run(&format!("image dump {root}/image --data {root}/data")).0, 0);
+    assert_eq!(run(&format!("image dump {root}/image --data {root}/data")).code, 0);
     let offline = format!(
         "wal ls {root}/data; wal tail {root}/data -n 99; image ls {root}/data; image show {root}/image; image verify {root}/image; \
          backup create --data {root}/data --to {root}/archive; backup verify {root}/archive; \
@@ -153,10 +131,10 @@ fn reports_have_id_strings_and_are_escaped() {
     fs::write(&file, row.to_string()).unwrap();
     assert!(check(&line).contains(LARGE));
     fs::write(&file, json!({ NAME: 1 }).to_string()).unwrap();
-    let (code, _, error) = run(&line);
-    assert_eq!((code, error.lines().count()), (1, 1), "{error}");
+    let error = run(&line).fails(1, "");
+    assert_eq!(error.lines().count(), 1, "{error}");
     assert_escaped(&error, &line);
-    assert_escaped(&run(&format!("image show {}{NAME}", file.path().display())).2, "a file name");
+    assert_escaped(&run(&format!("image show {}{NAME}", file.path().display())).errors, "a file name");
     check("ts encode now");
     check_json(&format!("check storm --rounds 1 --seed \"{LARGE}\""));
 }
@@ -166,17 +144,16 @@ fn quoted_ids_are_accepted_and_rounded_ones_refused() {
     for line in
         ["tx show", "tx ls --after", "batch show", "invalid truncate", "store ack a", "cluster remove", "ts decode"]
     {
-        assert_eq!(run(&format!("parse {line} \"1796079087692000001\"")).0, 0, "{line}");
+        assert_eq!(run(&format!("parse {line} \"1796079087692000001\"")).code, 0, "{line}");
         for rounded in ["1.8e18", "1.796079087692e+18"] {
-            let (code, _, error) = run(&format!("parse {line} {rounded}"));
-            assert!(code == 2 && error.contains("rounded") && error.contains("tx_str"), "{line}: {error}");
+            assert!(run(&format!("parse {line} {rounded}")).fails(2, "rounded").contains("tx_str"), "{line}");
         }
     }
     let served = Served::start(&["--dev"]);
     let client = served.connect();
     let open = [(); 3].map(|()| client.begin(BeginOptions::default()).unwrap().leave_open());
     let second = served.json(&["tx", "ls"]).1["transactions"][1]["tx_str"].to_string();
-    assert_eq!(served.ask(&["tx", "invalidate", &second, "--yes"]).0, 0);
+    assert_eq!(served.ask(&["tx", "invalidate", &second, "--yes"]).code, 0);
     assert_eq!(open.map(|tx| client.status(tx).unwrap() == Status::Open), [true, false, true]);
 }
 
@@ -197,31 +174,22 @@ fn closed_or_full_streams_cause_no_panic() {
             |stream: &dyn Fn() -> Stdio| command(&line).stdout(stream()).stderr(stream()).status().unwrap().code();
         assert_eq!([code(&closed), code(&full)], codes.map(Some), "{line}");
     }
-    let error = command("ts encode now").stdout(full()).output().unwrap().stderr;
-    assert!(String::from_utf8_lossy(&error).contains("standard output"));
+    Ended::after(command("ts encode now").stdout(full())).fails(1, "standard output");
 }
 
 #[test]
 fn top_works_on_the_client_port_with_tls_and_a_token() {
-    let made: Value = serde_json::from_str(&run("token new --role client --name top -o json").1).unwrap();
+    let made = run("token new --role client --name top -o json").ok();
     let tokens = tempfile::NamedTempFile::new().unwrap();
     fs::write(&tokens, made["line"].as_str().unwrap()).unwrap();
     let (certificate, key) = ("tests/certificates/first.pem", "tests/certificates/key.pem");
-    let served = Served::start(&[
-        "--dev",
-        "--tokens",
-        tokens.path().to_str().unwrap(),
-        "--tls-cert",
-        certificate,
-        "--tls-key",
-        key,
-    ]);
+    let tokens = tokens.path().to_str().unwrap();
+    let served = Served::start(&["--dev", "--tokens", tokens, "--tls-cert", certificate, "--tls-key", key]);
     let top = "top --samples 2 --every-secs 0.1";
     let mut by_addr = command(&format!("{top} --addr {} --tls-ca {certificate}", served.address));
-    let output = by_addr.env("SERIATIM_TOKEN", made["token"].as_str().unwrap()).output().unwrap();
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(text.matches("commits/s  open 0  invalid 0  connections 1").count(), 2, "{output:?}");
-    assert!(run(&format!("{top} --admin {}", served.admin.as_ref().unwrap())).1.contains("sync p99"));
+    let text = Ended::after(by_addr.env("SERIATIM_TOKEN", made["token"].as_str().unwrap())).prints(0, "");
+    assert_eq!(text.matches("commits/s  open 0  invalid 0  connections 1").count(), 2, "{text}");
+    run(&format!("{top} --admin {}", served.admin.as_ref().unwrap())).prints(0, "sync p99");
 }
 
 /// Whether the generator falls behind depends on the machine; at this rate it nearly always does.
@@ -229,11 +197,9 @@ fn top_works_on_the_client_port_with_tls_and_a_token() {
 fn bench_exits_with_3_exactly_if_a_run_is_not_valid() {
     let served = Served::start(&["--dev"]);
     for load in ["tso", "sweep --load tso"] {
-        let line =
-            format!("bench {load} --connections 1 --rate 5000000 --secs 0.1 --warmup-secs 0 --addr {}", served.address);
-        let (code, out, error) = run(&line);
-        println!("{load}: exit code {code}");
-        assert_eq!(code, if out.contains("NOT VALID") { 3 } else { 0 }, "{out}{error}");
+        let ended = served.run(&format!("bench {load} --connections 1 --rate 5000000 --secs 0.1 --warmup-secs 0"));
+        println!("{load}: exit code {}", ended.code);
+        ended.prints(if ended.out().contains("NOT VALID") { 3 } else { 0 }, "");
     }
 }
 
@@ -241,8 +207,7 @@ fn bench_exits_with_3_exactly_if_a_run_is_not_valid() {
 fn top_accepts_samples_and_its_old_spelling() {
     let served = Served::start(&["--dev"]);
     for flag in ["--samples", "--looks"] {
-        let (code, out, error) = run(&format!("top {flag} 2 --every-secs 0.1 --addr {}", served.address));
-        assert_eq!((code, out.lines().count()), (0, 2), "{flag}: {error}");
+        assert_eq!(served.run(&format!("top {flag} 2 --every-secs 0.1")).prints(0, "").lines().count(), 2, "{flag}");
     }
 }
 
@@ -257,21 +222,21 @@ fn count_key_pairs(value: &Value, old: &str, new: &str) -> usize {
 #[test]
 fn json_has_sequencer_id_and_term_beside_the_old_keys() {
     let expect = |line: String, (old, new)| {
-        let (_, out, error) = run(&format!("{line} -o json"));
+        let out = run(&format!("{line} -o json")).prints(0, "");
         let values = out.lines().map(|value| value.parse::<Value>().unwrap()).collect();
-        assert!(count_key_pairs(&values, old, new) > 0, "{line}: {out}{error}");
+        assert!(count_key_pairs(&values, old, new) > 0, "{line}: {out}");
     };
     let (id, term) = (("store", "sequencer_id"), ("token", "term"));
     let served = Served::start(&["--cluster-init", "--peers", "127.0.0.1:0"]);
     for _ in 0..2 {
-        served.connect().begin(BeginOptions::default()).unwrap().commit(&changes("k")).unwrap();
+        commit(&served.connect(), "k");
     }
     for (line, keys) in [("status", id), ("status", term), ("cluster status", term)] {
         expect(format!("{line} --addr {}", served.address), keys);
     }
     let directory = served.kill();
     let root = directory.path().to_str().unwrap();
-    assert_eq!(run(&format!("image dump {root}/image --data {root}/data")).0, 0);
+    assert_eq!(run(&format!("image dump {root}/image --data {root}/data")).code, 0);
     for (line, keys) in [
         ("wal ls ROOT/data", id),
         ("wal ls ROOT/data", term),

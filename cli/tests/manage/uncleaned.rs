@@ -4,13 +4,12 @@ use seriatim_client::Client;
 use seriatim_core::{BeginOptions, StoreName, WritePointer};
 use seriatim_kit::until;
 
-use super::changes;
-use crate::common::Served;
+use crate::common::{Served, commit};
 
 /// Exit code, and stdout with stderr.
 fn ask(served: &Served, line: &str) -> (i32, String) {
-    let (code, output) = served.ask(&line.split(' ').collect::<Vec<_>>());
-    (code, String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    let ended = served.run(line);
+    (ended.code, format!("{}{}", ended.out(), ended.errors))
 }
 
 /// An invalid transaction that the store rome has cleaned, and bern has not.
@@ -20,7 +19,7 @@ fn half_cleaned(client: &Client) -> WritePointer {
     client.register_store(&rome).unwrap();
     let tx = client.begin(BeginOptions { timeout_ms: Some(1), ..BeginOptions::default() }).unwrap().leave_open();
     client.invalidate(tx).unwrap();
-    client.begin(BeginOptions::default()).unwrap().commit(&changes("k")).unwrap();
+    commit(client, "k");
     let bound = until("the clean bound", || Some(client.clean_bound().unwrap().clean).filter(|bound| *bound >= tx));
     client.store_cleaned(&rome, bound).unwrap();
     tx
@@ -68,12 +67,13 @@ fn strict_store_vouches_for_no_plain_writer() {
             client.invalidate(tx).unwrap();
             tx
         });
-        first.begin(BeginOptions::default()).unwrap().commit(&changes("k")).unwrap();
+        commit(&first, "k");
         let bound = until("the bound", || Some(first.clean_bound().unwrap().clean).filter(|bound| *bound >= plain));
         first.store_cleaned(&bern, bound).unwrap();
         assert_eq!(Vec::from_iter(first.snapshot().unwrap().get().unwrap().invalid.pointers.iter()), [plain]);
-        let (_, text) = served.ask(&["store", "remove", "unregistered writers", "--dry-run"]);
-        assert!(String::from_utf8(text.stdout).unwrap().contains("in every store that is not registered"));
+        served
+            .ask(&["store", "remove", "unregistered writers", "--dry-run"])
+            .prints(0, "in every store that is not registered");
     }
 }
 

@@ -322,7 +322,7 @@ fn killed_restore_leaves_refused_stores_and_is_repeated() {
         victim[1].store(requests, Ordering::SeqCst);
         let attempt = site.spawn("restore later --stores new.toml --to restored");
         victim[0].store(attempt.id(), Ordering::SeqCst);
-        assert_eq!(Ended::of(attempt).code, None, "no attempt was killed after it had attached the stores");
+        assert_eq!(Ended::of(attempt).code, -1, "no attempt was killed after it had attached the stores");
         let left = site.db(RESTORED, &served);
         let records: Vec<_> = left.identities().unwrap().into_iter().filter_map(|(_, record)| record).collect();
         match records.is_empty() {

@@ -89,7 +89,7 @@ fn signal_ends_a_pass_without_a_report_to_the_sequencer() {
     let cleaner = site.spawn(&format!("clean --once --stores bank.toml --addr {}", served.address));
     started.send(cleaner.id()).unwrap();
     drop(started);
-    assert_eq!(Ended::of(cleaner).code, Some(130));
+    assert_eq!(Ended::of(cleaner).code, 130);
     assert!(served.connect().pruning().unwrap().stores.iter().all(|(_, store)| store.bound.0 == 0));
 }
 

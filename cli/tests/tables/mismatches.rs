@@ -22,9 +22,9 @@ fn status_shows_records_and_kinds_and_writes_nothing() {
     assert_eq!((&record["shard"], &record["sequencer_id"]), (&"rome".into(), &shown["sequencer_id"]));
     assert_eq!(registered(&served), [record["registration"].as_str().unwrap()]);
     assert_eq!(shown["tables"][2], serde_json::json!({ "name": "visits", "kind": "with adds" }));
-    status(&[("bern", 1), ("rome", 0)]).fails(3, "list all its shards under their names");
-    status(&[("bern", 0)]).fails(3, "list all its shards under their names");
-    status(&[("bern", 0), ("rome", 2)]).fails(3, "has no identity record");
+    status(&[("bern", 1), ("rome", 0)]).prints(3, "list all its shards under their names");
+    status(&[("bern", 0)]).prints(3, "list all its shards under their names");
+    status(&[("bern", 0), ("rome", 2)]).prints(3, "has no identity record");
 }
 
 #[test]
@@ -61,10 +61,10 @@ fn attach_overrides_a_mismatch_only_when_confirmed() {
     assert!(!left.is_empty() && left.len() < before.len() && left.iter().all(|(key, value)| before[key] == *value));
 
     let another = Served::start(&QUICK);
-    run("status", &another).fails(3, "belongs to sequencer");
+    run("status", &another).prints(3, "belongs to sequencer");
     run("attach --yes", &another).ok();
     assert_eq!(contents(&site.db(&BANK[..1], &another)), left);
-    run("status", &served).fails(3, "belongs to sequencer");
+    run("status", &served).prints(3, "belongs to sequencer");
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn embedded_store_is_attached_to_a_new_log() {
     write(&open().unwrap(), 1);
     let before = contents(&open().unwrap());
     std::fs::remove_dir_all(site.path("bank/log")).unwrap();
-    site.run("status --data bank").fails(3, "belongs to sequencer");
+    site.run("status --data bank").prints(3, "belongs to sequencer");
     site.run("attach --data bank --dry-run").ok();
     assert!(!site.path("bank/log").exists());
     site.run("attach --data bank --yes").ok();
