@@ -209,20 +209,18 @@ fn create(args: &CreateArgs) -> Outcome {
         notes: copied.bad_images.iter().map(|image| format!("{image} is damaged and was skipped")).collect(),
         contents: Contents::of(&mut open_archive(&args.to)?)?,
     };
-    args.output.print(&created, |created, out| {
+    args.output.finish(&created, |created, out| {
         let Created { copied_segments, copied_images, copied_bytes, notes, contents } = created;
         let megabytes = *copied_bytes as f64 / 1e6;
         writeln!(out, "copied {copied_segments} segments and {copied_images} images, {megabytes:.1} MB")?;
         notes.iter().try_for_each(|note| writeln!(out, "note: {}", escape(note)))?;
         contents.text(out)
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 fn list(args: &ArchiveArgs) -> Outcome {
     let contents = Contents::of(&mut open_archive(&args.archive)?)?;
-    args.output.print(&contents, Contents::text)?;
-    Ok(ExitCode::SUCCESS)
+    args.output.finish(&contents, Contents::text)
 }
 
 #[derive(Serialize)]

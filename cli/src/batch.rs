@@ -1,7 +1,6 @@
 //! `seriatim batch`: inspects and manages atomic batches that are not yet applied to all their stores.
 
 use std::io::{self, Write};
-use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -135,12 +134,11 @@ fn list(args: &ListArgs) -> Outcome {
         }
     }
     let now_ms = client.state()?.server_time_ms;
-    args.common.output.print(&list, |list, out| match (list.batches.is_empty(), args.quarantined) {
+    args.common.output.finish(&list, |list, out| match (list.batches.is_empty(), args.quarantined) {
         (false, _) => list_text(list, now_ms, out),
         (true, false) => writeln!(out, "no batch is pending"),
         (true, true) => writeln!(out, "no batch is quarantined"),
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 fn list_text(list: &List, now_ms: u64, out: &mut dyn Write) -> io::Result<()> {
@@ -157,7 +155,7 @@ fn list_text(list: &List, now_ms: u64, out: &mut dyn Write) -> io::Result<()> {
 fn show(args: &TxArgs) -> Outcome {
     let client = args.common.target.connect_timed()?;
     let found = find(&client, WritePointer(args.tx), true)?;
-    args.common.output.print(&row(&found), |row, out| {
+    args.common.output.finish(&row(&found), |row, out| {
         let state = if row.quarantined { "quarantined" } else { "recorded" };
         writeln!(out, "{} is {state}; its writes have version {}", row.tx, row.version)?;
         for part in &row.parts {
@@ -167,8 +165,7 @@ fn show(args: &TxArgs) -> Outcome {
             }
         }
         Ok(())
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 fn find(client: &TimedClient, tx: WritePointer, with_writes: bool) -> Result<BatchInfo, Box<dyn std::error::Error>> {
@@ -203,12 +200,11 @@ fn retry(args: &RetryArgs) -> Outcome {
             retried += u64::from(client.manage_batch(line.tx, BatchAction::Retry)? == Status::Recorded);
         }
     }
-    args.common.output.print(&Retried { retried }, |_, out| match (retried, &args.store) {
+    args.common.output.finish(&Retried { retried }, |_, out| match (retried, &args.store) {
         (0, None) => writeln!(out, "no batch is quarantined"),
         (0, Some(store)) => writeln!(out, "no quarantined batch writes to {}", escape(store)),
         _ => writeln!(out, "{retried} batches were released to the appliers"),
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 fn manage(tx: u64, CommonArgs { target, output }: &CommonArgs, act: BatchAction) -> Outcome {
@@ -216,14 +212,13 @@ fn manage(tx: u64, CommonArgs { target, output }: &CommonArgs, act: BatchAction)
     let tx = WritePointer(tx);
     find(&client, tx, false)?;
     let status = StatusReport::from(client.manage_batch(tx, act)?);
-    output.print(&status, |status, out| match act {
+    output.finish(&status, |status, out| match act {
         BatchAction::SetAside => {
             writeln!(out, "{tx} is {status} and quarantined: release it with `seriatim batch retry {tx}`")
         }
         BatchAction::Retry => writeln!(out, "{tx} is {status} and was released to the appliers"),
         BatchAction::Discard => writeln!(out, "{tx} is {status}"),
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 fn row(line: &BatchInfo) -> Row {

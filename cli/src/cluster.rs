@@ -163,8 +163,7 @@ pub fn run(command: &ClusterCommand) -> Outcome {
 fn change(args: &CommonArgs, change: MembersChange<'_>, done: &'static str, next: &str) -> Outcome {
     args.target.connect_timed()?.change_members(change)?;
     let report = Changed { id: change.id(), change: done };
-    args.output.print(&report, |report, out| writeln!(out, "member {} was {}; {next}", report.id, report.change))?;
-    Ok(ExitCode::SUCCESS)
+    args.output.finish(&report, |report, out| writeln!(out, "member {} was {}; {next}", report.id, report.change))
 }
 
 /// Fetches the cluster status, from the leader if it is reachable.

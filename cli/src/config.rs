@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::ffi::OsString;
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -57,8 +56,7 @@ pub fn run(command: &ConfigCommand) -> Outcome {
 }
 
 fn print(text: &str) -> Outcome {
-    OutputArgs::default().print(&(), |(), out| out.write_all(text.as_bytes()))?;
-    Ok(ExitCode::SUCCESS)
+    OutputArgs::default().finish(&(), |(), out| out.write_all(text.as_bytes()))
 }
 
 /// The help text of a setting, on one line.
@@ -94,10 +92,10 @@ fn default_file() -> String {
                     # Relative paths are resolved against the server's working directory.\n"
         .to_owned();
     for arg in all(&settings::command()).filter(|arg| !arg.is_hide_set()) {
-        write!(file, "\n# {}", description(arg)).expect("writing to a String cannot fail");
+        file += &format!("\n# {}", description(arg));
         let choices = choices(arg);
         if !choices.is_empty() {
-            write!(file, " ({})", choices.join(", ")).expect("writing to a String cannot fail");
+            file += &format!(" ({})", choices.join(", "));
         }
         let value = match default_of(arg) {
             Some(value) => quoted(arg, &value),
@@ -106,7 +104,7 @@ fn default_file() -> String {
                 arg.get_value_names().and_then(|names| names.first()).map_or("", |name| name.as_str())
             ),
         };
-        writeln!(file, "\n#{} = {value}", name(arg)).expect("writing to a String cannot fail");
+        file += &format!("\n#{} = {value}\n", name(arg));
     }
     file
 }
@@ -128,7 +126,7 @@ fn page() -> String {
         let choices: Vec<_> = choices(arg).iter().map(|choice| format!("`{choice}`")).collect();
         let choices = if choices.is_empty() { String::new() } else { format!(": {}", choices.join(", ")) };
         let what = description(arg).replace('|', "\\|").replace('<', "&lt;");
-        writeln!(page, "| `{}` | {default} | {what}{choices} |", name(arg)).expect("writing to a String cannot fail");
+        page += &format!("| `{}` | {default} | {what}{choices} |\n", name(arg));
     }
     page + "\n" + include_str!("config/inputs.md")
 }
@@ -190,7 +188,7 @@ fn show(args: &ShowArgs) -> Outcome {
             Setting { name: name(arg).to_owned(), value: value.map(|value| quoted(arg, &value)), origin }
         })
         .collect();
-    args.serve.output().print(&settings, |settings, out| {
+    args.serve.output().finish(&settings, |settings, out| {
         for Setting { name, value, origin } in settings {
             let line = match value {
                 Some(value) => format!("{name} = {value}"),
@@ -202,8 +200,7 @@ fn show(args: &ShowArgs) -> Outcome {
             }
         }
         Ok(())
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 #[cfg(test)]

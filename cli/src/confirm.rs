@@ -1,7 +1,5 @@
 //! Confirmation of irreversible commands: `--yes` and `--dry-run`.
 
-use std::process::ExitCode;
-
 use clap::Args;
 use serde_json::json;
 
@@ -24,8 +22,7 @@ impl ConfirmArgs {
             ConfirmArgs { yes: true, .. } => None,
             ConfirmArgs { dry_run: true, .. } => {
                 let report = json!({ "done": false, "would": what });
-                let report = output.print(&report, |_, out| writeln!(out, "with --yes: {what}"));
-                Some(report.map(|()| ExitCode::SUCCESS))
+                Some(output.finish(&report, |_, out| writeln!(out, "with --yes: {what}")))
             }
             _ => Some(Err(format!("nothing was done: {what}. Confirm with --yes").into())),
         }

@@ -5,7 +5,6 @@
 
 use std::error::Error;
 use std::io::{self, Write};
-use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
@@ -80,8 +79,7 @@ pub fn run(args: &ConflictsArgs) -> Outcome {
     let rows = args.common.target.connect_timed()?.hot_ids()?.into_iter().map(row).enumerate();
     let shown = rows.filter(|(place, row)| *place < args.max || row.key.is_some()).map(|(_, row)| row);
     let report = Report { change_ids: shown.collect() };
-    args.common.output.print(&report, text)?;
-    Ok(ExitCode::SUCCESS)
+    args.common.output.finish(&report, text)
 }
 
 fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {

@@ -129,13 +129,12 @@ impl fmt::Display for ImageRow {
 
 fn list(args: &DirectoryArgs) -> Outcome {
     let rows: Vec<ImageRow> = open_directory(&args.data)?.images()?.iter().map(ImageRow::of).collect();
-    args.output.print(&rows, |rows, out| {
+    args.output.finish(&rows, |rows, out| {
         if rows.is_empty() {
             return writeln!(out, "no images");
         }
         rows.iter().try_for_each(|row| writeln!(out, "{row}"))
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 fn verify(args: &VerifyArgs) -> Outcome {
@@ -239,7 +238,7 @@ fn show(args: &ShowArgs) -> Outcome {
         outcomes: published.outcomes_len() as u64,
         stores: published.stores().len() as u64,
     };
-    args.output.print(&shown, |shown, out| {
+    args.output.finish(&shown, |shown, out| {
         let stop = if shown.stopped_cleanly { ", after a clean stop" } else { "" };
         writeln!(out, "sequencer ID {}, up to record {}{stop}", shown.sequencer, shown.record)?;
         writeln!(out, "{} commits, read pointer {}", shown.commits, shown.read_pointer)?;
@@ -254,6 +253,5 @@ fn show(args: &ShowArgs) -> Outcome {
             shown.window_end,
             duration(shown.sequencer_time_ms)
         )
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }

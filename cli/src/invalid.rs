@@ -108,10 +108,9 @@ pub fn run(command: &InvalidCommand) -> Outcome {
 fn size(args: &CommonArgs) -> Outcome {
     let client = args.target.connect_timed()?;
     let size = Size { invalid: client.pruning()?.invalid, excluded: client.state()?.invalid };
-    args.output.print(&size, |size, out| {
+    args.output.finish(&size, |size, out| {
         writeln!(out, "{} invalid transactions, {} pointers excluded", size.invalid, size.excluded)
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 fn blocked(args: &CommonArgs) -> Outcome {
@@ -125,8 +124,7 @@ fn blocked(args: &CommonArgs) -> Outcome {
         slowest: report.slowest().map(|(name, _)| name.to_string()),
         server_time_ms: client.state()?.server_time_ms,
     };
-    args.output.print(&blocked, blocked_text)?;
-    Ok(ExitCode::SUCCESS)
+    args.output.finish(&blocked, blocked_text)
 }
 
 fn holder(report: &PruneReport) -> Holder {

@@ -1,7 +1,6 @@
 //! `seriatim status`: the state and alarms of a server.
 
 use std::io::{self, Write};
-use std::process::ExitCode;
 
 use serde::Serialize;
 use seriatim_client::Client;
@@ -104,8 +103,7 @@ pub fn run(args: &CommonArgs) -> Outcome {
         stores: pruning.as_ref().map(StoreRow::all),
         server_time_ms: state.server_time_ms,
     };
-    args.output.print(&report, text)?;
-    Ok(ExitCode::SUCCESS)
+    args.output.finish(&report, text)
 }
 
 fn oldest(client: &Client, now_ms: u64) -> Option<Oldest> {

@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::io::{self, Write};
-use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -153,7 +152,7 @@ pub fn run(command: &StoreCommand) -> Outcome {
             };
             let changed = client.register_store(&args.name)?;
             let report = Changed { name: args.name.to_string(), changed };
-            args.common.output.print(&report, |report, out| match report.changed {
+            args.common.output.finish(&report, |report, out| match report.changed {
                 true => {
                     writeln!(
                         out,
@@ -163,14 +162,12 @@ pub fn run(command: &StoreCommand) -> Outcome {
                 }
                 false if *strict => writeln!(out, "{} was registered already, and is strict", quoted(&report.name)),
                 false => writeln!(out, "{} is already registered", quoted(&report.name)),
-            })?;
-            Ok(ExitCode::SUCCESS)
+            })
         }
         StoreCommand::Remove(args) => remove(args),
         StoreCommand::CleanBound(args) => {
             let bounds = Bounds::from(args.target.connect_timed()?.clean_bound()?);
-            args.output.print(&bounds, bounds_text)?;
-            Ok(ExitCode::SUCCESS)
+            args.output.finish(&bounds, bounds_text)
         }
         StoreCommand::Ack(args) => acknowledge(args),
     }
@@ -180,8 +177,7 @@ fn list(args: &CommonArgs) -> Outcome {
     let client = args.target.connect_timed()?;
     let stores = StoreRow::all(&client.pruning()?);
     let list = List { stores, server_time_ms: client.state()?.server_time_ms };
-    args.output.print(&list, |list, out| stores_text(&list.stores, list.server_time_ms, out))?;
-    Ok(ExitCode::SUCCESS)
+    args.output.finish(&list, |list, out| stores_text(&list.stores, list.server_time_ms, out))
 }
 
 fn remove(args: &RemoveArgs) -> Outcome {
@@ -198,11 +194,10 @@ fn remove(args: &RemoveArgs) -> Outcome {
     }
     let changed = common.target.connect_timed()?.remove_store(name)?;
     let report = Changed { name: name.to_string(), changed };
-    common.output.print(&report, |report, out| match report.changed {
+    common.output.finish(&report, |report, out| match report.changed {
         true => writeln!(out, "removed {}", quoted(&report.name)),
         false => writeln!(out, "nothing was done: {} was not registered", quoted(&report.name)),
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 fn acknowledge(args: &AckArgs) -> Outcome {
@@ -220,7 +215,7 @@ fn acknowledge(args: &AckArgs) -> Outcome {
     let report = client.pruning()?;
     let bound = report.stores.iter().find(|(name, _)| *name == args.name).map_or(0, |(_, store)| store.bound.0);
     let report = Acknowledged { name: args.name.to_string(), bound, invalid: report.invalid };
-    args.common.output.print(&report, |report, out| {
+    args.common.output.finish(&report, |report, out| {
         writeln!(
             out,
             "{} is clean up to {}; {} invalid transactions remain",
@@ -228,8 +223,7 @@ fn acknowledge(args: &AckArgs) -> Outcome {
             report.bound,
             report.invalid
         )
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 /// Writes the bounds as lines.

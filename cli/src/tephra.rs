@@ -168,8 +168,7 @@ fn snapshot(args: &SnapshotArgs) -> Outcome {
     write_atomically(directory, &path, &file.encode()).map_err(|error| format!("write {}: {error}", path.display()))?;
     let written =
         Written { file: path.display().to_string(), invalid: file.invalid.len(), in_progress: file.in_progress.len() };
-    args.output.print(&written, |written, out| writeln!(out, "{}", written.file))?;
-    Ok(ExitCode::SUCCESS)
+    args.output.finish(&written, |written, out| writeln!(out, "{}", written.file))
 }
 
 fn of_server(target: &TargetArgs) -> Result<SnapshotFile, Box<dyn Error>> {

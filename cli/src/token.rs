@@ -1,7 +1,5 @@
 //! `seriatim token`: creates authentication tokens.
 
-use std::process::ExitCode;
-
 use clap::{Args, Subcommand, ValueEnum};
 use rustix::rand::{GetRandomFlags, getrandom};
 use serde::Serialize;
@@ -57,11 +55,10 @@ pub fn run(command: &TokenCommand) -> Outcome {
     let token: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     let made = NewToken { line: Tokens::line(role, &args.name, &token), token };
     restrict_output_file();
-    args.output.print(&made, |made, out| {
+    args.output.finish(&made, |made, out| {
         writeln!(out, "for the client, in SERIATIM_TOKEN or a file for --token-file:\n{}", made.token)?;
         writeln!(out, "for the server, in the file of `serve --tokens`, which it reloads on SIGHUP:\n{}", made.line)
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 fn name(text: &str) -> Result<String, String> {

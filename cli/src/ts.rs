@@ -96,8 +96,7 @@ pub fn run(command: &TsCommand) -> Outcome {
             let taken = Taken { first: block.first.0, count: block.count };
             args.common
                 .output
-                .print(&taken, |_, out| block.iter().try_for_each(|timestamp| writeln!(out, "{}", timestamp.0)))?;
-            Ok(ExitCode::SUCCESS)
+                .finish(&taken, |_, out| block.iter().try_for_each(|timestamp| writeln!(out, "{}", timestamp.0)))
         }
         TsCommand::Decode(args) => Decoded::of(WritePointer(args.timestamp)).print(args.output),
         TsCommand::Encode(args) => {

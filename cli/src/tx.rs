@@ -208,8 +208,7 @@ pub fn list(args: &PageArgs, kind: ListKind) -> Outcome {
         list.more = page.more;
         list.transactions.extend(page.entries.iter().map(row));
     }
-    args.common.output.print(&list, |list, out| list_text(list, kind == ListKind::Invalid, out))?;
-    Ok(ExitCode::SUCCESS)
+    args.common.output.finish(&list, |list, out| list_text(list, kind == ListKind::Invalid, out))
 }
 
 fn show(args: &TxArgs) -> Outcome {
@@ -221,7 +220,7 @@ fn show(args: &TxArgs) -> Outcome {
     if matches!(status, Status::Open | Status::Refused) {
         shown.open = find(&client, ListKind::Open, tx)?.map(|entry| row(&entry).open);
     }
-    args.common.output.print(&shown, |shown, out| {
+    args.common.output.finish(&shown, |shown, out| {
         writeln!(out, "{} is {}", shown.tx, shown.status)?;
         let Some(open) = &shown.open else { return Ok(()) };
         let expires = open.remaining_ms.map_or("never".to_owned(), |ms| format!("in {}", duration(ms)));
@@ -234,8 +233,7 @@ fn show(args: &TxArgs) -> Outcome {
             writeln!(out, "{} checkpoints", open.checkpoints)?;
         }
         open.label.as_ref().map_or(Ok(()), |label| writeln!(out, "label {}", quoted(label)))
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 fn row(entry: &TransactionInfo) -> Row {

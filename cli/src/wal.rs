@@ -84,7 +84,7 @@ struct Listed {
     segments: Vec<SegmentRow>,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct SegmentRow {
     segment: u64,
     bytes: u64,
@@ -111,18 +111,7 @@ fn list(args: &DirectoryArgs) -> Outcome {
             SegmentState::Unreadable => "unreadable",
             SegmentState::Foreign => "foreign",
         };
-        let mut row = SegmentRow {
-            segment,
-            bytes,
-            state: state_name,
-            first: None,
-            last: None,
-            groups: 0,
-            end: None,
-            term: None,
-            token: None,
-            begun_ms: None,
-        };
+        let mut row = SegmentRow { segment, bytes, state: state_name, ..SegmentRow::default() };
         if let SegmentState::Used { first, token, created_ms, .. } = state
             && let Some(groups) = inspection.groups(segment)?
         {
@@ -135,7 +124,7 @@ fn list(args: &DirectoryArgs) -> Outcome {
         segments.push(row);
     }
     let listed = Listed { sequencer: SequencerIdKeys::of(inspection.store()), segments };
-    args.output.print(&listed, |listed, out| {
+    args.output.finish(&listed, |listed, out| {
         writeln!(out, "sequencer ID {}", listed.sequencer)?;
         writeln!(
             out,
@@ -157,8 +146,7 @@ fn list(args: &DirectoryArgs) -> Outcome {
             )?;
         }
         Ok(())
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 fn inspect(args: &InspectArgs) -> Outcome {

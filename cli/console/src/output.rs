@@ -57,7 +57,12 @@ impl OutputArgs {
         self.print_with_ids(value, &[], text)
     }
 
-    /// The same for a result with ids under further keys; see [`json::write_line`].
+    /// Prints the result of a command that has succeeded.
+    pub fn finish<T: Serialize>(self, value: &T, text: impl FnOnce(&T, &mut dyn Write) -> io::Result<()>) -> Outcome {
+        self.print(value, text).map(|()| ExitCode::SUCCESS)
+    }
+
+    /// Like [`OutputArgs::print`], for a result with ids under further keys; see [`json::write_line`].
     pub fn print_with_ids<T: Serialize>(
         self,
         value: &T,

@@ -1,7 +1,6 @@
 //! `seriatim cluster recover`: forces a new cluster from the last surviving member.
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
@@ -50,7 +49,7 @@ pub fn run(args: &RecoverArgs) -> Outcome {
         return args.confirm.unless_confirmed(&what, args.output).expect("with --yes the recovery has run");
     };
     let report = Report { member, left_members: members.saturating_sub(1), commits, doubtful_commits: doubtful };
-    args.output.print(&report, |report, out| {
+    args.output.finish(&report, |report, out| {
         let Report { member, left_members, commits, doubtful_commits } = report;
         writeln!(
             out,
@@ -64,6 +63,5 @@ pub fn run(args: &RecoverArgs) -> Outcome {
         }
         writeln!(out, "next:  seriatim serve --data {}", args.data.display())?;
         writeln!(out, "       empty the other members' data directories before you restart them")
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }

@@ -1,7 +1,5 @@
 //! `seriatim tables attach`: the operator's override of a mismatch.
 
-use std::process::ExitCode;
-
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{Outcome, OutputArgs, escape, quoted};
@@ -67,7 +65,7 @@ pub fn run(args: &AttachArgs) -> Outcome {
         removed: args.remove_replaced && !registrations.is_empty(),
         replaced: registrations.iter().map(ToString::to_string).collect(),
     };
-    args.output.print(&report, |report, out| {
+    args.output.finish(&report, |report, out| {
         let Some((mismatch, name)) = report.overridden.as_ref().zip(report.registration.as_ref()) else {
             return writeln!(out, "nothing was done: clients accept these stores with this sequencer");
         };
@@ -77,6 +75,5 @@ pub fn run(args: &AttachArgs) -> Outcome {
             true => writeln!(out, "removed {name}"),
             false => writeln!(out, "next:  if no store belongs to it any more: seriatim store remove {name} --yes"),
         })
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }

@@ -6,7 +6,6 @@
 use std::error::Error;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
@@ -67,7 +66,7 @@ pub fn run(args: &BackupArgs) -> Outcome {
         let names = (0..databases.len()).map(rows_file).chain([MANIFEST, IMAGE].map(String::from));
         names.for_each(|name| drop(fs::remove_file(args.to.join(name))));
     })?;
-    args.common.output.print(&report, |Report { manifest, not_copied }, out| {
+    args.common.output.finish(&report, |Report { manifest, not_copied }, out| {
         let (Manifest { sequencer_id, commit, .. }, time) = (manifest, utc(manifest.as_of_ms));
         writeln!(out, "copied sequencer ID {sequencer_id} as of {time}, with {commit} commits")?;
         for Database { name, rows, digest, .. } in &manifest.databases {
@@ -76,8 +75,7 @@ pub fn run(args: &BackupArgs) -> Outcome {
         not_copied
             .iter()
             .try_for_each(|name| writeln!(out, "note: the registered store {} was not copied", escape(name)))
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 fn copy(args: &BackupArgs, client: &Client, databases: &[(String, Db, Stores)]) -> Result<Report, Box<dyn Error>> {

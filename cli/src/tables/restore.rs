@@ -15,7 +15,6 @@ use std::error::Error;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::Args;
@@ -87,8 +86,7 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     let written_to = args.to.as_deref().filter(|_| !args.dry_run);
     written_to.map(|to| restore(args, &manifest, &mut state, &targets, to)).transpose()?;
     let report = Report { manifest, batches: state.published.batches_len(), written: written_to.is_some() };
-    args.output.print(&report, |report, out| text(report, written_to, out))?;
-    Ok(ExitCode::SUCCESS)
+    args.output.finish(&report, |report, out| text(report, written_to, out))
 }
 
 /// The stores for each database of the backup.
