@@ -90,9 +90,9 @@ mutant "the label limit is not checked under the lock" racing_labels_keep_the_li
     'Entry::Vacant(_) if texts.len() == CAPACITY' 'Entry::Vacant(_) if false'
 mutant "a label added by another thread is missed" racing_threads_agree_on_the_last_label labels.rs \
     'Entry::Occupied(known) => *known.get()' 'Entry::Occupied(_) => LabelId::NONE'
-mutant "a sliced commit misses what commits after its check" sliced_and_small_commit_have_one_winner large_slot.rs \
+mutant "a sliced commit misses what commits after its check" sliced_and_small_commit_have_one_winner sliced_slot.rs \
     'self.csn.is_none() && self.lost.is_none()' 'false'
-mutant "a sliced commit leaves before it has stored" sliced_and_small_commit_have_one_winner sequencer/large.rs \
+mutant "a sliced commit leaves before it has stored" sliced_and_small_commit_have_one_winner sequencer/sliced.rs \
     'self.store(usize::MAX);' 'self.sequencer.large.release(); self.store(usize::MAX);'
 mutant "a bulk releases a bucket before its stores are seen" bulk_and_single_commit_have_one_winner conflict/bulk.rs \
     'store(mark << 1, Ordering::Release);' 'store(mark << 1, Ordering::Relaxed);'

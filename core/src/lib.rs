@@ -20,7 +20,6 @@ mod image;
 mod invalid;
 mod label_id;
 mod labels;
-mod large_slot;
 mod limits;
 #[allow(unsafe_code)]
 mod memory;
@@ -35,6 +34,7 @@ mod recent_commits;
 mod ring;
 mod sequencer;
 mod slice_record;
+mod sliced_slot;
 mod stores;
 mod sync;
 mod table;

@@ -15,7 +15,7 @@
 //!   until all IDs pass (`conflict.rs`). The state is set first because the entry may be freed as soon as the event is
 //!   visible.
 //! - **bulk**: the same for many commits or aborts under one ticket (`sequencer/bulk.rs`).
-//! - **large commit**: the same in slices (`sequencer/large.rs`), ordered against other commits by `large_slot.rs`.
+//! - **large commit**: the same in slices (`sequencer/sliced.rs`), ordered against other commits by `sliced_slot.rs`.
 //! - **can_commit**: hold → claim → check → release → keep the set. It is advisory: no event, and no ID stays taken.
 //! - **checkpoint**: hold → slot → pointer → count → event. Holding puts its event before that of any end.
 //! - **record**: hold → deadline → hold the IDs → claim → check → slot → state → event → release. The IDs stay held
@@ -30,17 +30,17 @@ mod admission;
 mod batches;
 mod begins;
 mod bulk;
-mod large;
 mod publisher;
 mod recovered_conflicts;
 mod reservations;
+mod sliced;
 
 pub use admission::Admitted;
 pub use bulk::BulkCommitted;
-pub use large::LargeCommit;
 pub use publisher::Publisher;
 pub use recovered_conflicts::RecoveredConflicts;
 pub use reservations::Reservation;
+pub use sliced::LargeCommit;
 
 use std::sync::Arc;
 
@@ -55,13 +55,13 @@ use crate::held_ids::HeldIds;
 use crate::hot_ids::HotIds;
 use crate::label_id::LabelId;
 use crate::labels::Labels;
-use crate::large_slot::{LargeIds, LargeSlot};
 use crate::limits::Limits;
 use crate::pending::PendingSets;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::pointers::Pointers;
 use crate::recent_commits::RecentCommits;
 use crate::ring::{Ring, Ticket, ring};
+use crate::sliced_slot::{LargeIds, LargeSlot};
 use crate::snapshot::Snapshot;
 use crate::sync::AtomicBool;
 use crate::table::{Ending, Held, Hold, NewEntry, OpenView, Table, Writer};

@@ -9,9 +9,9 @@
 
 pub(crate) mod admin;
 mod commits;
-mod large;
 mod log_writer;
 mod queues;
+mod sliced;
 pub(crate) mod statistics;
 mod tracked;
 mod wait_queue;

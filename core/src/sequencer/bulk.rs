@@ -84,7 +84,7 @@ impl Sequencer {
             holds.push(held);
             ids_left -= len;
         }
-        // As `large_slot.rs` requires, the slot is read under the claims.
+        // As `sliced_slot.rs` requires, the slot is read under the claims.
         if holds.is_empty() || self.large.is_taken() {
             return None;
         }

@@ -3,7 +3,7 @@
 //! ```text
 //!  start ──▶ check, check … ──▶ commit ──▶ store, store … ──▶ drop
 //! ```
-//! The outcome is that of [`Sequencer::commit`] at the moment of `commit`, which takes constant time; [`crate::large_slot`] has the
+//! The outcome is that of [`Sequencer::commit`] at the moment of `commit`, which takes constant time; [`crate::sliced_slot`] has the
 //! argument. Until then the transaction is open and may be ended in any other way.
 
 use std::borrow::Borrow;
