@@ -283,15 +283,15 @@ impl<S: Storage> GroupCommit<S> {
     /// The status of a transaction: from the decided state if it is open, otherwise from the published state.
     ///
     /// A crash can undo a refusal that is not durable, and a client that saw it would roll back a transaction that may
-    /// still commit. A crash can also undo a reset and bring back a transaction that the published state has not seen
-    /// yet. Both cases are reported as `Deciding`.
+    /// still commit. A crash can also undo a reset and bring back a transaction that it dropped, whose commit may
+    /// even be under way. Both cases are reported as `Deciding`.
     pub fn status(&self, tx: WritePointer) -> Status {
         let durable = || self.published.status(tx);
         match self.core().look(tx) {
             Some(Status::Refused) if durable() != Status::Refused => Status::Deciding,
             Some(decided) => decided,
             None => match durable() {
-                Status::Forgotten if self.is_reset_pending(tx) => Status::Deciding,
+                Status::Forgotten | Status::Open if self.is_reset_pending(tx) => Status::Deciding,
                 status => status,
             },
         }

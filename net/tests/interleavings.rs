@@ -447,6 +447,7 @@ fn settle_behind_a_reset_waits_for_its_sync() {
     let settled = harness.send_pointers(client, Op::Settle, tx);
     harness.settle_down();
     assert!(!harness.has_reply(client, settled), "whether it is forgotten is not durable");
+    assert_eq!(harness.status_by(client, Op::Status, tx), Status::Deciding);
     harness.stall_disk(false);
     harness.settle_down();
     assert_eq!(harness.reply(client, settled, read_status), Some(Status::Forgotten));
