@@ -306,7 +306,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let from = competes.then(|| self.clock.monotonic());
         connection.read(&mut self.network, BufferLimits::turn_bytes(connection));
         if let Some(from) = from {
-            self.admission.worked(from, self.clock.monotonic());
+            self.admission.worked(connection, self.clock.monotonic() - from);
         }
     }
 
@@ -657,7 +657,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Stops reading from a connection. Its pending replies are still sent, and its session may reconnect.
     fn end(&mut self, connection: &mut Connection) {
         connection.phase = Phase::Ending;
-        self.admission.unregister(connection);
+        self.admission.unregister(connection, self.clock.now().monotonic);
         self.buffers.release(connection);
         self.handler.forget(connection);
         self.tephra.iter_mut().for_each(|gateway| gateway.repeats.close(connection.id));

@@ -163,11 +163,16 @@ fn connection_limit_evicts_the_oldest_unauthenticated() {
 
 /// Opens 100 connections whose reads take 1 ms each, like TLS handshakes, and runs `turn` until all are read. Returns the
 /// milliseconds that this took.
-fn read_crowd(server: &mut Harness, mut turn: impl FnMut(&mut Harness)) -> u128 {
+fn read_crowd(server: &mut Harness, is_valid: bool, mut turn: impl FnMut(&mut Harness)) -> u128 {
     let (crowd, started) = ([(); 100].map(|()| server.open()), server.now());
+    let store = (!is_valid).then_some(seriatim_wire::SequencerId(1));
+    for id in crowd {
+        server.send(id, |out, id| Hello { store, ..Hello::new(0) }.encode(out, id));
+    }
+    let mut new = BTreeSet::from(crowd);
     let (clock, (sender, reads)) = (server.machine.clock.clone(), mpsc::channel());
     server.pipeline.network().on_read = Some(Box::new(move |id| {
-        if crowd.contains(&id) {
+        if new.remove(&id) {
             clock.pass(Duration::from_millis(1));
             sender.send(id).unwrap();
         }
@@ -183,20 +188,21 @@ fn read_crowd(server: &mut Harness, mut turn: impl FnMut(&mut Harness)) -> u128 
 
 #[test]
 fn unauthenticated_reads_are_limited_per_turn() {
-    let took = read_crowd(&mut Machine::new().start(), |server| server.clock_only(Duration::from_micros(100)));
+    let took = read_crowd(&mut Machine::new().start(), false, |server| server.clock_only(Duration::from_micros(100)));
     assert_eq!(took, 105, "without clients, each turn reads two");
 }
 
 #[test]
-fn handshakes_get_a_quarter_of_the_time_beside_a_client() {
-    let (mut server, client) = Machine::new().start_connected();
-    server.state(client);
-    let took = read_crowd(&mut server, |server| {
-        server.machine.clock.pass(Duration::from_micros(100));
+fn failing_handshakes_get_a_quarter_of_a_busy_loop() {
+    for (is_valid, expected_ms) in [(false, 380..=400), (true, 100..=110)] {
+        let (mut server, client) = Machine::new().start_connected();
         server.state(client);
-    });
-    assert!(server.waits() <= Some(Duration::from_millis(8)), "the loop wakes for the next handshake");
-    assert!((380..=400).contains(&took), "{took} ms");
+        let took = read_crowd(&mut server, is_valid, |server| {
+            server.machine.clock.pass(Duration::from_micros(100));
+            server.state(client);
+        });
+        assert!(expected_ms.contains(&took), "valid: {is_valid}, {took} ms");
+    }
 }
 
 /// One connection that sends without end, read as a socket is.

@@ -4,9 +4,10 @@
 //! [`HELLO_BYTES_MAX`](seriatim_wire::HELLO_BYTES_MAX) of buffer. It must send the hello within
 //! [`ServerLimits::hello_within`](super::ServerLimits::hello_within), and no other request is processed.
 //! Unauthenticated connections cannot lock out or delay others: when all slots are taken the oldest of them is closed,
-//! each turn reads from only a few of them, and beside active clients they get a quarter of the time at most.
+//! each turn reads from only a few of them, and beside active clients those that fail get a quarter of the time at most.
+//! Handshakes that succeed are not counted, so a crowd of valid clients reconnects at full speed.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,11 +36,11 @@ use crate::transport::tokens::{Authenticator, Credentials};
 /// requests.
 const UNAUTHENTICATED_READS_PER_TURN: usize = 2;
 
-/// Beside active clients, unauthenticated connections get one part in so many of the event loop's time.
+/// Beside active clients, handshakes that fail get one part in so many of the event loop's time.
 const HANDSHAKE_PARTS: u32 = 4;
 /// How far they may run ahead of that share, so that occasional handshakes never wait.
 const HANDSHAKE_BURST: Duration = Duration::from_millis(10);
-/// A read that took longer than this had lost the processor, and counts as this much.
+/// A handshake that took longer than this had lost the processor, and counts as this much.
 const HANDSHAKE_MAX: Duration = Duration::from_millis(10);
 
 /// Access to the pipeline, and to its metrics beyond [`Counts`](crate::Counts), for the admin port.
@@ -66,11 +67,11 @@ pub(super) struct Admission {
     internal_secret: Option<[u8; 32]>,
     /// The authenticator's version when the open connections were last checked.
     version: u64,
-    /// Connections without a hello, oldest first.
-    unauthenticated: BTreeSet<(Duration, ConnectionId)>,
+    /// Connections without a hello, oldest first, each with the time that it has taken from active clients.
+    unauthenticated: BTreeMap<(Duration, ConnectionId), Duration>,
     /// Those among them with input, in the order in which they are read. May include closed ones.
     readable: VecDeque<ConnectionId>,
-    /// The time at which the work for them so far is within their share.
+    /// The time at which the failed handshakes so far are within their share.
     repaid_at: Duration,
     pub rejections: Rejections,
 }
@@ -78,12 +79,16 @@ pub(super) struct Admission {
 impl Admission {
     /// Registers a newly accepted connection.
     pub fn register(&mut self, connection: &Connection) {
-        self.unauthenticated.insert((connection.history.opened_at(), connection.id));
+        self.unauthenticated.insert((connection.history.opened_at(), connection.id), Duration::ZERO);
     }
 
     /// Unregisters a connection that has authenticated or is closing.
-    pub fn unregister(&mut self, connection: &Connection) {
-        self.unauthenticated.remove(&(connection.history.opened_at(), connection.id));
+    pub fn unregister(&mut self, connection: &Connection, now: Duration) {
+        let took = self.unauthenticated.remove(&(connection.history.opened_at(), connection.id));
+        if let Some(took) = took.filter(|_| connection.phase != Phase::Open) {
+            let took = took.min(HANDSHAKE_MAX);
+            self.repaid_at = self.repaid_at.max(now.saturating_sub(took)) + HANDSHAKE_PARTS * took;
+        }
     }
 
     /// Queues an unauthenticated connection that may have input.
@@ -97,8 +102,8 @@ impl Admission {
     }
 
     /// Accounts for a read from an unauthenticated connection, which includes its TLS handshake.
-    pub fn worked(&mut self, from: Duration, until: Duration) {
-        self.repaid_at = self.repaid_at.max(from) + HANDSHAKE_PARTS * (until - from).min(HANDSHAKE_MAX);
+    pub fn worked(&mut self, connection: &Connection, time: Duration) {
+        self.unauthenticated.entry((connection.history.opened_at(), connection.id)).and_modify(|took| *took += time);
     }
 
     /// Makes this turn's share of unauthenticated connections ready. Closed ones do not count against the share.
@@ -155,8 +160,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Closes the oldest unauthenticated connection to free its slot. Returns false if there is none.
     pub(super) fn evict_unauthenticated(&mut self) -> bool {
-        let oldest = self.admission.unauthenticated.pop_first();
-        let Some(mut connection) = oldest.and_then(|(_, id)| self.connections.remove(id)) else { return false };
+        let oldest = self.admission.unauthenticated.keys().next();
+        let Some(mut connection) = oldest.and_then(|(_, id)| self.connections.remove(*id)) else { return false };
+        self.admission.unregister(&connection, self.clock.now().monotonic);
         self.reject_over_limit(&mut connection);
         true
     }
@@ -199,7 +205,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             return self.deny_with(connection, id, ErrorReply::new(ErrorCode::WrongStore, &message));
         }
         connection.phase = Phase::Open;
-        self.admission.unregister(connection);
+        self.admission.unregister(connection, self.clock.now().monotonic);
         connection.credentials = credentials;
         connection.session = self.sessions.join(hello.session, || self.handler.group_commit.random());
         connection.label = self.handler.group_commit.core().label_id(hello.label);
@@ -258,7 +264,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// replies.
     pub(super) fn close_unauthorized(&mut self) {
         let (now, within) = (self.clock.now().monotonic, self.limits.hello_within);
-        while let Some((opened_at, id)) = self.admission.unauthenticated.first().copied()
+        while let Some((opened_at, id)) = self.admission.unauthenticated.keys().next().copied()
             && now.saturating_sub(opened_at) > within
         {
             self.admission.unauthenticated.pop_first();
