@@ -41,9 +41,12 @@ impl HeldIds {
         if self.count.load(Ordering::Relaxed) == 0 { Ok(()) } else { check(&self.holders(), writes, marks) }
     }
 
-    /// Whether a batch will change one of these IDs. The caller has claimed their buckets once.
-    pub fn will_change(&self, ids: &[ChangeId]) -> bool {
-        self.count.load(Ordering::Relaxed) != 0 && check_ids(&self.holders(), ids, |used| used != Use::Reads).is_err()
+    /// One of these IDs that a batch will change. The caller has claimed their buckets once.
+    pub fn find_changing(&self, ids: &[ChangeId]) -> Option<ChangeId> {
+        let holders = (self.count.load(Ordering::Relaxed) != 0).then(|| self.holders())?;
+        ids.iter()
+            .copied()
+            .find(|id| holders.get(id).is_some_and(|all| all.iter().any(|(_, used)| *used != Use::Reads)))
     }
 
     /// Holds a batch's IDs, unless they conflict with another batch.

@@ -121,9 +121,9 @@ impl LargeIds {
         }
     }
 
-    /// Whether the large commit may yet change one of these IDs, having been checked for it.
-    pub fn will_change(&self, ids: &[ChangeId]) -> bool {
-        self.is_undecided() && self.find(ids, WRITES | MARKS).is_some()
+    /// One of these IDs that the large commit may yet change, having been checked for it.
+    pub fn find_changing(&self, ids: &[ChangeId]) -> Option<ChangeId> {
+        self.is_undecided().then(|| self.find(ids, WRITES | MARKS))?
     }
 
     fn is_undecided(&self) -> bool {

@@ -101,6 +101,8 @@ struct Waiter<W> {
     request: W,
     joined_at: Duration,
     overdue_at: Duration,
+    /// Since when its reservation is in force behind a batch or a sliced commit. That time is part of its lease.
+    held_up_at: Option<Duration>,
     priority: Option<Priority>,
 }
 
@@ -164,7 +166,8 @@ impl<W> Queues<W> {
         self.totals.waiters += 1;
         let answer = |request, _| begin(request);
         let mut serving = Serving { core, counts, totals: &mut self.totals, now, answer };
-        let waiter = Waiter { request, joined_at: now, overdue_at: now.saturating_add(wait), priority };
+        let waiter =
+            Waiter { request, joined_at: now, overdue_at: now.saturating_add(wait), held_up_at: None, priority };
         queue.insert(waiter, &mut serving);
         if !is_new {
             return true;
@@ -210,6 +213,12 @@ impl<W> Waiter<W> {
 
     fn reserved(&self) -> &[ChangeId] {
         self.priority.as_ref().map_or(&[], |priority| &priority.reserved)
+    }
+
+    /// Whether what holds it up seems stuck. After a shorter time, asking again is likely to get it a reservation.
+    fn is_held_up_for_long(&self, now: Duration) -> bool {
+        let long = self.lease().min((self.overdue_at - self.joined_at) / 2);
+        self.held_up_at.is_some_and(|since| now >= since + long)
     }
 
     fn lease(&self) -> Duration {
@@ -286,14 +295,14 @@ impl<W> Queue<W> {
                 if !reservation.awaits_only_disk() {
                     self.lease_until = serving.now + LEASE;
                     if reservation.is_in_force() {
-                        // A batch or a sliced commit is ahead, and may be stuck. Others are refused, so for a lease at most.
-                        first.overdue_at = first.overdue_at.min(serving.now + first.lease());
+                        let since = *first.held_up_at.get_or_insert(serving.now);
+                        first.overdue_at = first.overdue_at.min(since + first.lease());
                         self.first_overdue_at = self.first_overdue_at.min(first.overdue_at);
                     }
                 }
                 return;
             }
-            self.lease_until = serving.now + first.lease();
+            self.lease_until = first.held_up_at.unwrap_or(serving.now) + first.lease();
             self.holder = self.waiters.pop_front().and_then(|first| serving.answer(first, Exit::Begin));
             if let (Some(holder), Some(reservation)) = (self.holder, &self.reservation) {
                 reservation.grant(holder);
@@ -306,9 +315,9 @@ impl<W> Queue<W> {
 
     fn answer_overdue(&mut self, serving: &mut Serving<'_, impl FnMut(W, Exit) -> Option<WritePointer>>) {
         let now = serving.now;
-        let mut was_in_force = false;
+        let mut is_stuck = false;
         if let Some(reservation) = self.awaited().filter(|_| now >= self.waiters[0].overdue_at) {
-            was_in_force = reservation.is_in_force();
+            is_stuck = reservation.awaits_only_disk() || self.waiters[0].is_held_up_for_long(now);
             serving.release(&mut self.reservation);
         }
         let mut index = 0;
@@ -320,7 +329,7 @@ impl<W> Queue<W> {
                 continue;
             }
             // Behind a stalled disk or batch it would ask again for ever. Its commit fails at a deadline.
-            let is_stalled = std::mem::take(&mut was_in_force) || self.lease_until <= waiter.joined_at;
+            let is_stalled = std::mem::take(&mut is_stuck) || self.lease_until <= waiter.joined_at;
             let exit = if waiter.priority.is_some() && !is_stalled { Exit::StillQueued } else { Exit::Begin };
             self.waiters.remove(index).and_then(|waiter| serving.answer(waiter, exit));
         }
@@ -338,7 +347,7 @@ mod tests {
         queue.holder = Some(WritePointer(1));
         let mut queues = Queues { all: [(ChangeId(1), queue)].into(), totals: Totals::default() };
         assert_eq!(queues.due_in(ms(0)), None);
-        let waiter = Waiter { request: (), joined_at: ms(0), overdue_at: ms(400), priority: None };
+        let waiter = Waiter { request: (), joined_at: ms(0), overdue_at: ms(400), held_up_at: None, priority: None };
         let queue = queues.all.get_mut(&ChangeId(1)).unwrap();
         (queue.first_overdue_at, queue.waiters) = (waiter.overdue_at, [waiter].into());
         assert_eq!([ms(50), ms(300)].map(|now| queues.due_in(now)), [Some(ms(200)), Some(ms(100))]);

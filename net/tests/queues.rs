@@ -208,18 +208,38 @@ fn reservation_waits_for_earlier_batches_but_only_for_a_lease() {
         let batch = crate::batches::record(&mut server, other, &["k"]);
         let id = server.join_with(client, &["k", "more"], 0, 300);
         assert!(server.turn_of(client, id).is_none());
-        server.pass(MS(299));
+        server.pass(MS(200));
         assert!(server.turn_of(client, id).is_none());
         if is_applied {
             crate::batches::applied(&mut server, other, batch, 0b11);
         } else {
-            server.pass(MS(1));
+            server.pass(MS(100));
         }
         let (tx, snapshot) = server.turn_of(client, id).unwrap();
         assert_eq!(snapshot.is_visible(batch), is_applied);
         assert_eq!(server.refused_for(other, "more"), is_applied.then_some(tx));
+        server.pass(MS(100));
+        assert_eq!(server.refused_for(other, "more"), None, "the wait was part of the lease");
         assert_eq!(server.commit(client, tx, &["k"]).is_ok(), is_applied);
     }
+}
+
+#[test]
+fn waiter_that_meets_a_batch_late_asks_again() {
+    let (mut server, client) = Machine::new().start_connected();
+    let other = server.connect(2);
+    crate::batches::record(&mut server, other, &["more"]);
+    let first = server.join_with(other, &["k"], 0, 990);
+    server.turn_of(other, first).unwrap();
+    let id = server.join_with(client, &["k", "more"], 0, 20_000);
+    server.turn();
+    server.pass(MS(990));
+    server.pass(MS(10));
+    assert!(server.is_still_queued(client, id));
+    let id = server.join_with(client, &["k", "more"], 1_000, 20_000);
+    server.turn();
+    server.pass(MS(1_000));
+    assert!(server.turn_of(client, id).is_some(), "the batch is stuck");
 }
 
 #[test]

@@ -99,9 +99,10 @@ impl Sequencer {
             && self.reservations.lock().in_force_for(&id).is_some()
     }
 
-    /// Whether a batch or a sliced commit has passed the check for one of these IDs, and has no commit number yet.
-    fn will_change(&self, ids: &[ChangeId]) -> bool {
-        self.held_ids.will_change(ids) || self.large.under_way().is_some_and(|large| large.will_change(ids))
+    /// The index of an ID for which a batch or a sliced commit has passed the check, and has no commit number yet.
+    fn find_changing(&self, ids: &[ChangeId]) -> Option<usize> {
+        let id = self.held_ids.find_changing(ids).or_else(|| self.large.under_way()?.find_changing(ids))?;
+        ids.iter().position(|other| *other == id)
     }
 
     /// Refuses changes of IDs that are reserved for another transaction. The caller holds their bucket claims.
@@ -149,8 +150,11 @@ impl Reservation {
             drop(self.sequencer.index.claim(&self.ids, &mut Scratch::new()));
             self.is_in_force = true;
         }
-        if self.last_commit.is_none() && !self.sequencer.will_change(&self.ids.reads) {
-            self.last_commit = Some(self.sequencer.decided_csn());
+        if self.last_commit.is_none() {
+            match self.sequencer.find_changing(&self.ids.reads) {
+                Some(changing) => self.ids.reads.swap(0, changing),
+                None => self.last_commit = Some(self.sequencer.decided_csn()),
+            }
         }
         self.last_commit.is_some_and(|last| self.sequencer.snapshot().csn >= last)
     }
@@ -240,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn reservation_waits_for_a_sliced_commit_that_has_checked_its_ids() {
+    fn reservation_waits_for_a_checked_sliced_commit() {
         let (sequencer, mut harness) = harness(Limits::default(), 1, 1_000_000);
         let mut large = sequencer.start_large(NOW, begin(&sequencer).first, 0, writes(&[1, 2]), 7).ok().unwrap();
         assert!(large.check(2));
