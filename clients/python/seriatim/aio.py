@@ -289,9 +289,9 @@ class _Connection:
             try:
                 keeper.want(notify, deadline)
                 await asyncio.wait([news], timeout=TICK_SECONDS)
+                greeted = keeper.take()
             finally:
                 keeper.forget(notify)
-            greeted = keeper.take()
         if greeted is not None:
             link = Link(keeper.session, greeted, keeper.route.reply_timeout)
             keeper.adopted(link)
