@@ -304,7 +304,10 @@ fn tests_named_in_pages_exist() {
         let function = format!("fn {test}");
         let holds = |text: &str| {
             text.lines().any(|line| {
-                line.trim_start().strip_prefix(function.as_str()).is_some_and(|rest| rest.starts_with(['(', '<']))
+                line.trim_start()
+                    .trim_start_matches("pub ")
+                    .strip_prefix(function.as_str())
+                    .is_some_and(|rest| rest.starts_with(['(', '<']))
             })
         };
         assert!(

@@ -24,7 +24,7 @@ fn every_call_gets_its_own_answer() {
         let client = connect(&server);
         let one = client.begin(SHORT).unwrap();
         let two = client.begin(SHORT).unwrap();
-        assert!(one.id() < two.id() && !two.snapshot().is_visible(one.id()));
+        assert!(one.id() < two.id());
         assert!(one.is_visible(one.id()) && !one.is_visible(two.id()) && !two.is_visible(one.id()));
         assert_eq!(client.status(one.id()).unwrap(), Status::Open);
         assert_eq!(one.commit(&changes()).unwrap(), CommitNumber(1));

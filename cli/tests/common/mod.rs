@@ -63,15 +63,16 @@ impl Ended {
         str::from_utf8(&self.stdout).unwrap()
     }
 
-    /// The last line of the output, or null if there is none.
+    /// The whole output as one document, or null if there is none.
+    #[track_caller]
     pub fn json(&self) -> Value {
-        self.out().lines().last().map_or(Value::Null, |line| line.parse().unwrap())
+        if self.stdout.is_empty() { Value::Null } else { self.out().parse().expect(self.out()) }
     }
 
     /// Asserts success, and returns [`Ended::json`].
     #[track_caller]
     pub fn ok(&self) -> Value {
-        self.prints(0, "");
+        self.prints(0, "{");
         self.json()
     }
 

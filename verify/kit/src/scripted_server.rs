@@ -184,6 +184,8 @@ impl ScriptedServer {
 impl Drop for ScriptedServer {
     fn drop(&mut self) {
         self.stop();
+        // Otherwise a failed assertion there would only look like a silent server.
+        assert!(thread::panicking() || !self.shared.state.is_poisoned(), "a script or a request has failed");
     }
 }
 
@@ -241,7 +243,7 @@ fn decode<'f>(frame: &Frame<'f>) -> Request<'f> {
     Request::decode(frame).expect("the client sends good frames")
 }
 
-/// A script's failed assertion must not make the server's drop panic too.
+/// A script's failed assertion must not keep the server from stopping.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

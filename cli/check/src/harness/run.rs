@@ -69,7 +69,7 @@ pub fn in_directory<R>(
         Ok(report) => has_failed(report) && bug.is_none(),
         Err(error) => !matches!(error, CheckError::Interrupted),
     };
-    if should_keep {
+    if should_keep && fs::read_dir(&temporary).is_ok_and(|mut files| files.next().is_some()) {
         note!("the files of this run are kept in {}", temporary.keep().display());
     }
     result

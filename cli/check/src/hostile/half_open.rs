@@ -38,7 +38,7 @@ pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckEr
     // This moves the thread into the network for good, and the scenario has a thread of its own.
     let network = Network::of(1).map_err(|error| {
         tracing::warn!("cannot create the virtual network: {error}");
-        CheckError::Impossible("this system does not allow network namespaces, or lacks `ip` (Debian package iproute2)")
+        CheckError::Impossible("this system does not allow network namespaces, or lacks `ip` or `unshare` (Debian packages iproute2 and util-linux)")
     })?;
     let listen = format!("{}:0", network::address(0));
     let arguments = vec!["--trust-network".into()];
