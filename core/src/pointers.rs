@@ -116,7 +116,7 @@ pub(crate) struct Block<'r> {
     count: u32,
 }
 
-impl Block<'_> {
+impl<'r> Block<'r> {
     pub(crate) fn first(&self) -> WritePointer {
         self.first
     }
@@ -130,15 +130,18 @@ impl Block<'_> {
         self.first.0..self.first.0 + u64::from(self.count)
     }
 
-    /// Emits the event that assigns the pointers to transactions.
-    pub(crate) fn begun(mut self, event: Event) -> Ticket {
-        self.slot.take().expect("a block has its slot until it ends").fill(event)
+    /// The slot for the event that assigns the pointers to transactions.
+    #[inline]
+    pub(crate) fn into_slot(mut self) -> Reserved<'r> {
+        let slot = self.slot.take().expect("a block has its slot until it ends");
+        std::mem::forget(self);
+        slot
     }
 
     /// Reports the pointers as finished: they never become transactions.
-    pub(crate) fn finish(mut self) -> Ticket {
+    pub(crate) fn finish(self) -> Ticket {
         let finished = self.finished();
-        self.slot.take().expect("a block has its slot until it ends").fill(finished)
+        self.into_slot().fill(finished)
     }
 
     fn finished(&self) -> Event {

@@ -216,11 +216,13 @@ impl Reserved<'_> {
         Ticket(self.ticket)
     }
 
-    /// Fills the slot and gives it to the consumer.
+    /// Fills the slot and gives it to the consumer. Inlined, so that the event is copied only once.
+    #[inline(always)]
     pub(crate) fn fill(self, event: Event) -> Ticket {
         self.fill_with(Decided::One(event))
     }
 
+    #[inline(always)]
     pub(crate) fn fill_with(self, decided: Decided) -> Ticket {
         let ticket = self.ticket();
         self.ring.write(self.ticket, Some(decided));

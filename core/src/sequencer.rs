@@ -511,7 +511,7 @@ impl Sequencer {
             Ok(block) => {
                 held.add_checkpoint();
                 let pointer = block.first();
-                Checkpointing::Taken { pointer, ticket: block.begun(Event::Checkpoint { tx, pointer }) }
+                Checkpointing::Taken { pointer, ticket: block.into_slot().fill(Event::Checkpoint { tx, pointer }) }
             }
             Err(full) => Checkpointing::Denied(CommitError::Overloaded(full)),
         }

@@ -63,7 +63,7 @@ impl Sequencer {
             let block = self.pointers.take(slot, 1)?;
             let version = block.first();
             held.end(Ending::Committing, block.ticket());
-            Ok((version, block.begun(event(version))))
+            Ok((version, block.into_slot().fill(event(version))))
         });
         if let Some(mut large) = large.filter(|_| recorded.is_ok()) {
             large.note_batch(tx, &batch.changes);

@@ -116,7 +116,7 @@ impl Sequencer {
             reservation.enter_range(next..next + u64::from(count), &new_entry);
             next += u64::from(count);
         }
-        let ticket = block.begun(Event::Begin(Begin {
+        let ticket = block.into_slot().fill(Event::Begin(Begin {
             first,
             count,
             kind,
