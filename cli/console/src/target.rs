@@ -149,7 +149,7 @@ impl ServerArgs {
                 "TLS connection to {addr} failed: the server closed it; it may have no TLS, or too many connections"
             )),
             (Some(ErrorKind::InvalidInput), _) => {
-                Some("the address is not valid: give HOST:PORT, not a URL".to_owned())
+                Some("the address is not valid: give HOST:PORT with a port up to 65535, and not a URL".to_owned())
             }
             (Some(ErrorKind::TimedOut | ErrorKind::WouldBlock), _) => {
                 Some(format!("{addr} did not answer in time: is that machine up, and does a firewall let you through?"))
