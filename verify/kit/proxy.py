@@ -40,18 +40,27 @@ class Connection:
 
     def __init__(self, client: asyncio.StreamWriter, server: asyncio.StreamWriter) -> None:
         self._client, self._server = client, server
+        self._unsent = {client: bytearray(), server: bytearray()}
+        self._loop = asyncio.get_running_loop()
 
     def send(self, frame: Frame) -> None:
         """A request goes to the server, and a reply to the client."""
-        writer = self._client if frame.op >= REPLY else self._server
-        if not writer.is_closing():
-            writer.write(frame.encode())
+        self._unsent[self._client if frame.op >= REPLY else self._server] += frame.encode()
+        # Frames that arrived together leave together, as a commit's reply and that of its chained begin do.
+        self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        for writer, unsent in self._unsent.items():
+            if unsent and not writer.is_closing():
+                writer.write(bytes(unsent))
+            unsent.clear()
 
     @property
     def is_open(self) -> bool:
         return not self._client.is_closing()
 
     def close(self) -> None:
+        self._flush()
         self._client.close()
         self._server.close()
 
