@@ -66,7 +66,8 @@ impl Ended {
     /// The whole output as one document, or null if there is none.
     #[track_caller]
     pub fn json(&self) -> Value {
-        if self.stdout.is_empty() { Value::Null } else { self.out().parse().expect(self.out()) }
+        let text = self.out();
+        if text.is_empty() { Value::Null } else { text.parse().expect(text) }
     }
 
     /// Asserts success, and returns [`Ended::json`].
