@@ -2,7 +2,8 @@
 # Builds the earlier releases from the git history into target/compat, and the old programs against them.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=none
+# shellcheck source=.ci/cargo-settings
+source .ci/cargo-settings
 
 build() { # build COMMIT CARGO_OPTIONS...
     local release=$1 tree=target/compat/${1:0:7}
