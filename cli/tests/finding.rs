@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::process::Command;
 use std::thread;
 
+use seriatim_client::{Client, ClientOptions};
 use seriatim_core::{BeginOptions, ChangeSet};
 use seriatim_kit::{Process, until};
 use seriatim_wire::MemberRole;
@@ -140,7 +141,8 @@ fn member_passes_a_frozen_address_and_keeps_the_last_answer() {
 
     names.set("second.test", 0, "");
     let _second = Served::start_in(second.kill(), &["--admin", "off", "--listen", &client, "--peers", &peers]);
-    let client = first.connect();
+    // The second may be elected, and its name does not resolve here.
+    let client = Client::connect(format!("{},{client}", first.address).as_str(), ClientOptions::default()).unwrap();
     until("both have a commit", || {
         client.begin(BeginOptions::default()).ok()?.commit(&ChangeSet::of_writes([&b"k"[..]])).ok()
     });
