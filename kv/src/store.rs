@@ -6,6 +6,8 @@ mod connections;
 #[cfg(feature = "fjall")]
 pub mod fjall;
 pub mod memory;
+#[doc(hidden)]
+pub mod partitions;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 #[cfg(feature = "redis")]
@@ -19,6 +21,7 @@ use seriatim_core::WritePointer;
 use seriatim_core::text::{quote, with_causes};
 
 pub use self::any::AnyStore;
+use self::partitions::Partitions;
 
 use crate::box_error::BoxError;
 
@@ -133,6 +136,12 @@ pub trait Store: Send + Sync + 'static {
     fn require_version(&self, row: &[u8], at_least: WritePointer) -> bool {
         let _ = (row, at_least);
         false
+    }
+
+    /// The calls that a logged database needs. A store that wraps one of this crate returns that one's.
+    #[doc(hidden)]
+    fn partitions(&self) -> Option<&dyn Partitions> {
+        None
     }
 }
 
@@ -378,6 +387,10 @@ impl<S: Store> Store for Arc<S> {
     fn require_version(&self, row: &[u8], at_least: WritePointer) -> bool {
         (**self).require_version(row, at_least)
     }
+
+    fn partitions(&self) -> Option<&dyn Partitions> {
+        (**self).partitions()
+    }
 }
 
 /// [`Store`] without its constant, so that transactions need not name the type of their store.
@@ -400,6 +413,10 @@ pub(crate) trait DynStore: Send + Sync {
 
     fn require_version(&self, _row: &[u8], _at_least: WritePointer) -> bool {
         false
+    }
+
+    fn partitions(&self) -> Option<&dyn Partitions> {
+        None
     }
 }
 
@@ -442,5 +459,9 @@ impl<S: Store> DynStore for S {
 
     fn require_version(&self, row: &[u8], at_least: WritePointer) -> bool {
         Store::require_version(self, row, at_least)
+    }
+
+    fn partitions(&self) -> Option<&dyn Partitions> {
+        Store::partitions(self)
     }
 }

@@ -11,6 +11,7 @@ pub mod change_set;
 pub mod commit_list;
 #[doc(hidden)]
 pub mod encoding;
+pub mod feed;
 mod invalid_cause;
 #[doc(hidden)]
 pub mod pointer;

@@ -1,0 +1,402 @@
+//! Feeds: the writes that commits carry, kept in commit order until every holder has released them.
+//!
+//! A feed has an *entry* for each commit that names it. Its *tail* is the entries that are still kept. The sequencer does not
+//! decode an entry's bytes.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use crate::pointer::{CommitNumber, WritePointer};
+use crate::store::StoreName;
+use crate::transaction::{CommitError, Full};
+
+/// The maximum size of a piece: 1 MiB. Larger writes are staged, logged and followed in several.
+pub const PIECE_BYTES_MAX: usize = 1 << 20;
+/// The maximum number of pieces in an entry.
+pub const PIECES_MAX: u32 = 128;
+/// The maximum number of feeds in a sequencer.
+pub const FEEDS_MAX: usize = 256;
+/// The maximum number of holders of a feed.
+pub const HOLDERS_MAX: usize = 256;
+
+/// A feed's identity: a random number that its creator chooses.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
+pub struct FeedId(pub u64);
+
+/// One history of a feed, within which a commit number has one meaning. The first has the number of its feed. A restore or a
+/// forced recovery reuses commit numbers, and so starts another, with a random number.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
+pub struct Timeline(pub u64);
+
+/// A place in a feed: after every entry up to a commit number. Its text is `TIMELINE:NUMBER`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
+pub struct FeedPosition {
+    /// The timeline that the number belongs to.
+    pub timeline: Timeline,
+    /// The commit number.
+    pub csn: CommitNumber,
+}
+
+impl fmt::Display for FeedId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl fmt::Display for Timeline {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl fmt::Display for FeedPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.timeline, self.csn.0)
+    }
+}
+
+/// A text that is not a [`FeedPosition`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("a position is a timeline of 16 hexadecimal digits, a colon and a commit number")]
+pub struct FeedPositionError;
+
+impl FromStr for FeedPosition {
+    type Err = FeedPositionError;
+
+    fn from_str(text: &str) -> Result<FeedPosition, FeedPositionError> {
+        let (timeline, csn) = text.split_once(':').filter(|(hex, _)| hex.len() == 16).ok_or(FeedPositionError)?;
+        let timeline = Timeline(u64::from_str_radix(timeline, 16).map_err(|_| FeedPositionError)?);
+        Ok(FeedPosition { timeline, csn: CommitNumber(csn.parse().map_err(|_| FeedPositionError)?) })
+    }
+}
+
+/// The writes that a commit carries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FeedWrites<'a> {
+    /// The feed that gets the entry.
+    pub feed: FeedId,
+    /// The number of pieces that were [staged](FeedRequest::Stage) before; usually 0.
+    pub staged: u32,
+    /// The last piece.
+    pub bytes: &'a [u8],
+}
+
+/// A piece of an entry. Most entries have one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FeedPiece {
+    /// The entry's commit number.
+    pub csn: CommitNumber,
+    /// Its transaction.
+    pub tx: WritePointer,
+    /// When it was logged, in ms since the Unix epoch.
+    pub at_ms: u64,
+    /// The transaction's label.
+    pub label: Option<Arc<str>>,
+    /// The index of this piece, from 0.
+    pub index: u32,
+    /// The number of pieces in the entry.
+    pub count: u32,
+    /// The bytes.
+    pub bytes: Vec<u8>,
+}
+
+/// Asks for the published entries after a position.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Follow {
+    /// The feed.
+    pub feed: FeedId,
+    /// The position. `None` asks for the end of the feed, and for no entries.
+    pub after: Option<FeedPosition>,
+    /// The pieces of the first entry that the caller has already.
+    pub skip: u32,
+    /// The reply is due once this commit is published, whatever its feed. Without one, once there is an entry.
+    pub needs: Option<CommitNumber>,
+    /// The time after which the reply is due regardless.
+    pub wait_ms: u32,
+    /// The limit of the reply's size. A larger piece travels alone.
+    pub bytes_max: u32,
+}
+
+/// The reply to a [`Follow`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FeedPage {
+    /// The current timeline, to which the numbers belong.
+    pub timeline: Timeline,
+    /// The tail has every entry after this one. 0 if none was dropped.
+    pub start: CommitNumber,
+    /// The feed's newest entry; 0 if it never had one.
+    pub last: CommitNumber,
+    /// The caller now has every whole entry up to this number. It may be that of another feed's commit, or of a plain one.
+    pub complete_to: CommitNumber,
+    /// The pieces, in order. The last entry may go on in the next page.
+    pub pieces: Vec<FeedPiece>,
+}
+
+/// How far a consumer may lag before its holder is dropped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct HolderLimits {
+    /// The age of its oldest entry.
+    pub age_ms: u64,
+    /// The size of its entries.
+    pub bytes: u64,
+}
+
+/// What a holder stands for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum HolderKind {
+    /// A store, which is never dropped. When the tail is full, commits with writes wait for it.
+    Store {
+        /// The number of its replicas, all of which must confirm a release. Only an operator lowers it.
+        replicas: u32,
+    },
+    /// A consumer, which never delays a commit.
+    Consumer(HolderLimits),
+    /// A consumer that has exceeded its limits, and holds nothing.
+    Dropped,
+}
+
+/// A holder of a feed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HolderInfo {
+    /// Its name.
+    pub name: StoreName,
+    /// Its kind.
+    pub kind: HolderKind,
+    /// It has released the entries up to this number.
+    pub released: CommitNumber,
+    /// The size of the entries that it holds.
+    pub bytes: u64,
+    /// The time of the oldest one, in ms since the Unix epoch; 0 if it holds none.
+    pub oldest_ms: u64,
+}
+
+/// The state of a feed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FeedInfo {
+    /// Its identity.
+    pub feed: FeedId,
+    /// Its current timeline.
+    pub timeline: Timeline,
+    /// As [`FeedPage::start`].
+    pub start: CommitNumber,
+    /// As [`FeedPage::last`].
+    pub last: CommitNumber,
+    /// The size of the tail.
+    pub bytes: u64,
+    /// The size that a store may hold before commits with writes are refused.
+    pub bytes_max: u64,
+    /// Its holders, by name.
+    pub holders: Vec<HolderInfo>,
+}
+
+/// A release of entries by one holder.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Release {
+    /// The feed.
+    pub feed: FeedId,
+    /// The holder.
+    pub holder: StoreName,
+    /// The position up to which it needs no entry. A lower one than before changes nothing.
+    pub to: FeedPosition,
+    /// The replicas that a store has now. A greater number than the recorded one replaces it.
+    pub replicas: u32,
+    /// Those of them that have the position durably.
+    pub confirmed: u32,
+}
+
+/// A request about feeds. Each can be repeated after a lost reply, and a change is answered once it is durable.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum FeedRequest {
+    /// Creates a feed that these stores hold, unless it exists. Answered with [`FeedReply::Feeds`].
+    Create {
+        /// The feed.
+        feed: FeedId,
+        /// The stores.
+        stores: Vec<StoreName>,
+    },
+    /// Removes a feed with its tail. Needs the admin role.
+    Remove(FeedId),
+    /// Lists all feeds, or one. Answered with [`FeedReply::Feeds`].
+    List(Option<FeedId>),
+    /// Answered with [`FeedReply::Page`].
+    Follow(Follow),
+    /// Logs a piece of an open transaction's writes, for its commit. The piece goes if the transaction ends otherwise.
+    Stage {
+        /// The transaction.
+        tx: WritePointer,
+        /// The feed.
+        feed: FeedId,
+        /// The number of pieces before this one.
+        index: u32,
+        /// The piece.
+        bytes: Vec<u8>,
+    },
+    /// Registers a consumer, or changes its limits. Answered with [`FeedReply::Held`].
+    Hold {
+        /// The feed.
+        feed: FeedId,
+        /// The consumer.
+        holder: StoreName,
+        /// Where a new holder starts; by default at the end of the feed. One that was dropped needs a position.
+        from: Option<FeedPosition>,
+        /// Its limits; by default the sequencer's, which are also the greatest.
+        limits: Option<HolderLimits>,
+    },
+    /// Releases entries.
+    Release(Release),
+    /// Removes a consumer's holder.
+    RemoveHolder {
+        /// The feed.
+        feed: FeedId,
+        /// The consumer.
+        holder: StoreName,
+    },
+    /// Sets the recorded number of a store's replicas. Needs the admin role.
+    SetReplicas {
+        /// The feed.
+        feed: FeedId,
+        /// The store.
+        holder: StoreName,
+        /// The number.
+        replicas: u32,
+    },
+}
+
+/// The reply to a [`FeedRequest`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum FeedReply {
+    /// The change is durable.
+    Done,
+    /// Feeds, by their IDs.
+    Feeds(Vec<FeedInfo>),
+    /// Entries.
+    Page(FeedPage),
+    /// The position that the holder has released.
+    Held(FeedPosition),
+}
+
+/// Why a request about a feed was refused. It changed nothing, except that a release records more replicas.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FeedError {
+    /// There is no such feed.
+    #[error("the sequencer has no feed {0}")]
+    UnknownFeed(FeedId),
+    /// There is no such holder.
+    #[error("the feed has no holder {0}")]
+    UnknownHolder(StoreName),
+    /// The request is for a consumer and names a store, or the reverse.
+    #[error("holder {0} is of the wrong kind for this request")]
+    WrongKind(StoreName),
+    /// The consumer exceeded its limits.
+    #[error("holder {holder} lagged beyond its limits and was dropped; the tail now starts after {start}")]
+    Dropped {
+        /// The consumer.
+        holder: StoreName,
+        /// The start of the tail.
+        start: FeedPosition,
+    },
+    /// Entries after the position are gone.
+    #[error("the position is before the tail of the feed, which starts after {start}")]
+    BeforeTail {
+        /// The start of the tail.
+        start: FeedPosition,
+    },
+    /// The position is beyond the last commit.
+    #[error("the position is ahead of the feed, which ends at {end}")]
+    Ahead {
+        /// The last commit.
+        end: FeedPosition,
+    },
+    /// The position is in a part of an earlier timeline that a restore or a forced recovery has undone.
+    #[error("the sequencer went back to an earlier point: the feed goes on from {at}")]
+    Forked {
+        /// The last entry that both timelines share, in the current one.
+        at: FeedPosition,
+        /// Every transaction up to this pointer had ended by then.
+        settled: WritePointer,
+    },
+    /// The position is of another feed or sequencer.
+    #[error("timeline {0} is not in the history of this feed")]
+    UnknownTimeline(Timeline),
+    /// A store has not released entries for too long. The transaction stays open, and may try again.
+    #[error("the feed's tail is at its limit of {bytes_max} bytes, because store {holder} has not released it")]
+    TailFull {
+        /// The store that lags most.
+        holder: StoreName,
+        /// The limit.
+        bytes_max: u64,
+    },
+    /// Too few replicas confirmed a release.
+    #[error("only {confirmed} of the {replicas} replicas of store {holder} confirmed its position")]
+    ReplicasAbsent {
+        /// The store.
+        holder: StoreName,
+        /// Those that confirmed.
+        confirmed: u32,
+        /// The recorded number.
+        replicas: u32,
+    },
+    /// A piece does not follow those that are staged.
+    #[error("transaction {tx} has {staged} staged pieces, and the request expects {named}")]
+    Pieces {
+        /// The transaction.
+        tx: WritePointer,
+        /// The number that the sequencer has.
+        staged: u32,
+        /// The number in the request.
+        named: u32,
+    },
+    /// A size or a count is over its limit.
+    #[error("{what} is {value}, over the limit of {max}")]
+    OverLimit {
+        /// What was counted.
+        what: FeedLimit,
+        /// The count.
+        value: u64,
+        /// The limit.
+        max: u64,
+    },
+    /// The sequencer, or a member of its cluster, is of a release without feeds.
+    #[error("the sequencer or a member of its cluster does not support feeds: upgrade all members")]
+    Unsupported,
+    /// The sequencer is at another limit. The request may be repeated.
+    #[error("the sequencer is overloaded: {0}")]
+    Overloaded(#[from] Full),
+    /// The transaction cannot commit, for a reason that an ordinary commit can have too.
+    #[error(transparent)]
+    Commit(#[from] CommitError),
+}
+
+/// A limit of [`FeedError::OverLimit`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FeedLimit {
+    /// [`PIECE_BYTES_MAX`].
+    #[error("the size of a piece")]
+    PieceBytes = 1,
+    /// [`PIECES_MAX`].
+    #[error("the number of pieces")]
+    Pieces = 2,
+    /// An entry could not fit into an empty tail.
+    #[error("the size of the writes")]
+    EntryBytes = 3,
+    /// [`FEEDS_MAX`].
+    #[error("the number of feeds")]
+    Feeds = 4,
+    /// [`HOLDERS_MAX`].
+    #[error("the number of holders")]
+    Holders = 5,
+    /// The sequencer's limit of a consumer's age.
+    #[error("the holder's age limit in ms")]
+    HolderAge = 6,
+    /// The sequencer's limit of a consumer's size.
+    #[error("the holder's size limit in bytes")]
+    HolderBytes = 7,
+    /// Follows that wait at once.
+    #[error("the number of waiting follows")]
+    Follows = 8,
+}

@@ -1,0 +1,190 @@
+//! The interface to a store of a logged database: partitions that know how far they have come. Not a stable API.
+//!
+//! A partition holds committed versions and a [`Header`], and changes only in atomic [`Step`]s. A crash or a failover may take it
+//! back, but only to its state after an earlier step. No call waits for a sync, except [`Partitions::confirm`] and
+//! [`Partitions::create`].
+
+use std::time::Duration;
+
+use seriatim_core::feed::Timeline;
+use seriatim_core::{CommitNumber, WritePointer};
+
+use super::{Page, PageLimits, StoreError};
+
+/// The number of a partition.
+pub type Partition = u16;
+
+/// How much of the feed a partition holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Position {
+    /// It holds every entry up to this one. The number is that of an entry, or 0.
+    pub csn: CommitNumber,
+    /// And so many writes of the next entry, which is too large for one step.
+    pub writes: u32,
+}
+
+/// What a partition knows about itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Header {
+    /// The timeline of the position.
+    pub timeline: Timeline,
+    /// The position.
+    pub position: Position,
+    /// The highest visibility bound that a step has relied on.
+    pub bound: WritePointer,
+    /// It may hold versions that a restore of the sequencer has undone.
+    pub has_undone: bool,
+}
+
+/// A read from one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Read {
+    /// The partition.
+    pub partition: Partition,
+    /// What to read.
+    pub query: Query,
+}
+
+/// What a read asks for. An answer has at most 1 MiB, or one version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Query {
+    /// Only the header.
+    Header,
+    /// As [`Store::versions_page`](super::Store::versions_page). The page has this row, or none.
+    Row {
+        /// The row.
+        row: Vec<u8>,
+        /// The newest version to return.
+        at_most: WritePointer,
+        /// The maximum number of versions.
+        limit: usize,
+    },
+    /// As [`Store::scan`](super::Store::scan).
+    Range {
+        /// The first row.
+        start: Vec<u8>,
+        /// The first row beyond the range.
+        end: Vec<u8>,
+        /// The newest version to return.
+        at_most: WritePointer,
+        /// The size of the page.
+        limits: PageLimits,
+    },
+}
+
+/// Rows of a partition, with its header at the same moment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Answer {
+    /// `None` if the partition, or a part of it, is missing.
+    pub header: Option<Header>,
+    /// The rows.
+    pub page: Page,
+}
+
+/// A version to write. Writing it again changes nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Put<'a> {
+    /// The row.
+    pub row: &'a [u8],
+    /// The version.
+    pub version: WritePointer,
+    /// The value; `None` is a tombstone.
+    pub value: Option<&'a [u8]>,
+}
+
+/// Versions of one row to remove.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Removal<'a> {
+    /// The row.
+    pub row: &'a [u8],
+    /// The version that `reach` refers to.
+    pub version: WritePointer,
+    /// Which versions go.
+    pub reach: Reach,
+}
+
+/// The versions that a [`Removal`] takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// That version alone.
+    Only,
+    /// If that version is present: all below it, and itself too if it is a tombstone.
+    Hidden,
+    /// That version and all below it.
+    UpTo,
+}
+
+/// One atomic change of a partition.
+///
+/// It is refused if the partition is missing, on another timeline or below `from`. Otherwise, in this order: if the position is
+/// below `to`, the puts are written and the position becomes `to`; the removals are made; the header's bound rises to `bound`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Step<'a> {
+    /// The partition.
+    pub partition: Partition,
+    /// The timeline of the positions.
+    pub timeline: Timeline,
+    /// The position that the puts follow.
+    pub from: Position,
+    /// The position after them.
+    pub to: Position,
+    /// The versions to write, in any order of pointers.
+    pub puts: Vec<Put<'a>>,
+    /// The versions to remove.
+    pub removals: Vec<Removal<'a>>,
+    /// The visibility bound that the step relies on.
+    pub bound: WritePointer,
+}
+
+/// Headers that were made durable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Confirmation {
+    /// The headers, in the order of the request. They survive a crash of the primary.
+    pub headers: Vec<Option<Header>>,
+    /// The replicas that the primary had after the headers were read, including those that are still copying it.
+    pub replicas: u32,
+    /// The replicas on which the headers are durable.
+    pub confirmed: u32,
+}
+
+/// The partitions in one store. Results come in the order of the requests, and a call takes one round trip where it can. After an
+/// error, any of its requests may have taken effect, or may still.
+pub trait Partitions: Send + Sync {
+    /// The bytes that [`Partitions::create`] stored. `None` if the store is empty or direct.
+    ///
+    /// # Errors
+    /// If the store cannot answer.
+    fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError>;
+
+    /// Makes an empty store logged, in one durable step, and returns its manifest: this one, or an earlier one. From then on the
+    /// calls of [`Store`](super::Store) fail, also those of earlier releases.
+    ///
+    /// # Errors
+    /// [`StoreError::Refused`] if it holds rows of a direct database.
+    fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError>;
+
+    /// Reads. Each answer is atomic by itself.
+    ///
+    /// # Errors
+    /// If the store cannot answer.
+    fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError>;
+
+    /// Applies steps, each atomically by itself, and returns the header after each.
+    ///
+    /// # Errors
+    /// If the store cannot answer.
+    fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError>;
+
+    /// Replaces a header if it is `old`, and returns the header afterwards.
+    ///
+    /// # Errors
+    /// If the store cannot answer.
+    fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError>;
+
+    /// Reads headers within a real write, and waits on the same connection until that write is durable on the primary, and for
+    /// at most `wait` until it is durable on all its replicas, which are at least `replicas`.
+    ///
+    /// # Errors
+    /// If the store cannot answer, or cannot tell whether the write is durable.
+    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Duration) -> Result<Confirmation, StoreError>;
+}
