@@ -80,10 +80,15 @@ impl<'a> Reader<'a> {
         Ok(bytes.as_chunks().0)
     }
 
+    /// Length-prefixed bytes.
+    pub fn blob(&mut self) -> Result<&'a [u8], DecodeError> {
+        let length = self.varint()?;
+        self.bytes(length)
+    }
+
     /// Length-prefixed UTF-8 text.
     pub fn text(&mut self, what: &'static str) -> Result<&'a str, DecodeError> {
-        let length = self.varint()?;
-        std::str::from_utf8(self.bytes(length)?).map_err(|_| DecodeError::NotText { what })
+        std::str::from_utf8(self.blob()?).map_err(|_| DecodeError::NotText { what })
     }
 
     /// Validates the items that fill the rest, and counts them.
@@ -116,9 +121,13 @@ pub(crate) fn put_distance(out: &mut Vec<u8>, base: u64, value: u64) {
     put_varint(out, zigzag(value.wrapping_sub(base) as i64));
 }
 
+pub(crate) fn put_blob(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_varint(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
 pub(crate) fn put_text(out: &mut Vec<u8>, text: &str) {
-    put_varint(out, text.len() as u64);
-    out.extend_from_slice(text.as_bytes());
+    put_blob(out, text.as_bytes());
 }
 
 pub(crate) fn zigzag(value: i64) -> u64 {

@@ -154,6 +154,31 @@ impl Op {
     }
 }
 
+/// An operation on feeds. A reply carries the same code with [`Op::REPLY`] set.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
+#[non_exhaustive]
+#[repr(u8)]
+pub enum FeedOp {
+    /// Commits transactions with their writes.
+    Commit = 34,
+    /// Any [`FeedRequest`](seriatim_types::feed::FeedRequest).
+    Request = 35,
+}
+
+impl FeedOp {
+    /// The operation of a request with this code.
+    #[inline]
+    pub fn from_u8(code: u8) -> Option<FeedOp> {
+        [FeedOp::Commit, FeedOp::Request].into_iter().find(|op| *op as u8 == code)
+    }
+
+    /// The operation that a reply with this code answers.
+    #[inline]
+    pub fn of_reply(code: u8) -> Option<FeedOp> {
+        FeedOp::from_u8(code ^ Op::REPLY)
+    }
+}
+
 /// A frame, borrowed from its buffer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Frame<'a> {
@@ -228,6 +253,11 @@ impl<'o> FrameWriter<'o> {
         FrameWriter::open(out, op as u8, id)
     }
 
+    /// As [`FrameWriter::request`], for an operation on feeds.
+    pub fn feed_request(out: &'o mut Vec<u8>, op: FeedOp, id: u64) -> FrameWriter<'o> {
+        FrameWriter::open(out, op as u8, id)
+    }
+
     /// Sets [`FLAG_DEFER_SYNC`]: the reply is not urgent.
     pub fn patient(self) -> FrameWriter<'o> {
         self.with_flags(FLAG_DEFER_SYNC)
@@ -240,6 +270,10 @@ impl<'o> FrameWriter<'o> {
 
     /// Opens the reply to a request. A body over [`BODY_BYTES_MAX`] goes out in parts.
     pub fn reply(out: &'o mut Vec<u8>, op: Op, id: u64) -> FrameWriter<'o> {
+        FrameWriter::open(out, op as u8 | Op::REPLY, id)
+    }
+
+    pub(crate) fn feed_reply(out: &'o mut Vec<u8>, op: FeedOp, id: u64) -> FrameWriter<'o> {
         FrameWriter::open(out, op as u8 | Op::REPLY, id)
     }
 

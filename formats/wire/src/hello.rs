@@ -149,13 +149,16 @@ impl Features {
     pub const REGISTERED_BEGIN: Features = Features(8);
     /// A queued begin may have [`FLAG_PRIORITY`](crate::FLAG_PRIORITY).
     pub const PRIORITY: Features = Features(16);
+    /// The server answers the operations of [`feed`](crate::feed).
+    pub const FEEDS: Features = Features(32);
     /// All that this crate knows.
     pub const ALL: Features = Features(
         Features::CHAINED_BEGIN.0
             | Features::QUEUED_BEGIN.0
             | Features::BOOKMARKS.0
             | Features::REGISTERED_BEGIN.0
-            | Features::PRIORITY.0,
+            | Features::PRIORITY.0
+            | Features::FEEDS.0,
     );
 
     /// Whether all of `others` are supported.

@@ -10,8 +10,8 @@
 //!
 //! - All input is untrusted. Every read is bounds-checked, and no allocation is based on a length or count alone. A
 //!   frame is validated completely before its first item is returned, so a malformed frame has no effect.
-//! - Decoding a request allocates nothing: items are borrowed from the frame. Batches are the exception, and allocate
-//!   in proportion to their size.
+//! - Decoding a request allocates nothing: items are borrowed from the frame. Batches and a [`feed::Call::Request`] are
+//!   the exception, and allocate in proportion to their size.
 //!
 //! **Not goals**: no encryption, no compression beyond what [`encode_snapshot`] does, no versions before 1.
 #![forbid(unsafe_code)]
@@ -24,6 +24,7 @@ mod constants;
 mod deprecated;
 mod error;
 mod error_reply;
+pub mod feed;
 mod frame;
 mod frame_buffer;
 mod hello;

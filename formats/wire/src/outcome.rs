@@ -41,7 +41,7 @@ pub(crate) fn take_status(reader: &mut Reader<'_>) -> Result<Status, DecodeError
     })
 }
 
-fn take_full(reader: &mut Reader<'_>) -> Result<Full, DecodeError> {
+pub(crate) fn take_full(reader: &mut Reader<'_>) -> Result<Full, DecodeError> {
     let code = reader.u8()?;
     Full::from_u8(code).ok_or(DecodeError::UnknownNumber { what: "overload reason", code: u64::from(code) })
 }
@@ -91,7 +91,7 @@ pub(crate) fn put_outcome(body: &mut Vec<u8>, outcome: &Result<CommitNumber, Com
 
 /// Skips an outcome if it is [`NEXT_COMMITTED`].
 #[inline(always)]
-fn take_next_committed(reader: &mut Reader<'_>, last: &mut u64) -> Option<CommitNumber> {
+pub(crate) fn take_next_committed(reader: &mut Reader<'_>, last: &mut u64) -> Option<CommitNumber> {
     reader.0 = reader.0.strip_prefix(&NEXT_COMMITTED)?;
     *last = last.wrapping_add(1);
     Some(CommitNumber(*last))
@@ -124,7 +124,7 @@ pub(crate) fn put_checkpoint(body: &mut Vec<u8>, checkpoint: &Result<WritePointe
 }
 
 /// Encodes a commit error. Tag 0 is reserved for success.
-fn put_commit_error(body: &mut Vec<u8>, error: &CommitError) {
+pub(crate) fn put_commit_error(body: &mut Vec<u8>, error: &CommitError) {
     let mut put = |code: u8, tx: &WritePointer| {
         body.push(code);
         put_u64(body, tx.0);

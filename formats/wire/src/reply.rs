@@ -206,9 +206,9 @@ pub fn commit(out: &mut Vec<u8>, id: u64, outcomes: impl IntoIterator<Item = Res
 #[must_use = "a reply that is not finished has no length"]
 #[derive(Debug)]
 pub struct CommitWriter<'o> {
-    frame: FrameWriter<'o>,
+    pub(crate) frame: FrameWriter<'o>,
     /// The last commit number written.
-    last: u64,
+    pub(crate) last: u64,
 }
 
 impl<'o> CommitWriter<'o> {

@@ -1,5 +1,7 @@
 //! Valid sample frames of every kind, for tests and as seeds for fuzzing.
 
+pub mod feeds;
+
 use std::sync::Arc;
 
 use seriatim_types::*;

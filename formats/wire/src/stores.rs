@@ -246,8 +246,7 @@ impl PruneReport {
         };
         let mut stores = Vec::new();
         for _ in 0..reader.varint()? {
-            let name = take_name(reader)?;
-            let name = StoreName::new(name).map_err(|error| too_long(error.bytes))?;
+            let name = take_store_name(reader)?;
             let bound = reader.pointer()?;
             let (registered_ms, acknowledged_ms) = (reader.varint()?, reader.varint()?);
             stores.push((name, RegisteredStore { bound, registered_ms, acknowledged_ms }));
@@ -284,6 +283,10 @@ fn take_refusal(reader: &mut Reader<'_>) -> Result<Option<StoreRefusal>, DecodeE
 pub(crate) fn take_name<'a>(reader: &mut Reader<'a>) -> Result<&'a str, DecodeError> {
     let name = reader.text("name of a store")?;
     check_name(name).map(|()| name)
+}
+
+pub(crate) fn take_store_name(reader: &mut Reader<'_>) -> Result<StoreName, DecodeError> {
+    StoreName::new(take_name(reader)?).map_err(|error| too_long(error.bytes))
 }
 
 pub(crate) fn check_name(name: &str) -> Result<(), DecodeError> {

@@ -1,10 +1,29 @@
 //! Untrusted input is decoded or rejected, never causes a panic, and takes memory only in proportion to its size.
 
-use crate::common::{frame, replies, requests, snapshot};
+use crate::common::{frame, pointer, snapshot};
+use seriatim_wire::feed::{Call, FeedOp};
 use seriatim_wire::*;
+
+fn requests() -> Vec<Vec<u8>> {
+    [crate::common::requests(), samples::feeds::request_frames(pointer(0), &mut fastrand::Rng::with_seed(1))].concat()
+}
+
+fn replies() -> Vec<Vec<u8>> {
+    [crate::common::replies(), samples::feeds::reply_frames()].concat()
+}
+
+/// Checks that a list has as many items as it promises, and returns that number.
+fn walk(items: impl ExactSizeIterator) -> usize {
+    let promised = items.len();
+    assert_eq!(items.count(), promised);
+    promised
+}
 
 /// Reads everything that can be read of a request, as a server would.
 fn use_request(frame: &Frame<'_>) -> Result<usize, DecodeError> {
+    if FeedOp::from_u8(frame.op).is_some() {
+        return Call::decode(frame).map(|call| if let Call::Commit(items) = call { walk(items) } else { 0 });
+    }
     Ok(match Request::decode(frame)? {
         Request::Commit(items) => {
             let promised = items.len();
@@ -20,6 +39,11 @@ fn use_request(frame: &Frame<'_>) -> Result<usize, DecodeError> {
 
 /// Reads everything that can be read of a reply, as a client would.
 fn use_reply(frame: &Frame<'_>) -> Result<usize, DecodeError> {
+    match FeedOp::of_reply(frame.op) {
+        Some(FeedOp::Commit) => return feed::Outcomes::decode(frame.body).map(walk),
+        Some(_) => return feed::decode_reply(frame.body).map(|_| 0),
+        None => {}
+    }
     let base = snapshot(1);
     Ok(match Reply::decode(frame)? {
         Reply::Begin(Ok((block, bytes))) => {
@@ -27,21 +51,9 @@ fn use_reply(frame: &Frame<'_>) -> Result<usize, DecodeError> {
             snapshot.excluded_len() as usize + usize::from(snapshot.is_visible(block.first))
         }
         Reply::Snapshot(bytes) => decode_snapshot(bytes.0, Some(&base))?.in_progress.iter().count(),
-        Reply::Commit(outcomes) => {
-            let promised = outcomes.len();
-            assert_eq!(outcomes.count(), promised);
-            promised
-        }
-        Reply::Abort(statuses) | Reply::Status(statuses) | Reply::Settle(statuses) => {
-            let promised = statuses.len();
-            assert_eq!(statuses.count(), promised);
-            promised
-        }
-        Reply::List(listing) => {
-            let promised = listing.len();
-            assert_eq!(listing.count(), promised);
-            promised
-        }
+        Reply::Commit(outcomes) => walk(outcomes),
+        Reply::Abort(statuses) | Reply::Status(statuses) | Reply::Settle(statuses) => walk(statuses),
+        Reply::List(listing) => walk(listing),
         Reply::HotIds(hot) => hot.len(),
         Reply::Members(members) => members.lines.len(),
         Reply::Error(error) => error.message.len(),
@@ -69,7 +81,7 @@ fn valid_frames_decode() {
 
 #[test]
 fn random_bytes_never_panic() {
-    let ops: Vec<u8> = (0..=34).chain(0x80..=0xa2).chain([0xff]).collect();
+    let ops: Vec<u8> = (0..=36).chain(0x80..=0xa4).chain([0xff]).collect();
     let mut read = 0;
     for seed in 0..60_000u64 {
         let mut random = fastrand::Rng::with_seed(seed);
@@ -129,7 +141,8 @@ fn truncated_request_is_rejected_or_has_fewer_items() {
             if let Ok(items) = use_request(&cut) {
                 let ends = [Op::Commit, Op::Abort, Op::Invalidate, Op::Status, Op::Settle, Op::Truncate];
                 let others = [Op::CanCommit, Op::Checkpoint, Op::Ping, Op::LeaseBatches];
-                assert!(ends.iter().chain(&others).any(|op| *op as u8 == cut.op) && items <= whole, "{cut:?}");
+                let mut lists = ends.iter().chain(&others).map(|op| *op as u8).chain([FeedOp::Commit as u8]);
+                assert!(lists.any(|op| op == cut.op) && items <= whole, "{cut:?}");
             }
         }
     }

@@ -7,6 +7,7 @@
 use libfuzzer_sys::fuzz_target;
 use seriatim_core::{CommitNumber, Snapshot, SnapshotId, WritePointer};
 use seriatim_fuzz::{begin_with, check_written, within};
+use seriatim_wire::feed::{self, FeedOp};
 use seriatim_wire::{
     BODY_BYTES_MAX, DecodeError, Frame, Frames, Op, Reply, SnapshotBytes, decode_snapshot, encode_snapshot, reply,
     samples,
@@ -38,6 +39,13 @@ fn check_snapshot(bytes: &SnapshotBytes<'_>) {
 
 /// Iterates over all items of a reply, as a client does.
 fn walk(frame: &Frame<'_>) -> Result<(), DecodeError> {
+    match FeedOp::of_reply(frame.op) {
+        Some(FeedOp::Commit) => {
+            return feed::Outcomes::decode(frame.body).map(|all| assert_eq!(all.len(), all.count()));
+        }
+        Some(_) => return feed::decode_reply(frame.body).map(drop),
+        None => {}
+    }
     let (promised, found) = match Reply::decode(frame)? {
         Reply::Commit(outcomes) => (outcomes.len(), outcomes.count()),
         Reply::Abort(statuses) | Reply::Status(statuses) | Reply::Settle(statuses) => {
@@ -56,6 +64,13 @@ fn walk(frame: &Frame<'_>) -> Result<(), DecodeError> {
 fn written(frame: &Frame<'_>) -> Vec<u8> {
     let (mut bytes, id) = (Vec::new(), frame.id);
     let out = &mut bytes;
+    if let Some(op) = FeedOp::of_reply(frame.op) {
+        match op {
+            FeedOp::Commit => feed::commit_reply(out, id, feed::Outcomes::decode(frame.body).expect("it was read")),
+            _ => feed::reply(out, id, &feed::decode_reply(frame.body).expect("it was read")),
+        }
+        return bytes;
+    }
     let op = Op::from_u8(frame.op & !Op::REPLY).unwrap_or(Op::Ping);
     match Reply::decode(frame).expect("it was read") {
         Reply::Hello(hello) => hello.encode(out, id),
@@ -90,7 +105,11 @@ fn written(frame: &Frame<'_>) -> Vec<u8> {
     bytes
 }
 
-fuzz_target!(init: begin_with("replies", &samples::replies()), |input: &[u8]| {
+fn seeds() -> Vec<Vec<u8>> {
+    [samples::replies(), samples::feeds::reply_frames()].concat()
+}
+
+fuzz_target!(init: begin_with("replies", &seeds()), |input: &[u8]| {
     let mut frames = Frames::new(input, BODY_BYTES_MAX);
     while let Ok(Some(frame)) = frames.next() {
         if within(MEMORY_PER_BYTE * frame.body.len() + MEMORY_ANYWAY, || walk(&frame)).is_err() {

@@ -1,13 +1,14 @@
-//! Fuzzes request decoding: a request is rejected or fully decoded. Only batches may allocate, in proportion to their
-//! size. Nothing may panic.
+//! Fuzzes request decoding: a request is rejected or fully decoded. Only batches and requests about feeds may
+//! allocate, in proportion to their size. Nothing may panic.
 //!
 //! An input is a connection's byte stream.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use seriatim_core::{Changes, Submission};
+use seriatim_core::{ChangeSet, Changes, Submission};
 use seriatim_fuzz::{begin_with, check_written, within};
-use seriatim_wire::{Frame, FrameBuffer, Frames, Op, Queue, Request, request, samples};
+use seriatim_wire::feed::{self, Call, FeedOp};
+use seriatim_wire::{CommitItem, Frame, FrameBuffer, Frames, Op, Queue, Request, request, samples};
 
 /// Maximum body size in this target.
 const BODY_MAX: u32 = 1 << 20;
@@ -17,8 +18,37 @@ fn memory_for(frame: &Frame<'_>) -> usize {
     match Op::from_u8(frame.op) {
         // These requests own a change set or a list of stores.
         Some(Op::Record | Op::LeaseBatches) => 4 * frame.body.len() + (4 << 10),
+        // A name of one byte takes an allocation.
+        None if frame.op == FeedOp::Request as u8 => 64 * frame.body.len(),
         _ => 0,
     }
+}
+
+fn submission<'c>(item: &CommitItem<'_>, changes: &'c ChangeSet) -> Submission<'c> {
+    Submission {
+        changes: item.checked.map_or(Changes::Given(changes), Changes::Checked),
+        checkpoints: item.checkpoints,
+    }
+}
+
+/// Reads a request about feeds and writes it again.
+fn written_call(frame: &Frame<'_>) -> Vec<u8> {
+    let mut out = Vec::new();
+    match Call::decode(frame).expect("it was read") {
+        Call::Commit(items) => {
+            let items: Vec<_> = items.map(|(item, writes)| (item, item.change_set(), writes)).collect();
+            let items = items.iter().map(|(item, changes, writes)| (item.tx, submission(item, changes), *writes));
+            feed::commit(&mut out, frame.id, items);
+        }
+        Call::Request(asked) => feed::request(&mut out, frame.id, &asked),
+        other => panic!("{other:?} is not fuzzed"),
+    }
+    out
+}
+
+fn seeds() -> Vec<Vec<u8>> {
+    let (first, random) = (samples::pointer(0), &mut fastrand::Rng::with_seed(1));
+    [samples::requests(first, random), samples::feeds::request_frames(first, random)].concat()
 }
 
 /// Iterates over all items of a request without copying them.
@@ -45,11 +75,7 @@ fn written(frame: &Frame<'_>) -> Vec<u8> {
         },
         Request::Commit(items) => {
             let items: Vec<_> = items.map(|item| (item, item.change_set())).collect();
-            let submissions = items.iter().map(|(item, changes)| {
-                let changes = item.checked.map_or(Changes::Given(changes), Changes::Checked);
-                (item.tx, Submission { changes, checkpoints: item.checkpoints })
-            });
-            request::commit(out, id, submissions);
+            request::commit(out, id, items.iter().map(|(item, changes)| (item.tx, submission(item, changes))));
         }
         Request::CanCommit(items) => {
             let items: Vec<_> = items.map(|item| (item.tx, item.change_set())).collect();
@@ -80,7 +106,7 @@ fn written(frame: &Frame<'_>) -> Vec<u8> {
 }
 
 fuzz_target!(
-    init: begin_with("requests", &samples::requests(samples::pointer(0), &mut fastrand::Rng::with_seed(1))),
+    init: begin_with("requests", &seeds()),
     |input: &[u8]| {
         // Memory use follows the bytes received, not the length in a header.
         let mut buffer = FrameBuffer::new(BODY_MAX);
@@ -95,6 +121,9 @@ fuzz_target!(
                 // A hello of another version is only partly decoded.
                 Ok(Request::Hello(hello)) if hello.choose_version().is_none() => {}
                 Ok(_) => check_written(&frame, written),
+                Err(_) if within(memory_for(&frame), || Call::decode(&frame).is_ok()) => {
+                    check_written(&frame, written_call);
+                }
                 Err(_) => {}
             }
         }
