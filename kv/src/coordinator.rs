@@ -10,6 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest};
 use seriatim_core::text::with_causes;
 use seriatim_core::{
     BatchPart, BeginError, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Priority,
@@ -86,6 +87,30 @@ pub trait Coordinator: Send + Sync + 'static {
     /// # Errors
     /// See [`CommitFailure`]: a definite refusal, an unknown outcome, or a request that was never sent.
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure>;
+
+    /// As [`Coordinator::commit`], and logs `writes` as an entry of a feed. They may have up to 128 MiB; all but the last piece are
+    /// staged first. The default goes through [`Coordinator::registry_access`].
+    ///
+    /// # Errors
+    /// See [`WritesFailure`].
+    fn commit_with_writes(
+        &self,
+        tx: WritePointer,
+        changes: ChangeSet,
+        feed: FeedId,
+        writes: &[u8],
+    ) -> Result<CommitNumber, WritesFailure> {
+        self.registry_access().ok_or(FeedError::Unsupported)?.0.commit_to_feed(tx, &changes, feed, writes)
+    }
+
+    /// Makes a request about feeds. A follow may wait for its `wait_ms`. The default goes through
+    /// [`Coordinator::registry_access`].
+    ///
+    /// # Errors
+    /// If it was refused, or there was no answer. Each request can be repeated.
+    fn feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {
+        self.registry_access().ok_or(FeedError::Unsupported)?.0.ask_feed(request)
+    }
 
     /// Aborts a transaction that has no versions in any store, and returns its status. An earlier commit is not undone.
     ///
@@ -175,7 +200,8 @@ pub trait Coordinator: Send + Sync + 'static {
     fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), StoreFailure>;
 
     /// The sequencer's ID and registry. A coordinator that wraps another should return that one's. With the default, `None`, a
-    /// database still refuses another sequencer and another list of shards, but not an older copy of either side.
+    /// database still refuses another sequencer and another list of shards, but not an older copy of either side, and it
+    /// cannot be a logged one.
     fn registry_access(&self) -> Option<Registry<'_>> {
         None
     }
@@ -217,6 +243,38 @@ pub enum CommitFailure {
     /// The request was never sent, and never will be: the transaction has not committed and is still open.
     #[error("the commit was not sent: {0}")]
     Transport(#[source] TransportError),
+}
+
+/// Why a commit with writes was not acknowledged.
+#[derive(Debug, thiserror::Error)]
+pub enum WritesFailure {
+    /// As for a commit without writes.
+    #[error(transparent)]
+    Commit(#[from] CommitFailure),
+    /// The feed refused the writes. Nothing was decided, and the transaction is still open.
+    #[error("the writes were refused: {0}")]
+    Feed(#[source] FeedError),
+}
+
+impl From<FeedError> for WritesFailure {
+    fn from(error: FeedError) -> WritesFailure {
+        match error {
+            FeedError::Commit(refusal) => CommitFailure::Refused(refusal).into(),
+            FeedError::Overloaded(full) => CommitFailure::Refused(CommitError::Overloaded(full)).into(),
+            error => WritesFailure::Feed(error),
+        }
+    }
+}
+
+/// Why a request about feeds failed.
+#[derive(Debug, thiserror::Error)]
+pub enum FeedFailure {
+    /// The sequencer refused.
+    #[error(transparent)]
+    Refused(#[from] FeedError),
+    /// There was no answer.
+    #[error("{0}")]
+    Transport(#[from] TransportError),
 }
 
 /// Why a store's registration or cleaning report failed.
@@ -294,6 +352,20 @@ impl<C: Coordinator> Coordinator for Arc<C> {
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
         (**self).commit(tx, changes)
+    }
+
+    fn commit_with_writes(
+        &self,
+        tx: WritePointer,
+        changes: ChangeSet,
+        feed: FeedId,
+        writes: &[u8],
+    ) -> Result<CommitNumber, WritesFailure> {
+        (**self).commit_with_writes(tx, changes, feed, writes)
+    }
+
+    fn feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {
+        (**self).feed(request)
     }
 
     fn abort(&self, tx: WritePointer) -> Result<Status, TransportError> {

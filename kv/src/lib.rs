@@ -83,7 +83,8 @@ mod view;
 pub use clean::Cleaned;
 pub use coordinator::registry::Registry;
 pub use coordinator::{
-    BeginFailure, Begun, CommitFailure, Coordinator, SNAPSHOT_AGE_MAX, StoreFailure, TransportError,
+    BeginFailure, Begun, CommitFailure, Coordinator, FeedFailure, SNAPSHOT_AGE_MAX, StoreFailure, TransportError,
+    WritesFailure,
 };
 pub use db::{Db, Done};
 #[cfg(all(feature = "client", feature = "embedded"))]

@@ -4,6 +4,7 @@
 //! decode an entry's bytes.
 
 use std::fmt;
+use std::slice::Chunks;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -80,6 +81,23 @@ pub struct FeedWrites<'a> {
     pub staged: u32,
     /// The last piece.
     pub bytes: &'a [u8],
+}
+
+impl<'a> FeedWrites<'a> {
+    /// Cuts writes into the pieces to stage and the last one, of at most `piece_bytes` each.
+    ///
+    /// # Errors
+    /// [`FeedError::OverLimit`] if that makes more than [`PIECES_MAX`].
+    pub fn split(feed: FeedId, bytes: &'a [u8], piece_bytes: usize) -> Result<(Chunks<'a, u8>, Self), FeedError> {
+        let piece_bytes = piece_bytes.clamp(1, PIECE_BYTES_MAX);
+        let staged = bytes.len().saturating_sub(1) / piece_bytes;
+        if staged >= PIECES_MAX as usize {
+            let (value, max) = (staged as u64 + 1, PIECES_MAX.into());
+            return Err(FeedError::OverLimit { what: FeedLimit::Pieces, value, max });
+        }
+        let (before, bytes) = bytes.split_at(staged * piece_bytes);
+        Ok((before.chunks(piece_bytes), FeedWrites { feed, staged: staged as u32, bytes }))
+    }
 }
 
 /// A piece of an entry. Most entries have one.

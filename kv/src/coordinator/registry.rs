@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use seriatim_core::{RegisteredStore, Status, StoreName, StoreRefusal, WritePointer};
+use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest};
+use seriatim_core::{ChangeSet, CommitNumber, RegisteredStore, Status, StoreName, StoreRefusal, WritePointer};
 use seriatim_wire::SequencerId;
 
-use super::{Coordinator, StoreFailure, TransportError};
+use super::{Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure};
 
-/// Access to a sequencer's ID and registered stores. A [`Coordinator`] that wraps another passes it on.
+/// Access to a sequencer's ID, registered stores and feeds. A [`Coordinator`] that wraps another passes it on.
 #[derive(Clone, Copy)]
 pub struct Registry<'a>(pub(crate) &'a dyn RegistryCalls);
 
@@ -27,6 +28,20 @@ pub(crate) trait RegistryCalls {
 
     /// The number of outcomes that the sequencer keeps.
     fn outcomes(&self) -> Result<u64, TransportError>;
+
+    fn commit_to_feed(
+        &self,
+        _: WritePointer,
+        _: &ChangeSet,
+        _: FeedId,
+        _: &[u8],
+    ) -> Result<CommitNumber, WritesFailure> {
+        Err(FeedError::Unsupported.into())
+    }
+
+    fn ask_feed(&self, _: FeedRequest) -> Result<FeedReply, FeedFailure> {
+        Err(FeedError::Unsupported.into())
+    }
 }
 
 /// The time that a server gets for a call that closing a database waits for.
