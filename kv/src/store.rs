@@ -14,6 +14,7 @@ pub mod postgres;
 pub mod redis;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 mod socket;
+mod tree;
 
 use std::sync::Arc;
 
@@ -323,7 +324,26 @@ impl StoreError {
     }
 
     pub(crate) fn lacks_required_version(&self) -> bool {
-        matches!(self, StoreError::Refused { source, .. } | StoreError::Doubtful { source, .. } if source.is::<RequiredVersionMissing>())
+        self.cause_as::<RequiredVersionMissing>().is_some()
+    }
+
+    /// True if a call of [`Store`] met the store of a logged database.
+    #[doc(hidden)]
+    pub fn is_logged(&self) -> bool {
+        self.cause_as::<partitions::StoreIsLogged>().is_some()
+    }
+
+    /// True if the creation of a logged database met the rows of a direct one.
+    #[doc(hidden)]
+    pub fn is_direct(&self) -> bool {
+        self.cause_as::<partitions::StoreIsDirect>().is_some()
+    }
+
+    fn cause_as<E: std::error::Error + 'static>(&self) -> Option<&E> {
+        match self {
+            StoreError::Refused { source, .. } | StoreError::Doubtful { source, .. } => source.downcast_ref(),
+            StoreError::Corrupt { .. } => None,
+        }
     }
 
     /// True if no part of the request can take effect later, so that removing its versions undoes it for good.

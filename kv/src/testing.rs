@@ -1,10 +1,12 @@
 //! For tests and checks: a store wrapper that observes, delays or fails calls, and injected bugs. Not a stable API.
 
 use std::ops::Deref;
+use std::time::Duration;
 
 use seriatim_core::WritePointer;
 
 pub use crate::identity::mismatch::OVERLOOKED;
+use crate::store::partitions::{Answer, Confirmation, Header, Partition, Partitions, Read, Step};
 use crate::store::{Location, Page, PageLimits, Store, StoreError, Versions, Write, is_reserved};
 
 /// A call to a [`Store`].
@@ -22,6 +24,19 @@ pub enum StoreCall {
     Flush,
 }
 
+/// A call to the store of a logged database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PartitionCall<'a> {
+    /// `read`.
+    Read(&'a [Read]),
+    /// `apply`.
+    Apply(&'a [Step<'a>]),
+    /// `replace_header`.
+    ReplaceHeader(Partition),
+    /// `confirm`.
+    Confirm(&'a [Partition]),
+}
+
 /// Code that runs around every call to a store, except those for its identity.
 pub trait Interceptor: Send + Sync + 'static {
     /// Whether `put_all` becomes one `put` for each row, so that a fault can fall between two rows.
@@ -32,6 +47,19 @@ pub trait Interceptor: Send + Sync + 'static {
     /// # Errors
     /// The store's error, or an injected one.
     fn intercept<T>(&self, call: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError>;
+
+    /// As `intercept`, for a logged database. Default: passes the call on.
+    ///
+    /// # Errors
+    /// The store's error, or an injected one.
+    fn intercept_partitions<T>(
+        &self,
+        call: PartitionCall<'_>,
+        forward: impl FnOnce() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let _ = call;
+        forward()
+    }
 }
 
 /// A store whose calls pass through an interceptor. It dereferences to the interceptor, so that tests can control it.
@@ -111,5 +139,41 @@ impl<S: Store, I: Interceptor> Store for Intercepted<S, I> {
 
     fn require_version(&self, row: &[u8], at_least: WritePointer) -> bool {
         self.store.require_version(row, at_least)
+    }
+
+    fn partitions(&self) -> Option<&dyn Partitions> {
+        self.store.partitions().map(|_| self as _)
+    }
+}
+
+fn partitions_of(store: &impl Store) -> Result<&dyn Partitions, StoreError> {
+    store.partitions().ok_or_else(|| StoreError::Refused { action: "use partitions", source: "it has none".into() })
+}
+
+impl<S: Store, I: Interceptor> Partitions for Intercepted<S, I> {
+    fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        partitions_of(&self.store)?.manifest()
+    }
+
+    fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
+        partitions_of(&self.store)?.create(manifest, partitions, header)
+    }
+
+    fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+        self.intercept_partitions(PartitionCall::Read(reads), || partitions_of(&self.store)?.read(reads))
+    }
+
+    fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+        self.intercept_partitions(PartitionCall::Apply(steps), || partitions_of(&self.store)?.apply(steps))
+    }
+
+    fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
+        let forward = || partitions_of(&self.store)?.replace_header(partition, old, new);
+        self.intercept_partitions(PartitionCall::ReplaceHeader(partition), forward)
+    }
+
+    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Duration) -> Result<Confirmation, StoreError> {
+        let forward = || partitions_of(&self.store)?.confirm(partitions, replicas, wait);
+        self.intercept_partitions(PartitionCall::Confirm(partitions), forward)
     }
 }

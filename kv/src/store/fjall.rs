@@ -6,23 +6,25 @@
 //!       = 01, bytes                               a value
 //! ```
 //! fjall trusts the page cache, and takes damage for the end of its journal. So this store verifies fjall's files before it
-//! opens them, and records how much of them is synced.
+//! opens them, and records how much of them is synced. `fjall/partitions.rs` has the rows of a logged database.
 
 #[cfg(feature = "embedded")]
 mod database;
 mod durable;
 mod error;
+mod fence;
 mod files;
 mod journal;
 mod keyspace;
 mod mark;
+mod partitions;
 #[cfg(feature = "embedded")]
 mod preview;
 mod recovery;
 mod shared_sync;
 
-use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
@@ -32,8 +34,10 @@ use seriatim_core::WritePointer;
 pub(crate) use self::database::open_database;
 use self::durable::Durable;
 pub use self::error::OpenError;
+use self::partitions::{Kind, LOCKS};
 use self::recovery::Verified;
 use self::shared_sync::{SharedSync, SyncError};
+use super::partitions::{Partitions, StoreIsLogged};
 use super::{Budget, Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions};
 use crate::box_error::BoxError;
 
@@ -61,6 +65,10 @@ pub struct FjallStore {
     /// The process that opened the store.
     pid: u32,
     location: Location,
+    directory: PathBuf,
+    kind: Kind,
+    /// The locks of the partitions.
+    locks: [RwLock<()>; LOCKS],
 }
 
 impl FjallStore {
@@ -78,14 +86,21 @@ impl FjallStore {
     fn open_verified(directory: &Path, verified: Verified, durability: Durability) -> Result<FjallStore, BoxError> {
         let is_adopted = verified.mark.is_none() && verified.has_data();
         let mark = verified.repair()?;
-        let database = Database::builder(directory).open()?;
+        let was_fenced = fence::lower(directory)?;
+        let database = Database::builder(directory).open().inspect_err(|_| {
+            was_fenced.then(|| fence::raise(directory));
+        })?;
         files::sync_parents(directory).map_err(error::failed_to("sync the parents of", directory))?;
         let rows = database.keyspace(KEYSPACE, KeyspaceCreateOptions::default)?;
+        let kind = Kind::of(&rows)?;
+        if kind.is_logged() {
+            fence::raise(directory)?;
+        }
         if is_adopted {
             anchor_in_tables(&database, &rows)?;
         }
         let durable = Mutex::new(Durable::new(directory, &rows, mark)?);
-        let location = Location::of(&directory.canonicalize()?.to_string_lossy());
+        let directory = directory.canonicalize()?;
         Ok(FjallStore {
             database,
             rows,
@@ -93,7 +108,10 @@ impl FjallStore {
             syncs: SharedSync::default(),
             durable,
             pid: std::process::id(),
-            location,
+            location: Location::of(&directory.to_string_lossy()),
+            directory,
+            kind,
+            locks: Default::default(),
         })
     }
 
@@ -101,14 +119,13 @@ impl FjallStore {
         self.syncs.run(|| self.durable.lock().unwrap_or_else(PoisonError::into_inner).sync(&self.database, &self.rows))
     }
 
-    fn read(
+    fn read_row(
         &self,
         row: &[u8],
         at_most: WritePointer,
         limit: usize,
         mut budget: Budget,
     ) -> Result<Versions, StoreError> {
-        self.check_process("read the versions of a row")?;
         let mut versions = Versions::default();
         for entry in self.rows.range(key(row, at_most)..=key(row, WritePointer(0))) {
             let (key, value) = entry.into_inner().map_err(doubtful("read the versions of a row"))?;
@@ -122,57 +139,13 @@ impl FjallStore {
         Ok(versions)
     }
 
-    /// A forked child would read a stale copy of the memtable and write into its parent's journal.
-    fn check_process(&self, action: &'static str) -> Result<(), StoreError> {
-        if self.pid == std::process::id() {
-            return Ok(());
-        }
-        let why = "the store was opened before fork(): open it in the one process that uses it";
-        Err(StoreError::Refused { action, source: why.into() })
-    }
-}
-
-impl Drop for FjallStore {
-    /// Leaves an exact mark on the disk. After an error the older one is still right.
-    fn drop(&mut self) {
-        if self.pid == std::process::id() && self.sync().is_ok() {
-            self.durable.get_mut().unwrap_or_else(PoisonError::into_inner).sync_mark().ok();
-        }
-    }
-}
-
-impl Store for FjallStore {
-    const VERSIONED: bool = true;
-
-    fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
-        self.check_process("put a version")?;
-        self.rows.insert(key(row, version), encode(value)).map_err(doubtful("put a version"))
-    }
-
-    fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
-        self.remove_all(&[(row, version)])
-    }
-
-    fn remove_all(&self, versions: &[RowVersion<'_>]) -> Result<(), StoreError> {
-        self.check_process("remove a version")?;
-        versions.chunks(REMOVALS_PER_RECORD).try_for_each(|versions| {
-            let mut batch = self.database.batch();
-            versions.iter().for_each(|(row, version)| batch.remove(&self.rows, key(row, *version)));
-            batch.insert(&self.rows, ANCHOR, encode(None));
-            batch.commit().map_err(doubtful("remove a version"))
-        })
-    }
-
-    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        self.read(row, at_most, limit, Budget::unlimited())
-    }
-
-    fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        self.read(row, at_most, limit, Budget::page())
-    }
-
-    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        self.check_process("scan rows")?;
+    fn scan_rows(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        at_most: WritePointer,
+        limits: PageLimits,
+    ) -> Result<Page, StoreError> {
         let (mut page, mut budget) = (Page::default(), Budget::page());
         let mut from = start.to_vec();
         // One iteration per seek. It ends when the page is full or too many versions of a row have been skipped.
@@ -230,6 +203,68 @@ impl Store for FjallStore {
         Ok(page)
     }
 
+    fn check_direct(&self, action: &'static str) -> Result<(), StoreError> {
+        self.check_process(action)?;
+        if self.kind.is_logged() { Err(StoreIsLogged::refusal(action)) } else { Ok(()) }
+    }
+
+    /// A forked child would read a stale copy of the memtable and write into its parent's journal.
+    fn check_process(&self, action: &'static str) -> Result<(), StoreError> {
+        if self.pid == std::process::id() {
+            return Ok(());
+        }
+        let why = "the store was opened before fork(): open it in the one process that uses it";
+        Err(StoreError::Refused { action, source: why.into() })
+    }
+}
+
+impl Drop for FjallStore {
+    /// Leaves an exact mark on the disk. After an error the older one is still right.
+    fn drop(&mut self) {
+        if self.pid == std::process::id() && self.sync().is_ok() {
+            self.durable.get_mut().unwrap_or_else(PoisonError::into_inner).sync_mark().ok();
+        }
+    }
+}
+
+impl Store for FjallStore {
+    const VERSIONED: bool = true;
+
+    fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
+        self.check_process("put a version")?;
+        self.kind.claim_direct("put a version")?;
+        self.rows.insert(key(row, version), encode(value)).map_err(doubtful("put a version"))
+    }
+
+    fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
+        self.remove_all(&[(row, version)])
+    }
+
+    fn remove_all(&self, versions: &[RowVersion<'_>]) -> Result<(), StoreError> {
+        self.check_direct("remove a version")?;
+        versions.chunks(REMOVALS_PER_RECORD).try_for_each(|versions| {
+            let mut batch = self.database.batch();
+            versions.iter().for_each(|(row, version)| batch.remove(&self.rows, key(row, *version)));
+            batch.insert(&self.rows, ANCHOR, encode(None));
+            batch.commit().map_err(doubtful("remove a version"))
+        })
+    }
+
+    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        self.check_direct("read the versions of a row")?;
+        self.read_row(row, at_most, limit, Budget::unlimited())
+    }
+
+    fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        self.check_direct("read the versions of a row")?;
+        self.read_row(row, at_most, limit, Budget::page())
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
+        self.check_direct("scan rows")?;
+        self.scan_rows(start, end, at_most, limits)
+    }
+
     fn store_location(&self) -> Location {
         self.location.clone()
     }
@@ -237,6 +272,10 @@ impl Store for FjallStore {
     /// The open files stay the same, whatever happens to their names.
     fn require_version(&self, _: &[u8], _: WritePointer) -> bool {
         true
+    }
+
+    fn partitions(&self) -> Option<&dyn Partitions> {
+        Some(self)
     }
 
     fn flush(&self) -> Result<(), StoreError> {

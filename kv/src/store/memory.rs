@@ -1,23 +1,39 @@
 //! A store in memory, for tests and temporary data. Nothing survives the process.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::ops::Bound;
-use std::sync::{PoisonError, RwLock};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
 
 use seriatim_core::WritePointer;
 
-use super::{Budget, Location, Page, PageLimits, Row, Store, StoreError, Version, Versions};
-
-/// Versions of one row: newest first.
-type RowVersions = BTreeMap<Reverse<WritePointer>, Option<Vec<u8>>>;
+use super::partitions::{
+    Answer, Confirmation, Header, MemoryPartition, Partition, Partitions, Read, Step, StoreIsDirect, StoreIsLogged,
+    check_steps,
+};
+use super::tree::Tree;
+use super::{Budget, Location, Page, PageLimits, Store, StoreError, Versions};
 
 /// Rows in a tree behind one lock.
 #[derive(Debug, Default)]
 pub struct MemoryStore {
-    rows: RwLock<BTreeMap<Vec<u8>, RowVersions>>,
+    content: RwLock<Content>,
 }
 
+/// Either the rows of a direct database, or a manifest and partitions.
+#[derive(Debug, Default)]
+struct Content {
+    rows: Tree,
+    manifest: Option<Vec<u8>>,
+    partitions: BTreeMap<Partition, MemoryPartition>,
+}
+
+impl Content {
+    fn direct(&self, action: &'static str) -> Result<&Tree, StoreError> {
+        if self.manifest.is_some() { Err(StoreIsLogged::refusal(action)) } else { Ok(&self.rows) }
+    }
+}
+
+// Poisoning is ignored: only a failed allocation can panic under the lock, and it leaves the trees consistent.
 impl MemoryStore {
     /// An empty store.
     pub fn new() -> MemoryStore {
@@ -26,66 +42,47 @@ impl MemoryStore {
 
     /// Number of versions in the store's tables, tombstones counted.
     pub fn version_count(&self) -> usize {
-        self.rows.read().unwrap_or_else(PoisonError::into_inner).range(..vec![0xff]).map(|(_, row)| row.len()).sum()
+        let content = self.shared();
+        content.rows.version_count() + content.partitions.values().map(MemoryPartition::version_count).sum::<usize>()
     }
 
-    fn read(&self, row: &[u8], at_most: WritePointer, limit: usize, mut budget: Budget) -> Versions {
-        let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
-        rows.get(row).map(|versions| newest(row, versions, at_most, limit, &mut budget)).unwrap_or_default()
+    fn shared(&self) -> RwLockReadGuard<'_, Content> {
+        self.content.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn exclusive(&self) -> RwLockWriteGuard<'_, Content> {
+        self.content.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-// Poisoning is ignored: only a failed allocation can panic under the lock, and it leaves the trees consistent.
 impl Store for MemoryStore {
     const VERSIONED: bool = true;
 
     fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
         let value = value.map(<[u8]>::to_vec);
-        let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
-        match rows.get_mut(row) {
-            Some(versions) => drop(versions.insert(Reverse(version), value)),
-            None => drop(rows.insert(row.to_vec(), BTreeMap::from([(Reverse(version), value)]))),
-        }
+        let mut content = self.exclusive();
+        content.direct("put a version")?;
+        content.rows.put(row, version, value);
         Ok(())
     }
 
     fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
-        let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
-        if let Some(versions) = rows.get_mut(row) {
-            versions.remove(&Reverse(version));
-            if versions.is_empty() {
-                rows.remove(row);
-            }
-        }
+        let mut content = self.exclusive();
+        content.direct("remove a version")?;
+        content.rows.remove(row, version..=version);
         Ok(())
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        Ok(self.read(row, at_most, limit, Budget::unlimited()))
+        Ok(self.shared().direct("read a row")?.versions(row, at_most, limit, Budget::unlimited()))
     }
 
     fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        Ok(self.read(row, at_most, limit, Budget::page()))
+        Ok(self.shared().direct("read a row")?.versions(row, at_most, limit, Budget::page()))
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        let (mut page, mut budget) = (Page::default(), Budget::page());
-        if start >= end {
-            return Ok(page);
-        }
-        let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
-        for (row, versions) in rows.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end))) {
-            let versions = newest(row, versions, at_most, limits.versions.max(1), &mut budget);
-            if versions.newest.is_empty() && !versions.more {
-                continue;
-            }
-            if versions.newest.is_empty() || page.rows.len() >= limits.rows.max(1) {
-                page.next = Some(row.clone());
-                break;
-            }
-            page.rows.push(Row { row: row.clone(), versions });
-        }
-        Ok(page)
+        Ok(self.shared().direct("scan rows")?.scan(start, end, at_most, limits))
     }
 
     fn flush(&self) -> Result<(), StoreError> {
@@ -99,15 +96,46 @@ impl Store for MemoryStore {
     fn require_version(&self, _: &[u8], _: WritePointer) -> bool {
         true
     }
+
+    fn partitions(&self) -> Option<&dyn Partitions> {
+        Some(self)
+    }
 }
 
-fn newest(row: &[u8], versions: &RowVersions, at_most: WritePointer, limit: usize, budget: &mut Budget) -> Versions {
-    let mut newest = Vec::new();
-    for (pointer, value) in versions.range(Reverse(at_most)..) {
-        if newest.len() == limit || !budget.take(row, value.as_ref().map_or(0, Vec::len)) {
-            return Versions { newest, more: true };
-        }
-        newest.push(Version { pointer: pointer.0, value: value.clone() });
+impl Partitions for MemoryStore {
+    fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        Ok(self.shared().manifest.clone())
     }
-    Versions { newest, more: false }
+
+    fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
+        let mut content = self.exclusive();
+        if !content.rows.is_empty() {
+            return Err(StoreIsDirect::refusal());
+        }
+        if content.manifest.is_none() {
+            content.partitions = partitions.iter().map(|number| (*number, MemoryPartition::new(header))).collect();
+        }
+        Ok(content.manifest.get_or_insert_with(|| manifest.to_vec()).clone())
+    }
+
+    fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+        let content = self.shared();
+        let answer = |read: &Read| content.partitions.get(&read.partition).map(|found| found.read(&read.query));
+        Ok(reads.iter().map(|read| answer(read).unwrap_or_default()).collect())
+    }
+
+    fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+        check_steps(steps, Self::ROW_BYTES_MAX)?;
+        Ok(steps.iter().map(|step| Some(self.exclusive().partitions.get_mut(&step.partition)?.apply(step))).collect())
+    }
+
+    fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
+        Ok(self.exclusive().partitions.get_mut(&partition).map(|found| found.replace_header(old, new)))
+    }
+
+    fn confirm(&self, partitions: &[Partition], _: u32, _: Duration) -> Result<Confirmation, StoreError> {
+        let content = self.shared();
+        let headers = partitions.iter().map(|number| Some(content.partitions.get(number)?.header)).collect();
+        Ok(Confirmation { headers, replicas: 0, confirmed: 0 })
+    }
 }

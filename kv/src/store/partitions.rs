@@ -3,13 +3,32 @@
 //! A partition holds committed versions and a [`Header`], and changes only in atomic [`Step`]s. A crash or a failover may take it
 //! back, but only to its state after an earlier step. No call waits for a sync, except [`Partitions::confirm`] and
 //! [`Partitions::create`].
+//!
+//! Rows are not empty, and none is a prefix of another. Versions are at most [`WritePointer::MAX`].
+
+#[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
+mod encoding;
+mod in_memory;
+mod rules;
 
 use std::time::Duration;
 
 use seriatim_core::feed::Timeline;
 use seriatim_core::{CommitNumber, WritePointer};
 
-use super::{Page, PageLimits, StoreError};
+pub use self::in_memory::MemoryPartition;
+pub(super) use self::rules::{StepRows, check_steps};
+use super::{Page, PageLimits, Row, StoreError, Versions};
+
+// The actions in errors.
+pub(super) const CREATE: &str = "create a logged database";
+pub(super) const APPLY: &str = "apply a step";
+#[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
+pub(super) const READ: &str = "read a partition";
+#[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
+pub(super) const REPLACE: &str = "replace a header";
+#[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
+pub(super) const CONFIRM: &str = "confirm its positions";
 
 /// The number of a partition.
 pub type Partition = u16;
@@ -73,7 +92,7 @@ pub enum Query {
 }
 
 /// Rows of a partition, with its header at the same moment.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answer {
     /// `None` if the partition, or a part of it, is missing.
     pub header: Option<Header>,
@@ -81,7 +100,7 @@ pub struct Answer {
     pub page: Page,
 }
 
-/// A version to write. Writing it again changes nothing.
+/// A version to write. Writing it again replaces it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Put<'a> {
     /// The row.
@@ -117,7 +136,7 @@ pub enum Reach {
 /// One atomic change of a partition.
 ///
 /// It is refused if the partition is missing, on another timeline or below `from`. Otherwise, in this order: if the position is
-/// below `to`, the puts are written and the position becomes `to`; the removals are made; the header's bound rises to `bound`.
+/// below `to`, the puts are written and the position becomes `to`; the removals are made, in their order; the header's bound rises to `bound`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step<'a> {
     /// The partition.
@@ -187,4 +206,57 @@ pub trait Partitions: Send + Sync {
     /// # Errors
     /// If the store cannot answer, or cannot tell whether the write is durable.
     fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Duration) -> Result<Confirmation, StoreError>;
+}
+
+/// The cause of a failed call of [`Store`](super::Store) after [`Partitions::create`].
+#[derive(Debug, thiserror::Error)]
+#[error("it belongs to a logged database, which has no direct reads or writes: use it through a Db")]
+pub struct StoreIsLogged;
+
+impl StoreIsLogged {
+    pub(super) fn refusal(action: &'static str) -> StoreError {
+        StoreError::Refused { action, source: StoreIsLogged.into() }
+    }
+}
+
+/// The cause of a refused [`Partitions::create`].
+#[derive(Debug, thiserror::Error)]
+#[error("it has rows of a direct database: use an empty store")]
+pub struct StoreIsDirect;
+
+impl StoreIsDirect {
+    pub(super) fn refusal() -> StoreError {
+        StoreError::Refused { action: CREATE, source: StoreIsDirect.into() }
+    }
+}
+
+/// The cause of a failed [`Partitions::confirm`] that only an operator can remove. The text says how.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Unconfirmable(pub String);
+
+/// The answer to a [`Query::Row`].
+pub(super) fn row_page(row: &[u8], versions: Versions) -> Page {
+    let found = (!versions.newest.is_empty()).then(|| Row { row: row.to_vec(), versions });
+    Page { rows: found.into_iter().collect(), next: None }
+}
+
+/// A page of a store that puts `len` bytes before each row to name its partition.
+#[cfg(any(feature = "fjall", feature = "postgres"))]
+pub(super) fn without_prefix(mut page: Page, len: usize) -> Page {
+    page.rows.iter_mut().map(|found| &mut found.row).chain(&mut page.next).for_each(|row| drop(row.drain(..len)));
+    page
+}
+
+/// Waits until new partitions are on every replica: no feed brings them back after a failover.
+#[cfg(any(feature = "redis", feature = "postgres"))]
+pub(super) fn confirm_creation(store: &impl Partitions, partitions: &[Partition]) -> Result<(), StoreError> {
+    let Confirmation { replicas, confirmed, .. } = store.confirm(partitions, 0, super::socket::TIMEOUT)?;
+    if confirmed < replicas {
+        let why = format!(
+            "only {confirmed} of its {replicas} replicas confirmed it: check that they follow and sync, and repeat"
+        );
+        return Err(StoreError::Doubtful { action: CREATE, source: why.into() });
+    }
+    Ok(())
 }

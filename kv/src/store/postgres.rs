@@ -4,7 +4,7 @@
 //!  seriatim_versions   key bytea · version bigint · value bytea, or NULL for a tombstone      primary key (key, version)
 //! ```
 //! A missing table is created in the first schema of the search path. Other programs may read it, but only the
-//! sequencer knows which versions are committed.
+//! sequencer knows which versions are committed. `postgres/partitions.rs` has the rows of a logged database.
 //!
 //! An abandoned write must not take effect much later, so the server's timeouts match the client's. They do not cover a
 //! commit that waits for a synchronous standby: keep such a standby available.
@@ -12,7 +12,9 @@
 //! A commit waits for the standby only if its transaction wrote to the server's log. A write that finds its work done may
 //! repeat one that no standby has, so every write logs something. Its confirmation covers all that the server logged before.
 
+mod confirm;
 mod hosts;
+mod partitions;
 mod session;
 
 use std::sync::Arc;
@@ -20,10 +22,12 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use seriatim_core::WritePointer;
 use tokio_postgres::Row as SqlRow;
-use tokio_postgres::types::Type;
+use tokio_postgres::error::{DbError, SqlState};
+use tokio_postgres::types::{ToSql, Type};
 
 use self::session::{Parameters, Session};
 use super::connections::{Connections, Failure, Request, put_in_chunks, remove_in_chunks};
+use super::partitions::{Partitions, StoreIsLogged};
 use super::{
     Durability, Location, PAGE_BYTES_MAX, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions,
     Write, scan_row,
@@ -76,6 +80,8 @@ pub struct PostgresStore {
     location: Location,
     /// The row and the version of [`Store::require_version`].
     required: ArcSwapOption<(Vec<u8>, i64)>,
+    /// The statement that scans a partition.
+    logged_scan: String,
 }
 
 impl PostgresStore {
@@ -100,6 +106,7 @@ impl PostgresStore {
             connections: Connections::new(SPARE_MAX, first, open),
             location,
             required: ArcSwapOption::empty(),
+            logged_scan: partitions::scan_statement(),
         })
     }
 
@@ -114,7 +121,10 @@ impl PostgresStore {
     ) -> Result<Vec<SqlRow>, StoreError> {
         let required = self.required.load();
         let required = required.as_deref().filter(|_| !is_reserved(row));
-        self.connections.ask(action, request, |session| session.query(request, statement, with, required))
+        match self.connections.ask(action, request, |session| session.query(request, statement, with, required)) {
+            Err(error) if has_code(&error, &SqlState::UNDEFINED_COLUMN) => Err(StoreIsLogged::refusal(action)),
+            lines => lines,
+        }
     }
 
     /// The newest versions of a row, down to the first value that is longer than `value_bytes_max`.
@@ -163,6 +173,60 @@ fn versions(lines: &[SqlRow], at: usize, limit: usize) -> Result<Versions, Store
     Ok(Versions { more: lines.len() > newest.len(), newest })
 }
 
+fn has_code(error: &StoreError, code: &SqlState) -> bool {
+    error.cause_as::<DbError>().is_some_and(|reply| reply.code() == code)
+}
+
+/// One run of [`SCAN`].
+struct Scan<'a> {
+    range: [&'a [u8]; 2],
+    numbers: [i64; 3],
+    limits: PageLimits,
+}
+
+impl<'a> Scan<'a> {
+    fn new(start: &'a [u8], end: &'a [u8], at_most: WritePointer, limits: PageLimits) -> Scan<'a> {
+        let limits = PageLimits { rows: limits.rows.max(1), versions: limits.versions.max(1) };
+        Scan {
+            range: [start, end],
+            numbers: [one_more(limits.rows), number(at_most), one_more(limits.versions)],
+            limits,
+        }
+    }
+
+    fn parameters(&self) -> [(&(dyn ToSql + Sync), Type); 6] {
+        let Scan { range: [start, end], numbers: [rows, at_most, versions], .. } = self;
+        [
+            (start, Type::BYTEA),
+            (end, Type::BYTEA),
+            (rows, Type::INT8),
+            (at_most, Type::INT8),
+            (versions, Type::INT8),
+            (&(PAGE_BYTES_MAX as i32), Type::INT4),
+        ]
+    }
+
+    fn page(&self, lines: &[SqlRow]) -> Result<Page, StoreError> {
+        let (mut page, mut seen) = (Page::default(), 0);
+        for of_row in lines.chunk_by(|one, other| one.get::<_, &[u8]>(0) == other.get::<_, &[u8]>(0)) {
+            let row = of_row[0].get::<_, &[u8]>(0).to_vec();
+            if seen == self.limits.rows || is_withheld(&of_row[0], 1) {
+                page.next = Some(row);
+                break;
+            }
+            seen += 1;
+            if is_withheld(&of_row[of_row.len() - 1], 1) {
+                page.next = Some([&row[..], &[0]].concat());
+            }
+            // A key without a version within the bound still yields one result row, with NULLs.
+            if of_row[0].get::<_, Option<i64>>(1).is_some() {
+                page.rows.push(Row { row, versions: versions(of_row, 1, self.limits.versions)? });
+            }
+        }
+        Ok(page)
+    }
+}
+
 impl Store for PostgresStore {
     const VERSIONED: bool = true;
     /// An index entry holds at most 2704 bytes, including the version and a header.
@@ -208,33 +272,8 @@ impl Store for PostgresStore {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        let (rows, limit) = (limits.rows.max(1), limits.versions.max(1));
-        let with: &Parameters<'_> = &[
-            (&start, Type::BYTEA),
-            (&end, Type::BYTEA),
-            (&one_more(rows), Type::INT8),
-            (&number(at_most), Type::INT8),
-            (&one_more(limit), Type::INT8),
-            (&(PAGE_BYTES_MAX as i32), Type::INT4),
-        ];
-        let lines = self.ask("scan rows", Request::Read, start, SCAN, with)?;
-        let (mut page, mut seen) = (Page::default(), 0);
-        for of_row in lines.chunk_by(|one, other| one.get::<_, &[u8]>(0) == other.get::<_, &[u8]>(0)) {
-            let row = of_row[0].get::<_, &[u8]>(0).to_vec();
-            if seen == rows || is_withheld(&of_row[0], 1) {
-                page.next = Some(row);
-                break;
-            }
-            seen += 1;
-            if is_withheld(&of_row[of_row.len() - 1], 1) {
-                page.next = Some([&row[..], &[0]].concat());
-            }
-            // A key without a version within the bound still yields one result row, with NULLs.
-            if of_row[0].get::<_, Option<i64>>(1).is_some() {
-                page.rows.push(Row { row, versions: versions(of_row, 1, limit)? });
-            }
-        }
-        Ok(page)
+        let scan = Scan::new(start, end, at_most, limits);
+        scan.page(&self.ask("scan rows", Request::Read, start, SCAN, &scan.parameters())?)
     }
 
     /// Nothing is left to do: each statement is synced before it is answered.
@@ -249,5 +288,9 @@ impl Store for PostgresStore {
     fn require_version(&self, row: &[u8], at_least: WritePointer) -> bool {
         self.required.store(Some(Arc::new((row.to_vec(), number(at_least)))));
         true
+    }
+
+    fn partitions(&self) -> Option<&dyn Partitions> {
+        Some(self)
     }
 }

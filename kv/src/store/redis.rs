@@ -5,8 +5,10 @@
 //!  v:<row>   sorted set   version, inverted · kind · value      the newest first, from any version on
 //! ```
 //! All scores are equal, so members sort by their bytes. Each change is one Redis transaction or one script.
-//! Other keys are not touched.
+//! Other keys are not touched. `redis/partitions.rs` has the keys of a logged database.
 
+mod confirm;
+mod partitions;
 mod reply;
 mod scan;
 mod session;
@@ -22,6 +24,7 @@ use seriatim_core::WritePointer;
 
 use self::session::Session;
 use super::connections::{Connections, Request, put_in_chunks, remove_in_chunks};
+use super::partitions::Partitions;
 use super::{
     Durability, Location, Page, PageLimits, RowVersion, Store, StoreError, Version, Versions, Write, scan_row,
 };
@@ -41,8 +44,9 @@ const REMOVE: &str = "for i = 1, #KEYS - 1 do \
                           if redis.call('EXISTS', KEYS[i + 1]) == 0 then redis.call('ZREM', KEYS[1], ARGV[3 * i]) end \
                       end";
 
-/// Puts one version. A full server runs it too, because its first write frees memory.
-const PUT_RECORD: &str = "redis.call('ZREMRANGEBYLEX', KEYS[2], ARGV[1], ARGV[2]) \
+/// Puts one version. A full server runs it too, because its first write frees memory. In a logged store it fails before that.
+const PUT_RECORD: &str = "redis.call('ZRANGEBYLEX', KEYS[1], '+', '-') \
+                          redis.call('ZREMRANGEBYLEX', KEYS[2], ARGV[1], ARGV[2]) \
                           redis.call('ZADD', KEYS[2], 0, ARGV[3]) redis.call('ZADD', KEYS[1], 0, ARGV[4])";
 
 /// A store in a Redis server. The [module documentation](self) shows the key layout.
@@ -53,12 +57,15 @@ pub struct RedisStore {
     required: ArcSwapOption<Cmd>,
     /// Set once the server has denied a script to a scan. Relaxed: it guards no other memory.
     denies_scripts: AtomicBool,
+    /// Whether the address declares that the replicas sync each write.
+    replicas_sync: bool,
 }
 
 impl RedisStore {
     /// Connects to `redis://HOST:PORT`. [`Durability::Sync`] requires that the server syncs before it replies
     /// (`appendonly yes`, `appendfsync always`, `no-appendfsync-on-rewrite no`) and evicts nothing (`maxmemory-policy
-    /// noeviction`). Every connection and every write checks these settings.
+    /// noeviction`). Every connection and every write checks these settings. From Redis 7.2 on, a logged database also accepts
+    /// `appendfsync everysec`; so does an empty server, which then refuses direct writes.
     ///
     /// # Errors
     /// If the server is unreachable, a replica, part of a Redis Cluster, or less durable than requested.
@@ -77,6 +84,7 @@ impl RedisStore {
             location,
             required: ArcSwapOption::empty(),
             denies_scripts: AtomicBool::new(false),
+            replicas_sync: address.split(['?', '&']).skip(1).any(|option| option == confirm::REPLICAS_SYNC),
         })
     }
 
@@ -236,5 +244,9 @@ impl Store for RedisStore {
         find.arg(key_of(row)).arg("-").arg(range_of(at_least).1);
         self.required.store(Some(Arc::new(find)));
         true
+    }
+
+    fn partitions(&self) -> Option<&dyn Partitions> {
+        Some(self)
     }
 }

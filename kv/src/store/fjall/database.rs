@@ -3,6 +3,8 @@
 //! The log keeps the store's synced position in a bookmark, which is written in the same group as each commit. So the log
 //! shows whether the store has lost its end, also after a power cut. Both halves are verified before either is changed.
 //! Nothing is written until both exist, so a half without data is an interrupted creation.
+//!
+//! The store of a logged database is synced only before a release, and the feed repairs what it loses beyond its bookmark.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -10,18 +12,21 @@ use std::path::Path;
 use std::sync::PoisonError;
 use std::{panic, thread};
 
-use seriatim_core::{Published, StoreName};
+use seriatim_core::{Published, StoreName, WritePointer};
 use seriatim_engine::{Embedded, Options, RecoveryReport, StartError};
 
 use super::FjallStore;
 use super::error::{OpenError, failed_to, missing};
 use super::files::{Lock, create_private, if_found};
 use super::mark::Mark;
+use super::partitions::headers_in;
 use super::preview::reserved_rows;
 use super::recovery::Verified;
 use crate::box_error::BoxError;
+use crate::coordinator::registry::Entries;
 use crate::identity::guard::check_before_start;
-use crate::store::Durability;
+use crate::store::partitions::Header;
+use crate::store::{Durability, Store};
 
 const BOOKMARK_PREFIX: &str = "fjall/";
 const STORE_HAS_DATA: &str = "the store beside it has data";
@@ -44,10 +49,17 @@ pub(crate) fn open_database(directory: &Path) -> Result<(FjallStore, Embedded), 
             // Only the store's rows show that the log has lost its end, as with a missing last segment.
             if let Some(rows) = reserved_rows(&store, &store_path) {
                 check_before_start(&rows, state)?;
+                let headers = headers_in(|start, end, limits| rows.scan(start, end, WritePointer::MAX, limits))?;
+                check_positions(&headers, state, &log_path)?;
             }
             let store = open_store(store)?;
             // Without a preview, as on a full disk, at least the log is still unchanged.
-            check_before_start(&store, state)?;
+            if store.kind.is_logged() {
+                let headers = headers_in(|start, end, limits| store.scan_rows(start, end, WritePointer::MAX, limits))?;
+                check_positions(&headers, state, &log_path)?;
+            } else {
+                check_before_start(&store, state)?;
+            }
             opened.set(Some(store));
             Ok(())
         };
@@ -78,6 +90,15 @@ pub(crate) fn open_database(directory: &Path) -> Result<(FjallStore, Embedded), 
 /// A store that was rebuilt has another ID, and starts its positions again.
 fn bookmark(mark: &Mark) -> StoreName {
     StoreName::bookmark(&format!("{BOOKMARK_PREFIX}{:016x}", mark.id)).expect("a short name")
+}
+
+/// Refuses a log that a partition is ahead of: its next commits would reuse numbers. After a restore that is lawful.
+fn check_positions(headers: &[Header], state: &Published, log_path: &Path) -> Result<(), OpenError> {
+    let (log, store) = (state.csn().0, headers.iter().map(|header| header.position.csn.0).max().unwrap_or(0));
+    match store > log && Entries::in_state(state).restores().next().is_none() {
+        true => Err(OpenError::LogBehind { directory: log_path.into(), log, store }),
+        false => Ok(()),
+    }
 }
 
 fn check_halves(

@@ -26,6 +26,19 @@ pub enum OpenError {
         /// What shows that it existed.
         evidence: &'static str,
     },
+    /// The store of a logged database has a commit that the log beside it lacks. Nothing was changed.
+    #[error(
+        "the log {} ends at commit {log}, although the store beside it has commit {store}: put its last segments back, or restore the database from a copy",
+        directory.display()
+    )]
+    LogBehind {
+        /// The log's directory.
+        directory: PathBuf,
+        /// The number of the log's last commit.
+        log: u64,
+        /// The number of the store's.
+        store: u64,
+    },
     /// The store is open elsewhere.
     #[error("another process has locked the store {}: stop it, or name another directory", directory.display())]
     Locked {

@@ -14,13 +14,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::error::{OpenError, damaged, failed_to, missing};
+use super::fence::{self, VERSION_FILE};
 use super::files::{self, Lock, if_found, numbered};
 use super::journal::{JOURNAL_SUFFIX, Journal, holds_record, journal_path};
 use super::keyspace::{CURRENT_FILE, verify_keyspace};
 use super::mark::Mark;
 
 const KEYSPACES: &str = "keyspaces";
-const VERSION_FILE: &str = "version";
 const LOCK_FILE: &str = "lock";
 /// The keyspace in which fjall keeps the names and options of the others.
 const META_KEYSPACE: u64 = 0;
@@ -201,7 +201,7 @@ fn discard(directory: &Path) -> io::Result<()> {
 
 fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>) -> Result<Content, OpenError> {
     let file = directory.join(VERSION_FILE);
-    if !files::read(&file)?.ok_or_else(|| missing(&file, "the store has data"))?.starts_with(b"FJL\x03") {
+    if !fence::is_known(&files::read(&file)?.ok_or_else(|| missing(&file, "the store has data"))?) {
         return Err(damaged(&file, 0, "it does not name format 3 of fjall"));
     }
     let (keyspaces, flushed_to) = verify_keyspaces(&directory.join(KEYSPACES), &journals)?;

@@ -10,9 +10,10 @@ use std::collections::HashMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Instant;
 
-use futures_util::future::{join, join3};
+use futures_util::future::{join, join3, maybe_done};
 use socket2::Socket;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
@@ -135,7 +136,7 @@ impl Session {
     pub fn query(
         &mut self,
         request: Request,
-        statement: &'static str,
+        statement: &str,
         with: &Parameters<'_>,
         required: Option<&(Vec<u8>, i64)>,
     ) -> Result<Vec<Row>, Failure> {
@@ -147,12 +148,48 @@ impl Session {
         {
             return Ok(rows);
         }
+        self.transact(request, required, async |client| run(client, prepared.as_ref(), statement, with).await)
+    }
+
+    /// Runs statements in one transaction and one round trip, and returns the result of each.
+    pub fn query_all(
+        &mut self,
+        request: Request,
+        statements: &[(&str, &Parameters<'_>)],
+    ) -> Result<Vec<Vec<Row>>, Failure> {
+        if let [(statement, with)] = statements {
+            return Ok(vec![self.query(request, statement, with, None)?]);
+        }
+        let prepared = statements.iter().map(|(text, _)| self.prepare(text)).collect::<Result<Vec<_>, _>>()?;
+        self.transact(request, &[], async |client| {
+            let all = statements.iter().zip(&prepared);
+            let mut all: Vec<_> = all
+                .map(|((text, with), prepared)| Box::pin(maybe_done(run(client, prepared.as_ref(), text, with))))
+                .collect();
+            // `join_all` promises no order for the first polls, which send the requests.
+            poll_fn(|context| {
+                let pending = all.iter_mut().map(|one| one.as_mut().poll(context)).filter(Poll::is_pending).count();
+                if pending == 0 { Poll::Ready(()) } else { Poll::Pending }
+            })
+            .await;
+            all.iter_mut().filter_map(|one| one.as_mut().take_output()).collect()
+        })
+    }
+
+    /// Runs `work` in a transaction with the checks of the server. It must send all its statements when it is first polled.
+    fn transact<T>(
+        &mut self,
+        request: Request,
+        required: &Parameters<'_>,
+        work: impl AsyncFnOnce(&Client) -> Result<T, Error>,
+    ) -> Result<T, Failure> {
+        let writes = request != Request::Read;
         // A write is checked before it changes anything. A read is checked afterwards, as the rows may vanish in between.
         let (before, after) = if writes { (required, &[][..]) } else { (&[][..], required) };
         let state = state(writes && self.durability == Durability::Sync, !before.is_empty());
         let (prepared_state, begin, client) = (self.prepare(&state)?, self.begin(writes), &self.client);
         let state = join(client.batch_execute(&begin), run(client, prepared_state.as_ref(), &state, before));
-        let rows = run(client, prepared.as_ref(), statement, with);
+        let rows = work(client);
         let has_required = async {
             let check = format!("SELECT {}", has_version(1));
             Ok::<_, Failure>(after.is_empty() || first(&client.query_typed(&check, after).await?)?.try_get(0)?)
@@ -291,7 +328,7 @@ async fn run(
     }
 }
 
-fn first(rows: &[Row]) -> Result<&Row, Failure> {
+pub(super) fn first(rows: &[Row]) -> Result<&Row, Failure> {
     rows.first().ok_or_else(|| Failure::unavailable("the server returned no row for a SELECT"))
 }
 

@@ -80,7 +80,7 @@ pub(super) fn page(
     Ok(Page { rows: rows.collect::<Result<_, StoreError>>()?, next })
 }
 
-fn decode(reply: Vec<Value>) -> Result<Page, StoreError> {
+pub(super) fn decode(reply: Vec<Value>) -> Result<Page, StoreError> {
     let corrupt = || StoreError::Corrupt { what: "page", bytes: Vec::new() };
     let bytes = |value| if let Value::BulkString(bytes) = value { Ok(bytes) } else { Err(corrupt()) };
     let mut reply = reply.into_iter();

@@ -2,7 +2,7 @@
 //!
 //! `REPLICAOF` and `CONFIG SET` leave connections open. So every request asks for the server's role in the same round trip, and
 //! every write under [`Durability::Sync`] for its settings. The role comes first: a server that is the primary after the reader took
-//! its snapshot has every version of that snapshot.
+//! its snapshot has every version of that snapshot. A logged store relies on the settings only when it confirms its positions.
 
 use redis::{Cmd, ConnectionAddr, ConnectionInfo, FromRedisValue, Pipeline, RedisError, Value, cmd};
 use socket2::SockAddr;
@@ -10,6 +10,7 @@ use socket2::SockAddr;
 use super::transport::Transport;
 use super::{ROWS, key_of};
 use crate::store::connections::{Connection, Failure, Fault, Request};
+use crate::store::partitions::StoreIsLogged;
 use crate::store::{Durability, socket};
 
 /// The settings that [`Durability::Sync`] relies on.
@@ -19,6 +20,8 @@ const SYNC_SETTINGS: [(&str, &str); 4] = [
     ("no-appendfsync-on-rewrite", "no"),
     ("maxmemory-policy", "noeviction"),
 ];
+/// The value of `appendfsync` that is enough where `WAITAOF` tells when a write is synced.
+const EVERY_SECOND: &str = "everysec";
 /// Error codes that only a cluster sends.
 const CLUSTER: [&str; 5] = ["CROSSSLOT", "MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN"];
 /// Other error codes with which a server rejects a command, or a script before its first write.
@@ -31,6 +34,12 @@ pub(super) struct Session {
     role: Option<Cmd>,
     /// The queries for `SYNC_SETTINGS`; empty under [`Durability::Process`].
     settings: Vec<Cmd>,
+    /// Whether the settings are safe only for a logged database.
+    is_logged_only: bool,
+    /// `None` until it matters.
+    has_waitaof: Option<bool>,
+    /// The SHA-1 of the script of a logged store, once the server has computed it.
+    digest: Option<String>,
 }
 
 impl Session {
@@ -72,8 +81,21 @@ impl Session {
             Durability::Sync => settings_queries(&mut transport)?,
             Durability::Process => Vec::new(),
         };
-        let mut session = Session { transport, role, settings };
-        session.ping()?;
+        let mut session = Session { transport, role, settings, is_logged_only: false, has_waitaof: None, digest: None };
+        if let Err(failure) = session.ping() {
+            // An empty server may be about to become logged.
+            let mut may_be_logged = || {
+                let has_no_rows = |found: Value| is_fenced(&found) || found == Value::Array(Vec::new());
+                Ok::<_, Failure>(
+                    session.is_sync() && session.has_waitaof()? && has_no_rows(session.transport.call(&probe())?),
+                )
+            };
+            if failure.fault != Fault::Unavailable || !may_be_logged().unwrap_or(false) {
+                return Err(failure);
+            }
+            session.is_logged_only = true;
+            session.ping()?;
+        }
         Ok(session)
     }
 
@@ -89,34 +111,109 @@ impl Session {
         Ok(())
     }
 
-    /// Runs commands and checks in one round trip. A put is `MULTI` to `EXEC`; a removal is one script. `required` must
-    /// find something. It comes last, so that it also covers a wipe in between.
+    /// Runs the commands of a direct store and its checks in one round trip. A put is `MULTI` to `EXEC`; a removal is one script.
+    /// `required` must find something; without it the store must not be logged. That comes last, so that it also covers a wipe or
+    /// a creation in between.
     pub fn run<T: FromRedisValue>(
         &mut self,
         request: Request,
         commands: &Pipeline,
         required: Option<&Cmd>,
     ) -> Result<Vec<T>, Failure> {
+        if self.is_logged_only && request != Request::Read {
+            return Err(unsafe_setting("appendfsync", Some(EVERY_SECOND), "always"));
+        }
         let settings = if request == Request::Read { &[] } else { &self.settings[..] };
-        let mut checks =
-            self.transport.exchange(self.role.iter().chain(settings).chain(commands.cmd_iter()).chain(required))?;
-        let found = required.and_then(|_| checks.pop());
+        let probe = required.is_none().then(probe);
+        let all = self.role.iter().chain(settings).chain(commands.cmd_iter()).chain(required).chain(&probe);
+        let mut checks = self.transport.exchange(all)?;
+        let found = checks.pop().expect("a reply for each command");
         let replies = checks.split_off(checks.len() - commands.len());
-        let did_nothing = request == Request::Read || did_nothing(&replies);
-        let fault = if did_nothing { Fault::Unavailable } else { Fault::Lost };
-        self.verify(checks).map_err(|failure| Failure { fault, ..failure })?;
-        let decode = |reply: Value| Ok(T::from_redis_value(reply.extract_error()?)?);
-        let answers = replies.into_iter().map(decode).collect::<Result<_, RedisError>>().map_err(|error| {
-            let is_full = did_nothing && error.code() == Some("OOM");
-            Failure::new(if is_full { Fault::Refused } else { fault }, error)
-        })?;
-        match found.map(Value::extract_error).transpose().map_err(|error| Failure::new(fault, error))? {
-            Some(Value::Array(members)) if members.is_empty() => Err(Failure::lacks_required_version(request)),
+        let fault = fault_of(request, &replies);
+        self.verify(checks, false).map_err(|failure| Failure { fault, ..failure })?;
+        if probe.is_some() && is_fenced(&found) {
+            return Err(Failure { source: StoreIsLogged.into(), ..Failure::lacks_required_version(request) });
+        }
+        let answers = Session::answers(request, replies)?;
+        match found.extract_error().map_err(|error| Failure::new(fault, error))? {
+            Value::Array(members) if probe.is_none() && members.is_empty() => {
+                Err(Failure::lacks_required_version(request))
+            }
             _ => Ok(answers),
         }
     }
 
-    fn verify(&self, mut replies: Vec<Value>) -> Result<(), Failure> {
+    /// Runs the commands of a logged store in one round trip, after a check of the role, and perhaps of the settings. Returns
+    /// their replies, errors included.
+    pub fn exchange(
+        &mut self,
+        request: Request,
+        checks_settings: bool,
+        commands: &[Cmd],
+    ) -> Result<Vec<Value>, Failure> {
+        let settings = if checks_settings { &self.settings[..] } else { &[] };
+        let mut checks = self.transport.exchange(self.role.iter().chain(settings).chain(commands))?;
+        let replies = checks.split_off(checks.len() - commands.len());
+        let fault = fault_of(request, &replies);
+        self.verify(checks, self.has_waitaof == Some(true)).map_err(|failure| Failure { fault, ..failure })?;
+        Ok(replies)
+    }
+
+    /// Decodes replies, or fails with the first error among them.
+    pub fn answers<T: FromRedisValue>(request: Request, replies: Vec<Value>) -> Result<Vec<T>, Failure> {
+        let fault = fault_of(request, &replies);
+        let decode = |reply: Value| Ok(T::from_redis_value(reply.extract_error()?)?);
+        replies.into_iter().map(decode).collect::<Result<_, RedisError>>().map_err(|error| {
+            let is_full = fault == Fault::Unavailable && error.code() == Some("OOM");
+            Failure::new(if is_full { Fault::Refused } else { fault }, error)
+        })
+    }
+
+    /// Runs a script for each call, by its digest. If the server lacks it, all calls run again with its text. It must be the same
+    /// script each time, and return a list.
+    pub fn run_script<C>(
+        &mut self,
+        request: Request,
+        script: &str,
+        calls: &[C],
+        arguments: impl Fn(&mut Cmd, &C),
+    ) -> Result<Vec<Vec<Value>>, Failure> {
+        let digest = match self.digest.clone() {
+            Some(digest) => digest,
+            None => {
+                let reply = self.transport.call(cmd("EVAL").arg("return redis.sha1hex(ARGV[1])").arg(0).arg(script))?;
+                self.digest.insert(Session::answers(Request::Read, vec![reply])?.remove(0)).clone()
+            }
+        };
+        let mut run = |name: &str, script: &str| {
+            let command = |call| {
+                let mut command = cmd(name);
+                arguments(command.arg(script), call);
+                command
+            };
+            self.exchange(request, false, &calls.iter().map(command).collect::<Vec<_>>())
+        };
+        let mut replies = run("EVALSHA", &digest)?;
+        if replies.iter().any(|reply| code(reply) == Some("NOSCRIPT")) {
+            replies = run("EVAL", script)?;
+        }
+        Session::answers(request, replies)
+    }
+
+    /// Whether the durability is [`Durability::Sync`].
+    pub fn is_sync(&self) -> bool {
+        !self.settings.is_empty()
+    }
+
+    /// Whether the server has the command, and the user may run it.
+    pub fn has_waitaof(&mut self) -> Result<bool, Failure> {
+        if self.has_waitaof.is_none() {
+            self.has_waitaof = Some(if_enabled(self.transport.call(cmd("WAITAOF").arg(0).arg(0).arg(1))?)?.is_some());
+        }
+        Ok(self.has_waitaof == Some(true))
+    }
+
+    fn verify(&self, mut replies: Vec<Value>, allows_every_second: bool) -> Result<(), Failure> {
         if self.role.is_some() {
             let reply = replies.remove(0);
             let kind = match role_in(&reply) {
@@ -134,14 +231,10 @@ impl Session {
         }
         let replies = replies.into_iter().map(if_enabled).collect::<Result<Vec<_>, _>>()?;
         for (setting, wanted) in SYNC_SETTINGS {
-            let why = match replies.iter().flatten().find_map(|reply| field(reply, setting)) {
-                Some(value) if value == wanted => continue,
-                Some(value) => {
-                    format!("the server's {setting} is {value}, so it may lose acknowledged writes: set it to {wanted}")
-                }
-                None => format!("the server's {setting} cannot be read: allow CONFIG GET"),
-            };
-            return Err(Failure::unavailable(format!("{why}, or choose a lower durability")));
+            let found = replies.iter().flatten().find_map(|reply| field(reply, setting));
+            if found != Some(wanted) && !(allows_every_second && found == Some(EVERY_SECOND)) {
+                return Err(unsafe_setting(setting, found, wanted));
+            }
         }
         Ok(())
     }
@@ -160,8 +253,33 @@ impl Connection for Session {
         if code(&pong) != Some("MISCONF") {
             pong.extract_error()?;
         }
-        self.verify(replies)
+        self.verify(replies, self.is_logged_only)
     }
+}
+
+/// The command for the first row of a direct store.
+pub(super) fn probe() -> Cmd {
+    cmd("ZRANGEBYLEX").arg(ROWS).arg("-").arg("+").arg("LIMIT").arg(0).arg(1).clone()
+}
+
+/// Whether this reply to [`probe`] is that of a logged store.
+pub(super) fn is_fenced(reply: &Value) -> bool {
+    code(reply) == Some("WRONGTYPE")
+}
+
+fn unsafe_setting(setting: &str, found: Option<&str>, wanted: &str) -> Failure {
+    let why = match found {
+        Some(value) => {
+            format!("the server's {setting} is {value}, so it may lose acknowledged writes: set it to {wanted}")
+        }
+        None => format!("the server's {setting} cannot be read: allow CONFIG GET"),
+    };
+    Failure::unavailable(format!("{why}, or choose a lower durability"))
+}
+
+/// The fault of a request with these replies, if it fails.
+fn fault_of(request: Request, replies: &[Value]) -> Fault {
+    if request == Request::Read || did_nothing(replies) { Fault::Unavailable } else { Fault::Lost }
 }
 
 /// From Redis 7 on, one query names all settings.

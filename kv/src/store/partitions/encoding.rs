@@ -1,0 +1,48 @@
+//! The stored bytes of a header, and the terms of a step as a server gets them.
+//!
+//! ```text
+//! header   = timeline u64 · position · bound u64 · has undone u8
+//! terms    = timeline u64 · from · to · bound u64
+//! position = commit number u64 · writes u32
+//! ```
+//! Numbers are big-endian, so a server compares bytes and needs no 64-bit arithmetic.
+
+use seriatim_core::feed::Timeline;
+use seriatim_core::{CommitNumber, WritePointer};
+
+use super::{Header, Position};
+use crate::store::StoreError;
+
+impl Position {
+    fn encode(self) -> Vec<u8> {
+        [&self.csn.0.to_be_bytes()[..], &self.writes.to_be_bytes()].concat()
+    }
+}
+
+impl Header {
+    pub(in crate::store) fn encode(self) -> Vec<u8> {
+        let (timeline, bound) = (self.timeline.0.to_be_bytes(), self.bound.0.to_be_bytes());
+        [&timeline[..], &self.position.encode(), &bound, &[self.has_undone.into()]].concat()
+    }
+
+    pub(in crate::store) fn decode(bytes: &[u8]) -> Result<Header, StoreError> {
+        if bytes.len() != 29 || bytes[28] > 1 {
+            return Err(StoreError::Corrupt { what: "header of a partition", bytes: bytes.to_vec() });
+        }
+        let number = |from: usize, to: usize| bytes[from..to].iter().fold(0, |high, byte| high << 8 | u64::from(*byte));
+        Ok(Header {
+            timeline: Timeline(number(0, 8)),
+            position: Position { csn: CommitNumber(number(8, 16)), writes: number(16, 20) as u32 },
+            bound: WritePointer(number(20, 28)),
+            has_undone: bytes[28] == 1,
+        })
+    }
+}
+
+#[cfg(any(feature = "redis", feature = "postgres"))]
+impl super::Step<'_> {
+    pub(in crate::store) fn terms(&self) -> Vec<u8> {
+        let (timeline, bound) = (self.timeline.0.to_be_bytes(), self.bound.0.to_be_bytes());
+        [&timeline[..], &self.from.encode(), &self.to.encode(), &bound].concat()
+    }
+}

@@ -1,0 +1,78 @@
+//! A partition in memory.
+
+use std::convert::Infallible;
+use std::ops::RangeInclusive;
+
+use seriatim_core::WritePointer;
+
+use super::{Answer, Header, Put, Query, Step, StepRows, row_page};
+use crate::store::tree::Tree;
+use crate::store::{Budget, Page};
+
+/// A partition of a [`MemoryStore`](crate::MemoryStore). A test can keep a clone as a replica, or as the state after a crash.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemoryPartition {
+    /// Its header.
+    pub header: Header,
+    rows: Tree,
+}
+
+impl MemoryPartition {
+    /// A partition without rows.
+    pub fn new(header: Header) -> MemoryPartition {
+        MemoryPartition { header, rows: Tree::default() }
+    }
+
+    /// Answers a read.
+    pub fn read(&self, query: &Query) -> Answer {
+        let page = match query {
+            Query::Header => Page::default(),
+            Query::Row { row, at_most, limit } => {
+                row_page(row, self.rows.versions(row, *at_most, (*limit).max(1), Budget::page()))
+            }
+            Query::Range { start, end, at_most, limits } => self.rows.scan(start, end, *at_most, *limits),
+        };
+        Answer { header: Some(self.header), page }
+    }
+
+    /// Applies a step, whichever partition it names, and returns the header afterwards.
+    pub fn apply(&mut self, step: &Step<'_>) -> Header {
+        let Ok(header) = step.run(self.header, &mut self.rows);
+        self.header = header;
+        header
+    }
+
+    /// Replaces the header if it is `old`, and returns the header afterwards.
+    pub fn replace_header(&mut self, old: Header, new: Header) -> Header {
+        if self.header == old {
+            self.header = new;
+        }
+        self.header
+    }
+
+    /// All versions, in the order of their rows and newest first.
+    pub fn versions(&self) -> impl Iterator<Item = Put<'_>> {
+        self.rows.iter().map(|(row, version, value)| Put { row, version, value })
+    }
+
+    pub(in crate::store) fn version_count(&self) -> usize {
+        self.rows.version_count()
+    }
+}
+
+impl StepRows for Tree {
+    type Error = Infallible;
+
+    fn put(&mut self, put: &Put<'_>) {
+        Tree::put(self, put.row, put.version, put.value.map(<[u8]>::to_vec));
+    }
+
+    fn is_tombstone(&self, row: &[u8], version: WritePointer) -> Result<Option<bool>, Infallible> {
+        Ok(self.get(row, version).map(Option::is_none))
+    }
+
+    fn remove(&mut self, row: &[u8], versions: RangeInclusive<WritePointer>) -> Result<(), Infallible> {
+        Tree::remove(self, row, versions);
+        Ok(())
+    }
+}

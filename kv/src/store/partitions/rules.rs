@@ -1,0 +1,55 @@
+//! The rules of a step, for the stores in this process. Redis and PostgreSQL have them as a script and as statements.
+
+use std::ops::RangeInclusive;
+
+use seriatim_core::WritePointer;
+
+use super::{Header, Put, Reach, Removal, Step};
+use crate::store::StoreError;
+
+/// The rows of a partition during a step. Each call sees the effect of those before.
+pub(in crate::store) trait StepRows {
+    type Error;
+
+    fn put(&mut self, put: &Put<'_>);
+
+    /// `None` if the row lacks this version.
+    fn is_tombstone(&self, row: &[u8], version: WritePointer) -> Result<Option<bool>, Self::Error>;
+
+    fn remove(&mut self, row: &[u8], versions: RangeInclusive<WritePointer>) -> Result<(), Self::Error>;
+}
+
+impl Step<'_> {
+    /// Changes the rows of a partition with this header, and returns its next header.
+    pub(in crate::store) fn run<R: StepRows>(&self, header: Header, rows: &mut R) -> Result<Header, R::Error> {
+        if header.timeline != self.timeline || header.position < self.from {
+            return Ok(header);
+        }
+        if header.position < self.to {
+            self.puts.iter().for_each(|put| rows.put(put));
+        }
+        for &Removal { row, version, reach } in &self.removals {
+            let newest = match reach {
+                Reach::Only | Reach::UpTo => Some(version.0),
+                Reach::Hidden => rows.is_tombstone(row, version)?.and_then(|is| version.0.checked_sub((!is).into())),
+            };
+            if let Some(newest) = newest {
+                let oldest = if reach == Reach::Only { version } else { WritePointer(0) };
+                rows.remove(row, oldest..=WritePointer(newest))?;
+            }
+        }
+        Ok(Header { position: header.position.max(self.to), bound: header.bound.max(self.bound), ..header })
+    }
+}
+
+/// Refuses rows and versions that a store's layout cannot hold, before any step is applied.
+pub(in crate::store) fn check_steps(steps: &[Step<'_>], row_bytes_max: usize) -> Result<(), StoreError> {
+    let puts = steps.iter().flat_map(|step| &step.puts).map(|put| (put.row, put.version));
+    let removals = steps.iter().flat_map(|step| &step.removals).map(|removal| (removal.row, removal.version));
+    let is_wrong = |(row, version): &(&[u8], WritePointer)| {
+        !(1..=row_bytes_max).contains(&row.len()) || *version > WritePointer::MAX
+    };
+    let Some((row, version)) = puts.chain(removals).find(is_wrong) else { return Ok(()) };
+    let why = format!("it cannot hold version {version} of a row of {} bytes", row.len());
+    Err(StoreError::Refused { action: super::APPLY, source: why.into() })
+}

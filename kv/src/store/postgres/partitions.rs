@@ -1,0 +1,340 @@
+//! The partitions of a logged database, in the table that a direct one would use.
+//!
+//! ```text
+//!  logged_key                version   value
+//!  partition u16 · row       pointer   the value, or NULL for a tombstone
+//!  partition u16             0         the header
+//!  empty                     0         the manifest
+//! ```
+//! `create` renames the column `key`, so every statement of a direct store fails, in any release. It holds the table's exclusive
+//! lock, so a first put comes wholly before it or fails. With one table, headers cannot outlive their rows.
+//!
+//! A call with steps is one transaction, which does not wait for its sync: a crash or a failover keeps a prefix of such transactions.
+//! It first locks its headers in the order of their keys, and touches only rows of those partitions, so appliers cannot deadlock. A
+//! read takes no lock. It gets header and rows from one statement, and so from one snapshot. Every request can be repeated.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::time::Duration;
+
+use seriatim_core::WritePointer;
+use tokio_postgres::Row as SqlRow;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::Type;
+
+use super::session::{Parameters, Session};
+use super::{PostgresStore, SCAN, Scan, confirm, has_code, number, one_more, versions};
+use crate::store::connections::{Failure, Request};
+use crate::store::partitions::{
+    APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ, REPLACE, Reach, Read,
+    Step, StoreIsDirect, check_steps, confirm_creation, row_page, without_prefix,
+};
+use crate::store::{Budget, PAGE_BYTES_MAX, Store, StoreError};
+
+/// The maximum number of versions in the answer for one row.
+const VERSIONS_MAX: usize = 1024;
+
+const IS_LOGGED: &str =
+    "SELECT FROM pg_attribute WHERE attrelid = to_regclass('seriatim_versions') AND attname = 'logged_key'";
+const ANY_ROW: &str = "SELECT version FROM seriatim_versions LIMIT 1";
+const HEADERS: &str = "SELECT logged_key, value FROM seriatim_versions WHERE logged_key = ANY($1) AND version = 0";
+/// A plan that was cached while the table was small must not scan it later.
+const UNSYNCED: &str =
+    "SELECT set_config('synchronous_commit', 'off', true), set_config('enable_seqscan', 'off', true)";
+const LOCK: &str =
+    "SELECT FROM seriatim_versions WHERE logged_key = ANY($1) AND version = 0 ORDER BY logged_key FOR UPDATE";
+const SWAP: &str = "UPDATE seriatim_versions SET value = $3 WHERE logged_key = $1 AND version = 0 AND value = $2";
+
+/// The versions of many rows. The first of a row is always sent, and each other one if it is within its share of `$4` bytes.
+/// Subqueries hide the arrays from the planner, which would otherwise plan each call anew.
+const ROWS: &str = "SELECT asked.number, version, CASE WHEN fits THEN value END AS value, NOT fits AS is_withheld
+    FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[]), (SELECT $3::bigint[]))
+        WITH ORDINALITY AS asked (key, at_most, lines, number),
+    LATERAL (SELECT version, value, row_number() OVER (ORDER BY version DESC) = 1
+            OR octet_length(key) + coalesce(octet_length(value), 0) <= $4::integer / lines AS fits
+        FROM seriatim_versions WHERE logged_key = key AND version <= at_most ORDER BY version DESC LIMIT lines) AS newest";
+
+/// The steps that are not refused, with their terms (`partitions/encoding.rs`). The puts do not change that set.
+macro_rules! with_admitted {
+    ($rest:literal) => {
+        concat!(
+            "WITH admitted AS (
+                SELECT head, terms, value AS header, substr(value, 9, 12) < substr(terms, 21, 12) AS is_new
+                FROM unnest((SELECT $1::bytea[]), (SELECT $2::bytea[])) AS step (head, terms)
+                JOIN seriatim_versions ON logged_key = head AND version = 0
+                WHERE substr(value, 1, 8) = substr(terms, 1, 8) AND substr(value, 9, 12) >= substr(terms, 9, 12)
+            ), ",
+            $rest
+        )
+    };
+}
+
+const PUT: &str = with_admitted!(
+    "written AS (
+        INSERT INTO seriatim_versions (logged_key, version, value)
+        SELECT * FROM unnest((SELECT $3::bytea[]), (SELECT $4::bigint[]), (SELECT $5::bytea[])) AS put (key, version, value)
+        WHERE substr(key, 1, 2) = ANY(ARRAY(SELECT head FROM admitted WHERE is_new))
+        ON CONFLICT (logged_key, version) DO UPDATE SET value = excluded.value
+    )
+    UPDATE seriatim_versions SET value = substr(header, 1, 8) || greatest(substr(header, 9, 12), substr(terms, 21, 12))
+        || greatest(substr(header, 21, 8), substr(terms, 33, 8)) || substr(header, 29)
+    FROM admitted WHERE logged_key = head AND version = 0 AND (is_new OR substr(header, 21, 8) < substr(terms, 33, 8))"
+);
+
+/// Each removal takes the versions from `oldest` to `newest`. With `is_hidden`, the version `newest` decides.
+const REMOVE: &str = with_admitted!(
+    "gone AS (
+        SELECT key, oldest, max(CASE WHEN NOT is_hidden THEN newest ELSE (
+            SELECT version - (value IS NOT NULL)::integer FROM seriatim_versions WHERE logged_key = key AND version = newest
+        ) END) AS newest
+        FROM unnest((SELECT $3::bytea[]), (SELECT $4::bigint[]), (SELECT $5::bigint[]), (SELECT $6::boolean[]))
+            AS removal (key, oldest, newest, is_hidden)
+        WHERE substr(key, 1, 2) = ANY(ARRAY(SELECT head FROM admitted)) GROUP BY key, oldest
+    )
+    DELETE FROM seriatim_versions USING gone WHERE logged_key = key AND version BETWEEN oldest AND newest"
+);
+
+/// The scan of a direct store, after a line with the header of the partition in which it starts.
+pub(super) fn scan_statement() -> String {
+    format!(
+        "SELECT logged_key, version, value, false AS is_withheld FROM seriatim_versions
+        WHERE logged_key = substr($1::bytea, 1, 2) AND version = 0 UNION ALL ({})",
+        SCAN.replace("key", "logged_key")
+    )
+}
+
+fn key(partition: Partition, row: &[u8]) -> Vec<u8> {
+    [&partition.to_be_bytes()[..], row].concat()
+}
+
+fn heads(partitions: impl IntoIterator<Item = Partition>) -> Vec<Vec<u8>> {
+    partitions.into_iter().map(|partition| key(partition, &[])).collect()
+}
+
+fn header_in(line: &SqlRow, at: usize) -> Result<Header, StoreError> {
+    Header::decode(line.try_get(at).unwrap_or_default())
+}
+
+/// The header of each key, from the result of [`HEADERS`].
+fn headers(heads: &[Vec<u8>], lines: &[SqlRow]) -> Result<Vec<Option<Header>>, StoreError> {
+    let lines: HashMap<&[u8], _> = lines.iter().map(|line| (line.get(0), line)).collect();
+    heads.iter().map(|head| lines.get(&head[..]).map(|line| header_in(line, 1)).transpose()).collect()
+}
+
+/// Steps of different partitions, as the arrays of [`PUT`] and [`REMOVE`].
+#[derive(Default)]
+struct Round<'a> {
+    heads: Vec<Vec<u8>>,
+    terms: Vec<Vec<u8>>,
+    puts: (Vec<Vec<u8>>, Vec<i64>, Vec<Option<&'a [u8]>>),
+    removals: (Vec<Vec<u8>>, Vec<i64>, Vec<i64>, Vec<bool>),
+}
+
+impl<'a> Round<'a> {
+    fn all(steps: &[Step<'a>]) -> Vec<Round<'a>> {
+        let (mut rounds, mut partitions) = (Vec::<Round<'a>>::new(), HashSet::new());
+        for step in steps {
+            if !partitions.insert(step.partition) || rounds.is_empty() {
+                partitions.retain(|partition| *partition == step.partition);
+                rounds.push(Round::default());
+            }
+            rounds.last_mut().expect("pushed for the first step").add(step);
+        }
+        rounds
+    }
+
+    fn add(&mut self, step: &Step<'a>) {
+        self.heads.push(key(step.partition, &[]));
+        self.terms.push(step.terms());
+        // A statement can change a version only once.
+        let mut puts = BTreeMap::new();
+        puts.extend(step.puts.iter().map(|put| ((put.row, put.version), put.value)));
+        self.puts.extend(puts.into_iter().map(|((row, at), value)| (key(step.partition, row), number(at), value)));
+        // A statement does not see its own removals. That matters only where one takes the version that a later one looks for.
+        let mut taken = HashSet::new();
+        for removal in &step.removals {
+            let (version, reach) = (number(removal.version), removal.reach);
+            if reach == Reach::Only {
+                taken.insert((removal.row, version));
+            }
+            if reach != Reach::Hidden || !taken.contains(&(removal.row, version)) {
+                let oldest = if reach == Reach::Only { version } else { 0 };
+                self.removals.extend([(key(step.partition, removal.row), oldest, version, reach == Reach::Hidden)]);
+            }
+        }
+    }
+}
+
+impl PostgresStore {
+    /// `None` if the table is missing or not logged: it has no partitions then.
+    fn ask_logged<T>(
+        &self,
+        action: &'static str,
+        request: Request,
+        ask: impl Fn(&mut Session) -> Result<T, Failure>,
+    ) -> Result<Option<T>, StoreError> {
+        match self.connections.ask(action, request, ask) {
+            Err(error)
+                if [SqlState::UNDEFINED_COLUMN, SqlState::UNDEFINED_TABLE]
+                    .iter()
+                    .any(|code| has_code(&error, code)) =>
+            {
+                Ok(None)
+            }
+            answer => answer.map(Some),
+        }
+    }
+}
+
+impl Partitions for PostgresStore {
+    fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        self.connections.ask(READ, Request::Read, |session| {
+            if session.query(Request::Read, IS_LOGGED, &[], None)?.is_empty() {
+                return Ok(None);
+            }
+            let lines = session.query(Request::Read, HEADERS, &[(&vec![&b""[..]], Type::BYTEA_ARRAY)], None)?;
+            Ok(lines.first().map(|line| line.try_get(1)).transpose()?)
+        })
+    }
+
+    fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
+        // The lock would stall a database that is in use.
+        let any_row = |session: &mut Session| session.query(Request::Read, ANY_ROW, &[], None);
+        if self.connections.ask(CREATE, Request::Read, any_row)?.is_empty() {
+            // A block takes no parameters, but only a block can plan a statement after it has renamed the column.
+            let text = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+            let line = |key: &[u8], value: &[u8]| {
+                format!("(decode('{}', 'hex'), 0, decode('{}', 'hex'))", text(key), text(value))
+            };
+            let lines = heads(partitions.iter().copied()).into_iter().map(|head| line(&head, &header.encode()));
+            let make = format!(
+                "DO $$ BEGIN
+                    LOCK TABLE seriatim_versions;
+                    IF EXISTS (SELECT FROM seriatim_versions) THEN RETURN; END IF;
+                    IF NOT EXISTS ({IS_LOGGED}) THEN ALTER TABLE seriatim_versions RENAME key TO logged_key; END IF;
+                    INSERT INTO seriatim_versions (logged_key, version, value) VALUES {} ON CONFLICT DO NOTHING;
+                END $$",
+                lines.chain([line(&[], manifest)]).collect::<Vec<_>>().join(", ")
+            );
+            self.connections.ask(CREATE, Request::Remove, |session| {
+                confirm::check(session)?;
+                session.query(Request::Remove, &make, &[], None)
+            })?;
+        }
+        let stored = self.manifest()?.ok_or_else(StoreIsDirect::refusal)?;
+        confirm_creation(self, partitions).map(|()| stored)
+    }
+
+    fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+        // The first statement has the rows, and the headers as rows. Each range has a statement of its own.
+        let (mut rows, mut header_at, mut ranges) = (<(Vec<_>, Vec<_>, Vec<_>)>::default(), HashMap::new(), Vec::new());
+        let mut ask_for = |partition, row: &[u8], at_most, limit: usize| {
+            rows.extend([(key(partition, row), number(at_most), one_more(limit.clamp(1, VERSIONS_MAX)))]);
+            rows.0.len() as i64
+        };
+        let mut row_at = vec![0; reads.len()];
+        for (Read { partition, query }, at) in reads.iter().zip(&mut row_at) {
+            if let Query::Range { start, end, at_most, limits } = query {
+                // The empty row is the header.
+                let start = key(*partition, if start.is_empty() { &[0] } else { start });
+                ranges.push((start, key(*partition, end), *at_most, *limits));
+                continue;
+            }
+            header_at.entry(*partition).or_insert_with(|| ask_for(*partition, &[], WritePointer(0), 1));
+            if let Query::Row { row, at_most, limit } = query
+                && !row.is_empty()
+            {
+                *at = ask_for(*partition, row, *at_most, *limit);
+            }
+        }
+        let scans: Vec<_> =
+            ranges.iter().map(|(start, end, at_most, limits)| Scan::new(start, end, *at_most, *limits)).collect();
+        let of_scans: Vec<_> = scans.iter().map(Scan::parameters).collect();
+        let of_rows: &Parameters<'_> = &[
+            (&rows.0, Type::BYTEA_ARRAY),
+            (&rows.1, Type::INT8_ARRAY),
+            (&rows.2, Type::INT8_ARRAY),
+            (&(PAGE_BYTES_MAX as i32), Type::INT4),
+        ];
+        let mut statements: Vec<_> = of_scans.iter().map(|with| (&*self.logged_scan, &with[..])).collect();
+        statements.extend((!header_at.is_empty()).then_some((ROWS, of_rows)));
+        let Some(results) =
+            self.ask_logged(READ, Request::Read, |session| session.query_all(Request::Read, &statements))?
+        else {
+            return Ok(vec![Answer::default(); reads.len()]);
+        };
+        let lines = results.get(scans.len()).map_or(&[][..], |lines| lines);
+        let lines = lines.chunk_by(|one, other| one.get::<_, i64>(0) == other.get::<_, i64>(0));
+        let found: HashMap<i64, _> = lines.map(|lines| (lines[0].get(0), lines)).collect();
+        let mut scanned = scans.iter().zip(&results);
+        let answer = |(read, at): (&Read, i64)| {
+            if matches!(read.query, Query::Range { .. }) {
+                let (scan, lines) = scanned.next().expect("each range has a result");
+                let header = lines.split_first().filter(|(first, _)| first.get::<_, &[u8]>(0).len() == 2);
+                let Some((header, lines)) = header else { return Ok(Answer::default()) };
+                return Ok(Answer { header: Some(header_in(header, 2)?), page: without_prefix(scan.page(lines)?, 2) });
+            }
+            let Some(header) = found.get(&header_at[&read.partition]) else { return Ok(Answer::default()) };
+            let mut answer = Answer { header: Some(header_in(&header[0], 2)?), ..Answer::default() };
+            if let (Query::Row { row, limit, .. }, Some(lines)) = (&read.query, found.get(&at)) {
+                let (mut versions, mut budget) = (versions(lines, 1, (*limit).clamp(1, VERSIONS_MAX))?, Budget::page());
+                versions.newest.retain(|version| budget.take(row, version.value.as_ref().map_or(0, Vec::len)));
+                versions.more = lines.len() > versions.newest.len();
+                answer.page = row_page(row, versions);
+            }
+            Ok(answer)
+        };
+        reads.iter().zip(row_at).map(answer).collect()
+    }
+
+    fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+        check_steps(steps, Self::ROW_BYTES_MAX)?;
+        let (all, rounds) = (heads(steps.iter().map(|step| step.partition)), Round::all(steps));
+        let mut statements: Vec<(&str, Vec<_>)> =
+            vec![(UNSYNCED, vec![]), (LOCK, vec![(&all as _, Type::BYTEA_ARRAY)])];
+        let mut headers_at = Vec::new();
+        for Round { heads, terms, puts, removals } in &rounds {
+            let steps: &Parameters<'_> = &[(heads, Type::BYTEA_ARRAY), (terms, Type::BYTEA_ARRAY)];
+            let puts: &Parameters<'_> =
+                &[(&puts.0, Type::BYTEA_ARRAY), (&puts.1, Type::INT8_ARRAY), (&puts.2, Type::BYTEA_ARRAY)];
+            statements.push((PUT, [steps, puts].concat()));
+            if !removals.0.is_empty() {
+                let removals: &Parameters<'_> = &[
+                    (&removals.0, Type::BYTEA_ARRAY),
+                    (&removals.1, Type::INT8_ARRAY),
+                    (&removals.2, Type::INT8_ARRAY),
+                    (&removals.3, Type::BOOL_ARRAY),
+                ];
+                statements.push((REMOVE, [steps, removals].concat()));
+            }
+            headers_at.push(statements.len());
+            statements.push((HEADERS, steps[..1].to_vec()));
+        }
+        let statements: Vec<_> = statements.iter().map(|(text, with)| (*text, &with[..])).collect();
+        let results =
+            self.ask_logged(APPLY, Request::Remove, |session| session.query_all(Request::Remove, &statements))?;
+        let Some(results) = results else { return Ok(vec![None; steps.len()]) };
+        let after = rounds.iter().zip(headers_at).map(|(round, at)| headers(&round.heads, &results[at]));
+        Ok(after.collect::<Result<Vec<_>, _>>()?.concat())
+    }
+
+    fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
+        let (heads, old, new) = (heads([partition]), old.encode(), new.encode());
+        let statements: [(&str, &Parameters<'_>); 3] = [
+            (UNSYNCED, &[]),
+            (SWAP, &[(&heads[0], Type::BYTEA), (&old, Type::BYTEA), (&new, Type::BYTEA)]),
+            (HEADERS, &[(&heads, Type::BYTEA_ARRAY)]),
+        ];
+        let results =
+            self.ask_logged(REPLACE, Request::Remove, |session| session.query_all(Request::Remove, &statements))?;
+        results.map_or(Ok(None), |results| Ok(headers(&heads, &results[2])?[0]))
+    }
+
+    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Duration) -> Result<Confirmation, StoreError> {
+        let heads = heads(partitions.iter().copied());
+        let read: (&str, &Parameters<'_>) = (HEADERS, &[(&heads, Type::BYTEA_ARRAY)]);
+        let confirmed =
+            self.ask_logged(CONFIRM, Request::Remove, |session| confirm::run(session, read, replicas, wait))?;
+        let (lines, replicas, confirmed) = confirmed.unwrap_or_default();
+        Ok(Confirmation { headers: headers(&heads, &lines)?, replicas, confirmed })
+    }
+}

@@ -1,0 +1,147 @@
+-- One request to one partition. partitions.rs describes the keys. Returns nothing if one of them is missing, and otherwise the header
+-- and the pages of a read.
+local newest, older, index = KEYS[1], KEYS[2], KEYS[3]
+local call, byte, sub, decode = redis.call, string.byte, string.sub, struct.unpack
+local ONLY, HIDDEN, UP_TO = 0, 1, 2
+-- After a row and a place, AFTER sorts behind that version. After a row, END sorts behind all its versions.
+local AFTER, END = '\255', '\255\255\255\255\255\255\255\255\255'
+
+local header = call('HGET', newest, '')
+if not (header and call('ZRANGEBYLEX', older, '-', '[')[1] and call('ZRANGEBYLEX', index, '-', '[')[1]) then
+  return {}
+end
+
+-- Compares big-endian numbers in words of 32 bits: Lua's numbers are floats, and it compares strings by the server's locale.
+local function compare(a, a_at, b, b_at, len)
+  for offset = 0, len - 4, 4 do
+    local difference = decode('>I4', a, a_at + offset) - decode('>I4', b, b_at + offset)
+    if difference ~= 0 then return difference end
+  end
+  return 0
+end
+
+local function remove_older(row_and_place)
+  call('ZREMRANGEBYLEX', older, '[' .. row_and_place, '(' .. row_and_place .. AFTER)
+end
+
+local function put(row, version)
+  local top = call('HGET', newest, row)
+  local age = top and compare(version, 1, top, 1, 8)
+  if not top then
+    call('ZADD', index, '0', row)
+  elseif age < 0 then
+    call('ZADD', older, '0', row .. top)
+  elseif age > 0 then
+    remove_older(row .. sub(version, 1, 8))
+    return call('ZADD', older, '0', row .. version)
+  end
+  call('HSET', newest, row, version)
+end
+
+local function remove(row, place, reach)
+  local top = call('HGET', newest, row)
+  if not top then return end
+  local age, at, takes_it = compare(place, 1, top, 1, 8), row .. place, true
+  if reach == HIDDEN then
+    local found = age > 0 and call('ZRANGEBYLEX', older, '[' .. at, '(' .. at .. AFTER)[1]
+    if age ~= 0 and not found then return end
+    takes_it = (found and byte(found, #row + 9) or byte(top, 9)) == 0
+  end
+  call('ZREMRANGEBYLEX', older, '[' .. at .. (takes_it and '' or AFTER), '(' .. (reach == ONLY and at .. AFTER or row .. END))
+  if takes_it and (age == 0 or age < 0 and reach == UP_TO) then
+    local heir = reach == ONLY and call('ZRANGEBYLEX', older, '[' .. row, '(' .. row .. END, 'LIMIT', '0', '1')[1]
+    if heir then
+      call('HSET', newest, row, sub(heir, #row + 1))
+      remove_older(sub(heir, 1, #row + 8))
+    else
+      call('HDEL', newest, row)
+      call('ZREMRANGEBYLEX', index, '[' .. row, '[' .. row)
+    end
+  end
+end
+
+-- A full server refuses a script only at its first write, and only if that one can add data. This one cannot.
+local function pass_if_full()
+  call('ZREMRANGEBYLEX', older, '+', '-')
+end
+
+-- ARGV: the terms, the number of puts, a row and a version for each put, and a row, a place and a reach for each removal.
+local function step()
+  local terms, removals = ARGV[2], 4 + 2 * ARGV[3]
+  if sub(header, 1, 8) ~= sub(terms, 1, 8) or compare(header, 9, terms, 9, 12) < 0 then return {header} end
+  local is_new = compare(header, 9, terms, 21, 12) < 0
+  local bound = compare(header, 21, terms, 33, 8) < 0 and sub(terms, 33, 40) or sub(header, 21, 28)
+  local after = sub(header, 1, 8) .. (is_new and sub(terms, 21, 32) or sub(header, 9, 20)) .. bound .. sub(header, 29)
+  local puts = is_new and removals > 4
+  if not puts then pass_if_full() end
+  if puts or removals <= #ARGV then
+    -- A script has no rollback. So each command that writes runs once without effect, and meets any refusal first.
+    call('ZADD', index, '0', '')
+    call('HSET', newest, '', header)
+    call('HDEL', newest, AFTER)
+    pass_if_full()
+  elseif after == header then
+    return {header}
+  end
+  if puts then
+    for i = 4, removals - 2, 2 do put(ARGV[i], ARGV[i + 1]) end
+  end
+  for i = removals, #ARGV, 3 do remove(ARGV[i], ARGV[i + 1], tonumber(ARGV[i + 2])) end
+  call('HSET', newest, '', after)
+  return {after}
+end
+
+-- The page has the form of scan.rs. Lua copies what it fetches, so it asks for as many versions as would fit if each were as large
+-- as the largest so far.
+local function page_of(rows, place, rows_max, limit, bytes)
+  local page, len, left, largest, row, count, more = {''}, 1, bytes, 0
+  local function add(version)
+    local size = math.min(#row + #version, bytes)
+    largest, more = math.max(largest, size), count == limit or size > left
+    if not more then
+      count, left = count + 1, left - size
+      page[len + 1], page[len + 2], page[len + 2 + count] = row, 0, version
+    end
+  end
+  for i = 1, #rows do
+    row, count, more = rows[i], 0, i > rows_max
+    local top, from = not more and call('HGET', newest, row), '[' .. row .. place
+    if top and compare(top, 1, place, 1, 8) >= 0 then add(top) end
+    while top and not more do
+      local wanted = largest == 0 and 1 or math.min(limit + 1 - count, math.floor(left / largest) + 1, 64)
+      local some = call('ZRANGEBYLEX', older, from, '(' .. row .. END, 'LIMIT', '0', wanted)
+      for j = 1, #some do
+        if not more then add(sub(some[j], #row + 1)) end
+      end
+      if #some < wanted then break end
+      from = '[' .. sub(some[wanted], 1, #row + 8) .. AFTER
+    end
+    if count > 0 then
+      page[len + 2], len = more and -count or count, len + 2 + count
+    elseif more then
+      page[1] = row
+      break
+    end
+  end
+  return page
+end
+
+-- ARGV: the size of a page; for each query the ends of a range, or a row and nothing, a place, and the limits of rows and versions.
+local function read()
+  local reply = {header}
+  for i = 3, #ARGV, 5 do
+    local rows_max = tonumber(ARGV[i + 3])
+    local rows = ARGV[i + 1] == '' and {ARGV[i]} or call('ZRANGEBYLEX', index, ARGV[i], ARGV[i + 1], 'LIMIT', '0', rows_max + 1)
+    reply[#reply + 1] = page_of(rows, ARGV[i + 2], rows_max, tonumber(ARGV[i + 4]), tonumber(ARGV[2]))
+  end
+  return reply
+end
+
+if ARGV[1] == 'read' then return read() end
+if ARGV[1] == 'step' then return step() end
+
+-- ARGV: the old and the new header. It always writes, because a confirmation needs something to wait for.
+if header == ARGV[2] then header = ARGV[3] end
+pass_if_full()
+call('HSET', newest, '', header)
+return {header}
