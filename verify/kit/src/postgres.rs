@@ -1,12 +1,16 @@
 //! The launcher of PostgreSQL. Each server listens on a Unix socket in its directory, and trusts every user.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::{env, fs, io};
 
 use crate::supervised::{Script, Supervised};
 
 /// The superuser.
 pub const USER: &str = "tester";
+/// The default port, which only names the socket.
+const PORT: u16 = 5432;
 
 /// The directory of the server's programs. Debian keeps them outside the path, by version.
 pub fn programs() -> Option<PathBuf> {
@@ -35,8 +39,30 @@ pub fn start_like(other: &Supervised) -> io::Result<Supervised> {
 
 /// Starts a streaming hot standby.
 pub fn start_standby(primary: &Supervised) -> io::Result<Supervised> {
-    let copy = format!(r#""$1/pg_basebackup" -h "$2" -U {USER} -D data -R -c fast --no-sync --no-manifest"#);
-    supervise(&copy, primary.directory(), None)
+    copy(primary.directory(), PORT)
+}
+
+/// Starts a streaming hot standby of the server behind a proxy.
+pub fn start_standby_of(proxy: SocketAddr) -> io::Result<Supervised> {
+    copy(Path::new(&proxy.ip().to_string()), proxy.port())
+}
+
+fn copy(host: &Path, port: u16) -> io::Result<Supervised> {
+    let copy = format!(r#""$1/pg_basebackup" -h "$2" -p {port} -U {USER} -D data -R -c fast --no-sync --no-manifest"#);
+    supervise(&copy, host, None)
+}
+
+/// Runs a statement as the superuser, and returns its rows as text.
+pub fn query(server: &Supervised, statement: &str) -> io::Result<String> {
+    let mut psql = Command::new(programs().unwrap_or_default().join("psql"));
+    let output = psql.args(["-XAtc", statement, &address(server, USER)]).output()?;
+    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(io::Error::other(text(&output.stderr))) }
+}
+
+/// A server's Unix socket.
+pub fn socket(server: &Supervised) -> PathBuf {
+    server.directory().join(format!(".s.PGSQL.{PORT}"))
 }
 
 /// The host in a server's URL.

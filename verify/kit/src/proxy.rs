@@ -86,9 +86,9 @@ impl Proxy {
     ///
     /// The filter gets all traffic that no [`Fault`] has taken, and forwards what it likes with [`Link::send`]. An error
     /// from either function disconnects the client.
-    pub fn routing<F: Fn(&Link, Way, &[u8]) -> io::Result<()> + Sync>(
+    pub fn routing<S: Into<OwnedFd>, F: Fn(&Link, Way, &[u8]) -> io::Result<()> + Sync>(
         unit: Unit,
-        route: impl Fn() -> io::Result<(TcpStream, F)> + Send + Sync + 'static,
+        route: impl Fn() -> io::Result<(S, F)> + Send + Sync + 'static,
     ) -> io::Result<Proxy> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?;
@@ -160,8 +160,8 @@ impl Shared {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn listen<S: Into<OwnedFd>, F: Fn(&Link, Way, &[u8]) -> io::Result<()> + Sync>(
-        accept: impl Fn() -> io::Result<S> + Send + 'static,
+    fn listen<C: Into<OwnedFd>, S: Into<OwnedFd>, F: Fn(&Link, Way, &[u8]) -> io::Result<()> + Sync>(
+        accept: impl Fn() -> io::Result<C> + Send + 'static,
         unit: Unit,
         route: impl Fn() -> io::Result<(S, F)> + Send + Sync + 'static,
     ) -> Arc<Shared> {
