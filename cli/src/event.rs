@@ -2,9 +2,9 @@
 
 use std::fmt::{self, Write};
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use seriatim_core::event::{Event, IdBytes, PointerContext};
-use seriatim_core::{Kind, SequencerTime, SliceRecord};
+use seriatim_core::{FeedChange, FeedRecord, HolderChange, Kind, LoggedEntry, SequencerTime, SliceRecord};
 use seriatim_quorum::raft::MemberRecord;
 use seriatim_wal::{Group, GroupHeader, SequencerId};
 
@@ -33,9 +33,10 @@ impl Row {
                 let (what, fields) = describe_member(&record_of_member);
                 return Row { lsn: record.lsn.0, what: what.to_owned(), fields };
             }
-            let described = match SliceRecord::has_kind(record.kind) {
-                true => SliceRecord::decode(record.kind, record.payload).map(describe_sliced),
-                false => Event::decode(record.kind, record.payload, &mut context).map(|event| describe(&event)),
+            let described = match record.kind {
+                kind if SliceRecord::has_kind(kind) => SliceRecord::decode(kind, record.payload).map(describe_sliced),
+                kind if FeedRecord::has_kind(kind) => FeedRecord::decode(kind, record.payload).map(describe_feed),
+                kind => Event::decode(kind, record.payload, &mut context).map(|event| describe(&event)),
             };
             let (what, fields) = match described {
                 Ok(described) => described,
@@ -123,6 +124,45 @@ fn describe_sliced(record: SliceRecord<'_>) -> (&'static str, Fields) {
         SliceRecord::Commit { tx, len } => {
             ("commit", vec![("tx", tx.0.into()), change_ids(IdBytes::new(&[])), ("ids_in_slices", len.into())])
         }
+    }
+}
+
+/// Shows the sizes of writes, never their bytes.
+fn describe_feed(record: FeedRecord<'_>) -> (&'static str, Fields) {
+    let (feed, (what, mut fields)) = match record {
+        FeedRecord::Entries { feed, entries } => {
+            let bytes: usize = entries.iter().map(|entry| entry.bytes.len()).sum();
+            let describe = |entry: &LoggedEntry<'_>| json!({ "tx": entry.tx.0, "label": entry.label, "staged": entry.staged, "bytes": entry.bytes.len() });
+            (feed, ("feed-entries", vec![("bytes", bytes.into()), ("entries", entries.iter().map(describe).collect())]))
+        }
+        FeedRecord::Piece { feed, tx, index, bytes } => {
+            (feed, ("feed-piece", vec![("tx", tx.0.into()), ("index", index.into()), ("bytes", bytes.len().into())]))
+        }
+        FeedRecord::Change { feed, change } => (feed, describe_feed_change(change)),
+    };
+    fields.insert(0, ("feed", feed.to_string().into()));
+    (what, fields)
+}
+
+fn describe_feed_change(change: FeedChange) -> (&'static str, Fields) {
+    let (holder, change) = match change {
+        FeedChange::Create(stores) => {
+            return ("feed-create", vec![("stores", stores.iter().map(|store| store.as_str()).collect())]);
+        }
+        FeedChange::Remove => return ("feed-remove", Vec::new()),
+        FeedChange::Holder(name, change) => (("holder", name.as_str().into()), change),
+    };
+    match change {
+        HolderChange::Hold { from, limits } => {
+            let from = ("from", from.map(|from| from.to_string()).into());
+            ("feed-hold", vec![holder, from, ("age_ms", limits.age_ms.into()), ("bytes_max", limits.bytes.into())])
+        }
+        HolderChange::Release { to, replicas, confirmed } => {
+            let to = ("to", to.to_string().into());
+            ("feed-release", vec![holder, to, ("replicas", replicas.into()), ("confirmed", confirmed.into())])
+        }
+        HolderChange::Remove => ("feed-remove-holder", vec![holder]),
+        HolderChange::SetReplicas(replicas) => ("feed-set-replicas", vec![holder, ("replicas", replicas.into())]),
     }
 }
 

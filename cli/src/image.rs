@@ -12,6 +12,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use seriatim_client::Client;
+use seriatim_core::feed::{FeedInfo, FeedPosition};
 use seriatim_net::SavedState;
 use seriatim_wal::{FoundImage, ImageFile};
 
@@ -78,6 +79,26 @@ struct Shown {
     invalid: u64,
     outcomes: u64,
     stores: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    feeds: Vec<ShownFeed>,
+}
+
+#[derive(Serialize)]
+struct ShownFeed {
+    feed: String,
+    /// The position after which the tail starts, and that of the last entry.
+    start: String,
+    last: String,
+    bytes: u64,
+    holders: usize,
+}
+
+impl ShownFeed {
+    fn of(info: FeedInfo) -> ShownFeed {
+        let [start, last] =
+            [info.start, info.last].map(|csn| FeedPosition { timeline: info.timeline, csn }.to_string());
+        ShownFeed { feed: info.feed.to_string(), start, last, bytes: info.bytes, holders: info.holders.len() }
+    }
 }
 
 /// Runs a command.
@@ -237,6 +258,7 @@ fn show(args: &ShowArgs) -> Outcome {
         invalid: published.invalid().len(),
         outcomes: published.outcomes_len() as u64,
         stores: published.stores().len() as u64,
+        feeds: published.feeds().list(None, 0).into_iter().map(ShownFeed::of).collect(),
     };
     args.output.finish(&shown, |shown, out| {
         let stop = if shown.stopped_cleanly { ", after a clean stop" } else { "" };
@@ -247,6 +269,9 @@ fn show(args: &ShowArgs) -> Outcome {
             "{} open, {} invalid, {} outcomes, {} stores",
             shown.open, shown.invalid, shown.outcomes, shown.stores
         )?;
+        for ShownFeed { feed, start, last, bytes, holders } in &shown.feeds {
+            writeln!(out, "feed {feed}: {bytes} bytes after {start} up to {last}, {holders} holders")?;
+        }
         writeln!(
             out,
             "pointer window up to {}, {} of sequencer time",

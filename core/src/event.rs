@@ -17,7 +17,7 @@ use crate::store::StoreName;
 use crate::transaction::{InvalidCause, Kind};
 
 /// The record kinds of log version 1. The numbers never change; 18 and 19 belong to
-/// [`SliceRecord`](crate::SliceRecord).
+/// [`SliceRecord`](crate::SliceRecord), and 20 to 27 to [`FeedRecord`](crate::FeedRecord).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[repr(u8)]
 pub enum EventKind {
@@ -253,7 +253,7 @@ pub struct PointerContext(u64);
 
 impl PointerContext {
     #[inline]
-    fn put(&mut self, out: &mut Vec<u8>, pointer: WritePointer) {
+    pub(crate) fn put(&mut self, out: &mut Vec<u8>, pointer: WritePointer) {
         let distance = pointer.0.wrapping_sub(self.0) as i64;
         put_varint(out, ((distance << 1) ^ (distance >> 63)) as u64);
         self.0 = pointer.0;
@@ -283,7 +283,7 @@ impl PointerContext {
     }
 
     #[inline(always)]
-    fn take(&mut self, bytes: &mut &[u8]) -> Result<WritePointer, EventError> {
+    pub(crate) fn take(&mut self, bytes: &mut &[u8]) -> Result<WritePointer, EventError> {
         let zigzag = take_varint(bytes)?;
         let distance = (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64);
         self.0 = self.0.wrapping_add(distance as u64);

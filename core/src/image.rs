@@ -1,6 +1,7 @@
 //! Images: the serialized published state. Recovery loads an image and replays the log after it.
 //!
-//! Writes version 3. Also reads version 2, which has no batches, and version 1, which also lacks checkpoints, stores
+//! Writes version 4, which ends with the feeds (`feeds/image.rs`), or version 3 while there is none, so that older releases
+//! can read it. Also reads version 2, which has no batches, and version 1, which also lacks checkpoints, stores
 //! and the write deadlines of invalid transactions. Varints are as in [`crate::event`]; a list is its length followed
 //! by its items. Invalid transactions are sorted and delta-encoded, about 4 bytes each; the pointers that snapshots
 //! exclude are derived from them.
@@ -15,12 +16,13 @@ use crate::invalid::{InvalidTransaction, Invalids, WRITES_WITHOUT_DEADLINE_MS};
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::pointer_page::{CHUNK_POINTERS, ChunkWords};
 use crate::pointer_set::PointerSet;
-use crate::published::{Batches, Published};
+use crate::published::{Batches, FeedState, Published};
 use crate::store::RegisteredStore;
 use crate::transaction::{Kind, OpenTransaction};
 
 /// First byte of an image.
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
+const VERSION_WITHOUT_FEEDS: u8 = 3;
 
 const FLAG_LONG: u8 = 1;
 const FLAG_DEFERRED: u8 = 2;
@@ -44,8 +46,9 @@ pub enum ImageError {
 impl Published {
     /// Serializes the state. Equal states give equal bytes regardless of their history, so members can compare images.
     pub fn save_image(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(4096 + 12 * self.outcomes.len() + 24 * self.open.len());
-        out.push(VERSION);
+        let mut out =
+            Vec::with_capacity(4096 + 12 * self.outcomes.len() + 24 * self.open.len() + self.feeds().image_bytes());
+        out.push(if self.feeds().is_empty() { VERSION_WITHOUT_FEEDS } else { VERSION });
         for number in [
             self.boot,
             self.read_pointer.0,
@@ -100,6 +103,9 @@ impl Published {
             }
         }
         self.batches.encode(&mut out);
+        if !self.feeds().is_empty() {
+            self.feeds.encode(&mut out);
+        }
         out
     }
 
@@ -174,6 +180,9 @@ impl Published {
         }
         if version >= 3 {
             state.batches = Batches::decode(rest)?;
+        }
+        if version >= 4 {
+            state.feeds = FeedState::decode(rest)?;
         }
         if rest.is_empty() { Ok(state) } else { Err(ImageError::TooLong(rest.len())) }
     }
@@ -448,6 +457,6 @@ mod tests {
         bytes.push(0);
         assert!(matches!(Published::load_image(&bytes, 4096), Err(ImageError::TooLong(1))));
         bytes[0] = VERSION + 1;
-        assert!(matches!(Published::load_image(&bytes, 4096), Err(ImageError::Version(4))));
+        assert!(matches!(Published::load_image(&bytes, 4096), Err(ImageError::Version(5))));
     }
 }

@@ -14,6 +14,8 @@ mod current;
 mod deprecated;
 mod doorbell;
 pub mod event;
+mod feed_record;
+mod feeds;
 mod held_ids;
 mod hot_ids;
 mod image;
@@ -57,6 +59,8 @@ pub use conflict::Scratch;
 pub use deprecated::*;
 #[doc(hidden)]
 pub use doorbell::Doorbell;
+pub use feed_record::{EncodedRecord, FeedChange, FeedRecord, HolderChange, LoggedEntry};
+pub use feeds::Feeds;
 pub use hot_ids::HOT_IDS_MAX;
 pub use image::ImageError;
 pub use invalid::{InvalidTransaction, StillWriting, WRITES_WITHOUT_DEADLINE_MS};
@@ -64,7 +68,7 @@ pub use label_id::{LABEL_BYTES_MAX, LABELS_MAX, LabelId, LabelRetention};
 pub use limits::{Limits, LimitsError};
 pub use outcomes::{OUTCOMES_MAX_DEFAULT, Outcomes};
 pub use prefetched_commits::PrefetchedCommits;
-pub use published::{Applied, ApplyError, Effect, Published, RecordedBatch, Terms, Unregistered};
+pub use published::{Applied, ApplyError, Effect, FeedCounts, Published, RecordedBatch, Terms, Unregistered};
 pub use ring::Ticket;
 #[doc(hidden)]
 pub use sequencer::Reservation;

@@ -7,6 +7,7 @@
 //! [`in_progress`] explains how the pointers in progress are tracked.
 
 mod batches;
+mod feeds;
 pub(crate) mod holds;
 mod in_progress;
 mod records;
@@ -15,6 +16,8 @@ mod terms;
 
 pub(crate) use batches::Batches;
 pub use batches::RecordedBatch;
+pub use feeds::FeedCounts;
+pub(crate) use feeds::FeedState;
 pub use holds::Unregistered;
 pub(crate) use in_progress::InProgress;
 pub use records::Effect;
@@ -63,6 +66,7 @@ pub struct Published {
     pub(crate) outcomes: Outcomes,
     pub(crate) stores: Stores,
     pub(crate) batches: Batches,
+    pub(crate) feeds: FeedState,
 }
 
 /// The update that the decided state needs after an event is published.
@@ -131,6 +135,7 @@ impl Published {
             outcomes: Outcomes::new(outcomes_max),
             stores: Stores::default(),
             batches: Batches::default(),
+            feeds: FeedState::default(),
         }
     }
 
@@ -475,6 +480,7 @@ impl Published {
         self.invalid.clear();
         self.checkpoints.clear();
         self.batches.clear(self.time);
+        self.feeds.unstage(..);
         self.outcomes.clear();
         self.read_pointer = WritePointer(floor.0.saturating_sub(1)).max(self.read_pointer);
         self.floor = floor;
@@ -531,6 +537,7 @@ impl Published {
     ) -> Result<(OpenTransaction, Vec<WritePointer>), ApplyError> {
         let open = self.open.remove(tx).ok_or(ApplyError::NotOpen { event, tx })?;
         self.account_for(tx.0, tx.0 + 1);
+        self.feeds.unstage(tx..=tx);
         if open.checkpoints == 0 {
             return Ok((open, Vec::new()));
         }

@@ -16,6 +16,7 @@
 //!   visible.
 //! - **bulk**: the same for many commits or aborts under one ticket (`sequencer/bulk.rs`).
 //! - **large commit**: the same in slices (`sequencer/sliced.rs`), ordered against other commits by `sliced_slot.rs`.
+//! - **commit with writes**: any of these three under the mutex of the feeds (`sequencer/feeds.rs`).
 //! - **can_commit**: hold → claim → check → release → keep the set. It is advisory: no event, and no ID stays taken.
 //! - **checkpoint**: hold → slot → pointer → count → event. Holding puts its event before that of any end.
 //! - **record**: hold → deadline → hold the IDs → claim → check → slot → state → event → release. The IDs stay held
@@ -30,6 +31,7 @@ mod admission;
 mod batches;
 mod begins;
 mod bulk;
+mod feeds;
 mod publisher;
 mod recovered_conflicts;
 mod reservations;
@@ -45,12 +47,15 @@ pub use sliced::LargeCommit;
 use std::sync::Arc;
 
 use crossbeam_epoch::pin;
+use crossbeam_utils::CachePadded;
 
 use crate::batch::Batch;
+use crate::bulk::Decided;
 use crate::change_set::{ChangeIds, ChangeSet, Changes, HotId, Submission};
 use crate::conflict::{Claims, ConflictIndex, Scratch, Verdict};
 use crate::current::{Current, current};
 use crate::event::Event;
+use crate::feed_record::EncodedRecord;
 use crate::held_ids::HeldIds;
 use crate::hot_ids::HotIds;
 use crate::label_id::LabelId;
@@ -63,7 +68,7 @@ use crate::recent_commits::RecentCommits;
 use crate::ring::{Ring, Ticket, ring};
 use crate::sliced_slot::{LargeIds, LargeSlot};
 use crate::snapshot::Snapshot;
-use crate::sync::AtomicBool;
+use crate::sync::{AtomicBool, Mutex};
 use crate::table::{Ending, Held, Hold, NewEntry, OpenView, Table, Writer};
 use crate::transaction::{CHECKPOINTS_MAX, CommitError, Full, InvalidCause, Kind, OpenTransaction, Status};
 
@@ -85,6 +90,7 @@ pub struct Sequencer {
     reservations: reservations::Reservations,
     large: LargeSlot,
     admission: admission::Admission,
+    feeds: CachePadded<Mutex<feeds::Ledger>>,
 }
 
 /// The client that a transaction belongs to.
@@ -331,6 +337,7 @@ pub fn resume_with(limits: Limits, from: Resume, recovered: RecoveredConflicts) 
         reservations: Default::default(),
         large: LargeSlot::default(),
         admission: admission::Admission::default(),
+        feeds: CachePadded::default(),
     });
     let publisher = Publisher::new(sequencer.clone(), consumer, replacer);
     (sequencer, publisher)
@@ -467,11 +474,11 @@ impl Sequencer {
             Changes::Given(changes) if held.kind() == Kind::Long && !changes.is_empty() => {
                 Decision::Denied(CommitError::LongWithChanges { tx })
             }
-            Changes::Given(changes) => self.decide(tx, held, changes, scratch),
+            Changes::Given(changes) => self.decide(tx, held, changes, scratch, None),
             Changes::Checked(digest) => match self.pending.take(tx, digest) {
                 Some(changes) => {
                     held.set_pending(false);
-                    self.decide(tx, held, &changes, scratch)
+                    self.decide(tx, held, &changes, scratch, None)
                 }
                 None => Decision::Denied(CommitError::NeedChanges { tx }),
             },
@@ -525,8 +532,15 @@ impl Sequencer {
         Ok(())
     }
 
-    /// Decides the commit of a held transaction that has not expired.
-    fn decide(&self, tx: WritePointer, held: Held<'_>, changes: &ChangeSet, scratch: &mut Scratch) -> Decision {
+    /// Decides the commit of a held transaction that has not expired. `entry` is the record of its writes.
+    fn decide(
+        &self,
+        tx: WritePointer,
+        held: Held<'_>,
+        changes: &ChangeSet,
+        scratch: &mut Scratch,
+        entry: Option<Box<EncodedRecord>>,
+    ) -> Decision {
         // Allocation and blocking happen before the first claim.
         self.drop_pending(tx, &held);
         let label = self.labels.of_committed(held.label());
@@ -539,7 +553,7 @@ impl Sequencer {
             drop(claims);
             return self.refuse(tx, held, verdict);
         }
-        match self.push_commit(tx, held, label, &mut stored) {
+        match self.push_commit(tx, held, label, &mut stored, entry) {
             Ok((ticket, csn)) => {
                 if let Some(mut large) = large {
                     large.note_commit(csn, changes);
@@ -559,7 +573,14 @@ impl Sequencer {
         held: Held<'_>,
         label: LabelId,
         stored: &mut ChangeIds,
+        entry: Option<Box<EncodedRecord>>,
     ) -> Result<(Ticket, CommitNumber), Full> {
+        if let Some(entry) = entry {
+            let (slot, csn) = self.ring.reserve_commits(1)?;
+            self.winners.put(csn, tx, label);
+            held.end(Ending::Committing, slot.ticket());
+            return Ok((slot.fill_with(Decided::of_entry(tx, std::mem::take(stored), entry)), csn));
+        }
         self.ring.push_commit(|ticket, csn| {
             self.winners.put(csn, tx, label);
             held.end(Ending::Committing, ticket);

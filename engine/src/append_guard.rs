@@ -80,6 +80,12 @@ impl AppendGuard {
         if follows { Ok(()) } else { Err(self.refusal(event)) }
     }
 
+    /// Checks that the record of a feed may come next. It names no new pointer.
+    pub fn check_feed_record(&self) -> Result<(), Failure> {
+        let refusal = || Failure::Unreplayable("a feed's record of a server that is not the leader".to_owned());
+        self.has_run().then_some(()).ok_or_else(refusal)
+    }
+
     /// The next record is the first of its group.
     pub fn start_group(&mut self) {
         if let Some((_, context)) = self.shadow.as_deref_mut() {

@@ -10,11 +10,13 @@
 //! | repeated checkpoint; settling a refused commit | all decisions so far | looked up |
 //! | not open, and the end is published | nothing | known |
 //! | not open, and the end may be unpublished | all decisions so far | looked up |
+//! | writes that their feed does not take | all decisions so far; nothing for an overload | known |
 //!
-//! Batches and admin operations are decided by the group commit, and return a [`Due`] too.
+//! Batches, feeds and admin operations are decided by the group commit, and return a [`Due`] too.
 
 use std::sync::Arc;
 
+use seriatim_core::feed::FeedError;
 use seriatim_core::{
     Advice, BulkCommitted, Checkpointing, CommitError, CommitList, CommitNumber, Decision, End, Full, InvalidCause,
     Published, Scratch, Sequencer, SequencerTime, Status, Ticket, WritePointer,
@@ -217,6 +219,40 @@ pub enum CommitAnswers {
     Bulk(BulkCommitted),
     /// One that was decided singly.
     One(Outcome<CommitNumber>),
+    /// One whose writes were not taken. Its transaction is still open.
+    Denied(Box<FeedError>),
+}
+
+/// The result of a commit that was decided singly, with or without writes.
+pub trait Decided {
+    /// Its answer.
+    fn answer(self, log: &impl Progress, tx: WritePointer) -> Due<CommitAnswers>;
+}
+
+impl Decided for Decision {
+    #[inline]
+    fn answer(self, log: &impl Progress, tx: WritePointer) -> Due<CommitAnswers> {
+        committed(log, tx, self).map(CommitAnswers::One)
+    }
+}
+
+impl Decided for Result<Decision, FeedError> {
+    #[inline]
+    fn answer(self, log: &impl Progress, tx: WritePointer) -> Due<CommitAnswers> {
+        match self {
+            Ok(decision) => decision.answer(log, tx),
+            Err(error) => refusal_of_feed(log, error).map(|error| CommitAnswers::Denied(Box::new(error))),
+        }
+    }
+}
+
+/// A refusal by the decided state of feeds, which may reveal a removal or a piece that is not durable.
+#[cold]
+pub(crate) fn refusal_of_feed(log: &impl Progress, error: FeedError) -> Due<FeedError> {
+    match error {
+        FeedError::TailFull { .. } | FeedError::Overloaded(_) => Due::now(error),
+        _ => Due::after_all(log, error),
+    }
 }
 
 /// Decides a list of commits in order: in bulk as far as possible, and the others singly.
@@ -238,12 +274,12 @@ impl<'a> Commits<'a> {
     /// Decides the commits of the next request, which ends before the index `end`, and passes their answers to `push`.
     /// `singly` decides the commit at an index.
     #[inline]
-    pub fn decide_to<E>(
+    pub fn decide_to<D: Decided, E>(
         &mut self,
         end: usize,
         log: &impl Progress,
         scratch: &mut Scratch,
-        mut singly: impl FnMut(&CommitList, usize, &mut Scratch) -> Result<(WritePointer, Decision), E>,
+        mut singly: impl FnMut(&CommitList, usize, &mut Scratch) -> Result<(WritePointer, D), E>,
         mut push: impl FnMut(CommitAnswers),
     ) -> Result<Due<()>, E> {
         let mut due = Due::now(());
@@ -263,7 +299,7 @@ impl<'a> Commits<'a> {
                 self.answered += count;
             } else {
                 let (tx, decision) = singly(self.list, self.answered, scratch)?;
-                push(CommitAnswers::One(due.absorb(committed(log, tx, decision))));
+                push(due.absorb(decision.answer(log, tx)));
                 self.answered += 1;
             }
         }

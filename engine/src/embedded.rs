@@ -9,6 +9,7 @@
 
 pub(crate) mod admin;
 mod commits;
+mod feeds;
 mod log_writer;
 mod queues;
 mod sliced;
@@ -33,6 +34,7 @@ use seriatim_quorum::Activity;
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, Storage};
 use seriatim_wire::SequencerId;
 
+use self::feeds::SharedFeeds;
 use self::log_writer::{LogWriter, LogWriterGuard, Step};
 use self::queues::SharedQueues;
 use self::wait_queue::WaitQueue;
@@ -97,6 +99,7 @@ struct Shared {
     spins: u32,
     wait_queue: WaitQueue,
     queues: SharedQueues,
+    feeds: SharedFeeds,
     /// Tells the maintenance thread to exit.
     stopping: Mutex<bool>,
     /// Wakes the maintenance thread, only for its exit. If it woke after every group it would become the log writer,
@@ -158,6 +161,8 @@ impl Embedded {
         let mut group_commit = GroupCommit::new(ready, options, 1);
         group_commit.inject_at_start(&BugFlags::default(), options.batch_plant);
         let spins = if group_commit.log().wake_fd().is_none() { SPINS } else { 0 };
+        let feeds = SharedFeeds::default();
+        feeds.update(group_commit.published());
         let shared = Arc::new(Shared {
             core: group_commit.core().clone(),
             sequencer_id: SequencerId(group_commit.sequencer_id().0),
@@ -174,6 +179,7 @@ impl Embedded {
             spins,
             wait_queue: WaitQueue::default(),
             queues: SharedQueues::default(),
+            feeds,
             stopping: Mutex::default(),
             stop_signal: Condvar::new(),
             batch_bug: options.batch_plant,
@@ -263,7 +269,7 @@ impl Embedded {
         submission: impl Into<Submission<'c>>,
     ) -> Result<CommitNumber, EmbeddedError<CommitError>> {
         let shared = self.inner.shared.check_process()?;
-        let mut outcome = shared.commit_all(&[(tx, submission.into())], &mut Scratch::default())?;
+        let mut outcome = shared.commit_plain(&[(tx, submission.into())], &mut Scratch::default())?;
         outcome.pop().expect("one outcome for one commit").map_err(EmbeddedError::Refused)
     }
 
@@ -277,7 +283,7 @@ impl Embedded {
         scratch: &mut Scratch,
     ) -> Result<Vec<Result<CommitNumber, CommitError>>, Failure> {
         let commits: Vec<_> = commits.into_iter().map(|(tx, submission)| (tx, submission.into())).collect();
-        self.inner.shared.check_process()?.commit_all(&commits, scratch)
+        self.inner.shared.check_process()?.commit_plain(&commits, scratch)
     }
 
     /// Checks whether these changes would commit now, and keeps the set for a commit that names it by its digest
@@ -486,6 +492,9 @@ impl Shared {
         let stepped = writer.step(step);
         let LogWriter { group_commit, failure, .. } = writer;
         self.is_writing.store(stepped.is_ok() && Activity::of_log(group_commit.log()).is_pending, Ordering::Relaxed);
+        if group_commit.released_to() != self.released_to.load(Ordering::Relaxed) {
+            self.feeds.update(group_commit.published());
+        }
         // Release, paired with the acquire in `released_to`: a thread that sees its ticket released also sees the outcome,
         // and the snapshot with its commit.
         self.released_to.store(group_commit.released_to(), Ordering::Release);

@@ -11,11 +11,13 @@
 //! | [`Window`] | ticks and the pointer window | one run |
 //! | [`Snapshots`] | the recent snapshots | one run |
 //! | [`Bounds`], [`Fences`], [`Appliers`] | garbage collection, fences and atomic batches | one run |
+//! | [`FeedRequests`] | the answers to changes of feeds | one run |
 //! | [`Demand`], [`Holds`], [`Pacer`], [`Reporter`] | timers and rate limits, which an election must not restart | the process |
 
 mod append;
 pub(crate) mod batches;
 pub(crate) mod bounds;
+pub(crate) mod feeds;
 pub(crate) mod fences;
 #[cfg(feature = "cluster")]
 mod follower;
@@ -29,10 +31,12 @@ mod window;
 mod writer;
 
 use std::borrow::Borrow;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::event::{Event, PointerContext};
+use seriatim_core::feed::{FeedError, FeedWrites};
 use seriatim_core::{
     Applied, ChangeSet, CommitError, Decision, Effect, Full, Kind, LargeCommit, Published, Publisher,
     RecoveredConflicts, Sequencer, SequencerTime, Snapshot, SnapshotId, Status, Ticket, WritePointer,
@@ -45,7 +49,7 @@ use crate::clock::Now;
 use crate::decide::{Answer, Due, Progress, not_open};
 use crate::failure::Failure;
 use crate::monitoring::tally::Tally;
-use crate::options::Options;
+use crate::options::{FeedSettings, Options};
 use crate::recovery::Ready;
 use crate::replay::{apply_event, apply_group, enter_group};
 use crate::run::{Run, stamp};
@@ -53,6 +57,7 @@ use crate::slicing::Slicing;
 use append::Appender;
 use batches::{Appliers, Pacer};
 use bounds::{Bounds, Delays};
+use feeds::FeedRequests;
 use fences::Fences;
 use holds::Holds;
 use reporter::Reporter;
@@ -73,6 +78,8 @@ pub struct GroupCommit<S: Storage> {
     slicing: Slicing,
     /// Every member can read a commit that is logged in slices.
     may_slice: bool,
+    /// Every member can replay the records of feeds.
+    may_create_feeds: bool,
     demand: Demand,
     holds: Holds,
     pacer: Pacer,
@@ -87,6 +94,7 @@ struct Settings {
     snapshots_max: usize,
     invalid_max: u64,
     delays: Delays,
+    feeds: FeedSettings,
 }
 
 /// The parts that end with a run. An election or a step-down replaces them as a whole.
@@ -107,6 +115,7 @@ struct RunState {
     bounds: Bounds,
     fences: Fences,
     appliers: Appliers,
+    feeds: FeedRequests,
 }
 
 impl RunState {
@@ -127,9 +136,11 @@ impl RunState {
             bounds: Bounds::new(settings.delays, published),
             fences: Fences::default(),
             appliers: Appliers::default(),
+            feeds: FeedRequests::default(),
         };
         if run.following.is_none() {
             run.start_holds(published);
+            run.publisher.resume_feeds(published);
         }
         run
     }
@@ -160,9 +171,10 @@ impl<S: Storage> GroupCommit<S> {
     /// Keeps `snapshots_max` snapshots, at least 1, as bases for deltas.
     pub fn new(ready: Ready<S>, options: &Options, snapshots_max: usize) -> GroupCommit<S> {
         let Ready { run, published, log, store, shadow_replay, .. } = ready;
-        let settings =
-            Settings { shadow_replay, snapshots_max, invalid_max: options.invalid_max, delays: Delays::new(options) };
-        GroupCommit {
+        let (invalid_max, delays, feeds) = (options.invalid_max, Delays::new(options), FeedSettings::default());
+        let settings = Settings { shadow_replay, snapshots_max, invalid_max, delays, feeds };
+        let mut group_commit = GroupCommit {
+            may_create_feeds: matches!(log, Quorum::Solo(_)),
             run: RunState::new(run, &published, &settings),
             log,
             published,
@@ -175,7 +187,9 @@ impl<S: Storage> GroupCommit<S> {
             pacer: Pacer::new(options.replay_bytes_s),
             reporter: Reporter::default(),
             tally: Tally::default(),
-        }
+        };
+        group_commit.set_feed_settings(feeds);
+        group_commit
     }
 
     /// The decided state.
@@ -406,15 +420,40 @@ impl<S: Storage> GroupCommit<S> {
         ids_max: usize,
         now: SequencerTime,
     ) -> Option<Decision> {
+        let decide = |commit: &mut LargeCommit<C>, _| Ok::<_, Infallible>(commit.commit(now));
+        self.advance_large_by(tx, commit, ids_max, decide).map(|Ok(decision)| decision)
+    }
+
+    /// The same for a commit with writes.
+    pub fn advance_large_with_writes<C: Borrow<ChangeSet>>(
+        &mut self,
+        tx: WritePointer,
+        commit: &mut LargeCommit<C>,
+        writes: &FeedWrites<'_>,
+        ids_max: usize,
+        now: SequencerTime,
+    ) -> Option<Result<Decision, FeedError>> {
+        self.advance_large_by(tx, commit, ids_max, |commit, is_sliced| {
+            commit.commit_with_writes(now, writes, is_sliced)
+        })
+    }
+
+    fn advance_large_by<C: Borrow<ChangeSet>, E>(
+        &mut self,
+        tx: WritePointer,
+        commit: &mut LargeCommit<C>,
+        ids_max: usize,
+        decide: impl FnOnce(&mut LargeCommit<C>, bool) -> Result<Decision, E>,
+    ) -> Option<Result<Decision, E>> {
         let needs_slices = self.may_slice && commit.stored().len() > self.slicing.large_ids && !commit.has_lost();
         let decision = if self.is_out_of_space() {
-            Decision::Denied(CommitError::Overloaded(Full::Disk))
+            Ok(Decision::Denied(CommitError::Overloaded(Full::Disk)))
         } else if !needs_slices || self.run.appender.append_slice(&mut self.log, tx, commit.stored(), ids_max) {
-            commit.commit(now)
+            decide(commit, needs_slices)
         } else {
             return None;
         };
-        if !matches!(decision, Decision::Committed { .. }) {
+        if !matches!(decision, Ok(Decision::Committed { .. })) {
             self.forget_slices(tx);
         }
         Some(decision)
@@ -499,6 +538,14 @@ impl<S: Storage> GroupCommit<S> {
 
     /// Advances the published state from the bytes that were written.
     fn apply_durable(&mut self) -> Result<(), Failure> {
+        self.run.feeds.expect_answers(&mut self.published);
+        self.apply_last_group()?;
+        self.run.feeds.deliver_answers(&mut self.published, &self.settings.feeds);
+        self.run.publisher.free_feed_space(&self.published, Ticket(self.run.writer.submitted_to()));
+        Ok(())
+    }
+
+    fn apply_last_group(&mut self) -> Result<(), Failure> {
         let group = self.log.group().expect("a committed group is kept until the next one is prepared");
         let run = &mut self.run;
         run.appender.slices().note_published(&group);

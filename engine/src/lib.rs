@@ -43,9 +43,9 @@ pub use failure::{Failure, ReplayError, StartError};
 pub use group_commit::batches::BATCH_GRACE_MS;
 pub use monitoring::cleaning::CleaningAlarms;
 pub use monitoring::counts::{Count, Counts, Histogram, REFUSALS};
-pub use options::Options;
 #[cfg(feature = "cluster")]
 pub use options::{ClusterOptions, ClusterStart};
+pub use options::{FeedSettings, Options};
 pub use recovery::RecoveryReport;
 #[cfg(feature = "cluster")]
 pub use recovery::member::{RecoveredMember, force_new};
@@ -63,6 +63,7 @@ pub mod driver {
     pub use crate::clock::Anchor;
     pub use crate::group_commit::GroupCommit;
     pub use crate::group_commit::batches::{BatchAnswer, name};
+    pub use crate::group_commit::feeds::{AbsentReplicas, FeedAnswer, FeedStatus};
     pub use crate::group_commit::fences::FenceId;
     pub use crate::monitoring::alarms;
     pub use crate::monitoring::alarms::StallAlarm;
@@ -77,6 +78,7 @@ pub mod driver {
     pub use crate::run::StartMark;
     pub use crate::testing::{BugFlags, Bugs, Injector};
     pub use crate::transaction_info::describe_open;
+    pub use seriatim_core::FeedCounts;
 
     /// Answers, and the tickets that they wait for.
     pub mod decide {

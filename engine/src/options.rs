@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use seriatim_core::feed::HolderLimits;
 use seriatim_core::{Limits, OUTCOMES_MAX_DEFAULT};
 #[cfg(feature = "cluster")]
 use seriatim_quorum::raft::RaftBug;
@@ -64,6 +65,22 @@ impl Default for Options {
             panicked_ms: 0,
             on_replay: |_| (),
         }
+    }
+}
+
+/// Limits of feeds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct FeedSettings {
+    /// The size that the stores of a feed may hold, with staged pieces. Beyond it, commits with writes are refused. Default 256 MiB.
+    pub tail_bytes_max: u64,
+    /// The default limits of a consumer, which are also the greatest. Default 1 h and 64 MiB.
+    pub consumer: HolderLimits,
+}
+
+impl Default for FeedSettings {
+    fn default() -> FeedSettings {
+        FeedSettings { tail_bytes_max: 256 << 20, consumer: HolderLimits { age_ms: 3_600_000, bytes: 64 << 20 } }
     }
 }
 

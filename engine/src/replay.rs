@@ -3,7 +3,7 @@
 
 use seriatim_core::event::{Event, EventError, EventKind, IdBytes, PointerContext};
 use seriatim_core::{
-    Applied, CommitNumber, Effect, Published, RecoveredConflicts, SequencerTime, SliceRecord, WritePointer,
+    Applied, CommitNumber, Effect, FeedRecord, Published, RecoveredConflicts, SequencerTime, SliceRecord, WritePointer,
 };
 use seriatim_wal::{Group, Lsn, Records};
 
@@ -13,6 +13,7 @@ use crate::failure::{ReplayError, StartError};
 pub(crate) fn enter_group<'g>(published: &mut Published, group: &Group<'g>) -> Records<'g> {
     // Its events were decided at this time or before.
     published.set_time(SequencerTime(group.stamp().sequencer_time_ms));
+    published.set_commit_time(group.stamp().commit_time_ms);
     let stray = match group.stamp().token {
         // A standalone server has no idle sequencer.
         0 => 0,
@@ -103,7 +104,8 @@ impl Stored<'_> {
 fn for_each_stored(group: &Group<'_>, mut each: impl FnMut(Stored<'_>)) -> Result<(), (Lsn, ReplayError)> {
     let mut context = PointerContext::default();
     // A standalone log can hold Raft votes from an unfinished conversion to a cluster member.
-    for record in group.records().filter(|record| record.kind != EventKind::RaftVote as u8) {
+    let may_store = |kind| kind != EventKind::RaftVote as u8 && !FeedRecord::has_kind(kind);
+    for record in group.records().filter(|record| may_store(record.kind)) {
         let unreadable = |error: EventError| (record.lsn, error.into());
         if SliceRecord::has_kind(record.kind) {
             each(Stored::Sliced(SliceRecord::decode(record.kind, record.payload).map_err(unreadable)?));

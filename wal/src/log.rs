@@ -134,12 +134,13 @@ impl<S: Storage> Log<S> {
     }
 
     /// Appends all records if the open group takes them. Otherwise appends none and returns false; [`Log::append`] of
-    /// each then takes those that fit, and gives the reason for the rest.
+    /// each then takes those that fit, and gives the reason for the rest. An empty group takes as much as one record may have.
     #[must_use]
     pub fn try_append_all(&mut self, records: &RecordBuffer) -> bool {
         let after = self.open.payload_bytes() + records.bytes().len();
         let fits = self.check_poison().is_ok()
-            && after <= self.options.group_payload_bytes_max().min(self.options.record_bytes_max())
+            && after <= self.options.record_bytes_max()
+            && (self.open.records() == 0 || after <= self.options.group_payload_bytes_max())
             && self.check_room(after).is_ok();
         if fits {
             self.open.push_all(records);

@@ -91,7 +91,15 @@ impl RecordBuffer {
         self.count = 0;
     }
 
-    /// Adds a record. `put_payload` may only append to the bytes that it gets.
+    /// Adds a record.
+    pub fn push(&mut self, kind: u8, payload: &[u8]) {
+        let start = self.bytes.len();
+        self.bytes.resize(start + record_bytes(payload.len()), 0);
+        put_record(&mut self.bytes[start..], kind, payload);
+        self.count += 1;
+    }
+
+    /// Adds a record whose length is not known yet. `put_payload` may only append to the bytes that it gets.
     #[inline]
     pub fn push_with(&mut self, kind: u8, put_payload: impl FnOnce(&mut Vec<u8>)) {
         let start = self.bytes.len();

@@ -178,6 +178,7 @@ impl Published {
             return Err(ApplyError::Repeated(version));
         }
         let open = self.open.remove(tx).ok_or(ApplyError::NotOpen { event: "batch", tx })?;
+        self.feeds.unstage(tx..=tx);
         let mut further = self.checkpoints.remove(&tx.0).unwrap_or_default();
         if version != tx && further.last() != Some(&version) {
             further.push(version);

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use super::{Applied, ApplyError, Published};
 use crate::event::{Event, EventError, EventKind, IdBytes, PointerContext};
+use crate::feed_record::FeedRecord;
 use crate::open_set::WORD_POINTERS;
 use crate::outcomes::ABORTED;
 use crate::pointer::WritePointer;
@@ -74,6 +75,9 @@ impl Published {
         payload: &[u8],
         context: &mut PointerContext,
     ) -> Result<Applied, E> {
+        if FeedRecord::has_kind(kind) {
+            return self.apply_feed_record(&FeedRecord::decode(kind, payload)?).map(|()| Applied::Nothing);
+        }
         let event = match SliceRecord::has_kind(kind) {
             true => SliceRecord::decode(kind, payload)?.published_event(),
             false => Some(Event::decode(kind, payload, context)?),
@@ -92,6 +96,7 @@ impl Published {
             return self.apply_singly(ends, next, each);
         }
         self.account_for(first, end);
+        self.feeds.unstage(WritePointer(first)..WritePointer(end));
         self.read_pointer = self.read_pointer.max(WritePointer(end - 1));
         let is_commit = kind == EventKind::Commit as u8;
         self.outcomes.push_range(first..end, if is_commit { self.csn.0 + 1 } else { ABORTED });

@@ -7,6 +7,8 @@
 //! A bulk ends before the first transaction that is not plainly open, or that fails a check or finds a bucket claimed.
 //! That includes a bucket of the bulk itself, so its commits cannot conflict with each other. It never waits for a
 //! transaction or a bucket, so it cannot deadlock, and it never refuses: the caller decides such a transaction singly.
+//!
+//! Either no commit of a bulk has writes, or all have one piece for the same feed. Those first wait for the mutex of the feeds.
 
 use smallvec::SmallVec;
 
@@ -14,8 +16,12 @@ use super::Sequencer;
 use crate::bulk::{BULK_ENDS_MAX, Decided};
 use crate::commit_list::{BULK_IDS_MAX, CommitList};
 use crate::conflict::{BulkClaims, Scratch};
+use crate::feed::FeedId;
+use crate::feed_record::{EncodedRecord, FeedRecord, LoggedEntry};
+use crate::feeds::piece_size;
+use crate::label_id::LabelId;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
-use crate::ring::Ticket;
+use crate::ring::{Reserved, Ticket};
 use crate::table::{Ending, Held};
 
 /// Prefetch distance in the conflict index, in IDs: about the number of cache misses that a core can have in flight.
@@ -53,13 +59,68 @@ impl Sequencer {
         from: usize,
         scratch: &mut Scratch,
     ) -> Option<BulkCommitted> {
+        if let Some(writes) = list.writes(from) {
+            return self.commit_bulk_with_writes(now, writes.feed, list, from, scratch);
+        }
+        let (slot, committed) =
+            self.decide_bulk(now, list, (from, list.plain_len(from, BULK_ENDS_MAX)), scratch, drop)?;
+        // Allocates, and so comes after the release.
+        slot.fill_with(Decided::of_commits(list, &list.commits[from..][..committed.count], None));
+        Some(committed)
+    }
+
+    #[inline(never)]
+    fn commit_bulk_with_writes(
+        &self,
+        now: SequencerTime,
+        feed: FeedId,
+        list: &mut CommitList,
+        from: usize,
+        scratch: &mut Scratch,
+    ) -> Option<BulkCommitted> {
+        let mut labels = SmallVec::<[LabelId; BULK_ENDS_MAX]>::new();
+        let mut ledger = self.ledger();
+        let candidates = list.commits[from..].iter().take(BULK_ENDS_MAX).zip(from..);
+        let candidates = candidates.map_while(|(commit, at)| Some((commit.tx, list.writes(at)?, commit.stored.into())));
+        let admitted = ledger.admit_bulk(feed, candidates);
+        let (slot, committed) = self.decide_bulk(now, list, (from, admitted), scratch, |label| labels.push(label))?;
+        let all_writes = (from..from + committed.count).filter_map(|at| list.writes(at));
+        ledger.add_entries(feed, all_writes.map(|writes| piece_size(writes.bytes.len())).sum());
+        drop(ledger);
+        let record = self.entries_record(feed, list, from, &labels);
+        slot.fill_with(Decided::of_commits(list, &list.commits[from..][..committed.count], Some(record)));
+        Some(committed)
+    }
+
+    /// The record of the writes from the index `from` on, one for each label.
+    fn entries_record(&self, feed: FeedId, list: &CommitList, from: usize, labels: &[LabelId]) -> Box<EncodedRecord> {
+        // Neighbours mostly share their label, whose text takes a lock.
+        let runs: Vec<_> = labels.chunk_by(PartialEq::eq).map(|run| (self.labels.text(run[0]), run.len())).collect();
+        let texts = runs.iter().flat_map(|(text, len)| std::iter::repeat_n(text.as_deref(), *len));
+        let mut entries = Vec::with_capacity(labels.len());
+        entries.extend(texts.zip(from..).filter_map(|(label, at)| {
+            Some(LoggedEntry { tx: list.commits[at].tx, label, staged: 0, bytes: list.writes(at)?.bytes })
+        }));
+        Box::new(FeedRecord::Entries { feed, entries }.encode())
+    }
+
+    /// Commits at most `count_max` transactions, and passes the label of each to `note`. The caller must fill their slot.
+    #[inline(always)]
+    fn decide_bulk(
+        &self,
+        now: SequencerTime,
+        list: &mut CommitList,
+        (from, count_max): (usize, usize),
+        scratch: &mut Scratch,
+        mut note: impl FnMut(LabelId),
+    ) -> Option<(Reserved<'_>, BulkCommitted)> {
         let commits = list.commits.get(from..).filter(|commits| !commits.is_empty() && !self.large.is_taken())?;
         // The caller warns of a large set when it decides it singly.
         let len_max = self.limits.change_ids_max.min(self.limits.change_ids_warn.saturating_sub(1));
         let mut holds = SmallVec::<[Held<'_>; BULK_ENDS_MAX]>::new();
         let mut claims = BulkClaims::new(&self.index, scratch);
         let mut ids_left = BULK_IDS_MAX;
-        for (index, commit) in commits.iter().take(BULK_ENDS_MAX).enumerate() {
+        for (index, commit) in commits.iter().take(count_max).enumerate() {
             let (len, writes, stored) = (usize::from(commit.len), commit.writes.into(), commit.stored.into());
             if len > ids_left.min(len_max) {
                 break;
@@ -93,12 +154,11 @@ impl Sequencer {
         let committed = BulkCommitted { first, count: commits.len(), ticket: slot.ticket() };
         for ((held, commit), csn) in holds.drain(..).zip(commits).zip(committed.numbers()) {
             self.winners.put(csn, commit.tx, self.labels.of_committed(held.label()));
+            note(held.label());
             held.end(Ending::Committing, committed.ticket);
         }
         claims.store(first);
-        // Allocates, and so comes after the release.
-        slot.fill_with(Decided::of_commits(list, commits));
-        Some(committed)
+        Some((slot, committed))
     }
 
     /// Aborts as many of the first `transactions` as can be decided together, and returns their number and ticket.

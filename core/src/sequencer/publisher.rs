@@ -56,7 +56,7 @@ impl Publisher {
     }
 
     /// Removes at most `max` events in order and returns their number. Stops at a slot that is reserved but not filled.
-    /// The events of a bulk decision count as one.
+    /// The events of a bulk decision count as one. Records of feeds are left out: a log needs [`Publisher::drain_decided`].
     pub fn drain(&mut self, max: usize, visit: impl FnMut(Ticket, Event)) -> usize {
         self.consumer.drain(max, visit)
     }

@@ -12,7 +12,10 @@ use std::sync::Arc;
 use super::{Advice, Decision, Sequencer};
 use crate::change_set::{ChangeId, ChangeIds, ChangeSet};
 use crate::conflict::{AT_ONCE_MAX, Scratch, ids};
+use crate::feed::{FeedError, FeedWrites};
+use crate::feed_record::EncodedRecord;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
+use crate::table::Held;
 use crate::transaction::{CommitError, Full, Kind};
 
 /// A commit that is decided in slices: [`check`](Self::check) until it is done, [`commit`](Self::commit), then
@@ -147,11 +150,40 @@ impl<C: Borrow<ChangeSet>> LargeCommit<C> {
     /// Decides the commit, after checking the IDs that are left.
     pub fn commit(&mut self, now: SequencerTime) -> Decision {
         self.check(usize::MAX);
-        let (sequencer, tx) = (&self.sequencer, self.tx);
+        let sequencer = self.sequencer.clone();
+        match sequencer.hold_to_commit(now, self.tx, self.checkpoints) {
+            Ok(held) => self.decide(held, None),
+            Err(decision) => decision,
+        }
+    }
+
+    /// As [`LargeCommit::commit`], with writes. `is_sliced` says that the log has its IDs already.
+    ///
+    /// # Errors
+    /// As [`Sequencer::commit_with_writes`].
+    pub fn commit_with_writes(
+        &mut self,
+        now: SequencerTime,
+        writes: &FeedWrites<'_>,
+        is_sliced: bool,
+    ) -> Result<Decision, FeedError> {
+        self.check(usize::MAX);
+        let (sequencer, tx) = (self.sequencer.clone(), self.tx);
+        let record = sequencer.entry_record(tx, writes);
+        let mut ledger = sequencer.ledger();
         let held = match sequencer.hold_to_commit(now, tx, self.checkpoints) {
             Ok(held) => held,
-            Err(decision) => return decision,
+            Err(decision) => return Ok(decision),
         };
+        // One that has lost logs no IDs.
+        ledger.admit_entry(tx, writes, if is_sliced || self.has_lost() { 0 } else { self.stored.len() })?;
+        let decision = self.decide(held, Some(record));
+        ledger.note(tx, writes, &decision);
+        Ok(decision)
+    }
+
+    fn decide(&mut self, held: Held<'_>, entry: Option<Box<EncodedRecord>>) -> Decision {
+        let (sequencer, tx) = (&self.sequencer, self.tx);
         sequencer.drop_pending(tx, &held);
         let label = sequencer.labels.of_committed(held.label());
         let mut large = sequencer.large.lock();
@@ -159,7 +191,7 @@ impl<C: Borrow<ChangeSet>> LargeCommit<C> {
             drop(large);
             return sequencer.refuse(tx, held, verdict);
         }
-        match sequencer.push_commit(tx, held, label, &mut self.stored) {
+        match sequencer.push_commit(tx, held, label, &mut self.stored, entry) {
             Ok((ticket, csn)) => {
                 large.csn = Some(csn);
                 (self.csn, self.done) = (Some(csn), 0);

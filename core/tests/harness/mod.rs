@@ -94,7 +94,10 @@ impl Harness {
             open: published.open().copied().collect(),
             batches: published.batches_after(WritePointer(0)).map(|(tx, batch)| (tx, batch.batch.clone())).collect(),
         };
-        let (sequencer, publisher) = resume(limits, from);
+        let (sequencer, mut publisher) = resume(limits, from);
+        if !published.feeds().is_empty() {
+            publisher.resume_feeds(&published);
+        }
         (sequencer, Harness { publisher, published, ends: 0, records: Vec::new(), payload: Vec::new() })
     }
 
@@ -122,10 +125,16 @@ impl Harness {
                     event.encode(&mut context, payload);
                     records.push((event.kind() as u8, payload.len()));
                 }
-                Decided::Bulk(bulk) => bulk.iter().for_each(|(tx, stored)| {
-                    context.put_end(payload, tx, stored);
-                    records.push((bulk.kind() as u8, payload.len()));
-                }),
+                Decided::Bulk(bulk) => {
+                    if let Some(record) = bulk.feed_record() {
+                        payload.extend_from_slice(&record.payload);
+                        records.push((record.kind, payload.len()));
+                    }
+                    for (tx, stored) in bulk.iter() {
+                        context.put_end(payload, tx, stored);
+                        records.push((bulk.kind() as u8, payload.len()));
+                    }
+                }
             }
             visit(ticket, &decided);
         });
@@ -139,6 +148,7 @@ impl Harness {
             Effect::Applied(applied) => *ends += update_decided(publisher, applied),
         });
         applied.expect("event was rejected");
+        publisher.free_feed_space(published, publisher.drained_to());
     }
 
     /// Makes the applied events visible to new transactions.

@@ -1,7 +1,10 @@
 //! The input of a bulk decision, which the codec fills straight from a frame.
 
+use std::ops::Range;
+
 use crate::change_set::{ChangeId, ChangeIds, ChangeSet, Changes, Submission};
 use crate::encoding::IdBytes;
+use crate::feed::{FeedId, FeedWrites};
 use crate::pointer::WritePointer;
 
 /// Maximum number of change IDs in one bulk decision. Their buckets, 16 KiB, stay in the first-level cache.
@@ -18,6 +21,9 @@ pub struct CommitList {
     /// Number of IDs whose buckets were prefetched.
     #[doc(hidden)]
     pub prefetched: usize,
+    /// For each commit up to the last one with writes: its feed, its staged pieces and the place of its last piece.
+    attached: Vec<Option<(FeedId, u32, Range<usize>)>>,
+    pieces: Vec<u8>,
 }
 
 /// A commit in a list.
@@ -40,6 +46,8 @@ impl CommitList {
         self.commits.clear();
         self.ids.clear();
         self.prefetched = 0;
+        self.attached.clear();
+        self.pieces.clear();
     }
 
     /// Number of commits.
@@ -59,6 +67,7 @@ impl CommitList {
         if let Some(first) = self.commits.get(len) {
             self.ids.truncate(first.start);
             self.commits.truncate(len);
+            self.attached.truncate(len);
         }
     }
 
@@ -91,6 +100,31 @@ impl CommitList {
     #[inline]
     pub fn push_encoded(&mut self, tx: WritePointer, writes: IdBytes<'_>, reads: IdBytes<'_>, marks: IdBytes<'_>) {
         self.push_lists(tx, [writes.bytes(), marks.bytes(), reads.bytes()], |id| ChangeId(u64::from_le_bytes(*id)));
+    }
+
+    /// Gives the last commit the writes that it carries.
+    ///
+    /// # Panics
+    /// If the list is empty.
+    pub fn attach(&mut self, writes: &FeedWrites<'_>) {
+        let start = self.pieces.len();
+        self.pieces.extend_from_slice(writes.bytes);
+        self.attached.resize(self.commits.len().checked_sub(1).expect("a commit"), None);
+        self.attached.push(Some((writes.feed, writes.staged, start..self.pieces.len())));
+    }
+
+    /// The writes that a commit carries.
+    #[inline]
+    pub fn writes(&self, index: usize) -> Option<FeedWrites<'_>> {
+        let (feed, staged, place) = self.attached.get(index)?.clone()?;
+        Some(FeedWrites { feed, staged, bytes: &self.pieces[place] })
+    }
+
+    /// The number of commits without writes from this index on, up to the next one that has some; `max` if that is further.
+    #[inline]
+    pub fn plain_len(&self, from: usize, max: usize) -> usize {
+        let with_writes = self.attached.iter().skip(from).take(max).position(Option::is_some);
+        with_writes.unwrap_or(max)
     }
 
     /// Adds a commit that the caller will decide singly.

@@ -14,6 +14,8 @@ use crate::transaction::{CommitError, Full};
 
 /// The maximum size of a piece: 1 MiB. Larger writes are staged, logged and followed in several.
 pub const PIECE_BYTES_MAX: usize = 1 << 20;
+/// What a piece counts besides its bytes, in every size: about its memory in the sequencer.
+pub const PIECE_OVERHEAD_BYTES: usize = 64;
 /// The maximum number of pieces in an entry.
 pub const PIECES_MAX: u32 = 128;
 /// The maximum number of feeds in a sequencer.

@@ -36,7 +36,7 @@ fn store_refused(refusal: StoreRefusal) -> EmbeddedError<StoreReportError> {
 
 impl Embedded {
     /// Decides a request as the log writer, and waits until its answer is due.
-    fn decide_as_writer<T, E: Error + From<Full>>(
+    pub(super) fn decide_as_writer<T, E: Error + From<Full>>(
         &self,
         decide: impl FnOnce(&mut GroupCommit<Box<dyn Storage>>, Now) -> Result<Due<T>, Full>,
     ) -> Result<T, EmbeddedError<E>> {

@@ -1,5 +1,6 @@
 //! Decides the commits of one call.
 
+use seriatim_core::feed::{FeedError, FeedWrites};
 use seriatim_core::{
     Changes, CommitError, CommitNumber, Decision, Scratch, SequencerTime, Status, Submission, WritePointer,
 };
@@ -10,17 +11,31 @@ use crate::decide::{Answer, CommitAnswers, Commits, committed, not_in_progress};
 use crate::failure::Failure;
 
 impl Shared {
-    /// Decides the commits in order, and waits until all decisions are durable.
-    pub(super) fn commit_all(
+    /// As [`Shared::commit_all`], without writes.
+    pub(super) fn commit_plain(
         &self,
         commits: &[(WritePointer, Submission<'_>)],
         scratch: &mut Scratch,
     ) -> Result<Vec<Result<CommitNumber, CommitError>>, Failure> {
+        self.commit_all(commits, &[], scratch, |_| unreachable!("only writes are refused by a feed"))
+    }
+
+    /// Decides the commits in order, each with the writes at its index, and waits until all decisions are durable.
+    pub(super) fn commit_all<E: From<CommitError>>(
+        &self,
+        commits: &[(WritePointer, Submission<'_>)],
+        writes: &[FeedWrites<'_>],
+        scratch: &mut Scratch,
+        of_feed: impl Fn(FeedError) -> E,
+    ) -> Result<Vec<Result<CommitNumber, E>>, Failure> {
         let mut list = std::mem::take(&mut scratch.commits);
         list.clear();
         // The list stays empty for a lone commit, which gains nothing from it.
         if commits.len() > 1 {
-            commits.iter().for_each(|(tx, submission)| list.push(*tx, *submission));
+            for (index, (tx, submission)) in commits.iter().enumerate() {
+                list.push(*tx, *submission);
+                writes.get(index).into_iter().for_each(|writes| list.attach(writes));
+            }
         }
         let (now, mut outcomes, mut lookups) = (self.now(), Vec::with_capacity(commits.len()), Vec::new());
         let mut absent = Vec::new();
@@ -30,21 +45,22 @@ impl Shared {
             scratch,
             |_, index, scratch| {
                 let (tx, submission) = commits[index];
-                self.commit_singly(now, tx, submission, scratch).map(|decision| match decision {
+                self.commit_singly(now, tx, submission, writes.get(index), scratch).map(|decision| match decision {
                     // Their statuses need the writer's lock, which may take a sync to get. So they share it, below.
-                    Decision::Unknown => {
+                    Ok(Decision::Unknown) => {
                         absent.push((index, tx));
-                        (tx, Decision::Denied(CommitError::NotInProgress { tx, ended: Status::Forgotten }))
+                        (tx, Ok(Decision::Denied(CommitError::NotInProgress { tx, ended: Status::Forgotten })))
                     }
                     decision => (tx, decision),
                 })
             },
             |answers| match answers {
                 CommitAnswers::Bulk(bulk) => outcomes.extend(bulk.numbers().map(Ok)),
-                CommitAnswers::One(Answer::Known(outcome)) => outcomes.push(outcome),
+                CommitAnswers::One(Answer::Known(outcome)) => outcomes.push(outcome.map_err(E::from)),
+                CommitAnswers::Denied(error) => outcomes.push(Err(of_feed(*error))),
                 CommitAnswers::One(Answer::Lookup(tx)) => {
                     lookups.push((outcomes.len(), tx));
-                    outcomes.push(Err(CommitError::NotInProgress { tx, ended: Status::Deciding }));
+                    outcomes.push(Err(CommitError::NotInProgress { tx, ended: Status::Deciding }.into()));
                 }
             },
         )?;
@@ -53,10 +69,13 @@ impl Shared {
             && let Ok(writer) = self.lock_writer()
         {
             for (index, tx) in absent {
-                outcomes[index] = due.absorb(committed(&*writer.group_commit, tx, Decision::Unknown)).resolve(|tx| {
-                    lookups.push((index, tx));
-                    Err(CommitError::NotInProgress { tx, ended: Status::Deciding })
-                });
+                outcomes[index] = due
+                    .absorb(committed(&*writer.group_commit, tx, Decision::Unknown))
+                    .resolve(|tx| {
+                        lookups.push((index, tx));
+                        Err(CommitError::NotInProgress { tx, ended: Status::Deciding })
+                    })
+                    .map_err(E::from);
             }
         }
         self.wait_for(due.ticket)?;
@@ -65,7 +84,7 @@ impl Shared {
             && let Ok(writer) = self.lock_writer()
         {
             for (index, tx) in lookups {
-                outcomes[index] = not_in_progress(writer.group_commit.published(), tx);
+                outcomes[index] = not_in_progress(writer.group_commit.published(), tx).map_err(E::from);
             }
         }
         Ok(outcomes)
@@ -77,17 +96,18 @@ impl Shared {
         now: SequencerTime,
         tx: WritePointer,
         submission: Submission<'_>,
+        writes: Option<&FeedWrites<'_>>,
         scratch: &mut Scratch,
-    ) -> Result<Decision, Failure> {
+    ) -> Result<Result<Decision, FeedError>, Failure> {
         if let Changes::Given(changes) = submission.changes {
             self.note_large(tx, changes);
         }
-        let decision = self.commit(now, tx, submission, scratch)?;
-        if !matches!(decision, Decision::Denied(CommitError::Overloaded(_))) {
+        let decision = self.commit(now, tx, submission, writes, scratch)?;
+        if !matches!(decision, Ok(Decision::Denied(CommitError::Overloaded(_))) | Err(FeedError::Overloaded(_))) {
             return Ok(decision);
         }
         self.write_group(Step::Sync)?;
-        self.commit(now, tx, submission, scratch)
+        self.commit(now, tx, submission, writes, scratch)
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, PoisonError};
 
+use seriatim_core::feed::{FeedError, FeedWrites};
 use seriatim_core::{Advice, ChangeSet, Changes, Decision, Scratch, SequencerTime, Submission, WritePointer};
 
 use super::Shared;
@@ -20,8 +21,9 @@ impl Shared {
         now: SequencerTime,
         tx: WritePointer,
         submission: Submission<'_>,
+        writes: Option<&FeedWrites<'_>>,
         scratch: &mut Scratch,
-    ) -> Result<Decision, Failure> {
+    ) -> Result<Result<Decision, FeedError>, Failure> {
         let checked;
         let changes = match submission.changes {
             Changes::Given(changes) => Some(changes),
@@ -30,23 +32,35 @@ impl Shared {
                 checked.as_deref()
             }
         };
-        match changes.filter(|changes| changes.len() > SLICING.large_ids) {
-            Some(changes) => self.commit_large(tx, submission.checkpoints, changes),
-            None => Ok(self.core.commit(now, tx, submission, scratch)),
+        match (changes.filter(|changes| changes.len() > SLICING.large_ids), writes) {
+            (Some(changes), _) => self.commit_large(tx, submission.checkpoints, changes, writes),
+            (None, Some(writes)) => Ok(self.core.commit_with_writes(now, tx, submission, writes, scratch)),
+            (None, None) => Ok(Ok(self.core.commit(now, tx, submission, scratch))),
         }
     }
 
     #[cold]
-    fn commit_large(&self, tx: WritePointer, checkpoints: u32, changes: &ChangeSet) -> Result<Decision, Failure> {
+    fn commit_large(
+        &self,
+        tx: WritePointer,
+        checkpoints: u32,
+        changes: &ChangeSet,
+        writes: Option<&FeedWrites<'_>>,
+    ) -> Result<Result<Decision, FeedError>, Failure> {
         let _alone = self.large_commit.lock().unwrap_or_else(PoisonError::into_inner);
         let mut commit = match self.core.start_large(self.now(), tx, checkpoints, changes, tx.0) {
             Ok(commit) => commit,
-            Err(decision) => return Ok(decision),
+            Err(decision) => return Ok(Ok(decision)),
         };
         while !commit.check(SLICING.step_ids) {}
         loop {
             let mut writer = self.lock_writer()?;
-            if let Some(decision) = writer.group_commit.advance_large(tx, &mut commit, SLICING.group_ids, self.now()) {
+            let (log, ids_max) = (&mut writer.group_commit, SLICING.group_ids);
+            let decided = match writes {
+                Some(writes) => log.advance_large_with_writes(tx, &mut commit, writes, ids_max, self.now()),
+                None => log.advance_large(tx, &mut commit, ids_max, self.now()).map(Ok),
+            };
+            if let Some(decision) = decided {
                 // Unlock first: dropping the commit stores its IDs in the conflict index, which takes long.
                 drop(writer);
                 return Ok(decision);

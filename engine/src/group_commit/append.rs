@@ -3,9 +3,11 @@
 use std::collections::VecDeque;
 
 use seriatim_core::event::{Begin, Event, PointerContext};
-use seriatim_core::{BulkEnds, ChangeId, CommitNumber, Decided, Publisher, SliceRecord, Ticket, WritePointer};
+use seriatim_core::{
+    BulkEnds, ChangeId, CommitNumber, Decided, EncodedRecord, Publisher, SliceRecord, Ticket, WritePointer,
+};
 use seriatim_quorum::{Quorum, ReplicatedLog};
-use seriatim_wal::{AppendError, RecordBuffer, Storage};
+use seriatim_wal::{AppendError, GROUP_HEADER_BYTES, RecordBuffer, Storage};
 
 use super::reporter::Reporter;
 use super::slices::LoggedSlices;
@@ -117,7 +119,16 @@ impl Appender {
                         self.queued.push_front((ticket, decided));
                         return Ok(false);
                     }
-                    Decided::Bulk(bulk) if !self.append_bulk(bulk, log, tally)? => self.requeue_singly(ticket, bulk),
+                    Decided::Bulk(bulk)
+                        if let Some(record) = bulk.feed_record()
+                            && !self.append_with_record(record, bulk, log, reporter)? =>
+                    {
+                        self.queued.push_front((ticket, decided));
+                        return Ok(false);
+                    }
+                    Decided::Bulk(bulk) if bulk.feed_record().is_none() && !self.append_bulk(bulk, log, tally)? => {
+                        self.requeue_singly(ticket, bulk);
+                    }
                     _ => {
                         self.lacks_space = false;
                         self.appended_to = ticket.map_or(self.appended_to, |ticket| ticket.0 + 1);
@@ -190,6 +201,45 @@ impl Appender {
         self.guard.replay_all(&self.records)?;
         self.context = context;
         tally.note_bulk(bulk);
+        Ok(true)
+    }
+
+    /// Appends the record of a feed and the commits that belong to it, all in one group. False if they have to wait for the next
+    /// group or for disk space. The sequencer has checked that they fit an empty one.
+    #[inline(never)]
+    fn append_with_record<S: Storage>(
+        &mut self,
+        record: &EncodedRecord,
+        commits: &BulkEnds,
+        log: &mut Quorum<S>,
+        reporter: &mut Reporter,
+    ) -> Result<bool, Failure> {
+        self.guard.check_feed_record()?;
+        let mut context = self.context;
+        self.records.clear();
+        self.records.push(record.kind, &record.payload);
+        for (tx, stored) in commits.iter() {
+            if self.slices.has_all(tx, stored.len()) {
+                self.records
+                    .push_with(SliceRecord::KIND_COMMIT, |out| _ = SliceRecord::encode_commit(tx, stored.len(), out));
+            } else {
+                self.records.push_with(commits.kind() as u8, |out| context.put_end(out, tx, stored));
+            }
+        }
+        if !log.try_append_all(&self.records) {
+            // A failed log shows at the next publish.
+            if log.open_len() == 0
+                && let Err(AppendError::DiskFull(error) | AppendError::NoSegment(error)) =
+                    log.log().check_room(GROUP_HEADER_BYTES + self.records.bytes().len())
+            {
+                self.lacks_space = true;
+                reporter.log_shortage(log.log(), Some(&error));
+            }
+            return Ok(false);
+        }
+        self.guard.replay_all(&self.records)?;
+        self.context = context;
+        commits.iter().for_each(|(tx, stored)| self.slices.note_commit(tx, stored.len()));
         Ok(true)
     }
 

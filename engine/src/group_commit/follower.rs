@@ -143,6 +143,7 @@ impl<S: Storage> GroupCommit<S> {
     fn begin_run(&mut self, run: Run) -> Arc<Sequencer> {
         let before = self.core().clone();
         self.run = RunState::new(run, &self.published, &self.settings);
+        self.set_feed_settings(self.settings.feeds);
         before
     }
 

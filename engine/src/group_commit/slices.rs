@@ -26,7 +26,7 @@ impl LoggedSlices {
     #[inline]
     pub fn encode(&self, event: &Event, context: &mut PointerContext, out: &mut Vec<u8>) -> u8 {
         match event {
-            Event::Commit { tx, stored } if self.progress == Some((*tx, stored.len(), stored.len())) => {
+            Event::Commit { tx, stored } if self.has_all(*tx, stored.len()) => {
                 SliceRecord::encode_commit(*tx, stored.len(), out)
             }
             event => {
@@ -34,6 +34,18 @@ impl LoggedSlices {
                 event.kind() as u8
             }
         }
+    }
+
+    /// Whether all IDs of this commit are logged.
+    #[inline]
+    pub fn has_all(&self, tx: WritePointer, len: usize) -> bool {
+        self.progress == Some((tx, len, len))
+    }
+
+    /// Notes an appended commit that was not encoded here.
+    pub fn note_commit(&mut self, tx: WritePointer, len: usize) {
+        self.unpublished += usize::from(self.has_all(tx, len));
+        self.forget(tx);
     }
 
     /// Notes an appended event. An atomic batch commits with its own IDs, not with the slices.

@@ -67,6 +67,11 @@ impl Writer {
         self.released_to
     }
 
+    #[inline]
+    pub fn submitted_to(&self) -> u64 {
+        self.submitted_to
+    }
+
     /// The last commit that was submitted.
     pub fn submitted_csn(&self) -> CommitNumber {
         self.submitted_csn

@@ -2,6 +2,7 @@
 
 use seriatim_core::event::Event;
 use seriatim_core::{InvalidCause, Published, StoreName, WritePointer};
+use seriatim_wal::{Log, Storage};
 
 /// Margin in case the original server's clock was ahead of this machine's: 1 min.
 const CLOCK_SKEW_MS: u64 = 60_000;
@@ -17,6 +18,15 @@ pub(super) fn abandon_future<Ids>(state: &Published, known: WritePointer, boot: 
     events.push(Event::StoreCleaned { name, bound: settled, at_ms: now_ms });
     events.extend(state.iter_open().map(|open| Event::Invalidated { tx: open.tx, cause: InvalidCause::Asked }));
     events
+}
+
+/// Starts a timeline in each feed, because commit numbers will be used again. Call it before those events are applied: they end
+/// transactions that may have committed since.
+pub(super) fn start_timelines(state: &mut Published, log: &mut Log<impl Storage>, now_ms: u64) {
+    if !state.feeds().is_empty() {
+        // The time tells restores apart on a storage whose random numbers are seeded.
+        state.fork_feeds(log.random() ^ now_ms);
+    }
 }
 
 /// The pointers that may have been handed out after a state.

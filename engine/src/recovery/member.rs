@@ -5,7 +5,7 @@ use seriatim_quorum::Quorum;
 use seriatim_quorum::raft::{Malformed, Member, MemberId, Members, Memory, Raft, RaftOptions, Reach};
 use seriatim_wal::{Log, Recovered, SequencerId, Storage};
 
-use super::exclusion::abandon_future;
+use super::exclusion::{abandon_future, start_timelines};
 use super::{Opened, Ready, Replayed, memory_check};
 use crate::clock::{Clock, SystemClock, Times};
 use crate::failure::{Failure, StartError};
@@ -108,7 +108,7 @@ pub struct RecoveredMember {
 /// state.
 ///
 /// The others may have gone on without this member, so it continues as after a restore: every pointer that they can have
-/// issued is excluded, and the open transactions become invalid.
+/// issued is excluded, the open transactions become invalid, and feeds start new timelines.
 ///
 /// # Errors
 /// If the directory does not belong to a member, or cannot be read or written.
@@ -141,7 +141,10 @@ pub fn force_new<S: Storage>(
         return Ok(None);
     }
     let known = published.first_free().max(published.window_end());
-    for event in abandon_future(&published, known, log.random().max(1), SystemClock::default().wall_ms()) {
+    let now_ms = SystemClock::default().wall_ms();
+    let events = abandon_future(&published, known, log.random().max(1), now_ms);
+    start_timelines(&mut published, &mut log, now_ms);
+    for event in events {
         published.apply(&event).map_err(|error| Failure::Replay(error.into()))?;
     }
     Raft::force_new(&mut log, &replayed, &published.save_image())?;

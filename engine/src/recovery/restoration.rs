@@ -20,6 +20,7 @@
 //!   still fits this sequencer, unless it was cleaned beyond that bookmark.
 //!
 //! Atomic batches stay recorded: they were acknowledged before the restore point, and are applied and committed again.
+//! Feeds keep their tails and holders as of that point. Later commit numbers are used again, so each starts a new timeline.
 //!
 //! From a cluster member only the state is restored, with all entries that it had by then, and not its vote: a member
 //! that returned with an old vote could break Raft's guarantees. The result is a standalone directory, from which a new
@@ -29,11 +30,11 @@
 //! refused instead of being taken for an empty one.
 
 use seriatim_core::event::{Event, PointerContext};
-use seriatim_core::{OUTCOMES_MAX_DEFAULT, Published, WritePointer};
+use seriatim_core::{FeedRecord, OUTCOMES_MAX_DEFAULT, Published, WritePointer};
 use seriatim_wal::{Group, Log, Lsn, Options as LogOptions, Recovered, SEGMENT_BYTES_MIN, Stamp, Storage};
 use seriatim_wire::SequencerId;
 
-use super::exclusion::{abandon_future, excluded};
+use super::exclusion::{abandon_future, excluded, start_timelines};
 use super::from_image;
 use super::saved_state::SavedState;
 use crate::clock::Now;
@@ -82,7 +83,14 @@ impl Until {
             if published.csn().0 >= last {
                 break;
             }
-            let applied = apply_event(published, record.kind, record.payload, &mut context);
+            let applied = match FeedRecord::decode(record.kind, record.payload) {
+                // The restore point may lie among their commits.
+                Ok(FeedRecord::Entries { feed, mut entries }) => {
+                    entries.truncate(usize::try_from(last - published.csn().0).unwrap_or(usize::MAX));
+                    published.apply_feed_record(&FeedRecord::Entries { feed, entries })
+                }
+                _ => apply_event(published, record.kind, record.payload, &mut context).map(drop),
+            };
             applied.map_err(|error| (record.lsn, error))?;
         }
         Ok(())
@@ -207,6 +215,8 @@ fn create_log<S: Storage>(
     let stamp = stamp(state.csn(), 0, Now { wall_ms, sequencer: state.time(), monotonic: std::time::Duration::ZERO });
     // No transaction has this pointer, so the record fails to replay.
     write(&mut log, &[Event::Refused { tx: WritePointer(1) }], &stamp)?;
+    let mut state = state.clone();
+    start_timelines(&mut state, &mut log, created_ms);
     let image = state.save_image();
     let covers = log.durable();
     log.save_image(covers, Box::new(move |out| out.write_all(&image))).map_err(StartError::RestoreImage)?;

@@ -64,6 +64,7 @@ impl PendingReply {
                     match answers {
                         CommitAnswers::Bulk(bulk) => reply.push_committed(bulk.first, bulk.count),
                         CommitAnswers::One(one) => reply.push(&one.resolve(|tx| not_in_progress(log.published(), tx))),
+                        CommitAnswers::Denied(_) => unreachable!("a plain commit has no writes"),
                     }
                 }
                 reply.finish();

@@ -64,7 +64,8 @@ impl<S: Storage> ReplicatedLog for Raft<S> {
 
     fn try_append_all(&mut self, records: &RecordBuffer) -> bool {
         let bytes = GROUP_HEADER_BYTES + self.open.payload_bytes() + records.bytes().len();
-        let fits = bytes <= self.log().group_bytes_max().min(payload_bytes_max(self.log()))
+        let fits = bytes <= payload_bytes_max(self.log())
+            && (self.open.records() == 0 || bytes <= self.log().group_bytes_max())
             && self.log().check_room(bytes).is_ok();
         if fits {
             self.open.push_all(records);

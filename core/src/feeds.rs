@@ -1,0 +1,262 @@
+//! The feeds of the published state: their tails, holders and timelines.
+//!
+//! They change only by records, so every member and every replay has the same ones. A clone shares the tails.
+
+mod holders;
+mod image;
+mod tail;
+
+pub(crate) use holders::check_limit;
+pub(crate) use tail::{Head, piece_size};
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::feed::{
+    FEEDS_MAX, FeedError, FeedId, FeedInfo, FeedLimit, FeedPage, FeedPosition, FeedReply, Follow, HOLDERS_MAX,
+    HolderKind, Timeline,
+};
+use crate::feed_record::FeedChange;
+use crate::pointer::{CommitNumber, WritePointer};
+use crate::store::StoreName;
+use holders::Holder;
+use tail::Tail;
+
+/// The earlier timelines that a feed remembers. A position on an older one is refused as unknown.
+const FORKS_MAX: usize = 256;
+
+/// The published feeds. Calls take the last published commit as `csn`.
+#[derive(Clone, Debug, Default)]
+pub struct Feeds(BTreeMap<FeedId, Arc<Feed>>);
+
+#[derive(Clone, Debug)]
+pub(crate) struct Feed {
+    timeline: Timeline,
+    /// Oldest first.
+    forks: Vec<Fork>,
+    tail: Tail,
+    holders: BTreeMap<StoreName, Holder>,
+    /// The size of the pieces that open transactions have staged for it.
+    pub(crate) staged_size: u64,
+}
+
+/// The end of what an earlier timeline shares with the current one.
+#[derive(Clone, Copy, Debug)]
+struct Fork {
+    /// The earlier timeline, and the last shared commit.
+    at: FeedPosition,
+    /// The last shared entry.
+    last: CommitNumber,
+    settled: WritePointer,
+}
+
+impl Feeds {
+    /// Whether there is no feed.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Describes all feeds, or one if it exists. `bytes_max` is the sequencer's limit of a tail.
+    pub fn list(&self, feed: Option<FeedId>, bytes_max: u64) -> Vec<FeedInfo> {
+        let feeds = self.0.range(feed.unwrap_or(FeedId(0))..=feed.unwrap_or(FeedId(u64::MAX)));
+        feeds.map(|(id, feed)| feed.info(*id, bytes_max)).collect()
+    }
+
+    /// The size that counts against a feed's limit, and the store that holds most of it.
+    pub fn usage(&self, feed: FeedId) -> (u64, Option<&StoreName>) {
+        let Ok(feed) = self.get(feed) else { return (0, None) };
+        let (store, offset) = feed.slowest_store().unzip();
+        (feed.staged_size + offset.map_or(0, |offset| feed.end_offset() - offset), store)
+    }
+
+    /// The recorded number of a store's replicas; `None` if the feed has no such store.
+    pub fn replicas(&self, feed: FeedId, store: &StoreName) -> Option<u32> {
+        let HolderKind::Store { replicas } = self.get(feed).ok()?.holders.get(store)?.kind else { return None };
+        Some(replicas)
+    }
+
+    /// Whether a follow has what it waits for, or fails.
+    pub fn is_due(&self, follow: &Follow, csn: CommitNumber) -> bool {
+        let Ok((feed, after)) = self.find(follow, csn) else { return true };
+        match follow.needs {
+            Some(needed) => needed <= csn,
+            None => after.is_none_or(|after| after < feed.tail.last),
+        }
+    }
+
+    /// The reply to a follow, whether it is due or not.
+    ///
+    /// # Errors
+    /// If the feed or the position is not there.
+    pub fn follow(&self, follow: &Follow, csn: CommitNumber) -> Result<FeedPage, FeedError> {
+        let (Feed { timeline, tail, .. }, after) = self.find(follow, csn)?;
+        let mut page =
+            FeedPage { timeline: *timeline, start: tail.start, last: tail.last, complete_to: csn, pieces: Vec::new() };
+        let Some(after) = after else { return Ok(page) };
+        let mut size = 0;
+        for piece in tail.pieces_after(after).skip(follow.skip as usize) {
+            size += piece_size(piece.bytes.len() + piece.head.label.as_deref().map_or(0, str::len));
+            if size > u64::from(follow.bytes_max) && !page.pieces.is_empty() {
+                page.complete_to = CommitNumber(piece.head.csn.0 - 1);
+                break;
+            }
+            page.pieces.push(piece.copy());
+        }
+        Ok(page)
+    }
+
+    /// The feed of a follow, and the number after which it reads.
+    fn find(&self, follow: &Follow, csn: CommitNumber) -> Result<(&Feed, Option<CommitNumber>), FeedError> {
+        let feed = self.get(follow.feed)?;
+        let Some(position) = follow.after else { return Ok((feed, None)) };
+        let after = feed.resolve_in_tail(position, csn)?;
+        if follow.skip > 0 {
+            // The caller has a part of the next entry, which must be the same one here.
+            if let Some(fork) = feed.fork_of(position.timeline).filter(|fork| after >= fork.last) {
+                return Err(feed.forked(fork));
+            }
+            let next = feed.tail.pieces_after(after).next().ok_or(FeedError::Ahead { end: feed.position(csn) })?;
+            if follow.skip >= next.head.count {
+                return Err(FeedError::Pieces { tx: next.head.tx, staged: next.head.count, named: follow.skip });
+            }
+        }
+        Ok((feed, Some(after)))
+    }
+
+    /// The answer to a change that would have no effect now; `None` if it would have one.
+    pub fn answer_if_unchanged(
+        &self,
+        id: FeedId,
+        change: &FeedChange,
+        csn: CommitNumber,
+    ) -> Option<Result<FeedReply, FeedError>> {
+        match (change, self.get(id)) {
+            (FeedChange::Create(_), Ok(_)) => Some(Ok(FeedReply::Feeds(self.list(Some(id), 0)))),
+            (FeedChange::Create(stores), Err(_)) => check_new_feed(self.0.len(), stores).err().map(Err),
+            (FeedChange::Remove, feed) => feed.is_err().then_some(Ok(FeedReply::Done)),
+            (FeedChange::Holder(..), Err(unknown)) => Some(Err(unknown)),
+            (FeedChange::Holder(name, change), Ok(feed)) => {
+                let mut holder = feed.holders.get(name).copied();
+                let answer = feed.judge(name, &mut holder, *change, csn);
+                (holder.as_ref() == feed.holders.get(name)).then_some(answer)
+            }
+        }
+    }
+
+    /// Makes a change, unless it is refused, and returns its answer.
+    pub(crate) fn apply(&mut self, id: FeedId, change: &FeedChange, csn: CommitNumber) -> Result<FeedReply, FeedError> {
+        if let Some(answer) = self.answer_if_unchanged(id, change, csn) {
+            return answer;
+        }
+        match change {
+            FeedChange::Create(stores) => {
+                self.0.insert(id, Arc::new(Feed::new(id, stores)));
+                Ok(FeedReply::Feeds(self.list(Some(id), 0)))
+            }
+            FeedChange::Remove => {
+                self.0.remove(&id);
+                Ok(FeedReply::Done)
+            }
+            FeedChange::Holder(name, change) => {
+                let feed = self.get_mut(id).ok_or(FeedError::UnknownFeed(id))?;
+                let mut holder = feed.holders.get(name).copied();
+                let answer = feed.judge(name, &mut holder, *change, csn);
+                match holder {
+                    Some(holder) => feed.holders.insert(name.clone(), holder),
+                    None => feed.holders.remove(name),
+                };
+                feed.trim();
+                answer
+            }
+        }
+    }
+
+    pub(crate) fn get(&self, id: FeedId) -> Result<&Feed, FeedError> {
+        self.0.get(&id).map(Arc::as_ref).ok_or(FeedError::UnknownFeed(id))
+    }
+
+    pub(crate) fn get_mut(&mut self, id: FeedId) -> Option<&mut Feed> {
+        self.0.get_mut(&id).map(Arc::make_mut)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (FeedId, &Feed)> {
+        self.0.iter().map(|(id, feed)| (*id, feed.as_ref()))
+    }
+
+    /// Starts a timeline in every feed, because the commit numbers after `csn` will be used again.
+    pub(crate) fn fork(&mut self, random: u64, csn: CommitNumber, settled: WritePointer) {
+        for feed in self.0.values_mut().map(Arc::make_mut) {
+            feed.forks.push(Fork { at: feed.position(csn), last: feed.tail.last, settled });
+            feed.forks.drain(..feed.forks.len().saturating_sub(FORKS_MAX));
+            feed.timeline = Timeline(xxhash_rust::xxh3::xxh3_64_with_seed(&feed.timeline.0.to_le_bytes(), random));
+        }
+    }
+}
+
+impl Feed {
+    fn new(id: FeedId, stores: &[StoreName]) -> Feed {
+        let store =
+            Holder { kind: HolderKind::Store { replicas: 0 }, released: CommitNumber(0), offset: 0, oldest_ms: 0 };
+        let holders = stores.iter().map(|name| (name.clone(), store)).collect();
+        Feed { timeline: Timeline(id.0), forks: Vec::new(), tail: Tail::default(), holders, staged_size: 0 }
+    }
+
+    fn info(&self, feed: FeedId, bytes_max: u64) -> FeedInfo {
+        let Feed { timeline, tail, .. } = self;
+        let holders = self.holders.iter().map(|(name, holder)| self.holder_info(name, holder)).collect();
+        let bytes = tail.size() + self.staged_size;
+        FeedInfo { feed, timeline: *timeline, start: tail.start, last: tail.last, bytes, bytes_max, holders }
+    }
+
+    /// The offset of the next entry.
+    pub(crate) fn end_offset(&self) -> u64 {
+        self.tail.end_offset
+    }
+
+    pub(crate) fn last(&self) -> CommitNumber {
+        self.tail.last
+    }
+
+    /// Adds a piece. [`Feed::note_entries`] must follow the last one of a record.
+    pub(crate) fn push(&mut self, head: Head<&str>, bytes: Cow<'_, [u8]>) {
+        self.tail.push(head, bytes);
+    }
+
+    fn position(&self, csn: CommitNumber) -> FeedPosition {
+        FeedPosition { timeline: self.timeline, csn }
+    }
+
+    fn fork_of(&self, timeline: Timeline) -> Option<&Fork> {
+        self.forks.iter().find(|fork| fork.at.timeline == timeline)
+    }
+
+    fn forked(&self, fork: &Fork) -> FeedError {
+        FeedError::Forked { at: self.position(fork.last), settled: fork.settled }
+    }
+
+    /// The number of a position, if it means the same in the current timeline.
+    fn resolve(&self, position: FeedPosition, csn: CommitNumber) -> Result<CommitNumber, FeedError> {
+        if position.timeline != self.timeline {
+            let fork = self.fork_of(position.timeline).ok_or(FeedError::UnknownTimeline(position.timeline))?;
+            if position.csn > fork.at.csn {
+                return Err(self.forked(fork));
+            }
+        }
+        if position.csn > csn { Err(FeedError::Ahead { end: self.position(csn) }) } else { Ok(position.csn) }
+    }
+
+    /// The same, if the tail has every entry after it.
+    fn resolve_in_tail(&self, position: FeedPosition, csn: CommitNumber) -> Result<CommitNumber, FeedError> {
+        match self.resolve(position, csn)? {
+            after if after < self.tail.start => Err(FeedError::BeforeTail { start: self.position(self.tail.start) }),
+            after => Ok(after),
+        }
+    }
+}
+
+/// Refuses a feed with these stores beside `others`.
+pub(crate) fn check_new_feed(others: usize, stores: &[StoreName]) -> Result<(), FeedError> {
+    check_limit(FeedLimit::Feeds, others as u64 + 1, FEEDS_MAX as u64)?;
+    check_limit(FeedLimit::Holders, stores.len() as u64, HOLDERS_MAX as u64)
+}

@@ -1,0 +1,132 @@
+//! The holders of a feed, and the rules by which requests change them.
+
+use super::Feed;
+use crate::feed::{FeedError, FeedLimit, FeedReply, HOLDERS_MAX, HolderInfo, HolderKind};
+use crate::feed_record::HolderChange;
+use crate::pointer::CommitNumber;
+use crate::store::StoreName;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Holder {
+    pub(super) kind: HolderKind,
+    pub(super) released: CommitNumber,
+    /// The offset of the first entry that it holds, or the end of the tail.
+    pub(super) offset: u64,
+    /// The time of that entry; 0 if there is none.
+    pub(super) oldest_ms: u64,
+}
+
+impl Holder {
+    pub(super) fn holds(&self) -> bool {
+        self.kind != HolderKind::Dropped
+    }
+}
+
+/// Refuses a count or a size that is over its limit.
+pub(crate) fn check_limit(what: FeedLimit, value: u64, max: u64) -> Result<(), FeedError> {
+    if value > max { Err(FeedError::OverLimit { what, value, max }) } else { Ok(()) }
+}
+
+impl Feed {
+    /// A holder of the entries after `released`.
+    pub(super) fn holder_at(&self, kind: HolderKind, released: CommitNumber) -> Holder {
+        let first = self.tail.pieces_after(released).next();
+        let (offset, oldest_ms) = first.map_or((self.tail.end_offset, 0), |first| (first.offset, first.head.at_ms));
+        Holder { kind, released, offset, oldest_ms }
+    }
+
+    pub(super) fn holder_info(&self, name: &StoreName, holder: &Holder) -> HolderInfo {
+        let (bytes, oldest_ms) =
+            if holder.holds() { (self.tail.end_offset - holder.offset, holder.oldest_ms) } else { (0, 0) };
+        HolderInfo { name: name.clone(), kind: holder.kind, released: holder.released, bytes, oldest_ms }
+    }
+
+    /// Answers a request when the last commit is `csn`, and changes `holder`, a copy of the named one, accordingly.
+    pub(super) fn judge(
+        &self,
+        name: &StoreName,
+        holder: &mut Option<Holder>,
+        change: HolderChange,
+        csn: CommitNumber,
+    ) -> Result<FeedReply, FeedError> {
+        let is_store = holder.map(|holder| matches!(holder.kind, HolderKind::Store { .. }));
+        let dropped = || FeedError::Dropped { holder: name.clone(), start: self.position(self.tail.start) };
+        match (change, holder.as_mut()) {
+            (HolderChange::Hold { .. } | HolderChange::Remove, _) if is_store == Some(true) => {
+                Err(FeedError::WrongKind(name.clone()))
+            }
+            (HolderChange::Remove, _) => {
+                *holder = None;
+                Ok(FeedReply::Done)
+            }
+            (HolderChange::Hold { limits, .. }, Some(live)) if live.holds() => {
+                live.kind = HolderKind::Consumer(limits);
+                Ok(FeedReply::Held(self.position(live.released)))
+            }
+            (HolderChange::Hold { from: None, .. }, Some(_)) => Err(dropped()),
+            (HolderChange::Hold { from, limits }, before) => {
+                let count = self.holders.len() + usize::from(before.is_none());
+                check_limit(FeedLimit::Holders, count as u64, HOLDERS_MAX as u64)?;
+                let from = from.map_or(Ok(self.tail.last), |from| self.resolve_in_tail(from, csn))?;
+                *holder = Some(self.holder_at(HolderKind::Consumer(limits), from));
+                Ok(FeedReply::Held(self.position(from)))
+            }
+            (_, None) => Err(FeedError::UnknownHolder(name.clone())),
+            (HolderChange::SetReplicas(replicas), Some(store)) if is_store == Some(true) => {
+                store.kind = HolderKind::Store { replicas };
+                Ok(FeedReply::Done)
+            }
+            (HolderChange::SetReplicas(_), Some(_)) => Err(FeedError::WrongKind(name.clone())),
+            (HolderChange::Release { to, replicas: seen, confirmed }, Some(holder)) => {
+                let to = self.resolve(to, csn)?;
+                match &mut holder.kind {
+                    HolderKind::Dropped => return Err(dropped()),
+                    HolderKind::Store { replicas } => {
+                        *replicas = seen.max(*replicas);
+                        if confirmed < *replicas {
+                            let (holder, replicas) = (name.clone(), *replicas);
+                            return Err(FeedError::ReplicasAbsent { holder, confirmed, replicas });
+                        }
+                    }
+                    HolderKind::Consumer(_) => {}
+                }
+                if to > holder.released {
+                    *holder = self.holder_at(holder.kind, to);
+                }
+                Ok(FeedReply::Done)
+            }
+        }
+    }
+
+    /// Notes the entries from this offset on, which were added at `at_ms`. Drops the consumers that are now beyond their limits,
+    /// and returns their number.
+    pub(crate) fn note_entries(&mut self, offset: u64, at_ms: u64) -> u64 {
+        let mut dropped = 0;
+        for holder in self.holders.values_mut() {
+            if holder.offset == offset && offset < self.tail.end_offset {
+                holder.oldest_ms = at_ms;
+            }
+            if let HolderKind::Consumer(limits) = holder.kind
+                && let bytes @ 1.. = self.tail.end_offset - holder.offset
+                && (bytes > limits.bytes || at_ms.saturating_sub(holder.oldest_ms) > limits.age_ms)
+            {
+                holder.kind = HolderKind::Dropped;
+                dropped += 1;
+            }
+        }
+        self.trim();
+        dropped
+    }
+
+    /// Drops the entries that nobody holds.
+    pub(super) fn trim(&mut self) {
+        let held_from = self.holders.values().filter(|holder| holder.holds()).map(|holder| holder.offset).min();
+        self.tail.drop_before(held_from.unwrap_or(self.tail.end_offset));
+    }
+
+    /// The store that holds most, and the offset from which it holds.
+    pub(crate) fn slowest_store(&self) -> Option<(&StoreName, u64)> {
+        let stores = self.holders.iter().filter(|(_, holder)| matches!(holder.kind, HolderKind::Store { .. }));
+        stores.map(|(name, holder)| (name, holder.offset)).min_by_key(|(_, offset)| *offset)
+    }
+}

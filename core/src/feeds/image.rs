@@ -1,0 +1,115 @@
+//! The feeds in an image, in the order of their IDs. Fields are encoded as in [`crate::feed_record`].
+//!
+//! | item | fields |
+//! |---|---|
+//! | feed | ID, 8 bytes; timeline and start of the tail, as a position; list of forks; entries, then a 0; list of holders |
+//! | fork | the earlier timeline and the last shared commit, as a position; the last shared entry; the settled pointer |
+//! | entry | commit number and time, each less that of the entry before; transaction; label; list of pieces |
+//! | holder | name; released number; 0 and replicas for a store, 1 and limits for a consumer, or 2 for a dropped one |
+
+use std::sync::Arc;
+
+use super::tail::{Head, Tail};
+use super::{Feed, Feeds, Fork};
+use crate::encoding::{EventError, put_name, put_varint, take_byte, take_name, take_varint};
+use crate::event::{PointerContext, take_pointer};
+use crate::feed::{FeedId, HolderKind, PIECES_MAX};
+use crate::feed_record::{
+    put_bytes, put_label, put_position, put_varints, take_bytes, take_label, take_limits, take_position, take_u32,
+    take_word,
+};
+use crate::pointer::CommitNumber;
+
+const STORE: u8 = 0;
+const CONSUMER: u8 = 1;
+const DROPPED: u8 = 2;
+
+impl Feeds {
+    /// About the number of bytes that they and their staged pieces take in an image.
+    pub(crate) fn image_bytes(&self) -> usize {
+        self.iter().map(|(_, feed)| (feed.tail.size() + feed.staged_size) as usize).sum()
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.0.len() as u64);
+        for (id, feed) in self.iter() {
+            out.extend_from_slice(&id.0.to_le_bytes());
+            put_position(out, feed.position(feed.tail.start));
+            put_varint(out, feed.forks.len() as u64);
+            for fork in &feed.forks {
+                put_position(out, fork.at);
+                put_varints(out, [fork.last.0, fork.settled.0]);
+            }
+            put_entries(out, &feed.tail);
+            put_varint(out, feed.holders.len() as u64);
+            for (name, holder) in &feed.holders {
+                put_name(out, name);
+                put_varint(out, holder.released.0);
+                match holder.kind {
+                    HolderKind::Store { replicas } => put_varints(out, [STORE.into(), replicas.into()]),
+                    HolderKind::Consumer(limits) => put_varints(out, [CONSUMER.into(), limits.age_ms, limits.bytes]),
+                    HolderKind::Dropped => out.push(DROPPED),
+                }
+            }
+        }
+    }
+
+    pub(crate) fn decode(rest: &mut &[u8]) -> Result<Feeds, EventError> {
+        let mut feeds = Feeds::default();
+        for _ in 0..take_varint(rest)? {
+            let (id, start) = (FeedId(take_word(rest)?), take_position(rest)?);
+            let mut feed = Feed { timeline: start.timeline, tail: Tail::after(start.csn), ..Feed::new(id, &[]) };
+            for _ in 0..take_varint(rest)? {
+                let (at, last) = (take_position(rest)?, CommitNumber(take_varint(rest)?));
+                feed.forks.push(Fork { at, last, settled: take_pointer(rest)? });
+            }
+            take_entries(rest, &mut feed.tail)?;
+            for _ in 0..take_varint(rest)? {
+                let (name, released) = (take_name(rest)?, CommitNumber(take_varint(rest)?));
+                let kind = match take_byte(rest)? {
+                    STORE => HolderKind::Store { replicas: take_u32(rest)? },
+                    CONSUMER => HolderKind::Consumer(take_limits(rest)?),
+                    DROPPED => HolderKind::Dropped,
+                    flags => return Err(EventError::UnknownFlags(flags)),
+                };
+                feed.holders.insert(name, feed.holder_at(kind, released));
+            }
+            if feeds.0.insert(id, Arc::new(feed)).is_some() {
+                return Err(EventError::OutOfRange);
+            }
+        }
+        Ok(feeds)
+    }
+}
+
+fn put_entries(out: &mut Vec<u8>, tail: &Tail) {
+    let (mut csn, mut at_ms, mut context) = (tail.start, 0, PointerContext::default());
+    for piece in tail.pieces_after(tail.start) {
+        let head = piece.head;
+        if head.index == 0 {
+            put_varints(out, [head.csn.0 - csn.0, head.at_ms.wrapping_sub(at_ms)]);
+            context.put(out, head.tx);
+            put_label(out, head.label.as_deref());
+            put_varint(out, head.count.into());
+            (csn, at_ms) = (head.csn, head.at_ms);
+        }
+        put_bytes(out, piece.bytes);
+    }
+    out.push(0);
+}
+
+fn take_entries(rest: &mut &[u8], tail: &mut Tail) -> Result<(), EventError> {
+    let (mut at_ms, mut context) = (0u64, PointerContext::default());
+    while let later @ 1.. = take_varint(rest)? {
+        let csn = CommitNumber(tail.last.0.checked_add(later).ok_or(EventError::OutOfRange)?);
+        at_ms = at_ms.wrapping_add(take_varint(rest)?);
+        let (tx, label, count) = (context.take(rest)?, take_label(rest)?, take_u32(rest)?);
+        if !(1..=PIECES_MAX).contains(&count) {
+            return Err(EventError::OutOfRange);
+        }
+        for index in 0..count {
+            tail.push(Head { csn, tx, at_ms, label, index, count }, take_bytes(rest)?.into());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,300 @@
+//! The decided state of feeds: which exist, how full their tails are, and which pieces are staged.
+//!
+//! One mutex guards it, and every record of a feed takes its ticket under that mutex. So the ledger describes the log as it will be
+//! at that ticket: no entry follows the removal of its feed, lacks a piece or exceeds the limit, whichever threads decide. Plain
+//! commits never take the mutex. Lock order: the mutex, then a transaction, then buckets.
+//!
+//! Space is taken when an entry or a piece is decided. It comes back only when a release, or the end of a transaction with staged
+//! pieces, is published, so a crash never leaves a tail over its limit. Holders are not here: replay judges their requests.
+
+use std::collections::BTreeMap;
+use std::sync::PoisonError;
+
+use super::{Decision, Publisher, Sequencer};
+use crate::bulk::Decided;
+use crate::change_set::{Changes, Submission};
+use crate::conflict::Scratch;
+use crate::feed::{FeedError, FeedId, FeedLimit, FeedWrites, PIECE_BYTES_MAX, PIECES_MAX};
+use crate::feed_record::{ENTRY_FIELDS_BYTES_MAX, EncodedRecord, FeedChange, FeedRecord, LoggedEntry};
+use crate::feeds::{Feed, check_limit, check_new_feed, piece_size};
+use crate::pointer::{SequencerTime, WritePointer};
+use crate::published::Published;
+use crate::ring::Ticket;
+use crate::store::StoreName;
+use crate::sync::MutexGuard;
+use crate::transaction::{CommitError, Full, Kind};
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    accounts: BTreeMap<FeedId, Account>,
+    /// The feed and the sizes of the pieces of each transaction that has staged some.
+    staged: BTreeMap<WritePointer, (FeedId, Vec<u64>)>,
+    tail_bytes_max: u64,
+    /// The size of the records that one group is certain to take.
+    group_bytes_max: usize,
+}
+
+/// The size of one feed, in the offsets of its tail.
+#[derive(Default)]
+struct Account {
+    /// Its creation, if that was in this run. Until that is published, a published feed with its ID is an earlier one.
+    created: Option<Ticket>,
+    /// The end of the decided entries.
+    end: u64,
+    /// The slowest store, and the published offset from which it holds.
+    slowest: Option<StoreName>,
+    held_from: u64,
+    staged_size: u64,
+}
+
+impl Account {
+    fn note_published(&mut self, feed: &Feed) {
+        let (slowest, offset) = feed.slowest_store().unzip();
+        self.held_from = offset.unwrap_or(feed.end_offset());
+        if self.slowest.as_ref() != slowest {
+            self.slowest = slowest.cloned();
+        }
+    }
+
+    fn used(&self) -> u64 {
+        self.end - self.held_from + self.staged_size
+    }
+}
+
+impl Ledger {
+    /// Checks that a piece of `len` bytes can be the one with this index, and fits the tail and, with `ids` change IDs, a group.
+    fn admit(&self, tx: WritePointer, piece: &FeedWrites<'_>, ids: usize, is_last: bool) -> Result<(), FeedError> {
+        let account = self.accounts.get(&piece.feed).ok_or(FeedError::UnknownFeed(piece.feed))?;
+        let fitting = self.group_bytes_max.saturating_sub(logged_bytes(0, ids));
+        // An empty piece counts too, because its change IDs alone may be too many.
+        let len = piece.bytes.len().max(1);
+        check_limit(FeedLimit::PieceBytes, len as u64, fitting.min(PIECE_BYTES_MAX) as u64)?;
+        let count = u64::from(piece.staged) + if is_last { 1 } else { 2 };
+        check_limit(FeedLimit::Pieces, count, PIECES_MAX.into())?;
+        let (feed, sizes) = self.staged.get(&tx).map_or((piece.feed, &[][..]), |(feed, sizes)| (*feed, sizes));
+        let index = piece.staged as usize;
+        if feed != piece.feed || index > sizes.len() || is_last && index < sizes.len() {
+            return Err(FeedError::Pieces { tx, staged: sizes.len() as u32, named: piece.staged });
+        }
+        let (size, replaced) = (piece_size(piece.bytes.len()), sizes.get(index).copied().unwrap_or(0));
+        check_limit(FeedLimit::EntryBytes, sizes.iter().sum::<u64>() - replaced + size, self.tail_bytes_max)?;
+        match &account.slowest {
+            _ if size <= replaced || account.used() - replaced + size <= self.tail_bytes_max => Ok(()),
+            Some(store) => Err(FeedError::TailFull { holder: store.clone(), bytes_max: self.tail_bytes_max }),
+            // Without stores, only entries that are not durable yet take space.
+            None => Err(Full::EventRing.into()),
+        }
+    }
+
+    /// Checks the writes of a commit that logs this many change IDs in its own record.
+    pub(super) fn admit_entry(&self, tx: WritePointer, writes: &FeedWrites<'_>, ids: usize) -> Result<(), FeedError> {
+        self.admit(tx, writes, ids, true)
+    }
+
+    /// How many of these commits, each with its number of change IDs, can share an entries record.
+    pub(super) fn admit_bulk<'w>(
+        &self,
+        feed: FeedId,
+        commits: impl Iterator<Item = (WritePointer, FeedWrites<'w>, usize)>,
+    ) -> usize {
+        let Some(account) = self.accounts.get(&feed) else { return 0 };
+        let (mut used, mut logged) = (account.used(), 0);
+        let fits = |(tx, writes, ids): &(WritePointer, FeedWrites<'_>, usize)| {
+            used += piece_size(writes.bytes.len());
+            logged += logged_bytes(writes.bytes.len(), *ids);
+            (writes.feed, writes.staged) == (feed, 0)
+                && !self.staged.contains_key(tx)
+                && used <= self.tail_bytes_max
+                && logged <= self.group_bytes_max.min(PIECE_BYTES_MAX)
+        };
+        commits.take_while(fits).count()
+    }
+
+    /// Notes admitted last pieces of this size, which were committed.
+    pub(super) fn add_entries(&mut self, feed: FeedId, size: u64) {
+        self.account(feed).end += size;
+    }
+
+    /// Notes admitted writes, if their transaction has committed.
+    pub(super) fn note(&mut self, tx: WritePointer, writes: &FeedWrites<'_>, decision: &Decision) {
+        if matches!(decision, Decision::Committed { .. }) {
+            let staged = self.staged.remove(&tx).map_or(0, |(_, sizes)| sizes.iter().sum());
+            self.account(writes.feed).staged_size -= staged;
+            self.add_entries(writes.feed, staged + piece_size(writes.bytes.len()));
+        }
+    }
+
+    fn add_piece(&mut self, tx: WritePointer, feed: FeedId, index: usize, size: u64) {
+        let (_, sizes) = self.staged.entry(tx).or_insert((feed, Vec::new()));
+        sizes.resize(sizes.len().max(index + 1), 0);
+        let replaced = std::mem::replace(&mut sizes[index], size);
+        let account = self.account(feed);
+        account.staged_size = account.staged_size - replaced + size;
+    }
+
+    fn account(&mut self, feed: FeedId) -> &mut Account {
+        self.accounts.get_mut(&feed).expect("the feed was found under the same lock")
+    }
+}
+
+/// An upper bound of the bytes that a commit with writes adds to a group.
+fn logged_bytes(piece: usize, ids: usize) -> usize {
+    ENTRY_FIELDS_BYTES_MAX + piece + ids * size_of::<u64>()
+}
+
+impl Sequencer {
+    pub(super) fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.feeds.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether any feed exists once all decisions are published.
+    pub fn has_feeds(&self) -> bool {
+        !self.ledger().accounts.is_empty()
+    }
+
+    /// Whether this one does.
+    pub fn has_feed(&self, feed: FeedId) -> bool {
+        self.ledger().accounts.contains_key(&feed)
+    }
+
+    /// Decides a commit as [`Sequencer::commit`] does. If it commits, its writes become an entry of their feed.
+    ///
+    /// # Errors
+    /// If the feed does not take the writes. Nothing has changed, and the transaction is open.
+    pub fn commit_with_writes<'c>(
+        &self,
+        now: SequencerTime,
+        tx: WritePointer,
+        submission: impl Into<Submission<'c>>,
+        writes: &FeedWrites<'_>,
+        scratch: &mut Scratch,
+    ) -> Result<Decision, FeedError> {
+        let (submission, checked) = (submission.into(), &mut None);
+        let changes = match submission.changes {
+            Changes::Given(changes) => Some(changes),
+            Changes::Checked(digest) => {
+                *checked = self.pending.get(tx, digest);
+                checked.as_deref()
+            }
+        };
+        if let Some(Err(error)) = changes.map(|changes| self.check_len(changes)) {
+            return Ok(Decision::Denied(error));
+        }
+        let record = self.entry_record(tx, writes);
+        let mut ledger = self.ledger();
+        let held = match self.hold_to_commit(now, tx, submission.checkpoints) {
+            Ok(held) => held,
+            Err(decision) => return Ok(decision),
+        };
+        let Some(changes) = changes else { return Ok(Decision::Denied(CommitError::NeedChanges { tx })) };
+        if held.kind() == Kind::Long && !changes.is_empty() {
+            return Ok(Decision::Denied(CommitError::LongWithChanges { tx }));
+        }
+        ledger.admit_entry(tx, writes, changes.writes.len() + changes.marks.len())?;
+        let decision = self.decide(tx, held, changes, scratch, Some(record));
+        ledger.note(tx, writes, &decision);
+        Ok(decision)
+    }
+
+    /// The entries record of one commit. It copies the piece, and so is made before the mutex is taken.
+    pub(super) fn entry_record(&self, tx: WritePointer, writes: &FeedWrites<'_>) -> Box<EncodedRecord> {
+        let label = self.view(tx).and_then(|open| self.labels.text(open.label));
+        let entry = LoggedEntry { tx, label: label.as_deref(), staged: writes.staged, bytes: writes.bytes };
+        Box::new(FeedRecord::Entries { feed: writes.feed, entries: vec![entry] }.encode())
+    }
+
+    /// Logs a piece for an open transaction's commit. `piece.staged` is its index; a piece that has that index is replaced.
+    /// Returns the event to wait for or, if the transaction cannot commit, the decision that a commit would get.
+    ///
+    /// # Errors
+    /// If the feed does not take the piece. Nothing has changed.
+    pub fn stage(
+        &self,
+        now: SequencerTime,
+        tx: WritePointer,
+        piece: &FeedWrites<'_>,
+    ) -> Result<Result<Ticket, Decision>, FeedError> {
+        let FeedWrites { feed, staged: index, bytes } = *piece;
+        let record = Box::new(FeedRecord::Piece { feed, tx, index, bytes }.encode());
+        let mut ledger = self.ledger();
+        // Holding puts the record before that of any end.
+        let _held = match self.hold_open(now, tx) {
+            Ok(held) => held,
+            Err(not_open) => return Ok(Err(not_open.into())),
+        };
+        ledger.admit(tx, piece, 0, false)?;
+        let ticket = self.ring.reserve()?.fill_with(Decided::of_feed(record));
+        ledger.add_piece(tx, feed, index as usize, piece_size(bytes.len()));
+        Ok(Ok(ticket))
+    }
+}
+
+impl Publisher {
+    /// Takes over the feeds of the published state that this sequencer starts from.
+    pub fn resume_feeds(&mut self, published: &Published) {
+        let mut ledger = self.sequencer().ledger();
+        for (id, feed) in published.feeds().iter() {
+            let mut account = Account { end: feed.end_offset(), staged_size: feed.staged_size, ..Account::default() };
+            account.note_published(feed);
+            ledger.accounts.insert(id, account);
+        }
+        for (tx, staged) in &published.feeds.staged {
+            let sizes = staged.pieces.iter().map(|piece| piece_size(piece.len())).collect();
+            ledger.staged.insert(*tx, (staged.feed, sizes));
+        }
+    }
+
+    /// Sets the limit of each feed's tail, and the size of the records that the log is certain to take in one group. Until then
+    /// both are 0.
+    pub fn set_feed_limits(&mut self, tail_bytes_max: u64, group_bytes_max: usize) {
+        let mut ledger = self.sequencer().ledger();
+        (ledger.tail_bytes_max, ledger.group_bytes_max) = (tail_bytes_max, group_bytes_max);
+    }
+
+    /// Logs a change of a feed. Its answer is known when its record is [applied](Published::keep_feed_answers).
+    ///
+    /// # Errors
+    /// If the feed does not exist or cannot be created once all decisions are published, or the ring is full.
+    pub fn change_feed(&mut self, feed: FeedId, change: FeedChange) -> Result<Ticket, FeedError> {
+        let sequencer = self.sequencer();
+        let mut ledger = sequencer.ledger();
+        let exists = ledger.accounts.contains_key(&feed);
+        let change = match change {
+            // The stores are ignored, and there may be too many for a record.
+            FeedChange::Create(_) if exists => FeedChange::Create(Vec::new()),
+            FeedChange::Create(ref stores) => check_new_feed(ledger.accounts.len(), stores).map(|()| change.clone())?,
+            _ if exists => change,
+            _ => return Err(FeedError::UnknownFeed(feed)),
+        };
+        let slot = sequencer.ring.reserve()?;
+        match &change {
+            FeedChange::Create(stores) if !exists => {
+                let (created, slowest) = (Some(slot.ticket()), stores.iter().min().cloned());
+                ledger.accounts.insert(feed, Account { created, slowest, ..Account::default() });
+            }
+            FeedChange::Remove => {
+                ledger.accounts.remove(&feed);
+                ledger.staged.retain(|_, (staged_for, _)| *staged_for != feed);
+            }
+            _ => {}
+        }
+        Ok(slot.fill_with(Decided::of_feed(Box::new(FeedRecord::Change { feed, change }.encode()))))
+    }
+
+    /// Gives back the space that the events below the ticket `published_to` have freed. Their ends must be forgotten.
+    pub fn free_feed_space(&mut self, published: &Published, published_to: Ticket) {
+        if published.feeds().is_empty() {
+            return;
+        }
+        let sequencer = self.sequencer();
+        let Ledger { accounts, staged, .. } = &mut *sequencer.ledger();
+        for (id, feed) in published.feeds().iter() {
+            if let Some(account) = accounts.get_mut(&id).filter(|account| account.created < Some(published_to)) {
+                account.note_published(feed);
+            }
+        }
+        for (_, (feed, sizes)) in staged.extract_if(.., |tx, _| sequencer.look(*tx).is_none()) {
+            accounts.entry(feed).and_modify(|account| account.staged_size -= sizes.iter().sum::<u64>());
+        }
+    }
+}

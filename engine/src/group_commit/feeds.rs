@@ -1,0 +1,265 @@
+//! Requests about feeds, other than commits.
+//!
+//! A change is judged where it stands in the log, by the code that applies its record, so no earlier unpublished change can make its
+//! answer wrong or its record unreplayable. The answer is known once the record is durable. Only while no change is unpublished does
+//! the published state answer a request that would have no effect, and nothing is written then.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, OnceLock};
+
+use seriatim_core::feed::{FeedError, FeedId, FeedInfo, FeedLimit, FeedReply, FeedRequest, FeedWrites, Follow};
+use seriatim_core::feed::{HolderLimits, Release};
+use seriatim_core::{FeedChange, FeedCounts, Full, HolderChange, Published, StoreName, WritePointer};
+use seriatim_wal::Storage;
+
+use super::GroupCommit;
+use crate::clock::Now;
+use crate::decide::{Answer, Due, committed, not_in_progress, refusal_of_feed};
+use crate::options::FeedSettings;
+
+/// The part of the largest record that is left for the framing of a replicated group.
+const GROUP_FRAMING_BYTES: usize = 1024;
+
+type Reply = Result<FeedReply, FeedError>;
+
+/// The answer to a [`FeedRequest`].
+#[derive(Debug)]
+pub enum FeedAnswer {
+    /// Known when the request was decided.
+    Known(Reply),
+    /// Set when the request's record is published.
+    Logged(Arc<OnceLock<Reply>>),
+    /// This transaction is not open. The published state says how it ended.
+    Ended(WritePointer),
+}
+
+impl FeedAnswer {
+    /// The final answer, once it is due.
+    pub fn resolve(self, published: &Published) -> Reply {
+        self.try_resolve().unwrap_or_else(|tx| Ok(not_in_progress(published, tx)?))
+    }
+
+    /// The final answer, or the transaction that must be looked up.
+    pub(crate) fn try_resolve(self) -> Result<Reply, WritePointer> {
+        match self {
+            FeedAnswer::Known(reply) => Ok(reply),
+            // Only an injected bug releases a ticket without publishing its record. Every request can be repeated.
+            FeedAnswer::Logged(reply) => Ok(reply.get().cloned().unwrap_or(Err(Full::EventRing.into()))),
+            FeedAnswer::Ended(tx) => Err(tx),
+        }
+    }
+}
+
+/// A feed, for monitoring.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FeedStatus {
+    /// Its state.
+    pub info: FeedInfo,
+    /// What counts against its limit: the entries that its slowest store holds, and staged pieces.
+    pub used_bytes: u64,
+    /// That store.
+    pub lagging: Option<StoreName>,
+    /// The stores whose last release was refused.
+    pub absent: Vec<AbsentReplicas>,
+}
+
+/// A store whose releases are refused, because too few replicas confirm them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AbsentReplicas {
+    /// The store.
+    pub holder: StoreName,
+    /// The replicas that confirmed its last release.
+    pub confirmed: u32,
+    /// The recorded number.
+    pub replicas: u32,
+    /// The first refusal since a release passed, in ms since the Unix epoch.
+    pub since_ms: u64,
+}
+
+/// What a run remembers of requests.
+#[derive(Default)]
+pub(super) struct FeedRequests {
+    /// The places for the answers of the unpublished changes, in the order of their records.
+    unpublished: VecDeque<Arc<OnceLock<Reply>>>,
+    absent: BTreeMap<(FeedId, StoreName), AbsentReplicas>,
+    unconfirmed_releases: u64,
+}
+
+impl FeedRequests {
+    /// Call it before a group is applied.
+    #[inline]
+    pub fn expect_answers(&self, published: &mut Published) {
+        if !self.unpublished.is_empty() {
+            published.keep_feed_answers();
+        }
+    }
+
+    /// Call it afterwards.
+    #[inline]
+    pub fn deliver_answers(&mut self, published: &mut Published, settings: &FeedSettings) {
+        if !self.unpublished.is_empty() {
+            let answers = published.take_feed_answers();
+            for (place, answer) in self.unpublished.drain(..answers.len()).zip(answers) {
+                place.get_or_init(|| with_limit(answer, settings));
+            }
+        }
+    }
+
+    /// Tracks which stores lack replicas, by the published number.
+    fn note(&mut self, published: &Published, feed: FeedId, change: &FeedChange, now: Now) {
+        let (holder, confirmed, seen) = match *change {
+            FeedChange::Remove => return self.absent.retain(|(of, _), _| *of != feed),
+            FeedChange::Holder(ref holder, HolderChange::Release { confirmed, replicas, .. }) => {
+                (holder, confirmed, replicas)
+            }
+            FeedChange::Holder(ref holder, HolderChange::SetReplicas(replicas)) => {
+                self.absent.retain(|(of, store), absent| (*of, store) != (feed, holder) || absent.confirmed < replicas);
+                return;
+            }
+            _ => return,
+        };
+        let Some(replicas) = published.feeds().replicas(feed, holder).map(|recorded| recorded.max(seen)) else {
+            return;
+        };
+        let since_ms = self.absent.remove(&(feed, holder.clone())).map_or(now.wall_ms, |before| before.since_ms);
+        if confirmed < replicas {
+            self.unconfirmed_releases += 1;
+            let absent = AbsentReplicas { holder: holder.clone(), confirmed, replicas, since_ms };
+            self.absent.insert((feed, holder.clone()), absent);
+        }
+    }
+}
+
+/// Adds the limit of a tail, which the published state does not know.
+fn with_limit(mut reply: Reply, settings: &FeedSettings) -> Reply {
+    if let Ok(FeedReply::Feeds(feeds)) = &mut reply {
+        feeds.iter_mut().for_each(|feed| feed.bytes_max = settings.tail_bytes_max);
+    }
+    reply
+}
+
+/// The limits that a consumer gets.
+fn consumer_limits(asked: Option<HolderLimits>, max: HolderLimits) -> Result<HolderLimits, FeedError> {
+    let limits = asked.unwrap_or(max);
+    let pairs = [(FeedLimit::HolderAge, limits.age_ms, max.age_ms), (FeedLimit::HolderBytes, limits.bytes, max.bytes)];
+    let over = pairs.into_iter().find(|(_, value, max)| value > max);
+    over.map_or(Ok(limits), |(what, value, max)| Err(FeedError::OverLimit { what, value, max }))
+}
+
+impl<S: Storage> GroupCommit<S> {
+    /// Sets the limits of feeds, for this run and all later ones.
+    pub fn set_feed_settings(&mut self, settings: FeedSettings) {
+        self.settings.feeds = settings;
+        let group_bytes_max = self.log().record_bytes_max() - GROUP_FRAMING_BYTES;
+        self.run.publisher.set_feed_limits(settings.tail_bytes_max, group_bytes_max);
+    }
+
+    /// Whether every member can replay the records of feeds. Otherwise none is created.
+    pub fn allow_feeds(&mut self, may_create: bool) {
+        self.may_create_feeds = may_create;
+    }
+
+    /// Whether a member has to know feeds to get this state, or the log since its image.
+    pub fn has_feeds(&self) -> bool {
+        self.published.has_used_feeds() || self.core().has_feeds()
+    }
+
+    /// Whether a follow has what it waits for, or fails.
+    pub fn is_follow_due(&self, follow: &Follow) -> bool {
+        self.published.feeds().is_due(follow, self.published.csn())
+    }
+
+    /// Decides a request about feeds. A follow is answered at once, whether it is [due](Self::is_follow_due) or not.
+    pub fn feed(&mut self, request: FeedRequest, now: Now) -> Due<FeedAnswer> {
+        self.decide_feed(request, now).unwrap_or_else(|error| refusal_of_feed(self, error).map(known_error))
+    }
+
+    fn decide_feed(&mut self, request: FeedRequest, now: Now) -> Result<Due<FeedAnswer>, FeedError> {
+        let (feeds, csn) = (self.published.feeds(), self.published.csn());
+        let known = |reply| Ok(Due::now(FeedAnswer::Known(reply)));
+        let (feed, change) = match request {
+            FeedRequest::List(feed) => {
+                return known(Ok(FeedReply::Feeds(feeds.list(feed, self.settings.feeds.tail_bytes_max))));
+            }
+            FeedRequest::Follow(follow) => return known(feeds.follow(&follow, csn).map(FeedReply::Page)),
+            FeedRequest::Stage { tx, feed, index, bytes } => {
+                return self.stage(tx, &FeedWrites { feed, staged: index, bytes: &bytes }, now);
+            }
+            FeedRequest::Create { feed, stores } => (feed, FeedChange::Create(stores)),
+            FeedRequest::Remove(feed) => (feed, FeedChange::Remove),
+            FeedRequest::Hold { feed, holder, from, limits } => {
+                let limits = consumer_limits(limits, self.settings.feeds.consumer)?;
+                (feed, FeedChange::Holder(holder, HolderChange::Hold { from, limits }))
+            }
+            FeedRequest::Release(Release { feed, holder, to, replicas, confirmed }) => {
+                (feed, FeedChange::Holder(holder, HolderChange::Release { to, replicas, confirmed }))
+            }
+            FeedRequest::RemoveHolder { feed, holder } => (feed, FeedChange::Holder(holder, HolderChange::Remove)),
+            FeedRequest::SetReplicas { feed, holder, replicas } => {
+                (feed, FeedChange::Holder(holder, HolderChange::SetReplicas(replicas)))
+            }
+            _ => return Err(FeedError::Unsupported),
+        };
+        self.run.feeds.note(&self.published, feed, &change, now);
+        if self.run.feeds.unpublished.is_empty()
+            && let Some(reply) = feeds.answer_if_unchanged(feed, &change, csn)
+        {
+            return known(with_limit(reply, &self.settings.feeds));
+        }
+        self.log_change(feed, change)
+    }
+
+    fn log_change(&mut self, feed: FeedId, change: FeedChange) -> Result<Due<FeedAnswer>, FeedError> {
+        self.check_open()?;
+        match (&change, self.core().has_feed(feed)) {
+            (FeedChange::Create(_), false) if !self.may_create_feeds => return Err(FeedError::Unsupported),
+            (FeedChange::Remove, false) => return Ok(Due::after_all(self, FeedAnswer::Known(Ok(FeedReply::Done)))),
+            _ => {}
+        }
+        let (ticket, place) = (self.run.publisher.change_feed(feed, change)?, Arc::<OnceLock<Reply>>::default());
+        self.run.feeds.unpublished.push_back(place.clone());
+        Ok(Due::after(ticket, FeedAnswer::Logged(place)))
+    }
+
+    fn stage(&self, tx: WritePointer, piece: &FeedWrites<'_>, now: Now) -> Result<Due<FeedAnswer>, FeedError> {
+        self.check_open()?;
+        Ok(match self.core().stage(now.sequencer, tx, piece)? {
+            Ok(ticket) => Due::after(ticket, FeedAnswer::Known(Ok(FeedReply::Done))),
+            Err(decision) => committed(self, tx, decision).map(|answer| match answer {
+                Answer::Known(Err(error)) => known_error(error.into()),
+                _ => FeedAnswer::Ended(tx),
+            }),
+        })
+    }
+
+    fn check_open(&self) -> Result<(), Full> {
+        match self.is_open() {
+            true => Ok(()),
+            false if self.is_out_of_space() => Err(Full::Disk),
+            false => Err(Full::EventRing),
+        }
+    }
+
+    /// The published feeds, for monitoring. Reads no entry.
+    pub fn feed_statuses(&self) -> Vec<FeedStatus> {
+        let feeds = self.published.feeds();
+        let status = |info: FeedInfo| {
+            let (used_bytes, lagging) = feeds.usage(info.feed);
+            let absent = self.run.feeds.absent.iter().filter(|((feed, _), _)| *feed == info.feed);
+            let absent = absent.map(|(_, absent)| absent.clone()).collect();
+            FeedStatus { info, used_bytes, lagging: lagging.cloned(), absent }
+        };
+        feeds.list(None, self.settings.feeds.tail_bytes_max).into_iter().map(status).collect()
+    }
+
+    /// Counters of feeds. They start again when an image is loaded; the unconfirmed releases, with each run.
+    pub fn feed_counts(&self) -> FeedCounts {
+        let mut counts = self.published.feed_counts();
+        counts.unconfirmed_releases = self.run.feeds.unconfirmed_releases;
+        counts
+    }
+}
+
+fn known_error(error: FeedError) -> FeedAnswer {
+    FeedAnswer::Known(Err(error))
+}
