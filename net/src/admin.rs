@@ -319,6 +319,7 @@ impl Site {
         let mut status = status::status(&self.about, &self.counts, up, wall_ms, members.as_ref());
         let cleaning = self.internal.cleaning.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
         status["cleaning"] = status::cleaning(&cleaning);
+        status["feeds"] = status::feeds(&self.internal.feeds.get());
         Ok(status)
     }
 

@@ -37,6 +37,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::Sequencer;
+use seriatim_core::feed::FeedRequest;
 use seriatim_engine::driver::Injector;
 use seriatim_engine::{Clock, Count, Failure, Now, RecoveryReport};
 use seriatim_wal::Storage;
@@ -48,7 +49,7 @@ use crate::loop_clock::LoopClock;
 use crate::monitoring::catch_up::CatchUpReport;
 use crate::monitoring::rejections::Rejection;
 use crate::monitoring::syncs::SyncMonitor;
-use crate::request_handler::{RequestHandler, Turn};
+use crate::request_handler::{AnyRequest, RequestHandler, Turn};
 use crate::tephra::Gateway;
 use crate::tephra::calls::{TephraCall, take_frames};
 use crate::transport::connection::{Connection, Phase};
@@ -210,6 +211,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.admission.due_in(self.clock.now().monotonic),
             self.workers.as_ref().and_then(|workers| workers.due_in(&self.handler)),
             self.handler.images_due_in(),
+            self.handler.follows_due_in(self.clock.now().monotonic),
             self.handler.queues().due_in(self.clock.now().monotonic),
             (self.handler.group_commit.has_backlog() || self.sessions.has_more()).then_some(Duration::ZERO),
         ];
@@ -488,8 +490,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Decodes a frame and returns its request, or replies with an error if this connection or this member may not run
     /// it.
     #[inline]
-    fn admit_frame<'f>(&mut self, connection: &mut Connection, frame: &Frame<'f>) -> Option<Request<'f>> {
-        let decoded = Request::decode(frame);
+    fn admit_frame<'f>(&mut self, connection: &mut Connection, frame: &Frame<'f>) -> Option<AnyRequest<'f>> {
+        let decoded = AnyRequest::decode(frame);
         if let Some(workers) = self.workers.as_deref().filter(|_| connection.phase == Phase::Open) {
             connection.history.note_frame(Turn::takes(frame.op) && frame.flags & FLAG_QUEUED == 0);
             if decoded.as_ref().is_ok_and(|request| workers.could_disturb(connection, request, &self.handler)) {
@@ -505,9 +507,11 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 self.handler.deny_oversized_begin(connection, frame.id, value)
             }
             (_, Err(error)) => self.deny_malformed(connection, frame.id, &error),
-            (Phase::New, Ok(hello @ Request::Hello(_))) => return Some(hello),
+            (Phase::New, Ok(hello @ AnyRequest::Plain(Request::Hello(_)))) => return Some(hello),
             (Phase::New, _) => self.not_hello(connection, frame, "a connection starts with a hello"),
-            (_, Ok(Request::Hello(_))) => self.not_hello(connection, frame, "this connection has already sent a hello"),
+            (_, Ok(AnyRequest::Plain(Request::Hello(_)))) => {
+                self.not_hello(connection, frame, "this connection has already sent a hello")
+            }
             (_, Ok(request)) if self.deny_if_unauthorized(connection, frame, &request) => {}
             (_, Ok(request)) if self.redirect_to_leader(connection, frame.id, &request) => {}
             (_, Ok(request)) => return Some(request),
@@ -516,10 +520,16 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     fn decide_frame(&mut self, connection: &mut Connection, frame: &Frame<'_>) {
-        let Some(request) = self.admit_frame(connection, frame) else { return };
-        match self.injector {
-            None => self.dispatch(connection, frame, request),
-            Some(_) => self.dispatch_with_bugs(connection, frame, request),
+        match self.admit_frame(connection, frame) {
+            Some(AnyRequest::Plain(request)) if self.injector.is_none() => self.dispatch(connection, frame, request),
+            Some(AnyRequest::Plain(request)) => self.dispatch_with_bugs(connection, frame, request),
+            Some(request) => {
+                if matches!(request, AnyRequest::Feed(FeedRequest::Create { .. })) {
+                    self.check_members_for_feeds();
+                }
+                self.handler.decide_any(connection, frame, request, self.clock.now());
+            }
+            None => {}
         }
     }
 
@@ -586,6 +596,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 self.connections.schedule([id]);
             }
         });
+        let has_space = self.buffers.unsent() <= self.limits.waiting_bytes_max;
+        self.handler.release_follows(&mut self.connections, has_space, now);
         let mut has_begun = self.step(Self::advance_queues, Self::around_queues);
         while let Some(begin) = self.handler.next_chained() {
             if let Some(connection) = self.connections.for_reply(begin.connection) {

@@ -10,8 +10,10 @@
 //! Workers have handlers too. They run the parts that need only a [`LogView`].
 
 mod admin;
+mod any_request;
 mod begins;
 mod commits;
+mod feeds;
 mod held;
 mod images;
 mod injected_bugs;
@@ -23,6 +25,7 @@ mod pending;
 mod sliced;
 mod turn;
 
+pub(crate) use any_request::AnyRequest;
 pub(crate) use commits::count_refusal;
 pub(crate) use held::Cost;
 pub(crate) use log_view::LogView;
@@ -44,6 +47,7 @@ use seriatim_wire::{
     reply,
 };
 
+use crate::monitoring::feeds::FeedMonitor;
 use crate::monitoring::hot_spot::HotSpot;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
@@ -74,6 +78,7 @@ pub(crate) struct Handler<L> {
     slow_commits: LogLimiter,
     hot_spot: HotSpot,
     pub cleaning: CleaningMonitor,
+    pub feeds: FeedMonitor,
     /// Outlives a run, so that a reader can tell a new image from the one that it was reading.
     last_image: u64,
 }
@@ -84,6 +89,7 @@ struct Run {
     held: Held,
     queues: Queues<WaitingBegin>,
     fences: Vec<admin::FenceWaiter>,
+    follows: feeds::Follows,
     images: images::Images,
     sliced: sliced::Sliced,
     unpublished: UnpublishedBegins,
@@ -123,11 +129,12 @@ impl<L: LogView> Handler<L> {
             slow_commits: LogLimiter::default(),
             hot_spot: HotSpot::default(),
             cleaning: CleaningMonitor::default(),
+            feeds: FeedMonitor::default(),
             last_image: 0,
         }
     }
 
-    /// Bytes of chained begins, and of the change IDs in commits whose replies are held.
+    /// Bytes of chained begins, and of the change IDs and writes in commits whose replies are held.
     pub fn waiting_bytes(&self) -> usize {
         self.run.held.bytes()
     }
@@ -199,6 +206,17 @@ impl<L: LogView> Handler<L> {
 
 impl<S: Storage> RequestHandler<S> {
     /// Decides a request of an authenticated connection, and writes its reply or holds it.
+    pub fn decide_any(&mut self, connection: &mut Connection, frame: &Frame<'_>, request: AnyRequest<'_>, now: Now) {
+        let origin = Origin::of(connection, frame);
+        match request {
+            AnyRequest::Plain(request) => self.decide(origin.connection, frame, request, now),
+            AnyRequest::CommitWithWrites(_) if self.group_commit.is_out_of_space() => self.deny_for_space(origin),
+            AnyRequest::CommitWithWrites(items) => self.commit_with_writes(origin, items, now),
+            AnyRequest::Feed(request) => self.feed(origin, request, now),
+        }
+    }
+
+    /// As [`Self::decide_any`], for a request that is not about feeds.
     pub fn decide(&mut self, connection: &mut Connection, frame: &Frame<'_>, request: Request<'_>, now: Now) {
         let changes = matches!(
             request,
@@ -370,20 +388,5 @@ impl<S: Storage> RequestHandler<S> {
     /// Time until [`Self::release`] is due for an image.
     pub fn images_due_in(&self) -> Option<Duration> {
         self.run.images.due_in()
-    }
-}
-
-/// Whether a request names a transaction for which `matches` holds.
-pub(crate) fn names_any(request: &Request<'_>, mut matches: impl FnMut(WritePointer) -> bool) -> bool {
-    match request {
-        Request::Commit(items) | Request::CanCommit(items) => items.clone().any(|item| matches(item.tx)),
-        Request::Checkpoint(items) => items.clone().any(|(tx, _)| matches(tx)),
-        Request::Abort(all)
-        | Request::Invalidate(all)
-        | Request::Settle(all)
-        | Request::Status(all)
-        | Request::Truncate(all) => all.iter().any(matches),
-        Request::Batch(BatchRequest::Record(record)) => matches(record.tx),
-        _ => false,
     }
 }

@@ -316,6 +316,11 @@ impl Server {
         self.pipeline.set_cleaning_alarms(thresholds);
     }
 
+    /// Sets the limits of each feed's tail and of its consumers.
+    pub fn set_feed_settings(&mut self, settings: crate::FeedSettings) {
+        self.pipeline.set_feed_settings(settings);
+    }
+
     /// The summary of recovery.
     pub fn report(&self) -> &RecoveryReport {
         &self.report

@@ -23,7 +23,9 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 use seriatim_core::LabelRetention;
 use seriatim_discovery::Announcer;
-use seriatim_net::{Admin, AdminThread, Authenticator, Identity, Server, ServerOptions, StartError, Stop, StorageKind};
+use seriatim_net::{
+    Admin, AdminThread, Authenticator, FeedSettings, Identity, Server, ServerOptions, StartError, Stop, StorageKind,
+};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -115,6 +117,15 @@ pub struct ServeArgs {
     /// Invalid transactions that raise no alarm while no store is registered
     #[arg(long, value_name = "N", default_value_t = 1000)]
     invalid_alarm: u64,
+    /// Megabytes of a feed's entries that a store may hold back. Beyond that, commits with writes to the feed are refused
+    #[arg(long, value_name = "MB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=64 << 10))]
+    feed_tail_mb: u32,
+    /// Seconds by which a consumer of a feed may lag before it is dropped
+    #[arg(long, value_name = "S", default_value_t = 3600, value_parser = clap::value_parser!(u32).range(1..))]
+    feed_consumer_secs: u32,
+    /// Megabytes by which a consumer of a feed may lag before it is dropped
+    #[arg(long, value_name = "MB", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=64 << 10))]
+    feed_consumer_mb: u32,
     /// Threads that decide requests, up to 64. Those beyond the first work only while it is short of time. 0 means half of the
     /// cores, at most 8
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=64))]
@@ -180,6 +191,14 @@ impl ServeArgs {
             (_, Storage::Disk) => StorageKind::Disk(self.data.clone()),
             (_, Storage::Lossy) => StorageKind::Lossy(self.data.clone()),
         }
+    }
+
+    fn feed_settings(&self) -> FeedSettings {
+        let mut settings = FeedSettings::default();
+        settings.tail_bytes_max = u64::from(self.feed_tail_mb) << 20;
+        settings.consumer.age_ms = u64::from(self.feed_consumer_secs) * 1000;
+        settings.consumer.bytes = u64::from(self.feed_consumer_mb) << 20;
+        settings
     }
 
     /// Builds the server options: reads all files and checks all limits, but starts nothing.
@@ -318,6 +337,7 @@ pub fn run(args: &ServeArgs) -> Outcome {
     (alarms.after, alarms.invalid_max) =
         (std::time::Duration::from_secs(args.cleaning_alarm_secs.into()), args.invalid_alarm);
     server.set_cleaning_alarms(alarms);
+    server.set_feed_settings(args.feed_settings());
     if args.threads > 0 {
         server.set_threads(args.threads.into());
     }

@@ -44,6 +44,15 @@ pub fn warn_of_growth(limits: &Limits, log_bytes: usize) {
     }
 }
 
+/// The same once there are feeds, whose tails may take `tail_bytes`. Saving an image copies them.
+pub fn warn_of_tails(fixed_bytes: usize, tail_bytes: u64) {
+    let full_mib = tail_bytes.saturating_mul(2).saturating_add((fixed_bytes + OTHER_BYTES) as u64) >> 20;
+    let limit_mib = resident_limit() >> 20;
+    if limit_mib < full_mib {
+        warn!(limit_mib, "with full tails of all feeds, the server may grow to {full_mib} MiB: lower feed-tail-mb");
+    }
+}
+
 /// Bytes of the segments that a log in memory starts with.
 pub fn log_bytes(storage: &impl Storage, options: &LogOptions) -> usize {
     let segments = if storage.is_durable() { 0 } else { options.segments_ahead.saturating_add(1) };

@@ -158,12 +158,45 @@ impl AlarmInfo {
         next_step: "register and clean every store, or remove their versions and then use `seriatim invalid truncate`",
     };
 
+    /// A store holds so much of a feed's tail that the next commit with writes may not fit.
+    pub const TAIL_FULL: AlarmInfo = AlarmInfo {
+        bit: 14,
+        name: "tail_full",
+        what: "the tail of a feed is full: commits with writes are refused until a store catches up",
+        next_step: "`seriatim feed ls` names the store: bring it and its replicas back, and run a client of its database",
+    };
+
+    /// A store holds half of what a feed's tail may have, or more.
+    pub const TAIL_HALF_FULL: AlarmInfo = AlarmInfo {
+        bit: 15,
+        name: "tail_half_full",
+        what: "the tail of a feed is at least half full: a store is behind",
+        next_step: AlarmInfo::TAIL_FULL.next_step,
+    };
+
+    /// The releases of a store have been refused for more than 10 s, because too few of its replicas confirm them.
+    pub const REPLICAS_ABSENT: AlarmInfo = AlarmInfo {
+        bit: 16,
+        name: "replicas_absent",
+        what: "replicas of a store are absent: the tail of its feed grows until all confirm",
+        next_step: "start them; if one is gone for good, use `seriatim feed set-replicas`",
+    };
+
+    /// A consumer lagged beyond its limits, and has neither started again nor been removed.
+    pub const CONSUMER_DROPPED: AlarmInfo = AlarmInfo {
+        bit: 17,
+        name: "consumer_dropped",
+        what: "a consumer of a feed lagged beyond its limits and was dropped",
+        next_step: "`seriatim feed ls` names it: start it from a new copy, or use `seriatim feed remove-consumer`",
+    };
+
     /// Every alarm, the most urgent first.
     pub fn all() -> impl Iterator<Item = AlarmInfo> {
         [AlarmInfo::DISK_FAILING, AlarmInfo::DISK_STALLED, AlarmInfo::REPLICATION_STALLED]
             .into_iter()
             .chain(Alarm::ALL.map(AlarmInfo::from))
-            .chain([AlarmInfo::TEPHRA_INVALID_LIST])
+            .chain([AlarmInfo::TAIL_FULL, AlarmInfo::TAIL_HALF_FULL, AlarmInfo::REPLICAS_ABSENT])
+            .chain([AlarmInfo::CONSUMER_DROPPED, AlarmInfo::TEPHRA_INVALID_LIST])
             .chain([AlarmInfo::STORE_NOT_CLEANED, AlarmInfo::CLEANING_HELD_BACK, AlarmInfo::INVALID_PILE_UP])
     }
 

@@ -70,6 +70,14 @@ impl<'a> CommitItem<'a> {
     pub fn change_set(&self) -> ChangeSet {
         ChangeSet { writes: ids_of(self.writes), reads: ids_of(self.reads), marks: ids_of(self.marks) }
     }
+
+    #[inline]
+    pub(crate) fn push_to(&self, list: &mut CommitList) {
+        match (self.checked, self.checkpoints) {
+            (None, 0) => list.push_encoded(self.tx, self.writes, self.reads, self.marks),
+            _ => list.push_placeholder(self.tx),
+        }
+    }
 }
 
 /// Copies IDs. Most lists are short, and filling an array is four times faster than collecting.
@@ -246,10 +254,7 @@ impl<'a> CommitItems<'a> {
                 continue;
             }
             let item = take_commit_item(&mut rest).expect("the items were validated");
-            match (item.checked, item.checkpoints) {
-                (None, 0) => list.push_encoded(item.tx, item.writes, item.reads, item.marks),
-                _ => list.push_placeholder(item.tx),
-            }
+            item.push_to(list);
             ids += item.ids_len();
         }
         ids

@@ -10,12 +10,14 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
+use seriatim_core::feed::HolderKind;
 use seriatim_engine::driver::{QueueCounts, SharedCleaning};
 use seriatim_engine::{Clock, Count, Counts, Histogram, REFUSALS, SystemClock};
 
 use seriatim_tephra::Method;
 use seriatim_wire::{AlarmInfo, Alarms};
 
+use crate::monitoring::feeds::{FeedReport, SharedFeedReport};
 use crate::monitoring::rejections::{REASONS, RejectionCounts};
 use crate::server::Server;
 use crate::tephra::TephraCounts;
@@ -38,6 +40,7 @@ pub(super) fn registry(server: &Server, revision: &str, dropped_log_lines: fn() 
         worker_requests,
         queues: server.internal().queues,
         cleaning: server.internal().cleaning,
+        feeds: server.internal().feeds,
         tephra: server.internal().tephra,
         rejections,
         dropped_log_lines,
@@ -62,11 +65,63 @@ fn tephra(out: &mut DescriptorEncoder<'_>, counts: &TephraCounts) -> fmt::Result
     Ok(())
 }
 
+fn feeds(out: &mut DescriptorEncoder<'_>, report: &FeedReport) -> fmt::Result {
+    let FeedReport { feeds, counts, .. } = report;
+    for (name, help, unit, value) in [
+        ("feed_entries", "Entries added to feeds", None, counts.entries),
+        ("feed_written", "Bytes of those entries", Some(&Unit::Bytes), counts.bytes),
+        ("feed_releases", "Releases by the holders of feeds", None, counts.releases),
+        ("feed_unconfirmed_releases", "Releases refused for absent replicas", None, counts.unconfirmed_releases),
+        ("feed_dropped_consumers", "Consumers dropped for lagging beyond their limits", None, counts.dropped_consumers),
+    ] {
+        ConstCounter::new(value).encode(out.encode_descriptor(name, help, unit, MetricType::Counter)?)?;
+    }
+    let absent = feeds.iter().flat_map(|feed| &feed.absent).map(|store| store.replicas.saturating_sub(store.confirmed));
+    for (name, help, unit, value) in [
+        ("feeds", "Feeds", None, feeds.len() as u64),
+        (
+            "feed_tail",
+            "Size of the tails of all feeds",
+            Some(&Unit::Bytes),
+            feeds.iter().map(|feed| feed.info.bytes).sum(),
+        ),
+        (
+            "feed_absent_replicas",
+            "Replicas that did not confirm their store's last release",
+            None,
+            absent.map(u64::from).sum(),
+        ),
+        ("feed_waiting_follows", "Follows that wait for an entry", None, report.waiting_follows as u64),
+    ] {
+        ConstGauge::new(value).encode(out.encode_descriptor(name, help, unit, MetricType::Gauge)?)?;
+    }
+    let fullest = feeds.iter().map(|feed| feed.used_bytes as f64 / feed.info.bytes_max as f64).fold(0.0, f64::max);
+    let lag = |of_stores: bool| {
+        let holders = feeds.iter().flat_map(|feed| &feed.info.holders);
+        let holders = holders.filter(|holder| matches!(holder.kind, HolderKind::Store { .. }) == of_stores);
+        holders.map(|holder| report.lag_ms(holder)).max().unwrap_or(0) as f64 / 1000.0
+    };
+    for (name, help, unit, value) in [
+        (
+            "feed_tail_used",
+            "Share of its limit that the fullest tail has reached",
+            Unit::Other("ratio".into()),
+            fullest,
+        ),
+        ("feed_store_lag", "Age of the oldest entry that a store has not released", Unit::Seconds, lag(true)),
+        ("feed_consumer_lag", "Age of the oldest entry that a consumer has not released", Unit::Seconds, lag(false)),
+    ] {
+        ConstGauge::new(value).encode(out.encode_descriptor(name, help, Some(&unit), MetricType::Gauge)?)?;
+    }
+    Ok(())
+}
+
 struct ServerMetrics {
     counts: Arc<Counts>,
     worker_requests: Arc<Count>,
     queues: Arc<QueueCounts>,
     cleaning: SharedCleaning,
+    feeds: SharedFeedReport,
     tephra: Option<Arc<TephraCounts>>,
     rejections: RejectionCounts,
     dropped_log_lines: fn() -> u64,
@@ -193,6 +248,7 @@ impl Collector for ServerMetrics {
             gauge.encode(out.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?)?;
         }
 
+        feeds(&mut out, &self.feeds.get())?;
         if let Some(counts) = &self.tephra {
             tephra(&mut out, counts)?;
         }
@@ -301,6 +357,7 @@ mod tests {
             tephra: None,
             queues: Arc::default(),
             cleaning: Arc::default(),
+            feeds: SharedFeedReport::default(),
             started_s: 0,
         };
         let mut registry = Registry::with_prefix("seriatim");

@@ -4,10 +4,13 @@
 //! `docs/metrics.md` describes each value.
 
 use serde_json::{Value, json};
+use seriatim_core::feed::{HolderInfo, HolderKind};
 use seriatim_core::{Status, WritePointer};
-use seriatim_engine::driver::CleaningReport;
+use seriatim_engine::driver::{CleaningReport, FeedStatus};
 use seriatim_engine::{Counts, Histogram, REFUSALS};
 use seriatim_wire::{AlarmInfo, Alarms, Members, TransactionInfo};
+
+use crate::monitoring::feeds::FeedReport;
 
 /// Properties of a server that are fixed while it runs.
 pub(super) struct About {
@@ -84,6 +87,38 @@ pub(super) fn cleaning(report: &CleaningReport) -> Value {
         "visibility_bound_held_ms": report.visible_held_ms,
         "stores": stores.collect::<Vec<_>>(),
     })
+}
+
+/// The part `feeds` of `/status`. It shows no entry.
+pub(super) fn feeds(report: &FeedReport) -> Value {
+    let holder = |feed: &FeedStatus, holder: &HolderInfo| {
+        let (kind, replicas) = match holder.kind {
+            HolderKind::Store { replicas } => ("store", Some(replicas)),
+            HolderKind::Consumer(_) => ("consumer", None),
+            HolderKind::Dropped => ("dropped", None),
+        };
+        let absent = feed.absent.iter().find(|absent| absent.holder == holder.name);
+        let causes = report.causes.iter().filter(|(_, id, name)| (*id, name) == (feed.info.feed, &holder.name));
+        json!({
+            "name": holder.name.as_str(),
+            "kind": kind,
+            "bytes": holder.bytes,
+            "lag_ms": report.lag_ms(holder),
+            "replicas": replicas,
+            "absent_replicas": absent.map_or(0, |absent| absent.replicas.saturating_sub(absent.confirmed)),
+            "alarms": causes.map(|(alarm, ..)| alarm.name()).collect::<Vec<_>>(),
+        })
+    };
+    let feed = |feed: &FeedStatus| {
+        json!({
+            "id": feed.info.feed.to_string(),
+            "tail_bytes": feed.info.bytes,
+            "used_bytes": feed.used_bytes,
+            "bytes_max": feed.info.bytes_max,
+            "holders": feed.info.holders.iter().map(|one| holder(feed, one)).collect::<Vec<_>>(),
+        })
+    };
+    report.feeds.iter().map(feed).collect()
 }
 
 fn histogram(counted: &Histogram) -> Value {

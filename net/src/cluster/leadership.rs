@@ -245,7 +245,8 @@ impl Leadership {
     }
 
     /// Resumes the requests that waited for Raft.
-    pub fn resume<S: Storage>(&mut self, member: &Raft<S>, connections: &mut ConnectionTable, now: Duration) {
+    pub fn resume<S: Storage>(&mut self, member: &mut Raft<S>, connections: &mut ConnectionTable, now: Duration) {
+        self.changes.admit_candidates(member, |id| self.messenger.replays_feeds(id));
         self.changes.answer(member, connections, now);
         if !self.unconfirmed.is_empty() && !matches!(member.standing(), Standing::Elected) {
             connections.schedule(self.unconfirmed.drain(..));

@@ -14,13 +14,29 @@ pub(crate) struct Messenger {
     /// The membership last passed to `peers`.
     known: Membership,
     unknown_leader: Option<(MemberId, String)>,
+    /// Servers that are not members yet, and are dialled to learn their release.
+    candidates: Vec<(MemberId, String)>,
+    requires_feeds: bool,
     /// This server would found a second cluster if its directory were lost, and has not warned of that yet.
     would_found: bool,
 }
 
 impl Messenger {
     pub(super) fn new(peers: Box<dyn Peers>, would_found: bool) -> Messenger {
-        Messenger { peers, inbox: Vec::new(), known: Membership::default(), unknown_leader: None, would_found }
+        Messenger {
+            peers,
+            inbox: Vec::new(),
+            known: Membership::default(),
+            unknown_leader: None,
+            candidates: Vec::new(),
+            requires_feeds: false,
+            would_found,
+        }
+    }
+
+    /// See [`Peers::replays_feeds`].
+    pub fn replays_feeds(&self, member: MemberId) -> Option<bool> {
+        self.peers.replays_feeds(member)
     }
 
     /// Gives Raft the messages that have arrived, and the time.
@@ -45,23 +61,33 @@ impl Messenger {
     }
 
     /// Passes Raft's outgoing messages to the transport.
-    pub fn send<S: Storage>(&mut self, group_commit: &mut GroupCommit<S>) {
+    pub fn send<S: Storage>(&mut self, group_commit: &mut GroupCommit<S>, candidates: Vec<(MemberId, String)>) {
+        // Before the messages, which may hold a feed's first record.
+        if !self.requires_feeds && group_commit.has_feeds() {
+            self.requires_feeds = true;
+            self.peers.require_feeds();
+        }
         let member = group_commit.member_mut();
-        if self.known != *member.members() || self.unknown_leader.as_ref() != member.unknown_leader() {
+        let has_other_candidates = self.candidates != candidates;
+        if has_other_candidates
+            || self.known != *member.members()
+            || self.unknown_leader.as_ref() != member.unknown_leader()
+        {
+            self.candidates = candidates;
             self.known = member.members().clone();
             self.unknown_leader = member.unknown_leader().cloned();
             let others = self.known.iter().filter(|other| other.id != member.id());
             let others = others.map(|other| (other.id, other.peers.clone()));
             let others: Vec<_> = others.chain(self.unknown_leader.clone()).collect();
             // A new member knows no others yet, and keeps the contacts that it was started with.
-            if !others.is_empty() {
-                if std::mem::take(&mut self.would_found) {
+            if !others.is_empty() || has_other_candidates {
+                if !others.is_empty() && std::mem::take(&mut self.would_found) {
                     tracing::warn!(
                         "this cluster now has other members: start this server with --join ADDR,ADDR from now on, and not with \
                          --cluster-init; if its directory were lost, it would create a second cluster"
                     );
                 }
-                self.peers.set_members(&others);
+                self.peers.set_members(&[others, self.candidates.clone()].concat());
             }
         }
         member.send(|to, message| self.peers.send(to, message));

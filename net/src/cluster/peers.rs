@@ -74,6 +74,15 @@ pub trait Peers: Send {
     fn all_read_slices(&self) -> bool {
         false
     }
+
+    /// Whether a listed member could replay feeds when it was last reached; `None` if it never was. A cluster creates its first
+    /// feed only if all can.
+    fn replays_feeds(&self, _member: MemberId) -> Option<bool> {
+        None
+    }
+
+    /// From now on, sends nothing to a member that cannot replay feeds.
+    fn require_feeds(&mut self) {}
 }
 
 /// [`Peers`] over TCP. No connection is established before [`introduce`](PeerSockets::introduce).
@@ -86,6 +95,8 @@ pub struct PeerSockets {
     accept_is_due: bool,
     options: PeerOptions,
     here: Option<MemberIdentity>,
+    /// The oldest protocol version that is accepted.
+    oldest: u16,
     outgoing: Vec<Outgoing>,
     unauthenticated: VecDeque<Unauthenticated>,
     incoming: Vec<Incoming>,
@@ -111,6 +122,7 @@ impl PeerSockets {
             accept_is_due: false,
             options,
             here: None,
+            oldest: handshake::VERSION_FIRST,
             outgoing: Vec::new(),
             unauthenticated: VecDeque::new(),
             incoming: Vec::new(),
@@ -180,7 +192,7 @@ impl PeerSockets {
             }
         });
         for link in &mut self.outgoing {
-            link.drive(self.options.secret.as_ref(), now);
+            link.drive(self.options.secret.as_ref(), self.oldest, now);
         }
         // Afterwards, so that the next address follows a failed one at once.
         self.dial(now);
@@ -256,7 +268,7 @@ impl PeerSockets {
             let incoming = &mut self.incoming;
             let has_capacity =
                 |member| incoming.len() < INCOMING_MAX || incoming.iter().any(|caller| caller.member == member);
-            match pending.authenticate(self.here, self.options.secret.as_ref(), has_capacity) {
+            match pending.authenticate(self.here, self.oldest, self.options.secret.as_ref(), has_capacity) {
                 Ok(Some(member)) => {
                     incoming.retain(|caller| caller.member != member);
                     incoming.push(Incoming::new(member, pending.channel));
@@ -273,7 +285,7 @@ impl PeerSockets {
         let Some(here) = self.here else { return };
         for place in 0..self.outgoing.len() {
             let token = self.next_token();
-            self.outgoing[place].dial(here, &self.options, (token, self.poll.registry()), now);
+            self.outgoing[place].dial((here, self.oldest), &self.options, (token, self.poll.registry()), now);
         }
     }
 }
@@ -313,6 +325,23 @@ impl Peers for PeerSockets {
 
     fn all_read_slices(&self) -> bool {
         self.outgoing.iter().all(|link| link.version >= handshake::VERSION_WITH_SLICES)
+    }
+
+    fn replays_feeds(&self, member: MemberId) -> Option<bool> {
+        let link = self.outgoing.iter().find(|link| link.member == member && link.version > 0)?;
+        Some(link.version >= handshake::VERSION_WITH_FEEDS)
+    }
+
+    fn require_feeds(&mut self) {
+        if self.oldest < handshake::VERSION_WITH_FEEDS {
+            self.oldest = handshake::VERSION_WITH_FEEDS;
+            // Also those in a handshake, which may have passed the check of versions already.
+            for link in self.outgoing.iter_mut().filter(|link| link.version < self.oldest || !link.is_connected()) {
+                let version = link.version;
+                *link = Outgoing::new(link.member, &link.address);
+                link.version = version;
+            }
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use seriatim_core::feed::FeedRequest;
 use seriatim_core::{Sequencer, WritePointer};
 use seriatim_engine::Clock;
 use seriatim_engine::driver::{QueueCounts, SharedCleaning, random};
@@ -23,8 +24,9 @@ use subtle::ConstantTimeEq;
 
 use super::Pipeline;
 use crate::monitoring::catch_up::CatchUpReport;
+use crate::monitoring::feeds::SharedFeedReport;
 use crate::monitoring::rejections::{Rejection, RejectionCounts, Rejections};
-use crate::request_handler::names_any;
+use crate::request_handler::AnyRequest;
 use crate::tephra::TephraCounts;
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
@@ -55,6 +57,7 @@ pub(crate) struct InternalAccess {
     pub rejections: RejectionCounts,
     pub catch_up: CatchUpReport,
     pub cleaning: SharedCleaning,
+    pub feeds: SharedFeedReport,
     pub queues: Arc<QueueCounts>,
     pub tephra: Option<Arc<TephraCounts>>,
 }
@@ -139,6 +142,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             rejections: self.rejections(),
             catch_up: self.reports.catch_up.clone(),
             cleaning: self.handler.cleaning.report.clone(),
+            feeds: self.handler.feeds.report.clone(),
             queues: self.handler.queue_counts.clone(),
             tephra: self.tephra.as_ref().map(|gateway| gateway.counts.clone()),
         }
@@ -231,7 +235,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         &mut self,
         connection: &mut Connection,
         frame: &Frame<'_>,
-        request: &Request<'_>,
+        request: &AnyRequest<'_>,
     ) -> bool {
         let has = connection.credentials.role;
         // The registry, unlike the pruning report, shows no transaction of another client.
@@ -250,9 +254,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     /// The same for a request that is decided later: a pointer that is not handed out yet may be another session's by then.
-    pub(super) fn deny_if_unissued(&self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
+    pub(super) fn deny_if_unissued(&self, connection: &mut Connection, id: u64, request: &AnyRequest<'_>) -> bool {
         let (has, next) = (connection.credentials.role, self.handler.group_commit.next_pointer());
-        let is_denied = has != Role::Admin && changes_any(request, |tx| tx >= next);
+        let is_denied = has != Role::Admin && request.changes_any(|tx| tx >= next);
         if is_denied {
             let message = "a sliced request that names a pointer not yet issued requires a token with the role admin";
             unauthorized(Role::Admin, Some(has), message).encode(&mut connection.output, id);
@@ -306,7 +310,21 @@ fn unauthorized(takes: Role, has: Option<Role>, message: &str) -> ErrorReply<'_>
 /// The role that a request requires, unless it names another session's transaction.
 ///
 /// `is_scan` in the pipeline assumes that scans require the role admin.
-fn role_of(request: &Request<'_>) -> Role {
+fn role_of(request: &AnyRequest<'_>) -> Role {
+    let request = match request {
+        AnyRequest::Plain(request) => request,
+        AnyRequest::CommitWithWrites(_)
+        | AnyRequest::Feed(
+            FeedRequest::Create { .. }
+            | FeedRequest::List(_)
+            | FeedRequest::Follow(_)
+            | FeedRequest::Stage { .. }
+            | FeedRequest::Hold { .. }
+            | FeedRequest::Release(_)
+            | FeedRequest::RemoveHolder { .. },
+        ) => return Role::Client,
+        AnyRequest::Feed(_) => return Role::Admin,
+    };
     match request {
         Request::Hello(_)
         | Request::Begin(_)
@@ -353,11 +371,7 @@ fn role_of(request: &Request<'_>) -> Role {
 
 /// Whether a request would change an open transaction of another session. The owner is unknown after a restart, and
 /// once the transaction has ended.
-fn names_others(core: &Sequencer, session: u64, request: &Request<'_>) -> bool {
+fn names_others(core: &Sequencer, session: u64, request: &AnyRequest<'_>) -> bool {
     let is_others = |tx: WritePointer| core.view(tx).is_some_and(|open| ![0, session].contains(&open.owner));
-    changes_any(request, is_others)
-}
-
-fn changes_any(request: &Request<'_>, matches: impl FnMut(WritePointer) -> bool) -> bool {
-    !matches!(request, Request::Status(_)) && names_any(request, matches)
+    request.changes_any(is_others)
 }

@@ -13,6 +13,7 @@ use crate::cluster::leadership::{
 };
 use crate::cluster::monitor::members;
 use crate::cluster::peers::Peers;
+use crate::request_handler::AnyRequest;
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
 
@@ -53,7 +54,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.step(Self::update_role, Self::around_role)?;
         self.handler.group_commit.offer_state();
         if let Some(cluster) = &mut self.cluster {
-            cluster.resume(self.handler.group_commit.member(), &mut self.connections, self.clock.now().monotonic);
+            cluster.resume(self.handler.group_commit.member_mut(), &mut self.connections, self.clock.now().monotonic);
         }
         self.send_to_members();
         Ok(())
@@ -122,7 +123,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let Some(cluster) = &mut self.cluster else { return };
         // A message may hand leadership over, so the workers must know first that the lease is given up.
         self.workers.iter().for_each(|workers| workers.set_lease(self.handler.group_commit.member().lease_until()));
-        cluster.messenger.send(&mut self.handler.group_commit);
+        cluster.messenger.send(&mut self.handler.group_commit, cluster.changes.candidates());
     }
 
     pub(super) fn needs_confirmation(&mut self, connection: &mut Connection, op: u8) -> bool {
@@ -143,9 +144,17 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     /// Redirects a request that needs the leader if this member is not serving as leader. Returns true if it did.
-    pub(super) fn redirect_to_leader(&mut self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
+    pub(super) fn redirect_to_leader(
+        &mut self,
+        connection: &mut Connection,
+        id: u64,
+        request: &AnyRequest<'_>,
+    ) -> bool {
         if self.is_serving()
-            || matches!(request, Request::Hello(_) | Request::Ping(_) | Request::State | Request::Members)
+            || matches!(
+                request,
+                AnyRequest::Plain(Request::Hello(_) | Request::Ping(_) | Request::State | Request::Members)
+            )
         {
             return false;
         }
@@ -183,13 +192,22 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 change.check().and(Err(MembersRefusal::NoCluster)),
             );
         };
-        cluster.changes.start(
-            self.handler.group_commit.member_mut(),
-            connection,
-            id,
-            change,
-            self.clock.now().monotonic,
-        );
+        cluster.changes.start(&mut self.handler.group_commit, connection, id, change, self.clock.now().monotonic);
+    }
+
+    /// Allows the first feed only if every member is known to replay it. From then on no other can connect.
+    pub(super) fn check_members_for_feeds(&mut self) {
+        let Some(cluster) = &self.cluster else { return };
+        let (log, messenger) = (&mut self.handler.group_commit, &cluster.messenger);
+        let members = log.member().members().iter().map(|member| member.id).chain(cluster.changes.additions());
+        let doubtful = members.filter(|id| *id != log.member().id() && messenger.replays_feeds(*id) != Some(true));
+        let doubtful: Vec<_> = doubtful.filter(|_| !log.has_feeds()).collect();
+        if !doubtful.is_empty() {
+            tracing::warn!(
+                "refused to create a feed: start members {doubtful:?} with a release that has feeds, or remove them"
+            );
+        }
+        log.allow_feeds(doubtful.is_empty());
     }
 
     /// Before a stop: runs turns until this member has left.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use seriatim_core::{Snapshot, Status, WritePointer};
 use seriatim_engine::driver::{GroupCommit, Injector, SHADOW_REPLAY, recover, recover_with_bugs};
-use seriatim_engine::{BugHooks, Clock, Counts, Failure, Options, StartError};
+use seriatim_engine::{BugHooks, Clock, Counts, Failure, FeedSettings, Options, StartError};
 use seriatim_wal::Storage;
 use seriatim_wire::{ErrorCode, ErrorReply, SequencerId};
 
@@ -63,7 +63,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         if let Some(injector) = &injector {
             group_commit.inject_at_start(&injector.bugs.on, injector.bugs.batch);
         }
-        let handler = RequestHandler::new(group_commit, Arc::new(counts), limits.waiting_bytes_max);
+        let mut handler = RequestHandler::new(group_commit, Arc::new(counts), limits.waiting_bytes_max);
+        handler.feeds.fixed_bytes = options.limits.index_bytes() + options.limits.table_bytes();
         let core = Current::new(handler.group_commit.core());
         let pipeline = Pipeline {
             workers: None,
@@ -147,6 +148,11 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Sets the thresholds of the alarms about cleaning.
     pub fn set_cleaning_alarms(&mut self, thresholds: crate::CleaningAlarms) {
         self.handler.cleaning.thresholds = thresholds;
+    }
+
+    /// Sets the limits of each feed's tail and of its consumers.
+    pub fn set_feed_settings(&mut self, settings: FeedSettings) {
+        self.handler.group_commit.set_feed_settings(settings);
     }
 
     pub(crate) fn reports(&self) -> &Reports {

@@ -11,10 +11,10 @@ use rustc_hash::FxHashSet;
 use seriatim_core::WritePointer;
 use seriatim_engine::{Clock, Failure};
 use seriatim_wal::Storage;
-use seriatim_wire::{FLAG_CHAINED, Frame, FrameBuffer, Request};
+use seriatim_wire::{FLAG_CHAINED, Frame, FrameBuffer};
 
 use super::Pipeline;
-use crate::request_handler::{Step, names_any};
+use crate::request_handler::{AnyRequest, Step};
 use crate::transport::connection::Connection;
 use crate::transport::network::{ConnectionId, Network};
 
@@ -53,9 +53,9 @@ struct Queued {
 pub(super) struct NamedTransactions(Option<FxHashSet<WritePointer>>);
 
 impl NamedTransactions {
-    pub fn by(request: &Request<'_>) -> NamedTransactions {
+    pub fn by(request: &AnyRequest<'_>) -> NamedTransactions {
         let (mut named, mut count) = (FxHashSet::default(), 0);
-        let has_more = names_any(request, |tx| {
+        let has_more = request.names_any(|tx| {
             named.insert(tx);
             count += 1;
             count > NAMED_MAX
@@ -82,8 +82,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let is_named = |tx| {
             self.sliced.of(connection.id).any(|queued| queued.named.0.as_ref().is_none_or(|all| all.contains(&tx)))
         };
-        let follows = |request| frame.flags & FLAG_CHAINED != 0 || names_any(&request, is_named);
-        self.handler.is_sliced(frame) || (connection.queued > 0 && Request::decode(frame).is_ok_and(follows))
+        let follows = |request: AnyRequest<'_>| frame.flags & FLAG_CHAINED != 0 || request.names_any(is_named);
+        self.handler.is_sliced(frame) || (connection.queued > 0 && AnyRequest::decode(frame).is_ok_and(follows))
     }
 
     /// Whether the queue accepts no further frame from a connection. If so, it resumes the connection later.
@@ -196,8 +196,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 self.large.is_alone(self.clock.now().monotonic),
             )
         } else {
-            let request = Request::decode(&frame).expect("a frame that was admitted");
-            self.handler.decide(connection, &frame, request, self.clock.now());
+            let request = AnyRequest::decode(&frame).expect("a frame that was admitted");
+            self.handler.decide_any(connection, &frame, request, self.clock.now());
             Step::Done
         };
         if step == Step::Done {

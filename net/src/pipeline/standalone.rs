@@ -2,9 +2,10 @@
 
 use seriatim_engine::{Clock, Failure};
 use seriatim_wal::Storage;
-use seriatim_wire::{Members, MembersChange, MembersRefusal, Request, reply};
+use seriatim_wire::{Members, MembersChange, MembersRefusal, reply};
 
 use super::Pipeline;
+use crate::request_handler::AnyRequest;
 use crate::transport::connection::Connection;
 use crate::transport::network::{ConnectionId, Network};
 
@@ -31,7 +32,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     pub(super) fn await_confirmation(&mut self, _: ConnectionId) {}
 
-    pub(super) fn redirect_to_leader(&mut self, _: &mut Connection, _: u64, _: &Request<'_>) -> bool {
+    pub(super) fn redirect_to_leader(&mut self, _: &mut Connection, _: u64, _: &AnyRequest<'_>) -> bool {
         false
     }
 
@@ -44,6 +45,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     pub(super) fn update_cluster_metrics(&mut self) {}
+
+    pub(super) fn check_members_for_feeds(&mut self) {}
 
     pub(super) fn change_members(&mut self, connection: &mut Connection, id: u64, _: &MembersChange<'_>) {
         reply::change_members(&mut connection.output, id, Err(MembersRefusal::NoCluster));

@@ -80,6 +80,7 @@ impl<S: Storage> RequestHandler<S> {
         self.group_commit.count(&self.counts, now);
         self.counts.waiting_commits_bytes.set(self.waiting_bytes() as u64);
         self.cleaning.update(&mut self.group_commit, &self.counts, now);
+        self.feeds.update(&self.group_commit, self.run.follows.len(), &self.counts, now);
         alarms::update(&self.counts, now);
         let core = self.group_commit.core();
         self.hot_spot.sample(&self.counts, now, || core.hot_ids(now.wall_ms).into_iter().next());
@@ -87,9 +88,10 @@ impl<S: Storage> RequestHandler<S> {
         self.run.images.drop_idle(now);
     }
 
-    /// Cancels the fences and the image download of a connection that sends no more requests.
+    /// Cancels the fences, the follows and the image download of a connection that sends no more requests.
     pub fn forget(&mut self, connection: &mut Connection) {
         self.run.images.cancel(connection);
+        self.run.follows.cancel(connection);
         let group_commit = &mut self.group_commit;
         self.run.fences.retain(|waiter| {
             let is_cancelled = waiter.connection == connection.id;

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 
+use seriatim_core::feed::FeedError;
 use seriatim_core::{
     Advice, ChangeId, ChangeSet, Changes, CommitList, Decision, Full, Scratch, Sequencer, Status, Submission,
     WritePointer,
@@ -10,7 +11,7 @@ use seriatim_engine::driver::LargeSets;
 use seriatim_engine::driver::decide::{self, Answer, CommitAnswers, Commits, Due, Progress};
 use seriatim_engine::{Counts, Now};
 use seriatim_wal::Storage;
-use seriatim_wire::{CommitItem, CommitItems, Pointers};
+use seriatim_wire::{CommitItem, CommitItems, Pointers, feed};
 
 use super::{Cost, Handler, LogView, Origin, PendingReply, RequestHandler};
 
@@ -25,9 +26,20 @@ pub(super) fn submission<'c>(item: &CommitItem<'_>, changes: &'c ChangeSet) -> S
     }
 }
 
-/// The cost of a frame of commits with this many change IDs, which was read now.
-pub(super) fn commit_cost(ids: usize, now: Now) -> Cost {
-    Cost { bytes: size_of::<ChangeId>() * ids, received_at: Some(now.monotonic) }
+/// The decision of a commit, unless its feed has denied it.
+pub(super) type FeedDecision = Result<Decision, FeedError>;
+
+/// The cost of a frame of commits that was read now, with this many bytes of change IDs and writes.
+pub(super) fn commit_cost(bytes: usize, now: Now) -> Cost {
+    Cost { bytes, received_at: Some(now.monotonic) }
+}
+
+/// As [`count_refusal`]. A feed's denial has the last reason, which is `other`.
+pub(super) fn count_any_refusal(counts: &Counts, decision: &FeedDecision) {
+    match decision {
+        Ok(decision) => count_refusal(counts, decision),
+        Err(_) => counts.refused[counts.refused.len() - 1].add(1),
+    }
 }
 
 /// Counts a commit that is refused or denied.
@@ -66,13 +78,13 @@ impl Decider {
         &mut self,
         (log, counts, now): (&impl Progress, &Counts, Now),
         (commits, end): (&mut Commits<'_>, usize),
-        mut singly: impl FnMut(&CommitList, usize, &mut Scratch) -> (WritePointer, usize, Decision),
+        mut singly: impl FnMut(&CommitList, usize, &mut Scratch) -> (WritePointer, usize, FeedDecision),
     ) -> Due<Vec<CommitAnswers>> {
         let mut answers = Vec::with_capacity(1);
         let singly = |list: &CommitList, index, scratch: &mut Scratch| {
             let (tx, ids, decision) = singly(list, index, scratch);
             self.large_sets.note(log.core().limits(), now.monotonic, tx, ids);
-            count_refusal(counts, &decision);
+            count_any_refusal(counts, &decision);
             Ok::<_, Infallible>((tx, decision))
         };
         let Ok(due) = commits.decide_to(end, log, &mut self.scratch, singly, |next| answers.push(next));
@@ -82,14 +94,25 @@ impl Decider {
 
 impl<L: LogView> Handler<L> {
     pub(super) fn commit(&mut self, origin: Origin<'_>, items: CommitItems<'_>, now: Now) {
-        // Small frames get twice the limit, so large ones are denied first. The protocol reports this as a full ring.
-        let limit =
-            if items.bytes() <= SMALL_COMMITS_BYTES { 2 * self.waiting_bytes_max } else { self.waiting_bytes_max };
-        if self.waiting_bytes() > limit {
+        if self.has_no_space_for(items.bytes()) {
             return origin.overloaded(Full::EventRing);
         }
         let (due, ids) = self.commit_items(origin.id, items, now);
-        self.answer_with_cost(origin, due, commit_cost(ids, now));
+        self.answer_with_cost(origin, due, commit_cost(size_of::<ChangeId>() * ids, now));
+    }
+
+    pub(super) fn commit_with_writes(&mut self, origin: Origin<'_>, items: feed::CommitItems<'_>, now: Now) {
+        let bytes = items.bytes();
+        if self.has_no_space_for(bytes) {
+            return origin.overloaded(Full::EventRing);
+        }
+        let due = self.commit_items_with_writes(origin.id, items, now);
+        self.answer_with_cost(origin, due, commit_cost(bytes, now));
+    }
+
+    /// Small frames get twice the limit, so large ones are denied first. The protocol reports this as a full ring.
+    fn has_no_space_for(&self, frame_bytes: usize) -> bool {
+        self.waiting_bytes() > self.waiting_bytes_max * if frame_bytes <= SMALL_COMMITS_BYTES { 2 } else { 1 }
     }
 
     /// Returns the reply, and the number of change IDs.
@@ -100,9 +123,31 @@ impl<L: LogView> Handler<L> {
             // Items are decoded a second time only up to the last one that needs it.
             let item = items.nth(items.len() - (len - index)).expect("the item is in the list");
             let decision = log.core().commit(now.sequencer, item.tx, submission(&item, &item.change_set()), scratch);
-            (item.tx, item.ids_len(), decision)
+            (item.tx, item.ids_len(), Ok(decision))
         });
         (due.map(|answers| PendingReply::Commit(id, answers)), ids)
+    }
+
+    pub(super) fn commit_items_with_writes(
+        &mut self,
+        id: u64,
+        mut items: feed::CommitItems<'_>,
+        now: Now,
+    ) -> Due<PendingReply> {
+        self.commits.clear();
+        items.append_to(&mut self.commits);
+        let (len, log) = (items.len(), &self.group_commit);
+        let commits = (&mut Commits::new(&mut self.commits, now.sequencer), len);
+        let due = self.decider.commit((log, &self.counts, now), commits, |_, index, scratch| {
+            let (item, writes) = items.nth(items.len() - (len - index)).expect("the item is in the list");
+            let (tx, changes) = (item.tx, item.change_set());
+            (
+                tx,
+                item.ids_len(),
+                log.core().commit_with_writes(now.sequencer, tx, submission(&item, &changes), &writes, scratch),
+            )
+        });
+        due.map(|answers| PendingReply::CommitWithWrites(id, answers))
     }
 
     pub(super) fn check_items(&mut self, id: u64, items: CommitItems<'_>, now: Now) -> Due<PendingReply> {

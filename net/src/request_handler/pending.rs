@@ -3,11 +3,12 @@
 use seriatim_core::{Published, Status, WritePointer};
 use seriatim_engine::driver::BatchAnswer;
 use seriatim_engine::driver::decide::{Answer, CommitAnswers, Outcome, checkpoint_pointer, not_in_progress};
-use seriatim_wire::{Op, reply};
+use seriatim_wire::Op;
+use seriatim_wire::reply::{self, CommitWriter};
 
 use super::log_view::LogView;
 
-/// Encodes a reply of another protocol from the published state.
+/// Encodes a reply from the published state.
 type Encoder = Box<dyn FnOnce(&Published, &mut Vec<u8>) + Send>;
 
 /// A reply, with the ID of its request.
@@ -15,6 +16,7 @@ pub(crate) enum PendingReply {
     /// Already encoded.
     Ready(Vec<u8>),
     Commit(u64, Vec<CommitAnswers>),
+    CommitWithWrites(u64, Vec<CommitAnswers>),
     /// Whether the request changed each transaction.
     Bools(Op, u64, Vec<bool>),
     Statuses(Op, u64, Vec<Answer<Status>>),
@@ -33,10 +35,16 @@ impl PendingReply {
         PendingReply::Ready(bytes)
     }
 
+    /// The reply to a commit of either kind.
+    pub(super) fn of_commits(has_writes: bool, id: u64, answers: Vec<CommitAnswers>) -> PendingReply {
+        if has_writes { PendingReply::CommitWithWrites(id, answers) } else { PendingReply::Commit(id, answers) }
+    }
+
     /// Adds the answers to the next slice of the same request.
     pub(super) fn extend(&mut self, next: PendingReply) {
         match (self, next) {
-            (PendingReply::Commit(_, all), PendingReply::Commit(_, more)) => all.extend(more),
+            (PendingReply::Commit(_, all), PendingReply::Commit(_, more))
+            | (PendingReply::CommitWithWrites(_, all), PendingReply::CommitWithWrites(_, more)) => all.extend(more),
             (PendingReply::Checks(_, all), PendingReply::Checks(_, more)) => all.extend(more),
             (PendingReply::Statuses(.., all), PendingReply::Statuses(.., more)) => all.extend(more),
             (PendingReply::Bools(.., all), PendingReply::Bools(.., more)) => all.extend(more),
@@ -48,7 +56,9 @@ impl PendingReply {
     pub(super) fn has_lookup(&self) -> bool {
         match self {
             PendingReply::Ready(_) | PendingReply::Bools(..) => false,
-            PendingReply::Commit(_, all) => all.iter().any(|one| matches!(one, CommitAnswers::One(Answer::Lookup(_)))),
+            PendingReply::Commit(_, all) | PendingReply::CommitWithWrites(_, all) => {
+                all.iter().any(|one| matches!(one, CommitAnswers::One(Answer::Lookup(_))))
+            }
             PendingReply::Statuses(.., all) => all.iter().any(|one| matches!(one, Answer::Lookup(_))),
             PendingReply::Checks(_, all) => all.iter().any(|one| matches!(one, Answer::Lookup(_))),
             PendingReply::Checkpoints(..) | PendingReply::Batch(..) | PendingReply::Later(_) => true,
@@ -58,17 +68,8 @@ impl PendingReply {
     pub(super) fn write(self, log: &impl LogView, output: &mut Vec<u8>) {
         match self {
             PendingReply::Ready(bytes) => output.extend_from_slice(&bytes),
-            PendingReply::Commit(id, all) => {
-                let mut reply = reply::CommitWriter::new(output, id);
-                for answers in all {
-                    match answers {
-                        CommitAnswers::Bulk(bulk) => reply.push_committed(bulk.first, bulk.count),
-                        CommitAnswers::One(one) => reply.push(&one.resolve(|tx| not_in_progress(log.published(), tx))),
-                        CommitAnswers::Denied(_) => unreachable!("a plain commit has no writes"),
-                    }
-                }
-                reply.finish();
-            }
+            PendingReply::Commit(id, all) => write_commits(CommitWriter::new(output, id), all, log),
+            PendingReply::CommitWithWrites(id, all) => write_commits(CommitWriter::with_writes(output, id), all, log),
             PendingReply::Bools(op, id, bools) => reply::bools(output, op, id, bools),
             PendingReply::Statuses(op, id, all) => {
                 let statuses = all.into_iter().map(|one| one.resolve(|tx| log.published().status(tx)));
@@ -88,4 +89,16 @@ impl PendingReply {
             PendingReply::Later(encode) => encode(log.published(), output),
         }
     }
+}
+
+#[inline]
+fn write_commits(mut reply: CommitWriter<'_>, all: Vec<CommitAnswers>, log: &impl LogView) {
+    for answers in all {
+        match answers {
+            CommitAnswers::Bulk(bulk) => reply.push_committed(bulk.first, bulk.count),
+            CommitAnswers::One(one) => reply.push(&one.resolve(|tx| not_in_progress(log.published(), tx))),
+            CommitAnswers::Denied(error) => reply.push_feed_error(&error),
+        }
+    }
+    reply.finish();
 }

@@ -11,13 +11,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::event::IdBytes;
+use seriatim_core::feed::FeedWrites;
 use seriatim_core::{Advice, ChangeSet, Full, LargeCommit, Sequencer, WritePointer};
 use seriatim_engine::Now;
-use seriatim_engine::driver::decide::{self, CommitAnswers, Due};
+use seriatim_engine::driver::decide::{self, Decided, Due};
 use seriatim_wal::Storage;
-use seriatim_wire::{CommitItem, Frame, Op, Request};
+use seriatim_wire::feed::{self, FeedOp};
+use seriatim_wire::{CommitItem, Frame, Op};
 
-use super::{Cost, Origin, PendingReply, RequestHandler, count_refusal};
+use super::commits::count_any_refusal;
+use super::{AnyRequest, Cost, Origin, PendingReply, RequestHandler};
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 
@@ -87,12 +90,10 @@ impl<S: Storage> RequestHandler<S> {
     /// Whether a request is decided by [`Self::step_sliced`].
     pub fn is_sliced(&self, frame: &Frame<'_>) -> bool {
         if frame.body.len() > WORD_BYTES * self.group_commit.slicing().large_ids {
-            let lists = [Op::Commit, Op::CanCommit, Op::Abort, Op::Invalidate, Op::Settle, Op::Status, Op::Truncate];
-            return lists.iter().any(|op| *op as u8 == frame.op);
+            let lists = [Op::CanCommit, Op::Abort, Op::Invalidate, Op::Settle, Op::Status, Op::Truncate];
+            return is_commit(frame) || lists.iter().any(|op| *op as u8 == frame.op);
         }
-        !self.run.sliced.checked.is_empty()
-            && frame.op == Op::Commit as u8
-            && items(frame.body).any(|(item, _)| self.is_large(&item))
+        !self.run.sliced.checked.is_empty() && is_commit(frame) && items(frame).any(|(item, ..)| self.is_large(&item))
     }
 
     fn is_large(&self, item: &CommitItem<'_>) -> bool {
@@ -115,7 +116,7 @@ impl<S: Storage> RequestHandler<S> {
     pub fn step_sliced(&mut self, connection: &mut Connection, frame: &Frame<'_>, now: Now, is_alone: bool) -> Step {
         let origin = Origin::of(connection, frame);
         let writes = frame.op != Op::Status as u8 && frame.op != Op::CanCommit as u8;
-        let is_commit = frame.op == Op::Commit as u8;
+        let is_commit = is_commit(frame);
         let mut request = match self.run.sliced.request.take() {
             Some(request) => request,
             None if writes && self.group_commit.is_out_of_space() => {
@@ -157,18 +158,21 @@ impl<S: Storage> RequestHandler<S> {
         let rest = Frame { body: &frame.body[request.done..], ..*frame };
         let step_bytes = WORD_BYTES * self.group_commit.slicing().step_ids;
         let mut bytes = step_bytes.min(rest.body.len());
-        if frame.op == Op::Commit as u8 || frame.op == Op::CanCommit as u8 {
+        if is_commit(frame) || frame.op == Op::CanCommit as u8 {
             bytes = 0;
-            let mut small = items(rest.body).take_while(|(item, _)| request.item.is_none() && !self.is_large(item));
-            while let Some((_, length)) = small.next().filter(|_| bytes < step_bytes) {
+            let mut small = items(&rest).take_while(|(item, ..)| request.item.is_none() && !self.is_large(item));
+            while let Some((.., length)) = small.next().filter(|_| bytes < step_bytes) {
                 bytes += length;
             }
         }
         if bytes == 0 {
             return Ok(self.step_large_item(request, &rest, now, is_alone));
         }
-        let slice = Request::decode(&Frame { body: &rest.body[..bytes], ..rest }).expect("items of a valid request");
-        let answers = self.decide_list(frame.id, slice, now)?;
+        let answers = match AnyRequest::decode(&Frame { body: &rest.body[..bytes], ..rest }) {
+            Ok(AnyRequest::Plain(slice)) => self.decide_list(frame.id, slice, now)?,
+            Ok(AnyRequest::CommitWithWrites(slice)) => self.commit_items_with_writes(frame.id, slice, now),
+            _ => unreachable!("items of a valid list"),
+        };
         request.answer(answers, bytes);
         // Otherwise many slices would collect in one group, which is published whole.
         request
@@ -181,10 +185,11 @@ impl<S: Storage> RequestHandler<S> {
 
     /// One step of the first item of `rest`.
     fn step_large_item(&mut self, request: &mut LongRequest, rest: &Frame<'_>, now: Now, is_alone: bool) -> Step {
-        let (item, bytes) = items(rest.body).next().expect("an item of a valid request");
+        let (item, writes, bytes) = items(rest).next().expect("an item of a valid request");
         let (core, tx, slicing) = (self.group_commit.core().clone(), item.tx, self.group_commit.slicing());
-        let start =
-            |changes, seed| core.start_large(now.sequencer, tx, item.checkpoints, changes, seed).map(Phase::Committing);
+        let start = |changes, seed| {
+            core.start_large(now.sequencer, tx, item.checkpoints, changes, seed).map(Phase::Committing).map_err(Ok)
+        };
         let mut step = Step::More;
         let next = match (request.item.take().map(|(_, phase)| phase), item.checked) {
             (None, None) => {
@@ -222,11 +227,13 @@ impl<S: Storage> RequestHandler<S> {
             }
             (Some(Phase::Committing(mut commit)), _) => {
                 let group_ids = slicing.group_ids * if is_alone { ALONE_FACTOR } else { 1 };
+                let log = &mut self.group_commit;
                 if !commit.check(slicing.step_ids) {
                     Ok(Phase::Committing(commit))
-                } else if let Some(decision) =
-                    self.group_commit.advance_large(tx, &mut commit, group_ids, now.sequencer)
-                {
+                } else if let Some(decision) = match &writes {
+                    None => log.advance_large(tx, &mut commit, group_ids, now.sequencer).map(Ok),
+                    Some(writes) => log.advance_large_with_writes(tx, &mut commit, writes, group_ids, now.sequencer),
+                } {
                     self.run.sliced.storing = Some(commit);
                     Err(decision)
                 } else {
@@ -238,9 +245,9 @@ impl<S: Storage> RequestHandler<S> {
         match next {
             Ok(phase) => request.item = Some((tx, phase)),
             Err(decision) => {
-                count_refusal(&self.counts, &decision);
-                let answer = decide::committed(&self.group_commit, tx, decision);
-                request.answer(answer.map(|one| PendingReply::Commit(rest.id, vec![CommitAnswers::One(one)])), bytes);
+                count_any_refusal(&self.counts, &decision);
+                let answer = decision.answer(&self.group_commit, tx);
+                request.answer(answer.map(|one| PendingReply::of_commits(writes.is_some(), rest.id, vec![one])), bytes);
             }
         }
         step
@@ -261,9 +268,20 @@ impl<S: Storage> RequestHandler<S> {
     }
 }
 
-/// The items of a commit or check, each with its length in bytes.
-fn items(mut body: &[u8]) -> impl Iterator<Item = (CommitItem<'_>, usize)> {
-    std::iter::from_fn(move || CommitItem::first_of(body).inspect(|(_, length)| body = &body[*length..]))
+fn is_commit(frame: &Frame<'_>) -> bool {
+    frame.op == Op::Commit as u8 || frame.op == FeedOp::Commit as u8
+}
+
+/// The items of a commit or check, each with its writes and its length in bytes.
+fn items<'a>(frame: &Frame<'a>) -> impl Iterator<Item = (CommitItem<'a>, Option<FeedWrites<'a>>, usize)> + use<'a> {
+    let (has_writes, mut body) = (frame.op == FeedOp::Commit as u8, frame.body);
+    std::iter::from_fn(move || {
+        let first = match has_writes {
+            true => feed::CommitItems::first_of(body).map(|(item, writes, length)| (item, Some(writes), length)),
+            false => CommitItem::first_of(body).map(|(item, length)| (item, None, length)),
+        };
+        first.inspect(|(.., length)| body = &body[*length..])
+    })
 }
 
 /// Copies at most `ids_max` further IDs of each list.

@@ -9,11 +9,12 @@
 use seriatim_core::{BeginError, ChangeId, CommitList, Kind, Owner, Status, WritePointer};
 use seriatim_engine::Now;
 use seriatim_engine::driver::decide::{self, Answer, Commits, Due};
-use seriatim_wire::{Block, CommitItems, FLAG_CHAINED, FLAG_QUEUED, Frame, Op, Pointers, Request, Role, reply};
+use seriatim_wire::feed::FeedOp;
+use seriatim_wire::{Block, CommitItem, FLAG_CHAINED, FLAG_QUEUED, Frame, Op, Pointers, Request, Role, reply};
 
 use super::begins::chained_refusal;
 use super::commits::commit_cost;
-use super::{Handler, LogView, Origin, PendingReply, WaitingBegin, names_any};
+use super::{AnyRequest, Handler, LogView, Origin, PendingReply, WaitingBegin};
 use crate::transport::connection::{Connection, Connections};
 use crate::transport::network::ConnectionId;
 
@@ -40,9 +41,11 @@ struct CommitFrame {
     connection: ConnectionId,
     id: u64,
     flags: u8,
+    has_writes: bool,
     /// The index after its last commit in the list.
     end: usize,
-    ids: usize,
+    /// The size of its change IDs and writes.
+    bytes: usize,
 }
 
 /// What became of a frame that was offered to a turn.
@@ -60,7 +63,7 @@ impl Turn {
     pub fn takes(op: u8) -> bool {
         const TAKEN: [Op; 7] =
             [Op::Begin, Op::Commit, Op::CanCommit, Op::Abort, Op::Timestamps, Op::Snapshot, Op::Ping];
-        TAKEN.iter().any(|taken| *taken as u8 == op)
+        TAKEN.iter().any(|taken| *taken as u8 == op) || op == FeedOp::Commit as u8
     }
 
     fn is_empty(&self) -> bool {
@@ -72,15 +75,21 @@ impl Turn {
         self.commits.len().max(self.frames.len()) >= TURN_MAX || self.begins.len() >= begins_max
     }
 
-    /// Adds a frame of commits, unless one of them cannot go into a list.
-    fn add_commits(&mut self, connection: ConnectionId, frame: &Frame<'_>, items: &CommitItems<'_>) -> bool {
+    /// Adds a frame of commits, unless one of them cannot go into a list. `append` returns the size of what it appends.
+    fn add_commits(
+        &mut self,
+        origin: &Origin<'_>,
+        has_writes: bool,
+        append: impl FnOnce(&mut CommitList) -> usize,
+    ) -> bool {
         let start = self.commits.len();
-        let ids = items.append_to(&mut self.commits);
+        let bytes = append(&mut self.commits);
         if self.commits.has_placeholder(start) {
             self.commits.truncate(start);
             return false;
         }
-        self.frames.push(CommitFrame { connection, id: frame.id, flags: frame.flags, end: self.commits.len(), ids });
+        let (connection, id, flags) = (origin.connection.id, origin.id, origin.flags);
+        self.frames.push(CommitFrame { connection, id, flags, has_writes, end: self.commits.len(), bytes });
         true
     }
 }
@@ -95,39 +104,56 @@ impl<L: LogView> Handler<L> {
         if !Turn::takes(frame.op) || frame.flags & FLAG_QUEUED != 0 || !is_small || self.is_over_limit(0) {
             return Taken::No;
         }
-        let Some(request) = Request::decode(frame).ok().filter(|request| self.is_own(connection, request)) else {
+        let Some(request) = AnyRequest::decode(frame).ok().filter(|request| self.is_own(connection, request)) else {
             return Taken::No;
         };
         let (sender, origin) = (connection.id, Origin::of(connection, frame));
         match request {
-            Request::Begin(request) => {
+            AnyRequest::Plain(Request::Begin(request)) => {
                 turn.begins.push((self.waiting_begin(&origin, &request), origin.has(FLAG_CHAINED)))
             }
             // A chained begin waits for the commits before it, not for those after it.
-            Request::Commit(_)
+            AnyRequest::Plain(Request::Commit(_)) | AnyRequest::CommitWithWrites(_)
                 if turn.begins.iter().rev().any(|(begin, chained)| *chained && begin.connection == sender) =>
             {
                 return Taken::Later;
             }
-            Request::Commit(items) if turn.add_commits(sender, frame, &items) => {}
+            AnyRequest::Plain(Request::Commit(items))
+                if turn.add_commits(&origin, false, |list| size_of::<ChangeId>() * items.append_to(list)) => {}
+            AnyRequest::CommitWithWrites(items) if turn.add_commits(&origin, true, |list| items.append_to(list)) => {}
             _ if !turn.is_empty() => return Taken::Later,
-            Request::Commit(items) if self.names_large_set(&items, turn.large_ids) => return Taken::No,
+            AnyRequest::CommitWithWrites(items)
+                if !self.names_large_set(items.clone().map(|(item, _)| item), turn.large_ids) =>
+            {
+                self.commit_with_writes(origin, items, now)
+            }
+            AnyRequest::Plain(request) => return self.decide_alone(origin, request, turn.large_ids, now),
+            _ => return Taken::No,
+        }
+        Taken::Yes
+    }
+
+    /// Decides a request that a turn does not collect.
+    fn decide_alone(&mut self, origin: Origin<'_>, request: Request<'_>, large_ids: usize, now: Now) -> Taken {
+        let (id, output) = (origin.id, &mut origin.connection.output);
+        match request {
+            Request::Commit(items) if self.names_large_set(items.clone(), large_ids) => return Taken::No,
             Request::Commit(items) => self.commit(origin, items, now),
             Request::CanCommit(items) => {
-                let due = self.check_items(frame.id, items, now);
+                let due = self.check_items(id, items, now);
                 self.answer(origin, due);
             }
             Request::Abort(all) => return self.abort_plain(origin, all),
             Request::Timestamps { count } => {
                 self.group_commit.core().tick(now.wall_ms);
-                self.timestamps(&mut connection.output, frame.id, count);
+                self.timestamps(output, id, count);
             }
             Request::Snapshot { base } => {
-                let (log, output) = (&self.group_commit, &mut connection.output);
+                let log = &self.group_commit;
                 let newest = log.core().snapshot();
-                log.with_base(base, &newest, |base| reply::snapshot(output, frame.id, &newest, base));
+                log.with_base(base, &newest, |base| reply::snapshot(output, id, &newest, base));
             }
-            Request::Ping(bytes) => reply::ping(&mut connection.output, frame.id, bytes),
+            Request::Ping(bytes) => reply::ping(output, id, bytes),
             _ => return Taken::No,
         }
         Taken::Yes
@@ -135,16 +161,15 @@ impl<L: LogView> Handler<L> {
 
     /// Whether the connection may certainly send this request. A pointer that is not in the table may be another
     /// session's a moment later.
-    fn is_own(&self, connection: &Connection, request: &Request<'_>) -> bool {
+    fn is_own(&self, connection: &Connection, request: &AnyRequest<'_>) -> bool {
         let core = self.group_commit.core();
         let is_doubtful = |tx| core.view(tx).is_none_or(|open| ![0, connection.session].contains(&open.owner));
-        connection.credentials.role == Role::Admin || !names_any(request, is_doubtful)
+        connection.credentials.role == Role::Admin || !request.names_any(is_doubtful)
     }
 
     /// Whether a commit names a checked set that must be decided in slices.
-    fn names_large_set(&self, items: &CommitItems<'_>, large_ids: usize) -> bool {
-        let mut sets =
-            items.clone().filter_map(|item| self.group_commit.core().checked_changes(item.tx, item.checked?));
+    fn names_large_set<'a>(&self, items: impl Iterator<Item = CommitItem<'a>>, large_ids: usize) -> bool {
+        let mut sets = items.filter_map(|item| self.group_commit.core().checked_changes(item.tx, item.checked?));
         sets.any(|set| set.len() > large_ids)
     }
 
@@ -214,14 +239,19 @@ impl<L: LogView> Handler<L> {
 
     fn commit_turn(&mut self, turn: &mut Turn, connections: &mut Connections, now: Now) {
         let mut commits = Commits::new(&mut turn.commits, now.sequencer);
-        for CommitFrame { connection, id, flags, end, ids } in turn.frames.drain(..) {
+        for CommitFrame { connection, id, flags, has_writes, end, bytes } in turn.frames.drain(..) {
             let log = &self.group_commit;
             let due = self.decider.commit((log, &self.counts, now), (&mut commits, end), |list, index, scratch| {
                 let (tx, changes) = list.get(index).expect("a turn has no placeholders");
-                (tx, changes.len(), log.core().commit(now.sequencer, tx, &changes, scratch))
+                let decision = match list.writes(index) {
+                    None => Ok(log.core().commit(now.sequencer, tx, &changes, scratch)),
+                    Some(writes) => log.core().commit_with_writes(now.sequencer, tx, &changes, &writes, scratch),
+                };
+                (tx, changes.len(), decision)
             });
             let origin = Origin { connection: connection_of(connections, connection), id, flags };
-            self.answer_with_cost(origin, due.map(|answers| PendingReply::Commit(id, answers)), commit_cost(ids, now));
+            let due = due.map(|answers| PendingReply::of_commits(has_writes, id, answers));
+            self.answer_with_cost(origin, due, commit_cost(bytes, now));
         }
         turn.commits.clear();
     }

@@ -60,6 +60,8 @@ pub(crate) struct Connection {
     pub queued: usize,
     /// Those among them that are chained begins.
     pub chained: usize,
+    /// Those among them that are follows of a feed.
+    pub follows: usize,
     /// The latest ticket that an urgent reply has waited for. A chained begin waits for it too.
     pub awaited: Option<Ticket>,
     /// The round of leadership confirmation that must complete before its requests are answered.
@@ -220,6 +222,7 @@ impl Connection {
             waiting: 0,
             queued: 0,
             chained: 0,
+            follows: 0,
             awaited: None,
             round: None,
             history: History { opened_at, large_at: None, plain_frames: 0 },

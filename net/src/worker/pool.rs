@@ -19,7 +19,7 @@ use seriatim_wire::{Request, Role};
 use super::balance::Lending;
 use super::link::{Link, Shared, Slot, View};
 use super::{Handover, Worker, thread};
-use crate::request_handler::{RequestHandler, names_any};
+use crate::request_handler::{AnyRequest, RequestHandler};
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
 use crate::transport::table::ConnectionTable;
@@ -271,16 +271,18 @@ impl Workers {
     pub fn could_disturb<S: Storage>(
         &self,
         connection: &Connection,
-        request: &Request<'_>,
+        request: &AnyRequest<'_>,
         handler: &RequestHandler<S>,
     ) -> bool {
         match (connection.credentials.role, request) {
             _ if self.lent == 0 || self.is_paused => false,
             (Role::Admin, request) => {
-                matches!(request, Request::List(_) | Request::TruncateBefore { .. } | Request::Reset { .. })
+                matches!(
+                    request,
+                    AnyRequest::Plain(Request::List(_) | Request::TruncateBefore { .. } | Request::Reset { .. })
+                )
             }
-            (_, Request::Status(_)) => false,
-            (_, request) => names_any(request, |tx| handler.group_commit.core().look(tx).is_none()),
+            (_, request) => request.changes_any(|tx| handler.group_commit.core().look(tx).is_none()),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Commits with writes, and their outcomes.
 
 use seriatim_types::feed::{FeedError, FeedWrites};
-use seriatim_types::{CommitNumber, Submission, WritePointer};
+use seriatim_types::{CommitList, CommitNumber, Submission, WritePointer};
 
 use super::errors::{put_error, take_result};
 use super::{FeedOp, take_feed};
@@ -74,6 +74,15 @@ impl<'a> CommitItems<'a> {
     /// Size of the remaining items, in bytes.
     pub fn bytes(&self) -> usize {
         self.rest.0.len()
+    }
+
+    /// Appends the remaining items to `list`, and returns their size in bytes.
+    pub fn append_to(&self, list: &mut CommitList) -> usize {
+        for (item, writes) in self.clone() {
+            item.push_to(list);
+            list.attach(&writes);
+        }
+        self.bytes()
     }
 }
 

@@ -29,6 +29,12 @@ function duration(us) {
   return `${value < 9.95 && unit !== "µs" ? value.toFixed(1) : Math.round(Number(value.toPrecision(2)))} ${unit}`;
 }
 
+/** Bytes, in binary units as the limits are. */
+function bytesText(bytes) {
+  const [unit, name] = [[2 ** 30, "GiB"], [2 ** 20, "MiB"], [2 ** 10, "KiB"]].find(([unit]) => bytes >= unit) ?? [1, "B"];
+  return `${unit > 1 && bytes < 9.95 * unit ? (bytes / unit).toFixed(1) : Math.round(bytes / unit)} ${name}`;
+}
+
 /** A duration in its two largest units. */
 function span(ms) {
   if (ms < 9950) return `${(ms / 1000).toFixed(1)} s`;
@@ -302,6 +308,16 @@ const STORES = {
   texts: ({ name, uncleaned_ms }) => [name, uncleaned_ms > 0 ? span(uncleaned_ms) : "–"],
 };
 
+const HOLDERS = {
+  key: ({ feed, name }) => `${feed} ${name}`,
+  texts: ({ name, feed, bytes, lag_ms, ...rest }) => [name, feed, holderState(rest), bytesText(bytes), lag_ms > 0 ? span(lag_ms) : "–"],
+};
+
+function holderState({ kind, replicas, absent_replicas, alarms }) {
+  if (absent_replicas > 0) return `${absent_replicas} of ${replicas} replicas absent`;
+  return alarms.includes("tail_half_full") ? "store, fills the tail" : kind;
+}
+
 /** Shows a range if the count may be too high by more than 5 %. */
 function atMost(count, overestimate) {
   const [least, greatest] = [count - overestimate, count].map((value) => value.toLocaleString("en"));
@@ -406,6 +422,18 @@ function showCleaning({ cleaning, cluster, alarms }) {
   setText(byId("remedy"), slowest ? `${slowest.name}: ${slowest.next}` : "");
 }
 
+/** The holders that cause an alarm, then those that hold most. */
+function showFeeds(feeds) {
+  byId("feeds").hidden = feeds.length === 0;
+  if (feeds.length === 0) return;
+  const fullest = Math.max(...feeds.map(({ used_bytes, bytes_max }) => used_bytes / bytes_max));
+  const kept = bytesText(sum(feeds.map(({ tail_bytes }) => tail_bytes)));
+  setText(byId("tails"), `${kept} kept, fullest tail at ${Math.floor(fullest * 100)} %`);
+  const holders = feeds.flatMap(({ id, holders }) => holders.map((holder) => ({ ...holder, feed: id })));
+  holders.sort((one, other) => other.alarms.length - one.alarms.length || other.bytes - one.bytes);
+  showList(byId("feeds"), holders, HOLDERS, "No feed has a holder.");
+}
+
 /** A failed poll adds an empty data point: a gap in every line. */
 function showMoment(moment) {
   const now = Date.now() / 1000;
@@ -450,6 +478,7 @@ function showStatus(status) {
   showFacts(status);
   showAlarms(status.alarms);
   showCluster(status.cluster);
+  showFeeds(status.feeds);
   showCleaning(status);
   byId("abort-token").hidden = !status.asks_for_tokens;
   showMoment(measure(before, status));

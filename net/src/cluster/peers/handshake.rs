@@ -25,10 +25,13 @@ use super::fault::{PeerFault, PeerRefusal};
 
 const CALLS: [u8; 4] = *b"SRTP";
 const ANSWERS: [u8; 4] = *b"SRTC";
-/// The oldest and the newest supported protocol version.
-const VERSIONS: [u16; 2] = [1, VERSION_WITH_SLICES];
+/// The oldest protocol version.
+pub(super) const VERSION_FIRST: u16 = 1;
 /// From this version on a member reads commits that are logged in slices.
 pub(super) const VERSION_WITH_SLICES: u16 = 2;
+/// From this version on a member replays feeds. One that has a feed accepts no older version.
+pub(super) const VERSION_WITH_FEEDS: u16 = 3;
+const VERSION_NEWEST: u16 = VERSION_WITH_FEEDS;
 const RANDOM_BYTES: usize = 32;
 
 /// Size of a hello. No more is read from a new connection before the challenge is sent.
@@ -94,9 +97,9 @@ pub(super) struct Hello {
 }
 
 impl Hello {
-    pub fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self, oldest: u16) -> Vec<u8> {
         let Hello { from: MemberIdentity { sequencer_id, member }, to } = *self;
-        let mut out = opening(CALLS);
+        let mut out = opening(CALLS, oldest);
         out.extend_from_slice(&sequencer_id.to_le_bytes());
         out.extend_from_slice(&member.to_le_bytes());
         out.extend_from_slice(&to.to_le_bytes());
@@ -105,23 +108,23 @@ impl Hello {
     }
 
     /// Reads [`HELLO_BYTES`].
-    pub fn decode(mut bytes: &[u8]) -> Result<Hello, PeerFault> {
-        check_opening(&mut bytes, CALLS)?;
+    pub fn decode(mut bytes: &[u8], oldest: u16) -> Result<Hello, PeerFault> {
+        check_opening(&mut bytes, CALLS, oldest)?;
         let sequencer_id = u128::from_le_bytes(take(&mut bytes));
         let member = u64::from_le_bytes(take(&mut bytes));
         Ok(Hello { from: MemberIdentity { sequencer_id, member }, to: u64::from_le_bytes(take(&mut bytes)) })
     }
 }
 
-pub(super) fn challenge() -> Vec<u8> {
-    let mut out = opening(ANSWERS);
+pub(super) fn challenge(oldest: u16) -> Vec<u8> {
+    let mut out = opening(ANSWERS, oldest);
     out.extend_from_slice(&random::<RANDOM_BYTES>());
     out
 }
 
 /// Validates a challenge of [`CHALLENGE_BYTES`], and returns the newest version that its sender supports.
-pub(super) fn check_challenge(mut bytes: &[u8]) -> Result<u16, PeerFault> {
-    check_opening(&mut bytes, ANSWERS)
+pub(super) fn check_challenge(mut bytes: &[u8], oldest: u16) -> Result<u16, PeerFault> {
+    check_opening(&mut bytes, ANSWERS, oldest)
 }
 
 /// The caller's proof that it knows the secret; `transcript` is its hello and the challenge.
@@ -163,18 +166,18 @@ fn sum(secret: Option<&PeerSecret>, side: &[u8; 6], transcript: &[u8]) -> Hmac<S
     sum
 }
 
-fn opening(magic: [u8; 4]) -> Vec<u8> {
+fn opening(magic: [u8; 4], oldest: u16) -> Vec<u8> {
     let mut out = magic.to_vec();
-    VERSIONS.into_iter().for_each(|version| out.extend_from_slice(&version.to_le_bytes()));
+    [oldest, VERSION_NEWEST].into_iter().for_each(|version| out.extend_from_slice(&version.to_le_bytes()));
     out
 }
 
-fn check_opening(bytes: &mut &[u8], magic: [u8; 4]) -> Result<u16, PeerFault> {
+fn check_opening(bytes: &mut &[u8], magic: [u8; 4], oldest: u16) -> Result<u16, PeerFault> {
     if take(bytes) != magic {
         return Err(PeerFault::Foreign);
     }
     let [first, last] = [u16::from_le_bytes(take(bytes)), u16::from_le_bytes(take(bytes))];
-    if first > VERSIONS[1] || last < VERSIONS[0] {
+    if first > VERSION_NEWEST || last < oldest {
         return Err(PeerFault::Version { first, last });
     }
     Ok(last)
@@ -193,14 +196,15 @@ mod tests {
     #[test]
     fn handshake_messages_round_trip_and_check_versions() {
         let hello = Hello { from: MemberIdentity { sequencer_id: 7 << 100, member: 1 }, to: 2 };
-        let bytes = hello.encode();
-        assert_eq!((bytes.len(), Hello::decode(&bytes)), (HELLO_BYTES, Ok(hello)));
-        let challenge = challenge();
-        assert_eq!((challenge.len(), check_challenge(&challenge)), (CHALLENGE_BYTES, Ok(2)));
-        assert_eq!(check_challenge(&[&ANSWERS[..], &[1, 0, 1, 0]].concat()), Ok(1), "the first release");
-        assert_eq!(check_challenge(&bytes), Err(PeerFault::Foreign), "a socket that has reached itself");
-        let newer = [&ANSWERS[..], &[3, 0, 9, 0]].concat();
-        assert_eq!(check_challenge(&newer), Err(PeerFault::Version { first: 3, last: 9 }));
+        let bytes = hello.encode(1);
+        assert_eq!((bytes.len(), Hello::decode(&bytes, 1)), (HELLO_BYTES, Ok(hello)));
+        let challenge = challenge(1);
+        assert_eq!((challenge.len(), check_challenge(&challenge, 3)), (CHALLENGE_BYTES, Ok(3)));
+        let of = |first, last| [&ANSWERS[..], &[first, 0, last, 0]].concat();
+        assert_eq!(check_challenge(&of(1, 1), 1), Ok(1), "the first release");
+        assert_eq!(check_challenge(&bytes, 1), Err(PeerFault::Foreign), "a socket that has reached itself");
+        assert_eq!(check_challenge(&of(4, 9), 1), Err(PeerFault::Version { first: 4, last: 9 }));
+        assert_eq!(check_challenge(&of(1, 2), VERSION_WITH_FEEDS), Err(PeerFault::Version { first: 1, last: 2 }));
     }
 
     #[test]

@@ -37,6 +37,7 @@ impl Unauthenticated {
     pub fn authenticate(
         &mut self,
         here: Option<MemberIdentity>,
+        oldest: u16,
         secret: Option<&PeerSecret>,
         has_capacity: impl FnOnce(MemberId) -> bool,
     ) -> Result<Option<MemberId>, PeerFault> {
@@ -46,10 +47,10 @@ impl Unauthenticated {
         self.channel.flush()?;
         if self.hello.is_none() {
             let Some(mut transcript) = self.channel.read_handshake(HELLO_BYTES)? else { return Ok(None) };
-            let hello = Hello::decode(&transcript);
+            let hello = Hello::decode(&transcript, oldest);
             if hello != Err(PeerFault::Foreign) {
                 // Sent on a version mismatch too, because it lists the supported versions.
-                let challenge = handshake::challenge();
+                let challenge = handshake::challenge(oldest);
                 self.channel.out.extend_from_slice(&challenge);
                 self.channel.flush()?;
                 transcript.extend_from_slice(&challenge);

@@ -1,0 +1,105 @@
+//! Samples the feeds once a second, for metrics and alarms. Every member has the figures; only a leader raises alarms.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use seriatim_core::StoreName;
+use seriatim_core::feed::{FeedId, HolderKind, PIECE_BYTES_MAX};
+use seriatim_engine::driver::{FeedCounts, FeedStatus, GroupCommit, alarms, memory_check};
+use seriatim_engine::{Counts, Now};
+use seriatim_wal::Storage;
+use seriatim_wire::AlarmInfo;
+
+const SAMPLE_EVERY: Duration = Duration::from_secs(1);
+/// Replicas may be absent for this long without an alarm, as during their restart: 10 s.
+const ABSENT_MS_MAX: u64 = 10_000;
+
+const ALARMS: [AlarmInfo; 4] =
+    [AlarmInfo::TAIL_FULL, AlarmInfo::TAIL_HALF_FULL, AlarmInfo::REPLICAS_ABSENT, AlarmInfo::CONSUMER_DROPPED];
+
+/// One sample.
+#[derive(Default)]
+#[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
+pub(crate) struct FeedReport {
+    pub feeds: Vec<FeedStatus>,
+    pub counts: FeedCounts,
+    pub waiting_follows: usize,
+    /// Each active alarm, with every holder that causes it.
+    pub causes: Vec<(AlarmInfo, FeedId, StoreName)>,
+    pub wall_ms: u64,
+}
+
+impl FeedReport {
+    /// The age of the oldest entry that a holder has not released.
+    #[cfg(feature = "admin")]
+    pub fn lag_ms(&self, holder: &seriatim_core::feed::HolderInfo) -> u64 {
+        if holder.oldest_ms == 0 { 0 } else { self.wall_ms.saturating_sub(holder.oldest_ms) }
+    }
+}
+
+/// The latest sample, for any thread.
+#[derive(Clone, Default)]
+pub(crate) struct SharedFeedReport(Arc<Mutex<Arc<FeedReport>>>);
+
+impl SharedFeedReport {
+    pub fn get(&self) -> Arc<FeedReport> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct FeedMonitor {
+    pub report: SharedFeedReport,
+    /// Bytes of the conflict index and the tables, for the warning about memory.
+    pub fixed_bytes: usize,
+    sampled_at: Option<Duration>,
+    /// The greatest number of feeds for which the memory was checked.
+    checked_feeds: usize,
+}
+
+impl FeedMonitor {
+    /// Takes a sample if one is due, and raises or clears the alarms.
+    pub fn update<S: Storage>(&mut self, log: &GroupCommit<S>, waiting_follows: usize, counts: &Counts, now: Now) {
+        if self.sampled_at.is_some_and(|before| now.monotonic.saturating_sub(before) < SAMPLE_EVERY) {
+            return;
+        }
+        self.sampled_at = Some(now.monotonic);
+        let feeds = log.feed_statuses();
+        if feeds.len() > self.checked_feeds {
+            self.checked_feeds = feeds.len();
+            let tail_bytes = feeds.iter().map(|feed| feed.info.bytes_max).fold(0, u64::saturating_add);
+            memory_check::warn_of_tails(self.fixed_bytes, tail_bytes);
+        }
+        let leading = feeds.iter().filter(|_| counts.leads.get() == 1);
+        let causes: Vec<_> = leading.flat_map(|feed| causes_in(feed, now.wall_ms)).collect();
+        let before = self.report.get();
+        let known: BTreeSet<_> = before.causes.iter().map(|(alarm, feed, name)| (alarm.name(), feed, name)).collect();
+        for (alarm, feed, holder) in
+            causes.iter().filter(|(alarm, feed, name)| !known.contains(&(alarm.name(), feed, name)))
+        {
+            tracing::warn!(%feed, holder = %seriatim_core::text::escape(holder.as_str()), "this holder causes the alarm {}", alarm.name());
+        }
+        let report =
+            Arc::new(FeedReport { feeds, counts: log.feed_counts(), waiting_follows, causes, wall_ms: now.wall_ms });
+        *self.report.0.lock().unwrap_or_else(PoisonError::into_inner) = report.clone();
+        for alarm in ALARMS {
+            alarms::set(counts, alarm, report.causes.iter().any(|(active, ..)| *active == alarm));
+        }
+    }
+}
+
+fn causes_in(feed: &FeedStatus, wall_ms: u64) -> impl Iterator<Item = (AlarmInfo, FeedId, StoreName)> {
+    let (used, max) = (feed.used_bytes, feed.info.bytes_max);
+    // A tail rarely reaches its limit exactly: it is full once the next piece may not fit.
+    let is_full = max.saturating_sub(used) <= (PIECE_BYTES_MAX as u64).min(max / 8);
+    let levels = [(AlarmInfo::TAIL_FULL, is_full), (AlarmInfo::TAIL_HALF_FULL, used >= max / 2)];
+    let lagging =
+        levels.into_iter().filter(|(_, holds)| *holds).filter_map(|(alarm, _)| Some((alarm, feed.lagging.as_ref()?)));
+    let absent = feed.absent.iter().filter(move |absent| wall_ms.saturating_sub(absent.since_ms) > ABSENT_MS_MAX);
+    let dropped = feed.info.holders.iter().filter(|holder| holder.kind == HolderKind::Dropped);
+    lagging
+        .chain(absent.map(|absent| (AlarmInfo::REPLICAS_ABSENT, &absent.holder)))
+        .chain(dropped.map(|holder| (AlarmInfo::CONSUMER_DROPPED, &holder.name)))
+        .map(|(alarm, holder)| (alarm, feed.info.feed, holder.clone()))
+}

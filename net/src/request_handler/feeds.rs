@@ -1,0 +1,157 @@
+//! Requests about feeds other than commits, and the follows that wait.
+//!
+//! A follow reads only the published state, so it waits in a list of its own and delays no other reply. The list is checked in
+//! the turn that publishes. In a cluster, the lease is checked when the follow is read: a later page of the same run only has
+//! more, and the end of the run drops the list.
+//!
+//! One entry can wake thousands of follows. So a page is built only while there is space for it: in its connection's output, in
+//! the total of unread replies, and in the share of this pass. The others stay in the list, oldest first.
+
+use std::time::Duration;
+
+use seriatim_core::Full;
+use seriatim_core::feed::{FeedError, FeedLimit, FeedRequest, Follow};
+use seriatim_engine::Now;
+use seriatim_engine::driver::GroupCommit;
+use seriatim_wal::Storage;
+use seriatim_wire::feed::{self, FOLLOW_WAIT_MS_MAX, PAGE_BYTES_MAX};
+
+use super::{Cost, Origin, PendingReply, RequestHandler};
+use crate::transport::connection::{Connection, OUTPUT_BYTES_MAX};
+use crate::transport::network::ConnectionId;
+use crate::transport::table::ConnectionTable;
+
+/// Follows that may wait on one connection, and in the server.
+const CONNECTION_FOLLOWS_MAX: usize = 64;
+const FOLLOWS_MAX: usize = 4096;
+/// Bytes of pages after which the other clients get a turn: 4 MiB, about 2 ms.
+const SHARE_BYTES: usize = 4 << 20;
+
+/// The follows that wait.
+#[derive(Default)]
+pub(super) struct Follows {
+    waiting: Vec<Waiter>,
+    /// The released tickets at the last pass. Nothing but time makes a follow due while they stay the same.
+    checked_to: Option<u64>,
+    /// The time of the next pass, at the latest.
+    next_at: Option<Duration>,
+    /// Bytes of the pages since the last pass began.
+    sent_bytes: usize,
+}
+
+struct Waiter {
+    connection: ConnectionId,
+    id: u64,
+    follow: Follow,
+    until: Duration,
+}
+
+impl Waiter {
+    fn is_due<S: Storage>(&self, log: &GroupCommit<S>, now: Now) -> bool {
+        self.until <= now.monotonic || log.is_follow_due(&self.follow)
+    }
+
+    /// Writes the reply, and returns its size.
+    fn answer<S: Storage>(&self, log: &mut GroupCommit<S>, output: &mut Vec<u8>, now: Now) -> usize {
+        let (before, answer) = (output.len(), log.feed(FeedRequest::Follow(self.follow), now).answer);
+        feed::reply(output, self.id, &answer.resolve(log.published()));
+        output.len() - before
+    }
+}
+
+impl Follows {
+    pub fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// Drops the follows of a connection.
+    pub fn cancel(&mut self, connection: &mut Connection) {
+        if std::mem::take(&mut connection.follows) > 0 {
+            connection.waiting -= self.waiting.extract_if(.., |waiter| waiter.connection == connection.id).count();
+        }
+    }
+
+    fn start<S: Storage>(&mut self, log: &mut GroupCommit<S>, origin: Origin<'_>, follow: Follow, now: Now) {
+        let Origin { connection, id, .. } = origin;
+        let until = now.monotonic + Duration::from_millis(follow.wait_ms.min(FOLLOW_WAIT_MS_MAX).into());
+        let follow = Follow { bytes_max: follow.bytes_max.min(PAGE_BYTES_MAX), ..follow };
+        let waiter = Waiter { connection: connection.id, id, follow, until };
+        let counts = [(connection.follows, CONNECTION_FOLLOWS_MAX), (self.len(), FOLLOWS_MAX)];
+        let reached = counts.into_iter().find(|(count, max)| count >= max).map(|(_, max)| max as u64);
+        let is_due = waiter.is_due(log, now);
+        if is_due && (self.sent_bytes < SHARE_BYTES || reached.is_some()) {
+            self.sent_bytes += waiter.answer(log, &mut connection.output, now);
+        } else if let Some(max) = reached {
+            let error = FeedError::OverLimit { what: FeedLimit::Follows, value: max + 1, max };
+            feed::reply(&mut connection.output, id, &Err(error));
+        } else {
+            connection.waiting += 1;
+            connection.follows += 1;
+            self.check_at(if is_due { now.monotonic } else { until });
+            self.waiting.push(waiter);
+        }
+    }
+
+    fn check_at(&mut self, at: Duration) {
+        self.next_at = Some(self.next_at.map_or(at, |earlier| earlier.min(at)));
+    }
+
+    fn pass<S: Storage>(&mut self, log: &mut GroupCommit<S>, all: &mut ConnectionTable, has_space: bool, now: Now) {
+        (self.checked_to, self.next_at) = (Some(log.released_to()), None);
+        let mut waiting = std::mem::take(&mut self.waiting);
+        waiting.retain(|waiter| {
+            if !waiter.is_due(log, now) {
+                self.check_at(waiter.until);
+                return true;
+            }
+            let connection = all.get_mut(waiter.connection).expect("a connection cancels its follows when it ends");
+            if !has_space || connection.unsent() > OUTPUT_BYTES_MAX {
+                // The write that makes space is followed by another pass.
+                self.checked_to = None;
+                return true;
+            }
+            if self.sent_bytes >= SHARE_BYTES {
+                self.check_at(now.monotonic);
+                return true;
+            }
+            connection.waiting -= 1;
+            connection.follows -= 1;
+            self.sent_bytes += waiter.answer(log, &mut connection.output, now);
+            all.touch(waiter.connection);
+            false
+        });
+        self.waiting = waiting;
+    }
+}
+
+impl<S: Storage> RequestHandler<S> {
+    pub(super) fn feed(&mut self, origin: Origin<'_>, request: FeedRequest, now: Now) {
+        let bytes = match &request {
+            FeedRequest::Follow(follow) => return self.run.follows.start(&mut self.group_commit, origin, *follow, now),
+            FeedRequest::Stage { .. } if self.is_over_limit(0) => return origin.overloaded(Full::EventRing),
+            FeedRequest::Stage { bytes, .. } => bytes.len(),
+            _ => 0,
+        };
+        let id = origin.id;
+        let due = self.group_commit.feed(request, now).map(|answer| {
+            PendingReply::Later(Box::new(move |published, output| feed::reply(output, id, &answer.resolve(published))))
+        });
+        self.answer_with_cost(origin, due, Cost { bytes, received_at: None });
+    }
+
+    /// Answers the follows that are due. `has_space`: the unread replies of all connections are within their limit.
+    #[inline]
+    pub fn release_follows(&mut self, connections: &mut ConnectionTable, has_space: bool, now: Now) {
+        let (follows, log) = (&mut self.run.follows, &mut self.group_commit);
+        follows.sent_bytes = 0;
+        let is_timed = follows.next_at.is_some_and(|at| at <= now.monotonic);
+        if is_timed || (follows.len() > 0 && follows.checked_to != Some(log.released_to())) {
+            follows.pass(log, connections, has_space, now);
+        }
+    }
+
+    /// Time until [`Self::release_follows`] is due without a publish.
+    pub fn follows_due_in(&self, now: Duration) -> Option<Duration> {
+        self.run.follows.next_at.map(|at| at.saturating_sub(now))
+    }
+}
