@@ -69,6 +69,15 @@ groups:
             The leader waits a second or more for a quorum. `seriatim cluster status` shows which members are behind: check
             their disks and the network.
 
+      - alert: SeriatimTailFull
+        expr: seriatim_alarm{name="tail_full"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses commits with writes: the tail of a feed is full"
+          description: >-
+            Nothing is lost. `seriatim feed ls` names the store that is behind. Bring it and its replicas back, and run a
+            client of its database.
+
       - alert: SeriatimCertificateExpired
         expr: >-
           seriatim_certificate_expiry_timestamp_seconds - time()
@@ -175,6 +184,32 @@ groups:
           description: >-
             None is ever forgotten. Register and clean every store, or remove their versions and then use `seriatim invalid
             truncate`.
+
+      - alert: SeriatimTailHalfFull
+        expr: seriatim_feed_tail_used_ratio and ignoring (name) seriatim_alarm{name="tail_half_full"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The tail of a feed at {{ $labels.instance }} is at {{ $value | humanizePercentage }} of its limit"
+          description: >-
+            At the limit, commits with writes are refused. `seriatim feed ls` names the store that is behind. Bring it and its
+            replicas back, and run a client of its database.
+
+      - alert: SeriatimReplicasAbsent
+        expr: seriatim_feed_absent_replicas and ignoring (name) seriatim_alarm{name="replicas_absent"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} replicas of the stores of {{ $labels.instance }} are absent"
+          description: >-
+            The tail of their feed grows until all confirm. The server's log and its live page name the store. Start the
+            replicas; if one is gone for good, use `seriatim feed set-replicas`.
+
+      - alert: SeriatimConsumerDropped
+        expr: seriatim_alarm{name="consumer_dropped"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "A consumer of a feed at {{ $labels.instance }} lagged too far and was dropped"
+          description: >-
+            `seriatim feed ls` names it. Start it from a new copy of the tables, or use `seriatim feed remove-consumer`.
 
       - alert: SeriatimQuarantinedBatches
         expr: seriatim_quarantined_batches > 0 and seriatim_leads == 1

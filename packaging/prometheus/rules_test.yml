@@ -227,3 +227,23 @@ tests:
           - {labels: '{alertname="SeriatimStoreNotCleaned", instance="behind"}', value: 1}
           - {labels: '{alertname="SeriatimCleaningHeldBack", instance="held"}', value: 1}
           - {labels: '{alertname="SeriatimInvalidPileUp", instance="none"}', value: 1}
+
+  - name: a full tail, absent replicas, a dropped consumer, and a follower that only has the figures
+    interval: 15s
+    input_series:
+      - {series: 'seriatim_feed_tail_used_ratio{instance="full"}', values: 1x10}
+      - {series: 'seriatim_alarm{instance="full", name="tail_full"}', values: 1x10}
+      - {series: 'seriatim_alarm{instance="full", name="tail_half_full"}', values: 1x10}
+      - {series: 'seriatim_feed_tail_used_ratio{instance="follower"}', values: 1x10}
+      - {series: 'seriatim_alarm{instance="follower", name="tail_half_full"}', values: 0x10}
+      - {series: 'seriatim_feed_absent_replicas{instance="absent"}', values: 2x10}
+      - {series: 'seriatim_alarm{instance="absent", name="replicas_absent"}', values: 1x10}
+      - {series: 'seriatim_alarm{instance="late", name="consumer_dropped"}', values: 1x10}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="SeriatimTailFull", instance="full"}', value: 1}
+          - {labels: '{alertname="SeriatimTailHalfFull", instance="full"}', value: 1}
+          - {labels: '{alertname="SeriatimReplicasAbsent", instance="absent"}', value: 1}
+          - {labels: '{alertname="SeriatimConsumerDropped", instance="late"}', value: 1}
