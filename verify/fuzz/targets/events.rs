@@ -3,13 +3,18 @@
 //! An input is a list of records: kind, length, payload. The first byte of each tells whether a group begins with it.
 #![no_main]
 
+use std::error::Error;
+
 use libfuzzer_sys::fuzz_target;
 use seriatim_core::event::{Event, IdBytes, PointerContext};
-use seriatim_core::{Published, SliceRecord};
+use seriatim_core::{FeedRecord, Published, SliceRecord};
 
 /// Limit on pointers. Each pointer in progress takes memory, so a record that claims billions would be slow. In a real
 /// log, checksums keep corruption from producing such records.
 const POINTERS_MAX: u64 = 1 << 14;
+
+/// The kinds of records are below this number.
+const KINDS: u8 = 28;
 
 /// The greatest pointer that an event refers to.
 fn reach(event: &Event<IdBytes<'_>>) -> u64 {
@@ -46,9 +51,16 @@ fuzz_target!(|input: &[u8]| {
         if flags & 1 == 0 {
             context = PointerContext::default();
         }
-        let event = match SliceRecord::decode(*kind % 20, payload) {
+        let kind = *kind % KINDS;
+        if FeedRecord::has_kind(kind) {
+            match published.apply_record::<Box<dyn Error>>(kind, payload, &mut context) {
+                Ok(_) => continue,
+                Err(_) => return,
+            }
+        }
+        let event = match SliceRecord::decode(kind, payload) {
             Ok(record) => Ok(record.published_event()),
-            Err(_) => Event::decode(*kind % 20, payload, &mut context).map(Some),
+            Err(_) => Event::decode(kind, payload, &mut context).map(Some),
         };
         let Ok(event) = event else { return };
         let Some(event) = event else { continue };
