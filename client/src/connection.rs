@@ -8,6 +8,7 @@ pub(crate) mod background;
 pub(crate) mod bulk_connection;
 pub(crate) mod call;
 pub(crate) mod call_retry;
+pub(crate) mod feed_calls;
 pub(crate) mod handle;
 pub(crate) mod handshake;
 pub(crate) mod io_threads;

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seriatim_types::feed::FeedError;
 use seriatim_types::text::{escape, invalid_reason, with_causes};
 use seriatim_types::{BeginError, CommitError, CommitNumber, Full, InvalidCause, Status, WritePointer};
 use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, MembersRefusal, Role, StoreRefusal};
@@ -92,6 +93,9 @@ pub enum Error {
     /// The server refused a request about a registered store.
     #[error(transparent)]
     Store(#[from] StoreRefusal),
+    /// A request about feeds was refused, or the writes of a commit were; its transaction is then still open.
+    #[error(transparent)]
+    Feed(FeedError),
     /// The cluster refused a membership change.
     #[error(transparent)]
     Members(#[from] MembersRefusal),
@@ -135,6 +139,12 @@ pub enum Error {
         #[source]
         cause: Arc<Error>,
     },
+}
+
+impl From<FeedError> for Error {
+    fn from(error: FeedError) -> Error {
+        if let FeedError::Commit(refusal) = error { Error::Commit(refusal) } else { Error::Feed(error) }
+    }
 }
 
 /// The status of a transaction, as a clause.
@@ -295,6 +305,7 @@ impl Error {
                 !matches!(cause, InvalidCause::Asked | InvalidCause::LongAborted)
             }
             Error::Commit(error) => error.is_retryable(),
+            Error::Feed(error) => matches!(error, FeedError::TailFull { .. } | FeedError::Overloaded(_)),
             Error::Server(error) => error.code.is_retryable(),
             Error::Connect { cause, .. } | Error::Lost(cause) => cause.is_transient(),
             Error::NotCommitted { .. } | Error::TimedOut { .. } | Error::QueueFull { .. } => true,
@@ -321,9 +332,9 @@ impl Error {
     /// respects it.
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
-            Error::Begin(BeginError::Overloaded(full)) | Error::Commit(CommitError::Overloaded(full)) => {
-                Some(full.retry_after())
-            }
+            Error::Begin(BeginError::Overloaded(full))
+            | Error::Commit(CommitError::Overloaded(full))
+            | Error::Feed(FeedError::Overloaded(full)) => Some(full.retry_after()),
             Error::Server(error) if error.code == ErrorCode::Overloaded => {
                 Full::from_u8(error.asked as u8).map(Full::retry_after)
             }
@@ -382,6 +393,7 @@ impl Error {
             | Error::SnapshotTooOld { .. }
             | Error::Write(_)
             | Error::Store(_)
+            | Error::Feed(_)
             | Error::Members(_)
             | Error::InvalidArgument(_)
             | Error::ImageGone { .. } => Outcome::Undecided,

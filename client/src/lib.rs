@@ -122,7 +122,7 @@
 //! |---|---|
 //! | `tasks` | the async client |
 //! | `context` | transactions over participants, retry policies |
-//! | `blocking` | the blocking client, its transactions, pipelines and atomic batches |
+//! | `blocking` | the blocking client, its transactions, pipelines, atomic batches and feeds |
 //! | `connection` | sockets, leader discovery, connection sharing, retries of single calls |
 //! | `error` | errors of calls |
 //! | `protocol` | the protocol state machine, without I/O |
@@ -177,6 +177,7 @@ pub use context::transaction_context::{Committed, SETTLE_FOR_DEFAULT, Transactio
 pub use deprecated::*;
 pub use error::{Cause, Error, Outcome, ServerError};
 pub use protocol::requests::AnswerPlace;
+pub use protocol::session::feeds::AnyAnswer;
 pub use protocol::session::{Answer, Begun, ProtocolError, Session};
 #[cfg(feature = "tokio")]
 pub use tasks::async_client::{AsyncClient, AsyncPipeline};
@@ -185,6 +186,7 @@ pub use tasks::async_tx::AsyncTx;
 pub use util::clock::{Clock, SystemClock};
 pub use util::panic::Panic;
 
+pub use seriatim_types::feed;
 // The core types of an ordinary transaction, so that a program needs no second dependency.
 pub use seriatim_types::{
     BeginOptions, ChangeId, ChangeSet, CommitNumber, Isolation, StoreName, TransactionView, WritePointer,

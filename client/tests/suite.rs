@@ -9,6 +9,7 @@ mod double;
 mod drops;
 mod ends;
 mod executor;
+mod feeds;
 mod finding;
 mod lost;
 mod manager;

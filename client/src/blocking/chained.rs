@@ -59,7 +59,7 @@ impl Tx {
         }
         // The begin is of use only if this very attempt committed, and the server made the begin wait for it.
         let next = next.filter(|next| matches!(commit, Some(Ok(Done::Outcome(Ok(csn)))) if csn <= next.snapshot().csn));
-        let outcome = call_retry::commit(caller, tx, submission, None, deadline, commit).await;
+        let outcome = call_retry::commit(caller, tx, submission, None, None, deadline, commit).await;
         self.learn_outcome(&outcome);
         let csn = outcome?;
         let next = match next {

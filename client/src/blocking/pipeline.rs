@@ -105,7 +105,9 @@ impl<'p> Pipeline<'p> {
         }
         for ((tx, _), submission) in commits.into_iter().zip(submissions) {
             let outcome = match submission {
-                Ok(submission) => call_retry::commit(caller, tx.id(), submission, None, deadline, answers.next()).await,
+                Ok(submission) => {
+                    call_retry::commit(caller, tx.id(), submission, None, None, deadline, answers.next()).await
+                }
                 Err(error) => Err(error),
             };
             tx.learn_outcome(&outcome);

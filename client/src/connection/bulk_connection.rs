@@ -9,6 +9,7 @@ use crate::config::options::ClientOptions;
 use crate::connection::route::{Patience, Route};
 use crate::connection::stream::{READ_BYTES, Stream, is_timeout};
 use crate::error::{Cause, Error};
+use crate::protocol::session::feeds::AnyAnswer;
 use crate::protocol::session::{Answer, Session};
 use crate::util::fork::Creator;
 
@@ -126,11 +127,17 @@ impl BulkConnection {
     pub fn next_answer(&mut self) -> Result<(u64, Answer<'_>), Error> {
         self.send()?;
         self.wait()?;
-        match self.session.next_answer() {
-            Ok(Some(answer)) => Ok(answer),
-            Ok(None) => Err(Error::Lost(Cause::Closed)),
-            Err(error) => Err(Error::Lost(error.into())),
-        }
+        self.take_answer()?.ok_or(Error::Lost(Cause::Closed))
+    }
+
+    /// As [`BulkConnection::next_answer`], for a connection that also uses feeds.
+    ///
+    /// # Errors
+    /// As [`BulkConnection::next_answer`].
+    pub fn next_any_answer(&mut self) -> Result<(u64, AnyAnswer<'_>), Error> {
+        self.send()?;
+        self.wait()?;
+        self.take_any_answer()?.ok_or(Error::Lost(Cause::Closed))
     }
 
     /// The next reply if it has been received. Neither sends nor waits.
@@ -140,6 +147,15 @@ impl BulkConnection {
     pub fn take_answer(&mut self) -> Result<Option<(u64, Answer<'_>)>, Error> {
         self.check_process()?;
         self.session.next_answer().map_err(|error| Error::Lost(error.into()))
+    }
+
+    /// As [`BulkConnection::take_answer`], for a connection that also uses feeds.
+    ///
+    /// # Errors
+    /// [`Error::Lost`].
+    pub fn take_any_answer(&mut self) -> Result<Option<(u64, AnyAnswer<'_>)>, Error> {
+        self.check_process()?;
+        self.session.next_any_answer().map_err(|error| Error::Lost(error.into()))
     }
 
     fn wait(&mut self) -> Result<(), Error> {

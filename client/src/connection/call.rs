@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use seriatim_types::feed::{FeedError, FeedReply, FeedRequest, FeedWrites};
 use seriatim_types::{
     BeginError, BeginOptions, ChangeSet, CommitError, CommitNumber, Full, HotId, Priority, Snapshot, Status,
     Submission, WritePointer,
@@ -29,6 +30,7 @@ pub(crate) enum Call<'c> {
     /// A begin in a queue; a plain one if the server has none. It also aborts the given transaction, without a reply.
     QueuedBegin(Declared, Option<&'c Arc<str>>, Queue, Option<&'c Priority>, Option<WritePointer>),
     Commit(WritePointer, Submission<'c>),
+    CommitWithWrites(WritePointer, Submission<'c>, &'c FeedWrites<'c>),
     CanCommit(WritePointer, &'c ChangeSet),
     Checkpoint(WritePointer, u32),
     /// Abort, invalidate, status, settle or truncate. With several pointers, the caller gets the reply for the last.
@@ -48,11 +50,12 @@ pub(crate) enum Call<'c> {
     /// A ping if the server has no bookmarks.
     Registry,
     Batch(&'c BatchRequest<'c>),
+    Feed(&'c FeedRequest),
     Ping,
 }
 
 impl Call<'_> {
-    pub fn put(self, session: &mut Session) -> Result<AnswerPlace, CommitError> {
+    pub fn put(self, session: &mut Session) -> Result<AnswerPlace, FeedError> {
         if let Call::Begin(declared, _) | Call::ChainedBegin(declared, _) | Call::QueuedBegin(declared, ..) = self {
             session.set_stores_registered(declared.1);
         }
@@ -70,6 +73,7 @@ impl Call<'_> {
                 queued.unwrap_or_else(|| session.begin_as(options, label, 1))
             }
             Call::Commit(tx, submission) => session.commit(tx, submission)?,
+            Call::CommitWithWrites(tx, submission, writes) => session.commit_with_writes(tx, submission, writes)?,
             Call::CanCommit(tx, changes) => session.can_commit(tx, changes)?,
             Call::Checkpoint(tx, number) => session.checkpoint(tx, number),
             Call::Name(op, pointers) => {
@@ -100,6 +104,7 @@ impl Call<'_> {
             Call::Store(store) => session.store(store),
             Call::Registry => session.registry().unwrap_or_else(|| session.ping(&[])),
             Call::Batch(batch) => session.batch(batch),
+            Call::Feed(request) => session.feed(request)?,
             Call::Ping => session.ping(&[]),
         })
     }
@@ -148,6 +153,9 @@ pub(crate) enum Done {
     },
     Store(StoreReply),
     Batch(BatchReply),
+    Feed(FeedReply),
+    /// Also for the writes of a commit.
+    FeedRefused(FeedError),
     Pong,
     /// The reply's snapshot was unusable, and the request has to be repeated.
     Mismatch(ProtocolError),
@@ -156,6 +164,16 @@ pub(crate) enum Done {
 
 /// Each accessor returns the expected reply, or the error that came instead.
 impl Done {
+    /// The outcome of a commit with writes, as that of a plain one if it can be.
+    pub fn of_commit_with_writes(outcome: Result<CommitNumber, FeedError>) -> Done {
+        match outcome {
+            Ok(csn) => Done::Outcome(Ok(csn)),
+            Err(FeedError::Commit(refusal)) => Done::Outcome(Err(refusal)),
+            Err(FeedError::Overloaded(full)) => Done::Outcome(Err(CommitError::Overloaded(full))),
+            Err(refusal) => Done::FeedRefused(refusal),
+        }
+    }
+
     /// The reply to a begin with priority, or `None` if it has to ask again.
     pub fn unless_still_queued(self) -> Option<Done> {
         Some(self).filter(|done| !matches!(done, Done::Server(error) if error.code == ErrorCode::StillQueued))
@@ -181,11 +199,16 @@ impl Done {
         if let Done::Checkpoint(pointer) = self { Ok(pointer?) } else { Err(self.unexpected()) }
     }
 
+    pub fn feed(self) -> Result<FeedReply, Error> {
+        if let Done::Feed(reply) = self { Ok(reply) } else { Err(self.unexpected()) }
+    }
+
     /// The exhausted resource, if the request was refused for an overload.
     pub fn overload(&self) -> Option<Full> {
         match self {
             Done::Refused(BeginError::Overloaded(full))
             | Done::Outcome(Err(CommitError::Overloaded(full)))
+            | Done::FeedRefused(FeedError::Overloaded(full) | FeedError::Commit(CommitError::Overloaded(full)))
             | Done::Checkpoint(Err(CommitError::Overloaded(full)))
             | Done::Batch(BatchReply::Recorded(Err(CommitError::Overloaded(full)))) => Some(*full),
             Done::Server(error) if error.code == ErrorCode::Overloaded => Full::from_u8(error.asked as u8),
@@ -199,6 +222,7 @@ impl Done {
             Done::Server(error) => Error::Server(error),
             Done::Refused(error) => Error::Begin(error),
             Done::Outcome(Err(error)) => Error::Commit(error),
+            Done::FeedRefused(error) => error.into(),
             Done::Mismatch(error) => Error::Lost(error.into()),
             other => unreachable!("a session answers a request with its own kind of reply, not {other:?}"),
         }
@@ -217,5 +241,5 @@ pub(crate) enum Failure {
     /// Too many calls are in flight.
     QueueFull,
     /// Refused locally, as the server would have done.
-    Refused(CommitError),
+    Refused(FeedError),
 }

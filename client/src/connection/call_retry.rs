@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use seriatim_types::feed::FeedWrites;
 use seriatim_types::retry::Backoff;
 use seriatim_types::{ChangeSet, Changes, CommitError, CommitNumber, Status, Submission, WritePointer};
 use seriatim_wire::{BatchReply, BatchRequest, Op, Recorded};
@@ -152,6 +153,7 @@ pub(crate) async fn commit<'c>(
     caller: &impl Caller,
     tx: WritePointer,
     mut submission: Submission<'c>,
+    writes: Option<&'c FeedWrites<'c>>,
     mut changes: Option<&'c ChangeSet>,
     deadline: Deadline,
     mut first: Option<Answer>,
@@ -161,9 +163,10 @@ pub(crate) async fn commit<'c>(
     let mut doubt: Option<Cause> = None;
     let mut attempts = Attempts::new(link);
     loop {
-        let answer = match first.take() {
-            Some(answer) => answer,
-            None => caller.call(Call::Commit(tx, submission), deadline).await,
+        let answer = match (first.take(), writes) {
+            (Some(answer), _) => answer,
+            (None, None) => caller.call(Call::Commit(tx, submission), deadline).await,
+            (None, Some(writes)) => caller.call(Call::CommitWithWrites(tx, submission, writes), deadline).await,
         };
         match (answer, doubt.take()) {
             (Ok(Done::Outcome(Ok(csn))), _) => return Ok(csn),
@@ -188,7 +191,10 @@ pub(crate) async fn commit<'c>(
                 doubt = Some(error.into());
             }
             (Ok(Done::Server(error)), None) => return Err(error.into()),
-            (Ok(Done::Server(_)), Some(cause)) => return settle_doubt(caller, tx, cause, deadline).await,
+            // Neither decides anything, so the earlier attempt may still arrive.
+            (Ok(Done::Server(_) | Done::FeedRefused(_)), Some(cause)) => {
+                return settle_doubt(caller, tx, cause, deadline).await;
+            }
             (Ok(other), _) => return Err(other.unexpected()),
             (Err(Failure::Lost { cause, sent: true }), _) => {
                 if matches!(cause, Cause::Forked) || !attempts.again(cause.leader()) {
@@ -323,7 +329,7 @@ async fn settle_doubt(
     }
 }
 
-fn not_connected(link: &Link, cause: Cause) -> Error {
+pub(crate) fn not_connected(link: &Link, cause: Cause) -> Error {
     link.lock().route.error(cause)
 }
 
@@ -334,6 +340,6 @@ pub(crate) fn error_of(link: &Link, failure: Failure, deadline: Deadline) -> Err
         Failure::TimedOut { sent: false } if let Some(error) = link.connect_error() => error,
         Failure::TimedOut { sent } => Error::TimedOut { after: deadline.timeout, sent },
         Failure::QueueFull => Error::QueueFull { max: link.options().calls_max },
-        Failure::Refused(error) => Error::Commit(error),
+        Failure::Refused(error) => error.into(),
     }
 }

@@ -51,8 +51,12 @@ impl Handle {
 
     /// The queue for a begin with these options, which ends well before the call or its connection times out.
     pub fn queue(&self, id: ChangeId, options: &BeginOptions) -> Queue {
-        let timeout = self.timeout().min(self.link().reply_timeout().unwrap_or(Duration::MAX));
-        Queue { id, wait_ms: u128::from(options.queue_wait_ms()).min(timeout.as_millis() / 2) as u32 }
+        Queue { id, wait_ms: u128::from(options.queue_wait_ms()).min(self.wait_max().as_millis()) as u32 }
+    }
+
+    /// The longest time for which a request may ask the server to keep its reply back.
+    pub fn wait_max(&self) -> Duration {
+        self.timeout().min(self.link().reply_timeout().unwrap_or(Duration::MAX)) / 2
     }
 
     /// The blocking form of [`call_retry::ask`].
@@ -67,7 +71,7 @@ impl Handle {
         submission: Submission<'c>,
         changes: Option<&'c ChangeSet>,
     ) -> Result<CommitNumber, Error> {
-        poll_once(call_retry::commit(self.link(), tx, submission, changes, self.deadline(), None))
+        poll_once(call_retry::commit(self.link(), tx, submission, None, changes, self.deadline(), None))
     }
 }
 

@@ -39,6 +39,7 @@ use crate::connection::stream::{READ_BYTES, Stream, is_timeout};
 use crate::connection::waiters::Waiters;
 use crate::connection::write_buffer::WriteBuffer;
 use crate::error::{Cause, Error};
+use crate::protocol::session::feeds::AnyAnswer;
 use crate::protocol::session::{Answer, Session};
 use crate::util::clock::{Deadline, finite};
 use crate::util::fork::Creator;
@@ -625,15 +626,16 @@ impl State {
         session.receive(bytes);
         let (mut reply, mut has_only_pongs) = (None, None);
         let broken = loop {
-            let error = match session.next_answer() {
+            let error = match session.next_any_answer() {
                 Ok(Some((request, answer))) => {
-                    if let Answer::Error(error) = &answer
+                    if let AnyAnswer::Plain(Answer::Error(error)) = &answer
                         && (error.closes || error.code == ErrorCode::NotLeader)
                     {
                         reply = Some(Cause::Server((*error).into()));
                     }
-                    *has_only_pongs.get_or_insert(true) &= matches!(answer, Answer::Pong(_));
-                    *is_leader |= !matches!(answer, Answer::Pong(_) | Answer::State(_) | Answer::Members(_));
+                    *has_only_pongs.get_or_insert(true) &= matches!(answer, AnyAnswer::Plain(Answer::Pong(_)));
+                    *is_leader |=
+                        !matches!(answer, AnyAnswer::Plain(Answer::Pong(_) | Answer::State(_) | Answer::Members(_)));
                     waiters.answer(request, answer);
                     continue;
                 }

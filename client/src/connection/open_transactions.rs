@@ -42,9 +42,9 @@ impl OpenTransactions {
             {
                 Effect::Begins(transaction_deadline(&options, Instant::now()))
             }
-            Call::Commit(tx, _) | Call::Name(Op::Abort | Op::Invalidate | Op::Settle | Op::Status, &[tx]) => {
-                Effect::Ends(tx)
-            }
+            Call::Commit(tx, _)
+            | Call::CommitWithWrites(tx, ..)
+            | Call::Name(Op::Abort | Op::Invalidate | Op::Settle | Op::Status, &[tx]) => Effect::Ends(tx),
             Call::Batch(BatchRequest::Record(record)) => Effect::Ends(record.tx),
             _ => Effect::None,
         }

@@ -1,6 +1,7 @@
 //! Tracks the callers that wait on a link, and dispatches replies to them.
 
 use std::collections::hash_map::Entry;
+use std::iter::once;
 use std::mem::replace;
 use std::sync::{Arc, Condvar};
 use std::task::Waker;
@@ -14,6 +15,7 @@ use crate::connection::call::{Call, Done, Failure, Page};
 use crate::connection::open_transactions::{Effect, OpenTransactions};
 use crate::error::Cause;
 use crate::protocol::requests::AnswerPlace;
+use crate::protocol::session::feeds::AnyAnswer;
 use crate::protocol::session::{Answer, Begun, Mismatch, ProtocolError};
 
 /// Waiting for up to this many woken threads costs more than the system calls that it saves.
@@ -154,8 +156,18 @@ impl Waiters {
     }
 
     /// Dispatches a reply to its waiters.
-    pub fn answer(&mut self, request: u64, answer: Answer<'_>) {
+    pub fn answer(&mut self, request: u64, answer: AnyAnswer<'_>) {
         let Some(waiting) = self.by_request.remove(&request) else { return };
+        let answer = match answer {
+            AnyAnswer::Plain(answer) => answer,
+            AnyAnswer::CommittedWithWrites(outcomes) => {
+                return self.in_order(waiting, outcomes, Done::of_commit_with_writes);
+            }
+            // It has one caller, so a page needs no copy.
+            AnyAnswer::Feed(reply) => {
+                return self.in_order(waiting, once(reply), |reply| reply.map_or_else(Done::FeedRefused, Done::Feed));
+            }
+        };
         match answer {
             Answer::Begun(Ok(Begun { block, snapshot })) => self.each(waiting, |index| Done::Begun {
                 pointer: WritePointer(block.first.0 + u64::from(index)),

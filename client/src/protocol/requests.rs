@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
+use seriatim_types::feed::FeedWrites;
 use seriatim_types::{BeginOptions, CommitNumber, Priority, Snapshot, SnapshotId, Submission, WritePointer};
+use seriatim_wire::feed::{self, FeedOp};
 use seriatim_wire::{
     BODY_BYTES_MAX, BeginRequest, HelloLimits, Op, Queue, commit_item_bytes, put_checkpoint_item, put_commit_item,
     request,
@@ -24,10 +26,23 @@ pub struct AnswerPlace {
     pub index: u32,
 }
 
+/// The operation of any request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum AnyOp {
+    Plain(Op),
+    Feed(FeedOp),
+}
+
+impl From<Op> for AnyOp {
+    fn from(op: Op) -> AnyOp {
+        AnyOp::Plain(op)
+    }
+}
+
 /// A request that was not answered yet.
 #[derive(Debug)]
 pub(crate) struct Pending {
-    pub op: Op,
+    pub op: AnyOp,
     pub items: u64,
     /// The base of the snapshot delta in the reply. Each request holds its own base, so a base lives exactly as long as
     /// a request in flight needs it.
@@ -41,13 +56,13 @@ pub(crate) struct Pending {
 /// The operation of a frame, and whether the server may defer its sync.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct FrameKind {
-    op: Op,
+    op: AnyOp,
     defers_sync: bool,
 }
 
-impl From<Op> for FrameKind {
-    fn from(op: Op) -> FrameKind {
-        FrameKind { op, defers_sync: false }
+impl<O: Into<AnyOp>> From<O> for FrameKind {
+    fn from(op: O) -> FrameKind {
+        FrameKind { op: op.into(), defers_sync: false }
     }
 }
 
@@ -126,7 +141,7 @@ impl Requests {
     }
 
     /// Queues a request in a frame of its own, which `put` encodes.
-    pub fn alone(&mut self, op: Op, put: impl FnOnce(&mut Vec<u8>, u64)) -> AnswerPlace {
+    pub fn alone(&mut self, op: impl Into<AnyOp>, put: impl FnOnce(&mut Vec<u8>, u64)) -> AnswerPlace {
         let id = self.register(op, 1);
         put(&mut self.out, id);
         self.closed.push(id);
@@ -181,6 +196,19 @@ impl Requests {
         self.item(op, bytes, limits, |body| put_commit_item(body, tx, submission))
     }
 
+    pub fn commit_with_writes(
+        &mut self,
+        tx: WritePointer,
+        submission: Submission<'_>,
+        writes: &FeedWrites<'_>,
+        limits: &HelloLimits,
+    ) -> AnswerPlace {
+        let bytes = feed::commit_item_bytes(submission, writes);
+        self.item(AnyOp::Feed(FeedOp::Commit), bytes, limits, |body| {
+            feed::put_commit_item(body, tx, submission, writes)
+        })
+    }
+
     pub fn checkpoint(&mut self, tx: WritePointer, number: u32, limits: &HelloLimits) -> AnswerPlace {
         self.item(Op::Checkpoint, 13, limits, |body| put_checkpoint_item(body, tx, number))
     }
@@ -192,7 +220,7 @@ impl Requests {
 
     /// As [`Requests::name`], and the server may defer the sync.
     pub fn name_deferring_sync(&mut self, op: Op, tx: WritePointer, limits: &HelloLimits) -> AnswerPlace {
-        let kind = FrameKind { op, defers_sync: true };
+        let kind = FrameKind { op: op.into(), defers_sync: true };
         self.item(kind, 8, limits, |body| body.extend_from_slice(&tx.0.to_le_bytes()))
     }
 
@@ -284,14 +312,15 @@ impl Requests {
     }
 
     /// Registers a request and returns its ID.
-    fn register(&mut self, op: Op, items: u64) -> u64 {
+    fn register(&mut self, op: impl Into<AnyOp>, items: u64) -> u64 {
+        let op = op.into();
         self.last_id += 1;
         self.pending
             .insert(self.last_id, Pending { op, items, base: None, above: WritePointer(0), holds: CommitNumber(0) });
         self.last_id
     }
 
-    fn open_frame(&mut self, op: Op) -> Open {
+    fn open_frame(&mut self, op: AnyOp) -> Open {
         Open { id: self.register(op, 0), items: 0, body: self.spare.pop().unwrap_or_default() }
     }
 
@@ -303,8 +332,11 @@ impl Requests {
 
     fn close(&mut self, kind: FrameKind, mut open: Open) {
         self.set_items(open.id, open.items);
-        let write = if kind.defers_sync { request::patient_with_body } else { request::with_body };
-        write(&mut self.out, kind.op, open.id, &open.body);
+        match kind.op {
+            AnyOp::Plain(op) if kind.defers_sync => request::patient_with_body(&mut self.out, op, open.id, &open.body),
+            AnyOp::Plain(op) => request::with_body(&mut self.out, op, open.id, &open.body),
+            AnyOp::Feed(op) => feed::with_body(&mut self.out, op, open.id, &open.body),
+        }
         self.closed.push(open.id);
         if open.body.capacity() <= KEEP_BYTES && self.spare.len() < 8 {
             open.body.clear();

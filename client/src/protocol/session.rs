@@ -8,12 +8,15 @@
 //! was already sent, so it sees every commit that was acknowledged before the call. Calls between two `take_output`s
 //! are unordered, except that a chained begin follows the commits before it.
 
+pub(crate) mod feeds;
+
 use std::sync::Arc;
 
 use seriatim_types::{
     BeginError, BeginOptions, ChangeSet, Changes, CommitError, CommitNumber, HotId, Priority, Snapshot, Submission,
     WritePointer,
 };
+use seriatim_wire::feed::FeedOp;
 use seriatim_wire::{
     BLOCK_MAX_DEFAULT, BODY_BYTES_MAX, BatchReply, BatchRequest, Block, Bools, DecodeError, ErrorReply, FLAG_MORE,
     Features, Fenced, FrameBuffer, Hello, HelloLimits, HelloReply, ImagePage, ImageRequest, ListRequest, Listing,
@@ -21,7 +24,8 @@ use seriatim_wire::{
     Statuses, StoreReply, StoreRequest, Truncated, commit_item_bytes, request,
 };
 
-use crate::protocol::requests::{After, AnswerPlace, Pending, Requests};
+use self::feeds::AnyAnswer;
+use crate::protocol::requests::{After, AnswerPlace, AnyOp, Pending, Requests};
 
 /// The maximum size of a multi-frame reply: 1 GiB, a snapshot with a few hundred million exclusions.
 const REPLY_BYTES_MAX: usize = 1 << 30;
@@ -50,6 +54,20 @@ pub enum ProtocolError {
         asked: Op,
         /// Op of the reply.
         op: u8,
+    },
+    /// As [`ProtocolError::WrongReply`], for a request about feeds.
+    #[error("the server sent a reply with op {op:#04x} to request {id}, which was about feeds")]
+    WrongFeedReply {
+        /// ID of the request.
+        id: u64,
+        /// Op of the reply.
+        op: u8,
+    },
+    /// The program took a reply that no [`Answer`] can hold.
+    #[error("the reply to request {id} is about feeds: take replies with next_any_answer")]
+    NotPlain {
+        /// ID of the request.
+        id: u64,
     },
     /// More or fewer items in the reply than in its request.
     #[error("the server sent a reply with {got} items to request {id}, which had {asked}")]
@@ -493,7 +511,20 @@ impl Session {
     ///
     /// # Errors
     /// If the server broke the protocol. All snapshots are forgotten then, and the connection should be closed.
+    #[inline]
     pub fn next_answer(&mut self) -> Result<Option<(u64, Answer<'_>)>, ProtocolError> {
+        match self.next_any_answer()? {
+            Some((id, AnyAnswer::Plain(answer))) => Ok(Some((id, answer))),
+            Some((id, _)) => Err(ProtocolError::NotPlain { id }),
+            None => Ok(None),
+        }
+    }
+
+    /// As [`Session::next_answer`], for a session that also uses feeds.
+    ///
+    /// # Errors
+    /// As [`Session::next_answer`].
+    pub fn next_any_answer(&mut self) -> Result<Option<(u64, AnyAnswer<'_>)>, ProtocolError> {
         if !self.gather_parts()? {
             return Ok(None);
         }
@@ -512,17 +543,20 @@ impl Session {
         if frame.flags != 0 {
             return Err(DecodeError::UnknownFlags { what: "reply", flags: u32::from(frame.flags) }.into());
         }
+        if let Some(answered) = FeedOp::of_reply(op) {
+            let request = requests.answered(id).ok_or(ProtocolError::UnknownRequest { id, op })?;
+            check_op(id, request.op, op)?;
+            return Ok(Some((id, feeds::decode(id, answered, body, request.items, &mut requests.greatest_commit)?)));
+        }
         let reply = Reply::decode_body(op, body)?;
         let request = match requests.answered(id) {
             Some(request) => request,
             None => match reply {
-                Reply::Error(error) if id == 0 => return Ok(Some((0, Answer::Error(error)))),
+                Reply::Error(error) if id == 0 => return Ok(Some((0, AnyAnswer::Plain(Answer::Error(error))))),
                 _ => return Err(ProtocolError::UnknownRequest { id, op }),
             },
         };
-        if op != Op::ERROR && op != request.op as u8 | Op::REPLY {
-            return Err(ProtocolError::WrongReply { id, asked: request.op, op });
-        }
+        check_op(id, request.op, op)?;
         let count = |got: usize| check_count(id, request.items, got as u64);
         let mut note_mismatch = |error: &ProtocolError, begun| {
             use DecodeError::{DigestMismatch, WrongBase};
@@ -587,7 +621,7 @@ impl Session {
             Reply::Ping(bytes) => Answer::Pong(bytes),
             Reply::Error(error) => Answer::Error(error),
         };
-        Ok(Some((id, answer)))
+        Ok(Some((id, AnyAnswer::Plain(answer))))
     }
 
     /// After an error of [`Session::next_answer`]: the reply that caused it, if its request can be repeated on this session.
@@ -619,6 +653,15 @@ impl Session {
             let taken = frames.taken();
             self.incoming.consume(taken);
         }
+    }
+}
+
+fn check_op(id: u64, asked: AnyOp, op: u8) -> Result<(), ProtocolError> {
+    match asked {
+        _ if op == Op::ERROR => Ok(()),
+        AnyOp::Plain(asked) if op != asked as u8 | Op::REPLY => Err(ProtocolError::WrongReply { id, asked, op }),
+        AnyOp::Feed(asked) if op != asked as u8 | Op::REPLY => Err(ProtocolError::WrongFeedReply { id, op }),
+        _ => Ok(()),
     }
 }
 

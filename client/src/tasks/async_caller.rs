@@ -21,7 +21,7 @@ impl AsyncCaller<'_> {
     }
 
     pub async fn commit(self, tx: WritePointer, submission: Submission<'_>) -> Result<CommitNumber, Error> {
-        call_retry::commit(&self, tx, submission, None, self.0.deadline(), None).await
+        call_retry::commit(&self, tx, submission, None, None, self.0.deadline(), None).await
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use seriatim_types::feed::{FeedId, FeedReply, FeedRequest};
 use seriatim_types::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Priority, Status, Submission, WritePointer};
 use seriatim_wire::{Block, HelloReply, Op};
 
@@ -13,6 +14,7 @@ use crate::blocking::tx::Tx;
 use crate::config::address::Addresses;
 use crate::config::options::ClientOptions;
 use crate::connection::call::{Call, Done};
+use crate::connection::feed_calls;
 use crate::connection::route::Patience;
 use crate::context::retry::Retries;
 use crate::context::run::Run;
@@ -237,6 +239,29 @@ impl AsyncClient {
         submission: impl Into<Submission<'c>>,
     ) -> Result<CommitNumber, Error> {
         self.caller().commit(tx, submission.into()).await
+    }
+
+    /// As [`Client::commit_with_writes`].
+    ///
+    /// # Errors
+    /// As [`Client::commit_with_writes`].
+    pub async fn commit_with_writes<'c>(
+        &self,
+        tx: WritePointer,
+        submission: impl Into<Submission<'c>>,
+        feed: FeedId,
+        writes: &[u8],
+    ) -> Result<CommitNumber, Error> {
+        let deadline = self.client.connection().deadline();
+        feed_calls::commit(&self.caller(), tx, submission.into(), feed, writes, deadline).await
+    }
+
+    /// As [`Client::feed`].
+    ///
+    /// # Errors
+    /// As [`Client::feed`].
+    pub async fn feed(&self, request: &FeedRequest) -> Result<FeedReply, Error> {
+        feed_calls::ask(&self.caller(), self.client.connection(), request).await
     }
 
     /// As [`Client::can_commit`].

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_client::{Client, Error};
+use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest};
 use seriatim_core::{
     BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Priority,
     RegisteredStore, Snapshot, Status, StoreName, WritePointer,
@@ -11,7 +12,9 @@ use seriatim_core::{
 use seriatim_wire::{BatchInfo, RecordRequest, SequencerId};
 
 use super::registry::{self, Registry};
-use super::{BeginFailure, Begun, CommitFailure, Coordinator, StoreFailure, TransportError};
+use super::{
+    BeginFailure, Begun, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure,
+};
 
 impl Coordinator for Client {
     fn begin(&self, options: BeginOptions) -> Result<Begun, BeginFailure> {
@@ -133,6 +136,27 @@ impl registry::RegistryCalls for Client {
 
     fn outcomes(&self) -> Result<u64, TransportError> {
         Ok(self.state()?.outcomes)
+    }
+
+    fn commit_to_feed(
+        &self,
+        tx: WritePointer,
+        changes: &ChangeSet,
+        feed: FeedId,
+        writes: &[u8],
+    ) -> Result<CommitNumber, WritesFailure> {
+        Client::commit_with_writes(self, tx, changes, feed, writes).map_err(|error| match error {
+            Error::Feed(refusal) => refusal.into(),
+            error => failure_of(error).into(),
+        })
+    }
+
+    fn ask_feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {
+        Client::feed(self, &request).map_err(|error| match error {
+            Error::Feed(refusal) => refusal.into(),
+            Error::Commit(refusal) => FeedError::Commit(refusal).into(),
+            error => FeedFailure::Transport(error.into()),
+        })
     }
 }
 

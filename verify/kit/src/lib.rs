@@ -18,7 +18,7 @@ pub use proxy::{Fault, Link, Proxy, Unit, Way, connect, frames};
 pub use redis::Redis;
 pub use replicated::Replicated;
 pub use rustix::process::Signal;
-pub use scripted_server::{ALWAYS, Call, Greeting, ScriptedServer, Verdict};
+pub use scripted_server::{ALWAYS, Call, FeedCall, Greeting, ScriptedServer, Verdict};
 pub use sequencer::TestSequencer;
 pub use server::{Ports, serve};
 pub use supervised::{Script, Supervised};

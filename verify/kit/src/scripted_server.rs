@@ -1,6 +1,7 @@
 //! A server in the test's process, which records its requests and lets scripts lose, refuse or answer them.
 
 mod call;
+mod feed_call;
 
 use std::collections::VecDeque;
 use std::io::{Read, Write};
@@ -11,11 +12,13 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
 use seriatim_core::{Snapshot, WritePointer};
+use seriatim_wire::feed::{self, FeedOp};
 use seriatim_wire::{BODY_BYTES_MAX, Features, Frame, FrameBuffer, HelloLimits, Op, Request, SequencerId};
 use socket2::Socket;
 use tempfile::TempDir;
 
 pub use self::call::{Call, Greeting, Verdict};
+pub use self::feed_call::FeedCall;
 use crate::sequencer::TestSequencer;
 
 /// As the number of times of a script: without an end.
@@ -39,10 +42,12 @@ struct Shared {
 }
 
 type Script = Box<dyn FnMut(&mut Call<'_>) -> Verdict + Send>;
+type FeedScript = Box<dyn FnMut(&mut FeedCall<'_>) -> Verdict + Send>;
 
 #[derive(Default)]
 struct State {
     scripts: Vec<Script>,
+    feed_scripts: Vec<FeedScript>,
     bases: VecDeque<Arc<Snapshot>>,
     /// The op, flags and body of each request.
     frames: Vec<(u8, u8, Vec<u8>)>,
@@ -116,16 +121,36 @@ impl ScriptedServer {
         self.script(op, times, move |_| verdict);
     }
 
+    /// As [`ScriptedServer::script`], for commits with writes or for requests about feeds.
+    pub fn script_feed(
+        &self,
+        op: FeedOp,
+        times: u32,
+        mut script: impl FnMut(&mut FeedCall<'_>) -> Verdict + Send + 'static,
+    ) {
+        let mut left = 0..times;
+        self.state().feed_scripts.push(Box::new(move |call| {
+            if call.op == op && left.next().is_some() { script(call) } else { Verdict::Serve }
+        }));
+    }
+
     /// Removes all scripts.
     pub fn clear_scripts(&self) {
-        self.state().scripts.clear();
+        let mut state = self.state();
+        state.scripts.clear();
+        state.feed_scripts.clear();
     }
 
     /// The values that `pick` finds in the requests so far.
     pub fn requests<T>(&self, mut pick: impl FnMut(Request<'_>) -> Option<T>) -> Vec<T> {
         let state = self.state();
-        let frames = state.frames.iter().map(|(op, flags, body)| Frame { op: *op, flags: *flags, id: 0, body });
-        frames.filter_map(|frame| pick(decode(&frame))).collect()
+        state.frames(false).filter_map(|frame| pick(decode(&frame))).collect()
+    }
+
+    /// As [`ScriptedServer::requests`], for commits with writes and requests about feeds.
+    pub fn feed_requests<T>(&self, mut pick: impl FnMut(feed::Call<'_>) -> Option<T>) -> Vec<T> {
+        let state = self.state();
+        state.frames(true).filter_map(|frame| pick(decode_feed(&frame))).collect()
     }
 
     /// The number of requests of one kind so far.
@@ -190,6 +215,11 @@ impl Drop for ScriptedServer {
 }
 
 impl State {
+    fn frames(&self, of_feeds: bool) -> impl Iterator<Item = Frame<'_>> {
+        let frames = self.frames.iter().map(|(op, flags, body)| Frame { op: *op, flags: *flags, id: 0, body });
+        frames.filter(move |frame| FeedOp::from_u8(frame.op).is_some() == of_feeds)
+    }
+
     fn disconnect(&mut self) {
         self.sockets.drain(..).for_each(|socket| drop(socket.shutdown(Shutdown::Both)));
     }
@@ -215,11 +245,18 @@ impl Shared {
             let state = self.resumed.wait_while(lock(&self.state), |state| state.is_paused);
             let (mut state, mut read, mut out) = (state.unwrap_or_else(PoisonError::into_inner), vec![], vec![]);
             while is_open && let Ok(Some(frame)) = input.next_frame() {
-                let State { scripts, bases, frames, .. } = &mut *state;
-                let (op, request) = (Op::from_u8(frame.op).expect("it is a request"), decode(&frame));
-                read.push((op, frame.flags));
+                let State { scripts, feed_scripts, bases, frames, .. } = &mut *state;
                 frames.push((frame.op, frame.flags, frame.body.to_vec()));
                 let (id, sequencer, greeting) = (frame.id, &*self.sequencer, *lock(&self.greeting));
+                if let Some(op) = FeedOp::from_u8(frame.op) {
+                    let mut call = FeedCall { op, request: decode_feed(&frame), id, out: &mut out, sequencer };
+                    let verdict =
+                        feed_scripts.iter_mut().map(|script| script(&mut call)).find(|it| *it != Verdict::Serve);
+                    is_open = call.finish(verdict.unwrap_or(Verdict::Serve));
+                    continue;
+                }
+                let (op, request) = (Op::from_u8(frame.op).expect("it is a request"), decode(&frame));
+                read.push((op, frame.flags));
                 let mut call = Call { op, request, id, connection, out: &mut out, sequencer, greeting, bases };
                 let verdict = scripts.iter_mut().map(|script| script(&mut call)).find(|it| *it != Verdict::Serve);
                 is_open = call.finish(verdict.unwrap_or(Verdict::Serve));
@@ -241,6 +278,10 @@ fn new_sequencer() -> Arc<TestSequencer> {
 
 fn decode<'f>(frame: &Frame<'f>) -> Request<'f> {
     Request::decode(frame).expect("the client sends good frames")
+}
+
+fn decode_feed<'f>(frame: &Frame<'f>) -> feed::Call<'f> {
+    feed::Call::decode(frame).expect("the client sends good frames")
 }
 
 /// A script's failed assertion must not keep the server from stopping.

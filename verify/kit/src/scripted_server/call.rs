@@ -3,9 +3,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use seriatim_core::{BeginError, Changes, CommitError, Full, InvalidCause, Snapshot, SnapshotId, Submission};
+use seriatim_core::{
+    BeginError, Changes, CommitError, CommitNumber, Full, InvalidCause, Snapshot, SnapshotId, Submission,
+};
 use seriatim_wire::{
-    Block, ErrorCode, ErrorReply, Features, HelloLimits, HelloReply, Op, Request, SequencerId, State, reply,
+    Block, CommitItem, ErrorCode, ErrorReply, Features, HelloLimits, HelloReply, Op, Request, SequencerId, State, reply,
 };
 
 use crate::sequencer::TestSequencer;
@@ -103,14 +105,7 @@ impl Call<'_> {
                 }
                 Err(error) => reply::begin_refused(out, id, &error),
             },
-            Request::Commit(items) => {
-                let outcomes = items.map(|item| {
-                    let given = item.change_set();
-                    let changes = item.checked.map_or(Changes::Given(&given), Changes::Checked);
-                    sequencer.commit(item.tx, Submission { changes, checkpoints: item.checkpoints })
-                });
-                reply::commit(out, id, outcomes);
-            }
+            Request::Commit(items) => reply::commit(out, id, items.map(|item| commit(sequencer, &item))),
             Request::CanCommit(items) => {
                 reply::can_commit(out, id, items.map(|item| sequencer.can_commit(item.tx, &item.change_set())));
             }
@@ -137,6 +132,12 @@ impl Call<'_> {
             _ => reply::error(out, id, &ErrorReply::new(ErrorCode::UnknownOp, "not here")),
         }
     }
+}
+
+pub(super) fn commit(sequencer: &TestSequencer, item: &CommitItem<'_>) -> Result<CommitNumber, CommitError> {
+    let given = item.change_set();
+    let changes = item.checked.map_or(Changes::Given(&given), Changes::Checked);
+    sequencer.commit(item.tx, Submission { changes, checkpoints: item.checkpoints })
 }
 
 /// Keeps a snapshot that is about to be sent, and looks up the one that the client has.

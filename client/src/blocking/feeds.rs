@@ -1,0 +1,39 @@
+//! Client calls for feeds: commits that carry their writes, and the requests of those who follow them.
+
+use seriatim_types::feed::{FeedId, FeedReply, FeedRequest};
+use seriatim_types::{CommitNumber, Submission, WritePointer};
+
+use crate::blocking::client::Client;
+use crate::connection::call_retry::poll_once;
+use crate::connection::feed_calls;
+use crate::error::Error;
+
+impl Client {
+    /// As [`Client::commit`], and logs `writes` as an entry of a feed if the commit passes. Both take one sync.
+    ///
+    /// Writes of more than one [piece](seriatim_types::feed::PIECE_BYTES_MAX) are staged first, within the same time limit.
+    /// Staged pieces stay with the transaction until it ends, so repeat a failed call only with the same writes.
+    ///
+    /// # Errors
+    /// As [`Client::commit`]. [`Error::Feed`] if the writes were refused, or the server has no feeds; nothing was decided then.
+    pub fn commit_with_writes<'c>(
+        &self,
+        tx: WritePointer,
+        submission: impl Into<Submission<'c>>,
+        feed: FeedId,
+        writes: &[u8],
+    ) -> Result<CommitNumber, Error> {
+        poll_once(feed_calls::commit(self.link(), tx, submission.into(), feed, writes, self.connection().deadline()))
+    }
+
+    /// Makes a request about feeds, and resends it after a lost connection or a change of leader. So a removal may fail to find
+    /// what the first attempt removed.
+    ///
+    /// A follow has its `wait_ms` in addition to the request timeout, and delays no other call.
+    ///
+    /// # Errors
+    /// [`Error::Feed`] if it was refused, or the server has no feeds. Connection and server errors.
+    pub fn feed(&self, request: &FeedRequest) -> Result<FeedReply, Error> {
+        poll_once(feed_calls::ask(self.link(), self.connection(), request))
+    }
+}

@@ -1,0 +1,95 @@
+//! A session's commits with writes and requests about feeds.
+
+use seriatim_types::feed::{
+    FeedError, FeedId, FeedLimit, FeedReply, FeedRequest, FeedWrites, HOLDERS_MAX, PIECE_BYTES_MAX,
+};
+use seriatim_types::{ChangeSet, Changes, CommitNumber, Submission, WritePointer};
+use seriatim_wire::feed::{self, FeedOp, Outcomes};
+use seriatim_wire::{BODY_BYTES_MAX, Features, HelloLimits};
+
+use super::{Answer, ProtocolError, Session, check_count};
+use crate::protocol::requests::{AnswerPlace, AnyOp};
+
+/// The reply to any request, those about feeds included.
+#[derive(Debug)]
+#[non_exhaustive]
+#[allow(clippy::large_enum_variant, reason = "a box would cost every plain reply an allocation")]
+pub enum AnyAnswer<'a> {
+    /// The reply to another request, or the rejection of any.
+    Plain(Answer<'a>),
+    /// The outcomes of [`Session::commit_with_writes`].
+    CommittedWithWrites(Outcomes<'a>),
+    /// The reply to [`Session::feed`].
+    Feed(Result<FeedReply, FeedError>),
+}
+
+impl Session {
+    /// As [`Session::commit`], and logs the writes as an entry of their feed if it passes. Take the reply with
+    /// [`Session::next_any_answer`].
+    ///
+    /// # Errors
+    /// [`FeedError::Unsupported`] unless the server has [`Features::FEEDS`], or an error for a change set or a piece that is too
+    /// large. Nothing is sent.
+    pub fn commit_with_writes<'c>(
+        &mut self,
+        tx: WritePointer,
+        submission: impl Into<Submission<'c>>,
+        writes: &FeedWrites<'_>,
+    ) -> Result<AnswerPlace, FeedError> {
+        let submission = submission.into();
+        self.check_feeds()?;
+        if let Changes::Given(changes) = submission.changes {
+            self.check_len(changes)?;
+        }
+        check_limit(FeedLimit::PieceBytes, writes.bytes.len(), piece_bytes_max(&self.limits, submission))?;
+        Ok(self.requests.commit_with_writes(tx, submission, writes, &self.limits))
+    }
+
+    /// Sends a request about feeds. Take the reply with [`Session::next_any_answer`].
+    ///
+    /// # Errors
+    /// [`FeedError::Unsupported`] unless the server has [`Features::FEEDS`], or [`FeedError::OverLimit`]. Nothing is sent.
+    pub fn feed(&mut self, request: &FeedRequest) -> Result<AnswerPlace, FeedError> {
+        self.check_feeds()?;
+        match request {
+            FeedRequest::Create { stores, .. } => check_limit(FeedLimit::Holders, stores.len(), HOLDERS_MAX)?,
+            FeedRequest::Stage { bytes, .. } => {
+                let max = piece_bytes_max(&self.limits, (&ChangeSet::default()).into());
+                check_limit(FeedLimit::PieceBytes, bytes.len(), max)?;
+            }
+            _ => {}
+        }
+        Ok(self.requests.alone(AnyOp::Feed(FeedOp::Request), |out, id| feed::request(out, id, request)))
+    }
+
+    fn check_feeds(&self) -> Result<(), FeedError> {
+        if self.features.contains(Features::FEEDS) { Ok(()) } else { Err(FeedError::Unsupported) }
+    }
+}
+
+/// The size of the largest piece that fits into a frame with this submission. A request to stage it is no larger.
+pub(crate) fn piece_bytes_max(limits: &HelloLimits, submission: Submission<'_>) -> usize {
+    let rest = feed::commit_item_bytes(submission, &FeedWrites { feed: FeedId(0), staged: 0, bytes: &[] });
+    (limits.body_bytes.min(BODY_BYTES_MAX) as usize).saturating_sub(rest).min(PIECE_BYTES_MAX)
+}
+
+fn check_limit(what: FeedLimit, value: usize, max: usize) -> Result<(), FeedError> {
+    if value <= max { Ok(()) } else { Err(FeedError::OverLimit { what, value: value as u64, max: max as u64 }) }
+}
+
+/// Decodes the reply to a request with this many items, and raises `greatest` to its commit numbers.
+pub(super) fn decode<'a>(
+    id: u64,
+    op: FeedOp,
+    body: &'a [u8],
+    items: u64,
+    greatest: &mut CommitNumber,
+) -> Result<AnyAnswer<'a>, ProtocolError> {
+    if op != FeedOp::Commit {
+        return Ok(AnyAnswer::Feed(feed::decode_reply(body)?));
+    }
+    let outcomes = Outcomes::decode(body)?;
+    check_count(id, items, outcomes.len() as u64)?;
+    *greatest = outcomes.clone().flatten().fold(*greatest, Ord::max);
+    Ok(AnyAnswer::CommittedWithWrites(outcomes))
+}
