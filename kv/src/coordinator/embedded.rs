@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use seriatim_core::feed::{FeedError, FeedId, FeedLimit, FeedReply, FeedRequest, FeedWrites, PIECE_BYTES_MAX};
 use seriatim_core::{
     BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Priority,
     RegisteredStore, Snapshot, Status, StoreName, WritePointer, Writer,
@@ -11,7 +12,9 @@ use seriatim_engine::{Embedded, EmbeddedError, StoreReportError};
 use seriatim_wire::{BatchInfo, BatchReply, BatchRequest, RecordRequest, SequencerId};
 
 use super::registry::{self, Registry};
-use super::{BeginFailure, Begun, CommitFailure, Coordinator, StoreFailure, TransportError};
+use super::{
+    BeginFailure, Begun, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure,
+};
 
 impl Coordinator for Embedded {
     fn begin(&self, options: BeginOptions) -> Result<Begun, BeginFailure> {
@@ -152,6 +155,44 @@ impl registry::RegistryCalls for Embedded {
 
     fn outcomes(&self) -> Result<u64, TransportError> {
         Ok(self.statistics().map_err(|failure| TransportError::new(failure, false))?.outcomes)
+    }
+
+    fn commit_to_feed(
+        &self,
+        tx: WritePointer,
+        changes: &ChangeSet,
+        feed: FeedId,
+        writes: &[u8],
+    ) -> Result<CommitNumber, WritesFailure> {
+        let in_pieces = |piece_bytes| {
+            let (pieces, last) = FeedWrites::split(feed, writes, piece_bytes)?;
+            for (piece, index) in pieces.zip(0..) {
+                self.ask_feed(FeedRequest::Stage { tx, feed, index, bytes: piece.to_vec() }).map_err(|error| {
+                    match error {
+                        FeedFailure::Refused(refusal) => WritesFailure::from(refusal),
+                        FeedFailure::Transport(failure) => CommitFailure::Transport(failure).into(),
+                    }
+                })?;
+            }
+            Embedded::commit_with_writes(self, tx, changes, &last).map_err(|error| match error {
+                EmbeddedError::Refused(refusal) => WritesFailure::from(refusal),
+                EmbeddedError::Failed(failure) => CommitFailure::Unknown(TransportError::new(failure, false)).into(),
+            })
+        };
+        match in_pieces(PIECE_BYTES_MAX) {
+            // A log with small segments takes smaller pieces.
+            Err(WritesFailure::Feed(FeedError::OverLimit { what: FeedLimit::PieceBytes, max, .. })) if max > 0 => {
+                in_pieces(max as usize)
+            }
+            outcome => outcome,
+        }
+    }
+
+    fn ask_feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {
+        Embedded::feed(self, request).map_err(|error| match error {
+            EmbeddedError::Refused(refusal) => refusal.into(),
+            EmbeddedError::Failed(failure) => TransportError::new(failure, false).into(),
+        })
     }
 }
 
