@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::thread;
-use std::time::{Duration, Instant};
 
 use seriatim_core::event::Event;
 use seriatim_core::{Published, Snapshot, StoreName, WritePointer};
@@ -17,10 +16,11 @@ use crate::counter::rows::{self, Kind, beside, key_row};
 use crate::db::Db;
 use crate::error::Error;
 use crate::identity::{Identity, records};
-use crate::read::{Lifetime, Reader};
+use crate::read::{Lifetime, Reader, ready};
 use crate::recorded::readdress;
 use crate::row::{self, Table};
 use crate::shards::kinds;
+use crate::source::Stores;
 use crate::store::{DynStore, PageLimits, Row, RowVersion, StoreError, Version, Write};
 
 /// Sorts after the rows of all tables, and before the reserved ones.
@@ -39,16 +39,12 @@ pub fn copy<E: From<Error>>(
     snapshot: &Snapshot,
     mut each: impl FnMut(&[u8], &Version) -> Result<(), E>,
 ) -> Result<(), E> {
-    let reader = Reader {
-        store: db.shards(),
-        snapshot,
-        lifetime: Lifetime { taken: Instant::now(), age_max: Duration::MAX, holder: None },
-    };
+    let reader = Reader { source: Stores { store: db.shards(), lifetime: Lifetime::unlimited() }, snapshot };
     let (mut next, tables) = (Some(Vec::new()), db.tables()?);
     // Known tables need no search, from which a concurrent fold can hide one that has only adds.
     let mut names: BTreeSet<String> = tables.iter().map(|table| table.name().to_owned()).collect();
     while let Some(start) = next {
-        let page = reader.store.scan(&start, &END, WritePointer::MAX, PageLimits { rows: 1, versions: 1 });
+        let page = reader.source.store.scan(&start, &END, WritePointer::MAX, PageLimits { rows: 1, versions: 1 });
         let page = page.map_err(Error::from)?;
         let Some(Row { row: first, .. }) = page.rows.first() else {
             next = page.next;
@@ -75,22 +71,22 @@ pub fn copy<E: From<Error>>(
 
 /// Returns whether the range has rows. `may_fold` says that a fold may put a version above the one that is being looked for.
 fn copy_range<E: From<Error>>(
-    reader: Reader<'_>,
+    reader: Reader<'_, Stores<'_>>,
     range: Range<Vec<u8>>,
     may_fold: bool,
     each: &mut impl FnMut(&[u8], &Version) -> Result<(), E>,
 ) -> Result<bool, E> {
     let (snapshot, mut next, mut has_rows) = (reader.snapshot, Some(range.start), false);
     while let Some(start) = next {
-        let page = reader.store.scan(&start, &range.end, snapshot.read_pointer, PAGE).map_err(Error::from)?;
+        let page = reader.source.store.scan(&start, &range.end, snapshot.read_pointer, PAGE).map_err(Error::from)?;
         has_rows |= !page.rows.is_empty();
         // A total holds only within one run of the sequencer.
         let is_total = |row: &[u8]| rows::kind(row) == Kind::Total && key_row(row).is_some();
         for Row { row, versions } in page.rows.into_iter().filter(|found| !is_total(&found.row)) {
             let has_visible = versions.newest.iter().any(|version| snapshot.is_visible(version.pointer));
             let visible = match may_fold && versions.more && !has_visible {
-                true => reader.newest_version(&row, snapshot.read_pointer)?,
-                false => reader.choose(&row, versions, WritePointer(0))?,
+                true => ready(reader.newest_version(&row, snapshot.read_pointer))?,
+                false => ready(reader.choose(&row, versions, WritePointer(0)))?,
             };
             visible.map(|version| each(&row, &version)).transpose()?;
         }

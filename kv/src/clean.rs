@@ -15,7 +15,7 @@
 //! removals are idempotent.
 
 use std::ops::ControlFlow;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use seriatim_core::{CleanBound, Snapshot, StoreName, Unregistered, WritePointer};
 
@@ -23,9 +23,10 @@ use crate::coordinator::registry::Entries;
 use crate::counter::rows::key_row;
 use crate::error::Error;
 use crate::identity::records::Field;
-use crate::read::{Lifetime, Reader};
+use crate::read::{Lifetime, Reader, ready};
 use crate::row::Table;
 use crate::shards::Shards;
+use crate::source::Stores;
 use crate::store::{DynStore, PageLimits, RowVersion, StoreError, Version};
 
 /// Rows read at once, and versions of each.
@@ -173,10 +174,12 @@ impl Pass<'_> {
         if self.folded.as_ref().is_some_and(|(last, _)| *last == counter) {
             return Ok(false);
         }
-        let lifetime = Lifetime { taken: Instant::now(), age_max: Duration::MAX, holder: None };
-        let up_to = Reader { store: self.store, snapshot: self.snapshot, lifetime }
-            .fold(&counter, self.cleaned.bounds.visible)?;
-        self.folded = Some((counter, up_to));
+        let source = Stores { store: self.store, lifetime: Lifetime::unlimited() };
+        let folded = ready(Reader { source, snapshot: self.snapshot }.fold(&counter, self.cleaned.bounds.visible))?;
+        if let Some(value) = &folded.value {
+            self.store.put_all(folded.pointer, &[(&counter, Some(value))])?;
+        }
+        self.folded = Some((counter, folded.pointer));
         Ok(true)
     }
 

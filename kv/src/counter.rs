@@ -8,6 +8,7 @@
 //! - **Folds.** A cleaner writes the sum up to a settled add as a plain version under that add's pointer, flushes, and only then
 //!   removes the adds (`counter/fold.rs`). That changes no reader's value.
 //! - **Reads** take the adds first and the plain version last. An add that a fold has removed is then part of that version.
+//!   A failover of a logged database can take back a recent fold, so a read uses the highest plain version that it has seen.
 //! - **Totals.** Folds lag by the snapshot age and wait for old transactions, so readers leave running totals
 //!   between the adds (`counter/total.rs`).
 //! - **Deletion** writes an empty value. Any cleaner removes a tombstone, which would uncover the adds below it.
@@ -20,7 +21,7 @@ mod total;
 use seriatim_core::{Snapshot, WritePointer};
 
 use crate::error::Error;
-use crate::read::{Buffer, Entry, Reader};
+use crate::read::{Buffer, Entry, Reader, Source};
 use crate::row;
 use crate::store::{PageLimits, Row, StoreError, Version};
 use rows::Kind;
@@ -31,6 +32,9 @@ const ROWS_FIRST: usize = 48;
 const ROWS_MORE: usize = 1024;
 /// Rows that a reader fetches to look into one gap of a total.
 const ROWS_PER_GAP: usize = 4;
+
+/// The pointer and the value of a plain version. The pointer is 0 if there is none.
+type Plain = (WritePointer, Option<Vec<u8>>);
 
 /// A counter's value, and the greatest pointer that changed it.
 #[derive(Clone, Copy)]
@@ -85,14 +89,14 @@ pub(crate) fn amount(value: Option<&[u8]>) -> Result<i64, StoreError> {
     bytes.try_into().map(i64::from_be_bytes).map_err(|_| StoreError::Corrupt { what: "add", bytes: bytes.to_vec() })
 }
 
-impl Reader<'_> {
+impl<S: Source> Reader<'_, S> {
     /// The entry of a counter, with a transaction's own write or add.
-    pub fn counter(&self, key: &[u8], row: &[u8], own: &Buffer) -> Result<Option<Entry>, Error> {
+    pub(crate) async fn counter(&self, key: &[u8], row: &[u8], own: &Buffer) -> Result<Option<Entry>, Error> {
         let entry = |value: i64, version| Entry { key: key.to_vec(), value: value.to_be_bytes().to_vec(), version };
         if let Some(written) = own.get(row) {
             return Ok(decode(row, written.as_deref())?.map(|value| entry(value, None)));
         }
-        let stored = self.sum(row)?;
+        let stored = self.sum(row).await?;
         Ok(match own.range(rows::all_of(row)).next() {
             Some((_, add)) => {
                 Some(entry(stored.map_or(0, |sum| sum.value).wrapping_add(amount(add.as_deref())?), None))
@@ -101,10 +105,11 @@ impl Reader<'_> {
         })
     }
 
-    fn sum(&self, row: &[u8]) -> Result<Option<Sum>, Error> {
-        let mut adds = self.adds(row, None)?;
+    async fn sum(&self, row: &[u8]) -> Result<Option<Sum>, Error> {
+        let mut plain = Plain::default();
+        let mut adds = self.adds(row, None, &mut plain).await?;
         loop {
-            let (base, value) = self.plain(row, self.snapshot.read_pointer)?;
+            let base = self.raise(row, &mut plain).await?;
             if adds.total.take_if(|total| total.pointer < base).is_some() {
                 adds.changed.clear();
             }
@@ -114,10 +119,10 @@ impl Reader<'_> {
                     Some(Sum { value: total.value, version: total.pointer })
                 }
                 Some(_) => {
-                    adds = self.adds(row, Some(base))?;
+                    adds = self.adds(row, Some(base), &mut plain).await?;
                     continue;
                 }
-                None => decode(row, value.as_deref())?.map(|value| Sum { value, version: base }),
+                None => decode(row, plain.1.as_deref())?.map(|value| Sum { value, version: base }),
             };
             adds.all.retain(|(pointer, _)| *pointer > base);
             let sum = adds.all.iter().fold(start, |sum, &(pointer, amount)| {
@@ -125,24 +130,31 @@ impl Reader<'_> {
                 Some(Sum { value: value.wrapping_add(amount), version: version.max(pointer) })
             });
             if let Some(total) = sum.and_then(|sum| Total::of(self.snapshot, base, sum.value, &adds)) {
-                // Only a cache: a reader need not have the right to write.
-                let _ = self
-                    .store
-                    .put_all(total.pointer, &[(&rows::of(row, total.pointer, Kind::Total), Some(&total.encode()))]);
+                self.source
+                    .keep_total(&rows::of(row, total.pointer, Kind::Total), total.pointer, &total.encode())
+                    .await;
             }
             return Ok(sum);
         }
     }
 
-    /// The newest visible plain version up to a pointer. The pointer is 0 if there is none.
-    fn plain(&self, row: &[u8], at_most: WritePointer) -> Result<(WritePointer, Option<Vec<u8>>), Error> {
-        Ok(self
-            .newest_version(row, at_most)?
-            .map_or((WritePointer(0), None), |version| (version.pointer, version.value)))
+    /// The newest visible plain version up to a pointer.
+    async fn plain(&self, row: &[u8], at_most: WritePointer) -> Result<Plain, Error> {
+        let newest = self.newest_version(row, at_most).await?;
+        Ok(newest.map(|version| (version.pointer, version.value)).unwrap_or_default())
+    }
+
+    /// Reads the plain version, keeps the higher one, and returns its pointer.
+    async fn raise(&self, row: &[u8], highest: &mut Plain) -> Result<WritePointer, Error> {
+        let plain = self.plain(row, self.snapshot.read_pointer).await?;
+        if plain.0 >= highest.0 {
+            *highest = plain;
+        }
+        Ok(highest.0)
     }
 
     /// Reads from the newest add downwards: to `floor`, or without one to the first total that this snapshot includes.
-    fn adds(&self, row: &[u8], floor: Option<WritePointer>) -> Result<Adds, Error> {
+    async fn adds(&self, row: &[u8], floor: Option<WritePointer>, plain: &mut Plain) -> Result<Adds, Error> {
         let (mut adds, uses_totals, mut floor) = (Adds::default(), floor.is_none(), floor);
         let (mut start, mut limit) = (rows::of(row, self.snapshot.read_pointer, Kind::Total), ROWS_FIRST);
         loop {
@@ -150,8 +162,8 @@ impl Reader<'_> {
             if start >= end {
                 return Ok(adds);
             }
-            let page =
-                self.store.scan(&start, &end, self.snapshot.read_pointer, PageLimits { rows: limit, versions: 1 })?;
+            let limits = PageLimits { rows: limit, versions: 1 };
+            let page = self.source.scan(&start, &end, self.snapshot.read_pointer, limits).await?;
             for (kind, version) in page.rows.iter().filter_map(kind_and_version) {
                 if kind == Kind::Add {
                     adds.push(version, self.snapshot)?;
@@ -160,7 +172,7 @@ impl Reader<'_> {
                         adds.taken.push(total.pointer);
                     } else if uses_totals && self.snapshot.is_visible(total.pointer) {
                         let changed = total.changed_gaps(self.snapshot);
-                        self.read_gaps(row, &changed, &mut adds)?;
+                        self.read_gaps(row, &changed, &mut adds).await?;
                         return Ok(Adds { total: Some(total), changed, ..adds });
                     }
                 }
@@ -169,19 +181,19 @@ impl Reader<'_> {
             (start, limit) = (next, ROWS_MORE);
             if floor.is_none() {
                 // Many adds may lie below the plain version, until a cleaner comes.
-                floor = Some(self.plain(row, self.snapshot.read_pointer)?.0);
+                floor = Some(self.raise(row, plain).await?);
             }
         }
     }
 
     /// Reads the adds in gaps, newest first. Pages grow while they cover several gaps or end within one, and jump between the others.
-    fn read_gaps(&self, row: &[u8], mut gaps: &[Gap], adds: &mut Adds) -> Result<(), Error> {
+    async fn read_gaps(&self, row: &[u8], mut gaps: &[Gap], adds: &mut Adds) -> Result<(), Error> {
         let top = |gap: &Gap| rows::of(row, gap.last, Kind::Add);
         let bottom = |gap: &Gap| rows::of(row, WritePointer(gap.first.0.saturating_sub(1)), Kind::Total);
         let (mut next, mut limit) = (Vec::new(), ROWS_PER_GAP);
         while let Some((oldest, newest)) = gaps.first().zip(gaps.last()) {
             let (start, limits) = (next.max(top(newest)), PageLimits { rows: limit, versions: 1 });
-            let page = self.store.scan(&start, &bottom(oldest), self.snapshot.read_pointer, limits)?;
+            let page = self.source.scan(&start, &bottom(oldest), self.snapshot.read_pointer, limits).await?;
             for (kind, add) in page.rows.iter().filter_map(kind_and_version) {
                 let gap = gaps.get(gaps.partition_point(|gap| gap.last < add.pointer));
                 if kind == Kind::Add && gap.is_some_and(|gap| gap.first <= add.pointer) {

@@ -66,12 +66,14 @@ mod identity;
 mod key_range;
 mod options;
 mod predicate;
+mod range;
 mod read;
 mod recorded;
 mod retry;
 mod row;
 mod scan;
 mod shards;
+mod source;
 mod stock;
 pub mod store;
 #[doc(hidden)]

@@ -1,7 +1,11 @@
 //! Reading through a snapshot: the newest version of a row that the snapshot holds.
+//!
+//! Reads are `async` so that one path serves blocking callers, the simulator and servers.
 
 use std::collections::{BTreeMap, btree_map};
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 use std::vec;
 
@@ -10,13 +14,13 @@ use seriatim_core::{Snapshot, Status, WritePointer};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::row::{self, Table};
-use crate::store::{DynStore, PageLimits, Row, VERSIONS_FIRST, Version, Versions};
+use crate::store::{Page, PageLimits, Row, VERSIONS_FIRST, Version, Versions};
 
 /// Versions asked for when the first ones are all excluded.
 const VERSIONS_MORE: usize = 64;
 
 /// Writes of a transaction that are not in the store yet, by row; `None` deletes.
-pub(crate) type Buffer = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+pub type Buffer = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// A key and its visible value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +31,13 @@ pub struct Entry {
     pub value: Vec<u8>,
     /// The transaction that wrote it; `None` if it is the reading transaction's own, not yet committed.
     pub version: Option<WritePointer>,
+}
+
+impl Entry {
+    /// `None` for a tombstone.
+    pub(crate) fn of(key: &[u8], Version { pointer, value }: Version) -> Option<Entry> {
+        value.map(|value| Entry { key: key.to_vec(), value, version: Some(pointer) })
+    }
 }
 
 /// The lifetime of a snapshot. After it, the snapshot's versions may have been collected.
@@ -50,8 +61,13 @@ pub(crate) struct Holder<'a> {
 }
 
 impl Lifetime<'_> {
+    /// For a reader that keeps its versions by other means.
+    pub fn unlimited() -> Lifetime<'static> {
+        Lifetime { taken: Instant::now(), age_max: Duration::MAX, holder: None }
+    }
+
     /// Call it after the store has answered: a read that finished in time missed no version.
-    fn check(&self) -> Result<(), Error> {
+    pub fn check(&self) -> Result<(), Error> {
         let age = self.taken.elapsed();
         check_age(age, self.age_max).or_else(|too_old| match self.holder {
             Some(holder) => holder.check(age, too_old),
@@ -87,52 +103,94 @@ fn check_age(age: Duration, max: Duration) -> Result<(), Error> {
     Err(Error::SnapshotTooOld { age_ms, max_ms })
 }
 
-/// A store seen through a snapshot.
-#[derive(Clone, Copy)]
-pub(crate) struct Reader<'a> {
-    pub store: &'a dyn DynStore,
-    pub snapshot: &'a Snapshot,
-    pub lifetime: Lifetime<'a>,
+/// The versions that a [`Reader`] chooses from: the stores of a direct database, or the merged view of a logged one.
+#[expect(async_fn_in_trait, reason = "each driver knows its source, and whether its futures are `Send`")]
+pub trait Source: Copy {
+    /// As [`Store::versions`](crate::Store::versions).
+    async fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error>;
+
+    /// As [`Store::versions_page`](crate::Store::versions_page).
+    async fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error>;
+
+    /// As [`Store::scan`](crate::Store::scan).
+    async fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, Error>;
+
+    /// Offers a counter's running total, which later scans may return as a row.
+    async fn keep_total(&self, row: &[u8], pointer: WritePointer, value: &[u8]);
+
+    /// Fails if versions of the snapshot may have been collected by now.
+    fn check(&self) -> Result<(), Error>;
 }
 
-impl Reader<'_> {
-    /// The entry of a key: a transaction's own, else the snapshot's.
-    pub fn entry(&self, table: &Table, key: &[u8], row: &[u8], own: &Buffer) -> Result<Option<Entry>, Error> {
+/// The result of a future whose I/O blocks.
+///
+/// # Panics
+/// If the future is pending.
+#[inline]
+pub fn ready<T>(future: impl Future<Output = T>) -> T {
+    match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => result,
+        Poll::Pending => unreachable!("blocking I/O is never pending"),
+    }
+}
+
+/// A source seen through a snapshot.
+#[derive(Clone, Copy)]
+pub struct Reader<'a, S> {
+    /// The versions.
+    pub source: S,
+    /// The snapshot.
+    pub snapshot: &'a Snapshot,
+}
+
+impl<S: Source> Reader<'_, S> {
+    /// The entry of a key, with a transaction's own writes.
+    pub async fn get(&self, table: &Table, key: &[u8], own: &Buffer) -> Result<Option<Entry>, Error> {
+        self.entry(table, key, &table.row(key)?, own).await
+    }
+
+    /// As [`Reader::get`], for a caller that has the key's row.
+    pub(crate) async fn entry(
+        &self,
+        table: &Table,
+        key: &[u8],
+        row: &[u8],
+        own: &Buffer,
+    ) -> Result<Option<Entry>, Error> {
         if table.has_adds()? {
-            return self.counter(key, row, own);
+            return self.counter(key, row, own).await;
         }
-        let entry = |value, version| Entry { key: key.to_vec(), value, version };
         if let Some(own) = own.get(row) {
-            return Ok(own.clone().map(|value| entry(value, None)));
+            return Ok(own.clone().map(|value| Entry { key: key.to_vec(), value, version: None }));
         }
-        let versions = self.store.versions_page(row, self.snapshot.read_pointer, VERSIONS_FIRST)?;
-        self.lifetime.check()?;
-        let found = self.choose(row, versions, self.oldest_unexpired(table))?;
-        Ok(found.and_then(|Version { pointer, value }| Some(entry(value?, Some(pointer)))))
+        let versions = self.source.versions_page(row, self.snapshot.read_pointer, VERSIONS_FIRST).await?;
+        self.source.check()?;
+        let found = self.choose(row, versions, self.oldest_unexpired(table)).await?;
+        Ok(found.and_then(|version| Entry::of(key, version)))
     }
 
     /// The newest visible version of a counter up to a pointer. It comes from one call to the store, since a fold may put a version
     /// above the place where a second call would go on, and remove the one below.
-    pub fn newest_version(&self, row: &[u8], at_most: WritePointer) -> Result<Option<Version>, Error> {
+    pub(crate) async fn newest_version(&self, row: &[u8], at_most: WritePointer) -> Result<Option<Version>, Error> {
         let mut limit = VERSIONS_FIRST;
         loop {
-            let versions = self.store.versions(row, at_most, limit)?;
-            self.lifetime.check()?;
+            let versions = self.source.versions(row, at_most, limit).await?;
+            self.source.check()?;
             let has_visible = versions.newest.iter().any(|version| self.snapshot.is_visible(version.pointer));
             if has_visible || !versions.more || versions.newest.len() < limit {
-                return self.choose(row, versions, WritePointer(0));
+                return self.choose(row, versions, WritePointer(0)).await;
             }
             limit = VERSIONS_MORE.max(2 * limit);
         }
     }
 
-    fn oldest_unexpired(&self, table: &Table) -> WritePointer {
+    pub(crate) fn oldest_unexpired(&self, table: &Table) -> WritePointer {
         table.oldest_unexpired(self.snapshot.settled())
     }
 
     /// The newest visible version in `versions`, reading older versions from the store if needed. `None` if it has
     /// expired.
-    pub fn choose(
+    pub(crate) async fn choose(
         &self,
         row: &[u8],
         mut versions: Versions,
@@ -146,8 +204,8 @@ impl Reader<'_> {
             }
             match oldest {
                 Some(oldest) if versions.more && oldest > oldest_unexpired => {
-                    versions = self.store.versions_page(row, WritePointer(oldest.0 - 1), VERSIONS_MORE)?;
-                    self.lifetime.check()?;
+                    versions = self.source.versions_page(row, WritePointer(oldest.0 - 1), VERSIONS_MORE).await?;
+                    self.source.check()?;
                 }
                 _ => return Ok(None),
             }
@@ -156,48 +214,40 @@ impl Reader<'_> {
 }
 
 /// The newest visible versions of a range of rows.
-pub(crate) struct RowScan<'a> {
-    reader: Reader<'a>,
+pub(crate) struct RowScan<'a, S> {
+    reader: Reader<'a, S>,
     oldest_unexpired: WritePointer,
     rows: vec::IntoIter<Row>,
     next: Option<Vec<u8>>,
     end: Vec<u8>,
     /// The transaction's own writes within the range.
     own: std::iter::Peekable<btree_map::Range<'a, Vec<u8>, Option<Vec<u8>>>>,
-    ahead: Option<Row>,
 }
 
-pub(crate) static NO_WRITES: Buffer = BTreeMap::new();
+/// The writes of a reader without a transaction.
+pub static NO_WRITES: Buffer = BTreeMap::new();
 
-impl<'a> RowScan<'a> {
-    pub fn new(reader: Reader<'a>, table: &Table, own: &'a Buffer, (start, end): (Vec<u8>, Vec<u8>)) -> RowScan<'a> {
+impl<'a, S: Source> RowScan<'a, S> {
+    pub fn new(reader: Reader<'a, S>, table: &Table, own: &'a Buffer, (start, end): (Vec<u8>, Vec<u8>)) -> Self {
         // An empty range of a BTreeMap must not run backwards.
         let own = if start < end { own.range(start.clone()..end.clone()) } else { NO_WRITES.range(Vec::new()..) };
         let next = (start < end).then_some(start);
         let (oldest_unexpired, rows) = (reader.oldest_unexpired(table), Vec::new().into_iter());
-        RowScan { reader, oldest_unexpired, rows, next, end, own: own.peekable(), ahead: None }
+        RowScan { reader, oldest_unexpired, rows, next, end, own: own.peekable() }
     }
 
-    /// The next row of the store, without consuming it.
-    fn peek_row(&mut self) -> Result<Option<&Row>, Error> {
-        while self.ahead.is_none() {
-            self.ahead = self.rows.next();
-            if self.ahead.is_none() {
-                let Some(start) = self.next.take() else { break };
-                let at_most = self.reader.snapshot.read_pointer;
-                let page = self.reader.store.scan(&start, &self.end, at_most, PageLimits::default())?;
-                self.reader.lifetime.check()?;
-                self.rows = page.rows.into_iter();
-                self.next = page.next;
-            }
-        }
-        Ok(self.ahead.as_ref())
-    }
-
-    pub fn advance(&mut self) -> Result<Option<Entry>, Error> {
+    pub async fn advance(&mut self) -> Result<Option<Entry>, Error> {
         loop {
+            while self.rows.as_slice().is_empty()
+                && let Some(start) = self.next.take()
+            {
+                let at_most = self.reader.snapshot.read_pointer;
+                let page = self.reader.source.scan(&start, &self.end, at_most, PageLimits::default()).await?;
+                self.reader.source.check()?;
+                (self.rows, self.next) = (page.rows.into_iter(), page.next);
+            }
             let own = self.own.peek().map(|(row, _)| *row);
-            let stored = self.peek_row()?.map(|stored| &stored.row);
+            let stored = self.rows.as_slice().first().map(|stored| &stored.row);
             let own_first = match (own, stored) {
                 (None, None) => return Ok(None),
                 (Some(own), Some(stored)) => own <= stored,
@@ -206,28 +256,20 @@ impl<'a> RowScan<'a> {
             if own_first {
                 let shadowed = own == stored;
                 if shadowed {
-                    self.ahead = None;
+                    self.rows.next();
                 }
                 if let Some((row, Some(value))) = self.own.next() {
                     let (_, key) = row::split(row)?;
                     return Ok(Some(Entry { key, value: value.clone(), version: None }));
                 }
-            } else if let Some(Row { row, versions }) = self.ahead.take()
+            } else if let Some(Row { row, versions }) = self.rows.next()
                 && let Some(Version { pointer: version, value: Some(value) }) =
-                    self.reader.choose(&row, versions, self.oldest_unexpired)?
+                    self.reader.choose(&row, versions, self.oldest_unexpired).await?
             {
                 let (_, key) = row::split(&row)?;
                 return Ok(Some(Entry { key, value, version: Some(version) }));
             }
         }
-    }
-}
-
-impl Iterator for RowScan<'_> {
-    type Item = Result<Entry, Error>;
-
-    fn next(&mut self) -> Option<Result<Entry, Error>> {
-        self.advance().transpose()
     }
 }
 

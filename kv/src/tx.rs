@@ -11,10 +11,11 @@ use crate::counter::rows::{self, Kind};
 use crate::error::Error;
 use crate::key_range::KeyRange;
 use crate::predicate::{Predicate, mark};
-use crate::read::{Buffer, Entry, Reader};
+use crate::read::{Buffer, Entry, Reader, ready};
 use crate::row::{self, Table};
 use crate::scan::Scan;
 use crate::shards::Shards;
+use crate::source::Stores;
 use crate::store::DynStore;
 use crate::touched::{Reads, TX_BYTES_MAX, Touched};
 
@@ -106,7 +107,7 @@ impl<'a> Tx<'a> {
                 false => {}
             }
         }
-        self.reader(self.source.started_for(&row), table)?.entry(table, key, &row, &self.writes)
+        ready(self.reader(self.source.started_for(&row), table)?.entry(table, key, &row, &self.writes))
     }
 
     /// The value of a counter, with this transaction's own adds; 0 if the key is absent.
@@ -292,9 +293,9 @@ impl<'a> Tx<'a> {
         Ok(Touched { writes: self.writes, marks: self.marks, reads })
     }
 
-    fn reader(&self, started: &'a Started<'a>, table: &Table) -> Result<Reader<'a>, Error> {
+    fn reader(&self, started: &'a Started<'a>, table: &Table) -> Result<Reader<'a, Stores<'a>>, Error> {
         self.store.check_kind(table, &started.snapshot)?;
-        Ok(Reader { store: self.store, snapshot: &started.snapshot, lifetime: started.lifetime() })
+        Ok(Reader { source: Stores { store: self.store, lifetime: started.lifetime() }, snapshot: &started.snapshot })
     }
 }
 

@@ -8,9 +8,10 @@ use crate::backend::Backend;
 use crate::counter;
 use crate::error::Error;
 use crate::key_range::KeyRange;
-use crate::read::{Entry, Lifetime, NO_WRITES, Reader};
+use crate::read::{Entry, Lifetime, NO_WRITES, Reader, ready};
 use crate::row::Table;
 use crate::scan::Scan;
+use crate::source::Stores;
 
 /// A read-only view of exactly the commits before it was taken. It never conflicts, and needs no commit or abort.
 #[derive(Clone)]
@@ -43,7 +44,7 @@ impl View {
     /// # Errors
     /// As for [`View::get`].
     pub fn entry(&self, table: &Table, key: &[u8]) -> Result<Option<Entry>, Error> {
-        self.reader(table)?.entry(table, key, &table.row(key)?, &NO_WRITES)
+        ready(self.reader(table)?.get(table, key, &NO_WRITES))
     }
 
     /// The value of a counter; 0 if the key is absent.
@@ -62,8 +63,8 @@ impl View {
         Scan::new(self.reader(table)?, table, &NO_WRITES, table.rows(&range)?)
     }
 
-    fn reader(&self, table: &Table) -> Result<Reader<'_>, Error> {
+    fn reader(&self, table: &Table) -> Result<Reader<'_, Stores<'_>>, Error> {
         self.backend.store.check_kind(table, &self.snapshot)?;
-        Ok(Reader { store: &self.backend.store, snapshot: &self.snapshot, lifetime: self.lifetime })
+        Ok(Reader { source: Stores { store: &self.backend.store, lifetime: self.lifetime }, snapshot: &self.snapshot })
     }
 }

@@ -9,20 +9,35 @@ use seriatim_core::WritePointer;
 use super::rows::{self, Kind};
 use super::{ROWS_MORE, amount, decode};
 use crate::error::Error;
-use crate::read::Reader;
-use crate::store::PageLimits;
+use crate::read::{Reader, Source};
+use crate::store::{PageLimits, Version};
 
-impl Reader<'_> {
+impl<S: Source> Reader<'_, S> {
     /// Folds the adds up to the visibility bound `visible`. Returns the pointer up to which adds and totals are obsolete once
-    /// the store is flushed.
-    pub fn fold(&self, row: &[u8], visible: WritePointer) -> Result<WritePointer, Error> {
-        let (base, value) = self.plain(row, visible)?;
+    /// the store is flushed, and the plain value to write under it first, if any.
+    pub(crate) async fn fold(&self, row: &[u8], visible: WritePointer) -> Result<Version, Error> {
+        let (base, value) = self.plain(row, visible).await?;
+        Ok(match self.add_up(row, base, value.as_deref(), visible).await? {
+            // Otherwise another cleaner has folded meanwhile, and may have removed adds that this one had not read yet.
+            Some(folded) if self.plain(row, visible).await?.0 == base => folded,
+            _ => Version { pointer: base, value: None },
+        })
+    }
+
+    /// The plain version that replaces the adds above `base` and up to `visible`, if there are any.
+    async fn add_up(
+        &self,
+        row: &[u8],
+        base: WritePointer,
+        value: Option<&[u8]>,
+        visible: WritePointer,
+    ) -> Result<Option<Version>, Error> {
         // Its readers get the error. It must not keep the rest of the store from being cleaned.
-        let Ok(value) = decode(row, value.as_deref()) else { return Ok(base) };
+        let Ok(value) = decode(row, value) else { return Ok(None) };
         let (mut value, mut newest) = (value.unwrap_or(0), base);
         let (mut next, end) = (Some(rows::of(row, visible, Kind::Total)), rows::of(row, base, Kind::Total));
         while let Some(start) = next.filter(|start| *start < end) {
-            let page = self.store.scan(&start, &end, visible, PageLimits { rows: ROWS_MORE, versions: 1 })?;
+            let page = self.source.scan(&start, &end, visible, PageLimits { rows: ROWS_MORE, versions: 1 }).await?;
             let adds =
                 page.rows.iter().filter(|add| rows::kind(&add.row) == Kind::Add).flat_map(|add| &add.versions.newest);
             for add in adds.filter(|add| self.snapshot.is_visible(add.pointer)) {
@@ -30,11 +45,6 @@ impl Reader<'_> {
             }
             next = page.next;
         }
-        // Otherwise another cleaner has folded meanwhile, and may have removed adds that this one had not read yet.
-        if newest == base || self.plain(row, visible)?.0 != base {
-            return Ok(base);
-        }
-        self.store.put_all(newest, &[(row, Some(&value.to_be_bytes()))])?;
-        Ok(newest)
+        Ok((newest > base).then(|| Version { pointer: newest, value: Some(value.to_be_bytes().to_vec()) }))
     }
 }
