@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use seriatim_core::feed::FeedError;
 use seriatim_core::text::{conflict_winner, escape, invalid_reason, quote, with_causes};
 use seriatim_core::{BeginError, CommitError, CommitNumber, InvalidCause, StoreRefusal, WritePointer};
 
@@ -165,6 +166,20 @@ pub enum Error {
     /// The sequencer refused the store's registration or cleaning report. Completed removals stay; clean again.
     #[error("the sequencer refused the store's request: {0}")]
     StoreRefused(#[from] StoreRefusal),
+    /// The sequencer refused a request about the feed of a logged database.
+    #[error("{0}")]
+    Feed(#[source] FeedError),
+    /// The snapshot of a logged database may be from before a restore of the sequencer. Take a new one.
+    #[error("the snapshot may be from before a restore of the sequencer: take a new one")]
+    SnapshotUndone,
+    /// A logged database cannot have so many partitions, or none.
+    #[error("a logged database has 1 to {max} partitions, not {count}")]
+    Partitions {
+        /// The number.
+        count: usize,
+        /// The limit.
+        max: usize,
+    },
     /// A key is too long.
     #[error("a key of {len} bytes for table {table:?} is over the limit of {max}")]
     KeyTooLong {
@@ -269,6 +284,15 @@ impl From<StoreError> for Error {
     }
 }
 
+impl From<FeedError> for Error {
+    fn from(refusal: FeedError) -> Error {
+        match refusal {
+            FeedError::Commit(refusal) => Error::Refused(refusal),
+            refusal => Error::Feed(refusal),
+        }
+    }
+}
+
 impl From<BeginFailure> for Error {
     fn from(failure: BeginFailure) -> Error {
         match failure {
@@ -341,6 +365,7 @@ impl Error {
             Error::Invalidated { .. } | Error::AbortedByOther { .. } => true,
             Error::Refused(refusal) => refusal.is_retryable(),
             Error::Begin(BeginError::Overloaded(_)) => true,
+            Error::Feed(FeedError::TailFull { .. } | FeedError::Overloaded(_)) | Error::SnapshotUndone => true,
             Error::Transport(transport) => transport.transient,
             Error::RetriesExhausted { .. } | Error::SnapshotTooOld { .. } => true,
             Error::StoreRefused(refusal) => !matches!(refusal, StoreRefusal::TooMany { .. }),
@@ -360,9 +385,9 @@ impl Error {
     /// The minimum pause before a retry, if the sequencer was overloaded.
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
-            Error::Refused(CommitError::Overloaded(full)) | Error::Begin(BeginError::Overloaded(full)) => {
-                Some(full.retry_after())
-            }
+            Error::Refused(CommitError::Overloaded(full))
+            | Error::Begin(BeginError::Overloaded(full))
+            | Error::Feed(FeedError::Overloaded(full)) => Some(full.retry_after()),
             _ => None,
         }
     }

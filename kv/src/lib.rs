@@ -64,6 +64,8 @@ mod finish;
 mod hot_keys;
 mod identity;
 mod key_range;
+#[doc(hidden)]
+pub mod logged;
 mod options;
 mod predicate;
 mod range;

@@ -131,6 +131,11 @@ impl Table {
         }
     }
 
+    /// Whether it has a time to live.
+    pub(crate) fn expires(&self) -> bool {
+        self.time_to_live.is_some()
+    }
+
     /// The oldest unexpired version for a snapshot with this settled pointer.
     pub(crate) fn oldest_unexpired(&self, settled: WritePointer) -> WritePointer {
         // One pointer step is one nanosecond.

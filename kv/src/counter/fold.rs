@@ -7,7 +7,7 @@
 use seriatim_core::WritePointer;
 
 use super::rows::{self, Kind};
-use super::{ROWS_MORE, amount, decode};
+use super::{ROWS_FIRST, ROWS_MORE, amount, decode};
 use crate::error::Error;
 use crate::read::{Reader, Source};
 use crate::store::{PageLimits, Version};
@@ -22,6 +22,21 @@ impl<S: Source> Reader<'_, S> {
             Some(folded) if self.plain(row, visible).await?.0 == base => folded,
             _ => Version { pointer: base, value: None },
         })
+    }
+
+    /// The plain version that a transaction of a logged database writes, so that the adds up to `visible` can go. If they are hidden
+    /// already, it is the version that hides them. Nothing that it reads can be removed, because the transaction holds its snapshot.
+    pub(crate) async fn restate(&self, row: &[u8], visible: WritePointer) -> Result<Option<Version>, Error> {
+        let (base, value) = self.plain(row, self.snapshot.read_pointer).await?;
+        let folded = self.add_up(row, base, value.as_deref(), visible).await?;
+        if folded.is_some() || value.is_none() {
+            return Ok(folded);
+        }
+        let (start, limits) =
+            (rows::of(row, base.min(visible), Kind::Total), PageLimits { rows: ROWS_FIRST, versions: 1 });
+        let page = self.source.scan(&start, &rows::all_of(row).end, visible, limits).await?;
+        let has_adds = page.next.is_some() || page.rows.iter().any(|add| rows::kind(&add.row) == Kind::Add);
+        Ok(has_adds.then_some(Version { pointer: base, value }))
     }
 
     /// The plain version that replaces the adds above `base` and up to `visible`, if there are any.

@@ -2,8 +2,9 @@
 
 use std::sync::OnceLock;
 
+use seriatim_core::feed::{FeedId, Timeline};
 use seriatim_core::text::quote;
-use seriatim_core::{StoreName, WritePointer};
+use seriatim_core::{CommitNumber, StoreName, WritePointer};
 use seriatim_wire::SequencerId;
 
 use crate::row::Table;
@@ -172,6 +173,69 @@ pub enum Mismatch {
         version: WritePointer,
         /// The sequencer in use.
         found: SequencerId,
+    },
+    /// The stores are logged, and the sequencer does not have their feed.
+    #[error(
+        "the stores belong to feed {feed}, which the sequencer does not have: repeat `seriatim tables init` if it was \
+         interrupted, or else use the right sequencer"
+    )]
+    NoFeed {
+        /// The feed.
+        feed: FeedId,
+    },
+    /// A store of a logged database lacks a partition.
+    #[error("store {} lacks partition {partition}: correct its address, or restore it if it was wiped", name(store))]
+    PartitionMissing {
+        /// The store.
+        store: StoreName,
+        /// The partition.
+        partition: u16,
+    },
+    /// A partition lacks entries that its store has released.
+    #[error(
+        "partition {partition} of store {} is at commit {position}, but the feed's tail starts after {start}: the store is an \
+         older copy or a deposed primary. Use the current one, or restore it",
+        name(store)
+    )]
+    PartitionBehind {
+        /// The store.
+        store: StoreName,
+        /// The partition.
+        partition: u16,
+        /// Its position.
+        position: CommitNumber,
+        /// The start of the tail.
+        start: CommitNumber,
+    },
+    /// A partition has entries that the feed lacks.
+    #[error(
+        "partition {partition} of store {} is at commit {position}, but the feed ends at {last}: the sequencer is an older \
+         copy. Use the current data directory, or one made by `seriatim backup restore`",
+        name(store)
+    )]
+    PartitionAhead {
+        /// The store.
+        store: StoreName,
+        /// The partition.
+        partition: u16,
+        /// Its position.
+        position: CommitNumber,
+        /// The feed's newest entry.
+        last: CommitNumber,
+    },
+    /// A partition is of another database, or of a history that the sequencer does not know.
+    #[error(
+        "partition {partition} of store {} is on timeline {timeline}, which is not in the history of the feed: correct the \
+         store's address, or use the right sequencer",
+        name(store)
+    )]
+    PartitionTimeline {
+        /// The store.
+        store: StoreName,
+        /// The partition.
+        partition: u16,
+        /// Its timeline.
+        timeline: Timeline,
     },
     /// The table is used as another kind than it was written as.
     #[error(

@@ -1,0 +1,177 @@
+//! The core of a logged database, whose commits carry their writes. Not a stable API.
+//!
+//! The sequencer keeps the writes in a feed. *Appliers* copy them to the partitions in the stores, afterwards and in commit order,
+//! and each process keeps the recent ones in a *mirror*. A read merges the two.
+//!
+//! | file | job |
+//! |---|---|
+//! | `io.rs` | all that the core does outside its memory, time included |
+//! | `manifest.rs`, `setup.rs` | what each store records; creating, opening and verifying |
+//! | `entry.rs` | the bytes of an entry |
+//! | `mirror.rs`, `follow.rs` | the mirror, and the requests that fill it |
+//! | `merged.rs`, `totals.rs` | the merged view |
+//! | `standing.rs` | partitions that look wrong, and their way onto a new timeline |
+//! | `apply.rs` | steps and releases |
+//! | `garbage.rs`, `collect.rs`, `sweep.rs` | the removal of old versions |
+//! | `upkeep.rs` | who does which of these, and when |
+//!
+//! **Concurrency.** Any number of tasks and processes may run any call, stall at any `await`, or be dropped there. Mirror, totals and
+//! schedule each have a mutex, which is never held across an `await` or together with another. The atomics are hints, and relaxed.
+//!
+//! **Durability.** A crash or a failover takes a partition back to its state after an earlier step. The tail is released only up to
+//! positions that all replicas have, so it covers the difference.
+
+mod apply;
+mod collect;
+mod entry;
+mod follow;
+mod garbage;
+mod injected_bugs;
+mod io;
+mod manifest;
+mod merged;
+mod mirror;
+mod setup;
+mod standing;
+mod sweep;
+mod totals;
+mod upkeep;
+
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use seriatim_core::feed::{FeedRequest, FeedWrites, PIECE_BYTES_MAX};
+use seriatim_core::{CommitNumber, Snapshot, WritePointer};
+
+use self::entry::Decoded;
+pub use self::entry::{Change, Pieces, add_row, changes, encode, kind_write, row};
+use self::injected_bugs::Hooks;
+pub use self::injected_bugs::LoggedBug;
+pub use self::io::Io;
+pub use self::manifest::{Manifest, PARTITIONS_DEFAULT, PARTITIONS_MAX};
+pub use self::merged::Merged;
+use self::mirror::Mirror;
+pub use self::setup::{Report, StoreReport, create, verify};
+use self::totals::Totals;
+use self::upkeep::Upkeep;
+use crate::coordinator::TransportError;
+use crate::error::Error;
+pub use crate::range::Entries;
+pub use crate::read::{Buffer, NO_WRITES, Reader, Source, ready};
+
+/// How often a call starts over because the feed or a partition has changed under it.
+const ATTEMPTS_MAX: usize = 16;
+
+/// The limits and periods of one process.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// The memory of the mirror, besides its newest entry. Default 32 MiB.
+    pub mirror_bytes: usize,
+    /// A step ends once it has so many bytes. Default 256 KiB.
+    pub step_bytes: usize,
+    /// Or so many rows. Default 1024.
+    pub step_rows: usize,
+    /// The size of a page of the feed. Default 1 MiB.
+    pub page_bytes: usize,
+    /// The size of the pieces of [`Logged::stage`]. Default 1 MiB.
+    pub piece_bytes: usize,
+    /// The backlog at which a committer applies. At 16 times as much it also releases and collects. Default 2 MiB.
+    pub backlog_bytes: u64,
+    /// How long the mirror keeps applied entries, for reads that are under way. Default 100 ms.
+    pub trim_after: Duration,
+    /// A mirror that has not followed for so long starts again at the end of the feed. Default 5 s.
+    pub idle_after: Duration,
+    /// The pause between releases. Default 1 s.
+    pub release_every: Duration,
+    /// The pause between collections of garbage. Default 2 s.
+    pub collect_every: Duration,
+    /// How long a store waits for its replicas. Default 3 s.
+    pub confirm_wait: Duration,
+    /// A bug to inject.
+    pub bug: Option<LoggedBug>,
+}
+
+impl Default for Settings {
+    fn default() -> Settings {
+        Settings {
+            mirror_bytes: 32 << 20,
+            step_bytes: 256 << 10,
+            step_rows: 1024,
+            page_bytes: 1 << 20,
+            piece_bytes: PIECE_BYTES_MAX,
+            backlog_bytes: 2 << 20,
+            trim_after: Duration::from_millis(100),
+            idle_after: Duration::from_secs(5),
+            release_every: Duration::from_secs(1),
+            collect_every: Duration::from_secs(2),
+            confirm_wait: Duration::from_secs(3),
+            bug: None,
+        }
+    }
+}
+
+/// One process's state of a logged database. Losing it loses nothing.
+pub struct Logged {
+    manifest: Manifest,
+    settings: Settings,
+    mirror: Mutex<Mirror>,
+    totals: Mutex<Totals>,
+    upkeep: Upkeep,
+    /// The store that last answered for reserved rows.
+    answering: AtomicUsize,
+}
+
+impl Logged {
+    /// Starts with an empty mirror, and checks nothing. See [`Logged::open`].
+    pub fn new(manifest: Manifest, settings: Settings) -> Logged {
+        let mirror = Mutex::new(Mirror::new(manifest.places.len(), settings.mirror_bytes));
+        let upkeep = Upkeep::new(manifest.identity.shards.len());
+        Logged { manifest, settings, mirror, totals: Mutex::default(), upkeep, answering: AtomicUsize::new(0) }
+    }
+
+    /// The database.
+    pub fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    /// Its settings.
+    pub fn settings(&self) -> Settings {
+        self.settings
+    }
+
+    /// Stages all pieces of an entry but the last, and returns what the commit has to carry.
+    pub async fn stage<'a>(&self, io: &impl Io, tx: WritePointer, bytes: &'a [u8]) -> Result<FeedWrites<'a>, Error> {
+        let (pieces, last) = FeedWrites::split(self.manifest.feed(), bytes, self.settings.piece_bytes)?;
+        for (index, piece) in (0..).zip(pieces) {
+            io.feed(FeedRequest::Stage { tx, feed: last.feed, index, bytes: piece.to_vec() }).await?;
+        }
+        Ok(last)
+    }
+
+    /// Notes a commit of this process, which the mirror then need not fetch. `snapshot` is that of the transaction.
+    pub fn note_commit(&self, snapshot: &Snapshot, tx: WritePointer, csn: CommitNumber, bytes: &[u8]) {
+        self.upkeep.add_backlog(bytes.len());
+        if let Ok(entry) = Decoded::new(&self.manifest, csn, tx, bytes) {
+            self.mirror().note(snapshot.id.boot, entry);
+        }
+    }
+
+    fn mirror(&self) -> MutexGuard<'_, Mirror> {
+        lock(&self.mirror)
+    }
+
+    fn hooks(&self) -> Hooks {
+        Hooks(self.settings.bug)
+    }
+}
+
+/// Only a failed allocation can panic under these locks.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The error after [`ATTEMPTS_MAX`] attempts.
+fn unsteady() -> Error {
+    Error::Transport(TransportError::new("the feed and the stores did not reach a common position: try again", true))
+}

@@ -1,0 +1,294 @@
+//! Collects garbage: takes the records that are due, and deletes each in the step that removes what it made obsolete.
+//!
+//! A removal relies only on entries that the partition had when the record was read, and its step is refused below that position.
+//!
+//! Adds go in two rounds. When they are due, a transaction folds them, and its entry carries the plain version. When that transaction
+//! is due in turn, every snapshot has the fold, in the store or in the mirror, and the adds are removed.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use seriatim_core::feed::{FeedError, Timeline};
+use seriatim_core::{CleanBound, Snapshot, WritePointer};
+
+use super::Logged;
+use super::entry::encode_folds;
+use super::garbage::{self, Item, Listed, Record};
+use super::io::Io;
+use crate::clean::Cleaned;
+use crate::counter::rows::{self, Kind, all_of, key_row};
+use crate::error::Error;
+use crate::read::Reader;
+use crate::row::Table;
+use crate::store::PageLimits;
+use crate::store::partitions::{Header, Partition, Position, Query, Reach, Read, Removal, Step};
+
+/// The calls for records that a routine collection makes to one store.
+const ROUNDS_MAX: usize = 64;
+/// The counters that one transaction folds, and those whose adds one call reads.
+const COUNTERS_MAX: usize = 64;
+
+/// What a collection relies on.
+pub(super) struct Basis {
+    pub bounds: CleanBound,
+    /// Taken after the bounds.
+    pub snapshot: Arc<Snapshot>,
+    pub timeline: Timeline,
+    pub tables: Vec<Table>,
+}
+
+/// What the records of a range call for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Hidden,
+    Expired,
+    /// Their table has no time to live any more.
+    Nothing,
+}
+
+/// The records of one partition that are due and not yet read.
+struct Cursor {
+    partition: Partition,
+    purpose: Purpose,
+    start: Vec<u8>,
+    end: Vec<u8>,
+}
+
+/// Records that were read.
+struct Job {
+    partition: Partition,
+    purpose: Purpose,
+    from: Position,
+    records: Vec<Record>,
+}
+
+impl Basis {
+    /// A step that only removes.
+    pub fn step<'a>(
+        &self,
+        partition: Partition,
+        from: Position,
+        removals: Vec<Removal<'a>>,
+        bound: WritePointer,
+    ) -> Step<'a> {
+        Step { partition, timeline: self.timeline, from, to: from, puts: Vec::new(), removals, bound }
+    }
+
+    /// Whether a partition with this header accepts such a step.
+    pub fn accepts(&self, header: Option<Header>, from: Position) -> bool {
+        header.is_some_and(|header| header.timeline == self.timeline && header.position >= from)
+    }
+
+    fn is_undone(&self, item: &Item) -> bool {
+        self.snapshot.invalid.contains(item.writer)
+    }
+
+    /// The counter that an item asks to fold. An undone fold is in no mirror, so it is made again.
+    fn unfolded(&self, item: &Item) -> Option<Vec<u8>> {
+        match item.kind {
+            Listed::Add => key_row(&item.row),
+            Listed::Fold if self.is_undone(item) => Some(item.row.clone()),
+            _ => None,
+        }
+    }
+
+    fn cursors(&self, partitions: &[Partition], is_sweep: bool) -> Vec<Cursor> {
+        let (visible, mut cursors) = (self.bounds.visible, Vec::new());
+        let all = WritePointer(visible.0 + 1);
+        let of_tables = self.tables.iter().filter_map(|table| match table.expires() {
+            true => Some((Purpose::Expired, garbage::range(Some(table.prefix()), table.oldest_unexpired(visible)))),
+            false => is_sweep.then(|| (Purpose::Nothing, garbage::range(Some(table.prefix()), all))),
+        });
+        for (purpose, (start, end)) in of_tables.chain([(Purpose::Hidden, garbage::range(None, all))]) {
+            let cursor = |&partition| Cursor { partition, purpose, start: start.clone(), end: end.clone() };
+            cursors.extend(partitions.iter().map(cursor));
+        }
+        cursors
+    }
+}
+
+impl Logged {
+    pub(super) async fn basis(&self, io: &impl Io) -> Result<Basis, Error> {
+        let (mut bounds, snapshot) = (io.clean_bound().await?, io.snapshot().await?);
+        // It is higher only if the sequencer was restored between the two.
+        bounds.visible = bounds.visible.min(snapshot.settled());
+        let (timeline, tables) = (self.cover(io, &snapshot).await?, self.tables(io, &snapshot).await?);
+        Ok(Basis { bounds, snapshot, timeline, tables })
+    }
+
+    /// Takes the due records of a store. A sweep has folded all counters already, and takes any number of rounds.
+    pub(super) async fn collect_store(
+        &self,
+        io: &impl Io,
+        store: usize,
+        basis: &Basis,
+        is_sweep: bool,
+    ) -> Result<Cleaned, Error> {
+        let mut cursors = basis.cursors(&self.manifest.partitions_in(store), is_sweep);
+        let (mut cleaned, mut folded) = (Cleaned { bounds: basis.bounds, ..Cleaned::default() }, Ok(()));
+        for _ in 0..if is_sweep { usize::MAX } else { ROUNDS_MAX } {
+            if cursors.is_empty() {
+                break;
+            }
+            let mut jobs = self.read_records(io, store, basis, &mut cursors).await?;
+            let items = jobs.iter().flat_map(|job| &job.records).flat_map(|record| &record.items);
+            if !is_sweep && folded.is_ok() {
+                let counters = items.filter_map(|item| basis.unfolded(item)).collect();
+                folded = self.fold(io, &counters, basis.bounds.visible).await;
+            }
+            // A full store fills the tail, which refuses folds. The other removals must go on, to make room.
+            if folded.is_err() {
+                let needs_fold = |record: &Record| record.items.iter().any(|item| basis.unfolded(item).is_some());
+                jobs.iter_mut().for_each(|job| job.records.retain(|record| !needs_fold(record)));
+            }
+            jobs.retain(|job| !job.records.is_empty());
+            cleaned.outdated += self.remove_adds(io, store, basis, &jobs).await?;
+            let steps: Vec<_> = jobs.iter().map(|job| self.removals(basis, job)).collect();
+            if !steps.is_empty() {
+                io.apply(store, &steps).await?;
+            }
+            cleaned.rows +=
+                jobs.iter().flat_map(|job| &job.records).map(|record| record.items.len() as u64).sum::<u64>();
+        }
+        folded.map(|()| cleaned)
+    }
+
+    /// Reads the next records of each cursor, and drops the cursors that have ended.
+    async fn read_records(
+        &self,
+        io: &impl Io,
+        store: usize,
+        basis: &Basis,
+        cursors: &mut Vec<Cursor>,
+    ) -> Result<Vec<Job>, Error> {
+        let (at_most, limits) = (WritePointer::MAX, PageLimits { versions: 1, ..PageLimits::default() });
+        let read = |Cursor { partition, start, end, .. }: &Cursor| Read {
+            partition: *partition,
+            query: Query::Range { start: start.clone(), end: end.clone(), at_most, limits },
+        };
+        let (answers, mut jobs) = (io.read(store, &cursors.iter().map(read).collect::<Vec<_>>()).await?, Vec::new());
+        for (cursor, answer) in std::mem::take(cursors).into_iter().zip(answers) {
+            // An applier sees to a partition that is not ready.
+            let Some(header) = answer.header.filter(|header| header.timeline == basis.timeline) else { continue };
+            let from = Position { writes: 0, ..header.position };
+            let (mut records, next) = garbage::decode(answer.page, self.settings.step_rows)?;
+            // A restore may undo an entry that is partly applied, without taking the partition back.
+            records.retain(|record| record.to <= from);
+            jobs.push(Job { partition: cursor.partition, purpose: cursor.purpose, from, records });
+            cursors.extend(next.map(|start| Cursor { start, ..cursor }));
+        }
+        Ok(jobs)
+    }
+
+    fn removals<'a>(&self, basis: &Basis, job: &'a Job) -> Step<'a> {
+        let (mut removals, mut bound) = (Vec::new(), WritePointer(0));
+        for record in &job.records {
+            for item in record.items.iter().filter(|item| item.kind != Listed::Add && !basis.is_undone(item)) {
+                let reach = match job.purpose {
+                    Purpose::Hidden => self.hooks().reach(item),
+                    Purpose::Expired => Reach::UpTo,
+                    Purpose::Nothing => break,
+                };
+                removals.push(Removal { row: &item.row, version: item.version, reach });
+            }
+            removals.push(Removal { row: &record.row, version: record.due, reach: Reach::Only });
+            bound = bound.max(if job.purpose == Purpose::Expired { basis.bounds.visible } else { record.due });
+        }
+        basis.step(job.partition, job.from, removals, bound)
+    }
+
+    /// Removes the adds that the folds in these records replace, and counts them.
+    async fn remove_adds(&self, io: &impl Io, store: usize, basis: &Basis, jobs: &[Job]) -> Result<u64, Error> {
+        let (mut folds, mut removed) = (Vec::new(), 0);
+        for job in jobs {
+            let items = job.records.iter().flat_map(|record| &record.items);
+            let items = items.filter(|item| item.kind == Listed::Fold && !basis.is_undone(item));
+            folds.extend(items.map(|fold| (job, fold, rows::of(&fold.row, fold.version, Kind::Total))));
+        }
+        let limits = PageLimits { rows: self.settings.step_rows.max(1), versions: 1 };
+        while !folds.is_empty() {
+            let some = folds.split_off(folds.len().saturating_sub(COUNTERS_MAX));
+            let reads = some.iter().map(|(job, fold, start)| {
+                let (start, end) = (start.clone(), all_of(&fold.row).end);
+                Read { partition: job.partition, query: Query::Range { start, end, at_most: fold.version, limits } }
+            });
+            let (answers, mut steps) = (io.read(store, &reads.collect::<Vec<_>>()).await?, Vec::new());
+            for ((job, fold, _), answer) in some.into_iter().zip(&answers) {
+                let adds = answer.page.rows.iter().filter_map(|add| Some((&add.row, add.versions.newest.first()?)));
+                let adds = adds.map(|(row, add)| Removal { row, version: add.pointer, reach: Reach::Only });
+                steps.push(basis.step(job.partition, job.from, adds.collect(), fold.writer));
+                folds.extend(answer.page.next.clone().map(|next| (job, fold, next)));
+            }
+            steps.retain(|step| !step.removals.is_empty());
+            if !steps.is_empty() {
+                let done = steps.iter().zip(io.apply(store, &steps).await?);
+                let done = done.filter(|(step, header)| basis.accepts(*header, step.from));
+                removed += done.map(|(step, _)| step.removals.len() as u64).sum::<u64>();
+            }
+        }
+        Ok(removed)
+    }
+
+    /// Folds the adds of counters up to the visibility bound. Folds conflict with nothing: each only restates a value.
+    pub(super) async fn fold(
+        &self,
+        io: &impl Io,
+        counters: &BTreeSet<Vec<u8>>,
+        visible: WritePointer,
+    ) -> Result<(), Error> {
+        for some in Vec::from_iter(counters).chunks(COUNTERS_MAX) {
+            let begun = io.begin().await?;
+            let committed = self.commit_folds(io, begun.tx, &begun.snapshot, some, visible).await;
+            if !matches!(committed, Ok(true)) {
+                committed.and(io.abort(begun.tx).await)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns false if there was nothing to fold.
+    async fn commit_folds(
+        &self,
+        io: &impl Io,
+        tx: WritePointer,
+        snapshot: &Snapshot,
+        counters: &[&Vec<u8>],
+        visible: WritePointer,
+    ) -> Result<bool, Error> {
+        let (mut source, mut folds) = (self.view(io, snapshot), Vec::new());
+        source.uses_mirror = self.hooks().fold_uses_mirror();
+        let (reader, visible) = (Reader { source, snapshot }, visible.min(snapshot.settled()));
+        for row in counters {
+            folds.extend(reader.restate(row, visible).await?.map(|version| (&row[..], version)));
+        }
+        if folds.is_empty() {
+            return Ok(false);
+        }
+        let bytes = encode_folds(&folds, visible);
+        let csn = io.commit(tx, self.stage(io, tx, &bytes).await?).await?;
+        self.note_commit(snapshot, tx, csn, &bytes);
+        Ok(true)
+    }
+
+    /// Reports a clean bound that was read before this call, unless a partition may hold an undone version, or get one back in a
+    /// failover. Partitions have no other versions of invalid transactions.
+    pub(super) async fn report(&self, io: &impl Io, clean: WritePointer) -> Result<bool, Error> {
+        let info = self.feed_info(io).await?;
+        if info.timeline != self.manifest.first_timeline() {
+            for (store, holder) in self.manifest.stores().iter().enumerate() {
+                let recorded = self.holder(&info, store)?.0;
+                let confirmation = self.confirm(io, store, recorded).await?;
+                let (confirmed, replicas) = (confirmation.confirmed, confirmation.replicas.max(recorded));
+                if confirmed < replicas {
+                    return Err(FeedError::ReplicasAbsent { holder: holder.clone(), confirmed, replicas }.into());
+                } else if !confirmation.headers.iter().all(|one| one.is_some_and(|one| one.timeline == info.timeline)) {
+                    return Ok(false);
+                }
+            }
+            if self.end(io).await?.timeline != info.timeline {
+                return Ok(false);
+            }
+        }
+        io.report_cleaned(&self.manifest.identity.registration, clean).await.map(|()| true)
+    }
+}

@@ -1,0 +1,164 @@
+//! Garbage records: reserved rows in which a step lists what it wrote, so that nobody has to search for old versions.
+//!
+//! ```text
+//! FF×8 'g' due · from · to                         all versions; due when the visibility bound reaches their newest writer
+//! FF×8 'e' escaped(table) 00 01 · due · from · to  those of a table with a time to live; due when the newest has expired
+//!
+//! position = commit number u64 · writes u32        big-endian
+//! value    = for each version a write of its row, with: kind u8 · version u64 · [writer u64, of a fold]
+//! ```
+//!
+//! A record is written and deleted in the same steps as what it lists, so the two agree after any failover.
+
+use std::collections::BTreeMap;
+
+use seriatim_core::WritePointer;
+use seriatim_wire::{Writes, put_write};
+
+use super::entry::{Kind, Write};
+use crate::counter::rows::key_row;
+use crate::identity::records;
+use crate::row::table_end;
+use crate::store::partitions::{Position, Put};
+use crate::store::{Page, StoreError};
+
+const WRITTEN: u8 = b'g';
+const EXPIRING: u8 = b'e';
+const POSITION_BYTES: usize = 12;
+
+/// What a listed version is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Listed {
+    Value = 0,
+    Tombstone = 1,
+    Add = 2,
+    Fold = 3,
+}
+
+/// A listed version.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Item {
+    pub kind: Listed,
+    pub row: Vec<u8>,
+    pub version: WritePointer,
+    pub writer: WritePointer,
+}
+
+pub(super) struct Record {
+    pub row: Vec<u8>,
+    /// Also the record's own version.
+    pub due: WritePointer,
+    /// The position after the step that wrote it.
+    pub to: Position,
+    pub items: Vec<Item>,
+}
+
+/// The records that are due below a pointer: those of expiring versions in the table with this prefix, or else the ordinary ones.
+pub(super) fn range(table: Option<&[u8]>, below: WritePointer) -> (Vec<u8>, Vec<u8>) {
+    let start = table.map_or_else(|| records::row(WRITTEN, &[]), |prefix| records::row(EXPIRING, prefix));
+    let end = [&start[..], &below.0.to_be_bytes()].concat();
+    (start, end)
+}
+
+/// The records of a step, while it is built.
+#[derive(Default)]
+pub(super) struct Garbage<'a>(BTreeMap<Option<&'a [u8]>, (WritePointer, Vec<u8>)>);
+
+/// The row, the version and the value of a record.
+pub(super) struct Encoded(Vec<u8>, WritePointer, Vec<u8>);
+
+impl Encoded {
+    pub fn put(&self) -> Put<'_> {
+        Put { row: &self.0, version: self.1, value: Some(&self.2) }
+    }
+}
+
+impl<'a> Garbage<'a> {
+    pub fn list(&mut self, write: &'a Write, writer: WritePointer) {
+        let kind = match write.kind {
+            Kind::Fold { .. } => Listed::Fold,
+            _ if write.value.is_none() => Listed::Tombstone,
+            Kind::Plain if key_row(&write.row).is_some() => Listed::Add,
+            _ => Listed::Value,
+        };
+        let mut fields = [kind as u8; 17];
+        fields[1..9].copy_from_slice(&write.version.0.to_be_bytes());
+        fields[9..].copy_from_slice(&writer.0.to_be_bytes());
+        let table = (write.kind == Kind::Expiring).then(|| table_end(&write.row).map(|end| &write.row[..=end]));
+        for record in [None].into_iter().chain(table) {
+            let (due, value) = self.0.entry(record).or_default();
+            *due = writer.max(*due);
+            put_write(value, &write.row, Some(&fields[..if kind == Listed::Fold { 17 } else { 9 }]));
+        }
+    }
+
+    pub fn encode(self, from: Position, to: Position) -> Vec<Encoded> {
+        let encode = |(table, (due, value))| {
+            let mut row = range(table, due).1;
+            for position in [from, to] {
+                row.extend(position.csn.0.to_be_bytes().into_iter().chain(position.writes.to_be_bytes()));
+            }
+            Encoded(row, due, value)
+        };
+        self.0.into_iter().map(encode).collect()
+    }
+}
+
+fn item((row, fields): (&[u8], Option<&[u8]>)) -> Option<Item> {
+    let (kind, pointers) = fields?.split_first()?;
+    let kind = *[Listed::Value, Listed::Tombstone, Listed::Add, Listed::Fold].get(usize::from(*kind))?;
+    let [version, writer] =
+        [pointers.first_chunk()?, pointers.last_chunk()?].map(|bytes| WritePointer(u64::from_be_bytes(*bytes)));
+    Some(Item { kind, row: row.to_vec(), version, writer })
+}
+
+fn record(row: &[u8], due: WritePointer, value: &[u8]) -> Option<Record> {
+    let (csn, writes) = row.last_chunk::<POSITION_BYTES>()?.split_first_chunk()?;
+    let csn = seriatim_core::CommitNumber(u64::from_be_bytes(*csn));
+    let to = Position { csn, writes: u32::from_be_bytes(writes.try_into().ok()?) };
+    Some(Record { row: row.to_vec(), due, to, items: Writes::new(value).ok()?.map(item).collect::<Option<_>>()? })
+}
+
+/// The first records of a page, until they list `items_max` versions, and the row at which the others start.
+pub(super) fn decode(page: Page, items_max: usize) -> Result<(Vec<Record>, Option<Vec<u8>>), StoreError> {
+    let (mut records, mut items) = (Vec::new(), 0);
+    for found in page.rows {
+        if items >= items_max.max(1) {
+            return Ok((records, Some(found.row)));
+        }
+        let decoded = found.versions.newest.first().and_then(|v| record(&found.row, v.pointer, v.value.as_ref()?));
+        let decoded = decoded.ok_or(StoreError::Corrupt { what: "garbage record", bytes: found.row })?;
+        items += decoded.items.len();
+        records.push(decoded);
+    }
+    Ok((records, page.next))
+}
+
+#[cfg(test)]
+mod tests {
+    use seriatim_core::CommitNumber;
+
+    use super::*;
+    use crate::row::Table;
+
+    #[test]
+    fn records_round_trip_and_sort_by_when_they_are_due() {
+        let (table, [old, new]) = (Table::new("t"), [3, 8].map(WritePointer));
+        let row = table.row(b"k").unwrap();
+        let write = |kind| Write { kind, row: row[..].into(), version: old, value: Some([].into()), partition: None };
+        let (expiring, fold) = (write(Kind::Expiring), write(Kind::Fold { version: old, bound: old }));
+        let (mut garbage, to) = (Garbage::default(), Position { csn: CommitNumber(2), writes: 1 });
+        garbage.list(&fold, new);
+        garbage.list(&expiring, old);
+        let [all, expiry] = &garbage.encode(Position::default(), to)[..] else { panic!("two records") };
+        let is_due = |record: &Encoded, table, below| {
+            let (start, end) = range(table, WritePointer(below));
+            (start..end).contains(&record.0)
+        };
+        assert_eq!([8, 9].map(|below| is_due(all, None, below)), [false, true]);
+        assert_eq!([3, 4].map(|below| is_due(expiry, Some(table.prefix()), below)), [false, true]);
+        let decoded = record(&all.0, all.1, &all.2).unwrap();
+        let item = |kind, writer| Item { kind, row: row.clone(), version: old, writer };
+        assert_eq!((decoded.to, decoded.items), (to, vec![item(Listed::Fold, new), item(Listed::Value, old)]));
+    }
+}

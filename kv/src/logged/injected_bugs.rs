@@ -1,0 +1,105 @@
+//! Injected bugs, with which the simulator shows that it would detect such bugs.
+//!
+//! The core calls the hooks in this file and names no bug. Each hook changes nothing unless `Settings::bug` is set.
+
+use std::sync::Mutex;
+
+use seriatim_core::{CommitNumber, WritePointer};
+
+use super::entry::{Decoded, Write};
+use super::garbage::{Item, Listed};
+use super::lock;
+use super::mirror::{Mirror, timeline_of};
+use crate::store::partitions::{Confirmation, Header, Position, Reach};
+
+/// A deliberate bug of a logged database.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LoggedBug {
+    /// A release needs only the replicas that the primary sees.
+    AbsentReplicasLeftOut,
+    /// A release needs no replica.
+    OnlyPrimaryConfirms,
+    /// A read does not wait until the mirror has its snapshot.
+    SnapshotNotAwaited,
+    /// A read accepts a partition at any position.
+    PositionUnchecked,
+    /// A read compares the position with the mirror's start as it was at the request.
+    StartAsRequested,
+    /// Adds are removed as soon as their fold is applied, so a failover between the two calls of a read hides both.
+    AddsRemovedWithFold,
+    /// A fold reads the partition alone, however far it lags.
+    FoldOnLaggingPartition,
+    /// A tombstone is removed without the versions below it.
+    TombstoneRemovedAlone,
+    /// The first step of a large entry has the position of the whole entry.
+    PiecesShareOnePosition,
+    /// A partition keeps its position and its versions after a restore.
+    TimelineIgnored,
+    /// A partition goes on after a restore, whatever it has removed.
+    BoundIgnored,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Hooks(pub Option<LoggedBug>);
+
+impl Hooks {
+    fn has(self, bug: LoggedBug) -> bool {
+        self.0 == Some(bug)
+    }
+
+    /// Hook for a store's confirmation.
+    pub fn confirmation(self, mut confirmation: Confirmation, recorded: u32) -> Confirmation {
+        let has_present = self.has(LoggedBug::AbsentReplicasLeftOut) && confirmation.confirmed >= confirmation.replicas;
+        if has_present || self.has(LoggedBug::OnlyPrimaryConfirms) {
+            confirmation.confirmed = confirmation.replicas.max(recorded);
+        }
+        confirmation
+    }
+
+    /// Hook for the commit number that a read waits for.
+    pub fn awaited(self, csn: CommitNumber) -> CommitNumber {
+        if self.has(LoggedBug::SnapshotNotAwaited) { CommitNumber(0) } else { csn }
+    }
+
+    /// Hook before a read's request: what to take for the mirror's start when the answer is there.
+    pub fn start_at_request(self, mirror: &Mutex<Mirror>) -> Option<CommitNumber> {
+        match self.0? {
+            LoggedBug::PositionUnchecked => Some(CommitNumber(0)),
+            LoggedBug::StartAsRequested => Some(lock(mirror).start),
+            _ => None,
+        }
+    }
+
+    /// Hook for the transaction that a garbage record waits for.
+    pub fn writer(self, entry: &Decoded, write: &Write) -> WritePointer {
+        if self.has(LoggedBug::AddsRemovedWithFold) { write.version } else { entry.tx }
+    }
+
+    pub fn fold_uses_mirror(self) -> bool {
+        !self.has(LoggedBug::FoldOnLaggingPartition)
+    }
+
+    /// Hook for the removal of what a version hides.
+    pub fn reach(self, item: &Item) -> Reach {
+        if self.has(LoggedBug::TombstoneRemovedAlone) && item.kind == Listed::Tombstone {
+            Reach::Only
+        } else {
+            Reach::Hidden
+        }
+    }
+
+    /// Hook for the position of a step that ends within an entry.
+    pub fn within(self, entry: &Decoded, to: Position) -> Position {
+        if self.has(LoggedBug::PiecesShareOnePosition) { Position { csn: entry.csn, writes: 0 } } else { to }
+    }
+
+    /// Hook for the header with which a partition goes on after a restore.
+    pub fn forked(self, stored: Header, forked: Header) -> Header {
+        if self.has(LoggedBug::TimelineIgnored) { Header { timeline: timeline_of(&forked), ..stored } } else { forked }
+    }
+
+    /// Hook for the bound that is compared with a restore.
+    pub fn bound(self, header: &Header) -> WritePointer {
+        if self.has(LoggedBug::BoundIgnored) { WritePointer(0) } else { header.bound }
+    }
+}

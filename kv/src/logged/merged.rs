@@ -1,0 +1,306 @@
+//! The merged view: the versions of the partitions, and those of the mirror.
+//!
+//! An answer is used only if the mirror has every entry from the answer's position to the snapshot. That is checked under the lock
+//! under which the mirror is read, because it may be trimmed at any other time. So each call has all versions that the snapshot needs,
+//! whatever happens to a store between two calls.
+
+use std::sync::atomic::Ordering;
+
+use seriatim_core::feed::FeedPosition;
+use seriatim_core::{CommitNumber, Snapshot, WritePointer};
+
+use super::follow::Extension;
+use super::io::Io;
+use super::mirror::Mirror;
+use super::{ATTEMPTS_MAX, Logged, lock, unsteady};
+use crate::counter::rows::{all_of, key_row};
+use crate::error::Error;
+use crate::identity::records;
+use crate::read::{Entry, NO_WRITES, Reader, Source};
+use crate::row::Table;
+use crate::shards::kinds;
+use crate::store::partitions::{Answer, Partition, Query, Read};
+use crate::store::{Page, PageLimits, Row, VERSIONS_FIRST, Version, Versions, is_reserved};
+
+/// A logged database as one snapshot needs it. It does not check the snapshot's age.
+pub struct Merged<'a, I> {
+    logged: &'a Logged,
+    io: &'a I,
+    snapshot: &'a Snapshot,
+    /// False only with an injected bug.
+    pub(super) uses_mirror: bool,
+}
+
+impl<I> Clone for Merged<'_, I> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<I> Copy for Merged<'_, I> {}
+
+/// Why answers cannot be used yet.
+enum Obstacle {
+    /// The mirror has moved away from the snapshot.
+    Uncovered,
+    Doubtful(Partition),
+    /// The partition is before the start of the mirror.
+    Lagging(Partition, FeedPosition),
+}
+
+impl Logged {
+    /// The source for reads at a snapshot.
+    pub fn view<'a, I: Io>(&'a self, io: &'a I, snapshot: &'a Snapshot) -> Merged<'a, I> {
+        Merged { logged: self, io, snapshot, uses_mirror: true }
+    }
+
+    /// The reader at a snapshot.
+    pub fn reader<'a, I: Io>(&'a self, io: &'a I, snapshot: &'a Snapshot) -> Reader<'a, Merged<'a, I>> {
+        Reader { source: self.view(io, snapshot), snapshot }
+    }
+
+    /// The table of this name with its stored kind, if it has one.
+    pub async fn kind(&self, io: &impl Io, snapshot: &Snapshot, table: &Table) -> Result<Option<Table>, Error> {
+        let newest = self.reader(io, snapshot).newest_version(&kinds::row_of(table), snapshot.read_pointer).await?;
+        Ok(newest.and_then(|version| version.value).map(|kind| table.with_stored_kind(&kind)).transpose()?)
+    }
+
+    /// The tables whose kind is stored.
+    pub async fn tables(&self, io: &impl Io, snapshot: &Snapshot) -> Result<Vec<Table>, Error> {
+        let (reader, mut tables) = (self.reader(io, snapshot), Vec::new());
+        let [first, end] = [kinds::TAG, kinds::TAG + 1].map(|tag| records::row(tag, &[]));
+        let mut next = Some(first.clone());
+        while let Some(start) = next {
+            let page = reader.source.scan(&start, &end, snapshot.read_pointer, PageLimits::default()).await?;
+            for Row { row, versions } in page.rows {
+                if let Some(Version { value: Some(kind), .. }) = reader.choose(&row, versions, WritePointer(0)).await? {
+                    tables.push(Table::of_prefix(&row[first.len()..])?.with_stored_kind(&kind)?);
+                }
+            }
+            next = page.next;
+        }
+        Ok(tables)
+    }
+
+    /// Reads with one call to each store.
+    async fn read_all(&self, io: &impl Io, reads: &[Read]) -> Result<Vec<Answer>, Error> {
+        let store_of = |read: &Read| self.manifest.store_of(read.partition);
+        if let Some(store) = reads.first().map(store_of).filter(|store| reads.iter().all(|r| store_of(r) == *store)) {
+            return Ok(io.read(store, reads).await?);
+        }
+        let mut answers = Vec::new();
+        for store in 0..self.manifest.stores().len() {
+            let part: Vec<_> = reads.iter().filter(|read| store_of(read) == store).cloned().collect();
+            answers.push(if part.is_empty() { Vec::new() } else { io.read(store, &part).await? }.into_iter());
+        }
+        Ok(reads.iter().map(|read| answers[store_of(read)].next().expect("an answer for each read")).collect())
+    }
+}
+
+impl<I: Io> Merged<'_, I> {
+    /// The entries of several keys, with one call to each store. Counters, and keys with many invisible versions, take more.
+    pub async fn get_all(&self, keys: &[(&Table, &[u8])]) -> Result<Vec<Option<Entry>>, Error> {
+        let (reader, at_most) = (Reader { source: *self, snapshot: self.snapshot }, self.snapshot.read_pointer);
+        let rows = keys.iter().map(|(table, key)| table.row(key)).collect::<Result<Vec<_>, _>>()?;
+        let mut reads = Vec::new();
+        for ((table, _), row) in keys.iter().zip(&rows) {
+            if !table.has_adds()? {
+                let query = Query::Row { row: row.clone(), at_most, limit: VERSIONS_FIRST };
+                reads.push(Read { partition: self.logged.manifest.partition_of(row), query });
+            }
+        }
+        let (mut pages, mut entries) = (self.fetch(&reads).await?.into_iter(), Vec::with_capacity(keys.len()));
+        for ((table, key), row) in keys.iter().zip(&rows) {
+            entries.push(match table.has_adds()? {
+                true => reader.counter(key, row, &NO_WRITES).await?,
+                false => {
+                    let found = reader.choose(row, only_row(pages.next()), reader.oldest_unexpired(table)).await?;
+                    found.and_then(|version| Entry::of(key, version))
+                }
+            });
+        }
+        Ok(entries)
+    }
+
+    /// A page for each read. The reads are of single rows, which get the mirror's version, or all of one range, whose page from the
+    /// mirror comes last.
+    async fn fetch(&self, reads: &[Read]) -> Result<Vec<Page>, Error> {
+        let Merged { logged, io, snapshot, .. } = *self;
+        let mut answers = None;
+        for _ in 0..2 * ATTEMPTS_MAX {
+            let (start, current) = match answers.take() {
+                Some(kept) => kept,
+                None => {
+                    logged.cover(io, snapshot).await?;
+                    (logged.hooks().start_at_request(&logged.mirror), logged.read_all(io, reads).await?)
+                }
+            };
+            let obstacle = {
+                let mut mirror = logged.mirror();
+                match self.obstacle(&mut mirror, start, reads, &current) {
+                    None => return Ok(self.join(&mirror, reads, current)),
+                    Some(obstacle) => obstacle,
+                }
+            };
+            match obstacle {
+                Obstacle::Uncovered => {}
+                Obstacle::Doubtful(partition) => drop(logged.examine(io, partition).await?),
+                Obstacle::Lagging(partition, position) => match io.in_turn(logged.extend(io, position)).await? {
+                    Extension::Done => answers = Some((start, current)),
+                    Extension::Refused => drop(logged.examine(io, partition).await?),
+                    Extension::TooLarge => {
+                        let end = logged.refresh(io).await?;
+                        logged.apply_store(io, logged.manifest.store_of(partition), end, None).await?;
+                    }
+                },
+            }
+        }
+        Err(unsteady())
+    }
+
+    fn obstacle(
+        &self,
+        mirror: &mut Mirror,
+        forged_start: Option<CommitNumber>,
+        reads: &[Read],
+        answers: &[Answer],
+    ) -> Option<Obstacle> {
+        let Ok(timeline) = mirror.covers(self.snapshot.id.boot, self.logged.hooks().awaited(self.snapshot.csn)) else {
+            return Some(Obstacle::Uncovered);
+        };
+        let mut lowest = (forged_start.unwrap_or(mirror.start).min(self.snapshot.csn), None);
+        for (read, answer) in reads.iter().zip(answers) {
+            match mirror.hear(read.partition, answer.header) {
+                None => return Some(Obstacle::Doubtful(read.partition)),
+                Some(header) if header.position.csn < lowest.0 => lowest = (header.position.csn, Some(read.partition)),
+                Some(_) => {}
+            }
+        }
+        let (csn, partition) = lowest;
+        partition
+            .filter(|_| self.uses_mirror)
+            .map(|partition| Obstacle::Lagging(partition, FeedPosition { timeline, csn }))
+    }
+
+    fn join(&self, mirror: &Mirror, reads: &[Read], answers: Vec<Answer>) -> Vec<Page> {
+        let mut pages: Vec<_> = answers.into_iter().map(|answer| answer.page).collect();
+        if !self.uses_mirror {
+            return pages;
+        }
+        for (read, page) in reads.iter().zip(&mut pages) {
+            if let Query::Row { row, at_most, .. } = &read.query
+                && let Some(version) = mirror.version(row, *at_most, self.snapshot)
+            {
+                if page.rows.is_empty() {
+                    page.rows.push(Row { row: Vec::new(), versions: Versions::default() });
+                }
+                insert(&mut page.rows[0].versions, version);
+            }
+        }
+        if let Some(Query::Range { start, end, at_most, limits }) = reads.first().map(|read| &read.query) {
+            pages.push(mirror.page(start, end, *at_most, limits.rows * reads.len(), self.snapshot));
+        }
+        pages
+    }
+
+    /// Reads reserved rows from any store that answers.
+    async fn fetch_reserved(&self, query: Query) -> Result<Vec<Page>, Error> {
+        let Logged { manifest, answering, .. } = self.logged;
+        let (first, count) = (answering.load(Ordering::Relaxed), manifest.stores().len());
+        let mut failure = None;
+        for store in (first..count).chain(0..first) {
+            match self.fetch(&[Read { partition: manifest.partitions_in(store)[0], query: query.clone() }]).await {
+                Err(error @ (Error::Store(_) | Error::Mismatch(_))) => failure = failure.or(Some(error)),
+                result => {
+                    answering.store(store, Ordering::Relaxed);
+                    return result;
+                }
+            }
+        }
+        Err(failure.expect("a database has a store"))
+    }
+}
+
+impl<I: Io> Source for Merged<'_, I> {
+    async fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
+        // A version that hides others is in every snapshot before they go, so it does no harm to read a row in several calls.
+        self.versions_page(row, at_most, limit).await
+    }
+
+    async fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
+        let query = Query::Row { row: row.to_vec(), at_most, limit };
+        let mut pages = match is_reserved(row) {
+            true => self.fetch_reserved(query).await?,
+            false => self.fetch(&[Read { partition: self.logged.manifest.partition_of(row), query }]).await?,
+        };
+        Ok(only_row(pages.pop()))
+    }
+
+    async fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, Error> {
+        if start >= end {
+            return Ok(Page::default());
+        }
+        let (manifest, rows_max) = (&self.logged.manifest, limits.rows.max(1));
+        let query = |rows| Query::Range {
+            start: start.to_vec(),
+            end: end.to_vec(),
+            at_most,
+            limits: PageLimits { rows, ..limits },
+        };
+        let pages = if is_reserved(start) {
+            self.fetch_reserved(query(rows_max)).await?
+        } else if let Some(counter) = key_row(start).filter(|counter| end <= &all_of(counter).end[..]) {
+            let read = Read { partition: manifest.partition_of(&counter), query: query(rows_max) };
+            let mut pages = self.fetch(&[read]).await?;
+            pages.push(lock(&self.logged.totals).page(start, end));
+            pages
+        } else {
+            // The page ends where the first partition's does, so each gets somewhat more than its share.
+            let count = manifest.places.len();
+            let share = rows_max.min(rows_max.div_ceil(count) * 3 / 2 + 2);
+            let reads = (0..count as Partition).map(|partition| Read { partition, query: query(share) });
+            self.fetch(&reads.collect::<Vec<_>>()).await?
+        };
+        Ok(merge(pages, rows_max))
+    }
+
+    async fn keep_total(&self, row: &[u8], pointer: WritePointer, value: &[u8]) {
+        lock(&self.logged.totals).keep(row, Version { pointer, value: Some(value.to_vec()) });
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+fn only_row(page: Option<Page>) -> Versions {
+    page.and_then(|mut page| page.rows.pop()).map(|found| found.versions).unwrap_or_default()
+}
+
+/// Adds the mirror's version to a partition's, unless it belongs to a later page of them.
+fn insert(versions: &mut Versions, version: Version) {
+    if let Err(at) = versions.newest.binary_search_by(|other| version.pointer.cmp(&other.pointer))
+        && (at < versions.newest.len() || !versions.more)
+    {
+        versions.newest.insert(at, version);
+    }
+}
+
+/// Merges pages of one range, as far as all are complete. Those of partitions come first.
+fn merge(pages: Vec<Page>, rows_max: usize) -> Page {
+    let mut next = pages.iter().filter_map(|page| page.next.as_ref()).min().cloned();
+    let all = pages.into_iter().flat_map(|page| page.rows);
+    let mut rows: Vec<_> = all.filter(|found| next.as_ref().is_none_or(|next| found.row < *next)).collect();
+    rows.sort_by(|one, other| one.row.cmp(&other.row));
+    rows.dedup_by(|mirrored, stored| {
+        let is_same = mirrored.row == stored.row;
+        if is_same {
+            mirrored.versions.newest.drain(..).for_each(|version| insert(&mut stored.versions, version));
+        }
+        is_same
+    });
+    if rows.len() > rows_max {
+        next = rows.drain(rows_max..).next().map(|found| found.row);
+    }
+    Page { rows, next }
+}

@@ -1,0 +1,365 @@
+//! The mirror: the entries of one timeline after `start` and up to `complete_to`, with an index by row.
+//!
+//! Replies may arrive late and in any order. Within a timeline that does no harm, because they only join ranges that touch. A change
+//! of timeline raises the *generation*, and a reply to a request of an earlier generation is dropped.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use seriatim_core::feed::{FeedPage, FeedPosition, Timeline};
+use seriatim_core::{CommitNumber, Snapshot, WritePointer};
+
+use super::entry::{Decoded, Write};
+use crate::store::partitions::{Header, Partition};
+use crate::store::{PAGE_BYTES_MAX, Page, Row, Version, Versions};
+
+/// The runs of the sequencer whose snapshots are remembered to be of this timeline.
+const BOOTS_MAX: usize = 16;
+/// This process's commits that may wait for earlier ones.
+const WAITING_MAX: usize = 256;
+
+/// The timeline that a header stands for. While it has undone versions it carries the complement, which refuses ordinary steps.
+pub(super) fn timeline_of(header: &Header) -> Timeline {
+    if header.has_undone { Timeline(!header.timeline.0) } else { header.timeline }
+}
+
+/// What the mirror lacks to serve a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lack {
+    /// The knowledge that the snapshot is of its timeline.
+    Timeline,
+    Entries,
+}
+
+/// An entry, and the index of one of its writes.
+struct Indexed(Arc<Decoded>, usize);
+
+impl Indexed {
+    fn write(&self) -> &Write {
+        &self.0.writes[self.1]
+    }
+}
+
+/// What was last heard of a partition.
+#[derive(Clone, Copy, Default)]
+struct Heard {
+    position: Option<CommitNumber>,
+    /// It was found not to be ahead of the feed. Only another run of the sequencer can change that.
+    is_checked: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Mirror {
+    /// `None` before the first follow.
+    pub timeline: Option<Timeline>,
+    pub generation: u64,
+    /// The number of an entry, or 0.
+    pub start: CommitNumber,
+    pub complete_to: CommitNumber,
+    pub followed_at: Duration,
+    boots: VecDeque<u64>,
+    entries: VecDeque<Arc<Decoded>>,
+    /// The versions of each row, ascending.
+    rows: BTreeMap<Arc<[u8]>, VecDeque<Indexed>>,
+    bytes: usize,
+    bytes_max: usize,
+    waiting: BTreeMap<CommitNumber, Arc<Decoded>>,
+    partitions: Vec<Heard>,
+    /// A number that all partitions had reached, and when.
+    applied: (CommitNumber, Duration),
+}
+
+impl Mirror {
+    pub fn new(partitions: usize, bytes_max: usize) -> Mirror {
+        Mirror { partitions: vec![Heard::default(); partitions], bytes_max, ..Mirror::default() }
+    }
+
+    /// The newest entry that it knows of.
+    pub fn last(&self) -> CommitNumber {
+        self.entries.back().map_or(self.start, |entry| entry.csn)
+    }
+
+    pub fn room(&self) -> usize {
+        self.bytes_max.saturating_sub(self.bytes)
+    }
+
+    /// The timeline, if the mirror has all entries up to `csn` of a snapshot from the sequencer's run `boot`.
+    pub fn covers(&self, boot: u64, csn: CommitNumber) -> Result<Timeline, Lack> {
+        let timeline = self.timeline.filter(|_| self.boots.contains(&boot)).ok_or(Lack::Timeline)?;
+        if csn <= self.complete_to { Ok(timeline) } else { Err(Lack::Entries) }
+    }
+
+    /// Notes that a run of the sequencer is of this timeline.
+    pub fn admit(&mut self, timeline: Timeline, boot: u64) {
+        if self.timeline == Some(timeline) && !self.boots.contains(&boot) {
+            self.boots.truncate(BOOTS_MAX - 1);
+            self.boots.push_front(boot);
+            self.partitions.iter_mut().for_each(|heard| heard.is_checked = false);
+        }
+    }
+
+    /// Moves to the end of the feed, without fetching what lies between. The entries stay if they end there.
+    pub fn restart(&mut self, generation: u64, page: &FeedPage) {
+        if generation != self.generation {
+            return;
+        }
+        if self.timeline != Some(page.timeline) {
+            let empty = Mirror::new(self.partitions.len(), self.bytes_max);
+            *self = Mirror { timeline: Some(page.timeline), generation: generation + 1, ..empty };
+        }
+        if self.last() != page.last {
+            (self.entries, self.rows, self.bytes) = Default::default();
+            self.start = page.last;
+        }
+        self.complete_to = page.complete_to.max(page.last);
+        self.take_waiting();
+    }
+
+    /// Adds the entries after `after` and up to `complete_to`.
+    pub fn append(&mut self, after: FeedPosition, entries: Vec<Arc<Decoded>>, complete_to: CommitNumber) {
+        if self.timeline != Some(after.timeline) || after.csn > self.complete_to {
+            return;
+        }
+        let known = self.complete_to;
+        entries.into_iter().filter(|entry| entry.csn > known).for_each(|entry| self.push(entry));
+        self.complete_to = known.max(complete_to);
+        self.take_waiting();
+    }
+
+    /// Adds older entries: all after `after` and up to `start`, and maybe more.
+    pub fn prepend(&mut self, after: CommitNumber, entries: Vec<Arc<Decoded>>) {
+        let start = self.start;
+        for entry in entries.into_iter().rev().filter(|entry| entry.csn <= start) {
+            self.index(&entry);
+            self.entries.push_front(entry);
+        }
+        self.start = start.min(after);
+        self.applied.0 = self.applied.0.min(after);
+    }
+
+    /// Adds a commit of a transaction that began in the run `boot`, once no number before it is unknown.
+    pub fn note(&mut self, boot: u64, entry: Arc<Decoded>) {
+        let may_wait = self.waiting.len() < WAITING_MAX && entry.bytes <= self.bytes_max / WAITING_MAX;
+        if self.boots.contains(&boot) && (may_wait || entry.csn.0 == self.complete_to.0 + 1) {
+            self.waiting.insert(entry.csn, entry);
+            self.take_waiting();
+        }
+    }
+
+    fn take_waiting(&mut self) {
+        while let Some(first) = self.waiting.first_entry().filter(|first| first.key().0 <= self.complete_to.0 + 1) {
+            let entry = first.remove();
+            if entry.csn > self.complete_to {
+                self.complete_to = entry.csn;
+                self.push(entry);
+            }
+        }
+    }
+
+    fn push(&mut self, entry: Arc<Decoded>) {
+        self.make_room(entry.bytes);
+        self.index(&entry);
+        self.entries.push_back(entry);
+    }
+
+    /// Drops the oldest entries until there is room for so many bytes, or none is left.
+    fn make_room(&mut self, bytes: usize) {
+        while self.bytes + bytes > self.bytes_max && !self.entries.is_empty() {
+            self.pop();
+        }
+    }
+
+    fn index(&mut self, entry: &Arc<Decoded>) {
+        self.bytes += entry.bytes;
+        for (index, write) in entry.writes.iter().enumerate() {
+            let versions = self.rows.entry(Arc::clone(&write.row)).or_insert_with(|| VecDeque::with_capacity(1));
+            let at = versions.partition_point(|other| other.write().version <= write.version);
+            versions.insert(at, Indexed(Arc::clone(entry), index));
+        }
+    }
+
+    fn pop(&mut self) {
+        let Some(entry) = self.entries.pop_front() else { return };
+        (self.start, self.bytes) = (entry.csn, self.bytes - entry.bytes);
+        for write in &entry.writes {
+            let versions = self.rows.get_mut(&write.row).expect("every write is indexed");
+            let lowest = versions.partition_point(|other| other.write().version < write.version);
+            let offset = versions.range(lowest..).position(|other| Arc::ptr_eq(&other.0, &entry));
+            versions.remove(lowest + offset.expect("every write is indexed"));
+            if versions.is_empty() {
+                self.rows.remove(&write.row);
+            }
+        }
+    }
+
+    /// Drops the entries that all partitions of answering stores have had for `delay`.
+    pub fn trim(&mut self, now: Duration, delay: Duration) {
+        let Some(lowest) = self.partitions.iter().filter_map(|heard| heard.position).min() else { return };
+        if now.saturating_sub(self.applied.1) >= delay {
+            let up_to = if delay.is_zero() { lowest } else { lowest.min(self.applied.0) };
+            while self.entries.front().is_some_and(|entry| entry.csn <= up_to) {
+                self.pop();
+            }
+            self.applied = (lowest, now);
+        }
+    }
+
+    /// Notes a partition's header, and returns it unless the sequencer has to be asked about it.
+    pub fn hear(&mut self, partition: Partition, header: Option<Header>) -> Option<Header> {
+        let header = header.filter(|header| Some(timeline_of(header)) == self.timeline)?;
+        let (csn, last) = (header.position.csn, self.last());
+        let heard = &mut self.partitions[usize::from(partition)];
+        if csn > last && (csn <= self.complete_to || !heard.is_checked) {
+            return None;
+        }
+        *heard = Heard { position: Some(csn), is_checked: true };
+        Some(header)
+    }
+
+    /// Notes that the sequencer has found nothing wrong with a header.
+    pub fn vouch(&mut self, partition: Partition, header: &Header) {
+        if Some(timeline_of(header)) == self.timeline {
+            self.partitions[usize::from(partition)] = Heard { position: Some(header.position.csn), is_checked: true };
+        }
+    }
+
+    /// Keeps no entries for these partitions until they answer again.
+    pub fn forget(&mut self, partitions: &[Partition]) {
+        partitions.iter().for_each(|partition| self.partitions[usize::from(*partition)].position = None);
+    }
+
+    /// Whether these partitions were last heard to have every entry.
+    pub fn is_applied(&self, partitions: &[Partition]) -> bool {
+        partitions.iter().all(|partition| self.partitions[usize::from(*partition)].position >= Some(self.last()))
+    }
+
+    /// The first entries after a position, until they have `bytes`. None if the mirror does not reach back so far.
+    pub fn entries_after(&self, after: FeedPosition, bytes: usize) -> Vec<Arc<Decoded>> {
+        if self.timeline != Some(after.timeline) || after.csn < self.start {
+            return Vec::new();
+        }
+        let (entries, mut taken) = (self.entries.range(self.entries.partition_point(|e| e.csn <= after.csn)..), 0);
+        let fits = |entry: &&Arc<Decoded>| {
+            taken += entry.bytes;
+            taken - entry.bytes <= bytes
+        };
+        entries.take_while(fits).cloned().collect()
+    }
+
+    /// The newest version of a row up to `at_most` that the snapshot sees.
+    pub fn version(&self, row: &[u8], at_most: WritePointer, snapshot: &Snapshot) -> Option<Version> {
+        newest(self.rows.get(row)?, at_most, snapshot)
+    }
+
+    /// A page of at most `limit` rows, each with its [version](Mirror::version).
+    pub fn page(&self, start: &[u8], end: &[u8], at_most: WritePointer, limit: usize, snapshot: &Snapshot) -> Page {
+        let (mut page, mut bytes) = (Page::default(), 0);
+        for (row, versions) in self.rows.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end))) {
+            if page.rows.len() >= limit || bytes >= PAGE_BYTES_MAX {
+                page.next = Some(row.to_vec());
+                break;
+            }
+            if let Some(version) = newest(versions, at_most, snapshot) {
+                bytes += row.len() + version.value.as_ref().map_or(0, Vec::len);
+                page.rows.push(Row { row: row.to_vec(), versions: Versions { newest: vec![version], more: false } });
+            }
+        }
+        page
+    }
+}
+
+fn newest(versions: &VecDeque<Indexed>, at_most: WritePointer, snapshot: &Snapshot) -> Option<Version> {
+    let below = versions.range(..versions.partition_point(|one| one.write().version <= at_most));
+    let write = below.rev().map(Indexed::write).find(|write| snapshot.is_visible(write.version))?;
+    Some(Version { pointer: write.version, value: write.value.as_deref().map(<[u8]>::to_vec) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::entry::Kind;
+    use super::*;
+    use crate::store::partitions::Position;
+
+    const FIRST: Timeline = Timeline(1);
+    const BOOT: u64 = 5;
+
+    /// An entry of 100 bytes that writes the row `r`, under ten times its number.
+    fn entry(csn: u64) -> Arc<Decoded> {
+        let tx = WritePointer(10 * csn);
+        let write = Write { kind: Kind::Plain, row: b"r"[..].into(), version: tx, value: None, partition: Some(0) };
+        Arc::new(Decoded { csn: CommitNumber(csn), tx, writes: vec![write], bytes: 100 })
+    }
+
+    fn end(timeline: Timeline, last: u64) -> FeedPage {
+        let last = CommitNumber(last);
+        FeedPage { timeline, start: CommitNumber(0), last, complete_to: last, pieces: Vec::new() }
+    }
+
+    fn mirror(last: u64, bytes_max: usize) -> Mirror {
+        let mut mirror = Mirror::new(2, bytes_max);
+        mirror.restart(0, &end(FIRST, last));
+        mirror.admit(FIRST, BOOT);
+        mirror
+    }
+
+    fn append(mirror: &mut Mirror, after: u64, to: u64) {
+        let position = FeedPosition { timeline: FIRST, csn: CommitNumber(after) };
+        mirror.append(position, (after + 1..=to).map(entry).collect(), CommitNumber(to));
+    }
+
+    fn header(csn: u64) -> Option<Header> {
+        let position = Position { csn: CommitNumber(csn), writes: 0 };
+        Some(Header { timeline: FIRST, position, bound: WritePointer(0), has_undone: false })
+    }
+
+    /// Its start, its end, and the indexed versions.
+    fn shape(mirror: &Mirror) -> (u64, u64, Vec<u64>) {
+        let versions = mirror.rows.values().flatten().map(|one| one.write().version.0);
+        (mirror.start.0, mirror.complete_to.0, versions.collect())
+    }
+
+    #[test]
+    fn replies_and_own_commits_join_in_any_order() {
+        let mut mirror = mirror(2, 1 << 20);
+        mirror.note(BOOT, entry(5));
+        mirror.note(BOOT + 1, entry(3));
+        append(&mut mirror, 3, 4);
+        assert_eq!(mirror.covers(BOOT, CommitNumber(3)), Err(Lack::Entries));
+        append(&mut mirror, 2, 4);
+        append(&mut mirror, 2, 3);
+        mirror.prepend(CommitNumber(1), (2..=4).map(entry).collect());
+        assert_eq!(shape(&mirror), (1, 5, vec![20, 30, 40, 50]));
+        let in_progress = [WritePointer(40)].into_iter().collect();
+        let snapshot = Snapshot { read_pointer: WritePointer(45), in_progress, ..Snapshot::default() };
+        assert_eq!(mirror.version(b"r", WritePointer::MAX, &snapshot).unwrap().pointer.0, 30);
+    }
+
+    #[test]
+    fn memory_is_bounded_and_follows_the_answering_stores() {
+        let mut mirror = mirror(0, 300);
+        append(&mut mirror, 0, 5);
+        assert_eq!(shape(&mirror), (2, 5, vec![30, 40, 50]));
+        assert!(mirror.hear(0, header(4)).is_some() && mirror.hear(1, header(3)).is_some());
+        mirror.trim(Duration::ZERO, Duration::ZERO);
+        assert_eq!(shape(&mirror), (3, 5, vec![40, 50]));
+        mirror.forget(&[1]);
+        let second = Duration::from_secs(1);
+        let starts = [1, 1, 2].map(|now| (mirror.trim(now * second, second), mirror.start.0).1);
+        assert_eq!(starts, [3, 3, 4]);
+    }
+
+    #[test]
+    fn other_timeline_drops_entries_snapshots_and_late_replies() {
+        let mut mirror = mirror(0, 1 << 20);
+        append(&mut mirror, 0, 3);
+        assert_eq!(mirror.hear(0, header(4)), None, "it may be ahead");
+        let generation = mirror.generation;
+        mirror.restart(generation, &end(Timeline(2), 3));
+        mirror.restart(generation, &end(FIRST, 9));
+        append(&mut mirror, 3, 4);
+        assert_eq!(shape(&mirror), (3, 3, vec![]));
+        assert_eq!((mirror.covers(BOOT, CommitNumber(0)), mirror.hear(0, header(1))), (Err(Lack::Timeline), None));
+    }
+}

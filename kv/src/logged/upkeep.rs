@@ -1,0 +1,255 @@
+//! Who applies, releases and collects, and when.
+//!
+//! A background thread does it by the clock, and a committer when its backlog shows that no thread keeps up. Each store has its own
+//! schedule, so one that is down costs the others little.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use seriatim_core::feed::{FeedInfo, FeedPosition, HolderKind, PIECE_OVERHEAD_BYTES};
+use seriatim_core::{CommitNumber, WritePointer};
+
+use super::io::Io;
+use super::{Logged, lock};
+use crate::clean::Cleaned;
+use crate::error::Error;
+
+/// A committer releases at this multiple of the backlog at which it applies.
+const RELEASE_FACTOR: u64 = 16;
+/// After a failure a duty rests four times as long as the attempt took, within these limits.
+const REST_MIN: Duration = Duration::from_millis(500);
+const REST_MAX: Duration = Duration::from_secs(30);
+/// The time for which other threads leave a duty to the one that has begun it.
+const CLAIM: Duration = Duration::from_secs(30);
+/// The collections for each routine report.
+const COLLECTIONS_PER_REPORT: u32 = 5;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Duty {
+    Apply,
+    Release,
+    Collect,
+}
+
+/// Why a duty is done.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// For every store.
+    Request,
+    /// For those that are not resting.
+    Backlog,
+    /// For those where it is due.
+    Clock,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Times {
+    due: Duration,
+    rests_until: Duration,
+}
+
+#[derive(Clone, Default)]
+struct StoreSchedule {
+    duties: [Times; 3],
+    /// The lowest position at the last look, and when the next look is due although nothing is new.
+    seen: Option<CommitNumber>,
+    look_due: Duration,
+}
+
+#[derive(Default)]
+struct Schedule {
+    stores: Vec<StoreSchedule>,
+    end: Option<FeedPosition>,
+    report_due: Duration,
+    reported: WritePointer,
+}
+
+pub(super) struct Upkeep {
+    schedule: Mutex<Schedule>,
+    /// The bytes that this process has committed since it last began to apply, and to release.
+    unapplied: AtomicU64,
+    unreleased: AtomicU64,
+    tail_bytes_max: AtomicU64,
+}
+
+impl Upkeep {
+    pub fn new(stores: usize) -> Upkeep {
+        let schedule = Mutex::new(Schedule { stores: vec![StoreSchedule::default(); stores], ..Schedule::default() });
+        Upkeep { schedule, unapplied: 0.into(), unreleased: 0.into(), tail_bytes_max: u64::MAX.into() }
+    }
+
+    pub fn add_backlog(&self, bytes: usize) {
+        for backlog in [&self.unapplied, &self.unreleased] {
+            backlog.fetch_add((bytes + PIECE_OVERHEAD_BYTES) as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// Takes over what earlier processes have left, each of which may have committed once and ended.
+    pub fn inherit(&self, info: &FeedInfo) {
+        let stores = info.holders.iter().filter(|holder| matches!(holder.kind, HolderKind::Store { .. }));
+        self.add_backlog(stores.map(|holder| holder.bytes as usize).max().unwrap_or(0));
+        self.tail_bytes_max.store(info.bytes_max, Ordering::Relaxed);
+    }
+
+    /// Whether the caller is to do a duty for a store now.
+    fn claim(&self, store: usize, duty: Duty, cause: Cause, now: Duration) -> bool {
+        let times = &mut lock(&self.schedule).stores[store].duties[duty as usize];
+        let is_due = match cause {
+            Cause::Request => true,
+            Cause::Backlog => times.rests_until <= now,
+            Cause::Clock => times.rests_until.max(times.due) <= now,
+        };
+        if is_due && cause == Cause::Clock {
+            times.due = now + CLAIM;
+        }
+        is_due
+    }
+}
+
+/// Resets a backlog that is over its limit. Of several committers only one gets true.
+fn take(backlog: &AtomicU64, limit: u64) -> bool {
+    backlog.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |bytes| (bytes > limit).then_some(0)).is_ok()
+}
+
+impl Logged {
+    /// The bytes that this process has committed or found in the tail since it last applied.
+    pub fn backlog(&self) -> u64 {
+        self.upkeep.unapplied.load(Ordering::Relaxed)
+    }
+
+    /// Applies all entries that were committed before this call. As all duties, it tries every store, and returns the first error.
+    pub async fn apply(&self, io: &impl Io) -> Result<(), Error> {
+        self.apply_for(io, Cause::Request).await.map(drop)
+    }
+
+    /// Releases the entries that all replicas of each store have.
+    pub async fn release(&self, io: &impl Io) -> Result<(), Error> {
+        self.each_store(io, Duty::Release, Cause::Request, None).await.map(drop)
+    }
+
+    /// Takes a bounded number of garbage records that are due. It counts the versions that they list, and the adds that went.
+    pub async fn collect(&self, io: &impl Io) -> Result<Cleaned, Error> {
+        let collected = self.each_store(io, Duty::Collect, Cause::Request, None).await;
+        let reported = self.report_for(io, Cause::Request).await;
+        collected.and_then(|cleaned| reported.map(|()| cleaned))
+    }
+
+    /// A committer's share of the work: none, unless its backlog is over the limit.
+    pub async fn relieve(&self, io: &impl Io) -> Result<(), Error> {
+        let (upkeep, backlog_max) = (&self.upkeep, self.settings.backlog_bytes);
+        let tail_share = upkeep.tail_bytes_max.load(Ordering::Relaxed) / 4;
+        if take(&upkeep.unreleased, backlog_max.saturating_mul(RELEASE_FACTOR).min(tail_share)) {
+            self.do_all(io, Cause::Backlog).await?;
+        } else if take(&upkeep.unapplied, backlog_max) {
+            self.apply_for(io, Cause::Backlog).await?;
+        }
+        Ok(())
+    }
+
+    /// One turn of a background thread. Returns whether the feed had new entries. A release can take seconds, during which a second
+    /// thread that calls this goes on applying.
+    pub async fn maintain(&self, io: &impl Io) -> Result<bool, Error> {
+        self.do_all(io, Cause::Clock).await
+    }
+
+    async fn do_all(&self, io: &impl Io, cause: Cause) -> Result<bool, Error> {
+        let applied = self.apply_for(io, cause).await;
+        if matches!(applied, Err(Error::Transport(_))) {
+            return applied;
+        }
+        let released = self.each_store(io, Duty::Release, cause, None).await;
+        let collected = self.each_store(io, Duty::Collect, cause, None).await;
+        let reported = self.report_for(io, cause).await;
+        applied.and_then(|is_new| released.and(collected).and(reported).map(|()| is_new))
+    }
+
+    async fn apply_for(&self, io: &impl Io, cause: Cause) -> Result<bool, Error> {
+        self.upkeep.unapplied.store(0, Ordering::Relaxed);
+        let end = self.refresh(io).await?;
+        let is_new = lock(&self.upkeep.schedule).end.replace(end) != Some(end);
+        let applied = self.each_store(io, Duty::Apply, cause, Some(end)).await;
+        self.mirror().trim(io.now(), self.settings.trim_after);
+        applied.map(|_| is_new)
+    }
+
+    /// Does a duty for the stores. Applying needs the `end` of the feed.
+    async fn each_store(
+        &self,
+        io: &impl Io,
+        duty: Duty,
+        cause: Cause,
+        end: Option<FeedPosition>,
+    ) -> Result<Cleaned, Error> {
+        let (mut cleaned, mut failure) = (Cleaned::default(), None);
+        for store in 0..self.manifest.stores().len() {
+            let began = io.now();
+            if !self.upkeep.claim(store, duty, cause, began) {
+                continue;
+            }
+            let (result, period) = match (duty, end) {
+                (_, Some(end)) => (self.apply_turn(io, store, end, cause).await, Duration::ZERO),
+                (Duty::Release, _) => {
+                    self.upkeep.unreleased.store(0, Ordering::Relaxed);
+                    (self.release_store(io, store).await, self.settings.release_every)
+                }
+                _ => (self.collect_turn(io, store, &mut cleaned).await, self.settings.collect_every),
+            };
+            let now = io.now();
+            let rest = result.as_ref().err().map(|_| (4 * now.saturating_sub(began)).clamp(REST_MIN, REST_MAX));
+            if duty == Duty::Apply && rest.is_some() {
+                self.mirror().forget(&self.manifest.partitions_in(store));
+            }
+            let duties = &mut lock(&self.upkeep.schedule).stores[store].duties;
+            duties[duty as usize] = Times { due: now + period, rests_until: now + rest.unwrap_or_default() };
+            // A store that was slow to fail would be so for its other duties. A full one fails at once, and needs them.
+            if let Some(rest) = rest.filter(|rest| duty == Duty::Apply && *rest > REST_MIN) {
+                duties.iter_mut().for_each(|times| times.rests_until = now + rest);
+            }
+            failure = failure.or(result.err());
+        }
+        failure.map_or(Ok(cleaned), Err)
+    }
+
+    async fn apply_turn(&self, io: &impl Io, store: usize, end: FeedPosition, cause: Cause) -> Result<(), Error> {
+        let mut seen = None;
+        if cause == Cause::Clock {
+            let (is_applied, now) = (self.mirror().is_applied(&self.manifest.partitions_in(store)), io.now());
+            let schedule = &mut lock(&self.upkeep.schedule).stores[store];
+            if is_applied && now < schedule.look_due {
+                return Ok(());
+            }
+            // Whoever has moved the store since the last look will go on, so one process does nearly all the work.
+            (seen, schedule.look_due) = (schedule.seen, now + self.settings.release_every);
+        }
+        let lowest = self.apply_store(io, store, end, seen).await?.lowest;
+        lock(&self.upkeep.schedule).stores[store].seen = Some(lowest);
+        Ok(())
+    }
+
+    async fn collect_turn(&self, io: &impl Io, store: usize, sum: &mut Cleaned) -> Result<(), Error> {
+        let one = self.collect_store(io, store, &self.basis(io).await?, false).await?;
+        *sum = Cleaned { rows: sum.rows + one.rows, outdated: sum.outdated + one.outdated, ..one };
+        Ok(())
+    }
+
+    /// Reports the clean bound if the sequencer may be waiting for that. Otherwise an idle database would write to the log.
+    async fn report_for(&self, io: &impl Io, cause: Cause) -> Result<(), Error> {
+        let reported = {
+            let (mut schedule, now) = (lock(&self.upkeep.schedule), io.now());
+            if cause == Cause::Clock && now < schedule.report_due {
+                return Ok(());
+            }
+            schedule.report_due = now + COLLECTIONS_PER_REPORT * self.settings.collect_every;
+            schedule.reported
+        };
+        if io.snapshot().await?.invalid.is_empty() {
+            return Ok(());
+        }
+        let clean = io.clean_bound().await?.clean;
+        if clean != reported && self.report(io, clean).await? {
+            lock(&self.upkeep.schedule).reported = clean;
+        }
+        Ok(())
+    }
+}
