@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::{BeginOptions, ChangeId, Contender, SHORT_TIMEOUT_MS_DEFAULT, Snapshot, WritePointer};
 
-use crate::backend::Backend;
+use crate::backend::{Backend, Mode};
 use crate::error::Error;
 use crate::finish::Open;
 use crate::hot_keys::CallSite;
@@ -43,6 +43,7 @@ pub(crate) trait Source: Sync {
 #[derive(Clone, Copy)]
 pub(crate) struct Beginning<'a> {
     pub backend: &'a Backend,
+    pub mode: Mode<'a>,
     pub options: BeginOptions,
     pub label: Option<&'a str>,
     pub site: CallSite,
@@ -92,7 +93,7 @@ impl<'a> Beginning<'a> {
         contender.begun(Instant::now);
         // From here on an error or a panic ends the transaction.
         let open = Open::new(coordinator, begun.tx, taken, timeout);
-        self.backend.store.admit(&begun.snapshot, taken)?;
+        self.mode.admit(&begun.snapshot, taken)?;
         let holder = Holder { coordinator, tx: begun.tx, timeout, has_doubtful_read: false.into() };
         Ok((Started { holder, snapshot: begun.snapshot, taken, age_max: open.age_max }, open))
     }
@@ -104,9 +105,10 @@ impl<'a> Attempt<'a> {
         self.queued.get().map(|(_, contender)| contender)
     }
 
-    /// The transaction to finish.
-    pub fn into_open(self) -> Result<Open<'a>, Error> {
-        self.open.into_inner().unwrap_or_else(PoisonError::into_inner)
+    /// The transaction to finish, and its snapshot.
+    pub fn into_open(self) -> Result<(Open<'a>, Arc<Snapshot>), Error> {
+        let started = self.queued.into_inner().map_or(self.first, |(started, _)| started);
+        Ok((self.open.into_inner().unwrap_or_else(PoisonError::into_inner)?, started.snapshot))
     }
 
     /// The error to return for the closure's. One that may rest on a read of collected versions is not the user's to handle.
@@ -114,7 +116,7 @@ impl<'a> Attempt<'a> {
         if !self.started().holder.has_doubtful_read.load(Ordering::Relaxed) || error.is_retryable() {
             return error;
         }
-        self.into_open().and_then(|mut open| open.confirm_snapshot()).err().unwrap_or(error)
+        self.into_open().and_then(|(mut open, _)| open.confirm_snapshot()).err().unwrap_or(error)
     }
 
     fn move_to_queue(&self, id: ChangeId) {

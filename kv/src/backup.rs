@@ -16,7 +16,7 @@ use crate::counter::rows::{self, Kind, beside, key_row};
 use crate::db::Db;
 use crate::error::Error;
 use crate::identity::{Identity, records};
-use crate::read::{Lifetime, Reader, ready};
+use crate::read::{Lifetime, Reader, Source, ready};
 use crate::recorded::readdress;
 use crate::row::{self, Table};
 use crate::shards::kinds;
@@ -39,13 +39,12 @@ pub fn copy<E: From<Error>>(
     snapshot: &Snapshot,
     mut each: impl FnMut(&[u8], &Version) -> Result<(), E>,
 ) -> Result<(), E> {
-    let reader = Reader { source: Stores { store: db.shards(), lifetime: Lifetime::unlimited() }, snapshot };
+    let reader = Reader { source: Stores::direct(db.direct("copy the rows")?, Lifetime::unlimited()), snapshot };
     let (mut next, tables) = (Some(Vec::new()), db.tables()?);
     // Known tables need no search, from which a concurrent fold can hide one that has only adds.
     let mut names: BTreeSet<String> = tables.iter().map(|table| table.name().to_owned()).collect();
     while let Some(start) = next {
-        let page = reader.source.store.scan(&start, &END, WritePointer::MAX, PageLimits { rows: 1, versions: 1 });
-        let page = page.map_err(Error::from)?;
+        let page = ready(reader.source.scan(&start, &END, WritePointer::MAX, PageLimits { rows: 1, versions: 1 }))?;
         let Some(Row { row: first, .. }) = page.rows.first() else {
             next = page.next;
             continue;
@@ -78,7 +77,7 @@ fn copy_range<E: From<Error>>(
 ) -> Result<bool, E> {
     let (snapshot, mut next, mut has_rows) = (reader.snapshot, Some(range.start), false);
     while let Some(start) = next {
-        let page = reader.source.store.scan(&start, &range.end, snapshot.read_pointer, PAGE).map_err(Error::from)?;
+        let page = ready(reader.source.scan(&start, &range.end, snapshot.read_pointer, PAGE))?;
         has_rows |= !page.rows.is_empty();
         // A total holds only within one run of the sequencer.
         let is_total = |row: &[u8]| rows::kind(row) == Kind::Total && key_row(row).is_some();
@@ -129,7 +128,7 @@ pub fn registry(db: &Db) -> Result<Vec<(StoreName, WritePointer)>, Error> {
 /// # Errors
 /// If a store fails.
 pub fn clear(db: &Db, identity: Identity) -> Result<(), Error> {
-    db.shards().detach(Some(identity))?;
+    db.direct("clear the stores")?.detach(Some(identity))?;
     for store in db.shards().all().iter().map(|shard| shard.unguarded()) {
         remove_range(store, Vec::new(), &END)?;
         remove_range(store, records::row(kinds::TAG, &[]), &records::row(kinds::TAG + 1, &[]))?;

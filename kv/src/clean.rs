@@ -19,6 +19,7 @@ use std::time::Instant;
 
 use seriatim_core::{CleanBound, Snapshot, StoreName, Unregistered, WritePointer};
 
+use crate::coordinator::Coordinator;
 use crate::coordinator::registry::Entries;
 use crate::counter::rows::key_row;
 use crate::error::Error;
@@ -59,13 +60,7 @@ pub(crate) fn clean(
     let coordinator = store.sequencer();
     let registration = &store.establish()?.registration;
     store.all().iter().try_for_each(|shard| shard.verify().map(drop))?;
-    if let Some(alias) = alias {
-        if Entries::of(coordinator).map_err(Error::Transport)?.is_some() {
-            // Otherwise the name would count as a promise to clean up after other writers.
-            coordinator.register_store(&alias.alias_bookmark())?;
-        }
-        coordinator.register_store(alias)?;
-    }
+    alias.into_iter().try_for_each(|alias| register_alias(coordinator, alias))?;
     // The bounds stop at the newest ended transaction. Ending a new one moves them past the latest invalid
     // transactions.
     let newest = store.new_pointer()?;
@@ -99,6 +94,15 @@ pub(crate) fn clean(
     }
     alias.into_iter().chain([registration]).try_for_each(|name| coordinator.store_cleaned(name, bounds.clean))?;
     Ok(pass.cleaned)
+}
+
+/// Registers a further name under which a database reports.
+pub(crate) fn register_alias(coordinator: &dyn Coordinator, alias: &StoreName) -> Result<(), Error> {
+    if Entries::of(coordinator).map_err(Error::Transport)?.is_some() {
+        // Otherwise the name would count as a promise to clean up after other writers.
+        coordinator.register_store(&alias.alias_bookmark())?;
+    }
+    Ok(coordinator.register_store(alias).map(drop)?)
 }
 
 struct Pass<'a> {
@@ -174,7 +178,7 @@ impl Pass<'_> {
         if self.folded.as_ref().is_some_and(|(last, _)| *last == counter) {
             return Ok(false);
         }
-        let source = Stores { store: self.store, lifetime: Lifetime::unlimited() };
+        let source = Stores::direct(self.store, Lifetime::unlimited());
         let folded = ready(Reader { source, snapshot: self.snapshot }.fold(&counter, self.cleaned.bounds.visible))?;
         if let Some(value) = &folded.value {
             self.store.put_all(folded.pointer, &[(&counter, Some(value))])?;

@@ -10,31 +10,36 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
+use seriatim_core::feed::FeedRequest;
 use seriatim_core::retry::{Attempts, Next};
 use seriatim_core::{BeginOptions, ChangeId, CommitError, CommitNumber, StoreName, WritePointer};
 
 use crate::attempt::Beginning;
-use crate::backend::Backend;
+use crate::backend::{Backend, Mode};
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 use crate::box_error::BoxError;
-use crate::clean::{Cleaned, clean};
+use crate::clean::Cleaned;
 use crate::cleaner::Cleaner;
 use crate::coordinator::Coordinator;
+use crate::driver::report::{self, FeedReport};
 use crate::error::Error;
-use crate::finish::{Open, changes_of, finish};
-use crate::hot_keys::HotKeys;
+use crate::finish::{End, changes_of};
+use crate::follower::{FollowOptions, Follower};
+use crate::identity::guard::Guarded;
 use crate::identity::{Identity, StoreIdentity};
+use crate::logged::{Manifest, PARTITIONS_DEFAULT};
 use crate::options::RunOptions;
 use crate::read::Lifetime;
-use crate::recorded::{Replayed, StoreBackoff, record, replay};
+use crate::recorded::{Replayed, replay};
 use crate::row::Table;
 use crate::shards::Shards;
 use crate::store::AnyStore;
-use crate::touched::Touched;
 use crate::tx::Tx;
 use crate::view::View;
 
 /// Tables in a store, with transactions that a sequencer orders. Clones share both.
+///
+/// A database is [logged](Db::init_logged) or direct. A `Db` finds that out from its stores at first use.
 #[derive(Clone)]
 pub struct Db {
     backend: Arc<Backend>,
@@ -85,18 +90,13 @@ impl Db {
     fn over(coordinator: impl Coordinator, shards: impl FnOnce(Arc<dyn Coordinator>) -> Shards) -> Db {
         let coordinator: Arc<dyn Coordinator> = Arc::new(coordinator);
         let store = shards(Arc::clone(&coordinator));
-        let (backoff, hot_keys) = (StoreBackoff::default(), HotKeys::default());
-        Db {
-            backend: Arc::new(Backend { store, coordinator, backoff, hot_keys }),
-            label: None,
-            cleaner: Arc::default(),
-        }
+        Db { backend: Arc::new(Backend::new(store, coordinator)), label: None, cleaner: Arc::default() }
     }
 
     /// Opens an embedded database: a fjall store in `store` and a durable sequencer in `log`, below `directory`.
     /// Missing directories are created with mode 0700. Existing data is read and verified whole, and then recovered.
     ///
-    /// A commit is durable in both before it is acknowledged. The last clone to be dropped stops both cleanly.
+    /// A commit is durable before it is acknowledged. The last clone to be dropped stops both cleanly.
     ///
     /// # Errors
     /// If the directory cannot be used: another process has it open, or synced data is damaged or missing. The source
@@ -124,6 +124,36 @@ impl Db {
         let sequencer = seriatim_engine::Embedded::in_memory(&seriatim_engine::Options::default())
             .map_err(|error| Error::Open { directory: PathBuf::new(), source: error.into() })?;
         Ok(Db::new(crate::store::memory::MemoryStore::new(), sequencer))
+    }
+
+    /// Makes empty stores a logged database, with 16 partitions and at least one for each store. If they are one already, it only
+    /// checks them, and completes a creation that was cut off. So a program may call it at every start, and many may at once.
+    ///
+    /// A commit then carries its writes to the sequencer, and takes one sync. The stores get them afterwards, from threads that the
+    /// first commit starts. A store that loses its newest writes is repaired, old versions go by themselves, and consumers can
+    /// [follow](Db::follow) the commits. The sequencer's log, images and backups hold the keys and values.
+    ///
+    /// # Errors
+    /// [`Mismatch::Direct`](crate::Mismatch::Direct) if a store has been written before, and [`Error::CannotBeLogged`]; both change
+    /// nothing. Or as for [`Db::verify`]; call it again.
+    pub fn init_logged(&self) -> Result<Identity, Error> {
+        self.backend.init_logged(PARTITIONS_DEFAULT)
+    }
+
+    /// As [`Db::init_logged`], with another number of partitions. A database that exists keeps its number.
+    ///
+    /// # Errors
+    /// As for [`Db::init_logged`], and [`Error::Partitions`].
+    pub fn init_logged_with(&self, partitions: u16) -> Result<Identity, Error> {
+        self.backend.init_logged(partitions.into())
+    }
+
+    /// Whether the database is logged. Empty stores are not.
+    ///
+    /// # Errors
+    /// As for [`Db::snapshot`].
+    pub fn is_logged(&self) -> Result<bool, Error> {
+        self.snapshot().map(|_| self.backend.known_mode().is_logged())
     }
 
     /// A clone whose transactions have this label, instead of the client's. The label appears in transaction lists, and
@@ -168,27 +198,31 @@ impl Db {
         mut closure: impl FnMut(&mut Tx<'_>) -> Result<T, Error>,
     ) -> Result<Done<T>, Error> {
         let (backend, site) = (&*self.backend, Location::caller());
-        let begin =
-            BeginOptions { timeout_ms: options.timeout_ms, deferred: options.recorded, ..BeginOptions::default() };
-        let beginning = Beginning { backend, options: begin, label: self.label.as_deref(), site };
         let mut attempts = Attempts::new(None);
         loop {
             let (contender, mut changes) = (&mut attempts.contender, None);
-            let result = beginning.attempt(contender).and_then(|attempt| {
-                let mut tx = Tx::new(&backend.store, &attempt, options.isolation);
+            let result = backend.mode().and_then(|mode| {
+                let (timeout_ms, deferred) = (options.timeout_ms, options.recorded || mode.is_logged());
+                let begin = BeginOptions { timeout_ms, deferred, ..BeginOptions::default() };
+                let attempt = Beginning { backend, mode, options: begin, label: self.label.as_deref(), site };
+                let attempt = attempt.attempt(contender)?;
+                let mut tx = Tx::new(&backend.store, mode, &attempt, options.isolation);
                 let (value, touched) = match closure(&mut tx) {
-                    Ok(value) => (value, tx.into_touched()?),
+                    Ok(value) => (value, tx.into_touched()),
                     Err(error) => return Err(attempt.fail(error)),
                 };
                 attempt.moved().inspect(|moved| contender.clone_from(moved));
                 if contender.is_queued() {
                     changes = changes_of(&touched.writes, Default::default(), &touched.reads).ok();
                 }
-                self.commit(attempt.into_open()?, value, touched, &options)
+                let (open, snapshot) = attempt.into_open()?;
+                let tx = open.tx();
+                let End { csn, settled, pending } = mode.commit(open, &snapshot, touched, &options)?;
+                Ok(Done { value, tx, csn, attempts: 1, settled, pending })
             });
             let error = match result {
                 Ok(done) => return Ok(Done { attempts: attempts.failures().saturating_add(1), ..done }),
-                Err(error) if !error.is_retryable() => return Err(error),
+                Err(error) if !error.is_retryable() && !backend.has_become_logged(&error) => return Err(error),
                 Err(error) => error,
             };
             let lost = contended_id(&error).filter(|_| backend.coordinator.has_queues());
@@ -209,17 +243,58 @@ impl Db {
     /// # Errors
     /// If the sequencer does not answer, or does not [belong](Error::Mismatch) to the stores.
     pub fn snapshot(&self) -> Result<View, Error> {
-        let taken = Instant::now();
+        let (mode, taken) = (self.backend.mode()?, Instant::now());
         let snapshot = self.backend.coordinator.snapshot().map_err(Error::Transport)?;
         let lifetime = Lifetime { taken, age_max: self.backend.coordinator.snapshot_age_max(), holder: None };
-        self.backend.store.admit(&snapshot, taken)?;
-        Ok(View::new(Arc::clone(&self.backend), snapshot, lifetime))
+        match mode.admit(&snapshot, taken) {
+            Err(error) if !mode.is_logged() && self.backend.has_become_logged(&error) => self.snapshot(),
+            admitted => admitted.map(|()| View::new(Arc::clone(&self.backend), snapshot, lifetime)),
+        }
+    }
+
+    /// Follows the committed transactions of a logged database, with their changes and [messages](Tx::emit), in commit order.
+    ///
+    /// # Errors
+    /// [`Error::NotLogged`]; or [`Error::Feed`] if the holder was dropped or cannot be registered.
+    pub fn follow(&self, options: FollowOptions) -> Result<Follower, Error> {
+        Follower::new(self.clone(), self.backend.logged("follow the feed")?.feed(), options)
+    }
+
+    /// Removes a consumer's [holder](FollowOptions::holder), if there is one of this name, and so releases its entries.
+    ///
+    /// # Errors
+    /// [`Error::NotLogged`]; or [`Error::Feed`] if the name is a store's.
+    pub fn remove_holder(&self, name: &StoreName) -> Result<(), Error> {
+        let feed = self.backend.logged("remove a holder")?.feed();
+        Ok(self.backend.coordinator.feed(FeedRequest::RemoveHolder { feed, holder: name.clone() }).map(drop)?)
+    }
+
+    /// Writes everything committed so far to the stores of a logged database, and releases it from the feed once it is durable
+    /// there. A program need not call this: it happens in the background.
+    ///
+    /// # Errors
+    /// [`Error::NotLogged`]; or the first failure of a store or of its replicas. The other stores have caught up then.
+    pub fn catch_up(&self) -> Result<(), Error> {
+        let driver = self.backend.logged("apply the feed")?;
+        self.snapshot().and_then(|_| driver.catch_up())
+    }
+
+    /// Compares each store of a logged database with its identity and with the feed. It changes nothing, and a store that is down
+    /// or does not belong is a part of the report.
+    ///
+    /// # Errors
+    /// [`Error::NotLogged`]; or if no store names the database, or the sequencer does not answer or does not have it.
+    pub fn feed_report(&self) -> Result<FeedReport, Error> {
+        let report = report::of(&self.backend.store, &self.backend.coordinator)?;
+        report.map_or_else(|| self.backend.store.examine().and(Err(Error::NotLogged { action: "verify the feed" })), Ok)
     }
 
     /// Collects garbage in one pass: versions of invalid transactions that can no longer write, and old versions and
     /// tombstones that no reader needs. It also folds the [adds](Tx::add) that all readers see into one version. The pass
     /// reads every version once, while transactions and views continue. The sequencer forgets an invalid transaction only when every
     /// database has reported that it has cleaned it.
+    ///
+    /// A logged database does this by itself, a row at a time; a pass also applies its feed, and removes what is due at once.
     ///
     /// A database registers itself, and the pass reports for it. It also registers `name` and reports under that, as earlier
     /// releases did. The report relies on [`Store::flush`](crate::Store::flush).
@@ -237,7 +312,7 @@ impl Db {
     /// # Errors
     /// As for [`Db::clean`].
     pub fn clean_with(&self, name: &StoreName, expiring: &[Table]) -> Result<Cleaned, Error> {
-        clean(&self.backend.store, Some(name), expiring, &mut |_| ControlFlow::Continue(()))
+        self.backend.mode()?.clean(Some(name), expiring, &mut |_| ControlFlow::Continue(()))
     }
 
     /// As [`Db::clean`], without a further name. It also removes expired values, by the stored times to live. `progress` is called
@@ -246,7 +321,8 @@ impl Db {
     /// # Errors
     /// As for [`Db::clean`].
     pub fn clean_pass(&self, progress: &mut dyn FnMut(&Cleaned) -> ControlFlow<()>) -> Result<Cleaned, Error> {
-        clean(&self.backend.store, None, &self.tables()?, progress)
+        let tables = self.tables()?;
+        self.backend.mode()?.clean(None, &tables, progress)
     }
 
     /// Repeats [`Db::clean_pass`] on a thread, until the last clone of this database is dropped. That drop waits for the call
@@ -266,22 +342,25 @@ impl Db {
 
     /// Applies pending [atomic batches](RunOptions::recorded) of any client to these stores, as many as one lease
     /// returns. Call it periodically; several clients may do so at once. A store that times out is skipped for a while,
-    /// so that it does not delay the others.
+    /// so that it does not delay the others. A logged database has no batches.
     ///
     /// # Errors
     /// If the sequencer does not answer, or a store does not [belong](Error::Mismatch) to it. A store's failure is no error: the
     /// batch is offered again later. A batch whose keys are no rows of tables is quarantined.
     pub fn replay(&self) -> Result<Replayed, Error> {
-        replay(&self.backend.store, &*self.backend.coordinator, &self.backend.backoff)
+        match self.backend.mode()? {
+            Mode::Direct(shards) => replay(shards, &*self.backend.coordinator, &self.backend.backoff),
+            Mode::Logged(_) => Ok(Replayed::default()),
+        }
     }
 
-    /// Checks now that all stores and the sequencer belong together. Empty stores become a new database, and those of an earlier
+    /// Checks now that all stores and the sequencer belong together. Empty stores become a direct database, and those of an earlier
     /// release are adopted. Every transaction checks this too; a program can call it at its start to fail early.
     ///
     /// # Errors
     /// [`Error::Mismatch`], or if a store or the sequencer does not answer.
     pub fn verify(&self) -> Result<Identity, Error> {
-        self.backend.store.verify(true).cloned()
+        self.backend.mode()?.verify()
     }
 
     /// As [`Db::verify`], but writes nothing. `None` if the stores have no identity yet.
@@ -289,7 +368,7 @@ impl Db {
     /// # Errors
     /// As for [`Db::verify`].
     pub fn examine(&self) -> Result<Option<Identity>, Error> {
-        Ok(self.backend.store.examine()?.cloned())
+        self.backend.mode()?.examine()
     }
 
     /// The identity record of each store, by the name under which it is listed. Checks and changes nothing.
@@ -297,7 +376,13 @@ impl Db {
     /// # Errors
     /// If a store does not answer, or its record cannot be read.
     pub fn identities(&self) -> Result<Vec<(StoreName, Option<StoreIdentity>)>, Error> {
-        self.backend.store.all().iter().map(|shard| Ok((shard.name.clone(), shard.record()?))).collect()
+        let record = |shard: &Guarded| match shard.manifest()? {
+            Some(bytes) => {
+                Manifest::decode(&shard.name, &bytes).map(|(it, place)| Some(StoreIdentity::new(it.identity, place)))
+            }
+            None => shard.record(),
+        };
+        self.backend.store.all().iter().map(|shard| Ok((shard.name.clone(), record(shard)?))).collect()
     }
 
     /// Binds the stores, as they are, to this sequencer and this list of shards. It overrides every [`Mismatch`](crate::Mismatch)
@@ -305,17 +390,17 @@ impl Db {
     ///
     /// # Errors
     /// If a store or the sequencer fails; call it again. The call reads all rows, and waits up to 150 s for the sequencer's pointers
-    /// to pass their versions; beyond that it fails with [`Error::VersionsAhead`].
+    /// to pass their versions; beyond that it fails with [`Error::VersionsAhead`]. [`Error::NotDirect`] if a store is logged.
     pub fn attach(&self) -> Result<Identity, Error> {
-        self.backend.store.attach().cloned()
+        self.direct("attach the stores")?.attach().cloned()
     }
 
     /// Marks the stores as incomplete, so that every client refuses them until [`Db::attach`].
     ///
     /// # Errors
-    /// If a store fails; call it again.
+    /// If a store fails; call it again. [`Error::NotDirect`] if one is logged.
     pub fn detach(&self) -> Result<(), Error> {
-        self.backend.store.detach(None)
+        self.direct("detach the stores")?.detach(None)
     }
 
     /// The tables that this release has written to, each with its stored kind.
@@ -323,8 +408,8 @@ impl Db {
     /// # Errors
     /// If the first store does not answer, or as for [`Db::snapshot`].
     pub fn tables(&self) -> Result<Vec<Table>, Error> {
-        self.snapshot()?;
-        self.backend.store.tables()
+        let view = self.snapshot()?;
+        self.backend.known_mode().tables(view.snapshot())
     }
 
     /// Changes the stored kind of a table: its time to live, or whether it has adds. Clients that use it as before fail from then
@@ -335,20 +420,21 @@ impl Db {
     /// [`Error::UnfoldedAdds`] and [`Error::TableInUse`], which leave the old kind; or as for [`Db::verify`].
     pub fn alter_table(&self, table: &Table) -> Result<(), Error> {
         self.verify()?;
-        self.backend.store.alter_kind(table)
+        self.backend.store.alter_kind(self.backend.known_mode().kinds(), table)
     }
 
     pub(crate) fn shards(&self) -> &Shards {
         &self.backend.store
     }
 
-    fn commit<T>(&self, open: Open<'_>, value: T, touched: Touched, options: &RunOptions) -> Result<Done<T>, Error> {
-        let tx = open.tx();
-        let end = match options.recorded && !touched.writes.is_empty() {
-            true => record(open, &self.backend.store, touched, options)?,
-            false => finish(open, &self.backend.store, touched, &options.retry)?,
-        };
-        Ok(Done { value, tx, csn: end.csn, attempts: 1, settled: end.settled, pending: end.pending })
+    /// The stores, for an action that would damage a logged database. They need not belong together.
+    pub(crate) fn direct(&self, action: &'static str) -> Result<&Shards, Error> {
+        for shard in self.shards().all() {
+            if shard.manifest()?.is_some() {
+                return Err(Error::NotDirect { action });
+            }
+        }
+        Ok(self.shards())
     }
 }
 

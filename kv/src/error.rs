@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use seriatim_core::feed::FeedError;
 use seriatim_core::text::{conflict_winner, escape, invalid_reason, quote, with_causes};
-use seriatim_core::{BeginError, CommitError, CommitNumber, InvalidCause, StoreRefusal, WritePointer};
+use seriatim_core::{BeginError, CommitError, CommitNumber, InvalidCause, StoreName, StoreRefusal, WritePointer};
 
 pub use crate::box_error::BoxError;
-use crate::coordinator::{BeginFailure, StoreFailure, TransportError};
+use crate::coordinator::{BeginFailure, FeedFailure, StoreFailure, TransportError};
 use crate::identity::mismatch::Mismatch;
 use crate::store::StoreError;
 
@@ -91,6 +91,37 @@ pub enum Error {
     /// even for one store.
     #[error("atomic batches need named stores: open the database with Db::sharded")]
     Unnamed,
+    /// The call needs a logged database.
+    #[error(
+        "cannot {action}: the database is not logged. Create one in empty stores, with Db::init_logged or `seriatim tables init`"
+    )]
+    NotLogged {
+        /// The call, as a verb and its object.
+        action: &'static str,
+    },
+    /// The call needs a direct database.
+    #[error(
+        "cannot {action}: the database is logged, and its stores are complete only with their feed. `seriatim tables verify` \
+         shows what they lack"
+    )]
+    NotDirect {
+        /// The call, as a verb and its object.
+        action: &'static str,
+    },
+    /// A store of one's own cannot be a part of a logged database.
+    #[error("store {} cannot be logged: use fjall, Redis, PostgreSQL or memory, or keep the database direct", quote(store.as_str()))]
+    CannotBeLogged {
+        /// The store.
+        store: StoreName,
+    },
+    /// The topic of a message is too long.
+    #[error("a topic of {len} bytes is over the limit of {max}")]
+    TopicTooLong {
+        /// Its length.
+        len: usize,
+        /// The limit.
+        max: usize,
+    },
     /// The checkpoint belongs to another transaction, or a rollback to an earlier checkpoint discarded it.
     #[error("the transaction has no such checkpoint")]
     NoCheckpoint,
@@ -302,6 +333,15 @@ impl From<BeginFailure> for Error {
     }
 }
 
+impl From<FeedFailure> for Error {
+    fn from(failure: FeedFailure) -> Error {
+        match failure {
+            FeedFailure::Refused(refusal) => refusal.into(),
+            FeedFailure::Transport(transport) => Error::Transport(transport),
+        }
+    }
+}
+
 impl From<StoreFailure> for Error {
     fn from(failure: StoreFailure) -> Error {
         match failure {
@@ -388,6 +428,8 @@ impl Error {
             Error::Refused(CommitError::Overloaded(full))
             | Error::Begin(BeginError::Overloaded(full))
             | Error::Feed(FeedError::Overloaded(full)) => Some(full.retry_after()),
+            // The time for a store to sync.
+            Error::Feed(FeedError::TailFull { .. }) => Some(Duration::from_millis(250)),
             _ => None,
         }
     }

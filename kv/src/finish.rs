@@ -1,4 +1,4 @@
-//! The commit protocol: write to the store, commit, and roll back on failure.
+//! The commit protocol of a direct database: write to the store, commit, and roll back on failure. A logged one shares its end.
 //!
 //! Each request to the sequencer makes a claim about the store's contents, so the order matters:
 //!
@@ -11,10 +11,13 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{process, thread};
 
-use seriatim_core::{CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, CommitNumber, Status, WritePointer, retry};
+use seriatim_core::{
+    BeginOptions, CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, CommitNumber, Snapshot, Status, WritePointer, retry,
+};
 
 use crate::coordinator::{CommitFailure, Coordinator, TransportError};
 use crate::counter::rows::key_row;
@@ -67,6 +70,12 @@ impl<'a> Open<'a> {
         Open { coordinator, tx, since, timeout, age_max, written: Written::Nothing, pid: process::id() }
     }
 
+    /// Begins a transaction of the database's own, whose deadline only the sequencer checks.
+    pub fn begin(coordinator: &'a dyn Coordinator, options: BeginOptions) -> Result<(Open<'a>, Arc<Snapshot>), Error> {
+        let (since, begun) = (Instant::now(), coordinator.begin(options)?);
+        Ok((Open::new(coordinator, begun.tx, since, Duration::MAX), begun.snapshot))
+    }
+
     pub fn tx(&self) -> WritePointer {
         self.tx
     }
@@ -107,9 +116,18 @@ impl<'a> Open<'a> {
         Ok(())
     }
 
-    /// True once its deadline has passed.
-    fn is_late(&self) -> bool {
-        self.since.elapsed() >= self.timeout
+    /// Ends a read-only transaction. It needs no commit; dropping it aborts. But past the maximum snapshot age, its versions were kept
+    /// only if it stayed open.
+    pub fn end_without_writes(mut self) -> Result<End, Error> {
+        if self.since.elapsed() > self.age_max {
+            self.confirm_snapshot()?;
+        }
+        Ok(End { csn: None, settled: false, pending: false })
+    }
+
+    /// Fails once its deadline has passed.
+    pub fn check_deadline(&self) -> Result<(), Error> {
+        if self.since.elapsed() < self.timeout { Ok(()) } else { Err(CommitError::Expired { tx: self.tx }.into()) }
     }
 }
 
@@ -130,35 +148,38 @@ impl Drop for Open<'_> {
 
 /// Writes the buffer to the store and commits it.
 pub(crate) fn finish(mut open: Open<'_>, store: &Shards, touched: Touched, policy: &RetryPolicy) -> Result<End, Error> {
-    open.check_process()?;
-    let Touched { writes, marks, reads } = touched;
-    let (tx, coordinator) = (open.tx, open.coordinator);
-    if writes.is_empty() {
-        // A read-only transaction needs no commit; dropping it aborts. But past the maximum snapshot age, its versions
-        // were kept only if it stayed open.
-        if open.since.elapsed() > open.age_max {
-            open.confirm_snapshot()?;
-        }
-        return Ok(End { csn: None, settled: false, pending: false });
-    }
+    let Touched { writes, marks, reads, .. } = touched;
     let changes = changes_of(&writes, marks, &reads)?;
     if let Err(failure) = write(&mut open, store, &writes) {
         roll_back(open, store, &writes, failure.is_final);
         return Err(failure.error);
     }
+    let answer = open.coordinator.commit(open.tx, changes);
+    conclude(open, answer, &writes, &reads, policy, |open| roll_back(open, store, &writes, true))
+}
 
-    let mut settled = false;
-    let status = match coordinator.commit(tx, changes) {
+/// Turns the answer to a commit into its outcome, and settles one that is in doubt. `roll_back` gets a transaction that has
+/// certainly not committed.
+pub(crate) fn conclude<'a>(
+    mut open: Open<'a>,
+    answer: Result<CommitNumber, CommitFailure>,
+    writes: &Buffer,
+    reads: &Reads,
+    policy: &RetryPolicy,
+    roll_back: impl FnOnce(Open<'a>),
+) -> Result<End, Error> {
+    let (tx, mut settled) = (open.tx, false);
+    let status = match answer {
         Ok(csn) => Status::Committed(csn),
         // An earlier attempt of this commit came first, or another client's abort or invalidation.
         Err(CommitFailure::Refused(CommitError::NotInProgress { ended, .. })) => ended,
         Err(CommitFailure::Refused(refusal)) => {
-            let error = refused(refusal, &writes, &reads);
-            roll_back(open, store, &writes, true);
+            let error = refused(refusal, writes, reads);
+            roll_back(open);
             return Err(error);
         }
         Err(CommitFailure::Transport(transport)) => {
-            roll_back(open, store, &writes, true);
+            roll_back(open);
             return Err(Error::Transport(transport));
         }
         Err(CommitFailure::Unknown(_)) => Status::Deciding,
@@ -176,16 +197,16 @@ pub(crate) fn finish(mut open: Open<'_>, store: &Shards, touched: Touched, polic
             Ok(End { csn: Some(csn), settled, pending: false })
         }
         Status::Invalid(cause) => {
-            roll_back(open, store, &writes, true);
+            roll_back(open);
             Err(Error::Invalidated { tx, cause })
         }
         Status::Refused => {
-            roll_back(open, store, &writes, true);
+            roll_back(open);
             Err(Error::RefusalLost { tx })
         }
         Status::Aborted => {
             // Another client aborted it while its versions were still in the store.
-            roll_back(open, store, &writes, true);
+            roll_back(open);
             Err(Error::AbortedByOther { tx })
         }
         Status::Open | Status::Deciding | Status::Forgotten | Status::Recorded => {
@@ -228,9 +249,7 @@ fn write(open: &mut Open<'_>, store: &Shards, writes: &Buffer) -> Result<(), Wri
     let writes: Vec<Write<'_>> = writes.iter().map(|(row, value)| (&row[..], value.as_deref())).collect();
     let mut put = |store: &dyn DynStore, some: &[Write<'_>]| {
         // An invalid transaction is forgotten some time after its deadline. A later write would look committed.
-        if open.is_late() {
-            return Err(WriteFailure { error: CommitError::Expired { tx: open.tx }.into(), is_final: true });
-        }
+        open.check_deadline().map_err(|error| WriteFailure { error, is_final: true })?;
         open.written = Written::Perhaps;
         store.put_all(open.tx, some).map_err(failed)
     };
@@ -293,17 +312,17 @@ pub(crate) fn refused(refusal: CommitError, writes: &Buffer, reads: &Reads) -> E
 
 #[cfg(all(test, feature = "embedded"))]
 mod tests {
-    use seriatim_core::{BeginOptions, StoreName};
+    use seriatim_core::StoreName;
     use seriatim_engine::{Embedded, Options};
 
     use super::*;
+    use crate::backend::Mode;
     use crate::options::RunOptions;
-    use crate::recorded::record;
     use crate::store::memory::MemoryStore;
 
     #[test]
     fn forked_child_neither_writes_nor_ends_a_transaction() {
-        let sequencer = std::sync::Arc::new(Embedded::in_memory(&Options::default()).unwrap());
+        let sequencer = Arc::new(Embedded::in_memory(&Options::default()).unwrap());
         let shards = Shards::new(vec![(StoreName::new("a").unwrap(), MemoryStore::new().into())], sequencer);
         let sequencer = shards.sequencer();
         let (tx, options) = (sequencer.begin(BeginOptions::default()).unwrap().tx, RunOptions::default());
@@ -312,11 +331,13 @@ mod tests {
             (open.written, open.pid) = (written, open.pid + 1);
             open
         };
-        let touched =
-            || Touched { writes: [(b"row".to_vec(), None)].into(), marks: [].into(), reads: Reads::default() };
+        let touched = || Touched { writes: [(b"row".to_vec(), None)].into(), ..Touched::default() };
         drop(inherited(Written::Perhaps));
-        let finished = finish(inherited(Written::Nothing), &shards, touched(), &options.retry);
-        let recorded = record(inherited(Written::Nothing), &shards, touched(), &options);
+        let snapshot = sequencer.snapshot().unwrap();
+        let [finished, recorded] = [false, true].map(|recorded| {
+            let options = RunOptions { recorded, ..options };
+            Mode::Direct(&shards).commit(inherited(Written::Nothing), &snapshot, touched(), &options)
+        });
         assert!(matches!((finished, recorded), (Err(Error::Unknown { .. }), Err(Error::Unknown { .. }))));
         assert!(shards.versions(b"row", tx, 1).unwrap().newest.is_empty());
         sequencer.commit(tx, ChangeSet::of_writes([b"row".as_slice()])).unwrap();

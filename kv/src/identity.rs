@@ -16,6 +16,7 @@ pub(crate) mod guard;
 pub(crate) mod mismatch;
 pub(crate) mod records;
 
+use seriatim_core::feed::FeedId;
 use seriatim_core::{ChangeId, IN_MEMORY_SUFFIX, StoreName, WritePointer};
 use seriatim_wire::{SequencerId, Writes, put_write};
 
@@ -31,7 +32,7 @@ const FORMAT: u64 = 1;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Identity {
-    /// A random number, chosen at the first write.
+    /// A random number, chosen when the database is created.
     pub database: u64,
     /// The sequencer. `None` if the [`Coordinator`](crate::Coordinator) that created the database did not name it.
     pub sequencer: Option<SequencerId>,
@@ -39,6 +40,8 @@ pub struct Identity {
     pub shards: Vec<StoreName>,
     /// The name under which the sequencer has registered the database.
     pub registration: StoreName,
+    /// Its feed, if it is logged.
+    pub feed: Option<FeedId>,
 }
 
 /// The identity record of one store.
@@ -77,7 +80,18 @@ impl Identity {
         let name = format!("tables/{database:016x}/{}", &first[..first.floor_char_boundary(23)]);
         let in_memory = matches!(location, Location::Memory { .. }).then(|| IN_MEMORY_SUFFIX.to_owned());
         let name = name + &location_suffix(location).or(in_memory).unwrap_or_default();
-        Identity { database, sequencer, shards, registration: StoreName::new(&name).expect("at most 64 bytes") }
+        Identity {
+            database,
+            sequencer,
+            shards,
+            registration: StoreName::new(&name).expect("at most 64 bytes"),
+            feed: None,
+        }
+    }
+
+    /// The same as a logged database, whose feed has its number.
+    pub(crate) fn logged(self) -> Identity {
+        Identity { feed: Some(FeedId(self.database)), ..self }
     }
 
     /// The name of the bookmark in which the sequencer keeps the stamp of the store at `place`.
@@ -136,6 +150,7 @@ impl StoreIdentity {
                 sequencer: number("sequencer").map(SequencerId),
                 shards: texts("shard").map(|name| StoreName::new(name).ok()).collect::<Option<_>>()?,
                 registration: StoreName::new(texts("registration").next()?).ok()?,
+                feed: None,
             };
             let place = usize::try_from(number("place")?).ok().filter(|place| *place < identity.shards.len())?;
             Some(StoreIdentity { is_complete: number("complete")? == 1, ..StoreIdentity::new(identity, place) })

@@ -1,20 +1,22 @@
 //! Transactional key-value tables, with MVCC over fjall, Redis, PostgreSQL or memory.
 //!
-//! A [`Store`] keeps versions and knows nothing of transactions; a [`Coordinator`] orders transactions and never sees
-//! a key. A [`Db`] puts the two together: snapshot isolation over keys, tables and machines.
+//! A [`Store`] keeps versions and knows nothing of transactions; a [`Coordinator`] orders transactions and detects their
+//! conflicts. A [`Db`] puts the two together: snapshot isolation over keys, tables and machines.
 //!
 //! ```text
-//!  Db::run(|tx| …) ── begin ──▶ Coordinator      a write pointer and a snapshot
+//!  Db::run(|tx| …) ── begin ──▶ Coordinator            a write pointer and a snapshot
 //!        │ reads at the snapshot, writes into a buffer
-//!        ├── put … put, flush ──▶ Store           versions under the write pointer, excluded from every snapshot
-//!        ├── commit ──▶ Coordinator               decides; from here on new snapshots hold the versions
-//!        └── refused: remove the versions, flush, and only then abort
+//!        └── commit with the writes ──▶ Coordinator    one sync; from here on new snapshots hold the writes
+//!                                           │ the feed, in commit order
+//!                                           ├──▶ Store       afterwards; until then readers take them from the feed
+//!                                           └──▶ Follower    whole transactions, with their messages
 //! ```
 //!
 //! ```
 //! # fn main() -> Result<(), seriatim_kv::Error> {
 //! # let directory = tempfile::tempdir().unwrap();
 //! let db = seriatim_kv::Db::open(&directory)?;
+//! db.init_logged()?;
 //! let purses = db.table("purses");
 //! db.run(|tx| {
 //!     let alice = tx.get(&purses, b"alice")?.map_or(0, |coins| coins[0]);
@@ -27,6 +29,10 @@
 //!
 //! With a server, use `Db::new(store, seriatim_client::Client::connect(…)?)` and a store that all clients can reach.
 //!
+//! That is a *logged* database. Without [`Db::init_logged`], the first write makes empty stores a *direct* one: a transaction writes
+//! and syncs its stores first, then commits, and rolls back if it is refused. That takes two syncs and has no [feed](Db::follow), but
+//! works over any [`Store`], and the sequencer sees only hashes. A `Db` recognises the kind, and programs are the same for both.
+//!
 //! For other kinds of stores, use a [`TransactionContext`](seriatim_client::TransactionContext) with a participant for
 //! each. It works with a client, or with an embedded sequencer through [`EmbeddedService`].
 //!
@@ -38,12 +44,10 @@
 //!   serializable.
 //! - A range is tracked by the first 0, 4, 8, 16 or 32 bytes that all its keys share. This adds a few change IDs to
 //!   each serializable commit, and causes false conflicts with writes near the range. Longer prefixes cause fewer.
-//! - Writes reach the store before the commit is decided, so a commit takes one round trip. If the client dies in
-//!   between, the transaction becomes invalid, and its versions stay in the store, excluded from snapshots.
+//! - In a logged database the sequencer's log, images and backups hold keys and values, and every `Db` receives every write.
+//! - In a direct database, obsolete versions and those of clients that died stay until they are cleaned, by
+//!   [`Db::clean_in_background`] or by `seriatim tables clean`. Each pass reads the whole store once.
 //! - Calls block. From async code use `spawn_blocking`: everything here is `Send + Sync + 'static`.
-//!
-//! - Obsolete versions stay until they are cleaned, by [`Db::clean_in_background`] or by `seriatim tables clean`. Each pass
-//!   reads the whole store once.
 #![forbid(unsafe_code)]
 
 mod attempt;
@@ -57,10 +61,12 @@ pub mod cleaner;
 mod coordinator;
 mod counter;
 mod db;
+mod driver;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod embedded_service;
 mod error;
 mod finish;
+mod follower;
 mod hot_keys;
 mod identity;
 mod key_range;
@@ -91,9 +97,11 @@ pub use coordinator::{
     WritesFailure,
 };
 pub use db::{Db, Done};
+pub use driver::report::{FeedReport, PartitionReport, PartitionState, StoreReport};
 #[cfg(all(feature = "client", feature = "embedded"))]
 pub use embedded_service::EmbeddedService;
 pub use error::{BoxError, Error, Outcome};
+pub use follower::{Change, ChangeKind, Committed, FollowOptions, Follower, Message};
 pub use identity::{Identity, Mismatch, Progress, StoreIdentity};
 pub use key_range::KeyRange;
 pub use options::RunOptions;
@@ -114,11 +122,12 @@ pub use store::{
     AnyStore, Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions, Write,
 };
 pub use touched::TX_BYTES_MAX;
-pub use tx::{Checkpoint, Tx, VALUE_BYTES_MAX};
+pub use tx::{Checkpoint, TOPIC_BYTES_MAX, Tx, VALUE_BYTES_MAX};
 pub use view::View;
 
 // Core types that appear in this crate's signatures.
 pub use seriatim_core as core;
+pub use seriatim_core::feed::FeedPosition;
 pub use seriatim_core::{Isolation, StoreName};
 
 /// Compiles the examples of the READMEs and of the handbook. `pages/` holds symbolic links, which `cargo package` resolves.
@@ -134,6 +143,8 @@ mod pages {
     struct Start;
     #[doc = include_str!("../pages/rust.md")]
     struct Rust;
+    #[doc = include_str!("../pages/feed.md")]
+    struct Feed;
     #[doc = include_str!("../pages/batches.md")]
     struct Batches;
     #[doc = include_str!("../pages/hot-keys.md")]

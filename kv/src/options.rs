@@ -16,7 +16,7 @@ pub struct RunOptions {
     pub retry: RetryPolicy,
     /// Commits as an atomic batch: the writes go to the sequencer's log first, then to the stores. If the client or a
     /// store fails in between, [`Db::replay`](crate::Db::replay) applies the rest. Default false: the writes go only to the stores, before
-    /// the commit, which is cheaper.
+    /// the commit, which is cheaper. In a logged database this option and the next change nothing.
     pub recorded: bool,
     /// With `recorded`: probes the affected stores first, and fails with [`Error::StoresDown`](crate::Error::StoresDown) if one is unavailable. A
     /// store can still fail after the probe, so this only makes pending batches rarer. Default false.

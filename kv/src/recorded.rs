@@ -51,11 +51,10 @@ pub(crate) fn record(
     touched: Touched,
     options: &RunOptions,
 ) -> Result<End, Error> {
-    open.check_process()?;
     if !shards.are_named() {
         return Err(Error::Unnamed);
     }
-    let Touched { writes, marks, reads } = touched;
+    let Touched { writes, marks, reads, .. } = touched;
     if options.if_available {
         check_available(shards, &writes)?;
     }

@@ -1,34 +1,65 @@
 //! The source of a database's blocking reads.
 
-use seriatim_core::WritePointer;
+use seriatim_core::{Snapshot, WritePointer};
 
+use crate::driver::Driver;
 use crate::error::Error;
-use crate::read::{Lifetime, Source};
+use crate::read::{Lifetime, Source, ready};
 use crate::store::{DynStore, Page, PageLimits, Versions};
 
 /// The stores of a database, for the lifetime of one snapshot.
 #[derive(Clone, Copy)]
 pub(crate) struct Stores<'a> {
-    pub store: &'a dyn DynStore,
-    pub lifetime: Lifetime<'a>,
+    rows: Rows<'a>,
+    lifetime: Lifetime<'a>,
 }
 
+#[derive(Clone, Copy)]
+enum Rows<'a> {
+    Direct(&'a dyn DynStore),
+    /// Each call looks up the mirror, since a scan may go on in a forked child.
+    Logged(&'a Driver, &'a Snapshot),
+}
+
+impl<'a> Stores<'a> {
+    pub fn direct(store: &'a dyn DynStore, lifetime: Lifetime<'a>) -> Stores<'a> {
+        Stores { rows: Rows::Direct(store), lifetime }
+    }
+
+    pub fn logged(driver: &'a Driver, snapshot: &'a Snapshot, lifetime: Lifetime<'a>) -> Stores<'a> {
+        Stores { rows: Rows::Logged(driver, snapshot), lifetime }
+    }
+}
+
+// The logged calls are not awaited, so that the futures of direct reads stay small.
 impl Source for Stores<'_> {
     async fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
-        Ok(self.store.versions(row, at_most, limit)?)
+        match self.rows {
+            Rows::Direct(store) => Ok(store.versions(row, at_most, limit)?),
+            Rows::Logged(driver, snapshot) => ready(driver.view(snapshot).versions(row, at_most, limit)),
+        }
     }
 
     async fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
-        Ok(self.store.versions_page(row, at_most, limit)?)
+        match self.rows {
+            Rows::Direct(store) => Ok(store.versions_page(row, at_most, limit)?),
+            Rows::Logged(driver, snapshot) => ready(driver.view(snapshot).versions_page(row, at_most, limit)),
+        }
     }
 
     async fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, Error> {
-        Ok(self.store.scan(start, end, at_most, limits)?)
+        match self.rows {
+            Rows::Direct(store) => Ok(store.scan(start, end, at_most, limits)?),
+            Rows::Logged(driver, snapshot) => ready(driver.view(snapshot).scan(start, end, at_most, limits)),
+        }
     }
 
     async fn keep_total(&self, row: &[u8], pointer: WritePointer, value: &[u8]) {
-        // Only a cache: a reader need not have the right to write.
-        let _ = self.store.put_all(pointer, &[(row, Some(value))]);
+        match self.rows {
+            // Only a cache: a reader need not have the right to write.
+            Rows::Direct(store) => drop(store.put_all(pointer, &[(row, Some(value))])),
+            Rows::Logged(driver, snapshot) => ready(driver.view(snapshot).keep_total(row, pointer, value)),
+        }
     }
 
     fn check(&self) -> Result<(), Error> {

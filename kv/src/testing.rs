@@ -176,4 +176,8 @@ impl<S: Store, I: Interceptor> Partitions for Intercepted<S, I> {
         let forward = || partitions_of(&self.store)?.confirm(partitions, replicas, wait);
         self.intercept_partitions(PartitionCall::Confirm(partitions), forward)
     }
+
+    fn syncs_slowly(&self) -> bool {
+        self.store.partitions().is_some_and(Partitions::syncs_slowly)
+    }
 }

@@ -8,8 +8,9 @@ use seriatim_core::ChangeId;
 use crate::error::Error;
 use crate::predicate::Predicate;
 use crate::read::Buffer;
+use crate::row::Table;
 
-/// The buffer limit of a transaction: 64 MiB of written keys and values. A serializable transaction may also read 64
+/// The buffer limit of a transaction: 64 MiB of written keys, values and messages. A serializable transaction may also read 64
 /// MiB of keys.
 pub const TX_BYTES_MAX: usize = 64 << 20;
 
@@ -25,11 +26,22 @@ pub(crate) struct Reads {
     bytes: usize,
 }
 
-/// The writes, marks and reads to commit.
+/// The writes, marks, reads and messages to commit.
+#[derive(Default)]
 pub(crate) struct Touched {
     pub writes: Buffer,
     pub marks: BTreeSet<ChangeId>,
     pub reads: Reads,
+    /// The written tables that the database [needs](crate::backend::Mode::needs_table).
+    pub tables: Vec<Table>,
+    /// Topics and payloads.
+    pub messages: Vec<(String, Vec<u8>)>,
+}
+
+impl Touched {
+    pub fn is_empty(&self) -> bool {
+        self.writes.is_empty() && self.messages.is_empty()
+    }
 }
 
 impl Reads {

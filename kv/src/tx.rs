@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use seriatim_core::{ChangeId, Isolation, Snapshot, WritePointer};
 
 use crate::attempt::{Source, Started};
+use crate::backend::Mode;
 use crate::counter;
 use crate::counter::rows::{self, Kind};
 use crate::error::Error;
@@ -22,6 +23,11 @@ use crate::touched::{Reads, TX_BYTES_MAX, Touched};
 /// The longest value: 16 MiB.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
 
+/// The longest topic of a message: 255 bytes.
+pub const TOPIC_BYTES_MAX: usize = 255;
+/// What a message counts beyond its topic and payload, so that the number of empty ones is limited too.
+const MESSAGE_OVERHEAD_BYTES: usize = 16;
+
 /// The buffer entry that a write replaced: a value, a deletion, or none.
 type Overwritten = Option<Option<Vec<u8>>>;
 
@@ -30,21 +36,24 @@ type Overwritten = Option<Option<Vec<u8>>>;
 /// Nothing it writes reaches the store before the closure has returned.
 pub struct Tx<'a> {
     store: &'a Shards,
+    mode: Mode<'a>,
     source: &'a dyn Source,
     isolation: Isolation,
     writes: Buffer,
+    messages: Vec<(String, Vec<u8>)>,
+    /// The size of both.
     writes_bytes: usize,
     /// The undo log since the first checkpoint, and its size.
     undo: Vec<(Vec<u8>, Overwritten)>,
     undo_bytes: usize,
-    /// The checkpoints, and the length of `undo` at each.
-    checkpoints: Vec<(Checkpoint, usize)>,
+    /// The checkpoints, and the lengths of `undo` and `messages` at each.
+    checkpoints: Vec<(Checkpoint, usize, usize)>,
     last_checkpoint: u64,
     /// Predicates of what was written, if it is serializable.
     marks: BTreeSet<ChangeId>,
     reads: RefCell<Reads>,
-    /// Written tables whose kind may not be stored yet.
-    unknown_kinds: Vec<Table>,
+    /// As [`Touched::tables`].
+    tables: Vec<Table>,
 }
 
 /// A savepoint in a transaction. See [`Tx::checkpoint`].
@@ -55,12 +64,14 @@ pub struct Checkpoint {
 }
 
 impl<'a> Tx<'a> {
-    pub(crate) fn new(store: &'a Shards, source: &'a dyn Source, isolation: Isolation) -> Tx<'a> {
+    pub(crate) fn new(store: &'a Shards, mode: Mode<'a>, source: &'a dyn Source, isolation: Isolation) -> Tx<'a> {
         Tx {
             store,
+            mode,
             source,
             isolation,
             writes: Buffer::new(),
+            messages: Vec::new(),
             writes_bytes: 0,
             undo: Vec::new(),
             undo_bytes: 0,
@@ -68,7 +79,7 @@ impl<'a> Tx<'a> {
             last_checkpoint: 0,
             marks: BTreeSet::new(),
             reads: RefCell::default(),
-            unknown_kinds: Vec::new(),
+            tables: Vec::new(),
         }
     }
 
@@ -207,23 +218,48 @@ impl<'a> Tx<'a> {
         Ok(before)
     }
 
+    /// Adds a message to the transaction's entry in the [feed](crate::Db::follow). It goes to no store, and consumers get it if and
+    /// only if the transaction commits, even one that writes nothing else.
+    ///
+    /// # Errors
+    /// [`Error::NotLogged`] in a direct database, or if the topic, the payload or the transaction exceeds its size limit. The payload
+    /// has the limit of a value. The call then has no effect.
+    pub fn emit(&mut self, topic: &str, payload: &[u8]) -> Result<(), Error> {
+        if !self.mode.is_logged() {
+            return Err(Error::NotLogged { action: "emit a message" });
+        } else if topic.len() > TOPIC_BYTES_MAX {
+            return Err(Error::TopicTooLong { len: topic.len(), max: TOPIC_BYTES_MAX });
+        } else if payload.len() > VALUE_BYTES_MAX {
+            return Err(Error::ValueTooLong { len: payload.len(), max: VALUE_BYTES_MAX });
+        }
+        let writes_bytes = self.writes_bytes + message_bytes(topic, payload);
+        check_size(writes_bytes + self.undo_bytes)?;
+        self.writes_bytes = writes_bytes;
+        self.messages.push((topic.to_owned(), payload.to_vec()));
+        Ok(())
+    }
+
     /// Sets a savepoint, to which the transaction can roll back any number of times. From now on, overwritten entries
     /// count towards the size limit.
     pub fn checkpoint(&mut self) -> Checkpoint {
         self.last_checkpoint += 1;
         let checkpoint = Checkpoint { tx: self.write_pointer(), number: self.last_checkpoint };
-        self.checkpoints.push((checkpoint, self.undo.len()));
+        self.checkpoints.push((checkpoint, self.undo.len(), self.messages.len()));
         checkpoint
     }
 
-    /// Undoes the writes after `checkpoint`, and discards later checkpoints. The read set is not changed.
+    /// Undoes the writes and messages after `checkpoint`, and discards later checkpoints. The read set is not changed.
     ///
     /// # Errors
     /// [`Error::NoCheckpoint`] if the checkpoint was discarded. Nothing is undone.
     pub fn roll_back_to(&mut self, checkpoint: Checkpoint) -> Result<(), Error> {
-        let at = self.checkpoints.iter().position(|(known, _)| *known == checkpoint).ok_or(Error::NoCheckpoint)?;
+        let at = self.checkpoints.iter().position(|(known, ..)| *known == checkpoint).ok_or(Error::NoCheckpoint)?;
         self.checkpoints.truncate(at + 1);
-        for (row, before) in self.undo.drain(self.checkpoints[at].1..).rev() {
+        let (_, undo_len, messages_len) = self.checkpoints[at];
+        for (topic, payload) in self.messages.drain(messages_len..) {
+            self.writes_bytes -= message_bytes(&topic, &payload);
+        }
+        for (row, before) in self.undo.drain(undo_len..).rev() {
             self.undo_bytes -= entry_bytes(&row, before.as_ref()).max(row.len());
             self.writes_bytes -= entry_bytes(&row, self.writes.get(&row));
             match before {
@@ -254,15 +290,12 @@ impl<'a> Tx<'a> {
         let replaced = entry_bytes(&row, self.writes.get(&row));
         let writes_bytes = self.writes_bytes - replaced + entry_bytes(&row, Some(&value));
         let undo_bytes = if self.checkpoints.is_empty() { 0 } else { self.undo_bytes + replaced.max(row.len()) };
-        let bytes = writes_bytes + undo_bytes;
-        if bytes > TX_BYTES_MAX {
-            return Err(Error::TransactionTooLarge { bytes, max: TX_BYTES_MAX });
-        }
+        check_size(writes_bytes + undo_bytes)?;
         if self.isolation == Isolation::Serializable {
             mark(table, key, &mut self.marks)?;
         }
-        if !self.store.knows_kind(table) && !self.unknown_kinds.contains(table) {
-            self.unknown_kinds.push(table.clone());
+        if self.mode.needs_table(table) && !self.tables.contains(table) {
+            self.tables.push(table.clone());
         }
         (self.writes_bytes, self.undo_bytes) = (writes_bytes, undo_bytes);
         if self.checkpoints.is_empty() {
@@ -274,29 +307,29 @@ impl<'a> Tx<'a> {
         Ok(())
     }
 
-    /// What to commit. If that is anything, the database and the kinds of its tables are stored first.
-    pub(crate) fn into_touched(self) -> Result<Touched, Error> {
-        if !self.writes.is_empty() {
-            self.store.establish()?;
-            for table in &self.unknown_kinds {
-                if !self.store.check_kind(table, self.snapshot())? {
-                    self.store.store_kind(table)?;
-                }
-            }
-        }
+    /// What to commit.
+    pub(crate) fn into_touched(self) -> Touched {
         let mut reads = self.reads.into_inner();
         if !reads.counters.is_empty() {
             let added = self.writes.keys().filter_map(|row| rows::key_row(row)).collect::<BTreeSet<_>>();
             let read = reads.counters.iter().flat_map(|(start, end)| added.range(start.clone()..end.clone()));
             reads.adds.extend(read.cloned());
         }
-        Ok(Touched { writes: self.writes, marks: self.marks, reads })
+        Touched { writes: self.writes, marks: self.marks, reads, tables: self.tables, messages: self.messages }
     }
 
     fn reader(&self, started: &'a Started<'a>, table: &Table) -> Result<Reader<'a, Stores<'a>>, Error> {
-        self.store.check_kind(table, &started.snapshot)?;
-        Ok(Reader { source: Stores { store: self.store, lifetime: started.lifetime() }, snapshot: &started.snapshot })
+        let snapshot = &*started.snapshot;
+        Ok(Reader { source: self.mode.source(table, snapshot, started.lifetime())?, snapshot })
     }
+}
+
+fn check_size(bytes: usize) -> Result<(), Error> {
+    if bytes <= TX_BYTES_MAX { Ok(()) } else { Err(Error::TransactionTooLarge { bytes, max: TX_BYTES_MAX }) }
+}
+
+fn message_bytes(topic: &str, payload: &[u8]) -> usize {
+    MESSAGE_OVERHEAD_BYTES + topic.len() + payload.len()
 }
 
 /// The size of a buffer entry; 0 for `None`.

@@ -64,7 +64,8 @@ impl View {
     }
 
     fn reader(&self, table: &Table) -> Result<Reader<'_, Stores<'_>>, Error> {
-        self.backend.store.check_kind(table, &self.snapshot)?;
-        Ok(Reader { source: Stores { store: &self.backend.store, lifetime: self.lifetime }, snapshot: &self.snapshot })
+        // A view of stores that were still empty sees no row in either way.
+        let source = self.backend.known_mode().source(table, &self.snapshot, self.lifetime)?;
+        Ok(Reader { source, snapshot: &self.snapshot })
     }
 }

@@ -45,7 +45,7 @@ pub(crate) trait RegistryCalls {
 }
 
 /// The time that a server gets for a call that closing a database waits for.
-const BRIEFLY: Duration = Duration::from_secs(2);
+pub(crate) const BRIEFLY: Duration = Duration::from_secs(2);
 
 /// Calls `act` with a sequencer that answers or fails soon.
 pub(crate) fn briefly<T>(sequencer: &dyn Coordinator, act: impl FnOnce(&dyn Coordinator) -> T) -> T {

@@ -22,7 +22,9 @@ use super::{Identity, Mismatch, Progress, StoreIdentity};
 use crate::coordinator::registry::{self, Entries};
 use crate::coordinator::{Coordinator, TransportError};
 use crate::error::Error;
-use crate::store::{AnyStore, DynStore, Location, Page, PageLimits, RowVersion, StoreError, Versions, Write};
+use crate::store::{
+    AnyStore, DynStore, Location, Page, PageLimits, RowVersion, StoreError, Versions, Write, first_rows,
+};
 
 /// The placeholder name of an unnamed store.
 pub(crate) const UNNAMED: &str = "store";
@@ -159,6 +161,20 @@ impl Guarded {
         records::identity(self.unguarded(), &self.name)
             .inspect(|_| self.has_failed.store(false, Ordering::Relaxed))
             .inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
+            .map_err(|error| match error {
+                Error::Store(error) if error.is_logged() => Mismatch::Logged { store: self.name.clone() }.into(),
+                error => error,
+            })
+    }
+
+    /// The manifest, if the store is logged.
+    pub fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        self.unguarded().partitions().map_or(Ok(None), |partitions| partitions.manifest())
+    }
+
+    /// Whether it has any row, reserved ones included. A logged store fails.
+    pub fn has_direct_rows(&self) -> Result<bool, StoreError> {
+        Ok(!first_rows(self.unguarded(), 1)?.is_empty() || !records::rows(self.unguarded(), b'i')?.is_empty())
     }
 
     pub(crate) fn rows_of<'a>(&'a self, record: &StoreIdentity) -> ProgressRows<'a> {
@@ -349,11 +365,11 @@ impl Guarded {
         Ok(())
     }
 
-    /// Replaces a store's report that it is below the floor with the reason.
+    /// Replaces a store's report that it is below the floor, or logged, with the reason.
     #[cold]
     fn explain(&self, error: StoreError) -> StoreError {
         self.has_failed.store(true, Ordering::Relaxed);
-        match error.lacks_required_version().then(|| self.verify()) {
+        match (error.lacks_required_version() || error.is_logged()).then(|| self.verify()) {
             Some(Err(why @ Error::Mismatch(_))) => {
                 StoreError::Doubtful { action: "pass its check", source: why.into() }
             }

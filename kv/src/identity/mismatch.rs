@@ -79,6 +79,18 @@ pub enum Mismatch {
         /// The database's name in the sequencer.
         registration: StoreName,
     },
+    /// The store is a part of a logged database, but this `Db` has used it as a direct one.
+    #[error("store {} is a part of a logged database, but is used in a direct one: correct its address", name(store))]
+    Logged {
+        /// The store.
+        store: StoreName,
+    },
+    /// The store has the rows of a direct database, and so cannot become a part of a logged one.
+    #[error("store {} is a part of a direct database: create a logged database in empty stores", name(store))]
+    Direct {
+        /// The store.
+        store: StoreName,
+    },
     /// The sequencer does not know the database, and may have forgotten invalid transactions that wrote to it.
     #[error(
         "the stores belong to {}, which the sequencer has not registered: it was removed, or the sequencer is another one \

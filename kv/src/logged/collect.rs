@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use seriatim_core::feed::{FeedError, Timeline};
+use seriatim_core::feed::{FeedError, PIECE_BYTES_MAX, Timeline};
 use seriatim_core::{CleanBound, Snapshot, WritePointer};
 
 use super::Logged;
@@ -27,6 +27,8 @@ use crate::store::partitions::{Header, Partition, Position, Query, Reach, Read, 
 const ROUNDS_MAX: usize = 64;
 /// The counters that one transaction folds, and those whose adds one call reads.
 const COUNTERS_MAX: usize = 64;
+/// The size of a fold, besides its row.
+const FOLD_BYTES_MAX: usize = 64;
 
 /// What a collection relies on.
 pub(super) struct Basis {
@@ -236,7 +238,9 @@ impl Logged {
         counters: &BTreeSet<Vec<u8>>,
         visible: WritePointer,
     ) -> Result<(), Error> {
-        for some in Vec::from_iter(counters).chunks(COUNTERS_MAX) {
+        // An entry of folds fits one piece.
+        let fitting = PIECE_BYTES_MAX / (counters.iter().map(Vec::len).max().unwrap_or(0) + FOLD_BYTES_MAX);
+        for some in Vec::from_iter(counters).chunks(fitting.clamp(1, COUNTERS_MAX)) {
             let begun = io.begin().await?;
             let committed = self.commit_folds(io, begun.tx, &begun.snapshot, some, visible).await;
             if !matches!(committed, Ok(true)) {

@@ -39,7 +39,7 @@ impl Manifest {
     ) -> Result<Manifest, Error> {
         stores.sort();
         let registration = StoreName::new(&format!("tables/{feed}/logged")).expect("a short name");
-        Manifest::of(Identity { database: feed.0, sequencer, shards: stores, registration }, partitions)
+        Manifest::of(Identity { database: feed.0, sequencer, shards: stores, registration, feed: None }, partitions)
     }
 
     /// A database with so many partitions, or one for each store if that is more. Panics without a store.
@@ -48,7 +48,7 @@ impl Manifest {
         if partitions == 0 || count > PARTITIONS_MAX {
             return Err(Error::Partitions { count: if partitions == 0 { 0 } else { count }, max: PARTITIONS_MAX });
         }
-        Ok(Manifest { identity, places: (0..count).map(|partition| partition % stores).collect() })
+        Ok(Manifest { identity: identity.logged(), places: (0..count).map(|partition| partition % stores).collect() })
     }
 
     /// Its feed.
@@ -94,7 +94,7 @@ impl Manifest {
             fields.filter(|(name, _)| *name == PARTITION).map(|(_, text)| number(text).filter(|at| *at < stores));
         let places = places.collect::<Option<Vec<_>>>();
         match places.filter(|all| all.len() <= PARTITIONS_MAX && (0..stores).all(|store| all.contains(&store))) {
-            Some(places) => Ok((Manifest { identity, places }, place)),
+            Some(places) => Ok((Manifest { identity: identity.logged(), places }, place)),
             None => Err(StoreError::Corrupt { what: "manifest", bytes: bytes.to_vec() }.into()),
         }
     }

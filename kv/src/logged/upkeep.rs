@@ -153,6 +153,11 @@ impl Logged {
         self.do_all(io, Cause::Clock).await
     }
 
+    /// The part of [`Logged::maintain`] that waits for no sync.
+    pub async fn keep_applied(&self, io: &impl Io) -> Result<bool, Error> {
+        self.apply_for(io, Cause::Clock).await
+    }
+
     async fn do_all(&self, io: &impl Io, cause: Cause) -> Result<bool, Error> {
         let applied = self.apply_for(io, cause).await;
         if matches!(applied, Err(Error::Transport(_))) {

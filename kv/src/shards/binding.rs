@@ -73,6 +73,12 @@ impl Binding {
         self.identity.get()
     }
 
+    /// Whether the stores are known to be a direct database, if only one of an earlier release.
+    #[inline]
+    pub fn is_direct(&self) -> bool {
+        self.identity.get().is_some() || self.verified_in.load(Ordering::Relaxed) != 0
+    }
+
     /// A number that changes every second while the database is in use.
     #[inline]
     pub fn second(&self) -> u64 {
@@ -243,7 +249,7 @@ impl Shards {
         }
     }
 
-    fn new_identity(&self) -> Identity {
+    pub fn new_identity(&self) -> Identity {
         let sequencer = self.sequencer().registry_access().map(|registry| registry.0.sequencer());
         Identity::new(sequencer, self.names(), &self.all()[0].unguarded().location())
     }
@@ -351,12 +357,18 @@ impl Shards {
         Ok(newest.tx)
     }
 
+    /// Whether the rows end with this value, because all stores are in its memory alone.
+    pub fn is_temporary(&self) -> bool {
+        self.all().iter().all(|shard| shard.unguarded().location() == Location::Memory { is_shared: false })
+    }
+
     /// Stamps the last changes. A database that ends with this process is unregistered, or it would stop pruning for good.
     pub fn close(&self) {
         let threads: Vec<_> = self.all().iter().filter_map(|shard| shard.stamper.close()).collect();
         threads.into_iter().for_each(|thread| drop(thread.join()));
-        let ends = self.all().iter().all(|shard| shard.unguarded().location() == Location::Memory { is_shared: false });
-        if let Some(identity) = self.binding.identity().filter(|_| ends && self.pid == std::process::id()) {
+        if let Some(identity) =
+            self.binding.identity().filter(|_| self.is_temporary() && self.pid == std::process::id())
+        {
             briefly(self.sequencer(), |sequencer| {
                 sequencer.registry_access().inspect(|registry| registry.0.try_remove(&identity.registration));
             });

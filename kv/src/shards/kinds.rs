@@ -3,6 +3,8 @@
 //! The first commit that writes to a table stores its kind: the first store decides it, and the others get copies, so that no
 //! transaction depends on one store. A use as another kind is refused. Tables of earlier releases have no stored kind until their
 //! next write; only their adds give them away.
+//!
+//! A logged database stores kinds in its own way, and shares the cache and the steps of a change.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -47,6 +49,17 @@ pub(crate) struct Kinds {
     empty_at: [AtomicU64; 64],
 }
 
+/// The stored kinds of a database.
+pub(crate) trait KindStore {
+    /// The table as it is stored now.
+    fn stored_kind(&self, table: &Table) -> Result<Option<Table>, Error>;
+
+    /// Stores the table's kind, whatever it was.
+    fn replace_kind(&self, table: &Table) -> Result<(), Error>;
+
+    fn has_unfolded_adds(&self, table: &Table) -> Result<bool, Error>;
+}
+
 impl Default for Kinds {
     fn default() -> Kinds {
         Kinds { slots: Box::new([const { AtomicU64::new(0) }; SLOTS]), empty_at: [const { AtomicU64::new(0) }; 64] }
@@ -61,6 +74,54 @@ impl Kinds {
         let fits = |word: u64| word == 0 || (word ^ id) >> FINGERPRINT_SHIFT == 0;
         let found = (0..PROBES).map(at).find(|slot| fits(slot.load(Ordering::Relaxed)));
         found.unwrap_or_else(|| at(fastrand::usize(..PROBES)))
+    }
+
+    #[inline]
+    fn knows(&self, table: &Table, second: u64) -> bool {
+        self.slot(table).load(Ordering::Relaxed) == word(table, State::Stored, second)
+    }
+
+    /// As [`Shards::check_kind`], for a database in which every table with rows has a stored kind.
+    pub fn check(
+        &self,
+        table: &Table,
+        snapshot: &Snapshot,
+        second: u64,
+        stored: impl FnOnce() -> Result<Option<Table>, Error>,
+    ) -> Result<bool, Error> {
+        let read = |_, _| stored()?.map_or(Ok(State::Empty), |kind| compare(kind, table).map(|()| State::Stored));
+        if self.knows(table, second) { Ok(true) } else { self.refresh(table, snapshot, second, read) }
+    }
+
+    /// Renews a table's slot. `read` is told whether the table was empty within this second, and whether it is inherited.
+    #[cold]
+    fn refresh(
+        &self,
+        table: &Table,
+        snapshot: &Snapshot,
+        second: u64,
+        read: impl FnOnce(bool, bool) -> Result<State, Error>,
+    ) -> Result<bool, Error> {
+        table.has_adds()?;
+        let slot = self.slot(table);
+        let known = slot.load(Ordering::Relaxed);
+        let (is, was) =
+            (|state| known == word(table, state, second), |state| (known ^ word(table, state, 0)) >> STATE_SHIFT == 0);
+        let empty_at = &self.empty_at[table.fingerprint() as usize % self.empty_at.len()];
+        let now = table.fingerprint() ^ snapshot.csn.0;
+        if is(State::Inherited) || is(State::Empty) && empty_at.load(Ordering::Relaxed) == now {
+            return Ok(false);
+        }
+        let state = match read(is(State::Empty), was(State::Inherited)) {
+            Err(Error::Store(_)) if was(State::Stored) => State::Stored,
+            Err(Error::Store(_)) if was(State::Inherited) => State::Inherited,
+            state => state?,
+        };
+        if state == State::Empty {
+            empty_at.store(now, Ordering::Relaxed);
+        }
+        slot.store(word(table, state, second), Ordering::Relaxed);
+        Ok(state == State::Stored)
     }
 }
 
@@ -87,50 +148,7 @@ fn compare(stored: Table, used: &Table) -> Result<(), Error> {
     }
 }
 
-impl Shards {
-    /// Whether the table has passed the check within this second, and its kind is stored.
-    #[inline]
-    pub fn knows_kind(&self, table: &Table) -> bool {
-        self.kinds.slot(table).load(Ordering::Relaxed) == word(table, State::Stored, self.binding.second())
-    }
-
-    /// Checks the kind of a table that is used at `snapshot`. Returns false if none is stored yet.
-    #[inline]
-    pub fn check_kind(&self, table: &Table, snapshot: &Snapshot) -> Result<bool, Error> {
-        if self.knows_kind(table) { Ok(true) } else { self.read_kind(table, snapshot) }
-    }
-
-    #[cold]
-    fn read_kind(&self, table: &Table, snapshot: &Snapshot) -> Result<bool, Error> {
-        let (slot, second) = (self.kinds.slot(table), self.binding.second());
-        table.has_adds()?;
-        let known = slot.load(Ordering::Relaxed);
-        let (is, was) =
-            (|state| known == word(table, state, second), |state| (known ^ word(table, state, 0)) >> STATE_SHIFT == 0);
-        let empty_at = &self.kinds.empty_at[table.fingerprint() as usize % self.kinds.empty_at.len()];
-        let now = table.fingerprint() ^ snapshot.csn.0;
-        if is(State::Inherited) || is(State::Empty) && empty_at.load(Ordering::Relaxed) == now {
-            return Ok(false);
-        }
-        let read = || match self.stored_kind(table)? {
-            Some(stored) => compare(stored, table).map(|()| State::Stored),
-            None if is(State::Empty) => Ok(State::Empty),
-            None => self.inspect_rows(table),
-        };
-        // A store that is down must neither stop nor delay transactions on the others.
-        let is_undecided = was(State::Inherited) && self.all()[0].has_failed();
-        let state = match if is_undecided { Ok(State::Inherited) } else { read() } {
-            Err(Error::Store(_)) if was(State::Stored) => State::Stored,
-            Err(Error::Store(_)) if was(State::Inherited) => State::Inherited,
-            state => state?,
-        };
-        if state == State::Empty {
-            empty_at.store(now, Ordering::Relaxed);
-        }
-        slot.store(word(table, state, second), Ordering::Relaxed);
-        Ok(state == State::Stored)
-    }
-
+impl KindStore for Shards {
     fn stored_kind(&self, table: &Table) -> Result<Option<Table>, Error> {
         let mut shards: Vec<_> = self.all().iter().enumerate().collect();
         shards.sort_by_key(|(_, shard)| shard.has_failed());
@@ -144,6 +162,44 @@ impl Shards {
             }
         }
         Err(failure.expect("the first store has failed").into())
+    }
+
+    fn replace_kind(&self, table: &Table) -> Result<(), Error> {
+        Ok(self.all().iter().try_for_each(|shard| records::overrule(&**shard, &row_of(table), &table.encode_kind()))?)
+    }
+
+    fn has_unfolded_adds(&self, table: &Table) -> Result<bool, Error> {
+        let (start, end) = table.rows(&..)?;
+        has_rows(self, &beside(&start), &beside(&end))
+    }
+}
+
+impl Shards {
+    /// Whether the table has passed the check within this second, and its kind is stored.
+    #[inline]
+    pub fn knows_kind(&self, table: &Table) -> bool {
+        self.kinds.knows(table, self.binding.second())
+    }
+
+    /// Checks the kind of a table that is used at `snapshot`. Returns false if none is stored yet.
+    #[inline]
+    pub fn check_kind(&self, table: &Table, snapshot: &Snapshot) -> Result<bool, Error> {
+        if self.knows_kind(table) { Ok(true) } else { self.read_kind(table, snapshot) }
+    }
+
+    #[cold]
+    fn read_kind(&self, table: &Table, snapshot: &Snapshot) -> Result<bool, Error> {
+        self.kinds.refresh(table, snapshot, self.binding.second(), |is_empty, is_inherited| {
+            // A store that is down must neither stop nor delay transactions on the others.
+            if is_inherited && self.all()[0].has_failed() {
+                return Ok(State::Inherited);
+            }
+            match self.stored_kind(table)? {
+                Some(stored) => compare(stored, table).map(|()| State::Stored),
+                None if is_empty => Ok(State::Empty),
+                None => self.inspect_rows(table),
+            }
+        })
     }
 
     /// Checks a table without a stored kind against its rows.
@@ -179,23 +235,19 @@ impl Shards {
     }
 
     /// Replaces the kind of a table, and returns when no transaction uses the old one. After a failure the old one is put back.
-    pub fn alter_kind(&self, table: &Table) -> Result<(), Error> {
-        let (start, end) = table.rows(&..)?;
-        let keeps_adds = || match !table.has_adds()? && has_rows(self, &beside(&start), &beside(&end))? {
+    pub fn alter_kind(&self, kinds: &dyn KindStore, table: &Table) -> Result<(), Error> {
+        let keeps_adds = || match !table.has_adds()? && kinds.has_unfolded_adds(table)? {
             true => Err(Error::UnfoldedAdds { table: table.name().to_owned() }),
             false => Ok(()),
         };
-        let store = |kind: &Table| {
-            self.all().iter().try_for_each(|shard| records::overrule(&**shard, &row_of(kind), &kind.encode_kind()))
-        };
         keeps_adds()?;
-        let old = self.stored_kind(table)?;
-        store(table)?;
+        let old = kinds.stored_kind(table)?;
+        kinds.replace_kind(table)?;
         let Some(old) = old.filter(|old| old != table) else { return Ok(()) };
         thread::sleep(NOTICED_AFTER);
         self.wait_for_earlier(table)
             .and_then(|()| keeps_adds())
-            .or_else(|error| store(&old).map_err(Error::from).and(Err(error)))
+            .or_else(|error| kinds.replace_kind(&old).and(Err(error)))
     }
 
     /// Waits until all transactions that have begun have ended.

@@ -206,6 +206,11 @@ pub trait Partitions: Send + Sync {
     /// # Errors
     /// If the store cannot answer, or cannot tell whether the write is durable.
     fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Duration) -> Result<Confirmation, StoreError>;
+
+    /// Whether [`Partitions::confirm`] has to wait for a sync that the store makes by its own clock.
+    fn syncs_slowly(&self) -> bool {
+        false
+    }
 }
 
 /// The cause of a failed call of [`Store`](super::Store) after [`Partitions::create`].

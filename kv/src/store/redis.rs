@@ -59,6 +59,8 @@ pub struct RedisStore {
     denies_scripts: AtomicBool,
     /// Whether the address declares that the replicas sync each write.
     replicas_sync: bool,
+    /// Whether the first connection found `appendfsync everysec`.
+    syncs_every_second: bool,
 }
 
 impl RedisStore {
@@ -80,6 +82,7 @@ impl RedisStore {
         let mut first = open().map_err(|failure| refused(failure.source))?;
         first.warn().map_err(|failure| refused(failure.source))?;
         Ok(RedisStore {
+            syncs_every_second: first.is_logged_only,
             connections: Connections::new(SPARE_MAX, first, open),
             location,
             required: ArcSwapOption::empty(),

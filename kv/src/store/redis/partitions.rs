@@ -194,4 +194,8 @@ impl Partitions for RedisStore {
         })?;
         Ok(Confirmation { headers: headers(&replies)?, replicas: counts.0, confirmed: counts.1 })
     }
+
+    fn syncs_slowly(&self) -> bool {
+        self.syncs_every_second
+    }
 }

@@ -35,7 +35,7 @@ pub(super) struct Session {
     /// The queries for `SYNC_SETTINGS`; empty under [`Durability::Process`].
     settings: Vec<Cmd>,
     /// Whether the settings are safe only for a logged database.
-    is_logged_only: bool,
+    pub is_logged_only: bool,
     /// `None` until it matters.
     has_waitaof: Option<bool>,
     /// The SHA-1 of the script of a logged store, once the server has computed it.

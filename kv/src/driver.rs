@@ -1,0 +1,212 @@
+//! A logged database behind a [`Db`](crate::Db): drives the logged core with blocking I/O.
+//!
+//! | file | job |
+//! |---|---|
+//! | `driver/io.rs` | the core's I/O, as calls to the coordinator and the stores |
+//! | `driver/commit.rs` | the commit, with the kinds of its tables |
+//! | `driver/applier.rs` | the background threads |
+//! | `driver/report.rs` | the comparison of the stores with the feed |
+//!
+//! The core and the threads belong to one process. A forked child may inherit their locks held, so it never touches them, and
+//! appends its own to the list.
+
+mod applier;
+mod commit;
+mod io;
+pub(crate) mod report;
+
+use std::ops::ControlFlow;
+use std::process;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use seriatim_core::feed::{FeedId, FeedRequest};
+use seriatim_core::{Snapshot, StoreName};
+
+use self::applier::Applier;
+use self::io::Blocking;
+use crate::clean::{Cleaned, register_alias};
+use crate::coordinator::Coordinator;
+use crate::coordinator::registry::briefly;
+use crate::error::Error;
+use crate::identity::Identity;
+use crate::logged::{self, Logged, Manifest, Merged, Settings};
+use crate::read::ready;
+use crate::row::Table;
+use crate::shards::Shards;
+use crate::shards::kinds::Kinds;
+
+pub(crate) struct Driver {
+    /// The state of the process that opened the database. `None` only during the drop.
+    first: Option<Box<Process>>,
+    kinds: Kinds,
+    opened: Instant,
+    /// The second, counted from `opened`, of the newest snapshot. Relaxed: it only spaces the reads of kinds.
+    second: AtomicU64,
+    /// The run of the sequencer in which the full check passed, plus 1; or 0. Relaxed: it publishes nothing.
+    verified_in: AtomicU64,
+    /// Whether the rows end with this value, because all stores are in its memory alone.
+    is_temporary: bool,
+}
+
+/// What one process has of the database.
+struct Process {
+    pid: u32,
+    core: Arc<Logged>,
+    io: Blocking,
+    applier: Applier,
+    /// The state of the forked child, as that child sees it.
+    child: OnceLock<Box<Process>>,
+}
+
+impl Process {
+    fn new(core: Logged, io: Blocking) -> Box<Process> {
+        let (applier, child) = Default::default();
+        Box::new(Process { pid: process::id(), core: Arc::new(core), io, applier, child })
+    }
+}
+
+impl Driver {
+    /// Creates the database, or completes its creation.
+    pub fn create(shards: &Shards, sequencer: &Arc<dyn Coordinator>, partitions: usize) -> Result<(), Error> {
+        let proposal = Manifest::of(shards.new_identity(), partitions)?;
+        ready(logged::create(&Blocking::new(shards.all(), sequencer), &proposal)).map(drop)
+    }
+
+    /// `None` if no store is logged.
+    pub fn open(shards: &Shards, sequencer: &Arc<dyn Coordinator>) -> Result<Option<Driver>, Error> {
+        let io = Blocking::new(shards.all(), sequencer);
+        let core = ready(Logged::open(&io, &io.names(), io.sequencer_id(), Settings::default()))?;
+        Ok(core.map(|core| Driver {
+            first: Some(Process::new(core, io)),
+            kinds: Kinds::default(),
+            opened: Instant::now(),
+            second: AtomicU64::new(0),
+            verified_in: AtomicU64::new(0),
+            is_temporary: shards.is_temporary(),
+        }))
+    }
+
+    /// The last of the list, whichever process it belongs to. Its manifest and its coordinator never change, and have no lock.
+    fn last(&self) -> &Process {
+        let first = self.first.as_deref().expect("it is not dropped");
+        std::iter::successors(Some(first), |parent| parent.child.get().map(Box::as_ref)).last().unwrap_or(first)
+    }
+
+    fn process(&self) -> &Process {
+        let last = self.last();
+        if last.pid == process::id() {
+            return last;
+        }
+        last.child.get_or_init(|| {
+            let core = Logged::new(last.core.manifest().clone(), last.core.settings());
+            Process::new(core, Blocking::new(last.io.stores(), &last.io.sequencer))
+        })
+    }
+
+    pub fn identity(&self) -> &Identity {
+        &self.last().core.manifest().identity
+    }
+
+    pub fn feed(&self) -> FeedId {
+        self.last().core.manifest().feed()
+    }
+
+    fn sequencer(&self) -> &dyn Coordinator {
+        &*self.last().io.sequencer
+    }
+
+    /// The mirror and the partitions, merged for one snapshot.
+    pub fn view<'a>(&'a self, snapshot: &'a Snapshot) -> Merged<'a, Blocking> {
+        let Process { core, io, .. } = self.process();
+        core.view(io, snapshot)
+    }
+
+    /// Checks the stores in each run of the sequencer, before anything is committed in it. Commits to an older copy of the sequencer
+    /// would otherwise take its feed past the partitions, which would then no longer be seen to be ahead.
+    pub fn admit(&self, snapshot: &Snapshot, now: Instant) -> Result<(), Error> {
+        let (second, run) = (now.saturating_duration_since(self.opened).as_secs(), snapshot.id.boot.wrapping_add(1));
+        if self.second.load(Ordering::Relaxed) < second {
+            self.second.fetch_max(second, Ordering::Relaxed);
+        }
+        if self.verified_in.load(Ordering::Relaxed) != run {
+            let Process { core, io, .. } = self.process();
+            // A store that is down is checked by its next read.
+            if !report::looks_sound(io, core.manifest())? {
+                self.check(|problem| problem.mismatch().is_some())?;
+            }
+            self.verified_in.store(run, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// The full check. Every store must answer.
+    pub fn verify(&self) -> Result<Identity, Error> {
+        self.check(|_| true).map(|()| self.identity().clone())
+    }
+
+    /// Fails with the first problem that counts.
+    #[cold]
+    fn check(&self, counts: impl Fn(&Error) -> bool) -> Result<(), Error> {
+        let Process { core, io, .. } = self.process();
+        match report::problems(io, core.manifest()) {
+            Ok(problems) => problems.into_iter().find(counts).map_or(Ok(()), Err),
+            Err(error @ Error::Store(_)) if !counts(&error) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub fn tables(&self, snapshot: &Snapshot) -> Result<Vec<Table>, Error> {
+        let Process { core, io, .. } = self.process();
+        ready(core.tables(io, snapshot))
+    }
+
+    /// Applies the feed to every store that answers, and releases what is durable there.
+    pub fn catch_up(&self) -> Result<(), Error> {
+        let Process { core, io, .. } = self.process();
+        applier::catch_up(core, io)
+    }
+
+    /// As [`clean`](crate::clean::clean). Values expire by the stored times to live, so `expiring` is only checked.
+    pub fn clean(
+        &self,
+        alias: Option<&StoreName>,
+        expiring: &[Table],
+        progress: &mut dyn FnMut(&Cleaned) -> ControlFlow<()>,
+    ) -> Result<Cleaned, Error> {
+        let (Process { core, io, .. }, sequencer) = (self.process(), self.sequencer());
+        self.verify()?;
+        let (taken, snapshot) = (Instant::now(), sequencer.snapshot().map_err(Error::Transport)?);
+        self.admit(&snapshot, taken)?;
+        expiring.iter().try_for_each(|table| self.check_kind(table, &snapshot).map(drop))?;
+        alias.into_iter().try_for_each(|alias| register_alias(sequencer, alias))?;
+        let cleaned = ready(core.sweep(io, progress))?;
+        alias.into_iter().try_for_each(|alias| sequencer.store_cleaned(alias, cleaned.bounds.clean))?;
+        Ok(cleaned)
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        let mut next = self.first.take();
+        let is_temporary = self.is_temporary && next.as_ref().is_some_and(|first| first.pid == process::id());
+        while let Some(mut one) = next {
+            next = one.child.take();
+            if one.pid != process::id() || next.is_some() {
+                // Another thread may have been changing it during the fork.
+                std::mem::forget(one);
+                continue;
+            }
+            one.applier.stop();
+            if is_temporary {
+                // Otherwise they would stay in a server for good.
+                let manifest = one.core.manifest();
+                briefly(&*one.io.sequencer, |sequencer| {
+                    drop(sequencer.feed(FeedRequest::Remove(manifest.feed())));
+                    sequencer.registry_access().inspect(|it| it.0.try_remove(&manifest.identity.registration));
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! The commit of a logged database, and the kinds of its tables.
+//!
+//! The commit carries the writes, and no store has any of them before it is durable. So a refusal leaves nothing to roll back, and
+//! a commit in doubt is settled as any other.
+//!
+//! A table's kind is a reserved row, which the first transaction that writes to the table writes too.
+
+use std::sync::atomic::Ordering;
+
+use seriatim_core::feed::FeedError;
+use seriatim_core::{BeginOptions, ChangeId, ChangeSet, Snapshot};
+
+use super::{Driver, Process};
+use crate::coordinator::WritesFailure;
+use crate::counter::rows::{self, Kind, beside, key_row};
+use crate::error::Error;
+use crate::finish::{End, Open, changes_of, conclude};
+use crate::logged;
+use crate::read::{Reader, Source, ready};
+use crate::retry::RetryPolicy;
+use crate::row::Table;
+use crate::shards::kinds::KindStore;
+use crate::store::PageLimits;
+use crate::touched::Touched;
+
+/// The bits of a kind's fingerprint by which two kinds of one table are told apart.
+const KIND_BITS: u8 = 32;
+
+impl Driver {
+    pub fn commit(
+        &self,
+        open: Open<'_>,
+        snapshot: &Snapshot,
+        touched: Touched,
+        policy: &RetryPolicy,
+    ) -> Result<End, Error> {
+        let mut new_kinds = Vec::new();
+        for table in &touched.tables {
+            if !self.check_kind(table, snapshot)? {
+                new_kinds.push(table.clone());
+            }
+        }
+        self.send(open, snapshot, touched, &new_kinds, policy)
+    }
+
+    fn send(
+        &self,
+        open: Open<'_>,
+        snapshot: &Snapshot,
+        touched: Touched,
+        new_kinds: &[Table],
+        policy: &RetryPolicy,
+    ) -> Result<End, Error> {
+        let (Process { core, io, applier, .. }, tx) = (self.process(), open.tx());
+        let Touched { mut writes, marks, reads, tables, messages } = touched;
+        let mut changes = changes_of(&writes, marks, &reads)?;
+        for table in new_kinds {
+            declare_kind(table, &mut changes);
+            writes.extend([logged::kind_write(table)]);
+        }
+        let entry = logged::encode(&writes, &tables, &messages);
+        let send = |changes| {
+            open.check_deadline()?;
+            match open.coordinator().commit_with_writes(tx, changes, self.feed(), &entry) {
+                Ok(csn) => Ok(Ok(csn)),
+                Err(WritesFailure::Commit(failure)) => Ok(Err(failure)),
+                Err(WritesFailure::Feed(refusal)) => Err(Error::from(refusal)),
+            }
+        };
+        let answer = match send(changes.clone()) {
+            Err(Error::Feed(FeedError::TailFull { .. })) => {
+                // The refusal names the store that is left behind.
+                drop(self.catch_up());
+                send(changes)
+            }
+            Err(Error::Feed(FeedError::UnknownFeed(feed))) => {
+                return Err(self.verify().err().unwrap_or(FeedError::UnknownFeed(feed).into()));
+            }
+            answer => answer,
+        };
+        let end = conclude(open, answer?, &writes, &reads, policy, drop)?;
+        end.csn.inspect(|csn| core.note_commit(snapshot, tx, *csn, &entry));
+        drop((writes, entry));
+        applier.note_commit(core, io);
+        // The commit stands, whatever the stores do.
+        drop(ready(core.relieve(io)));
+        Ok(end)
+    }
+
+    /// Checks the kind of a table that is used at `snapshot`. Returns false if none is stored yet.
+    pub fn check_kind(&self, table: &Table, snapshot: &Snapshot) -> Result<bool, Error> {
+        self.kinds.check(table, snapshot, self.second.load(Ordering::Relaxed), || self.stored_kind(table))
+    }
+}
+
+impl KindStore for Driver {
+    fn stored_kind(&self, table: &Table) -> Result<Option<Table>, Error> {
+        let Process { core, io, .. } = self.process();
+        ready(core.kind(io, &*self.sequencer().snapshot().map_err(Error::Transport)?, table))
+    }
+
+    fn replace_kind(&self, table: &Table) -> Result<(), Error> {
+        let (policy, mut failures) = (RetryPolicy::default(), 0);
+        loop {
+            let (open, snapshot) =
+                Open::begin(self.sequencer(), BeginOptions { deferred: true, ..Default::default() })?;
+            failures += 1;
+            match self.send(open, &snapshot, Touched::default(), std::slice::from_ref(table), &policy) {
+                Err(error) if error.is_retryable() && failures < policy.attempts_max => {
+                    std::thread::sleep(error.retry_after().unwrap_or(policy.pause_first));
+                }
+                sent => return sent.map(drop),
+            }
+        }
+    }
+
+    /// An add stays for a while after its fold, and is then no longer above the plain version.
+    fn has_unfolded_adds(&self, table: &Table) -> Result<bool, Error> {
+        let (snapshot, (start, end)) = (self.sequencer().snapshot().map_err(Error::Transport)?, table.rows(&..)?);
+        let (reader, top) = (Reader { source: self.view(&snapshot), snapshot: &snapshot }, snapshot.read_pointer);
+        let mut next = Some(beside(&start));
+        while let Some(start) = next {
+            let page = ready(reader.source.scan(&start, &beside(&end), top, PageLimits::default()))?;
+            for add in page.rows.iter().filter(|found| rows::kind(&found.row) == Kind::Add) {
+                let Some((counter, add)) = key_row(&add.row).zip(add.versions.newest.first()) else { continue };
+                let plain = ready(reader.newest_version(&counter, top))?;
+                if snapshot.is_visible(add.pointer) && plain.is_none_or(|plain| plain.pointer < add.pointer) {
+                    return Ok(true);
+                }
+            }
+            next = page.next;
+        }
+        Ok(false)
+    }
+}
+
+/// Makes a transaction conflict with those that store another kind for the table, but not with those that store the same: the first
+/// writers of a table often run at once. It marks each bit of its kind, and reads the opposite one.
+fn declare_kind(table: &Table, changes: &mut ChangeSet) {
+    let id = |bit: u8, value: u64| ChangeId::of(&[b"\xffkind", &[bit, value as u8 & 1][..], table.prefix()].concat());
+    for bit in 0..KIND_BITS {
+        changes.marks.push(id(bit, table.fingerprint() >> bit));
+        changes.reads.push(id(bit, !table.fingerprint() >> bit));
+    }
+}

@@ -1,0 +1,175 @@
+//! The logged core's I/O as blocking calls. Every future is ready at its first poll.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use seriatim_core::feed::{FeedError, FeedReply, FeedRequest, FeedWrites};
+use seriatim_core::{BeginOptions, ChangeSet, CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
+use seriatim_wire::SequencerId;
+
+use crate::coordinator::registry::{BRIEFLY, Entries};
+use crate::coordinator::{Begun, CommitFailure, Coordinator, WritesFailure};
+use crate::error::Error;
+use crate::identity::guard::Guarded;
+use crate::logged::Io;
+use crate::store::StoreError;
+use crate::store::partitions::{Answer, Confirmation, Header, Partition, Partitions, Read, Step};
+
+#[derive(Clone)]
+pub(crate) struct Blocking {
+    pub sequencer: Arc<dyn Coordinator>,
+    stores: Arc<[Arc<Guarded>]>,
+    /// Held during a follow, so that readers who wait for the same entries share one request.
+    turn: Arc<Mutex<()>>,
+    origin: Instant,
+    /// Set when the database closes. Only the I/O of background threads sees that.
+    is_stopping: Arc<AtomicBool>,
+}
+
+impl Blocking {
+    pub fn new(stores: &[Arc<Guarded>], sequencer: &Arc<dyn Coordinator>) -> Blocking {
+        let (turn, is_stopping) = Default::default();
+        Blocking { sequencer: Arc::clone(sequencer), stores: stores.into(), turn, origin: Instant::now(), is_stopping }
+    }
+
+    pub fn stores(&self) -> &[Arc<Guarded>] {
+        &self.stores
+    }
+
+    pub fn names(&self) -> Vec<StoreName> {
+        self.stores.iter().map(|store| store.name.clone()).collect()
+    }
+
+    pub fn sequencer_id(&self) -> Option<SequencerId> {
+        self.sequencer.registry_access().map(|registry| registry.0.sequencer())
+    }
+
+    /// The same I/O for a thread that the drop of the database waits for. A server gets little time for each call.
+    pub fn in_background(&self, is_stopping: &Arc<AtomicBool>) -> Blocking {
+        let limited = self.sequencer.registry_access().and_then(|registry| registry.0.limited_to(BRIEFLY));
+        let sequencer = limited.map_or_else(|| Arc::clone(&self.sequencer), Arc::from);
+        Blocking { sequencer, is_stopping: Arc::clone(is_stopping), ..self.clone() }
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::SeqCst)
+    }
+
+    fn partitions(&self, store: usize) -> Result<&dyn Partitions, StoreError> {
+        let refused = || StoreError::Refused { action: "keep partitions", source: "it has none".into() };
+        self.stores[store].unguarded().partitions().ok_or_else(refused)
+    }
+}
+
+impl Io for Blocking {
+    async fn feed(&self, request: FeedRequest) -> Result<FeedReply, Error> {
+        Ok(self.sequencer.feed(request)?)
+    }
+
+    async fn snapshot(&self) -> Result<Arc<Snapshot>, Error> {
+        self.sequencer.snapshot().map_err(Error::Transport)
+    }
+
+    async fn begin(&self) -> Result<Begun, Error> {
+        Ok(self.sequencer.begin(BeginOptions { deferred: true, ..BeginOptions::default() })?)
+    }
+
+    async fn commit(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {
+        if writes.staged > 0 {
+            // A coordinator takes whole entries. One of folds fits a piece.
+            return Err(FeedError::Pieces { tx, staged: 0, named: writes.staged }.into());
+        }
+        let committed = self.sequencer.commit_with_writes(tx, ChangeSet::default(), writes.feed, writes.bytes);
+        committed.map_err(|failure| match failure {
+            WritesFailure::Feed(refusal) => refusal.into(),
+            WritesFailure::Commit(CommitFailure::Refused(refusal)) => refusal.into(),
+            WritesFailure::Commit(CommitFailure::Unknown(transport) | CommitFailure::Transport(transport)) => {
+                Error::Transport(transport)
+            }
+        })
+    }
+
+    async fn abort(&self, tx: WritePointer) -> Result<(), Error> {
+        self.sequencer.abort(tx).map(drop).map_err(Error::Transport)
+    }
+
+    async fn clean_bound(&self) -> Result<CleanBound, Error> {
+        self.sequencer.clean_bound().map_err(Error::Transport)
+    }
+
+    async fn register(&self, name: &StoreName) -> Result<(), Error> {
+        Ok(self.sequencer.register_store(name).map(drop)?)
+    }
+
+    async fn is_registered(&self, name: &StoreName) -> Result<bool, Error> {
+        Ok(Entries::of(&*self.sequencer).map_err(Error::Transport)?.is_none_or(|entries| entries.get(name).is_some()))
+    }
+
+    async fn report_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), Error> {
+        Ok(self.sequencer.store_cleaned(name, bound)?)
+    }
+
+    async fn manifest(&self, store: usize) -> Result<Option<Vec<u8>>, StoreError> {
+        self.stores[store].manifest()
+    }
+
+    async fn create(
+        &self,
+        store: usize,
+        manifest: &[u8],
+        partitions: &[Partition],
+        header: Header,
+    ) -> Result<Vec<u8>, StoreError> {
+        self.partitions(store)?.create(manifest, partitions, header)
+    }
+
+    async fn read(&self, store: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+        self.partitions(store)?.read(reads)
+    }
+
+    async fn apply(&self, store: usize, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+        self.partitions(store)?.apply(steps)
+    }
+
+    async fn replace_header(
+        &self,
+        store: usize,
+        partition: Partition,
+        old: Header,
+        new: Header,
+    ) -> Result<Option<Header>, StoreError> {
+        self.partitions(store)?.replace_header(partition, old, new)
+    }
+
+    async fn confirm(
+        &self,
+        store: usize,
+        partitions: &[Partition],
+        replicas: u32,
+        wait: Duration,
+    ) -> Result<Confirmation, StoreError> {
+        match self.partitions(store)? {
+            // Each short process would take a second longer to end. The next one that runs for longer releases instead.
+            store if self.is_stopping() && store.syncs_slowly() => {
+                Err(StoreError::Refused { action: "sync", source: "the database is closing".into() })
+            }
+            store => store.confirm(partitions, replicas, wait),
+        }
+    }
+
+    fn now(&self) -> Duration {
+        self.origin.elapsed()
+    }
+
+    async fn pause(&self, time: Duration) {
+        thread::sleep(time);
+    }
+
+    #[expect(clippy::await_holding_lock, reason = "the future blocks, and is never suspended")]
+    async fn in_turn<T>(&self, follow: impl Future<Output = T>) -> T {
+        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        follow.await
+    }
+}

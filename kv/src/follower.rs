@@ -1,0 +1,214 @@
+//! A consumer of a logged database's feed.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use seriatim_core::feed::{
+    FeedId, FeedPage, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow, HolderLimits, Release,
+};
+use seriatim_core::{StoreName, WritePointer};
+
+use crate::coordinator::{Coordinator, TransportError};
+use crate::db::Db;
+use crate::error::Error;
+use crate::logged::{self, Pieces};
+use crate::view::View;
+
+/// The size of the pages that a follower asks for: 1 MiB.
+const PAGE_BYTES: u32 = 1 << 20;
+/// The longest wait of one request: 10 s. A longer wait takes several, so that a lost server is noticed.
+const REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Options of [`Db::follow`].
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
+pub struct FollowOptions {
+    /// A name under which the sequencer keeps the entries until they are [acknowledged](Follower::acknowledge). Without one, an entry
+    /// is gone as soon as the stores have it, so the follower has to keep up.
+    pub holder: Option<StoreName>,
+    /// The position to resume from. Default: where the holder has acknowledged, or else the end of the feed.
+    pub after: Option<FeedPosition>,
+    /// How far the holder may lag before it is dropped. Default: the sequencer's limits, which are also the greatest.
+    pub limits: Option<HolderLimits>,
+}
+
+/// A committed transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Committed {
+    /// Its commit number. A follower that resumes from here goes on with the next transaction.
+    pub position: FeedPosition,
+    /// Its write pointer, which is the version of its writes.
+    pub tx: WritePointer,
+    /// The time of its commit, in ms since the Unix epoch.
+    pub at_ms: u64,
+    /// Its [label](Db::with_label).
+    pub label: Option<Arc<str>>,
+    /// One change for each key that it wrote.
+    pub changes: Vec<Change>,
+    /// Its messages, in the order in which it [emitted](crate::Tx::emit) them.
+    pub messages: Vec<Message>,
+}
+
+/// A transaction's change of one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// The name of the table.
+    pub table: String,
+    /// The key.
+    pub key: Vec<u8>,
+    /// What happened to it.
+    pub kind: ChangeKind,
+}
+
+/// The kind of a [`Change`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ChangeKind {
+    /// The key has this value. That of a counter is a big-endian `i64`.
+    Put(Vec<u8>),
+    /// The key was deleted. It may have been absent before.
+    Delete,
+    /// This amount was added to the counter.
+    Add(i64),
+}
+
+/// A message of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Message {
+    /// Its topic.
+    pub topic: String,
+    /// Its payload.
+    pub payload: Vec<u8>,
+}
+
+/// A reader of the committed transactions of a logged database, in commit order. It keeps the database open.
+pub struct Follower {
+    db: Db,
+    feed: FeedId,
+    options: FollowOptions,
+    position: FeedPosition,
+    /// The start of the entry after `position`.
+    pieces: Pieces,
+}
+
+impl Follower {
+    pub(crate) fn new(db: Db, feed: FeedId, options: FollowOptions) -> Result<Follower, Error> {
+        let sequencer = db.shards().sequencer();
+        let position = match options.after.or(hold(sequencer, feed, &options, options.after)?) {
+            Some(position) => position,
+            None => end(sequencer, feed)?,
+        };
+        Ok(Follower { db, feed, options, position, pieces: Pieces::default() })
+    }
+
+    /// The next transactions: about 1 MiB of them, or one that is larger. If there is none, it waits up to `wait` for one. An empty
+    /// result may still have advanced the [position](Follower::position).
+    ///
+    /// # Errors
+    /// [`Error::Feed`] if the feed no longer has the next entries, or a restore has undone some before them. After any error the
+    /// follower is at the position where it was.
+    pub fn poll(&mut self, wait: Duration) -> Result<Vec<Committed>, Error> {
+        let began = Instant::now();
+        loop {
+            let left = wait.saturating_sub(began.elapsed()).min(REQUEST_WAIT_MAX);
+            let follow = Follow {
+                feed: self.feed,
+                after: Some(self.position),
+                skip: self.pieces.skip(),
+                needs: None,
+                wait_ms: left.as_nanos().div_ceil(1_000_000) as u32,
+                bytes_max: PAGE_BYTES,
+            };
+            let FeedPage { timeline, last, complete_to, pieces, .. } = page(self.db.shards().sequencer(), follow)?;
+            let at = |csn| FeedPosition { timeline, csn };
+            let mut all = Vec::new();
+            let taken: Result<(), Error> = pieces.into_iter().try_for_each(|piece| {
+                let whole = self.pieces.push(piece)?.map(|entry| decode(at(entry.csn), entry)).transpose()?;
+                // Folds and kinds of tables are the database's own business.
+                all.extend(whole.filter(|it| !(it.changes.is_empty() && it.messages.is_empty())));
+                Ok(())
+            });
+            taken.inspect_err(|_| self.pieces = Pieces::default())?;
+            self.position = at(complete_to.max(self.position.csn));
+            if !all.is_empty() || (self.position.csn >= last && began.elapsed() >= wait) {
+                return Ok(all);
+            }
+        }
+    }
+
+    /// The position up to which [`Follower::poll`] has returned every transaction.
+    pub fn position(&self) -> FeedPosition {
+        self.position
+    }
+
+    /// Durably releases the holder's entries up to `to`, where its next follower will start. Without a holder it does nothing.
+    ///
+    /// # Errors
+    /// [`Error::Feed`] if the holder was dropped or removed, or the position is not one of this feed.
+    pub fn acknowledge(&self, to: FeedPosition) -> Result<(), Error> {
+        let Some(holder) = self.options.holder.clone() else { return Ok(()) };
+        let release = Release { feed: self.feed, holder, to, replicas: 0, confirmed: 0 };
+        Ok(self.db.shards().sequencer().feed(FeedRequest::Release(release)).map(drop)?)
+    }
+
+    /// A view of everything committed so far. The follower goes on with the first transaction that the view lacks. This also starts
+    /// over after the feed has refused a position, or dropped the holder.
+    ///
+    /// # Errors
+    /// As for [`Db::snapshot`] and [`Db::follow`].
+    pub fn first_copy(&mut self) -> Result<View, Error> {
+        let sequencer = self.db.shards().sequencer();
+        // Both come before the snapshot: the holder keeps all that follows it, and a restore in between shows at the next poll.
+        let end = end(sequencer, self.feed)?;
+        hold(sequencer, self.feed, &self.options, Some(end))?;
+        let view = self.db.snapshot()?;
+        (self.position, self.pieces) = (FeedPosition { csn: view.snapshot().csn, ..end }, Pieces::default());
+        Ok(view)
+    }
+}
+
+/// Registers the holder, if there is one, and returns the position that it has released.
+fn hold(
+    sequencer: &dyn Coordinator,
+    feed: FeedId,
+    options: &FollowOptions,
+    from: Option<FeedPosition>,
+) -> Result<Option<FeedPosition>, Error> {
+    let Some(holder) = options.holder.clone() else { return Ok(None) };
+    match sequencer.feed(FeedRequest::Hold { feed, holder, from, limits: options.limits })? {
+        FeedReply::Held(position) => Ok(Some(position)),
+        _ => Err(unexpected_reply()),
+    }
+}
+
+fn end(sequencer: &dyn Coordinator, feed: FeedId) -> Result<FeedPosition, Error> {
+    let page = page(sequencer, Follow { feed, after: None, skip: 0, needs: None, wait_ms: 0, bytes_max: 0 })?;
+    Ok(FeedPosition { timeline: page.timeline, csn: page.complete_to })
+}
+
+fn page(sequencer: &dyn Coordinator, follow: Follow) -> Result<FeedPage, Error> {
+    match sequencer.feed(FeedRequest::Follow(follow))? {
+        FeedReply::Page(page) => Ok(page),
+        _ => Err(unexpected_reply()),
+    }
+}
+
+fn unexpected_reply() -> Error {
+    Error::Transport(TransportError::new("its reply does not fit the request", false))
+}
+
+fn decode(position: FeedPosition, entry: FeedPiece) -> Result<Committed, Error> {
+    let (mut changes, mut messages) = (Vec::new(), Vec::new());
+    for change in logged::changes(&entry.bytes)? {
+        let (table, key, kind) = match change {
+            logged::Change::Put { table, key, value } => (table, key, ChangeKind::Put(value)),
+            logged::Change::Delete { table, key } => (table, key, ChangeKind::Delete),
+            logged::Change::Add { table, key, amount } => (table, key, ChangeKind::Add(amount)),
+            logged::Change::Message { topic, bytes } => {
+                messages.push(Message { topic, payload: bytes });
+                continue;
+            }
+        };
+        changes.push(Change { table, key, kind });
+    }
+    Ok(Committed { position, tx: entry.tx, at_ms: entry.at_ms, label: entry.label, changes, messages })
+}
