@@ -26,7 +26,7 @@ const DROPPED: u8 = 2;
 
 impl Feeds {
     /// About the number of bytes that they and their staged pieces take in an image.
-    pub(crate) fn image_bytes(&self) -> usize {
+    pub fn image_bytes(&self) -> usize {
         self.iter().map(|(_, feed)| (feed.tail.size() + feed.staged_size) as usize).sum()
     }
 

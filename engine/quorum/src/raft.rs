@@ -33,6 +33,7 @@ mod lease;
 mod members;
 mod membership;
 mod message;
+mod offers;
 mod peers;
 mod persistent_state;
 mod receive;
@@ -53,6 +54,7 @@ pub use injected_bugs::RaftBug;
 pub use injected_bugs::RaftBug as RaftPlant;
 pub use lease::{LEASE, PROMISE};
 pub use members::{Change, Member, MemberId, Members};
+pub use offers::LARGE_STATE_BYTES;
 pub use persistent_state::{
     Forgetful, KIND_ENTRY, KIND_VOTE, Malformed, MemberRecord, Memory, Reach, Standpoint, state_of,
 };
@@ -127,6 +129,7 @@ pub struct Raft<S: Storage> {
     election: Election,
     handover: Handover,
     catch_up: CatchUp,
+    encoding: Option<offers::Encoding>,
     bug: Option<RaftBug>,
 }
 
@@ -170,6 +173,7 @@ impl<S: Storage> Raft<S> {
             served_term: 0,
             open: DetachedGroup::default(),
             prepared: None,
+            encoding: None,
             // Promises are not persisted: assume that one was made just before the restart.
             promised_until: now + PROMISE,
             election: Election::new(log.random()),
@@ -286,6 +290,7 @@ impl<S: Storage> Raft<S> {
 
     /// Passes the outgoing messages to `send`, which returns false if a message is certainly lost.
     pub fn send(&mut self, send: impl FnMut(MemberId, Vec<u8>) -> bool) {
+        self.finish_offer();
         self.peers.send(&mut self.core, self.now, send);
     }
 
@@ -455,18 +460,6 @@ impl<S: Storage> Raft<S> {
                 self.peers.push(to, PeerMessage::LeaderAddress { term, peers: myself.peers.clone() });
             }
         }
-    }
-
-    /// Whether a member needs an image: see [`Raft::offer_state`].
-    pub fn wants_state(&self) -> bool {
-        self.core.raft.state == StateRole::Leader && self.core.store().wants_offer()
-    }
-
-    /// Supplies the state as of the last delivered group, for members that lack compacted entries.
-    pub fn offer_state(&mut self, state: &[u8]) {
-        let image = self.section().image(state);
-        let (applied, conf) = (self.deliveries.applied(), self.members().conf_state());
-        self.core.mut_store().offer(applied, conf, image.into());
     }
 
     /// Takes an image received from the leader. It replaces the caller's state.

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use members::{Cluster, SEQUENCER_ID, TWO_RACKS, member_with_id, options, remembered};
 use seriatim_quorum::raft::{
-    Change, ChangeRefusal, Forgetful, LEASE, MemberId, MemberRecord, Members, Memory, Raft, RaftBug, RaftOptions,
-    Reach, Standing, TICK,
+    Change, ChangeRefusal, Forgetful, LARGE_STATE_BYTES, LEASE, MemberId, MemberRecord, Members, Memory, Raft, RaftBug,
+    RaftOptions, Reach, Standing, TICK,
 };
 use seriatim_quorum::{AbortEffect, CommitError, Outcome, Prepared, QuorumCommit, ReplicatedLog, Term};
 use seriatim_wal::{Digest, FileName, Log, Stamp};
@@ -145,6 +145,28 @@ fn lagging_member_gets_the_image_despite_message_loss() {
     cluster.until_all_have(b"oldnew");
     cluster.restart(2);
     cluster.until_all_have(b"oldnew");
+}
+
+#[test]
+fn leader_commits_while_its_large_image_is_encoded() {
+    let mut cluster = Cluster::of(1);
+    cluster.offers_by_hand = true;
+    cluster.found(2, Members::default());
+    cluster.raft(1).change(&Change::Add(member_with_id(2))).unwrap();
+    cluster.until("an image is needed", |cluster| cluster.raft(1).wants_state());
+    let (finish, is_finished) = std::sync::mpsc::channel();
+    cluster.raft(1).offer_large_state(move || is_finished.recv().unwrap());
+    cluster.commit(b"later");
+    cluster.run(2_000);
+    assert!(cluster.has_lease(1) && !cluster.raft(1).wants_state() && cluster.nodes[&2].state.is_empty());
+    finish.send(vec![7; LARGE_STATE_BYTES + 1]).unwrap();
+    // No number of steps bounds the other threads.
+    let deadline = std::time::Instant::now() + Duration::from_secs(60);
+    while !cluster.nodes[&2].state.ends_with(b"later") {
+        assert!(std::time::Instant::now() < deadline, "the image never arrived");
+        cluster.step();
+    }
+    assert_eq!(cluster.nodes[&2].state.len(), LARGE_STATE_BYTES + 1 + b"later".len());
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use seriatim_core::event::Event;
 use seriatim_core::{Limits, Published, RecoveredConflicts, Sequencer};
-use seriatim_quorum::raft::Raft;
+use seriatim_quorum::raft::{LARGE_STATE_BYTES, Raft};
 use seriatim_quorum::{Outcome, QuorumCommit, ReplicatedLog};
 use seriatim_wal::Storage;
 
@@ -99,7 +99,13 @@ impl<S: Storage> GroupCommit<S> {
 
     /// Sends the state to members that lack too much of the log. Copies all of it, as an operator's image does.
     pub fn offer_state(&mut self) {
-        if self.member().wants_state() {
+        if !self.member().wants_state() {
+            return;
+        }
+        if self.published.feeds().image_bytes() > LARGE_STATE_BYTES {
+            let state = self.published.clone();
+            self.member_mut().offer_large_state(move || state.save_image());
+        } else {
             let state = self.published.save_image();
             self.member_mut().offer_state(&state);
         }

@@ -35,6 +35,8 @@ pub(super) struct Entries {
     /// The image for members that lack compacted entries.
     offer: Option<Snapshot>,
     wants_offer: Cell<bool>,
+    /// An image is being encoded.
+    expects_offer: bool,
 }
 
 fn size(entry: &Entry) -> usize {
@@ -92,7 +94,7 @@ impl Entries {
 
     /// Drops the oldest applied entries while the size limit is exceeded.
     pub fn compact(&mut self, applied: u64) {
-        let most = if self.offer.is_some() { KEPT_FOR_IMAGE_BYTES } else { KEPT_BYTES };
+        let most = if self.offer.is_some() || self.expects_offer { KEPT_FOR_IMAGE_BYTES } else { KEPT_BYTES };
         while self.bytes > most && self.first() < applied {
             let Some(Kept { entry, .. }) = self.kept.pop_front() else { return };
             self.bytes -= size(&entry);
@@ -106,6 +108,11 @@ impl Entries {
     /// Whether a member needs an image and no suitable one is available.
     pub fn wants_offer(&self) -> bool {
         self.wants_offer.get()
+    }
+
+    /// While an image is being encoded, keeps as many entries as while it is sent.
+    pub fn expect_offer(&mut self, is_expected: bool) {
+        self.expects_offer = is_expected;
     }
 
     /// Sets the image for members that lack compacted entries.

@@ -1,6 +1,7 @@
 //! The messages that wait for the caller to send them, and what this member knows of the others' presence.
 
 use std::collections::BTreeMap;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use raft::eraftpb::MessageType;
@@ -9,6 +10,7 @@ use raft::{ProgressState, RawNode, SnapshotStatus};
 use super::entries::Entries;
 use super::members::MemberId;
 use super::message::PeerMessage;
+use super::offers::{LARGE_STATE_BYTES, in_background};
 
 /// Time after which an unacknowledged image is sent again: 10 s, plus a second per 10 MB.
 const IMAGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -20,6 +22,8 @@ const HEARD_WITHIN: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(super) struct Peers {
     outbox: Vec<(MemberId, PeerMessage)>,
+    /// The messages with large images that other threads encode. To Raft they are merely delayed.
+    encodings: Vec<(MemberId, JoinHandle<Option<Vec<u8>>>)>,
     /// Members that were sent an image, each with the deadline for its acknowledgement.
     sent_states: Vec<(MemberId, Duration)>,
     /// When the last message of each member arrived.
@@ -46,26 +50,42 @@ impl Peers {
         mut send: impl FnMut(MemberId, Vec<u8>) -> bool,
     ) {
         for (to, peer_message) in std::mem::take(&mut self.outbox) {
-            let state = match &peer_message {
+            let state_bytes = match &peer_message {
                 PeerMessage::Core { message, .. } if message.msg_type == MessageType::MsgSnapshot => {
-                    Some(message.get_snapshot().data.len() as u64)
+                    Some(message.get_snapshot().data.len())
                 }
                 _ => None,
             };
+            if state_bytes.is_some_and(|bytes| bytes > LARGE_STATE_BYTES) {
+                match in_background(move || peer_message.encode()) {
+                    Some(encoding) => self.encodings.push((to, encoding)),
+                    None => core.report_snapshot(to, SnapshotStatus::Failure),
+                }
+                continue;
+            }
             let Some(bytes) = peer_message.encode() else { continue };
             let is_sent = send(to, bytes);
-            match state {
-                // The core sends a member nothing else while an image is outstanding.
-                Some(_) if !is_sent => core.report_snapshot(to, SnapshotStatus::Failure),
-                Some(bytes) => {
-                    let takes = IMAGE_TIMEOUT + Duration::from_secs(bytes / IMAGE_BYTES_PER_SECOND);
-                    self.sent_states.retain(|(member, _)| *member != to);
-                    self.sent_states.push((to, now + takes));
-                }
+            match state_bytes {
+                Some(bytes) => self.note_state(core, to, is_sent.then_some(bytes), now),
                 None if !is_sent => core.report_unreachable(to),
                 None => {}
             }
         }
+        while let Some(ready) = self.encodings.iter().position(|(_, encoding)| encoding.is_finished()) {
+            let (to, encoding) = self.encodings.remove(ready);
+            let message = encoding.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            let sent_bytes = message.and_then(|message| Some(message.len()).filter(|_| send(to, message)));
+            self.note_state(core, to, sent_bytes, now);
+        }
+    }
+
+    /// Notes that an image of this size was sent, or that none was.
+    fn note_state(&mut self, core: &mut RawNode<Entries>, to: MemberId, sent_bytes: Option<usize>, now: Duration) {
+        // The core sends a member nothing else while an image is outstanding.
+        let Some(bytes) = sent_bytes else { return core.report_snapshot(to, SnapshotStatus::Failure) };
+        let takes = IMAGE_TIMEOUT + Duration::from_secs(bytes as u64 / IMAGE_BYTES_PER_SECOND);
+        self.sent_states.retain(|(member, _)| *member != to);
+        self.sent_states.push((to, now + takes));
     }
 
     /// Has the core send the images again whose acknowledgement is overdue.

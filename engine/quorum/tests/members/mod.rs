@@ -56,6 +56,8 @@ pub struct Cluster {
     /// Sender and receiver pairs whose messages are dropped.
     pub cut: Vec<(MemberId, MemberId)>,
     pub options: RaftOptions,
+    /// The test itself offers the state to members that need an image.
+    pub offers_by_hand: bool,
 }
 
 impl Cluster {
@@ -175,7 +177,7 @@ impl Cluster {
                     }
                 }
             }
-            if raft.wants_state() {
+            if raft.wants_state() && !self.offers_by_hand {
                 raft.offer_state(&node.state);
             }
             raft.drive(now).unwrap();
