@@ -12,7 +12,7 @@ const LIMITS: HolderLimits = HolderLimits { age_ms: 1_000, bytes: 100_000 };
 type Pieces = Vec<Vec<u8>>;
 
 /// The feed, once all decisions are published.
-#[derive(Clone, Default)]
+#[derive(Clone, PartialEq, Default)]
 struct Model {
     entries: BTreeMap<u64, Pieces>,
     staged: BTreeMap<WritePointer, Pieces>,
@@ -145,12 +145,17 @@ impl Run {
             1 => release("consumer", position),
             _ => release("store", position),
         };
-        let expected = self.decided.as_mut().map_or(Err(FeedError::UnknownFeed(FEED)), |model| {
+        let due = self.node.send(request.clone());
+        // An answer that waits for nothing precedes the unpublished commits, and has no effect.
+        let mut published = self.published.clone();
+        let model = if due.ticket.is_some() { &mut self.decided } else { &mut published };
+        let expected = model.as_mut().map_or(Err(FeedError::UnknownFeed(FEED)), |model| {
             let reply = model.change(&request);
             model.trim();
             reply
         });
-        self.unanswered.push((self.node.send(request), expected));
+        assert!(published == self.published);
+        self.unanswered.push((due, expected));
         self.is_quiet = false;
     }
 
