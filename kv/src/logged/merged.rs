@@ -198,7 +198,9 @@ impl<I: Io> Merged<'_, I> {
             }
         }
         if let Some(Query::Range { start, end, at_most, limits }) = reads.first().map(|read| &read.query) {
-            pages.push(mirror.page(start, end, *at_most, limits.rows * reads.len(), self.snapshot));
+            // Otherwise each page would pass over all further rows that the snapshot does not see.
+            let end = pages.iter().filter_map(|page| page.next.as_ref()).fold(end, Ord::min);
+            pages.push(mirror.page(start, end.max(start), *at_most, limits.rows * reads.len(), self.snapshot));
         }
         pages
     }

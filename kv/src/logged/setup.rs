@@ -109,9 +109,7 @@ pub async fn create(io: &impl Io, proposal: &Manifest) -> Result<Manifest, Error
     };
     // Nothing changes unless the sequencer knows feeds, and all stores answer.
     feed_info(io, proposal.feed()).await?;
-    let mut all: Vec<_> =
-        read_manifests(io, listed).await.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().map(Ok).collect();
-    let manifest = match choose(&mut all, listed, sequencer)? {
+    let manifest = match choose(&mut read_manifests(io, listed).await, listed, sequencer)? {
         Some(manifest) => manifest,
         None => {
             let bytes = io.create(0, &proposal.encode(0), &proposal.partitions_in(0), first(proposal)).await?;
