@@ -7,7 +7,8 @@ use std::time::Instant;
 
 use seriatim_core::{Snapshot, StoreName};
 
-use crate::clean::{self, Cleaned};
+use crate::clean;
+use crate::cleaned::Cleaned;
 use crate::coordinator::Coordinator;
 use crate::driver::Driver;
 use crate::error::Error;

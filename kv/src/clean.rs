@@ -19,8 +19,7 @@ use std::time::Instant;
 
 use seriatim_core::{CleanBound, Snapshot, StoreName, Unregistered, WritePointer};
 
-use crate::coordinator::Coordinator;
-use crate::coordinator::registry::Entries;
+use crate::cleaned::{Cleaned, register_alias};
 use crate::counter::rows::key_row;
 use crate::error::Error;
 use crate::identity::records::Field;
@@ -36,19 +35,6 @@ const PAGE: PageLimits = PageLimits { rows: 256, versions: 16 };
 const CHUNK_LEN: usize = 1024;
 /// Sorts after every row, because rows start with UTF-8.
 const END: [u8; 1] = [0xff];
-
-/// The result of one cleaning pass.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct Cleaned {
-    /// The bounds that the pass used and reported; 0 if it was stopped before its end.
-    pub bounds: CleanBound,
-    /// Rows examined.
-    pub rows: u64,
-    /// Versions of invalid transactions that were removed.
-    pub invalid: u64,
-    /// Obsolete versions that were removed, including tombstones and folded adds.
-    pub outdated: u64,
-}
 
 /// One pass; see [`Db::clean_pass`](crate::Db::clean_pass). It also reports under `alias`.
 pub(crate) fn clean(
@@ -94,15 +80,6 @@ pub(crate) fn clean(
     }
     alias.into_iter().chain([registration]).try_for_each(|name| coordinator.store_cleaned(name, bounds.clean))?;
     Ok(pass.cleaned)
-}
-
-/// Registers a further name under which a database reports.
-pub(crate) fn register_alias(coordinator: &dyn Coordinator, alias: &StoreName) -> Result<(), Error> {
-    if Entries::of(coordinator).map_err(Error::Transport)?.is_some() {
-        // Otherwise the name would count as a promise to clean up after other writers.
-        coordinator.register_store(&alias.alias_bookmark())?;
-    }
-    Ok(coordinator.register_store(alias).map(drop)?)
 }
 
 struct Pass<'a> {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::text::escape;
 
-use crate::clean::Cleaned;
+use crate::cleaned::Cleaned;
 use crate::error::Error;
 
 /// A pause is nine times as long as the pass before it, so that cleaning runs for a tenth of the time, within these limits.

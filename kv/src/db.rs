@@ -18,7 +18,7 @@ use crate::attempt::Beginning;
 use crate::backend::{Backend, Mode};
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 use crate::box_error::BoxError;
-use crate::clean::Cleaned;
+use crate::cleaned::Cleaned;
 use crate::cleaner::Cleaner;
 use crate::coordinator::Coordinator;
 use crate::driver::report::{self, FeedReport};

@@ -26,7 +26,7 @@ use seriatim_core::{Snapshot, StoreName};
 
 use self::applier::Applier;
 use self::io::Blocking;
-use crate::clean::{Cleaned, register_alias};
+use crate::cleaned::{Cleaned, register_alias};
 use crate::coordinator::Coordinator;
 use crate::coordinator::registry::briefly;
 use crate::error::Error;

@@ -56,6 +56,7 @@ mod backend;
 pub mod backup;
 mod box_error;
 mod clean;
+mod cleaned;
 #[doc(hidden)]
 pub mod cleaner;
 mod coordinator;
@@ -90,7 +91,7 @@ mod touched;
 mod tx;
 mod view;
 
-pub use clean::Cleaned;
+pub use cleaned::Cleaned;
 pub use coordinator::registry::Registry;
 pub use coordinator::{
     BeginFailure, Begun, CommitFailure, Coordinator, FeedFailure, SNAPSHOT_AGE_MAX, StoreFailure, TransportError,

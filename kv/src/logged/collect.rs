@@ -15,7 +15,7 @@ use super::Logged;
 use super::entry::encode_folds;
 use super::garbage::{self, Item, Listed, Record};
 use super::io::Io;
-use crate::clean::Cleaned;
+use crate::cleaned::Cleaned;
 use crate::counter::rows::{self, Kind, all_of, key_row};
 use crate::error::Error;
 use crate::read::Reader;

@@ -9,7 +9,7 @@ use seriatim_core::{CleanBound, WritePointer};
 use super::collect::Basis;
 use super::io::Io;
 use super::{Logged, unsteady};
-use crate::clean::Cleaned;
+use crate::cleaned::Cleaned;
 use crate::counter::rows::key_row;
 use crate::error::Error;
 use crate::store::partitions::{Partition, Position, Query, Reach, Removal};

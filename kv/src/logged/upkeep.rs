@@ -12,7 +12,7 @@ use seriatim_core::{CommitNumber, WritePointer};
 
 use super::io::Io;
 use super::{Logged, lock};
-use crate::clean::Cleaned;
+use crate::cleaned::Cleaned;
 use crate::error::Error;
 
 /// A committer releases at this multiple of the backlog at which it applies.
