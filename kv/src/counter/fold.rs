@@ -24,16 +24,16 @@ impl<S: Source> Reader<'_, S> {
         })
     }
 
-    /// The plain version that a transaction of a logged database writes, so that the adds up to `visible` can go. If they are hidden
-    /// already, it is the version that hides them. Nothing that it reads can be removed, because the transaction holds its snapshot.
+    /// The plain version that a transaction of a logged database writes, so that the adds up to `visible` can go. If a version up to
+    /// there hides them already, it is that one. Nothing that it reads can be removed, because the transaction holds its snapshot.
     pub(crate) async fn restate(&self, row: &[u8], visible: WritePointer) -> Result<Option<Version>, Error> {
         let (base, value) = self.plain(row, self.snapshot.read_pointer).await?;
         let folded = self.add_up(row, base, value.as_deref(), visible).await?;
-        if folded.is_some() || value.is_none() {
+        // A later version takes the adds with it when it is due.
+        if folded.is_some() || value.is_none() || base > visible {
             return Ok(folded);
         }
-        let (start, limits) =
-            (rows::of(row, base.min(visible), Kind::Total), PageLimits { rows: ROWS_FIRST, versions: 1 });
+        let (start, limits) = (rows::of(row, base, Kind::Total), PageLimits { rows: ROWS_FIRST, versions: 1 });
         let page = self.source.scan(&start, &rows::all_of(row).end, visible, limits).await?;
         let has_adds = page.next.is_some() || page.rows.iter().any(|add| rows::kind(&add.row) == Kind::Add);
         Ok(has_adds.then_some(Version { pointer: base, value }))

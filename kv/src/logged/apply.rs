@@ -108,8 +108,8 @@ impl Logged {
                     to = self.hooks().within(entry, Position { writes: index as u32, ..to });
                     break 'entries;
                 }
-                if let Kind::Fold { bound: relied_on, .. } = write.kind {
-                    bound = bound.max(relied_on);
+                if let Kind::Fold(version) = write.kind {
+                    bound = bound.max(version);
                 }
                 puts.push(Put { row: &write.row, version: write.version, value: write.value.as_deref() });
                 garbage.list(write, self.hooks().writer(entry, write));

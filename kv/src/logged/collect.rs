@@ -3,9 +3,11 @@
 //! A removal relies only on entries that the partition had when the record was read, and its step is refused below that position.
 //!
 //! Adds go in two rounds. When they are due, a transaction folds them, and its entry carries the plain version. When that transaction
-//! is due in turn, every snapshot has the fold, in the store or in the mirror, and the adds are removed.
+//! is due in turn, every snapshot has the fold, in the store or in the mirror, and the adds are removed. A put of a
+//! counter needs only the second round.
 
-use std::collections::BTreeSet;
+use std::cmp;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use seriatim_core::feed::{FeedError, PIECE_BYTES_MAX, Timeline};
@@ -199,27 +201,41 @@ impl Logged {
         basis.step(job.partition, job.from, removals, bound)
     }
 
-    /// Removes the adds that the folds in these records replace, and counts them.
+    /// Removes the adds below the counters' plain versions in these records, and counts them.
     async fn remove_adds(&self, io: &impl Io, store: usize, basis: &Basis, jobs: &[Job]) -> Result<u64, Error> {
-        let (mut folds, mut removed) = (Vec::new(), 0);
+        let (mut counters, mut removed) = (Vec::new(), 0);
         for job in jobs {
             let items = job.records.iter().flat_map(|record| &record.items);
-            let items = items.filter(|item| item.kind == Listed::Fold && !basis.is_undone(item));
-            folds.extend(items.map(|fold| (job, fold, rows::of(&fold.row, fold.version, Kind::Total))));
+            let mut highest = BTreeMap::<&[u8], &Item>::new();
+            for item in
+                items.filter(|item| matches!(item.kind, Listed::Fold | Listed::Counter) && !basis.is_undone(item))
+            {
+                let plain = highest.entry(&item.row).or_insert(item);
+                *plain = cmp::max_by_key(*plain, item, |item| item.version);
+            }
+            counters.extend(
+                highest.into_values().map(|plain| (job, plain, rows::of(&plain.row, plain.version, Kind::Total))),
+            );
         }
         let limits = PageLimits { rows: self.settings.step_rows.max(1), versions: 1 };
-        while !folds.is_empty() {
-            let some = folds.split_off(folds.len().saturating_sub(COUNTERS_MAX));
-            let reads = some.iter().map(|(job, fold, start)| {
-                let (start, end) = (start.clone(), all_of(&fold.row).end);
-                Read { partition: job.partition, query: Query::Range { start, end, at_most: fold.version, limits } }
+        while !counters.is_empty() {
+            let some = counters.split_off(counters.len().saturating_sub(COUNTERS_MAX));
+            let reads = some.iter().flat_map(|(job, plain, start)| {
+                let (start, end, at_most) = (start.clone(), all_of(&plain.row).end, plain.version);
+                [Query::Row { row: plain.row.clone(), at_most, limit: 1 }, Query::Range { start, end, at_most, limits }]
+                    .map(|query| Read { partition: job.partition, query })
             });
             let (answers, mut steps) = (io.read(store, &reads.collect::<Vec<_>>()).await?, Vec::new());
-            for ((job, fold, _), answer) in some.into_iter().zip(&answers) {
-                let adds = answer.page.rows.iter().filter_map(|add| Some((&add.row, add.versions.newest.first()?)));
+            for ((job, plain, _), [found, below]) in some.into_iter().zip(answers.as_chunks().0) {
+                // A put that was undone hides nothing, and may have left the invalid set by now.
+                let mut versions = found.page.rows.iter().flat_map(|found| &found.versions.newest);
+                if !basis.accepts(found.header, job.from) || !versions.any(|found| found.pointer == plain.version) {
+                    continue;
+                }
+                let adds = below.page.rows.iter().filter_map(|add| Some((&add.row, add.versions.newest.first()?)));
                 let adds = adds.map(|(row, add)| Removal { row, version: add.pointer, reach: Reach::Only });
-                steps.push(basis.step(job.partition, job.from, adds.collect(), fold.writer));
-                folds.extend(answer.page.next.clone().map(|next| (job, fold, next)));
+                steps.push(basis.step(job.partition, job.from, adds.collect(), plain.writer));
+                counters.extend(below.page.next.clone().map(|next| (job, plain, next)));
             }
             steps.retain(|step| !step.removals.is_empty());
             if !steps.is_empty() {
@@ -268,7 +284,7 @@ impl Logged {
         if folds.is_empty() {
             return Ok(false);
         }
-        let bytes = encode_folds(&folds, visible);
+        let bytes = encode_folds(&folds);
         let csn = io.commit(tx, self.stage(io, tx, &bytes).await?).await?;
         self.note_commit(snapshot, tx, csn, &bytes);
         Ok(true)

@@ -1,11 +1,11 @@
 //! The bytes of an entry: a format byte, then writes as [`put_write`] encodes them. The first byte of a write's key says what it is.
 //!
 //! ```text
-//! row                                 a put, a delete, an add, or a reserved row
-//! FB row                              the deletion of a counter, whose value is empty
-//! FC row                              a put into a table with a time to live
-//! FD version u64 · bound u64 · row    a fold: a counter's plain version, under the pointer of another transaction
-//! FE topic                            a message
+//! row                     a put, a delete, an add, or a reserved row
+//! FB row                  a put of a counter; an empty value deletes it
+//! FC row                  a put into a table with a time to live
+//! FD version u64 · row    a fold: a counter's plain version, under the pointer of another transaction
+//! FE topic                a message
 //! ```
 //!
 //! No row starts with these bytes, since the names of tables are UTF-8.
@@ -27,7 +27,7 @@ use crate::store::partitions::Partition;
 use crate::store::{StoreError, Version, is_reserved};
 
 const FORMAT: u8 = 1;
-const COUNTER_DELETED: u8 = 0xfb;
+const COUNTER: u8 = 0xfb;
 const EXPIRING: u8 = 0xfc;
 const FOLD: u8 = 0xfd;
 const MESSAGE: u8 = 0xfe;
@@ -95,9 +95,8 @@ pub fn encode(writes: &Buffer, tables: &[Table], messages: &[(String, Vec<u8>)])
     out.push(FORMAT);
     // A put after an add has the add's pointer, and so hides it.
     for (row, value) in writes.iter().filter(|(row, _)| key_row(row).is_none_or(|key| !writes.contains_key(&key))) {
-        let tag = tables.iter().find(|table| table.holds(row)).zip(value.as_ref()).and_then(|(table, value)| {
-            let is_deleted = value.is_empty() && matches!(table.has_adds(), Ok(true));
-            table.expires().then_some(EXPIRING).or(is_deleted.then_some(COUNTER_DELETED))
+        let tag = tables.iter().find(|table| value.is_some() && table.holds(row)).and_then(|table| {
+            table.expires().then_some(EXPIRING).or(matches!(table.has_adds(), Ok(true)).then_some(COUNTER))
         });
         match tag {
             Some(tag) => put_write(&mut out, &[&[tag], &row[..]].concat(), value.as_deref()),
@@ -110,12 +109,11 @@ pub fn encode(writes: &Buffer, tables: &[Table], messages: &[(String, Vec<u8>)])
     out
 }
 
-/// Encodes the entry of a transaction that folds counters up to the visibility bound `visible`.
-pub(super) fn encode_folds(folds: &[(&[u8], Version)], visible: WritePointer) -> Vec<u8> {
+/// Encodes the entry of a transaction that folds counters.
+pub(super) fn encode_folds(folds: &[(&[u8], Version)]) -> Vec<u8> {
     let mut out = vec![FORMAT];
     for (row, Version { pointer, value }) in folds {
-        let [version, bound] = [pointer.0, pointer.0.min(visible.0)].map(u64::to_be_bytes);
-        put_write(&mut out, &[&[FOLD][..], &version, &bound, *row].concat(), value.as_deref());
+        put_write(&mut out, &[&[FOLD][..], &pointer.0.to_be_bytes(), *row].concat(), value.as_deref());
     }
     out
 }
@@ -124,13 +122,10 @@ pub(super) fn encode_folds(folds: &[(&[u8], Version)], visible: WritePointer) ->
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Plain,
-    CounterDeleted,
+    Counter,
     Expiring,
-    /// Its value is right if all transactions up to `bound` stay as they ended.
-    Fold {
-        version: WritePointer,
-        bound: WritePointer,
-    },
+    /// Its value is right if all transactions up to its version stay as they ended.
+    Fold(WritePointer),
     Message,
 }
 
@@ -150,15 +145,13 @@ fn items(bytes: &[u8]) -> Result<impl Iterator<Item = Result<Item<'_>, Error>>, 
 fn untag(key: &[u8]) -> Option<(Kind, &[u8])> {
     let (kind, row) = match key.split_first()? {
         (&MESSAGE, topic) => return Some((Kind::Message, topic)),
-        (&COUNTER_DELETED, row) => (Kind::CounterDeleted, row),
+        (&COUNTER, row) => (Kind::Counter, row),
         (&EXPIRING, row) => (Kind::Expiring, row),
         (&FOLD, rest) => {
-            let ((version, rest), pointer) =
-                (rest.split_first_chunk()?, |bytes| WritePointer(u64::from_be_bytes(bytes)));
-            let (bound, row) = rest.split_first_chunk()?;
-            (Kind::Fold { version: pointer(*version), bound: pointer(*bound) }, row)
+            let (version, row) = rest.split_first_chunk()?;
+            (Kind::Fold(WritePointer(u64::from_be_bytes(*version))), row)
         }
-        (0xf8..COUNTER_DELETED, _) => return None,
+        (0xf8..COUNTER, _) => return None,
         _ => return Some((Kind::Plain, key)),
     };
     split(row).is_ok().then_some((kind, row))
@@ -174,13 +167,13 @@ pub fn changes(bytes: &[u8]) -> Result<Vec<Change>, Error> {
                 let topic = String::from_utf8(row.to_vec()).map_err(|_| corrupt(row))?;
                 Change::Message { topic, bytes: value.unwrap_or_default().to_vec() }
             }
-            (Kind::Fold { .. }, _) => continue,
+            (Kind::Fold(_), _) => continue,
             _ if is_reserved(row) => continue,
             (_, Some(counter)) => {
                 let (table, key) = split(&counter)?;
                 Change::Add { table, key, amount: amount(value)? }
             }
-            (_, None) => match (split(row)?, value.filter(|_| kind != Kind::CounterDeleted)) {
+            (_, None) => match (split(row)?, value.filter(|value| kind != Kind::Counter || !value.is_empty())) {
                 ((table, key), Some(value)) => Change::Put { table, key, value: value.to_vec() },
                 ((table, key), None) => Change::Delete { table, key },
             },
@@ -221,7 +214,7 @@ impl Decoded {
             let (kind, row, value) = item?;
             let version = match kind {
                 Kind::Message => continue,
-                Kind::Fold { version, .. } => version,
+                Kind::Fold(version) => version,
                 _ => tx,
             };
             let partition = (!is_reserved(row)).then(|| manifest.partition_of(row));
@@ -287,12 +280,9 @@ mod tests {
         ];
         assert_eq!(changes(&bytes).unwrap(), expected);
         let counter = row(&tables[0], b"n").unwrap();
-        let fold = encode_folds(&[(&counter, Version { pointer: TX, value: five })], WritePointer(7));
+        let fold = encode_folds(&[(&counter, Version { pointer: TX, value: five })]);
         assert_eq!(changes(&fold).unwrap(), []);
-        assert_eq!(
-            items(&fold).unwrap().next().unwrap().unwrap().0,
-            Kind::Fold { version: TX, bound: WritePointer(7) }
-        );
+        assert_eq!(items(&fold).unwrap().next().unwrap().unwrap().0, Kind::Fold(TX));
     }
 
     #[test]

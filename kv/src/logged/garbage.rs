@@ -33,6 +33,8 @@ pub(super) enum Listed {
     Tombstone = 1,
     Add = 2,
     Fold = 3,
+    /// A put of a counter.
+    Counter = 4,
 }
 
 /// A listed version.
@@ -76,7 +78,8 @@ impl Encoded {
 impl<'a> Garbage<'a> {
     pub fn list(&mut self, write: &'a Write, writer: WritePointer) {
         let kind = match write.kind {
-            Kind::Fold { .. } => Listed::Fold,
+            Kind::Fold(_) => Listed::Fold,
+            Kind::Counter => Listed::Counter,
             _ if write.value.is_none() => Listed::Tombstone,
             Kind::Plain if key_row(&write.row).is_some() => Listed::Add,
             _ => Listed::Value,
@@ -106,7 +109,8 @@ impl<'a> Garbage<'a> {
 
 fn item((row, fields): (&[u8], Option<&[u8]>)) -> Option<Item> {
     let (kind, pointers) = fields?.split_first()?;
-    let kind = *[Listed::Value, Listed::Tombstone, Listed::Add, Listed::Fold].get(usize::from(*kind))?;
+    let kind =
+        *[Listed::Value, Listed::Tombstone, Listed::Add, Listed::Fold, Listed::Counter].get(usize::from(*kind))?;
     let [version, writer] =
         [pointers.first_chunk()?, pointers.last_chunk()?].map(|bytes| WritePointer(u64::from_be_bytes(*bytes)));
     Some(Item { kind, row: row.to_vec(), version, writer })
@@ -146,7 +150,7 @@ mod tests {
         let (table, [old, new]) = (Table::new("t"), [3, 8].map(WritePointer));
         let row = table.row(b"k").unwrap();
         let write = |kind| Write { kind, row: row[..].into(), version: old, value: Some([].into()), partition: None };
-        let (expiring, fold) = (write(Kind::Expiring), write(Kind::Fold { version: old, bound: old }));
+        let (expiring, fold) = (write(Kind::Expiring), write(Kind::Fold(old)));
         let (mut garbage, to) = (Garbage::default(), Position { csn: CommitNumber(2), writes: 1 });
         garbage.list(&fold, new);
         garbage.list(&expiring, old);
