@@ -103,6 +103,33 @@ fn exchange(from: &mut Member, to: &mut Member, message: &[u8]) {
     until([from, to], "arrived", |[_, to]| to.heard.contains(&expected));
 }
 
+#[test]
+fn member_with_feeds_refuses_a_release_without_them() {
+    let (mut one, mut two) = pair();
+    let old = TcpListener::bind("127.0.0.1:0").unwrap();
+    let old_address = (3, old.local_addr().unwrap().to_string());
+    let opening = |magic: &[u8], rest| [magic, &[1, 0, 2, 0], &vec![0; rest]].concat();
+    one.sockets.require_feeds();
+    one.sockets.set_members(&[two.address(), old_address]);
+    assert_eq!([2, 3].map(|id| one.sockets.replays_feeds(id)), [Some(true), None]);
+
+    one.turn();
+    let (mut called, _) = old.accept().unwrap();
+    called.write_all(&opening(b"SRTC", 32)).unwrap();
+    until([&mut one], "refused", |[one]| one.sockets.replays_feeds(3) == Some(false));
+    assert_eq!(one.sockets.fault(3), Some(PeerFault::Version { first: 1, last: 2 }));
+    assert!(!one.sockets.send(3, b"a record".to_vec()));
+
+    // The old member learns why, from the versions in the challenge.
+    let mut caller = TcpStream::connect(one.address().1).unwrap();
+    caller.write_all(&opening(b"SRTP", 64)).unwrap();
+    caller.set_nonblocking(true).unwrap();
+    let mut challenge = Vec::new();
+    until([&mut one], "closed", |_| caller.read_to_end(&mut challenge).is_ok());
+    assert_eq!(challenge[..8], *b"SRTC\x03\0\x03\0");
+    exchange(&mut one, &mut two, b"a record");
+}
+
 /// Starts a TCP proxy to port `to`, and returns its port. `fault` affects the first connection only.
 fn proxy(to: u16, fault: impl Fn(&mut Vec<u8>, usize) -> bool + Send + 'static) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

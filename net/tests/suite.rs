@@ -10,6 +10,7 @@ mod conformance;
 mod conformance_manager;
 mod conformance_stores;
 mod embedded;
+mod feeds;
 #[cfg(feature = "cluster")]
 mod founder;
 mod holds;

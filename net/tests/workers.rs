@@ -10,7 +10,7 @@ use crate::common::harness::{Harness, Machine};
 use crate::common::{BEGIN, Running, SHORT, change_set, in_memory, read_begun};
 
 /// A server with one worker, whose first ticket is released.
-fn with_worker(machine: &Machine) -> Harness {
+pub fn with_worker(machine: &Machine) -> Harness {
     let mut server = machine.start();
     let client = server.connect(99);
     let (tx, _) = server.begin(client);
@@ -29,19 +29,19 @@ fn lend(server: &mut Harness, client: ConnectionId) -> ConnectionId {
     client
 }
 
-fn lent(server: &mut Harness, session: u64) -> ConnectionId {
+pub fn lent(server: &mut Harness, session: u64) -> ConnectionId {
     let client = server.connect(session);
     lend(server, client)
 }
 
-fn begin_on_worker(server: &mut Harness, client: ConnectionId) -> WritePointer {
+pub fn begin_on_worker(server: &mut Harness, client: ConnectionId) -> WritePointer {
     let id = server.send_begin(client, BeginOptions::default(), 1);
     server.turn_worker(0);
     server.begun(client, id).unwrap()
 }
 
 /// The worker decides, the event loop writes, and the worker sends the replies that are due.
-fn decide_and_reply(server: &mut Harness) {
+pub fn decide_and_reply(server: &mut Harness) {
     server.turn_worker(0);
     server.settle_down();
     server.turn_worker(0);

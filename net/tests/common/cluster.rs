@@ -1,5 +1,6 @@
 //! Members of a cluster on the test's own thread, connected through memory.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::RawFd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,6 +21,10 @@ pub struct Links {
     pub cut_off: Option<MemberId>,
     /// One member runs the first release.
     pub has_old_member: bool,
+    /// What is known of a member's release; by default that it has feeds.
+    pub replays_feeds: BTreeMap<MemberId, Option<bool>>,
+    /// The members that accept no other release.
+    pub requiring_feeds: BTreeSet<MemberId>,
     pub longest_message: usize,
 }
 
@@ -55,6 +60,14 @@ impl Peers for MemoryPeers {
 
     fn all_read_slices(&self) -> bool {
         !self.1.lock().unwrap().has_old_member
+    }
+
+    fn replays_feeds(&self, member: MemberId) -> Option<bool> {
+        self.1.lock().unwrap().replays_feeds.get(&member).copied().unwrap_or(Some(true))
+    }
+
+    fn require_feeds(&mut self) {
+        self.1.lock().unwrap().requiring_feeds.insert(self.0);
     }
 }
 
@@ -137,7 +150,7 @@ impl Cluster {
         assert!(self.members[place].leads());
     }
 
-    fn change(&mut self, change: MembersChange<'_>) {
+    pub fn change(&mut self, change: MembersChange<'_>) {
         let operator = self.leader().connect(0);
         self.leader().send(operator, |out, id| request::change_members(out, id, &change));
         self.pass_ms(600);

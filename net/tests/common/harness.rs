@@ -13,8 +13,8 @@ use seriatim_net::{
 };
 use seriatim_wal::{MemoryStorage, Stallable};
 use seriatim_wire::{
-    BeginRequest, CleanBound, ErrorCode, FrameBuffer, Frames, Hello, ListKind, ListRequest, Op, PruneReport, Reply,
-    State, StoreReply, StoreRequest, request,
+    BeginRequest, CleanBound, ErrorCode, Frame, FrameBuffer, Frames, Hello, ListKind, ListRequest, Op, PruneReport,
+    Reply, State, StoreReply, StoreRequest, request,
 };
 
 use super::{BEGIN, SHORT, change_set, expecting, read_begun, read_outcome, read_status};
@@ -415,10 +415,14 @@ impl<P: BugHooks> Harness<P> {
 
     /// Takes the reply to a request, if the server has sent it.
     pub fn reply<T>(&mut self, connection: ConnectionId, id: u64, read: impl FnOnce(Reply<'_>) -> T) -> Option<T> {
+        self.frame(connection, id, |frame| read(Reply::decode(&frame).expect("a reply")))
+    }
+
+    /// The same, undecoded.
+    pub fn frame<T>(&mut self, connection: ConnectionId, id: u64, read: impl FnOnce(Frame<'_>) -> T) -> Option<T> {
         let bytes = self.replies.remove(&(connection, id))?;
         let mut frames = Frames::new(&bytes, seriatim_wire::BODY_BYTES_MAX);
-        let frame = frames.next().expect("a frame").expect("a whole frame");
-        Some(read(Reply::decode(&frame).expect("a reply")))
+        Some(read(frames.next().expect("a frame").expect("a whole frame")))
     }
 
     pub fn has_reply(&self, connection: ConnectionId, id: u64) -> bool {

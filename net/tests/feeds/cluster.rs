@@ -1,0 +1,122 @@
+//! Feeds in a cluster: leader changes, state transfer, and members of a release without feeds.
+
+use seriatim_wire::MembersChange;
+
+use super::*;
+use crate::common::cluster::Cluster;
+
+impl Cluster {
+    fn feed(&mut self, request: FeedRequest) -> Result<FeedReply, FeedError> {
+        let client = self.leader().connect(1);
+        let id = self.leader().send_feed(client, request);
+        self.pass_ms(30);
+        self.leader().feed_reply(client, id).expect("a reply")
+    }
+
+    fn write(&mut self, tx: WritePointer, writes: FeedWrites<'_>) -> Outcome {
+        let client = self.leader().connect(1);
+        let id = self.leader().send_writes(client, tx, &[], writes);
+        self.pass_ms(30);
+        self.leader().outcomes(client, id).expect("a reply").remove(0)
+    }
+
+    fn entries_after(&mut self, csn: u64) -> Vec<Vec<u8>> {
+        let Ok(FeedReply::Page(page)) = self.feed(FeedRequest::Follow(after(csn))) else { panic!("no page") };
+        page.pieces.into_iter().map(|piece| piece.bytes).collect()
+    }
+}
+
+#[test]
+fn election_keeps_entries_and_drops_unreplicated_ones() {
+    let mut cluster = Cluster::of_three();
+    cluster.feed(create()).unwrap();
+    let [first, lost, staging] = [(); 3].map(|()| cluster.begin());
+    cluster.write(first, writes(b"one")).unwrap();
+    cluster.feed(stage(staging, 0, b"two")).unwrap();
+    let at_follower = cluster.members[1].connect(1);
+    let redirected = cluster.members[1].send_feed(at_follower, FeedRequest::Follow(after(0)));
+    let (client, old) = (cluster.leader().connect(1), cluster.id(0));
+    let waiting = cluster.leader().send_feed(client, FeedRequest::Follow(Follow { wait_ms: 60_000, ..after(1) }));
+    cluster.links.lock().unwrap().cut(old);
+    cluster.leader().send_writes(client, lost, &[], writes(b"lost"));
+    cluster.pass_ms(3_000);
+    assert_eq!(cluster.members[1].error(at_follower, redirected), Some(ErrorCode::NotLeader));
+    assert!(cluster.members[0].is_closed(client) && !cluster.members[0].has_reply(client, waiting));
+
+    assert_eq!(cluster.write(staging, FeedWrites { staged: 1, ..writes(b"end") }), Ok(CommitNumber(2)));
+    cluster.links.lock().unwrap().cut_off = None;
+    cluster.pass_ms(500);
+    cluster.transfer_to(0);
+    assert_eq!(cluster.entries_after(0), [b"one", b"two", b"end"]);
+}
+
+#[test]
+fn leader_that_cannot_confirm_itself_answers_no_follow() {
+    let mut cluster = Cluster::with_strict_begins(true);
+    cluster.feed(create()).unwrap();
+    let (client, leader) = (cluster.leader().connect(1), cluster.id(0));
+    cluster.links.lock().unwrap().cut(leader);
+    let id = cluster.leader().send_feed(client, FeedRequest::Follow(after(0)));
+    cluster.pass_ms(200);
+    assert!(cluster.members[0].leads() && !cluster.members[0].has_reply(client, id));
+}
+
+#[test]
+fn member_that_gets_an_image_can_serve_the_feed() {
+    let mut cluster = Cluster::of_three();
+    let absent = cluster.id(2);
+    cluster.links.lock().unwrap().cut(absent);
+    cluster.feed(create()).unwrap();
+    for bytes in [b"1", b"2", b"3"] {
+        let tx = cluster.begin();
+        cluster.write(tx, writes(bytes)).unwrap();
+    }
+    cluster.feed(release(1, 0, 0)).unwrap();
+    cluster.pass_ms(300);
+    // After a restart from an image, a member no longer has the records before it.
+    for place in 0..2 {
+        cluster.members[place].pipeline.save_image_now();
+        cluster.pass_ms(100);
+        let machine = cluster.members.remove(place).machine.clone();
+        cluster.members.insert(place, machine.start_member(&cluster.links));
+    }
+    cluster.pass_ms(3_000);
+    let (_, applied) = cluster.members[2].pipeline.inspect_member().unwrap().0.positions();
+    assert!(cluster.leader().pipeline.inspect_member().unwrap().0.entry(applied + 2).is_none());
+    cluster.links.lock().unwrap().cut_off = None;
+    cluster.pass_ms(1_000);
+    cluster.transfer_to(2);
+    assert_eq!(cluster.entries_after(1), [b"2", b"3"]);
+    assert_eq!(cluster.feed(FeedRequest::Follow(after(0))), Err(FeedError::BeforeTail { start: at(1) }));
+}
+
+#[test]
+fn first_feed_needs_every_member_and_later_members_need_feeds() {
+    let mut cluster = Cluster::of_three();
+    let set = |cluster: &Cluster, id, replays| cluster.links.lock().unwrap().replays_feeds.insert(id, replays);
+    let members =
+        |cluster: &mut Cluster| cluster.leader().pipeline.inspect_member().unwrap().0.members().iter().count();
+    cluster.change(MembersChange::Add { id: 44, peer: "learner:1", client: "learner:2", rack: "" });
+    for (id, replays) in [(cluster.id(1), Some(false)), (cluster.id(2), None), (44, None)] {
+        set(&cluster, id, replays);
+        assert_eq!(cluster.feed(create()), Err(FeedError::Unsupported));
+        set(&cluster, id, Some(true));
+    }
+    assert!(cluster.links.lock().unwrap().requiring_feeds.is_empty());
+    cluster.feed(create()).unwrap();
+    cluster.pass_ms(300);
+    assert_eq!(cluster.links.lock().unwrap().requiring_feeds.len(), 3);
+
+    let operator = cluster.leader().connect(0);
+    let add = MembersChange::Add { id: 55, peer: "new:1", client: "new:2", rack: "" };
+    for (replays, error, count) in [(false, Some(ErrorCode::BadVersion), 4), (true, None, 5)] {
+        set(&cluster, 55, None);
+        let id = cluster.leader().send(operator, |out, id| request::change_members(out, id, &add));
+        cluster.pass_ms(300);
+        assert_eq!((cluster.leader().has_reply(operator, id), members(&mut cluster)), (false, 4));
+        set(&cluster, 55, Some(replays));
+        cluster.pass_ms(600);
+        assert!(cluster.leader().has_reply(operator, id));
+        assert_eq!((cluster.leader().error(operator, id), members(&mut cluster)), (error, count));
+    }
+}
