@@ -19,6 +19,7 @@ use seriatim_quorum::Term;
 use seriatim_quorum::raft::{MemberId, Raft, Standing};
 use seriatim_wal::Storage;
 use seriatim_wire::Op;
+use seriatim_wire::feed::FeedOp;
 
 use super::changes::Changes;
 use super::messenger::Messenger;
@@ -307,4 +308,5 @@ fn needs_no_lease(op: u8) -> bool {
 /// which another leader may have begun meanwhile.
 fn waits_for_members(op: u8) -> bool {
     [Op::Commit, Op::Abort, Op::Invalidate, Op::Settle].iter().any(|known| *known as u8 == op)
+        || op == FeedOp::Commit as u8
 }
