@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::common::{Ended, Served, changes, command, commit, run};
 use serde_json::Value;
 use seriatim_core::event::{Begin, Event, PointerContext};
+use seriatim_core::feed::{FeedId, FeedRequest};
 use seriatim_core::{
     BeginOptions, ChangeId, CommitNumber, InvalidCause, Kind, Published, SequencerTime, Status, WritePointer,
 };
@@ -142,6 +143,29 @@ fn restore_to_a_commit_excludes_later_commits() {
         }
         assert!(tx.write_pointer().0 >= end);
     }
+}
+
+#[test]
+fn feed_is_shown_by_size_and_restored_on_a_new_timeline() {
+    let (restored, data, _archive, archive) = places();
+    let (served, feed) = (Served::start(&[]), FeedId(0xab));
+    let client = served.connect();
+    client.feed(&FeedRequest::Create { feed, stores: vec![seriatim_core::StoreName::new("store").unwrap()] }).unwrap();
+    for key in 0..3 {
+        let tx = client.begin(BeginOptions::default()).unwrap();
+        client.commit_with_writes(tx.write_pointer(), &changes([key]), feed, b"secret").unwrap();
+    }
+    let (source, _directory) = (served.data(), served.kill());
+    let records = run(&format!("wal inspect {} --records", source.display())).prints(0, "feed-create");
+    assert_eq!(records.matches(r#"feed="00000000000000ab" bytes=6 "#).count(), 3, "{records}");
+    assert!(!records.contains("secret") && !records.contains("unreadable"), "{records}");
+
+    backup(&["create", "--data", source.to_str().unwrap(), "--to", &archive]).ok();
+    backup(&["restore", &archive, "--to", &data, "--until", "commit:2"]).ok();
+    let image = restored.path().join("image");
+    assert_eq!(run(&format!("image dump {} --data {data}", image.display())).code, 0);
+    let shown = run(&format!("image show {}", image.display())).prints(0, "feed 00000000000000ab: 140 bytes after ");
+    assert!(shown.contains(":2, 1 holders") && !shown.contains("00000000000000ab:2"), "{shown}");
 }
 
 #[test]

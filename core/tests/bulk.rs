@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use harness::{Harness, NOW, Random, change_set, harness};
 use seriatim_core::event::{Event, PointerContext};
+use seriatim_core::feed::{FeedId, FeedWrites};
 use seriatim_core::*;
 
 const FIRST: u64 = 1_000;
@@ -140,6 +141,34 @@ fn full_ring_leaves_a_bulk_undecided() {
     log.publish();
     let bulk = sequencer.commit_bulk(NOW, &mut list, 0, &mut Scratch::new()).unwrap();
     assert_eq!((bulk.first, bulk.count), (CommitNumber(1), 2));
+}
+
+#[test]
+fn bulk_ends_where_the_feed_changes_or_its_tail_is_full() {
+    let (sequencer, mut log) = harness(limits(1 << 16), FIRST, 1 << 40);
+    let (size, store) = (feed::PIECE_OVERHEAD_BYTES as u64, StoreName::new("store").unwrap());
+    log.publisher.set_feed_limits(3 * size, 1 << 20);
+    for feed in [1, 2] {
+        log.publisher.change_feed(FeedId(feed), FeedChange::Create(vec![store.clone()])).unwrap();
+    }
+    let mut list = CommitList::default();
+    for feed in [0, 0, 1, 1, 2, 0, 1, 1] {
+        list.push(harness::begin(&sequencer).first, (&ChangeSet::default()).into());
+        if feed > 0 {
+            list.attach(&FeedWrites { feed: FeedId(feed), staged: 0, bytes: &[] });
+        }
+    }
+    let mut counts = Vec::new();
+    while let Some(bulk) = sequencer.commit_bulk(NOW, &mut list, counts.iter().sum(), &mut Scratch::new()) {
+        counts.push(bulk.count);
+    }
+    assert_eq!(counts, [2, 2, 1, 1, 1]);
+    log.publish();
+    let feeds = log.published.feeds().list(None, 0);
+    assert!(feeds.iter().map(|feed| (feed.last.0, feed.bytes)).eq([(7, 3 * size), (5, size)]));
+    list.truncate(2);
+    list.push_placeholder(WritePointer(FIRST));
+    assert_eq!(list.writes(2), None);
 }
 
 #[test]
