@@ -20,6 +20,7 @@ mod isolation;
 mod messages;
 mod model;
 mod pages;
+mod partitions;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod queues;
 #[cfg(feature = "embedded")]

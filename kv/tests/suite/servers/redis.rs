@@ -14,7 +14,7 @@ use crate::support::redis::{RedisServer, command};
 use crate::support::{Sequencer, warnings_of};
 
 /// Makes the server a replica of a primary that never answers.
-fn demote(server: &RedisServer) -> TcpListener {
+pub fn demote(server: &RedisServer) -> TcpListener {
     let primary = TcpListener::bind("127.0.0.1:0").unwrap();
     server.run(&format!("REPLICAOF 127.0.0.1 {}", primary.local_addr().unwrap().port()));
     primary
@@ -199,10 +199,10 @@ fn loading_server_is_refused_until_it_has_loaded() {
 fn error_inside_exec_is_doubtful() {
     let Some(server) = RedisServer::start() else { return };
     let store = server.store();
-    server.run("SET rows foreign");
-    assert_doubtful(put(&store, 1), "WRONGTYPE");
+    server.run("SET v:other foreign");
+    assert_doubtful(store.put_all(WritePointer(1), &[(b"row", None), (b"other", None)]), "WRONGTYPE");
     assert_eq!(read(&store).unwrap(), [1]);
-    assert_doubtful(remove(&store, 1), "WRONGTYPE");
+    assert_doubtful(store.remove_all(&[(b"row", WritePointer(1)), (b"other", WritePointer(1))]), "WRONGTYPE");
     assert!(read(&store).unwrap().is_empty());
 }
 

@@ -42,7 +42,7 @@ impl RedisServer {
 
     /// As `with`; an error if the server exits before it answers.
     pub fn try_with(arguments: &str) -> Result<Option<RedisServer>, StartError> {
-        let Some(program) = installed(Redis::PROGRAM, Redis::PROGRAM) else { return Ok(None) };
+        let Some(program) = installed(&Redis::program(), Redis::PROGRAM) else { return Ok(None) };
         let directory = tempfile::tempdir()?;
         Ok(Some(RedisServer { server: Redis::start(Command::new(program), directory.path(), arguments)?, directory }))
     }

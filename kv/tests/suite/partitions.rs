@@ -1,0 +1,305 @@
+//! The partitions of every store: the rules of a step, pages, creation, and concurrent appliers.
+
+#[cfg(feature = "fjall")]
+mod directory;
+
+use std::sync::Barrier;
+use std::thread;
+use std::time::Duration;
+
+use seriatim_kv::core::feed::Timeline;
+use seriatim_kv::core::{CommitNumber, WritePointer};
+use seriatim_kv::store::partitions::{Header, Partition, Partitions, Position, Put, Query, Reach, Read, Removal, Step};
+use seriatim_kv::{MemoryStore, PageLimits, Store, VALUE_BYTES_MAX};
+
+crate::on_every_store!(
+    steps_follow_their_rules,
+    random_steps_match_the_model,
+    creation_is_once_and_ends_direct_calls,
+    creation_refuses_a_direct_store,
+    creation_and_first_put_exclude_each_other,
+    pages_are_bounded_and_miss_no_version,
+    hot_row_is_read_and_cleared_at_any_version,
+    concurrent_appliers_keep_reads_atomic,
+);
+
+/// Numbers from here on are not exact as floats, and soon carry into their upper half.
+const HIGH: u64 = (1 << 62) - 5;
+const TIMELINE: Timeline = Timeline(u64::MAX - 1);
+
+/// A row, a version and its value.
+pub type Stored = (Vec<u8>, u64, Option<Vec<u8>>);
+
+pub fn position(csn: u64) -> Position {
+    Position { csn: CommitNumber(csn), writes: 0 }
+}
+
+pub fn header(csn: u64) -> Header {
+    Header { timeline: TIMELINE, position: position(csn), bound: WritePointer(0), has_undone: false }
+}
+
+/// Creates the partitions 0, 1 and 65535.
+pub fn create(store: &impl Store) -> &dyn Partitions {
+    let partitions = store.partitions().unwrap();
+    assert_eq!(partitions.create(b"manifest", &[0, 1, Partition::MAX], header(0)).unwrap(), b"manifest");
+    partitions
+}
+
+pub fn put<'a>(row: &'a [u8], version: u64, value: Option<&'a [u8]>) -> Put<'a> {
+    Put { row, version: WritePointer(version), value }
+}
+
+pub fn removal(row: &[u8], version: u64, reach: Reach) -> Removal<'_> {
+    Removal { row, version: WritePointer(version), reach }
+}
+
+/// A step of partition 0.
+pub fn step<'a>(from: u64, to: u64, puts: &[Put<'a>], removals: &[Removal<'a>]) -> Step<'a> {
+    let (from, to, bound) = (position(from), position(to), WritePointer(0));
+    Step { partition: 0, timeline: TIMELINE, from, to, puts: puts.into(), removals: removals.into(), bound }
+}
+
+/// The step that writes version `csn` of one row.
+pub fn entry(csn: u64) -> [Step<'static>; 1] {
+    [step(csn - 1, csn, &[put(b"row", csn, Some(b"value"))], &[])]
+}
+
+pub fn header_of(partitions: &dyn Partitions, partition: Partition) -> Option<Header> {
+    partitions.read(&[Read { partition, query: Query::Header }]).unwrap()[0].header
+}
+
+/// The versions in partition 0.
+pub fn pointers(partitions: &dyn Partitions) -> Vec<u64> {
+    walk(partitions, 0, WritePointer::MAX, PageLimits::default()).iter().map(|stored| stored.1).collect()
+}
+
+/// Every version up to a pointer. Checks the limits of each page on the way.
+fn walk(partitions: &dyn Partitions, partition: Partition, at_most: WritePointer, limits: PageLimits) -> Vec<Stored> {
+    let read = |query| {
+        let page = partitions.read(&[Read { partition, query }]).unwrap().remove(0).page;
+        let sizes = page.rows.iter().flat_map(|found| {
+            assert!((1..=limits.versions).contains(&found.versions.newest.len()));
+            found.versions.newest.iter().map(|version| found.row.len() + version.value.as_ref().map_or(0, Vec::len))
+        });
+        assert!(page.rows.len() <= limits.rows && (sizes.clone().sum::<usize>() <= 1 << 20 || sizes.count() == 1));
+        page
+    };
+    let (mut all, mut next) = (Vec::<Stored>::new(), Some(Vec::new()));
+    while let Some(start) = next {
+        let page = read(Query::Range { start: start.clone(), end: vec![0xff; 16], at_most, limits });
+        for first in page.rows {
+            let mut found = Some(first);
+            while let Some(seriatim_kv::Row { row, versions }) = found {
+                all.extend(versions.newest.into_iter().map(|version| (row.clone(), version.pointer.0, version.value)));
+                let older = all[all.len() - 1].1.checked_sub(1).filter(|_| versions.more).map(WritePointer);
+                found = older.and_then(|at_most| read(Query::Row { row, at_most, limit: limits.versions }).rows.pop());
+            }
+        }
+        assert!(page.next.as_ref().is_none_or(|next| *next > start));
+        next = page.next;
+    }
+    all
+}
+
+fn steps_follow_their_rules(store: impl Store) {
+    let partitions = create(&store);
+    let check = |step: Step<'_>, after: Header, versions: &[u64]| {
+        assert_eq!(partitions.apply(std::slice::from_ref(&step)).unwrap(), [Some(after)], "{step:?}");
+        assert_eq!(pointers(partitions), versions, "{step:?}");
+    };
+    let puts = [3, 9, 1, 0, 7, 5, 8].map(|version| put(b"row", version, (version != 5).then_some(b"")));
+    let (all, late) = ([9, 8, 7, 5, 3, 1, 0], [put(b"row", 20, None)]);
+    let remove = |version, reach| step(2, 2, &[], &[removal(b"row", version, reach)]);
+    check(step(0, 2, &puts, &[]), header(2), &all);
+    check(step(3, 4, &late, &[removal(b"row", 9, Reach::UpTo)]), header(2), &all);
+    check(Step { timeline: Timeline(1), ..step(2, 3, &late, &[]) }, header(2), &all);
+    check(step(0, 2, &late, &[]), header(2), &all);
+    check(remove(6, Reach::Hidden), header(2), &all);
+    check(remove(0, Reach::Hidden), header(2), &all);
+    check(step(0, 1, &late, &[removal(b"row", 1, Reach::Hidden)]), header(2), &all[..6]);
+    check(remove(9, Reach::Only), header(2), &all[1..6]);
+    check(remove(2, Reach::UpTo), header(2), &all[1..5]);
+    check(remove(5, Reach::Hidden), header(2), &[8, 7]);
+    let bounded = Header { bound: WritePointer(HIGH), ..header(2) };
+    check(Step { bound: bounded.bound, ..step(2, 2, &[], &[]) }, bounded, &[8, 7]);
+    check(step(1, 3, &late, &[removal(b"row", 20, Reach::Hidden)]), Header { position: position(3), ..bounded }, &[]);
+    for wrong in [put(b"", 1, None), put(b"row", u64::MAX, None)] {
+        assert!(partitions.apply(&[step(3, 4, &[], &[]), step(4, 5, &[wrong], &[])]).unwrap_err().is_definite());
+    }
+    assert_eq!(header_of(partitions, 0).unwrap().position, position(3));
+    assert!(partitions.apply(&[]).unwrap().is_empty() && partitions.read(&[]).unwrap().is_empty());
+}
+
+pub fn random_steps_match_the_model(store: impl Store) {
+    const ROWS: [&[u8]; 5] = [b"\0\0", b"a\0\x01", b"a\0\xff", b"\xff\xff\xff\xff\xff\xff\xff\xffg", b"[z"];
+    const NUMBERS: [Partition; 4] = [0, 1, Partition::MAX, 7];
+    let (memory, mut rng) = (MemoryStore::new(), fastrand::Rng::with_seed(1));
+    let (partitions, model) = (create(&store), create(&memory));
+    let version = |rng: &mut fastrand::Rng| if rng.u8(..20) == 0 { 0 } else { HIGH + rng.u64(..10) };
+    let any_step = |rng: &mut fastrand::Rng| {
+        let partition = NUMBERS[rng.usize(..4)];
+        let now = header_of(model, partition).unwrap_or(header(0));
+        let mut near = |below: u64| {
+            let csn = (now.position.csn.0 + rng.u64(..3)).saturating_sub(below);
+            Position { csn: CommitNumber(csn), writes: [0, 0, 1, u32::MAX][rng.usize(..4)] }
+        };
+        let (from, to) = (near(2), near(0));
+        let values = [None, Some(&b""[..]), Some(b"\0"), Some(b"\xff\xff")];
+        let puts = (0..rng.u8(..8)).map(|_| put(ROWS[rng.usize(..5)], version(rng), values[rng.usize(..4)])).collect();
+        let reaches = [Reach::Only, Reach::Only, Reach::Hidden, Reach::Hidden, Reach::UpTo];
+        let removals = (0..rng.u8(..5)).map(|_| removal(ROWS[rng.usize(..5)], version(rng), reaches[rng.usize(..5)]));
+        let removals = removals.collect();
+        let timeline = if rng.u8(..10) == 0 { Timeline(now.timeline.0 ^ 1) } else { now.timeline };
+        Step { partition, timeline, from, to, puts, removals, bound: WritePointer(version(rng)) }
+    };
+    for round in 0..150 {
+        let steps: Vec<_> = (0..rng.u8(1..6)).map(|_| any_step(&mut rng)).collect();
+        assert_eq!(partitions.apply(&steps).unwrap(), model.apply(&steps).unwrap(), "{steps:?}");
+        let partition = steps[0].partition;
+        if round % 5 == 0 {
+            let old = header_of(model, partition).filter(|_| rng.bool()).unwrap_or(header(1));
+            let new = Header { timeline: Timeline(rng.u64(..)), has_undone: rng.bool(), ..header(HIGH) };
+            let [found, expected] = [partitions, model].map(|it| it.replace_header(partition, old, new).unwrap());
+            assert_eq!(found, expected);
+        }
+        let limits = PageLimits { rows: rng.usize(1..4), versions: rng.usize(1..4) };
+        for at_most in [WritePointer::MAX, WritePointer(version(&mut rng))] {
+            assert_eq!(
+                walk(partitions, partition, at_most, limits),
+                walk(model, partition, at_most, limits),
+                "{steps:?}"
+            );
+        }
+        let any_read = |_| {
+            let (row, end) = (ROWS[rng.usize(..5)].to_vec(), ROWS[rng.usize(..5)].to_vec());
+            let query = match rng.u8(..4) {
+                0 => Query::Header,
+                1 => Query::Range { start: row, end, at_most: WritePointer::MAX, limits },
+                _ => Query::Row { row, at_most: WritePointer(version(&mut rng)), limit: limits.versions },
+            };
+            Read { partition: NUMBERS[rng.usize(..4)], query }
+        };
+        let reads: Vec<_> = (0..6).map(any_read).collect();
+        assert_eq!(partitions.read(&reads).unwrap(), model.read(&reads).unwrap(), "{reads:?}");
+    }
+    let [found, expected] = [partitions, model].map(|it| it.confirm(&NUMBERS, 0, Duration::ZERO).unwrap());
+    assert_eq!(found, expected);
+}
+
+fn creation_is_once_and_ends_direct_calls(store: impl Store) {
+    let (partitions, start) = (store.partitions().unwrap(), Barrier::new(3));
+    assert_eq!((partitions.manifest().unwrap(), header_of(partitions, 0)), (None, None));
+    assert_eq!(partitions.apply(&entry(1)).unwrap(), [None]);
+    assert_eq!(partitions.confirm(&[0], 0, Duration::ZERO).unwrap().headers, [None]);
+    let create = |own: u8| {
+        start.wait();
+        partitions.create(&[own, 0xff, b'\''], &[own.into()], header(own.into())).unwrap()
+    };
+    let all = thread::scope(|scope| [0, 1, 2].map(|own| scope.spawn(move || create(own))).map(|it| it.join().unwrap()));
+    assert!(all.iter().all(|manifest| partitions.manifest().unwrap().as_ref() == Some(manifest)));
+    for own in 0..3 {
+        assert_eq!(header_of(partitions, own.into()), (own == all[0][0]).then(|| header(own.into())));
+    }
+    let at = WritePointer(1);
+    for row in [&b"row"[..], &[0xff; 9]] {
+        let writes = [store.put(row, at, None), store.put_and_flush(row, at, b""), store.remove(row, at)];
+        let reads = [store.versions(row, at, 1).err(), store.versions_page(row, at, 1).err()];
+        let scan = store.scan(b"", row, at, PageLimits::default()).err();
+        for error in writes.map(Result::err).into_iter().chain(reads).chain([scan]) {
+            assert!(error.as_ref().is_some_and(|error| error.is_logged()), "{error:?}");
+        }
+    }
+}
+
+fn creation_refuses_a_direct_store(store: impl Store) {
+    store.put_and_flush(&[0xff; 9], WritePointer(1), b"").unwrap();
+    let partitions = store.partitions().unwrap();
+    let error = partitions.create(b"manifest", &[0], header(0)).unwrap_err();
+    assert!(error.is_direct() && error.is_definite(), "{error}");
+    assert_eq!((partitions.manifest().unwrap(), header_of(partitions, 0)), (None, None));
+    store.put(b"row", WritePointer(1), None).unwrap();
+}
+
+fn creation_and_first_put_exclude_each_other(store: impl Store) {
+    let start = Barrier::new(2);
+    let (written, created) = thread::scope(|scope| {
+        let writer = scope.spawn(|| (start.wait(), store.put(b"row", WritePointer(1), None)).1);
+        let created = (start.wait(), store.partitions().unwrap().create(b"manifest", &[0], header(0))).1;
+        (writer.join().unwrap(), created)
+    });
+    match (written, created) {
+        (Ok(()), Err(error)) => assert!(error.is_direct(), "{error}"),
+        (Err(error), Ok(_)) => assert!(error.is_logged(), "{error}"),
+        both => panic!("{both:?}"),
+    }
+}
+
+fn pages_are_bounded_and_miss_no_version(store: impl Store) {
+    let (partitions, bytes) = (create(&store), vec![7; VALUE_BYTES_MAX]);
+    // The lengths of each row's values, oldest first.
+    let lengths: [&[usize]; 5] = [&[300_000; 6], &[5, 1 << 20, 0, 5], &[9; 20], &[600_000], &[VALUE_BYTES_MAX, 1]];
+    let rows = [b"a".to_vec(), b"b".to_vec(), vec![b'c'; LONG_ROW_BYTES], b"d".to_vec(), b"e".to_vec()];
+    let puts = rows.iter().zip(lengths).flat_map(|(row, lengths)| {
+        lengths.iter().enumerate().rev().map(|(at, length)| put(row, at as u64 + 1, Some(&bytes[..*length])))
+    });
+    let puts: Vec<_> = puts.collect();
+    partitions.apply(&[step(0, 1, &puts, &[])]).unwrap();
+    for at_most in [100, 2].map(WritePointer) {
+        let found = walk(partitions, 0, at_most, PageLimits { rows: 1024, versions: 16 });
+        let found = found.iter().map(|(row, version, value)| put(row, *version, value.as_deref()));
+        assert!(found.eq(puts.iter().copied().filter(|put| put.version <= at_most)));
+    }
+}
+
+/// The longest row that every store takes.
+const LONG_ROW_BYTES: usize = 2_600;
+
+fn hot_row_is_read_and_cleared_at_any_version(store: impl Store) {
+    let partitions = create(&store);
+    let puts: Vec<_> = (1..=3_000).map(|version| put(b"row", version, Some(b"value"))).collect();
+    partitions.apply(&[step(0, 1, &puts, &[])]).unwrap();
+    let all = walk(partitions, 0, WritePointer(2_500), PageLimits { rows: usize::MAX, versions: usize::MAX });
+    assert!(all.iter().map(|stored| stored.1).eq((1..=2_500).rev()));
+    let removals: Vec<_> = (1..=2_998).map(|version| removal(b"row", version, Reach::Hidden)).collect();
+    partitions.apply(&[step(1, 1, &[], &removals)]).unwrap();
+    assert_eq!(pointers(partitions), [3_000, 2_999, 2_998]);
+}
+
+/// Each step replaces the only version of two rows. The appliers name the partitions in opposite orders.
+pub fn concurrent_appliers_keep_reads_atomic(store: impl Store) {
+    const LAST: u64 = 100;
+    let partitions = create(&store);
+    let apply = |order: [Partition; 2]| {
+        for csn in 1..=LAST {
+            let (puts, removals) = (
+                [b"a", b"b"].map(|row| put(row, csn, Some(b""))),
+                [b"a", b"b"].map(|row| removal(row, csn, Reach::Hidden)),
+            );
+            let steps = order.map(|partition| Step { partition, ..step(csn - 1, csn, &puts, &removals) });
+            assert!(partitions.apply(&steps).unwrap().iter().all(|after| after.unwrap().position >= position(csn)));
+        }
+    };
+    let at_most = WritePointer::MAX;
+    let reads = [
+        Read { partition: 0, query: Query::Row { row: b"b".into(), at_most, limit: 4 } },
+        Read {
+            partition: 1,
+            query: Query::Range { start: vec![], end: b"z".into(), at_most, limits: PageLimits::default() },
+        },
+    ];
+    thread::scope(|scope| {
+        let appliers = [[0, 1], [1, 0], [1, 0]].map(|order| scope.spawn(move || apply(order)));
+        while !appliers.iter().all(|applier| applier.is_finished()) {
+            for (answer, rows) in partitions.read(&reads).unwrap().into_iter().zip([1, 2]) {
+                let csn = answer.header.unwrap().position.csn.0;
+                let found = answer.page.rows.iter().flat_map(|found| &found.versions.newest);
+                assert_eq!(
+                    Vec::from_iter(found.map(|version| version.pointer.0)),
+                    vec![csn; rows * usize::from(csn > 0)]
+                );
+            }
+            thread::yield_now();
+        }
+    });
+    assert_eq!(pointers(partitions), [LAST, LAST]);
+}

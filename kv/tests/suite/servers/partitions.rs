@@ -1,0 +1,275 @@
+//! Logged stores on real servers: lost keys, full memory, missing rights, replicas and failovers.
+
+use std::process::Command;
+use std::time::Duration;
+
+use seriatim_kit::{Redis, Replicated, installed, wait_until};
+use seriatim_kv::Durability::{Process, Sync};
+use seriatim_kv::store::partitions::{Partitions, Query, Reach, Read, Step};
+use seriatim_kv::{PostgresStore, RedisStore, Store};
+
+use super::{assert_doubtful, assert_refused, connect};
+use crate::partitions::{self, create, entry, header, header_of, pointers, put, removal, step};
+use crate::support::documented;
+use crate::support::postgres::Server;
+use crate::support::redis::{RedisServer, command};
+
+const BRIEFLY: Duration = Duration::from_millis(20);
+const PATIENTLY: Duration = Duration::from_secs(30);
+const HEADER: [Read; 1] = [Read { partition: 0, query: Query::Header }];
+
+/// The replicas of the primary, and those that confirm.
+fn counts(partitions: &dyn Partitions, replicas: u32, wait: Duration) -> (u32, u32) {
+    let confirmation = partitions.confirm(&[0], replicas, wait).unwrap();
+    assert_eq!(confirmation.headers, [header_of(partitions, 0)]);
+    (confirmation.replicas, confirmation.confirmed)
+}
+
+/// A replica lags, its primary is deposed, and a client of the new one repeats the lost step.
+fn fail_over<S: Store>(mut nodes: Replicated, connect: impl Fn(&str) -> S) {
+    let old = connect(&nodes.address());
+    let deposed = create(&old);
+    deposed.apply(&entry(1)).unwrap();
+    assert_eq!(counts(deposed, 0, PATIENTLY), (1, 1));
+    assert_eq!(counts(deposed, 2, BRIEFLY).0, 1);
+    nodes.lag(1, true);
+    deposed.apply(&entry(2)).unwrap();
+    assert_eq!(counts(deposed, 1, BRIEFLY), (1, 0));
+    nodes.promote(1).unwrap();
+    assert_eq!(counts(deposed, 1, BRIEFLY).1, 0);
+    nodes.kill(0);
+    wait_until("the store finds the new primary", || deposed.read(&HEADER).is_ok());
+    let promoted = deposed;
+    assert_eq!((promoted.apply(&entry(3)).unwrap(), pointers(promoted)), (vec![Some(header(1))], vec![1]));
+    promoted.apply(&[entry(2), entry(3)].concat()).unwrap();
+    assert_eq!((counts(promoted, 1, BRIEFLY), pointers(promoted)), ((0, 0), vec![3, 2, 1]));
+}
+
+fn replicated_redis(directory: &tempfile::TempDir, settings: &str) -> Option<Replicated> {
+    installed(&Redis::program(), Redis::PROGRAM)?;
+    Some(Replicated::redis(|| Ok(Command::new(Redis::program())), directory.path(), 1, settings).unwrap())
+}
+
+#[test]
+fn redis_confirms_only_what_a_failover_keeps() {
+    let (directory, has_waitaof) = (tempfile::tempdir().unwrap(), Redis::has_waitaof());
+    let Some(nodes) = replicated_redis(&directory, if has_waitaof { Redis::EVERY_SECOND } else { Redis::SYNCED })
+    else {
+        return;
+    };
+    let option = if has_waitaof { "" } else { "?replica-appendfsync=always" };
+    fail_over(nodes, |address| RedisStore::connect(&format!("{address}{option}"), Sync).unwrap());
+}
+
+#[test]
+fn postgres_confirms_only_what_a_failover_keeps() {
+    let Some(_) = Server::shared() else { return };
+    let nodes = Replicated::postgres(1, "fsync=off", None).unwrap();
+    fail_over(nodes, |address| PostgresStore::connect(address, Process).unwrap());
+}
+
+#[test]
+fn redis_replica_that_may_not_sync_confirms_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(nodes) = replicated_redis(&directory, Redis::SYNCED) else { return };
+    nodes.ask(1, "CONFIG SET appendonly no").unwrap();
+    let [strict, lenient] =
+        [Sync, Process].map(|durability| RedisStore::connect(&nodes.address(), durability).unwrap());
+    if !Redis::has_waitaof() {
+        assert_refused(strict.create(b"manifest", &[0], header(0)), "replica-appendfsync=always");
+        assert_eq!(strict.manifest().unwrap(), None);
+    }
+    assert_eq!(counts(create(&lenient), 0, PATIENTLY), (1, 1));
+    match Redis::has_waitaof() {
+        true => assert_eq!(counts(&strict, 0, BRIEFLY), (1, 0)),
+        false => assert_refused(strict.confirm(&[0], 0, BRIEFLY), "upgrade to Redis 7.2"),
+    }
+}
+
+#[test]
+fn syncing_each_second_needs_waitaof_and_a_logged_store() {
+    let Some(server) = RedisServer::with(Redis::EVERY_SECOND) else { return };
+    let in_database = |number: u8| format!("{}?db={number}", server.address());
+    super::put(&RedisStore::connect(&in_database(1), Process).unwrap(), 1).unwrap();
+    assert_refused(connect(&in_database(1), Sync), "appendfsync");
+    if !Redis::has_waitaof() {
+        create(&server.store());
+        return assert_refused(connect(&in_database(0), Sync), "appendfsync");
+    }
+    let empty = RedisStore::connect(&in_database(0), Sync).unwrap();
+    assert_refused(super::put(&empty, 1), "appendfsync");
+    create(&empty);
+    let logged = RedisStore::connect(&in_database(0), Sync).unwrap();
+    for (setting, bad, good) in [("maxmemory-policy", "allkeys-lru", "noeviction"), ("appendfsync", "no", "everysec")] {
+        server.run(&format!("CONFIG SET {setting} {bad}"));
+        assert_refused(logged.confirm(&[0], 0, BRIEFLY), setting);
+        assert_refused(connect(&in_database(0), Sync), setting);
+        server.run(&format!("CONFIG SET {setting} {good}"));
+    }
+}
+
+#[test]
+fn redis_partition_without_one_of_its_keys_is_missing() {
+    let Some(server) = RedisServer::start() else { return };
+    let store = server.store();
+    create(&store).apply(&entry(1)).unwrap();
+    for name in ["newest", "older", "index"] {
+        let key = format!("seriatim:{{0}}:{name}");
+        server.run(&format!("RENAME {key} aside"));
+        assert_eq!((header_of(&store, 0), store.apply(&entry(2)).unwrap()), (None, vec![None]));
+        assert_eq!(store.confirm(&[0, 1], 0, BRIEFLY).unwrap().headers, [None, Some(header(0))]);
+        server.run(&format!("SET {key} foreign"));
+        assert_doubtful(store.apply(&entry(2)), "WRONGTYPE");
+        server.run(&format!("RENAME aside {key}"));
+        server.run("SCRIPT FLUSH");
+        assert_eq!((header_of(&store, 0), pointers(&store)), (Some(header(1)), vec![1]));
+    }
+    server.run("DEL rows");
+    assert!(store.create(b"other", &[0], header(0)).unwrap_err().to_string().contains("has no manifest"));
+    assert_eq!(pointers(&store), [1]);
+}
+
+#[test]
+fn full_redis_refuses_puts_and_runs_everything_else() {
+    let Some(server) = RedisServer::start() else { return };
+    let store = server.store();
+    create(&store).apply(&[entry(1), entry(2), entry(3)].concat()).unwrap();
+    server.run("CONFIG SET maxmemory 1");
+    let removals = [removal(b"row", 3, Reach::Only), removal(b"row", 2, Reach::Hidden)];
+    assert_refused(store.apply(&[step(3, 4, &[put(b"row", 4, None)], &removals)]), "maxmemory");
+    assert_eq!((header_of(&store, 0), pointers(&store)), (Some(header(3)), vec![3, 2, 1]));
+    assert_eq!(
+        (store.apply(&[step(3, 4, &[], &removals)]).unwrap(), pointers(&store)),
+        (vec![Some(header(4))], vec![2])
+    );
+    assert_eq!(store.replace_header(0, header(4), header(5)).unwrap(), Some(header(5)));
+    assert_eq!(counts(&store, 0, BRIEFLY), (0, 0));
+}
+
+#[test]
+fn documented_rights_suffice_and_fewer_tear_no_step() {
+    let Some(server) = RedisServer::with(Redis::SYNCED) else { return };
+    let right = |word: &str| match word {
+        "WAITAOF" if !Redis::has_waitaof() => None,
+        _ if word.starts_with(char::is_uppercase) => Some(format!("+{}", word.replace(' ', "|"))),
+        _ => Some(format!("~{word}")),
+    };
+    let rights: Vec<_> = documented("The user of a logged store needs").filter_map(right).collect();
+    server.run(&format!("ACL SETUSER app on >secret {}", rights.join(" ")));
+    let store = RedisStore::connect(&format!("{}?user=app&pass=secret", server.address()), Sync).unwrap();
+    create(&store).apply(&entry(1)).unwrap();
+    assert_eq!(store.manifest().unwrap().unwrap(), b"manifest");
+    let change = [step(1, 2, &[put(b"sow", 2, None), put(b"row", 3, None)], &[removal(b"row", 3, Reach::Hidden)])];
+    for denied in ["hset", "hdel", "zadd", "zremrangebylex"] {
+        server.run(&format!("ACL SETUSER app -{denied}"));
+        store.apply(&change).unwrap_err();
+        assert_eq!((header_of(&store, 0), pointers(&store)), (Some(header(1)), vec![1]), "{denied}");
+        server.run(&format!("ACL SETUSER app +{denied}"));
+    }
+    assert_eq!((store.apply(&change).unwrap(), pointers(&store)), (vec![Some(header(2))], vec![2]));
+}
+
+#[test]
+fn demoted_redis_serves_no_partition() {
+    let Some(server) = RedisServer::start() else { return };
+    let stores = [(); 3].map(|()| server.store());
+    create(&stores[0]);
+    let _primary = super::redis::demote(&server);
+    assert_refused(stores[0].read(&HEADER), "replica");
+    assert_refused(stores[1].apply(&entry(1)), "replica");
+    assert_refused(stores[2].confirm(&[0], 0, BRIEFLY), "replica");
+    server.run("REPLICAOF NO ONE");
+    assert_eq!(stores[1].apply(&entry(1)).unwrap(), [Some(header(1))]);
+}
+
+#[test]
+fn redis_row_takes_at_most_twice_a_plain_key() {
+    const ROWS: usize = 20_000;
+    let Some(server) = RedisServer::start() else { return };
+    let (store, value) = (server.store(), [b'v'; 100]);
+    let keys: Vec<_> = (0..ROWS).map(|number| format!("account:{number:08}")).collect();
+    let bytes_of = |write: &dyn Fn(usize, &[String])| {
+        let used = || server.info("used_memory").parse::<usize>().unwrap();
+        let before = used();
+        keys.chunks(200).enumerate().for_each(|(number, keys)| write(number, keys));
+        (used() - before) / ROWS
+    };
+    let plain = bytes_of(&|_, keys| {
+        let pairs: Vec<_> = keys.iter().map(|key| (key, &value[..])).collect();
+        command("MSET").arg(pairs).exec(&mut server.connection().unwrap()).unwrap();
+    });
+    create(&store);
+    let logged = bytes_of(&|number, keys| {
+        let rows: Vec<_> = keys.iter().map(|key| key.replace(':', "\0\x01") + "\0\x01").collect();
+        let puts: Vec<_> = rows.iter().map(|row| put(row.as_bytes(), 1, Some(&value))).collect();
+        store.apply(&[Step { partition: number as u16 % 2, ..step(0, number as u64 + 1, &puts, &[]) }]).unwrap();
+    });
+    println!("bytes for each row: {plain} plain, {logged} logged");
+    assert!((plain..=2 * plain).contains(&logged));
+}
+
+/// The commands and statements are those of the release fbb9ef8.
+#[test]
+fn earlier_releases_fail_on_a_logged_server() {
+    if let Some(server) = RedisServer::start() {
+        create(&server.store());
+        for line in ["ZADD rows 0 row", "ZREM rows row", "ZRANGEBYLEX rows [a (z LIMIT 0 257"] {
+            assert_eq!(server.query::<()>(line).unwrap_err().code(), Some("WRONGTYPE"));
+        }
+    }
+    let Some(server) = Server::shared() else { return };
+    let role = server.new_role();
+    create(&server.store(&role));
+    for statement in
+        ["INSERT INTO @ (key, version, value) VALUES ('a', 1, NULL)", "SELECT version FROM @ WHERE key = 'a'"]
+    {
+        let error = server.query(&statement.replace('@', &format!("{role}.seriatim_versions"))).unwrap_err();
+        assert_eq!(error.code().unwrap().code(), "42703");
+    }
+}
+
+#[test]
+fn wiped_postgres_has_no_partitions() {
+    let Some(server) = Server::shared() else { return };
+    let role = server.new_role();
+    let store = server.store(&role);
+    for wipe in ["TRUNCATE", "DROP TABLE"] {
+        create(&store).apply(&entry(1)).unwrap();
+        server.run(&format!("{wipe} {role}.seriatim_versions"));
+        assert_eq!((store.manifest().unwrap(), header_of(&store, 0)), (None, None));
+        assert_eq!(store.apply(&entry(2)).unwrap(), [None]);
+    }
+}
+
+#[test]
+fn partitions_work_behind_a_pooler() {
+    let Some(server) = Server::shared() else { return };
+    for case in [partitions::random_steps_match_the_model, partitions::concurrent_appliers_keep_reads_atomic] {
+        let role = server.new_role();
+        let Some(pooler) = server.pooler(&role) else { return };
+        case(pooler.store(&role));
+    }
+}
+
+#[test]
+fn postgres_confirms_with_the_right_and_only_if_writable() {
+    let Some(server) = Server::start() else { return };
+    let role = server.new_role();
+    let store = server.store(&role);
+    create(&store).apply(&entry(1)).unwrap();
+    assert_eq!(counts(&store, 0, BRIEFLY), (0, 0));
+    server.restart("QUIT");
+    assert_eq!(header_of(&store, 0), Some(header(1)));
+    let _standby = server.standby();
+    wait_until("the standby streams", || server.run("SELECT count(replay_lsn) FROM pg_stat_replication") == "1");
+    let grant = format!("GRANT pg_read_all_stats TO {role}");
+    assert_refused(store.confirm(&[0], 0, BRIEFLY), &grant);
+    server.run(&grant);
+    // Neither a step nor a confirmation waits for a synchronous standby.
+    server.set("synchronous_standby_names", "absent");
+    store.apply(&entry(2)).unwrap();
+    assert_eq!(counts(&store, 0, PATIENTLY), (1, 1));
+    server.set("default_transaction_read_only", "on");
+    assert!(store.confirm(&[0], 0, BRIEFLY).unwrap_err().to_string().contains("read-only"));
+    assert_refused(store.apply(&entry(3)), "read-only");
+}
