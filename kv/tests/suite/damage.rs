@@ -67,10 +67,12 @@ impl Directory {
         self.write(MARK, &mark);
     }
 
-    /// Moves the journal's records into a table.
-    fn flush(&self) {
+    /// Moves the journal's records into a table, and returns the number of the last.
+    fn flush(&self) -> u64 {
         let database = fjall::Database::builder(self.path("store")).open().unwrap();
-        database.keyspace("seriatim_rows", Default::default).unwrap().rotate_memtable_and_wait().unwrap();
+        let rows = database.keyspace("seriatim_rows", Default::default).unwrap();
+        rows.rotate_memtable_and_wait().unwrap();
+        fjall::AbstractTree::get_highest_persisted_seqno(&rows.tree).unwrap()
     }
 
     /// Starts the journal `id` as fjall does after a full one, and commits to it. No table gets the sealed journals' records.
@@ -328,12 +330,13 @@ fn power_cut_while_sealing_does_not_hide_a_lost_journal() {
 #[test]
 fn lowered_number_of_a_journals_first_record_is_refused() {
     let mut directory = Directory::with(3);
-    directory.flush();
+    // A compaction may take the next number.
+    let in_tables = directory.flush();
     fs::remove_file(directory.path(JOURNAL)).unwrap();
     directory.write("store/1.jnl", b"");
     directory.commit(1);
     let path = directory.path("store/1.jnl");
-    overwrite(&path, 5, &[directory.read("store/1.jnl")[5] - 1]);
+    overwrite(&path, 5, &in_tables.to_le_bytes());
     assert_eq!(directory.refusal(), (path, Some(0)));
 }
 
