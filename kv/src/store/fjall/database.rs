@@ -92,12 +92,15 @@ fn bookmark(mark: &Mark) -> StoreName {
     StoreName::bookmark(&format!("{BOOKMARK_PREFIX}{:016x}", mark.id)).expect("a short name")
 }
 
-/// Refuses a log that a partition is ahead of: its next commits would reuse numbers. After a restore that is lawful.
+/// Refuses a log that a partition is ahead of: its next commits would reuse numbers. Only a position from before a restore may be.
 fn check_positions(headers: &[Header], state: &Published, log_path: &Path) -> Result<(), OpenError> {
-    let (log, store) = (state.csn().0, headers.iter().map(|header| header.position.csn.0).max().unwrap_or(0));
-    match store > log && Entries::in_state(state).restores().next().is_none() {
-        true => Err(OpenError::LogBehind { directory: log_path.into(), log, store }),
-        false => Ok(()),
+    let (feeds, log) = (state.feeds().list(None, 0), state.csn().0);
+    let was_restored =
+        Entries::in_state(state).restores().next().is_some() || feeds.iter().any(|feed| feed.timeline.0 != feed.feed.0);
+    let is_comparable = |header: &&Header| !was_restored || feeds.iter().any(|feed| feed.timeline == header.timeline);
+    match headers.iter().filter(is_comparable).map(|header| header.position.csn.0).max() {
+        Some(store) if store > log => Err(OpenError::LogBehind { directory: log_path.into(), log, store }),
+        _ => Ok(()),
     }
 }
 

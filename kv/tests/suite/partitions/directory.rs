@@ -62,10 +62,32 @@ fn earlier_releases_cannot_open_a_logged_store() {
 
 #[cfg(feature = "embedded")]
 #[test]
-fn log_that_is_behind_its_store_is_refused() {
-    let directory = tempfile::tempdir().unwrap();
-    drop(seriatim_kv::Db::open(&directory).unwrap());
-    create(&open(&directory.path().join("store"))).apply(&entry(1)).unwrap();
-    let error = seriatim_kv::Db::open(&directory).err().unwrap().to_string();
-    assert!(error.contains("ends at commit 0, although the store beside it has commit 1"), "{error}");
+fn older_store_is_repaired_and_older_log_refused() {
+    use seriatim_kv::{Db, Table};
+    let (parent, table) = (tempfile::tempdir().unwrap(), Table::new("t"));
+    let [live, crashed, mixed] = ["live", "crashed", "mixed"].map(|name| parent.path().join(name));
+    let copy = |from: &Path, to: &Path, half: &str| {
+        fs::create_dir_all(to).unwrap();
+        fs::remove_dir_all(to.join(half)).ok();
+        Command::new("cp").arg("-R").args([from.join(half), to.into()]).status().unwrap().success()
+    };
+    let db = Db::open(&live).unwrap();
+    db.init_logged().unwrap();
+    // A power cut that takes the last step. The copies do not count if the store synced meanwhile.
+    let mut value = 0_u64;
+    seriatim_kit::wait_until("the store has not synced since its copy", || {
+        let is_copied = copy(&live, &crashed, "store");
+        value += 1;
+        db.run(|tx| tx.put(&table, b"key", &value.to_le_bytes())).unwrap();
+        let mark = |directory: &Path| fs::read(directory.join("store/synced")).unwrap();
+        is_copied && copy(&live, &crashed, "log") && mark(&live) == mark(&crashed)
+    });
+    db.run(|tx| tx.put(&table, b"key", b"later")).and_then(|()| db.catch_up()).unwrap();
+    drop(db);
+    assert!(copy(&live, &mixed, "store") && copy(&crashed, &mixed, "log"));
+    let error = Db::open(&mixed).err().unwrap().to_string();
+    assert!(error.contains("although the store beside it has commit"), "{error}");
+    let repaired = Db::open(&crashed).unwrap();
+    repaired.catch_up().unwrap();
+    assert_eq!(repaired.snapshot().unwrap().get(&table, b"key").unwrap().unwrap(), value.to_le_bytes());
 }
