@@ -34,7 +34,7 @@ use seriatim_core::WritePointer;
 pub(crate) use self::database::open_database;
 use self::durable::Durable;
 pub use self::error::OpenError;
-use self::partitions::{Kind, LOCKS};
+use self::partitions::{Cleared, Kind, LOCKS};
 use self::recovery::Verified;
 use self::shared_sync::{SharedSync, SyncError};
 use super::partitions::{Partitions, StoreIsLogged};
@@ -68,7 +68,7 @@ pub struct FjallStore {
     directory: PathBuf,
     kind: Kind,
     /// The locks of the partitions.
-    locks: [RwLock<()>; LOCKS],
+    locks: [RwLock<Cleared>; LOCKS],
 }
 
 impl FjallStore {
@@ -122,12 +122,12 @@ impl FjallStore {
     fn read_row(
         &self,
         row: &[u8],
-        at_most: WritePointer,
+        [at_least, at_most]: [WritePointer; 2],
         limit: usize,
         mut budget: Budget,
     ) -> Result<Versions, StoreError> {
         let mut versions = Versions::default();
-        for entry in self.rows.range(key(row, at_most)..=key(row, WritePointer(0))) {
+        for entry in self.rows.range(key(row, at_most)..=key(row, at_least)) {
             let (key, value) = entry.into_inner().map_err(doubtful("read the versions of a row"))?;
             if versions.newest.len() == limit || !budget.take(row, value.len()) {
                 versions.more = true;
@@ -252,12 +252,12 @@ impl Store for FjallStore {
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
         self.check_direct("read the versions of a row")?;
-        self.read_row(row, at_most, limit, Budget::unlimited())
+        self.read_row(row, [WritePointer(0), at_most], limit, Budget::unlimited())
     }
 
     fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
         self.check_direct("read the versions of a row")?;
-        self.read_row(row, at_most, limit, Budget::page())
+        self.read_row(row, [WritePointer(0), at_most], limit, Budget::page())
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {

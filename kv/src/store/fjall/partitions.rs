@@ -32,6 +32,13 @@ pub(super) const LOCKS: usize = 16;
 const PREFIX_BYTES: usize = 3;
 const ROW_BYTES_MAX: usize = u16::MAX as usize - PREFIX_BYTES - super::POINTER_BYTES;
 
+/// The maximum number of rows in a [`Cleared`], which then starts again.
+const HOT_ROWS_MAX: usize = 256;
+
+/// For the rows that had several removals in one step, the version below which they have none. fjall passes each removed key until
+/// a compaction drops it, so without this a hot row would get slower with every removal.
+pub(super) type Cleared = HashMap<Vec<u8>, WritePointer>;
+
 /// What the store is used for, since it was opened. Relaxed: it guards no other memory.
 pub(super) struct Kind(AtomicU8);
 
@@ -88,7 +95,7 @@ pub(super) fn headers_in(
 }
 
 impl FjallStore {
-    fn lock(&self, partition: Partition) -> &RwLock<()> {
+    fn lock(&self, partition: Partition) -> &RwLock<Cleared> {
         &self.locks[usize::from(partition) % LOCKS]
     }
 
@@ -103,13 +110,15 @@ impl FjallStore {
 
     fn answer(&self, action: &'static str, partition: Partition, query: &Query) -> Result<Answer, StoreError> {
         self.check_process(action)?;
-        let _reading = self.lock(partition).read().unwrap_or_else(PoisonError::into_inner);
+        let hot = self.lock(partition).read().unwrap_or_else(PoisonError::into_inner);
         let Some(header) = self.header(action, partition)? else { return Ok(Answer::default()) };
         let stored = |row| stored_row(partition, row);
         let page = match query {
             Query::Header => Page::default(),
             Query::Row { row, at_most, limit } => {
-                row_page(row, self.read_row(&stored(row), *at_most, (*limit).max(1), Budget::page())?)
+                let stored = stored(row);
+                let at_least = hot.get(&stored).map_or(WritePointer(0), |floor| *floor.min(at_most));
+                row_page(row, self.read_row(&stored, [at_least, *at_most], (*limit).max(1), Budget::page())?)
             }
             Query::Range { start, end, at_most, limits } => {
                 without_prefix(self.scan_rows(&stored(start), &stored(end), *at_most, *limits)?, PREFIX_BYTES)
@@ -126,9 +135,11 @@ impl FjallStore {
         change: impl FnOnce(Header, &mut Changes<'_>) -> Result<Header, StoreError>,
     ) -> Result<Option<Header>, StoreError> {
         self.check_process(action)?;
-        let _writing = self.lock(partition).write().unwrap_or_else(PoisonError::into_inner);
+        let mut hot = self.lock(partition).write().unwrap_or_else(PoisonError::into_inner);
         let Some(old) = self.header(action, partition)? else { return Ok(None) };
-        let mut changes = Changes { rows: &self.rows, partition, values: BTreeMap::new(), cleared: HashMap::new() };
+        // A step that fails must not leave its removals in it.
+        let (values, cleared) = Default::default();
+        let mut changes = Changes { rows: &self.rows, partition, values, cleared, hot: std::mem::take(&mut *hot) };
         let new = change(old, &mut changes)?;
         if new != old || !changes.values.is_empty() {
             let mut batch = self.database.batch();
@@ -142,6 +153,7 @@ impl FjallStore {
             batch.insert(&self.rows, header_key(partition), encode(Some(&new.encode())));
             batch.commit().map_err(doubtful(action))?;
         }
+        *hot = changes.hot;
         Ok(Some(new))
     }
 }
@@ -152,15 +164,20 @@ struct Changes<'a> {
     partition: Partition,
     /// The new value of each key; `None` removes it.
     values: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    /// The version up to which a row is removed already. A hot key has many removals, and each would pass the same keys again.
+    /// As [`Cleared`], for the other rows of this step.
     cleared: HashMap<Vec<u8>, WritePointer>,
+    hot: Cleared,
 }
 
 impl StepRows for Changes<'_> {
     type Error = StoreError;
 
     fn put(&mut self, put: &Put<'_>) {
-        self.values.insert(key(&stored_row(self.partition, put.row), put.version), Some(encode(put.value)));
+        let row = stored_row(self.partition, put.row);
+        if let Some(floor) = self.hot.get_mut(&row) {
+            *floor = put.version.min(*floor);
+        }
+        self.values.insert(key(&row, put.version), Some(encode(put.value)));
     }
 
     fn is_tombstone(&self, row: &[u8], version: WritePointer) -> Result<Option<bool>, StoreError> {
@@ -173,7 +190,14 @@ impl StepRows for Changes<'_> {
 
     fn remove(&mut self, row: &[u8], versions: RangeInclusive<WritePointer>) -> Result<(), StoreError> {
         let (row, (oldest, newest)) = (stored_row(self.partition, row), versions.into_inner());
-        let from = self.cleared.get(&row).map_or(oldest, |cleared| oldest.max(WritePointer(cleared.0 + 1)));
+        if let Some((row, floor)) = self.cleared.remove_entry(&row) {
+            if self.hot.len() == HOT_ROWS_MAX {
+                self.hot.clear();
+            }
+            self.hot.insert(row, floor);
+        }
+        let floor = self.hot.get_mut(&row);
+        let from = floor.as_deref().map_or(oldest, |floor| oldest.max(*floor));
         if from > newest {
             return Ok(());
         }
@@ -182,8 +206,10 @@ impl StepRows for Changes<'_> {
         for entry in self.rows.range(keys) {
             self.values.insert(entry.key().map_err(doubtful(APPLY))?.to_vec(), None);
         }
-        if oldest.0 == 0 {
-            self.cleared.insert(row, newest);
+        match floor {
+            _ if oldest.0 > 0 => {}
+            Some(floor) => *floor = WritePointer(newest.0 + 1),
+            None => drop(self.cleared.insert(row, WritePointer(newest.0 + 1))),
         }
         Ok(())
     }

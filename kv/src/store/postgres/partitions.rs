@@ -12,6 +12,9 @@
 //! A call with steps is one transaction, which does not wait for its sync: a crash or a failover keeps a prefix of such transactions.
 //! It first locks its headers in the order of their keys, and touches only rows of those partitions, so appliers cannot deadlock. A
 //! read takes no lock. It gets header and rows from one statement, and so from one snapshot. Every request can be repeated.
+//!
+//! A plan that was cached while the table was small must still be fast when it is large. So no statement leaves the planner a join
+//! with the table: each reaches it through a lateral subquery with a limit or an offset.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
@@ -37,9 +40,7 @@ const IS_LOGGED: &str =
     "SELECT FROM pg_attribute WHERE attrelid = to_regclass('seriatim_versions') AND attname = 'logged_key'";
 const ANY_ROW: &str = "SELECT version FROM seriatim_versions LIMIT 1";
 const HEADERS: &str = "SELECT logged_key, value FROM seriatim_versions WHERE logged_key = ANY($1) AND version = 0";
-/// A plan that was cached while the table was small must not scan it later.
-const UNSYNCED: &str =
-    "SELECT set_config('synchronous_commit', 'off', true), set_config('enable_seqscan', 'off', true)";
+const UNSYNCED: &str = "SELECT set_config('synchronous_commit', 'off', true)";
 const LOCK: &str =
     "SELECT FROM seriatim_versions WHERE logged_key = ANY($1) AND version = 0 ORDER BY logged_key FOR UPDATE";
 const SWAP: &str = "UPDATE seriatim_versions SET value = $3 WHERE logged_key = $1 AND version = 0 AND value = $2";
@@ -58,26 +59,28 @@ macro_rules! with_admitted {
     ($rest:literal) => {
         concat!(
             "WITH admitted AS (
-                SELECT head, terms, value AS header, substr(value, 9, 12) < substr(terms, 21, 12) AS is_new
-                FROM unnest((SELECT $1::bytea[]), (SELECT $2::bytea[])) AS step (head, terms)
-                JOIN seriatim_versions ON logged_key = head AND version = 0
-                WHERE substr(value, 1, 8) = substr(terms, 1, 8) AND substr(value, 9, 12) >= substr(terms, 9, 12)
+                SELECT head, terms, header, substr(header, 9, 12) < substr(terms, 21, 12) AS is_new
+                FROM unnest((SELECT $1::bytea[]), (SELECT $2::bytea[])) AS step (head, terms),
+                LATERAL (SELECT value FROM seriatim_versions WHERE logged_key = head AND version = 0 LIMIT 1) AS found (header)
+                WHERE substr(header, 1, 8) = substr(terms, 1, 8) AND substr(header, 9, 12) >= substr(terms, 9, 12)
             ), ",
             $rest
         )
     };
 }
 
+/// Writes the puts and the headers.
 const PUT: &str = with_admitted!(
-    "written AS (
-        INSERT INTO seriatim_versions (logged_key, version, value)
-        SELECT * FROM unnest((SELECT $3::bytea[]), (SELECT $4::bigint[]), (SELECT $5::bytea[])) AS put (key, version, value)
-        WHERE substr(key, 1, 2) = ANY(ARRAY(SELECT head FROM admitted WHERE is_new))
-        ON CONFLICT (logged_key, version) DO UPDATE SET value = excluded.value
+    "put (key, version, value) AS (
+        SELECT * FROM unnest((SELECT $3::bytea[]), (SELECT $4::bigint[]), (SELECT $5::bytea[]))
     )
-    UPDATE seriatim_versions SET value = substr(header, 1, 8) || greatest(substr(header, 9, 12), substr(terms, 21, 12))
+    INSERT INTO seriatim_versions (logged_key, version, value)
+    SELECT * FROM put WHERE substr(key, 1, 2) = ANY(ARRAY(SELECT head FROM admitted WHERE is_new))
+    UNION ALL
+    SELECT head, 0, substr(header, 1, 8) || greatest(substr(header, 9, 12), substr(terms, 21, 12))
         || greatest(substr(header, 21, 8), substr(terms, 33, 8)) || substr(header, 29)
-    FROM admitted WHERE logged_key = head AND version = 0 AND (is_new OR substr(header, 21, 8) < substr(terms, 33, 8))"
+    FROM admitted WHERE is_new OR substr(header, 21, 8) < substr(terms, 33, 8)
+    ON CONFLICT (logged_key, version) DO UPDATE SET value = excluded.value"
 );
 
 /// Each removal takes the versions from `oldest` to `newest`. With `is_hidden`, the version `newest` decides.
@@ -90,7 +93,9 @@ const REMOVE: &str = with_admitted!(
             AS removal (key, oldest, newest, is_hidden)
         WHERE substr(key, 1, 2) = ANY(ARRAY(SELECT head FROM admitted)) GROUP BY key, oldest
     )
-    DELETE FROM seriatim_versions USING gone WHERE logged_key = key AND version BETWEEN oldest AND newest"
+    DELETE FROM ONLY seriatim_versions WHERE ctid = ANY(ARRAY(SELECT found.ctid FROM gone, LATERAL (
+        SELECT ctid FROM ONLY seriatim_versions WHERE logged_key = key AND version BETWEEN oldest AND newest OFFSET 0
+    ) AS found))"
 );
 
 /// The scan of a direct store, after a line with the header of the partition in which it starts.
@@ -172,7 +177,7 @@ impl PostgresStore {
         request: Request,
         ask: impl Fn(&mut Session) -> Result<T, Failure>,
     ) -> Result<Option<T>, StoreError> {
-        match self.connections.ask(action, request, ask) {
+        match self.connections.ask(action, request, |session| session.avoid_table_scans().and_then(|()| ask(session))) {
             Err(error)
                 if [SqlState::UNDEFINED_COLUMN, SqlState::UNDEFINED_TABLE]
                     .iter()
@@ -210,6 +215,9 @@ impl Partitions for PostgresStore {
                 "DO $$ BEGIN
                     LOCK TABLE seriatim_versions;
                     IF EXISTS (SELECT FROM seriatim_versions) THEN RETURN; END IF;
+                    IF (SELECT relkind <> 'r' FROM pg_class WHERE oid = 'seriatim_versions'::regclass) THEN
+                        RAISE 'seriatim_versions is not a plain table: drop it, and connect again';
+                    END IF;
                     IF NOT EXISTS ({IS_LOGGED}) THEN ALTER TABLE seriatim_versions RENAME key TO logged_key; END IF;
                     INSERT INTO seriatim_versions (logged_key, version, value) VALUES {} ON CONFLICT DO NOTHING;
                 END $$",

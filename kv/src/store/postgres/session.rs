@@ -64,6 +64,7 @@ pub(super) struct Session {
     pub expires: Option<Instant>,
     /// True from sending a request until the server has ended its transaction.
     in_flight: bool,
+    avoids_table_scans: bool,
 }
 
 impl Session {
@@ -90,6 +91,7 @@ impl Session {
             prepared: None,
             expires: None,
             in_flight: false,
+            avoids_table_scans: false,
         };
         // A pooler announces a process ID of its own making.
         if Some(session.check()?) == session.driver.run(announced_pid(&session.client))? {
@@ -130,6 +132,17 @@ impl Session {
     /// The database and the schema of the table.
     pub fn place(&mut self) -> Result<String, Failure> {
         Ok(first(&self.query(Request::Read, PLACE, &[], None)?)?.try_get(0)?)
+    }
+
+    /// Keeps the plans of prepared statements on the index, however small the table is when they are made. The penalty that this
+    /// adds to a plan's cost must not start the compiler.
+    pub fn avoid_table_scans(&mut self) -> Result<(), Failure> {
+        if self.prepared.is_some() && !self.avoids_table_scans {
+            let settings = "SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off";
+            self.driver.run(self.client.batch_execute(settings))??;
+            self.avoids_table_scans = true;
+        }
+        Ok(())
     }
 
     /// Runs a statement. The store must have the `required` version, which is looked up in the same round trip.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use seriatim_kit::{Redis, Replicated, installed, wait_until};
 use seriatim_kv::Durability::{Process, Sync};
+use seriatim_kv::core::WritePointer;
 use seriatim_kv::store::partitions::{Partitions, Query, Reach, Read, Step};
 use seriatim_kv::{PostgresStore, RedisStore, Store};
 
@@ -239,6 +240,32 @@ fn wiped_postgres_has_no_partitions() {
         assert_eq!((store.manifest().unwrap(), header_of(&store, 0)), (None, None));
         assert_eq!(store.apply(&entry(2)).unwrap(), [None]);
     }
+}
+
+/// The server caches a statement's plan after five runs.
+#[test]
+fn plans_from_a_small_table_do_not_scan_it_later() {
+    let Some(server) = Server::shared() else { return };
+    let role = server.new_role();
+    let store = server.store(&role);
+    create(&store);
+    server.run(&format!("VACUUM ANALYZE {role}.seriatim_versions"));
+    let row = [Read { partition: 0, query: Query::Row { row: b"row".into(), at_most: WritePointer::MAX, limit: 4 } }];
+    let use_row = |csn| {
+        store
+            .apply(&[step(csn - 1, csn, &[put(b"row", csn, Some(b""))], &[removal(b"row", csn, Reach::Hidden)])])
+            .unwrap();
+        store.read(&row).unwrap();
+    };
+    (1..=8).for_each(use_row);
+    let others: Vec<_> = (1..=5_000).map(|version| put(b"other", version, None)).collect();
+    store.apply(&[step(8, 9, &others, &[])]).unwrap();
+    use_row(10);
+    // A backend reports its counts when it ends.
+    drop(store);
+    let count = |columns| server.run(&format!("SELECT {columns} FROM pg_stat_user_tables WHERE schemaname = '{role}'"));
+    wait_until("the counts are reported", || count("n_tup_del") == "8");
+    assert_eq!(count("seq_tup_read + idx_tup_fetch < 1000"), "t");
 }
 
 #[test]
