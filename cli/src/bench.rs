@@ -12,7 +12,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use seriatim_net::Options;
 use seriatim_perf::{
-    EmbeddedTarget, Error, Failed, Kind, Load, Moment, Report, drive_embedded, drive_server, drive_server_chained,
+    Commits, EmbeddedTarget, Error, Failed, Kind, Load, Moment, Report, drive_embedded, drive_server_with,
 };
 
 use args::{BeginArgs, LoadArgs, Storage, TsoArgs, TxArgs};
@@ -47,10 +47,10 @@ pub fn run(command: &BenchCommand) -> Outcome {
             progress.clear();
             print(result, args.load.output)
         }
-        BenchCommand::Tx(args) => over_network(&tx_load(args), &args.load, args.chain),
-        BenchCommand::Begin(args) => over_network(&load_of(Kind::Begin, &args.load), &args.load, false),
+        BenchCommand::Tx(args) => over_network(&tx_load(args), &args.load, Commits::new(args.chain, args.feed_bytes)),
+        BenchCommand::Begin(args) => over_network(&load_of(Kind::Begin, &args.load), &args.load, Commits::default()),
         BenchCommand::Tso(args) => {
-            over_network(&Load { block: args.block, ..load_of(Kind::Tso, &args.load) }, &args.load, false)
+            over_network(&Load { block: args.block, ..load_of(Kind::Tso, &args.load) }, &args.load, Commits::default())
         }
         BenchCommand::Workload(command) => workload::run(command),
         BenchCommand::Hot(args) => workload::hot::run(args),
@@ -59,10 +59,9 @@ pub fn run(command: &BenchCommand) -> Outcome {
     }
 }
 
-fn over_network(load: &Load, args: &LoadArgs, chains: bool) -> Outcome {
+fn over_network(load: &Load, args: &LoadArgs, commits: Commits) -> Outcome {
     let mut progress = Progress::new();
-    let drive = if chains { drive_server_chained } else { drive_server };
-    let result = drive(load, args::target(&args.server)?, &mut |moment| progress.show(moment));
+    let result = drive_server_with(load, args::target(&args.server)?, commits, &mut |moment| progress.show(moment));
     progress.clear();
     let advice = match &result {
         Err(Failed { error: Error::Connect { source, .. } | Error::Io { source, .. }, partial: None }) => {

@@ -3,7 +3,8 @@
 use std::io::Write;
 use std::time::Duration;
 
-use seriatim_client::{Answer, AnswerPlace, Session, Token};
+use seriatim_client::{Answer, AnswerPlace, AnyAnswer, Session, Token};
+use seriatim_core::feed::{FeedError, FeedReply, FeedRequest};
 use seriatim_core::{BeginOptions, WritePointer};
 use seriatim_wire::{ErrorReply, Hello, State};
 
@@ -41,13 +42,30 @@ impl BlockingConnection {
 
     /// Sends the queued requests and calls `each` with every reply.
     pub fn round_trip(&mut self, each: &mut dyn FnMut(&Answer<'_>) -> Result<(), Error>) -> Result<(), Error> {
+        self.exchange(&mut |answer| if let AnyAnswer::Plain(answer) = answer { each(&answer) } else { Ok(()) })
+    }
+
+    /// Sends a request about feeds, and returns its reply.
+    pub fn feed(&mut self, request: &FeedRequest) -> Result<FeedReply, Error> {
+        let (refused, mut reply) = (|error: FeedError| Error::Refused(error.to_string()), None);
+        self.session.feed(request).map_err(refused)?;
+        self.exchange(&mut |answer| {
+            if let AnyAnswer::Feed(answer) = answer {
+                reply = Some(answer);
+            }
+            Ok(())
+        })?;
+        reply.ok_or(Error::Closed)?.map_err(refused)
+    }
+
+    fn exchange(&mut self, each: &mut dyn FnMut(AnyAnswer<'_>) -> Result<(), Error>) -> Result<(), Error> {
         let mut output = Vec::new();
         self.session.take_output(&mut output);
         self.socket.write_all(&output).map_err(io_error)?;
         while self.session.in_flight() > 0 {
-            match self.session.next_answer()? {
-                Some((_, Answer::Error(reply))) => return Err(server_error(&reply)),
-                Some((_, answer)) => each(&answer)?,
+            match self.session.next_any_answer()? {
+                Some((_, AnyAnswer::Plain(Answer::Error(reply)))) => return Err(server_error(&reply)),
+                Some((_, answer)) => each(answer)?,
                 None => {
                     if self.session.incoming().read_from(&mut self.socket).map_err(io_error)? == 0 {
                         return Err(Error::Closed);

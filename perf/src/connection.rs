@@ -7,16 +7,17 @@ use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
-use seriatim_client::Answer;
-use seriatim_client::Session;
-use seriatim_core::{BeginOptions, CommitError, WritePointer};
+use seriatim_client::{Answer, AnyAnswer, Session};
+use seriatim_core::feed::{FeedError, FeedWrites};
+use seriatim_core::{BeginOptions, CommitError, CommitNumber, WritePointer};
 use seriatim_wire::{FLAG_MORE, Features, FrameBuffer, Op};
 
 use crate::blocking_connection::{BlockingConnection, server_error};
 use crate::error::Error;
 use crate::error_kind;
+use crate::feed::FEED;
 use crate::keys::Keys;
-use crate::load::{Kind, Load};
+use crate::load::{Commits, Kind, Load};
 use crate::preload::{BEGIN, begin_for};
 use crate::rng::seed_of;
 use crate::schedule::Schedule;
@@ -61,6 +62,39 @@ struct CommitFrame {
     has_successors: bool,
 }
 
+impl CommitFrame {
+    /// Counts its outcomes, and adds the transactions that are still open to `refused`. True if the server is overloaded.
+    fn count<E: Into<FeedError>>(
+        &self,
+        outcomes: impl Iterator<Item = Result<CommitNumber, E>>,
+        refused: &mut Vec<WritePointer>,
+        tally: &mut Tally,
+    ) -> bool {
+        let (mut commits, mut conflicts, mut is_overloaded) = (0, 0, false);
+        for (open, outcome) in self.transactions.iter().zip(outcomes) {
+            let Err(error) = outcome else {
+                commits += 1;
+                continue;
+            };
+            let error = error.into();
+            match error_kind::of_feed(&error) {
+                None => conflicts += 1,
+                Some(kind) => tally.errors(kind, 1),
+            }
+            is_overloaded |= matches!(
+                error,
+                FeedError::Commit(CommitError::Overloaded(_)) | FeedError::Overloaded(_) | FeedError::TailFull { .. }
+            );
+            if !matches!(error, FeedError::Commit(CommitError::NotInProgress { .. })) {
+                refused.push(open.tx);
+            }
+        }
+        tally.commits(commits);
+        tally.conflicts(conflicts);
+        is_overloaded
+    }
+}
+
 /// State shared by the connections of one thread.
 pub(crate) struct Shared<'s> {
     pub schedule: &'s mut Schedule,
@@ -78,6 +112,8 @@ struct Settings {
     is_open_loop: bool,
     /// Each commit is sent with the begin of the next transaction.
     chains: bool,
+    /// Transactions end as atomic batches.
+    records: bool,
 }
 
 /// A non-blocking connection and its transactions in flight.
@@ -92,7 +128,7 @@ pub(crate) struct Connection {
     sent: usize,
     begins: VecDeque<BeginFrame>,
     commits: VecDeque<CommitFrame>,
-    /// The payload of each atomic batch; empty for ordinary commits.
+    /// The writes of each atomic batch or commit; empty for plain commits.
     writes: Vec<u8>,
     records: VecDeque<Recording>,
     /// Transactions that may begin to fill the depth.
@@ -116,7 +152,13 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Turns an established connection into connection `index` of the load, and begins its share of [`Load::rolling`].
-    pub fn new(mut connection: BlockingConnection, load: &Load, index: u32, chains: bool) -> Result<Connection, Error> {
+    pub fn new(
+        mut connection: BlockingConnection,
+        load: &Load,
+        index: u32,
+        commits: Commits,
+    ) -> Result<Connection, Error> {
+        let Commits { chained: chains, feed_bytes } = commits;
         if chains && !connection.session.features().contains(Features::CHAINED_BEGIN) {
             return Err(Error::Refused("this server has no chained begins; upgrade it".to_owned()));
         }
@@ -132,6 +174,7 @@ impl Connection {
             think: load.think,
             is_open_loop: load.rate.is_some(),
             chains: chains && load.rate.is_none(),
+            records: load.recorded > 0,
         };
         Ok(Connection {
             socket: connection.socket,
@@ -142,7 +185,7 @@ impl Connection {
             sent: 0,
             begins: VecDeque::new(),
             commits: VecDeque::new(),
-            writes: vec![0; load.recorded as usize],
+            writes: vec![0; load.recorded.max(feed_bytes) as usize],
             records: VecDeque::new(),
             vacant: load.depth,
             due: VecDeque::new(),
@@ -232,8 +275,8 @@ impl Connection {
 
     /// Returns the error for a closed connection, with the server's reason if it sent one.
     fn close_error(&mut self) -> Result<(), Error> {
-        while let Some((_, answer)) = self.session.next_answer()? {
-            if let Answer::Error(reply) = answer
+        while let Some((_, answer)) = self.session.next_any_answer()? {
+            if let AnyAnswer::Plain(Answer::Error(reply)) = answer
                 && reply.closes
             {
                 return Err(server_error(&reply));
@@ -245,7 +288,18 @@ impl Connection {
     fn take_answer(&mut self, now: Instant, shared: &mut Shared<'_>) -> Result<Option<()>, Error> {
         let tally = &mut *shared.tally;
         tally.begin_bytes(begin_bytes(self.session.incoming()));
-        let Some((request, answer)) = self.session.next_answer()? else { return Ok(None) };
+        let Some((request, answer)) = self.session.next_any_answer()? else { return Ok(None) };
+        let answer = match answer {
+            AnyAnswer::Plain(answer) => answer,
+            AnyAnswer::CommittedWithWrites(outcomes) => {
+                let frame =
+                    remove(&mut self.commits, |frame| frame.request == request).expect("the request is in flight");
+                let is_overloaded = frame.count(outcomes, &mut self.refused, tally);
+                self.take_committed(frame, is_overloaded, now, tally);
+                return Ok(Some(()));
+            }
+            _ => return Ok(Some(())),
+        };
         match answer {
             Answer::Begun(Ok(begun)) => {
                 let frame =
@@ -268,33 +322,8 @@ impl Connection {
             Answer::Committed(outcomes) => {
                 let frame =
                     remove(&mut self.commits, |frame| frame.request == request).expect("the request is in flight");
-                let (mut commits, mut conflicts) = (0, 0);
-                for (open, outcome) in frame.transactions.iter().zip(outcomes) {
-                    let Err(error) = outcome else {
-                        commits += 1;
-                        continue;
-                    };
-                    match error_kind::of_commit(&error) {
-                        None => conflicts += 1,
-                        Some(kind) => tally.errors(kind, 1),
-                    }
-                    match error {
-                        CommitError::NotInProgress { .. } => {}
-                        CommitError::Overloaded(_) => {
-                            self.refused.push(open.tx);
-                            self.paused_until = Some(now + PAUSE);
-                        }
-                        _ => self.refused.push(open.tx),
-                    }
-                }
-                tally.commits(commits);
-                tally.conflicts(conflicts);
-                tally.commit_latency(frame.transactions.len() as u64, frame.sent_at, now);
-                // Transactions that were due together usually end together, and share one histogram update.
-                for same in frame.transactions.chunk_by(|a, b| a.due == b.due && a.begin_sent_at == b.begin_sent_at) {
-                    tally.tx_latency(same.len() as u64, same[0].due, same[0].begin_sent_at, now);
-                }
-                self.take_ended(frame);
+                let is_overloaded = frame.count(outcomes, &mut self.refused, tally);
+                self.take_committed(frame, is_overloaded, now, tally);
             }
             Answer::Batch(reply) => self.take_recorded(request, reply, now, tally),
             Answer::Error(reply) if reply.closes => return Err(server_error(&reply)),
@@ -350,6 +379,19 @@ impl Connection {
         self.recycle(runs);
     }
 
+    /// Handles a frame whose outcomes are counted.
+    fn take_committed(&mut self, frame: CommitFrame, is_overloaded: bool, now: Instant, tally: &mut Tally) {
+        if is_overloaded {
+            self.paused_until = Some(now + PAUSE);
+        }
+        tally.commit_latency(frame.transactions.len() as u64, frame.sent_at, now);
+        // Transactions that were due together usually end together, and share one histogram update.
+        for same in frame.transactions.chunk_by(|a, b| a.due == b.due && a.begin_sent_at == b.begin_sent_at) {
+            tally.tx_latency(same.len() as u64, same[0].due, same[0].begin_sent_at, now);
+        }
+        self.take_ended(frame);
+    }
+
     /// Frees the pipeline slots of ended transactions.
     fn take_ended(&mut self, CommitFrame { mut transactions, has_successors, .. }: CommitFrame) {
         self.vacant += if has_successors { 0 } else { transactions.len() as u32 };
@@ -392,10 +434,10 @@ impl Connection {
         while let Some((_, open)) = self.thinking.pop_front_if(|(until, _)| *until <= now) {
             self.begun.push(open);
         }
-        let is_chained = self.settings.chains && self.writes.is_empty() && !self.begun.is_empty();
-        match self.writes.is_empty() {
-            true => self.queue_commits(now, shared.tally),
-            false => self.queue_batches(now),
+        let is_chained = self.settings.chains && !self.settings.records && !self.begun.is_empty();
+        match self.settings.records {
+            false => self.queue_commits(now, shared.tally),
+            true => self.queue_batches(now),
         }
         self.queue_begins(now, is_chained, shared);
     }
@@ -465,8 +507,13 @@ impl Connection {
 
     fn queue_commits(&mut self, now: Instant, tally: &mut Tally) {
         let mut frame: Option<CommitFrame> = None;
+        let writes = FeedWrites { feed: FEED, staged: 0, bytes: &self.writes };
         for open in self.begun.drain(..) {
-            match self.session.commit(open.tx, self.keys.next()) {
+            let queued = match writes.bytes.is_empty() {
+                true => self.session.commit(open.tx, self.keys.next()).map_err(FeedError::from),
+                false => self.session.commit_with_writes(open.tx, self.keys.next(), &writes),
+            };
+            match queued {
                 Ok(ticket) => {
                     // The session started a new frame because the last one is full.
                     if let Some(full) = frame.take_if(|frame| frame.request != ticket.request) {
@@ -483,7 +530,7 @@ impl Connection {
                 }
                 // The session enforces the server's limits locally.
                 Err(error) => {
-                    tally.errors(error_kind::of_commit(&error).unwrap_or("refused"), 1);
+                    tally.errors(error_kind::of_feed(&error).unwrap_or("refused"), 1);
                     self.session.abort_patiently(open.tx);
                     self.vacant += 1;
                 }

@@ -1,5 +1,6 @@
 //! The names of error kinds in a report.
 
+use seriatim_core::feed::FeedError;
 use seriatim_core::{BeginError, CommitError, Full};
 use seriatim_wire::ErrorCode;
 
@@ -33,6 +34,16 @@ pub(crate) fn of_commit(error: &CommitError) -> Option<&'static str> {
         CommitError::CheckpointMismatch { .. } | CommitError::TooManyCheckpoints { .. } => "checkpoints",
         CommitError::Overloaded(_) => "commit_overloaded",
     })
+}
+
+/// The same for a commit that may carry writes.
+pub(crate) fn of_feed(error: &FeedError) -> Option<&'static str> {
+    match error {
+        FeedError::Commit(error) => of_commit(error),
+        FeedError::Overloaded(_) => Some("commit_overloaded"),
+        FeedError::TailFull { .. } => Some("tail_full"),
+        _ => Some("feed"),
+    }
 }
 
 pub(crate) fn of_reply(code: ErrorCode) -> &'static str {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use seriatim_core::CHANGE_IDS_MAX;
+use seriatim_core::feed::PIECE_BYTES_MAX;
 
 /// A server's default connection limit.
 const CONNECTIONS_MAX: u64 = 10_000;
@@ -123,6 +124,34 @@ impl Default for Load {
             measured: Duration::from_secs(10),
             count: None,
         }
+    }
+}
+
+/// How a load on a server sends its commits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Commits {
+    /// A closed loop sends each together with a chained begin of the next transaction. That begin is answered with the commit,
+    /// so its own latency counts as zero.
+    pub chained: bool,
+    /// The bytes of writes that each carries to a feed, at most 1 MiB; 0 for plain commits. The entries are released unread.
+    pub feed_bytes: u32,
+}
+
+impl Commits {
+    /// Commits that are chained or not, with so many bytes of writes.
+    pub fn new(chained: bool, feed_bytes: u32) -> Commits {
+        Commits { chained, feed_bytes }
+    }
+
+    pub(crate) fn check(self, load: &Load) -> Result<(), LoadError> {
+        let (name, value) = ("feed_bytes", u64::from(self.feed_bytes));
+        // An atomic batch carries its writes already.
+        let max = if load.recorded > 0 { 0 } else { PIECE_BYTES_MAX as u64 };
+        if value > max {
+            return Err(LoadError::OutOfRange { name, value, min: 0, max });
+        }
+        if value > 0 && load.kind != Kind::Tx { Err(LoadError::TxOnly { name, kind: load.kind }) } else { Ok(()) }
     }
 }
 

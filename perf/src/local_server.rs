@@ -10,9 +10,9 @@ use tempfile::TempDir;
 
 use crate::benchmarks::in_process::server_options;
 use crate::error::Error;
-use crate::load::Load;
+use crate::load::{Commits, Load};
 use crate::report::Report;
-use crate::server_driver::{drive_server, drive_server_chained};
+use crate::server_driver::{drive_server, drive_server_with};
 use crate::watch::Moment;
 
 /// A durable server on a free port, in a temporary directory. It ends when this is dropped.
@@ -57,8 +57,8 @@ impl LocalServer {
         self.drive_watched(load, &mut |_| {})
     }
 
-    pub fn drive_chained(&self, load: &Load) -> Result<Report, Error> {
-        drive_server_chained(load, &self.address, &mut |_| {}).map_err(|failed| failed.error)
+    pub fn drive_with(&self, load: &Load, commits: Commits) -> Result<Report, Error> {
+        drive_server_with(load, &self.address, commits, &mut |_| {}).map_err(|failed| failed.error)
     }
 
     pub fn drive_watched(&self, load: &Load, watch: &mut dyn FnMut(&Moment)) -> Result<Report, Error> {

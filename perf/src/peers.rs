@@ -24,7 +24,7 @@ use serde::Serialize;
 
 use crate::benchmarks::{Spread, WARM_UP};
 use crate::error::Error;
-use crate::load::{Kind, Load};
+use crate::load::{Commits, Kind, Load};
 use crate::local_server::LocalServer;
 use crate::machine::RunInfo;
 use crate::report::Report;
@@ -176,7 +176,7 @@ impl Counterpart {
             seed,
             ..Load::default()
         };
-        Measured::of(&if self.chains { server.drive_chained(&load) } else { server.drive(&load) }?)
+        Measured::of(&server.drive_with(&load, Commits::new(self.chains, 0))?)
     }
 }
 

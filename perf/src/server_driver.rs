@@ -13,7 +13,8 @@ use crate::connection::{Connection, Shared};
 use crate::cpu;
 use crate::error::{Error, Failed};
 use crate::error_kind::UNANSWERED;
-use crate::load::Load;
+use crate::feed;
+use crate::load::{Commits, Load};
 use crate::preload::Preload;
 use crate::report::{Measured, Report, ServerInfo, Setting, Transport};
 use crate::schedule::Schedule;
@@ -39,7 +40,7 @@ const TIMER: Token = Token(usize::MAX);
 /// # Errors
 /// If the load is invalid, a connection fails or the server stalls. The error includes any partial report.
 pub fn drive_server(load: &Load, target: impl Into<Target>, watch: &mut dyn FnMut(&Moment)) -> Result<Report, Failed> {
-    drive_target(load, &target.into(), false, watch)
+    drive_server_with(load, target, Commits::default(), watch)
 }
 
 /// As [`drive_server`], but a closed loop sends each commit together with a chained begin of the next transaction. That
@@ -52,19 +53,45 @@ pub fn drive_server_chained(
     target: impl Into<Target>,
     watch: &mut dyn FnMut(&Moment),
 ) -> Result<Report, Failed> {
-    drive_target(load, &target.into(), true, watch)
+    drive_server_with(load, target, Commits::new(true, 0), watch)
+}
+
+/// As [`drive_server`], with other commits. If they carry writes, a second thread releases the feed.
+///
+/// # Errors
+/// As [`drive_server`], or if the server does not support such commits.
+pub fn drive_server_with(
+    load: &Load,
+    target: impl Into<Target>,
+    commits: Commits,
+    watch: &mut dyn FnMut(&Moment),
+) -> Result<Report, Failed> {
+    let target = target.into();
+    load.check().and(commits.check(load))?;
+    if commits.feed_bytes == 0 {
+        return drive_target(load, &target, commits, watch);
+    }
+    let (report, released) = feed::with_releases(&target, || drive_target(load, &target, commits, watch))?;
+    match (report?, released) {
+        (report, Ok(())) => Ok(report),
+        (report, Err(error)) => Err(Failed { error, partial: Some(Box::new(Report { complete: false, ..report })) }),
+    }
 }
 
 /// Not generic, so that the loop is compiled with this crate's optimisation level instead of the caller's.
-fn drive_target(load: &Load, target: &Target, chains: bool, watch: &mut dyn FnMut(&Moment)) -> Result<Report, Failed> {
-    load.check()?;
+fn drive_target(
+    load: &Load,
+    target: &Target,
+    commits: Commits,
+    watch: &mut dyn FnMut(&Moment),
+) -> Result<Report, Failed> {
     let mut first = BlockingConnection::connect(target)?;
     let state = first.state()?;
     let pid = server_process::of(&first.socket);
     let mut preload = Preload::make(load, target)?;
-    let mut connections = vec![Connection::new(first, load, 0, chains)?];
+    let mut connections = vec![Connection::new(first, load, 0, commits)?];
     for index in 1..load.connections {
-        connections.push(Connection::new(BlockingConnection::connect(target)?, load, index, chains)?);
+        connections.push(Connection::new(BlockingConnection::connect(target)?, load, index, commits)?);
     }
     let server = ServerInfo { version: state.version, storage: state.storage, durable: state.durable };
     let transport = match target.address {

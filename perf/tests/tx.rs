@@ -5,12 +5,13 @@ use std::num::NonZero;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use seriatim_client::Address;
+use seriatim_client::{Address, Client, ClientOptions};
+use seriatim_core::feed::{FeedReply, FeedRequest};
 use seriatim_kit::{Fault, Proxy};
 use seriatim_net::{Failure, Options, Server, ServerOptions, Stop, StorageKind};
 use seriatim_perf::{
-    Arrival, EmbeddedTarget, Error, Kind, Load, LoadError, Moment, Report, Transport, drive_embedded, drive_server,
-    drive_server_chained,
+    Arrival, Commits, EmbeddedTarget, Error, Kind, Load, LoadError, Moment, Report, Transport, drive_embedded,
+    drive_server, drive_server_chained, drive_server_with,
 };
 
 /// Far longer than any of these runs: what ends them is their count, or a failure.
@@ -97,6 +98,31 @@ fn a_counted_load_on_a_server_adds_up() {
         assert!(latency.p999 <= latency.max, "{latency:?}");
     }
     assert_eq!((report.transport, report.threads, report.server.storage.is_empty()), (Transport::Tcp, 1, false));
+}
+
+#[test]
+fn commits_with_writes_add_up_and_leave_an_empty_tail() {
+    let (server, mut commits) = (Running::in_memory(), 0);
+    let load = Load { keys: 5_000, ..counted(3, 16, 3_000) };
+    for chained in [false, true] {
+        let report =
+            drive_server_with(&load, server.address(), Commits::new(chained, 1_000), &mut silent).expect("runs");
+        assert_adds_up(&report);
+        assert!(
+            report.conflicts > 0 && report.errors.is_empty() && report.sent_bytes_per_tx > Some(1_000.0),
+            "{report:?}"
+        );
+        commits += report.whole.commits;
+    }
+    let client = Client::connect(server.address(), ClientOptions::default()).expect("connects");
+    let Ok(FeedReply::Feeds(feeds)) = client.feed(&FeedRequest::List(None)) else { panic!("no list of feeds") };
+    assert_eq!(feeds.iter().map(|feed| (feed.last.0, feed.bytes)).collect::<Vec<_>>(), [(commits, 0)]);
+    assert_eq!(open_and_invalid(&server), (0, 0));
+    let too_large = drive_server_with(&load, server.address(), Commits::new(false, 2 << 20), &mut silent);
+    assert!(matches!(
+        too_large.expect_err("refused").error,
+        Error::Load(LoadError::OutOfRange { name: "feed_bytes", .. })
+    ));
 }
 
 #[test]

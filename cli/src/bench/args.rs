@@ -93,6 +93,10 @@ pub struct TxArgs {
     /// Record an atomic batch of this size with each commit. It goes to no store and is reported as applied at once
     #[arg(long, value_name = "BYTES", default_value_t = 0)]
     pub recorded: u32,
+    /// Send this many bytes of writes with each commit, as a logged database does. They go to a feed of the benchmark's own,
+    /// which is released as it grows, and stays on the server empty
+    #[arg(long, value_name = "BYTES", default_value_t = 0, conflicts_with_all = ["recorded", "embedded"])]
+    pub feed_bytes: u32,
     /// Milliseconds between a transaction's begin and its commit
     #[arg(long, value_name = "MS", default_value = "0", value_parser = milliseconds)]
     pub think_ms: Duration,

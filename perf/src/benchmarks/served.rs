@@ -1,8 +1,12 @@
-//! The benchmarks over loopback with a log on disk: P4, P5, P6, P12/served, P18.
+//! The benchmarks over loopback with a log on disk: P4, P5, P6, P12/served, P18, P19.
 //!
 //! The load generator is that of `seriatim bench`. The echo baseline uses the same bytes, round trips and pipeline
 //! depth.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use seriatim_wal::{DiskOptions, DiskStorage, Stallable};
 use tempfile::TempDir;
 
 use super::{Pass, Round};
@@ -10,7 +14,7 @@ use crate::baseline::echo::{EchoLoad, EchoServer, echo};
 use crate::baseline::sync_write::{BLOCK_BYTES, Engine, SyncFile, SyncPath};
 use crate::cpu;
 use crate::error::Error;
-use crate::load::{Kind, Load};
+use crate::load::{Commits, Kind, Load};
 use crate::local_server::LocalServer;
 use crate::report::Report;
 
@@ -28,6 +32,8 @@ const WAYS: [(Engine, SyncPath); 4] = [
 /// Rounds, and writes per round, for finding the fastest method.
 const PROBE_ROUNDS: u32 = 3;
 const PROBE_WRITES: u64 = 100;
+/// The commits of P19.
+const WITH_WRITES: Commits = Commits { chained: false, feed_bytes: 100 };
 
 pub(super) fn io(source: std::io::Error) -> Error {
     Error::Io { what: "run a baseline", source }
@@ -56,7 +62,7 @@ pub(super) fn echo_load(load: &Load, report: &Report, round_trips: usize) -> Ech
 fn against_echo(pass: &mut Pass<'_>, mut load: Load, exchange: Exchange) -> Result<(), Error> {
     let Exchange { chains, round_trips, syncs } = exchange;
     let server = LocalServer::start()?;
-    let drive = |load: &Load| if chains { server.drive_chained(load) } else { server.drive(load) };
+    let drive = |load: &Load| server.drive_with(load, Commits::new(chains, 0));
     let log = syncs.then(|| quickest(&server.directory)).transpose()?;
     let echo_server = EchoServer::start_with(log.map(|(file, _)| file)).map_err(io)?;
     // Measure the sizes at full speed, since they depend on how many operations share a frame.
@@ -90,6 +96,34 @@ pub(super) fn chained(pass: &mut Pass<'_>) -> Result<(), Error> {
 pub(super) fn one_at_a_time(pass: &mut Pass<'_>) -> Result<(), Error> {
     let load = Load { connections: 64, depth: 1, ..pass.load() };
     against_echo(pass, load, Exchange { chains: true, round_trips: 1, syncs: true })
+}
+
+/// P19: commits with writes against plain ones.
+pub(super) fn with_writes(pass: &mut Pass<'_>) -> Result<(), Error> {
+    let (server, mut load) = (LocalServer::start()?, pass.load());
+    pass.rounds(|| {
+        let baseline = server.drive(load.reseeded())?.tx_per_s;
+        Ok(Round { baseline, product: server.drive_with(load.reseeded(), WITH_WRITES)?.tx_per_s })
+    })
+}
+
+/// P19/syncs: every synced write of the log is counted, also those of the feed's releases.
+pub(super) fn syncs(pass: &mut Pass<'_>) -> Result<(), Error> {
+    let syncs = Arc::new(AtomicU64::new(0));
+    let server = LocalServer::over(|directory| {
+        let (disk, syncs) = (DiskStorage::new(directory, DiskOptions::default()), Arc::clone(&syncs));
+        Stallable::new(disk, |_, _| false)
+            .on_poll(move |poll| poll().inspect(|_| _ = syncs.fetch_add(1, Ordering::Relaxed)))
+    })?;
+    let mut load = Load { connections: 1, depth: 1, ..pass.load() };
+    let mut per_commit = |commits| {
+        let before = syncs.load(Ordering::Relaxed);
+        let committed = server.drive_with(load.reseeded(), commits)?.whole.commits;
+        Ok::<_, Error>((syncs.load(Ordering::Relaxed) - before) as f64 / committed.max(1) as f64)
+    };
+    let plain = per_commit(Commits::default())?;
+    pass.note(format!("a plain commit takes {plain:.3} syncs"));
+    pass.rounds(|| Ok(Round { baseline: 1.0, product: per_commit(WITH_WRITES)? }))
 }
 
 /// P12/served: a server with two deciding threads against one with one.
