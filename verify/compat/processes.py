@@ -77,3 +77,8 @@ class Case(unittest.TestCase):
         server = Server(binary, self.directory / name, *options)
         self.addCleanup(server.kill)
         return server
+
+    def start_redis(self, name: str) -> Path:
+        socket = self.directory / name
+        self.addCleanup(kit.redis(socket.with_suffix(".log"), "--port", 0, "--unixsocket", socket).kill)
+        return socket

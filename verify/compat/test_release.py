@@ -8,7 +8,10 @@ import http.client
 import json
 import re
 import sys
+import threading
+import unittest
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -148,6 +151,58 @@ class MixedCluster(Case):
             member.start_as(NEW, "--join", self.addresses())
             self.make_leader(member)
             self.commit_and_verify()
+
+    @contextlib.contextmanager
+    def under_load(self) -> Iterator[list[int]]:
+        """Commits in the background. Yields the acknowledged transactions, and verifies them at the end."""
+        acknowledged: list[int] = []
+        over = threading.Event()
+
+        def load() -> None:
+            with seriatim.connect(self.addresses(), timeout=60) as client:
+                while not over.wait(0.002):
+                    acknowledged.append(commit(client, b"load"))
+
+        with ThreadPoolExecutor(1) as pool:
+            running = pool.submit(load)
+            try:
+                yield acknowledged
+            finally:
+                over.set()
+                running.result()
+        with seriatim.connect(self.addresses(), timeout=60) as client:
+            self.assertEqual({client.status(tx).state for tx in acknowledged}, {State.COMMITTED})
+
+    @unittest.skipIf(IS_FIRST, "the later release stands for both")
+    def test_logged_database_needs_the_whole_upgrade(self) -> None:
+        self.form(OLD, OLD, OLD)
+        socket = self.start_redis("store")
+        store, program = f"store=redis+unix://{socket}", NEW.with_name("old-tables")
+        init = (NEW, "tables", "init", "--addr", self.addresses(), "--store", store, "--accept-volatile")
+        with self.under_load() as acknowledged:
+
+            def load_goes_on() -> None:
+                count = len(acknowledged)
+                wait_until("the load commits", lambda: len(acknowledged) > count + 5)
+
+            for member in self.members:
+                # An old leader refuses at first, and then a new one with old followers.
+                with self.assertRaisesRegex(RuntimeError, "upgrade all members"):
+                    run(*init)
+                self.assertEqual(run("redis-cli", "-s", socket, "DBSIZE").split(), ["0"])
+                self.assertEqual(member.stop(), 0)
+                load_goes_on()
+                member.start_as(NEW, "--join", self.addresses())
+                self.make_leader(member)
+                load_goes_on()
+            wait_until("the database is created", lambda: bool(run(*init)))
+            run(program, 1, self.addresses(), store)
+            rows = run(program, "print", self.addresses(), store)
+            self.assertIn("plain 3 103", rows)
+            # The members that replayed the log of both releases have the feed too.
+            self.members[-1].kill()
+            load_goes_on()
+            self.assertEqual(run(program, "print", self.addresses(), store), rows)
 
     def test_old_members_join_and_succeed_a_new_leader(self) -> None:
         self.form(NEW, OLD, OLD)

@@ -90,11 +90,6 @@ class Tables(Case):
         for program in (OLD_PROGRAM, NEW_PROGRAM):
             self.assert_whole(program)
 
-    def start_redis(self, name: str) -> Path:
-        socket = self.directory / name
-        self.addCleanup(kit.redis(socket.with_suffix(".log"), "--port", 0, "--unixsocket", socket).kill)
-        return socket
-
     def test_old_embedded_database_opens_whole(self) -> None:
         self.place = [self.directory / "embedded"]
         self.write_with_old_release()
@@ -162,7 +157,7 @@ class Tables(Case):
 
         wait_until("the adds and totals are folded", is_folded)
 
-    def test_old_postgres_store_opens_whole(self) -> None:
+    def start_postgres(self) -> str:
         programs = max(Path("/usr/lib/postgresql").glob("*/bin/postgres")).parent
         home = Path(tempfile.mkdtemp())
         self.addCleanup(shutil.rmtree, home)
@@ -173,7 +168,33 @@ class Tables(Case):
         postgres = kit.Process(home / "log").spawn(programs / "postgres", "-D", "data", "-k", home, "-h", "", "-F", **options)
         self.addCleanup(postgres.stop)
         wait_until("PostgreSQL answers", lambda: bool(run(programs / "pg_isready", "-h", home)))
-        self.upgrade([f"bank=postgres://tester@{str(home).replace('/', '%2F')}/postgres"])
+        return f"postgres://tester@{str(home).replace('/', '%2F')}/postgres"
+
+    def test_old_postgres_store_opens_whole(self) -> None:
+        self.upgrade([f"bank={self.start_postgres()}"])
+
+    def assert_old_writes_fail(self, *init: object) -> None:
+        """The same program, built with this tree, works on the logged database before and after."""
+        run(NEW, "tables", "init", *init)
+        for number in (1, 2):
+            with self.assertRaisesRegex(RuntimeError, "exited with 1"):
+                run(OLD_PROGRAM, 9, *self.place)
+            self.write(NEW_PROGRAM, number)
+            self.assert_whole(NEW_PROGRAM)
+
+    def test_old_program_cannot_write_to_logged_servers(self) -> None:
+        server = self.serve(NEW, "data")
+        for url in (f"redis+unix://{self.start_redis('store')}", self.start_postgres()):
+            self.place, self.rows = [server.address, f"store={url}"], {}
+            self.assert_old_writes_fail("--addr", server.address, "--store", f"store={url}", "--accept-volatile")
+
+    def test_old_program_cannot_write_to_logged_fjall(self) -> None:
+        self.place = [self.directory / "embedded"]
+        self.assert_old_writes_fail("--data", *self.place)
+        # The store refuses by itself, also beside a log that the old program can read.
+        shutil.copytree(self.directory / "embedded/store", self.directory / "alone/store")
+        with self.assertRaisesRegex(RuntimeError, "exited with 1"):
+            run(OLD_PROGRAM, "die", self.directory / "alone")
 
 
 def has_counters(program: Path) -> bool:
