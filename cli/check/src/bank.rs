@@ -12,12 +12,13 @@
 //! To test the check itself, `--inject-bug` starts a server with a known bug, which the auditors must find.
 
 pub mod accounts;
-mod audit;
+pub mod audit;
 pub mod client;
+pub mod coupons;
 mod expected_state;
 mod fault_schedule;
 mod report;
-mod rows;
+pub mod rows;
 mod run;
 
 use std::path::PathBuf;

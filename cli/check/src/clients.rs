@@ -140,6 +140,15 @@ impl ClientPool {
         Ok(())
     }
 
+    /// Polls for this long.
+    pub fn poll_for(&mut self, time: Duration) -> Result<(), CheckError> {
+        let end = Instant::now() + time;
+        while Instant::now() < end {
+            self.poll()?;
+        }
+        Ok(())
+    }
+
     /// Kills a random client, or orders it to halt between two writes and be killed there.
     pub fn choose_victim(&mut self, random: &mut fastrand::Rng) -> Result<(), CheckError> {
         let candidates: Vec<usize> = (0..self.clients.len()).filter(|i| self.clients[*i].halting.is_none()).collect();

@@ -34,7 +34,7 @@ use crate::error::CheckError;
 #[derive(Clone, Debug, clap::Args)]
 pub struct HarnessArgs {
     /// Number of cluster members; 1 is a standalone server. In a cluster, server kills target the leader. Default: 3
-    /// for `cluster` and `failover`, otherwise 1
+    /// for `cluster`, `failover` and `logged`, otherwise 1
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7))]
     nodes: Option<u8>,
     #[command(flatten)]

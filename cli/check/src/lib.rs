@@ -12,6 +12,7 @@ mod clients;
 mod cluster;
 mod error;
 mod failover;
+mod feed;
 mod harness;
 mod held;
 mod history;
@@ -19,6 +20,7 @@ mod hostile;
 pub mod hot;
 mod idle;
 mod kills;
+mod logged;
 mod mistakes;
 mod once;
 mod perf;
@@ -95,6 +97,16 @@ pub enum CheckCommand {
     ///
     /// Starts its own Redis servers and sequencers. Exits with 0 if no client read a wrong value, and with 3 otherwise.
     Mistakes(mistakes::MistakesArgs),
+    /// Transfer money in a logged database while replicas that lag are promoted, and verify that nothing is lost
+    ///
+    /// Starts its own cluster, stores, replicas and clients. Exits with 0 if every acknowledged transfer survives, every
+    /// snapshot adds up and the history has no anomaly, and with 3 otherwise.
+    Logged(logged::LoggedArgs),
+    /// Kill and stop a consumer of a feed under load, verify what it receives, and measure its lag
+    ///
+    /// Starts its own server, Redis and consumers. Exits with 0 if each transaction arrives once, whole, in order and in
+    /// time, and a stopped consumer is dropped and costs the server nothing, and with 3 otherwise.
+    Feed(feed::FeedArgs),
     /// The standard workloads, each a subcommand
     #[command(flatten)]
     Workload(WorkloadCommand),
@@ -112,6 +124,12 @@ pub enum CheckCommand {
     /// Run a client process of `check shards`
     #[command(hide = true)]
     ShardsClient(shards::ShardsClientArgs),
+    /// Run a client process of `check logged`
+    #[command(hide = true)]
+    LoggedClient(logged::client::LoggedClientArgs),
+    /// Run the consumer process of `check feed`
+    #[command(hide = true)]
+    FeedConsumer(feed::consumer::ConsumerArgs),
     /// Run the program of `check kills --embedded`
     #[command(hide = true)]
     KillsProgram(kills::embedded::ProgramArgs),
@@ -142,6 +160,10 @@ pub fn run(command: &CheckCommand) -> Outcome {
         CheckCommand::Shards(args) => shards::run(args),
         CheckCommand::Mistakes(args) => mistakes::run(args),
         CheckCommand::ShardsClient(args) => shards::run_client(args),
+        CheckCommand::Logged(args) => logged::run(args),
+        CheckCommand::LoggedClient(args) => logged::client::run(args),
+        CheckCommand::Feed(args) => feed::run(args),
+        CheckCommand::FeedConsumer(args) => feed::consumer::run(args),
         CheckCommand::Workload(command) => workload::run(command),
         CheckCommand::History(args) => history::run(args),
         CheckCommand::BankClient(args) => bank::client::run(args),

@@ -11,7 +11,6 @@
 //! At the end, every acknowledged transfer must be in the ledger and the balances must match the ledger, which shows
 //! that each transfer was applied exactly once.
 
-mod coupons;
 mod late;
 
 use std::collections::HashMap;
@@ -29,9 +28,9 @@ use seriatim_core::WritePointer;
 use seriatim_kit::{Process, Redis};
 use seriatim_kv::{AnyStore, Db, Durability, Error, RedisStore, RunOptions, StoreName, Tx};
 
-use self::coupons::Coupons;
 use self::late::LateStore;
 use crate::bank::accounts::{ACCOUNTS_MIN, Bank, TransferId};
+use crate::bank::coupons::Coupons;
 use crate::error::{CheckError, doing, running};
 use crate::harness::child_process;
 use crate::harness::report::{Violations, write_counts};

@@ -1,22 +1,18 @@
 //! One round: clients run contended transactions while the caller injects faults, then their history is checked.
 
-use std::fs::File;
-use std::io::BufReader;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use seriatim_history::{History, Report};
+use seriatim_history::Report;
 
 use crate::clients::record::HistoryFile;
 use crate::clients::{ClientPool, ClientSetup};
-use crate::error::{CheckError, doing};
+use crate::error::CheckError;
 use crate::harness::run::Run;
 use crate::harness::store_host;
 
 /// Interval between faults, in ms.
 const FAULT_EVERY_MS: std::ops::Range<u64> = 100..900;
-/// Anomalies of each kind that are shown for a round.
-const EXAMPLES: u64 = 2;
 
 /// Parameters of a round.
 pub struct Round<'a> {
@@ -70,9 +66,6 @@ impl Round<'_> {
             }
         }
         pool.end()?;
-        record.finish()?;
-        let history = File::open(path).map_err(doing("read the history"))?;
-        let history = History::read(BufReader::with_capacity(1 << 20, history), |_| ()).map_err(CheckError::History)?;
-        Ok(RoundResult { report: history.check(EXAMPLES), client_kills: pool.kills })
+        Ok(RoundResult { report: record.check()?, client_kills: pool.kills })
     }
 }

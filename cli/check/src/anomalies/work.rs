@@ -83,7 +83,7 @@ fn write(worker: &Worker, table: &Table, plan: &Plan) -> Result<(), Error> {
             reads.push(read(key, tx.entry(table, key.as_bytes())?.as_ref()));
         }
         let replaced = |read: &Read| Some(Overwrite { key: read.key.clone(), writer: read.writer? });
-        worker.recorder.moves(|| Row {
+        worker.recorder.moves(tx.write_pointer(), || Row {
             label: Some(plan.label.into()),
             isolation: plan.isolation,
             // The first committer wins, so the version that was read is the one overwritten.

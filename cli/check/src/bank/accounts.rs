@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
-use seriatim_core::{CommitNumber, WritePointer};
+use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 use seriatim_kv::{Db, Error, RunOptions, Table, Tx, View};
 
 pub const OPENING_BALANCE: u64 = 1_000;
@@ -19,6 +19,8 @@ pub const AMOUNT_MAX: u64 = 50;
 pub const ACCOUNTS_MIN: u32 = 32;
 /// Accounts opened by one transaction.
 const OPENED_AT_ONCE: u32 = 10_000;
+/// Rows of the ledger that are read from one view.
+const READ_AT_ONCE: usize = 4_096;
 
 /// The tables of a bank with a given number of accounts.
 #[derive(Clone, Debug)]
@@ -58,6 +60,9 @@ pub struct TransferId {
     pub client: u32,
     pub sequence: u64,
 }
+
+/// An account, its balance, and the transaction that wrote it.
+pub type Balance = (u32, u64, WritePointer);
 
 /// A stored row that cannot be decoded.
 #[derive(Debug, thiserror::Error)]
@@ -135,7 +140,7 @@ impl Bank {
     }
 
     /// Every account with its balance and the transaction that wrote it.
-    pub fn balances(&self, view: &View) -> Result<Vec<(u32, u64, WritePointer)>, Error> {
+    pub fn balances(&self, view: &View) -> Result<Vec<Balance>, Error> {
         let rows = view.scan(&self.accounts, ..)?.map(|entry| {
             let entry = entry?;
             let account = entry.key.as_slice().try_into().map(u32::from_be_bytes);
@@ -150,7 +155,31 @@ impl Bank {
 
     /// Every row of the ledger with the transaction that wrote it.
     pub fn transfers(&self, view: &View) -> Result<Vec<(TransferId, Transfer, WritePointer)>, Error> {
-        let rows = view.scan(&self.ledger, ..)?.map(|entry| {
+        self.transfers_from(view, TransferId { client: 0, sequence: 0 }, usize::MAX)
+    }
+
+    /// The same for a ledger that takes longer to read than a view lives. Its rows never change, so later views have them too.
+    pub fn transfers_as_of(
+        &self,
+        db: &Db,
+        snapshot: &Snapshot,
+    ) -> Result<Vec<(TransferId, Transfer, WritePointer)>, Error> {
+        let (mut all, mut from) = (Vec::new(), TransferId { client: 0, sequence: 0 });
+        loop {
+            let page = self.transfers_from(&db.snapshot()?, from, READ_AT_ONCE)?;
+            let Some((last, ..)) = page.last() else { return Ok(all) };
+            from = TransferId { sequence: last.sequence + 1, ..*last };
+            all.extend(page.into_iter().filter(|(.., version)| snapshot.is_visible(*version)));
+        }
+    }
+
+    fn transfers_from(
+        &self,
+        view: &View,
+        from: TransferId,
+        limit: usize,
+    ) -> Result<Vec<(TransferId, Transfer, WritePointer)>, Error> {
+        let rows = view.scan(&self.ledger, from.key()..)?.take(limit).map(|entry| {
             let entry = entry?;
             match (TransferId::from_key(&entry.key), Transfer::decode(&entry.value), entry.version) {
                 (Some(id), Some(transfer), Some(version)) => Ok((id, transfer, version)),

@@ -5,18 +5,19 @@
 //! catches commits that were visible before they were durable.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 use seriatim_history::{Outcome, Row};
 use seriatim_kv::{Db, Error, View};
 
-use super::accounts::{Bank, TransferId};
+use super::accounts::{Balance, Bank, TransferId};
 use super::expected_state::ExpectedState;
 use super::report::Report;
 use super::rows;
+use crate::clients::OnMessage;
 use crate::clients::record::{self, HistoryFile};
 use crate::harness::store_host::HostedStore;
 use crate::harness::threads::lock;
@@ -37,8 +38,16 @@ pub struct Findings {
 }
 
 impl Findings {
+    /// The callback that notes what clients report.
+    pub fn listener(self: &Arc<Findings>) -> OnMessage {
+        let findings = self.clone();
+        Arc::new(move |client, message| {
+            lock(&findings.expected_state).note(client, message).into_iter().for_each(|csn| findings.saw(csn));
+        })
+    }
+
     /// Notes that this commit number was seen.
-    pub fn saw(&self, csn: CommitNumber) {
+    fn saw(&self, csn: CommitNumber) {
         self.seen_csn.fetch_max(csn.0, Ordering::SeqCst);
     }
 
@@ -63,7 +72,6 @@ impl Findings {
 pub struct Auditor<'a> {
     pub bank: &'a Bank,
     pub db: &'a Db,
-    pub store: &'a HostedStore,
     pub findings: &'a Findings,
     /// The run's history, if one is written.
     record: Option<&'a HistoryFile>,
@@ -92,21 +100,15 @@ struct Seen {
 }
 
 impl<'a> Auditor<'a> {
-    pub fn new(
-        bank: &'a Bank,
-        db: &'a Db,
-        store: &'a HostedStore,
-        findings: &'a Findings,
-        record: Option<&'a HistoryFile>,
-    ) -> Auditor<'a> {
-        Auditor { bank, db, store, findings, record, past: PastReads::default(), audited_at: Instant::now() }
+    pub fn new(bank: &'a Bank, db: &'a Db, findings: &'a Findings, record: Option<&'a HistoryFile>) -> Auditor<'a> {
+        Auditor { bank, db, findings, record, past: PastReads::default(), audited_at: Instant::now() }
     }
 
-    /// Reads every balance in one snapshot.
+    /// Reads every balance in one snapshot, and returns both.
     ///
     /// # Errors
     /// If the server does not reply, which is expected while it is down, or if the store fails.
-    pub fn audit(&mut self) -> Result<(), Error> {
+    pub fn audit(&mut self) -> Result<(View, Vec<Balance>), Error> {
         let sent = record::now();
         let view = self.snapshot()?;
         let begin = record::since(sent);
@@ -123,7 +125,7 @@ impl<'a> Auditor<'a> {
             });
         }
         self.add_up(csn, &balances);
-        for (account, _, version) in balances {
+        for &(account, _, version) in &balances {
             let before = self.past.accounts.insert(account, version);
             if let Some(before) = before.filter(|before| *before > version) {
                 self.findings
@@ -131,7 +133,7 @@ impl<'a> Auditor<'a> {
             }
         }
         lock(&self.findings.report).audits += 1;
-        Ok(())
+        Ok((view, balances))
     }
 
     /// Takes a snapshot and reads the newest ledger rows in it. If the snapshot has a commit that is new to this
@@ -140,7 +142,7 @@ impl<'a> Auditor<'a> {
     ///
     /// # Errors
     /// As for [`Auditor::audit`].
-    pub fn quick_audit(&mut self, on_new_commit: impl FnOnce(Duration)) -> Result<(), Error> {
+    pub fn quick_audit(&mut self, store: &HostedStore, on_new_commit: impl FnOnce(Duration)) -> Result<(), Error> {
         let (before, previous_audit) = (self.past.csn, self.audited_at);
         self.audited_at = Instant::now();
         let view = self.snapshot()?;
@@ -148,7 +150,7 @@ impl<'a> Auditor<'a> {
             on_new_commit(previous_audit.elapsed());
             // A version that is still stored after its transaction ended was committed, because an abort removes its
             // versions first.
-            for (row, version) in self.store.recent(RECENT)? {
+            for (row, version) in store.recent(RECENT)? {
                 let id = self.bank.ledger.key_of(&row).and_then(|key| TransferId::from_key(&key));
                 if let Some(id) = id.filter(|_| view.snapshot().is_visible(version)) {
                     self.past.ledger.entry(id).or_insert(Seen { version, csn: view.snapshot().csn });
@@ -165,11 +167,9 @@ impl<'a> Auditor<'a> {
     /// # Errors
     /// As for [`Auditor::audit`].
     pub fn final_audit(mut self, others: &[Auditor<'_>]) -> Result<u64, Error> {
-        self.audit()?;
-        let view = self.snapshot()?;
+        let (view, balances) = self.audit()?;
         let csn = view.snapshot().csn;
-        let transfers = self.bank.transfers(&view)?;
-        let balances = self.bank.balances(&view)?;
+        let transfers = self.bank.transfers_as_of(self.db, view.snapshot())?;
 
         let (due, expected_state) = (self.bank.balances_after(&transfers), lock(&self.findings.expected_state));
         let wrong = balances.iter().find(|(account, balance, _)| due.get(account) != Some(&i128::from(*balance)));
@@ -209,7 +209,7 @@ impl<'a> Auditor<'a> {
         Ok(view)
     }
 
-    fn add_up(&self, csn: CommitNumber, balances: &[(u32, u64, WritePointer)]) {
+    fn add_up(&self, csn: CommitNumber, balances: &[Balance]) {
         let sum: u128 = balances.iter().map(|(_, balance, _)| u128::from(*balance)).sum();
         let (total, count) = (self.bank.total(), self.bank.count());
         if sum != u128::from(total) || balances.len() != count as usize {
@@ -242,8 +242,6 @@ impl PastReads {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use seriatim_core::{InvalidSet, SnapshotId};
 
     use super::*;

@@ -2,9 +2,9 @@
 
 use seriatim_console::output::Outcome;
 use seriatim_history::Row;
-use seriatim_kv::Error;
+use seriatim_kv::{Error, Tx};
 
-use super::accounts::{ACCOUNTS_MIN, Bank, TransferId};
+use super::accounts::{ACCOUNTS_MIN, Bank, Transfer, TransferId};
 use super::rows;
 use crate::clients::{ClientArgs, Message, Worker};
 
@@ -12,40 +12,51 @@ use crate::clients::{ClientArgs, Message, Worker};
 #[derive(Clone, Debug, clap::Args)]
 pub struct BankClientArgs {
     #[command(flatten)]
-    client: ClientArgs,
+    pub client: ClientArgs,
     /// Accounts in the bank.
     #[arg(long, value_parser = clap::value_parser!(u32).range(i64::from(ACCOUNTS_MIN)..))]
-    accounts: u32,
+    pub accounts: u32,
 }
 
 /// Moves money until told to quit.
 pub fn run(args: &BankClientArgs) -> Outcome {
     let bank = Bank::new(args.accounts);
     let mut random = fastrand::Rng::with_seed(args.client.seed);
-    let transfer = |worker: &Worker, sequence, halts| {
+    Worker::new(&args.client, "bank")?.run(|worker, sequence, halts| {
         let plan = if halts { bank.quiet_plan(&mut random) } else { bank.plan(&mut random) };
-        let id = TransferId { client: args.client.number, sequence };
-        let done = worker.db.run_with(worker.options, |tx| {
-            let moved = bank.transfer(tx, id, plan)?;
-            worker.recorder.moves(|| Row {
-                reads: moved.read.iter().map(|(account, version)| rows::read(*account, *version)).collect(),
-                writes: vec![
-                    rows::account_key(moved.transfer.from),
-                    rows::account_key(moved.transfer.to),
-                    rows::ledger_key(id),
-                ],
-                ..Row::default()
-            });
-            Ok(())
+        transfer(worker, &bank, TransferId { client: args.client.number, sequence }, plan, |_, _| Ok(()))
+    })
+}
+
+/// Makes a transfer, with whatever `more` adds to its transaction, and reports it.
+pub fn transfer(
+    worker: &Worker,
+    bank: &Bank,
+    id: TransferId,
+    plan: Transfer,
+    mut more: impl FnMut(&mut Tx<'_>, Transfer) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let done = worker.db.run_with(worker.options, |tx| {
+        let moved = bank.transfer(tx, id, plan)?;
+        more(tx, moved.transfer)?;
+        worker.recorder.moves(tx.write_pointer(), || Row {
+            reads: moved.read.iter().map(|(account, version)| rows::read(*account, *version)).collect(),
+            writes: vec![
+                rows::account_key(moved.transfer.from),
+                rows::account_key(moved.transfer.to),
+                rows::ledger_key(id),
+            ],
+            ..Row::default()
         });
-        match done {
-            Ok(done) => {
-                Message::Acknowledged { sequence, tx: done.tx.0, csn: done.csn.expect("a transfer writes").0 }.send()
-            }
-            Err(Error::Unknown { .. }) => Message::Unknown.send(),
-            Err(error) => return Err(error),
-        }
         Ok(())
-    };
-    Worker::new(&args.client, "bank")?.run(transfer)
+    });
+    match done {
+        Ok(done) => {
+            let (sequence, csn) = (id.sequence, done.csn.expect("a transfer writes").0);
+            Message::Acknowledged { sequence, tx: done.tx.0, csn }.send();
+        }
+        Err(Error::Unknown { .. }) => Message::Unknown.send(),
+        Err(error) => return Err(error),
+    }
+    Ok(())
 }

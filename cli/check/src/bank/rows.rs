@@ -1,9 +1,9 @@
 //! Keys and reads of the bank in the history format.
 
 use seriatim_core::WritePointer;
-use seriatim_history::Read;
+use seriatim_history::{Outcome, Read, Row};
 
-use super::accounts::TransferId;
+use super::accounts::{Opened, TransferId};
 
 pub fn account_key(account: u32) -> String {
     format!("account {account}")
@@ -11,6 +11,18 @@ pub fn account_key(account: u32) -> String {
 
 pub fn ledger_key(id: TransferId) -> String {
     format!("transfer {}-{}", id.client, id.sequence)
+}
+
+/// The transaction that opened accounts, as a row of the history.
+pub fn opening(opened: Opened) -> Row {
+    Row {
+        tx: Some(opened.tx.0),
+        label: Some("opening".into()),
+        writes: opened.accounts.map(account_key).collect(),
+        outcome: Outcome::Committed,
+        csn: opened.csn.map(|csn| csn.0),
+        ..Row::default()
+    }
 }
 
 pub fn read(account: u32, version: Option<WritePointer>) -> Read {

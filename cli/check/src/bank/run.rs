@@ -6,16 +6,15 @@ use std::thread;
 use std::time::Duration;
 
 use seriatim_client::ClientOptions;
-use seriatim_history::{Outcome, Row};
 use seriatim_kv::{Db, Error};
 
-use super::accounts::{Bank, Opened};
+use super::accounts::Bank;
 use super::audit::{Auditor, Findings};
 use super::fault_schedule::FaultSchedule;
 use super::report::Report;
 use super::{BankArgs, rows};
 use crate::clients::record::HistoryFile;
-use crate::clients::{ClientPool, ClientSetup, Message};
+use crate::clients::{ClientPool, ClientSetup};
 use crate::error::{CheckError, running};
 use crate::harness::run::Run;
 use crate::harness::server::{Server, ServerSetup, connect};
@@ -33,7 +32,7 @@ const QUICK_AUDIT_PAUSE: Duration = Duration::from_millis(2);
 const SERVER_DOWN_PAUSE: Duration = Duration::from_millis(1);
 
 /// An auditor's next audit.
-type Audit = fn(&mut Auditor<'_>, &FaultSchedule<'_>) -> Result<(), Error>;
+type Audit = fn(&mut Auditor<'_>, &HostedStore, &FaultSchedule<'_>) -> Result<(), Error>;
 const AUDITS: [Audit; 3] = [quick_audit, quick_audit, full_audit];
 
 pub fn check(args: &BankArgs, run: &Run) -> Result<Report, CheckError> {
@@ -49,29 +48,24 @@ pub fn check(args: &BankArgs, run: &Run) -> Result<Report, CheckError> {
     let bank = Bank::new(args.accounts);
     for opened in bank.open(&db).map_err(running("open the accounts"))? {
         if let Some(record) = &record {
-            record.add(&opening(opened));
+            record.add(&rows::opening(opened));
         }
     }
 
     let findings = Arc::new(Findings::default());
-    let on_message = {
-        let findings = findings.clone();
-        move |client: u32, message: &Message| {
-            lock(&findings.expected_state).note(client, message).into_iter().for_each(|csn| findings.saw(csn));
-        }
-    };
     let setup = ClientSetup {
         command: ["bank-client", "--accounts", &args.accounts.to_string()].map(Into::into).into(),
         servers: vec![server.address().to_string()],
         run: run.clone(),
         seed: run.seed,
-        on_message: Arc::new(on_message),
+        on_message: findings.listener(),
         record: record.clone(),
     };
-    let auditor = || Auditor::new(&bank, &db, &store, &findings, record.as_deref());
+    let auditor = || Auditor::new(&bank, &db, &findings, record.as_deref());
     let (schedule, mut pool) = (FaultSchedule::new(&server), ClientPool::start(setup, args.clients)?);
     let inject_faults = || schedule.run(args, &mut pool, &findings, run.random()).and_then(|()| pool.end());
-    let (auditors, ()) = alongside(AUDITS, |audit, end| watch(auditor(), audit, &schedule, end), inject_faults)?;
+    let (auditors, ()) =
+        alongside(AUDITS, |audit, end| watch(auditor(), audit, &store, &schedule, end), inject_faults)?;
     let auditors = auditors.into_iter().collect::<Result<Vec<_>, _>>().map_err(running("audit"))?;
     let acknowledged_lost = auditor().final_audit(&auditors).map_err(running("make the last audit"))?;
     let expected_state = lock(&findings.expected_state);
@@ -94,27 +88,16 @@ pub fn check(args: &BankArgs, run: &Run) -> Result<Report, CheckError> {
     Ok(report.finish())
 }
 
-/// The transaction that opened accounts, as a row of the history.
-fn opening(opened: Opened) -> Row {
-    Row {
-        tx: Some(opened.tx.0),
-        label: Some("opening".into()),
-        writes: opened.accounts.map(rows::account_key).collect(),
-        outcome: Outcome::Committed,
-        csn: opened.csn.map(|csn| csn.0),
-        ..Row::default()
-    }
-}
-
 /// Repeats an audit until the run ends, retrying while the server is down.
 fn watch<'a>(
     mut auditor: Auditor<'a>,
     audit: Audit,
+    store: &HostedStore,
     schedule: &FaultSchedule<'_>,
     end: &AtomicBool,
 ) -> Result<Auditor<'a>, Error> {
     while !end.load(Ordering::SeqCst) {
-        match audit(&mut auditor, schedule) {
+        match audit(&mut auditor, store, schedule) {
             Ok(()) => {}
             Err(Error::Transport(error)) if error.transient => thread::sleep(SERVER_DOWN_PAUSE),
             Err(Error::SnapshotTooOld { .. }) => {}
@@ -124,14 +107,14 @@ fn watch<'a>(
     Ok(auditor)
 }
 
-fn full_audit(auditor: &mut Auditor<'_>, _: &FaultSchedule<'_>) -> Result<(), Error> {
-    auditor.audit().inspect(|()| thread::sleep(AUDIT_PAUSE))
+fn full_audit(auditor: &mut Auditor<'_>, _: &HostedStore, _: &FaultSchedule<'_>) -> Result<(), Error> {
+    auditor.audit().map(|_| thread::sleep(AUDIT_PAUSE))
 }
 
 /// Runs a quick audit. If a kill is requested, kills the server at the worst moment: right after a fresh commit was
 /// seen.
-fn quick_audit(auditor: &mut Auditor<'_>, schedule: &FaultSchedule<'_>) -> Result<(), Error> {
-    auditor.quick_audit(|age| {
+fn quick_audit(auditor: &mut Auditor<'_>, store: &HostedStore, schedule: &FaultSchedule<'_>) -> Result<(), Error> {
+    auditor.quick_audit(store, |age| {
         if age <= FRESH {
             schedule.kill_if_requested();
         }

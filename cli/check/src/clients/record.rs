@@ -5,19 +5,23 @@
 //! the first report is written, with an unknown outcome.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
-use std::path::Path;
+use std::io::{self, BufReader, BufWriter, Write};
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use rustix::time::{ClockId, clock_gettime};
 use seriatim_core::Snapshot;
-use seriatim_history::{Interval, Row, SnapshotPoint};
+use seriatim_history::{History, Interval, Report, Row, SnapshotPoint};
 
 use crate::error::{CheckError, doing};
 use crate::harness::threads::lock;
 
+/// Anomalies of each kind that are shown.
+const EXAMPLES: u64 = 2;
+
 /// An open history file.
 pub struct HistoryFile {
+    path: PathBuf,
     written: Mutex<io::Result<BufWriter<File>>>,
 }
 
@@ -25,7 +29,7 @@ impl HistoryFile {
     /// Creates or truncates the file.
     pub fn create(path: &Path) -> Result<HistoryFile, CheckError> {
         let file = File::create(path).map_err(doing("create the history file"))?;
-        Ok(HistoryFile { written: Mutex::new(Ok(BufWriter::new(file))) })
+        Ok(HistoryFile { path: path.into(), written: Mutex::new(Ok(BufWriter::new(file))) })
     }
 
     /// Appends a row. After a write error nothing more is written, and [`HistoryFile::finish`] returns the error.
@@ -44,6 +48,14 @@ impl HistoryFile {
         let mut written = lock(&self.written);
         let ended = std::mem::replace(&mut *written, Err(io::Error::other("the history has ended")));
         ended.and_then(|mut file| file.flush()).map_err(doing("write the history"))
+    }
+
+    /// Closes the file, and runs the history checker on it.
+    pub fn check(&self) -> Result<Report, CheckError> {
+        self.finish()?;
+        let file = File::open(&self.path).map_err(doing("read the history"))?;
+        let history = History::read(BufReader::with_capacity(1 << 20, file), |_| ()).map_err(CheckError::History)?;
+        Ok(history.check(EXAMPLES))
     }
 }
 

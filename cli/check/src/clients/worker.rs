@@ -10,11 +10,12 @@ use std::thread;
 use std::time::Duration;
 
 use seriatim_client::ClientOptions;
+use seriatim_core::feed::FeedId;
 use seriatim_core::{BeginOptions, ChangeSet, CleanBound, CommitNumber, Snapshot, Status, StoreName, WritePointer};
 use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
 use seriatim_kv::{
     BeginFailure, Begun, CommitFailure, Coordinator, Db, Error, RetryPolicy, RunOptions, StoreError, StoreFailure,
-    TransportError,
+    TransportError, WritesFailure,
 };
 
 use super::history_recorder::HistoryRecorder;
@@ -23,6 +24,7 @@ use super::record;
 use crate::error::CheckError;
 use crate::harness::server::connect;
 use crate::harness::store_host::HostedStore;
+use crate::harness::stores::open_shards;
 use seriatim_console::output::{Outcome, chain};
 
 /// Arguments of every client process.
@@ -34,6 +36,12 @@ pub struct ClientArgs {
     /// Socket of the store host.
     #[arg(long)]
     pub store: PathBuf,
+    /// The stores, each as NAME=URL, in place of the store host.
+    #[arg(long)]
+    pub shard: Vec<String>,
+    /// Those stores hold a direct database.
+    #[arg(long)]
+    pub direct: bool,
     /// Client number, unique within the run.
     #[arg(long)]
     pub number: u32,
@@ -75,9 +83,12 @@ impl Worker {
         let coordinator = connect(&args.server, ClientOptions { attempts_max, label, ..ClientOptions::default() })?;
         let halts = Arc::new(AtomicBool::new(false));
         let halting = Halting { halts: halts.clone(), last: AtomicU64::new(0) };
-        let store = Intercepted::<_, Halting>::new(HostedStore::new(&args.store), halting);
         let recorder = Arc::new(HistoryRecorder::new(args.record.then_some(args.number.into())));
-        let db = Db::new(store, Reporting { coordinator, recorder: recorder.clone() });
+        let coordinator = Reporting { coordinator, recorder: recorder.clone(), halts: halts.clone() };
+        let db = match args.shard.is_empty() {
+            true => Db::new(Intercepted::<_, Halting>::new(HostedStore::new(&args.store), halting), coordinator),
+            false => open_shards(&args.shard, args.direct, coordinator)?,
+        };
         let retry = RetryPolicy { attempts_max: ATTEMPTS_MAX, pause_max: PAUSE_MAX, ..RetryPolicy::default() };
         Ok(Worker { db, options: RunOptions { retry, ..RunOptions::default() }, recorder, halts })
     }
@@ -119,12 +130,16 @@ impl Interceptor for Halting {
             && self.last.swap(version.0, Ordering::Relaxed) == version.0
             && self.halts.load(Ordering::Relaxed)
         {
-            Message::Halted.send();
-            loop {
-                thread::park();
-            }
+            halt();
         }
         forward()
+    }
+}
+
+fn halt() -> ! {
+    Message::Halted.send();
+    loop {
+        thread::park();
     }
 }
 
@@ -132,6 +147,17 @@ impl Interceptor for Halting {
 struct Reporting<C> {
     coordinator: C,
     recorder: Arc<HistoryRecorder>,
+    /// On shards, a client halts between a commit and its return, when a logged database's stores have none of the writes.
+    halts: Arc<AtomicBool>,
+}
+
+impl<C> Reporting<C> {
+    fn committed(&self, tx: WritePointer, sent: u64, answer: Result<&CommitNumber, &CommitFailure>) {
+        self.recorder.committed(tx, sent, answer);
+        if answer.is_ok() && self.halts.load(Ordering::Relaxed) {
+            halt();
+        }
+    }
 }
 
 impl<C: Coordinator> Coordinator for Reporting<C> {
@@ -146,7 +172,25 @@ impl<C: Coordinator> Coordinator for Reporting<C> {
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
         let sent = record::now();
         let answer = self.coordinator.commit(tx, changes);
-        self.recorder.committed(sent, &answer);
+        self.committed(tx, sent, answer.as_ref());
+        answer
+    }
+
+    fn commit_with_writes(
+        &self,
+        tx: WritePointer,
+        changes: ChangeSet,
+        feed: FeedId,
+        writes: &[u8],
+    ) -> Result<CommitNumber, WritesFailure> {
+        let sent = record::now();
+        let answer = self.coordinator.commit_with_writes(tx, changes, feed, writes);
+        match &answer {
+            Ok(csn) => self.committed(tx, sent, Ok(csn)),
+            Err(WritesFailure::Commit(failure)) => self.committed(tx, sent, Err(failure)),
+            // Nothing was decided, and the commit may be sent again.
+            Err(_) => {}
+        }
         answer
     }
 
@@ -162,7 +206,7 @@ impl<C: Coordinator> Coordinator for Reporting<C> {
         let sent = record::now();
         let status = self.coordinator.settle(tx)?;
         Message::Settled.send();
-        self.recorder.settled(sent, status);
+        self.recorder.settled(tx, sent, status);
         Ok(status)
     }
 

@@ -3,7 +3,8 @@
 use std::thread;
 use std::time::Duration;
 
-use seriatim_client::{Answer, BulkConnection, Cause, Error, ProtocolError};
+use seriatim_client::{Answer, BulkConnection, Cause, Client, Error, ProtocolError};
+use seriatim_core::feed::{FeedInfo, FeedReply, FeedRequest};
 use seriatim_core::{BeginError, BeginOptions, WritePointer};
 use seriatim_wire::Block;
 
@@ -46,6 +47,11 @@ pub fn next_begun(bulk: &mut BulkConnection, options: BeginOptions, count: u32) 
             _ => {}
         }
     }
+}
+
+/// The state of all feeds.
+pub fn feeds(client: &Client) -> Result<Vec<FeedInfo>, Error> {
+    Ok(if let FeedReply::Feeds(feeds) = client.feed(&FeedRequest::List(None))? { feeds } else { Vec::new() })
 }
 
 /// The pointers of a block.

@@ -135,6 +135,13 @@ impl Server {
         seriatim_kit::resident_bytes(lock(&self.process).id()).map_err(doing("read the server's memory usage"))
     }
 
+    /// The size of the files in its data directory.
+    pub fn disk_bytes(&self) -> Result<u64, CheckError> {
+        let files = fs::read_dir(&self.setup.data).map_err(doing("list the server's data directory"))?;
+        // A file may be renamed or removed meanwhile.
+        Ok(files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum())
+    }
+
     /// Sleeps for `time` and returns the share of one CPU that the server used meanwhile.
     pub fn cpu_share(&self, time: Duration) -> Result<f64, CheckError> {
         let used = || cpu_seconds(lock(&self.process).id()).map_err(doing("read the server's CPU time"));

@@ -1,21 +1,43 @@
 //! Redis and PostgreSQL servers that sync before they reply, and can be crashed and restarted.
 
-use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
+use std::{fs, io};
 
 use seriatim_kit::{Redis, StartError, Supervised, TIMEOUT, poll, postgres};
-use seriatim_kv::{Durability, PostgresStore, RedisStore, StoreError};
+use seriatim_kv::{AnyStore, Coordinator, Db, Durability, PostgresStore, RedisStore, StoreError, StoreName};
 
 use super::child_process::{self, Restrictions};
-use crate::error::{CheckError, doing};
+use crate::error::{CheckError, doing, running};
 
 /// Starts a Redis server in a new directory.
 pub fn start_redis(directory: &Path) -> Result<Redis, CheckError> {
     fs::create_dir(directory).map_err(doing("create a directory for a store"))?;
-    let command =
-        child_process::command(&Restrictions { program: Some(Redis::PROGRAM.into()), ..Restrictions::default() });
-    Redis::start(command.map_err(doing("start redis-server"))?, directory, Redis::SYNCED).map_err(redis_failed)
+    Redis::start(redis_command().map_err(doing("start redis-server"))?, directory, Redis::SYNCED).map_err(redis_failed)
+}
+
+pub fn redis_command() -> io::Result<Command> {
+    child_process::command(&Restrictions { program: Some(Redis::program()), ..Restrictions::default() })
+}
+
+/// Opens the database on stores that are given as `NAME=URL`, and waits for any that is down.
+///
+/// A direct one would refuse a store that it knows to have gone back. It overlooks that here, so that a check sees the loss.
+pub fn open_shards(stores: &[String], is_direct: bool, coordinator: impl Coordinator) -> Result<Db, CheckError> {
+    if is_direct {
+        seriatim_kv::testing::OVERLOOKED.get_or_init(|| |_| true);
+    }
+    let connect = |store: &String| {
+        let (name, address) = store.split_once('=').expect("the check passes NAME=URL");
+        // A direct database accepts a Redis that syncs once a second only on these terms.
+        let durability = if is_direct && address.starts_with("redis") { Durability::Process } else { Durability::Sync };
+        let connect = || AnyStore::connect(address, durability);
+        let store = poll(TIMEOUT, Duration::from_millis(20), || connect().ok()).map_or_else(connect, Ok)?;
+        Ok((StoreName::new(name).expect("the check passes valid names"), store))
+    };
+    let stores = stores.iter().map(connect).collect::<Result<Vec<_>, _>>().map_err(running("reach a store"))?;
+    Ok(Db::sharded(stores, coordinator))
 }
 
 pub fn redis_failed(error: StartError) -> CheckError {

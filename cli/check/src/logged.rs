@@ -1,0 +1,244 @@
+//! `seriatim check logged`: transfers money in a logged database whose stores lose their latest writes in failovers.
+//!
+//! ```text
+//!  clients ──▶ a cluster of three          leaders and clients are killed
+//!     └─────▶ primaries ──▶ replicas       a replica is made to lag, and promoted; the old primary rejoins
+//!  an auditor checks balances, counters and coupons, snapshot by snapshot
+//! ```
+//! At the end the stores catch up, the feed's tail is released, and a new `Db` must find every acknowledged transfer in the
+//! stores. Then the history is checked.
+
+mod branches;
+pub mod client;
+mod failover;
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+use seriatim_client::ClientOptions;
+use seriatim_console::output::{Outcome, chain, note};
+use seriatim_core::CommitNumber;
+use seriatim_kit::TIMEOUT;
+use seriatim_kv::{Db, Error};
+
+use self::branches::Branches;
+use self::client::is_outage;
+use self::failover::{Failovers, PARTITIONS, StoreKind, Stores};
+use crate::bank::accounts::{ACCOUNTS_MIN, Bank};
+use crate::bank::audit::{Auditor, Findings};
+use crate::bank::coupons::Coupons;
+use crate::bank::rows;
+use crate::clients::record::HistoryFile;
+use crate::clients::{ClientPool, ClientSetup};
+use crate::error::{CheckError, running};
+use crate::harness::report::{Violations, write_counts};
+use crate::harness::server::connect;
+use crate::harness::stores::open_shards;
+use crate::harness::threads::{alongside, lock};
+use crate::harness::{self, Harness, HarnessArgs, Requirements};
+
+/// Old versions are removed, and adds folded, within seconds.
+const SERVER_FLAGS: &[&str] = &["--snapshot-age-secs", "3", "--conflict-index-mb", "16"];
+/// Nothing is removed for one snapshot age after an election, so leaders live for several.
+const LEADER_LIFE: Duration = Duration::from_secs(9);
+/// Pause between two audits, and after an outage.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Arguments of the check.
+#[derive(Clone, Debug, clap::Args)]
+pub struct LoggedArgs {
+    /// The kind of the stores
+    #[arg(long, value_enum, default_value_t = StoreKind::Redis)]
+    store: StoreKind,
+    /// Number of primaries. Default: 3 for Redis, 1 for PostgreSQL
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
+    shards: Option<u8>,
+    /// Replicas of each primary
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=4))]
+    replicas: u8,
+    /// Use a direct database, which overlooks that a store went back; the check must then fail
+    #[arg(long)]
+    direct: bool,
+    /// Accounts in the bank
+    #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(i64::from(ACCOUNTS_MIN)..=10_000))]
+    accounts: u32,
+    /// Number of concurrent client processes
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=64))]
+    clients: u32,
+    /// Transfers that all clients together try in a second
+    #[arg(long, value_name = "N", default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    rate: u32,
+    /// Duration of the run, in seconds
+    #[arg(long, value_name = "SECS", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    secs: u64,
+    /// Seconds between failovers of stores, unless a replica takes longer to rejoin
+    #[arg(long, value_name = "SECS", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    kill_every: u64,
+    #[command(flatten)]
+    harness: HarnessArgs,
+}
+
+/// Results of the run. Field names are stable JSON keys.
+#[derive(Default, Serialize)]
+struct Results {
+    /// The stores' kind and settings.
+    stores: String,
+    /// Transfers acknowledged to clients.
+    acknowledged: u64,
+    /// Those of them that are not in the ledger at the end. Must be 0.
+    acknowledged_lost: u64,
+    /// Snapshots in which all balances, counters and coupons were added up.
+    audits: u64,
+    /// Transactions in the history, including audits and refused ones.
+    transactions: u64,
+    #[serde(flatten)]
+    failovers: Failovers,
+    /// Failovers before which the tail had been released further, so that it could not repair everything.
+    after_release: u64,
+    leaders_killed: u64,
+    clients_killed: u64,
+}
+
+/// Runs the check and prints its report.
+pub fn run(args: &LoggedArgs) -> Outcome {
+    let requirements = Requirements { nodes: 3, arguments: SERVER_FLAGS, ..Requirements::SERVER };
+    harness::run("logged", &args.harness, requirements, |harness| check(args, harness))
+}
+
+fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
+    let mut stores = Stores::start(harness, args.store, args.shards, args.replicas)?;
+    let (shards, bank, violations) = (stores.named(), Bank::new(args.accounts), &harness.violations);
+    let open = || open_shards(&shards, args.direct, connect(harness.servers.addresses(), ClientOptions::default())?);
+    let (db, record) = (open()?, Arc::new(HistoryFile::create(&harness.directory.join("history.jsonl"))?));
+    if !args.direct {
+        db.init_logged_with(PARTITIONS).map_err(running("create the database"))?;
+    }
+    for opened in bank.open(&db).map_err(running("open the accounts"))? {
+        record.add(&rows::opening(opened));
+    }
+    Coupons::new().issue(&db, &mut harness.random()).map_err(running("issue the coupons"))?;
+
+    let findings = Arc::new(Findings::default());
+    let pause_us = 1_000_000 * u64::from(args.clients) / u64::from(args.rate);
+    let mut command =
+        vec!["logged-client".into(), format!("--accounts={}", args.accounts), format!("--pause-us={pause_us}")];
+    command.extend(shards.iter().map(|shard| format!("--shard={shard}")).chain(args.direct.then(|| "--direct".into())));
+    let setup = ClientSetup {
+        command,
+        servers: vec![harness.servers.addresses().into()],
+        run: (**harness).clone(),
+        seed: harness.seed,
+        on_message: findings.listener(),
+        record: Some(record.clone()),
+    };
+    let mut pool = ClientPool::start(setup, args.clients)?;
+    let mut results = Results { stores: stores.to_string(), ..Results::default() };
+    let watch = |(), is_over: &AtomicBool| {
+        let mut auditor = Auditor::new(&bank, &db, &findings, Some(&record));
+        while !is_over.load(Ordering::Relaxed) {
+            if let Some(error) = audit(&mut auditor, violations).err().filter(|error| !is_outage(error)) {
+                violations.add(format!("an audit failed: {}", chain(&error)));
+            }
+            thread::sleep(PAUSE);
+        }
+        auditor
+    };
+    let faults = || inject_faults(args, harness, &mut stores, &mut pool, &mut results).and_then(|()| pool.end());
+    let (auditors, ()) = alongside([()], watch, faults)?;
+
+    if !args.direct {
+        release_tail(harness, &db)?;
+    }
+    let fresh = open()?;
+    let auditor = || Auditor::new(&bank, &fresh, &findings, Some(&record));
+    let lost = audit(&mut auditor(), violations).and_then(|()| auditor().final_audit(&auditors));
+    results.acknowledged_lost = lost.map_err(running("make the last audit"))?;
+    if results.acknowledged_lost > 0 {
+        violations.add(format!("{} acknowledged transfers are lost", results.acknowledged_lost));
+    }
+    let (history, audited, reported) = (record.check()?, lock(&findings.report), lock(&findings.expected_state));
+    audited.examples.iter().for_each(|example| violations.add(example));
+    history.anomalies.iter().for_each(|anomaly| violations.add(anomaly));
+    (results.acknowledged, results.audits) = (reported.acknowledged.len() as u64, audited.audits);
+    (results.transactions, results.clients_killed) = (history.transactions, pool.kills);
+    if violations.count() == 0 && (results.acknowledged == 0 || results.failovers.with_loss == 0) {
+        return Err(CheckError::Inconclusive("no transfer was acknowledged, or no failover lost a row"));
+    }
+    Ok(results)
+}
+
+/// Checks a new snapshot.
+fn audit(auditor: &mut Auditor<'_>, violations: &Violations) -> Result<(), Error> {
+    let (view, balances) = auditor.audit()?;
+    let wrong = [Branches::new().miscounted(&view, &balances)?, Coupons::new().miscounted(&view)?];
+    wrong.into_iter().flatten().for_each(|text| violations.add(text));
+    Ok(())
+}
+
+fn inject_faults(
+    args: &LoggedArgs,
+    harness: &Harness,
+    stores: &mut Stores,
+    pool: &mut ClientPool,
+    results: &mut Results,
+) -> Result<(), CheckError> {
+    let (mut random, every, started) = (harness.random(), Duration::from_secs(args.kill_every), Instant::now());
+    let (end, mut due, mut leader_dies) = (started + Duration::from_secs(args.secs), started + every, started + every);
+    let (client, mut start_before) = (harness.connect()?, CommitNumber(0));
+    while due < end {
+        pool.poll_for(due.saturating_duration_since(Instant::now()))?;
+        let start = harness::calls::feeds(&client)?.first().map_or(start_before, |feed| feed.start);
+        results.after_release += u64::from(start > std::mem::replace(&mut start_before, start));
+        let store = stores.fail_over(args.direct, pool, &mut random, &mut results.failovers)?;
+        // While the store is behind, and lacks a replica.
+        pool.choose_victim(&mut random)?;
+        if Instant::now() >= leader_dies {
+            harness.kill_and_restart()?;
+            (leader_dies, results.leaders_killed) = (Instant::now() + LEADER_LIFE, results.leaders_killed + 1);
+        }
+        stores.restore_replicas(store)?;
+        due = (due + every).max(Instant::now() + every / 2);
+        let Failovers { promotions, with_loss, .. } = results.failovers;
+        let (secs, found) = (started.elapsed().as_secs(), harness.violations.count());
+        note!("{secs:>4} s  {promotions} promotions, {with_loss} with lost rows, {found} violations");
+    }
+    pool.poll_for(end.saturating_duration_since(Instant::now()))
+}
+
+/// Waits until the stores alone have every transfer.
+fn release_tail(harness: &Harness, db: &Db) -> Result<(), CheckError> {
+    let (mut last, mut said) = (None, String::new());
+    let is_released = harness.holds_within(TIMEOUT, PAUSE, || {
+        let report = db.catch_up().and_then(|()| db.feed_report());
+        said = format!("{report:?}");
+        Ok(report.is_ok_and(|report| report.feed.start >= *last.get_or_insert(report.feed.last) && report.is_sound()))
+    })?;
+    if !is_released {
+        harness.violations.add(format!("the stores did not catch up and release the tail: {said}"));
+    }
+    Ok(())
+}
+
+impl fmt::Display for Results {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", self.stores)?;
+        let counts = [
+            ("transfers acknowledged", self.acknowledged),
+            ("  of these lost", self.acknowledged_lost),
+            ("snapshots audited", self.audits),
+            ("transactions in the history", self.transactions),
+            ("replicas promoted", self.failovers.promotions),
+            ("  beside a primary that still ran", self.failovers.deposed),
+            ("  that lacked rows of a killed primary", self.failovers.with_loss),
+            ("  after a release of the tail", self.after_release),
+            ("balances that stores lost", self.failovers.rows_lost),
+            ("leaders killed", self.leaders_killed),
+            ("clients killed", self.clients_killed),
+        ];
+        write_counts(f, counts)
+    }
+}
