@@ -1,22 +1,29 @@
 //! The stores' part of `seriatim tables backup` and `restore`: copies the versions that one snapshot sees, and loads them.
 //!
 //! Versions keep their pointers, and tombstones and adds are copied as they are. So times to live run on, and an atomic batch
-//! that is applied after the restore finds its place among them.
+//! that is applied after the restore finds its place among them. A logged database has no batches, so its copy has only the values,
+//! and each counter as its sum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::thread;
 
 use seriatim_core::event::Event;
-use seriatim_core::{Published, Snapshot, StoreName, WritePointer};
+use seriatim_core::feed::FeedId;
+use seriatim_core::{FeedChange, FeedRecord, Published, Snapshot, StoreName, WritePointer};
 use seriatim_wire::SequencerId;
 
+use crate::backend::Mode;
+use crate::box_error::BoxError;
 use crate::coordinator::registry::Entries;
 use crate::counter::rows::{self, Kind, beside, key_row};
 use crate::db::Db;
+use crate::driver::Driver;
+use crate::driver::io::Blocking;
 use crate::error::Error;
 use crate::identity::{Identity, records};
-use crate::read::{Lifetime, Reader, Source, ready};
+use crate::logged::{Manifest, Restore};
+use crate::read::{Entry, Lifetime, NO_WRITES, Reader, Source, ready};
 use crate::recorded::readdress;
 use crate::row::{self, Table};
 use crate::shards::kinds;
@@ -29,7 +36,7 @@ const PAGE: PageLimits = PageLimits { rows: 256, versions: 2 };
 /// A store takes one pointer for each request, and syncs it. Concurrent requests share those syncs.
 const LOADERS: usize = 8;
 
-/// Calls `each` with the newest version of every row that `snapshot` sees, and then with the kinds of the tables. The result is
+/// Calls `each` with the newest version of every row that `snapshot` sees, and with the kinds of the tables. The result is
 /// right only if a transaction that began before the snapshot is still open afterwards.
 ///
 /// # Errors
@@ -39,6 +46,9 @@ pub fn copy<E: From<Error>>(
     snapshot: &Snapshot,
     mut each: impl FnMut(&[u8], &Version) -> Result<(), E>,
 ) -> Result<(), E> {
+    if let Mode::Logged(driver) = db.backend().mode()? {
+        return copy_logged(driver, snapshot, each);
+    }
     let reader = Reader { source: Stores::direct(db.direct("copy the rows")?, Lifetime::unlimited()), snapshot };
     let (mut next, tables) = (Some(Vec::new()), db.tables()?);
     // Known tables need no search, from which a concurrent fold can hide one that has only adds.
@@ -66,6 +76,31 @@ pub fn copy<E: From<Error>>(
     tables.iter().try_for_each(|table| {
         each(&kinds::row_of(table), &Version { pointer: WritePointer(0), value: Some(table.encode_kind()) })
     })
+}
+
+/// Every table of a logged database has a stored kind, which comes before its rows.
+fn copy_logged<E: From<Error>>(
+    driver: &Driver,
+    snapshot: &Snapshot,
+    mut each: impl FnMut(&[u8], &Version) -> Result<(), E>,
+) -> Result<(), E> {
+    let reader = Reader { source: driver.view(snapshot), snapshot };
+    for table in driver.tables(snapshot)? {
+        each(&kinds::row_of(&table), &Version { pointer: WritePointer(1), value: Some(table.encode_kind()) })?;
+        let mut entries = reader.range(&table, .., &NO_WRITES)?;
+        while let Some(Entry { key, value, version }) = ready(entries.advance())? {
+            each(&table.row(&key)?, &Version { pointer: version.expect("no write is its own"), value: Some(value) })?;
+        }
+    }
+    Ok(())
+}
+
+/// The number of partitions of a logged database; `None` for a direct one.
+///
+/// # Errors
+/// If the stores do not belong together.
+pub fn partitions(db: &Db) -> Result<Option<usize>, Error> {
+    Ok(if let Mode::Logged(driver) = db.backend().mode()? { Some(driver.partitions()) } else { None })
 }
 
 /// Returns whether the range has rows. `may_fold` says that a fold may put a version above the one that is being looked for.
@@ -105,6 +140,11 @@ pub fn new_identity(db: &Db, sequencer: SequencerId) -> Identity {
 pub fn replace_database(state: &mut Published, original: u64, restored: &Identity) {
     // A copy has no version of a pending batch, not even of the parts that the original stores had.
     state.reopen_batches(|part| readdress(part, original, restored.database));
+    // The copy has all that its feed holds.
+    let removal = FeedRecord::Change { feed: FeedId(original), change: FeedChange::Remove };
+    if !state.feeds().list(Some(FeedId(original)), 0).is_empty() {
+        state.apply_feed_record::<BoxError>(&removal).expect("a removal can follow any event");
+    }
     let prefix = format!("tables/{original:016x}/");
     let entries = state.stores().iter().chain(state.stores().bookmarks()).map(|(name, _)| name.clone());
     let own: Vec<_> =
@@ -145,6 +185,36 @@ fn remove_range(store: &dyn DynStore, start: Vec<u8>, end: &[u8]) -> Result<(), 
         next = if page.rows.iter().any(|row| row.versions.more) { Some(start) } else { page.next };
     }
     store.flush()
+}
+
+/// For a logged database, what [`clear`], [`load`] and [`Db::attach`] are for a direct one.
+pub struct LoggedRestore(Restore, Blocking);
+
+impl LoggedRestore {
+    /// Makes the stores the parts of a logged database without a feed. If they are that already, it **removes all their rows**.
+    ///
+    /// # Errors
+    /// If a store fails, or belongs to another database.
+    pub fn start(db: &Db, identity: Identity, partitions: usize) -> Result<LoggedRestore, Error> {
+        let io = Blocking::new(db.shards().all(), &db.backend().coordinator);
+        Ok(LoggedRestore(ready(Restore::start(&io, Manifest::of(identity, partitions)?))?, io))
+    }
+
+    /// Writes the next part of what [`copy`] gave.
+    ///
+    /// # Errors
+    /// If a store fails, or has lost an earlier part.
+    pub fn load(&mut self, versions: &[(Vec<u8>, Version)]) -> Result<(), Error> {
+        ready(self.0.load(&self.1, versions))
+    }
+
+    /// Makes the rows durable, and creates the feed.
+    ///
+    /// # Errors
+    /// As for [`LoggedRestore::load`], or if the sequencer fails.
+    pub fn finish(self) -> Result<(), Error> {
+        ready(self.0.finish(&self.1))
+    }
 }
 
 /// Durably writes a part of what [`copy`] gave, between [`clear`] and [`Db::attach`].

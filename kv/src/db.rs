@@ -423,6 +423,10 @@ impl Db {
         self.backend.store.alter_kind(self.backend.known_mode().kinds(), table)
     }
 
+    pub(crate) fn backend(&self) -> &Backend {
+        &self.backend
+    }
+
     pub(crate) fn shards(&self) -> &Shards {
         &self.backend.store
     }

@@ -12,7 +12,7 @@
 
 mod applier;
 mod commit;
-mod io;
+pub(crate) mod io;
 pub(crate) mod report;
 
 use std::ops::ControlFlow;
@@ -107,6 +107,10 @@ impl Driver {
 
     pub fn identity(&self) -> &Identity {
         &self.last().core.manifest().identity
+    }
+
+    pub fn partitions(&self) -> usize {
+        self.last().core.manifest().places.len()
     }
 
     pub fn feed(&self) -> FeedId {

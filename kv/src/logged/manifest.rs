@@ -3,15 +3,15 @@
 //! It has the named fields of an identity record, whose `database` is the feed, and a field `partition` for each partition, with the
 //! place of its store.
 
-use seriatim_core::StoreName;
 use seriatim_core::feed::{FeedId, Timeline};
+use seriatim_core::{StoreName, WritePointer};
 use seriatim_wire::{SequencerId, Writes, put_write};
 
 use crate::error::Error;
 use crate::identity::{Identity, StoreIdentity};
 use crate::shards::placement;
 use crate::store::StoreError;
-use crate::store::partitions::Partition;
+use crate::store::partitions::{Header, Partition, Position};
 
 /// The default number of partitions.
 pub const PARTITIONS_DEFAULT: usize = 16;
@@ -77,6 +77,16 @@ impl Manifest {
     /// The timeline of a feed that was never restored.
     pub(super) fn first_timeline(&self) -> Timeline {
         Timeline(self.identity.database)
+    }
+
+    /// The header of a partition that has no entry yet.
+    pub(super) fn first_header(&self) -> Header {
+        Header {
+            timeline: self.first_timeline(),
+            position: Position::default(),
+            bound: WritePointer(0),
+            has_undone: false,
+        }
     }
 
     pub(super) fn encode(&self, place: usize) -> Vec<u8> {

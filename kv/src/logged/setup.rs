@@ -8,7 +8,7 @@
 //! 4. The replicas are recorded, and the database is registered. Only a registered one opens.
 
 use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, FeedRequest, Release};
-use seriatim_core::{CommitNumber, StoreName, WritePointer};
+use seriatim_core::{CommitNumber, StoreName};
 use seriatim_wire::SequencerId;
 
 use super::io::{Io, feed_info};
@@ -16,7 +16,7 @@ use super::manifest::Manifest;
 use super::{Logged, Settings};
 use crate::error::Error;
 use crate::identity::Mismatch;
-use crate::store::partitions::{Confirmation, Header, Partition, Position};
+use crate::store::partitions::{Confirmation, Partition};
 
 /// The state of a logged database.
 #[derive(Debug)]
@@ -100,19 +100,27 @@ async fn existing_feed(io: &impl Io, manifest: &Manifest) -> Result<FeedInfo, Er
     feed_info(io, feed).await?.ok_or_else(|| Mismatch::NoFeed { feed }.into())
 }
 
+/// Makes a store a part of the database, unless it is that part already.
+pub(super) async fn create_store(
+    io: &impl Io,
+    manifest: &Manifest,
+    listed: &[StoreName],
+    store: usize,
+) -> Result<(), Error> {
+    let bytes =
+        io.create(store, &manifest.encode(store), &manifest.partitions_in(store), manifest.first_header()).await?;
+    check_store(manifest, listed, store, Some(&Manifest::decode(&listed[store], &bytes)?))
+}
+
 /// Creates a database, or completes its creation. Returns its manifest, which may be that of an earlier call.
 pub async fn create(io: &impl Io, proposal: &Manifest) -> Result<Manifest, Error> {
     let (listed, sequencer) = (proposal.stores(), proposal.identity.sequencer);
-    let first = |manifest: &Manifest| {
-        let (timeline, position) = (manifest.first_timeline(), Position::default());
-        Header { timeline, position, bound: WritePointer(0), has_undone: false }
-    };
     // Nothing changes unless the sequencer knows feeds, and all stores answer.
     feed_info(io, proposal.feed()).await?;
     let manifest = match choose(&mut read_manifests(io, listed).await, listed, sequencer)? {
         Some(manifest) => manifest,
         None => {
-            let bytes = io.create(0, &proposal.encode(0), &proposal.partitions_in(0), first(proposal)).await?;
+            let bytes = io.create(0, &proposal.encode(0), &proposal.partitions_in(0), proposal.first_header()).await?;
             choose(&mut vec![Manifest::decode(&listed[0], &bytes).map(Some)], listed, sequencer)?.expect("it has one")
         }
     };
@@ -130,8 +138,7 @@ pub async fn create(io: &impl Io, proposal: &Manifest) -> Result<Manifest, Error
     for (store, holder) in manifest.stores().iter().enumerate() {
         let partitions = manifest.partitions_in(store);
         if all[store].is_none() {
-            let bytes = io.create(store, &manifest.encode(store), &partitions, first(&manifest)).await?;
-            check_store(&manifest, listed, store, Some(&Manifest::decode(&listed[store], &bytes)?))?;
+            create_store(io, &manifest, listed, store).await?;
         }
         let Confirmation { headers, replicas, confirmed } =
             io.confirm(store, &partitions, 0, Settings::default().confirm_wait).await?;
@@ -139,7 +146,7 @@ pub async fn create(io: &impl Io, proposal: &Manifest) -> Result<Manifest, Error
             return Err(FeedError::ReplicasAbsent { holder: holder.clone(), confirmed, replicas }.into());
         } else if let Some((&partition, _)) = partitions.iter().zip(&headers).find(|(_, header)| header.is_none()) {
             return Err(Mismatch::PartitionMissing { store: listed[store].clone(), partition }.into());
-        } else if info.is_none() && headers.iter().any(|header| *header != Some(first(&manifest))) {
+        } else if info.is_none() && headers.iter().any(|header| *header != Some(manifest.first_header())) {
             // An empty feed in place of one that was removed would use its numbers again.
             existing_feed(io, &manifest).await?;
         }

@@ -1,0 +1,139 @@
+//! Fills the partitions of a new database from a backup, before it has a feed.
+//!
+//! The rows keep their versions, and come before the first entry. Meanwhile a partition counts its steps in `position.writes`, so a
+//! failover that loses one makes the next fail. No client opens a database without a feed, and [`create`] makes the feed only when
+//! every header is durably back at the start. So a restore that is cut off leaves stores that are refused, and starts over.
+
+use std::collections::BTreeMap;
+
+use seriatim_core::WritePointer;
+
+use super::Settings;
+use super::entry::{Kind, Write};
+use super::garbage::{Encoded, Garbage};
+use super::io::Io;
+use super::manifest::Manifest;
+use super::setup::{create, create_store};
+use crate::error::Error;
+use crate::identity::{Mismatch, records};
+use crate::row::Table;
+use crate::shards::kinds;
+use crate::store::partitions::{Header, Partition, Position, Put, Query, Reach, Read, Removal, Step};
+use crate::store::{PageLimits, Version};
+
+/// Sorts after every row, the reserved ones included.
+const END: [u8; 9] = [0xff; 9];
+
+/// A restore in progress.
+pub(crate) struct Restore {
+    manifest: Manifest,
+    /// The number of steps in each partition.
+    steps: Vec<u32>,
+    /// The tables so far that have a time to live.
+    expiring: Vec<Table>,
+}
+
+impl Restore {
+    /// Makes empty stores the parts of this database, and removes the rows of an earlier attempt.
+    pub async fn start(io: &impl Io, manifest: Manifest) -> Result<Restore, Error> {
+        for store in 0..manifest.stores().len() {
+            create_store(io, &manifest, manifest.stores(), store).await?;
+        }
+        let mut restore = Restore { steps: vec![0; manifest.places.len()], manifest, expiring: Vec::new() };
+        for partition in 0..restore.steps.len() as Partition {
+            restore.empty(io, partition).await?;
+        }
+        Ok(restore)
+    }
+
+    async fn empty(&mut self, io: &impl Io, partition: Partition) -> Result<(), Error> {
+        let (mut next, limits) = (Some(Vec::new()), PageLimits { versions: 1, ..PageLimits::default() });
+        let mut is_first = true;
+        while let Some(start) = next {
+            let query = Query::Range { start, end: END.to_vec(), at_most: WritePointer::MAX, limits };
+            let answer = io.read(self.manifest.store_of(partition), &[Read { partition, query }]).await?.remove(0);
+            if let Some(header) = answer.header.filter(|_| std::mem::take(&mut is_first)) {
+                self.steps[usize::from(partition)] = header.position.writes;
+            }
+            let removals = answer.page.rows.iter().filter_map(|found| {
+                Some(Removal { row: &found.row, version: found.versions.newest.first()?.pointer, reach: Reach::UpTo })
+            });
+            self.step(io, partition, Vec::new(), removals.collect()).await?;
+            next = answer.page.next;
+        }
+        Ok(())
+    }
+
+    /// Writes versions. The kind of a table must come before its rows.
+    pub async fn load(&mut self, io: &impl Io, versions: &[(Vec<u8>, Version)]) -> Result<(), Error> {
+        let mut writes: BTreeMap<Partition, Vec<Write>> = BTreeMap::new();
+        let kind_rows = records::row(kinds::TAG, &[]);
+        for (row, Version { pointer, value }) in versions {
+            let write = |kind| Write {
+                kind,
+                row: row[..].into(),
+                version: *pointer,
+                value: value.as_deref().map(Box::from),
+                partition: None,
+            };
+            if let Some((prefix, kind)) = row.strip_prefix(&kind_rows[..]).zip(value.as_ref()) {
+                self.expiring.extend(Some(Table::of_prefix(prefix)?.with_stored_kind(kind)?).filter(Table::expires));
+                for store in 0..self.manifest.stores().len() {
+                    writes.entry(self.manifest.partitions_in(store)[0]).or_default().push(write(Kind::Plain));
+                }
+            } else {
+                let kind =
+                    if self.expiring.iter().any(|table| table.holds(row)) { Kind::Expiring } else { Kind::Plain };
+                writes.entry(self.manifest.partition_of(row)).or_default().push(write(kind));
+            }
+        }
+        for (partition, writes) in writes {
+            for some in writes.chunks(Settings::default().step_rows) {
+                // Each row has one version, so only those that expire will become garbage.
+                let mut garbage = Garbage::default();
+                some.iter()
+                    .filter(|write| write.kind == Kind::Expiring)
+                    .for_each(|write| garbage.list(write, write.version));
+                let records = garbage.encode(self.header(partition).position, Position::default());
+                let puts = some.iter().map(|it| Put { row: &it.row, version: it.version, value: it.value.as_deref() });
+                self.step(io, partition, puts.chain(records.iter().map(Encoded::put)).collect(), Vec::new()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the rows durable, and creates the feed.
+    pub async fn finish(self, io: &impl Io) -> Result<(), Error> {
+        let first = self.manifest.first_header();
+        for partition in 0..self.steps.len() as Partition {
+            let after = io.replace_header(self.manifest.store_of(partition), partition, self.header(partition), first);
+            self.check(partition, after.await?, first)?;
+        }
+        create(io, &self.manifest).await.map(drop)
+    }
+
+    fn header(&self, partition: Partition) -> Header {
+        let position = Position { writes: self.steps[usize::from(partition)], ..Position::default() };
+        Header { position, ..self.manifest.first_header() }
+    }
+
+    async fn step(
+        &mut self,
+        io: &impl Io,
+        partition: Partition,
+        puts: Vec<Put<'_>>,
+        removals: Vec<Removal<'_>>,
+    ) -> Result<(), Error> {
+        let Header { timeline, position: from, bound, .. } = self.header(partition);
+        self.steps[usize::from(partition)] += 1;
+        let expected = self.header(partition);
+        let step = Step { partition, timeline, from, to: expected.position, puts, removals, bound };
+        let after = io.apply(self.manifest.store_of(partition), &[step]).await?.remove(0);
+        self.check(partition, after, expected)
+    }
+
+    fn check(&self, partition: Partition, found: Option<Header>, expected: Header) -> Result<(), Error> {
+        let store = self.manifest.stores()[self.manifest.store_of(partition)].clone();
+        if found == Some(expected) { Ok(()) } else { Err(Mismatch::PartitionMissing { store, partition }.into()) }
+    }
+}
