@@ -17,6 +17,7 @@ mod confirm;
 mod conflicts;
 mod directory;
 mod event;
+mod feed;
 mod fence;
 mod format;
 mod image;
@@ -102,12 +103,18 @@ enum Command {
     /// Register stores (the clients' databases) and track their cleanup
     #[command(subcommand, after_help = "Examples:\n  seriatim store ls\n  seriatim store remove old-cache --dry-run")]
     Store(store::StoreCommand),
-    /// Clean, back up, restore and check the tables that seriatim-kv keeps in stores
+    /// Create, clean, back up, restore and check the tables that seriatim-kv keeps in stores
     #[command(
         subcommand,
-        after_help = "Examples:\n  seriatim tables status --stores bank.toml\n  seriatim tables clean --stores bank.toml\n  seriatim tables backup --stores bank.toml --to /backup/monday"
+        after_help = "Examples:\n  seriatim tables init --stores bank.toml\n  seriatim tables status --stores bank.toml\n  seriatim tables clean --stores bank.toml\n  seriatim tables backup --stores bank.toml --to /backup/monday"
     )]
     Tables(tables::TablesCommand),
+    /// Follow and manage the feeds of logged databases: their committed writes, in order
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  seriatim feed ls\n  seriatim feed follow --stores bank.toml --holder search"
+    )]
+    Feed(feed::FeedCommand),
     /// Inspect, retry and discard pending atomic batches
     #[command(
         subcommand,
@@ -205,6 +212,7 @@ fn run(Arguments { command }: Arguments) -> Outcome {
         Command::Invalid(command) => invalid::run(&command),
         Command::Store(command) => store::run(&command),
         Command::Tables(command) => tables::run(&command),
+        Command::Feed(command) => feed::run(&command),
         Command::Batch(command) => batch::run(&command),
         Command::Replay(args) => replay::run(&args),
         Command::Cluster(command) => cluster::run(&command),

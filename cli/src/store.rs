@@ -132,7 +132,8 @@ struct Acknowledged {
     invalid: u64,
 }
 
-fn name(text: &str) -> Result<StoreName, String> {
+/// Parses the name of a store or of a holder.
+pub fn name(text: &str) -> Result<StoreName, String> {
     StoreName::new(text).map_err(|error| error.to_string())
 }
 

@@ -4,16 +4,24 @@ mod attach;
 mod backup;
 mod clean;
 mod files;
+mod init;
 mod progress;
 mod restore;
 mod status;
 pub mod stores;
+mod verify;
 
 use clap::Subcommand;
 use seriatim_console::output::Outcome;
 
 #[derive(Subcommand)]
 pub enum TablesCommand {
+    /// Create a logged database in empty stores: its commits carry their writes. It can be repeated
+    #[command(after_help = "Examples:\n  seriatim tables init --stores bank.toml\n  seriatim tables init --data bank")]
+    Init(init::InitArgs),
+    /// Compare the stores of a logged database with its feed; exit code 3 if a store needs an operator
+    #[command(after_help = "Example: seriatim tables verify --stores bank.toml")]
+    Verify(verify::VerifyArgs),
     /// Show each store's identity record and the kinds of tables; exit code 3 if stores and sequencer do not match
     #[command(after_help = "Example: seriatim tables status --stores bank.toml")]
     Status(status::StatusArgs),
@@ -40,6 +48,8 @@ pub enum TablesCommand {
 /// Runs a command.
 pub fn run(command: &TablesCommand) -> Outcome {
     match command {
+        TablesCommand::Init(args) => init::run(args),
+        TablesCommand::Verify(args) => verify::run(args),
         TablesCommand::Status(args) => status::run(args),
         TablesCommand::Clean(args) => clean::run(args),
         TablesCommand::Backup(args) => backup::run(args),

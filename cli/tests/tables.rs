@@ -3,6 +3,8 @@
 mod backups;
 mod cleaning;
 mod elections;
+mod feeds;
+mod logged;
 mod mismatches;
 
 use std::collections::BTreeMap;
@@ -19,6 +21,9 @@ use crate::common::{Ended, Served, command};
 
 /// Settings under which cleaning catches up within seconds.
 const QUICK: [&str; 6] = ["--snapshot-age-secs", "1", "--write-delay-secs", "1", "--conflict-index-mb", "4"];
+
+/// Settings under which no add is folded during a test, which would be an entry of the feed.
+const STEADY: [&str; 2] = ["--conflict-index-mb", "4"];
 
 /// A Redis server that syncs, and a directory for the test's files. Each of its numbered databases is a store.
 struct Site {

@@ -37,9 +37,13 @@ struct Report {
 /// Runs the command.
 pub fn run(args: &AttachArgs) -> Outcome {
     let (db, sequencer) = args.database.place()?.open_unchecked(args.confirm.yes)?;
-    let Status { mismatch, sequencer_id, mut registrations, .. } = Status::of(&db, &sequencer)?;
+    let Status { mismatch, sequencer_id, feed, mut registrations, .. } = Status::of(&db, &sequencer)?;
     let mut registration = None;
     if let Some(mismatch) = &mismatch {
+        if feed.is_some() {
+            let next = "correct the addresses, or use `seriatim tables restore`";
+            return Err(format!("a logged database cannot be attached, because its feed has part of its rows: {next}. The mismatch: {mismatch}").into());
+        }
         let mut what = format!(
             "the stores would be attached to sequencer {sequencer_id} as they are. Committed rows may then be absent or \
              old, and writes that never committed may be visible. This overrides: {mismatch}"

@@ -116,7 +116,8 @@ fn copy(args: &BackupArgs, client: &Client, databases: &[(String, Db, Stores)]) 
         })?;
         let database_id = format!("{:016x}", identity.database);
         let stores = stores.names().map(|name| name.as_str().to_owned()).collect();
-        manifest.databases.push(Database { name: name.clone(), stores, database_id, rows, digest });
+        let partitions = seriatim_kv::backup::partitions(db)?;
+        manifest.databases.push(Database { name: name.clone(), stores, database_id, partitions, rows, digest });
     }
     if client.status(holder.id())? != Status::Open {
         return Err(ended(holder.id()).into());

@@ -44,6 +44,8 @@ pub struct Database {
     pub stores: Vec<String>,
     /// The number in its identity, in hexadecimal.
     pub database_id: String,
+    /// `None` for a direct database.
+    pub partitions: Option<usize>,
     pub rows: u64,
     #[serde(flatten)]
     pub digest: Digest,

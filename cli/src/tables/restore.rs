@@ -6,7 +6,7 @@
 //! | 2. Choose the databases' new identities, and note them in the directory's journal. | a journal |
 //! | 3. Write the sequencer into a temporary directory. | no directory that a server would take for it |
 //! | 4. Mark the stores as incomplete, empty them, and load them. | stores that every client refuses |
-//! | 5. Attach them to that sequencer. | stores that every other sequencer refuses |
+//! | 5. Attach them to that sequencer, or give a logged database its feed there. | stores that every other sequencer refuses |
 //! | 6. Move the sequencer into place, and remove the journal. | with the identity file, a complete restore |
 //!
 //! A repetition starts over. It empties only stores that are incomplete, or whose identity is in the journal.
@@ -20,7 +20,9 @@ use std::sync::Arc;
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{Outcome, OutputArgs, escape};
+use seriatim_core::feed::HolderKind;
 use seriatim_core::{Published, StoreName, WritePointer};
+use seriatim_kv::backup::LoggedRestore;
 use seriatim_kv::{Db, Identity, Version, backup};
 use seriatim_net::{Clock, Embedded, Options, SavedState, SystemClock};
 use seriatim_wal::FileName;
@@ -66,6 +68,8 @@ struct Report {
     manifest: Manifest,
     /// Atomic batches that must be applied again.
     batches: usize,
+    /// The consumers of the logged databases. They have to start over, because each database gets a new feed.
+    consumers: Vec<String>,
     written: bool,
 }
 
@@ -83,10 +87,18 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     for at in 0..manifest.databases.len() {
         read_rows(args, &manifest, at, "verified", |_| Ok(()))?;
     }
+    let consumers = consumers(&manifest, &state.published);
     let written_to = args.to.as_deref().filter(|_| !args.dry_run);
     written_to.map(|to| restore(args, &manifest, &mut state, &targets, to)).transpose()?;
-    let report = Report { manifest, batches: state.published.batches_len(), written: written_to.is_some() };
+    let report = Report { manifest, batches: state.published.batches_len(), consumers, written: written_to.is_some() };
     args.output.finish(&report, |report, out| text(report, written_to, out))
+}
+
+fn consumers(manifest: &Manifest, state: &Published) -> Vec<String> {
+    let mut feeds = state.feeds().list(None, 0);
+    feeds.retain(|info| manifest.databases.iter().any(|database| database.database_id == info.feed.to_string()));
+    let holders = feeds.into_iter().flat_map(|info| info.holders);
+    holders.filter(|holder| !matches!(holder.kind, HolderKind::Store { .. })).map(|it| it.name.to_string()).collect()
 }
 
 /// The stores for each database of the backup.
@@ -121,18 +133,24 @@ fn check_targets(to: &Path, targets: &[Stores], sequencer: SequencerId) -> Resul
     let mut identities = Vec::new();
     for target in targets {
         let stores = target.connect()?;
-        let empty = stores.iter().map(|(_, store)| store.is_empty()).collect::<Result<Vec<_>, _>>()?;
+        let empty = stores.iter().map(|(_, store)| store.is_empty()).collect::<Vec<_>>();
         let db = Db::sharded(stores, Arc::clone(&unused));
-        identities.push(backup::new_identity(&db, sequencer));
+        let mut identity = backup::new_identity(&db, sequencer);
         for ((name, record), is_empty) in db.identities()?.into_iter().zip(empty) {
             let holds = match record {
+                // A logged store keeps its identity for good.
+                Some(record) if is_noted(&record.identity) && record.identity.feed.is_some() => {
+                    identity = record.identity;
+                    continue;
+                }
                 Some(record) if is_noted(&record.identity) => continue,
-                None if is_empty => continue,
+                None if is_empty? => continue,
                 Some(record) => format!("belongs to the database {}", record.identity.registration),
                 None => "has rows".to_owned(),
             };
             return Err(format!("store {name} {holds}, and a restore overwrites nothing: name an empty store").into());
         }
+        identities.push(identity);
     }
     Ok(identities)
 }
@@ -172,22 +190,32 @@ fn restore(
         state.restore(storage_in(directory), known, now_ms)?;
         let sequencer = Arc::new(Embedded::open(directory, &Options::default())?);
         let mut databases = Vec::new();
-        for (target, identity) in targets.iter().zip(&identities) {
-            let db = Db::sharded(target.connect()?, Arc::clone(&sequencer));
-            backup::clear(&db, identity.clone())?;
-            databases.push(db);
+        for ((target, identity), database) in targets.iter().zip(&identities).zip(&manifest.databases) {
+            let (db, identity) = (Db::sharded(target.connect()?, Arc::clone(&sequencer)), identity.clone());
+            let logged = match database.partitions {
+                Some(partitions) => Some(LoggedRestore::start(&db, identity, partitions)?),
+                None => backup::clear(&db, identity).map(|()| None)?,
+            };
+            databases.push((db, logged));
         }
-        for (at, db) in databases.iter().enumerate() {
+        for (at, (db, logged)) in databases.iter_mut().enumerate() {
             for (place, (name, record)) in db.identities()?.into_iter().enumerate() {
-                if record.is_none_or(|record| record.identity != identities[at] || record.place != place) {
+                if record
+                    .is_none_or(|record| record.identity.database != identities[at].database || record.place != place)
+                {
                     return Err(
                         format!("store {name} is listed twice, under two names: give each a store of its own").into()
                     );
                 }
             }
-            read_rows(args, manifest, at, "loaded", |part| Ok(backup::load(db, part)?))?;
+            read_rows(args, manifest, at, "loaded", |part| match logged {
+                Some(logged) => Ok(logged.load(part)?),
+                None => Ok(backup::load(db, part)?),
+            })?;
         }
-        Ok(databases.iter().try_for_each(|db| db.attach().map(drop))?)
+        Ok(databases
+            .into_iter()
+            .try_for_each(|(db, logged)| logged.map_or_else(|| db.attach().map(drop), LoggedRestore::finish))?)
     };
     let is_right = |replayed: &Published| replayed.csn() == state.published.csn() && replayed.open_len() == 0;
     write_directory(to, write, is_right)?;
@@ -223,7 +251,7 @@ fn read_rows(
     manifest: &Manifest,
     at: usize,
     done: &str,
-    each: impl Fn(&[(Vec<u8>, Version)]) -> Result<(), Box<dyn Error>>,
+    mut each: impl FnMut(&[(Vec<u8>, Version)]) -> Result<(), Box<dyn Error>>,
 ) -> Result<(), Box<dyn Error>> {
     let Database { name, rows, digest, .. } = &manifest.databases[at];
     files::read(&args.backup.join(rows_file(at)), *digest, |input| {
@@ -243,7 +271,11 @@ fn read_rows(
     })
 }
 
-fn text(Report { manifest, batches, .. }: &Report, written_to: Option<&Path>, out: &mut dyn Write) -> io::Result<()> {
+fn text(
+    Report { manifest, batches, consumers, .. }: &Report,
+    written_to: Option<&Path>,
+    out: &mut dyn Write,
+) -> io::Result<()> {
     let (Manifest { sequencer_id, commit, .. }, time) = (manifest, utc(manifest.as_of_ms));
     let done = if written_to.is_some() { "restored" } else { "would restore" };
     writeln!(out, "{done} sequencer ID {sequencer_id} as of {time}, with {commit} commits")?;
@@ -252,6 +284,9 @@ fn text(Report { manifest, batches, .. }: &Report, written_to: Option<&Path>, ou
     }
     if *batches > 0 {
         writeln!(out, "{batches} atomic batches must be applied again, with `seriatim replay`")?;
+    }
+    for name in consumers {
+        writeln!(out, "consumer {} must copy the tables again: its database gets a new feed", escape(name))?;
     }
     let Some(to) = written_to else { return writeln!(out, "no damage found; nothing was written") };
     writeln!(out, "next:  make sure that the original server is stopped permanently")?;

@@ -26,6 +26,8 @@ pub struct Status {
     /// The reason why clients refuse the stores.
     pub mismatch: Option<String>,
     pub sequencer_id: String,
+    /// `None` for a direct database.
+    pub feed: Option<String>,
     stores: Vec<Store>,
     tables: Vec<Table>,
     /// The sequencer's registrations that these stores have, or had before they lost their record.
@@ -85,6 +87,7 @@ impl Status {
         registrations.sort();
         registrations.dedup();
         registrations.retain(|name| known(name).is_some());
+        let feed = records.iter().find_map(|(_, record)| record.as_ref()?.identity.feed).map(|feed| feed.to_string());
         let record = |StoreIdentity { identity, place, is_complete, progress, .. }: StoreIdentity| Record {
             registration: identity.registration.to_string(),
             sequencer_id: identity.sequencer.map(|id| id.to_string()),
@@ -103,6 +106,7 @@ impl Status {
             ok: mismatch.is_none(),
             mismatch: mismatch.map(|mismatch| mismatch.to_string()),
             sequencer_id: sequencer.id(),
+            feed,
             stores: stores.collect(),
             tables: tables.iter().map(|table| Table { name: table.name().to_owned(), kind: table.kind() }).collect(),
             registrations,
@@ -122,6 +126,10 @@ impl Status {
             let registered = if record.expected_cleaned.is_some() { "registered" } else { "not registered" };
             writeln!(out, "  database   {} ({registered})", escape(&record.registration))?;
             writeln!(out, "  sequencer  {}", record.sequencer_id.as_deref().unwrap_or("not recorded"))?;
+            if let Some(feed) = &self.feed {
+                writeln!(out, "  feed       {feed}; `seriatim tables verify` compares the store with it")?;
+                continue;
+            }
             for (what, stored, expected) in
                 [("stamp  ", record.stamp, record.expected_stamp), ("cleaned", record.cleaned, record.expected_cleaned)]
             {

@@ -94,6 +94,13 @@ impl DatabaseArgs {
             Some(data) if !data.join("store").is_dir() => {
                 Err(format!("there is no embedded database in {}: it has no directory `store`", data.display()).into())
             }
+            _ => self.place_to_create(),
+        }
+    }
+
+    /// As [`DatabaseArgs::place`], for a database that need not exist.
+    pub fn place_to_create(&self) -> Result<Place<'_>, Box<dyn Error>> {
+        match &self.data {
             Some(data) => Ok(Place::Embedded(data)),
             None => Ok(Place::Served(self.stores.read()?, &self.target)),
         }

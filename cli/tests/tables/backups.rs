@@ -9,8 +9,9 @@ use std::time::Instant;
 use seriatim_client::Client;
 use seriatim_core::WritePointer;
 use seriatim_kit::{Link, Unit, connect, frames};
+use seriatim_kv::store::partitions::{Query, Read};
 use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
-use seriatim_kv::{PageLimits, RedisStore, RunOptions, Store, StoreError};
+use seriatim_kv::{FollowOptions, PageLimits, RedisStore, RunOptions, Store, StoreError};
 use seriatim_wire::{ImagePage, Op, reply};
 
 use super::*;
@@ -97,6 +98,90 @@ fn backup_outlasts_writes_cleaning_and_the_snapshot_age() {
     assert!(client.snapshot().unwrap().get().unwrap().invalid.pointers.is_empty());
     let holder = client.pruning().unwrap().holder;
     assert!(!matches!(holder, seriatim_wire::CleanHolder::Writing { remaining_ms: 600_000.., .. }), "{holder:?}");
+}
+
+#[test]
+fn logged_backup_has_one_snapshot_and_gets_a_new_feed() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&QUICK);
+    let (db, _) = logged::bank(&site, &served);
+    let follow = |holder, after| FollowOptions { holder: StoreName::new(holder).ok(), after, limits: None };
+    let old = db.follow(follow("audit", None)).unwrap().position();
+    (1..=2).for_each(|round| write(&db, round));
+    let (before, finish) = (contents(&db), slow_backup(&site, &served));
+    write(&db, 3);
+    clean(&db);
+    assert_eq!(finish().ok()["databases"][0]["partitions"], 16);
+    assert_eq!(site.run("restore backup --dry-run").ok()["consumers"], serde_json::json!(["audit"]));
+
+    let restored = restore(&site);
+    let new = site.db(RESTORED, &restored);
+    assert_eq!((contents(&new), new.tables().unwrap()), (before, tables().to_vec()));
+    let mut follower = new.follow(follow("search", None)).unwrap();
+    write(&new, 3);
+    clean(&new);
+    assert_eq!((contents(&new), follower.poll(Duration::ZERO).unwrap().len()), (contents(&db), 1));
+    assert!(new.follow(follow("", Some(old))).and_then(|mut late| late.poll(Duration::ZERO)).is_err());
+    assert_eq!(restored.json(&["feed", "ls"]).1["feeds"].as_array().unwrap().len(), 1);
+    site.run(&format!("verify --stores new.toml --addr {}", restored.address)).ok();
+    site.run("restore backup --stores bank.toml --to other").fails(1, "a restore overwrites nothing");
+    assert_refused(&site.db(BANK, &restored));
+    assert_refused(&site.db(RESTORED, &served));
+}
+
+#[test]
+fn killed_logged_restore_is_refused_and_starts_over() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&QUICK);
+    let (db, _) = logged::bank(&site, &served);
+    write(&db, 1);
+    let before = contents(&db);
+    back_up(&site, &served, "backup");
+    write(&db, 2);
+    back_up(&site, &served, "later");
+    let attempt = killing_proxy(&site);
+    // Each attempt gets further, until one has loaded rows that the last attempt must not keep.
+    let has_rows = || {
+        let store = RedisStore::connect(&site.address("redis", 3), Durability::Sync).unwrap();
+        let (start, end, limits) = (Vec::new(), vec![0xff], PageLimits::default());
+        let query = Query::Range { start, end, at_most: WritePointer::MAX, limits };
+        let reads: Vec<_> = (0..16).map(|partition| Read { partition, query: query.clone() }).collect();
+        store.partitions().unwrap().read(&reads).unwrap().iter().any(|answer| !answer.page.rows.is_empty())
+    };
+    for requests in (10..).step_by(9) {
+        assert_eq!(attempt(requests).code, -1, "no attempt was killed after it had loaded rows");
+        let left = site.db(RESTORED, &served);
+        if left.identities().unwrap().iter().any(|(_, record)| record.is_some()) {
+            assert_refused(&left);
+        }
+        if has_rows() {
+            break;
+        }
+    }
+    let restored = restore(&site);
+    assert_eq!(contents(&site.db(RESTORED, &restored)), before);
+}
+
+/// Lists the restored stores behind a proxy. The result restores the backup `later`, and is killed at that request to a store.
+fn killing_proxy(site: &Site) -> impl Fn(u32) -> Ended {
+    // The process to kill, and the requests that it may still make.
+    let victim = Arc::new([0, 0].map(AtomicU32::new));
+    let shared = Arc::clone(&victim);
+    site.proxy(move || {
+        let [pid, requests] = &*shared;
+        if requests.fetch_sub(1, Ordering::SeqCst) == 1 {
+            let pid = until("the restore has started", || Some(pid.load(Ordering::SeqCst)).filter(|pid| *pid != 0));
+            drop(Command::new("kill").args(["-s", "KILL", &pid.to_string()]).status());
+        }
+    });
+    site.list("new.toml", "proxy", RESTORED);
+    move |requests| {
+        victim[0].store(0, Ordering::SeqCst);
+        victim[1].store(requests, Ordering::SeqCst);
+        let attempt = site.spawn("restore later --stores new.toml --to restored");
+        victim[0].store(attempt.id(), Ordering::SeqCst);
+        Ended::of(attempt)
+    }
 }
 
 /// Invalidates the backup's transaction.
@@ -305,24 +390,10 @@ fn killed_restore_leaves_refused_stores_and_is_repeated() {
     back_up(&site, &served, "backup");
     write(&db, 2);
     back_up(&site, &served, "later");
-    // The process to kill, and the requests that it may still make.
-    let victim = Arc::new([0, 0].map(AtomicU32::new));
-    let shared = Arc::clone(&victim);
-    site.proxy(move || {
-        let [pid, requests] = &*shared;
-        if requests.fetch_sub(1, Ordering::SeqCst) == 1 {
-            let pid = until("the restore has started", || Some(pid.load(Ordering::SeqCst)).filter(|pid| *pid != 0));
-            drop(Command::new("kill").args(["-s", "KILL", &pid.to_string()]).status());
-        }
-    });
-    site.list("new.toml", "proxy", RESTORED);
+    let attempt = killing_proxy(&site);
     // Each attempt gets further, until one has attached the stores. Their rows are not those of the last attempt.
     for requests in (1..).step_by(7) {
-        victim[0].store(0, Ordering::SeqCst);
-        victim[1].store(requests, Ordering::SeqCst);
-        let attempt = site.spawn("restore later --stores new.toml --to restored");
-        victim[0].store(attempt.id(), Ordering::SeqCst);
-        assert_eq!(Ended::of(attempt).code, -1, "no attempt was killed after it had attached the stores");
+        assert_eq!(attempt(requests).code, -1, "no attempt was killed after it had attached the stores");
         let left = site.db(RESTORED, &served);
         let records: Vec<_> = left.identities().unwrap().into_iter().filter_map(|(_, record)| record).collect();
         match records.is_empty() {

@@ -1,0 +1,182 @@
+//! `seriatim feed`: the feeds of logged databases, and their holders.
+
+mod delivery;
+mod follow;
+mod line;
+pub mod list;
+
+use std::error::Error;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+use seriatim_client::Client;
+use seriatim_console::output::{Outcome, quoted};
+use seriatim_core::StoreName;
+use seriatim_core::feed::{FeedError, FeedId, FeedPosition, FeedRequest, HolderInfo, HolderKind, Release};
+
+use crate::args::CommonArgs;
+use crate::confirm::ConfirmArgs;
+
+#[derive(Subcommand)]
+pub enum FeedCommand {
+    /// List the feeds, and the stores and consumers that hold their entries
+    Ls(CommonArgs),
+    /// Print a database's committed transactions in order, as JSON lines; exit code 3 if the feed no longer has them
+    #[command(after_help = "Examples:\n  seriatim feed follow --stores bank.toml\n  \
+        seriatim feed follow --stores bank.toml --holder audit >> audit.jsonl\n  \
+        seriatim feed follow --stores bank.toml --from 5f0c1e9a7b3d2c41:7 --once")]
+    Follow(follow::FollowArgs),
+    /// Acknowledge that a consumer has processed the feed up to a position
+    Ack(AckArgs),
+    /// Remove a consumer, and release the entries that it holds
+    RemoveConsumer(RemoveConsumerArgs),
+    /// Set the number of replicas that must have a store's writes before the feed releases them
+    SetReplicas(SetReplicasArgs),
+    /// Remove the feed of a database that is no longer used
+    Remove(RemoveArgs),
+}
+
+#[derive(Args)]
+struct HolderArgs {
+    /// Name, as `seriatim feed ls` shows it
+    #[arg(value_parser = crate::store::name)]
+    name: StoreName,
+    /// The feed, if several have a holder of this name
+    #[arg(long, value_name = "ID", value_parser = feed_id)]
+    feed: Option<FeedId>,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+#[derive(Args)]
+pub struct AckArgs {
+    #[command(flatten)]
+    holder: HolderArgs,
+    /// The position in a line of `seriatim feed follow`
+    position: FeedPosition,
+}
+
+#[derive(Args)]
+pub struct RemoveConsumerArgs {
+    #[command(flatten)]
+    holder: HolderArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+}
+
+#[derive(Args)]
+pub struct SetReplicasArgs {
+    #[command(flatten)]
+    holder: HolderArgs,
+    /// Number of replicas, without the primary. It rises by itself when more are connected
+    replicas: u32,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+}
+
+#[derive(Args)]
+pub struct RemoveArgs {
+    /// The feed, as `seriatim feed ls` shows it
+    #[arg(value_name = "ID", value_parser = feed_id)]
+    feed: FeedId,
+    #[command(flatten)]
+    common: CommonArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+}
+
+fn feed_id(text: &str) -> Result<FeedId, &'static str> {
+    let number = u64::from_str_radix(text, 16).ok().filter(|_| text.len() == 16);
+    number.map(FeedId).ok_or("a feed's ID has 16 hexadecimal digits, as `seriatim feed ls` shows it")
+}
+
+/// Runs a command.
+pub fn run(command: &FeedCommand) -> Outcome {
+    match command {
+        FeedCommand::Ls(args) => list::run(args),
+        FeedCommand::Follow(args) => follow::run(args),
+        FeedCommand::Ack(args) => acknowledge(args),
+        FeedCommand::RemoveConsumer(args) => remove_consumer(args),
+        FeedCommand::SetReplicas(args) => set_replicas(args),
+        FeedCommand::Remove(args) => remove(args),
+    }
+}
+
+impl HolderArgs {
+    /// The one store or consumer of this name, and its feed.
+    fn find(&self, client: &Client, is_store: bool) -> Result<(FeedId, HolderInfo), Box<dyn Error>> {
+        let is_named = |holder: &HolderInfo| {
+            holder.name == self.name && matches!(holder.kind, HolderKind::Store { .. }) == is_store
+        };
+        let feeds = list::feeds(client, self.feed)?.into_iter();
+        let mut found = feeds.filter_map(|feed| Some((feed.feed, feed.holders.into_iter().find(is_named)?)));
+        let what = format!("{} {}", if is_store { "store" } else { "consumer" }, quoted(self.name.as_str()));
+        match (found.next(), found.next()) {
+            (Some(found), None) => Ok(found),
+            (None, _) => Err(format!("found no {what}: `seriatim feed ls` lists the holders").into()),
+            (Some((one, _)), Some((other, _))) => {
+                Err(format!("the feeds {one} and {other} both have a {what}: choose one with --feed").into())
+            }
+        }
+    }
+
+    fn finish(&self, feed: FeedId, done: &str) -> Outcome {
+        let report = json!({ "done": true, "feed": feed.to_string(), "name": self.name.as_str() });
+        self.common.output.finish(&report, |_, out| writeln!(out, "feed {feed}: {} {done}", quoted(self.name.as_str())))
+    }
+}
+
+fn acknowledge(AckArgs { holder, position }: &AckArgs) -> Outcome {
+    let client = holder.common.target.connect_timed()?;
+    let (feed, HolderInfo { name, .. }) = holder.find(&client, false)?;
+    client.feed(&FeedRequest::Release(Release { feed, holder: name, to: *position, replicas: 0, confirmed: 0 }))?;
+    holder.finish(feed, &format!("holds no entry up to {position}"))
+}
+
+fn remove_consumer(RemoveConsumerArgs { holder, confirm }: &RemoveConsumerArgs) -> Outcome {
+    let client = holder.common.target.connect_timed()?;
+    let (feed, HolderInfo { name, bytes, .. }) = holder.find(&client, false)?;
+    let what = format!(
+        "consumer {} of feed {feed} would lose its position, and the {bytes} bytes of entries that it has not acknowledged",
+        quoted(name.as_str())
+    );
+    if let Some(outcome) = confirm.unless_confirmed(&what, holder.common.output) {
+        return outcome;
+    }
+    client.feed(&FeedRequest::RemoveHolder { feed, holder: name })?;
+    holder.finish(feed, "is removed")
+}
+
+fn set_replicas(SetReplicasArgs { holder, replicas, confirm }: &SetReplicasArgs) -> Outcome {
+    let client = holder.common.target.connect_timed()?;
+    let (feed, HolderInfo { name, .. }) = holder.find(&client, true)?;
+    let what = format!(
+        "feed {feed} would release entries once {replicas} replicas of store {} have them, and not before; promoting any \
+         other replica could then lose commits",
+        quoted(name.as_str())
+    );
+    if let Some(outcome) = confirm.unless_confirmed(&what, holder.common.output) {
+        return outcome;
+    }
+    client.feed(&FeedRequest::SetReplicas { feed, holder: name, replicas: *replicas })?;
+    holder.finish(feed, &format!("has {replicas} replicas"))
+}
+
+fn remove(&RemoveArgs { feed, ref common, confirm }: &RemoveArgs) -> Outcome {
+    let client = common.target.connect_timed()?;
+    let found = list::feeds(&client, Some(feed))?.pop().ok_or(FeedError::UnknownFeed(feed))?;
+    let holders: Vec<String> = found.holders.iter().map(|holder| quoted(holder.name.as_str())).collect();
+    let what = format!(
+        "feed {feed} would be removed with {} bytes of entries, and its database could never be used again; its holders are {}",
+        found.bytes,
+        holders.join(", ")
+    );
+    if let Some(outcome) = confirm.unless_confirmed(&what, common.output) {
+        return outcome;
+    }
+    client.feed(&FeedRequest::Remove(feed))?;
+    common.output.finish(&json!({ "done": true, "feed": feed.to_string() }), |_, out| {
+        writeln!(out, "removed feed {feed}")?;
+        writeln!(out, "next:  remove the registration of its database, which `seriatim store ls` shows")
+    })
+}

@@ -1,0 +1,108 @@
+//! `seriatim feed ls`: the feeds of a sequencer, as reports show them.
+
+use std::error::Error;
+use std::io::{self, Write};
+
+use serde::Serialize;
+use seriatim_client::Client;
+use seriatim_console::output::{Outcome, quoted};
+use seriatim_core::feed::{FeedId, FeedInfo, FeedPosition, FeedReply, FeedRequest, HolderInfo, HolderKind};
+
+use crate::args::CommonArgs;
+use crate::format::{duration, utc};
+
+#[derive(Serialize)]
+struct List {
+    feeds: Vec<Feed>,
+}
+
+/// A feed in a report.
+#[derive(Serialize)]
+pub struct Feed {
+    feed: String,
+    /// The tail has the entries after this position, up to `end`.
+    start: String,
+    end: String,
+    bytes: u64,
+    bytes_max: u64,
+    holders: Vec<Holder>,
+}
+
+#[derive(Serialize)]
+struct Holder {
+    name: String,
+    kind: &'static str,
+    released: String,
+    bytes: u64,
+    /// `None` if it holds no entry.
+    oldest_ms: Option<u64>,
+    /// Only for a store.
+    replicas: Option<u32>,
+    /// Only for a consumer.
+    age_ms_max: Option<u64>,
+    bytes_max: Option<u64>,
+}
+
+/// All feeds, or one.
+pub(super) fn feeds(client: &Client, only: Option<FeedId>) -> Result<Vec<FeedInfo>, Box<dyn Error>> {
+    match client.feed(&FeedRequest::List(only))? {
+        FeedReply::Feeds(feeds) => Ok(feeds),
+        _ => Err("the server's reply is not a list of feeds".into()),
+    }
+}
+
+/// Runs the command.
+pub(super) fn run(args: &CommonArgs) -> Outcome {
+    let client = args.target.connect_timed()?;
+    let list = List { feeds: feeds(&client, None)?.iter().map(Feed::of).collect() };
+    args.output.finish(&list, |list, out| match &list.feeds[..] {
+        [] => writeln!(out, "there is no feed: `seriatim tables init` creates a logged database, which has one"),
+        feeds => feeds.iter().try_for_each(|feed| feed.text(out)),
+    })
+}
+
+impl Feed {
+    pub fn of(info: &FeedInfo) -> Feed {
+        let position = |csn| FeedPosition { timeline: info.timeline, csn }.to_string();
+        let holder = |holder: &HolderInfo| {
+            let (kind, replicas, limits) = match holder.kind {
+                HolderKind::Store { replicas } => ("store", Some(replicas), None),
+                HolderKind::Consumer(limits) => ("consumer", None, Some(limits)),
+                HolderKind::Dropped => ("dropped", None, None),
+            };
+            Holder {
+                name: holder.name.to_string(),
+                kind,
+                released: position(holder.released),
+                bytes: holder.bytes,
+                oldest_ms: Some(holder.oldest_ms).filter(|ms| *ms > 0),
+                replicas,
+                age_ms_max: limits.map(|limits| limits.age_ms),
+                bytes_max: limits.map(|limits| limits.bytes),
+            }
+        };
+        let (feed, start, end) = (info.feed.to_string(), position(info.start), position(info.last));
+        let holders = info.holders.iter().map(holder).collect();
+        Feed { feed, start, end, bytes: info.bytes, bytes_max: info.bytes_max, holders }
+    }
+
+    pub fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let Feed { feed, start, end, bytes, bytes_max, holders } = self;
+        writeln!(out, "feed {feed}: tail from {start} to {end}, {bytes} of {bytes_max} bytes")?;
+        for holder in holders {
+            let Holder { kind, released, bytes, .. } = holder;
+            let name = quoted(&holder.name);
+            let terms = match (holder.replicas, holder.age_ms_max.zip(holder.bytes_max)) {
+                (Some(replicas), _) => format!("{replicas} replicas"),
+                (_, Some((age_ms, bytes))) => format!("at most {} and {bytes} bytes", duration(age_ms)),
+                _ => {
+                    writeln!(out, "  consumer {name}: dropped at {released}, because it lagged beyond its limits")?;
+                    continue;
+                }
+            };
+            let since = holder.oldest_ms.map(|ms| format!(" since {}", utc(ms))).unwrap_or_default();
+            writeln!(out, "  {kind} {name} ({terms}): released {released}, holds {bytes} bytes{since}")?;
+        }
+        Ok(())
+    }
+}

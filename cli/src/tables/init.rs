@@ -1,0 +1,56 @@
+//! `seriatim tables init`: creates a logged database, or completes or checks one.
+
+use clap::Args;
+use serde::Serialize;
+use seriatim_console::output::{Outcome, OutputArgs, escape};
+
+use super::stores::{DatabaseArgs, Place};
+use crate::directory::check_empty_except;
+
+#[derive(Args)]
+pub struct InitArgs {
+    #[command(flatten)]
+    database: DatabaseArgs,
+    /// Number of partitions, which is permanent [default: 16, and at least one for each store]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    partitions: Option<u16>,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+#[derive(Serialize)]
+struct Report {
+    /// False if all stores were parts of this database before.
+    changed: bool,
+    feed: Option<String>,
+    sequencer_id: Option<String>,
+    registration: String,
+    stores: Vec<String>,
+    partitions: usize,
+}
+
+/// Runs the command.
+pub fn run(args: &InitArgs) -> Outcome {
+    let place = args.database.place_to_create()?;
+    if let Place::Embedded(data) = place
+        && !data.join("store").is_dir()
+    {
+        check_empty_except(data, |name| name == "log")?;
+    }
+    let db = place.open()?;
+    let changed = db.identities()?.iter().any(|(_, record)| record.is_none());
+    let identity = args.partitions.map_or_else(|| db.init_logged(), |count| db.init_logged_with(count))?;
+    let report = Report {
+        changed,
+        feed: identity.feed.map(|feed| feed.to_string()),
+        sequencer_id: identity.sequencer.map(|id| id.to_string()),
+        registration: identity.registration.to_string(),
+        stores: identity.shards.iter().map(ToString::to_string).collect(),
+        partitions: db.feed_report()?.stores.iter().map(|store| store.partitions.len()).sum(),
+    };
+    args.output.finish(&report, |Report { changed, feed, stores, partitions, .. }, out| {
+        let done = if *changed { "created" } else { "nothing was done: there is already" };
+        let (feed, stores) = (feed.as_deref().unwrap_or_default(), stores.join(", "));
+        writeln!(out, "{done} a logged database with feed {feed} and {partitions} partitions in {}", escape(&stores))
+    })
+}

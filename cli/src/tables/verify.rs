@@ -1,0 +1,148 @@
+//! `seriatim tables verify`: each store of a logged database against its identity and the feed. It changes nothing.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::io::{self, Write};
+use std::process::ExitCode;
+
+use clap::Args;
+use serde::Serialize;
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, quoted};
+use seriatim_kv::{Db, MemoryStore, PartitionReport, PartitionState, StoreName, StoreReport};
+
+use super::stores::{DatabaseArgs, Place};
+use crate::feed::list::Feed;
+
+#[derive(Args)]
+pub struct VerifyArgs {
+    #[command(flatten)]
+    database: DatabaseArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+#[derive(Serialize)]
+struct Report {
+    ok: bool,
+    /// The reason why the stores could not be compared with a feed.
+    mismatch: Option<String>,
+    feed: Option<Feed>,
+    stores: Vec<Store>,
+}
+
+#[derive(Serialize)]
+struct Store {
+    name: String,
+    /// It is unreachable, wiped, or of another database.
+    problem: Option<String>,
+    partitions: Vec<Partition>,
+}
+
+#[derive(Serialize)]
+struct Partition {
+    partition: u16,
+    position: Option<String>,
+    state: &'static str,
+    next: Option<&'static str>,
+}
+
+/// The stores that could not be connected, with the reasons.
+type Unreachable = BTreeMap<StoreName, String>;
+
+/// Runs the command.
+pub fn run(args: &VerifyArgs) -> Outcome {
+    let (db, mut unreachable) = open(&args.database.place()?)?;
+    let report = match db.feed_report() {
+        Ok(found) => Report {
+            ok: found.is_sound(),
+            mismatch: None,
+            feed: Some(Feed::of(&found.feed)),
+            stores: found.stores.iter().map(|store| Store::of(store, unreachable.remove(&store.name))).collect(),
+        },
+        // The stores that are left cannot tell which database this is.
+        Err(_) if let Some((_, why)) = unreachable.pop_first() => return Err(why.into()),
+        Err(error) if error.mismatch().is_some() => {
+            Report { ok: false, mismatch: Some(chain(&error)), feed: None, stores: Vec::new() }
+        }
+        Err(error) => return Err(error.into()),
+    };
+    args.output.print(&report, Report::text)?;
+    Ok(if report.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+}
+
+/// Opens the database with an empty store in place of each unreachable one, so that the others can be verified.
+fn open(place: &Place<'_>) -> Result<(Db, Unreachable), Box<dyn Error>> {
+    let mut unreachable = Unreachable::new();
+    let Place::Served(stores, target) = place else { return Ok((place.open_unchecked(false)?.0, unreachable)) };
+    let client = target.connect()?;
+    let connected = stores.names().zip(stores.connect_each()).map(|(name, connected)| {
+        connected.unwrap_or_else(|why| {
+            unreachable.insert(name.clone(), why);
+            (name.clone(), MemoryStore::new().into())
+        })
+    });
+    Ok((Db::sharded(connected.collect::<Vec<_>>(), client), unreachable))
+}
+
+impl Store {
+    fn of(store: &StoreReport, unreachable: Option<String>) -> Store {
+        let partitions = store.partitions.iter().filter(|_| unreachable.is_none()).map(Partition::of).collect();
+        let problem = unreachable.or_else(|| store.problem.as_ref().map(|error| chain(error)));
+        Store { name: store.name.to_string(), problem, partitions }
+    }
+}
+
+impl Partition {
+    fn of(found: &PartitionReport) -> Partition {
+        let (state, next) = match found.state {
+            PartitionState::Current => ("current", None),
+            PartitionState::Behind => (
+                "behind",
+                Some("reads are right; any client or `seriatim tables clean` applies the rest from the feed"),
+            ),
+            PartitionState::Missing => (
+                "missing",
+                Some("its rows are gone: promote a replica that has them, or use `seriatim tables restore`"),
+            ),
+            PartitionState::BeforeTail => (
+                "before the tail",
+                Some("the feed no longer has what it lacks: promote a newer replica, or use `seriatim tables restore`"),
+            ),
+            PartitionState::Ahead => {
+                ("ahead", Some("the sequencer is an older copy: start the right one, or use `seriatim tables restore`"))
+            }
+            PartitionState::Forked => (
+                "on another timeline",
+                Some("the sequencer went back further than this store can: use `seriatim tables restore`"),
+            ),
+        };
+        Partition { partition: found.partition, position: found.position.map(|at| at.to_string()), state, next }
+    }
+}
+
+impl Report {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.feed.iter().try_for_each(|feed| feed.text(out))?;
+        for Store { name, problem, partitions } in &self.stores {
+            writeln!(
+                out,
+                "store {}: {}",
+                quoted(name),
+                escape(problem.as_deref().unwrap_or("belongs to the database"))
+            )?;
+            let mut by_state: BTreeMap<_, Vec<String>> = BTreeMap::new();
+            for Partition { partition, state, next, .. } in partitions {
+                by_state.entry((state, next)).or_default().push(partition.to_string());
+            }
+            for ((state, next), numbers) in by_state {
+                writeln!(out, "  {state}: partitions {}", numbers.join(", "))?;
+                next.iter().try_for_each(|next| writeln!(out, "    {next}"))?;
+            }
+        }
+        match &self.mismatch {
+            Some(mismatch) => writeln!(out, "MISMATCH: {}", escape(mismatch)),
+            None if self.ok => writeln!(out, "the stores and the feed together hold every commit"),
+            None => writeln!(out, "FAILED: a store needs an operator"),
+        }
+    }
+}

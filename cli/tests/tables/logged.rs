@@ -1,0 +1,147 @@
+//! `seriatim tables` on logged databases.
+
+use super::*;
+
+/// A logged database in the stores of `bank.toml`, and the flags that name it.
+pub fn bank(site: &Site, served: &Served) -> (Db, String) {
+    site.list("bank.toml", "redis", BANK);
+    let at = format!("--stores bank.toml --addr {}", served.address);
+    assert_eq!(site.run(&format!("init {at}")).ok()["changed"], true);
+    (site.db(BANK, served), at)
+}
+
+/// The distinct states of each store's partitions, or its problem.
+fn states(report: &Value) -> Vec<String> {
+    let of_store = |store: &Value| {
+        let mut states: Vec<_> =
+            store["partitions"].as_array().unwrap().iter().map(|it| it["state"].as_str().unwrap()).collect();
+        states.dedup();
+        store["problem"].as_str().map_or(states.join(", "), |problem| format!("problem: {problem}"))
+    };
+    report["stores"].as_array().unwrap().iter().map(of_store).collect()
+}
+
+#[test]
+fn init_is_repeatable_and_refuses_direct_data() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let (db, at) = bank(&site, &served);
+    write(&db, 1);
+    let again = site.run(&format!("init {at} --partitions 4")).ok();
+    assert_eq!((&again["changed"], &again["partitions"]), (&false.into(), &16.into()));
+    assert_eq!(served.json(&["feed", "ls"]).1["feeds"][0]["feed"], again["feed"]);
+    assert_eq!(contents(&db).len(), 8 + 2 + 12);
+
+    let direct = site.db(&[("oslo", 2)], &served);
+    write(&direct, 1);
+    site.list("shop.toml", "redis", &[("oslo", 2)]);
+    let at = format!("--stores shop.toml --addr {}", served.address);
+    site.run(&format!("init {at}")).fails(1, "direct");
+    site.run(&format!("verify {at}")).fails(1, "logged");
+    assert_eq!(contents(&direct), contents(&db));
+    assert_eq!(served.json(&["feed", "ls"]).1["feeds"].as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn embedded_database_is_created_verified_and_cleaned() {
+    let directory = tempfile::tempdir().unwrap();
+    let run = |line: &str| Ended::after(command(&format!("{line} -o json")).current_dir(&directory));
+    assert_eq!(run("tables init --data bank --partitions 3").ok()["partitions"], 3);
+    run("tables init --data .").fails(1, "not empty");
+    let start = run("feed follow --data bank --holder audit --once").prints(0, "progress");
+    write(&Db::open(directory.path().join("bank")).unwrap(), 1);
+    assert_eq!(run("tables init --data bank").ok()["changed"], false);
+    for command in ["status", "verify"] {
+        assert_eq!(run(&format!("tables {command} --data bank")).ok()["ok"], true);
+    }
+    run("tables clean --data bank --once").prints(0, r#""done":true"#);
+    let lines = run("feed follow --data bank --holder audit --once").prints(0, r#""table":"visits""#);
+    assert_eq!(lines.lines().next(), start.lines().next());
+}
+
+#[test]
+fn verify_names_the_store_that_needs_an_operator() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let (db, at) = bank(&site, &served);
+    write(&db, 1);
+    db.catch_up().unwrap();
+    drop(db);
+    let verify = |at: &str, code| {
+        let ended = site.run(&format!("verify {at}"));
+        ended.prints(code, "{");
+        states(&ended.json())
+    };
+    assert_eq!(verify(&at, 0), ["current", "current"]);
+
+    let lost = format!("bern = {:?}\nrome = {:?}\n", site.address("redis", 0), site.address("absent", 1));
+    std::fs::write(site.path("lost.toml"), lost).unwrap();
+    let found = verify(&at.replace("bank", "lost"), 3);
+    assert!(found[0] == "current" && found[1].starts_with("problem: store rome"), "{found:?}");
+
+    // The stores change places, so that both are whole and neither is right.
+    site.redis.run(&["SWAPDB", "0", "1"]).unwrap();
+    site.run(&format!("verify {at}")).prints(3, r#""ok":false"#);
+    site.redis.run(&["SWAPDB", "0", "1"]).unwrap();
+
+    let other = Served::start(&STEADY);
+    site.run(&format!("verify --stores bank.toml --addr {}", other.address)).prints(3, r#""ok":false"#);
+
+    site.redis.run(&["FLUSHDB"]).unwrap();
+    let found = verify(&at, 3);
+    assert!(found[0].starts_with("problem") && found[1] == "current", "{found:?}");
+}
+
+#[test]
+fn verify_tells_an_older_store_from_an_older_sequencer() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let (db, _) = bank(&site, &served);
+    let copy_to = |number| {
+        let script = "for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('COPY', key, key, 'DB', ARGV[1]) end";
+        site.redis.run(&["EVAL", script, "0", number]).unwrap();
+    };
+    copy_to("4");
+    let (older, directory) = (tempfile::tempdir().unwrap(), served.kill());
+    assert!(
+        Command::new("cp").arg("-r").arg(directory.path().join("data")).arg(older.path()).status().unwrap().success()
+    );
+    drop(db);
+    let served = Served::start_in(directory, &STEADY);
+    let db = site.db(BANK, &served);
+    write(&db, 1);
+    db.catch_up().unwrap();
+    let verify = |served: &Served| site.run(&format!("verify --stores bank.toml --addr {}", served.address));
+    let ahead = verify(&Served::start_in(older, &STEADY));
+    ahead.prints(3, "the sequencer is an older copy");
+    assert_eq!(states(&ahead.json()), ["ahead", "ahead"]);
+    site.redis.run(&["SWAPDB", "0", "4"]).unwrap();
+    let late = verify(&served);
+    late.prints(3, "promote a newer replica");
+    assert_eq!(states(&late.json()), ["before the tail", "current"]);
+}
+
+#[test]
+fn status_clean_and_attach_know_a_logged_database() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let (db, at) = bank(&site, &served);
+    (1..4).for_each(|round| write(&db, round));
+    let (before, status) = (contents(&db), site.run(&format!("status {at}")).ok());
+    assert_eq!(status["feed"], served.json(&["feed", "ls"]).1["feeds"][0]["feed"]);
+    assert_eq!(
+        status["tables"],
+        serde_json::json!(
+            db.tables()
+                .unwrap()
+                .iter()
+                .map(|it| serde_json::json!({ "name": it.name(), "kind": it.kind() }))
+                .collect::<Vec<_>>()
+        )
+    );
+    site.run(&format!("clean {at} --once")).prints(0, r#""done":true"#);
+    assert_eq!(site.run(&format!("attach {at} --yes")).ok()["changed"], false);
+    let other = Served::start(&STEADY);
+    site.run(&format!("attach --stores bank.toml --yes --addr {}", other.address)).fails(1, "logged");
+    assert_eq!(contents(&db), before);
+}
