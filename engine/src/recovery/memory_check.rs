@@ -44,9 +44,9 @@ pub fn warn_of_growth(limits: &Limits, log_bytes: usize) {
     }
 }
 
-/// The same once there are feeds, whose tails may take `tail_bytes`. Saving an image copies them.
+/// The same once there are feeds, whose tails may take `tail_bytes`. An image that is saved or sent makes up to three copies.
 pub fn warn_of_tails(fixed_bytes: usize, tail_bytes: u64) {
-    let full_mib = tail_bytes.saturating_mul(2).saturating_add((fixed_bytes + OTHER_BYTES) as u64) >> 20;
+    let full_mib = tail_bytes.saturating_mul(4).saturating_add((fixed_bytes + OTHER_BYTES) as u64) >> 20;
     let limit_mib = resident_limit() >> 20;
     if limit_mib < full_mib {
         warn!(limit_mib, "with full tails of all feeds, the server may grow to {full_mib} MiB: lower feed-tail-mb");
