@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest};
+use seriatim_core::feed::{FeedId, FeedReply, FeedRequest};
 use seriatim_core::{ChangeSet, CommitNumber, RegisteredStore, Status, StoreName, StoreRefusal, WritePointer};
 use seriatim_wire::SequencerId;
 
@@ -31,17 +31,13 @@ pub(crate) trait RegistryCalls {
 
     fn commit_to_feed(
         &self,
-        _: WritePointer,
-        _: &ChangeSet,
-        _: FeedId,
-        _: &[u8],
-    ) -> Result<CommitNumber, WritesFailure> {
-        Err(FeedError::Unsupported.into())
-    }
+        tx: WritePointer,
+        changes: &ChangeSet,
+        feed: FeedId,
+        writes: &[u8],
+    ) -> Result<CommitNumber, WritesFailure>;
 
-    fn ask_feed(&self, _: FeedRequest) -> Result<FeedReply, FeedFailure> {
-        Err(FeedError::Unsupported.into())
-    }
+    fn ask_feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure>;
 }
 
 /// The time that a server gets for a call that closing a database waits for.
