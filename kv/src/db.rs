@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
-use seriatim_core::feed::FeedRequest;
+use seriatim_core::feed::FeedId;
 use seriatim_core::retry::{Attempts, Next};
 use seriatim_core::{BeginOptions, ChangeId, CommitError, CommitNumber, StoreName, WritePointer};
 
@@ -24,7 +24,6 @@ use crate::coordinator::Coordinator;
 use crate::driver::report::{self, FeedReport};
 use crate::error::Error;
 use crate::finish::{End, changes_of};
-use crate::follower::{FollowOptions, Follower};
 use crate::identity::guard::Guarded;
 use crate::identity::{Identity, StoreIdentity};
 use crate::logged::{Manifest, PARTITIONS_DEFAULT};
@@ -252,23 +251,6 @@ impl Db {
         }
     }
 
-    /// Follows the committed transactions of a logged database, with their changes and [messages](Tx::emit), in commit order.
-    ///
-    /// # Errors
-    /// [`Error::NotLogged`]; or [`Error::Feed`] if the holder was dropped or cannot be registered.
-    pub fn follow(&self, options: FollowOptions) -> Result<Follower, Error> {
-        Follower::new(self.clone(), self.backend.logged("follow the feed")?.feed(), options)
-    }
-
-    /// Removes a consumer's [holder](FollowOptions::holder), if there is one of this name, and so releases its entries.
-    ///
-    /// # Errors
-    /// [`Error::NotLogged`]; or [`Error::Feed`] if the name is a store's.
-    pub fn remove_holder(&self, name: &StoreName) -> Result<(), Error> {
-        let feed = self.backend.logged("remove a holder")?.feed();
-        Ok(self.backend.coordinator.feed(FeedRequest::RemoveHolder { feed, holder: name.clone() }).map(drop)?)
-    }
-
     /// Writes everything committed so far to the stores of a logged database, and releases it from the feed once it is durable
     /// there. A program need not call this: it happens in the background.
     ///
@@ -429,6 +411,11 @@ impl Db {
 
     pub(crate) fn shards(&self) -> &Shards {
         &self.backend.store
+    }
+
+    /// The feed, for an action that needs a logged database.
+    pub(crate) fn feed(&self, action: &'static str) -> Result<FeedId, Error> {
+        Ok(self.backend.logged(action)?.feed())
     }
 
     /// The stores, for an action that would damage a logged database. They need not belong together.

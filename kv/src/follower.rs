@@ -90,8 +90,27 @@ pub struct Follower {
     pieces: Pieces,
 }
 
+impl Db {
+    /// Follows the committed transactions of a logged database, with their changes and [messages](Tx::emit), in commit order.
+    ///
+    /// # Errors
+    /// [`Error::NotLogged`]; or [`Error::Feed`] if the holder was dropped or cannot be registered.
+    pub fn follow(&self, options: FollowOptions) -> Result<Follower, Error> {
+        Follower::new(self.clone(), self.feed("follow the feed")?, options)
+    }
+
+    /// Removes a consumer's [holder](FollowOptions::holder), if there is one of this name, and so releases its entries.
+    ///
+    /// # Errors
+    /// [`Error::NotLogged`]; or [`Error::Feed`] if the name is a store's.
+    pub fn remove_holder(&self, name: &StoreName) -> Result<(), Error> {
+        let feed = self.feed("remove a holder")?;
+        Ok(self.shards().sequencer().feed(FeedRequest::RemoveHolder { feed, holder: name.clone() }).map(drop)?)
+    }
+}
+
 impl Follower {
-    pub(crate) fn new(db: Db, feed: FeedId, options: FollowOptions) -> Result<Follower, Error> {
+    fn new(db: Db, feed: FeedId, options: FollowOptions) -> Result<Follower, Error> {
         let sequencer = db.shards().sequencer();
         let position = match options.after.or(hold(sequencer, feed, &options, options.after)?) {
             Some(position) => position,

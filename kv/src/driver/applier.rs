@@ -53,8 +53,10 @@ struct Worker {
 
 /// Applies all entries and releases them. A store that fails does not hold up the others.
 pub(super) fn catch_up(core: &Logged, io: &Blocking) -> Result<(), Error> {
-    let applied = ready(core.apply(io));
-    applied.and(ready(core.release(io)))
+    match ready(core.apply(io)) {
+        unanswered @ Err(Error::Transport(_)) => unanswered,
+        applied => applied.and(ready(core.release(io))),
+    }
 }
 
 impl Applier {
@@ -100,8 +102,8 @@ fn run(job: Job, core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
         let began = Instant::now();
         if io.is_stopping() {
             // The next client does what is left, so a store or a server that fails is not waited for again.
-            if job == Job::Maintain && began >= failing_until {
-                drop(catch_up(core, io));
+            if job == Job::Maintain && began >= failing_until && !matches!(catch_up(core, io), Err(Error::Transport(_)))
+            {
                 drop(ready(core.maintain(io)));
             }
             return;
