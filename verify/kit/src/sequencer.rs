@@ -3,11 +3,13 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use seriatim_core::event::{Event, PointerContext};
+use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest, Release};
 use seriatim_core::{
     Advice, Applied, BeginError, BeginOptions, Begun, ChangeSet, Checkpointing, CommitError, CommitNumber, Decision,
     End, InvalidCause, LabelId, Limits, OUTCOMES_MAX_DEFAULT, OpenTransaction, Owner, Published, Publisher, Resume,
     Scratch, Sequencer, SequencerTime, Snapshot, Status, StoreName, StoreRefusal, Submission, WritePointer,
 };
+use seriatim_core::{FeedChange, FeedRecord, HolderChange, LoggedEntry};
 
 /// Time stands still, so nothing expires.
 const NOW: SequencerTime = SequencerTime(0);
@@ -61,11 +63,39 @@ impl TestSequencer {
 
     /// Decides a commit.
     pub fn commit<'c>(&self, tx: WritePointer, what: impl Into<Submission<'c>>) -> Result<CommitNumber, CommitError> {
-        self.decide(|state| match state.core.commit(NOW, tx, what, &mut Scratch::default()) {
-            Decision::Committed { csn, .. } => Ok(csn),
-            Decision::Refused { error, .. } | Decision::Denied(error) => Err(error),
-            Decision::Ending { .. } | Decision::Unknown => Err(state.not_in_progress(tx)),
+        self.decide(|state| state.commit(tx, what.into()))
+    }
+
+    /// Decides a commit, and logs its writes in one piece. The feed must exist, and its tail has no limit.
+    pub fn commit_with_writes(
+        &self,
+        tx: WritePointer,
+        changes: &ChangeSet,
+        feed: FeedId,
+        bytes: &[u8],
+    ) -> Result<CommitNumber, CommitError> {
+        let entries = vec![LoggedEntry { tx, label: None, staged: 0, bytes }];
+        self.decide(|state| {
+            state.commit(tx, changes.into()).inspect(|_| state.log(&FeedRecord::Entries { feed, entries }))
         })
+    }
+
+    /// Answers the requests about feeds that a database makes for its stores. A follow does not wait.
+    pub fn feed(&self, request: FeedRequest) -> Result<FeedReply, FeedError> {
+        let state = &mut *self.state();
+        let (feeds, csn) = (state.published.feeds(), state.published.csn());
+        let (feed, change) = match request {
+            FeedRequest::List(feed) => return Ok(FeedReply::Feeds(feeds.list(feed, u64::MAX))),
+            FeedRequest::Follow(follow) => return feeds.follow(&follow, csn).map(FeedReply::Page),
+            FeedRequest::Create { feed, stores } => (feed, FeedChange::Create(stores)),
+            FeedRequest::Release(Release { feed, holder, to, replicas, confirmed }) => {
+                (feed, FeedChange::Holder(holder, HolderChange::Release { to, replicas, confirmed }))
+            }
+            _ => return Err(FeedError::Unsupported),
+        };
+        state.published.keep_feed_answers();
+        state.log(&FeedRecord::Change { feed, change });
+        state.published.take_feed_answers().pop().expect("a change has an answer")
     }
 
     /// The pointer of a transaction's checkpoint, counted from 1.
@@ -228,6 +258,18 @@ impl TestSequencer {
 impl State {
     fn owner(&self, label: Option<&str>) -> Owner {
         Owner { session: 0, label: label.map_or(LabelId::NONE, |label| self.core.label_id(label)) }
+    }
+
+    fn commit(&self, tx: WritePointer, what: Submission<'_>) -> Result<CommitNumber, CommitError> {
+        match self.core.commit(NOW, tx, what, &mut Scratch::default()) {
+            Decision::Committed { csn, .. } => Ok(csn),
+            Decision::Refused { error, .. } | Decision::Denied(error) => Err(error),
+            Decision::Ending { .. } | Decision::Unknown => Err(self.not_in_progress(tx)),
+        }
+    }
+
+    fn log(&mut self, record: &FeedRecord<'_>) {
+        self.published.apply_feed_record::<Box<dyn std::error::Error>>(record).expect("the feed exists");
     }
 
     fn not_in_progress(&self, tx: WritePointer) -> CommitError {
