@@ -7,9 +7,11 @@ use seriatim_kv::core::{CleanBound, InvalidCause, Status, WritePointer};
 use seriatim_kv::{Cleaned, Coordinator, Error, Store, StoreName, Table};
 
 crate::on_every_store!(
+    a_deleted_key_leaves_nothing_behind;
+    // They leave versions of invalid transactions, check the order of removals and flushes, or pass an unstored time to live.
+    direct:
     invalid_versions_are_removed_then_forgotten,
     only_the_newest_old_version_is_kept,
-    a_deleted_key_leaves_nothing_behind,
     expired_values_are_removed,
     an_older_reader_keeps_what_it_needs,
     an_open_transaction_holds_back_what_it_may_need,

@@ -9,11 +9,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use seriatim_kv::core::{CommitNumber, Snapshot, WritePointer};
-use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
+use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
 use seriatim_kv::{Coordinator, Db, Entry, Error, MemoryStore, StoreError, StoreName, Table, View};
 
 use crate::support::counters::{begin, commit_add, read_as_earlier_release, write_add};
-use crate::support::{Sequencer, once};
+use crate::support::{CommitFault, IS_LOGGED, Sequencer, is_applier, of_this_kind, once};
+
+// Crowds and the earlier release write past the database, which only a direct store allows.
+crate::also_logged!(every_read_equals_the_commits_in_its_snapshot);
 
 const DEPTH_MAX: usize = 3;
 
@@ -48,7 +51,7 @@ struct Scheduler(OnceLock<Weak<World>>);
 
 impl Interceptor for Scheduler {
     fn intercept<T>(&self, call: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-        let world = self.0.get().and_then(Weak::upgrade).expect("the world outlives its calls");
+        let Some(world) = self.0.get().and_then(Weak::upgrade) else { return forward() };
         if world.is_failing.load(Relaxed) {
             if matches!(call, StoreCall::Put(_)) {
                 forward()?;
@@ -56,6 +59,16 @@ impl Interceptor for Scheduler {
             return Err(StoreError::Doubtful { action: "answer", source: "injected".into() });
         }
         world.interrupt(6);
+        forward()
+    }
+
+    fn intercept_partitions<T>(
+        &self,
+        _: PartitionCall<'_>,
+        forward: impl FnOnce() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let world = self.0.get().filter(|_| !is_applier()).and_then(Weak::upgrade);
+        world.inspect(|world| world.interrupt(6));
         forward()
     }
 }
@@ -83,6 +96,7 @@ impl World {
             8..11 => self.without_interruption(|| (0..40).for_each(|_| self.change(key, Change::Add(1)))),
             11 => self.without_interruption(|| {
                 self.is_failing.store(true, Relaxed);
+                self.sequencer.script().faults.extend(IS_LOGGED.get().then_some(CommitFault::RequestLost));
                 assert!(self.db.run_with(once(), |tx| tx.add(&self.table, &[key], 1_000_000)).is_err());
                 self.is_failing.store(false, Relaxed);
             }),
@@ -201,15 +215,15 @@ fn every_read_is_right_beside_crowds_of_old_transactions() {
 
 /// `KV_COUNTER_SEEDS` sets the number of seeds.
 fn run(has_crowds: bool) {
-    let seeds =
-        std::env::var("KV_COUNTER_SEEDS").map_or(if has_crowds { 20 } else { 40 }, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("KV_COUNTER_SEEDS")
+        .map_or(if has_crowds || IS_LOGGED.get() { 20 } else { 40 }, |seeds| seeds.parse().unwrap());
     let reads = (0..seeds).map(|seed| {
         println!("seed {seed}");
         let rows = Arc::new(MemoryStore::new());
         let store = Arc::new(Intercepted::<_, Scheduler>::new(rows.clone(), Scheduler::default()));
         let sequencer = Arc::new(Sequencer::default());
         let world = Arc::new(World {
-            db: Db::new(store.clone(), sequencer.clone()),
+            db: of_this_kind(Db::new(store.clone(), sequencer.clone())),
             rows,
             has_crowds,
             crowd: Mutex::default(),

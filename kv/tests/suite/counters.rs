@@ -13,10 +13,14 @@ crate::on_every_store!(
     only_adds_pass_each_other,
     own_adds_writes_and_savepoints_combine,
     scan_finds_keys_with_adds_versions_or_both,
+    deleted_counter_stays_deleted_after_cleaning;
+    // They leave an invalid add in the store, or fail the flush of a fold. A logged fold is a commit.
+    direct:
     cleaning_folds_adds_and_keeps_the_value,
     adds_stay_until_their_fold_is_durable,
-    deleted_counter_stays_deleted_after_cleaning,
 );
+
+crate::also_logged!(misuse_gets_typed_errors_and_writes_nothing, stock_sells_every_piece_and_none_twice);
 
 fn table() -> Table {
     Table::new("t").with_adds()

@@ -9,20 +9,22 @@ use seriatim_kv::{Error, KEY_BYTES_MAX, Outcome, RetryPolicy, RunOptions, Store,
 crate::on_every_store!(
     an_error_in_the_closure_aborts_and_writes_nothing,
     a_panic_in_the_closure_aborts_and_writes_nothing,
-    a_refusal_is_rolled_back_durably_before_the_abort,
-    refused_put_is_rolled_back,
-    doubtful_put_invalidates,
-    a_flush_that_fails_invalidates,
-    a_rollback_that_fails_invalidates,
     a_commit_that_was_not_sent_is_rolled_back_and_run_again,
     a_lost_reply_is_settled_as_committed,
     a_lost_request_is_settled_as_invalid_and_run_again,
     a_lost_refusal_is_rolled_back_and_run_again,
     an_outcome_that_cannot_be_learned_is_unknown,
-    abort_by_another_client_is_rolled_back,
     a_deadline_that_passed_stops_the_writes,
     retries_are_bounded,
-    oversized_write_fails_and_transaction_continues,
+    oversized_write_fails_and_transaction_continues;
+    // A logged commit neither writes to the store nor rolls back.
+    direct:
+    a_refusal_is_rolled_back_durably_before_the_abort,
+    refused_put_is_rolled_back,
+    doubtful_put_invalidates,
+    a_flush_that_fails_invalidates,
+    a_rollback_that_fails_invalidates,
+    abort_by_another_client_is_rolled_back,
 );
 
 fn table() -> Table {
@@ -244,6 +246,8 @@ fn oversized_write_fails_and_transaction_continues<S: Store>(store: S) {
     done.unwrap();
     assert_eq!(harness.now(&table, &vec![0; key_bytes_max]).as_deref(), Some(&b"longest key"[..]));
 }
+
+crate::also_logged!(transaction_keeps_the_snapshot_age_of_its_begin);
 
 /// A restarted sequencer may announce a greater age, which brings no cleaned version back.
 #[test]

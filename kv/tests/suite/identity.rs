@@ -14,7 +14,9 @@ use seriatim_wire::{BatchAction, BatchReply, BatchRequest, RecordRequest, put_wr
 use crate::support::serving::{Serving, embedded, small};
 use crate::support::{Own, hooked, last_error, name, once};
 
-crate::on_every_store!(
+crate::on_every_store!(;
+    // They are about identity records and stamps. `logged_db/recognition.rs` has their counterparts.
+    direct:
     another_sequencer_is_refused,
     table_of_another_kind_is_refused,
     store_replaced_under_a_client_is_refused,

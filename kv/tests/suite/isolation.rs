@@ -16,17 +16,19 @@ crate::on_every_store!(
     write_skew_is_possible_under_snapshot_isolation,
     write_skew_is_refused_where_both_are_serializable,
     a_serializable_scan_refuses_phantoms,
-    half_written_transaction_is_invisible,
-    a_dead_writers_versions_stay_excluded,
     a_transaction_reads_its_own_writes_and_one_snapshot,
     a_scan_merges_own_writes_and_the_snapshot,
     view_is_stable_during_commits,
+    a_transaction_that_wrote_nothing_commits_nothing,
+    two_tables_commit_together,
+    value_expires_after_time_to_live;
+    // A logged store never has a version that is not committed.
+    direct:
+    half_written_transaction_is_invisible,
+    a_dead_writers_versions_stay_excluded,
     a_newest_version_is_found_below_many_excluded_ones,
     reads_skip_invalid_and_open_versions,
     a_deletion_that_does_not_commit_leaves_the_value,
-    a_transaction_that_wrote_nothing_commits_nothing,
-    two_tables_commit_together,
-    value_expires_after_time_to_live,
 );
 
 fn a_lost_update_is_refused_and_the_retry_keeps_both(store: impl Store) {

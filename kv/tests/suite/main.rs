@@ -17,6 +17,8 @@ mod endings;
 mod identity;
 mod isolation;
 #[cfg(all(feature = "client", feature = "embedded"))]
+mod logged_db;
+#[cfg(all(feature = "client", feature = "embedded"))]
 mod messages;
 mod model;
 mod pages;

@@ -11,7 +11,9 @@ use crate::support::{CommitFault, Harness, Op, once, steps};
 
 crate::on_every_store!(
     every_view_agrees_with_the_model,
-    every_view_agrees_with_the_model_while_the_store_is_cleaned,
+    every_view_agrees_with_the_model_while_the_store_is_cleaned;
+    // The calls of `Store`, without a database.
+    direct:
     paged_reads_agree_with_the_model,
 );
 

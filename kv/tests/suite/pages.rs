@@ -5,13 +5,16 @@ use std::sync::Arc;
 use seriatim_kv::core::WritePointer;
 use seriatim_kv::{AnyStore, Db, Error, MemoryStore, PageLimits, Store, StoreName, Table, Version, Versions, backup};
 
-use crate::support::{Harness, Own, Sequencer, once};
+use crate::support::{Harness, IS_LOGGED, Own, Sequencer, of_this_kind, once};
 
 crate::on_every_store!(
+    large_values_are_read_copied_and_cleaned;
+    // The calls of `Store`, without a database.
+    direct:
     pages_are_bounded_and_miss_no_version,
     long_keys_count_towards_a_page,
-    large_values_are_read_copied_and_cleaned,
 );
+crate::also_logged!(shards_with_short_pages_miss_no_row);
 
 const MIB: usize = 1 << 20;
 
@@ -75,7 +78,9 @@ fn large_values_are_read_copied_and_cleaned(store: impl Store) {
     let (db, value) = (&harness.db, |fill: u8| vec![fill; 600_000]);
     db.run(|tx| (0..3).try_for_each(|key| tx.put(&table, &[key], &value(9)))).unwrap();
     db.run(|tx| (0..3).try_for_each(|key| tx.put(&table, &[key], &value(key)))).unwrap();
-    for _ in 0..3 {
+    // Only a direct store can have versions of invalid transactions.
+    let invalid = if IS_LOGGED.get() { 0 } else { 3 };
+    for _ in 0..invalid {
         harness.store.leave_versions_from(2);
         let invalid = db.run_with(once(), |tx| (1..3).try_for_each(|key| tx.put(&table, &[key], &value(8))));
         assert!(invalid.is_err());
@@ -85,6 +90,9 @@ fn large_values_are_read_copied_and_cleaned(store: impl Store) {
         let (view, expected) = (db.snapshot().unwrap(), [0, 1, 2].map(value));
         assert!(view.scan(&table, ..).unwrap().map(|entry| entry.unwrap().value).eq(expected.clone()));
         assert!(view.get(&table, &[1]).unwrap() == Some(value(1)));
+        if IS_LOGGED.get() {
+            return;
+        }
         let mut copied = Vec::new();
         let copy = |row: &[u8], version: &Version| {
             copied.extend(table.key_of(row).and(version.value.clone()));
@@ -95,14 +103,14 @@ fn large_values_are_read_copied_and_cleaned(store: impl Store) {
     };
     check();
     let cleaned = db.clean(&StoreName::new("store").unwrap()).unwrap();
-    assert_eq!((cleaned.rows, cleaned.outdated, cleaned.invalid), (3, 3, 3));
+    assert_eq!((cleaned.rows, cleaned.outdated, cleaned.invalid), (3, 3, invalid));
     check();
 }
 
 #[test]
 fn shards_with_short_pages_miss_no_row() {
     let stores = ["a", "b", "c"].map(|name| (StoreName::new(name).unwrap(), MemoryStore::new()));
-    let (db, table) = (Db::sharded(stores, Arc::new(Sequencer::default())), Table::new("t"));
+    let (db, table) = (of_this_kind(Db::sharded(stores, Arc::new(Sequencer::default()))), Table::new("t"));
     let length = |key: u8| [10, 400_000, 10, 700_000][usize::from(key % 4)];
     for _ in 0..2 {
         db.run(|tx| (0..40).try_for_each(|key| tx.put(&table, &[key], &vec![key; length(key)]))).unwrap();

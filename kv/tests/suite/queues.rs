@@ -11,8 +11,17 @@ use seriatim_kit::wait_until;
 use seriatim_kv::core::{BeginOptions, ChangeSet, Status, TransactionView};
 use seriatim_kv::{Coordinator, Db, EmbeddedService, Error, MemoryStore, RunOptions, StoreName, Table, Tx};
 
-use crate::support::once;
 use crate::support::serving::{Serving, embedded};
+use crate::support::{of_this_kind, once};
+
+crate::also_logged!(
+    database_updates_take_turns,
+    adds_never_conflict_also_as_batches,
+    only_an_unused_transaction_moves_into_a_queue,
+    slow_update_commits_beside_quick_writers,
+    slow_reader_commits_beside_adds_and_inserts,
+    waiting_in_a_queue_uses_no_attempt,
+);
 
 const CALLERS: u32 = 16;
 const ROUNDS: u32 = 100;
@@ -38,7 +47,7 @@ fn increment(tx: &mut Tx<'_>, key: &[u8]) -> Result<(), Error> {
 }
 
 fn updates_take_turns(coordinator: impl Coordinator, recorded: bool) {
-    let db = Db::sharded([(StoreName::new("a").unwrap(), MemoryStore::new())], coordinator);
+    let db = of_this_kind(Db::sharded([(StoreName::new("a").unwrap(), MemoryStore::new())], coordinator));
     let options = RunOptions { recorded, ..RunOptions::default() };
     assert_few(in_threads(|| {
         (0..ROUNDS).map(|_| db.run_with(options, |tx| increment(tx, b"n")).unwrap().attempts).sum()
@@ -63,7 +72,7 @@ fn database_updates_take_turns() {
 fn adds_never_conflict_also_as_batches() {
     let server = Serving::start();
     let shards = ["a", "b"].map(|name| (StoreName::new(name).unwrap(), MemoryStore::new()));
-    let (db, table) = (Db::sharded(shards, server.client()), Table::new("t").with_adds());
+    let (db, table) = (of_this_kind(Db::sharded(shards, server.client())), Table::new("t").with_adds());
     let add = |round| db.run_with(RunOptions { recorded: round % 2 == 0, ..once() }, |tx| tx.add(&table, b"n", 1));
     let commits = in_threads(|| (0..ROUNDS).map(|round| add(round).unwrap().attempts).sum());
     assert_eq!(db.snapshot().unwrap().counter(&table, b"n").unwrap(), i64::from(commits));
@@ -72,7 +81,7 @@ fn adds_never_conflict_also_as_batches() {
 /// Makes `n` hot for one call site, then runs `work` there. Returns whether its transaction was replaced.
 fn is_replaced(work: fn(&mut Tx<'_>) -> Result<(), Error>) -> bool {
     let server = Serving::start();
-    let (db, admin) = (Db::new(MemoryStore::new(), server.client()), server.client());
+    let (db, admin) = (of_this_kind(Db::new(MemoryStore::new(), server.client())), server.client());
     let run = |work: &dyn Fn(&mut Tx<'_>) -> Result<(), Error>| db.run_with(once(), work);
     run(&|tx| increment(tx, b"n").and_then(|()| db.run(|other| increment(other, b"n")))).unwrap_err();
     let ended_before = admin.state().unwrap().outcomes;
@@ -175,7 +184,7 @@ fn embedded_queue_passes_a_holder_that_never_ends() {
 
 /// Each attempt of the slow transaction has a quick writer of one of its keys beside it, which never queues.
 fn slow_update_gets_its_turn(coordinator: impl Coordinator, recorded: bool) {
-    let db = Db::sharded([(StoreName::new("a").unwrap(), MemoryStore::new())], coordinator);
+    let db = of_this_kind(Db::sharded([(StoreName::new("a").unwrap(), MemoryStore::new())], coordinator));
     let (keys, mut quick) = ([b"a", b"b", b"c"], Vec::new());
     let done = db.run_with(RunOptions { recorded, ..RunOptions::default() }, |tx| {
         keys.iter().try_for_each(|key| increment(tx, *key))?;
@@ -201,7 +210,7 @@ fn slow_update_commits_beside_quick_writers() {
 
 #[test]
 fn slow_reader_commits_beside_adds_and_inserts() {
-    let db = Db::in_memory().unwrap();
+    let db = of_this_kind(Db::in_memory().unwrap());
     let (counters, rows) = (db.table("counters").with_adds(), db.table("rows"));
     let serializable = |options| RunOptions { isolation: seriatim_kv::core::Isolation::Serializable, ..options };
     for adds in [true, false] {
@@ -225,7 +234,7 @@ fn slow_reader_commits_beside_adds_and_inserts() {
 #[test]
 fn waiting_in_a_queue_uses_no_attempt() {
     let (sequencer, table) = (embedded(), Table::new("t"));
-    let db = Db::new(MemoryStore::new(), sequencer.clone());
+    let db = of_this_kind(Db::new(MemoryStore::new(), sequencer.clone()));
     let mut priority = seriatim_kv::core::Priority::new(table.change_id(b"n").unwrap());
     (priority.lease_ms, priority.reserved) = (1_500, vec![priority.queue]);
     let options = BeginOptions::default();

@@ -4,11 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{BeginOptions, ChangeSet, CommitError, Status, StoreName, WritePointer};
-use seriatim_kv::{Db, Error, MemoryStore, PageLimits, Replayed, RunOptions, Store, StoreError, Table};
+use seriatim_kv::{Db, Error, MemoryStore, Replayed, RunOptions, StoreError, Table};
 use seriatim_net::{Embedded, Options};
 use seriatim_wire::{BatchAction, BatchReply, BatchRequest, RecordRequest, put_write};
 
-use crate::support::{HookedStore, Op, Sequencer, hooked, last_error, name, once, version_count};
+use crate::support::versions_after_catch_up;
+use crate::support::{HookedStore, Op, Sequencer, hooked, last_error, name, of_this_kind, once};
+
+// The others are about pending batches, which a logged database does not have.
+crate::also_logged!(rows_are_sharded_and_scanned_as_one_store, conflicting_batch_writes_nothing);
 
 type Shard = Arc<HookedStore<MemoryStore>>;
 
@@ -24,7 +28,7 @@ fn harness() -> Harness {
     let sequencer = Embedded::in_memory(&options).unwrap();
     let shards: Vec<Shard> = (0..3).map(|_| Arc::new(hooked(MemoryStore::new()))).collect();
     let named = ["a", "b", "c"].map(name).into_iter().zip(shards.iter().cloned());
-    Harness { db: Db::sharded(named, sequencer.clone()), shards, sequencer }
+    Harness { db: of_this_kind(Db::sharded(named, sequencer.clone())), shards, sequencer }
 }
 
 fn recorded() -> RunOptions {
@@ -55,9 +59,7 @@ fn rows_are_sharded_and_scanned_as_one_store() {
     let view = harness.db.snapshot().unwrap();
     let keys: Vec<_> = view.scan(&table, ..).unwrap().map(|entry| entry.unwrap().key).collect();
     assert_eq!(keys, (0..20u8).map(|key| vec![key]).collect::<Vec<_>>());
-    let every = PageLimits { rows: 100, versions: 1 };
-    let rows = |shard: &Shard| shard.scan(b"", &[0xff], WritePointer::MAX, every).unwrap().rows.len();
-    let rows: Vec<usize> = harness.shards.iter().map(rows).collect();
+    let rows: Vec<usize> = harness.shards.iter().map(|shard| versions_after_catch_up(&harness.db, shard)).collect();
     assert!(rows.iter().sum::<usize>() == 20 && !rows.contains(&0), "{rows:?}");
 }
 
@@ -161,7 +163,7 @@ fn conflicting_batch_writes_nothing() {
         tx.put(&table, b"x", b"mine")
     });
     assert!(matches!(lost, Err(Error::Conflict { .. }) | Err(Error::RetriesExhausted { .. })), "{lost:?}");
-    assert_eq!(harness.shards.iter().map(version_count).sum::<usize>(), 1);
+    assert_eq!(harness.shards.iter().map(|shard| versions_after_catch_up(&harness.db, shard)).sum::<usize>(), 1);
 }
 
 #[test]

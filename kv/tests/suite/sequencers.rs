@@ -9,7 +9,18 @@ use seriatim_kv::{Coordinator, Db, Error, MemoryStore, RetryPolicy, RunOptions, 
 use seriatim_net::{Embedded, Options};
 
 use crate::support::serving::{Serving, embedded, small};
-use crate::support::{hooked, last_error, number, once, version_count};
+use crate::support::{hooked, last_error, number, of_this_kind, once, version_count, versions_after_catch_up};
+
+// The cleaning of a half-written transaction applies only to direct databases.
+crate::also_logged!(
+    read_after_snapshot_expiry_fails,
+    embedded_sequencer_loses_no_increment,
+    shared_client_loses_no_increment,
+    #[cfg(feature = "fjall")]
+    a_database_in_a_directory_keeps_what_it_acknowledged,
+    in_memory_database_commits_and_reads,
+    view_expires_at_the_sequencers_snapshot_age,
+);
 
 const THREADS: u64 = 4;
 const ROUNDS: u64 = 50;
@@ -39,7 +50,7 @@ fn count_together(db: &Db, store: &MemoryStore) {
         }
     });
     let total = number(db.snapshot().unwrap().get(&table, b"n").unwrap());
-    assert_eq!((total, store.version_count() as u64), (THREADS * ROUNDS, THREADS * ROUNDS));
+    assert_eq!((total, versions_after_catch_up(db, store) as u64), (THREADS * ROUNDS, THREADS * ROUNDS));
 }
 
 fn check_conflict_names_key_and_aborts(db: &Db, coordinator: &impl Coordinator) {
@@ -80,7 +91,8 @@ fn clean_all(coordinator: impl Coordinator + Clone) {
         let cleaned = db.clean(&name).unwrap();
         invalid += cleaned.invalid;
         outdated += cleaned.outdated;
-        assert_eq!(db.snapshot().unwrap().get(&table, b"a").unwrap().as_deref(), Some(&b"3"[..]));
+        // A view could expire on a busy machine.
+        assert_eq!(db.run(|tx| tx.get(&table, b"a")).unwrap().as_deref(), Some(&b"3"[..]));
     }
     assert_eq!((version_count(&store), coordinator.snapshot().unwrap().invalid.len()), (1, 0));
 }
@@ -100,7 +112,7 @@ fn a_store_is_cleaned_over_a_server() {
 #[test]
 fn read_after_snapshot_expiry_fails() {
     let sequencer = Embedded::in_memory(&forgetful()).unwrap();
-    let db = Db::new(MemoryStore::new(), sequencer.clone());
+    let db = of_this_kind(Db::new(MemoryStore::new(), sequencer.clone()));
     let table = Table::new("t");
     for key in 0..1_000_u64 {
         db.run(|tx| tx.put(&table, &key.to_be_bytes(), b"v")).unwrap();
@@ -145,7 +157,7 @@ fn read_after_snapshot_expiry_fails() {
 fn embedded_sequencer_loses_no_increment() {
     let sequencer = embedded();
     let store = Arc::new(MemoryStore::new());
-    let db = Db::new(store.clone(), sequencer.clone());
+    let db = of_this_kind(Db::new(store.clone(), sequencer.clone()));
     count_together(&db, &store);
     check_conflict_names_key_and_aborts(&db, &sequencer);
 }
@@ -155,7 +167,7 @@ fn shared_client_loses_no_increment() {
     let mut serving = Serving::start();
     let client = serving.client();
     let store = Arc::new(MemoryStore::new());
-    let db = Db::new(store.clone(), client.clone());
+    let db = of_this_kind(Db::new(store.clone(), client.clone()));
     count_together(&db, &store);
     check_conflict_names_key_and_aborts(&db, &client);
     serving.stop();
@@ -171,7 +183,7 @@ fn a_database_in_a_directory_keeps_what_it_acknowledged() {
     let table = Table::new("t");
     let mut last = None;
     for round in 0..3_u64 {
-        let db = Db::open(&directory).unwrap();
+        let db = of_this_kind(Db::open(&directory).unwrap());
         let done = db.run_with(RunOptions::default(), |tx| {
             assert_eq!(number(tx.get(&table, b"n")?), round);
             tx.put(&table, b"n", &(round + 1).to_le_bytes())
@@ -185,7 +197,7 @@ fn a_database_in_a_directory_keeps_what_it_acknowledged() {
 
 #[test]
 fn in_memory_database_commits_and_reads() {
-    let db = Db::in_memory().unwrap();
+    let db = of_this_kind(Db::in_memory().unwrap());
     let table = db.table("t");
     db.run(|tx| tx.put(&table, b"k", b"v")).unwrap();
     assert_eq!(db.snapshot().unwrap().get(&table, b"k").unwrap().as_deref(), Some(&b"v"[..]));
@@ -198,7 +210,7 @@ fn view_expires_at_the_sequencers_snapshot_age() {
     options.snapshot_age_ms = 100;
     let serving = Serving::with(options.clone());
     let embedded = Embedded::in_memory(&options).unwrap();
-    for db in [Db::new(MemoryStore::new(), serving.client()), Db::new(MemoryStore::new(), embedded)] {
+    for db in [Db::new(MemoryStore::new(), serving.client()), Db::new(MemoryStore::new(), embedded)].map(of_this_kind) {
         let view = db.snapshot().unwrap();
         // The default would be a minute.
         let taken = Instant::now();

@@ -3,27 +3,34 @@
 
 use std::thread;
 
-use seriatim_kv::{Db, Error, Isolation, MemoryStore, RetryPolicy, RunOptions, Table, Tx};
+use seriatim_kv::{Coordinator, Db, Error, Isolation, MemoryStore, RetryPolicy, RunOptions, Table, Tx};
 
 #[cfg(all(feature = "client", feature = "embedded"))]
 use crate::support::serving::{Serving, embedded};
-use crate::support::{last_error, once};
+use crate::support::{IS_LOGGED, last_error, of_this_kind, once};
 
-/// Runs every case over both, as `in_process::case` and `over_tcp::case`.
+/// Runs every case over both, as `in_process::case` and `over_tcp::case`, first on a direct database and then on a logged one.
 macro_rules! on_every_sequencer {
     ($($case:ident),* $(,)?) => {
         mod in_process {
             use super::*;
-            $(#[test] fn $case() { super::$case(&Db::new(MemoryStore::new(), embedded())); })*
+            $(#[test] fn $case() { on_both_kinds(super::$case, embedded); })*
         }
         mod over_tcp {
             use super::*;
             $(#[test] fn $case() {
                 let serving = Serving::start();
-                super::$case(&Db::new(MemoryStore::new(), serving.client()));
+                on_both_kinds(super::$case, || serving.client());
             })*
         }
     };
+}
+
+fn on_both_kinds<C: Coordinator>(case: fn(&Db), sequencer: impl Fn() -> C) {
+    for is_logged in [false, true] {
+        IS_LOGGED.set(is_logged);
+        case(&of_this_kind(Db::new(MemoryStore::new(), sequencer())));
+    }
 }
 
 #[cfg(all(feature = "client", feature = "embedded"))]

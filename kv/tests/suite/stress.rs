@@ -8,6 +8,7 @@ use seriatim_kv::{Db, Error, RetryPolicy, RunOptions, Store, Table};
 use crate::support::{Harness, number, steps};
 
 crate::on_every_store!(coins_are_neither_made_nor_lost);
+crate::also_logged!(a_database_crosses_threads_and_spawn_blocking);
 
 const ACCOUNTS: u32 = 8;
 const COINS: u64 = 100;

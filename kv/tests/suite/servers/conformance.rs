@@ -5,14 +5,17 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
 use seriatim_kit::wait_until;
-use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
+use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
 use seriatim_kv::{Durability, RedisStore, Store, StoreError};
 
 use super::{assert_refused, put};
 use crate::support::postgres::Server;
 use crate::support::redis::{RedisServer, command};
-use crate::support::{Case, SHORTEN_BY};
+use crate::support::{Case, IS_LOGGED, SHORTEN_BY};
 use crate::{cleaning, counters, endings, isolation, model, stress};
+
+// A logged store needs other rights than a direct one, which the tests of partitions check.
+crate::also_logged!(full_redis, redis_failover, pgbouncer_transaction_mode, postgres_restart);
 
 /// Each case meets a fault before its store calls with these numbers.
 const FAULT_BEFORE: [usize; 8] = [1, 2, 3, 5, 8, 16, 64, 256];
@@ -39,7 +42,18 @@ impl Interceptor for Exclusive {
             return forward();
         }
         let mut hook = self.0.lock().unwrap();
-        hook(matches!(call, StoreCall::Put(_)));
+        // A logged database makes such calls only as it is created.
+        hook(matches!(call, StoreCall::Put(_)) || IS_LOGGED.get());
+        forward()
+    }
+
+    fn intercept_partitions<T>(
+        &self,
+        call: PartitionCall<'_>,
+        forward: impl FnOnce() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let mut hook = self.0.lock().unwrap();
+        hook(matches!(call, PartitionCall::Apply(steps) if steps.iter().any(|step| !step.puts.is_empty())));
         forward()
     }
 }
@@ -64,7 +78,9 @@ fn run_with_faults<S: Store>(store: impl Fn(usize) -> S, mut fault: impl FnMut(u
                 resumed.recv().unwrap();
             }
         });
+        let is_logged = IS_LOGGED.get();
         let run = move || {
+            IS_LOGGED.set(is_logged);
             shorten();
             let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| case(store)));
             ended.send(None).unwrap();
@@ -158,14 +174,18 @@ fn pgbouncer_transaction_mode() {
     assert!(pooler.query("PREPARE named AS SELECT 1\nEXECUTE named").is_err());
     server.run(&format!("ALTER ROLE {role} SET default_transaction_isolation = serializable"));
     drop(pooler.store(&role));
+    // Steps of a logged database do not wait for their sync, and its creation renames a column.
+    let (table, is_logged) = (format!("{role}.seriatim_versions"), IS_LOGGED.get());
+    let is_synced = if is_logged { "true" } else { "current_setting('synchronous_commit') = 'on'" };
+    let rename = if is_logged { format!("; ALTER TABLE {table} RENAME logged_key TO key") } else { String::new() };
     server.run(&format!(
-        "ALTER TABLE {role}.seriatim_versions ADD CHECK (current_setting('synchronous_commit') = 'on' \
-         AND current_setting('statement_timeout') = '5s' AND current_setting('transaction_isolation') = 'read committed')"
+        "ALTER TABLE {table} ADD CHECK ({is_synced} AND current_setting('statement_timeout') = '5s' \
+         AND current_setting('transaction_isolation') = 'read committed')"
     ));
     for (name, case) in cases() {
         println!("{name}");
-        server.run(&format!("TRUNCATE {role}.seriatim_versions"));
         case(pooler.store(&role));
+        server.run(&format!("TRUNCATE {table}{rename}"));
     }
 }
 

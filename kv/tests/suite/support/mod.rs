@@ -1,4 +1,4 @@
-//! Test support: a sequencer that can lose messages, and a store with a hook before every write.
+//! Test support: a sequencer that can lose messages, a store with a hook before every write, and both kinds of database.
 
 pub mod counters;
 #[cfg(feature = "postgres")]
@@ -14,6 +14,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use seriatim_kv::core::WritePointer;
+use seriatim_kv::store::partitions::{Query, Read};
 use seriatim_kv::{Db, Error, PageLimits, RetryPolicy, RunOptions, Store, StoreName, Table};
 
 pub use sequencer::{CommitFault, Sequencer};
@@ -30,7 +31,9 @@ impl<S: Store> Harness<S> {
     pub fn new(store: S) -> Harness<S> {
         let store = Arc::new(hooked(store));
         let sequencer = Arc::new(Sequencer::default());
-        Harness { db: Db::new(store.clone(), sequencer.clone()), store, sequencer }
+        let db = of_this_kind(Db::new(store.clone(), sequencer.clone()));
+        store.take_ops();
+        Harness { db, store, sequencer }
     }
 
     /// Commits one value, without any hook.
@@ -40,20 +43,50 @@ impl<S: Store> Harness<S> {
 
     /// The value that a new snapshot holds.
     pub fn now(&self, table: &Table, key: &[u8]) -> Option<Vec<u8>> {
-        self.db.snapshot().unwrap().get(table, key).unwrap()
+        let read = |db: &Db| db.snapshot().unwrap().get(table, key).unwrap();
+        let value = read(&self.db);
+        if IS_LOGGED.get() {
+            self.db.catch_up().unwrap();
+            assert_eq!(read(&Db::new(self.store.clone(), self.sequencer.clone())), value, "from the store alone");
+        }
+        value
     }
 
     /// The number of versions in the store, visible or not.
     pub fn versions(&self) -> usize {
-        version_count(&self.store)
+        versions_after_catch_up(&self.db, &self.store)
     }
 }
 
-/// The number of versions in a store, without those of its identity.
+/// The number of versions in a store, without those of reserved rows.
 pub fn version_count(store: &impl Store) -> usize {
-    let all = PageLimits { rows: usize::MAX, versions: usize::MAX };
-    let page = store.scan(b"", &[0xff; 8], WritePointer::MAX, all).unwrap();
-    page.rows.iter().map(|row| row.versions.newest.len()).sum()
+    let (limits, at_most) = (PageLimits { rows: 1 << 30, versions: 1 << 30 }, WritePointer::MAX);
+    let pages = match store.partitions().filter(|partitions| partitions.manifest().unwrap().is_some()) {
+        Some(partitions) => {
+            let query = Query::Range { start: Vec::new(), end: vec![0xff], at_most, limits };
+            let reads: Vec<_> = (0..16).map(|partition| Read { partition, query: query.clone() }).collect();
+            partitions.read(&reads).unwrap().into_iter().map(|answer| answer.page).collect()
+        }
+        None => vec![store.scan(b"", &[0xff; 8], at_most, limits).unwrap()],
+    };
+    pages.iter().flat_map(|page| &page.rows).map(|row| row.versions.newest.len()).sum()
+}
+
+/// The same, once a logged store has all commits.
+pub fn versions_after_catch_up(db: &Db, store: &impl Store) -> usize {
+    IS_LOGGED.get().then(|| db.catch_up().unwrap());
+    version_count(store)
+}
+
+/// Makes a new database of the kind that this thread tests.
+pub fn of_this_kind(db: Db) -> Db {
+    IS_LOGGED.get().then(|| db.init_logged().unwrap());
+    db
+}
+
+/// Whether this is the background thread of a logged database, which scripted faults leave alone.
+pub fn is_applier() -> bool {
+    std::thread::current().name() == Some("seriatim-apply")
 }
 
 pub fn name(name: &str) -> StoreName {
@@ -89,11 +122,13 @@ pub fn warnings_of<T>(work: impl FnOnce() -> T) -> String {
 thread_local! {
     /// Divides the length of the long cases on this thread.
     pub static SHORTEN_BY: Cell<u64> = const { Cell::new(1) };
+    /// Whether the cases on this thread run on logged databases.
+    pub static IS_LOGGED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// The number of steps of a long case.
+/// The number of steps of a long case. A logged database gets a third, because each of its scans reads 16 partitions.
 pub fn steps(full: u64) -> u64 {
-    full / SHORTEN_BY.get()
+    full / SHORTEN_BY.get() / if IS_LOGGED.get() { 3 } else { 1 }
 }
 
 /// The code spans in the sentence of the handbook's page on stores that begins with `start`.
@@ -108,21 +143,36 @@ pub fn documented(start: &str) -> impl Iterator<Item = &'static str> {
 /// A conformance case and its name.
 pub type Case<S> = (&'static str, fn(S));
 
-/// Runs every case over every store, as `memory::case`, `fjall::case` and so on.
+/// Runs every case over every store, as `memory::case` and `logged::memory::case`, and so on. Those after `direct:` run only on direct
+/// databases.
 #[macro_export]
 macro_rules! on_every_store {
-    ($($case:ident),* $(,)?) => {
+    ($($case:ident),* $(,)? $(; direct: $($direct:ident),* $(,)?)?) => {
+        /// The cases for the kind of database that this thread tests.
         #[cfg(all(feature = "postgres", feature = "redis"))]
         #[allow(dead_code, reason = "some cases need a real sequencer, and meet no faults")]
         pub fn cases<S: seriatim_kv::Store>() -> Vec<$crate::support::Case<S>> {
-            vec![$((stringify!($case), $case)),*]
+            let direct: Vec<$crate::support::Case<S>> = vec![$($((stringify!($direct), $direct)),*)?];
+            let both: Vec<$crate::support::Case<S>> = vec![$((stringify!($case), $case)),*];
+            both.into_iter().chain(direct.into_iter().filter(|_| !$crate::support::IS_LOGGED.get())).collect()
         }
+        $crate::on_every_store!(@stores false, $($case)* $($($direct)*)?);
+        mod logged {
+            $(use super::$case;)*
+            $crate::on_every_store!(@stores true, $($case)*);
+        }
+    };
+    (@stores $is_logged:literal, $($case:ident)*) => {
         mod memory {
-            $(#[test] fn $case() { super::$case(seriatim_kv::MemoryStore::new()); })*
+            $(#[test] fn $case() {
+                $crate::support::IS_LOGGED.set($is_logged);
+                super::$case(seriatim_kv::MemoryStore::new());
+            })*
         }
         #[cfg(feature = "fjall")]
         mod fjall {
             $(#[test] fn $case() {
+                $crate::support::IS_LOGGED.set($is_logged);
                 let directory = tempfile::tempdir().unwrap();
                 super::$case(seriatim_kv::FjallStore::open(&directory, seriatim_kv::Durability::Process).unwrap());
             })*
@@ -130,6 +180,7 @@ macro_rules! on_every_store {
         #[cfg(feature = "postgres")]
         mod postgres {
             $(#[test] fn $case() {
+                $crate::support::IS_LOGGED.set($is_logged);
                 if let Some(store) = $crate::support::postgres::store() {
                     super::$case(store);
                 }
@@ -138,9 +189,23 @@ macro_rules! on_every_store {
         #[cfg(feature = "redis")]
         mod redis {
             $(#[test] fn $case() {
+                $crate::support::IS_LOGGED.set($is_logged);
                 if let Some(server) = $crate::support::redis::RedisServer::start() {
                     super::$case(server.store());
                 }
+            })*
+        }
+    };
+}
+
+/// Runs tests again on logged databases, as `also_logged::test`.
+#[macro_export]
+macro_rules! also_logged {
+    ($($(#[$condition:meta])* $test:ident),* $(,)?) => {
+        mod also_logged {
+            $($(#[$condition])* #[test] fn $test() {
+                $crate::support::IS_LOGGED.set(true);
+                super::$test();
             })*
         }
     };

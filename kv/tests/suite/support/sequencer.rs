@@ -6,11 +6,16 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use seriatim_kit::TestSequencer;
+use seriatim_kv::core::feed::{FeedId, FeedReply, FeedRequest};
 use seriatim_kv::core::{
     BatchPart, BeginOptions, ChangeSet, CleanBound, CommitError, CommitNumber, InvalidCause, Snapshot, Status,
     StoreName, WritePointer,
 };
-use seriatim_kv::{BeginFailure, Begun, CommitFailure, Coordinator, StoreFailure, Table, TransportError};
+use seriatim_kv::{
+    BeginFailure, Begun, CommitFailure, Coordinator, FeedFailure, StoreFailure, Table, TransportError, WritesFailure,
+};
+
+use super::is_applier;
 
 /// A fault for the next commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,6 +95,24 @@ impl Sequencer {
         self.sequencer.another_commits(&ChangeSet { writes, ..ChangeSet::default() }, None);
     }
 
+    /// Makes a commit, under the next fault.
+    fn send(
+        &self,
+        commit: impl FnOnce(&TestSequencer) -> Result<CommitNumber, CommitError>,
+    ) -> Result<CommitNumber, CommitFailure> {
+        let (sequencer, mut script) = (self.reach().map_err(CommitFailure::Transport)?, self.script());
+        script.unreachable |= script.disconnects_after_commit;
+        match script.faults.pop_front() {
+            None => Ok(commit(sequencer)?),
+            Some(CommitFault::NotSent) => Err(CommitFailure::Transport(no_answer())),
+            Some(CommitFault::RequestLost) => Err(CommitFailure::Unknown(no_answer())),
+            Some(CommitFault::ReplyLost) => {
+                let _unheard = commit(sequencer);
+                Err(CommitFailure::Unknown(no_answer()))
+            }
+        }
+    }
+
     fn reach(&self) -> Result<&TestSequencer, TransportError> {
         if self.script().unreachable { Err(no_answer()) } else { Ok(&self.sequencer) }
     }
@@ -116,17 +139,21 @@ impl Coordinator for Sequencer {
     }
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
-        let (sequencer, mut script) = (self.reach().map_err(CommitFailure::Transport)?, self.script());
-        script.unreachable |= script.disconnects_after_commit;
-        match script.faults.pop_front() {
-            None => Ok(sequencer.commit(tx, &changes)?),
-            Some(CommitFault::NotSent) => Err(CommitFailure::Transport(no_answer())),
-            Some(CommitFault::RequestLost) => Err(CommitFailure::Unknown(no_answer())),
-            Some(CommitFault::ReplyLost) => {
-                let _unheard = sequencer.commit(tx, &changes);
-                Err(CommitFailure::Unknown(no_answer()))
-            }
-        }
+        self.send(|sequencer| sequencer.commit(tx, &changes))
+    }
+
+    fn commit_with_writes(
+        &self,
+        tx: WritePointer,
+        changes: ChangeSet,
+        feed: FeedId,
+        writes: &[u8],
+    ) -> Result<CommitNumber, WritesFailure> {
+        Ok(self.send(|sequencer| sequencer.commit_with_writes(tx, &changes, feed, writes))?)
+    }
+
+    fn feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {
+        Ok(self.reach()?.feed(request)?)
     }
 
     fn abort(&self, tx: WritePointer) -> Result<Status, TransportError> {
@@ -149,8 +176,11 @@ impl Coordinator for Sequencer {
         Ok(self.reach()?.register_store(name))
     }
 
-    /// No test writes after its transaction has ended, so the clean bound waits for no deadline.
+    /// No test writes after its transaction has ended, so the clean bound waits for no deadline. Tests clean when they are ready.
     fn clean_bound(&self) -> Result<CleanBound, TransportError> {
+        if is_applier() {
+            return Ok(CleanBound::default());
+        }
         let clean = self.reach()?.snapshot().settled();
         let open = self.sequencer.unended().into_iter().map(|open| open.settled);
         let visible = open.chain(self.readers.lock().unwrap().iter().copied()).fold(clean, Ord::min);

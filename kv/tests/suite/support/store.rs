@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
+use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
 use seriatim_kv::{MemoryStore, Page, PageLimits, Store, StoreError, Versions};
 
 /// A call that changes the store or makes it durable.
@@ -97,6 +97,19 @@ impl Interceptor for Hooks {
             StoreCall::Versions | StoreCall::Scan => {}
         }
         forward()
+    }
+
+    fn intercept_partitions<T>(
+        &self,
+        call: PartitionCall<'_>,
+        forward: impl FnOnce() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        match call {
+            _ if super::is_applier() => forward(),
+            PartitionCall::Read(_) => self.intercept(StoreCall::Versions, forward),
+            PartitionCall::Confirm(_) => self.intercept(StoreCall::Flush, forward),
+            _ => self.intercept(StoreCall::Put(WritePointer(0)), forward),
+        }
     }
 }
 

@@ -1,0 +1,213 @@
+//! What only logged databases do, through `Db`. The cases that both kinds share run as `logged::` and `also_logged::`.
+
+mod failures;
+mod feed;
+mod programs;
+mod recognition;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use seriatim_core::WritePointer;
+use seriatim_kv::store::partitions::{
+    Answer, Confirmation, Header, Partition, Partitions, Position, Put, Query, Read, Step,
+};
+use seriatim_kv::{Db, Error, Location, MemoryStore, Page, PageLimits, Store, StoreError, Table, Versions};
+use seriatim_net::Embedded;
+
+use crate::support::serving::embedded;
+use crate::support::{is_applier, name};
+
+/// A store's address. Clones share it, and the rows behind it can be replaced.
+#[derive(Clone, Default)]
+struct Node(Arc<NodeState>);
+
+#[derive(Default)]
+struct NodeState {
+    rows: Mutex<Arc<MemoryStore>>,
+    is_down: AtomicBool,
+    /// Background threads cannot reach it, as if every process ended before its own had run.
+    is_down_for_appliers: AtomicBool,
+    /// Its replica is away, so nothing is released.
+    is_unconfirmed: AtomicBool,
+}
+
+impl Node {
+    fn rows(&self) -> Result<Arc<MemoryStore>, StoreError> {
+        match self.0.is_down.load(Ordering::SeqCst)
+            || is_applier() && self.0.is_down_for_appliers.load(Ordering::SeqCst)
+        {
+            true => Err(StoreError::Refused { action: "answer", source: "injected".into() }),
+            false => Ok(Arc::clone(&self.0.rows.lock().unwrap())),
+        }
+    }
+
+    fn call<T>(&self, call: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>) -> Result<T, StoreError> {
+        call(self.rows()?.partitions().unwrap())
+    }
+
+    fn set_down(&self, is_down: bool) {
+        self.0.is_down.store(is_down, Ordering::SeqCst);
+    }
+
+    fn set_unconfirmed(&self, is_unconfirmed: bool) {
+        self.0.is_unconfirmed.store(is_unconfirmed, Ordering::SeqCst);
+    }
+
+    fn stop_appliers(&self) {
+        self.0.is_down_for_appliers.store(true, Ordering::SeqCst);
+    }
+
+    /// Puts other rows behind the address, and returns those that were there.
+    fn replace(&self, rows: Arc<MemoryStore>) -> Arc<MemoryStore> {
+        std::mem::replace(&mut self.0.rows.lock().unwrap(), rows)
+    }
+
+    /// A replica that stops following now.
+    fn replica(&self) -> Arc<MemoryStore> {
+        let limits = PageLimits { rows: 1 << 20, versions: 1 << 20 };
+        let query = Query::Range { start: Vec::new(), end: vec![0xff; 16], at_most: WritePointer::MAX, limits };
+        let reads: Vec<_> = (0..16).map(|partition| Read { partition, query: query.clone() }).collect();
+        let answers = (0..).zip(self.read(&reads).unwrap());
+        let held: Vec<_> = answers.filter_map(|(number, answer)| Some((number, answer.header?, answer.page))).collect();
+        let (replica, numbers) = (MemoryStore::new(), held.iter().map(|(number, ..)| *number).collect::<Vec<_>>());
+        let empty = Header { position: Position::default(), bound: WritePointer(0), ..held[0].1 };
+        let partitions = replica.partitions().unwrap();
+        partitions.create(&self.manifest().unwrap().unwrap(), &numbers, empty).unwrap();
+        for (partition, Header { timeline, position, bound, .. }, page) in held {
+            assert_eq!(page.next, None);
+            let versions =
+                page.rows.iter().flat_map(|row| row.versions.newest.iter().map(|version| (&row.row, version)));
+            let puts = versions.map(|(row, it)| Put { row, version: it.pointer, value: it.value.as_deref() }).collect();
+            let step = Step { partition, timeline, from: empty.position, to: position, puts, removals: vec![], bound };
+            partitions.apply(&[step]).unwrap();
+        }
+        Arc::new(replica)
+    }
+}
+
+impl Store for Node {
+    const VERSIONED: bool = true;
+
+    fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
+        self.rows()?.put(row, version, value)
+    }
+
+    fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
+        self.rows()?.remove(row, version)
+    }
+
+    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        self.rows()?.versions(row, at_most, limit)
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
+        self.rows()?.scan(start, end, at_most, limits)
+    }
+
+    fn flush(&self) -> Result<(), StoreError> {
+        self.rows()?.flush()
+    }
+
+    fn store_location(&self) -> Location {
+        Location::At(format!("{:p}", self.0))
+    }
+
+    fn partitions(&self) -> Option<&dyn Partitions> {
+        Some(self)
+    }
+}
+
+impl Partitions for Node {
+    fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        self.call(|rows| rows.manifest())
+    }
+
+    fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
+        self.call(|rows| rows.create(manifest, partitions, header))
+    }
+
+    fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+        self.call(|rows| rows.read(reads))
+    }
+
+    fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+        self.call(|rows| rows.apply(steps))
+    }
+
+    fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
+        self.call(|rows| rows.replace_header(partition, old, new))
+    }
+
+    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Duration) -> Result<Confirmation, StoreError> {
+        let confirmed = u32::from(!self.0.is_unconfirmed.load(Ordering::SeqCst));
+        Ok(Confirmation { replicas: 1, confirmed, ..self.call(|rows| rows.confirm(partitions, replicas, wait))? })
+    }
+}
+
+/// A logged database in the stores `a` and `b`.
+struct Bank {
+    sequencer: Embedded,
+    a: Node,
+    b: Node,
+}
+
+impl Bank {
+    fn new() -> Bank {
+        Bank::on(embedded())
+    }
+
+    fn on(sequencer: Embedded) -> Bank {
+        let bank = Bank { sequencer, a: Node::default(), b: Node::default() };
+        bank.open().init_logged().unwrap();
+        bank
+    }
+
+    fn stop_appliers(&self) {
+        self.a.stop_appliers();
+        self.b.stop_appliers();
+    }
+
+    /// As a new process opens it.
+    fn open(&self) -> Db {
+        sharded(&self.sequencer, &[("a", &self.a), ("b", &self.b)])
+    }
+}
+
+fn sharded(sequencer: &Embedded, stores: &[(&str, &Node)]) -> Db {
+    Db::sharded(stores.iter().map(|(store, node)| (name(store), (*node).clone())), sequencer.clone())
+}
+
+fn accounts() -> Table {
+    Table::new("accounts")
+}
+
+/// Gives each of 60 accounts this many coins.
+fn set(db: &Db, coins: u8) -> Result<(), Error> {
+    db.run(|tx| (0..60).try_for_each(|key| tx.put(&accounts(), &[key], &[coins])))
+}
+
+/// The sum of all accounts, which gets and a scan must agree on.
+fn sum(db: &Db) -> Result<u32, Error> {
+    let view = db.snapshot()?;
+    let got = (0..60).map(|key| Ok(view.get(&accounts(), &[key])?.map_or(0, |coins| u32::from(coins[0]))));
+    let got = got.sum::<Result<u32, Error>>()?;
+    let scanned = view.scan(&accounts(), ..)?.map(|entry| Ok(u32::from(entry?.value[0])));
+    assert_eq!(scanned.sum::<Result<u32, Error>>()?, got);
+    Ok(got)
+}
+
+/// The size of the feed's tail.
+fn tail_bytes(db: &Db) -> u64 {
+    db.feed_report().unwrap().feed.bytes
+}
+
+/// The call must fail with this mismatch.
+macro_rules! assert_mismatch {
+    ($result:expr, $mismatch:pat) => {{
+        let result = $result.map(drop);
+        assert!(matches!(result.as_ref().map_err(seriatim_kv::Error::mismatch), Err(Some($mismatch))), "{result:?}");
+    }};
+}
+use assert_mismatch;

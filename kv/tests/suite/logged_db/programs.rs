@@ -1,0 +1,133 @@
+//! Features of tables that a logged database provides in another way than a direct one.
+
+use std::time::Duration;
+
+use seriatim_kit::wait_until;
+use seriatim_kv::{ChangeKind, Db, Error, FollowOptions, Mismatch, Replayed, RunOptions, Table};
+use seriatim_kv::{TX_BYTES_MAX, VALUE_BYTES_MAX};
+use seriatim_net::{Embedded, Options};
+
+use super::{Bank, Node, accounts, assert_mismatch, set, sum, tail_bytes};
+use crate::support::serving::{Serving, small};
+use crate::support::{name, once, version_count};
+
+/// Snapshots expire soon, and there is no allowance for delayed writes.
+pub fn forgetful(snapshot_age_ms: u32) -> Options {
+    Options { snapshot_age_ms, write_delay_ms: 0, ..small() }
+}
+
+fn forgetful_bank() -> Bank {
+    Bank::on(Embedded::in_memory(&forgetful(300)).unwrap())
+}
+
+#[test]
+fn largest_transaction_is_stored_and_followed_whole() {
+    let (server, store) = (Serving::start(), Node::default());
+    let open = || Db::new(store.clone(), server.client());
+    let (db, table) = (open(), Table::new("t"));
+    db.init_logged().unwrap();
+    // The store holds the entry, which is over a consumer's default limit.
+    store.set_unconfirmed(true);
+    let mut follower = db.follow(FollowOptions::default()).unwrap();
+    // A row has 6 bytes.
+    let value = |key: u8| vec![key; VALUE_BYTES_MAX - 6];
+    assert_eq!(4 * VALUE_BYTES_MAX, TX_BYTES_MAX);
+    db.run(|tx| (1..=4).try_for_each(|key| tx.put(&table, &[key], &value(key)))).unwrap();
+    let all = follower.poll(Duration::ZERO).unwrap();
+    assert!(
+        all.len() == 1 && all[0].changes.iter().map(|it| it.kind.clone()).eq((1..=4).map(value).map(ChangeKind::Put))
+    );
+    store.set_unconfirmed(false);
+    db.catch_up().unwrap();
+    drop((db, follower, all));
+    let view = open().snapshot().unwrap();
+    assert!((1..=4).all(|key| view.get(&table, &[key]).unwrap() == Some(value(key))));
+}
+
+#[test]
+fn old_versions_adds_and_expired_values_go_by_themselves() {
+    let bank = forgetful_bank();
+    let db = bank.open();
+    let (counters, passing) =
+        (db.table("counters").with_adds(), db.table("passing").with_time_to_live(Duration::from_millis(1)));
+    for coins in 1..=3 {
+        set(&db, coins).unwrap();
+        db.run(|tx| tx.add(&counters, b"n", 1).and_then(|()| tx.put(&passing, &[coins], b""))).unwrap();
+    }
+    db.run(|tx| tx.delete(&accounts(), &[0])).and_then(|()| db.catch_up()).unwrap();
+    wait_until("one version of each key is left", || {
+        // The bounds move only while transactions end.
+        db.run(|tx| tx.emit("tick", b"")).unwrap();
+        version_count(&bank.a) + version_count(&bank.b) == 59 + 1
+    });
+    let (sum, count) = (sum(&db).unwrap(), db.run(|tx| tx.counter(&counters, b"n")).unwrap());
+    assert_eq!((sum, count), (59 * 3, 3));
+}
+
+#[test]
+fn cleaning_lets_the_sequencer_forget_dead_transactions() {
+    let bank = forgetful_bank();
+    let db = bank.open();
+    let options = seriatim_core::BeginOptions { timeout_ms: Some(1), deferred: true, ..Default::default() };
+    bank.sequencer.begin(&options).unwrap();
+    wait_until("it has expired", || bank.sequencer.snapshot().in_progress.is_empty());
+    wait_until("it is forgotten", || {
+        db.clean(&name("bank")).unwrap();
+        bank.sequencer.snapshot().invalid.is_empty()
+    });
+}
+
+#[test]
+fn table_loses_its_adds_only_once_they_are_folded() {
+    let bank = forgetful_bank();
+    bank.stop_appliers();
+    let (db, plain, counters) = (bank.open(), Table::new("t"), Table::new("t").with_adds());
+    (0..40).for_each(|_| db.run(|tx| tx.add(&counters, b"n", 1)).unwrap());
+    assert_eq!(db.run(|tx| tx.counter(&counters, b"n")).unwrap(), 40);
+    assert!(matches!(db.alter_table(&plain), Err(Error::UnfoldedAdds { .. })));
+    wait_until("the table is changed", || db.clean(&name("bank")).and_then(|_| db.alter_table(&plain)).is_ok());
+    assert_eq!(db.run(|tx| tx.get(&plain, b"n")).unwrap(), Some(40_i64.to_be_bytes().into()));
+    assert_mismatch!(db.run(|tx| tx.add(&counters, b"n", 1)), Mismatch::TableKind { .. });
+    assert_eq!(bank.open().tables().unwrap(), [plain]);
+}
+
+#[test]
+fn recorded_commit_is_an_ordinary_one() {
+    let db = Db::in_memory().unwrap();
+    db.init_logged().unwrap();
+    let options = RunOptions { recorded: true, if_available: true, ..once() };
+    let done = db.run_with(options, |tx| tx.put(&accounts(), &[0], &[1])).unwrap();
+    assert!(done.csn.is_some() && !done.pending);
+    assert_eq!((db.replay().unwrap(), sum(&db).unwrap()), (Replayed::default(), 1));
+}
+
+#[cfg(feature = "fjall")]
+#[test]
+fn directory_is_recognised_and_unlocked_by_the_drop() {
+    let directory = tempfile::tempdir().unwrap();
+    Db::open(&directory).unwrap().init_logged().unwrap();
+    for coins in 0..3 {
+        let db = Db::open(&directory).unwrap();
+        assert_eq!((db.is_logged().unwrap(), tail_bytes(&db), sum(&db).unwrap()), (true, 0, 60 * u32::from(coins)));
+        db.clean_in_background().unwrap();
+        set(&db, coins + 1).unwrap();
+    }
+}
+
+#[cfg(all(feature = "fjall", feature = "postgres", feature = "redis"))]
+#[test]
+fn stores_of_all_kinds_make_one_database() {
+    use seriatim_kv::{AnyStore, Durability, FjallStore, MemoryStore};
+
+    use crate::support::{postgres, redis::RedisServer};
+
+    let (Some(redis), Some(postgres)) = (RedisServer::start(), postgres::store()) else { return };
+    let (directory, server) = (tempfile::tempdir().unwrap(), Serving::start());
+    let fjall = FjallStore::open(&directory, Durability::Process).unwrap();
+    let stores: [AnyStore; 4] = [fjall.into(), MemoryStore::new().into(), postgres.into(), redis.store().into()];
+    let db = Db::sharded(["fjall", "memory", "postgres", "redis"].map(name).into_iter().zip(stores), server.client());
+    db.init_logged().unwrap();
+    set(&db, 2).and_then(|()| db.catch_up()).unwrap();
+    assert_eq!((sum(&db).unwrap(), tail_bytes(&db)), (120, 0));
+    assert!(db.feed_report().unwrap().is_sound());
+}

@@ -1,0 +1,216 @@
+//! How a logged database is created and recognised, and which stores and sequencers it refuses.
+
+use std::sync::{Arc, Barrier};
+use std::thread;
+use std::time::Duration;
+
+use seriatim_core::feed::{FeedReply, FeedRequest};
+use seriatim_kv::{AnyStore, Coordinator, Db, Error, FollowOptions, MemoryStore, Mismatch, RunOptions, Table, backup};
+
+use super::{Bank, Node, accounts, assert_mismatch, set, sharded, sum};
+use crate::support::serving::{Serving, embedded};
+use crate::support::{Own, last_error, name, once};
+
+/// Reads, writes and every check must fail with this mismatch.
+macro_rules! assert_refused {
+    ($db:expr, $mismatch:pat) => {{
+        let db = &$db;
+        assert_mismatch!(sum(db), $mismatch);
+        assert_mismatch!(set(db, 9), $mismatch);
+        assert_mismatch!(db.verify(), $mismatch);
+        assert_mismatch!(db.clean(&name("bank")), $mismatch);
+    }};
+}
+
+fn feeds(sequencer: &impl Coordinator) -> usize {
+    let Ok(FeedReply::Feeds(feeds)) = sequencer.feed(FeedRequest::List(None)) else { panic!("no list") };
+    feeds.len()
+}
+
+#[test]
+fn creation_can_be_repeated_and_is_recognised() {
+    let bank = Bank::new();
+    set(&bank.open(), 1).unwrap();
+    let (db, identity) = (bank.open(), bank.open().init_logged_with(4).unwrap());
+    assert!(db.is_logged().unwrap() && identity.feed.is_some());
+    assert_eq!((db.verify().unwrap(), db.examine().unwrap().unwrap()), (identity.clone(), identity.clone()));
+    let records = db.identities().unwrap().into_iter().map(|(_, record)| record.unwrap());
+    assert!(records.map(|record| (record.place, record.identity)).eq([(0, identity.clone()), (1, identity)]));
+    let report = db.feed_report().unwrap();
+    assert_eq!(report.stores.iter().map(|store| store.partitions.len()).collect::<Vec<_>>(), [8, 8]);
+    assert_eq!((sum(&db).unwrap(), feeds(&bank.sequencer)), (60, 1));
+}
+
+#[test]
+fn clients_that_start_at_once_create_one_database() {
+    for _ in 0..10 {
+        let (bank, start) = (Bank { sequencer: embedded(), a: Node::default(), b: Node::default() }, Barrier::new(4));
+        let first_run = |key: u8| {
+            let db = bank.open();
+            start.wait();
+            db.init_logged().unwrap();
+            db.run_with(once(), |tx| tx.put(&accounts(), &[key], &[1])).unwrap();
+        };
+        thread::scope(|scope| (0..4).for_each(|key| drop(scope.spawn(move || first_run(key)))));
+        assert_eq!((sum(&bank.open()).unwrap(), feeds(&bank.sequencer)), (4, 1));
+    }
+}
+
+#[test]
+fn empty_stores_stay_direct_and_refuse_logged_calls() {
+    let (sequencer, a, b) = (embedded(), Node::default(), Node::default());
+    let db = sharded(&sequencer, &[("b", &b)]);
+    for _ in 0..2 {
+        assert!(!db.is_logged().unwrap());
+        let emitted = db.run(|tx| tx.emit("topic", b""));
+        let others = [db.follow(FollowOptions::default()).map(drop), db.catch_up(), db.feed_report().map(drop)];
+        assert!(others.iter().chain([&emitted]).all(|result| matches!(result, Err(Error::NotLogged { .. }))));
+        set(&db, 1).unwrap();
+    }
+    assert_mismatch!(db.init_logged(), Mismatch::Direct { .. });
+    assert_mismatch!(sharded(&sequencer, &[("a", &a), ("b", &b)]).init_logged(), Mismatch::Direct { .. });
+    let stores = [(name("a"), AnyStore::from(a.clone())), (name("own"), Own::default().into())];
+    assert!(matches!(Db::sharded(stores, sequencer.clone()).init_logged(), Err(Error::CannotBeLogged { .. })));
+    let untouched = sharded(&sequencer, &[("a", &a)]).identities().unwrap();
+    assert_eq!((untouched, feeds(&sequencer), sum(&db).unwrap()), (vec![(name("a"), None)], 0, 60));
+}
+
+#[test]
+fn transaction_on_empty_stores_goes_on_once_they_are_logged() {
+    let (sequencer, a) = (embedded(), Node::default());
+    let open = || Db::new(a.clone(), sequencer.clone());
+    let (db, view) = (open(), open().snapshot().unwrap());
+    let done = db.run_with(RunOptions::default(), |tx| {
+        open().init_logged()?;
+        tx.put(&accounts(), &[0], &[7])
+    });
+    assert_eq!((done.unwrap().attempts, db.is_logged().unwrap(), sum(&open()).unwrap()), (2, true, 7));
+    assert!(view.get(&accounts(), &[0]).map_or(true, |value| value.is_none()));
+}
+
+#[test]
+fn other_stores_lists_and_sequencers_are_refused() {
+    let (bank, empty, direct) = (Bank::new(), Node::default(), Node::default());
+    let (Bank { sequencer, a, b }, other) = (&bank, Bank::on(bank.sequencer.clone()));
+    set(&bank.open(), 1).unwrap();
+    set(&sharded(sequencer, &[("a", &Node::default()), ("b", &direct)]), 2).unwrap();
+    assert_refused!(sharded(sequencer, &[("a", b), ("b", a)]), Mismatch::Shards { .. });
+    assert_refused!(sharded(sequencer, &[("a", a), ("b", a)]), Mismatch::Shards { .. });
+    assert_refused!(sharded(sequencer, &[("a", a), ("z", b)]), Mismatch::Shards { .. });
+    assert_refused!(sharded(sequencer, &[("a", a), ("b", b), ("c", &empty)]), Mismatch::Shards { .. });
+    assert_refused!(Db::new(a.clone(), sequencer.clone()), Mismatch::Shards { .. });
+    assert_refused!(sharded(sequencer, &[("a", a), ("b", &other.b)]), Mismatch::Database { .. });
+    assert_refused!(sharded(sequencer, &[("a", a), ("b", &direct)]), Mismatch::Missing { .. });
+    assert_refused!(sharded(&embedded(), &[("a", a), ("b", b)]), Mismatch::Sequencer { .. });
+    for stores in [[("a", a), ("b", &empty)], [("a", &empty), ("b", b)]] {
+        assert_refused!(sharded(sequencer, &stores), Mismatch::Missing { .. });
+        assert_mismatch!(sharded(sequencer, &stores).init_logged(), Mismatch::Missing { .. });
+    }
+    assert_eq!(Db::new(empty, sequencer.clone()).identities().unwrap()[0].1, None);
+    assert_eq!(sum(&bank.open()).unwrap(), 60);
+}
+
+#[test]
+fn store_replaced_under_a_client_is_refused() {
+    let bank = Bank::new();
+    let (db, other) = (bank.open(), Bank::on(bank.sequencer.clone()));
+    set(&db, 1).and_then(|()| set(&other.open(), 2)).unwrap();
+    for wrong in [Arc::default(), other.b.replica(), bank.a.replica()] {
+        let right = bank.b.replace(wrong);
+        assert_mismatch!(sum(&db), _);
+        assert_mismatch!(db.verify(), _);
+        assert!(!db.feed_report().unwrap().is_sound());
+        bank.b.replace(right);
+        assert_eq!(sum(&db).unwrap(), 60);
+    }
+}
+
+#[test]
+fn logged_store_under_a_direct_client_is_refused() {
+    let (bank, store) = (Bank::new(), Node::default());
+    let db = Db::new(store.clone(), bank.sequencer.clone());
+    set(&db, 1).unwrap();
+    store.replace(bank.a.replica());
+    assert_mismatch!(db.verify(), Mismatch::Logged { .. });
+    assert_mismatch!(sum(&db), Mismatch::Logged { .. });
+}
+
+#[test]
+fn wiped_stores_become_no_new_database() {
+    let bank = Bank::new();
+    set(&bank.open(), 1).unwrap();
+    [&bank.a, &bank.b].into_iter().for_each(|node| drop(node.replace(Arc::default())));
+    assert_refused!(bank.open(), Mismatch::Missing { .. });
+    assert_mismatch!(bank.open().init_logged(), Mismatch::Missing { .. });
+}
+
+#[test]
+fn creation_that_was_cut_off_is_refused_and_completed() {
+    let (bank, sequencer) = (Bank { sequencer: embedded(), a: Node::default(), b: Node::default() }, embedded());
+    bank.b.set_down(true);
+    assert!(matches!(bank.open().init_logged(), Err(Error::Store(_))));
+    bank.b.set_down(false);
+    assert!(!bank.open().is_logged().unwrap(), "nothing is written unless all stores answer");
+
+    // The stores have their manifests, and the sequencer refuses the feed.
+    let bank = Bank { sequencer, ..bank };
+    let full: Vec<_> = (0..256).map(seriatim_core::feed::FeedId).collect();
+    let request = |request| drop(Coordinator::feed(&bank.sequencer, request).unwrap());
+    full.iter().for_each(|&feed| request(FeedRequest::Create { feed, stores: vec![] }));
+    assert!(matches!(bank.open().init_logged(), Err(Error::Feed(_))));
+    assert_refused!(bank.open(), _);
+    request(FeedRequest::Remove(full[0]));
+    bank.open().init_logged().unwrap();
+    set(&bank.open(), 1).unwrap();
+}
+
+#[test]
+fn removed_feed_is_refused_and_not_created_again() {
+    let bank = Bank::new();
+    let db = bank.open();
+    set(&db, 1).and_then(|()| db.catch_up()).unwrap();
+    Coordinator::feed(&bank.sequencer, FeedRequest::Remove(db.verify().unwrap().feed.unwrap())).unwrap();
+    assert_mismatch!(set(&db, 2), Mismatch::NoFeed { .. });
+    assert_refused!(bank.open(), Mismatch::NoFeed { .. });
+    assert_mismatch!(bank.open().init_logged(), _);
+    assert_eq!(feeds(&bank.sequencer), 0);
+}
+
+#[test]
+fn attach_and_detach_leave_a_logged_database_alone() {
+    let bank = Bank::new();
+    let db = bank.open();
+    set(&db, 1).unwrap();
+    for result in [db.attach().map(drop), db.detach(), backup::clear(&db, db.verify().unwrap())] {
+        assert!(matches!(result, Err(Error::NotDirect { .. })), "{result:?}");
+    }
+    assert_eq!(sum(&bank.open()).unwrap(), 60);
+}
+
+#[test]
+fn table_of_another_kind_is_refused() {
+    let bank = Bank::new();
+    let (db, expiring) = (bank.open(), accounts().with_time_to_live(Duration::from_secs(60)));
+    set(&db, 1).unwrap();
+    for db in [&db, &bank.open()] {
+        assert_mismatch!(db.snapshot().unwrap().get(&expiring, b"k"), Mismatch::TableKind { .. });
+        assert_mismatch!(db.run(|tx| tx.add(&accounts().with_adds(), b"k", 1)), Mismatch::TableKind { .. });
+    }
+    // Of two first writers with different kinds, the second loses.
+    let raced = db.run_with(once(), |tx| {
+        tx.put(&Table::new("new"), b"a", b"")?;
+        bank.open().run(|other| other.add(&Table::new("new").with_adds(), b"b", 1))
+    });
+    assert!(raced.as_ref().err().and_then(Error::mismatch).is_some() || last_error(raced).is_retryable());
+    assert_eq!(db.tables().unwrap(), [accounts(), Table::new("new").with_adds()]);
+}
+
+#[test]
+fn database_in_memory_leaves_nothing_in_a_server() {
+    let server = Serving::start();
+    let db = Db::new(MemoryStore::new(), server.client());
+    db.init_logged().and_then(|_| set(&db, 1)).unwrap();
+    assert_eq!(feeds(&server.client()), 1);
+    drop(db);
+    assert_eq!((feeds(&server.client()), server.client().pruning().unwrap().stores.len()), (0, 0));
+}
