@@ -12,7 +12,9 @@ use seriatim_kv::core::{CommitNumber, WritePointer};
 use seriatim_kv::store::partitions::{Header, Partition, Partitions, Position, Put, Query, Reach, Read, Removal, Step};
 use seriatim_kv::{MemoryStore, PageLimits, Store, VALUE_BYTES_MAX};
 
-crate::on_every_store!(
+crate::on_every_store!(;
+    // The calls of `Partitions`, without a database, so once is enough.
+    direct:
     steps_follow_their_rules,
     random_steps_match_the_model,
     creation_is_once_and_ends_direct_calls,
