@@ -16,7 +16,8 @@ use seriatim_client::{
     Answer, Cause, Client, ClientOptions, Error, StartOptions, TransactionContext, TransactionState, Writes,
 };
 use seriatim_core::{BeginOptions, ChangeSet, Status};
-use seriatim_kv::{Db, MemoryStore};
+use seriatim_kit::{Redis, installed};
+use seriatim_kv::{Db, Durability, MemoryStore, RedisStore, Table};
 use seriatim_net::{Embedded, EmbeddedError, Failure, Options};
 
 /// Runs `work` in a child. The returned closure waits for the child, and yields the numbers that it returned.
@@ -154,6 +155,30 @@ fn child_needs_no_cleaner_of_the_parent(client: &Client) {
     }
 }
 
+/// The parent's threads are at work during the forks. Children end with and without a drop.
+fn children_share_a_logged_database(client: &Client) {
+    let Some(program) = installed(Redis::PROGRAM, Redis::PROGRAM) else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let redis = Redis::start(std::process::Command::new(program), directory.path(), "").unwrap();
+    let mut db = Some(Db::new(RedisStore::connect(&redis.address(), Durability::Process).unwrap(), client.clone()));
+    db.as_ref().unwrap().init_logged().unwrap();
+    let increment = |db: &Db| {
+        let next = |count: Option<&[u8]>| Some(vec![count.map_or(1, |count| count[0] + 1)]);
+        db.run(|tx| tx.fetch_update(&db.table("t"), b"n", next)).unwrap().map_or(0, |count| u64::from(count[0]))
+    };
+    for round in 0..10 {
+        assert_eq!(increment(db.as_ref().unwrap()), 2 * round);
+        let mut view = db.as_ref().unwrap().snapshot().ok();
+        let child = fork(&mut || {
+            let before = increment(db.as_ref().unwrap());
+            let seen = view.take().unwrap().get(&Table::new("t"), b"n").unwrap().unwrap()[0];
+            db.take_if(|_| round % 2 == 0);
+            vec![before, seen.into()]
+        });
+        assert_eq!(child(), [2 * round + 1; 2]);
+    }
+}
+
 #[test]
 fn forked_process_shares_nothing_with_its_parent() {
     let served = Served::start(&[]);
@@ -163,4 +188,5 @@ fn forked_process_shares_nothing_with_its_parent() {
     bulk_connection_reconnects_unless_it_has_requests(&client);
     embedded_sequencer_refuses_the_child();
     child_needs_no_cleaner_of_the_parent(&client);
+    children_share_a_logged_database(&client);
 }
