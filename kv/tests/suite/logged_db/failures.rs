@@ -102,12 +102,14 @@ fn store_that_is_older_than_the_tail_is_refused() {
     set(&db, 1).and_then(|()| db.catch_up()).unwrap();
     let backup = bank.b.replica();
     set(&db, 2).and_then(|()| db.catch_up()).unwrap();
+    // The writer could still repair the store from its memory.
+    drop(db);
     let warm = bank.open();
     assert_eq!(sum(&warm).unwrap(), 120);
     bank.b.replace(backup);
     assert_mismatch!(sum(&warm), Mismatch::PartitionBehind { .. });
     assert_mismatch!(sum(&bank.open()), Mismatch::PartitionBehind { .. });
-    assert!(!db.feed_report().unwrap().is_sound() && states_of_b(&db) == [PartitionState::BeforeTail]);
+    assert!(!warm.feed_report().unwrap().is_sound() && states_of_b(&warm) == [PartitionState::BeforeTail]);
 }
 
 #[test]
