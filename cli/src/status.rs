@@ -9,6 +9,7 @@ use seriatim_wire::{ListKind, ListRequest};
 
 use crate::args::CommonArgs;
 use crate::cluster;
+use crate::feed::list::{self, Feed};
 use crate::format::{SequencerIdKeys, duration, kind_name};
 use crate::store::StoreRow;
 use seriatim_console::output::{Outcome, escape, quoted};
@@ -43,6 +44,8 @@ struct Report {
     oldest: Option<Oldest>,
     /// As in `seriatim store ls`; `None` if there is no leader, or the token lacks the role admin.
     stores: Option<Vec<StoreRow>>,
+    /// As in `seriatim feed ls`; `None` if there is no leader, or its release has no feeds.
+    feeds: Option<Vec<Feed>>,
     server_time_ms: u64,
 }
 
@@ -72,6 +75,7 @@ pub fn run(args: &CommonArgs) -> Outcome {
     let cluster = cluster::fetch_status(&args.target, &client)?;
     let oldest = if cluster.has_leader() { oldest(&client, state.server_time_ms) } else { None };
     let pruning = if cluster.has_leader() { client.pruning().ok() } else { None };
+    let feeds = if cluster.has_leader() { list::feeds(&client, None).ok() } else { None };
     let report = Report {
         address,
         version: state.version,
@@ -101,6 +105,7 @@ pub fn run(args: &CommonArgs) -> Outcome {
         cluster: Some(cluster).filter(cluster::Report::is_cluster),
         oldest,
         stores: pruning.as_ref().map(StoreRow::all),
+        feeds: feeds.map(|feeds| feeds.iter().map(Feed::of).collect()),
         server_time_ms: state.server_time_ms,
     };
     args.output.finish(&report, text)
@@ -144,6 +149,7 @@ fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
         let slowest = slowest.map_or(String::new(), |slowest| format!(", the slowest is {slowest}"));
         writeln!(out, "stores         {}{slowest}", stores.len())?;
     }
+    report.feeds.iter().flatten().try_for_each(|feed| writeln!(out, "feed           {}", feed.summary()))?;
     writeln!(out, "read pointer   {}", report.read_pointer)?;
     writeln!(out, "next pointer   {}", report.next_pointer)?;
     writeln!(out, "window end     {}", report.window_end)?;

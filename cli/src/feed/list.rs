@@ -44,7 +44,7 @@ struct Holder {
 }
 
 /// All feeds, or one.
-pub(super) fn feeds(client: &Client, only: Option<FeedId>) -> Result<Vec<FeedInfo>, Box<dyn Error>> {
+pub fn feeds(client: &Client, only: Option<FeedId>) -> Result<Vec<FeedInfo>, Box<dyn Error>> {
     match client.feed(&FeedRequest::List(only))? {
         FeedReply::Feeds(feeds) => Ok(feeds),
         _ => Err("the server's reply is not a list of feeds".into()),
@@ -84,6 +84,15 @@ impl Feed {
         let (feed, start, end) = (info.feed.to_string(), position(info.start), position(info.last));
         let holders = info.holders.iter().map(holder).collect();
         Feed { feed, start, end, bytes: info.bytes, bytes_max: info.bytes_max, holders }
+    }
+
+    /// One line, with the store that holds most of the tail.
+    pub fn summary(&self) -> String {
+        let Feed { feed, bytes, bytes_max, holders, .. } = self;
+        let stores = holders.iter().filter(|holder| holder.replicas.is_some() && holder.bytes > 0);
+        let slowest = stores.max_by_key(|store| store.bytes);
+        let slowest = slowest.map_or(String::new(), |store| format!(", the slowest store is {}", quoted(&store.name)));
+        format!("{feed}: {bytes} of {bytes_max} bytes{slowest}")
     }
 
     pub fn text(&self, out: &mut dyn Write) -> io::Result<()> {

@@ -136,6 +136,7 @@ fn holders_and_feeds_are_changed_only_with_yes() {
     to_end(&site, &format!("{at} --holder audit"));
     served.run("feed ls").prints(0, "consumer \"audit\" (at most 1 h");
     let feed = served.json(&["feed", "ls"]).1["feeds"][0]["feed"].as_str().unwrap().to_owned();
+    served.run("status").prints(0, &format!("feed           {feed}: "));
     for line in ["remove-consumer audit", "set-replicas bern 2", &format!("remove {feed}")] {
         served.run(&format!("feed {line}")).fails(1, "Confirm with --yes");
         served.run(&format!("feed {line} --dry-run")).prints(0, "would");
