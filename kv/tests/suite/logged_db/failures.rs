@@ -163,6 +163,17 @@ fn last_drop_applies_and_releases() {
     }
 }
 
+#[test]
+fn last_drop_does_not_wait_for_a_slow_sync() {
+    let bank = Bank::new();
+    bank.b.0.syncs_slowly.store(true, Ordering::SeqCst);
+    wait_until("a drop comes before the first regular release", || {
+        set(&bank.open(), 1).unwrap();
+        assert_eq!(states_of_b(&bank.open()), [PartitionState::Current]);
+        tail_bytes(&bank.open()) > 0
+    });
+}
+
 /// No thread and no drop ever writes the stores, as if each process called `exit` after its commit.
 #[test]
 fn processes_that_commit_once_keep_the_tail_short() {

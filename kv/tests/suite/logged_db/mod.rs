@@ -31,6 +31,7 @@ struct NodeState {
     is_down_for_appliers: AtomicBool,
     /// Its replica is away, so nothing is released.
     is_unconfirmed: AtomicBool,
+    syncs_slowly: AtomicBool,
 }
 
 impl Node {
@@ -143,6 +144,10 @@ impl Partitions for Node {
     fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Duration) -> Result<Confirmation, StoreError> {
         let confirmed = u32::from(!self.0.is_unconfirmed.load(Ordering::SeqCst));
         Ok(Confirmation { replicas: 1, confirmed, ..self.call(|rows| rows.confirm(partitions, replicas, wait))? })
+    }
+
+    fn syncs_slowly(&self) -> bool {
+        self.0.syncs_slowly.load(Ordering::SeqCst)
     }
 }
 
