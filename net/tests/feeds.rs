@@ -10,7 +10,7 @@ use seriatim_core::feed::*;
 use seriatim_core::{ChangeSet, Changes, CommitError, CommitNumber, Status, StoreName, Submission, WritePointer};
 use seriatim_net::{Authenticator, ConnectionId, FeedSettings, Tokens};
 use seriatim_wire::feed::{self, FeedOp, Outcomes};
-use seriatim_wire::{AlarmInfo, ErrorCode, Hello, Op, Reply, Role, request};
+use seriatim_wire::{AlarmInfo, ErrorCode, Hello, ImageRequest, Op, Reply, Role, request};
 
 use crate::common::harness::{Harness, Machine};
 use crate::common::{BEGIN, change_set, large_set, read_begun};
@@ -341,6 +341,25 @@ fn full_tail_refuses_only_writes_and_raises_alarms() {
     server.feed(client, release(5, 2, 2)).unwrap();
     assert_eq!(server.commit_writes(client, tx, writes(&bytes)), Ok(CommitNumber(7)));
     assert_eq!(server.alarms(client), []);
+}
+
+#[test]
+fn image_with_a_large_tail_is_encoded_by_a_thread() {
+    let (mut server, client) = start(&machine());
+    let tx = server.begin(client).0;
+    for index in 0..4 {
+        let id = server.send_feed(client, stage(tx, index, &vec![0; PIECE_BYTES_MAX]));
+        server.turns(TURNS);
+        assert_eq!(server.feed_reply(client, id), Some(Ok(FeedReply::Done)));
+    }
+    let image = server.send(client, |out, id| request::image(out, id, ImageRequest { number: 0, offset: 0 }));
+    let ping = server.send(client, |out, id| request::ping(out, id, &[]));
+    assert_eq!(server.first_answered(client), ping);
+    while !server.has_reply(client, image) {
+        server.turn();
+    }
+    let total = server.reply(client, image, |reply| if let Reply::Image(page) = reply { page.total } else { 0 });
+    assert!(total > Some(4 << 20), "{total:?}");
 }
 
 #[test]

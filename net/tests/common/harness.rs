@@ -429,6 +429,15 @@ impl<P: BugHooks> Harness<P> {
         self.replies.contains_key(&(connection, id))
     }
 
+    /// Runs a turn that answers several requests, and returns the ID in its first reply.
+    pub fn first_answered(&mut self, connection: ConnectionId) -> u64 {
+        self.pipeline.turn().expect("a turn");
+        let mut frames = Frames::new(&self.pipe(connection, None).to_client, seriatim_wire::BODY_BYTES_MAX);
+        let id = frames.next().expect("a frame").expect("a whole frame").id;
+        self.collect();
+        id
+    }
+
     fn collect(&mut self) {
         for (id, pipe) in self.pipeline.network().pipes.iter_mut().filter(|(_, pipe)| !pipe.is_tephra) {
             let mut frames = Frames::new(&pipe.to_client, seriatim_wire::BODY_BYTES_MAX);
