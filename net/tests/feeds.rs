@@ -319,7 +319,7 @@ fn client_role_owns_its_writes_and_cannot_weaken_a_feed() {
 fn full_tail_refuses_only_writes_and_raises_alarms() {
     let (mut server, client) = start(&machine());
     let mut settings = FeedSettings::default();
-    (settings.tail_bytes_max, settings.consumer.bytes) = (10_000, 3_000);
+    (settings.tail_bytes_max, settings.consumer.bytes) = (10_000, 1_000);
     server.pipeline.set_feed_settings(settings);
     server.feed(client, FeedRequest::Hold { feed: FEED, holder: name("search"), from: None, limits: None }).unwrap();
     let bytes = vec![0; 2_000 - PIECE_OVERHEAD_BYTES as usize];

@@ -99,7 +99,8 @@ impl Feed {
     }
 
     /// Notes the entries from this offset on, which were added at `at_ms`. Drops the consumers that are now beyond their limits,
-    /// and returns their number.
+    /// and returns their number. The largest entry that one holds does not count: one transaction must not drop a consumer
+    /// that keeps up.
     pub(crate) fn note_entries(&mut self, offset: u64, at_ms: u64) -> u64 {
         let mut dropped = 0;
         for holder in self.holders.values_mut() {
@@ -108,7 +109,8 @@ impl Feed {
             }
             if let HolderKind::Consumer(limits) = holder.kind
                 && let bytes @ 1.. = self.tail.end_offset - holder.offset
-                && (bytes > limits.bytes || at_ms.saturating_sub(holder.oldest_ms) > limits.age_ms)
+                && (bytes > limits.bytes && bytes - self.tail.largest_from(holder.offset) > limits.bytes
+                    || at_ms.saturating_sub(holder.oldest_ms) > limits.age_ms)
             {
                 holder.kind = HolderKind::Dropped;
                 dropped += 1;

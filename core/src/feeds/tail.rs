@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::feed::{FeedPiece, PIECE_OVERHEAD_BYTES};
@@ -68,6 +69,8 @@ pub(super) struct Tail {
     pub(super) last: CommitNumber,
     start_offset: u64,
     pub(super) end_offset: u64,
+    /// The offsets of each entry that is larger than all later ones, in order.
+    peaks: VecDeque<Range<u64>>,
 }
 
 impl Tail {
@@ -89,6 +92,7 @@ impl Tail {
         });
         let (head, offset, len) = (Head { csn, tx, at_ms, label, index, count }, self.end_offset, bytes.len() as u32);
         (self.last, self.end_offset) = (csn, offset + piece_size(bytes.len()));
+        self.note_peak(offset, index);
         match self.pages.back_mut() {
             Some(page) if self.end_offset - page.slots[0].offset <= PAGE_BYTES => {
                 let page = Arc::make_mut(page);
@@ -107,6 +111,19 @@ impl Tail {
         }
     }
 
+    /// Notes the newest piece. The newest entry is always the last peak.
+    fn note_peak(&mut self, offset: u64, index: u32) {
+        let start = self.peaks.pop_back_if(|_| index > 0).map_or(offset, |entry| entry.start);
+        while self.peaks.pop_back_if(|peak| peak.end - peak.start <= self.end_offset - start).is_some() {}
+        self.peaks.push_back(start..self.end_offset);
+    }
+
+    /// The size of the largest entry from an offset on.
+    pub(super) fn largest_from(&self, offset: u64) -> u64 {
+        let first = self.peaks.partition_point(|peak| peak.start < offset);
+        self.peaks.get(first).map_or(0, |peak| peak.end - peak.start)
+    }
+
     /// The pieces of the entries after a number that is at least `start`. Finds the first by two binary searches.
     pub(super) fn pieces_after(&self, csn: CommitNumber) -> impl Iterator<Item = Piece<'_>> {
         let is_before = move |slot: &Slot| slot.head.csn <= csn;
@@ -122,6 +139,7 @@ impl Tail {
 
     /// Drops the entries before an offset, which is that of an entry or the end.
     pub(super) fn drop_before(&mut self, offset: u64) {
+        while self.peaks.pop_front_if(|peak| peak.start < offset).is_some() {}
         while self.start_offset < offset {
             let slots = &self.pages[0].slots;
             let dropped = slots.partition_point(|slot| slot.offset < offset);

@@ -158,7 +158,7 @@ pub struct FeedPage {
 pub struct HolderLimits {
     /// The age of its oldest entry.
     pub age_ms: u64,
-    /// The size of its entries.
+    /// The size of its entries, other than the largest.
     pub bytes: u64,
 }
 

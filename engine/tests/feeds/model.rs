@@ -7,7 +7,7 @@ use fastrand::Rng;
 use super::*;
 
 const TAIL_BYTES_MAX: u64 = 200_000;
-const LIMITS: HolderLimits = HolderLimits { age_ms: 1_000, bytes: 100_000 };
+const LIMITS: HolderLimits = HolderLimits { age_ms: 1_000, bytes: 50_000 };
 
 type Pieces = Vec<Vec<u8>>;
 
@@ -41,7 +41,10 @@ impl Model {
 
     fn add(&mut self, csn: u64, pieces: Pieces) {
         self.entries.insert(csn, pieces);
-        if self.consumer.flatten().is_some_and(|released| self.size_after(released) > LIMITS.bytes) {
+        if let Some(released) = self.consumer.flatten()
+            && let Some(largest) = self.entries.range(released + 1..).map(|(_, pieces)| size_of_pieces(pieces)).max()
+            && self.size_after(released) - largest > LIMITS.bytes
+        {
             self.consumer = Some(None);
         }
         self.trim();

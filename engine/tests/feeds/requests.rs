@@ -195,7 +195,7 @@ fn release_needs_every_recorded_replica() {
 fn lagging_consumer_is_dropped_and_told_so() {
     let mut node = Node::new(options(), FeedSettings::default());
     let limits = |age_ms, bytes| Some(HolderLimits { age_ms, bytes });
-    node.ask(hold("small", None, limits(1_000, 2 * size(1)))).unwrap();
+    node.ask(hold("small", None, limits(1_000, size(1)))).unwrap();
     node.ask(hold("young", None, limits(100, 1_000))).unwrap();
     let dropped = |node: &Node| node.info().holders.iter().filter(|holder| holder.kind == HolderKind::Dropped).count();
     for (pause_ms, expected) in [(500, 0), (100, 0), (0, 1), (1, 2)] {
@@ -211,6 +211,26 @@ fn lagging_consumer_is_dropped_and_told_so() {
     assert_eq!(node.ask(hold("small", Some(at(4)), None)), Ok(FeedReply::Held(at(4))));
     assert_eq!(limit_of(node.ask(hold("small", None, limits(u64::MAX, 1)))), FeedLimit::HolderAge);
     assert_eq!(limit_of(node.ask(hold("small", None, limits(1, u64::MAX)))), FeedLimit::HolderBytes);
+}
+
+#[test]
+fn consumer_survives_one_entry_of_any_size() {
+    let mut node = Node::new(options(), FeedSettings::default());
+    node.ask(hold("search", None, Some(HolderLimits { age_ms: 1_000, bytes: 2 * size(1) }))).unwrap();
+    let is_dropped = |node: &Node| node.info().holders.iter().any(|holder| holder.kind == HolderKind::Dropped);
+    node.write(b"x").unwrap();
+    let tx = node.begin();
+    assert_eq!(node.ask(stage(tx, 0, &[1; 5_000])), DONE);
+    let large = node.commit(tx, &keys([]), writes(1, &[2; 5_000])).unwrap();
+    node.save_image();
+    node = node.crash();
+    node.write(b"x").unwrap();
+    assert!(!is_dropped(&node), "entries before and after it");
+    node.ask(release("search", at(large))).unwrap();
+    node.write(&[3; 1_000]).unwrap();
+    assert!(!is_dropped(&node), "the next large one");
+    node.write(&[4; 1_000]).unwrap();
+    assert!(is_dropped(&node), "two large ones, although the store still holds a larger one");
 }
 
 #[test]
