@@ -9,6 +9,8 @@
 #[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
 mod encoding;
 mod in_memory;
+#[cfg(any(feature = "redis", feature = "postgres"))]
+pub(super) mod replicas;
 mod rules;
 
 use std::time::Duration;

@@ -13,21 +13,38 @@ use tokio_postgres::types::Type;
 use super::session::{Parameters, Session};
 use crate::store::connections::{Failure, Fault, Request};
 use crate::store::partitions::Unconfirmable;
+use crate::store::partitions::replicas::{Links, Tally};
 
 /// The longest pause between two looks at the standbys.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// The commit does not wait for a synchronous standby, since an absent one would make it time out.
-const MARK: &str = "SELECT pg_logical_emit_message(true, 'seriatim', ''::text)::text, pg_postmaster_start_time(),
-    current_setting('transaction_read_only') = 'on', set_config('synchronous_commit', 'local', true)";
-/// Only a standby replays: backups and `pg_receivewal` do not, and a logical subscriber is connected to a database. A role without the
-/// right sees every sender, but none of its state.
-const STANDBYS: &str = "SELECT count(replay_lsn), count(replay_lsn) FILTER (WHERE flush_lsn >= $1::text::pg_lsn),
-        count(*) > count(sender.state), quote_ident(current_user), pg_postmaster_start_time()
-    FROM pg_stat_replication AS sender JOIN pg_stat_activity USING (pid) WHERE datid IS NULL";
+/// Only a standby replays: backups and `pg_receivewal` do not, and a logical subscriber is connected to a database.
+macro_rules! from_senders {
+    () => {
+        " FROM pg_stat_replication AS sender JOIN pg_stat_activity USING (pid) WHERE datid IS NULL"
+    };
+}
 
-/// The number of standbys, the number that have synced up to `position`, and the server's start time.
-fn standbys(session: &mut Session, position: &str) -> Result<(u32, u32, SystemTime), Failure> {
+/// The commit does not wait for a synchronous standby, since an absent one would make it time out.
+const MARK: &str = concat!(
+    "SELECT pg_logical_emit_message(true, 'seriatim', ''::text)::text, pg_postmaster_start_time(),
+        current_setting('transaction_read_only') = 'on', count(replay_lsn), set_config('synchronous_commit', 'local', true)",
+    from_senders!()
+);
+/// A role without the right sees every sender, but none of its state.
+const STANDBYS: &str = concat!(
+    "SELECT count(replay_lsn), count(replay_lsn) FILTER (WHERE flush_lsn >= $1::text::pg_lsn),
+        count(*) > count(sender.state), quote_ident(current_user), pg_postmaster_start_time(),
+        count(DISTINCT (sender.client_addr, sender.application_name)) FILTER (WHERE replay_lsn IS NOT NULL)",
+    from_senders!()
+);
+
+fn count(line: &Row, at: usize) -> Result<u32, Failure> {
+    Ok(line.try_get::<_, i64>(at)? as u32)
+}
+
+/// The standbys' connections, the number that have synced up to `position`, and the server's start time.
+fn standbys(session: &mut Session, position: &str) -> Result<(Links, u32, SystemTime), Failure> {
     let lines = session.query(Request::Read, STANDBYS, &[(&position, Type::TEXT)], None)?;
     let line = super::session::first(&lines)?;
     if line.try_get(2)? {
@@ -35,7 +52,7 @@ fn standbys(session: &mut Session, position: &str) -> Result<(u32, u32, SystemTi
         let why = format!("the role cannot see how far the standbys are: run GRANT pg_read_all_stats TO {role}");
         return Err(Failure::new(Fault::Refused, Unconfirmable(why)));
     }
-    Ok((line.try_get::<_, i64>(0)? as u32, line.try_get::<_, i64>(1)? as u32, line.try_get(4)?))
+    Ok((Links { open: count(line, 0)?, names: count(line, 5)? }, count(line, 1)?, line.try_get(4)?))
 }
 
 /// Fails unless the role can see the standbys.
@@ -57,14 +74,15 @@ pub(super) fn run(
     if mark.try_get(2)? {
         return Err(Failure::unavailable("the database is read-only"));
     }
-    let (began, mut pause, mut replicas) = (Instant::now(), Duration::from_millis(1), 0);
+    let (began, mut pause, mut tally) = (Instant::now(), Duration::from_millis(1), Tally::new(count(mark, 3)?));
     loop {
-        let (connected, confirmed, started) = standbys(session, mark.try_get(0)?)?;
+        let (links, acknowledged, started) = standbys(session, mark.try_get(0)?)?;
         if started != mark.try_get::<_, SystemTime>(1)? {
             return Err(Failure::new(Fault::Lost, "another server has taken over since the write"));
         }
-        replicas = connected.max(replicas);
-        if confirmed >= replicas.max(expected) || began.elapsed() >= wait {
+        tally.note(links, acknowledged);
+        if tally.awaited(expected).is_none() || began.elapsed() >= wait {
+            let (replicas, confirmed) = tally.counts();
             return Ok((lines, replicas, confirmed));
         }
         thread::sleep(pause.min(wait.saturating_sub(began.elapsed())));

@@ -20,6 +20,7 @@ use redis::{Cmd, FromRedisValue, Value, cmd};
 use super::session::Session;
 use crate::store::connections::{Failure, Fault, Request};
 use crate::store::partitions::Unconfirmable;
+use crate::store::partitions::replicas::{Links, Tally};
 use crate::store::socket::TIMEOUT;
 
 /// The option of an address with which an operator declares the setting of all replicas.
@@ -37,12 +38,11 @@ pub(super) struct Before {
 
 struct Replication {
     id: String,
-    replicas: u32,
+    links: Links,
 }
 
 impl Replication {
-    /// Parses `INFO replication`. A count that is too high would be recorded for good. So a replica that has reconnected counts
-    /// once, and a download of a snapshot, which announces no port, does not count.
+    /// Parses `INFO replication`. A download of a snapshot, which announces no port, is no replica.
     fn parse(info: &str) -> Option<Replication> {
         let id = info.lines().find_map(|line| line.strip_prefix("master_replid:"))?.to_owned();
         let links = info.lines().filter_map(|line| line.strip_prefix("slave")?.split_once(":ip="));
@@ -50,7 +50,8 @@ impl Replication {
             (address, state) if address.ends_with(",port=0") => state.starts_with("online").then_some(number),
             (address, _) => Some(address),
         });
-        Some(Replication { id, replicas: replicas.collect::<HashSet<_>>().len() as u32 })
+        let (open, names) = (replicas.clone().count() as u32, replicas.collect::<HashSet<_>>().len() as u32);
+        Some(Replication { id, links: Links { open, names } })
     }
 }
 
@@ -84,7 +85,7 @@ pub(super) fn check(session: &mut Session, replicas_sync: bool) -> Result<Before
     let uses_waitaof = session.is_sync() && session.has_waitaof()?;
     let can_prove_replicas = uses_waitaof || replicas_sync || !session.is_sync();
     let before = Before { replication: ask(session, None)?.1, uses_waitaof, can_prove_replicas };
-    before.require_proof(before.replication.replicas).map(|()| before)
+    before.require_proof(before.replication.links.open).map(|()| before)
 }
 
 /// Waits for the primary, and for at most `wait` for all replicas, which are at least `expected`. Returns the number of replicas
@@ -113,15 +114,16 @@ pub(super) fn wait(
             let why = format!("the server did not sync its append-only file within {BLOCK_MAX:?}");
             return Err(Failure::new(Fault::TimedOut, why));
         }
-        before.require_proof(now.replicas.max(confirmed)).map(|()| (now.replicas.max(confirmed), confirmed))
+        before.require_proof(now.links.open.max(confirmed)).map(|()| (now.links, confirmed))
     };
-    let (mut replicas, mut confirmed) = block(0, BLOCK_MAX)?;
+    let (mut tally, (links, acknowledged)) = (Tally::new(before.replication.links.open), block(0, BLOCK_MAX)?);
+    tally.note(links, acknowledged);
     let began = Instant::now();
-    while confirmed < replicas.max(expected) && began.elapsed() < wait {
-        let now = block(replicas.max(expected), wait.saturating_sub(began.elapsed()))?;
-        (replicas, confirmed) = (replicas.max(now.0), now.1);
+    while let Some(awaited) = tally.awaited(expected).filter(|_| began.elapsed() < wait) {
+        let (links, acknowledged) = block(awaited, wait.saturating_sub(began.elapsed()))?;
+        tally.note(links, acknowledged);
     }
-    Ok((replicas, confirmed))
+    Ok(tally.counts())
 }
 
 #[cfg(test)]
@@ -135,6 +137,6 @@ mod tests {
             slave3:ip=10.0.0.3,port=0,state=send_bulk|slave4:ip=::1,port=0,state=online|slave5:ip=::1,port=0,state=online|\
             master_replid:abc|master_replid2:def|";
         let replication = Replication::parse(&info.replace('|', "\r\n")).unwrap();
-        assert_eq!((&*replication.id, replication.replicas), ("abc", 4));
+        assert_eq!((&*replication.id, replication.links), ("abc", Links { open: 5, names: 4 }));
     }
 }
