@@ -213,7 +213,11 @@ pub(super) fn remove_in_chunks(
 }
 
 /// Chunks of at most `len_max` items, each within the size of a page.
-fn chunks<T>(mut items: &[T], len_max: usize, fits: impl Fn(&mut Budget, &T) -> bool) -> impl Iterator<Item = &[T]> {
+pub(super) fn chunks<T>(
+    mut items: &[T],
+    len_max: usize,
+    fits: impl Fn(&mut Budget, &T) -> bool,
+) -> impl Iterator<Item = &[T]> {
     std::iter::from_fn(move || {
         let mut budget = Budget::page();
         let len = items.iter().take(len_max).take_while(|item| fits(&mut budget, item)).count();

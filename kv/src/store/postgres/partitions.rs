@@ -9,7 +9,7 @@
 //! `create` renames the column `key`, so every statement of a direct store fails, in any release. It holds the table's exclusive
 //! lock, so a first put comes wholly before it or fails. With one table, headers cannot outlive their rows.
 //!
-//! A call with steps is one transaction, which does not wait for its sync: a crash or a failover keeps a prefix of such transactions.
+//! A request with steps is one transaction, which does not wait for its sync: a crash or a failover keeps a prefix of such transactions.
 //! It first locks its headers in the order of their keys, and touches only rows of those partitions, so appliers cannot deadlock. A
 //! read takes no lock. It gets header and rows from one statement, and so from one snapshot. Every request can be repeated.
 //!
@@ -26,7 +26,7 @@ use tokio_postgres::types::Type;
 
 use super::session::{Parameters, Session};
 use super::{PostgresStore, SCAN, Scan, confirm, has_code, number, one_more, versions};
-use crate::store::connections::{Failure, Request};
+use crate::store::connections::{Failure, Request, chunks};
 use crate::store::partitions::{
     APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ, REPLACE, Reach, Read,
     Step, StoreIsDirect, check_steps, confirm_creation, row_page, without_prefix,
@@ -35,6 +35,9 @@ use crate::store::{Budget, PAGE_BYTES_MAX, Store, StoreError};
 
 /// The maximum number of versions in the answer for one row.
 const VERSIONS_MAX: usize = 1024;
+
+/// What a put or a removal counts towards the size of a request, besides its bytes. That limits their number.
+const CHANGE_OVERHEAD_BYTES: usize = 64;
 
 const IS_LOGGED: &str =
     "SELECT FROM pg_attribute WHERE attrelid = to_regclass('seriatim_versions') AND attname = 'logged_key'";
@@ -169,7 +172,42 @@ impl<'a> Round<'a> {
     }
 }
 
+fn size(step: &Step<'_>) -> usize {
+    let puts = step.puts.iter().map(|put| put.row.len() + put.value.map_or(0, <[u8]>::len));
+    puts.chain(step.removals.iter().map(|removal| removal.row.len())).map(|len| len + CHANGE_OVERHEAD_BYTES).sum()
+}
+
 impl PostgresStore {
+    fn apply_at_once(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+        let (all, rounds) = (heads(steps.iter().map(|step| step.partition)), Round::all(steps));
+        let mut statements: Vec<(&str, Vec<_>)> =
+            vec![(UNSYNCED, vec![]), (LOCK, vec![(&all as _, Type::BYTEA_ARRAY)])];
+        let mut headers_at = Vec::new();
+        for Round { heads, terms, puts, removals } in &rounds {
+            let steps: &Parameters<'_> = &[(heads, Type::BYTEA_ARRAY), (terms, Type::BYTEA_ARRAY)];
+            let puts: &Parameters<'_> =
+                &[(&puts.0, Type::BYTEA_ARRAY), (&puts.1, Type::INT8_ARRAY), (&puts.2, Type::BYTEA_ARRAY)];
+            statements.push((PUT, [steps, puts].concat()));
+            if !removals.0.is_empty() {
+                let removals: &Parameters<'_> = &[
+                    (&removals.0, Type::BYTEA_ARRAY),
+                    (&removals.1, Type::INT8_ARRAY),
+                    (&removals.2, Type::INT8_ARRAY),
+                    (&removals.3, Type::BOOL_ARRAY),
+                ];
+                statements.push((REMOVE, [steps, removals].concat()));
+            }
+            headers_at.push(statements.len());
+            statements.push((HEADERS, steps[..1].to_vec()));
+        }
+        let statements: Vec<_> = statements.iter().map(|(text, with)| (*text, &with[..])).collect();
+        let results =
+            self.ask_logged(APPLY, Request::Remove, |session| session.query_all(Request::Remove, &statements))?;
+        let Some(results) = results else { return Ok(vec![None; steps.len()]) };
+        let after = rounds.iter().zip(headers_at).map(|(round, at)| headers(&round.heads, &results[at]));
+        Ok(after.collect::<Result<Vec<_>, _>>()?.concat())
+    }
+
     /// `None` if the table is missing or not logged: it has no partitions then.
     fn ask_logged<T>(
         &self,
@@ -296,33 +334,9 @@ impl Partitions for PostgresStore {
 
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
         check_steps(steps, Self::ROW_BYTES_MAX)?;
-        let (all, rounds) = (heads(steps.iter().map(|step| step.partition)), Round::all(steps));
-        let mut statements: Vec<(&str, Vec<_>)> =
-            vec![(UNSYNCED, vec![]), (LOCK, vec![(&all as _, Type::BYTEA_ARRAY)])];
-        let mut headers_at = Vec::new();
-        for Round { heads, terms, puts, removals } in &rounds {
-            let steps: &Parameters<'_> = &[(heads, Type::BYTEA_ARRAY), (terms, Type::BYTEA_ARRAY)];
-            let puts: &Parameters<'_> =
-                &[(&puts.0, Type::BYTEA_ARRAY), (&puts.1, Type::INT8_ARRAY), (&puts.2, Type::BYTEA_ARRAY)];
-            statements.push((PUT, [steps, puts].concat()));
-            if !removals.0.is_empty() {
-                let removals: &Parameters<'_> = &[
-                    (&removals.0, Type::BYTEA_ARRAY),
-                    (&removals.1, Type::INT8_ARRAY),
-                    (&removals.2, Type::INT8_ARRAY),
-                    (&removals.3, Type::BOOL_ARRAY),
-                ];
-                statements.push((REMOVE, [steps, removals].concat()));
-            }
-            headers_at.push(statements.len());
-            statements.push((HEADERS, steps[..1].to_vec()));
-        }
-        let statements: Vec<_> = statements.iter().map(|(text, with)| (*text, &with[..])).collect();
-        let results =
-            self.ask_logged(APPLY, Request::Remove, |session| session.query_all(Request::Remove, &statements))?;
-        let Some(results) = results else { return Ok(vec![None; steps.len()]) };
-        let after = rounds.iter().zip(headers_at).map(|(round, at)| headers(&round.heads, &results[at]));
-        Ok(after.collect::<Result<Vec<_>, _>>()?.concat())
+        // A request that cannot end within its time limit would fail at every attempt, and hold up the feed for good.
+        let requests = chunks(steps, usize::MAX, |budget, step| budget.take(&[], size(step)));
+        Ok(requests.map(|steps| self.apply_at_once(steps)).collect::<Result<Vec<_>, _>>()?.concat())
     }
 
     fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
