@@ -27,6 +27,9 @@ const CLUSTER: [&str; 5] = ["CROSSSLOT", "MOVED", "ASK", "CLUSTERDOWN", "TRYAGAI
 /// Other error codes with which a server rejects a command, or a script before its first write.
 const REJECTED: [&str; 10] =
     ["OOM", "READONLY", "LOADING", "MASTERDOWN", "MISCONF", "BUSY", "NOREPLICAS", "NOAUTH", "NOPERM", "EXECABORT"];
+/// The commands that run a script, by its digest and by its text. Those that only read are new in Redis 7.
+const ANY_SCRIPT: [&str; 2] = ["EVALSHA", "EVAL"];
+const READING_SCRIPT: [&str; 2] = ["EVALSHA_RO", "EVAL_RO"];
 
 pub(super) struct Session {
     transport: Transport,
@@ -40,6 +43,8 @@ pub(super) struct Session {
     has_waitaof: Option<bool>,
     /// The SHA-1 of the script of a logged store, once the server has computed it.
     digest: Option<String>,
+    /// Whether reads use `EVALSHA_RO`, because the server has denied `EVALSHA`, which needs the right to write the keys.
+    is_reader: bool,
 }
 
 impl Session {
@@ -81,7 +86,15 @@ impl Session {
             Durability::Sync => settings_queries(&mut transport)?,
             Durability::Process => Vec::new(),
         };
-        let mut session = Session { transport, role, settings, is_logged_only: false, has_waitaof: None, digest: None };
+        let mut session = Session {
+            transport,
+            role,
+            settings,
+            is_logged_only: false,
+            has_waitaof: None,
+            digest: None,
+            is_reader: false,
+        };
         if let Err(failure) = session.ping() {
             // An empty server may be about to become logged.
             let mut may_be_logged = || {
@@ -185,17 +198,25 @@ impl Session {
                 self.digest.insert(Session::answers(Request::Read, vec![reply])?.remove(0)).clone()
             }
         };
-        let mut run = |name: &str, script: &str| {
-            let command = |call| {
-                let mut command = cmd(name);
-                arguments(command.arg(script), call);
-                command
+        let was_reader = self.is_reader && request == Request::Read;
+        let mut run = |[by_digest, by_text]: [&str; 2]| {
+            let mut send = |name: &str, script: &str| {
+                let command = |call| {
+                    let mut command = cmd(name);
+                    arguments(command.arg(script), call);
+                    command
+                };
+                self.exchange(request, false, &calls.iter().map(command).collect::<Vec<_>>())
             };
-            self.exchange(request, false, &calls.iter().map(command).collect::<Vec<_>>())
+            let replies = send(by_digest, &digest)?;
+            if has_code(&replies, "NOSCRIPT") { send(by_text, script) } else { Ok(replies) }
         };
-        let mut replies = run("EVALSHA", &digest)?;
-        if replies.iter().any(|reply| code(reply) == Some("NOSCRIPT")) {
-            replies = run("EVAL", script)?;
+        let mut replies = run(if was_reader { READING_SCRIPT } else { ANY_SCRIPT })?;
+        if request == Request::Read && has_code(&replies, "NOPERM") {
+            let again = run(if was_reader { ANY_SCRIPT } else { READING_SCRIPT })?;
+            if again.iter().all(|reply| code(reply).is_none()) {
+                (replies, self.is_reader) = (again, !was_reader);
+            }
         }
         Session::answers(request, replies)
     }
@@ -301,6 +322,10 @@ fn code(reply: &Value) -> Option<&str> {
         Value::ServerError(error) => Some(error.code()),
         _ => None,
     }
+}
+
+fn has_code(replies: &[Value], wanted: &str) -> bool {
+    replies.iter().any(|reply| code(reply) == Some(wanted))
 }
 
 /// `None` if the command is unknown or forbidden. An error such as `BUSY` must not switch a check off.
