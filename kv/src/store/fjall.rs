@@ -87,14 +87,18 @@ impl FjallStore {
         let is_adopted = verified.mark.is_none() && verified.has_data();
         let mark = verified.repair()?;
         let was_fenced = fence::lower(directory)?;
-        let database = Database::builder(directory).open().inspect_err(|_| {
-            was_fenced.then(|| fence::raise(directory));
-        })?;
+        let database = Database::builder(directory).open();
+        let raised = if was_fenced { fence::raise(directory) } else { Ok(()) };
+        let database = database?;
+        raised?;
         files::sync_parents(directory).map_err(error::failed_to("sync the parents of", directory))?;
         let rows = database.keyspace(KEYSPACE, KeyspaceCreateOptions::default)?;
         let kind = Kind::of(&rows)?;
-        if kind.is_logged() {
-            fence::raise(directory)?;
+        // A crash has interrupted an opening, or the creation.
+        match (kind.is_logged(), was_fenced) {
+            (true, false) => fence::raise(directory)?,
+            (false, true) => fence::lower(directory).map(drop)?,
+            _ => {}
         }
         if is_adopted {
             anchor_in_tables(&database, &rows)?;
