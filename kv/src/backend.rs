@@ -107,7 +107,12 @@ impl Backend {
                 Err(error) => return Err(error.into()),
             }
         }
-        // A wiped store looks empty too, but the sequencer may know its location.
+        // A wiped store looks empty too, but the sequencer or this value may know better.
+        if let Some(driver) = self.logged.get() {
+            driver.verify()?;
+        } else if !is_new {
+            self.store.refuse_wiped()?;
+        }
         if is_new && let Err(error) = self.store.examine() {
             is_of_logged_store(&error).then_some(()).ok_or(error)?;
         }

@@ -10,6 +10,7 @@ use super::{Shards, placement};
 use crate::coordinator::registry::Entries;
 use crate::counter::rows::is_of_a_table;
 use crate::error::Error;
+use crate::identity::guard::Guarded;
 use crate::identity::{Mismatch, location_suffix};
 use crate::store::first_rows;
 
@@ -28,12 +29,8 @@ pub(super) fn check(shards: &Shards, entries: Option<&Entries>, snapshot: &Snaps
     let count = shards.all().len() as u64;
     let mut keys = Vec::new();
     for (place, shard) in (0..).zip(shards.all()) {
-        let (store, suffix) = (shard.name.clone(), location_suffix(&shard.unguarded().location()));
-        let is_here =
-            |name: &str| name.starts_with("tables/") && suffix.as_ref().is_some_and(|end| name.ends_with(end));
-        if let Some(registration) = entries.and_then(|entries| entries.names().find(|name| is_here(name.as_str()))) {
-            shard.refuse_as_missing(registration)?;
-        }
+        let store = shard.name.clone();
+        check_location(shard, entries)?;
         let mut rows = first_rows(shard.unguarded(), SAMPLE_ROWS)?;
         rows.retain(|(row, _)| is_of_a_table(row));
         let hashes: BTreeSet<u64> = rows.iter().map(|(row, _)| placement(row)).collect();
@@ -56,6 +53,31 @@ pub(super) fn check(shards: &Shards, entries: Option<&Entries>, snapshot: &Snaps
             Err(Mismatch::Placement { store: shards.all()[empty].name.clone(), listed: shards.names() }.into())
         }
         None => Ok(all > 0),
+    }
+}
+
+/// Refuses a store without a record if the sequencer has registered a database at its location.
+fn check_location(shard: &Guarded, entries: Option<&Entries>) -> Result<(), Error> {
+    let suffix = location_suffix(&shard.unguarded().location());
+    let is_here = |name: &str| name.starts_with("tables/") && suffix.as_ref().is_some_and(|end| name.ends_with(end));
+    if let Some(registration) = entries.and_then(|entries| entries.names().find(|name| is_here(name.as_str()))) {
+        shard.refuse_as_missing(registration)?;
+    }
+    Ok(())
+}
+
+impl Shards {
+    /// Fails if no store has a manifest, although a database is registered at one's location. A truncated table of a logged
+    /// database still refuses the calls of the other checks.
+    pub fn refuse_wiped(&self) -> Result<(), Error> {
+        // The registry comes first: a concurrent creation registers last.
+        let entries = Entries::of(self.sequencer()).map_err(Error::Transport)?;
+        for shard in self.all() {
+            if shard.manifest()?.is_some() {
+                return Ok(());
+            }
+        }
+        self.all().iter().try_for_each(|shard| check_location(shard, entries.as_ref()))
     }
 }
 
