@@ -17,6 +17,10 @@ use crate::logged::Io;
 use crate::store::StoreError;
 use crate::store::partitions::{Answer, Confirmation, Header, Partition, Partitions, Read, Step};
 
+/// A reader that has waited so long for its turn lets the next ones go on beside it. Otherwise, while the sequencer is silent, each
+/// would wait for the timeouts of all before it.
+const TURN_WAIT_MAX: Duration = Duration::from_millis(250);
+
 #[derive(Clone)]
 pub(crate) struct Blocking {
     pub sequencer: Arc<dyn Coordinator>,
@@ -169,7 +173,34 @@ impl Io for Blocking {
 
     #[expect(clippy::await_holding_lock, reason = "the future blocks, and is never suspended")]
     async fn in_turn<T>(&self, follow: impl Future<Output = T>) -> T {
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let (asked, turn) = (Instant::now(), self.turn.lock().unwrap_or_else(PoisonError::into_inner));
+        let _turn = (asked.elapsed() < TURN_WAIT_MAX).then_some(turn);
         follow.await
+    }
+}
+
+#[cfg(all(test, feature = "embedded"))]
+mod tests {
+    use std::sync::mpsc;
+
+    use seriatim_engine::{Embedded, Options};
+
+    use super::*;
+    use crate::read::ready;
+
+    #[test]
+    fn readers_behind_a_slow_follow_do_not_wait_for_each_other() {
+        let sequencer: Arc<dyn Coordinator> = Arc::new(Embedded::in_memory(&Options::default()).unwrap());
+        let (io, (sender, receiver)) = (&Blocking::new(&[], &sequencer), mpsc::sync_channel(0));
+        let slow = io.turn.lock().unwrap();
+        thread::scope(|scope| {
+            // Both have to be in their follows at once.
+            let is_met =
+                scope.spawn(move || ready(io.in_turn(async move { receiver.recv_timeout(40 * TURN_WAIT_MAX) })));
+            scope.spawn(move || ready(io.in_turn(async move { sender.send(()) })));
+            thread::sleep(4 * TURN_WAIT_MAX);
+            drop(slow);
+            is_met.join().unwrap().unwrap();
+        });
     }
 }
