@@ -69,6 +69,58 @@ fn postgres_confirms_only_what_a_failover_keeps() {
     fail_over(nodes, |address| PostgresStore::connect(address, Process).unwrap());
 }
 
+/// The primary cannot tell these two replicas from one that has reconnected, and whose old connection has not timed out.
+fn confirm_with_twins(nodes: &Replicated, store: &impl Store) {
+    let partitions = create(store);
+    nodes.lag(2, true);
+    assert_eq!(counts(partitions, 0, 10 * BRIEFLY), (1, 0));
+    nodes.lag(2, false);
+    assert_eq!(counts(partitions, 0, PATIENTLY), (2, 2));
+}
+
+#[test]
+fn redis_replicas_of_one_address_count_only_if_all_confirm() {
+    let (directory, program) = (tempfile::tempdir().unwrap(), Redis::program());
+    let Some(_) = installed(&program, Redis::PROGRAM) else { return };
+    let nodes = Replicated::redis(|| Ok(Command::new(&program)), directory.path(), 2, "--replica-announce-port 6379");
+    let nodes = nodes.unwrap();
+    confirm_with_twins(&nodes, &RedisStore::connect(&nodes.address(), Process).unwrap());
+}
+
+#[test]
+fn standbys_of_one_name_count_only_if_all_confirm() {
+    let Some(_) = Server::shared() else { return };
+    let nodes = Replicated::postgres(2, "fsync=off", None).unwrap();
+    confirm_with_twins(&nodes, &PostgresStore::connect(&nodes.address(), Process).unwrap());
+}
+
+#[test]
+fn redis_confirms_nothing_across_a_change_of_its_history() {
+    // The setting is new in Redis 7.
+    let Ok(Some(server)) = RedisServer::try_with("--enable-debug-command yes") else { return };
+    let store = server.store();
+    create(&store);
+    std::thread::scope(|scope| {
+        let confirming = scope.spawn(|| store.confirm(&[0], 1, Duration::from_millis(500)));
+        wait_until("the confirmation ends", || (server.run("DEBUG CHANGE-REPL-ID"), confirming.is_finished()).1);
+        assert_doubtful(confirming.join().unwrap(), "replication ID");
+    });
+}
+
+#[test]
+fn redis_reader_needs_no_right_to_write() {
+    let Some(server) = RedisServer::start() else { return };
+    create(&server.store()).apply(&entry(1)).unwrap();
+    // Redis 6 has no rights to only read a key.
+    let Ok(()) = server.query("ACL SETUSER reader on >secret %R~rows %R~seriatim:* +@all -@write") else { return };
+    let store = RedisStore::connect(&format!("{}?user=reader&pass=secret", server.address()), Process).unwrap();
+    for _ in 0..2 {
+        assert_eq!((store.manifest().unwrap().unwrap(), pointers(&store)), (b"manifest".to_vec(), vec![1]));
+        server.run("SCRIPT FLUSH");
+    }
+    assert_refused(store.apply(&entry(2)), "perm");
+}
+
 #[test]
 fn redis_replica_that_may_not_sync_confirms_nothing() {
     let directory = tempfile::tempdir().unwrap();
@@ -240,6 +292,39 @@ fn wiped_postgres_has_no_partitions() {
         assert_eq!((store.manifest().unwrap(), header_of(&store, 0)), (None, None));
         assert_eq!(store.apply(&entry(2)).unwrap(), [None]);
     }
+}
+
+/// The table is empty, but still refuses direct calls.
+#[cfg(feature = "embedded")]
+#[test]
+fn truncated_postgres_becomes_no_new_database() {
+    use std::sync::Arc;
+
+    use seriatim_engine::{Embedded, Options};
+    use seriatim_kv::{Db, Mismatch};
+    let Some(server) = Server::shared() else { return };
+    let (role, sequencer) = (server.new_role(), Arc::new(Embedded::in_memory(&Options::default()).unwrap()));
+    let open = || Db::new(server.store(&role), Arc::clone(&sequencer));
+    let running = open();
+    running.init_logged().unwrap();
+    server.run(&format!("TRUNCATE {role}.seriatim_versions"));
+    for db in [open(), running] {
+        let refusal = db.init_logged().unwrap_err();
+        assert!(matches!(refusal.mismatch(), Some(Mismatch::Missing { .. })), "{refusal}");
+    }
+    assert_eq!(server.store(&role).manifest().unwrap(), None);
+}
+
+/// A request that outlasts its time limit would do so at every attempt, and no later entry would be applied.
+#[test]
+fn postgres_gets_large_steps_in_requests_of_their_own() {
+    let Some(server) = Server::shared() else { return };
+    let (role, value) = (server.new_role(), vec![0; 600 << 10]);
+    let store = server.store(&role);
+    let steps = [0, 1].map(|partition| Step { partition, ..step(0, 1, &[put(b"row", 1, Some(&value))], &[]) });
+    assert_eq!(create(&store).apply(&steps).unwrap(), [Some(header(1)); 2]);
+    let transactions = format!("SELECT count(DISTINCT xmin::text) FROM {role}.seriatim_versions WHERE version = 1");
+    assert_eq!(server.run(&transactions), "2");
 }
 
 /// The server caches a statement's plan after five runs.
