@@ -322,7 +322,7 @@ fn full_tail_refuses_only_writes_and_raises_alarms() {
     (settings.tail_bytes_max, settings.consumer.bytes) = (10_000, 1_000);
     server.pipeline.set_feed_settings(settings);
     server.feed(client, FeedRequest::Hold { feed: FEED, holder: name("search"), from: None, limits: None }).unwrap();
-    let bytes = vec![0; 2_000 - PIECE_OVERHEAD_BYTES as usize];
+    let bytes = vec![0; 2_000 - PIECE_OVERHEAD_BYTES];
     let [full, half, dropped] = [AlarmInfo::TAIL_FULL, AlarmInfo::TAIL_HALF_FULL, AlarmInfo::CONSUMER_DROPPED];
     for alarms in [&[][..], &[dropped], &[half, dropped], &[half, dropped], &[full, half, dropped]] {
         server.write(client, &bytes).unwrap();

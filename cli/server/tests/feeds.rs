@@ -25,7 +25,7 @@ fn feed_alarms_name_their_holder() {
     let (feed, [store, consumer]) = (FeedId(7), ["bern", "search"].map(|name| StoreName::new(name).unwrap()));
     client.feed(&FeedRequest::Create { feed, stores: vec![store.clone()] }).unwrap();
     client.feed(&FeedRequest::Hold { feed, holder: consumer, from: None, limits: None }).unwrap();
-    let writes = vec![0; (512 << 10) - PIECE_OVERHEAD_BYTES as usize];
+    let writes = vec![0; (512 << 10) - PIECE_OVERHEAD_BYTES];
     let commit = || {
         let tx = client.begin(BeginOptions::default()).unwrap().leave_open();
         client.commit_with_writes(tx, &ChangeSet::default(), feed, &writes)
