@@ -172,15 +172,21 @@ impl Follower {
     /// A view of everything committed so far. The follower goes on with the first transaction that the view lacks. This also starts
     /// over after the feed has refused a position, or dropped the holder.
     ///
+    /// The holder moves there too, and releases the earlier entries with their messages. It does not know whether the copy was
+    /// finished: store the [position](Follower::position) with the finished copy, and without one make the copy again.
+    ///
     /// # Errors
     /// As for [`Db::snapshot`] and [`Db::follow`].
     pub fn first_copy(&mut self) -> Result<View, Error> {
         let sequencer = self.db.shards().sequencer();
-        // Both come before the snapshot: the holder keeps all that follows it, and a restore in between shows at the next poll.
+        // Both come before the snapshot: the holder keeps all that follows it, and a restore in between is noticed.
         let end = end(sequencer, self.feed)?;
         hold(sequencer, self.feed, &self.options, Some(end))?;
         let view = self.db.snapshot()?;
-        (self.position, self.pieces) = (FeedPosition { csn: view.snapshot().csn, ..end }, Pieces::default());
+        let position = FeedPosition { csn: view.snapshot().csn, ..end };
+        // Otherwise a follower that resumes from the holder would get what the view has.
+        self.acknowledge(position)?;
+        (self.position, self.pieces) = (position, Pieces::default());
         Ok(view)
     }
 }

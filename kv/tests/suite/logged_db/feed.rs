@@ -204,3 +204,22 @@ fn first_copy_and_its_feed_give_the_tables() {
     }
     assert_eq!(copy, rows(db.snapshot().unwrap()));
 }
+
+#[test]
+fn consumer_that_restarts_after_its_first_copy_gets_nothing_twice() {
+    let (db, table) = (Bank::new().open(), Table::new("counters").with_adds());
+    let add = |amount| db.run(|tx| tx.add(&table, b"k", amount)).unwrap();
+    // The first round has a new holder. The second has the one that a consumer left when it died in its copy.
+    for copied in [1, 12] {
+        let mut follower = db.follow(held()).unwrap();
+        add(1);
+        assert_eq!(follower.first_copy().unwrap().counter(&table, b"k").unwrap(), copied);
+        add(10);
+        db.catch_up().unwrap();
+        for after in [None, Some(follower.position())] {
+            let all = drain(&mut db.follow(FollowOptions { after, ..held() }).unwrap());
+            let changes: Vec<_> = all.into_iter().flat_map(|it| it.changes).collect();
+            assert_eq!(changes, [change("counters", b"k", ChangeKind::Add(10))]);
+        }
+    }
+}
