@@ -245,6 +245,33 @@ impl Default for PageLimits {
     }
 }
 
+/// Where a scan may return a version that fills a page by itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Large {
+    Anywhere,
+    /// In the row at which the range starts. Before any other such row, the page ends.
+    OnlyAtStart,
+}
+
+impl Large {
+    /// Partitions that are scanned together would otherwise each send one, and most of them again for the next page.
+    fn in_call(reads: &[partitions::Read]) -> Large {
+        match reads {
+            [partitions::Read { query: first @ partitions::Query::Range { start, .. }, .. }, others @ ..]
+                if !is_reserved(start) && !others.is_empty() && others.iter().all(|read| read.query == *first) =>
+            {
+                Large::OnlyAtStart
+            }
+            _ => Large::Anywhere,
+        }
+    }
+
+    /// The budget of a page whose first row is not the start of its range.
+    fn budget(self) -> Budget {
+        Budget(PAGE_BYTES_MAX - usize::from(self == Large::OnlyAtStart))
+    }
+}
+
 /// The bytes that a page can still take. Once a version does not fit, no later one does.
 struct Budget(usize);
 
@@ -257,7 +284,7 @@ impl Budget {
         Budget(usize::MAX)
     }
 
-    /// Charges for a version, and returns whether it fits. The first one always does.
+    /// Charges for a version, and returns whether it fits. In a whole page, the first one always does.
     fn take(&mut self, row: &[u8], value_len: usize) -> bool {
         let left = self.0.checked_sub((row.len() + size_of::<WritePointer>() + value_len).min(PAGE_BYTES_MAX));
         self.0 = left.unwrap_or(0);

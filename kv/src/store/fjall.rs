@@ -38,7 +38,9 @@ use self::partitions::{Cleared, Kind, LOCKS};
 use self::recovery::Verified;
 use self::shared_sync::{SharedSync, SyncError};
 use super::partitions::{Partitions, StoreIsLogged};
-use super::{Budget, Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions};
+use super::{
+    Budget, Durability, Large, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions,
+};
 use crate::box_error::BoxError;
 
 const KEYSPACE: &str = "seriatim_rows";
@@ -149,8 +151,9 @@ impl FjallStore {
         end: &[u8],
         at_most: WritePointer,
         limits: PageLimits,
+        large: Large,
     ) -> Result<Page, StoreError> {
-        let (mut page, mut budget) = (Page::default(), Budget::page());
+        let (mut page, mut budget) = (Page::default(), large.budget());
         let mut from = start.to_vec();
         // One iteration per seek. It ends when the page is full or too many versions of a row have been skipped.
         'seek: while from.as_slice() < end {
@@ -185,6 +188,9 @@ impl FjallStore {
                         continue 'seek;
                     }
                     continue;
+                }
+                if page.rows.is_empty() && row == start {
+                    budget = Budget::page();
                 }
                 let fits = budget.take(row, value.len());
                 if taken == 0 {
@@ -266,7 +272,7 @@ impl Store for FjallStore {
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
         self.check_direct("scan rows")?;
-        self.scan_rows(start, end, at_most, limits)
+        self.scan_rows(start, end, at_most, limits, Large::Anywhere)
     }
 
     fn store_location(&self) -> Location {

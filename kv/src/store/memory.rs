@@ -11,7 +11,7 @@ use super::partitions::{
     check_steps,
 };
 use super::tree::Tree;
-use super::{Budget, Location, Page, PageLimits, Store, StoreError, Versions};
+use super::{Budget, Large, Location, Page, PageLimits, Store, StoreError, Versions};
 
 /// Rows in a tree behind one lock.
 #[derive(Debug, Default)]
@@ -82,7 +82,7 @@ impl Store for MemoryStore {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        Ok(self.shared().direct("scan rows")?.scan(start, end, at_most, limits))
+        Ok(self.shared().direct("scan rows")?.scan(start, end, at_most, limits, Large::Anywhere))
     }
 
     fn flush(&self) -> Result<(), StoreError> {
@@ -119,8 +119,8 @@ impl Partitions for MemoryStore {
     }
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        let content = self.shared();
-        let answer = |read: &Read| content.partitions.get(&read.partition).map(|found| found.read(&read.query));
+        let (content, large) = (self.shared(), Large::in_call(reads));
+        let answer = |read: &Read| content.partitions.get(&read.partition).map(|it| it.answer(&read.query, large));
         Ok(reads.iter().map(|read| answer(read).unwrap_or_default()).collect())
     }
 

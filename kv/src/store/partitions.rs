@@ -184,7 +184,8 @@ pub trait Partitions: Send + Sync {
     /// [`StoreError::Refused`] if it holds rows of a direct database.
     fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError>;
 
-    /// Reads. Each answer is atomic by itself.
+    /// Reads. Each answer is atomic by itself. If all of several reads are of one range that is not reserved, only the row at its
+    /// start comes with a version of 1 MiB or more: a page ends before any other such row.
     ///
     /// # Errors
     /// If the store cannot answer.

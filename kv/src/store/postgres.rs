@@ -29,8 +29,8 @@ use self::session::{Parameters, Session};
 use super::connections::{Connections, Failure, Request, put_in_chunks, remove_in_chunks};
 use super::partitions::{Partitions, StoreIsLogged};
 use super::{
-    Durability, Location, PAGE_BYTES_MAX, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions,
-    Write, scan_row,
+    Durability, Large, Location, PAGE_BYTES_MAX, Page, PageLimits, Row, RowVersion, Store, StoreError, Version,
+    Versions, Write, scan_row,
 };
 use crate::store::is_reserved;
 
@@ -57,7 +57,7 @@ const READ: &str = "SELECT version, CASE WHEN octet_length(value) <= $4 THEN val
 /// keeps that order.
 ///
 /// It ends with the first line that exceeds `$6` bytes in total, and withholds that line's value. No line counts for more than
-/// `$6`, so the first one always fits.
+/// `$7`, nor one of the key `$1` for more than `$6`. So if the two are equal, the first line always fits.
 const SCAN: &str = "WITH RECURSIVE steps (keys) AS (
         SELECT ARRAY(SELECT DISTINCT key FROM (SELECT key FROM seriatim_versions
             WHERE key >= $1 AND key < $2 ORDER BY key LIMIT 8) AS entries ORDER BY key)
@@ -71,7 +71,8 @@ const SCAN: &str = "WITH RECURSIVE steps (keys) AS (
         FROM (SELECT unnest(keys) AS key FROM steps LIMIT $3) AS page
         LEFT JOIN LATERAL (SELECT version, value FROM seriatim_versions AS there
             WHERE there.key = page.key AND there.version <= $4 ORDER BY version DESC LIMIT $5) AS newest ON true,
-        LATERAL (SELECT least(octet_length(page.key) + 8 + coalesce(octet_length(value), 0), $6) AS size) AS line
+        LATERAL (SELECT least(octet_length(page.key) + 8 + coalesce(octet_length(value), 0),
+            CASE WHEN page.key = $1 THEN $6::integer ELSE $7::integer END) AS size) AS line
     ) AS lines WHERE total - size <= $6";
 
 /// A store in a PostgreSQL database. The [module documentation](self) shows the schema.
@@ -182,19 +183,22 @@ struct Scan<'a> {
     range: [&'a [u8]; 2],
     numbers: [i64; 3],
     limits: PageLimits,
+    /// The most that a line counts for.
+    line_bytes_max: i32,
 }
 
 impl<'a> Scan<'a> {
-    fn new(start: &'a [u8], end: &'a [u8], at_most: WritePointer, limits: PageLimits) -> Scan<'a> {
+    fn new(start: &'a [u8], end: &'a [u8], at_most: WritePointer, limits: PageLimits, large: Large) -> Scan<'a> {
         let limits = PageLimits { rows: limits.rows.max(1), versions: limits.versions.max(1) };
         Scan {
             range: [start, end],
             numbers: [one_more(limits.rows), number(at_most), one_more(limits.versions)],
             limits,
+            line_bytes_max: PAGE_BYTES_MAX as i32 + i32::from(large == Large::OnlyAtStart),
         }
     }
 
-    fn parameters(&self) -> [(&(dyn ToSql + Sync), Type); 6] {
+    fn parameters(&self) -> [(&(dyn ToSql + Sync), Type); 7] {
         let Scan { range: [start, end], numbers: [rows, at_most, versions], .. } = self;
         [
             (start, Type::BYTEA),
@@ -203,6 +207,7 @@ impl<'a> Scan<'a> {
             (at_most, Type::INT8),
             (versions, Type::INT8),
             (&(PAGE_BYTES_MAX as i32), Type::INT4),
+            (&self.line_bytes_max, Type::INT4),
         ]
     }
 
@@ -272,7 +277,7 @@ impl Store for PostgresStore {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        let scan = Scan::new(start, end, at_most, limits);
+        let scan = Scan::new(start, end, at_most, limits, Large::Anywhere);
         scan.page(&self.ask("scan rows", Request::Read, start, SCAN, &scan.parameters())?)
     }
 

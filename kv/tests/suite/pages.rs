@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use seriatim_kv::core::WritePointer;
+use seriatim_kv::store::partitions::{Query, Read};
 use seriatim_kv::{AnyStore, Db, Error, MemoryStore, PageLimits, Store, StoreName, Table, Version, Versions, backup};
 
 use crate::support::{Harness, IS_LOGGED, Own, Sequencer, of_this_kind, once};
@@ -13,6 +14,7 @@ crate::on_every_store!(
     direct:
     pages_are_bounded_and_miss_no_version,
     long_keys_count_towards_a_page,
+    scan_of_all_partitions_fetches_large_values_one_by_one,
 );
 crate::also_logged!(shards_with_short_pages_miss_no_row);
 
@@ -71,6 +73,30 @@ fn long_keys_count_towards_a_page(store: impl Store) {
     let rows: Vec<_> = (0..500_u16).map(|number| [&[b'k'; 2_500][..], &number.to_be_bytes()].concat()).collect();
     store.put_all(WritePointer(1), &rows.iter().map(|row| (&row[..], None)).collect::<Vec<_>>()).unwrap();
     assert!(walk(&store, 1).into_iter().map(|version| version.0).eq(rows));
+}
+
+fn scan_of_all_partitions_fetches_large_values_one_by_one(store: impl Store) {
+    let (store, table, length) = (Arc::new(store), Table::new("t"), |key: u8| [MIB + 1, MIB + 1, 9][key as usize % 3]);
+    let sequencer = crate::support::serving::embedded();
+    let open = || Db::new(Arc::clone(&store), sequencer.clone());
+    let db = open();
+    db.init_logged_with(4).unwrap();
+    db.run(|tx| (0..9).try_for_each(|key| tx.put(&table, &[key], &vec![key; length(key)]))).unwrap();
+    db.catch_up().unwrap();
+    let (mut next, mut fetched) = (Some(Vec::new()), 0);
+    while let Some(start) = next {
+        let query = Query::Range { start, end: vec![0xff], at_most: WritePointer::MAX, limits: PageLimits::default() };
+        let reads: Vec<_> = (0..4).map(|partition| Read { partition, query: query.clone() }).collect();
+        let answers = store.partitions().unwrap().read(&reads).unwrap();
+        let rows = answers.iter().flat_map(|answer| &answer.page.rows);
+        let large = rows.filter(|found| bytes(&found.row, &found.versions) > MIB).count();
+        assert!(large <= 1, "{large} large values in one call");
+        (next, fetched) = (answers.into_iter().filter_map(|answer| answer.page.next).min(), fetched + large);
+    }
+    assert_eq!(fetched, 6);
+    let view = open().snapshot().unwrap();
+    let found = view.scan(&table, ..).unwrap().map(Result::unwrap).map(|entry| (entry.key[0], entry.value.len()));
+    assert!(found.eq((0..9).map(|key| (key, length(key)))));
 }
 
 fn large_values_are_read_copied_and_cleaned(store: impl Store) {

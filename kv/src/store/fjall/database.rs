@@ -26,7 +26,7 @@ use crate::box_error::BoxError;
 use crate::coordinator::registry::Entries;
 use crate::identity::guard::check_before_start;
 use crate::store::partitions::Header;
-use crate::store::{Durability, Store};
+use crate::store::{Durability, Large, Store};
 
 const BOOKMARK_PREFIX: &str = "fjall/";
 const STORE_HAS_DATA: &str = "the store beside it has data";
@@ -55,7 +55,9 @@ pub(crate) fn open_database(directory: &Path) -> Result<(FjallStore, Embedded), 
             let store = open_store(store)?;
             // Without a preview, as on a full disk, at least the log is still unchanged.
             if store.kind.is_logged() {
-                let headers = headers_in(|start, end, limits| store.scan_rows(start, end, WritePointer::MAX, limits))?;
+                let headers = headers_in(|start, end, limits| {
+                    store.scan_rows(start, end, WritePointer::MAX, limits, Large::Anywhere)
+                })?;
                 check_positions(&headers, state, &log_path)?;
             } else {
                 check_before_start(&store, state)?;

@@ -25,7 +25,7 @@ use crate::store::partitions::{
     APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Put, Query, READ, REPLACE, Read, Step,
     StepRows, StoreIsDirect, StoreIsLogged, check_steps, row_page, without_prefix,
 };
-use crate::store::{Budget, Page, RESERVED, Store, StoreError};
+use crate::store::{Budget, Large, Page, RESERVED, Store, StoreError};
 
 /// The number of locks that the partitions share.
 pub(super) const LOCKS: usize = 16;
@@ -108,7 +108,13 @@ impl FjallStore {
         self.value(action, &header_key(partition))?.as_deref().map(Header::decode).transpose()
     }
 
-    fn answer(&self, action: &'static str, partition: Partition, query: &Query) -> Result<Answer, StoreError> {
+    fn answer(
+        &self,
+        action: &'static str,
+        partition: Partition,
+        query: &Query,
+        large: Large,
+    ) -> Result<Answer, StoreError> {
         self.check_process(action)?;
         let hot = self.lock(partition).read().unwrap_or_else(PoisonError::into_inner);
         let Some(header) = self.header(action, partition)? else { return Ok(Answer::default()) };
@@ -121,7 +127,7 @@ impl FjallStore {
                 row_page(row, self.read_row(&stored, [at_least, *at_most], (*limit).max(1), Budget::page())?)
             }
             Query::Range { start, end, at_most, limits } => {
-                without_prefix(self.scan_rows(&stored(start), &stored(end), *at_most, *limits)?, PREFIX_BYTES)
+                without_prefix(self.scan_rows(&stored(start), &stored(end), *at_most, *limits, large)?, PREFIX_BYTES)
             }
         };
         Ok(Answer { header: Some(header), page })
@@ -240,7 +246,8 @@ impl Partitions for FjallStore {
     }
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        reads.iter().map(|read| self.answer(READ, read.partition, &read.query)).collect()
+        let large = Large::in_call(reads);
+        reads.iter().map(|read| self.answer(READ, read.partition, &read.query, large)).collect()
     }
 
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
@@ -253,7 +260,9 @@ impl Partitions for FjallStore {
     }
 
     fn confirm(&self, partitions: &[Partition], _: u32, _: Duration) -> Result<Confirmation, StoreError> {
-        let headers = partitions.iter().map(|partition| Ok(self.answer(CONFIRM, *partition, &Query::Header)?.header));
+        let headers = partitions
+            .iter()
+            .map(|partition| Ok(self.answer(CONFIRM, *partition, &Query::Header, Large::Anywhere)?.header));
         let headers = headers.collect::<Result<_, StoreError>>()?;
         self.flush().map(|()| Confirmation { headers, replicas: 0, confirmed: 0 })
     }

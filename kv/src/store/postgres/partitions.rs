@@ -31,7 +31,7 @@ use crate::store::partitions::{
     APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ, REPLACE, Reach, Read,
     Step, StoreIsDirect, check_steps, confirm_creation, row_page, without_prefix,
 };
-use crate::store::{Budget, PAGE_BYTES_MAX, Store, StoreError};
+use crate::store::{Budget, Large, PAGE_BYTES_MAX, Store, StoreError};
 
 /// The maximum number of versions in the answer for one row.
 const VERSIONS_MAX: usize = 1024;
@@ -128,12 +128,15 @@ fn headers(heads: &[Vec<u8>], lines: &[SqlRow]) -> Result<Vec<Option<Header>>, S
     heads.iter().map(|head| lines.get(&head[..]).map(|line| header_in(line, 1)).transpose()).collect()
 }
 
+/// Keys, versions and values.
+type Puts<'a> = (Vec<Vec<u8>>, Vec<i64>, Vec<Option<&'a [u8]>>);
+
 /// Steps of different partitions, as the arrays of [`PUT`] and [`REMOVE`].
 #[derive(Default)]
 struct Round<'a> {
     heads: Vec<Vec<u8>>,
     terms: Vec<Vec<u8>>,
-    puts: (Vec<Vec<u8>>, Vec<i64>, Vec<Option<&'a [u8]>>),
+    puts: Puts<'a>,
     removals: (Vec<Vec<u8>>, Vec<i64>, Vec<i64>, Vec<bool>),
 }
 
@@ -292,8 +295,9 @@ impl Partitions for PostgresStore {
                 *at = ask_for(*partition, row, *at_most, *limit);
             }
         }
+        let (large, ranges) = (Large::in_call(reads), ranges.iter());
         let scans: Vec<_> =
-            ranges.iter().map(|(start, end, at_most, limits)| Scan::new(start, end, *at_most, *limits)).collect();
+            ranges.map(|(start, end, at_most, limits)| Scan::new(start, end, *at_most, *limits, large)).collect();
         let of_scans: Vec<_> = scans.iter().map(Scan::parameters).collect();
         let of_rows: &Parameters<'_> = &[
             (&rows.0, Type::BYTEA_ARRAY),

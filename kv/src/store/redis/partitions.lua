@@ -93,8 +93,8 @@ end
 
 -- The page has the form of scan.rs. Lua copies what it fetches, so it asks for as many versions as would fit if each were as large
 -- as the largest so far.
-local function page_of(rows, place, rows_max, limit, bytes)
-  local page, len, left, largest, row, count, more = {''}, 1, bytes, 0
+local function page_of(rows, place, rows_max, limit, bytes, left)
+  local page, len, largest, row, count, more = {''}, 1, 0
   local function add(version)
     local size = math.min(#row + #version, bytes)
     largest, more = math.max(largest, size), count == limit or size > left
@@ -126,13 +126,15 @@ local function page_of(rows, place, rows_max, limit, bytes)
   return page
 end
 
--- ARGV: the size of a page; for each query the ends of a range, or a row and nothing, a place, and the limits of rows and versions.
+-- ARGV: the size of a page, and of one whose first row is not the start of its range; for each query the ends of a range, or a row
+-- and nothing, a place, and the limits of rows and versions.
 local function read()
   local reply = {header}
-  for i = 3, #ARGV, 5 do
+  for i = 4, #ARGV, 5 do
     local rows_max = tonumber(ARGV[i + 3])
     local rows = ARGV[i + 1] == '' and {ARGV[i]} or call('ZRANGEBYLEX', index, ARGV[i], ARGV[i + 1], 'LIMIT', '0', rows_max + 1)
-    reply[#reply + 1] = page_of(rows, ARGV[i + 2], rows_max, tonumber(ARGV[i + 4]), tonumber(ARGV[2]))
+    local left = tonumber(rows[1] == sub(ARGV[i], 2) and ARGV[2] or ARGV[3])
+    reply[#reply + 1] = page_of(rows, ARGV[i + 2], rows_max, tonumber(ARGV[i + 4]), tonumber(ARGV[2]), left)
   end
   return reply
 end

@@ -24,7 +24,7 @@ use crate::store::partitions::{
     APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ, REPLACE, Reach, Read,
     Step, StoreIsDirect, check_steps, confirm_creation,
 };
-use crate::store::{PAGE_BYTES_MAX, Store, StoreError};
+use crate::store::{Large, PAGE_BYTES_MAX, Store, StoreError};
 
 const SCRIPT: &str = include_str!("partitions.lua");
 const MANIFEST: &str = "manifest";
@@ -151,10 +151,10 @@ impl Partitions for RedisStore {
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         let mut groups: BTreeMap<Partition, Vec<usize>> = BTreeMap::new();
         reads.iter().enumerate().for_each(|(at, read)| groups.entry(read.partition).or_default().push(at));
-        let groups = Vec::from_iter(groups);
+        let (groups, bytes_after_start) = (Vec::from_iter(groups), Large::in_call(reads).budget().0);
         let replies = self.connections.ask(READ, Request::Read, |session| {
             run(session, Request::Read, &groups, |command, group| {
-                command.arg("read").arg(PAGE_BYTES_MAX);
+                command.arg("read").arg(PAGE_BYTES_MAX).arg(bytes_after_start);
                 group.iter().for_each(|at| add_query(command, &reads[*at].query));
             })
         })?;
