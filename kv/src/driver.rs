@@ -168,8 +168,8 @@ impl Driver {
 
     /// Applies the feed to every store that answers, and releases what is durable there.
     pub fn catch_up(&self) -> Result<(), Error> {
-        let Process { core, io, .. } = self.process();
-        applier::catch_up(core, io)
+        let Process { core, io, applier, .. } = self.process();
+        applier::catch_up(core, io).inspect_err(|error| applier.suspicion.note(error))
     }
 
     /// As [`clean`](crate::clean::clean). Values expire by the stored times to live, so `expiring` is only checked.

@@ -42,6 +42,28 @@ impl Job {
 pub(super) struct Applier {
     workers: [Worker; 2],
     is_stopping: Arc<AtomicBool>,
+    pub suspicion: Arc<Suspicion>,
+}
+
+/// Whether applying has met a mismatch since the last check. Relaxed: it only asks for a check, and each further round raises it again.
+#[derive(Default)]
+pub(super) struct Suspicion(AtomicBool);
+
+impl Suspicion {
+    pub fn note(&self, error: &Error) {
+        if error.mismatch().is_some() {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Runs `check` if there is a suspicion, which ends once it passes.
+    pub fn resolve(&self, check: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
+        if self.0.load(Ordering::Relaxed) {
+            check()?;
+            self.0.store(false, Ordering::Relaxed);
+        }
+        Ok(())
+    }
 }
 
 #[derive(Default)]
@@ -69,8 +91,9 @@ impl Applier {
             let thread = thread.get_or_init(|| {
                 let (core, io, has_commit) =
                     (Arc::clone(core), io.in_background(&self.is_stopping), Arc::clone(has_commit));
+                let suspicion = Arc::clone(&self.suspicion);
                 let builder = thread::Builder::new().name("seriatim-apply".into());
-                let started = builder.spawn(move || run(job, &core, &io, &has_commit));
+                let started = builder.spawn(move || run(job, &core, &io, &has_commit, &suspicion));
                 started
                     .inspect_err(|error| tracing::warn!("cannot start a thread that writes the stores: {error}"))
                     .ok()
@@ -90,7 +113,7 @@ impl Applier {
     }
 }
 
-fn run(job: Job, core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
+fn run(job: Job, core: &Logged, io: &Blocking, has_commit: &AtomicBool, suspicion: &Suspicion) {
     let (mut pause, mut warned, mut failing_until) = (job.pause_min(), None::<Instant>, Instant::now());
     loop {
         let ended = Instant::now();
@@ -111,6 +134,7 @@ fn run(job: Job, core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
         let had_commit = has_commit.swap(false, Ordering::SeqCst);
         let round = if job == Job::Apply { ready(core.keep_applied(io)) } else { ready(core.maintain(io)) };
         if let Err(error) = &round {
+            suspicion.note(error);
             // The core leaves the store out for a while, and the rounds until then succeed.
             failing_until = Instant::now() + 2 * RETRY_MAX + 4 * began.elapsed();
             if !io.is_stopping() && warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {

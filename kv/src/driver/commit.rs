@@ -52,6 +52,8 @@ impl Driver {
         policy: &RetryPolicy,
     ) -> Result<End, Error> {
         let (Process { core, io, applier, .. }, tx) = (self.process(), open.tx());
+        // A blind write reads no store, and would go on into a tail that cannot be applied.
+        applier.suspicion.resolve(|| self.check(|problem| problem.mismatch().is_some()))?;
         let Touched { mut writes, marks, reads, tables, messages } = touched;
         let mut changes = changes_of(&writes, marks, &reads)?;
         for table in new_kinds {
@@ -83,7 +85,7 @@ impl Driver {
         drop((writes, entry));
         applier.note_commit(core, io);
         // The commit stands, whatever the stores do.
-        drop(ready(core.relieve(io)));
+        ready(core.relieve(io)).unwrap_or_else(|error| applier.suspicion.note(&error));
         Ok(end)
     }
 

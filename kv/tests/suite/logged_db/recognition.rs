@@ -214,3 +214,27 @@ fn database_in_memory_leaves_nothing_in_a_server() {
     drop(db);
     assert_eq!((feeds(&server.client()), server.client().pruning().unwrap().stores.len()), (0, 0));
 }
+
+#[test]
+fn blind_writes_fail_once_an_applier_has_met_a_wiped_store() {
+    for in_background in [false, true] {
+        let bank = Bank::new();
+        if !in_background {
+            bank.stop_appliers();
+        }
+        let db = bank.open();
+        set(&db, 1).and_then(|()| db.catch_up()).unwrap();
+        let right = bank.b.replace(Arc::default());
+        match in_background {
+            true => seriatim_kit::wait_until("a commit fails", || set(&db, 2).is_err()),
+            false => assert_mismatch!(db.catch_up(), Mismatch::PartitionMissing { .. }),
+        }
+        for _ in 0..2 {
+            assert_mismatch!(set(&db, 3), Mismatch::Missing { .. });
+        }
+        bank.b.replace(right);
+        assert!(sum(&db).unwrap() <= 120, "a refused commit is visible");
+        set(&db, 4).unwrap();
+        assert_eq!(sum(&bank.open()).unwrap(), 240);
+    }
+}
