@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use seriatim_core::WritePointer;
+use seriatim_core::feed::FeedError;
 
 use super::Settings;
 use super::entry::{Kind, Write};
@@ -18,7 +19,7 @@ use crate::error::Error;
 use crate::identity::{Mismatch, records};
 use crate::row::Table;
 use crate::shards::kinds;
-use crate::store::partitions::{Header, Partition, Position, Put, Query, Reach, Read, Removal, Step};
+use crate::store::partitions::{Confirmation, Header, Partition, Position, Put, Query, Reach, Read, Removal, Step};
 use crate::store::{PageLimits, Version};
 
 /// Sorts after every row, the reserved ones included.
@@ -104,6 +105,19 @@ impl Restore {
 
     /// Makes the rows durable, and creates the feed.
     pub async fn finish(self, io: &impl Io) -> Result<(), Error> {
+        // A replica that has none of the steps has the first header too, so it must not take over once the headers are reset.
+        for store in 0..self.manifest.stores().len() {
+            let partitions = self.manifest.partitions_in(store);
+            let Confirmation { headers, replicas, confirmed } =
+                io.confirm(store, &partitions, 0, Settings::default().confirm_wait).await?;
+            if confirmed < replicas {
+                let holder = self.manifest.stores()[store].clone();
+                return Err(FeedError::ReplicasAbsent { holder, confirmed, replicas }.into());
+            }
+            for (partition, found) in partitions.into_iter().zip(headers) {
+                self.check(partition, found, self.header(partition))?;
+            }
+        }
         let first = self.manifest.first_header();
         for partition in 0..self.steps.len() as Partition {
             let after = io.replace_header(self.manifest.store_of(partition), partition, self.header(partition), first);

@@ -190,7 +190,7 @@ fn processes_that_commit_once_keep_the_tail_short() {
     assert_eq!(bank.open().snapshot().unwrap().scan(&accounts(), ..).unwrap().count(), 2_000);
 }
 
-fn image_of(sequencer: &Embedded) -> SavedState {
+pub(super) fn image_of(sequencer: &Embedded) -> SavedState {
     let mut image = Vec::new();
     sequencer.dump_image(&mut image).unwrap();
     SavedState::read(&image).unwrap()

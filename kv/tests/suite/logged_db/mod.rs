@@ -4,6 +4,7 @@ mod failures;
 mod feed;
 mod programs;
 mod recognition;
+mod restores;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -32,6 +33,8 @@ struct NodeState {
     /// Its replica is away, so nothing is released.
     is_unconfirmed: AtomicBool,
     syncs_slowly: AtomicBool,
+    /// A replica that takes over just before the next confirmation.
+    successor: Mutex<Option<Arc<MemoryStore>>>,
 }
 
 impl Node {
@@ -142,6 +145,9 @@ impl Partitions for Node {
     }
 
     fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Duration) -> Result<Confirmation, StoreError> {
+        if let Some(successor) = self.0.successor.lock().unwrap().take() {
+            self.replace(successor);
+        }
         let confirmed = u32::from(!self.0.is_unconfirmed.load(Ordering::SeqCst));
         Ok(Confirmation { replicas: 1, confirmed, ..self.call(|rows| rows.confirm(partitions, replicas, wait))? })
     }
