@@ -20,8 +20,8 @@ use crate::wait::{TIMEOUT, poll};
 
 /// A new replica is served at once.
 const REDIS_SETTINGS: &str = "--repl-diskless-sync-delay 0";
-/// A standby that lags still finds its log, and reconnects promptly.
-const POSTGRES_SETTINGS: &str = "wal_keep_size=256MB wal_retrieve_retry_interval=50ms";
+/// A standby that lags still finds its log, and reconnects promptly. A new copy need not wait for a slow checkpoint.
+const POSTGRES_SETTINGS: &str = "wal_keep_size=256MB wal_retrieve_retry_interval=50ms checkpoint_completion_target=0";
 const POLL_PAUSE: Duration = Duration::from_millis(50);
 
 /// A primary and its replicas.
@@ -142,7 +142,7 @@ impl Replicated {
     pub fn kill(&mut self, node: usize) {
         match &mut self.nodes[node] {
             Node::Redis(server) => server.kill(),
-            Node::Postgres(server) => *server = None,
+            Node::Postgres(server) => server.take().into_iter().for_each(Supervised::stop),
         }
         if node == self.primary {
             self.end_streams();
@@ -179,7 +179,7 @@ impl Replicated {
                 wait_for("a replica to follow", || server.ask(&["INFO"]).is_ok_and(follows))
             }
             Node::Postgres(server) => {
-                *server = None;
+                server.take().into_iter().for_each(Supervised::stop);
                 let server = server.insert(postgres::start_standby_of(upstream)?);
                 let streams = || postgres::query(server, "SELECT status FROM pg_stat_wal_receiver");
                 wait_for("a standby to stream", || streams().is_ok_and(|status| status == "streaming"))

@@ -8,6 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
+use std::thread;
 
 use crate::process::open_log;
 
@@ -42,7 +43,7 @@ impl Supervised {
         let text = format!(
             r#"{prepare}
             while {serve} & read -r signal; do kill -"$signal" $!; wait; echo >&0; done
-            kill -{stop} $!; wait; rm -rf "$0""#
+            kill -{stop} $!; wait; exec <&-; rm -rf "$0""#
         );
         let (directory, (orders, input)) = (tempfile::tempdir()?.keep(), UnixStream::pair()?);
         let log = open_log(log.unwrap_or(&directory.join("log")))?;
@@ -61,6 +62,13 @@ impl Supervised {
     pub fn restart(&self, signal: &str) -> io::Result<()> {
         writeln!(&self.orders, "{signal}")?;
         (&self.orders).read_exact(&mut [0])
+    }
+
+    /// Stops the server as a drop does, but does not wait for the removal of its files, which can take seconds.
+    pub fn stop(self) {
+        // The shell closes its input once the server has exited. These fail only if it is gone.
+        let _ = (self.orders.shutdown(Shutdown::Write), (&self.orders).read(&mut [0]));
+        thread::spawn(move || drop(self));
     }
 
     /// The server's working directory.
