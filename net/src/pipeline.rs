@@ -524,7 +524,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             Some(AnyRequest::Plain(request)) if self.injector.is_none() => self.dispatch(connection, frame, request),
             Some(AnyRequest::Plain(request)) => self.dispatch_with_bugs(connection, frame, request),
             Some(request) => {
-                if matches!(request, AnyRequest::Feed(FeedRequest::Create { .. })) {
+                if matches!(request, AnyRequest::Feed(FeedRequest::Create { .. } | FeedRequest::List(Some(_)))) {
                     self.check_members_for_feeds();
                 }
                 self.handler.decide_any(connection, frame, request, self.clock.now());

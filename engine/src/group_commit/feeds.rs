@@ -154,7 +154,7 @@ impl<S: Storage> GroupCommit<S> {
         self.run.publisher.set_feed_limits(settings.tail_bytes_max, group_bytes_max);
     }
 
-    /// Whether every member can replay the records of feeds. Otherwise none is created.
+    /// Whether every member can replay the records of feeds. Otherwise none is created, or looked up by its ID.
     pub fn allow_feeds(&mut self, may_create: bool) {
         self.may_create_feeds = may_create;
     }
@@ -178,6 +178,10 @@ impl<S: Storage> GroupCommit<S> {
         let (feeds, csn) = (self.published.feeds(), self.published.csn());
         let known = |reply| Ok(Due::now(FeedAnswer::Known(reply)));
         let (feed, change) = match request {
+            // A creator asks this before it changes its stores.
+            FeedRequest::List(Some(_)) if !self.may_create_feeds && !self.has_feeds() => {
+                return Err(FeedError::Unsupported);
+            }
             FeedRequest::List(feed) => {
                 return known(Ok(FeedReply::Feeds(feeds.list(feed, self.settings.feeds.tail_bytes_max))));
             }

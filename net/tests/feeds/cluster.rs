@@ -99,6 +99,7 @@ fn first_feed_needs_every_member_and_later_members_need_feeds() {
     cluster.change(MembersChange::Add { id: 44, peer: "learner:1", client: "learner:2", rack: "" });
     for (id, replays) in [(cluster.id(1), Some(false)), (cluster.id(2), None), (44, None)] {
         set(&cluster, id, replays);
+        assert_eq!(cluster.feed(FeedRequest::List(Some(FEED))), Err(FeedError::Unsupported));
         assert_eq!(cluster.feed(create()), Err(FeedError::Unsupported));
         set(&cluster, id, Some(true));
     }
