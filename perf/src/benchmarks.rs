@@ -216,8 +216,8 @@ pub fn benchmarks() -> Vec<Benchmark> {
         new("P17/half", "commit at half of the full rate: p50", "us", AtMost(2.0), open_loop::median::<HALF>).of(OPEN),
         new("P17/half/tail", "the same: p99.9", "us", AtMost(2.0), open_loop::tail::<HALF>).of(OPEN),
         new("P18", "durable commit + chained begin, 64 x 1", "tx/s", AtLeast(0.85), served::one_at_a_time),
-        new("P19", "P5 with 100 bytes of writes in each commit", "tx/s", AtLeast(0.5), served::with_writes),
-        new("P19/syncs", "syncs for each such commit, 1 x 1", "syncs", AtMost(1.05), served::syncs).of(BYTES),
+        new("P23", "P5 with 100 bytes of writes in each commit", "tx/s", AtLeast(0.5), served::with_writes),
+        new("P23/syncs", "syncs for each such commit, 1 x 1", "syncs", AtMost(1.05), served::syncs).of(BYTES),
     ]
 }
 

@@ -1,10 +1,11 @@
-//! The benchmarks over loopback with a log on disk: P4, P5, P6, P12/served, P18, P19.
+//! The benchmarks over loopback with a log on disk: P4, P5, P6, P12/served, P18, P23.
 //!
 //! The load generator is that of `seriatim bench`. The echo baseline uses the same bytes, round trips and pipeline
 //! depth.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use seriatim_wal::{DiskOptions, DiskStorage, Stallable};
 use tempfile::TempDir;
@@ -32,8 +33,10 @@ const WAYS: [(Engine, SyncPath); 4] = [
 /// Rounds, and writes per round, for finding the fastest method.
 const PROBE_ROUNDS: u32 = 3;
 const PROBE_WRITES: u64 = 100;
-/// The commits of P19.
+/// The commits of P23.
 const WITH_WRITES: Commits = Commits { chained: false, feed_bytes: 100 };
+/// The commits of a round of P23/syncs: enough that the creation and the last release of the feed do not matter.
+const COUNTED_COMMITS: u64 = 1_000;
 
 pub(super) fn io(source: std::io::Error) -> Error {
     Error::Io { what: "run a baseline", source }
@@ -98,7 +101,7 @@ pub(super) fn one_at_a_time(pass: &mut Pass<'_>) -> Result<(), Error> {
     against_echo(pass, load, Exchange { chains: true, round_trips: 1, syncs: true })
 }
 
-/// P19: commits with writes against plain ones.
+/// P23: commits with writes against plain ones.
 pub(super) fn with_writes(pass: &mut Pass<'_>) -> Result<(), Error> {
     let (server, mut load) = (LocalServer::start()?, pass.load());
     pass.rounds(|| {
@@ -107,7 +110,7 @@ pub(super) fn with_writes(pass: &mut Pass<'_>) -> Result<(), Error> {
     })
 }
 
-/// P19/syncs: every synced write of the log is counted, also those of the feed's releases.
+/// P23/syncs: every synced write of the log is counted, also those of the feed's releases.
 pub(super) fn syncs(pass: &mut Pass<'_>) -> Result<(), Error> {
     let syncs = Arc::new(AtomicU64::new(0));
     let server = LocalServer::over(|directory| {
@@ -115,7 +118,8 @@ pub(super) fn syncs(pass: &mut Pass<'_>) -> Result<(), Error> {
         Stallable::new(disk, |_, _| false)
             .on_poll(move |poll| poll().inspect(|_| _ = syncs.fetch_add(1, Ordering::Relaxed)))
     })?;
-    let mut load = Load { connections: 1, depth: 1, ..pass.load() };
+    let (count, measured) = (Some(COUNTED_COMMITS), Duration::from_secs(60));
+    let mut load = Load { connections: 1, depth: 1, count, warmup: Duration::ZERO, measured, ..pass.load() };
     let mut per_commit = |commits| {
         let before = syncs.load(Ordering::Relaxed);
         let committed = server.drive_with(load.reseeded(), commits)?.whole.commits;
