@@ -45,6 +45,8 @@ use crate::harness::{self, Harness, HarnessArgs, Requirements};
 const SERVER_FLAGS: &[&str] = &["--snapshot-age-secs", "3", "--conflict-index-mb", "16"];
 /// Nothing is removed for one snapshot age after an election, so leaders live for several.
 const LEADER_LIFE: Duration = Duration::from_secs(9);
+/// A run goes on for up to so many promotions until one has lost rows. On a busy machine a short lag may see no write.
+const PROMOTIONS_FOR_A_LOSS: u64 = 10;
 /// Pause between two audits, and after an outage.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -189,7 +191,7 @@ fn inject_faults(
     let (mut random, every, started) = (harness.random(), Duration::from_secs(args.kill_every), Instant::now());
     let (end, mut due, mut leader_dies) = (started + Duration::from_secs(args.secs), started + every, started + every);
     let (client, mut start_before) = (harness.connect()?, CommitNumber(0));
-    while due < end {
+    while due < end || (results.failovers.with_loss == 0 && results.failovers.promotions < PROMOTIONS_FOR_A_LOSS) {
         pool.poll_for(due.saturating_duration_since(Instant::now()))?;
         let start = harness::calls::feeds(&client)?.first().map_or(start_before, |feed| feed.start);
         results.after_release += u64::from(start > std::mem::replace(&mut start_before, start));
