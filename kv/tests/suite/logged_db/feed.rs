@@ -206,7 +206,7 @@ fn first_copy_and_its_feed_give_the_tables() {
 }
 
 #[test]
-fn consumer_that_restarts_after_its_first_copy_gets_nothing_twice() {
+fn restart_after_a_first_copy_repeats_nothing() {
     let (db, table) = (Bank::new().open(), Table::new("counters").with_adds());
     let add = |amount| db.run(|tx| tx.add(&table, b"k", amount)).unwrap();
     // The first round has a new holder. The second has the one that a consumer left when it died in its copy.
