@@ -191,6 +191,9 @@ fn remove_range(store: &dyn DynStore, start: Vec<u8>, end: &[u8]) -> Result<(), 
 pub struct LoggedRestore(Restore, Blocking);
 
 impl LoggedRestore {
+    /// The commits that [`LoggedRestore::finish`] makes if there are consumers.
+    pub const DROP_COMMITS: u64 = Restore::DROP_COMMITS;
+
     /// Makes the stores the parts of a logged database without a feed. If they are that already, it **removes all their rows**.
     ///
     /// # Errors
@@ -208,12 +211,13 @@ impl LoggedRestore {
         ready(self.0.load(&self.1, versions))
     }
 
-    /// Makes the rows durable, and creates the feed.
+    /// Makes the rows durable, and creates the feed. It has the original's `consumers` as dropped holders, so that each learns of
+    /// the gap.
     ///
     /// # Errors
     /// As for [`LoggedRestore::load`], or if the sequencer fails.
-    pub fn finish(self) -> Result<(), Error> {
-        ready(self.0.finish(&self.1))
+    pub fn finish(self, consumers: &[StoreName]) -> Result<(), Error> {
+        ready(self.0.finish(&self.1, consumers))
     }
 }
 

@@ -61,8 +61,7 @@ pub fn run(args: &FollowArgs) -> Outcome {
     let Err(error) = followed() else { return Ok(ExitCode::SUCCESS) };
     match error.downcast::<io::Error>() {
         Ok(error) => stdout_result(Err(*error)).map(|()| ExitCode::SUCCESS),
-        Err(error) if is_gap(error.as_ref()) => {
-            let next = "copy the tables again, or accept the gap and name a position of the feed with --from";
+        Err(error) if let Some(next) = after_gap(error.as_ref()) => {
             print_error(Box::<dyn Error>::from(format!("{}: {next}", chain(error.as_ref()))).as_ref());
             Ok(ExitCode::from(EXIT_FAILED))
         }
@@ -70,11 +69,22 @@ pub fn run(args: &FollowArgs) -> Outcome {
     }
 }
 
-/// True if the feed cannot go on from the consumer's position.
-fn is_gap(error: &(dyn Error + 'static)) -> bool {
-    use FeedError::*;
-    let Some(seriatim_kv::Error::Feed(error)) = error.downcast_ref() else { return false };
-    matches!(error, BeforeTail { .. } | Dropped { .. } | Forked { .. } | Ahead { .. } | UnknownTimeline(_))
+/// The next step, if the feed cannot go on from the consumer's position.
+fn after_gap(error: &(dyn Error + 'static)) -> Option<&'static str> {
+    let Some(seriatim_kv::Error::Feed(error)) = error.downcast_ref() else { return None };
+    Some(match error {
+        FeedError::BeforeTail { .. } => "copy the tables again, or accept the gap and pass that position to --from",
+        FeedError::Dropped { .. } => {
+            "run `seriatim feed remove-consumer` and copy the tables again, or accept the gap and pass that position to --from"
+        }
+        FeedError::Forked { .. } => {
+            "undo the effects after that position and pass it to --from, or copy the tables again"
+        }
+        FeedError::Ahead { .. } | FeedError::UnknownTimeline(_) => {
+            "check the position, the stores and the sequencer. After `seriatim tables restore`, copy the tables again"
+        }
+        _ => return None,
+    })
 }
 
 /// Prints the transactions up to `end`, or for ever.

@@ -87,18 +87,18 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     for at in 0..manifest.databases.len() {
         read_rows(args, &manifest, at, "verified", |_| Ok(()))?;
     }
-    let consumers = consumers(&manifest, &state.published);
+    let consumers = manifest.databases.iter().flat_map(|database| consumers(database, &state.published));
+    let consumers = consumers.map(|name| name.to_string()).collect();
     let written_to = args.to.as_deref().filter(|_| !args.dry_run);
     written_to.map(|to| restore(args, &manifest, &mut state, &targets, to)).transpose()?;
     let report = Report { manifest, batches: state.published.batches_len(), consumers, written: written_to.is_some() };
     args.output.finish(&report, |report, out| text(report, written_to, out))
 }
 
-fn consumers(manifest: &Manifest, state: &Published) -> Vec<String> {
-    let mut feeds = state.feeds().list(None, 0);
-    feeds.retain(|info| manifest.databases.iter().any(|database| database.database_id == info.feed.to_string()));
-    let holders = feeds.into_iter().flat_map(|info| info.holders);
-    holders.filter(|holder| !matches!(holder.kind, HolderKind::Store { .. })).map(|it| it.name.to_string()).collect()
+fn consumers(database: &Database, state: &Published) -> Vec<StoreName> {
+    let feeds = state.feeds().list(None, 0).into_iter();
+    let holders = feeds.filter(|info| database.database_id == info.feed.to_string()).flat_map(|info| info.holders);
+    holders.filter(|holder| !matches!(holder.kind, HolderKind::Store { .. })).map(|it| it.name).collect()
 }
 
 /// The stores for each database of the backup.
@@ -179,6 +179,7 @@ fn restore(
     let notes: String = identities.iter().map(|identity| format!("\n{}", note(identity))).collect();
     journal.write_all(notes.as_bytes()).and_then(|()| journal.sync_all()).map_err(named)?;
     remove_unfinished(to).and_then(|()| mark_restored(to)).map_err(named)?;
+    let consumers: Vec<_> = manifest.databases.iter().map(|database| consumers(database, &state.published)).collect();
     for (database, identity) in manifest.databases.iter().zip(&identities) {
         let original = u64::from_str_radix(&database.database_id, 16)?;
         backup::replace_database(&mut state.published, original, identity);
@@ -213,11 +214,14 @@ fn restore(
                 None => Ok(backup::load(db, part)?),
             })?;
         }
-        Ok(databases
-            .into_iter()
-            .try_for_each(|(db, logged)| logged.map_or_else(|| db.attach().map(drop), LoggedRestore::finish))?)
+        Ok(databases.into_iter().zip(&consumers).try_for_each(|((db, logged), consumers)| match logged {
+            Some(logged) => logged.finish(consumers).and_then(|()| db.catch_up()),
+            None => db.attach().map(drop),
+        })?)
     };
-    let is_right = |replayed: &Published| replayed.csn() == state.published.csn() && replayed.open_len() == 0;
+    let followed = consumers.iter().filter(|names| !names.is_empty()).count() as u64;
+    let last = state.published.csn().0 + followed * LoggedRestore::DROP_COMMITS;
+    let is_right = |replayed: &Published| replayed.csn().0 == last && replayed.open_len() == 0;
     write_directory(to, write, is_right)?;
     Ok(fs::remove_file(to.join(JOURNAL)).map_err(named)?)
 }

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use seriatim_client::Client;
 use seriatim_core::WritePointer;
+use seriatim_core::feed::FeedError;
 use seriatim_kit::{Link, Unit, connect, frames};
 use seriatim_kv::store::partitions::{Query, Read};
 use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
@@ -117,6 +118,11 @@ fn logged_backup_has_one_snapshot_and_gets_a_new_feed() {
     let restored = restore(&site);
     let new = site.db(RESTORED, &restored);
     assert_eq!((contents(&new), new.tables().unwrap()), (before, tables().to_vec()));
+    // A consumer that knows only its name learns of the gap, also before the first commit.
+    let refused = new.follow(follow("audit", None)).map(drop).unwrap_err();
+    assert!(matches!(refused, seriatim_kv::Error::Feed(FeedError::Dropped { .. })), "{refused}");
+    let line = format!("feed follow --stores new.toml --holder audit --once --addr {}", restored.address);
+    Ended::after(command(&line).current_dir(&site.directory)).fails(3, "remove-consumer");
     let mut follower = new.follow(follow("search", None)).unwrap();
     write(&new, 3);
     clean(&new);

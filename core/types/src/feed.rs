@@ -312,7 +312,7 @@ pub enum FeedError {
     #[error("holder {0} is of the wrong kind for this request")]
     WrongKind(StoreName),
     /// The consumer exceeded its limits.
-    #[error("holder {holder} lagged beyond its limits and was dropped; the tail now starts after {start}")]
+    #[error("holder {holder} was dropped, by its limits or by a restore; the tail now starts after {start}")]
     Dropped {
         /// The consumer.
         holder: StoreName,

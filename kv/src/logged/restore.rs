@@ -6,17 +6,18 @@
 
 use std::collections::BTreeMap;
 
-use seriatim_core::WritePointer;
-use seriatim_core::feed::FeedError;
+use seriatim_core::feed::{FeedError, FeedRequest, FeedWrites, HolderLimits};
+use seriatim_core::{StoreName, WritePointer};
 
 use super::Settings;
-use super::entry::{Kind, Write};
+use super::entry::{Kind, Write, encode};
 use super::garbage::{Encoded, Garbage};
 use super::io::Io;
 use super::manifest::Manifest;
 use super::setup::{create, create_store};
 use crate::error::Error;
 use crate::identity::{Mismatch, records};
+use crate::read::NO_WRITES;
 use crate::row::Table;
 use crate::shards::kinds;
 use crate::store::partitions::{Confirmation, Header, Partition, Position, Put, Query, Reach, Read, Removal, Step};
@@ -35,6 +36,9 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
+    /// The entries that drop a holder: its largest does not count.
+    pub const DROP_COMMITS: u64 = 2;
+
     /// Makes empty stores the parts of this database, and removes the rows of an earlier attempt.
     pub async fn start(io: &impl Io, manifest: Manifest) -> Result<Restore, Error> {
         for store in 0..manifest.stores().len() {
@@ -103,8 +107,8 @@ impl Restore {
         Ok(())
     }
 
-    /// Makes the rows durable, and creates the feed.
-    pub async fn finish(self, io: &impl Io) -> Result<(), Error> {
+    /// Makes the rows durable, and creates the feed. It has `consumers` as dropped holders.
+    pub async fn finish(self, io: &impl Io, consumers: &[StoreName]) -> Result<(), Error> {
         // A replica that has none of the steps has the first header too, so it must not take over once the headers are reset.
         for store in 0..self.manifest.stores().len() {
             let partitions = self.manifest.partitions_in(store);
@@ -123,7 +127,20 @@ impl Restore {
             let after = io.replace_header(self.manifest.store_of(partition), partition, self.header(partition), first);
             self.check(partition, after.await?, first)?;
         }
-        create(io, &self.manifest).await.map(drop)
+        let feed = create(io, &self.manifest).await?.feed();
+        if consumers.is_empty() {
+            return Ok(());
+        }
+        // An unknown name would start at the end of the feed, unaware of the gap. Empty entries drop a holder that may hold nothing.
+        let limits = Some(HolderLimits { age_ms: 0, bytes: 0 });
+        for holder in consumers.iter().cloned() {
+            io.feed(FeedRequest::Hold { feed, holder, from: None, limits }).await?;
+        }
+        let bytes = &encode(&NO_WRITES, &[], &[]);
+        for _ in 0..Restore::DROP_COMMITS {
+            io.commit(io.begin().await?.tx, FeedWrites { feed, staged: 0, bytes }).await?;
+        }
+        Ok(())
     }
 
     fn header(&self, partition: Partition) -> Header {
