@@ -86,18 +86,37 @@ impl Feed {
         Feed { feed, start, end, bytes: info.bytes, bytes_max: info.bytes_max, holders }
     }
 
+    /// The store that holds most of the tail. What consumers hold does not count against its limit.
+    fn slowest(&self) -> Option<&Holder> {
+        let stores = self.holders.iter().filter(|holder| holder.replicas.is_some() && holder.bytes > 0);
+        stores.max_by_key(|store| store.bytes)
+    }
+
+    fn size(&self) -> String {
+        let Feed { bytes, bytes_max, .. } = self;
+        let (held, name) = self.slowest().map_or((0, String::new()), |it| (it.bytes, format!(" {}", quoted(&it.name))));
+        format!("{bytes} bytes; the slowest store{name} holds {held} of at most {bytes_max}")
+    }
+
     /// One line, with the store that holds most of the tail.
     pub fn summary(&self) -> String {
-        let Feed { feed, bytes, bytes_max, holders, .. } = self;
-        let stores = holders.iter().filter(|holder| holder.replicas.is_some() && holder.bytes > 0);
-        let slowest = stores.max_by_key(|store| store.bytes);
-        let slowest = slowest.map_or(String::new(), |store| format!(", the slowest store is {}", quoted(&store.name)));
-        format!("{feed}: {bytes} of {bytes_max} bytes{slowest}")
+        format!("{}: {}", self.feed, self.size())
+    }
+
+    /// What to do if a store holds at least half of what it may.
+    pub fn warning(&self) -> Option<String> {
+        let store = self.slowest().filter(|store| store.bytes >= self.bytes_max / 2)?;
+        Some(format!(
+            "store {} holds {} % of the tail's limit, at which commits are refused: let it and its replicas take writes, and run \
+             `seriatim tables clean --once`. If a replica is gone for good, run `seriatim feed set-replicas`",
+            quoted(&store.name),
+            store.bytes * 100 / self.bytes_max.max(1)
+        ))
     }
 
     pub fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let Feed { feed, start, end, bytes, bytes_max, holders } = self;
-        writeln!(out, "feed {feed}: tail from {start} to {end}, {bytes} of {bytes_max} bytes")?;
+        let Feed { feed, start, end, holders, .. } = self;
+        writeln!(out, "feed {feed}: tail from {start} to {end}, {}", self.size())?;
         for holder in holders {
             let Holder { kind, released, bytes, .. } = holder;
             let name = quoted(&holder.name);
@@ -105,7 +124,7 @@ impl Feed {
                 (Some(replicas), _) => format!("{replicas} replicas"),
                 (_, Some((age_ms, bytes))) => format!("at most {} and {bytes} bytes", duration(age_ms)),
                 _ => {
-                    writeln!(out, "  consumer {name}: dropped at {released}, because it lagged beyond its limits")?;
+                    writeln!(out, "  consumer {name}: dropped at {released}, by its limits or by a restore")?;
                     continue;
                 }
             };

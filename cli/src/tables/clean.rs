@@ -136,5 +136,10 @@ fn pass(db: &Db, stop: &AtomicBool, output: OutputArgs) -> Result<Report, Box<dy
         done &= !stop.load(Ordering::Relaxed);
         if done { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
+    // A pass applies a feed, but releases nothing, and no other program may be running.
+    match done.then(|| db.catch_up()) {
+        None | Some(Ok(()) | Err(seriatim_kv::Error::NotLogged { .. })) => {}
+        Some(Err(error)) => tracing::warn!("the feed keeps its tail: {}", escape(&chain(&error))),
+    }
     Ok(Report::of(&cleaned, started, done))
 }

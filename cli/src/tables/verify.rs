@@ -26,6 +26,8 @@ struct Report {
     ok: bool,
     /// The reason why the stores could not be compared with a feed.
     mismatch: Option<String>,
+    /// A store lets the tail fill up, though nothing is lost.
+    warning: Option<String>,
     feed: Option<Feed>,
     stores: Vec<Store>,
 }
@@ -56,13 +58,14 @@ pub fn run(args: &VerifyArgs) -> Outcome {
         Ok(found) => Report {
             ok: found.is_sound(),
             mismatch: None,
+            warning: Feed::of(&found.feed).warning(),
             feed: Some(Feed::of(&found.feed)),
             stores: found.stores.iter().map(|store| Store::of(store, unreachable.remove(&store.name))).collect(),
         },
         // The stores that are left cannot tell which database this is.
         Err(_) if let Some((_, why)) = unreachable.pop_first() => return Err(why.into()),
         Err(error) if error.mismatch().is_some() => {
-            Report { ok: false, mismatch: Some(chain(&error)), feed: None, stores: Vec::new() }
+            Report { ok: false, mismatch: Some(chain(&error)), warning: None, feed: None, stores: Vec::new() }
         }
         Err(error) => return Err(error.into()),
     };
@@ -98,7 +101,7 @@ impl Partition {
             PartitionState::Current => ("current", None),
             PartitionState::Behind => (
                 "behind",
-                Some("reads are right; any client or `seriatim tables clean` applies the rest from the feed"),
+                Some("reads are right; the next program that commits, or `seriatim tables clean`, applies the rest"),
             ),
             PartitionState::Missing => (
                 "missing",
@@ -113,7 +116,9 @@ impl Partition {
             }
             PartitionState::Forked => (
                 "on another timeline",
-                Some("the sequencer went back further than this store can: use `seriatim tables restore`"),
+                Some(
+                    "it is of another database, or the sequencer went back further than it can: use `seriatim tables restore`",
+                ),
             ),
         };
         Partition { partition: found.partition, position: found.position.map(|at| at.to_string()), state, next }
@@ -139,6 +144,7 @@ impl Report {
                 next.iter().try_for_each(|next| writeln!(out, "    {next}"))?;
             }
         }
+        self.warning.iter().try_for_each(|warning| writeln!(out, "warning: {warning}"))?;
         match &self.mismatch {
             Some(mismatch) => writeln!(out, "MISMATCH: {}", escape(mismatch)),
             None if self.ok => writeln!(out, "the stores and the feed together hold every commit"),

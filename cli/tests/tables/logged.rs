@@ -1,5 +1,7 @@
 //! `seriatim tables` on logged databases.
 
+use seriatim_kv::FollowOptions;
+
 use super::*;
 
 /// A logged database in the stores of `bank.toml`, and the flags that name it.
@@ -19,6 +21,12 @@ fn states(report: &Value) -> Vec<String> {
         store["problem"].as_str().map_or(states.join(", "), |problem| format!("problem: {problem}"))
     };
     report["stores"].as_array().unwrap().iter().map(of_store).collect()
+}
+
+/// Copies the store in Redis database 0 into another database.
+fn copy_first_store(site: &Site, to: &str) {
+    let script = "for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('COPY', key, key, 'DB', ARGV[1]) end";
+    site.redis.run(&["EVAL", script, "0", to]).unwrap();
 }
 
 #[test]
@@ -97,11 +105,7 @@ fn verify_tells_an_older_store_from_an_older_sequencer() {
     let Some(site) = Site::start() else { return };
     let served = Served::start(&STEADY);
     let (db, _) = bank(&site, &served);
-    let copy_to = |number| {
-        let script = "for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('COPY', key, key, 'DB', ARGV[1]) end";
-        site.redis.run(&["EVAL", script, "0", number]).unwrap();
-    };
-    copy_to("4");
+    copy_first_store(&site, "4");
     let (older, directory) = (tempfile::tempdir().unwrap(), served.kill());
     assert!(
         Command::new("cp").arg("-r").arg(directory.path().join("data")).arg(older.path()).status().unwrap().success()
@@ -119,6 +123,60 @@ fn verify_tells_an_older_store_from_an_older_sequencer() {
     let late = verify(&served);
     late.prints(3, "promote a newer replica");
     assert_eq!(states(&late.json()), ["before the tail", "current"]);
+}
+
+#[test]
+fn verify_finds_partitions_that_are_behind_missing_or_foreign() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let (db, at) = bank(&site, &served);
+    let verify = |code, advice| {
+        let ended = site.run(&format!("verify {at}"));
+        ended.prints(code, advice);
+        ended.json()
+    };
+    // The consumer keeps the tail, so the copy can catch up.
+    db.follow(FollowOptions { holder: StoreName::new("audit").ok(), ..FollowOptions::default() }).unwrap();
+    copy_first_store(&site, "4");
+    write(&db, 1);
+    db.catch_up().unwrap();
+    let before = contents(&db);
+    drop(db);
+    site.redis.run(&["SWAPDB", "0", "4"]).unwrap();
+    assert_eq!(states(&verify(0, "reads are right")), ["behind", "current"]);
+    site.run(&format!("clean {at} --once")).prints(0, r#""done":true"#);
+    let report = verify(0, r#""ok":true"#);
+    assert_eq!(states(&report), ["current", "current"]);
+    assert_eq!(contents(&site.db(BANK, &served)), before);
+
+    let first = &report["stores"][0]["partitions"][0]["partition"];
+    let key = |name| format!("seriatim:{{{first}}}:{name}");
+    site.redis.run(&["DEL", &key("newest")]).unwrap();
+    assert_eq!(states(&verify(3, "its rows are gone")), ["missing, current", "current"]);
+
+    // Another database has a partition of the same number, on a timeline of its own.
+    site.list("shop.toml", "redis", &[("bern", 2), ("rome", 3)]);
+    site.run(&format!("init {}", at.replace("bank", "shop"))).ok();
+    site.redis
+        .run(&["EVAL", "redis.call('SELECT', 2) redis.call('COPY', ARGV[1], ARGV[1], 'DB', 0)", "0", &key("newest")])
+        .unwrap();
+    assert_eq!(states(&verify(3, "of another database")), ["on another timeline, current", "current"]);
+}
+
+#[test]
+fn verify_warns_of_a_filling_tail_and_clean_releases_it() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&["--conflict-index-mb", "4", "--feed-tail-mb", "2"]);
+    let (db, at) = bank(&site, &served);
+    // The store has no replica, so it can release nothing.
+    served.run("feed set-replicas bern 1 --yes").prints(0, "1 replicas");
+    db.run(|tx| tx.put(&Table::new("files"), b"large", &vec![7; 1_200_000])).unwrap();
+    drop(db);
+    let warning = || site.run(&format!("verify {at}")).ok()["warning"].as_str().map(str::to_owned);
+    assert!(warning().unwrap().starts_with(r#"store "bern" holds 57 %"#));
+    served.run("feed set-replicas bern 0 --yes").prints(0, "0 replicas");
+    site.run(&format!("clean {at} --once")).prints(0, r#""done":true"#);
+    assert_eq!((warning(), &served.json(&["feed", "ls"]).1["feeds"][0]["bytes"]), (None, &0.into()));
 }
 
 #[test]

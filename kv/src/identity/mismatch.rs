@@ -9,7 +9,7 @@ use seriatim_wire::SequencerId;
 
 use crate::row::Table;
 
-const ATTACH: &str = "`seriatim tables attach` accepts the stores as they are";
+const ATTACH: &str = "`seriatim tables attach` accepts the stores of a direct database as they are";
 
 /// An injected bug: every database of this process overlooks the mismatches for which the function is true.
 pub static OVERLOOKED: OnceLock<fn(&Mismatch) -> bool> = OnceLock::new();
@@ -189,7 +189,7 @@ pub enum Mismatch {
     /// The stores are logged, and the sequencer does not have their feed.
     #[error(
         "the stores belong to feed {feed}, which the sequencer does not have: repeat `seriatim tables init` if it was \
-         interrupted, or else use the right sequencer"
+         interrupted, or else use the right sequencer. If the feed was removed, use `seriatim tables restore`"
     )]
     NoFeed {
         /// The feed.
