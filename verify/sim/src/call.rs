@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use seriatim_client::{Answer, AnswerPlace, Session};
+use seriatim_client::{Answer, AnswerPlace, AnyAnswer, Session};
+use seriatim_core::feed::{FeedError, FeedReply};
 use seriatim_core::{BeginError, CommitError, CommitNumber, Snapshot, Status, WritePointer};
 use seriatim_net::MemberId;
 use seriatim_wire::{
@@ -44,6 +45,8 @@ pub(crate) enum Call {
     Image,
     Reset,
     Manage(AdminOperation),
+    /// A task's request about a feed.
+    Feed,
 }
 
 /// Maximum number of entries requested in a list.
@@ -90,6 +93,8 @@ pub(crate) enum CallResult {
     State(Box<State>),
     Listed(Vec<TransactionInfo>),
     Managed(Result<(), MembersRefusal>),
+    /// Also the refusal of a commit's writes.
+    Feed(Result<FeedReply, FeedError>),
     /// The server rejected the request.
     Error(ErrorCode, u64),
 }
@@ -133,6 +138,7 @@ impl Call {
             | Call::Lease
             | Call::Image
             | Call::Manage(_)
+            | Call::Feed
             | Call::Reset => None,
             Call::Check(tx)
             | Call::Checkpoint(tx, _)
@@ -150,7 +156,21 @@ impl Call {
 }
 
 /// Splits a reply into one result for each call, in index order.
-pub(crate) fn unpack(answer: &Answer<'_>, indices: impl Iterator<Item = u32>) -> Vec<CallResult> {
+pub(crate) fn unpack(answer: &AnyAnswer<'_>, indices: impl Iterator<Item = u32>) -> Vec<CallResult> {
+    let committed = |outcome| match outcome {
+        Ok(csn) => CallResult::Committed(Ok(csn)),
+        Err(FeedError::Commit(error)) => CallResult::Committed(Err(error)),
+        Err(error) => CallResult::Feed(Err(error)),
+    };
+    match answer {
+        AnyAnswer::Plain(answer) => unpack_plain(answer, indices),
+        AnyAnswer::CommittedWithWrites(outcomes) => outcomes.clone().map(committed).collect(),
+        AnyAnswer::Feed(reply) => vec![CallResult::Feed(reply.clone())],
+        _ => Vec::new(),
+    }
+}
+
+fn unpack_plain(answer: &Answer<'_>, indices: impl Iterator<Item = u32>) -> Vec<CallResult> {
     let pointer = |first: WritePointer, index: u32| WritePointer(first.0 + u64::from(index));
     match answer {
         Answer::Begun(Ok(begun)) => indices

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use crate::frame_fuzz;
 use crate::hot_keys::HotKeyBug;
+use crate::logged::bugs::{self, LoggedBug};
 use crate::probes::Probes;
 use crate::run_options::{Outcome, RunOptions};
 use crate::violation::Violation;
@@ -65,22 +66,28 @@ impl Tally {
 impl Campaign {
     /// Runs the seeds. No higher seed starts after one has failed.
     pub fn run(&self) -> Tally {
-        self.run_all(None)
+        self.run_all(&|| ())
     }
 
     /// Like [`Campaign::run`], with an injected bug of queues or adds.
     pub fn run_with(&self, bug: HotKeyBug) -> Tally {
-        self.run_all(Some(bug))
+        self.run_all(&|| HotKeyBug::inject(Some(bug)))
     }
 
-    fn run_all(&self, bug: Option<HotKeyBug>) -> Tally {
+    /// Like [`Campaign::run`], with a logged database in every run, and with an injected bug of it if there is one.
+    pub fn run_logged(&self, bug: Option<LoggedBug>) -> Tally {
+        self.run_all(&|| bugs::force(bug))
+    }
+
+    /// Each thread calls `prepare` first.
+    fn run_all(&self, prepare: &(dyn Fn() + Sync)) -> Tally {
         let next = AtomicU64::new(self.first_seed);
         let end = AtomicU64::new(self.first_seed.saturating_add(self.seeds));
         let tally = Mutex::new(Tally::default());
         std::thread::scope(|scope| {
             for _ in 0..self.threads.max(1) {
                 scope.spawn(|| {
-                    HotKeyBug::inject(bug);
+                    prepare();
                     self.take_seeds(&next, &end, &tally)
                 });
             }

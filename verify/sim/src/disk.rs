@@ -149,6 +149,10 @@ impl Disk {
         }
     }
 
+    pub fn with_files_of(self, other: &Disk) -> Disk {
+        Disk { files: other.files.clone(), ..self }
+    }
+
     /// Bytes of all files.
     pub fn used_bytes(&self) -> u64 {
         self.files.values().map(|file| file.len() as u64).sum()

@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex};
 use seriatim_core::{BeginError, BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, WritePointer};
 use seriatim_net::{Authenticator, NoBugs, Options, Pipeline, ServerLimits, StartError, Tokens};
 use seriatim_wal::MemoryStorage;
+use seriatim_wire::feed::{self, FeedOp};
 use seriatim_wire::{
     BODY_BYTES_MAX, BeginRequest, ErrorCode, FrameBuffer, HEADER_BYTES, Hello, Op, Reply, Role, request, samples,
 };
@@ -189,7 +190,9 @@ impl FuzzRun {
         while self.answered < frames {
             if self.turns.is_multiple_of(SAMPLES_FOR_TURNS) {
                 let back = self.random.u64(..64);
-                self.samples = samples::requests(WritePointer(self.newest.0 - back), &mut self.random);
+                let first = WritePointer(self.newest.0 - back);
+                self.samples = samples::requests(first, &mut self.random);
+                self.samples.extend(samples::feeds::request_frames(first, &mut self.random));
             }
             (0..FUZZERS).for_each(|fuzzer| self.send_fuzzed(fuzzer));
             self.turn()?;
@@ -293,7 +296,7 @@ impl FuzzRun {
                 frame.truncate(offset);
                 frame.extend_from_slice(&other[random.usize(HEADER_BYTES..=other.len())..]);
             }
-            13 => frame[4] = random.u8(..=Op::ChangeMembers as u8 + 1),
+            13 => frame[4] = random.u8(..=FeedOp::Request as u8 + 1),
             14 => frame[5] = random.u8(..4),
             _ => {
                 let offset = random.usize(..HEADER_BYTES);
@@ -345,13 +348,17 @@ impl FuzzRun {
                 Err(error) => return violation(invariants::PROTOCOL, format!("a reply is not a valid frame: {error}")),
             };
             self.answered += 1;
-            match Reply::decode(&frame) {
-                Ok(Reply::Begin(Ok((block, _)))) => self.newest = self.newest.max(block.first),
-                Ok(_) => {}
-                Err(error) => {
-                    return violation(invariants::PROTOCOL, format!("{frame:?} is not a valid reply: {error}"));
-                }
-            }
+            let decoded = match FeedOp::of_reply(frame.op) {
+                Some(FeedOp::Commit) => feed::Outcomes::decode(frame.body).map(drop),
+                Some(_) => feed::decode_reply(frame.body).map(drop),
+                None => Reply::decode(&frame).map(|reply| {
+                    if let Reply::Begin(Ok((block, _))) = reply {
+                        self.newest = self.newest.max(block.first);
+                    }
+                }),
+            };
+            decoded
+                .or_else(|error| violation(invariants::PROTOCOL, format!("{frame:?} is not a valid reply: {error}")))?;
         }
     }
 

@@ -29,6 +29,13 @@ pub(crate) const LIVE: &str = "all clients finish once the faults stop";
 pub(crate) const PROTOCOL: &str = "the server follows the protocol";
 pub(crate) const PANIC: &str = "nothing panics";
 
+pub(crate) const FEED: &str = "the feed matches the requests and the log";
+pub(crate) const FOLLOW: &str = "a follower gets every entry once, whole and in order";
+pub(crate) const TAIL: &str = "the tail stays within its limit";
+pub(crate) const RELEASED: &str = "no node of a store can lose what the store has released";
+pub(crate) const UNREFUSED: &str = "only a restore makes a Db refuse its stores";
+pub(crate) const DRAINED: &str = "at rest, the tail is empty and the stores equal the model";
+
 pub(crate) const ONE_LEADER: &str = "each term has at most one leader";
 pub(crate) const SAME_LOG: &str = "all members agree on one log";
 pub(crate) const SAME_STATE: &str = "members at the same log index have the same state";

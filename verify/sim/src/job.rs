@@ -29,6 +29,8 @@ pub(crate) enum Role {
     Prober,
     /// Plain transactions at the end of a run, until one with a pointer above this one has committed.
     Finisher(u64),
+    /// No jobs of its own: the calls of a logged database's tasks.
+    Db,
 }
 
 /// One unit of work and its progress.

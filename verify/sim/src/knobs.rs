@@ -183,6 +183,8 @@ pub(crate) enum JobKind {
     Sum,
     /// Changes the members of a cluster.
     Manage,
+    /// One call of a task.
+    Task,
 }
 
 impl JobKind {
@@ -355,7 +357,7 @@ impl Knobs {
 }
 
 /// Randomizes the weights. Many become zero, so that runs differ in which things happen and not only how often.
-fn weigh<T, const N: usize>(rng: &mut fastrand::Rng, usual: [(T, u32); N]) -> Vec<(T, u32)> {
+pub(crate) fn weigh<T, const N: usize>(rng: &mut fastrand::Rng, usual: [(T, u32); N]) -> Vec<(T, u32)> {
     let mut weight = |usual: u32| match rng.u8(..4) {
         0 => 0,
         1 => usual * 4,

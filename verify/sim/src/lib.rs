@@ -30,8 +30,12 @@
 //! transactions add to a counter, which the store folds (`store/counter.rs`, `checker/counter.rs`). In some of those,
 //! begins also have priorities and reserve their keys.
 //!
-//! **The simulation tests itself.** It must find each bug in [`BUGS`] and [`HOT_KEY_BUGS`], and a long campaign must reach the rare state
-//! of each [`Probe`]; otherwise the binary fails. A hash of the trace verifies determinism.
+//! **A logged database** (`world/logged.rs`) joins one run in 32. Its `Db`s run the production core of `seriatim-kv` as tasks
+//! (`tasks.rs`), on stores that lose their tails (`logged/replicated.rs`). The model has its feed (`reference/feed.rs`), and
+//! `checker/logged.rs` compares reads, pages, releases and errors with that. Some of these runs restore the sequencer.
+//!
+//! **The simulation tests itself.** It must find each bug in [`BUGS`], [`HOT_KEY_BUGS`] and [`LOGGED_BUGS`], and a long campaign must
+//! reach the rare state of each [`Probe`]; otherwise the binary fails. A hash of the trace verifies determinism.
 //!
 //! **Frame fuzzing** is a separate kind of run that uses the same network and invariants (`frame_fuzz.rs`).
 //!
@@ -59,6 +63,7 @@ mod invariants;
 mod job;
 mod knobs;
 mod log_reader;
+mod logged;
 mod network;
 mod peers;
 mod probes;
@@ -79,6 +84,7 @@ pub use campaign::{Campaign, Tally};
 pub use deprecated::*;
 pub use hot_keys::{HOT_KEY_BUGS, HotKeyBug};
 pub use injected_bugs::{BUGS, Bug, CLUSTER_BUGS, bugs_of_cluster};
+pub use logged::bugs::{LOGGED_BUGS, LoggedBug};
 pub use probes::{Probe, Probes};
 pub use run_options::{Outcome, RunOptions};
 pub use violation::Violation;

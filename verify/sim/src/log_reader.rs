@@ -1,7 +1,12 @@
 //! An independent decoder of log writes and replicated groups. It follows `wal/FORMAT.md` and shares no code with the log.
 
+pub(crate) mod feeds;
+
 use seriatim_core::SliceRecord;
 use seriatim_core::event::{Event, IdBytes, PointerContext};
+use seriatim_core::feed::FeedId;
+
+use self::feeds::{FeedRecord, Fields};
 
 /// Alignment of groups in a segment.
 const BLOCK_BYTES: usize = 4096;
@@ -33,6 +38,7 @@ pub(crate) struct WrittenGroup<'a> {
 pub(crate) enum Record<'a> {
     Event(Event<IdBytes<'a>>),
     Sliced(SliceRecord<'a>),
+    Feed(FeedId, FeedRecord<'a>),
 }
 
 impl<'a> WrittenGroup<'a> {
@@ -79,8 +85,12 @@ impl<'a> WrittenGroup<'a> {
         let mut context = PointerContext::default();
         std::iter::from_fn(move || {
             let (kind, after) = rest.split_first()?;
-            let read = take_payload(after).and_then(|(payload, after)| {
-                rest = after;
+            let mut fields = Fields(after);
+            let read = fields.bytes().and_then(|payload| {
+                rest = fields.0;
+                if let Some((feed, record)) = feeds::decode(*kind, payload) {
+                    return Some(Record::Feed(feed, record));
+                }
                 let sliced = SliceRecord::decode(*kind, payload).map(Record::Sliced);
                 sliced.or_else(|_| Event::decode(*kind, payload, &mut context).map(Record::Event)).ok()
             });
@@ -90,16 +100,4 @@ impl<'a> WrittenGroup<'a> {
             Some(read)
         })
     }
-}
-
-/// Splits off a payload that is prefixed with its length as a varint.
-fn take_payload(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let mut length = 0usize;
-    for (index, byte) in bytes.iter().enumerate().take(5) {
-        length |= usize::from(byte & 0x7f) << (7 * index);
-        if byte & 0x80 == 0 {
-            return bytes[index + 1..].split_at_checked(length);
-        }
-    }
-    None
 }

@@ -13,7 +13,9 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
-use seriatim_sim::{BUGS, Bug, CLUSTER_BUGS, Campaign, HOT_KEY_BUGS, Outcome, RunOptions, Tally, bugs_of_cluster};
+use seriatim_sim::{
+    BUGS, Bug, CLUSTER_BUGS, Campaign, HOT_KEY_BUGS, LOGGED_BUGS, Outcome, RunOptions, Tally, bugs_of_cluster,
+};
 
 /// Fuzzed frames in one run. Each run starts with an empty server.
 const FRAMES_OF_A_RUN: u64 = 100_000;
@@ -40,13 +42,16 @@ struct Arguments {
     /// least three and shrinks
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7), conflicts_with = "frames")]
     nodes: Option<u8>,
+    /// Give every run a logged database, instead of one in 32
+    #[arg(long, conflicts_with = "frames")]
+    logged: bool,
     /// Number of concurrent runs [default: one for each processor]
     #[arg(long, value_name = "N")]
     threads: Option<usize>,
     /// Run each seed twice to check determinism
     #[arg(long)]
     twice: bool,
-    /// Inject a bug, or each in turn with `all`, and stop when it is caught
+    /// Inject a bug, or each in turn with `all`, and stop when it is caught. With --logged, `all` means those of logged databases
     #[arg(long, alias = "plant", value_name = "NAME", value_parser = bug_names())]
     inject_bug: Option<String>,
     /// Start no new seed after this many seconds
@@ -62,7 +67,8 @@ struct Arguments {
 
 fn bug_names() -> PossibleValuesParser {
     let names = BUGS.iter().chain(CLUSTER_BUGS).map(|(name, _, _)| *name);
-    PossibleValuesParser::new(names.chain(HOT_KEY_BUGS.iter().map(|(name, _, _)| *name)).chain(["all"]))
+    let names = names.chain(HOT_KEY_BUGS.iter().map(|(name, _, _)| *name));
+    PossibleValuesParser::new(names.chain(LOGGED_BUGS.iter().map(|(name, _, _)| *name)).chain(["all"]))
 }
 
 /// The first error in writing to standard output, other than a closed pipe.
@@ -120,7 +126,7 @@ fn run(arguments: &Arguments) -> ExitCode {
                 Some(_) => bugs_of_cluster().collect(),
                 None => BUGS.iter().collect(),
             };
-            let is_wanted = |name| asked == "all" || asked == name;
+            let is_wanted = |name| (asked == "all" && !arguments.logged) || asked == name;
             let mut caught = Vec::new();
             for (name, bug, what) in bugs.into_iter().filter(|(name, _, _)| is_wanted(*name)) {
                 caught.push(report_bug(arguments, name, what, &campaign(arguments, Some(*bug)).run()));
@@ -128,6 +134,11 @@ fn run(arguments: &Arguments) -> ExitCode {
             for (name, bug, what) in HOT_KEY_BUGS {
                 if is_wanted(*name) {
                     caught.push(report_bug(arguments, name, what, &campaign(arguments, None).run_with(*bug)));
+                }
+            }
+            for (name, bug, what) in LOGGED_BUGS {
+                if (asked == "all" || asked == *name) && !(bug.needs_restore() && arguments.nodes.is_some()) {
+                    caught.push(report_bug(arguments, name, what, &campaign(arguments, None).run_logged(Some(*bug))));
                 }
             }
             if caught.is_empty() {
@@ -163,7 +174,8 @@ fn campaign(arguments: &Arguments, bug: Option<Bug>) -> Campaign {
 
 fn run_seeds(arguments: &Arguments) -> ExitCode {
     let started = Instant::now();
-    let tally = campaign(arguments, None).run();
+    let campaign = campaign(arguments, None);
+    let tally = if arguments.logged { campaign.run_logged(None) } else { campaign.run() };
     let seconds = started.elapsed().as_secs_f64();
     if !arguments.quiet {
         write_output(format_args!("{}", tally.probes));
@@ -179,7 +191,7 @@ fn run_seeds(arguments: &Arguments) -> ExitCode {
         report(failure, arguments);
         return ExitCode::from(1);
     }
-    let missed = tally.probes.missed();
+    let missed = if arguments.logged { tally.probes.missed_logged() } else { tally.probes.missed() };
     if runs >= SEEDS_FOR_ALL_PROBES && !missed.is_empty() {
         outln!("rare states not reached: {}", missed.join("; "));
         return ExitCode::from(3);
@@ -226,5 +238,6 @@ fn report(failure: &Outcome, arguments: &Arguments) {
         None => format!("--seeds 1 --events {}", arguments.events),
     };
     let nodes = arguments.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
-    outln!("to reproduce: seriatim-sim --first-seed {} {what}{nodes}{twice} --trace", failure.seed);
+    let logged = if arguments.logged { " --logged" } else { "" };
+    outln!("to reproduce: seriatim-sim --first-seed {} {what}{nodes}{logged}{twice} --trace", failure.seed);
 }

@@ -77,6 +77,10 @@ impl Peers for PeerNetwork {
         true
     }
 
+    fn replays_feeds(&self, _: MemberId) -> Option<bool> {
+        Some(true)
+    }
+
     fn wake_fd(&self) -> Option<std::os::fd::RawFd> {
         None
     }

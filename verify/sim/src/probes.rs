@@ -203,6 +203,43 @@ const EXTRA: [&str; 10] = [
     "an add began in one run and committed in a later one",
 ];
 
+macro_rules! logged_probes {
+    ($($name:ident: $text:literal,)*) => {
+        /// The rare states of a logged database. Those from `Forked` on need a restore.
+        #[derive(Clone, Copy)]
+        pub(crate) enum LoggedProbe {
+            $($name,)*
+        }
+
+        const LOGGED: &[&str] = &[$($text,)*];
+    };
+}
+
+logged_probes! {
+    CrashFellBack: "a crash took a partition back",
+    FailoverFellBack: "a failover took a partition back",
+    DeposedRead: "a deposed primary answered a read",
+    ReplicasAbsent: "a release was refused for absent replicas",
+    StepAhead: "a step was refused because its partition was behind",
+    StepRepeated: "a step came after later ones",
+    StepWithinEntry: "a step ended within an entry",
+    PageWithinEntry: "a follow went on within an entry",
+    ConsumedInPieces: "a consumer joined the pieces of an entry",
+    ConsumerDropped: "a consumer was dropped",
+    BeforeTail: "a position was before the tail",
+    ReadBeforeTail: "a snapshot from before the tail was read",
+    TailFull: "writes were refused for a full tail",
+    Folded: "a fold of a logged counter committed",
+    Expired: "a read skipped an expired value",
+    DbDied: "a Db died and started afresh",
+    Forked: "a position was beyond a fork",
+    RestoredWithinRecord: "a restore point lay among the commits of one entries record",
+    PositionRewound: "a partition went back to a fork",
+    StepOfOtherTimeline: "a step was refused for its timeline",
+    RefusedAfterRestore: "a partition was refused because it was cleaned beyond a restore",
+    WentOn: "a database went on after a restore",
+}
+
 /// The states of a server that cluster runs must reach too, which shows that their clients make every kind of call.
 const ALSO_OF_A_CLUSTER: &[Probe] = {
     use Probe::*;
@@ -239,6 +276,7 @@ pub struct Probes {
     /// Requests that workers decided. [`Probe`] is exhaustive, and so has no variant for them.
     pub(crate) worker_requests: u64,
     extra: [u64; EXTRA.len()],
+    logged: [u64; LOGGED.len()],
 }
 
 impl Default for Probes {
@@ -248,6 +286,7 @@ impl Default for Probes {
             table: OF_A_SERVER,
             worker_requests: 0,
             extra: [0; EXTRA.len()],
+            logged: [0; LOGGED.len()],
         }
     }
 }
@@ -271,6 +310,10 @@ impl Probes {
         self.extra[probe as usize] += u64::from(condition);
     }
 
+    pub(crate) fn hit_logged(&mut self, probe: LoggedProbe, condition: bool) {
+        self.logged[probe as usize] += u64::from(condition);
+    }
+
     /// Counts several occurrences.
     pub(crate) fn add(&mut self, probe: Probe, times: u64) {
         self.counts[probe as usize] += times;
@@ -285,6 +328,7 @@ impl Probes {
     pub fn join(&mut self, other: &Probes) {
         self.counts.iter_mut().zip(&other.counts).for_each(|(ours, theirs)| *ours += theirs);
         self.extra.iter_mut().zip(&other.extra).for_each(|(ours, theirs)| *ours += theirs);
+        self.logged.iter_mut().zip(&other.logged).for_each(|(ours, theirs)| *ours += theirs);
         self.table = other.table;
         self.worker_requests += other.worker_requests;
     }
@@ -292,6 +336,16 @@ impl Probes {
     /// Descriptions of the states that were never reached.
     pub fn missed(&self) -> Vec<&'static str> {
         self.all().filter(|(count, _)| *count == 0).map(|(_, text)| text).collect()
+    }
+
+    /// The same for the states of logged databases, which only [`Campaign::run_logged`](crate::Campaign::run_logged) must reach.
+    pub fn missed_logged(&self) -> Vec<&'static str> {
+        self.of_logged().filter(|(count, _)| *count == 0).map(|(_, text)| text).collect()
+    }
+
+    fn of_logged(&self) -> impl Iterator<Item = (u64, &'static str)> {
+        let count = if self.table == OF_A_CLUSTER { LoggedProbe::Forked as usize } else { LOGGED.len() };
+        self.logged.into_iter().zip(LOGGED.iter().copied()).take(count)
     }
 
     fn all(&self) -> impl Iterator<Item = (u64, &'static str)> {
@@ -304,6 +358,6 @@ impl Probes {
 
 impl fmt::Display for Probes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.all().try_for_each(|(count, text)| writeln!(f, "{count:>12}  {text}"))
+        self.all().chain(self.of_logged()).try_for_each(|(count, text)| writeln!(f, "{count:>12}  {text}"))
     }
 }

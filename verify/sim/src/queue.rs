@@ -38,6 +38,8 @@ pub(crate) enum Event {
     HealPartition { generation: u64 },
     /// The store collects garbage.
     Collect,
+    /// A task resumes, if it still exists.
+    Resume { task: u64 },
 }
 
 /// Events ordered by virtual time.

@@ -2,7 +2,7 @@
 //! `seriatim-history`, independently of the log.
 //!
 //! LONG transactions are omitted because they skip conflict detection, and transactions that write after their commit
-//! because readers may miss those writes. No other transaction uses their keys.
+//! because readers may miss those writes. No other transaction uses their keys. Keys with a time to live are omitted too.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,13 @@ use seriatim_core::{Snapshot, WritePointer};
 use seriatim_history::{CounterRow, CounterUse, History, Interval, Isolation, Outcome, Read, Row, SnapshotPoint};
 
 use crate::invariants;
-use crate::reference::Reference;
-use crate::store::{ADDS, Key, PLAIN, Write};
+use crate::logged::tables::{ACCOUNTS, COUNTERS, DELETED, ITEMS, readable};
+use crate::reference::{Reference, TxState};
+use crate::store::{Key, PLAIN, Write};
 use crate::violation::{CheckResult, violation};
 
 /// The observations of all clients. Times are in µs.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Recorder {
     observed: BTreeMap<WritePointer, Observed>,
     /// Readers without a transaction.
@@ -33,8 +34,8 @@ pub(crate) struct Observed {
     pub snapshot: (WritePointer, u64),
     /// Keys, and the pointers of the versions that were read.
     pub reads: Vec<(Key, Option<WritePointer>)>,
-    /// The value of the counter with adds, if it was read.
-    pub sum: Option<i64>,
+    /// The counters with adds that were read, and their values.
+    pub sums: Vec<(Key, i64)>,
     /// Time of the first commit request.
     pub requested_us: Option<u64>,
     pub answered_us: Option<u64>,
@@ -72,9 +73,12 @@ impl Observed {
 
     fn with_counter(&self, row: Row, written: &[Write]) -> CounterRow {
         let value = |key| written.iter().find(|write| write.key == key).map(|write| write.version.value);
-        let (read, set, add) = (self.sum, value(PLAIN), value(ADDS));
-        let counter = read.or(set).or(add).map(|_| CounterUse { key: PLAIN.to_string(), read, set, add });
-        CounterRow { row, counters: Vec::from_iter(counter) }
+        let counter = |key: Key| {
+            let read = self.sums.iter().find(|(counter, _)| *counter == key).map(|(_, sum)| *sum);
+            let (set, add) = (value(key), value(key + 1));
+            read.or(set).or(add).map(|_| CounterUse { key: key.to_string(), read, set, add })
+        };
+        CounterRow { row, counters: [PLAIN].into_iter().chain(readable(COUNTERS)).filter_map(counter).collect() }
     }
 }
 
@@ -95,7 +99,7 @@ impl Recorder {
 
     pub fn read_counter(&mut self, tx: WritePointer, sum: i64) {
         if let Some(observed) = self.observed.get_mut(&tx) {
-            observed.sum = Some(sum);
+            observed.sums.push((PLAIN, sum));
         }
     }
 
@@ -127,8 +131,20 @@ impl Recorder {
         let transactions = self.observed.iter().map(|(tx, observed)| {
             let submitted = reference.transactions.get(tx).and_then(|known| known.submitted.as_ref());
             let written = submitted.map_or(&[][..], |submitted| &submitted.writes);
-            let writes = written.iter().filter(|write| write.key < PLAIN).map(|write| write.key.to_string());
-            let row = Row { tx: Some(tx.0), writes: writes.collect(), ..observed.row(&self.owners) };
+            let keys = |deletes: bool| {
+                let is_plain = |key| key < PLAIN || (ACCOUNTS.start..ITEMS.end).contains(&key);
+                let chosen =
+                    written.iter().filter(|write| is_plain(write.key) && (write.version.value == DELETED) == deletes);
+                chosen.map(|write| write.key.to_string()).collect()
+            };
+            let mut row =
+                Row { tx: Some(tx.0), writes: keys(false), deletes: keys(true), ..observed.row(&self.owners) };
+            // A read of an absent key names no writer, and so cannot show that a deletion in doubt has committed.
+            if let (false, Outcome::Unknown, Some(TxState::Committed(csn))) =
+                (row.deletes.is_empty(), row.outcome, reference.tx_state(*tx))
+            {
+                (row.outcome, row.csn) = (Outcome::Committed, Some(csn));
+            }
             observed.with_counter(row, written)
         });
         let readers = self.readers.iter().map(|observed| observed.with_counter(observed.row(&self.owners), &[]));

@@ -4,6 +4,8 @@
 //! server's replies and snapshots with it. In a cluster a group is durable once it is committed, and each leader's start
 //! record begins a server run, so the model needs to know nothing of members.
 
+mod feed;
+mod restore;
 mod stores;
 
 use std::collections::BTreeMap;
@@ -14,11 +16,15 @@ use seriatim_core::{
     ChangeId, ChangeSet, InvalidCause, Kind, SURVIVOR_TIMEOUT_MS_MIN, SequencerTime, SliceRecord, WritePointer,
 };
 
+pub(crate) use feed::FEED;
+use restore::BACKUP_COMMITS_MAX;
+pub(crate) use restore::Backup;
 pub(crate) use stores::Maintenance;
 
 use crate::invariants;
 use crate::log_reader::{Record, WrittenGroup};
-use crate::store::{KEYS, Key, Version, Write};
+use crate::logged::tables::COUNTERS;
+use crate::store::{Key, Version, Write};
 use crate::violation::{CheckResult, ensure, violation};
 
 /// The durable state of a transaction.
@@ -126,6 +132,7 @@ pub(crate) struct Committed {
 }
 
 /// The state that follows from the durable log.
+#[derive(Clone)]
 pub(crate) struct Reference {
     pub transactions: BTreeMap<WritePointer, TxRecord>,
     /// Unfinished and recently ended transactions, in begin order. A wrong snapshot most likely concerns these.
@@ -148,6 +155,8 @@ pub(crate) struct Reference {
     /// The boot token of each server run.
     pub boots: Vec<u64>,
     pub maintenance: Maintenance,
+    pub feed: feed::Feed,
+    pub backup: Backup,
 }
 
 /// The effects of one group, for probes and further checks.
@@ -180,7 +189,7 @@ impl Reference {
             transactions: BTreeMap::new(),
             recent: Vec::new(),
             commits: Vec::new(),
-            history: vec![Vec::new(); KEYS],
+            history: vec![Vec::new(); COUNTERS.end],
             last_writer: FxHashMap::default(),
             outcomes: 0,
             next_lsn: 1,
@@ -191,6 +200,8 @@ impl Reference {
             slices: Default::default(),
             boots: Vec::new(),
             maintenance: Maintenance::default(),
+            feed: feed::Feed::default(),
+            backup: Backup::None,
         }
     }
 
@@ -257,6 +268,14 @@ impl Reference {
         last.map(|write| write.version)
     }
 
+    /// The value of a counter up to commit `csn`: its newest plain write, and the adds that committed after it.
+    pub fn sum(&self, plain: Key, csn: u64) -> i64 {
+        let held = |key: Key| self.history[key].iter().filter(move |write| write.csn <= csn);
+        let base = held(plain).next_back();
+        let adds = held(plain + 1).filter(|add| base.is_none_or(|base| add.csn > base.csn));
+        adds.chain(base).map(|write| write.version.value).sum()
+    }
+
     /// Validates and applies a durable group.
     pub fn group(&mut self, group: &WrittenGroup<'_>) -> Result<GroupEffects, crate::violation::Violation> {
         let mut effects = GroupEffects::default();
@@ -273,12 +292,26 @@ impl Reference {
         let mut records = 0;
         for record in group.decode() {
             records += 1;
+            let before = self.csn();
+            let is_commit = matches!(record, Some(Record::Event(Event::Commit { .. }) | Record::Sliced(_)));
+            ensure(is_commit || !self.feed.awaits_commits(), invariants::FEED, || {
+                "entries lack their commits".to_owned()
+            })?;
             match record {
                 Some(Record::Event(event)) => self.event(&event, group.sequencer_ms, &mut effects)?,
                 Some(Record::Sliced(record)) => self.sliced(record, &mut effects)?,
+                Some(Record::Feed(feed, record)) => self.feed_record(feed, &record, group.commit_time_ms)?,
                 None => violation(invariants::DURABLE, format!("record {} is not valid", self.next_lsn + records - 1))?,
             }
+            let is_due = |csn| self.csn() >= csn + if self.feed.awaits_commits() { 0 } else { BACKUP_COMMITS_MAX };
+            if matches!(self.backup, Backup::After(csn) if self.csn() > before && is_due(csn)) {
+                self.backup = Backup::None;
+                self.backup = Backup::Made(Box::new(self.clone()));
+            }
         }
+        ensure(!self.feed.awaits_commits(), invariants::FEED, || {
+            "a group ends before the commits of its entries".to_owned()
+        })?;
         self.next_lsn += records;
         ensure(records == u64::from(group.records), invariants::DURABLE, || {
             format!("{records} records instead of {}", group.records)
@@ -502,7 +535,7 @@ impl Reference {
         }
         self.commits.push(tx);
         self.end(tx, TxState::Committed(csn));
-        Ok(())
+        self.commit_entry(tx)
     }
 
     fn abort(&mut self, tx: WritePointer, effects: &mut GroupEffects) -> CheckResult {

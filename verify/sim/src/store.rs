@@ -80,6 +80,7 @@ pub(crate) struct Write {
 }
 
 /// All versions of all keys.
+#[derive(Clone)]
 pub(crate) struct Store {
     /// By key, sorted by pointer.
     versions: Vec<Vec<Version>>,
@@ -101,6 +102,11 @@ impl Store {
             in_flight: BTreeMap::new(),
             sent: 0,
         }
+    }
+
+    /// Goes back to a copy of itself. No delayed write arrives afterwards.
+    pub fn restore(&mut self, backup: Store) {
+        *self = Store { in_flight: BTreeMap::new(), sent: self.sent, ..backup };
     }
 
     /// Holds a write back, and returns its number.

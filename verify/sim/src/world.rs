@@ -5,8 +5,10 @@ mod client;
 mod client_network;
 mod cluster;
 mod faults;
+mod logged;
 mod node;
 mod standalone;
+mod tasks;
 mod worker;
 
 use self::checker::Received;
@@ -14,8 +16,10 @@ use self::client::Client;
 use self::client_network::Connections;
 use self::cluster::{Cluster, REDUNDANT};
 use self::faults::Disturbances;
+use self::logged::LoggedWorld;
 use self::node::Node;
 use self::standalone::LocalLog;
+use self::tasks::Tasks;
 use crate::call::Call;
 use crate::clock::SimClock;
 use crate::disk::lock;
@@ -23,6 +27,7 @@ use crate::injected_bugs::{inject, slice_small_commits};
 use crate::invariants;
 use crate::job::{Job, Role};
 use crate::knobs::{JobKind, Knobs};
+use crate::logged::knobs::{EVENTS_FACTOR, LoggedKnobs};
 use crate::probes::{ExtraProbe, Probe, Probes};
 use crate::queue::{Event, Queue};
 use crate::recorder::Recorder;
@@ -61,6 +66,8 @@ pub(crate) struct World {
     /// The last ID given to a step of a worker.
     pub last_step: u64,
     pub store: Store,
+    pub logged: Option<LoggedWorld>,
+    pub tasks: Tasks,
     pub reference: Reference,
     pub received: Received,
     pub recorder: Recorder,
@@ -100,7 +107,8 @@ pub fn run(seed: u64, options: &RunOptions) -> Outcome {
 impl World {
     fn new(seed: u64, options: &RunOptions) -> World {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let knobs = Knobs::draw(&mut rng, seed, options);
+        let mut knobs = Knobs::draw(&mut rng, seed, options);
+        let logged = LoggedKnobs::draw(seed, options, &mut knobs).map(LoggedWorld::new);
         let clock = SimClock::new();
         let count = if knobs.is_cluster() { options.nodes.max(REDUNDANT) } else { 1 };
         let node = |index| Node::new(index, &mut rng, &knobs, &clock, Workers::draw(seed, options));
@@ -116,6 +124,8 @@ impl World {
             clients: Vec::new(),
             last_step: 0,
             store: Store::new(),
+            logged,
+            tasks: Tasks::default(),
             reference: Reference::new(),
             received: Received::default(),
             recorder: Recorder::default(),
@@ -153,6 +163,7 @@ impl World {
         for client in 0..self.knobs.work.clients {
             self.add_client(if is_cluster && client % 2 == 1 { Role::Reader } else { Role::Writer });
         }
+        self.start_logged();
         let at = self.within(self.knobs.faults.every_us) + self.knobs.faults.from_us;
         self.queue.push(at, Event::Fault);
         self.queue.push(self.now(), Event::Collect);
@@ -162,7 +173,9 @@ impl World {
             self.heal();
             self.check_stalls()?;
         } else {
-            while self.events < events {
+            let events = events * if self.logged.is_some() { EVENTS_FACTOR } else { 1 };
+            while self.events < events || (self.events < 2 * events && self.is_restoring()) {
+                self.advance_restores()?;
                 self.step()?;
             }
             self.heal();
@@ -176,7 +189,7 @@ impl World {
     /// No fault may leave a server or a session unable to commit.
     fn commit_from_every_client(&mut self) -> CheckResult {
         for client in 0..self.clients.len() {
-            if self.clients[client].role != Role::Operator {
+            if !matches!(self.clients[client].role, Role::Operator | Role::Db) {
                 self.clients[client].role = Role::Finisher(self.received.pointer());
                 if self.clients[client].workers[0].is_idle() {
                     self.idle(client, 0);
@@ -191,6 +204,7 @@ impl World {
     /// Lets all work end, applies leftover batches, and checks the final state of the store and of every server.
     fn finish(&mut self) -> CheckResult {
         self.commit_from_every_client()?;
+        self.commit_from_every_db()?;
         let until = self.now() + LIVENESS_US;
         while self.phase != Phase::Done {
             (0..32).try_for_each(|_| self.step())?;
@@ -201,6 +215,7 @@ impl World {
                 self.start_job(0, 0, left.map_or_else(Job::final_read, |tx| Job::new(JobKind::Apply, Call::Retry(tx))));
             }
         }
+        self.drain_logged()?;
         self.run_until(invariants::LIVE, "a member lags", LIVENESS_US, World::has_converged)?;
         self.probes.hit_if(self.reference.csn() > 200, Probe::ManyCommits);
         self.check_outcomes()
@@ -274,8 +289,9 @@ impl World {
             Event::Fault => self.inject_fault()?,
             Event::HealPartition { generation } => self.heal_partition(generation),
             Event::Collect => self.collect()?,
+            Event::Resume { task } => self.tasks.wake(task),
         }
-        Ok(())
+        self.run_tasks()
     }
 
     /// Completes a delayed write to the store.

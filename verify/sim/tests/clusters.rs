@@ -12,19 +12,19 @@ fn campaign(first_seed: u64, seeds: u64, nodes: usize) -> Campaign {
 
 #[test]
 fn three_members_keep_every_invariant() {
-    let missed = assert_passes(&campaign(1, 40, 3)).probes.missed();
+    let missed = assert_passes(campaign(1, 40, 3).run()).probes.missed();
     assert!(!missed.iter().any(|state| state.ends_with("committed in a later one")), "no election: {missed:?}");
 }
 
 #[test]
 fn five_members_keep_every_invariant() {
-    assert_passes(&campaign(1, 2, 5));
+    assert_passes(campaign(1, 2, 5).run());
 }
 
 #[test]
 fn one_and_two_members_keep_every_invariant() {
-    assert_passes(&campaign(1, 8, 1));
-    assert_passes(&campaign(1, 8, 2));
+    assert_passes(campaign(1, 8, 1).run());
+    assert_passes(campaign(1, 8, 2).run());
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn injected_founder_and_disk_stall_bugs_are_found() {
 
 #[test]
 fn same_seed_gives_the_same_run() {
-    assert_passes(&Campaign { twice: true, ..campaign(1_000, 1, 3) });
+    assert_passes(Campaign { twice: true, ..campaign(1_000, 1, 3) }.run());
 }
 
 #[test]

@@ -17,25 +17,24 @@ fn campaign(first_seed: u64, seeds: u64) -> Campaign {
 
 #[test]
 fn every_invariant_holds() {
-    assert_passes(&campaign(1, 200));
+    assert_passes(campaign(1, 200).run());
 }
 
 #[test]
 fn same_seed_gives_the_same_run() {
-    assert_passes(&Campaign { twice: true, ..campaign(1_000, 3) });
+    assert_passes(Campaign { twice: true, ..campaign(1_000, 3) }.run());
 }
 
 #[test]
 fn long_runs_keep_every_invariant() {
-    assert_passes(&Campaign { run: RunOptions { events: 20_000, ..RunOptions::default() }, ..campaign(2_000, 4) });
+    assert_passes(Campaign { run: RunOptions { events: 20_000, ..RunOptions::default() }, ..campaign(2_000, 4) }.run());
 }
 
 #[test]
 fn fuzzed_frames_do_not_affect_other_clients() {
-    assert_passes(&Campaign {
-        run: RunOptions { events: 5_000, storm: true, ..RunOptions::default() },
-        ..campaign(1, 6)
-    });
+    assert_passes(
+        Campaign { run: RunOptions { events: 5_000, storm: true, ..RunOptions::default() }, ..campaign(1, 6) }.run(),
+    );
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::invariants;
 use crate::violation::{CheckResult, ensure};
 
 /// Maintenance requests so far, and the progress of cleaning.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Maintenance {
     asked_before: Vec<WritePointer>,
     asked_of_stores: Vec<StoreRequest<'static>>,
@@ -37,6 +37,11 @@ impl Maintenance {
         &self.cleaned
     }
 
+    /// After a restore, the `Db`s may still repeat what they have asked since the backup.
+    pub(super) fn keep_requests_of(&mut self, later: Maintenance) {
+        self.asked_of_stores = later.asked_of_stores;
+    }
+
     fn was_asked(&self, request: StoreRequest<'_>) -> CheckResult {
         ensure(self.asked_of_stores.contains(&request), invariants::TABLE, || {
             format!("{request:?} is durable without a request")
@@ -60,9 +65,9 @@ impl Reference {
     /// Validates and applies a store event or a truncation.
     pub(super) fn maintenance_event(&mut self, event: &Event<IdBytes<'_>>, effects: &mut GroupEffects) -> CheckResult {
         match event {
-            // The sequencer's own bookmarks. Every store here is registered by hand, so they hold nothing.
+            // The bookmarks of the sequencer and of a restore. Every store here is registered by hand, so they hold nothing.
             Event::StoreRegistered { name, .. } | Event::StoreCleaned { name, .. } | Event::StoreRemoved { name }
-                if name.is_reserved() => {}
+                if name.as_str().starts_with('\0') => {}
             Event::TruncateBefore { bound } => {
                 let was_asked = self.maintenance.asked_before.contains(bound);
                 ensure(was_asked, invariants::ROLLED_BACK, || {

@@ -1,6 +1,7 @@
 //! The online checker: compares replies, snapshots and reads with the reference model as they occur.
 
 mod counter;
+pub(crate) mod logged;
 mod maintenance;
 
 use std::sync::Arc;
@@ -47,6 +48,11 @@ impl Received {
 
     pub fn pointer(&self) -> u64 {
         self.pointer
+    }
+
+    /// A restore has taken back the commits after `csn`.
+    pub fn restore(&mut self, csn: u64) {
+        self.csn = csn;
     }
 
     pub fn reservation_requested(&mut self, ids: &[ChangeId]) {
@@ -104,6 +110,8 @@ impl World {
             self.follow_reset(&seen.forgotten);
         }
         self.check_forgotten(&seen.forgotten)?;
+        self.check_released()?;
+        self.back_up(&group);
         let [earlier_us, last_us] = self.received.groups_us;
         self.received.groups_us = [last_us, self.now()];
         seen.orphans.iter().try_for_each(|tx| self.check_orphan(*tx, earlier_us))

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
-use seriatim_client::{Answer, Session};
+use seriatim_client::{Answer, AnyAnswer, Session};
+use seriatim_core::feed::{FeedRequest, FeedWrites};
 use seriatim_core::{BATCH_LEASE_MS_MAX, Snapshot, WritePointer};
 use seriatim_net::Clock;
 use seriatim_wire::{
@@ -23,6 +24,7 @@ use crate::queue::Event;
 use crate::store::PARTS;
 use crate::violation::{CheckResult, violation};
 use crate::world::worker::Worker;
+use crate::world::worker::task_calls::Payload;
 use crate::world::{Phase, World};
 
 /// A session, its connection and the workers that share it.
@@ -48,7 +50,7 @@ struct Link {
     /// The chained begins, by their step.
     chains: FxHashMap<u64, ChainCheck>,
     /// The server's sequencer ID, known after its hello.
-    store: SequencerId,
+    store: Option<SequencerId>,
     will_flush: bool,
     /// Time at which the server was last heard.
     heard_us: u64,
@@ -63,6 +65,8 @@ struct Waiting {
     context: CallContext,
     /// For a chained begin and its commit: the begin's step.
     chain: Option<u64>,
+    /// What [`Call::Feed`] has asked.
+    request: Option<FeedRequest>,
 }
 
 impl Client {
@@ -121,12 +125,15 @@ impl World {
         if let Some(connection) = self.clients[client].connection() {
             self.cut(connection);
         }
-        self.clients[client] = self.new_client(self.clients[client].role, self.clients[client].attempt);
+        let mut new = self.new_client(self.clients[client].role, self.clients[client].attempt);
+        // A `Db` adds workers as it needs them, and events may still name them.
+        new.workers.resize_with(self.clients[client].workers.len(), Worker::default);
+        self.clients[client] = new;
         self.start_client(client);
     }
 
     fn new_client(&mut self, role: Role, attempt: u64) -> Client {
-        let count = if role == Role::Operator { 1 } else { self.knobs.work.workers };
+        let count = if matches!(role, Role::Operator | Role::Db) { 1 } else { self.knobs.work.workers };
         let (session, workers) = (self.rng.u64(1..1 << 62), (0..count).map(|_| Worker::default()).collect());
         Client { role, session, link: None, target: 0, attempt, failures: 0, kept: None, left_us: 0, workers }
     }
@@ -134,6 +141,9 @@ impl World {
     fn start_client(&mut self, client: usize) {
         self.reconnect(client, Some(0));
         (0..self.clients[client].workers.len()).for_each(|worker| self.idle(client, worker));
+        if self.clients[client].role == Role::Db {
+            self.start_db(client);
+        }
     }
 
     /// Schedules a connection to `target` at once, or else to the next node with exponential backoff.
@@ -166,15 +176,7 @@ impl World {
         let is_in_grace = me.left_us > 0 && now - me.left_us < self.knobs.limits.grace_ms * 1_000;
         self.probes.hit_if(is_in_grace, Probe::BackInGrace);
         let (waiting, chains) = Default::default();
-        me.link = Some(Link {
-            connection,
-            session,
-            waiting,
-            chains,
-            store: SequencerId(0),
-            will_flush: false,
-            heard_us: now,
-        });
+        me.link = Some(Link { connection, session, waiting, chains, store: None, will_flush: false, heard_us: now });
         self.note("connect", &[("client", client as u64), ("node", node as u64), ("connection", connection)]);
         for worker in 0..self.clients[client].workers.len() {
             self.put(client, worker);
@@ -253,7 +255,8 @@ impl World {
         let me = &mut self.clients[client];
         let Some(link) = me.link.as_mut() else { return };
         let (session, worker_state) = (&mut link.session, &mut me.workers[worker]);
-        let Some(call) = worker_state.call() else { return };
+        // Only the server's hello says that it has feeds.
+        let Some(call) = worker_state.call().filter(|_| me.role != Role::Db || link.store.is_some()) else { return };
         if self.rng.u8(..16) == 0 {
             // A reply that needs neither a lease nor the disk comes first.
             session.ping(b"");
@@ -277,7 +280,18 @@ impl World {
             Call::List(kind) => Ok(session.list(&ListRequest { kind, after: WritePointer(0), max: LISTED_MAX })),
             Call::Check(tx) => session.can_commit(tx, worker_state.changes()),
             Call::Checkpoint(tx, number) => Ok(session.checkpoint(tx, number)),
-            Call::Commit(tx, is_checked) => session.commit(tx, worker_state.submission(is_checked)),
+            Call::Commit(tx, is_checked) => match worker_state.task.as_ref().map(|task| &task.payload) {
+                Some(Payload::Writes(feed, staged, bytes)) => {
+                    let writes = FeedWrites { feed: *feed, staged: *staged, bytes };
+                    let put = session.commit_with_writes(tx, worker_state.submission(is_checked), &writes);
+                    Ok(put.expect("the server has feeds"))
+                }
+                _ => session.commit(tx, worker_state.submission(is_checked)),
+            },
+            Call::Feed => {
+                let request = worker_state.task.as_ref().and_then(|task| task.payload.request());
+                Ok(session.feed(request.expect("the call has a request")).expect("the server has feeds"))
+            }
             Call::Abort(tx) => Ok(session.abort(tx)),
             Call::Invalidate(tx) => Ok(session.invalidate(tx)),
             Call::Settle(tx) => Ok(session.settle(tx)),
@@ -299,7 +313,7 @@ impl World {
             Call::Applied(tx, parts) => Ok(session.batch(&BatchRequest::Applied { tx, parts })),
             Call::Retry(tx) => Ok(session.batch(&BatchRequest::Manage { tx, act: BatchAction::Retry })),
             Call::Manage(operation) => Ok(operation.put(session)),
-            Call::Reset => Ok(session.reset(link.store)),
+            Call::Reset => Ok(session.reset(link.store.unwrap_or(SequencerId(0)))),
             Call::Image => Ok(session.image(ImageRequest { number: 0, offset: 0 })),
         };
         let slot = slot.expect("change sets are small");
@@ -308,7 +322,9 @@ impl World {
             let is_elsewhere = std::mem::replace(&mut worker_state.commit_node, me.target) != me.target;
             self.probes.hit_if(is_elsewhere && worker_state.is_in_doubt(), Probe::CommitRepeatedElsewhere);
         }
-        let waiting = Waiting { index: slot.index, worker, step: worker_state.step(), call, context, chain: None };
+        let request = worker_state.task.as_ref().and_then(|task| task.payload.request()).cloned();
+        let waiting =
+            Waiting { index: slot.index, worker, step: worker_state.step(), call, context, chain: None, request };
         link.waiting.entry(slot.request).or_default().push(waiting);
         self.flush_soon(client);
         if matches!(call, Call::Commit(..)) {
@@ -326,7 +342,7 @@ impl World {
         let (chain, commit_step) = (Some(step), me.workers[worker].step());
         let commit = link.waiting.values_mut().flatten().find(|waiting| waiting.step == commit_step);
         commit.expect("the commit was just put").chain = chain;
-        let waiting = Waiting { index: slot.index, worker, step, call: Call::Begin(1), context, chain };
+        let waiting = Waiting { index: slot.index, worker, step, call: Call::Begin(1), context, chain, request: None };
         link.waiting.entry(slot.request).or_default().push(waiting);
         true
     }
@@ -357,7 +373,8 @@ impl World {
         let context = CallContext { has_ended: false, ..self.context(client, worker) };
         let Some(link) = self.clients[client].link.as_mut() else { return };
         let slot = link.session.abort(tx);
-        let waiting = Waiting { index: slot.index, worker, step, call: Call::Abort(tx), context, chain: None };
+        let waiting =
+            Waiting { index: slot.index, worker, step, call: Call::Abort(tx), context, chain: None, request: None };
         link.waiting.entry(slot.request).or_default().push(waiting);
         self.flush_soon(client);
     }
@@ -387,12 +404,12 @@ impl World {
         loop {
             let Some(link) = self.clients[client].link.as_mut() else { return Ok(()) };
             let (session, waiting) = (&mut link.session, &mut link.waiting);
-            let (request, answer) = match session.next_answer() {
+            let (request, answer) = match session.next_any_answer() {
                 Ok(Some(answer)) => answer,
                 Ok(None) => return Ok(()),
                 Err(error) => return violation(invariants::PROTOCOL, error.to_string()),
             };
-            if let Answer::Error(error) = &answer {
+            if let AnyAnswer::Plain(Answer::Error(error)) = &answer {
                 self.probes.hit_if(error.code == ErrorCode::TooManyConnections, Probe::TooManyConnections);
                 if matches!(error.code, ErrorCode::NotLeader | ErrorCode::ShuttingDown) {
                     let leader = node_at(error.message);
@@ -402,10 +419,15 @@ impl World {
                     return Ok(());
                 }
             }
-            if let Answer::Hello(hello) = &answer {
-                link.store = hello.store;
+            if let AnyAnswer::Plain(Answer::Hello(hello)) = &answer {
+                link.store = Some(hello.store);
+                drop(answer);
+                if self.clients[client].role == Role::Db {
+                    (0..self.clients[client].workers.len()).for_each(|worker| self.put(client, worker));
+                }
+                continue;
             }
-            if request == 0 || matches!(answer, Answer::Hello(_)) {
+            if request == 0 {
                 continue;
             }
             let mut asked = waiting.remove(&request).unwrap_or_default();
@@ -418,9 +440,12 @@ impl World {
                     format!("a reply has {} results for {} calls", result.len(), asked.len()),
                 );
             }
-            for (Waiting { worker, step, call, context, chain, .. }, result) in asked.into_iter().zip(result) {
+            for (Waiting { worker, step, call, context, chain, request, .. }, result) in asked.into_iter().zip(result) {
                 self.clients[client].failures = 0;
                 self.check_reply(client, call, &result, &context, step)?;
+                if let CallResult::Feed(reply) = &result {
+                    self.check_feed_reply(request.as_ref(), reply, &context)?;
+                }
                 if let Some(chain) = chain {
                     self.clients[client].workers[worker].forget_next(step);
                     self.chain_answered(client, worker, chain, &result)?;

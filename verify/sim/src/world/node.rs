@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use seriatim_core::{Published, Snapshot, WritePointer};
-use seriatim_net::{ClusterStart, MemberId, Pipeline, StartError};
+use seriatim_net::{ClusterStart, FeedSettings, MemberId, Pipeline, StartError};
 use seriatim_quorum::Term;
 use seriatim_quorum::raft::{PROMISE, Raft};
 use seriatim_wal::OpenError;
@@ -163,6 +163,11 @@ impl World {
         }
         let node = &mut self.nodes[index];
         pipeline.add_workers(node.workers.count);
+        if let Some(logged) = &self.logged {
+            let mut settings = FeedSettings::default();
+            (settings.tail_bytes_max, settings.consumer) = (logged.knobs.tail_bytes_max, logged.knobs.consumer_limits);
+            pipeline.set_feed_settings(settings);
+        }
         if HotKeyBug::ReservationIgnored.is_injected() {
             pipeline.set_reservation_max(std::time::Duration::ZERO);
         }

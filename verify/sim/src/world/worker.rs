@@ -7,6 +7,7 @@ mod batches;
 mod chained;
 mod maintenance;
 mod replies;
+pub(crate) mod task_calls;
 
 use std::sync::Arc;
 
@@ -36,6 +37,8 @@ pub(crate) struct Worker {
     /// The job whose begin is chained to the current call.
     next: Option<chained::NextJob>,
     call: Option<Call>,
+    /// The call is a task's.
+    pub task: Option<task_calls::TaskCall>,
     requested_us: u64,
     /// The call was sent on the current connection.
     is_sent: bool,
@@ -137,7 +140,7 @@ impl World {
         let state = self.worker(client, worker);
         state.step = step;
         state.call = None;
-        state.next = None;
+        (state.next, state.task) = (None, None);
         step
     }
 
@@ -157,7 +160,7 @@ impl World {
             Role::Operator if !self.is_complete() && !self.once_in(8) => (1_000, 200_000),
             Role::Operator => self.knobs.work.manage_us,
             Role::Prober | Role::Finisher(_) => (20_000, 200_000),
-            Role::Writer | Role::Reader => self.knobs.work.think_us,
+            Role::Writer | Role::Reader | Role::Db => self.knobs.work.think_us,
         };
         let at = self.within(pause_us).max(self.disturbances.quiet_to_us);
         self.idle_until(client, worker, at);
@@ -174,6 +177,7 @@ impl World {
         let state = self.worker(client, worker);
         state.next = None;
         match (state.call, std::mem::take(&mut state.is_sent)) {
+            (_, true) if state.task.is_some() => self.end_task_call(client, worker, None),
             (Some(Call::Commit(tx, _) | Call::Record(tx)), true) => {
                 self.job(client, worker).in_doubt = true;
                 if self.once_in(4) {
@@ -255,6 +259,7 @@ impl World {
                 Some(operation) => self.start_job(client, worker, Job::new(JobKind::Manage, Call::Manage(operation))),
                 None => self.idle(client, worker),
             },
+            Role::Db => {}
             Role::Prober => self.start_job(client, worker, Job::patient_write()),
             Role::Finisher(_) if worker == 0 => self.start_job(client, worker, Job::patient_write()),
             _ if self.phase != Phase::Safety => {}
@@ -332,7 +337,7 @@ impl World {
         let snapshot = job.snapshot.clone().expect("a reader has a snapshot");
         let counter =
             (self.now() < reads_to_us).then(|| self.store.sum(&self.store.visible_adds(&snapshot), &snapshot));
-        self.recorder.reader(Observed { sum: counter, ..observed });
+        self.recorder.reader(Observed { sums: Vec::from_iter(counter.map(|sum| (PLAIN, sum))), ..observed });
         counter.map_or(Ok(()), |counter| self.check_sum(&snapshot, counter))?;
         if is_final {
             // A dead client's commit may have arrived meanwhile. The final read is then repeated.
@@ -430,13 +435,14 @@ impl World {
     pub fn time_out(&mut self, client: usize, worker: usize, step: u64) {
         let state = self.worker(client, worker);
         let Some(call) = state.call.filter(|_| state.step == step) else { return };
-        let (was_sent, requested_us) = (state.is_sent, state.requested_us);
+        let (was_sent, requested_us, is_of_task) = (state.is_sent, state.requested_us, state.task.is_some());
         self.note("timed out", &[("client", client as u64), ("worker", worker as u64)]);
         if self.knobs.is_cluster() && self.clients[client].is_unanswered_since(requested_us) {
             self.probes.hit(Probe::TimedOut);
             self.disconnect(client, None);
         }
         match call {
+            _ if is_of_task => self.end_task_call(client, worker, None),
             Call::Commit(tx, _) | Call::Record(tx) => {
                 let job = self.job(client, worker);
                 job.in_doubt |= was_sent;

@@ -14,10 +14,7 @@ impl World {
     /// A read must return the newest plain write in its snapshot plus the adds that committed after it.
     pub fn check_sum(&self, snapshot: &Snapshot, found: i64) -> CheckResult {
         let csn = snapshot.csn.0;
-        let held = |key: usize| self.reference.history[key].iter().filter(move |write| write.csn <= csn);
-        let base = held(PLAIN).next_back();
-        let adds = held(ADDS).filter(|add| base.is_none_or(|base| add.csn > base.csn));
-        let expected: i64 = adds.chain(base).map(|write| write.version.value).sum();
+        let expected = self.reference.sum(PLAIN, csn);
         ensure(found == expected, invariants::COUNTER, || {
             format!("the counter at commit {csn} reads {found} instead of {expected}")
         })

@@ -33,7 +33,8 @@ impl World {
         if forgotten.is_empty() {
             return Ok(());
         }
-        let left = self.store.versions().find(|version| forgotten.contains(&version.pointer));
+        let mut versions = self.store.versions().map(|version| version.pointer).chain(self.logged_versions());
+        let left = versions.find(|pointer| forgotten.contains(pointer));
         ensure(left.is_none(), invariants::FORGOTTEN, || format!("{left:?} was pruned but is still in a store"))
     }
 

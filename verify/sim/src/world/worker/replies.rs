@@ -27,6 +27,10 @@ impl World {
         if state.step != step || state.call != Some(call) {
             return Ok(());
         }
+        if state.task.is_some() {
+            self.end_task_call(client, worker, Some(result));
+            return Ok(());
+        }
         let (think_us, now) = (self.knobs.work.think_us, self.now());
         match (call, result) {
             (_, CallResult::Error(code, asked)) => self.refused_by_server(client, worker, call, code, asked),

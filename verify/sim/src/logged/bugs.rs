@@ -1,0 +1,83 @@
+//! The bugs that only runs with a logged database can find. Each is a simpler form of one of its rules.
+
+use std::cell::Cell;
+
+macro_rules! logged_bugs {
+    ($($bug:ident, $name:literal $(, core = $core:ident)?: $description:literal,)*) => {
+        /// A bug of a logged database that the simulation can inject; see [`Campaign::run_logged`](crate::Campaign::run_logged).
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        #[non_exhaustive]
+        pub enum LoggedBug {
+            $(#[doc = $description] $bug,)*
+        }
+
+        /// The bugs of logged databases, each with its command-line name and description.
+        pub const LOGGED_BUGS: &[(&str, LoggedBug, &str)] = &[$(($name, LoggedBug::$bug, $description),)*];
+
+        impl LoggedBug {
+            /// The switch in `seriatim-kv`. The other bugs are in the simulated stores.
+            pub(crate) fn in_core(self) -> Option<seriatim_kv::logged::LoggedBug> {
+                match self {
+                    $($(LoggedBug::$bug => Some(seriatim_kv::logged::LoggedBug::$core),)?)*
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+logged_bugs! {
+    AbsentLeftOut, "absent-left-out", core = AbsentReplicasLeftOut:
+        "a release does not wait for absent replicas",
+    PrimaryConfirms, "primary-confirms", core = OnlyPrimaryConfirms:
+        "only the primary confirms a position",
+    FromUnchecked, "from-unchecked": "a step is applied to a partition that is below its start",
+    ToUnchecked, "to-unchecked": "a step is applied to a partition that is beyond its end",
+    SnapshotNotAwaited, "snapshot-not-awaited", core = SnapshotNotAwaited:
+        "a read does not wait until the mirror is complete up to its snapshot",
+    PositionUnchecked, "position-unchecked", core = PositionUnchecked:
+        "a read accepts a partition that is behind the start of the mirror",
+    StartAtRequest, "start-at-request", core = StartAsRequested:
+        "a read compares a position with the start that the mirror had at its request",
+    AddsRemovedEarly, "adds-removed-early", core = AddsRemovedWithFold:
+        "adds are removed as soon as their fold is applied",
+    FoldReadsStore, "fold-reads-store", core = FoldOnLaggingPartition:
+        "a fold reads only the store",
+    TombstoneApart, "tombstone-apart", core = TombstoneRemovedAlone:
+        "a tombstone is removed without the versions below it",
+    PiecesOnePosition, "pieces-one-position", core = PiecesShareOnePosition:
+        "the first step of a large entry has the position of the whole",
+    TimelineIgnored, "timeline-ignored", core = TimelineIgnored:
+        "a partition keeps its position across a restore",
+    BoundUnrecorded, "bound-unrecorded", core = BoundIgnored:
+        "a partition goes on after a restore, whatever it has removed",
+}
+
+thread_local! {
+    /// `Some` if every run has a logged database, with the injected bug if there is one.
+    static FORCED: Cell<Option<Option<LoggedBug>>> = const { Cell::new(None) };
+}
+
+/// Gives all runs on this thread a logged database, with this bug.
+pub(crate) fn force(bug: Option<LoggedBug>) {
+    FORCED.set(Some(bug));
+}
+
+pub(crate) fn is_forced() -> bool {
+    FORCED.get().is_some()
+}
+
+impl LoggedBug {
+    pub(crate) fn injected() -> Option<LoggedBug> {
+        FORCED.get().flatten()
+    }
+
+    pub(crate) fn is_injected(self) -> bool {
+        LoggedBug::injected() == Some(self)
+    }
+
+    /// Whether only a restore exposes it. Clusters are not restored.
+    pub fn needs_restore(self) -> bool {
+        matches!(self, LoggedBug::TimelineIgnored | LoggedBug::BoundUnrecorded)
+    }
+}

@@ -1,0 +1,190 @@
+//! Parameters of a run's logged database. They have their own random numbers, so that other runs do not depend on them.
+
+use std::time::Duration;
+
+use seriatim_core::feed::HolderLimits;
+use seriatim_kv::logged::Settings;
+
+use super::bugs::{self, LoggedBug};
+use crate::hot_keys::HotKeyBug;
+use crate::knobs::{Fault, JobKind, Knobs, weigh};
+use crate::run_options::RunOptions;
+
+/// The safety phase of a standalone server has so many times the usual events, since a read now takes several.
+pub(crate) const EVENTS_FACTOR: u64 = 6;
+
+/// The parameters of a logged database. Times are in µs.
+pub(crate) struct LoggedKnobs {
+    pub dbs: usize,
+    pub consumers: usize,
+    /// The number of replicas of each store.
+    pub replicas: Vec<usize>,
+    pub partitions: usize,
+    pub settings: Settings,
+    pub tail_bytes_max: u64,
+    pub consumer_limits: HolderLimits,
+    /// The most rows, and versions of each, that a store puts into a page.
+    pub page_max: usize,
+    /// The longest delay between two steps of a task.
+    pub think_us: u64,
+    /// One await or request in this many stalls or fails.
+    pub unlucky_one_in: u32,
+    /// One request in this many takes a new connection, and so finds the newest primary.
+    pub reconnect_one_in: u32,
+    pub work: Vec<(Work, u32)>,
+    pub faults: Vec<(StoreFault, u32)>,
+    /// At each step of the stores, the odds of a fault, and of an absent node's return.
+    pub fault_one_in: u32,
+    pub rejoin_one_in: u32,
+    /// The last `Db` only watches a counter, and reads go to any node that takes itself for a primary.
+    pub watches_folds: bool,
+    /// The number of restores of the sequencer that are still to come.
+    pub restores: u32,
+    /// Each waits until a store has removed versions that its backup needs.
+    pub restores_late: bool,
+}
+
+/// What a caller does next.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Work {
+    Transfer,
+    /// Puts or deletes hot items, and emits a message.
+    Put,
+    /// Writes all items, in several pieces and steps.
+    PutAll,
+    /// Puts a key with a time to live.
+    Expire,
+    Add,
+    /// Writes a counter.
+    Set,
+    /// Reads and scans one snapshot, sometimes for long.
+    View,
+    /// Reads a counter again and again in one transaction, while it is folded.
+    Watch,
+}
+
+/// A fault of a store's node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum StoreFault {
+    /// It restarts without some of its unsynced writes.
+    Crash,
+    /// It replaces a primary that has crashed.
+    Failover,
+    /// It replaces a primary that goes on.
+    Depose,
+    /// It stays connected, and receives nothing for a while.
+    Lag,
+    /// It loses its primary.
+    Leave,
+}
+
+impl LoggedKnobs {
+    /// One run in 32 has a logged database, which takes as long as many others, unless it has another injected bug. `knobs` are adapted to it.
+    pub fn draw(seed: u64, run: &RunOptions, knobs: &mut Knobs) -> Option<LoggedKnobs> {
+        if !bugs::is_forced() && (seed % 32 != 7 || run.plant.is_some() || HotKeyBug::any_is_injected()) {
+            return None;
+        }
+        let (rng, bug) = (&mut fastrand::Rng::with_seed(seed.rotate_left(32)), LoggedBug::injected());
+        // The visibility bound lags by more than a second, so a run must last several for anything to be collected.
+        let think_us =
+            if knobs.is_cluster() { 25_000 } else { 15_000 } << rng.u32(..2 + u32::from(!knobs.is_cluster()));
+        let mut work =
+            weigh(rng, [(Work::Transfer, 4), (Work::Put, 4), (Work::PutAll, 1), (Work::Expire, 1), (Work::Add, 4)]);
+        work.extend([(Work::Set, rng.u32(..2)), (Work::Put, 1), (Work::View, 2 << rng.u32(..3))]);
+        let is_restored = !knobs.is_cluster() && bug.map_or(rng.u8(..3) == 0, LoggedBug::needs_restore);
+        let mut logged = LoggedKnobs {
+            dbs: rng.usize(2..=3),
+            consumers: rng.usize(..=2),
+            replicas: (0..rng.usize(1..=3)).map(|_| rng.usize(..=2)).collect(),
+            partitions: rng.usize(1..=4),
+            settings: draw_settings(rng, think_us, bug),
+            tail_bytes_max: if rng.u8(..3) == 0 { rng.u64(2_500..8_000) } else { 1 << 20 },
+            consumer_limits: HolderLimits { age_ms: 200 << rng.u32(..6), bytes: 1_000 << rng.u32(..6) },
+            page_max: [1, 3, usize::MAX][rng.usize(..3)],
+            think_us,
+            unlucky_one_in: [15, 40, 200][rng.usize(..3)],
+            reconnect_one_in: [2, 6, 50][rng.usize(..3)],
+            work,
+            faults: draw_faults(rng),
+            fault_one_in: [4, 12, 50][rng.usize(..3)],
+            rejoin_one_in: [3, 10, 60][rng.usize(..3)],
+            watches_folds: false,
+            restores: if is_restored { 1 + rng.u32(..3) / 2 } else { 0 },
+            restores_late: bug.map_or(rng.u8(..4) == 0, |bug| bug == LoggedBug::BoundUnrecorded),
+        };
+        if bug.map_or(rng.u8(..4) == 0, |bug| matches!(bug, LoggedBug::AddsRemovedEarly | LoggedBug::FoldReadsStore)) {
+            logged.focus_on_counters(rng);
+        }
+        logged.adapt(knobs, rng);
+        Some(logged)
+    }
+
+    /// A fold can go wrong only if nodes that are far apart answer in turn, which few runs of mixed work would reach.
+    fn focus_on_counters(&mut self, rng: &mut fastrand::Rng) {
+        (self.watches_folds, self.work) = (true, vec![(Work::Add, 1)]);
+        self.faults = vec![(StoreFault::Depose, 6), (StoreFault::Failover, 1)];
+        (self.dbs, self.consumers, self.replicas, self.partitions) = (3, 0, vec![rng.usize(1..=2)], 1);
+        (self.unlucky_one_in, self.reconnect_one_in, self.fault_one_in, self.rejoin_one_in) = (300, 1, 60, 300);
+        // With more than a few unfolded adds, a reader would use its running total.
+        (self.think_us, self.settings.mirror_bytes) = (60_000 << rng.u32(..2), 1 << 20);
+        (self.tail_bytes_max, self.page_max) = (1 << 20, usize::MAX);
+        self.settings.collect_every = Duration::from_micros(self.think_us);
+        self.settings.step_rows = self.settings.step_rows.max(16);
+        self.settings.step_bytes = self.settings.step_bytes.max(2_000);
+    }
+
+    /// Leaves most events to the database, and lets the visibility bound follow closely, so that there is garbage to collect.
+    fn adapt(&self, knobs: &mut Knobs, rng: &mut fastrand::Rng) {
+        let Knobs { options, limits, work, faults, behavior, net, .. } = knobs;
+        let short_ms = self.think_us / 80;
+        options.snapshot_age_ms = 100 << rng.u32(..4);
+        limits.connections_max += self.dbs;
+        (work.clients, work.workers) = (work.clients.min(2), work.workers.min(2));
+        work.think_us.1 = work.think_us.1.max(self.think_us);
+        if self.restores > 0 {
+            // A restored directory has an image from the start, and is refused in another way without it.
+            faults.weights.retain(|(fault, _)| *fault != Fault::Damage);
+            // An operator who makes the sequencer forget the undone transactions vouches that no store has their versions.
+            work.jobs.retain(|(kind, _)| !matches!(kind, JobKind::Reset | JobKind::Truncate));
+        }
+        if LoggedBug::injected().is_some() {
+            // Faults of the sequencer and the work of others would only make it take longer to find.
+            (work.clients, work.workers, work.jobs) = (1, 1, vec![(JobKind::Read, 1)]);
+            faults.weights = vec![(Fault::Image, 1)];
+        }
+        // In the other runs the sequencer fails as often as ever, and its open transactions hold the bound back.
+        if LoggedBug::injected().is_some() || rng.u8(..3) > 0 {
+            work.jobs.retain(|(kind, _)| !matches!(kind, JobKind::Batch | JobKind::Bulk));
+            (work.timeout_ms, options.limits.short_timeout_ms) = ((short_ms, 2 * short_ms), 4 * short_ms);
+            limits.grace_ms = limits.grace_ms.min(short_ms);
+            behavior.write_us.1 = behavior.write_us.1.min(self.think_us);
+            behavior.write_us.0 = behavior.write_us.0.min(behavior.write_us.1);
+            net.delay_us.1 = net.delay_us.1.min(self.think_us / 2);
+            faults.every_us.1 = faults.every_us.1.max(if options.cluster.is_some() { 3_000_000 } else { 8_000_000 });
+        }
+    }
+}
+
+fn draw_settings(rng: &mut fastrand::Rng, think_us: u64, bug: Option<LoggedBug>) -> Settings {
+    let mut time = |shifts| Duration::from_micros(think_us << rng.u32(..shifts));
+    let (trim_after, idle_after, release_every, collect_every) = (time(6), time(5), time(5), time(5));
+    Settings {
+        mirror_bytes: 300 << rng.u32(..8),
+        step_bytes: 200 << rng.u32(..6),
+        step_rows: 2 << rng.u32(..5),
+        page_bytes: 200 << rng.u32(..7),
+        piece_bytes: 100 << rng.u32(..3),
+        backlog_bytes: 500 << rng.u32(..8),
+        trim_after,
+        idle_after,
+        release_every,
+        collect_every,
+        bug: bug.and_then(LoggedBug::in_core),
+        ..Settings::default()
+    }
+}
+
+fn draw_faults(rng: &mut fastrand::Rng) -> Vec<(StoreFault, u32)> {
+    use StoreFault::*;
+    weigh(rng, [(Crash, 3), (Failover, 3), (Depose, 3), (Lag, 3), (Leave, 1)])
+}

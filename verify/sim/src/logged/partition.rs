@@ -1,0 +1,112 @@
+//! One partition of a logged store, written from the contract of `seriatim_kv::store::partitions` alone.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::rc::Rc;
+
+use seriatim_core::WritePointer;
+use seriatim_core::feed::Timeline;
+use seriatim_kv::store::partitions::{Answer, Header, Partition, Position, Query, Reach, Step};
+use seriatim_kv::store::{Page, PageLimits, Row, Version, Versions};
+
+use super::bugs::LoggedBug;
+
+pub(crate) type Bytes = Rc<[u8]>;
+pub(crate) type RowVersions = BTreeMap<WritePointer, Option<Bytes>>;
+
+/// A partition at one moment. Clones share their rows until one changes.
+#[derive(Clone)]
+pub(crate) struct Contents {
+    pub header: Header,
+    pub rows: Rc<BTreeMap<Bytes, RowVersions>>,
+}
+
+/// A [`Step`] that outlives its caller, as a request in a network does.
+#[derive(Clone, Debug)]
+pub(crate) struct SentStep {
+    pub partition: Partition,
+    pub timeline: Timeline,
+    pub from: Position,
+    pub to: Position,
+    puts: Vec<(Bytes, WritePointer, Option<Bytes>)>,
+    removals: Vec<(Bytes, WritePointer, Reach)>,
+    pub bound: WritePointer,
+}
+
+impl SentStep {
+    pub fn of(step: &Step<'_>) -> SentStep {
+        let Step { partition, timeline, from, to, bound, .. } = *step;
+        let puts = step.puts.iter().map(|put| (put.row.into(), put.version, put.value.map(Bytes::from))).collect();
+        let removals = step.removals.iter().map(|gone| (gone.row.into(), gone.version, gone.reach)).collect();
+        SentStep { partition, timeline, from, to, puts, removals, bound }
+    }
+}
+
+impl Contents {
+    /// All rows but the reserved ones.
+    pub fn table_rows(&self) -> impl Iterator<Item = (&Bytes, &RowVersions)> {
+        self.rows.iter().filter(|(row, _)| row[0] < 0xff)
+    }
+
+    /// Returns false if the step is refused.
+    pub fn apply(&mut self, step: &SentStep) -> bool {
+        let leaves_gap = self.header.position < step.from && !LoggedBug::FromUnchecked.is_injected();
+        if self.header.timeline != step.timeline || leaves_gap {
+            return false;
+        }
+        if self.header.position < step.to || (LoggedBug::ToUnchecked.is_injected() && step.from < step.to) {
+            for (row, version, value) in &step.puts {
+                Rc::make_mut(&mut self.rows).entry(row.clone()).or_default().insert(*version, value.clone());
+            }
+            self.header.position = step.to;
+        }
+        step.removals.iter().for_each(|(row, version, reach)| self.remove(row, *version, *reach));
+        self.header.bound = self.header.bound.max(step.bound);
+        true
+    }
+
+    fn remove(&mut self, row: &[u8], version: WritePointer, reach: Reach) {
+        let rows = Rc::make_mut(&mut self.rows);
+        let Some(versions) = rows.get_mut(row) else { return };
+        let is_present = versions.contains_key(&version);
+        versions.retain(|pointer, value| match reach {
+            Reach::Only => *pointer != version,
+            Reach::UpTo => *pointer > version,
+            Reach::Hidden if *pointer == version => value.is_some(),
+            Reach::Hidden => *pointer > version || !is_present,
+        });
+        if versions.is_empty() {
+            rows.remove(row);
+        }
+    }
+
+    /// Answers with at most `most` rows, and as many versions of each: a store may end a page early.
+    pub fn read(&self, query: &Query, most: usize) -> Answer {
+        let page = match query {
+            Query::Header => Page::default(),
+            Query::Row { row, at_most, limit } => {
+                let limits = PageLimits { rows: 1, versions: most.min(*limit) };
+                self.page(row, &[row, &[0][..]].concat(), *at_most, limits)
+            }
+            Query::Range { start, end, at_most, limits } => {
+                let limits = PageLimits { rows: most.min(limits.rows), versions: most.min(limits.versions) };
+                self.page(start, end, *at_most, limits)
+            }
+        };
+        Answer { header: Some(self.header), page }
+    }
+
+    fn page(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Page {
+        let range = self.rows.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end.max(start))));
+        let mut rows = range.filter_map(|(row, versions)| {
+            let mut older = versions.range(..=at_most).rev();
+            let newest = older.by_ref().take(limits.versions.max(1));
+            let newest: Vec<_> = newest
+                .map(|(pointer, value)| Version { pointer: *pointer, value: value.as_deref().map(<[u8]>::to_vec) })
+                .collect();
+            let more = older.next().is_some();
+            (!newest.is_empty()).then(|| Row { row: row.to_vec(), versions: Versions { newest, more } })
+        });
+        Page { rows: rows.by_ref().take(limits.rows.max(1)).collect(), next: rows.next().map(|next| next.row) }
+    }
+}

@@ -1,0 +1,212 @@
+//! The reference model of the one feed: all entries that it ever had, its holders and its timelines.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use rustc_hash::FxHashMap;
+use seriatim_core::feed::{FeedId, FeedPiece, FeedPosition, HolderKind, Timeline};
+use seriatim_core::{CommitNumber, WritePointer};
+
+use super::{Reference, TxState};
+use crate::invariants;
+use crate::log_reader::feeds::{FeedRecord, LoggedWrites};
+use crate::violation::{CheckResult, ensure, violation};
+
+pub(crate) const FEED: FeedId = FeedId(0xfeed);
+
+/// The durable state of the feed.
+#[derive(Clone, Default)]
+pub(crate) struct Feed {
+    /// The current timeline, if the feed exists.
+    pub timeline: Option<Timeline>,
+    /// The earlier timelines, each with the last commit that the current one shares.
+    pub forks: Vec<FeedPosition>,
+    /// The pieces of all entries, released or not.
+    pub pieces: Vec<FeedPiece>,
+    /// The last entry that was dropped.
+    pub start: CommitNumber,
+    pub holders: BTreeMap<String, Holder>,
+    pub were_dropped: BTreeSet<String>,
+    pub bytes_max: u64,
+    /// The pieces that each transaction has sent.
+    sent: FxHashMap<WritePointer, BTreeMap<u32, Vec<u8>>>,
+    staged: BTreeMap<WritePointer, Vec<Vec<u8>>>,
+    /// Entries whose commits must be the next records.
+    pub(super) awaited: VecDeque<Vec<FeedPiece>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Holder {
+    pub kind: HolderKind,
+    pub released: CommitNumber,
+}
+
+/// What a piece counts in every limit.
+fn piece_size(bytes: &[u8]) -> u64 {
+    bytes.len() as u64 + 64
+}
+
+impl Feed {
+    pub fn send(&mut self, tx: WritePointer, index: u32, piece: Vec<u8>) {
+        self.sent.entry(tx).or_default().insert(index, piece);
+    }
+
+    /// True between an entries record and the last of its commits.
+    pub fn awaits_commits(&self) -> bool {
+        !self.awaited.is_empty()
+    }
+
+    pub fn after(&self, csn: CommitNumber) -> &[FeedPiece] {
+        &self.pieces[self.pieces.partition_point(|piece| piece.csn <= csn)..]
+    }
+
+    /// The last entry up to a commit, or 0.
+    pub fn last_up_to(&self, csn: CommitNumber) -> CommitNumber {
+        self.pieces[..self.pieces.len() - self.after(csn).len()].last().map_or(CommitNumber(0), |piece| piece.csn)
+    }
+
+    pub fn last(&self) -> CommitNumber {
+        self.last_up_to(CommitNumber(u64::MAX))
+    }
+
+    /// The last commit that a timeline shares with the current one. `None` if it is unknown.
+    pub fn shared_with(&self, timeline: Timeline) -> Option<CommitNumber> {
+        let fork = self.forks.iter().find(|fork| fork.timeline == timeline).map(|fork| fork.csn);
+        fork.or((self.timeline == Some(timeline)).then_some(CommitNumber(u64::MAX)))
+    }
+
+    pub fn has(&self, position: FeedPosition) -> bool {
+        self.shared_with(position.timeline).is_some_and(|shared| position.csn <= shared)
+    }
+
+    /// The recorded number of a store's replicas.
+    pub fn replicas(&self, store: &str) -> Option<u32> {
+        let HolderKind::Store { replicas } = self.holders.get(store)?.kind else { return None };
+        Some(replicas)
+    }
+
+    fn size_after(&self, csn: CommitNumber) -> u64 {
+        self.after(csn).iter().map(|piece| piece_size(&piece.bytes)).sum()
+    }
+
+    fn trim(&mut self) {
+        let held = self.holders.values().filter(|holder| holder.kind != HolderKind::Dropped);
+        self.start = held.map(|holder| self.last_up_to(holder.released)).min().unwrap_or_default();
+    }
+
+    fn drop_late_consumers(&mut self, at_ms: u64) {
+        let mut holders = std::mem::take(&mut self.holders);
+        for (name, holder) in &mut holders {
+            if let (HolderKind::Consumer(limits), Some(oldest)) = (holder.kind, self.after(holder.released).first())
+                && (self.size_after(holder.released) > limits.bytes || at_ms > oldest.at_ms + limits.age_ms)
+            {
+                holder.kind = HolderKind::Dropped;
+                self.were_dropped.insert(name.clone());
+            }
+        }
+        self.holders = holders;
+        self.trim();
+    }
+
+    fn entry(&mut self, logged: &LoggedWrites<'_>, csn: CommitNumber, at_ms: u64) -> CheckResult {
+        let LoggedWrites { tx, staged, label, bytes } = *logged;
+        let mut pieces = self.staged.remove(&tx).unwrap_or_default();
+        pieces.push(bytes.to_vec());
+        let is_whole =
+            pieces.len() as u64 == staged + 1 && self.sent.get(&tx).is_some_and(|sent| sent.values().eq(&pieces));
+        ensure(is_whole, invariants::FEED, || format!("{tx} is logged with other writes than it sent"))?;
+        let (count, label) = (pieces.len() as u32, (!label.is_empty()).then(|| label.into()));
+        let piece = |(bytes, index)| FeedPiece { csn, tx, at_ms, label: Option::clone(&label), index, count, bytes };
+        self.awaited.push_back(pieces.into_iter().zip(0..).map(piece).collect());
+        Ok(())
+    }
+
+    /// Applies a request about a holder. One that is refused has no effect.
+    fn change_holder(&mut self, record: &FeedRecord<'_>, csn: CommitNumber) {
+        match *record {
+            FeedRecord::Hold { holder: name, from, limits } => {
+                let from_in_tail = from.filter(|from| self.has(*from) && (self.start..=csn).contains(&from.csn));
+                let released = match self.holders.get(name) {
+                    Some(live) if live.kind != HolderKind::Dropped => Some(live.released),
+                    None if from.is_none() => Some(self.last()),
+                    _ => from_in_tail.map(|from| from.csn),
+                };
+                let kind = HolderKind::Consumer(limits);
+                self.holders.extend(released.map(|released| (name.to_owned(), Holder { kind, released })));
+            }
+            FeedRecord::Release { holder, to, replicas: seen, confirmed } if self.has(to) && to.csn <= csn => {
+                let Some(holder) = self.holders.get_mut(holder) else { return };
+                let passes = match &mut holder.kind {
+                    HolderKind::Store { replicas } => {
+                        *replicas = (*replicas).max(seen as u32);
+                        confirmed >= u64::from(*replicas)
+                    }
+                    kind => *kind != HolderKind::Dropped,
+                };
+                holder.released = holder.released.max(if passes { to.csn } else { CommitNumber(0) });
+            }
+            FeedRecord::RemoveHolder(holder) => drop(self.holders.remove(holder)),
+            FeedRecord::SetReplicas(holder, replicas) => {
+                let kind = HolderKind::Store { replicas: replicas as u32 };
+                self.holders.get_mut(holder).into_iter().for_each(|holder| holder.kind = kind);
+            }
+            _ => {}
+        }
+        self.trim();
+    }
+}
+
+impl Reference {
+    /// Validates and applies a record of a feed, from a group with this commit time.
+    pub(super) fn feed_record(&mut self, id: FeedId, record: &FeedRecord<'_>, at_ms: u64) -> CheckResult {
+        let (csn, feed) = (self.csn(), &mut self.feed);
+        match record {
+            _ if id != FEED => return violation(invariants::FEED, format!("feed {id} is in the log")),
+            FeedRecord::Create(stores) if feed.timeline.is_none() => {
+                let store = Holder { kind: HolderKind::Store { replicas: 0 }, released: CommitNumber(0) };
+                feed.holders = stores.iter().map(|name| (name.to_string(), store)).collect();
+                feed.timeline = Some(Timeline(id.0));
+            }
+            FeedRecord::Entries(entries) => {
+                let mut numbered = entries.iter().zip(csn + 1..);
+                numbered.try_for_each(|(logged, csn)| feed.entry(logged, CommitNumber(csn), at_ms))?;
+            }
+            FeedRecord::Piece { tx, index, bytes } => {
+                let staged = feed.staged.entry(*tx).or_default();
+                ensure(*index <= staged.len() as u64, invariants::FEED, || {
+                    format!("{tx} skips a piece before {index}")
+                })?;
+                staged.resize(staged.len().max(*index as usize + 1), Vec::new());
+                staged[*index as usize] = bytes.to_vec();
+                return self.check_tail();
+            }
+            _ => feed.change_holder(record, CommitNumber(csn)),
+        }
+        Ok(())
+    }
+
+    /// Adds the entry of a commit. It has one if and only if its request had writes.
+    pub(super) fn commit_entry(&mut self, tx: WritePointer) -> CheckResult {
+        let entry = self.feed.awaited.pop_front();
+        let logged = entry.as_ref().map(|pieces| pieces[0].tx);
+        ensure(logged == self.feed.sent.contains_key(&tx).then_some(tx), invariants::FEED, || {
+            format!("{tx} commits with the entry of {logged:?}")
+        })?;
+        let Some(entry) = entry else { return Ok(()) };
+        let at_ms = entry[0].at_ms;
+        self.feed.pieces.extend(entry);
+        self.feed.drop_late_consumers(at_ms);
+        self.check_tail()
+    }
+
+    /// What the slowest store holds, with the pieces of open transactions, must be within the limit.
+    fn check_tail(&mut self) -> CheckResult {
+        let Reference { feed, transactions, .. } = self;
+        feed.staged.retain(|tx, _| transactions.get(tx).is_some_and(|known| known.tx_state == TxState::Open));
+        let stores = feed.holders.values().filter(|holder| matches!(holder.kind, HolderKind::Store { .. }));
+        let held = stores.map(|store| feed.size_after(store.released)).max().unwrap_or(0);
+        let staged: u64 = feed.staged.values().flatten().map(|bytes| piece_size(bytes)).sum();
+        ensure(held + staged <= feed.bytes_max, invariants::TAIL, || {
+            format!("a store holds {held} bytes and {staged} are staged, but the limit is {}", feed.bytes_max)
+        })
+    }
+}

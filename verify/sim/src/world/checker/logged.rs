@@ -1,0 +1,294 @@
+//! Checks of the logged database: reads, replies about the feed, errors, and what the stores hold.
+
+use std::collections::BTreeMap;
+
+use seriatim_core::feed::{
+    FeedError, FeedLimit, FeedPage, FeedPosition, FeedReply, FeedRequest, Follow, HolderKind, Timeline,
+};
+use seriatim_core::{CommitNumber, Snapshot, StoreRefusal, WritePointer};
+use seriatim_kv::store::partitions::Header;
+use seriatim_kv::{Entry, Error, Mismatch, StoreError};
+
+use crate::call::CallContext;
+use crate::invariants;
+use crate::logged::partition::Contents;
+use crate::logged::tables::*;
+use crate::probes::LoggedProbe;
+use crate::recorder::Observed;
+use crate::reference::TxState;
+use crate::store::{Key, Version};
+use crate::violation::{CheckResult, Violation, ensure};
+use crate::world::{Phase, World};
+
+/// What the reads of one snapshot must return. It is taken with the snapshot, since a restore takes the model back.
+pub(crate) struct Expected {
+    pub tx: Option<WritePointer>,
+    /// The number of restores before it.
+    pub forks: usize,
+    csn: CommitNumber,
+    /// The oldest version that has not expired.
+    oldest: u64,
+    /// The end of the snapshot age.
+    until_us: u64,
+    /// The keys that exist. The pointer of a counter is not compared.
+    values: BTreeMap<Key, Version>,
+}
+
+impl Expected {
+    pub fn value(&self, key: Key) -> i64 {
+        self.values.get(&key).map_or(0, |version| version.value)
+    }
+}
+
+impl World {
+    pub fn expect(&self, snapshot: &Snapshot, tx: Option<WritePointer>, asked_us: u64) -> Expected {
+        let (csn, oldest) = (snapshot.csn, snapshot.settled().0.saturating_sub(TIME_TO_LIVE.as_nanos() as u64));
+        let version = |key: Key| match self.reference.expected(key, csn.0, false) {
+            plain if COUNTERS.contains(&key) => plain
+                .or(self.reference.expected(key + 1, csn.0, false))
+                .map(|any| Version { value: self.reference.sum(key, csn.0), ..any }),
+            found => {
+                found.filter(|found| found.value != DELETED && (!EXPIRING.contains(&key) || found.pointer.0 >= oldest))
+            }
+        };
+        let values = readable(ACCOUNTS.start..COUNTERS.end).filter_map(|key| Some((key, version(key)?))).collect();
+        let until_us = asked_us + self.knobs.reliable_us(self.knobs.options.snapshot_age_ms.into());
+        Expected { tx, forks: self.reference.feed.forks.len(), csn, oldest, until_us, values }
+    }
+
+    /// A read of `keys` must return those that exist in its snapshot, in that order. Returns the reads for the history, or
+    /// `None` if the snapshot has expired: a `Db` then fails the read.
+    pub fn check_entries(
+        &mut self,
+        expected: &Expected,
+        keys: &[Key],
+        found: &[Entry],
+    ) -> Result<Option<Observed>, Violation> {
+        let is_open =
+            matches!(expected.tx.and_then(|tx| self.reference.tx_state(tx)), Some(TxState::Issued | TxState::Open));
+        if !is_open && self.now() >= expected.until_us {
+            return Ok(None);
+        }
+        let is_counter = COUNTERS.contains(&keys[0]);
+        let entry = |key: &Key| {
+            let Version { pointer, value } = *expected.values.get(key)?;
+            Some((key_bytes(*key), value_bytes(*key, value)?, Some(pointer).filter(|_| !is_counter)))
+        };
+        let entries: Vec<_> = keys.iter().filter_map(entry).collect();
+        let found: Vec<_> =
+            found.iter().map(|one| (one.key.clone(), one.value.clone(), one.version.filter(|_| !is_counter))).collect();
+        ensure(found == entries, if is_counter { invariants::COUNTER } else { invariants::READ }, || {
+            let brief = |all: &[(Vec<u8>, Vec<u8>, Option<WritePointer>)]| {
+                Vec::from_iter(all.iter().map(|(key, value, version)| {
+                    (key[0], value.first_chunk().copied().map(i64::from_be_bytes), *version)
+                }))
+            };
+            format!(
+                "logged keys {keys:?} at commit {} read {:?} instead of {:?}",
+                expected.csn,
+                brief(&found),
+                brief(&entries)
+            )
+        })?;
+        let is_expired = |key: &Key| {
+            entry(key).is_none()
+                && self.reference.expected(*key, expected.csn.0, false).is_some_and(|last| last.value != DELETED)
+        };
+        self.probes.hit_logged(LoggedProbe::Expired, EXPIRING.contains(&keys[0]) && keys.iter().any(is_expired));
+        self.probes.hit_logged(LoggedProbe::ReadBeforeTail, expected.csn < self.reference.feed.start);
+        let mut observed = Observed::default();
+        for key in keys.iter().copied().filter(|key| !EXPIRING.contains(key)) {
+            match is_counter {
+                true => observed.sums.push((key, expected.value(key))),
+                false => observed.reads.push((key, expected.values.get(&key).map(|version| version.pointer))),
+            }
+        }
+        Ok(Some(observed))
+    }
+
+    /// Only a restore may make a `Db` refuse its stores or a snapshot, and only one that went behind a removal does so for good.
+    pub fn check_error(&mut self, error: &Error) -> CheckResult {
+        let (was_restored, is_healed) = (!self.reference.feed.forks.is_empty(), self.phase != Phase::Safety);
+        let is_justified = match error {
+            Error::Transport(_) | Error::Store(StoreError::Doubtful { .. }) | Error::Begin(_) => true,
+            Error::Refused(_) | Error::RefusalLost { .. } | Error::StoreRefused(StoreRefusal::NotHandedOut { .. }) => {
+                true
+            }
+            // These were checked as replies.
+            Error::Feed(FeedError::TailFull { .. } | FeedError::ReplicasAbsent { .. } | FeedError::Overloaded(_)) => {
+                true
+            }
+            Error::Feed(FeedError::OverLimit { .. } | FeedError::Forked { .. } | FeedError::UnknownHolder(_)) => true,
+            Error::SnapshotUndone => was_restored,
+            Error::Mismatch(mismatch) if matches!(**mismatch, Mismatch::CleanedBeyondRestore { .. }) => {
+                let logged = self.logged();
+                let is_beyond = |timeline, bound| logged.settled.get(&timeline).is_some_and(|settled| bound > *settled);
+                let is_justified = logged
+                    .bounds
+                    .iter()
+                    .any(|(timeline, bound)| is_beyond(*timeline, *bound) || is_beyond(Timeline(!timeline.0), *bound));
+                let primaries = logged.stores.iter().map(|store| store.nodes[store.primary].state());
+                let mut headers = primaries.flat_map(|state| state.partitions.values().map(|contents| contents.header));
+                let is_final = headers.any(|header| is_beyond(timeline_of(&header), header.bound));
+                logged.is_refused |= is_healed && is_final;
+                self.probes.hit_logged(LoggedProbe::RefusedAfterRestore, is_justified);
+                is_justified
+            }
+            _ => false,
+        };
+        ensure(is_justified, invariants::UNREFUSED, || format!("a Db failed with {error:?}"))
+    }
+
+    /// Checks the reply to a request about the feed, or with `None` the refusal of a commit's writes.
+    pub fn check_feed_reply(
+        &mut self,
+        request: Option<&FeedRequest>,
+        reply: &Result<FeedReply, FeedError>,
+        context: &CallContext,
+    ) -> CheckResult {
+        let feed = &self.reference.feed;
+        let position = match request {
+            Some(FeedRequest::Follow(Follow { after: position, .. }) | FeedRequest::Hold { from: position, .. }) => {
+                *position
+            }
+            Some(FeedRequest::Release(release)) => Some(release.to),
+            _ => None,
+        };
+        let (fits, probe) = match (request, reply) {
+            (Some(FeedRequest::Follow(follow)), Ok(FeedReply::Page(page))) => {
+                return self.check_page(follow, page, context);
+            }
+            (Some(FeedRequest::Release(release)), Ok(_)) => {
+                let holder = feed.holders.get(release.holder.as_str());
+                // A consumer may have been dropped, removed or registered again since.
+                let is_store = holder.is_some_and(|holder| matches!(holder.kind, HolderKind::Store { .. }));
+                (!is_store || holder.is_some_and(|holder| holder.released >= release.to.csn), None)
+            }
+            (Some(FeedRequest::List(_)), Ok(FeedReply::Feeds(feeds)))
+                if self.phase == Phase::Done && feed.start == feed.last() =>
+            {
+                (feeds.iter().all(|info| (info.start, info.last) == (feed.start, feed.start)), None)
+            }
+            (_, Ok(_) | Err(FeedError::Overloaded(_) | FeedError::Commit(_))) => (true, None),
+            (_, Err(FeedError::BeforeTail { start })) => (
+                position.is_some_and(|asked| asked.csn < start.csn) && start.csn <= feed.start,
+                Some(LoggedProbe::BeforeTail),
+            ),
+            (_, Err(FeedError::Forked { at, .. })) => {
+                let shared = position
+                    .and_then(|asked| feed.shared_with(asked.timeline))
+                    .filter(|_| position.map(|asked| asked.timeline) != feed.timeline);
+                (shared.is_some_and(|shared| at.csn == feed.last_up_to(shared)), Some(LoggedProbe::Forked))
+            }
+            (_, Err(FeedError::Dropped { holder, .. })) => {
+                (feed.were_dropped.contains(holder.as_str()), Some(LoggedProbe::ConsumerDropped))
+            }
+            (_, Err(FeedError::ReplicasAbsent { confirmed, replicas, .. })) => {
+                (confirmed < replicas, Some(LoggedProbe::ReplicasAbsent))
+            }
+            (_, Err(FeedError::TailFull { bytes_max, .. })) => {
+                (*bytes_max == feed.bytes_max && *bytes_max < 1 << 20, Some(LoggedProbe::TailFull))
+            }
+            (_, Err(FeedError::OverLimit { what: FeedLimit::EntryBytes, value, .. })) => {
+                (*value > feed.bytes_max, None)
+            }
+            // A restore may undo a consumer's registration.
+            (_, Err(FeedError::UnknownHolder(holder))) => {
+                (!feed.forks.is_empty() && feed.replicas(holder.as_str()).is_none(), None)
+            }
+            (_, Err(FeedError::UnknownFeed(_))) => (feed.last_up_to(CommitNumber(context.acked_csn)).0 == 0, None),
+            _ => (false, None),
+        };
+        probe.into_iter().for_each(|probe| self.probes.hit_logged(probe, true));
+        ensure(fits, invariants::FEED, || format!("{request:?} was answered with {reply:?}"))
+    }
+
+    /// A page must have the next pieces of the model, and be right about what it leaves out.
+    fn check_page(&mut self, follow: &Follow, page: &FeedPage, context: &CallContext) -> CheckResult {
+        let (feed, acked) = (&self.reference.feed, CommitNumber(context.acked_csn));
+        let is_entry = |csn| feed.last_up_to(csn) == csn;
+        let has_right_numbers = Some(page.timeline) == feed.timeline
+            && page.complete_to.0 <= self.reference.csn()
+            && (is_entry(page.start) && page.start <= feed.start.min(page.last))
+            && (is_entry(page.last) && page.last >= feed.last_up_to(page.complete_to.max(acked)));
+        let has_right_pieces = match follow.after {
+            Some(after @ FeedPosition { csn, .. }) => {
+                let next = feed.after(csn).get(follow.skip as usize..).unwrap_or_default();
+                let left_out = next.get(page.pieces.len()).map(|piece| piece.csn);
+                (feed.has(after) && page.start <= csn && next.starts_with(&page.pieces))
+                    && left_out.is_none_or(|csn| csn > page.complete_to && (csn > page.last || !page.pieces.is_empty()))
+            }
+            None => page.pieces.is_empty(),
+        };
+        self.probes.hit_logged(LoggedProbe::PageWithinEntry, follow.skip > 0);
+        ensure(has_right_numbers && has_right_pieces, invariants::FOLLOW, || {
+            format!(
+                "{follow:?} was answered with {page:?}; the tail is {} to {}, and {acked} was acknowledged",
+                feed.start,
+                feed.last()
+            )
+        })
+    }
+
+    /// No state that a crash or a promotion can bring back may lack an entry that its store has released.
+    pub fn check_released(&self) -> CheckResult {
+        let feed = &self.reference.feed;
+        for (store, name) in self.logged.iter().flat_map(|logged| &logged.stores).zip(STORE_NAMES) {
+            let Some(released) = feed.holders.get(name).map(|holder| feed.last_up_to(holder.released)) else {
+                continue;
+            };
+            for (index, node) in store.nodes.iter().enumerate() {
+                for (partition, contents) in node.states().flat_map(|state| &state.partitions) {
+                    let header = &contents.header;
+                    let reached = header.position.csn.min(feed.shared_with(timeline_of(header)).unwrap_or_default());
+                    ensure(reached >= released, invariants::RELEASED, || {
+                        format!(
+                            "store {name} has released {released}, but partition {partition} of node {index} may fall back to {header:?}"
+                        )
+                    })?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The versions of tables that a logged store has, or that a crash or a promotion can bring back.
+    pub(super) fn logged_versions(&self) -> impl Iterator<Item = WritePointer> {
+        let nodes = self.logged.iter().flat_map(|logged| &logged.stores).flat_map(|store| &store.nodes);
+        let partitions = nodes.flat_map(|node| node.states()).flat_map(|state| state.partitions.values());
+        partitions.flat_map(Contents::table_rows).flat_map(|(_, versions)| versions.keys().copied())
+    }
+
+    /// Describes something that keeps the database from being at rest, with just the values of the model.
+    pub fn find_leftover(&self, expected: &Expected) -> Option<String> {
+        let feed = &self.reference.feed;
+        if feed.start != feed.last() {
+            return Some(format!("the tail goes from {} to {}: {:?}", feed.start, feed.last(), feed.holders));
+        }
+        let primaries =
+            self.logged.iter().flat_map(|logged| &logged.stores).map(|store| store.nodes[store.primary].state());
+        let rows = primaries.flat_map(|state| state.partitions.values()).flat_map(Contents::table_rows);
+        let mut missing = expected.values.clone();
+        // Expired values go together with those of their step, and pointers stand still while the clock is behind them.
+        let may_linger =
+            self.reference.history[EXPIRING].iter().flatten().any(|write| write.version.pointer.0 >= expected.oldest);
+        for (row, versions) in rows {
+            let key = TABLES.iter().find_map(|keys| table_of(keys.start).key_of(row)).map(|key| Key::from(key[0]));
+            if may_linger && key.is_some_and(|key| EXPIRING.contains(&key) && !missing.contains_key(&key)) {
+                continue;
+            }
+            let value = key.and_then(|key| value_bytes(key, missing.remove(&key)?.value));
+            if value.is_none() || !versions.values().map(Option::as_deref).eq([value.as_deref()]) {
+                return Some(format!("row {} has {versions:?} instead of {value:?}", row.escape_ascii()));
+            }
+        }
+        // These may have expired since.
+        missing.retain(|key, _| !EXPIRING.contains(key));
+        (!missing.is_empty()).then(|| format!("no store has {missing:?}"))
+    }
+}
+
+/// While a partition has undone versions, its header has the complement of the timeline.
+fn timeline_of(header: &Header) -> Timeline {
+    Timeline(if header.has_undone { !header.timeline.0 } else { header.timeline.0 })
+}

@@ -1,0 +1,328 @@
+//! The callers of a `Db`: transactions and views, whose reads are compared with the model.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use seriatim_core::feed::{FeedError, FeedRequest};
+use seriatim_core::{ChangeId, ChangeSet, Snapshot, WritePointer};
+use seriatim_kv::logged::{self, Change, Io, Logged};
+use seriatim_kv::{Begun, Entry, Error};
+
+use super::consumer::holder_name;
+use super::io::SimIo;
+use crate::invariants;
+use crate::knobs::pick;
+use crate::logged::knobs::Work;
+use crate::logged::tables::*;
+use crate::probes::LoggedProbe;
+use crate::recorder::Observed;
+use crate::reference::FEED;
+use crate::store::{Key, Version, Write, change_id};
+use crate::violation::{CheckResult, Violation, ensure};
+use crate::world::checker::logged::Expected;
+use crate::world::tasks::Handle;
+use crate::world::{LIVENESS_US, Phase, World};
+
+type Buffer = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+/// The reads of one snapshot.
+struct View<'a> {
+    io: &'a SimIo,
+    db: &'a Logged,
+    snapshot: Arc<Snapshot>,
+    expected: Rc<Expected>,
+    observed: Observed,
+}
+
+impl<'a> View<'a> {
+    /// Takes a snapshot, with a transaction if there is a label.
+    async fn take(io: &'a SimIo, db: &'a Logged, label: Option<&'static str>) -> Result<Option<View<'a>>, Violation> {
+        let asked_us = io.now().as_micros() as u64;
+        let taken = match label {
+            Some(_) => io.begin_as(label).await.map(|Begun { tx, snapshot }| (Some(tx), snapshot)),
+            None => io.take_snapshot().await.map(|snapshot| (None, snapshot)),
+        };
+        let Some((tx, snapshot)) = io.judge(taken).await? else { return Ok(None) };
+        let observed = Observed::new(&snapshot, false, (asked_us, io.now().as_micros() as u64));
+        let (shared, begun) = (snapshot.clone(), observed.clone());
+        let expect = move |world: &mut World| {
+            tx.into_iter().for_each(|tx| world.recorder.begun(tx, begun.clone()));
+            Rc::new(world.expect(&shared, tx, asked_us))
+        };
+        Ok(Some(View { io, db, expected: io.world.with(expect).await, snapshot, observed }))
+    }
+
+    /// Checks what was read of some keys. Returns their numbers, or `None` if the read failed or its snapshot had expired.
+    async fn check(&mut self, keys: Vec<Key>, read: Result<Vec<Entry>, Error>) -> Result<Option<Vec<i64>>, Violation> {
+        let expected = self.expected.clone();
+        let Some(entries) = self.io.judge(read).await? else { return Ok(None) };
+        let checked = self.io.world.with(move |world| world.check_entries(&expected, &keys, &entries)).await?;
+        Ok(checked.map(|Observed { reads, sums, .. }| {
+            let values = reads.iter().map(|(key, _)| self.expected.value(*key)).collect();
+            self.observed.reads.extend(reads);
+            self.observed.sums.extend(sums);
+            values
+        }))
+    }
+
+    /// Reads keys, one by one or as a batch.
+    async fn get(&mut self, keys: Vec<Key>, is_batch: bool) -> Result<Option<Vec<i64>>, Violation> {
+        let owned: Vec<_> = keys.iter().map(|key| (table_of(*key), key_bytes(*key))).collect();
+        let read = async {
+            let wanted: Vec<_> = owned.iter().map(|(table, key)| (table, &key[..])).collect();
+            if is_batch {
+                return Ok(self
+                    .db
+                    .view(self.io, &self.snapshot)
+                    .get_all(&wanted)
+                    .await?
+                    .into_iter()
+                    .flatten()
+                    .collect());
+            }
+            let mut entries = Vec::new();
+            for (table, key) in wanted {
+                entries.extend(self.db.reader(self.io, &self.snapshot).get(table, key, &Buffer::new()).await?);
+            }
+            Ok(entries)
+        };
+        let read = read.await;
+        self.check(keys, read).await
+    }
+
+    /// Scans a part of a table. Returns false if that failed.
+    async fn scan(&mut self, keys: Range<Key>) -> Result<bool, Violation> {
+        let (table, own, bounds) = (table_of(keys.start), Buffer::new(), vec![keys.start as u8]..vec![keys.end as u8]);
+        let read = async {
+            let (mut scan, mut entries) =
+                (self.db.reader(self.io, &self.snapshot).range(&table, bounds, &own)?, Vec::new());
+            while let Some(entry) = scan.advance().await? {
+                entries.push(entry);
+            }
+            Ok(entries)
+        };
+        let read = read.await;
+        Ok(self.check(readable(keys).collect(), read).await?.is_some())
+    }
+
+    /// Ends a transaction that has only read.
+    async fn end(&self) -> CheckResult {
+        self.record().await;
+        self.io.judge(self.io.abort(self.expected.tx.expect("it has a label")).await).await.map(drop)
+    }
+
+    /// Hands the reads to the history checker, unless a restore has replaced the history since the snapshot.
+    async fn record(&self) {
+        let (expected, observed) = (self.expected.clone(), self.observed.clone());
+        self.io
+            .world
+            .with(move |world| match expected.tx {
+                _ if expected.forks != world.reference.feed.forks.len() => {}
+                Some(tx) => world.recorder.begun(tx, observed),
+                None => world.recorder.reader(observed),
+            })
+            .await;
+    }
+}
+
+/// Runs random work, or `only` one kind, until the faults end.
+pub(super) async fn call(world: Handle, client: usize, db: Rc<Logged>, only: Option<Work>) -> CheckResult {
+    let io = SimIo::new(world, client).await;
+    let draw = |world: &mut World| {
+        let mut rng = world.rng.fork();
+        (world.phase == Phase::Safety).then(|| (pick(&mut rng, &world.logged().knobs.work), rng))
+    };
+    while let Some((work, mut rng)) = io.world.with(draw).await {
+        match only.unwrap_or(work) {
+            Work::View => view(&io, &db, &mut rng).await?,
+            Work::Watch => watch(&io, &db, &mut rng).await?,
+            work => drop(transact(&io, &db, work, &mut rng).await?),
+        }
+        io.rest().await;
+    }
+    Ok(())
+}
+
+async fn view(io: &SimIo, db: &Logged, rng: &mut fastrand::Rng) -> CheckResult {
+    let Some(mut view) = View::take(io, db, None).await? else { return Ok(()) };
+    for _ in 0..rng.usize(1..6) {
+        let table = [ACCOUNTS, ITEMS, HOT_ITEMS, EXPIRING, COUNTERS, COUNTERS][rng.usize(..6)].clone();
+        let mut keys: Vec<Key> = readable(table.clone()).collect();
+        rng.shuffle(&mut keys);
+        keys.truncate(rng.usize(1..4));
+        match rng.u8(..4) {
+            0 => drop(view.scan(table).await?),
+            1 => drop(view.scan(keys[0]..table.end).await?),
+            way => drop(view.get(keys, way == 2).await?),
+        }
+        if rng.u8(..4) == 0 {
+            io.world.sleep(|world| world.stall_us() / 2).await;
+        }
+    }
+    view.record().await;
+    Ok(())
+}
+
+fn some_counter(rng: &mut fastrand::Rng) -> Key {
+    COUNTERS.start + 2 * rng.usize(..COUNTERS.len() / 2)
+}
+
+async fn watch(io: &SimIo, db: &Logged, rng: &mut fastrand::Rng) -> CheckResult {
+    let Some(mut view) = View::take(io, db, Some("logged")).await? else { return Ok(()) };
+    for _ in 0..rng.usize(10..60) {
+        view.get(vec![some_counter(rng)], false).await?;
+        io.world.sleep(World::think_us).await;
+    }
+    view.end().await
+}
+
+/// Returns true if the transaction has committed.
+async fn transact(io: &SimIo, db: &Logged, work: Work, rng: &mut fastrand::Rng) -> Result<bool, Violation> {
+    let Some(mut view) = View::take(io, db, Some("logged")).await? else { return Ok(false) };
+    let tx = view.expected.tx.expect("it has a label");
+    let counter = some_counter(rng);
+    let item = |key, rng: &mut fastrand::Rng| (key, if rng.u8(..3) == 0 { DELETED } else { rng.i64(0..1 << 40) });
+    let writes = match work {
+        Work::Transfer => {
+            let (from, amount) = (rng.usize(..ACCOUNTS.len()), rng.i64(1..20));
+            let [from, to] = [from, from + rng.usize(1..ACCOUNTS.len())].map(|at| ACCOUNTS.start + at % ACCOUNTS.len());
+            let read = view.get(vec![from, to], rng.bool()).await?;
+            // Consumers get the changes in the order of their keys.
+            read.map(|values| Vec::from_iter(BTreeMap::from([(from, values[0] - amount), (to, values[1] + amount)])))
+        }
+        Work::Put => Some(vec![item(rng.usize(HOT_ITEMS), rng)]),
+        Work::PutAll => Some(ITEMS.skip(rng.usize(..=HOT_ITEMS.len())).map(|key| item(key, rng)).collect()),
+        Work::Expire => Some(vec![item(rng.usize(EXPIRING), rng)]),
+        Work::Add => Some(vec![(counter + 1, rng.i64(1..1 << 20))]),
+        Work::Set => Some(vec![(counter, rng.i64(0..1 << 40))]),
+        Work::View | Work::Watch => unreachable!("it only reads"),
+    };
+    view.record().await;
+    // Transactions commit in another order than they begin.
+    io.world.sleep(|world| world.think_us() << world.rng.u32(..3)).await;
+    io.stall().await;
+    if let Some(writes) = writes {
+        let message = (work == Work::Put).then(|| ("put".to_owned(), tx.0.to_be_bytes().to_vec()));
+        let committed = commit(io, db, &view.snapshot, tx, &writes, message).await;
+        if io.judge(committed).await?.is_some() {
+            return io.judge(db.relieve(io).await).await.map(|_| true);
+        }
+    }
+    io.judge(io.abort(tx).await).await.map(|_| false)
+}
+
+async fn commit(
+    io: &SimIo,
+    db: &Logged,
+    snapshot: &Snapshot,
+    tx: WritePointer,
+    writes: &[(Key, i64)],
+    message: Option<(String, Vec<u8>)>,
+) -> Result<(), Error> {
+    let (mut buffer, mut changes, mut told) = (Buffer::new(), ChangeSet::default(), Vec::new());
+    for &(number, amount) in writes {
+        let (table, key, value) = (table_of(number), key_bytes(number), value_bytes(number, amount));
+        let row = if is_adds(number) { logged::add_row(&table, &key, tx)? } else { logged::row(&table, &key)? };
+        buffer.insert(row, value.clone());
+        match is_adds(number) {
+            true => changes.add(change_id(number - 1)),
+            false => changes.writes.push(change_id(number)),
+        }
+        if COUNTERS.contains(&number) && !is_adds(number) {
+            changes.check_adds(change_id(number));
+        }
+        let table = table.name().to_owned();
+        told.push(match value {
+            _ if is_adds(number) => Change::Add { table, key, amount },
+            Some(value) => Change::Put { table, key, value },
+            None => Change::Delete { table, key },
+        });
+    }
+    told.extend(message.clone().map(|(topic, bytes)| Change::Message { topic, bytes }));
+    io.world.with(move |world| world.logged().changes.insert(tx, told)).await;
+    let bytes = logged::encode(&buffer, &[table_of(writes[0].0)], message.as_slice());
+    let written: Vec<_> =
+        writes.iter().map(|&(key, value)| Write { key, version: Version { pointer: tx, value } }).collect();
+    let attempt = async || io.commit_as(tx, &changes, written.clone(), db.stage(io, tx, &bytes).await?).await;
+    let csn = match attempt().await {
+        Err(Error::Feed(FeedError::TailFull { .. })) => {
+            db.apply(io).await?;
+            db.release(io).await?;
+            attempt().await?
+        }
+        outcome => outcome?,
+    };
+    db.note_commit(snapshot, tx, csn, &bytes);
+    Ok(())
+}
+
+/// Stores the kinds of the tables.
+pub(super) async fn declare_tables(io: &SimIo, db: &Logged) -> Result<(), Error> {
+    let buffer: Buffer = TABLES.iter().map(|keys| logged::kind_write(&table_of(keys.start))).collect();
+    let changes = ChangeSet { writes: buffer.keys().map(|row| ChangeId::of(row)).collect(), ..ChangeSet::default() };
+    let (Begun { tx, .. }, bytes) = (io.begin().await?, logged::encode(&buffer, &[], &[]));
+    let committed = async { io.commit_as(tx, &changes, Vec::new(), db.stage(io, tx, &bytes).await?).await }.await;
+    if committed.is_err() {
+        io.abort(tx).await?;
+    }
+    committed.map(drop)
+}
+
+/// Returns false if a read failed.
+async fn read_all(io: &SimIo, db: &Logged) -> Result<bool, Violation> {
+    // A transaction keeps its snapshot beyond the snapshot age.
+    let Some(mut view) = View::take(io, db, Some("logged")).await? else { return Ok(false) };
+    let mut is_read = true;
+    for table in TABLES {
+        is_read &= view.scan(table).await?;
+    }
+    view.end().await.map(|()| is_read)
+}
+
+async fn is_refused(io: &SimIo) -> bool {
+    io.world.with(|world| world.logged().is_refused).await
+}
+
+/// Commits once and reads everything, unless a restore has made that impossible.
+pub(super) async fn commit_and_read(world: Handle, client: usize, db: Rc<Logged>) -> CheckResult {
+    let (mut rng, io) = (world.with(|world| world.rng.fork()).await, SimIo::new(world, client).await);
+    while !is_refused(&io).await && !(transact(&io, &db, Work::Put, &mut rng).await? && read_all(&io, &db).await?) {
+        io.rest().await;
+    }
+    Ok(())
+}
+
+/// Does the background work until the tail is empty and the stores have only the model's values.
+pub(super) async fn drain(world: Handle, client: usize, db: Rc<Logged>) -> CheckResult {
+    let io = SimIo::new(world, client).await;
+    let (until, mut newest) = (io.now().as_micros() as u64 + LIVENESS_US * 3 / 4, None);
+    for round in 0.. {
+        // The visibility bound moves only as transactions end.
+        if let Some(view) = View::take(&io, &db, Some("logged")).await? {
+            view.end().await?;
+            newest = Some(view.expected);
+        }
+        for consumer in 0..if round % 8 == 0 { 2 } else { 0 } {
+            io.judge(io.feed(FeedRequest::RemoveHolder { feed: FEED, holder: holder_name(consumer) }).await).await?;
+        }
+        io.judge(db.maintain(&io).await).await?;
+        let Some(expected) = newest.clone() else { continue };
+        let Some(left) = io.world.with(move |world| world.find_leftover(&expected)).await else { break };
+        if is_refused(&io).await {
+            return Ok(());
+        }
+        ensure((io.now().as_micros() as u64) < until, invariants::DRAINED, || left)?;
+        io.world.sleep(move |_| 100_000 << (round / 16).min(4)).await;
+    }
+    // The model judges the reply, and so the sequencer's tail is empty too.
+    io.judge(io.feed(FeedRequest::List(None)).await).await?;
+    let is_read = read_all(&io, &db).await?;
+    io.world
+        .with(move |world| {
+            world.probes.hit_logged(LoggedProbe::WentOn, is_read && !world.reference.feed.forks.is_empty())
+        })
+        .await;
+    Ok(())
+}

@@ -1,0 +1,83 @@
+//! A consumer of the feed, which stalls, resumes from its holder, and starts again when it is dropped.
+
+use seriatim_core::StoreName;
+use seriatim_core::feed::{FeedError, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow, Release};
+use seriatim_kv::Error;
+use seriatim_kv::logged::{self, Io, Pieces};
+
+use super::io::SimIo;
+use crate::invariants;
+use crate::probes::LoggedProbe;
+use crate::reference::FEED;
+use crate::violation::{CheckResult, Violation, ensure};
+use crate::world::tasks::Handle;
+use crate::world::{Phase, World};
+
+pub(super) fn holder_name(consumer: usize) -> StoreName {
+    StoreName::new(&format!("consumer-{consumer}")).expect("a valid name")
+}
+
+pub(super) async fn consume(world: Handle, client: usize, consumer: usize) -> CheckResult {
+    let (io, holder, mut from) = (SimIo::new(world, client).await, holder_name(consumer), None);
+    while io.world.with(|world| world.phase == Phase::Safety).await {
+        let held = io.feed(FeedRequest::Hold { feed: FEED, holder: holder.clone(), from: from.take(), limits: None });
+        let ended = match held.await {
+            Ok(FeedReply::Held(position)) => follow(&io, &holder, position).await?,
+            other => other.map(drop),
+        };
+        match ended {
+            Err(Error::Feed(FeedError::Dropped { start, .. } | FeedError::BeforeTail { start })) => from = Some(start),
+            ended => drop(io.judge(ended).await?),
+        }
+        io.rest().await;
+    }
+    Ok(())
+}
+
+/// Follows the feed until an error or the end of the faults.
+async fn follow(io: &SimIo, holder: &StoreName, mut position: FeedPosition) -> Result<Result<(), Error>, Violation> {
+    let (mut pieces, mut rng) = (Pieces::default(), io.world.with(|world| world.rng.fork()).await);
+    while io.world.with(|world| world.phase == Phase::Safety).await {
+        let (after, skip, wait_ms, bytes_max) = (Some(position), pieces.skip(), rng.u32(..200), 100 << rng.u32(..6));
+        let page = match io
+            .feed(FeedRequest::Follow(Follow { feed: FEED, after, skip, needs: None, wait_ms, bytes_max }))
+            .await
+        {
+            Ok(FeedReply::Page(page)) => page,
+            other => return Ok(other.map(drop)),
+        };
+        position.timeline = page.timeline;
+        for piece in page.pieces {
+            let Some(entry) = io.judge(pieces.push(piece)).await?.flatten() else { continue };
+            let after = FeedPosition { csn: std::mem::replace(&mut position.csn, entry.csn), ..position };
+            io.world.with(move |world| world.check_consumed(after, &entry)).await?;
+        }
+        position.csn = position.csn.max(page.complete_to);
+        if rng.u8(..3) == 0 {
+            let release = Release { feed: FEED, holder: holder.clone(), to: position, replicas: 0, confirmed: 0 };
+            if let Err(error) = io.feed(FeedRequest::Release(release)).await {
+                return Ok(Err(error));
+            }
+        }
+        io.rest().await;
+    }
+    Ok(Ok(()))
+}
+
+impl World {
+    /// A consumer must get the entry that follows its position, with all changes and messages of its transaction.
+    fn check_consumed(&mut self, after: FeedPosition, entry: &FeedPiece) -> CheckResult {
+        let feed = &self.reference.feed;
+        // A restore may have undone it since the reply.
+        let is_undone = !feed.has(FeedPosition { csn: entry.csn, ..after });
+        let next = feed.after(after.csn).first().map(|next| (next.tx, next.count));
+        ensure(is_undone || next.is_some_and(|(tx, _)| tx == entry.tx), invariants::FOLLOW, || {
+            format!("a consumer at {after} got {} instead of {next:?}", entry.tx)
+        })?;
+        self.probes.hit_logged(LoggedProbe::ConsumedInPieces, next.is_some_and(|(_, count)| count > 1));
+        let (found, sent) = (logged::changes(&entry.bytes), self.logged().changes.get(&entry.tx));
+        ensure(found.as_ref().is_ok_and(|found| found == sent.unwrap_or(&Vec::new())), invariants::FOLLOW, || {
+            format!("a consumer got {found:?} of {}, which made {sent:?}", entry.tx)
+        })
+    }
+}

@@ -1,0 +1,276 @@
+//! The logged stores as their clients see them: requests that are delayed, lost and overtaken, and servers that fail.
+
+use seriatim_kv::store::StoreError;
+use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Partition, Read};
+
+use crate::logged::knobs::StoreFault;
+use crate::logged::partition::{Contents, SentStep};
+use crate::logged::replicated::{Standing, State};
+use crate::logged::tables::STORE_NAMES;
+use crate::probes::LoggedProbe;
+use crate::violation::CheckResult;
+use crate::world::tasks::{Handle, Owner, Slot};
+use crate::world::{Phase, World};
+
+/// A client's connections to one store.
+#[derive(Clone)]
+pub(super) struct StoreLink {
+    pub world: Handle,
+    pub client: usize,
+    pub store: usize,
+}
+
+/// A node of a store, while it keeps its connections.
+#[derive(Clone, Copy)]
+struct Target {
+    store: usize,
+    node: usize,
+    incarnation: u64,
+}
+
+impl StoreLink {
+    /// Sends a request, which then needs its sender no more. `serve` runs when it arrives at a primary.
+    async fn request<T: 'static>(
+        &self,
+        serve: impl AsyncFnOnce(Handle, Target) -> Option<T> + 'static,
+    ) -> Result<T, StoreError> {
+        let (client, store, (reply, replied)) = (self.client, self.store, Slot::pair());
+        let send = move |world: &mut World| {
+            let gives_up = world.is_unlucky();
+            let late_us = if gives_up && world.rng.bool() { world.stall_us() } else { 0 };
+            let is_lost = gives_up && world.once_in(3);
+            world.tasks.spawn(Owner::World, async move |world: Handle| {
+                world.sleep(move |world| world.store_delay_us() + late_us).await;
+                if let Some(target) = world.with(move |world| world.route(client, store)).await.filter(|_| !is_lost)
+                    && let Some(answer) = serve(world.clone(), target).await
+                {
+                    world.sleep(World::store_delay_us).await;
+                    reply.send(answer);
+                }
+                Ok(())
+            });
+            gives_up
+        };
+        if self.world.with(send).await {
+            self.world.sleep(|world| world.rng.u64(100..20_000)).await;
+        } else if let Some(answer) = replied.receive().await {
+            return Ok(answer);
+        }
+        self.world.with(move |world| world.logged().routes.remove(&(client, store))).await;
+        Err(StoreError::Doubtful { action: "answer", source: "the connection was lost".into() })
+    }
+
+    /// A request that the store serves at once.
+    async fn call<T: 'static>(&self, serve: impl FnOnce(&mut World, Target) -> T + 'static) -> Result<T, StoreError> {
+        self.request(async |world: Handle, target| Some(world.with(move |world| serve(world, target)).await)).await
+    }
+
+    pub async fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        self.call(|world, target| world.state_at(target).manifest.as_deref().map(<[u8]>::to_vec)).await
+    }
+
+    pub async fn create(
+        &self,
+        manifest: &[u8],
+        partitions: &[Partition],
+        header: Header,
+    ) -> Result<Vec<u8>, StoreError> {
+        let (manifest, partitions) = (manifest.into(), partitions.to_vec());
+        self.call(move |world, target| {
+            let store = &mut world.logged().stores[target.store];
+            let write = store.write(target.node, |state| {
+                if state.manifest.is_none() {
+                    let empty = Contents { header, rows: Default::default() };
+                    state.partitions = partitions.iter().map(|partition| (*partition, empty.clone())).collect();
+                    state.manifest = Some(manifest);
+                }
+            });
+            store.make_durable(target.node, write, |_| true);
+            world.state_at(target).manifest.as_deref().expect("it was just written").to_vec()
+        })
+        .await
+    }
+
+    pub async fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+        let reads = reads.to_vec();
+        self.call(move |world, mut target| {
+            let count = world.logged().stores[target.store].nodes.len();
+            let (other, logged) = (world.rng.usize(..count), world.logged());
+            if logged.knobs.watches_folds && logged.stores[target.store].nodes[other].standing == Standing::Primary {
+                target.node = other;
+            }
+            let is_deposed = world.logged().stores[target.store].primary != target.node;
+            world.probes.hit_logged(LoggedProbe::DeposedRead, is_deposed);
+            let most = world.logged().knobs.page_max;
+            let partitions = &world.state_at(target).partitions;
+            let answer = |read: &Read| partitions.get(&read.partition).map(|contents| contents.read(&read.query, most));
+            reads.iter().map(|read| answer(read).unwrap_or(Answer { header: None, page: Default::default() })).collect()
+        })
+        .await
+    }
+
+    pub async fn apply(&self, steps: Vec<SentStep>) -> Result<Vec<Option<Header>>, StoreError> {
+        self.call(move |world, target| steps.iter().map(|step| world.apply_step(target, step)).collect()).await
+    }
+
+    pub async fn replace_header(
+        &self,
+        partition: Partition,
+        old: Header,
+        new: Header,
+    ) -> Result<Option<Header>, StoreError> {
+        self.call(move |world, target| {
+            if world.state_at(target).header(partition) == Some(old) {
+                world.probes.hit_logged(LoggedProbe::PositionRewound, new.position < old.position);
+                world.logged().stores[target.store].write(target.node, |state| {
+                    state.partitions.get_mut(&partition).expect("it has a header").header = new;
+                });
+            }
+            world.state_at(target).header(partition)
+        })
+        .await
+    }
+
+    pub async fn confirm(&self, partitions: &[Partition]) -> Result<Confirmation, StoreError> {
+        let partitions = partitions.to_vec();
+        self.request(async move |world: Handle, target: Target| {
+            let write = move |world: &mut World| {
+                let headers = partitions.iter().map(|partition| world.state_at(target).header(*partition)).collect();
+                (headers, world.logged().stores[target.store].write(target.node, |_| {}))
+            };
+            let (headers, write) = world.with(write).await;
+            world.sleep(World::store_delay_us).await;
+            let (replicas, confirmed) = world.with(move |world| world.await_replicas(target, write)).await?;
+            Some(Confirmation { headers, replicas, confirmed })
+        })
+        .await
+    }
+}
+
+impl World {
+    fn state_at(&mut self, target: Target) -> &State {
+        self.logged().stores[target.store].nodes[target.node].state()
+    }
+
+    fn store_delay_us(&mut self) -> u64 {
+        self.net_delay() + self.think_us() / 16 + if self.is_unlucky() { self.stall_us() } else { 0 }
+    }
+
+    /// The node that a request reaches. A client keeps an address until it fails, but its pool also opens new connections.
+    fn route(&mut self, client: usize, store: usize) -> Option<Target> {
+        let one_in = self.logged().knobs.reconnect_one_in;
+        let (is_new, forgets) = (self.once_in(one_in), self.once_in(100));
+        let logged = self.logged();
+        let primary = logged.stores[store].primary;
+        let known = logged.routes.entry((client, store)).or_insert(primary);
+        if forgets {
+            *known = primary;
+        }
+        let node = if is_new { primary } else { *known };
+        let server = &logged.stores[store].nodes[node];
+        (server.standing == Standing::Primary).then_some(Target { store, node, incarnation: server.incarnation })
+    }
+
+    fn apply_step(&mut self, target: Target, step: &SentStep) -> Option<Header> {
+        let mut contents = self.state_at(target).partitions[&step.partition].clone();
+        let before = contents.header;
+        let is_foreign = before.timeline != step.timeline;
+        self.probes.hit_logged(LoggedProbe::StepOfOtherTimeline, is_foreign);
+        self.probes.hit_logged(LoggedProbe::StepAhead, !is_foreign && before.position < step.from);
+        self.probes.hit_logged(LoggedProbe::StepRepeated, step.from < step.to && step.to < before.position);
+        if !contents.apply(step) {
+            return Some(before);
+        }
+        self.probes.hit_logged(LoggedProbe::StepWithinEntry, contents.header.position.writes > 0);
+        let header = contents.header;
+        let bound = self.logged().bounds.entry(header.timeline).or_default();
+        *bound = step.bound.max(*bound);
+        self.logged().stores[target.store]
+            .write(target.node, |state| drop(state.partitions.insert(step.partition, contents)));
+        let Target { store, node, .. } = target;
+        let place = ("store and node", 10 * store as u64 + node as u64);
+        let position = [("csn", header.position.csn.0), ("writes", header.position.writes.into())];
+        self.note("step", &[place, ("partition", step.partition.into()), position[0], position[1]]);
+        Some(header)
+    }
+
+    /// Returns the replicas that a primary has, and those that have the write durably. `None` if the connection has broken.
+    fn await_replicas(&mut self, target: Target, write: u64) -> Option<(u32, u32)> {
+        let now = self.now();
+        let store = &mut self.logged().stores[target.store];
+        if store.nodes[target.node].incarnation != target.incarnation {
+            return None;
+        }
+        let replicas = store.replicas_of(target.node).count() as u32;
+        Some((replicas, store.make_durable(target.node, write, |replica| replica.lags_to_us <= now)))
+    }
+
+    /// Injects one fault into a store whose replicas the sequencer knows. Until then, nothing could wait for them.
+    fn fail_store(&mut self) {
+        let (mut rng, until_us) = (self.rng.fork(), self.now() + self.stall_us());
+        let index = rng.usize(..self.logged().stores.len());
+        let recorded = self.reference.feed.replicas(STORE_NAMES[index]);
+        let logged = self.logged();
+        let (fault, store) = (crate::knobs::pick(&mut rng, &logged.knobs.faults), &mut logged.stores[index]);
+        let (count, primary) = (store.nodes.len(), store.primary);
+        let node = (primary + rng.usize(usize::from(fault != StoreFault::Crash)..count.max(2))) % count;
+        if recorded != Some(count as u32 - 1) {
+            return;
+        }
+        let positions =
+            |state: &State| Vec::from_iter(state.partitions.values().map(|contents| contents.header.position));
+        let before = positions(store.nodes[primary].state());
+        match fault {
+            StoreFault::Crash => store.crash(node, &mut rng),
+            _ if node == primary => {}
+            StoreFault::Failover => {
+                store.promote(node);
+                store.crash(primary, &mut rng);
+            }
+            StoreFault::Depose => store.promote(node),
+            StoreFault::Lag => store.nodes[node].lags_to_us = until_us,
+            StoreFault::Leave => store.change_standing(node, Standing::Absent),
+        }
+        let fell_back = positions(store.nodes[store.primary].state()) < before;
+        let is_crash = fault == StoreFault::Crash;
+        self.probes
+            .hit_logged(if is_crash { LoggedProbe::CrashFellBack } else { LoggedProbe::FailoverFellBack }, fell_back);
+        self.note("store fault", &[("kind", fault as u64), ("store", index as u64), ("node", node as u64)]);
+    }
+
+    /// Lets the nodes of all stores replicate and sync, and brings some of the absent and deposed ones back as replicas.
+    pub(super) fn advance_stores(&mut self) {
+        let (mut rng, now, has_faults) = (self.rng.fork(), self.now(), self.phase == Phase::Safety);
+        let logged = self.logged();
+        for store in &mut logged.stores {
+            store.advance(&mut rng, now);
+            for node in 0..store.nodes.len() {
+                let is_away = node != store.primary && store.nodes[node].standing != Standing::Follows(store.primary);
+                if is_away && (!has_faults || rng.u32(..logged.knobs.rejoin_one_in) == 0) {
+                    store.join(node);
+                }
+            }
+        }
+    }
+}
+
+/// Runs the stores through the safety phase, with their faults and deaths of `Db`s, and leaves them whole.
+pub(super) async fn run_stores(world: Handle) -> CheckResult {
+    let tick = |world: &mut World| {
+        world.advance_stores();
+        let (one_in, has_faults) = (world.logged().knobs.fault_one_in, world.phase == Phase::Safety);
+        if has_faults && world.once_in(one_in) {
+            world.fail_store();
+        }
+        if has_faults && world.once_in(30 * one_in) {
+            let dbs: Vec<usize> = world.logged().dbs.keys().copied().collect();
+            let client = dbs[world.rng.usize(..dbs.len())];
+            world.replace_client(client);
+        }
+        world.check_released().map(|()| has_faults)
+    };
+    while world.with(tick).await? {
+        world.sleep(World::think_us).await;
+    }
+    Ok(())
+}
