@@ -83,7 +83,7 @@ fn restore_notices_a_failover_to_a_replica_without_any_row() {
     let (manifest, first) = (node.manifest().unwrap().unwrap(), Header { position: Position::default(), ..header });
     replica.partitions().unwrap().create(&manifest, &[0], first).unwrap();
     *node.0.successor.lock().unwrap() = Some(Arc::new(replica));
-    assert_mismatch!(restore.finish(), Mismatch::PartitionMissing { .. });
-    loaded().finish().unwrap();
+    assert_mismatch!(restore.finish(&[]), Mismatch::PartitionMissing { .. });
+    loaded().finish(&[]).unwrap();
     assert_eq!(sum(&Db::new(node, sequencer)).unwrap(), 60);
 }
