@@ -81,7 +81,7 @@ mod tests {
         for line in helps.flat_map(|help| help.lines().map(str::to_owned).collect::<Vec<_>>()) {
             let Some(example) = line.trim_start_matches("Example:").trim().strip_prefix("seriatim ") else { continue };
             // Cut off the description, which follows two spaces, and any redirection.
-            let typed = example.split("  ").next().unwrap_or_default().split(" > ").next().unwrap_or_default();
+            let typed = example.split("  ").next().unwrap_or_default().split(" >").next().unwrap_or_default();
             let words = std::iter::once("seriatim").chain(typed.split_whitespace());
             if let Err(error) = command.clone().try_get_matches_from(words) {
                 panic!("{line}: {error}");

@@ -171,7 +171,6 @@ impl Io for Blocking {
         thread::sleep(time);
     }
 
-    #[expect(clippy::await_holding_lock, reason = "the future blocks, and is never suspended")]
     async fn in_turn<T>(&self, follow: impl Future<Output = T>) -> T {
         let (asked, turn) = (Instant::now(), self.turn.lock().unwrap_or_else(PoisonError::into_inner));
         let _turn = (asked.elapsed() < TURN_WAIT_MAX).then_some(turn);

@@ -41,7 +41,7 @@ fn copy_files(from: &Path, to: &Path) {
 }
 
 #[test]
-fn store_may_be_ahead_of_a_restored_log_only_on_the_old_timeline() {
+fn store_may_pass_a_restored_log_only_on_the_old_timeline() {
     let directory = restored_directory();
     let [log, older, newer] = ["log", "older", "newer"].map(|name| directory.path().join(name));
     assert_eq!(sum(&Db::open(&directory).unwrap()).unwrap(), 60);

@@ -288,7 +288,10 @@ async fn is_refused(io: &SimIo) -> bool {
 /// Commits once and reads everything, unless a restore has made that impossible.
 pub(super) async fn commit_and_read(world: Handle, client: usize, db: Rc<Logged>) -> CheckResult {
     let (mut rng, io) = (world.with(|world| world.rng.fork()).await, SimIo::new(world, client).await);
-    while !is_refused(&io).await && !(transact(&io, &db, Work::Put, &mut rng).await? && read_all(&io, &db).await?) {
+    while !is_refused(&io).await {
+        if transact(&io, &db, Work::Put, &mut rng).await? && read_all(&io, &db).await? {
+            break;
+        }
         io.rest().await;
     }
     Ok(())
