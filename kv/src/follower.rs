@@ -91,7 +91,7 @@ pub struct Follower {
 }
 
 impl Db {
-    /// Follows the committed transactions of a logged database, with their changes and [messages](Tx::emit), in commit order.
+    /// Follows the committed transactions of a logged database, with their changes and [messages](crate::Tx::emit), in commit order.
     ///
     /// # Errors
     /// [`Error::NotLogged`]; or [`Error::Feed`] if the holder was dropped or cannot be registered.

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replica_counts_once_and_silent_connection_prevents_confirmation() {
+    fn replica_counts_once_and_silent_one_blocks_confirmation() {
         for (open_before, open, names, acknowledged, expected, case) in [
             (0, 0, 0, 0, (0, 0), "no replica"),
             (2, 2, 2, 1, (2, 1), "one of two lags"),
