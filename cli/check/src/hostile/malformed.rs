@@ -10,6 +10,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use seriatim_client::ClientOptions;
 use seriatim_core::{BeginOptions, ChangeId, ChangeSet, WritePointer};
+use seriatim_wire::feed::{Call, FeedOp};
 use seriatim_wire::{
     BODY_BYTES_MAX, BeginRequest, ErrorCode, Frames, HEADER_BYTES, HELLO_BYTES_MAX, Hello, ListKind, ListRequest, Op,
     Request, request,
@@ -149,7 +150,7 @@ fn random_case(rng: &mut Rng) -> Case {
             for id in 0..frames {
                 let mut frame = frame(rng, id + 2);
                 frame[4] = std::iter::repeat_with(|| rng.u8(..))
-                    .find(|op| Op::from_u8(*op).is_none())
+                    .find(|op| Op::from_u8(*op).is_none() && FeedOp::from_u8(*op).is_none())
                     .expect("most op codes are unused");
                 bytes.extend(frame);
             }
@@ -196,7 +197,11 @@ fn fault(bytes: &[u8]) -> Option<ErrorCode> {
         Err(error) => return Some(error.code()),
     };
     let is_whole = frames.taken() == bytes.len();
-    let code = Request::decode(&frame).err().filter(|_| is_whole)?.code();
+    let error = match FeedOp::from_u8(frame.op) {
+        Some(_) => Call::decode(&frame).err(),
+        None => Request::decode(&frame).err(),
+    };
+    let code = error.filter(|_| is_whole)?.code();
     // A begin of too many transactions is well-formed: it gets an ordinary refusal, not an error frame.
     (code != ErrorCode::LimitExceeded || frame.op != Op::Begin as u8).then_some(code)
 }
