@@ -203,7 +203,7 @@ pub enum Error {
     /// The snapshot of a logged database may be from before a restore of the sequencer. Take a new one.
     #[error("the snapshot may be from before a restore of the sequencer: take a new one")]
     SnapshotUndone,
-    /// A logged database cannot have so many partitions, or none.
+    /// A logged database cannot have this many partitions, or none.
     #[error("a logged database has 1 to {max} partitions, not {count}")]
     Partitions {
         /// The number.

@@ -70,9 +70,9 @@ const ATTEMPTS_MAX: usize = 16;
 pub struct Settings {
     /// The memory of the mirror, besides its newest entry. Default 32 MiB.
     pub mirror_bytes: usize,
-    /// A step ends once it has so many bytes. Default 256 KiB.
+    /// A step ends once it has this many bytes. Default 256 KiB.
     pub step_bytes: usize,
-    /// Or so many rows. Default 1024.
+    /// Or this many rows. Default 1024.
     pub step_rows: usize,
     /// The size of a page of the feed. Default 1 MiB.
     pub page_bytes: usize,

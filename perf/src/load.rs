@@ -139,7 +139,7 @@ pub struct Commits {
 }
 
 impl Commits {
-    /// Commits that are chained or not, with so many bytes of writes.
+    /// Commits that are chained or not, with this many bytes of writes.
     pub fn new(chained: bool, feed_bytes: u32) -> Commits {
         Commits { chained, feed_bytes }
     }

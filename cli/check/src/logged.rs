@@ -45,7 +45,7 @@ use crate::harness::{self, Harness, HarnessArgs, Requirements};
 const SERVER_FLAGS: &[&str] = &["--snapshot-age-secs", "3", "--conflict-index-mb", "16"];
 /// Nothing is removed for one snapshot age after an election, so leaders live for several.
 const LEADER_LIFE: Duration = Duration::from_secs(9);
-/// A run goes on for up to so many promotions until one has lost rows. On a busy machine a short lag may see no write.
+/// A run goes on for up to this many promotions until one has lost rows. On a busy machine a short lag may see no write.
 const PROMOTIONS_FOR_A_LOSS: u64 = 10;
 /// Pause between two audits, and after an outage.
 const PAUSE: Duration = Duration::from_millis(50);

@@ -42,7 +42,7 @@ impl Manifest {
         Manifest::of(Identity { database: feed.0, sequencer, shards: stores, registration, feed: None }, partitions)
     }
 
-    /// A database with so many partitions, or one for each store if that is more. Panics without a store.
+    /// A database with this many partitions, or one for each store if that is more. Panics without a store.
     pub fn of(identity: Identity, partitions: usize) -> Result<Manifest, Error> {
         let (stores, count) = (identity.shards.len(), partitions.max(identity.shards.len()));
         if partitions == 0 || count > PARTITIONS_MAX {

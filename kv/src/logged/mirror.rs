@@ -164,7 +164,7 @@ impl Mirror {
         self.entries.push_back(entry);
     }
 
-    /// Drops the oldest entries until there is room for so many bytes, or none is left.
+    /// Drops the oldest entries until there is room for this many bytes, or none is left.
     fn make_room(&mut self, bytes: usize) {
         while self.bytes + bytes > self.bytes_max && !self.entries.is_empty() {
             self.pop();

@@ -40,7 +40,7 @@ pub type Partition = u16;
 pub struct Position {
     /// It holds every entry up to this one. The number is that of an entry, or 0.
     pub csn: CommitNumber,
-    /// And so many writes of the next entry, which is too large for one step.
+    /// And this many writes of the next entry, which is too large for one step.
     pub writes: u32,
 }
 

@@ -13,9 +13,9 @@ use crate::clients::record;
 use crate::error::{CheckError, running};
 use crate::harness::threads::alongside;
 
-/// So many that conflicts are rare.
+/// Enough that conflicts are rare.
 const ACCOUNTS: Range<u32> = 0..5_000;
-/// A transfer deletes the ledger row of the one so many before it, so that the tables do not grow.
+/// A transfer deletes the ledger row of the one this many before it, so that the tables do not grow.
 const LEDGER_ROWS: u64 = 20;
 /// The interval between the transactions that take several pieces.
 const LARGE_EVERY: Duration = Duration::from_millis(500);

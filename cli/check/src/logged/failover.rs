@@ -21,10 +21,10 @@ use crate::harness::stores::redis_command;
 pub const PARTITIONS: u16 = 16;
 /// How long a replica lags before it is promoted, in ms.
 const LAG_MS: Range<u64> = 200..1_500;
-/// Every so many failovers, the lag outlasts a release's wait for the replica. That release must not happen.
+/// Every this many failovers, the lag outlasts a release's wait for the replica. That release must not happen.
 const LONG_LAG_ONE_IN: u64 = 7;
 const LONG_LAG_MS: Range<u64> = 4_000..7_000;
-/// Every so many failovers, the old primary runs on for a while, and its clients do not notice.
+/// Every this many failovers, the old primary runs on for a while, and its clients do not notice.
 const DEPOSED_ONE_IN: u64 = 4;
 const DEPOSED_MS: Range<u64> = 100..700;
 

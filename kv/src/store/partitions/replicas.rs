@@ -25,7 +25,7 @@ impl Tally {
         Tally { open_before, most: Links::default(), acknowledged: 0 }
     }
 
-    /// Notes a look, at which so many connections had acknowledged the write.
+    /// Notes a look, at which this many connections had acknowledged the write.
     pub fn note(&mut self, now: Links, acknowledged: u32) {
         self.most = Links { open: now.open.max(self.most.open), names: now.names.max(self.most.names) };
         self.acknowledged = acknowledged;

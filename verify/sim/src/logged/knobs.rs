@@ -10,7 +10,7 @@ use crate::hot_keys::HotKeyBug;
 use crate::knobs::{Fault, JobKind, Knobs, weigh};
 use crate::run_options::RunOptions;
 
-/// The safety phase of a standalone server has so many times the usual events, since a read now takes several.
+/// The safety phase of a standalone server has this many times the usual events, since a read now takes several.
 pub(crate) const EVENTS_FACTOR: u64 = 6;
 
 /// The parameters of a logged database. Times are in µs.
