@@ -1,9 +1,12 @@
 //! A cluster of three processes: leader failure and rejoining members.
 
+use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::common::{Served, changes, commit, run};
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, SocketType};
 use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_core::{BeginOptions, CommitError, Status};
 use seriatim_kit::{Signal, until};
@@ -56,6 +59,18 @@ fn three_around(first: Member) -> [Member; 3] {
 
 fn voters(members: &Members) -> impl Iterator<Item = &MemberInfo> {
     members.lines.iter().filter(|line| line.role == MemberRole::Voter)
+}
+
+#[test]
+fn killed_member_keeps_its_ports_from_other_tests() {
+    let mut member = Member::start(&["--cluster-init"]);
+    member.kill();
+    for address in [&member.client, &member.peers] {
+        // As the kernel does when it looks for a free port, this bind avoids every port that is bound.
+        let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
+        assert_eq!(rustix::net::bind(socket, &address.parse::<SocketAddr>().unwrap()), Err(Errno::ADDRINUSE));
+    }
+    member.start_again(&[]);
 }
 
 #[test]

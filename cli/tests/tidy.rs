@@ -17,7 +17,7 @@ const CRATES: [(&str, &str); 24] = [
     ("engine/quorum", "wal"),
     ("client/finding", ""),
     ("engine", "core wal quorum wire"),
-    ("net", "engine core files finding wal quorum wire tephra"),
+    ("net", "engine core files finding wal quorum wire tephra kit"),
     ("client", "types core files finding wire kit"),
     ("kv", "core wal engine net client wire kit"),
     ("perf", "core wire wal net client kv kit"),

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
+use seriatim_kit::Port;
 use seriatim_net::{MemberId, PeerFault, PeerOptions, PeerRefusal, PeerSecret, PeerSockets, Peers};
 
 const SEQUENCER_ID: u128 = 7 << 100;
@@ -26,7 +27,7 @@ struct Member {
 
 impl Member {
     fn new(id: MemberId) -> Member {
-        Member::with(id, SEQUENCER_ID, None, 0)
+        Member::with(id, SEQUENCER_ID, None, Port::reserve().unwrap().keep().port())
     }
 
     fn with(id: MemberId, store: u128, secret: Option<&str>, port: u16) -> Member {

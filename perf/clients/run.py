@@ -14,7 +14,6 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
-import socket
 import subprocess
 import sys
 import tempfile
@@ -41,8 +40,7 @@ def server(side: str, binary: Path, directory: Path) -> Iterator[str]:
     """A new server for each measurement, so that none inherits another's data or background work."""
     with tempfile.TemporaryDirectory(prefix="seriatim-bench-", dir=directory) as data:
         if side == "redis":
-            with socket.create_server(("127.0.0.1", 0)) as unused:  # To Redis, port 0 means no TCP.
-                port = unused.getsockname()[1]
+            port = kit.reserved_address().split(":")[1]  # To Redis, port 0 means no TCP.
             options = f"--bind 127.0.0.1 --port {port} --appendonly yes --appendfsync always --auto-aof-rewrite-percentage 0"
             with kit.redis(Path(data, "log"), *options.split()):
                 yield f"127.0.0.1:{port}"

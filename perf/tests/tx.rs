@@ -1,13 +1,13 @@
 //! Loads against a real server and an embedded sequencer: consistent counts, cleanup and errors.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::num::NonZero;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use seriatim_client::{Address, Client, ClientOptions};
 use seriatim_core::feed::{FeedReply, FeedRequest};
-use seriatim_kit::{Fault, Proxy};
+use seriatim_kit::{Fault, Port, Proxy};
 use seriatim_net::{Failure, Options, Server, ServerOptions, Stop, StorageKind};
 use seriatim_perf::{
     Arrival, Commits, EmbeddedTarget, Error, Kind, Load, LoadError, Moment, Report, Transport, drive_embedded,
@@ -295,9 +295,7 @@ fn begins_are_retried_at_the_open_transaction_limit() {
 
 #[test]
 fn a_closed_port_is_an_error_without_a_report() {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = listener.local_addr().expect("bound");
-    drop(listener);
+    let address = Port::reserve().expect("a free port").keep();
     let failed = drive_server(&Load::default(), Address::from(address), &mut silent).expect_err("the port is closed");
     assert!(matches!(failed.error, Error::Connect { .. }), "{failed:?}");
     assert!(failed.partial.is_none());

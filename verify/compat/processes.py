@@ -56,12 +56,12 @@ class Server(kit.Server):
     """A running server on free ports. A restart keeps them all, and may use another binary."""
 
     def __init__(self, binary: Path, data: Path, *options: str) -> None:
-        super().__init__(binary, data, "--conflict-index-mb", "4")
+        super().__init__(binary, data, "--conflict-index-mb", "4", address=kit.reserved_address())
         self.start_as(binary, *options)
 
     def start_as(self, binary: Path, *options: str) -> None:
         self.binary = binary
-        self.start(*(f"--{name}={self.ports.get(name) or '127.0.0.1:0'}" for name in ("admin", "peers")), *options)
+        self.start(*(f"--{name}={self.ports.get(name) or kit.reserved_address()}" for name in ("admin", "peers")), *options)
 
 
 class Case(unittest.TestCase):

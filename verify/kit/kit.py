@@ -5,9 +5,11 @@ It does not import our client, because the compatibility tests run with that of 
 
 from __future__ import annotations
 
+import atexit
 import json
 import re
 import signal
+import socket
 import subprocess
 import time
 from pathlib import Path
@@ -25,6 +27,18 @@ def wait_until(what: str, probe: Callable[[], Any], seconds: float = 60) -> Any:
         time.sleep(pause)
         pause = min(pause * 1.5, 0.1)
     return value
+
+
+def reserved_address() -> str:
+    """A loopback address whose port no other socket gets until this process ends, like `Port` in `src/port.rs`.
+
+    It refuses connections whenever no server listens there.
+    """
+    reserved = socket.socket()
+    atexit.register(reserved.close)
+    reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reserved.bind(("127.0.0.1", 0))
+    return f"127.0.0.1:{reserved.getsockname()[1]}"
 
 
 class Listener:
@@ -94,7 +108,10 @@ class Process:
 
 
 class Server(Process, Listener):
-    """`seriatim serve`, with its log beside its data directory. A restart keeps the data and the address for clients."""
+    """`seriatim serve`, with its log beside its data directory. A restart keeps the data and the address for clients.
+
+    One that restarts, or whose address is used after its end, needs a `reserved_address` and `--admin`.
+    """
 
     def __init__(self, binary: Union[str, Path], data: Path, *options: str, address: str = "127.0.0.1:0") -> None:
         super().__init__(data.with_suffix(".log"))

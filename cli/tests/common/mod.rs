@@ -9,9 +9,10 @@ use std::process::{Child, Command, Stdio};
 use serde_json::Value;
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::{BeginOptions, ChangeSet, WritePointer};
-use seriatim_kit::{Ports, Process, Signal};
+use seriatim_kit::{Port, Ports, Process, Signal};
 
 pub const BINARY: &str = env!("CARGO_BIN_EXE_seriatim");
+const ANY_PORT: &str = "127.0.0.1:0";
 
 /// `seriatim` with the words of `line`, and its output piped.
 pub fn command(line: &str) -> Command {
@@ -145,10 +146,15 @@ impl Served {
     /// Like [`Served::start_in`], with the environment and the stderr of `command`.
     pub fn start_by(mut command: Command, directory: tempfile::TempDir, arguments: &[&str]) -> Served {
         command.args(["serve", "-o", "json"]).stdout(Stdio::null());
-        if !arguments.contains(&"--listen") {
-            command.args(["--listen", "127.0.0.1:0"]);
+        let listen = if arguments.contains(&"--listen") { [].as_slice() } else { &["--listen", ANY_PORT] };
+        // Reserved ports let it restart at its addresses. Without `--admin`, it would also take the port after its own.
+        for &argument in listen.iter().chain(arguments) {
+            match argument == ANY_PORT && arguments.contains(&"--admin") {
+                true => command.arg(Port::reserve().unwrap().keep().to_string()),
+                false => command.arg(argument),
+            };
         }
-        command.arg("--data").arg(directory.path().join("data")).args(arguments);
+        command.arg("--data").arg(directory.path().join("data"));
         let (process, Ports { client, admin, peers }) =
             seriatim_kit::serve(&mut command, &directory.path().join("ports")).unwrap();
         Served { process, address: client, admin, peers, directory }

@@ -200,7 +200,8 @@ mod tests {
     #[test]
     fn self_connection_is_refused_and_frees_its_port() {
         let socket = Socket::new(socket2::Domain::IPV4, Type::STREAM, None).unwrap();
-        socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+        // On a host that no parallel test uses, so that none takes the port once it is free.
+        socket.bind(&SocketAddr::from(([127, 0, 0, 3], 0)).into()).unwrap();
         let address = socket.local_addr().unwrap();
         socket.connect(&address).unwrap();
         let stream = TcpStream::from(socket);

@@ -38,7 +38,8 @@ class Server(kit.Server):
 
     def __init__(self, *options: str) -> None:
         self._directory = tempfile.TemporaryDirectory(prefix="seriatim-python-")
-        super().__init__(BINARY, Path(self._directory.name, "data"), "--admin", "off", "--conflict-index-mb", "4", *options)
+        options = "--admin", "off", "--conflict-index-mb", "4", *options
+        super().__init__(BINARY, Path(self._directory.name, "data"), *options, address=kit.reserved_address())
         self.start()
 
     def proxy(self, test: unittest.TestCase) -> ProxyThread[Server]:

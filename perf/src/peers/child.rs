@@ -7,14 +7,12 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use seriatim_kit::{Process, free_ports};
+use seriatim_kit::{Port, Process};
 use tempfile::TempDir;
 
 use crate::error::Error;
 use crate::local_server::scratch;
 
-/// Start attempts: another process may take a port after it was found free.
-const TRIES: u32 = 3;
 /// Where a program's standard error goes. A pipe that nobody reads would block the program once it is full.
 const STDERR: &str = "stderr";
 
@@ -80,24 +78,20 @@ impl Running {
         prepare: impl Fn(&Path, [u16; PORTS]) -> Result<Command, Error>,
     ) -> Result<Running, Error> {
         let failed = |source| Error::Program { program, source };
-        let mut tries = 1;
-        loop {
-            let directory = new_directory()?;
-            let path = directory.path().canonicalize().map_err(failed)?;
-            let ports = free_ports::<PORTS>().map_err(failed)?;
-            let stderr = File::create(path.join(STDERR)).map_err(failed)?;
-            let mut command = prepare(&path, ports)?;
-            command.current_dir(&path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr);
-            let mut process = Process::spawn(&mut command).map_err(failed)?;
-            match process.ready(|| TcpStream::connect(("127.0.0.1", ports[0])).ok()) {
-                Ok(_) => return Ok(Running { process, port: ports[0], directory }),
-                Err(_) if tries < TRIES => tries += 1,
-                Err(error) => {
-                    let output = fs::read_to_string(path.join(STDERR)).map_err(failed)?;
-                    return Err(failed(io::Error::other(format!("{error}: {}", output.trim()))));
-                }
-            }
+        let (directory, mut ports) = (new_directory()?, [0; PORTS]);
+        let path = directory.path().canonicalize().map_err(failed)?;
+        for port in &mut ports {
+            *port = Port::reserve().map_err(failed)?.keep().port();
         }
+        let stderr = File::create(path.join(STDERR)).map_err(failed)?;
+        let mut command = prepare(&path, ports)?;
+        command.current_dir(&path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr);
+        let mut process = Process::spawn(&mut command).map_err(failed)?;
+        if let Err(error) = process.ready(|| TcpStream::connect(("127.0.0.1", ports[0])).ok()) {
+            let output = fs::read_to_string(path.join(STDERR)).map_err(failed)?;
+            return Err(failed(io::Error::other(format!("{error}: {}", output.trim()))));
+        }
+        Ok(Running { process, port: ports[0], directory })
     }
 
     pub fn pid(&self) -> u32 {

@@ -2,6 +2,7 @@
 //! checks.
 #![forbid(unsafe_code)]
 
+mod port;
 pub mod postgres;
 mod process;
 mod proxy;
@@ -13,7 +14,8 @@ mod server;
 mod supervised;
 mod wait;
 
-pub use process::{Process, StartError, free_ports, installed, open_log, resident_bytes};
+pub use port::Port;
+pub use process::{Process, StartError, installed, open_log, resident_bytes};
 pub use proxy::{Fault, Link, Proxy, Unit, Way, connect, frames};
 pub use redis::Redis;
 pub use replicated::Replicated;

@@ -1,7 +1,6 @@
 //! Child processes.
 
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
@@ -90,17 +89,6 @@ pub fn installed(program: &str, package: &str) -> Option<PathBuf> {
 /// Opens a child's log file for appending.
 pub fn open_log(path: &Path) -> io::Result<File> {
     File::options().create(true).append(true).open(path)
-}
-
-/// Loopback ports that are unused just now, for programs that cannot listen on port 0.
-pub fn free_ports<const PORTS: usize>() -> io::Result<[u16; PORTS]> {
-    let (mut ports, mut held) = ([0; PORTS], Vec::new());
-    for port in &mut ports {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
-        *port = listener.local_addr()?.port();
-        held.push(listener);
-    }
-    Ok(ports)
 }
 
 /// The resident memory of a process.

@@ -19,6 +19,7 @@ use tempfile::TempDir;
 
 pub use self::call::{Call, Greeting, Verdict};
 pub use self::feed_call::FeedCall;
+use crate::port::Port;
 use crate::sequencer::TestSequencer;
 
 /// As the number of times of a script: without an end.
@@ -67,9 +68,10 @@ impl ScriptedServer {
 
     /// A further server of a sequencer, like a member of a cluster.
     pub fn over(sequencer: Arc<TestSequencer>) -> ScriptedServer {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let address = listener.local_addr().expect("it is bound").to_string();
-        ScriptedServer::start(sequencer, listener.into(), address, None)
+        // A listener that was bound to port 0 would lose its port in `stop`.
+        let port = Port::reserve().expect("a port is free");
+        let listener = TcpListener::bind(port.address()).expect("the port is reserved");
+        ScriptedServer::start(sequencer, listener.into(), port.address().to_string(), None)
     }
 
     /// A server on a Unix socket.

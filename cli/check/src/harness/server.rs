@@ -11,12 +11,15 @@ use std::time::{Duration, Instant};
 
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::{BeginOptions, ChangeSet};
-use seriatim_kit::{Ports, Process, Signal, StartError, poll};
+use seriatim_kit::{Port, Ports, Process, Signal, StartError, poll};
 
 use super::args::{InjectedBug, value_name};
 use super::child_process::{self, Restrictions};
 use super::threads::lock;
 use crate::error::{CheckError, doing};
+
+/// An address that stands for a reserved port.
+pub const ANY_PORT: &str = "127.0.0.1:0";
 
 /// How long a restart is retried.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -82,7 +85,7 @@ impl ServerSetup {
             storage: StorageKind::Disk,
             bug: None,
             restrictions: Restrictions::default(),
-            listen: "127.0.0.1:0".into(),
+            listen: ANY_PORT.into(),
             peers: None,
             arguments: Vec::new(),
         }
@@ -95,13 +98,21 @@ pub struct Server {
     setup: ServerSetup,
     process: Mutex<Process>,
     ports: Ports,
+    /// No other socket gets them while the server is down.
+    _reserved: Vec<Port>,
 }
 
 impl Server {
     /// Starts a server and waits until it listens.
-    pub fn start(setup: ServerSetup) -> Result<Server, CheckError> {
+    pub fn start(mut setup: ServerSetup) -> Result<Server, CheckError> {
+        let mut reserved = Vec::new();
+        for address in setup.peers.iter_mut().chain([&mut setup.listen]).filter(|address| *address == ANY_PORT) {
+            let port = Port::reserve().map_err(doing("reserve a port"))?;
+            *address = port.address().to_string();
+            reserved.push(port);
+        }
         let (process, ports) = launch(&setup, &setup.listen, setup.peers.as_deref(), &[])?;
-        Ok(Server { setup, process: Mutex::new(process), ports })
+        Ok(Server { setup, process: Mutex::new(process), ports, _reserved: reserved })
     }
 
     /// Address on which it listens, over all restarts.
@@ -176,8 +187,7 @@ impl Server {
 
     /// Starts the server again after it was killed.
     ///
-    /// A failed start is retried, because the port may be briefly in use: once in a few thousand attempts, a client
-    /// that connects while the server is down is assigned that port and connects to itself, until it notices.
+    /// A failed start is retried, because on a busy machine the kernel may be slow to close the killed server's files.
     pub fn restart(&self) -> Result<(), CheckError> {
         self.restart_with(&[])
     }

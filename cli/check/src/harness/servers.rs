@@ -9,7 +9,7 @@ use seriatim_wire::{MemberRole, Members, MembersChange};
 
 use super::network::Network;
 use super::run::Run;
-use super::server::{Server, ServerSetup, StorageKind};
+use super::server::{ANY_PORT, Server, ServerSetup, StorageKind};
 use crate::error::CheckError;
 
 /// Timeout for querying a member; a paused one never replies.
@@ -66,7 +66,7 @@ impl Servers {
             setup
                 .arguments
                 .push(all.first().map_or("--cluster-init".into(), |first| format!("--join={}", first.address())));
-            setup.peers = Some("127.0.0.1:0".into());
+            setup.peers = Some(ANY_PORT.into());
             if let Some(network) = &network {
                 let host = network.host(number);
                 (setup.listen, setup.peers) = (format!("{host}:{CLIENT_PORT}"), Some(format!("{host}:{PEER_PORT}")));

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use seriatim_kit::{Script, Supervised, free_ports, installed, wait_until};
+use seriatim_kit::{Port, Script, Supervised, installed, wait_until};
 
 use crate::support::try_connect;
 
@@ -54,7 +54,7 @@ impl ZooKeeper {
 
 /// A free address, and the settings for it. ZooKeeper itself does not accept port 0.
 fn configure() -> (SocketAddr, String) {
-    let [port] = free_ports().unwrap();
+    let port = Port::reserve().unwrap().keep().port();
     let settings = format!(
         "dataDir=./data\nclientPortAddress=127.0.0.1\nclientPort={port}\nadmin.enableServer=false\nmaxClientCnxns=0\n\
          forceSync=no\npreAllocSize=64\n"

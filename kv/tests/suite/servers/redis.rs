@@ -60,12 +60,9 @@ fn replica_serves_neither_reads_nor_writes() {
 
 #[test]
 fn cluster_is_refused_at_connect() {
-    // The bus needs a port of its own, which another process may take first.
-    let start = |_| {
-        let [port] = seriatim_kit::free_ports().unwrap();
-        RedisServer::try_with(&format!("--cluster-enabled yes --cluster-port {port}")).ok()
-    };
-    let Some(server) = (0..10).find_map(start).expect("redis-server exited") else { return };
+    let bus = seriatim_kit::Port::reserve().unwrap();
+    let settings = format!("--cluster-enabled yes --cluster-port {}", bus.address().port());
+    let Some(server) = RedisServer::with(&settings) else { return };
     assert_refused(connect(&server.address(), Process), "Redis Cluster");
     server.run("CLUSTER ADDSLOTSRANGE 0 16383");
     assert_refused(connect(&server.address(), Process), "Redis Cluster");

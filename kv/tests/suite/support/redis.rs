@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use redis::{Connection, FromRedisValue, RedisResult};
-use seriatim_kit::{Redis, StartError, free_ports, installed, until};
+use seriatim_kit::{Port, Redis, StartError, installed};
 use seriatim_kv::{Durability, RedisStore};
 
 use super::documented;
@@ -79,10 +79,9 @@ impl RedisServer {
 
     /// Listens on a free TCP port too. Redis cannot choose one itself.
     pub fn listen(&self) -> u16 {
-        until("Redis has a port", || {
-            let [port] = free_ports().unwrap();
-            self.query::<()>(&format!("CONFIG SET port {port}")).ok().map(|()| port)
-        })
+        let port = Port::reserve().unwrap().keep().port();
+        self.run(&format!("CONFIG SET port {port}"));
+        port
     }
 }
 

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::thread::{self, JoinHandle};
 
 use seriatim_client::{Client, ClientOptions};
+use seriatim_kit::Port;
 use seriatim_net::{Embedded, Options, Server, ServerOptions, Stop, StorageKind};
 
 /// Settings that take less memory.
@@ -19,7 +20,8 @@ pub fn embedded() -> Embedded {
 
 /// A server that remembers nothing, until it is dropped.
 pub struct Serving {
-    address: SocketAddr,
+    /// It refuses connections after a stop.
+    port: Port,
     stop: Stop,
     running: Option<JoinHandle<()>>,
 }
@@ -31,21 +33,22 @@ impl Serving {
 
     pub fn with(pipeline: Options) -> Serving {
         let mut options = ServerOptions::new(StorageKind::Memory);
-        options.pipeline = pipeline;
+        let port = Port::reserve().unwrap();
+        (options.pipeline, options.listen) = (pipeline, port.address());
         let server = Server::start(options).unwrap();
-        let (address, stop) = (server.address(), server.stop_handle());
+        let stop = server.stop_handle();
         let running = thread::spawn(move || server.run().unwrap());
-        Serving { address, stop, running: Some(running) }
+        Serving { port, stop, running: Some(running) }
     }
 
     pub fn address(&self) -> SocketAddr {
-        self.address
+        self.port.address()
     }
 
     pub fn client(&self) -> Client {
         // Calls to a stopped server fail well before their deadline.
         let options = ClientOptions { attempts_max: 8, ..ClientOptions::default() };
-        Client::connect(self.address, options).unwrap()
+        Client::connect(self.address(), options).unwrap()
     }
 
     /// Stops it and waits until it has.

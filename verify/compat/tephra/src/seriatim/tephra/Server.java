@@ -7,6 +7,8 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import com.google.gson.JsonObject;
 import com.google.gson.JsonParser;
 
+import java.net.InetSocketAddress;
+import java.net.Socket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
@@ -16,14 +18,19 @@ final class Server {
     private final Harness harness;
     private final Path data;
     private final List<String> flags;
+    private final int tephraPort;
     private Process process;
     private String address;
-    private int tephraPort;
 
-    private Server(Harness harness, Path data, String... flags) {
+    private Server(Harness harness, Path data, String... flags) throws Exception {
         this.harness = harness;
         this.data = data;
         this.flags = List.of(flags);
+        // Bound and not listening, it keeps the port from other sockets while the server is down.
+        Socket reserved = harness.own(new Socket());
+        reserved.setReuseAddress(true);
+        reserved.bind(new InetSocketAddress("127.0.0.1", 0));
+        tephraPort = reserved.getLocalPort();
     }
 
     static Server start(Harness harness, String... flags) throws Exception {
@@ -75,9 +82,7 @@ final class Server {
         process = harness.spawn(serve.redirectOutput(ProcessBuilder.Redirect.DISCARD));
         Harness.await("the ports file", () -> Files.exists(portsFile) || !process.isAlive());
         assertTrue("the server did not start", process.isAlive());
-        JsonObject ports = parse(Files.readAllBytes(portsFile));
-        address = ports.get("client").getAsString();
-        tephraPort = Integer.parseInt(ports.get("tephra").getAsString().split(":")[1]);
+        address = parse(Files.readAllBytes(portsFile)).get("client").getAsString();
     }
 
     private static JsonObject parse(byte[] json) {
