@@ -58,7 +58,7 @@ fn answer(call: &mut FeedCall<'_>, entries: u64) -> Verdict {
 }
 
 fn tail_full() -> FeedError {
-    FeedError::TailFull { holder: StoreName::new("bern").unwrap(), bytes_max: 1 }
+    FeedError::TailFull { cause: TailCause::Store(StoreName::new("bern").unwrap()), bytes_max: 1 }
 }
 
 #[test]

@@ -1,12 +1,15 @@
 //! The feeds of the published state: their tails, holders and timelines.
 //!
-//! They change only by records, so every member and every replay has the same ones. A clone shares the tails.
+//! They change only by records, so every member and every replay has the same ones. A clone takes one reference,
+//! and the next change copies the list of feeds and that of one tail's pages.
 
 mod holders;
 mod image;
+mod space;
 mod tail;
 
 pub(crate) use holders::check_limit;
+pub(crate) use space::Usage;
 pub(crate) use tail::{Head, piece_size};
 
 use std::borrow::Cow;
@@ -28,7 +31,7 @@ const FORKS_MAX: usize = 256;
 
 /// The published feeds. Calls take the last published commit as `csn`.
 #[derive(Clone, Debug, Default)]
-pub struct Feeds(BTreeMap<FeedId, Arc<Feed>>);
+pub struct Feeds(Arc<BTreeMap<FeedId, Arc<Feed>>>);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Feed {
@@ -57,17 +60,11 @@ impl Feeds {
         self.0.is_empty()
     }
 
-    /// Describes all feeds, or one if it exists. `bytes_max` is the sequencer's limit of a tail.
-    pub fn list(&self, feed: Option<FeedId>, bytes_max: u64) -> Vec<FeedInfo> {
+    /// Describes all feeds, or one if it exists. `tail_bytes_max` is the sequencer's setting.
+    pub fn list(&self, feed: Option<FeedId>, tail_bytes_max: u64) -> Vec<FeedInfo> {
+        let total = self.usages().map(|usage| usage.bytes()).sum();
         let feeds = self.0.range(feed.unwrap_or(FeedId(0))..=feed.unwrap_or(FeedId(u64::MAX)));
-        feeds.map(|(id, feed)| feed.info(*id, bytes_max)).collect()
-    }
-
-    /// The size that counts against a feed's limit, and the store that holds most of it.
-    pub fn usage(&self, feed: FeedId) -> (u64, Option<&StoreName>) {
-        let Ok(feed) = self.get(feed) else { return (0, None) };
-        let (store, offset) = feed.slowest_store().unzip();
-        (feed.staged_size + offset.map_or(0, |offset| feed.end_offset() - offset), store)
+        feeds.map(|(id, feed)| feed.info(*id, feed.usage(*id).limit(total, tail_bytes_max))).collect()
     }
 
     /// The recorded number of a store's replicas; `None` if the feed has no such store.
@@ -151,11 +148,11 @@ impl Feeds {
         }
         match change {
             FeedChange::Create(stores) => {
-                self.0.insert(id, Arc::new(Feed::new(id, stores)));
+                Arc::make_mut(&mut self.0).insert(id, Arc::new(Feed::new(id, stores)));
                 Ok(FeedReply::Feeds(self.list(Some(id), 0)))
             }
             FeedChange::Remove => {
-                self.0.remove(&id);
+                Arc::make_mut(&mut self.0).remove(&id);
                 Ok(FeedReply::Done)
             }
             FeedChange::Holder(name, change) => {
@@ -177,7 +174,7 @@ impl Feeds {
     }
 
     pub(crate) fn get_mut(&mut self, id: FeedId) -> Option<&mut Feed> {
-        self.0.get_mut(&id).map(Arc::make_mut)
+        Arc::make_mut(&mut self.0).get_mut(&id).map(Arc::make_mut)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (FeedId, &Feed)> {
@@ -186,7 +183,7 @@ impl Feeds {
 
     /// Starts a timeline in every feed, because the commit numbers after `csn` will be used again.
     pub(crate) fn fork(&mut self, random: u64, csn: CommitNumber, settled: WritePointer) {
-        for feed in self.0.values_mut().map(Arc::make_mut) {
+        for feed in Arc::make_mut(&mut self.0).values_mut().map(Arc::make_mut) {
             feed.forks.push(Fork { at: feed.position(csn), last: feed.tail.last, settled });
             feed.forks.drain(..feed.forks.len().saturating_sub(FORKS_MAX));
             feed.timeline = Timeline(xxhash_rust::xxh3::xxh3_64_with_seed(&feed.timeline.0.to_le_bytes(), random));

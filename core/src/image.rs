@@ -47,7 +47,7 @@ impl Published {
     /// Serializes the state. Equal states give equal bytes regardless of their history, so members can compare images.
     pub fn save_image(&self) -> Vec<u8> {
         let mut out =
-            Vec::with_capacity(4096 + 12 * self.outcomes.len() + 24 * self.open.len() + self.feeds().image_bytes());
+            Vec::with_capacity(4096 + 12 * self.outcomes.len() + 24 * self.open.len() + self.feeds().size() as usize);
         out.push(if self.feeds().is_empty() { VERSION_WITHOUT_FEEDS } else { VERSION });
         for number in [
             self.boot,

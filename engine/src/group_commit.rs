@@ -188,7 +188,7 @@ impl<S: Storage> GroupCommit<S> {
             reporter: Reporter::default(),
             tally: Tally::default(),
         };
-        group_commit.set_feed_settings(feeds);
+        group_commit.pass_feed_limits();
         group_commit
     }
 

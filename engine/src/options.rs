@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use seriatim_core::feed::HolderLimits;
-use seriatim_core::{Limits, OUTCOMES_MAX_DEFAULT};
+use seriatim_core::feed::{HolderLimits, TAIL_BYTES_MAX};
+use seriatim_core::{Limits, LimitsError, OUTCOMES_MAX_DEFAULT};
 #[cfg(feature = "cluster")]
 use seriatim_quorum::raft::RaftBug;
 use seriatim_wal::Options as LogOptions;
@@ -68,7 +68,7 @@ impl Default for Options {
     }
 }
 
-/// Limits of feeds.
+/// Limits of feeds. Neither size may exceed [`TAIL_BYTES_MAX`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct FeedSettings {
@@ -76,6 +76,15 @@ pub struct FeedSettings {
     pub tail_bytes_max: u64,
     /// The default limits of a consumer, which are also the greatest. Default 1 h and 64 MiB.
     pub consumer: HolderLimits,
+}
+
+impl FeedSettings {
+    pub(crate) fn check(&self) -> Result<(), LimitsError> {
+        let (min, max) = (1, TAIL_BYTES_MAX);
+        let sizes = [("tail_bytes_max", self.tail_bytes_max), ("consumer.bytes", self.consumer.bytes)];
+        let outside = sizes.into_iter().find(|(_, value)| !(min..=max).contains(value));
+        outside.map_or(Ok(()), |(name, value)| Err(LimitsError::OutOfRange { name, value, min, max }))
+    }
 }
 
 impl Default for FeedSettings {

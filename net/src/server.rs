@@ -317,8 +317,11 @@ impl Server {
     }
 
     /// Sets the limits of each feed's tail and of its consumers.
-    pub fn set_feed_settings(&mut self, settings: crate::FeedSettings) {
-        self.pipeline.set_feed_settings(settings);
+    ///
+    /// # Errors
+    /// If a size is out of range.
+    pub fn set_feed_settings(&mut self, settings: crate::FeedSettings) -> Result<(), seriatim_core::LimitsError> {
+        self.pipeline.set_feed_settings(settings)
     }
 
     /// The summary of recovery.

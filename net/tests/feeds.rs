@@ -320,7 +320,7 @@ fn full_tail_refuses_only_writes_and_raises_alarms() {
     let (mut server, client) = start(&machine());
     let mut settings = FeedSettings::default();
     (settings.tail_bytes_max, settings.consumer.bytes) = (10_000, 1_000);
-    server.pipeline.set_feed_settings(settings);
+    server.pipeline.set_feed_settings(settings).unwrap();
     server.feed(client, FeedRequest::Hold { feed: FEED, holder: name("search"), from: None, limits: None }).unwrap();
     let bytes = vec![0; 2_000 - PIECE_OVERHEAD_BYTES];
     let [full, half, dropped] = [AlarmInfo::TAIL_FULL, AlarmInfo::TAIL_HALF_FULL, AlarmInfo::CONSUMER_DROPPED];
@@ -329,7 +329,7 @@ fn full_tail_refuses_only_writes_and_raises_alarms() {
         assert_eq!(server.alarms(client), alarms);
     }
     let (tx, _) = server.begin(client);
-    let refusal = FeedError::TailFull { holder: name("bern"), bytes_max: 10_000 };
+    let refusal = FeedError::TailFull { cause: TailCause::Store(name("bern")), bytes_max: 10_000 };
     assert_eq!(server.commit_writes(client, tx, writes(&bytes)), Err(refusal));
     server.finish(client, &["plain"]);
 
@@ -398,10 +398,10 @@ fn bad_input_gets_a_typed_error_and_changes_nothing() {
         server.turn();
         assert_eq!((server.error(sender, id), server.is_closed(sender)), (Some(ErrorCode::Malformed), true));
     }
-    let stranger = server.open();
-    let id = server.send_feed(stranger, FeedRequest::Remove(FEED));
+    let without_hello = server.open();
+    let id = server.send_feed(without_hello, FeedRequest::Remove(FEED));
     server.turn();
-    assert_eq!(server.error(stranger, id), Some(ErrorCode::NotHello));
+    assert_eq!(server.error(without_hello, id), Some(ErrorCode::NotHello));
     assert_eq!(server.status_by(client, Op::Status, tx), Status::Open);
     assert_eq!(server.follow(client, after(0)).last, CommitNumber(0));
 }

@@ -105,6 +105,15 @@ fn exchange(from: &mut Member, to: &mut Member, message: &[u8]) {
 }
 
 #[test]
+fn release_of_a_member_that_has_left_is_unknown() {
+    let (mut one, two) = pair();
+    assert_eq!(one.sockets.replays_feeds(2), Some(true));
+    drop(two);
+    until([&mut one], "lost", |[one]| !one.sockets.is_connected(2));
+    assert_eq!(one.sockets.replays_feeds(2), None);
+}
+
+#[test]
 fn member_with_feeds_refuses_a_release_without_them() {
     let (mut one, mut two) = pair();
     let old = TcpListener::bind("127.0.0.1:0").unwrap();

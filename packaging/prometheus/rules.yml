@@ -75,7 +75,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses commits with writes: the tail of a feed is full"
           description: >-
-            Nothing is lost. `seriatim feed ls` names the store that is behind. Bring it and its replicas back, and run a
+            Nothing is lost. `seriatim feed ls` shows what fills it. Bring back a store that is behind and its replicas, and run a
             client of its database.
 
       - alert: SeriatimCertificateExpired
@@ -191,8 +191,8 @@ groups:
         annotations:
           summary: "The tail of a feed at {{ $labels.instance }} is at {{ $value | humanizePercentage }} of its limit"
           description: >-
-            At the limit, commits with writes are refused. `seriatim feed ls` names the store that is behind. Bring it and its
-            replicas back, and run a client of its database.
+            At the limit, commits with writes are refused. `seriatim feed ls` shows what fills it. Bring back a store that is behind
+            and its replicas, and run a client of its database.
 
       - alert: SeriatimReplicasAbsent
         expr: seriatim_feed_absent_replicas and ignoring (name) seriatim_alarm{name="replicas_absent"} == 1

@@ -22,6 +22,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use seriatim_core::LabelRetention;
+use seriatim_core::feed::TAIL_BYTES_MAX;
 use seriatim_discovery::Announcer;
 use seriatim_net::{
     Admin, AdminThread, Authenticator, FeedSettings, Identity, Server, ServerOptions, StartError, Stop, StorageKind,
@@ -117,14 +118,14 @@ pub struct ServeArgs {
     /// Invalid transactions that raise no alarm while no store is registered
     #[arg(long, value_name = "N", default_value_t = 1000)]
     invalid_alarm: u64,
-    /// Megabytes of a feed's entries that a store may hold back. Beyond that, commits with writes to the feed are refused
-    #[arg(long, value_name = "MB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=64 << 10))]
+    /// Megabytes of a feed's entries that a store may hold back, up to 512. Beyond that, commits with writes to the feed are refused
+    #[arg(long, value_name = "MB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(FEED_MB))]
     feed_tail_mb: u32,
     /// Seconds by which a consumer of a feed may lag before it is dropped
     #[arg(long, value_name = "S", default_value_t = 3600, value_parser = clap::value_parser!(u32).range(1..))]
     feed_consumer_secs: u32,
-    /// Megabytes by which a consumer of a feed may lag before it is dropped
-    #[arg(long, value_name = "MB", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=64 << 10))]
+    /// Megabytes by which a consumer of a feed may lag before it is dropped, up to 512
+    #[arg(long, value_name = "MB", default_value_t = 64, value_parser = clap::value_parser!(u32).range(FEED_MB))]
     feed_consumer_mb: u32,
     /// Threads that decide requests, up to 64. Those beyond the first work only while it is short of time. 0 means half of the
     /// cores, at most 8
@@ -299,6 +300,8 @@ enum Labels {
     Committed,
 }
 
+/// The sizes that a tail and a consumer may be given.
+const FEED_MB: std::ops::RangeInclusive<i64> = 1..=(TAIL_BYTES_MAX >> 20) as i64;
 /// Time limit for a shutdown. Acknowledged commits are already on disk, and many supervisors kill a process after 10 s.
 const STOP_WITHIN: Duration = Duration::from_secs(8);
 /// How long a start waits for standard output to take the start message.
@@ -337,7 +340,7 @@ pub fn run(args: &ServeArgs) -> Outcome {
     (alarms.after, alarms.invalid_max) =
         (std::time::Duration::from_secs(args.cleaning_alarm_secs.into()), args.invalid_alarm);
     server.set_cleaning_alarms(alarms);
-    server.set_feed_settings(args.feed_settings());
+    server.set_feed_settings(args.feed_settings())?;
     if args.threads > 0 {
         server.set_threads(args.threads.into());
     }

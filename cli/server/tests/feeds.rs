@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use seriatim_client::{Client, ClientOptions, Error};
-use seriatim_core::feed::{FeedError, FeedId, FeedRequest, PIECE_OVERHEAD_BYTES};
+use seriatim_core::feed::{FeedError, FeedId, FeedRequest, PIECE_OVERHEAD_BYTES, TailCause};
 use seriatim_core::{BeginOptions, ChangeSet, StoreName};
 
 fn get(address: &str, path: &str) -> String {
@@ -31,9 +31,8 @@ fn feed_alarms_name_their_holder() {
         client.commit_with_writes(tx, &ChangeSet::default(), feed, &writes)
     };
     (0..4).for_each(|_| _ = commit().unwrap());
-    assert!(
-        matches!(commit(), Err(Error::Feed(FeedError::TailFull { holder, bytes_max: 0x20_0000 })) if holder == store)
-    );
+    let full = FeedError::TailFull { cause: TailCause::Store(store), bytes_max: 2 << 20 };
+    assert!(matches!(commit(), Err(Error::Feed(refusal)) if refusal == full));
 
     let status = seriatim_kit::until("the alarms are raised", || {
         let status: Value = serde_json::from_str(&get(&admin, "/status")).unwrap();
@@ -49,5 +48,15 @@ fn feed_alarms_name_their_holder() {
         ["s 1", "_entries_total 4", "_tail_bytes 2097152", "_tail_used_ratio 1.0", "_dropped_consumers_total 1"];
     for sample in samples {
         assert!(metrics.contains(&format!("\nseriatim_feed{sample}\n")), "{sample}: {metrics}");
+    }
+}
+
+#[test]
+fn size_beyond_half_of_all_tails_is_refused() {
+    for flag in ["--feed-tail-mb", "--feed-consumer-mb"] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim-server"));
+        let output = command.args(["serve", "--dev", "--listen", "127.0.0.1:0", flag, "513"]).output().unwrap();
+        let message = String::from_utf8(output.stderr).unwrap();
+        assert!(!output.status.success() && message.contains(flag) && message.contains("512"), "{message}");
     }
 }

@@ -24,6 +24,8 @@ pub struct Feed {
     start: String,
     end: String,
     bytes: u64,
+    /// The part of `bytes` that open transactions have staged.
+    staged_bytes: u64,
     bytes_max: u64,
     holders: Vec<Holder>,
 }
@@ -83,7 +85,15 @@ impl Feed {
         };
         let (feed, start, end) = (info.feed.to_string(), position(info.start), position(info.last));
         let holders = info.holders.iter().map(holder).collect();
-        Feed { feed, start, end, bytes: info.bytes, bytes_max: info.bytes_max, holders }
+        Feed {
+            feed,
+            start,
+            end,
+            bytes: info.bytes,
+            staged_bytes: info.staged_bytes(),
+            bytes_max: info.bytes_max,
+            holders,
+        }
     }
 
     /// The store that holds most of the tail. What consumers hold does not count against its limit.
@@ -93,9 +103,10 @@ impl Feed {
     }
 
     fn size(&self) -> String {
-        let Feed { bytes, bytes_max, .. } = self;
+        let Feed { bytes, staged_bytes, bytes_max, .. } = self;
         let (held, name) = self.slowest().map_or((0, String::new()), |it| (it.bytes, format!(" {}", quoted(&it.name))));
-        format!("{bytes} bytes; the slowest store{name} holds {held} of at most {bytes_max}")
+        let staged = if *staged_bytes > 0 { format!(", and open transactions {staged_bytes},") } else { String::new() };
+        format!("{bytes} bytes; the slowest store{name} holds {held}{staged} of at most {bytes_max}")
     }
 
     /// One line, with the store that holds most of the tail.

@@ -120,10 +120,25 @@ impl Feed {
         dropped
     }
 
-    /// Drops the entries that nobody holds.
+    /// Drops the holders of the first entry, which no store may hold, and returns their number.
+    pub(super) fn drop_slowest_consumers(&mut self) -> u64 {
+        let (first, mut dropped) = (self.held_from(), 0);
+        for holder in self.holders.values_mut().filter(|holder| holder.holds() && holder.offset == first) {
+            holder.kind = HolderKind::Dropped;
+            dropped += 1;
+        }
+        self.trim();
+        dropped
+    }
+
+    /// Drops the entries that have no holder.
     pub(super) fn trim(&mut self) {
-        let held_from = self.holders.values().filter(|holder| holder.holds()).map(|holder| holder.offset).min();
-        self.tail.drop_before(held_from.unwrap_or(self.tail.end_offset));
+        self.tail.drop_before(self.held_from());
+    }
+
+    fn held_from(&self) -> u64 {
+        let offsets = self.holders.values().filter(|holder| holder.holds()).map(|holder| holder.offset);
+        offsets.min().unwrap_or(self.tail.end_offset)
     }
 
     /// The store that holds most, and the offset from which it holds.

@@ -7,6 +7,7 @@
 //! | entry | commit number and time, each less that of the entry before; transaction; label; list of pieces |
 //! | holder | name; released number; 0 and replicas for a store, 1 and limits for a consumer, or 2 for a dropped one |
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::tail::{Head, Tail};
@@ -25,11 +26,6 @@ const CONSUMER: u8 = 1;
 const DROPPED: u8 = 2;
 
 impl Feeds {
-    /// About the number of bytes that they and their staged pieces take in an image.
-    pub fn image_bytes(&self) -> usize {
-        self.iter().map(|(_, feed)| (feed.tail.size() + feed.staged_size) as usize).sum()
-    }
-
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.0.len() as u64);
         for (id, feed) in self.iter() {
@@ -55,7 +51,7 @@ impl Feeds {
     }
 
     pub(crate) fn decode(rest: &mut &[u8]) -> Result<Feeds, EventError> {
-        let mut feeds = Feeds::default();
+        let mut feeds = BTreeMap::new();
         for _ in 0..take_varint(rest)? {
             let (id, start) = (FeedId(take_word(rest)?), take_position(rest)?);
             let mut feed = Feed { timeline: start.timeline, tail: Tail::after(start.csn), ..Feed::new(id, &[]) };
@@ -74,11 +70,11 @@ impl Feeds {
                 };
                 feed.holders.insert(name, feed.holder_at(kind, released));
             }
-            if feeds.0.insert(id, Arc::new(feed)).is_some() {
+            if feeds.insert(id, Arc::new(feed)).is_some() {
                 return Err(EventError::OutOfRange);
             }
         }
-        Ok(feeds)
+        Ok(Feeds(Arc::new(feeds)))
     }
 }
 

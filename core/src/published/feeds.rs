@@ -199,6 +199,7 @@ impl Published {
             FeedRecord::Piece { feed, tx, index, bytes } => self.feeds.stage(feed, tx, index, bytes)?,
             FeedRecord::Change { feed, ref change } => self.feeds.change(feed, change, self.csn),
         }
+        self.feeds.counts.dropped_consumers += self.feeds.feeds.drop_consumers_over_bound();
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! The decided state of feeds: which exist, how full their tails are, and which pieces are staged.
 //!
 //! One mutex guards it, and every record of a feed takes its ticket under that mutex. So the ledger describes the log as it will be
-//! at that ticket: no entry follows the removal of its feed, lacks a piece or exceeds the limit, whichever threads decide. Plain
+//! at that ticket: no entry follows the removal of its feed, lacks a piece or exceeds a limit, whichever threads decide. Plain
 //! commits never take the mutex. Lock order: the mutex, then a transaction, then buckets.
 //!
 //! Space is taken when an entry or a piece is decided. It comes back only when a release, or the end of a transaction with staged
@@ -16,7 +16,7 @@ use crate::change_set::{Changes, Submission};
 use crate::conflict::Scratch;
 use crate::feed::{FeedError, FeedId, FeedLimit, FeedWrites, PIECE_BYTES_MAX, PIECES_MAX};
 use crate::feed_record::{ENTRY_FIELDS_BYTES_MAX, EncodedRecord, FeedChange, FeedRecord, LoggedEntry};
-use crate::feeds::{Feed, check_limit, check_new_feed, piece_size};
+use crate::feeds::{Feed, Usage, check_limit, check_new_feed, piece_size};
 use crate::pointer::{SequencerTime, WritePointer};
 use crate::published::Published;
 use crate::ring::Ticket;
@@ -29,6 +29,8 @@ pub(super) struct Ledger {
     accounts: BTreeMap<FeedId, Account>,
     /// The feed and the sizes of the pieces of each transaction that has staged some.
     staged: BTreeMap<WritePointer, (FeedId, Vec<u64>)>,
+    /// What all accounts use. It is kept, so that a commit need not visit every feed.
+    used: u64,
     tail_bytes_max: u64,
     /// The size of the records that one group is certain to take.
     group_bytes_max: usize,
@@ -56,15 +58,24 @@ impl Account {
         }
     }
 
-    fn used(&self) -> u64 {
-        self.end - self.held_from + self.staged_size
+    fn usage(&self, feed: FeedId) -> Usage<'_> {
+        Usage { feed, slowest: self.slowest.as_ref(), held: self.end - self.held_from, staged: self.staged_size }
     }
 }
 
 impl Ledger {
+    fn usages(&self) -> impl Iterator<Item = Usage<'_>> {
+        self.accounts.iter().map(|(feed, account)| account.usage(*feed))
+    }
+
+    /// Call it after space has come back.
+    fn recount(&mut self) {
+        self.used = self.usages().map(|usage| usage.bytes()).sum();
+    }
+
     /// Checks that a piece of `len` bytes can be the one with this index, and fits the tail and, with `ids` change IDs, a group.
     fn admit(&self, tx: WritePointer, piece: &FeedWrites<'_>, ids: usize, is_last: bool) -> Result<(), FeedError> {
-        let account = self.accounts.get(&piece.feed).ok_or(FeedError::UnknownFeed(piece.feed))?;
+        let usage = self.accounts.get(&piece.feed).ok_or(FeedError::UnknownFeed(piece.feed))?.usage(piece.feed);
         let fitting = self.group_bytes_max.saturating_sub(logged_bytes(0, ids));
         // An empty piece counts too, because its change IDs alone may be too many.
         let len = piece.bytes.len().max(1);
@@ -77,10 +88,15 @@ impl Ledger {
             return Err(FeedError::Pieces { tx, staged: sizes.len() as u32, named: piece.staged });
         }
         let (size, replaced) = (piece_size(piece.bytes.len()), sizes.get(index).copied().unwrap_or(0));
-        check_limit(FeedLimit::EntryBytes, sizes.iter().sum::<u64>() - replaced + size, self.tail_bytes_max)?;
-        match &account.slowest {
-            _ if size <= replaced || account.used() - replaced + size <= self.tail_bytes_max => Ok(()),
-            Some(store) => Err(FeedError::TailFull { holder: store.clone(), bytes_max: self.tail_bytes_max }),
+        let own: u64 = sizes.iter().sum();
+        check_limit(FeedLimit::EntryBytes, own - replaced + size, self.tail_bytes_max)?;
+        let bytes_max = usage.limit(self.used, self.tail_bytes_max);
+        if size <= replaced || usage.bytes() - replaced + size <= bytes_max {
+            return Ok(());
+        }
+        // The transaction's own pieces are not in its way.
+        match (Usage { staged: usage.staged - own, ..usage }).cause(self.usages(), bytes_max < self.tail_bytes_max) {
+            Some(cause) => Err(FeedError::TailFull { cause, bytes_max }),
             // Without stores, only entries that are not durable yet take space.
             None => Err(Full::EventRing.into()),
         }
@@ -98,13 +114,14 @@ impl Ledger {
         commits: impl Iterator<Item = (WritePointer, FeedWrites<'w>, usize)>,
     ) -> usize {
         let Some(account) = self.accounts.get(&feed) else { return 0 };
-        let (mut used, mut logged) = (account.used(), 0);
+        let usage = account.usage(feed);
+        let (mut used, mut logged, bytes_max) = (usage.bytes(), 0, usage.limit(self.used, self.tail_bytes_max));
         let fits = |(tx, writes, ids): &(WritePointer, FeedWrites<'_>, usize)| {
             used += piece_size(writes.bytes.len());
             logged += logged_bytes(writes.bytes.len(), *ids);
             (writes.feed, writes.staged) == (feed, 0)
                 && !self.staged.contains_key(tx)
-                && used <= self.tail_bytes_max
+                && used <= bytes_max
                 && logged <= self.group_bytes_max.min(PIECE_BYTES_MAX)
         };
         commits.take_while(fits).count()
@@ -113,6 +130,7 @@ impl Ledger {
     /// Notes admitted last pieces of this size, which were committed.
     pub(super) fn add_entries(&mut self, feed: FeedId, size: u64) {
         self.account(feed).end += size;
+        self.used += size;
     }
 
     /// Notes admitted writes, if their transaction has committed.
@@ -120,6 +138,7 @@ impl Ledger {
         if matches!(decision, Decision::Committed { .. }) {
             let staged = self.staged.remove(&tx).map_or(0, |(_, sizes)| sizes.iter().sum());
             self.account(writes.feed).staged_size -= staged;
+            self.used -= staged;
             self.add_entries(writes.feed, staged + piece_size(writes.bytes.len()));
         }
     }
@@ -130,6 +149,7 @@ impl Ledger {
         let replaced = std::mem::replace(&mut sizes[index], size);
         let account = self.account(feed);
         account.staged_size = account.staged_size - replaced + size;
+        self.used = self.used - replaced + size;
     }
 
     fn account(&mut self, feed: FeedId) -> &mut Account {
@@ -242,6 +262,7 @@ impl Publisher {
             let sizes = staged.pieces.iter().map(|piece| piece_size(piece.len())).collect();
             ledger.staged.insert(*tx, (staged.feed, sizes));
         }
+        ledger.recount();
     }
 
     /// Sets the limit of each feed's tail, and the size of the records that the log is certain to take in one group. Until then
@@ -275,6 +296,7 @@ impl Publisher {
             FeedChange::Remove => {
                 ledger.accounts.remove(&feed);
                 ledger.staged.retain(|_, (staged_for, _)| *staged_for != feed);
+                ledger.recount();
             }
             _ => {}
         }
@@ -287,7 +309,8 @@ impl Publisher {
             return;
         }
         let sequencer = self.sequencer();
-        let Ledger { accounts, staged, .. } = &mut *sequencer.ledger();
+        let mut ledger = sequencer.ledger();
+        let Ledger { accounts, staged, .. } = &mut *ledger;
         for (id, feed) in published.feeds().iter() {
             if let Some(account) = accounts.get_mut(&id).filter(|account| account.created < Some(published_to)) {
                 account.note_published(feed);
@@ -296,5 +319,6 @@ impl Publisher {
         for (_, (feed, sizes)) in staged.extract_if(.., |tx, _| sequencer.look(*tx).is_none()) {
             accounts.entry(feed).and_modify(|account| account.staged_size -= sizes.iter().sum::<u64>());
         }
+        ledger.recount();
     }
 }

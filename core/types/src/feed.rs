@@ -22,6 +22,11 @@ pub const PIECES_MAX: u32 = 128;
 pub const FEEDS_MAX: usize = 256;
 /// The maximum number of holders of a feed.
 pub const HOLDERS_MAX: usize = 256;
+/// The maximum size of the tails of all feeds, with what consumers hold and with staged pieces: 1 GiB. An image of any state then
+/// fits into a message between members.
+pub const TAILS_BYTES_MAX: u64 = 1 << 30;
+/// The greatest setting for one feed's tail, and for a consumer: 512 MiB. A feed takes no more than it leaves free for the others.
+pub const TAIL_BYTES_MAX: u64 = TAILS_BYTES_MAX / 2;
 
 /// A feed's identity: a random number that its creator chooses.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
@@ -172,7 +177,7 @@ pub enum HolderKind {
     },
     /// A consumer, which never delays a commit.
     Consumer(HolderLimits),
-    /// A consumer that has exceeded its limits, and holds nothing.
+    /// A consumer that has exceeded its limits, or whose space other writes needed. It holds nothing.
     Dropped,
 }
 
@@ -202,12 +207,34 @@ pub struct FeedInfo {
     pub start: CommitNumber,
     /// As [`FeedPage::last`].
     pub last: CommitNumber,
-    /// The size of the tail.
+    /// The size of the tail, and of the staged pieces.
     pub bytes: u64,
-    /// The size that a store may hold before commits with writes are refused.
+    /// The size that a store and staged pieces may take before commits with writes are refused. It falls below the sequencer's
+    /// setting while other feeds take much of [`TAILS_BYTES_MAX`].
     pub bytes_max: u64,
     /// Its holders, by name.
     pub holders: Vec<HolderInfo>,
+}
+
+impl FeedInfo {
+    /// The size of the pieces that open transactions have staged.
+    pub fn staged_bytes(&self) -> u64 {
+        self.bytes.saturating_sub(self.holders.iter().map(|holder| holder.bytes).max().unwrap_or(0))
+    }
+}
+
+/// What mainly keeps a feed from taking more writes.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
+pub enum TailCause {
+    /// The store that lags most.
+    #[error("store {0} has not released it")]
+    Store(StoreName),
+    /// Pieces that other transactions have staged.
+    #[error("open transactions have staged their writes in it")]
+    Staged,
+    /// The fullest of the feeds that have lowered the limit.
+    #[error("feed {0} takes the space that all feeds share")]
+    OtherFeed(FeedId),
 }
 
 /// A release of entries by one holder.
@@ -342,12 +369,12 @@ pub enum FeedError {
     /// The position is of another feed or sequencer.
     #[error("timeline {0} is not in the history of this feed")]
     UnknownTimeline(Timeline),
-    /// A store has not released entries for too long. The transaction stays open, and may try again.
-    #[error("the feed's tail is at its limit of {bytes_max} bytes, because store {holder} has not released it")]
+    /// The tail has no space for the writes. The transaction stays open, and may try again.
+    #[error("the feed's tail is at its limit of {bytes_max} bytes, because {cause}")]
     TailFull {
-        /// The store that lags most.
-        holder: StoreName,
-        /// The limit.
+        /// What fills it.
+        cause: TailCause,
+        /// The limit, as [`FeedInfo::bytes_max`].
         bytes_max: u64,
     },
     /// Too few replicas confirmed a release.

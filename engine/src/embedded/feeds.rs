@@ -4,11 +4,11 @@
 //! published feeds that the writer replaces after each group, before it releases that group's tickets. A follow checks and sleeps
 //! under the view's mutex, so it misses no wake-up, and copies its entries outside it.
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use seriatim_core::feed::{FeedError, FeedReply, FeedRequest, FeedWrites, Follow};
-use seriatim_core::{CommitNumber, Feeds, Published, Scratch, Submission, WritePointer};
+use seriatim_core::{CommitNumber, Feeds, LimitsError, Published, Scratch, Submission, WritePointer};
 
 use super::{Embedded, EmbeddedError, SLEEP_MAX, Shared};
 use crate::decide::not_in_progress;
@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::options::FeedSettings;
 
 /// The feeds as of a commit.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct View {
     feeds: Feeds,
     csn: CommitNumber,
@@ -26,18 +26,18 @@ struct View {
 #[derive(Default)]
 pub(super) struct SharedFeeds {
     /// With the number of sleeping follows.
-    newest: Mutex<(Arc<View>, usize)>,
+    newest: Mutex<(View, usize)>,
     replaced: Condvar,
 }
 
 impl SharedFeeds {
-    /// Takes a new view, unless there has never been a feed.
+    /// Takes a new view, unless there has never been a feed. That copies nothing.
     #[inline]
     pub(super) fn update(&self, published: &Published) {
         if !published.has_used_feeds() {
             return;
         }
-        let view = Arc::new(View { feeds: published.feeds().clone(), csn: published.csn() });
+        let view = View { feeds: published.feeds().clone(), csn: published.csn() };
         let mut newest = self.lock();
         // The old view is freed outside the lock.
         let (_old, has_sleepers) = (std::mem::replace(&mut newest.0, view), newest.1 > 0);
@@ -48,7 +48,7 @@ impl SharedFeeds {
     }
 
     /// The first view that is wanted; `None` if there is none within the time.
-    fn wait(&self, within: Duration, is_wanted: impl Fn(&View) -> bool) -> Option<Arc<View>> {
+    fn wait(&self, within: Duration, is_wanted: impl Fn(&View) -> bool) -> Option<View> {
         let mut newest = self.lock();
         newest.1 += 1;
         let waited = self.replaced.wait_timeout_while(newest, within, |(view, _)| !is_wanted(view));
@@ -57,7 +57,7 @@ impl SharedFeeds {
         (!waited.timed_out()).then(|| newest.0.clone())
     }
 
-    fn lock(&self) -> MutexGuard<'_, (Arc<View>, usize)> {
+    fn lock(&self) -> MutexGuard<'_, (View, usize)> {
         self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -133,9 +133,8 @@ impl Embedded {
     /// Sets the limits of feeds. They are not stored; a consumer keeps those that it was registered with.
     ///
     /// # Errors
-    /// If the log failed.
-    pub fn set_feed_settings(&self, settings: FeedSettings) -> Result<(), Failure> {
-        self.inner.shared.lock_writer()?.group_commit.set_feed_settings(settings);
-        Ok(())
+    /// If a size is out of range, or the log failed.
+    pub fn set_feed_settings(&self, settings: FeedSettings) -> Result<(), EmbeddedError<LimitsError>> {
+        self.inner.shared.lock_writer()?.group_commit.set_feed_settings(settings).map_err(EmbeddedError::Refused)
     }
 }

@@ -1,6 +1,6 @@
 //! Requests about feeds, other than commits.
 //!
-//! A change is judged where it stands in the log, by the code that applies its record, so no earlier unpublished change can make its
+//! A change is judged at its place in the log, by the code that applies its record, so no earlier unpublished change can make its
 //! answer wrong or its record unreplayable. The answer is known once the record is durable. Only while no change is unpublished does
 //! the published state answer a request that would have no effect, and nothing is written then.
 
@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use seriatim_core::feed::{FeedError, FeedId, FeedInfo, FeedLimit, FeedReply, FeedRequest, FeedWrites, Follow};
-use seriatim_core::feed::{HolderLimits, Release};
-use seriatim_core::{FeedChange, FeedCounts, Full, HolderChange, Published, StoreName, WritePointer};
+use seriatim_core::feed::{HolderLimits, Release, TailCause};
+use seriatim_core::{
+    FeedChange, FeedCounts, Feeds, Full, HolderChange, LimitsError, Published, StoreName, WritePointer,
+};
 use seriatim_wal::Storage;
 
 use super::GroupCommit;
@@ -57,8 +59,8 @@ pub struct FeedStatus {
     pub info: FeedInfo,
     /// What counts against its limit: the entries that its slowest store holds, and staged pieces.
     pub used_bytes: u64,
-    /// That store.
-    pub lagging: Option<StoreName>,
+    /// What mainly fills it.
+    pub cause: Option<TailCause>,
     /// The stores whose last release was refused.
     pub absent: Vec<AbsentReplicas>,
 }
@@ -100,7 +102,7 @@ impl FeedRequests {
         if !self.unpublished.is_empty() {
             let answers = published.take_feed_answers();
             for (place, answer) in self.unpublished.drain(..answers.len()).zip(answers) {
-                place.get_or_init(|| with_limit(answer, settings));
+                place.get_or_init(|| with_limit(answer, published.feeds(), settings));
             }
         }
     }
@@ -131,9 +133,12 @@ impl FeedRequests {
 }
 
 /// Adds the limit of a tail, which the published state does not know.
-fn with_limit(mut reply: Reply, settings: &FeedSettings) -> Reply {
-    if let Ok(FeedReply::Feeds(feeds)) = &mut reply {
-        feeds.iter_mut().for_each(|feed| feed.bytes_max = settings.tail_bytes_max);
+fn with_limit(mut reply: Reply, feeds: &Feeds, settings: &FeedSettings) -> Reply {
+    if let Ok(FeedReply::Feeds(created)) = &mut reply
+        && let [info] = &mut created[..]
+    {
+        let current = feeds.list(Some(info.feed), settings.tail_bytes_max).pop();
+        info.bytes_max = current.map_or(settings.tail_bytes_max, |current| current.bytes_max);
     }
     reply
 }
@@ -148,10 +153,20 @@ fn consumer_limits(asked: Option<HolderLimits>, max: HolderLimits) -> Result<Hol
 
 impl<S: Storage> GroupCommit<S> {
     /// Sets the limits of feeds, for this run and all later ones.
-    pub fn set_feed_settings(&mut self, settings: FeedSettings) {
+    ///
+    /// # Errors
+    /// If a size is out of range. The limits then stay as they were.
+    pub fn set_feed_settings(&mut self, settings: FeedSettings) -> Result<(), LimitsError> {
+        settings.check()?;
         self.settings.feeds = settings;
+        self.pass_feed_limits();
+        Ok(())
+    }
+
+    /// Gives the limits to the decided state of this run.
+    pub(super) fn pass_feed_limits(&mut self) {
         let group_bytes_max = self.log().record_bytes_max() - GROUP_FRAMING_BYTES;
-        self.run.publisher.set_feed_limits(settings.tail_bytes_max, group_bytes_max);
+        self.run.publisher.set_feed_limits(self.settings.feeds.tail_bytes_max, group_bytes_max);
     }
 
     /// Whether every member can replay the records of feeds. Otherwise none is created, or looked up by its ID.
@@ -208,7 +223,7 @@ impl<S: Storage> GroupCommit<S> {
         if self.run.feeds.unpublished.is_empty()
             && let Some(reply) = feeds.answer_if_unchanged(feed, &change, csn)
         {
-            return known(with_limit(reply, &self.settings.feeds));
+            return known(with_limit(reply, feeds, &self.settings.feeds));
         }
         self.log_change(feed, change)
     }
@@ -246,14 +261,13 @@ impl<S: Storage> GroupCommit<S> {
 
     /// The published feeds, for monitoring. Reads no entry.
     pub fn feed_statuses(&self) -> Vec<FeedStatus> {
-        let feeds = self.published.feeds();
-        let status = |info: FeedInfo| {
-            let (used_bytes, lagging) = feeds.usage(info.feed);
+        let (feeds, bytes_max) = (self.published.feeds(), self.settings.feeds.tail_bytes_max);
+        let status = |(info, (used_bytes, cause)): (FeedInfo, _)| {
             let absent = self.run.feeds.absent.iter().filter(|((feed, _), _)| *feed == info.feed);
             let absent = absent.map(|(_, absent)| absent.clone()).collect();
-            FeedStatus { info, used_bytes, lagging: lagging.cloned(), absent }
+            FeedStatus { info, used_bytes, cause, absent }
         };
-        feeds.list(None, self.settings.feeds.tail_bytes_max).into_iter().map(status).collect()
+        feeds.list(None, bytes_max).into_iter().zip(feeds.fills(bytes_max)).map(status).collect()
     }
 
     /// Counters of feeds. They start again when an image is loaded; the unconfirmed releases, with each run.

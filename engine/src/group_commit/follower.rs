@@ -102,7 +102,7 @@ impl<S: Storage> GroupCommit<S> {
         if !self.member().wants_state() {
             return;
         }
-        if self.published.feeds().image_bytes() > LARGE_STATE_BYTES {
+        if self.published.feeds().size() > LARGE_STATE_BYTES as u64 {
             let state = self.published.clone();
             self.member_mut().offer_large_state(move || state.save_image());
         } else {
@@ -149,7 +149,7 @@ impl<S: Storage> GroupCommit<S> {
     fn begin_run(&mut self, run: Run) -> Arc<Sequencer> {
         let before = self.core().clone();
         self.run = RunState::new(run, &self.published, &self.settings);
-        self.set_feed_settings(self.settings.feeds);
+        self.pass_feed_limits();
         before
     }
 

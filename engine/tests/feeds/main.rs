@@ -116,7 +116,7 @@ impl Node {
         let mut ready = recover(disk.clone(), &options, &clock, true).unwrap();
         let times = ready.take_report_and_times().1;
         let mut log = GroupCommit::new(ready, &options, 1);
-        log.set_feed_settings(settings);
+        log.set_feed_settings(settings).unwrap();
         Node { log, disk, options, settings, clock, times }
     }
 

@@ -5,7 +5,7 @@ use super::*;
 const DONE: Reply = Ok(FeedReply::Done);
 
 fn tail_full(bytes_max: u64) -> FeedError {
-    FeedError::TailFull { holder: name("store"), bytes_max }
+    FeedError::TailFull { cause: TailCause::Store(name("store")), bytes_max }
 }
 
 fn limit_of<T: std::fmt::Debug>(refused: Result<T, FeedError>) -> FeedLimit {
@@ -57,7 +57,7 @@ fn full_tail_refuses_writes_until_a_release_is_durable() {
     assert_eq!([node.write(&[0; 10]), node.write(&[0; 10])], [Ok(1), Ok(2)]);
     let [tx, plain] = [node.begin(), node.begin()];
     let status = node.log.feed_statuses().remove(0);
-    assert_eq!((status.used_bytes, status.lagging), (2 * size(10), Some(name("store"))));
+    assert_eq!((status.used_bytes, status.cause), (2 * size(10), Some(TailCause::Store(name("store")))));
     let now = node.now().sequencer;
     assert!(matches!(node.log.core().commit(now, plain, &keys([]), &mut Scratch::new()), Decision::Committed { .. }));
     let released = node.send(release("store", at(1)));
@@ -234,6 +234,28 @@ fn consumer_survives_one_entry_of_any_size() {
 }
 
 #[test]
+fn full_tail_blames_what_is_in_the_way_of_the_transaction() {
+    let mut node = Node::new(options(), tail_of(3 * size(10)));
+    node.write(&[0; 10]).unwrap();
+    let tx = node.begin();
+    assert_eq!([0, 1].map(|index| node.ask(stage(tx, index, &[1; 10]))), [DONE, DONE]);
+    assert_eq!(node.write(b""), Err(FeedError::TailFull { cause: TailCause::Staged, bytes_max: 3 * size(10) }));
+    assert_eq!(node.log.feed_statuses().remove(0).cause, Some(TailCause::Staged));
+    assert_eq!(node.commit(tx, &keys([]), writes(2, b"")), Err(tail_full(3 * size(10))));
+}
+
+#[test]
+fn settings_out_of_range_are_refused_and_change_nothing() {
+    let mut node = Node::new(options(), tail_of(TAIL_BYTES_MAX));
+    let mut large_consumer = FeedSettings::default();
+    large_consumer.consumer.bytes = TAIL_BYTES_MAX + 1;
+    for settings in [tail_of(0), tail_of(TAIL_BYTES_MAX + 1), large_consumer] {
+        assert!(matches!(node.log.set_feed_settings(settings), Err(LimitsError::OutOfRange { .. })));
+        assert_eq!(node.info().bytes_max, TAIL_BYTES_MAX);
+    }
+}
+
+#[test]
 fn staged_pieces_count_until_their_transaction_ends() {
     let ends: [fn(&mut Node, WritePointer); 5] = [
         |node, tx| _ = node.log.core().abort(tx),
@@ -249,7 +271,8 @@ fn staged_pieces_count_until_their_transaction_ends() {
             assert_eq!(node.ask(stage(tx, index, &[1; 10])), DONE);
         }
         node = node.crash();
-        assert_eq!((node.write(b""), node.info().bytes), (Err(tail_full(2 * size(10))), 2 * size(10)));
+        let full = FeedError::TailFull { cause: TailCause::Staged, bytes_max: 2 * size(10) };
+        assert_eq!((node.write(b""), node.info().staged_bytes()), (Err(full), 2 * size(10)));
         end(&mut node, tx);
         node.publish();
         assert_eq!(node.info().bytes, 0);

@@ -158,19 +158,19 @@ impl AlarmInfo {
         next_step: "register and clean every store, or remove their versions and then use `seriatim invalid truncate`",
     };
 
-    /// A store holds so much of a feed's tail that the next commit with writes may not fit.
+    /// A store or staged pieces take so much of a feed's tail that the next commit with writes may not fit.
     pub const TAIL_FULL: AlarmInfo = AlarmInfo {
         bit: 14,
         name: "tail_full",
-        what: "the tail of a feed is full: commits with writes are refused until a store catches up",
-        next_step: "`seriatim feed ls` names the store: bring it and its replicas back, and run a client of its database",
+        what: "the tail of a feed is full: commits with writes are refused until it has space",
+        next_step: "`seriatim feed ls` shows what fills it: bring back a store that is behind, or end open transactions",
     };
 
-    /// A store holds half of what a feed's tail may have, or more.
+    /// A store or staged pieces take half of what a feed's tail may have, or more.
     pub const TAIL_HALF_FULL: AlarmInfo = AlarmInfo {
         bit: 15,
         name: "tail_half_full",
-        what: "the tail of a feed is at least half full: a store is behind",
+        what: "the tail of a feed is at least half full",
         next_step: AlarmInfo::TAIL_FULL.next_step,
     };
 

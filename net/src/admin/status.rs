@@ -10,7 +10,7 @@ use seriatim_engine::driver::{CleaningReport, FeedStatus};
 use seriatim_engine::{Counts, Histogram, REFUSALS};
 use seriatim_wire::{AlarmInfo, Alarms, Members, TransactionInfo};
 
-use crate::monitoring::feeds::FeedReport;
+use crate::monitoring::feeds::{Cause, FeedReport};
 
 /// Properties of a server that are fixed while it runs.
 pub(super) struct About {
@@ -98,7 +98,8 @@ pub(super) fn feeds(report: &FeedReport) -> Value {
             HolderKind::Dropped => ("dropped", None),
         };
         let absent = feed.absent.iter().find(|absent| absent.holder == holder.name);
-        let causes = report.causes.iter().filter(|(_, id, name)| (*id, name) == (feed.info.feed, &holder.name));
+        let this = Cause::Holder(holder.name.clone());
+        let causes = report.causes.iter().filter(|(_, id, cause)| (*id, cause) == (feed.info.feed, &this));
         json!({
             "name": holder.name.as_str(),
             "kind": kind,
@@ -114,6 +115,7 @@ pub(super) fn feeds(report: &FeedReport) -> Value {
             "id": feed.info.feed.to_string(),
             "tail_bytes": feed.info.bytes,
             "used_bytes": feed.used_bytes,
+            "staged_bytes": feed.info.staged_bytes(),
             "bytes_max": feed.info.bytes_max,
             "holders": feed.info.holders.iter().map(|one| holder(feed, one)).collect::<Vec<_>>(),
         })

@@ -1,8 +1,10 @@
 //! Passes messages between Raft and the transport, and keeps the transport's list of members up to date.
 
+use seriatim_core::FeedRecord;
 use seriatim_engine::driver::GroupCommit;
 use seriatim_engine::{Clock, Failure};
-use seriatim_quorum::raft::{MemberId, Members as Membership};
+use seriatim_quorum::Term;
+use seriatim_quorum::raft::{MemberId, Members as Membership, Raft, Standing};
 use seriatim_wal::Storage;
 
 use super::peers::Peers;
@@ -17,6 +19,8 @@ pub(crate) struct Messenger {
     /// Servers that are not members yet, and are dialled to learn their release.
     candidates: Vec<(MemberId, String)>,
     requires_feeds: bool,
+    /// The last term whose inherited entries were searched for records of feeds.
+    searched: Option<Term>,
     /// This server would found a second cluster if its directory were lost, and has not warned of that yet.
     would_found: bool,
 }
@@ -30,6 +34,7 @@ impl Messenger {
             unknown_leader: None,
             candidates: Vec::new(),
             requires_feeds: false,
+            searched: None,
             would_found,
         }
     }
@@ -60,10 +65,18 @@ impl Messenger {
         Ok(())
     }
 
+    /// Whether this new leader would send a feed's record, which it has not applied yet, to a member that cannot replay it.
+    fn inherits_feeds<S: Storage>(&mut self, member: &Raft<S>) -> bool {
+        member.standing() == Standing::Elected
+            && member.members().iter().any(|other| self.peers.replays_feeds(other.id) == Some(false))
+            && self.searched.replace(member.term()) != Some(member.term())
+            && member.has_undelivered(FeedRecord::has_kind)
+    }
+
     /// Passes Raft's outgoing messages to the transport.
     pub fn send<S: Storage>(&mut self, group_commit: &mut GroupCommit<S>, candidates: Vec<(MemberId, String)>) {
         // Before the messages, which may hold a feed's first record.
-        if !self.requires_feeds && group_commit.has_feeds() {
+        if !self.requires_feeds && (group_commit.has_feeds() || self.inherits_feeds(group_commit.member())) {
             self.requires_feeds = true;
             self.peers.require_feeds();
         }

@@ -75,8 +75,8 @@ pub trait Peers: Send {
         false
     }
 
-    /// Whether a listed member could replay feeds when it was last reached; `None` if it never was. A cluster creates its first
-    /// feed only if all can.
+    /// Whether a listed member can replay feeds; `None` if that is not known. One that could is not known once its connection is
+    /// lost, because it may return with another release. A cluster creates its first feed only if all can.
     fn replays_feeds(&self, _member: MemberId) -> Option<bool> {
         None
     }
@@ -329,7 +329,7 @@ impl Peers for PeerSockets {
 
     fn replays_feeds(&self, member: MemberId) -> Option<bool> {
         let link = self.outgoing.iter().find(|link| link.member == member && link.version > 0)?;
-        Some(link.version >= handshake::VERSION_WITH_FEEDS)
+        Some(link.version >= handshake::VERSION_WITH_FEEDS).filter(|replays| !replays || link.is_connected())
     }
 
     fn require_feeds(&mut self) {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use seriatim_core::StoreName;
-use seriatim_core::feed::{FeedId, HolderKind, PIECE_BYTES_MAX};
+use seriatim_core::feed::{FeedId, HolderKind, PIECE_BYTES_MAX, TAILS_BYTES_MAX, TailCause};
 use seriatim_engine::driver::{FeedCounts, FeedStatus, GroupCommit, alarms, memory_check};
 use seriatim_engine::{Counts, Now};
 use seriatim_wal::Storage;
@@ -18,6 +18,14 @@ const ABSENT_MS_MAX: u64 = 10_000;
 const ALARMS: [AlarmInfo; 4] =
     [AlarmInfo::TAIL_FULL, AlarmInfo::TAIL_HALF_FULL, AlarmInfo::REPLICAS_ABSENT, AlarmInfo::CONSUMER_DROPPED];
 
+/// The cause of an alarm about a feed.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Cause {
+    Holder(StoreName),
+    /// What fills a tail, other than a store.
+    Tail(TailCause),
+}
+
 /// One sample.
 #[derive(Default)]
 #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
@@ -25,8 +33,8 @@ pub(crate) struct FeedReport {
     pub feeds: Vec<FeedStatus>,
     pub counts: FeedCounts,
     pub waiting_follows: usize,
-    /// Each active alarm, with every holder that causes it.
-    pub causes: Vec<(AlarmInfo, FeedId, StoreName)>,
+    /// Each active alarm, with everything that causes it.
+    pub causes: Vec<(AlarmInfo, FeedId, Cause)>,
     pub wall_ms: u64,
 }
 
@@ -68,17 +76,22 @@ impl FeedMonitor {
         let feeds = log.feed_statuses();
         if feeds.len() > self.checked_feeds {
             self.checked_feeds = feeds.len();
-            let tail_bytes = feeds.iter().map(|feed| feed.info.bytes_max).fold(0, u64::saturating_add);
+            let tail_bytes = feeds.iter().map(|feed| feed.info.bytes_max).sum::<u64>().min(TAILS_BYTES_MAX);
             memory_check::warn_of_tails(self.fixed_bytes, tail_bytes);
         }
         let leading = feeds.iter().filter(|_| counts.leads.get() == 1);
         let causes: Vec<_> = leading.flat_map(|feed| causes_in(feed, now.wall_ms)).collect();
         let before = self.report.get();
-        let known: BTreeSet<_> = before.causes.iter().map(|(alarm, feed, name)| (alarm.name(), feed, name)).collect();
-        for (alarm, feed, holder) in
-            causes.iter().filter(|(alarm, feed, name)| !known.contains(&(alarm.name(), feed, name)))
-        {
-            tracing::warn!(%feed, holder = %seriatim_core::text::escape(holder.as_str()), "this holder causes the alarm {}", alarm.name());
+        let known: BTreeSet<_> = before.causes.iter().map(|(alarm, feed, cause)| (alarm.name(), feed, cause)).collect();
+        let causes_by_name = causes.iter().map(|(alarm, feed, cause)| (alarm.name(), feed, cause));
+        for (alarm, feed, cause) in causes_by_name.filter(|cause| !known.contains(cause)) {
+            match cause {
+                Cause::Holder(name) => {
+                    let holder = seriatim_core::text::escape(name.as_str());
+                    tracing::warn!(%feed, %holder, "this holder causes the alarm {alarm}");
+                }
+                Cause::Tail(cause) => tracing::warn!(%feed, "this feed's tail causes the alarm {alarm}: {cause}"),
+            }
         }
         let report =
             Arc::new(FeedReport { feeds, counts: log.feed_counts(), waiting_follows, causes, wall_ms: now.wall_ms });
@@ -89,17 +102,19 @@ impl FeedMonitor {
     }
 }
 
-fn causes_in(feed: &FeedStatus, wall_ms: u64) -> impl Iterator<Item = (AlarmInfo, FeedId, StoreName)> {
+fn causes_in(feed: &FeedStatus, wall_ms: u64) -> impl Iterator<Item = (AlarmInfo, FeedId, Cause)> {
     let (used, max) = (feed.used_bytes, feed.info.bytes_max);
     // A tail rarely reaches its limit exactly: it is full once the next piece may not fit.
     let is_full = max.saturating_sub(used) <= (PIECE_BYTES_MAX as u64).min(max / 8);
     let levels = [(AlarmInfo::TAIL_FULL, is_full), (AlarmInfo::TAIL_HALF_FULL, used >= max / 2)];
-    let lagging =
-        levels.into_iter().filter(|(_, holds)| *holds).filter_map(|(alarm, _)| Some((alarm, feed.lagging.as_ref()?)));
+    let filling = levels.into_iter().filter(|(_, holds)| *holds).filter_map(|(alarm, _)| match feed.cause.clone()? {
+        TailCause::Store(store) => Some((alarm, Cause::Holder(store))),
+        other => Some((alarm, Cause::Tail(other))),
+    });
     let absent = feed.absent.iter().filter(move |absent| wall_ms.saturating_sub(absent.since_ms) > ABSENT_MS_MAX);
     let dropped = feed.info.holders.iter().filter(|holder| holder.kind == HolderKind::Dropped);
-    lagging
-        .chain(absent.map(|absent| (AlarmInfo::REPLICAS_ABSENT, &absent.holder)))
-        .chain(dropped.map(|holder| (AlarmInfo::CONSUMER_DROPPED, &holder.name)))
-        .map(|(alarm, holder)| (alarm, feed.info.feed, holder.clone()))
+    filling
+        .chain(absent.map(|absent| (AlarmInfo::REPLICAS_ABSENT, Cause::Holder(absent.holder.clone()))))
+        .chain(dropped.map(|holder| (AlarmInfo::CONSUMER_DROPPED, Cause::Holder(holder.name.clone()))))
+        .map(|(alarm, cause)| (alarm, feed.info.feed, cause))
 }

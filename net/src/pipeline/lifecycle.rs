@@ -151,8 +151,11 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     /// Sets the limits of each feed's tail and of its consumers.
-    pub fn set_feed_settings(&mut self, settings: FeedSettings) {
-        self.handler.group_commit.set_feed_settings(settings);
+    ///
+    /// # Errors
+    /// If a size is out of range.
+    pub fn set_feed_settings(&mut self, settings: FeedSettings) -> Result<(), seriatim_core::LimitsError> {
+        self.handler.group_commit.set_feed_settings(settings)
     }
 
     pub(crate) fn reports(&self) -> &Reports {

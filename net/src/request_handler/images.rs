@@ -22,7 +22,7 @@ const IMAGE_IDLE_MAX: Duration = Duration::from_secs(60);
 /// Transactions in a state from which a thread encodes it.
 const LARGE_STATE: u64 = 1 << 15;
 /// The same for the tails of its feeds: 4 MiB.
-const LARGE_TAILS_BYTES: usize = 4 << 20;
+const LARGE_TAILS_BYTES: u64 = 4 << 20;
 /// Interval at which that thread is checked.
 const CHECK_EVERY: Duration = Duration::from_millis(1);
 
@@ -85,7 +85,7 @@ impl Images {
         let mut held = HeldImage { number, reader, encoding: None, file: Vec::new(), read_at: now.monotonic };
         let state = log.published();
         let transactions = state.invalid().len() + (state.outcomes_len() + state.open_len()) as u64;
-        if transactions >= LARGE_STATE || state.feeds().image_bytes() >= LARGE_TAILS_BYTES {
+        if transactions >= LARGE_STATE || state.feeds().size() >= LARGE_TAILS_BYTES {
             let thread = std::thread::Builder::new().name("image".to_owned()).spawn(log.image_builder());
             held.encoding = thread.ok().map(|thread| (thread, id));
         }

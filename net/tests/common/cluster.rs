@@ -44,7 +44,11 @@ impl Peers for MemoryPeers {
     fn send(&mut self, to: MemberId, message: Vec<u8>) -> bool {
         let mut links = self.1.lock().unwrap();
         links.longest_message = links.longest_message.max(message.len());
-        let is_connected = links.cut_off.is_none_or(|member| member != to && member != self.0);
+        let refuses =
+            |one, other| links.requiring_feeds.contains(&one) && links.replays_feeds.get(&other) == Some(&Some(false));
+        let is_connected = links.cut_off.is_none_or(|member| member != to && member != self.0)
+            && !refuses(self.0, to)
+            && !refuses(to, self.0);
         links.messages.extend(is_connected.then_some((self.0, to, message)));
         is_connected
     }

@@ -121,3 +121,71 @@ fn first_feed_needs_every_member_and_later_members_need_feeds() {
         assert_eq!((cluster.leader().error(operator, id), members(&mut cluster)), (error, count));
     }
 }
+
+#[test]
+fn new_leader_keeps_an_unapplied_feed_from_an_old_member() {
+    let mut cluster = Cluster::of_three();
+    let [leader, old] = [0, 2].map(|place| cluster.id(place));
+    let has_feed = |cluster: &Cluster, place: usize| {
+        let (_, published, _) = cluster.members[place].pipeline.inspect_member().unwrap();
+        published.has_used_feeds()
+    };
+    cluster.links.lock().unwrap().cut(old);
+    let client = cluster.leader().connect(1);
+    let id = cluster.leader().send_feed(client, create());
+    while !cluster.leader().has_reply(client, id) {
+        cluster.pass_ms(2);
+    }
+    // The leader fails before the second member learns of the commit, and the third returns with an older release.
+    cluster.links.lock().unwrap().cut(leader);
+    cluster.links.lock().unwrap().replays_feeds.insert(old, Some(false));
+    cluster.pass_ms(100);
+    assert!(!has_feed(&cluster, 1));
+    cluster.pass_ms(3_000);
+    assert!(!has_feed(&cluster, 2));
+
+    cluster.links.lock().unwrap().replays_feeds.clear();
+    cluster.pass_ms(3_000);
+    assert!(has_feed(&cluster, 2), "after its upgrade");
+    assert_eq!(cluster.feed(release(0, 0, 0)), Ok(FeedReply::Done));
+}
+
+#[test]
+fn strict_leader_commits_writes_and_confirms_a_chained_begin() {
+    let mut cluster = Cluster::with_strict_begins(true);
+    cluster.feed(create()).unwrap();
+    let client = cluster.leader().connect(1);
+    let begin = |cluster: &mut Cluster| {
+        let id = cluster.leader().send(client, |out, id| request::begin(out, id, &BEGIN));
+        cluster.pass_ms(30);
+        cluster.leader().reply(client, id, read_begun).unwrap().unwrap().0
+    };
+    let [first, loser, large, cut_off] = [(); 4].map(|()| begin(&mut cluster));
+    cluster.feed(stage(large, 0, b"two")).unwrap();
+    let leader = cluster.leader();
+    let committed = leader.send_writes(client, first, &["a"], writes(b"one"));
+    let chained = leader.send(client, |out, id| request::chained_begin(out, id, &BEGIN));
+    let lost = leader.send_writes(client, loser, &["a"], writes(b"lost"));
+    let sliced = leader.send(client, |out, id| {
+        feed::commit(out, id, [(large, &large_set(), FeedWrites { staged: 1, ..writes(b"end") })]);
+    });
+    cluster.pass_ms(400);
+    let outcomes = [committed, lost, sliced].map(|id| cluster.leader().outcomes(client, id).unwrap().remove(0));
+    assert!(
+        matches!(
+            outcomes,
+            [Ok(CommitNumber(1)), Err(FeedError::Commit(CommitError::Conflict { .. })), Ok(CommitNumber(2))]
+        ),
+        "{outcomes:?}"
+    );
+    assert!(cluster.leader().reply(client, chained, read_begun).unwrap().unwrap().1.is_visible(first));
+    assert_eq!(cluster.entries_after(0), [b"one", b"two", b"end"]);
+
+    let leader = cluster.id(0);
+    cluster.links.lock().unwrap().cut(leader);
+    let commit = cluster.leader().send_writes(client, cut_off, &[], writes(b"alone"));
+    let chained = cluster.leader().send(client, |out, id| request::chained_begin(out, id, &BEGIN));
+    cluster.pass_ms(200);
+    assert!(cluster.members[0].leads());
+    assert_eq!([commit, chained].map(|id| cluster.members[0].has_reply(client, id)), [false; 2]);
+}

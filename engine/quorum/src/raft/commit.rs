@@ -17,6 +17,14 @@ use crate::two_phase::{
 const RECORD_OVERHEAD: usize = 6;
 
 impl<S: Storage> Raft<S> {
+    /// Whether a group that is not delivered yet has a record of a wanted kind. Reads all of them.
+    pub fn has_undelivered(&self, is_wanted: impl Fn(u8) -> bool) -> bool {
+        let entries = self.core.store();
+        let undelivered = (self.deliveries.applied().0 + 1..=entries.last()).filter_map(|index| entries.get(index));
+        let mut groups = undelivered.filter_map(|entry| Group::of_loose(&entry.data, self.store).ok());
+        groups.any(|group| group.records().any(|record| is_wanted(record.kind)))
+    }
+
     /// Delivers the next group or image. Applies membership changes and empty entries that come before it.
     fn deliver(&mut self) -> Result<bool, Divergence> {
         while let Some(delivery) = self.deliveries.pop() {

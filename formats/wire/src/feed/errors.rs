@@ -1,6 +1,6 @@
 //! Refusals. Their tags continue those of a plain commit's outcome, so a [`FeedError::Commit`] has that encoding.
 
-use seriatim_types::feed::{FeedError, FeedLimit, Timeline};
+use seriatim_types::feed::{FeedError, FeedLimit, TailCause, Timeline};
 
 use super::{put_position, take_feed, take_position};
 use crate::bytes::{Reader, put_text, put_u64, put_varint};
@@ -39,8 +39,13 @@ pub(super) fn put_error(body: &mut Vec<u8>, error: &FeedError) {
             put_u64(body, settled.0);
         }
         FeedError::UnknownTimeline(timeline) => put_u64(tagged(body, 39), timeline.0),
-        FeedError::TailFull { holder, bytes_max } => {
-            put_text(tagged(body, 40), holder.as_str());
+        FeedError::TailFull { cause, bytes_max } => {
+            body.push(40);
+            match cause {
+                TailCause::Store(store) => put_text(tagged(body, 0), store.as_str()),
+                TailCause::Staged => body.push(1),
+                TailCause::OtherFeed(feed) => put_u64(tagged(body, 2), feed.0),
+            }
             put_varint(body, *bytes_max);
         }
         FeedError::ReplicasAbsent { holder, confirmed, replicas } => {
@@ -69,6 +74,15 @@ fn tagged(body: &mut Vec<u8>, tag: u8) -> &mut Vec<u8> {
     body
 }
 
+fn take_cause(reader: &mut Reader<'_>) -> Result<TailCause, DecodeError> {
+    match reader.u8()? {
+        0 => take_store_name(reader).map(TailCause::Store),
+        1 => Ok(TailCause::Staged),
+        2 => take_feed(reader).map(TailCause::OtherFeed),
+        code => Err(DecodeError::UnknownNumber { what: "cause of a full tail", code: code.into() }),
+    }
+}
+
 /// Decodes a refusal or, with `take`, the result that follows tag 0.
 pub(super) fn take_result<'a, T>(
     reader: &mut Reader<'a>,
@@ -86,7 +100,7 @@ pub(super) fn take_result<'a, T>(
         37 => FeedError::Ahead { end: take_position(reader)? },
         38 => FeedError::Forked { at: take_position(reader)?, settled: reader.pointer()? },
         39 => FeedError::UnknownTimeline(Timeline(reader.u64()?)),
-        40 => FeedError::TailFull { holder: take_store_name(reader)?, bytes_max: reader.varint()? },
+        40 => FeedError::TailFull { cause: take_cause(reader)?, bytes_max: reader.varint()? },
         41 => FeedError::ReplicasAbsent {
             holder: take_store_name(reader)?,
             confirmed: reader.varint_u32("number of replicas")?,

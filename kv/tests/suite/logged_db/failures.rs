@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use seriatim_core::WritePointer;
-use seriatim_core::feed::FeedError;
+use seriatim_core::feed::{FeedError, TailCause};
 use seriatim_kit::wait_until;
 use seriatim_kv::{Db, Error, FollowOptions, Mismatch, Outcome, PartitionState};
 use seriatim_net::{Embedded, FeedSettings, SavedState};
@@ -145,7 +145,10 @@ fn full_tail_is_an_overload_that_a_committer_ends() {
 
     bank.b.set_down(true);
     let refused = last_error(std::iter::repeat_with(put).take(5).find(Result::is_err).unwrap());
-    assert!(matches!(&refused, Error::Feed(FeedError::TailFull { holder, .. }) if holder.as_str() == "b"), "{refused}");
+    assert!(
+        matches!(&refused, Error::Feed(FeedError::TailFull { cause: TailCause::Store(holder), .. }) if holder.as_str() == "b"),
+        "{refused}"
+    );
     assert!(refused.is_retryable() && refused.retry_after().is_some() && refused.outcome() == Outcome::NotCommitted);
     assert_eq!((bank.sequencer.snapshot().in_progress.len(), bank.sequencer.snapshot().invalid.len()), (0, 0));
     bank.b.set_down(false);

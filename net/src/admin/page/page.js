@@ -428,7 +428,9 @@ function showFeeds(feeds) {
   if (feeds.length === 0) return;
   const fullest = Math.max(...feeds.map(({ used_bytes, bytes_max }) => used_bytes / bytes_max));
   const kept = bytesText(sum(feeds.map(({ tail_bytes }) => tail_bytes)));
-  setText(byId("tails"), `${kept} kept, fullest tail at ${Math.floor(fullest * 100)} %`);
+  const staged = sum(feeds.map(({ staged_bytes }) => staged_bytes));
+  const share = staged > 0 ? ` (${bytesText(staged)} for open transactions)` : "";
+  setText(byId("tails"), `${kept} kept${share}, fullest tail at ${Math.floor(fullest * 100)} %`);
   const holders = feeds.flatMap(({ id, holders }) => holders.map((holder) => ({ ...holder, feed: id })));
   holders.sort((one, other) => other.alarms.length - one.alarms.length || other.bytes - one.bytes);
   showList(byId("feeds"), holders, HOLDERS, "No feed has a holder.");

@@ -8,6 +8,8 @@ use super::frame::{self, Kind, PIECE_BYTES, WHOLE_BYTES_MAX};
 pub(super) const WAITING_BYTES_MAX: usize = 64 << 20;
 /// Maximum message size: 2 GiB.
 pub(super) const MESSAGE_BYTES_MAX: usize = 2 << 30;
+// With the longest labels, tails take half as much again in an image. The rest is for batches and transactions.
+const _: () = assert!(seriatim_core::feed::TAILS_BYTES_MAX / 2 * 3 + (512 << 20) <= MESSAGE_BYTES_MAX as u64);
 /// Memory overhead charged per queued message.
 const MESSAGE_COST: usize = 64;
 /// Approximate size up to which messages are combined in one write: 128 KiB.

@@ -166,7 +166,7 @@ impl World {
         if let Some(logged) = &self.logged {
             let mut settings = FeedSettings::default();
             (settings.tail_bytes_max, settings.consumer) = (logged.knobs.tail_bytes_max, logged.knobs.consumer_limits);
-            pipeline.set_feed_settings(settings);
+            pipeline.set_feed_settings(settings).expect("the knobs are in range");
         }
         if HotKeyBug::ReservationIgnored.is_injected() {
             pipeline.set_reservation_max(std::time::Duration::ZERO);
