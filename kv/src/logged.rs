@@ -13,7 +13,7 @@
 //! | `standing.rs` | partitions that look wrong, and their way onto a new timeline |
 //! | `apply.rs` | steps and releases |
 //! | `garbage.rs`, `collect.rs`, `sweep.rs` | the removal of old versions |
-//! | `upkeep.rs` | who does which of these, and when |
+//! | `maintenance.rs` | the schedule of applying, releasing and collecting |
 //!
 //! **Concurrency.** Any number of tasks and processes may run any call, stall at any `await`, or be dropped there. Mirror, totals and
 //! schedule each have a mutex, which is never held across an `await` or together with another. The atomics are hints, and relaxed.
@@ -28,6 +28,7 @@ mod follow;
 mod garbage;
 mod injected_bugs;
 mod io;
+mod maintenance;
 mod manifest;
 mod merged;
 mod mirror;
@@ -36,7 +37,6 @@ mod setup;
 mod standing;
 mod sweep;
 mod totals;
-mod upkeep;
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -50,13 +50,13 @@ pub use self::entry::{Change, Pieces, add_row, changes, encode, kind_write, row}
 use self::injected_bugs::Hooks;
 pub use self::injected_bugs::LoggedBug;
 pub use self::io::Io;
+use self::maintenance::Maintenance;
 pub use self::manifest::{Manifest, PARTITIONS_DEFAULT, PARTITIONS_MAX};
 pub use self::merged::Merged;
 use self::mirror::Mirror;
 pub(crate) use self::restore::Restore;
 pub use self::setup::{Report, StoreReport, create, verify};
 use self::totals::Totals;
-use self::upkeep::Upkeep;
 use crate::coordinator::TransportError;
 use crate::error::Error;
 pub use crate::range::Entries;
@@ -119,7 +119,7 @@ pub struct Logged {
     settings: Settings,
     mirror: Mutex<Mirror>,
     totals: Mutex<Totals>,
-    upkeep: Upkeep,
+    maintenance: Maintenance,
     /// The store that last answered for reserved rows.
     answering: AtomicUsize,
 }
@@ -128,8 +128,8 @@ impl Logged {
     /// Starts with an empty mirror, and checks nothing. See [`Logged::open`].
     pub fn new(manifest: Manifest, settings: Settings) -> Logged {
         let mirror = Mutex::new(Mirror::new(manifest.places.len(), settings.mirror_bytes));
-        let upkeep = Upkeep::new(manifest.identity.shards.len());
-        Logged { manifest, settings, mirror, totals: Mutex::default(), upkeep, answering: AtomicUsize::new(0) }
+        let maintenance = Maintenance::new(manifest.identity.shards.len());
+        Logged { manifest, settings, mirror, totals: Mutex::default(), maintenance, answering: AtomicUsize::new(0) }
     }
 
     /// The database.
@@ -153,7 +153,7 @@ impl Logged {
 
     /// Notes a commit of this process, which the mirror then need not fetch. `snapshot` is that of the transaction.
     pub fn note_commit(&self, snapshot: &Snapshot, tx: WritePointer, csn: CommitNumber, bytes: &[u8]) {
-        self.upkeep.add_backlog(bytes.len());
+        self.maintenance.add_backlog(bytes.len());
         if let Ok(entry) = Decoded::new(&self.manifest, csn, tx, bytes) {
             self.mirror().note(snapshot.id.boot, entry);
         }

@@ -25,7 +25,7 @@ pub(super) struct Applied {
 }
 
 impl Logged {
-    /// Brings the partitions of a store to `end`. With `seen`, it leaves a store that has passed that number to whoever moved it.
+    /// Brings the partitions of a store to `end`. With `seen`, it does nothing if another applier has passed that number.
     pub(super) async fn apply_store(
         &self,
         io: &impl Io,

@@ -185,7 +185,7 @@ impl Logged {
             return Err(Mismatch::Unregistered { registration }.into());
         }
         let logged = Logged::new(manifest, settings);
-        logged.upkeep.inherit(&info);
+        logged.maintenance.inherit(&info);
         Ok(Some(logged))
     }
 }

@@ -1,4 +1,4 @@
-//! Who applies, releases and collects, and when.
+//! The schedule of applying, releasing and collecting.
 //!
 //! A background thread does it by the clock, and a committer when its backlog shows that no thread keeps up. Each store has its own
 //! schedule, so one that is down costs the others little.
@@ -65,7 +65,7 @@ struct Schedule {
     reported: WritePointer,
 }
 
-pub(super) struct Upkeep {
+pub(super) struct Maintenance {
     schedule: Mutex<Schedule>,
     /// The bytes that this process has committed since it last began to apply, and to release.
     unapplied: AtomicU64,
@@ -73,10 +73,10 @@ pub(super) struct Upkeep {
     tail_bytes_max: AtomicU64,
 }
 
-impl Upkeep {
-    pub fn new(stores: usize) -> Upkeep {
+impl Maintenance {
+    pub fn new(stores: usize) -> Maintenance {
         let schedule = Mutex::new(Schedule { stores: vec![StoreSchedule::default(); stores], ..Schedule::default() });
-        Upkeep { schedule, unapplied: 0.into(), unreleased: 0.into(), tail_bytes_max: u64::MAX.into() }
+        Maintenance { schedule, unapplied: 0.into(), unreleased: 0.into(), tail_bytes_max: u64::MAX.into() }
     }
 
     pub fn add_backlog(&self, bytes: usize) {
@@ -115,7 +115,7 @@ fn take(backlog: &AtomicU64, limit: u64) -> bool {
 impl Logged {
     /// The bytes that this process has committed or found in the tail since it last applied.
     pub fn backlog(&self) -> u64 {
-        self.upkeep.unapplied.load(Ordering::Relaxed)
+        self.maintenance.unapplied.load(Ordering::Relaxed)
     }
 
     /// Applies all entries that were committed before this call. As all duties, it tries every store, and returns the first error.
@@ -137,11 +137,11 @@ impl Logged {
 
     /// A committer's share of the work: none, unless its backlog is over the limit.
     pub async fn relieve(&self, io: &impl Io) -> Result<(), Error> {
-        let (upkeep, backlog_max) = (&self.upkeep, self.settings.backlog_bytes);
-        let tail_share = upkeep.tail_bytes_max.load(Ordering::Relaxed) / 4;
-        if take(&upkeep.unreleased, backlog_max.saturating_mul(RELEASE_FACTOR).min(tail_share)) {
+        let (maintenance, backlog_max) = (&self.maintenance, self.settings.backlog_bytes);
+        let tail_share = maintenance.tail_bytes_max.load(Ordering::Relaxed) / 4;
+        if take(&maintenance.unreleased, backlog_max.saturating_mul(RELEASE_FACTOR).min(tail_share)) {
             self.do_all(io, Cause::Backlog).await?;
-        } else if take(&upkeep.unapplied, backlog_max) {
+        } else if take(&maintenance.unapplied, backlog_max) {
             self.apply_for(io, Cause::Backlog).await?;
         }
         Ok(())
@@ -170,9 +170,9 @@ impl Logged {
     }
 
     async fn apply_for(&self, io: &impl Io, cause: Cause) -> Result<bool, Error> {
-        self.upkeep.unapplied.store(0, Ordering::Relaxed);
+        self.maintenance.unapplied.store(0, Ordering::Relaxed);
         let end = self.refresh(io).await?;
-        let is_new = lock(&self.upkeep.schedule).end.replace(end) != Some(end);
+        let is_new = lock(&self.maintenance.schedule).end.replace(end) != Some(end);
         let applied = self.each_store(io, Duty::Apply, cause, Some(end)).await;
         self.mirror().trim(io.now(), self.settings.trim_after);
         applied.map(|_| is_new)
@@ -189,13 +189,13 @@ impl Logged {
         let (mut cleaned, mut failure) = (Cleaned::default(), None);
         for store in 0..self.manifest.stores().len() {
             let began = io.now();
-            if !self.upkeep.claim(store, duty, cause, began) {
+            if !self.maintenance.claim(store, duty, cause, began) {
                 continue;
             }
             let (result, period) = match (duty, end) {
                 (_, Some(end)) => (self.apply_turn(io, store, end, cause).await, Duration::ZERO),
                 (Duty::Release, _) => {
-                    self.upkeep.unreleased.store(0, Ordering::Relaxed);
+                    self.maintenance.unreleased.store(0, Ordering::Relaxed);
                     (self.release_store(io, store).await, self.settings.release_every)
                 }
                 _ => (self.collect_turn(io, store, &mut cleaned).await, self.settings.collect_every),
@@ -205,7 +205,7 @@ impl Logged {
             if duty == Duty::Apply && rest.is_some() {
                 self.mirror().forget(&self.manifest.partitions_in(store));
             }
-            let duties = &mut lock(&self.upkeep.schedule).stores[store].duties;
+            let duties = &mut lock(&self.maintenance.schedule).stores[store].duties;
             duties[duty as usize] = Times { due: now + period, rests_until: now + rest.unwrap_or_default() };
             // A store that was slow to fail would be so for its other duties. A full one fails at once, and needs them.
             if let Some(rest) = rest.filter(|rest| duty == Duty::Apply && *rest > REST_MIN) {
@@ -220,15 +220,15 @@ impl Logged {
         let mut seen = None;
         if cause == Cause::Clock {
             let (is_applied, now) = (self.mirror().is_applied(&self.manifest.partitions_in(store)), io.now());
-            let schedule = &mut lock(&self.upkeep.schedule).stores[store];
+            let schedule = &mut lock(&self.maintenance.schedule).stores[store];
             if is_applied && now < schedule.look_due {
                 return Ok(());
             }
-            // Whoever has moved the store since the last look will go on, so one process does nearly all the work.
+            // Another applier that has advanced the store since the last check will go on, so one process does nearly all the work.
             (seen, schedule.look_due) = (schedule.seen, now + self.settings.release_every);
         }
         let lowest = self.apply_store(io, store, end, seen).await?.lowest;
-        lock(&self.upkeep.schedule).stores[store].seen = Some(lowest);
+        lock(&self.maintenance.schedule).stores[store].seen = Some(lowest);
         Ok(())
     }
 
@@ -241,7 +241,7 @@ impl Logged {
     /// Reports the clean bound if the sequencer may be waiting for that. Otherwise an idle database would write to the log.
     async fn report_for(&self, io: &impl Io, cause: Cause) -> Result<(), Error> {
         let reported = {
-            let (mut schedule, now) = (lock(&self.upkeep.schedule), io.now());
+            let (mut schedule, now) = (lock(&self.maintenance.schedule), io.now());
             if cause == Cause::Clock && now < schedule.report_due {
                 return Ok(());
             }
@@ -253,7 +253,7 @@ impl Logged {
         }
         let clean = io.clean_bound().await?.clean;
         if clean != reported && self.report(io, clean).await? {
-            lock(&self.upkeep.schedule).reported = clean;
+            lock(&self.maintenance.schedule).reported = clean;
         }
         Ok(())
     }
