@@ -94,7 +94,7 @@ impl Backend {
 
     /// Makes the stores a logged database, unless they are one. Nothing is written unless all of them can be a part of it.
     pub fn init_logged(&self, partitions: usize) -> Result<Identity, Error> {
-        let mut is_new = true;
+        let (mut is_new, mut has_empty) = (true, false);
         for shard in self.store.all() {
             let store = || shard.name.clone();
             if shard.unguarded().partitions().is_none() {
@@ -102,9 +102,9 @@ impl Backend {
             }
             match shard.has_direct_rows() {
                 Ok(true) => return Err(Mismatch::Direct { store: store() }.into()),
-                Ok(false) => {}
+                Ok(false) => has_empty = true,
                 Err(error) if error.is_logged() => is_new = false,
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(shard.named(error).into()),
             }
         }
         // A wiped store looks empty too, but the sequencer or this value may know better.
@@ -115,6 +115,9 @@ impl Backend {
         }
         if is_new && let Err(error) = self.store.examine() {
             is_of_logged_store(&error).then_some(()).ok_or(error)?;
+        }
+        if has_empty {
+            self.store.check_creation()?;
         }
         Driver::create(&self.store, &self.coordinator, partitions)?;
         let driver = self.logged("create a logged database")?;

@@ -199,6 +199,7 @@ impl LoggedRestore {
     /// # Errors
     /// If a store fails, or belongs to another database.
     pub fn start(db: &Db, identity: Identity, partitions: usize) -> Result<LoggedRestore, Error> {
+        db.shards().check_creation()?;
         let io = Blocking::new(db.shards().all(), &db.backend().coordinator);
         Ok(LoggedRestore(ready(Restore::start(&io, Manifest::of(identity, partitions)?))?, io))
     }

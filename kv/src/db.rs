@@ -133,8 +133,9 @@ impl Db {
     /// [follow](Db::follow) the commits. The sequencer's log, images and backups hold the keys and values.
     ///
     /// # Errors
-    /// [`Mismatch::Direct`](crate::Mismatch::Direct) if a store has been written before, and [`Error::CannotBeLogged`]; both change
-    /// nothing. Or as for [`Db::verify`]; call it again.
+    /// [`Mismatch::Direct`](crate::Mismatch::Direct) if a store has been written before,
+    /// [`Mismatch::ListedTwice`](crate::Mismatch::ListedTwice) and [`Error::CannotBeLogged`]; these change nothing.
+    /// Or as for [`Db::verify`]; call it again.
     pub fn init_logged(&self) -> Result<Identity, Error> {
         self.backend.init_logged(PARTITIONS_DEFAULT)
     }

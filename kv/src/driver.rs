@@ -5,6 +5,7 @@
 //! | `driver/io.rs` | the core's I/O, as calls to the coordinator and the stores |
 //! | `driver/commit.rs` | the commit, with the kinds of its tables |
 //! | `driver/applier.rs` | the background threads |
+//! | `driver/failures.rs` | warnings, and the check after a mismatch |
 //! | `driver/report.rs` | the comparison of the stores with the feed |
 //!
 //! The core and the threads belong to one process. A forked child may inherit their locks held, so it never touches them, and
@@ -12,6 +13,7 @@
 
 mod applier;
 mod commit;
+mod failures;
 pub(crate) mod io;
 pub(crate) mod report;
 
@@ -154,11 +156,7 @@ impl Driver {
     #[cold]
     fn check(&self, counts: impl Fn(&Error) -> bool) -> Result<(), Error> {
         let Process { core, io, .. } = self.process();
-        match report::problems(io, core.manifest()) {
-            Ok(problems) => problems.into_iter().find(counts).map_or(Ok(()), Err),
-            Err(error @ Error::Store(_)) if !counts(&error) => Ok(()),
-            Err(error) => Err(error),
-        }
+        report::problems(io, core.manifest())?.into_iter().find(counts).map_or(Ok(()), Err)
     }
 
     pub fn tables(&self, snapshot: &Snapshot) -> Result<Vec<Table>, Error> {
@@ -168,8 +166,11 @@ impl Driver {
 
     /// Applies the feed to every store that answers, and releases what is durable there.
     pub fn catch_up(&self) -> Result<(), Error> {
-        let Process { core, io, applier, .. } = self.process();
-        applier::catch_up(core, io).inspect_err(|error| applier.suspicion.note(error))
+        let Process { core, io, .. } = self.process();
+        match ready(core.apply(io)).inspect_err(|error| io.failures.note(error)) {
+            unanswered @ Err(Error::Transport(_)) => unanswered,
+            applied => applied.and(ready(core.release(io))),
+        }
     }
 
     /// As [`clean`](crate::clean::clean). Values expire by the stored times to live, so `expiring` is only checked.

@@ -125,6 +125,10 @@ impl<'a> Open<'a> {
         Ok(End { csn: None, settled: false, pending: false })
     }
 
+    pub fn time_left(&self) -> Duration {
+        self.timeout.saturating_sub(self.since.elapsed())
+    }
+
     /// Fails once its deadline has passed.
     pub fn check_deadline(&self) -> Result<(), Error> {
         if self.since.elapsed() < self.timeout { Ok(()) } else { Err(CommitError::Expired { tx: self.tx }.into()) }

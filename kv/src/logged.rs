@@ -60,7 +60,7 @@ use self::totals::Totals;
 use crate::coordinator::TransportError;
 use crate::error::Error;
 pub use crate::range::Entries;
-pub use crate::read::{Buffer, NO_WRITES, Reader, Source, ready};
+pub use crate::read::{Buffer, Had, NO_WRITES, Reader, Source, ready};
 
 /// How often a call starts over because the feed or a partition has changed under it.
 const ATTEMPTS_MAX: usize = 16;

@@ -115,11 +115,25 @@ pub trait Source: Copy {
     /// As [`Store::scan`](crate::Store::scan).
     async fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, Error>;
 
+    /// The next page for a caller that may stop at any row, and has had so much of the range. Default: a whole page.
+    async fn read_ahead(&self, start: &[u8], end: &[u8], at_most: WritePointer, _had: Had) -> Result<Page, Error> {
+        self.scan(start, end, at_most, PageLimits::default()).await
+    }
+
     /// Offers a counter's running total, which later scans may return as a row.
     async fn keep_total(&self, row: &[u8], pointer: WritePointer, value: &[u8]);
 
     /// Fails if versions of the snapshot may have been collected by now.
     fn check(&self) -> Result<(), Error>;
+}
+
+/// The size of the earlier pages of a scan.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Had {
+    /// Their rows.
+    pub rows: usize,
+    /// The bytes of those rows and their values.
+    pub bytes: usize,
 }
 
 /// The result of a future whose I/O blocks.
@@ -220,6 +234,7 @@ pub(crate) struct RowScan<'a, S> {
     rows: vec::IntoIter<Row>,
     next: Option<Vec<u8>>,
     end: Vec<u8>,
+    had: Had,
     /// The transaction's own writes within the range.
     own: std::iter::Peekable<btree_map::Range<'a, Vec<u8>, Option<Vec<u8>>>>,
 }
@@ -233,7 +248,7 @@ impl<'a, S: Source> RowScan<'a, S> {
         let own = if start < end { own.range(start.clone()..end.clone()) } else { NO_WRITES.range(Vec::new()..) };
         let next = (start < end).then_some(start);
         let (oldest_unexpired, rows) = (reader.oldest_unexpired(table), Vec::new().into_iter());
-        RowScan { reader, oldest_unexpired, rows, next, end, own: own.peekable() }
+        RowScan { reader, oldest_unexpired, rows, next, end, had: Had::default(), own: own.peekable() }
     }
 
     pub async fn advance(&mut self) -> Result<Option<Entry>, Error> {
@@ -242,8 +257,13 @@ impl<'a, S: Source> RowScan<'a, S> {
                 && let Some(start) = self.next.take()
             {
                 let at_most = self.reader.snapshot.read_pointer;
-                let page = self.reader.source.scan(&start, &self.end, at_most, PageLimits::default()).await?;
+                let page = self.reader.source.read_ahead(&start, &self.end, at_most, self.had).await?;
                 self.reader.source.check()?;
+                for Row { row, versions } in &page.rows {
+                    let values = versions.newest.iter().flat_map(|version| &version.value);
+                    self.had.rows += 1;
+                    self.had.bytes += row.len() + values.map(Vec::len).sum::<usize>();
+                }
                 (self.rows, self.next) = (page.rows.into_iter(), page.next);
             }
             let own = self.own.peek().map(|(row, _)| *row);

@@ -4,7 +4,7 @@ use seriatim_core::{Snapshot, WritePointer};
 
 use crate::driver::Driver;
 use crate::error::Error;
-use crate::read::{Lifetime, Source, ready};
+use crate::read::{Had, Lifetime, Source, ready};
 use crate::store::{DynStore, Page, PageLimits, Versions};
 
 /// The stores of a database, for the lifetime of one snapshot.
@@ -51,6 +51,13 @@ impl Source for Stores<'_> {
         match self.rows {
             Rows::Direct(store) => Ok(store.scan(start, end, at_most, limits)?),
             Rows::Logged(driver, snapshot) => ready(driver.view(snapshot).scan(start, end, at_most, limits)),
+        }
+    }
+
+    async fn read_ahead(&self, start: &[u8], end: &[u8], at_most: WritePointer, had: Had) -> Result<Page, Error> {
+        match self.rows {
+            Rows::Direct(store) => Ok(store.scan(start, end, at_most, PageLimits::default())?),
+            Rows::Logged(driver, snapshot) => ready(driver.view(snapshot).read_ahead(start, end, at_most, had)),
         }
     }
 

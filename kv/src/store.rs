@@ -18,8 +18,8 @@ mod tree;
 
 use std::sync::Arc;
 
-use seriatim_core::WritePointer;
 use seriatim_core::text::{quote, with_causes};
+use seriatim_core::{StoreName, WritePointer};
 
 pub use self::any::AnyStore;
 use self::partitions::Partitions;
@@ -245,49 +245,37 @@ impl Default for PageLimits {
     }
 }
 
-/// Where a scan may return a version that fills a page by itself.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Large {
-    Anywhere,
-    /// In the row at which the range starts. Before any other such row, the page ends.
-    OnlyAtStart,
-}
-
-impl Large {
-    /// Partitions that are scanned together would otherwise each send one, and most of them again for the next page.
-    fn in_call(reads: &[partitions::Read]) -> Large {
-        match reads {
-            [partitions::Read { query: first @ partitions::Query::Range { start, .. }, .. }, others @ ..]
-                if !is_reserved(start) && !others.is_empty() && others.iter().all(|read| read.query == *first) =>
-            {
-                Large::OnlyAtStart
-            }
-            _ => Large::Anywhere,
-        }
-    }
-
-    /// The budget of a page whose first row is not the start of its range.
-    fn budget(self) -> Budget {
-        Budget(PAGE_BYTES_MAX - usize::from(self == Large::OnlyAtStart))
-    }
-}
-
 /// The bytes that a page can still take. Once a version does not fit, no later one does.
-struct Budget(usize);
+struct Budget {
+    left: usize,
+    /// The most that a version counts for. If that is the whole page, the first one always fits.
+    charge_max: usize,
+}
 
 impl Budget {
     fn page() -> Budget {
-        Budget(PAGE_BYTES_MAX)
+        Budget { left: PAGE_BYTES_MAX, charge_max: PAGE_BYTES_MAX }
     }
 
     fn unlimited() -> Budget {
-        Budget(usize::MAX)
+        Budget { left: usize::MAX, charge_max: 0 }
     }
 
-    /// Charges for a version, and returns whether it fits. In a whole page, the first one always does.
+    /// For a [range](partitions::Query::Range) with this share, if the page's first row is not the start of the range.
+    fn of_share(share: Option<usize>) -> Budget {
+        let left = share.map(|bytes| bytes.clamp(1, PAGE_BYTES_MAX));
+        left.map_or_else(Budget::page, |left| Budget { left, charge_max: left + 1 })
+    }
+
+    /// Lets the next version fit, if nothing was taken yet.
+    fn admit_first(&mut self) {
+        self.charge_max = self.left;
+    }
+
+    /// Charges for a version, and returns whether it fits.
     fn take(&mut self, row: &[u8], value_len: usize) -> bool {
-        let left = self.0.checked_sub((row.len() + size_of::<WritePointer>() + value_len).min(PAGE_BYTES_MAX));
-        self.0 = left.unwrap_or(0);
+        let left = self.left.checked_sub((row.len() + size_of::<WritePointer>() + value_len).min(self.charge_max));
+        self.left = left.unwrap_or(0);
         left.is_some()
     }
 }
@@ -319,7 +307,7 @@ pub(crate) fn first_rows(store: &dyn DynStore, count: usize) -> Result<Vec<(Vec<
 #[non_exhaustive]
 pub enum StoreError {
     /// The request had no effect and never will.
-    #[error("the store refused to {action}: {}", with_causes(source.as_ref()))]
+    #[error("{} refused to {action}: {}", subject(source), with_causes(source.as_ref()))]
     Refused {
         /// The operation, as a verb and its object.
         action: &'static str,
@@ -327,7 +315,7 @@ pub enum StoreError {
         source: BoxError,
     },
     /// The request may have taken effect, or may still.
-    #[error("the store failed to {action}, and the request may still take effect: {}", with_causes(source.as_ref()))]
+    #[error("{} failed to {action}, and the request may still take effect: {}", subject(source), with_causes(source.as_ref()))]
     Doubtful {
         /// The operation, as a verb and its object.
         action: &'static str,
@@ -366,9 +354,21 @@ impl StoreError {
         self.cause_as::<partitions::StoreIsDirect>().is_some()
     }
 
+    /// The same error, with the name of its store in the message.
+    pub(crate) fn in_store(self, store: &StoreName) -> StoreError {
+        let named = |cause| InStore { store: store.clone(), cause }.into();
+        match self {
+            StoreError::Refused { action, source } => StoreError::Refused { action, source: named(source) },
+            StoreError::Doubtful { action, source } => StoreError::Doubtful { action, source: named(source) },
+            corrupt @ StoreError::Corrupt { .. } => corrupt,
+        }
+    }
+
     fn cause_as<E: std::error::Error + 'static>(&self) -> Option<&E> {
         match self {
-            StoreError::Refused { source, .. } | StoreError::Doubtful { source, .. } => source.downcast_ref(),
+            StoreError::Refused { source, .. } | StoreError::Doubtful { source, .. } => {
+                source.downcast_ref::<InStore>().map_or(source, |named| &named.cause).downcast_ref()
+            }
             StoreError::Corrupt { .. } => None,
         }
     }
@@ -377,6 +377,20 @@ impl StoreError {
     pub(crate) fn is_final(&self) -> bool {
         self.is_definite() || matches!(self, StoreError::Doubtful { source, .. } if source.is::<PartlyDone>())
     }
+}
+
+/// A cause, and the store that had it. The variants of [`StoreError`] have no field for that.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", with_causes(cause.as_ref()))]
+struct InStore {
+    store: StoreName,
+    #[source]
+    cause: BoxError,
+}
+
+fn subject(source: &BoxError) -> String {
+    let named = source.downcast_ref::<InStore>();
+    named.map_or_else(|| "the store".to_owned(), |named| format!("store {}", quote(named.store.as_str())))
 }
 
 /// The cause of a call that took several requests, of which a later one was refused.

@@ -1,12 +1,11 @@
 //! For tests and checks: a store wrapper that observes, delays or fails calls, and injected bugs. Not a stable API.
 
 use std::ops::Deref;
-use std::time::Duration;
 
 use seriatim_core::WritePointer;
 
 pub use crate::identity::mismatch::OVERLOOKED;
-use crate::store::partitions::{Answer, Confirmation, Header, Partition, Partitions, Read, Step};
+use crate::store::partitions::{Answer, Confirmation, Header, Partition, Partitions, Read, Step, Wait};
 use crate::store::{Location, Page, PageLimits, Store, StoreError, Versions, Write, is_reserved};
 
 /// A call to a [`Store`].
@@ -155,6 +154,10 @@ impl<S: Store, I: Interceptor> Partitions for Intercepted<S, I> {
         partitions_of(&self.store)?.manifest()
     }
 
+    fn check_creation(&self) -> Result<String, StoreError> {
+        partitions_of(&self.store)?.check_creation()
+    }
+
     fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
         partitions_of(&self.store)?.create(manifest, partitions, header)
     }
@@ -172,7 +175,7 @@ impl<S: Store, I: Interceptor> Partitions for Intercepted<S, I> {
         self.intercept_partitions(PartitionCall::ReplaceHeader(partition), forward)
     }
 
-    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Duration) -> Result<Confirmation, StoreError> {
+    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError> {
         let forward = || partitions_of(&self.store)?.confirm(partitions, replicas, wait);
         self.intercept_partitions(PartitionCall::Confirm(partitions), forward)
     }

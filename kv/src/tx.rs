@@ -1,7 +1,8 @@
 //! A transaction inside its closure: reads at the snapshot, writes into a buffer.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
+use std::hash::{BuildHasherDefault, DefaultHasher};
 
 use seriatim_core::{ChangeId, Isolation, Snapshot, WritePointer};
 
@@ -53,7 +54,7 @@ pub struct Tx<'a> {
     marks: BTreeSet<ChangeId>,
     reads: RefCell<Reads>,
     /// As [`Touched::tables`].
-    tables: Vec<Table>,
+    tables: HashSet<Table, BuildHasherDefault<DefaultHasher>>,
 }
 
 /// A savepoint in a transaction. See [`Tx::checkpoint`].
@@ -79,7 +80,7 @@ impl<'a> Tx<'a> {
             last_checkpoint: 0,
             marks: BTreeSet::new(),
             reads: RefCell::default(),
-            tables: Vec::new(),
+            tables: HashSet::default(),
         }
     }
 
@@ -295,7 +296,7 @@ impl<'a> Tx<'a> {
             mark(table, key, &mut self.marks)?;
         }
         if self.mode.needs_table(table) && !self.tables.contains(table) {
-            self.tables.push(table.clone());
+            self.tables.insert(table.clone());
         }
         (self.writes_bytes, self.undo_bytes) = (writes_bytes, undo_bytes);
         if self.checkpoints.is_empty() {
@@ -315,7 +316,8 @@ impl<'a> Tx<'a> {
             let read = reads.counters.iter().flat_map(|(start, end)| added.range(start.clone()..end.clone()));
             reads.adds.extend(read.cloned());
         }
-        Touched { writes: self.writes, marks: self.marks, reads, tables: self.tables, messages: self.messages }
+        let tables = self.tables.into_iter().collect();
+        Touched { writes: self.writes, marks: self.marks, reads, tables, messages: self.messages }
     }
 
     fn reader(&self, started: &'a Started<'a>, table: &Table) -> Result<Reader<'a, Stores<'a>>, Error> {

@@ -150,7 +150,7 @@ fn killed_logged_restore_is_refused_and_starts_over() {
     let has_rows = || {
         let store = RedisStore::connect(&site.address("redis", 3), Durability::Sync).unwrap();
         let (start, end, limits) = (Vec::new(), vec![0xff], PageLimits::default());
-        let query = Query::Range { start, end, at_most: WritePointer::MAX, limits };
+        let query = Query::Range { start, end, at_most: WritePointer::MAX, limits, share: None };
         let reads: Vec<_> = (0..16).map(|partition| Read { partition, query: query.clone() }).collect();
         store.partitions().unwrap().read(&reads).unwrap().iter().any(|answer| !answer.page.rows.is_empty())
     };

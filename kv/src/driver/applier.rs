@@ -11,8 +11,6 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use seriatim_core::text::escape;
-
 use super::io::Blocking;
 use crate::error::Error;
 use crate::logged::Logged;
@@ -22,8 +20,6 @@ use crate::read::ready;
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The longest pause after a failure, so that a store that is back soon gets what it lacks.
 const RETRY_MAX: Duration = Duration::from_secs(1);
-/// The time between two warnings of failures.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Job {
@@ -42,28 +38,6 @@ impl Job {
 pub(super) struct Applier {
     workers: [Worker; 2],
     is_stopping: Arc<AtomicBool>,
-    pub suspicion: Arc<Suspicion>,
-}
-
-/// Whether applying has met a mismatch since the last check. Relaxed: it only asks for a check, and each further round raises it again.
-#[derive(Default)]
-pub(super) struct Suspicion(AtomicBool);
-
-impl Suspicion {
-    pub fn note(&self, error: &Error) {
-        if error.mismatch().is_some() {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// Runs `check` if there is a suspicion, which ends once it passes.
-    pub fn resolve(&self, check: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
-        if self.0.load(Ordering::Relaxed) {
-            check()?;
-            self.0.store(false, Ordering::Relaxed);
-        }
-        Ok(())
-    }
 }
 
 #[derive(Default)]
@@ -71,14 +45,6 @@ struct Worker {
     has_commit: Arc<AtomicBool>,
     /// `None` if it could not be started.
     thread: OnceLock<Option<JoinHandle<()>>>,
-}
-
-/// Applies all entries and releases them. A store that fails does not hold up the others.
-pub(super) fn catch_up(core: &Logged, io: &Blocking) -> Result<(), Error> {
-    match ready(core.apply(io)) {
-        unanswered @ Err(Error::Transport(_)) => unanswered,
-        applied => applied.and(ready(core.release(io))),
-    }
 }
 
 impl Applier {
@@ -91,9 +57,8 @@ impl Applier {
             let thread = thread.get_or_init(|| {
                 let (core, io, has_commit) =
                     (Arc::clone(core), io.in_background(&self.is_stopping), Arc::clone(has_commit));
-                let suspicion = Arc::clone(&self.suspicion);
                 let builder = thread::Builder::new().name("seriatim-apply".into());
-                let started = builder.spawn(move || run(job, &core, &io, &has_commit, &suspicion));
+                let started = builder.spawn(move || run(job, &core, &io, &has_commit));
                 started
                     .inspect_err(|error| tracing::warn!("cannot start a thread that writes the stores: {error}"))
                     .ok()
@@ -113,8 +78,8 @@ impl Applier {
     }
 }
 
-fn run(job: Job, core: &Logged, io: &Blocking, has_commit: &AtomicBool, suspicion: &Suspicion) {
-    let (mut pause, mut warned, mut failing_until) = (job.pause_min(), None::<Instant>, Instant::now());
+fn run(job: Job, core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
+    let (mut pause, mut failing_until, mut is_sequencer_down) = (job.pause_min(), Instant::now(), false);
     loop {
         let ended = Instant::now();
         while !io.is_stopping() {
@@ -125,25 +90,19 @@ fn run(job: Job, core: &Logged, io: &Blocking, has_commit: &AtomicBool, suspicio
         let began = Instant::now();
         if io.is_stopping() {
             // The next client does what is left, so a store or a server that fails is not waited for again.
-            if job == Job::Maintain && began >= failing_until && !matches!(catch_up(core, io), Err(Error::Transport(_)))
-            {
+            let is_down = || is_sequencer_down || matches!(ready(core.shorten_tail(io)), Err(Error::Transport(_)));
+            if job == Job::Maintain && !is_down() {
                 drop(ready(core.maintain(io)));
             }
             return;
         }
         let had_commit = has_commit.swap(false, Ordering::SeqCst);
         let round = if job == Job::Apply { ready(core.keep_applied(io)) } else { ready(core.maintain(io)) };
+        is_sequencer_down = matches!(round, Err(Error::Transport(_)));
         if let Err(error) = &round {
-            suspicion.note(error);
+            io.report(None, error);
             // The core leaves the store out for a while, and the rounds until then succeed.
             failing_until = Instant::now() + 2 * RETRY_MAX + 4 * began.elapsed();
-            if !io.is_stopping() && warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-                tracing::warn!(
-                    "cannot bring the stores up to date, and will try again: {}",
-                    escape(&error.to_string())
-                );
-                warned = Some(began);
-            }
         }
         pause = match round {
             Ok(had_entries) if had_entries || had_commit => job.pause_min(),

@@ -15,6 +15,7 @@ use crate::coordinator::WritesFailure;
 use crate::counter::rows::{self, Kind, beside, key_row};
 use crate::error::Error;
 use crate::finish::{End, Open, changes_of, conclude};
+use crate::identity::Mismatch;
 use crate::logged;
 use crate::read::{Reader, Source, ready};
 use crate::retry::RetryPolicy;
@@ -40,6 +41,10 @@ impl Driver {
                 new_kinds.push(table.clone());
             }
         }
+        new_kinds.sort_by(|one, other| one.name().cmp(other.name()));
+        if let Some([stored, used]) = new_kinds.array_windows().find(|[one, other]| one.name() == other.name()) {
+            return Err(Mismatch::TableKind { stored: stored.clone(), used: used.clone() }.into());
+        }
         self.send(open, snapshot, touched, &new_kinds, policy)
     }
 
@@ -53,7 +58,7 @@ impl Driver {
     ) -> Result<End, Error> {
         let (Process { core, io, applier, .. }, tx) = (self.process(), open.tx());
         // A blind write reads no store, and would go on into a tail that cannot be applied.
-        applier.suspicion.resolve(|| self.check(|problem| problem.mismatch().is_some()))?;
+        io.failures.resolve(|| self.check(|problem| problem.mismatch().is_some()))?;
         let Touched { mut writes, marks, reads, tables, messages } = touched;
         let mut changes = changes_of(&writes, marks, &reads)?;
         for table in new_kinds {
@@ -70,10 +75,11 @@ impl Driver {
             }
         };
         let answer = match send(changes.clone()) {
-            Err(Error::Feed(FeedError::TailFull { .. })) => {
-                // The refusal names the store that is left behind.
-                drop(self.catch_up());
-                send(changes)
+            Err(full @ Error::Feed(FeedError::TailFull { .. })) => {
+                // The refusal names the store that is left behind. The threads go on asking that store.
+                drop(ready(core.shorten_tail(&io.waiting_at_most(open.time_left() / 2))));
+                applier.note_commit(core, io);
+                if open.check_deadline().is_ok() { send(changes) } else { Err(full) }
             }
             Err(Error::Feed(FeedError::UnknownFeed(feed))) => {
                 return Err(self.verify().err().unwrap_or(FeedError::UnknownFeed(feed).into()));
@@ -85,7 +91,7 @@ impl Driver {
         drop((writes, entry));
         applier.note_commit(core, io);
         // The commit stands, whatever the stores do.
-        ready(core.relieve(io)).unwrap_or_else(|error| applier.suspicion.note(&error));
+        ready(core.relieve(io)).unwrap_or_else(|error| io.report(None, &error));
         Ok(end)
     }
 

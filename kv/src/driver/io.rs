@@ -9,17 +9,20 @@ use seriatim_core::feed::{FeedError, FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::{BeginOptions, ChangeSet, CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
 use seriatim_wire::SequencerId;
 
+use super::failures::Failures;
 use crate::coordinator::registry::{BRIEFLY, Entries};
 use crate::coordinator::{Begun, CommitFailure, Coordinator, WritesFailure};
 use crate::error::Error;
 use crate::identity::guard::Guarded;
 use crate::logged::Io;
 use crate::store::StoreError;
-use crate::store::partitions::{Answer, Confirmation, Header, Partition, Partitions, Read, Step};
+use crate::store::partitions::{Answer, Confirmation, Header, Partition, Read, Step};
 
 /// A reader that has waited so long for its turn lets the next ones go on beside it. Otherwise, while the sequencer is silent, each
 /// would wait for the timeouts of all before it.
 const TURN_WAIT_MAX: Duration = Duration::from_millis(250);
+/// How long a database that closes waits for the replicas of a store.
+const CLOSING_WAIT_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 pub(crate) struct Blocking {
@@ -30,12 +33,16 @@ pub(crate) struct Blocking {
     origin: Instant,
     /// Set when the database closes. Only the I/O of background threads sees that.
     is_stopping: Arc<AtomicBool>,
+    /// The end of all waits for replicas.
+    waits_until: Option<Instant>,
+    pub(super) failures: Arc<Failures>,
 }
 
 impl Blocking {
     pub fn new(stores: &[Arc<Guarded>], sequencer: &Arc<dyn Coordinator>) -> Blocking {
-        let (turn, is_stopping) = Default::default();
-        Blocking { sequencer: Arc::clone(sequencer), stores: stores.into(), turn, origin: Instant::now(), is_stopping }
+        let (turn, is_stopping, waits_until, failures) = Default::default();
+        let (sequencer, stores) = (Arc::clone(sequencer), stores.into());
+        Blocking { sequencer, stores, turn, origin: Instant::now(), is_stopping, waits_until, failures }
     }
 
     pub fn stores(&self) -> &[Arc<Guarded>] {
@@ -61,9 +68,17 @@ impl Blocking {
         self.is_stopping.load(Ordering::SeqCst)
     }
 
-    fn partitions(&self, store: usize) -> Result<&dyn Partitions, StoreError> {
-        let refused = || StoreError::Refused { action: "keep partitions", source: "it has none".into() };
-        self.stores[store].unguarded().partitions().ok_or_else(refused)
+    /// The same I/O for a caller with a deadline: its waits for replicas end within this time from now.
+    pub fn waiting_at_most(&self, time: Duration) -> Blocking {
+        Blocking { waits_until: Instant::now().checked_add(time), ..self.clone() }
+    }
+
+    /// Notes a failure to apply, release or collect, and warns of it.
+    pub fn report(&self, store: Option<usize>, error: &Error) {
+        self.failures.note(error);
+        if !self.is_stopping() {
+            self.failures.warn(store.map(|store| &self.stores[store].name), error);
+        }
     }
 }
 
@@ -126,15 +141,15 @@ impl Io for Blocking {
         partitions: &[Partition],
         header: Header,
     ) -> Result<Vec<u8>, StoreError> {
-        self.partitions(store)?.create(manifest, partitions, header)
+        self.stores[store].call_logged(|store| store.create(manifest, partitions, header))
     }
 
     async fn read(&self, store: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        self.partitions(store)?.read(reads)
+        self.stores[store].call_logged(|store| store.read(reads))
     }
 
     async fn apply(&self, store: usize, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        self.partitions(store)?.apply(steps)
+        self.stores[store].call_logged(|store| store.apply(steps))
     }
 
     async fn replace_header(
@@ -144,7 +159,7 @@ impl Io for Blocking {
         old: Header,
         new: Header,
     ) -> Result<Option<Header>, StoreError> {
-        self.partitions(store)?.replace_header(partition, old, new)
+        self.stores[store].call_logged(|store| store.replace_header(partition, old, new))
     }
 
     async fn confirm(
@@ -154,13 +169,17 @@ impl Io for Blocking {
         replicas: u32,
         wait: Duration,
     ) -> Result<Confirmation, StoreError> {
-        match self.partitions(store)? {
+        let wait = self.waits_until.map_or(wait, |end| wait.min(end.saturating_duration_since(Instant::now())));
+        let wait = || if self.is_stopping() { wait.min(CLOSING_WAIT_MAX) } else { wait };
+        self.stores[store].call_logged(|store| match self.is_stopping() && store.syncs_slowly() {
             // Each short process would take a second longer to end. The next one that runs for longer releases instead.
-            store if self.is_stopping() && store.syncs_slowly() => {
-                Err(StoreError::Refused { action: "sync", source: "the database is closing".into() })
-            }
-            store => store.confirm(partitions, replicas, wait),
-        }
+            true => Err(StoreError::Refused { action: "sync", source: "the database is closing".into() }),
+            false => store.confirm(partitions, replicas, &wait),
+        })
+    }
+
+    fn note_failure(&self, store: usize, error: &Error) {
+        self.report(Some(store), error);
     }
 
     fn now(&self) -> Duration {

@@ -137,16 +137,23 @@ fn of_store(found: logged::StoreReport, numbers: Vec<u16>, feed: &FeedInfo) -> S
 /// All that is wrong with the stores of an open database.
 pub(super) fn problems(io: &Blocking, manifest: &Manifest) -> Result<Vec<Error>, Error> {
     let (store, identity) = (io.stores()[0].name.clone(), &manifest.identity);
-    let mismatch = match compare(io)? {
-        Some(report) if report.manifest == *manifest => {
-            return Ok(report.stores.into_iter().flat_map(|store| store.problems).collect());
+    let missing = |store| Error::from(Mismatch::Missing { store, registration: identity.registration.clone() });
+    match compare(io) {
+        Ok(Some(report)) if report.manifest == *manifest => {
+            Ok(report.stores.into_iter().flat_map(|store| store.problems).collect())
         }
-        Some(other) => {
-            Mismatch::Database { store, stored: other.manifest.identity.database, expected: identity.database }
+        Ok(Some(other)) => {
+            let stored = other.manifest.identity.database;
+            Err(Mismatch::Database { store, stored, expected: identity.database }.into())
         }
-        None => Mismatch::Missing { store, registration: identity.registration.clone() },
-    };
-    Err(mismatch.into())
+        Ok(None) => Err(missing(store)),
+        // No store that answers has a manifest.
+        Err(down @ Error::Store(_)) => {
+            let wiped = io.stores().iter().filter(|store| matches!(store.manifest(), Ok(None)));
+            Ok(wiped.map(|store| missing(store.name.clone())).chain([down]).collect())
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Whether each store that answers is within the tail, which takes one call to each. Otherwise it may still be healthy.

@@ -22,6 +22,7 @@ use super::{Identity, Mismatch, Progress, StoreIdentity};
 use crate::coordinator::registry::{self, Entries};
 use crate::coordinator::{Coordinator, TransportError};
 use crate::error::Error;
+use crate::store::partitions::Partitions;
 use crate::store::{
     AnyStore, DynStore, Location, Page, PageLimits, RowVersion, StoreError, Versions, Write, first_rows,
 };
@@ -169,7 +170,18 @@ impl Guarded {
 
     /// The manifest, if the store is logged.
     pub fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        self.unguarded().partitions().map_or(Ok(None), |partitions| partitions.manifest())
+        self.unguarded().partitions().map_or(Ok(None), |_| self.call_logged(|store| store.manifest()))
+    }
+
+    /// Makes a call of a logged database.
+    pub fn call_logged<T>(&self, call: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>) -> Result<T, StoreError> {
+        let refused = || StoreError::Refused { action: "keep partitions", source: "it has none".into() };
+        self.unguarded().partitions().ok_or_else(refused).and_then(call).map_err(|error| self.named(error))
+    }
+
+    /// The error with this store's name, if it has one.
+    pub fn named(&self, error: StoreError) -> StoreError {
+        if self.name.as_str() == UNNAMED { error } else { error.in_store(&self.name) }
     }
 
     /// Whether it has any row, reserved ones included. A logged store fails.

@@ -47,6 +47,14 @@ pub enum Mismatch {
         /// The database in use.
         expected: u64,
     },
+    /// Two addresses lead to one store.
+    #[error("{} and {} are the same store: give each name a store of its own", name(other), name(store))]
+    ListedTwice {
+        /// The store.
+        store: StoreName,
+        /// Its other name.
+        other: StoreName,
+    },
     /// The list of shards is not the one under which the rows were placed.
     #[error(
         "store {} holds shard {} of {}, but is listed as {} of {}: list all its shards under their names",
@@ -80,7 +88,11 @@ pub enum Mismatch {
         registration: StoreName,
     },
     /// The store is a part of a logged database, but this `Db` has used it as a direct one.
-    #[error("store {} is a part of a logged database, but is used in a direct one: correct its address", name(store))]
+    #[error(
+        "store {} is a part of a logged database, but is used in a direct one: correct its address. If its PostgreSQL table was \
+         truncated, drop the table, and use `seriatim tables restore`",
+        name(store)
+    )]
     Logged {
         /// The store.
         store: StoreName,

@@ -168,7 +168,7 @@ impl Logged {
         let (at_most, limits) = (WritePointer::MAX, PageLimits { versions: 1, ..PageLimits::default() });
         let read = |Cursor { partition, start, end, .. }: &Cursor| Read {
             partition: *partition,
-            query: Query::Range { start: start.clone(), end: end.clone(), at_most, limits },
+            query: Query::Range { start: start.clone(), end: end.clone(), at_most, limits, share: None },
         };
         let (answers, mut jobs) = (io.read(store, &cursors.iter().map(read).collect::<Vec<_>>()).await?, Vec::new());
         for (cursor, answer) in std::mem::take(cursors).into_iter().zip(answers) {
@@ -222,8 +222,11 @@ impl Logged {
             let some = counters.split_off(counters.len().saturating_sub(COUNTERS_MAX));
             let reads = some.iter().flat_map(|(job, plain, start)| {
                 let (start, end, at_most) = (start.clone(), all_of(&plain.row).end, plain.version);
-                [Query::Row { row: plain.row.clone(), at_most, limit: 1 }, Query::Range { start, end, at_most, limits }]
-                    .map(|query| Read { partition: job.partition, query })
+                [
+                    Query::Row { row: plain.row.clone(), at_most, limit: 1 },
+                    Query::Range { start, end, at_most, limits, share: None },
+                ]
+                .map(|query| Read { partition: job.partition, query })
             });
             let (answers, mut steps) = (io.read(store, &reads.collect::<Vec<_>>()).await?, Vec::new());
             for ((job, plain, _), [found, below]) in some.into_iter().zip(answers.as_chunks().0) {

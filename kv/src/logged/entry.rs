@@ -10,6 +10,7 @@
 //!
 //! No row starts with these bytes, since the names of tables are UTF-8.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use seriatim_core::feed::FeedPiece;
@@ -93,11 +94,14 @@ pub fn encode(writes: &Buffer, tables: &[Table], messages: &[(String, Vec<u8>)])
     let sizes = writes.iter().map(|(row, value)| row.len() + value.as_ref().map_or(0, Vec::len) + 8);
     let mut out = Vec::with_capacity(1 + sizes.sum::<usize>());
     out.push(FORMAT);
+    let tag =
+        |table: &Table| table.expires().then_some(EXPIRING).or(matches!(table.has_adds(), Ok(true)).then_some(COUNTER));
+    let tags: BTreeMap<_, _> = tables.iter().filter_map(|table| Some((table.prefix(), tag(table)?))).collect();
     // A put after an add has the add's pointer, and so hides it.
     for (row, value) in writes.iter().filter(|(row, _)| key_row(row).is_none_or(|key| !writes.contains_key(&key))) {
-        let tag = tables.iter().find(|table| value.is_some() && table.holds(row)).and_then(|table| {
-            table.expires().then_some(EXPIRING).or(matches!(table.has_adds(), Ok(true)).then_some(COUNTER))
-        });
+        // No table's prefix starts with another's.
+        let below = tags.range(..=&row[..]).next_back();
+        let tag = below.filter(|(prefix, _)| value.is_some() && row.starts_with(prefix)).map(|(_, tag)| *tag);
         match tag {
             Some(tag) => put_write(&mut out, &[&[tag], &row[..]].concat(), value.as_deref()),
             None => put_write(&mut out, row, value.as_deref()),

@@ -70,6 +70,9 @@ pub trait Io {
     /// Waits.
     async fn pause(&self, time: Duration);
 
+    /// Receives each failure to apply, release or collect for a store. A call of the core returns only its first.
+    fn note_failure(&self, _store: usize, _error: &Error) {}
+
     /// Runs a reader's follow. If a driver runs one at a time, each also serves the readers that have waited for it. Never nested.
     async fn in_turn<T>(&self, follow: impl Future<Output = T>) -> T {
         follow.await

@@ -2,12 +2,14 @@
 //!
 //! A background thread does it by the clock, and a committer when its backlog shows that no thread keeps up. Each store has its own
 //! schedule, so one that is down costs the others little.
+//!
+//! A release waits for replicas. If one is absent, the thread goes on asking, and committers leave that store to it.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use seriatim_core::feed::{FeedInfo, FeedPosition, HolderKind, PIECE_OVERHEAD_BYTES};
+use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, HolderKind, PIECE_OVERHEAD_BYTES};
 use seriatim_core::{CommitNumber, WritePointer};
 
 use super::io::Io;
@@ -17,6 +19,8 @@ use crate::error::Error;
 
 /// A committer releases at this multiple of the backlog at which it applies.
 const RELEASE_FACTOR: u64 = 16;
+/// Above that, new processes try a release this many times for each further such backlog.
+const RELEASE_RETRIES: u64 = 4;
 /// After a failure a duty rests four times as long as the attempt took, within these limits.
 const REST_MIN: Duration = Duration::from_millis(500);
 const REST_MAX: Duration = Duration::from_secs(30);
@@ -37,6 +41,8 @@ enum Duty {
 enum Cause {
     /// For every store.
     Request,
+    /// For those that are not resting after a slow failure.
+    Urgency,
     /// For those that are not resting.
     Backlog,
     /// For those where it is due.
@@ -47,6 +53,7 @@ enum Cause {
 struct Times {
     due: Duration,
     rests_until: Duration,
+    was_slow: bool,
 }
 
 #[derive(Clone, Default)]
@@ -85,20 +92,14 @@ impl Maintenance {
         }
     }
 
-    /// Takes over what earlier processes have left, each of which may have committed once and ended.
-    pub fn inherit(&self, info: &FeedInfo) {
-        let stores = info.holders.iter().filter(|holder| matches!(holder.kind, HolderKind::Store { .. }));
-        self.add_backlog(stores.map(|holder| holder.bytes as usize).max().unwrap_or(0));
-        self.tail_bytes_max.store(info.bytes_max, Ordering::Relaxed);
-    }
-
     /// Whether the caller is to do a duty for a store now.
     fn claim(&self, store: usize, duty: Duty, cause: Cause, now: Duration) -> bool {
         let times = &mut lock(&self.schedule).stores[store].duties[duty as usize];
         let is_due = match cause {
             Cause::Request => true,
+            Cause::Urgency => !times.was_slow || times.rests_until <= now,
             Cause::Backlog => times.rests_until <= now,
-            Cause::Clock => times.rests_until.max(times.due) <= now,
+            Cause::Clock => times.due <= now,
         };
         if is_due && cause == Cause::Clock {
             times.due = now + CLAIM;
@@ -113,12 +114,30 @@ fn take(backlog: &AtomicU64, limit: u64) -> bool {
 }
 
 impl Logged {
+    /// Takes over what earlier processes have left, each of which may have committed once and ended. If that is over the limit, one
+    /// of them has failed to release. Then only the commit that takes the tail past the next step tries again.
+    pub(super) fn inherit(&self, info: &FeedInfo) {
+        let stores = info.holders.iter().filter(|holder| matches!(holder.kind, HolderKind::Store { .. }));
+        self.maintenance.tail_bytes_max.store(info.bytes_max, Ordering::Relaxed);
+        let (held, limit) = (stores.map(|holder| holder.bytes).max().unwrap_or(0), self.unreleased_max());
+        let excess = held.saturating_sub(limit).next_multiple_of((limit / RELEASE_RETRIES).max(1));
+        self.maintenance.unapplied.store(held, Ordering::Relaxed);
+        self.maintenance.unreleased.store(held.saturating_sub(excess), Ordering::Relaxed);
+    }
+
+    /// The backlog above which a committer releases.
+    fn unreleased_max(&self) -> u64 {
+        let tail_share = self.maintenance.tail_bytes_max.load(Ordering::Relaxed) / 4;
+        self.settings.backlog_bytes.saturating_mul(RELEASE_FACTOR).min(tail_share)
+    }
+
     /// The bytes that this process has committed or found in the tail since it last applied.
     pub fn backlog(&self) -> u64 {
         self.maintenance.unapplied.load(Ordering::Relaxed)
     }
 
     /// Applies all entries that were committed before this call. As all duties, it tries every store, and returns the first error.
+    /// [`Io::note_failure`] gets them all.
     pub async fn apply(&self, io: &impl Io) -> Result<(), Error> {
         self.apply_for(io, Cause::Request).await.map(drop)
     }
@@ -137,14 +156,21 @@ impl Logged {
 
     /// A committer's share of the work: none, unless its backlog is over the limit.
     pub async fn relieve(&self, io: &impl Io) -> Result<(), Error> {
-        let (maintenance, backlog_max) = (&self.maintenance, self.settings.backlog_bytes);
-        let tail_share = maintenance.tail_bytes_max.load(Ordering::Relaxed) / 4;
-        if take(&maintenance.unreleased, backlog_max.saturating_mul(RELEASE_FACTOR).min(tail_share)) {
+        if take(&self.maintenance.unreleased, self.unreleased_max()) {
             self.do_all(io, Cause::Backlog).await?;
-        } else if take(&maintenance.unapplied, backlog_max) {
+        } else if take(&self.maintenance.unapplied, self.settings.backlog_bytes) {
             self.apply_for(io, Cause::Backlog).await?;
         }
         Ok(())
+    }
+
+    /// Applies and releases for a caller that cannot wait for the schedule: the tail is full, or the process ends. It leaves out a
+    /// store that has just been slow to fail, so the attempts of a transaction wait for it only once.
+    pub async fn shorten_tail(&self, io: &impl Io) -> Result<(), Error> {
+        match self.apply_for(io, Cause::Urgency).await {
+            Err(unanswered @ Error::Transport(_)) => Err(unanswered),
+            applied => applied.and(self.each_store(io, Duty::Release, Cause::Urgency, None).await).map(drop),
+        }
     }
 
     /// One turn of a background thread. Returns whether the feed had new entries. A release can take seconds, during which a second
@@ -205,13 +231,19 @@ impl Logged {
             if duty == Duty::Apply && rest.is_some() {
                 self.mirror().forget(&self.manifest.partitions_in(store));
             }
-            let duties = &mut lock(&self.maintenance.schedule).stores[store].duties;
-            duties[duty as usize] = Times { due: now + period, rests_until: now + rest.unwrap_or_default() };
-            // A store that was slow to fail would be so for its other duties. A full one fails at once, and needs them.
-            if let Some(rest) = rest.filter(|rest| duty == Duty::Apply && *rest > REST_MIN) {
-                duties.iter_mut().for_each(|times| times.rests_until = now + rest);
+            let (rest, lacks_replica) =
+                (rest.unwrap_or_default(), matches!(result, Err(Error::Feed(FeedError::ReplicasAbsent { .. }))));
+            let due = now + period.max(if lacks_replica { REST_MIN } else { rest });
+            let times = Times { due, rests_until: now + rest, was_slow: rest > REST_MIN };
+            match &mut lock(&self.maintenance.schedule).stores[store].duties {
+                // A store that was slow to fail would be so for its other duties. A full one fails at once, and needs them.
+                duties if duty == Duty::Apply && times.was_slow => duties.fill(times),
+                duties => duties[duty as usize] = times,
             }
-            failure = failure.or(result.err());
+            if let Err(error) = result {
+                io.note_failure(store, &error);
+                failure.get_or_insert(error);
+            }
         }
         failure.map_or(Ok(cleaned), Err)
     }

@@ -16,11 +16,16 @@ use super::{ATTEMPTS_MAX, Logged, lock, unsteady};
 use crate::counter::rows::{all_of, key_row};
 use crate::error::Error;
 use crate::identity::records;
-use crate::read::{Entry, NO_WRITES, Reader, Source};
+use crate::read::{Entry, Had, NO_WRITES, Reader, Source};
 use crate::row::Table;
 use crate::shards::kinds;
 use crate::store::partitions::{Answer, Partition, Query, Read};
 use crate::store::{Page, PageLimits, Row, VERSIONS_FIRST, Version, Versions, is_reserved};
+
+/// The first page of a scan, from all partitions together. Later ones grow with what the caller has taken.
+const SCAN_FIRST: Had = Had { rows: 32, bytes: 1 << 20 };
+/// The most that a page takes from all partitions together, besides one larger value.
+const SCAN_BYTES_MAX: usize = 16 << 20;
 
 /// A logged database as one snapshot needs it. It does not check the snapshot's age.
 pub struct Merged<'a, I> {
@@ -197,12 +202,50 @@ impl<I: Io> Merged<'_, I> {
                 insert(&mut page.rows[0].versions, version);
             }
         }
-        if let Some(Query::Range { start, end, at_most, limits }) = reads.first().map(|read| &read.query) {
+        if let Some(Query::Range { start, end, at_most, limits, .. }) = reads.first().map(|read| &read.query) {
             // Otherwise each page would pass over all further rows that the snapshot does not see.
             let end = pages.iter().filter_map(|page| page.next.as_ref()).fold(end, Ord::min);
             pages.push(mirror.page(start, end.max(start), *at_most, limits.rows * reads.len(), self.snapshot));
         }
         pages
+    }
+
+    /// A page of a range, for which the partitions together send at most `bytes`.
+    async fn page(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        at_most: WritePointer,
+        limits: PageLimits,
+        bytes: usize,
+    ) -> Result<Page, Error> {
+        if start >= end {
+            return Ok(Page::default());
+        }
+        let (manifest, rows_max) = (&self.logged.manifest, limits.rows.max(1));
+        let query = |rows, share| Query::Range {
+            start: start.to_vec(),
+            end: end.to_vec(),
+            at_most,
+            limits: PageLimits { rows, ..limits },
+            share,
+        };
+        let pages = if is_reserved(start) {
+            self.fetch_reserved(query(rows_max, None)).await?
+        } else if let Some(counter) = key_row(start).filter(|counter| end <= &all_of(counter).end[..]) {
+            let read = Read { partition: manifest.partition_of(&counter), query: query(rows_max, None) };
+            let mut pages = self.fetch(&[read]).await?;
+            pages.push(lock(&self.logged.totals).page(start, end));
+            pages
+        } else {
+            // The page ends where the first partition's does, so each gets somewhat more than its share.
+            let count = manifest.places.len();
+            let rows = rows_max.min(rows_max.div_ceil(count) * 3 / 2 + 2);
+            let reads =
+                (0..count as Partition).map(|partition| Read { partition, query: query(rows, Some(bytes / count)) });
+            self.fetch(&reads.collect::<Vec<_>>()).await?
+        };
+        Ok(merge(pages, rows_max))
     }
 
     /// Reads reserved rows from any store that answers.
@@ -239,31 +282,13 @@ impl<I: Io> Source for Merged<'_, I> {
     }
 
     async fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, Error> {
-        if start >= end {
-            return Ok(Page::default());
-        }
-        let (manifest, rows_max) = (&self.logged.manifest, limits.rows.max(1));
-        let query = |rows| Query::Range {
-            start: start.to_vec(),
-            end: end.to_vec(),
-            at_most,
-            limits: PageLimits { rows, ..limits },
-        };
-        let pages = if is_reserved(start) {
-            self.fetch_reserved(query(rows_max)).await?
-        } else if let Some(counter) = key_row(start).filter(|counter| end <= &all_of(counter).end[..]) {
-            let read = Read { partition: manifest.partition_of(&counter), query: query(rows_max) };
-            let mut pages = self.fetch(&[read]).await?;
-            pages.push(lock(&self.logged.totals).page(start, end));
-            pages
-        } else {
-            // The page ends where the first partition's does, so each gets somewhat more than its share.
-            let count = manifest.places.len();
-            let share = rows_max.min(rows_max.div_ceil(count) * 3 / 2 + 2);
-            let reads = (0..count as Partition).map(|partition| Read { partition, query: query(share) });
-            self.fetch(&reads.collect::<Vec<_>>()).await?
-        };
-        Ok(merge(pages, rows_max))
+        self.page(start, end, at_most, limits, SCAN_BYTES_MAX).await
+    }
+
+    async fn read_ahead(&self, start: &[u8], end: &[u8], at_most: WritePointer, had: Had) -> Result<Page, Error> {
+        let whole = PageLimits::default();
+        let limits = PageLimits { rows: whole.rows.min(SCAN_FIRST.rows + 4 * had.rows), ..whole };
+        self.page(start, end, at_most, limits, SCAN_BYTES_MAX.min(SCAN_FIRST.bytes + 2 * had.bytes)).await
     }
 
     async fn keep_total(&self, row: &[u8], pointer: WritePointer, value: &[u8]) {

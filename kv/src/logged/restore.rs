@@ -55,7 +55,7 @@ impl Restore {
         let (mut next, limits) = (Some(Vec::new()), PageLimits { versions: 1, ..PageLimits::default() });
         let mut is_first = true;
         while let Some(start) = next {
-            let query = Query::Range { start, end: END.to_vec(), at_most: WritePointer::MAX, limits };
+            let query = Query::Range { start, end: END.to_vec(), at_most: WritePointer::MAX, limits, share: None };
             let answer = io.read(self.manifest.store_of(partition), &[Read { partition, query }]).await?.remove(0);
             if let Some(header) = answer.header.filter(|_| std::mem::take(&mut is_first)) {
                 self.steps[usize::from(partition)] = header.position.writes;

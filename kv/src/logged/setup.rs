@@ -185,7 +185,7 @@ impl Logged {
             return Err(Mismatch::Unregistered { registration }.into());
         }
         let logged = Logged::new(manifest, settings);
-        logged.maintenance.inherit(&info);
+        logged.inherit(&info);
         Ok(Some(logged))
     }
 }

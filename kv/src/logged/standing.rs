@@ -140,7 +140,7 @@ impl Logged {
         let (start, end) = garbage::range(None, WritePointer::MAX);
         let (mut next, mut from, limits) = (Some(start), first, PageLimits { versions: 1, ..PageLimits::default() });
         while let Some(start) = next {
-            let query = Query::Range { start, end: end.clone(), at_most: WritePointer::MAX, limits };
+            let query = Query::Range { start, end: end.clone(), at_most: WritePointer::MAX, limits, share: None };
             let answer = self.read_one(io, partition, query).await?;
             if answer.header.filter(has_reached(from)).is_none() {
                 return Ok(None);

@@ -75,7 +75,13 @@ impl Logged {
     ) -> Result<Option<Vec<u8>>, Error> {
         let visible = basis.bounds.visible;
         // Rows of tables start with UTF-8.
-        let query = Query::Range { start, end: vec![0xff], at_most: basis.bounds.clean.max(visible), limits: PAGE };
+        let query = Query::Range {
+            start,
+            end: vec![0xff],
+            at_most: basis.bounds.clean.max(visible),
+            limits: PAGE,
+            share: None,
+        };
         let answer = self.read_one(io, partition, query).await?;
         if !basis.accepts(answer.header, from) {
             return Err(unsteady());

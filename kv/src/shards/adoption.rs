@@ -2,7 +2,7 @@
 //!
 //! They rest on a sample of the rows. They can prove that stores do not belong together, but not that they do.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use seriatim_core::{OUTCOMES_MAX_DEFAULT, POINTERS_PER_MS, Snapshot, Status, WritePointer};
 
@@ -67,6 +67,17 @@ fn check_location(shard: &Guarded, entries: Option<&Entries>) -> Result<(), Erro
 }
 
 impl Shards {
+    /// Fails if a store would refuse to become logged after another has, as one that is listed twice would.
+    pub fn check_creation(&self) -> Result<(), Error> {
+        let mut seen = BTreeMap::new();
+        for shard in self.all() {
+            if let Some(other) = seen.insert(shard.call_logged(|store| store.check_creation())?, &shard.name) {
+                return Err(Mismatch::ListedTwice { store: shard.name.clone(), other: other.clone() }.into());
+            }
+        }
+        Ok(())
+    }
+
     /// Fails if no store has a manifest, although a database is registered at one's location. A truncated table of a logged
     /// database still refuses the calls of the other checks.
     pub fn refuse_wiped(&self) -> Result<(), Error> {

@@ -8,6 +8,8 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use std::{io, mem, process};
 
+use seriatim_core::text::with_causes;
+
 use super::socket::TIMEOUT;
 use super::{Budget, PartlyDone, ROWS_PER_DEADLINE_CHECK, RequiredVersionMissing, RowVersion, StoreError, Write};
 use crate::box_error::BoxError;
@@ -67,6 +69,18 @@ impl Failure {
     /// The request ran, in a store without the version of [`Store::require_version`](super::Store::require_version).
     pub fn lacks_required_version(request: Request) -> Failure {
         Failure::new(if request == Request::Read { Fault::Refused } else { Fault::TimedOut }, RequiredVersionMissing)
+    }
+
+    /// The failure of a connection after all addresses were tried. Each kind may hide the primary, so it has the last of both.
+    pub fn of_addresses(unsuitable: Option<Failure>, unreachable: Option<Failure>) -> Failure {
+        match (unsuitable, unreachable) {
+            (Some(unsuitable), Some(unreachable)) => Failure::unavailable(format!(
+                "no address leads to a usable primary: one does not answer ({}), and another was refused ({})",
+                with_causes(unreachable.source.as_ref()),
+                with_causes(unsuitable.source.as_ref())
+            )),
+            (one, other) => one.or(other).unwrap_or_else(|| Failure::unavailable("invalid address: it names no host")),
+        }
     }
 
     pub fn timed_out() -> Failure {

@@ -38,9 +38,7 @@ use self::partitions::{Cleared, Kind, LOCKS};
 use self::recovery::Verified;
 use self::shared_sync::{SharedSync, SyncError};
 use super::partitions::{Partitions, StoreIsLogged};
-use super::{
-    Budget, Durability, Large, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions,
-};
+use super::{Budget, Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions};
 use crate::box_error::BoxError;
 
 const KEYSPACE: &str = "seriatim_rows";
@@ -87,19 +85,16 @@ impl FjallStore {
 
     fn open_verified(directory: &Path, verified: Verified, durability: Durability) -> Result<FjallStore, BoxError> {
         let is_adopted = verified.mark.is_none() && verified.has_data();
-        let mark = verified.repair()?;
-        let was_fenced = fence::lower(directory)?;
-        let database = Database::builder(directory).open();
-        let raised = if was_fenced { fence::raise(directory) } else { Ok(()) };
-        let database = database?;
-        raised?;
+        let (mark, fence) = verified.repair()?;
+        let was_fenced = fence.is_some();
+        let database = fence::open(directory, fence)?;
         files::sync_parents(directory).map_err(error::failed_to("sync the parents of", directory))?;
         let rows = database.keyspace(KEYSPACE, KeyspaceCreateOptions::default)?;
         let kind = Kind::of(&rows)?;
-        // A crash has interrupted an opening, or the creation.
+        // The file was changed by hand, or a crash has interrupted the creation.
         match (kind.is_logged(), was_fenced) {
             (true, false) => fence::raise(directory)?,
-            (false, true) => fence::lower(directory).map(drop)?,
+            (false, true) => fence::lower(directory)?,
             _ => {}
         }
         if is_adopted {
@@ -151,9 +146,9 @@ impl FjallStore {
         end: &[u8],
         at_most: WritePointer,
         limits: PageLimits,
-        large: Large,
+        mut budget: Budget,
     ) -> Result<Page, StoreError> {
-        let (mut page, mut budget) = (Page::default(), large.budget());
+        let mut page = Page::default();
         let mut from = start.to_vec();
         // One iteration per seek. It ends when the page is full or too many versions of a row have been skipped.
         'seek: while from.as_slice() < end {
@@ -190,7 +185,7 @@ impl FjallStore {
                     continue;
                 }
                 if page.rows.is_empty() && row == start {
-                    budget = Budget::page();
+                    budget.admit_first();
                 }
                 let fits = budget.take(row, value.len());
                 if taken == 0 {
@@ -272,7 +267,7 @@ impl Store for FjallStore {
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
         self.check_direct("scan rows")?;
-        self.scan_rows(start, end, at_most, limits, Large::Anywhere)
+        self.scan_rows(start, end, at_most, limits, Budget::page())
     }
 
     fn store_location(&self) -> Location {

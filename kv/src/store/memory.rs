@@ -2,16 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::Duration;
 
 use seriatim_core::WritePointer;
 
 use super::partitions::{
     Answer, Confirmation, Header, MemoryPartition, Partition, Partitions, Read, Step, StoreIsDirect, StoreIsLogged,
-    check_steps,
+    Wait, check_steps,
 };
 use super::tree::Tree;
-use super::{Budget, Large, Location, Page, PageLimits, Store, StoreError, Versions};
+use super::{Budget, Location, Page, PageLimits, Store, StoreError, Versions};
 
 /// Rows in a tree behind one lock.
 #[derive(Debug, Default)]
@@ -82,7 +81,7 @@ impl Store for MemoryStore {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        Ok(self.shared().direct("scan rows")?.scan(start, end, at_most, limits, Large::Anywhere))
+        Ok(self.shared().direct("scan rows")?.scan(start, end, at_most, limits, Budget::page()))
     }
 
     fn flush(&self) -> Result<(), StoreError> {
@@ -107,6 +106,10 @@ impl Partitions for MemoryStore {
         Ok(self.shared().manifest.clone())
     }
 
+    fn check_creation(&self) -> Result<String, StoreError> {
+        Ok(format!("{self:p}"))
+    }
+
     fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
         let mut content = self.exclusive();
         if !content.rows.is_empty() {
@@ -119,8 +122,8 @@ impl Partitions for MemoryStore {
     }
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        let (content, large) = (self.shared(), Large::in_call(reads));
-        let answer = |read: &Read| content.partitions.get(&read.partition).map(|it| it.answer(&read.query, large));
+        let content = self.shared();
+        let answer = |read: &Read| content.partitions.get(&read.partition).map(|it| it.read(&read.query));
         Ok(reads.iter().map(|read| answer(read).unwrap_or_default()).collect())
     }
 
@@ -133,7 +136,7 @@ impl Partitions for MemoryStore {
         Ok(self.exclusive().partitions.get_mut(&partition).map(|found| found.replace_header(old, new)))
     }
 
-    fn confirm(&self, partitions: &[Partition], _: u32, _: Duration) -> Result<Confirmation, StoreError> {
+    fn confirm(&self, partitions: &[Partition], _: u32, _: Wait<'_>) -> Result<Confirmation, StoreError> {
         let content = self.shared();
         let headers = partitions.iter().map(|number| Some(content.partitions.get(number)?.header)).collect();
         Ok(Confirmation { headers, replicas: 0, confirmed: 0 })

@@ -90,6 +90,9 @@ pub enum Query {
         at_most: WritePointer,
         /// The size of the page.
         limits: PageLimits,
+        /// The bytes of the page, if it is one of several that are merged. Only the row at `start` may then bring a larger version:
+        /// the page ends before any other such row.
+        share: Option<usize>,
     },
 }
 
@@ -168,6 +171,9 @@ pub struct Confirmation {
     pub confirmed: u32,
 }
 
+/// How long a confirmation waits for replicas in all. The store asks again every 100 ms, so the caller can end the wait.
+pub type Wait<'a> = &'a dyn Fn() -> Duration;
+
 /// The partitions in one store. Results come in the order of the requests, and a call takes one round trip where it can. After an
 /// error, any of its requests may have taken effect, or may still.
 pub trait Partitions: Send + Sync {
@@ -177,6 +183,12 @@ pub trait Partitions: Send + Sync {
     /// If the store cannot answer.
     fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError>;
 
+    /// Changes nothing. Returns a text that is the same for all addresses of this store, and that no other store has now.
+    ///
+    /// # Errors
+    /// If its settings or the user's rights would make [`Partitions::create`] fail.
+    fn check_creation(&self) -> Result<String, StoreError>;
+
     /// Makes an empty store logged, in one durable step, and returns its manifest: this one, or an earlier one. From then on the
     /// calls of [`Store`](super::Store) fail, also those of earlier releases.
     ///
@@ -184,8 +196,7 @@ pub trait Partitions: Send + Sync {
     /// [`StoreError::Refused`] if it holds rows of a direct database.
     fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError>;
 
-    /// Reads. Each answer is atomic by itself. If all of several reads are of one range that is not reserved, only the row at its
-    /// start comes with a version of 1 MiB or more: a page ends before any other such row.
+    /// Reads. Each answer is atomic by itself.
     ///
     /// # Errors
     /// If the store cannot answer.
@@ -208,7 +219,7 @@ pub trait Partitions: Send + Sync {
     ///
     /// # Errors
     /// If the store cannot answer, or cannot tell whether the write is durable.
-    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Duration) -> Result<Confirmation, StoreError>;
+    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError>;
 
     /// Whether [`Partitions::confirm`] has to wait for a sync that the store makes by its own clock.
     fn syncs_slowly(&self) -> bool {
@@ -259,7 +270,7 @@ pub(super) fn without_prefix(mut page: Page, len: usize) -> Page {
 /// Waits until new partitions are on every replica: no feed brings them back after a failover.
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(super) fn confirm_creation(store: &impl Partitions, partitions: &[Partition]) -> Result<(), StoreError> {
-    let Confirmation { replicas, confirmed, .. } = store.confirm(partitions, 0, super::socket::TIMEOUT)?;
+    let Confirmation { replicas, confirmed, .. } = store.confirm(partitions, 0, &|| super::socket::TIMEOUT)?;
     if confirmed < replicas {
         let why = format!(
             "only {confirmed} of its {replicas} replicas confirmed it: check that they follow and sync, and repeat"

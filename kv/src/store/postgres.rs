@@ -29,7 +29,7 @@ use self::session::{Parameters, Session};
 use super::connections::{Connections, Failure, Request, put_in_chunks, remove_in_chunks};
 use super::partitions::{Partitions, StoreIsLogged};
 use super::{
-    Durability, Large, Location, PAGE_BYTES_MAX, Page, PageLimits, Row, RowVersion, Store, StoreError, Version,
+    Budget, Durability, Location, PAGE_BYTES_MAX, Page, PageLimits, Row, RowVersion, Store, StoreError, Version,
     Versions, Write, scan_row,
 };
 use crate::store::is_reserved;
@@ -183,18 +183,18 @@ struct Scan<'a> {
     range: [&'a [u8]; 2],
     numbers: [i64; 3],
     limits: PageLimits,
-    /// The most that a line counts for.
-    line_bytes_max: i32,
+    /// The size of the page, and the most that a line counts for.
+    bytes: [i32; 2],
 }
 
 impl<'a> Scan<'a> {
-    fn new(start: &'a [u8], end: &'a [u8], at_most: WritePointer, limits: PageLimits, large: Large) -> Scan<'a> {
+    fn new(start: &'a [u8], end: &'a [u8], at_most: WritePointer, limits: PageLimits, budget: Budget) -> Scan<'a> {
         let limits = PageLimits { rows: limits.rows.max(1), versions: limits.versions.max(1) };
         Scan {
             range: [start, end],
             numbers: [one_more(limits.rows), number(at_most), one_more(limits.versions)],
             limits,
-            line_bytes_max: PAGE_BYTES_MAX as i32 + i32::from(large == Large::OnlyAtStart),
+            bytes: [budget.left as i32, budget.charge_max as i32],
         }
     }
 
@@ -206,8 +206,8 @@ impl<'a> Scan<'a> {
             (rows, Type::INT8),
             (at_most, Type::INT8),
             (versions, Type::INT8),
-            (&(PAGE_BYTES_MAX as i32), Type::INT4),
-            (&self.line_bytes_max, Type::INT4),
+            (&self.bytes[0], Type::INT4),
+            (&self.bytes[1], Type::INT4),
         ]
     }
 
@@ -277,7 +277,7 @@ impl Store for PostgresStore {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        let scan = Scan::new(start, end, at_most, limits, Large::Anywhere);
+        let scan = Scan::new(start, end, at_most, limits, Budget::page());
         scan.page(&self.ask("scan rows", Request::Read, start, SCAN, &scan.parameters())?)
     }
 

@@ -53,6 +53,8 @@ const PUT_RECORD: &str = "redis.call('ZRANGEBYLEX', KEYS[1], '+', '-') \
 pub struct RedisStore {
     connections: Connections<Session>,
     location: Location,
+    /// The number of the server's database.
+    database: i64,
     /// The command that finds the version of [`Store::require_version`].
     required: ArcSwapOption<Cmd>,
     /// Set once the server has denied a script to a scan. Relaxed: it guards no other memory.
@@ -77,7 +79,8 @@ impl RedisStore {
         let invalid = "invalid address: use redis://USER:PASSWORD@HOST:PORT/DB or redis+unix:///PATH, without TLS, \
                        and percent-encode the password";
         let info: ConnectionInfo = address.parse().map_err(|_| refused(invalid.into()))?;
-        let location = Location::of(&format!("{}/{}", info.addr(), info.redis_settings().db()));
+        let database = info.redis_settings().db();
+        let location = Location::of(&format!("{}/{database}", info.addr()));
         let open = move || Session::open(&info, durability);
         let mut first = open().map_err(|failure| refused(failure.source))?;
         first.warn().map_err(|failure| refused(failure.source))?;
@@ -85,6 +88,7 @@ impl RedisStore {
             syncs_every_second: first.is_logged_only,
             connections: Connections::new(SPARE_MAX, first, open),
             location,
+            database,
             required: ArcSwapOption::empty(),
             denies_scripts: AtomicBool::new(false),
             replicas_sync: address.split(['?', '&']).skip(1).any(|option| option == confirm::REPLICAS_SYNC),

@@ -6,7 +6,7 @@ use std::ops::{Bound, RangeInclusive};
 
 use seriatim_core::WritePointer;
 
-use super::{Budget, Large, Page, PageLimits, Row, Version, Versions};
+use super::{Budget, Page, PageLimits, Row, Version, Versions};
 
 /// Versions of one row: newest first.
 type RowVersions = BTreeMap<Reverse<WritePointer>, Option<Vec<u8>>>;
@@ -53,14 +53,21 @@ impl Tree {
         self.0.get(row).map(|versions| newest(row, versions, at_most, limit, &mut budget)).unwrap_or_default()
     }
 
-    pub fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits, large: Large) -> Page {
-        let (mut page, mut budget) = (Page::default(), large.budget());
+    pub fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        at_most: WritePointer,
+        limits: PageLimits,
+        mut budget: Budget,
+    ) -> Page {
+        let mut page = Page::default();
         if start >= end {
             return page;
         }
         for (row, versions) in self.0.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end))) {
             if page.rows.is_empty() && row == start {
-                budget = Budget::page();
+                budget.admit_first();
             }
             let versions = newest(row, versions, at_most, limits.versions.max(1), &mut budget);
             if versions.newest.is_empty() && !versions.more {

@@ -11,6 +11,7 @@ use seriatim_kv::{AnyStore, Db, Error, MemoryStore, Mismatch, PageLimits, RunOpt
 use seriatim_net::{Embedded, Options};
 use seriatim_wire::{BatchAction, BatchReply, BatchRequest, RecordRequest, put_write};
 
+use crate::support::accounts::{accounts, assert_mismatch, set, sharded, sum};
 use crate::support::serving::{Serving, embedded, small};
 use crate::support::{Own, hooked, last_error, name, once};
 
@@ -40,30 +41,13 @@ fn copy(store: &impl Store, end: &[u8]) -> Own {
     copy
 }
 
-fn sharded(sequencer: &Embedded, shards: &[(&str, &Own)]) -> Db {
-    Db::sharded(shards.iter().map(|(shard, store)| (name(shard), (*store).clone())), sequencer.clone())
-}
-
-fn accounts() -> Table {
-    Table::new("accounts")
-}
-
-fn set(db: &Db, coins: u8) -> Result<(), Error> {
-    db.run(|tx| (0..60).try_for_each(|key| tx.put(&accounts(), &[key], &[coins])))
-}
-
-fn sum(db: &Db) -> Result<u32, Error> {
-    let view = db.snapshot()?;
-    (0..60).map(|key| Ok(view.get(&accounts(), &[key])?.map_or(0, |coins| u32::from(coins[0])))).sum()
-}
-
 /// Reads, writes and cleaning must all fail with this mismatch.
 macro_rules! assert_refused {
     ($db:expr, $mismatch:pat) => {{
         let db = &$db;
-        for result in [sum(db).map(drop), set(db, 9), db.clean(&name("bank")).map(drop)] {
-            assert!(matches!(result.as_ref().map_err(Error::mismatch), Err(Some($mismatch))), "{result:?}");
-        }
+        assert_mismatch!(sum(db), $mismatch);
+        assert_mismatch!(set(db, 9), $mismatch);
+        assert_mismatch!(db.clean(&name("bank")), $mismatch);
     }};
 }
 

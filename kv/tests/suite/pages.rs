@@ -76,7 +76,7 @@ fn long_keys_count_towards_a_page(store: impl Store) {
 }
 
 fn scan_of_all_partitions_fetches_large_values_one_by_one(store: impl Store) {
-    let (store, table, length) = (Arc::new(store), Table::new("t"), |key: u8| [MIB + 1, MIB + 1, 9][key as usize % 3]);
+    let (store, table, length) = (Arc::new(store), Table::new("t"), |key: u8| [MIB + 1, MIB / 3, 9][key as usize % 3]);
     let sequencer = crate::support::serving::embedded();
     let open = || Db::new(Arc::clone(&store), sequencer.clone());
     let db = open();
@@ -85,11 +85,17 @@ fn scan_of_all_partitions_fetches_large_values_one_by_one(store: impl Store) {
     db.catch_up().unwrap();
     let (mut next, mut fetched) = (Some(Vec::new()), 0);
     while let Some(start) = next {
-        let query = Query::Range { start, end: vec![0xff], at_most: WritePointer::MAX, limits: PageLimits::default() };
+        let query = Query::Range {
+            start,
+            end: vec![0xff],
+            at_most: WritePointer::MAX,
+            limits: PageLimits::default(),
+            share: Some(MIB / 4),
+        };
         let reads: Vec<_> = (0..4).map(|partition| Read { partition, query: query.clone() }).collect();
         let answers = store.partitions().unwrap().read(&reads).unwrap();
         let rows = answers.iter().flat_map(|answer| &answer.page.rows);
-        let large = rows.filter(|found| bytes(&found.row, &found.versions) > MIB).count();
+        let large = rows.filter(|found| bytes(&found.row, &found.versions) > MIB / 4).count();
         assert!(large <= 1, "{large} large values in one call");
         (next, fetched) = (answers.into_iter().filter_map(|answer| answer.page.next).min(), fetched + large);
     }

@@ -88,7 +88,7 @@ fn walk(partitions: &dyn Partitions, partition: Partition, at_most: WritePointer
     };
     let (mut all, mut next) = (Vec::<Stored>::new(), Some(Vec::new()));
     while let Some(start) = next {
-        let page = read(Query::Range { start: start.clone(), end: vec![0xff; 16], at_most, limits });
+        let page = read(Query::Range { start: start.clone(), end: vec![0xff; 16], at_most, limits, share: None });
         for first in page.rows {
             let mut found = Some(first);
             while let Some(seriatim_kv::Row { row, versions }) = found {
@@ -176,7 +176,7 @@ pub fn random_steps_match_the_model(store: impl Store) {
             let (row, end) = (ROWS[rng.usize(..5)].to_vec(), ROWS[rng.usize(..5)].to_vec());
             let query = match rng.u8(..4) {
                 0 => Query::Header,
-                1 => Query::Range { start: row, end, at_most: WritePointer::MAX, limits },
+                1 => Query::Range { start: row, end, at_most: WritePointer::MAX, limits, share: None },
                 _ => Query::Row { row, at_most: WritePointer(version(&mut rng)), limit: limits.versions },
             };
             Read { partition: NUMBERS[rng.usize(..4)], query }
@@ -184,7 +184,7 @@ pub fn random_steps_match_the_model(store: impl Store) {
         let reads: Vec<_> = (0..6).map(any_read).collect();
         assert_eq!(partitions.read(&reads).unwrap(), model.read(&reads).unwrap(), "{reads:?}");
     }
-    let [found, expected] = [partitions, model].map(|it| it.confirm(&NUMBERS, 0, Duration::ZERO).unwrap());
+    let [found, expected] = [partitions, model].map(|it| it.confirm(&NUMBERS, 0, &|| Duration::ZERO).unwrap());
     assert_eq!(found, expected);
 }
 
@@ -192,7 +192,7 @@ fn creation_is_once_and_ends_direct_calls(store: impl Store) {
     let (partitions, start) = (store.partitions().unwrap(), Barrier::new(3));
     assert_eq!((partitions.manifest().unwrap(), header_of(partitions, 0)), (None, None));
     assert_eq!(partitions.apply(&entry(1)).unwrap(), [None]);
-    assert_eq!(partitions.confirm(&[0], 0, Duration::ZERO).unwrap().headers, [None]);
+    assert_eq!(partitions.confirm(&[0], 0, &|| Duration::ZERO).unwrap().headers, [None]);
     let create = |own: u8| {
         start.wait();
         partitions.create(&[own, 0xff, b'\''], &[own.into()], header(own.into())).unwrap()
@@ -286,7 +286,13 @@ pub fn concurrent_appliers_keep_reads_atomic(store: impl Store) {
         Read { partition: 0, query: Query::Row { row: b"b".into(), at_most, limit: 4 } },
         Read {
             partition: 1,
-            query: Query::Range { start: vec![], end: b"z".into(), at_most, limits: PageLimits::default() },
+            query: Query::Range {
+                start: vec![],
+                end: b"z".into(),
+                at_most,
+                limits: PageLimits::default(),
+                share: None,
+            },
         },
     ];
     thread::scope(|scope| {

@@ -155,7 +155,7 @@ fn accounts(store: &impl Store, is_direct: bool) -> Result<Vec<Row>, StoreError>
     let Some(partitions) = store.partitions().filter(|_| !is_direct) else {
         return Ok(store.scan(&start, &end, at_most, limits)?.rows);
     };
-    let query = Query::Range { start, end, at_most, limits };
+    let query = Query::Range { start, end, at_most, limits, share: None };
     let reads: Vec<_> = (0..PARTITIONS).map(|partition| Read { partition, query: query.clone() }).collect();
     Ok(partitions.read(&reads)?.into_iter().flat_map(|answer| answer.page.rows).collect())
 }

@@ -26,7 +26,7 @@ use crate::box_error::BoxError;
 use crate::coordinator::registry::Entries;
 use crate::identity::guard::check_before_start;
 use crate::store::partitions::Header;
-use crate::store::{Durability, Large, Store};
+use crate::store::{Budget, Durability, Store};
 
 const BOOKMARK_PREFIX: &str = "fjall/";
 const STORE_HAS_DATA: &str = "the store beside it has data";
@@ -56,7 +56,7 @@ pub(crate) fn open_database(directory: &Path) -> Result<(FjallStore, Embedded), 
             // Without a preview, as on a full disk, at least the log is still unchanged.
             if store.kind.is_logged() {
                 let headers = headers_in(|start, end, limits| {
-                    store.scan_rows(start, end, WritePointer::MAX, limits, Large::Anywhere)
+                    store.scan_rows(start, end, WritePointer::MAX, limits, Budget::page())
                 })?;
                 check_positions(&headers, state, &log_path)?;
             } else {

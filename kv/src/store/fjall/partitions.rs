@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{PoisonError, RwLock};
-use std::time::Duration;
 
 use fjall::Keyspace;
 use seriatim_core::WritePointer;
@@ -23,9 +22,9 @@ use seriatim_core::WritePointer;
 use super::{ANCHOR, FjallStore, TOMBSTONE, decode, doubtful, encode, fence, key};
 use crate::store::partitions::{
     APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Put, Query, READ, REPLACE, Read, Step,
-    StepRows, StoreIsDirect, StoreIsLogged, check_steps, row_page, without_prefix,
+    StepRows, StoreIsDirect, StoreIsLogged, Wait, check_steps, row_page, without_prefix,
 };
-use crate::store::{Budget, Large, Page, RESERVED, Store, StoreError};
+use crate::store::{Budget, Page, RESERVED, Store, StoreError};
 
 /// The number of locks that the partitions share.
 pub(super) const LOCKS: usize = 16;
@@ -108,13 +107,7 @@ impl FjallStore {
         self.value(action, &header_key(partition))?.as_deref().map(Header::decode).transpose()
     }
 
-    fn answer(
-        &self,
-        action: &'static str,
-        partition: Partition,
-        query: &Query,
-        large: Large,
-    ) -> Result<Answer, StoreError> {
+    fn answer(&self, action: &'static str, partition: Partition, query: &Query) -> Result<Answer, StoreError> {
         self.check_process(action)?;
         let hot = self.lock(partition).read().unwrap_or_else(PoisonError::into_inner);
         let Some(header) = self.header(action, partition)? else { return Ok(Answer::default()) };
@@ -126,8 +119,9 @@ impl FjallStore {
                 let at_least = hot.get(&stored).map_or(WritePointer(0), |floor| *floor.min(at_most));
                 row_page(row, self.read_row(&stored, [at_least, *at_most], (*limit).max(1), Budget::page())?)
             }
-            Query::Range { start, end, at_most, limits } => {
-                without_prefix(self.scan_rows(&stored(start), &stored(end), *at_most, *limits, large)?, PREFIX_BYTES)
+            Query::Range { start, end, at_most, limits, share } => {
+                let page = self.scan_rows(&stored(start), &stored(end), *at_most, *limits, Budget::of_share(*share))?;
+                without_prefix(page, PREFIX_BYTES)
             }
         };
         Ok(Answer { header: Some(header), page })
@@ -226,6 +220,10 @@ impl Partitions for FjallStore {
         self.value(READ, &manifest_key())
     }
 
+    fn check_creation(&self) -> Result<String, StoreError> {
+        Ok(format!("{self:p}"))
+    }
+
     fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
         self.check_process(CREATE)?;
         let _all = self.locks.each_ref().map(|lock| lock.write().unwrap_or_else(PoisonError::into_inner));
@@ -246,8 +244,7 @@ impl Partitions for FjallStore {
     }
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        let large = Large::in_call(reads);
-        reads.iter().map(|read| self.answer(READ, read.partition, &read.query, large)).collect()
+        reads.iter().map(|read| self.answer(READ, read.partition, &read.query)).collect()
     }
 
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
@@ -259,10 +256,8 @@ impl Partitions for FjallStore {
         self.change(REPLACE, partition, |found, _| Ok(if found == old { new } else { found }))
     }
 
-    fn confirm(&self, partitions: &[Partition], _: u32, _: Duration) -> Result<Confirmation, StoreError> {
-        let headers = partitions
-            .iter()
-            .map(|partition| Ok(self.answer(CONFIRM, *partition, &Query::Header, Large::Anywhere)?.header));
+    fn confirm(&self, partitions: &[Partition], _: u32, _: Wait<'_>) -> Result<Confirmation, StoreError> {
+        let headers = partitions.iter().map(|partition| Ok(self.answer(CONFIRM, *partition, &Query::Header)?.header));
         let headers = headers.collect::<Result<_, StoreError>>()?;
         self.flush().map(|()| Confirmation { headers, replicas: 0, confirmed: 0 })
     }

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use lsm_tree::{AbstractTree, Config, Guard, SeqNo};
 
+use super::fence::INNER_FILE;
 use super::files::if_found;
 use super::recovery::{Content, Verified};
 use super::{ANCHOR, decode, split};
@@ -53,7 +54,7 @@ fn read_tables(keyspace: &Path, links: &Path, entries: &mut Entries) -> Result<(
         fs::create_dir(&to)?;
         for file in from.read_dir()? {
             let file = file?;
-            if file.path().is_file() {
+            if file.path().is_file() && file.file_name() != INNER_FILE {
                 symlink(file.path(), to.join(file.file_name()))?;
             }
         }

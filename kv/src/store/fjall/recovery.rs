@@ -42,7 +42,7 @@ pub(super) struct Content {
     pub journals: Vec<Journal>,
     /// The position after the last record in a table.
     pub flushed_to: u64,
-    /// The directories of the keyspaces with rows.
+    /// The directories of the keyspaces with rows; at least one.
     pub keyspaces: Vec<PathBuf>,
 }
 
@@ -120,8 +120,8 @@ impl Verified {
     }
 
     /// Drops a torn tail or an unfinished creation, makes the rest durable, and unlocks the directory for fjall.
-    /// Returns the mark to write once fjall has opened it.
-    pub fn repair(self) -> Result<Mark, OpenError> {
+    /// Returns the mark to write once fjall has opened it, and the fence of a logged store.
+    pub fn repair(self) -> Result<(Mark, Option<fence::Inner>), OpenError> {
         let directory = &self.directory;
         if self.lock.is_none() {
             files::create_private(directory)?;
@@ -133,7 +133,7 @@ impl Verified {
         let mark = self.mark.unwrap_or_else(|| Mark { id: fastrand::u64(..), ..Mark::default() });
         let Some(content) = &self.content else {
             discard(directory).map_err(failed_to("remove the unfinished store in", directory))?;
-            return Ok(mark);
+            return Ok((mark, None));
         };
         for journal in &content.journals {
             let file = File::options().read(true).write(true).open(&journal.path);
@@ -152,7 +152,7 @@ impl Verified {
             }
             .map_err(failed_to("rewrite", &file))?;
         }
-        Ok(Mark { position: content.end(), ..mark })
+        Ok((Mark { position: content.end(), ..mark }, fence::move_inside(directory, &content.keyspaces[0])?))
     }
 }
 

@@ -7,7 +7,7 @@ use seriatim_core::WritePointer;
 
 use super::{Answer, Header, Put, Query, Step, StepRows, row_page};
 use crate::store::tree::Tree;
-use crate::store::{Budget, Large, Page};
+use crate::store::{Budget, Page};
 
 /// A partition of a [`MemoryStore`](crate::MemoryStore). A test can keep a clone as a replica, or as the state after a crash.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,16 +25,14 @@ impl MemoryPartition {
 
     /// Answers a read.
     pub fn read(&self, query: &Query) -> Answer {
-        self.answer(query, Large::Anywhere)
-    }
-
-    pub(in crate::store) fn answer(&self, query: &Query, large: Large) -> Answer {
         let page = match query {
             Query::Header => Page::default(),
             Query::Row { row, at_most, limit } => {
                 row_page(row, self.rows.versions(row, *at_most, (*limit).max(1), Budget::page()))
             }
-            Query::Range { start, end, at_most, limits } => self.rows.scan(start, end, *at_most, *limits, large),
+            Query::Range { start, end, at_most, limits, share } => {
+                self.rows.scan(start, end, *at_most, *limits, Budget::of_share(*share))
+            }
         };
         Answer { header: Some(self.header), page }
     }

@@ -4,6 +4,11 @@
 //! count that is too high is recorded for good, and one that is too low releases what a replica lacks. So a further connection of one
 //! name counts only once it has acknowledged the write, and until then the write is not confirmed.
 
+use std::time::Duration;
+
+/// The longest time between two checks of the replicas, and of the caller's [`Wait`](super::Wait).
+pub(in crate::store) const PAUSE_MAX: Duration = Duration::from_millis(100);
+
 /// The replicas' connections to a primary, at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::store) struct Links {

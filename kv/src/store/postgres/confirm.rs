@@ -12,11 +12,8 @@ use tokio_postgres::types::Type;
 
 use super::session::{Parameters, Session};
 use crate::store::connections::{Failure, Fault, Request};
-use crate::store::partitions::Unconfirmable;
-use crate::store::partitions::replicas::{Links, Tally};
-
-/// The longest pause between two looks at the standbys.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+use crate::store::partitions::replicas::{Links, PAUSE_MAX, Tally};
+use crate::store::partitions::{Unconfirmable, Wait};
 
 /// Only a standby replays: backups and `pg_receivewal` do not, and a logical subscriber is connected to a database.
 macro_rules! from_senders {
@@ -66,7 +63,7 @@ pub(super) fn run(
     session: &mut Session,
     read: (&str, &Parameters<'_>),
     expected: u32,
-    wait: Duration,
+    wait: Wait<'_>,
 ) -> Result<(Vec<Row>, u32, u32), Failure> {
     let mut results = session.query_all(Request::Remove, &[read, (MARK, &[])])?;
     let (lines, mark) = (results.remove(0), super::session::first(&results[0])?);
@@ -81,11 +78,11 @@ pub(super) fn run(
             return Err(Failure::new(Fault::Lost, "another server has taken over since the write"));
         }
         tally.note(links, acknowledged);
-        if tally.awaited(expected).is_none() || began.elapsed() >= wait {
+        if tally.awaited(expected).is_none() || began.elapsed() >= wait() {
             let (replicas, confirmed) = tally.counts();
             return Ok((lines, replicas, confirmed));
         }
-        thread::sleep(pause.min(wait.saturating_sub(began.elapsed())));
+        thread::sleep(pause.min(wait().saturating_sub(began.elapsed())));
         pause = PAUSE_MAX.min(2 * pause);
     }
 }

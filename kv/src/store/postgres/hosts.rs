@@ -59,8 +59,7 @@ pub(super) fn open(config: &Config, durability: Durability) -> Result<Session, F
         Ok(addresses) => addresses.into_iter().map(Ok).collect(),
         Err(error) => vec![Err(error)],
     });
-    let (mut read_only, mut unsuitable) = (None, None);
-    let mut unreachable = Failure::unavailable("invalid address: it names no host");
+    let (mut read_only, mut unsuitable, mut unreachable) = (None, None, None);
     for address in addresses {
         let socket = address.and_then(|address| connect(config, &address)).map_err(Failure::from);
         match socket.and_then(|socket| Session::open(socket, config, durability)) {
@@ -70,10 +69,10 @@ pub(super) fn open(config: &Config, durability: Durability) -> Result<Session, F
             }
             Ok(session) => read_only = read_only.or(Some(session)),
             Err(failure) if failure.fault == Fault::Unavailable => unsuitable = Some(failure),
-            Err(failure) => unreachable = failure,
+            Err(failure) => unreachable = Some(failure),
         }
     }
-    let mut session = read_only.ok_or(unsuitable.unwrap_or(unreachable))?;
+    let mut session = read_only.ok_or_else(|| Failure::of_addresses(unsuitable, unreachable))?;
     // A role that may not read `pg_settings` is treated like a read-only server.
     let is_read_only_login = match session.is_read_only_login() {
         Err(failure) if matches!(failure.fault, Fault::Refused | Fault::Unavailable) => false,

@@ -17,21 +17,20 @@
 //! with the table: each reaches it through a lateral subquery with a limit or an offset.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::time::Duration;
 
 use seriatim_core::WritePointer;
 use tokio_postgres::Row as SqlRow;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
-use super::session::{Parameters, Session};
+use super::session::{Parameters, Session, first};
 use super::{PostgresStore, SCAN, Scan, confirm, has_code, number, one_more, versions};
-use crate::store::connections::{Failure, Request, chunks};
+use crate::store::connections::{Failure, Fault, Request, chunks};
 use crate::store::partitions::{
     APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ, REPLACE, Reach, Read,
-    Step, StoreIsDirect, check_steps, confirm_creation, row_page, without_prefix,
+    Step, StoreIsDirect, Wait, check_steps, confirm_creation, row_page, without_prefix,
 };
-use crate::store::{Budget, Large, PAGE_BYTES_MAX, Store, StoreError};
+use crate::store::{Budget, PAGE_BYTES_MAX, Store, StoreError};
 
 /// The maximum number of versions in the answer for one row.
 const VERSIONS_MAX: usize = 1024;
@@ -41,6 +40,10 @@ const CHANGE_OVERHEAD_BYTES: usize = 64;
 
 const IS_LOGGED: &str =
     "SELECT FROM pg_attribute WHERE attrelid = to_regclass('seriatim_versions') AND attname = 'logged_key'";
+/// The table in this run of the server, whose copies have another start time; and whether the role can rename its column.
+const TABLE: &str = "SELECT concat_ws('/', extract(epoch FROM pg_postmaster_start_time()), current_database(), oid),
+        relkind = 'r' AND pg_has_role(relowner, 'USAGE')
+    FROM pg_class WHERE oid = 'seriatim_versions'::regclass";
 const ANY_ROW: &str = "SELECT version FROM seriatim_versions LIMIT 1";
 const HEADERS: &str = "SELECT logged_key, value FROM seriatim_versions WHERE logged_key = ANY($1) AND version = 0";
 const UNSYNCED: &str = "SELECT set_config('synchronous_commit', 'off', true)";
@@ -242,6 +245,19 @@ impl Partitions for PostgresStore {
         })
     }
 
+    fn check_creation(&self) -> Result<String, StoreError> {
+        self.connections.ask(CREATE, Request::Read, |session| {
+            confirm::check(session)?;
+            let lines = session.query(Request::Read, TABLE, &[], None)?;
+            let table = first(&lines)?;
+            if !table.try_get::<_, bool>(1)? && session.query(Request::Read, IS_LOGGED, &[], None)?.is_empty() {
+                let why = "seriatim_versions is not a plain table that this role owns: drop it, and connect again";
+                return Err(Failure::new(Fault::Refused, why));
+            }
+            Ok(table.try_get(0)?)
+        })
+    }
+
     fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
         // The lock would stall a database that is in use.
         let any_row = |session: &mut Session| session.query(Request::Read, ANY_ROW, &[], None);
@@ -256,18 +272,14 @@ impl Partitions for PostgresStore {
                 "DO $$ BEGIN
                     LOCK TABLE seriatim_versions;
                     IF EXISTS (SELECT FROM seriatim_versions) THEN RETURN; END IF;
-                    IF (SELECT relkind <> 'r' FROM pg_class WHERE oid = 'seriatim_versions'::regclass) THEN
-                        RAISE 'seriatim_versions is not a plain table: drop it, and connect again';
-                    END IF;
                     IF NOT EXISTS ({IS_LOGGED}) THEN ALTER TABLE seriatim_versions RENAME key TO logged_key; END IF;
                     INSERT INTO seriatim_versions (logged_key, version, value) VALUES {} ON CONFLICT DO NOTHING;
                 END $$",
                 lines.chain([line(&[], manifest)]).collect::<Vec<_>>().join(", ")
             );
-            self.connections.ask(CREATE, Request::Remove, |session| {
-                confirm::check(session)?;
-                session.query(Request::Remove, &make, &[], None)
-            })?;
+            self.check_creation()?;
+            self.connections
+                .ask(CREATE, Request::Remove, |session| session.query(Request::Remove, &make, &[], None))?;
         }
         let stored = self.manifest()?.ok_or_else(StoreIsDirect::refusal)?;
         confirm_creation(self, partitions).map(|()| stored)
@@ -282,10 +294,10 @@ impl Partitions for PostgresStore {
         };
         let mut row_at = vec![0; reads.len()];
         for (Read { partition, query }, at) in reads.iter().zip(&mut row_at) {
-            if let Query::Range { start, end, at_most, limits } = query {
+            if let Query::Range { start, end, at_most, limits, share } = query {
                 // The empty row is the header.
                 let start = key(*partition, if start.is_empty() { &[0] } else { start });
-                ranges.push((start, key(*partition, end), *at_most, *limits));
+                ranges.push((start, key(*partition, end), *at_most, *limits, *share));
                 continue;
             }
             header_at.entry(*partition).or_insert_with(|| ask_for(*partition, &[], WritePointer(0), 1));
@@ -295,9 +307,10 @@ impl Partitions for PostgresStore {
                 *at = ask_for(*partition, row, *at_most, *limit);
             }
         }
-        let (large, ranges) = (Large::in_call(reads), ranges.iter());
-        let scans: Vec<_> =
-            ranges.map(|(start, end, at_most, limits)| Scan::new(start, end, *at_most, *limits, large)).collect();
+        let scans = ranges.iter().map(|(start, end, at_most, limits, share)| {
+            Scan::new(start, end, *at_most, *limits, Budget::of_share(*share))
+        });
+        let scans: Vec<_> = scans.collect();
         let of_scans: Vec<_> = scans.iter().map(Scan::parameters).collect();
         let of_rows: &Parameters<'_> = &[
             (&rows.0, Type::BYTEA_ARRAY),
@@ -355,7 +368,7 @@ impl Partitions for PostgresStore {
         results.map_or(Ok(None), |results| Ok(headers(&heads, &results[2])?[0]))
     }
 
-    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Duration) -> Result<Confirmation, StoreError> {
+    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError> {
         let heads = heads(partitions.iter().copied());
         let read: (&str, &Parameters<'_>) = (HEADERS, &[(&heads, Type::BYTEA_ARRAY)]);
         let confirmed =

@@ -19,8 +19,8 @@ use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use super::session::Session;
 use crate::store::connections::{Failure, Fault, Request};
-use crate::store::partitions::Unconfirmable;
-use crate::store::partitions::replicas::{Links, Tally};
+use crate::store::partitions::replicas::{Links, PAUSE_MAX, Tally};
+use crate::store::partitions::{Unconfirmable, Wait};
 use crate::store::socket::TIMEOUT;
 
 /// The option of an address with which an operator declares the setting of all replicas.
@@ -68,6 +68,11 @@ fn ask(session: &mut Session, command: Option<&Cmd>) -> Result<(Value, Replicati
 }
 
 impl Before {
+    /// The replication ID, which no other primary has.
+    pub fn server(&self) -> &str {
+        &self.replication.id
+    }
+
     fn require_proof(&self, replicas: u32) -> Result<(), Failure> {
         if replicas == 0 || self.can_prove_replicas {
             return Ok(());
@@ -94,7 +99,7 @@ pub(super) fn wait(
     session: &mut Session,
     before: &Before,
     expected: u32,
-    wait: Duration,
+    wait: Wait<'_>,
 ) -> Result<(u32, u32), Failure> {
     let mut block = |replicas: u32, time: Duration| {
         let mut command = if before.uses_waitaof { cmd("WAITAOF").arg(1).clone() } else { cmd("WAIT") };
@@ -119,8 +124,8 @@ pub(super) fn wait(
     let (mut tally, (links, acknowledged)) = (Tally::new(before.replication.links.open), block(0, BLOCK_MAX)?);
     tally.note(links, acknowledged);
     let began = Instant::now();
-    while let Some(awaited) = tally.awaited(expected).filter(|_| began.elapsed() < wait) {
-        let (links, acknowledged) = block(awaited, wait.saturating_sub(began.elapsed()))?;
+    while let Some(awaited) = tally.awaited(expected).filter(|_| began.elapsed() < wait()) {
+        let (links, acknowledged) = block(awaited, wait().saturating_sub(began.elapsed()).min(PAUSE_MAX))?;
         tally.note(links, acknowledged);
     }
     Ok(tally.counts())

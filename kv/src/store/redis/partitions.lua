@@ -93,10 +93,10 @@ end
 
 -- The page has the form of scan.rs. Lua copies what it fetches, so it asks for as many versions as would fit if each were as large
 -- as the largest so far.
-local function page_of(rows, place, rows_max, limit, bytes, left)
+local function page_of(rows, place, rows_max, limit, charge_max, left)
   local page, len, largest, row, count, more = {''}, 1, 0
   local function add(version)
-    local size = math.min(#row + #version, bytes)
+    local size = math.min(#row + #version, charge_max)
     largest, more = math.max(largest, size), count == limit or size > left
     if not more then
       count, left = count + 1, left - size
@@ -126,15 +126,15 @@ local function page_of(rows, place, rows_max, limit, bytes, left)
   return page
 end
 
--- ARGV: the size of a page, and of one whose first row is not the start of its range; for each query the ends of a range, or a row
--- and nothing, a place, and the limits of rows and versions.
+-- ARGV, for each query: the ends of a range, or a row and nothing; a place; the limits of rows, versions and bytes; and the most
+-- that a version counts for, unless the first row is the start of the range.
 local function read()
   local reply = {header}
-  for i = 4, #ARGV, 5 do
+  for i = 2, #ARGV, 7 do
     local rows_max = tonumber(ARGV[i + 3])
     local rows = ARGV[i + 1] == '' and {ARGV[i]} or call('ZRANGEBYLEX', index, ARGV[i], ARGV[i + 1], 'LIMIT', '0', rows_max + 1)
-    local left = tonumber(rows[1] == sub(ARGV[i], 2) and ARGV[2] or ARGV[3])
-    reply[#reply + 1] = page_of(rows, ARGV[i + 2], rows_max, tonumber(ARGV[i + 4]), tonumber(ARGV[2]), left)
+    local charge_max = tonumber(rows[1] == sub(ARGV[i], 2) and ARGV[i + 5] or ARGV[i + 6])
+    reply[#reply + 1] = page_of(rows, ARGV[i + 2], rows_max, tonumber(ARGV[i + 4]), charge_max, tonumber(ARGV[i + 5]))
   end
   return reply
 end

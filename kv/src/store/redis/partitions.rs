@@ -13,7 +13,6 @@
 //! so a crash or a failover keeps a prefix of the steps. Every request can be repeated.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use redis::{Cmd, Value, cmd};
 
@@ -22,9 +21,9 @@ use super::{ROWS, RedisStore, confirm, member, place, scan};
 use crate::store::connections::{Failure, Request};
 use crate::store::partitions::{
     APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ, REPLACE, Reach, Read,
-    Step, StoreIsDirect, check_steps, confirm_creation,
+    Step, StoreIsDirect, Wait, check_steps, confirm_creation,
 };
-use crate::store::{Large, PAGE_BYTES_MAX, Store, StoreError};
+use crate::store::{Budget, Store, StoreError};
 
 const SCRIPT: &str = include_str!("partitions.lua");
 const MANIFEST: &str = "manifest";
@@ -74,20 +73,21 @@ fn replace(session: &mut Session, calls: &[(Partition, [Vec<u8>; 2])]) -> Result
 }
 
 fn add_query(command: &mut Cmd, query: &Query) {
-    let (at_most, rows, versions) = match query {
+    let (at_most, rows, versions, budget) = match query {
         Query::Header => return,
         Query::Row { row, at_most, limit } => {
             command.arg(row).arg("");
-            (at_most, 1, *limit)
+            (at_most, 1, *limit, Budget::page())
         }
-        Query::Range { start, end, at_most, limits } => {
+        Query::Range { start, end, at_most, limits, share } => {
             // The empty member is no row.
             command.arg([if start.is_empty() { b"(" } else { b"[" }, &start[..]].concat());
             command.arg([b"(", &end[..]].concat());
-            (at_most, limits.rows, limits.versions)
+            (at_most, limits.rows, limits.versions, Budget::of_share(*share))
         }
     };
     command.arg(&place(*at_most)[..]).arg(rows.clamp(1, PAGE_LEN_MAX)).arg(versions.clamp(1, PAGE_LEN_MAX));
+    command.arg(budget.left).arg(budget.charge_max);
 }
 
 fn add_step(command: &mut Cmd, step: &Step<'_>) {
@@ -133,6 +133,12 @@ impl Partitions for RedisStore {
         })
     }
 
+    fn check_creation(&self) -> Result<String, StoreError> {
+        let before =
+            self.connections.ask(CREATE, Request::Read, |session| confirm::check(session, self.replicas_sync))?;
+        Ok(format!("{}/{}", before.server(), self.database))
+    }
+
     fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
         let mut make = [cmd("EVAL")];
         make[0].arg(MAKE).arg(1 + 3 * partitions.len()).arg(ROWS);
@@ -151,10 +157,10 @@ impl Partitions for RedisStore {
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         let mut groups: BTreeMap<Partition, Vec<usize>> = BTreeMap::new();
         reads.iter().enumerate().for_each(|(at, read)| groups.entry(read.partition).or_default().push(at));
-        let (groups, bytes_after_start) = (Vec::from_iter(groups), Large::in_call(reads).budget().0);
+        let groups = Vec::from_iter(groups);
         let replies = self.connections.ask(READ, Request::Read, |session| {
             run(session, Request::Read, &groups, |command, group| {
-                command.arg("read").arg(PAGE_BYTES_MAX).arg(bytes_after_start);
+                command.arg("read");
                 group.iter().for_each(|at| add_query(command, &reads[*at].query));
             })
         })?;
@@ -185,7 +191,7 @@ impl Partitions for RedisStore {
         header(&self.connections.ask(REPLACE, Request::Remove, |session| replace(session, &calls))?[0])
     }
 
-    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Duration) -> Result<Confirmation, StoreError> {
+    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError> {
         let calls: Vec<_> = partitions.iter().map(|partition| (*partition, Default::default())).collect();
         let (replies, counts) = self.connections.ask(CONFIRM, Request::Remove, |session| {
             let before = confirm::check(session, self.replicas_sync)?;

@@ -55,15 +55,15 @@ impl Session {
             ConnectionAddr::Unix(path) => vec![SockAddr::unix(path)?],
             _ => return Session::check(Transport::tls(info)?, durability),
         };
-        let (mut unsuitable, mut unreachable) = (None, Failure::unavailable("the host has no address"));
+        let (mut unsuitable, mut unreachable) = (None, None);
         for address in addresses {
             match Transport::plain(&address, info.redis_settings()).and_then(|to| Session::check(to, durability)) {
                 Ok(session) => return Ok(session),
                 Err(failure) if failure.fault == Fault::Unavailable => unsuitable = Some(failure),
-                Err(failure) => unreachable = failure,
+                Err(failure) => unreachable = Some(failure),
             }
         }
-        Err(unsuitable.unwrap_or(unreachable))
+        Err(Failure::of_addresses(unsuitable, unreachable))
     }
 
     fn check(mut transport: Transport, durability: Durability) -> Result<Session, Failure> {
@@ -295,7 +295,10 @@ fn unsafe_setting(setting: &str, found: Option<&str>, wanted: &str) -> Failure {
         }
         None => format!("the server's {setting} cannot be read: allow CONFIG GET"),
     };
-    Failure::unavailable(format!("{why}, or choose a lower durability"))
+    let logged =
+        ". From Redis 7.2 on, a logged database accepts it: create one in empty stores with `seriatim tables init`";
+    let logged = if found == Some(EVERY_SECOND) { logged } else { "" };
+    Failure::unavailable(format!("{why}, or choose a lower durability{logged}"))
 }
 
 /// The fault of a request with these replies, if it fails.

@@ -8,24 +8,18 @@ use seriatim_core::WritePointer;
 use seriatim_core::feed::{FeedError, TailCause};
 use seriatim_kit::wait_until;
 use seriatim_kv::{Db, Error, FollowOptions, Mismatch, Outcome, PartitionState};
-use seriatim_net::{Embedded, FeedSettings, SavedState};
+use seriatim_net::{Embedded, SavedState};
 use seriatim_wal::{DiskOptions, DiskStorage};
 
 use super::{Bank, accounts, assert_mismatch, set, sum, tail_bytes};
 use crate::support::serving::small;
-use crate::support::{last_error, name, once, version_count};
+use crate::support::{last_error, name, once, version_count, warnings_of};
 
 /// The states of the partitions of store `b`, without repetitions.
 fn states_of_b(db: &Db) -> Vec<PartitionState> {
     let mut states: Vec<_> = db.feed_report().unwrap().stores[1].partitions.iter().map(|it| it.state).collect();
     states.dedup();
     states
-}
-
-fn limit_tail(bank: &Bank, bytes: u64) {
-    let mut settings = FeedSettings::default();
-    settings.tail_bytes_max = bytes;
-    bank.sequencer.set_feed_settings(settings).unwrap();
 }
 
 #[test]
@@ -135,9 +129,28 @@ fn store_that_is_down_stops_only_the_reads_of_its_rows() {
 }
 
 #[test]
+fn failing_store_is_named_and_hides_no_other() {
+    let bank = Bank::new();
+    bank.stop_appliers();
+    set(&bank.open(), 1).unwrap();
+    let db = bank.open();
+    db.snapshot().unwrap();
+    bank.a.set_down(true);
+    bank.b.replace(Default::default());
+    let warnings = warnings_of(|| (0..2).for_each(|_| drop(db.catch_up())));
+    let counts =
+        ["store \"a\" refused", "store \"b\""].map(|it| warnings.lines().filter(|line| line.contains(it)).count());
+    assert_eq!(counts, [1, 1], "{warnings}");
+    assert_mismatch!(db.run(|tx| tx.emit("topic", b"")), Mismatch::Missing { .. });
+    for error in [db.catch_up().unwrap_err(), bank.open().init_logged().unwrap_err()] {
+        assert_eq!(error.to_string(), "store \"a\" refused to answer: injected");
+    }
+}
+
+#[test]
 fn full_tail_is_an_overload_that_a_committer_ends() {
     let bank = Bank::new();
-    limit_tail(&bank, 100_000);
+    bank.limit_tail(100_000);
     bank.stop_appliers();
     let db = bank.open();
     let put = || db.run_with(once(), |tx| tx.put(&db.table("large"), b"key", &[0; 30_000]));
@@ -182,7 +195,7 @@ fn last_drop_does_not_wait_for_a_slow_sync() {
 fn processes_that_commit_once_keep_the_tail_short() {
     let bank = Bank::new();
     bank.stop_appliers();
-    limit_tail(&bank, 400_000);
+    bank.limit_tail(400_000);
     let tails = (0..2_000_u32).map(|number| {
         let db = bank.open();
         db.run_with(once(), |tx| tx.put(&accounts(), &number.to_be_bytes(), &[0; 500])).unwrap();

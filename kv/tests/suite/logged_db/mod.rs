@@ -4,21 +4,24 @@ mod failures;
 mod feed;
 mod programs;
 mod recognition;
+mod replicas;
 mod restores;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use seriatim_core::WritePointer;
 use seriatim_kv::store::partitions::{
-    Answer, Confirmation, Header, Partition, Partitions, Position, Put, Query, Read, Step,
+    Answer, Confirmation, Header, Partition, Partitions, Position, Put, Query, Read, Step, Wait,
 };
-use seriatim_kv::{Db, Error, Location, MemoryStore, Page, PageLimits, Store, StoreError, Table, Versions};
-use seriatim_net::Embedded;
+use seriatim_kv::{Db, Location, MemoryStore, Page, PageLimits, Store, StoreError, Versions};
+use seriatim_net::{Embedded, FeedSettings};
 
+use crate::support::accounts::{accounts, assert_mismatch, set, sharded, sum};
+use crate::support::is_applier;
 use crate::support::serving::embedded;
-use crate::support::{is_applier, name};
 
 /// A store's address. Clones share it, and the rows behind it can be replaced.
 #[derive(Clone, Default)]
@@ -32,6 +35,13 @@ struct NodeState {
     is_down_for_appliers: AtomicBool,
     /// Its replica is away, so nothing is released.
     is_unconfirmed: AtomicBool,
+    /// A confirmation then takes all the time that it may.
+    waits_for_replica: AtomicBool,
+    /// The confirmations that failed outside the background threads, and those that are waiting in any thread.
+    unconfirmed_calls: AtomicUsize,
+    waiting: AtomicUsize,
+    /// The bytes of the values that reads have returned outside the background threads.
+    bytes_read: AtomicUsize,
     syncs_slowly: AtomicBool,
     /// A replica that takes over just before the next confirmation.
     successor: Mutex<Option<Arc<MemoryStore>>>,
@@ -71,7 +81,8 @@ impl Node {
     /// A replica that stops following now.
     fn replica(&self) -> Arc<MemoryStore> {
         let limits = PageLimits { rows: 1 << 20, versions: 1 << 20 };
-        let query = Query::Range { start: Vec::new(), end: vec![0xff; 16], at_most: WritePointer::MAX, limits };
+        let query =
+            Query::Range { start: Vec::new(), end: vec![0xff; 16], at_most: WritePointer::MAX, limits, share: None };
         let reads: Vec<_> = (0..16).map(|partition| Read { partition, query: query.clone() }).collect();
         let answers = (0..).zip(self.read(&reads).unwrap());
         let held: Vec<_> = answers.filter_map(|(number, answer)| Some((number, answer.header?, answer.page))).collect();
@@ -128,12 +139,20 @@ impl Partitions for Node {
         self.call(|rows| rows.manifest())
     }
 
+    fn check_creation(&self) -> Result<String, StoreError> {
+        self.call(|rows| rows.check_creation())
+    }
+
     fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
         self.call(|rows| rows.create(manifest, partitions, header))
     }
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        self.call(|rows| rows.read(reads))
+        let answers = self.call(|rows| rows.read(reads))?;
+        let versions = answers.iter().flat_map(|answer| &answer.page.rows).flat_map(|row| &row.versions.newest);
+        let bytes = versions.filter(|_| !is_applier()).flat_map(|version| &version.value).map(Vec::len).sum();
+        self.0.bytes_read.fetch_add(bytes, Ordering::SeqCst);
+        Ok(answers)
     }
 
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
@@ -144,11 +163,20 @@ impl Partitions for Node {
         self.call(|rows| rows.replace_header(partition, old, new))
     }
 
-    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Duration) -> Result<Confirmation, StoreError> {
+    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError> {
         if let Some(successor) = self.0.successor.lock().unwrap().take() {
             self.replace(successor);
         }
         let confirmed = u32::from(!self.0.is_unconfirmed.load(Ordering::SeqCst));
+        self.0.unconfirmed_calls.fetch_add(usize::from(confirmed == 0 && !is_applier()), Ordering::SeqCst);
+        if confirmed == 0 && self.0.waits_for_replica.load(Ordering::SeqCst) {
+            let began = Instant::now();
+            self.0.waiting.fetch_add(1, Ordering::SeqCst);
+            while began.elapsed() < wait() {
+                thread::sleep(Duration::from_millis(10));
+            }
+            self.0.waiting.fetch_sub(1, Ordering::SeqCst);
+        }
         Ok(Confirmation { replicas: 1, confirmed, ..self.call(|rows| rows.confirm(partitions, replicas, wait))? })
     }
 
@@ -180,45 +208,19 @@ impl Bank {
         self.b.stop_appliers();
     }
 
+    fn limit_tail(&self, bytes: u64) {
+        let mut settings = FeedSettings::default();
+        settings.tail_bytes_max = bytes;
+        self.sequencer.set_feed_settings(settings).unwrap();
+    }
+
     /// As a new process opens it.
     fn open(&self) -> Db {
         sharded(&self.sequencer, &[("a", &self.a), ("b", &self.b)])
     }
 }
 
-fn sharded(sequencer: &Embedded, stores: &[(&str, &Node)]) -> Db {
-    Db::sharded(stores.iter().map(|(store, node)| (name(store), (*node).clone())), sequencer.clone())
-}
-
-fn accounts() -> Table {
-    Table::new("accounts")
-}
-
-/// Gives each of 60 accounts this many coins.
-fn set(db: &Db, coins: u8) -> Result<(), Error> {
-    db.run(|tx| (0..60).try_for_each(|key| tx.put(&accounts(), &[key], &[coins])))
-}
-
-/// The sum of all accounts, which gets and a scan must agree on.
-fn sum(db: &Db) -> Result<u32, Error> {
-    let view = db.snapshot()?;
-    let got = (0..60).map(|key| Ok(view.get(&accounts(), &[key])?.map_or(0, |coins| u32::from(coins[0]))));
-    let got = got.sum::<Result<u32, Error>>()?;
-    let scanned = view.scan(&accounts(), ..)?.map(|entry| Ok(u32::from(entry?.value[0])));
-    assert_eq!(scanned.sum::<Result<u32, Error>>()?, got);
-    Ok(got)
-}
-
 /// The size of the feed's tail.
 fn tail_bytes(db: &Db) -> u64 {
     db.feed_report().unwrap().feed.bytes
 }
-
-/// The call must fail with this mismatch.
-macro_rules! assert_mismatch {
-    ($result:expr, $mismatch:pat) => {{
-        let result = $result.map(drop);
-        assert!(matches!(result.as_ref().map_err(seriatim_kv::Error::mismatch), Err(Some($mismatch))), "{result:?}");
-    }};
-}
-use assert_mismatch;

@@ -131,3 +131,21 @@ fn stores_of_all_kinds_make_one_database() {
     assert_eq!((sum(&db).unwrap(), tail_bytes(&db)), (120, 0));
     assert!(db.feed_report().unwrap().is_sound());
 }
+
+#[test]
+fn scan_fetches_in_proportion_to_what_is_taken() {
+    const LEN: usize = 40_000;
+    let bank = Bank::new();
+    let (db, table) = (bank.open(), super::accounts());
+    db.run(|tx| (0..400_u16).try_for_each(|key| tx.put(&table, &key.to_be_bytes(), &[0; LEN]))).unwrap();
+    db.catch_up().unwrap();
+    let view = bank.open().snapshot().unwrap();
+    let fetched = || [&bank.a, &bank.b].map(|it| it.0.bytes_read.swap(0, std::sync::atomic::Ordering::SeqCst));
+    for (count, most) in [(1, 1 << 20), (10, 3 << 20), (400, 3 * 400 * LEN)] {
+        fetched();
+        let keys = view.scan(&table, ..).unwrap().take(count.into()).map(|entry| entry.unwrap().key);
+        assert!(keys.eq((0..count).map(u16::to_be_bytes)));
+        let bytes: usize = fetched().iter().sum();
+        assert!(bytes <= most, "{bytes} bytes for {count} rows");
+    }
+}

@@ -76,6 +76,26 @@ fn empty_stores_stay_direct_and_refuse_logged_calls() {
 }
 
 #[test]
+fn store_that_is_listed_twice_stays_empty() {
+    let (sequencer, a, b) = (embedded(), Node::default(), Node::default());
+    b.replace(a.rows().unwrap());
+    let db = sharded(&sequencer, &[("a", &a), ("b", &b)]);
+    assert_mismatch!(db.init_logged(), Mismatch::ListedTwice { .. });
+    assert_eq!(db.identities().unwrap(), [(name("a"), None), (name("b"), None)]);
+    let identity = Bank::new().open().verify().unwrap();
+    assert_mismatch!(backup::LoggedRestore::start(&db, identity, 16), Mismatch::ListedTwice { .. });
+    assert_eq!(db.identities().unwrap(), [(name("a"), None), (name("b"), None)]);
+}
+
+#[test]
+fn first_write_to_a_table_as_two_kinds_is_refused() {
+    let db = Bank::new().open();
+    let both = db.run(|tx| tx.put(&accounts(), b"a", b"x").and_then(|()| tx.add(&accounts().with_adds(), b"b", 1)));
+    assert_mismatch!(both, Mismatch::TableKind { .. });
+    assert_eq!(db.tables().unwrap(), []);
+}
+
+#[test]
 fn transaction_on_empty_stores_goes_on_once_they_are_logged() {
     let (sequencer, a) = (embedded(), Node::default());
     let open = || Db::new(a.clone(), sequencer.clone());

@@ -27,7 +27,7 @@ fn crash_keeps_whole_steps_and_all_that_were_confirmed() {
     let store = open(&directory);
     let partitions = create(&store);
     partitions.apply(&entry(1)).unwrap();
-    assert_eq!(partitions.confirm(&[0], 0, Duration::ZERO).unwrap().headers, [Some(header(1))]);
+    assert_eq!(partitions.confirm(&[0], 0, &|| Duration::ZERO).unwrap().headers, [Some(header(1))]);
     let confirmed = journal_len(&directory);
     partitions.apply(&[entry(2), entry(3)].concat()).unwrap();
     let written = journal_len(&directory);
@@ -54,10 +54,26 @@ fn earlier_releases_cannot_open_a_logged_store() {
         create(&open(directory.path()));
         assert!(is_fenced());
     }
-    // As a crash during the opening leaves it.
+    // As an operator who follows fjall's message might leave it.
     fs::write(directory.path().join("version"), b"FJL\x03").unwrap();
     drop(open(directory.path()));
     assert!(is_fenced());
+}
+
+/// fjall panics at a journal that is a directory, before it opens any keyspace.
+#[test]
+fn opening_that_is_cut_off_keeps_earlier_releases_out() {
+    let directory = tempfile::tempdir().unwrap();
+    create(&open(directory.path())).apply(&entry(1)).unwrap();
+    for _ in 0..2 {
+        let obstacle = directory.path().join("x.jnl");
+        fs::create_dir(&obstacle).unwrap();
+        assert!(std::panic::catch_unwind(|| drop(open(directory.path()))).is_err());
+        fs::remove_dir(obstacle).unwrap();
+        assert!(fjall::Database::builder(&directory).open().is_err());
+    }
+    assert_eq!(pointers(open(directory.path()).partitions().unwrap()), [1]);
+    assert!(matches!(fjall::Database::builder(&directory).open(), Err(fjall::Error::InvalidVersion(_))));
 }
 
 #[cfg(feature = "embedded")]

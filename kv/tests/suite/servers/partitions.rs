@@ -21,7 +21,7 @@ const HEADER: [Read; 1] = [Read { partition: 0, query: Query::Header }];
 
 /// The replicas of the primary, and those that confirm.
 fn counts(partitions: &dyn Partitions, replicas: u32, wait: Duration) -> (u32, u32) {
-    let confirmation = partitions.confirm(&[0], replicas, wait).unwrap();
+    let confirmation = partitions.confirm(&[0], replicas, &|| wait).unwrap();
     assert_eq!(confirmation.headers, [header_of(partitions, 0)]);
     (confirmation.replicas, confirmation.confirmed)
 }
@@ -101,7 +101,7 @@ fn redis_confirms_nothing_across_a_change_of_its_history() {
     let store = server.store();
     create(&store);
     std::thread::scope(|scope| {
-        let confirming = scope.spawn(|| store.confirm(&[0], 1, Duration::from_millis(500)));
+        let confirming = scope.spawn(|| store.confirm(&[0], 1, &|| Duration::from_millis(500)));
         wait_until("the confirmation ends", || (server.run("DEBUG CHANGE-REPL-ID"), confirming.is_finished()).1);
         assert_doubtful(confirming.join().unwrap(), "replication ID");
     });
@@ -135,7 +135,7 @@ fn redis_replica_that_may_not_sync_confirms_nothing() {
     assert_eq!(counts(create(&lenient), 0, PATIENTLY), (1, 1));
     match Redis::has_waitaof() {
         true => assert_eq!(counts(&strict, 0, BRIEFLY), (1, 0)),
-        false => assert_refused(strict.confirm(&[0], 0, BRIEFLY), "upgrade to Redis 7.2"),
+        false => assert_refused(strict.confirm(&[0], 0, &|| BRIEFLY), "upgrade to Redis 7.2"),
     }
 }
 
@@ -144,18 +144,18 @@ fn syncing_each_second_needs_waitaof_and_a_logged_store() {
     let Some(server) = RedisServer::with(Redis::EVERY_SECOND) else { return };
     let in_database = |number: u8| format!("{}?db={number}", server.address());
     super::put(&RedisStore::connect(&in_database(1), Process).unwrap(), 1).unwrap();
-    assert_refused(connect(&in_database(1), Sync), "appendfsync");
+    assert_refused(connect(&in_database(1), Sync), "seriatim tables init");
     if !Redis::has_waitaof() {
         create(&server.store());
         return assert_refused(connect(&in_database(0), Sync), "appendfsync");
     }
     let empty = RedisStore::connect(&in_database(0), Sync).unwrap();
-    assert_refused(super::put(&empty, 1), "appendfsync");
+    assert_refused(super::put(&empty, 1), "seriatim tables init");
     create(&empty);
     let logged = RedisStore::connect(&in_database(0), Sync).unwrap();
     for (setting, bad, good) in [("maxmemory-policy", "allkeys-lru", "noeviction"), ("appendfsync", "no", "everysec")] {
         server.run(&format!("CONFIG SET {setting} {bad}"));
-        assert_refused(logged.confirm(&[0], 0, BRIEFLY), setting);
+        assert_refused(logged.confirm(&[0], 0, &|| BRIEFLY), setting);
         assert_refused(connect(&in_database(0), Sync), setting);
         server.run(&format!("CONFIG SET {setting} {good}"));
     }
@@ -170,7 +170,7 @@ fn redis_partition_without_one_of_its_keys_is_missing() {
         let key = format!("seriatim:{{0}}:{name}");
         server.run(&format!("RENAME {key} aside"));
         assert_eq!((header_of(&store, 0), store.apply(&entry(2)).unwrap()), (None, vec![None]));
-        assert_eq!(store.confirm(&[0, 1], 0, BRIEFLY).unwrap().headers, [None, Some(header(0))]);
+        assert_eq!(store.confirm(&[0, 1], 0, &|| BRIEFLY).unwrap().headers, [None, Some(header(0))]);
         server.run(&format!("SET {key} foreign"));
         assert_doubtful(store.apply(&entry(2)), "WRONGTYPE");
         server.run(&format!("RENAME aside {key}"));
@@ -212,6 +212,10 @@ fn documented_rights_suffice_and_fewer_tear_no_step() {
     let store = RedisStore::connect(&format!("{}?user=app&pass=secret", server.address()), Sync).unwrap();
     create(&store).apply(&entry(1)).unwrap();
     assert_eq!(store.manifest().unwrap().unwrap(), b"manifest");
+    // An earlier release reads a key with this command, which only the rights can make fail.
+    let client = redis::Client::open(format!("{}?user=app&pass=secret", server.address())).unwrap();
+    let read = command("ZRANGEBYLEX v:row - +").exec(&mut client.get_connection().unwrap());
+    assert_eq!(read.unwrap_err().code(), Some("NOPERM"));
     let change = [step(1, 2, &[put(b"sow", 2, None), put(b"row", 3, None)], &[removal(b"row", 3, Reach::Hidden)])];
     for denied in ["hset", "hdel", "zadd", "zremrangebylex"] {
         server.run(&format!("ACL SETUSER app -{denied}"));
@@ -230,7 +234,7 @@ fn demoted_redis_serves_no_partition() {
     let _primary = super::redis::demote(&server);
     assert_refused(stores[0].read(&HEADER), "replica");
     assert_refused(stores[1].apply(&entry(1)), "replica");
-    assert_refused(stores[2].confirm(&[0], 0, BRIEFLY), "replica");
+    assert_refused(stores[2].confirm(&[0], 0, &|| BRIEFLY), "replica");
     server.run("REPLICAOF NO ONE");
     assert_eq!(stores[1].apply(&entry(1)).unwrap(), [Some(header(1))]);
 }
@@ -375,13 +379,65 @@ fn postgres_confirms_with_the_right_and_only_if_writable() {
     let _standby = server.standby();
     wait_until("the standby streams", || server.run("SELECT count(replay_lsn) FROM pg_stat_replication") == "1");
     let grant = format!("GRANT pg_read_all_stats TO {role}");
-    assert_refused(store.confirm(&[0], 0, BRIEFLY), &grant);
+    assert_refused(store.confirm(&[0], 0, &|| BRIEFLY), &grant);
     server.run(&grant);
     // Neither a step nor a confirmation waits for a synchronous standby.
     server.set("synchronous_standby_names", "absent");
     store.apply(&entry(2)).unwrap();
     assert_eq!(counts(&store, 0, PATIENTLY), (1, 1));
     server.set("default_transaction_read_only", "on");
-    assert!(store.confirm(&[0], 0, BRIEFLY).unwrap_err().to_string().contains("read-only"));
+    assert!(store.confirm(&[0], 0, &|| BRIEFLY).unwrap_err().to_string().contains("read-only"));
     assert_refused(store.apply(&entry(3)), "read-only");
+}
+
+/// The role's own function stands in for a pooler that switches to another server after each transaction.
+#[test]
+fn postgres_confirms_nothing_across_a_change_of_server() {
+    let Some(server) = Server::shared() else { return };
+    let role = server.new_role();
+    let answer_with = |time: &str| {
+        let function = format!("FUNCTION {role}.pg_postmaster_start_time() RETURNS timestamptz");
+        server.run(&format!("CREATE OR REPLACE {function} LANGUAGE sql AS 'SELECT {time}'"));
+    };
+    answer_with("pg_catalog.pg_postmaster_start_time()");
+    server.run(&format!("ALTER ROLE {role} SET search_path = {role}, pg_catalog"));
+    let store = server.store(&role);
+    assert_eq!(counts(create(&store), 0, BRIEFLY), (0, 0));
+    answer_with("clock_timestamp()");
+    assert_doubtful(store.confirm(&[0], 0, &|| BRIEFLY), "another server");
+}
+
+/// The creation must fail with this text, and leave both stores empty.
+#[cfg(feature = "embedded")]
+fn assert_not_created<S: Store>(stores: [S; 2], why: &str) {
+    let sequencer = seriatim_engine::Embedded::in_memory(&Default::default()).unwrap();
+    let db = seriatim_kv::Db::sharded(["a", "b"].map(crate::support::name).into_iter().zip(stores), sequencer);
+    let refusal = db.init_logged().unwrap_err().to_string();
+    assert!(db.identities().unwrap().iter().all(|(_, record)| record.is_none()), "{refusal}");
+    assert!(refusal.contains(why), "{refusal}");
+}
+
+#[cfg(feature = "embedded")]
+#[test]
+fn redis_under_two_addresses_stays_empty() {
+    let Some(server) = RedisServer::start() else { return };
+    let port = server.listen();
+    let by_port = |db: u8| RedisStore::connect(&format!("redis://127.0.0.1:{port}/{db}"), Process).unwrap();
+    assert_not_created([server.store(), by_port(0)], "the same store");
+    let stores = [("a", by_port(0)), ("b", by_port(1))].map(|(name, store)| (crate::support::name(name), store));
+    let sequencer = seriatim_engine::Embedded::in_memory(&Default::default()).unwrap();
+    seriatim_kv::Db::sharded(stores, sequencer).init_logged().unwrap();
+}
+
+#[cfg(feature = "embedded")]
+#[test]
+fn postgres_listed_twice_or_not_owned_stays_empty() {
+    let Some(server) = Server::shared() else { return };
+    let [role, other] = [(); 2].map(|()| server.new_role());
+    drop(server.store(&other));
+    let table = format!("{other}.seriatim_versions");
+    server.run(&format!("ALTER TABLE {table} OWNER TO tester; GRANT ALL ON {table} TO {other}"));
+    assert_not_created([server.store(&role), server.store(&other)], "store \"b\" refused");
+    let Some(pooler) = server.pooler(&role) else { return };
+    assert_not_created([server.store(&role), pooler.store(&role)], "the same store");
 }

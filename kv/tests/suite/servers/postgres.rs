@@ -28,6 +28,9 @@ fn standby_is_refused_until_it_is_promoted() {
     put(&single, 1).unwrap();
     let new = old.standby();
     assert_refused(connect(&new.address("tester"), Process), "standby");
+    let gone = old.host().replace("%2F", "%2Fgone%2F");
+    let down = connect(&format!("postgres://tester@{gone},{}/postgres", new.host()), Process);
+    assert_refused(down, "one does not answer (No such file");
     let both = |first: &Server, second: &Server| {
         PostgresStore::connect(&format!("postgres://tester@{},{}/postgres", first.host(), second.host()), Process)
             .unwrap()

@@ -1,5 +1,7 @@
 //! Test support: a sequencer that can lose messages, a store with a hook before every write, and both kinds of database.
 
+#[cfg(all(feature = "client", feature = "embedded"))]
+pub mod accounts;
 pub mod counters;
 #[cfg(feature = "postgres")]
 pub mod postgres;
@@ -63,7 +65,7 @@ pub fn version_count(store: &impl Store) -> usize {
     let (limits, at_most) = (PageLimits { rows: 1 << 30, versions: 1 << 30 }, WritePointer::MAX);
     let pages = match store.partitions().filter(|partitions| partitions.manifest().unwrap().is_some()) {
         Some(partitions) => {
-            let query = Query::Range { start: Vec::new(), end: vec![0xff], at_most, limits };
+            let query = Query::Range { start: Vec::new(), end: vec![0xff], at_most, limits, share: None };
             let reads: Vec<_> = (0..16).map(|partition| Read { partition, query: query.clone() }).collect();
             partitions.read(&reads).unwrap().into_iter().map(|answer| answer.page).collect()
         }

@@ -88,7 +88,7 @@ impl Contents {
                 let limits = PageLimits { rows: 1, versions: most.min(*limit) };
                 self.page(row, &[row, &[0][..]].concat(), *at_most, limits)
             }
-            Query::Range { start, end, at_most, limits } => {
+            Query::Range { start, end, at_most, limits, .. } => {
                 let limits = PageLimits { rows: most.min(limits.rows), versions: most.min(limits.versions) };
                 self.page(start, end, *at_most, limits)
             }

@@ -248,8 +248,7 @@ async fn commit(
     let attempt = async || io.commit_as(tx, &changes, written.clone(), db.stage(io, tx, &bytes).await?).await;
     let csn = match attempt().await {
         Err(Error::Feed(FeedError::TailFull { .. })) => {
-            db.apply(io).await?;
-            db.release(io).await?;
+            db.shorten_tail(io).await?;
             attempt().await?
         }
         outcome => outcome?,

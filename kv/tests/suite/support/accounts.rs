@@ -1,0 +1,38 @@
+//! Sixty accounts, for tests of which stores and sequencers belong together.
+
+use seriatim_kv::{Db, Error, Store, Table};
+use seriatim_net::Embedded;
+
+use super::name;
+
+pub fn sharded(sequencer: &Embedded, stores: &[(&str, &(impl Store + Clone))]) -> Db {
+    Db::sharded(stores.iter().map(|&(listed, store)| (name(listed), store.clone())), sequencer.clone())
+}
+
+pub fn accounts() -> Table {
+    Table::new("accounts")
+}
+
+/// Gives each account this many coins.
+pub fn set(db: &Db, coins: u8) -> Result<(), Error> {
+    db.run(|tx| (0..60).try_for_each(|key| tx.put(&accounts(), &[key], &[coins])))
+}
+
+/// The sum of all accounts, which gets and a scan must agree on.
+pub fn sum(db: &Db) -> Result<u32, Error> {
+    let view = db.snapshot()?;
+    let got = (0..60).map(|key| Ok(view.get(&accounts(), &[key])?.map_or(0, |coins| u32::from(coins[0]))));
+    let got = got.sum::<Result<u32, Error>>()?;
+    let scanned = view.scan(&accounts(), ..)?.map(|entry| Ok(u32::from(entry?.value[0])));
+    assert_eq!(scanned.sum::<Result<u32, Error>>()?, got);
+    Ok(got)
+}
+
+/// The call must fail with this mismatch.
+macro_rules! assert_mismatch {
+    ($result:expr, $mismatch:pat) => {{
+        let result = $result.map(drop);
+        assert!(matches!(result.as_ref().map_err(seriatim_kv::Error::mismatch), Err(Some($mismatch))), "{result:?}");
+    }};
+}
+pub(crate) use assert_mismatch;
