@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use seriatim_core::feed::FeedError;
+use seriatim_core::feed::{FeedError, TailCause};
 use seriatim_kit::wait_until;
 use seriatim_kv::{Db, Error, PartitionState, RetryPolicy, RunOptions};
 
@@ -33,7 +33,10 @@ fn with_full_tail() -> Bank {
 #[track_caller]
 fn assert_tail_full(result: Result<(), Error>) {
     let last = last_error(result);
-    assert!(matches!(&last, Error::Feed(FeedError::TailFull { holder, .. }) if holder.as_str() == "b"), "{last}");
+    assert!(
+        matches!(&last, Error::Feed(FeedError::TailFull { cause: TailCause::Store(holder), .. }) if holder.as_str() == "b"),
+        "{last}"
+    );
 }
 
 #[test]
