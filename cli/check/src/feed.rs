@@ -53,7 +53,7 @@ pub struct FeedArgs {
     /// Number of threads that commit
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=256))]
     callers: u32,
-    /// Report the lag, but do not enforce its limit
+    /// Report the lag and the rates, but do not enforce their limits
     #[arg(long)]
     untimed: bool,
     #[command(flatten)]
@@ -112,12 +112,20 @@ fn check(args: &FeedArgs, harness: &Harness) -> Result<Results, CheckError> {
         harness.violations.add(format!("the consumer's lag is {} ms at p99, over {LAG_P99_MAX_MS}", lag_ms.p99));
     }
 
+    if !args.untimed && harness.violations.count() == 0 && 10 * half_per_s <= 4 * full_per_s {
+        return Err(CheckError::Inconclusive("the lag was measured at much less than half load"));
+    }
+
     let mut random = harness.random();
     let killed = load.run(Pace { has_large: true, ..pace }, || {
         (1..=args.kills).try_for_each(|kill| {
             let next = lock(&replica).position.csn.0 + 1;
             consumer.wait_for(harness, next)?;
             harness.wait(Duration::from_micros(random.u64(LIFE_US)))?;
+            if consumer.has_ended() {
+                let why = consumer.why_it_ended().unwrap_or("was dropped".into());
+                harness.violations.add(format!("a consumer {why} before it was killed"));
+            }
             consumer.end();
             consumer = start(kill.is_multiple_of(2))?;
             Ok(())
@@ -130,7 +138,7 @@ fn check(args: &FeedArgs, harness: &Harness) -> Result<Results, CheckError> {
     db.remove_holder(&holder).map_err(running("remove the consumer's holder"))?;
 
     let (received, large) = (acknowledged.len() as u64, acknowledged.iter().filter(|ack| ack.is_large).count() as u64);
-    let stopped = stopped::check(harness, &shard, &load, args.stopped_secs)?;
+    let stopped = stopped::check(harness, &shard, &load, args.stopped_secs, !args.untimed)?;
     Ok(Results { full_per_s, half_per_s, lag_ms, consumers_killed: args.kills.into(), received, large, rows, stopped })
 }
 

@@ -45,7 +45,7 @@ use crate::harness::{self, Harness, HarnessArgs, Requirements};
 const SERVER_FLAGS: &[&str] = &["--snapshot-age-secs", "3", "--conflict-index-mb", "16"];
 /// Nothing is removed for one snapshot age after an election, so leaders live for several.
 const LEADER_LIFE: Duration = Duration::from_secs(9);
-/// A run goes on for up to this many promotions until one has lost rows. On a busy machine a short lag may see no write.
+/// The promotions that a run may take for each one that has to lose rows. On a busy machine a short lag may see no write.
 const PROMOTIONS_FOR_A_LOSS: u64 = 10;
 /// Pause between two audits, and after an outage.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -80,6 +80,9 @@ pub struct LoggedArgs {
     /// Seconds between failovers of stores, unless a replica takes longer to rejoin
     #[arg(long, value_name = "SECS", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     kill_every: u64,
+    /// Go on beyond --secs until this many promoted replicas have lacked rows of their killed primaries
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1_000))]
+    promotions: u64,
     #[command(flatten)]
     harness: HarnessArgs,
 }
@@ -108,7 +111,13 @@ struct Results {
 /// Runs the check and prints its report.
 pub fn run(args: &LoggedArgs) -> Outcome {
     let requirements = Requirements { nodes: 3, arguments: SERVER_FLAGS, ..Requirements::SERVER };
-    harness::run("logged", &args.harness, requirements, |harness| check(args, harness))
+    harness::run("logged", &args.harness, requirements, |harness| match check(args, harness) {
+        Err(error @ CheckError::Client { .. }) if args.direct => {
+            note!("{error}");
+            Err(CheckError::Inconclusive("a client of the direct database failed, which shows no loss"))
+        }
+        checked => checked,
+    })
 }
 
 fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
@@ -143,13 +152,18 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
         let mut auditor = Auditor::new(&bank, &db, &findings, Some(&record));
         while !is_over.load(Ordering::Relaxed) {
             if let Some(error) = audit(&mut auditor, violations).err().filter(|error| !is_outage(error)) {
-                violations.add(format!("an audit failed: {}", chain(&error)));
+                match args.direct {
+                    // Only wrong values show that the check sees a loss.
+                    true => note!("an audit failed: {}", chain(&error)),
+                    false => violations.add(format!("an audit failed: {}", chain(&error))),
+                }
             }
             thread::sleep(PAUSE);
         }
         auditor
     };
-    let faults = || inject_faults(args, harness, &mut stores, &mut pool, &mut results).and_then(|()| pool.end());
+    let faults =
+        || inject_faults(args, harness, &findings, &mut stores, &mut pool, &mut results).and_then(|()| pool.end());
     let (auditors, ()) = alongside([()], watch, faults)?;
 
     if !args.direct {
@@ -167,8 +181,11 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
     history.anomalies.iter().for_each(|anomaly| violations.add(anomaly));
     (results.acknowledged, results.audits) = (reported.acknowledged.len() as u64, audited.audits);
     (results.transactions, results.clients_killed) = (history.transactions, pool.kills);
-    if violations.count() == 0 && (results.acknowledged == 0 || results.failovers.with_loss == 0) {
-        return Err(CheckError::Inconclusive("no transfer was acknowledged, or no failover lost a row"));
+    if violations.count() == 0 && results.failovers.with_loss < args.promotions {
+        return Err(CheckError::Inconclusive("too few failovers lost a row"));
+    }
+    if violations.count() == 0 && results.transactions < results.acknowledged {
+        return Err(CheckError::Inconclusive("the history lacks acknowledged transfers"));
     }
     Ok(results)
 }
@@ -184,6 +201,7 @@ fn audit(auditor: &mut Auditor<'_>, violations: &Violations) -> Result<(), Error
 fn inject_faults(
     args: &LoggedArgs,
     harness: &Harness,
+    findings: &Findings,
     stores: &mut Stores,
     pool: &mut ClientPool,
     results: &mut Results,
@@ -191,11 +209,19 @@ fn inject_faults(
     let (mut random, every, started) = (harness.random(), Duration::from_secs(args.kill_every), Instant::now());
     let (end, mut due, mut leader_dies) = (started + Duration::from_secs(args.secs), started + every, started + every);
     let (client, mut start_before) = (harness.connect()?, CommitNumber(0));
-    while due < end || (results.failovers.with_loss == 0 && results.failovers.promotions < PROMOTIONS_FOR_A_LOSS) {
+    let needs_more = |so_far: Failovers| {
+        so_far.with_loss < args.promotions && so_far.promotions < args.promotions * PROMOTIONS_FOR_A_LOSS
+    };
+    let progress = || {
+        let audits = lock(&findings.report).audits;
+        (audits, lock(&findings.expected_state).acknowledged.len())
+    };
+    while due < end || needs_more(results.failovers) {
         pool.poll_for(due.saturating_duration_since(Instant::now()))?;
         let start = harness::calls::feeds(&client)?.first().map_or(start_before, |feed| feed.start);
         results.after_release += u64::from(start > std::mem::replace(&mut start_before, start));
         let store = stores.fail_over(args.direct, pool, &mut random, &mut results.failovers)?;
+        let (audits, acknowledged) = progress();
         // While the store is behind, and lacks a replica.
         pool.choose_victim(&mut random)?;
         if Instant::now() >= leader_dies {
@@ -203,6 +229,14 @@ fn inject_faults(
             (leader_dies, results.leaders_killed) = (Instant::now() + LEADER_LIFE, results.leaders_killed + 1);
         }
         stores.restore_replicas(store)?;
+        // Clients and the auditor take many errors for an outage, so one that never ends would go unnoticed.
+        let has_resumed = || pool.poll().map(|()| progress()).map(|now| now.0 > audits && now.1 > acknowledged);
+        if !harness.holds_within(TIMEOUT, PAUSE, has_resumed)? {
+            if !args.direct {
+                harness.violations.add(format!("no audit or no transfer succeeded for {TIMEOUT:?} after a failover"));
+            }
+            return Ok(());
+        }
         due = (due + every).max(Instant::now() + every / 2);
         let Failovers { promotions, with_loss, .. } = results.failovers;
         let (secs, found) = (started.elapsed().as_secs(), harness.violations.count());

@@ -37,7 +37,13 @@ pub struct Stopped {
     tail_mib: [u64; 2],
 }
 
-pub fn check(harness: &Harness, shard: &str, load: &Load<'_>, secs: u64) -> Result<Stopped, CheckError> {
+pub fn check(
+    harness: &Harness,
+    shard: &str,
+    load: &Load<'_>,
+    secs: u64,
+    is_timed: bool,
+) -> Result<Stopped, CheckError> {
     let (holder, violations) = (StoreName::new("sleeper").expect("a short name"), &harness.violations);
     // In a short phase, what is committed in an eighth of it.
     let bytes = HOLDER_BYTES.min(secs * MIB / 2);
@@ -61,8 +67,10 @@ pub fn check(harness: &Harness, shard: &str, load: &Load<'_>, secs: u64) -> Resu
         };
         let commits =
             load.run(PACE, || harness.holds_within(Duration::from_secs(secs) / 2, SAMPLE_EVERY, sample).map(drop))?;
-        if commits.is_empty() {
-            violations.add("no commit succeeded while a consumer was stopped");
+        // Half of what the pace asks for. With few commits, any size would look flat.
+        let due = PACE.per_s.filter(|_| is_timed).map_or(1, |per_s| per_s * secs / 4);
+        if (commits.len() as u64) < due {
+            violations.add(format!("only {} commits succeeded while a consumer was stopped", commits.len()));
         }
         stopped.commits += commits.len() as u64;
     }
