@@ -120,6 +120,14 @@ mutant "a doorbell is rung before its news is seen" doorbell_loses_no_news doorb
     'swap(RUNG, Ordering::Release)' 'swap(RUNG, Ordering::Relaxed)'
 mutant "a thread sleeps although its doorbell was rung" doorbell_loses_no_news doorbell.rs \
     '!= Err(RUNG)' '!= Err(ASLEEP)'
+mutant "a piece is logged without holding its transaction" staged_piece_goes_with_its_transaction sequencer/feeds.rs \
+    'let _held = match' 'let _ = match'
+mutant "a bulk checks and takes a tail's space in two steps" racing_writes_keep_the_tail_limit_exact sequencer/bulk.rs \
+    'admit_bulk(feed, candidates);' 'admit_bulk(feed, candidates); drop(ledger); let mut ledger = self.ledger();'
+mutant "an entry takes its ticket outside the mutex" entry_has_its_commit_and_precedes_a_removal sequencer/feeds.rs \
+    'let decision = self.decide(tx, held, changes, scratch, Some(record));' \
+    'drop(ledger); let decision = self.decide(tx, held, changes, scratch, Some(record));
+    let mut ledger = self.ledger(); if ledger.accounts.is_empty() { return Ok(decision); }'
 
 echo "$made mutants, $survived survived"
 ((survived == 0))

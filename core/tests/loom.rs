@@ -8,6 +8,8 @@
 
 #[path = "loom/capacity.rs"]
 mod capacity;
+#[path = "loom/feeds.rs"]
+mod feeds;
 mod harness;
 
 use std::collections::BTreeMap;

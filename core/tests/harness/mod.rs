@@ -114,7 +114,12 @@ impl Harness {
     }
 
     /// Empties at most `max` slots of the ring, passes each to `visit`, and applies their events as one group.
-    pub fn apply_group(&mut self, max: usize, mut visit: impl FnMut(Ticket, &Decided)) {
+    pub fn apply_group(&mut self, max: usize, visit: impl FnMut(Ticket, &Decided)) {
+        self.try_apply_group(max, visit).expect("event was rejected");
+    }
+
+    /// The same for events that replay may reject.
+    pub fn try_apply_group(&mut self, max: usize, mut visit: impl FnMut(Ticket, &Decided)) -> Result<(), String> {
         let Harness { publisher, published, ends, records, payload } = self;
         records.clear();
         payload.clear();
@@ -147,8 +152,9 @@ impl Harness {
             }
             Effect::Applied(applied) => *ends += update_decided(publisher, applied),
         });
-        applied.expect("event was rejected");
+        applied.map_err(|error| format!("{error:?}"))?;
         publisher.free_feed_space(published, publisher.drained_to());
+        Ok(())
     }
 
     /// Makes the applied events visible to new transactions.
