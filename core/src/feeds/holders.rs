@@ -38,7 +38,14 @@ impl Feed {
     pub(super) fn holder_info(&self, name: &StoreName, holder: &Holder) -> HolderInfo {
         let (bytes, oldest_ms) =
             if holder.holds() { (self.tail.end_offset - holder.offset, holder.oldest_ms) } else { (0, 0) };
-        HolderInfo { name: name.clone(), kind: holder.kind, released: holder.released, bytes, oldest_ms }
+        HolderInfo {
+            name: name.clone(),
+            kind: holder.kind,
+            released: holder.released,
+            bytes,
+            oldest_ms,
+            absent_replicas: 0,
+        }
     }
 
     /// Answers a request when the last commit is `csn`, and changes `holder`, a copy of the named one, accordingly.

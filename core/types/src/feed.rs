@@ -194,6 +194,8 @@ pub struct HolderInfo {
     pub bytes: u64,
     /// The time of the oldest one, in ms since the Unix epoch; 0 if it holds none.
     pub oldest_ms: u64,
+    /// The replicas of a store that did not confirm its last release. A sequencer knows only the releases of its current run.
+    pub absent_replicas: u32,
 }
 
 /// The state of a feed.
@@ -378,7 +380,10 @@ pub enum FeedError {
         bytes_max: u64,
     },
     /// Too few replicas confirmed a release.
-    #[error("only {confirmed} of the {replicas} replicas of store {holder} confirmed its position")]
+    #[error(
+        "only {confirmed} of the {replicas} replicas of store {holder} confirmed its position: start the others, or run \
+         `seriatim feed set-replicas` if one is gone for good"
+    )]
     ReplicasAbsent {
         /// The store.
         holder: StoreName,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use seriatim_core::feed::{FeedError, FeedId, FeedInfo, FeedLimit, FeedReply, FeedRequest, FeedWrites, Follow};
-use seriatim_core::feed::{HolderLimits, Release, TailCause};
+use seriatim_core::feed::{HolderKind, HolderLimits, Release, TailCause};
 use seriatim_core::{
     FeedChange, FeedCounts, Feeds, Full, HolderChange, LimitsError, Published, StoreName, WritePointer,
 };
@@ -107,6 +107,18 @@ impl FeedRequests {
         }
     }
 
+    /// Adds the absent replicas, which the published state does not know.
+    fn with_absent(&self, mut info: FeedInfo) -> FeedInfo {
+        for holder in &mut info.holders {
+            if let HolderKind::Store { replicas } = holder.kind
+                && let Some(absent) = self.absent.get(&(info.feed, holder.name.clone()))
+            {
+                holder.absent_replicas = replicas.saturating_sub(absent.confirmed);
+            }
+        }
+        info
+    }
+
     /// Tracks which stores lack replicas, by the published number.
     fn note(&mut self, published: &Published, feed: FeedId, change: &FeedChange, now: Now) {
         let (holder, confirmed, seen) = match *change {
@@ -198,7 +210,8 @@ impl<S: Storage> GroupCommit<S> {
                 return Err(FeedError::Unsupported);
             }
             FeedRequest::List(feed) => {
-                return known(Ok(FeedReply::Feeds(feeds.list(feed, self.settings.feeds.tail_bytes_max))));
+                let list = feeds.list(feed, self.settings.feeds.tail_bytes_max).into_iter();
+                return known(Ok(FeedReply::Feeds(list.map(|info| self.run.feeds.with_absent(info)).collect())));
             }
             FeedRequest::Follow(follow) => return known(feeds.follow(&follow, csn).map(FeedReply::Page)),
             FeedRequest::Stage { tx, feed, index, bytes } => {
@@ -265,7 +278,7 @@ impl<S: Storage> GroupCommit<S> {
         let status = |(info, (used_bytes, cause)): (FeedInfo, _)| {
             let absent = self.run.feeds.absent.iter().filter(|((feed, _), _)| *feed == info.feed);
             let absent = absent.map(|(_, absent)| absent.clone()).collect();
-            FeedStatus { info, used_bytes, cause, absent }
+            FeedStatus { info: self.run.feeds.with_absent(info), used_bytes, cause, absent }
         };
         feeds.list(None, bytes_max).into_iter().zip(feeds.fills(bytes_max)).map(status).collect()
     }

@@ -116,7 +116,7 @@ fn put_info(body: &mut Vec<u8>, info: &FeedInfo) {
             }
             HolderKind::Dropped => body.push(2),
         }
-        for number in [holder.released.0, holder.bytes, holder.oldest_ms] {
+        for number in [holder.released.0, holder.bytes, holder.oldest_ms, holder.absent_replicas.into()] {
             put_varint(body, number);
         }
     }
@@ -142,5 +142,6 @@ fn take_holder(reader: &mut Reader<'_>) -> Result<HolderInfo, DecodeError> {
         2 => HolderKind::Dropped,
         code => return Err(DecodeError::UnknownNumber { what: "kind of a holder", code: code.into() }),
     };
-    Ok(HolderInfo { name, kind, released: take_csn(reader)?, bytes: reader.varint()?, oldest_ms: reader.varint()? })
+    let (released, bytes, oldest_ms) = (take_csn(reader)?, reader.varint()?, reader.varint()?);
+    Ok(HolderInfo { name, kind, released, bytes, oldest_ms, absent_replicas: reader.varint_u32("absent replicas")? })
 }

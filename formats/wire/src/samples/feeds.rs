@@ -87,8 +87,9 @@ pub fn replies() -> Vec<Result<FeedReply, FeedError>> {
     let pieces = vec![piece(301, None, 0, 1), piece(305, Some("etl"), 0, 3), piece(305, Some("etl"), 1, 3)];
     let (timeline, start, last) = (AT.timeline, AT.csn, CommitNumber(309));
     let page = FeedPage { timeline, start, last, complete_to: CommitNumber(304), pieces };
-    let holders = [HolderKind::Store { replicas: 2 }, HolderKind::Consumer(LIMITS), HolderKind::Dropped]
-        .map(|kind| HolderInfo { name: name("bern"), kind, released: start, bytes: 700, oldest_ms: NOW_MS });
+    let holders = [HolderKind::Store { replicas: 2 }, HolderKind::Consumer(LIMITS), HolderKind::Dropped].map(|kind| {
+        HolderInfo { name: name("bern"), kind, released: start, bytes: 700, oldest_ms: NOW_MS, absent_replicas: 1 }
+    });
     let info = FeedInfo { feed: FEED, timeline, start, last, bytes: 700, bytes_max: 1 << 28, holders: holders.into() };
     let replies = [
         FeedReply::Done,
