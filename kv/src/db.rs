@@ -363,7 +363,10 @@ impl Db {
             Some(bytes) => {
                 Manifest::decode(&shard.name, &bytes).map(|(it, place)| Some(StoreIdentity::new(it.identity, place)))
             }
-            None => shard.record(),
+            None => match shard.record() {
+                Err(error) if matches!(error.mismatch(), Some(crate::Mismatch::Wiped { .. })) => Ok(None),
+                record => record,
+            },
         };
         self.backend.store.all().iter().map(|shard| Ok((shard.name.clone(), record(shard)?))).collect()
     }

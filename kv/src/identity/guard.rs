@@ -163,7 +163,10 @@ impl Guarded {
             .inspect(|_| self.has_failed.store(false, Ordering::Relaxed))
             .inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
             .map_err(|error| match error {
-                Error::Store(error) if error.is_logged() => Mismatch::Logged { store: self.name.clone() }.into(),
+                Error::Store(error) if error.is_logged() => match self.manifest() {
+                    Ok(None) => Mismatch::Wiped { store: self.name.clone() }.into(),
+                    _ => Mismatch::Logged { store: self.name.clone() }.into(),
+                },
                 error => error,
             })
     }

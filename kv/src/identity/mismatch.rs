@@ -88,12 +88,18 @@ pub enum Mismatch {
         registration: StoreName,
     },
     /// The store is a part of a logged database, but this `Db` has used it as a direct one.
+    #[error("store {} is a part of a logged database, but is used in a direct one: correct its address", name(store))]
+    Logged {
+        /// The store.
+        store: StoreName,
+    },
+    /// The store has the layout of a logged database but no manifest, as a truncated PostgreSQL table has.
     #[error(
-        "store {} is a part of a logged database, but is used in a direct one: correct its address. If its PostgreSQL table was \
-         truncated, drop the table, and use `seriatim tables restore`",
+        "store {} was a part of a logged database, but was wiped: use `seriatim tables restore`. To use it for a direct \
+         database, drop its table seriatim_versions first",
         name(store)
     )]
-    Logged {
+    Wiped {
         /// The store.
         store: StoreName,
     },

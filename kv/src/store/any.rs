@@ -47,4 +47,17 @@ impl AnyStore {
             }
         }
     }
+
+    /// As [`AnyStore::connect`], but it writes nothing: a missing PostgreSQL table reads as empty until the first write creates it.
+    ///
+    /// # Errors
+    /// As for [`AnyStore::connect`].
+    #[doc(hidden)]
+    pub fn connect_lazily(address: &str, durability: Durability) -> Result<AnyStore, StoreError> {
+        #[cfg(feature = "postgres")]
+        if matches!(address.split_once(':'), Some(("postgres" | "postgresql", _))) {
+            return Ok(super::postgres::PostgresStore::connect_lazily(address, durability)?.into());
+        }
+        AnyStore::connect(address, durability)
+    }
 }

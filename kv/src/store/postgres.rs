@@ -18,6 +18,7 @@ mod partitions;
 mod session;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwapOption;
 use seriatim_core::WritePointer;
@@ -83,6 +84,8 @@ pub struct PostgresStore {
     required: ArcSwapOption<(Vec<u8>, i64)>,
     /// The statement that scans a partition.
     logged_scan: String,
+    /// The table was missing at the connection, and nothing was written since. Relaxed: creating it again does no harm.
+    lacks_table: AtomicBool,
 }
 
 impl PostgresStore {
@@ -94,21 +97,37 @@ impl PostgresStore {
     /// If there is no primary, the table is missing and cannot be created, or the server is less durable than
     /// requested.
     pub fn connect(address: &str, durability: Durability) -> Result<PostgresStore, StoreError> {
+        let store = PostgresStore::connect_lazily(address, durability)?;
+        store.create_table("connect").map(|()| store)
+    }
+
+    /// Leaves the creation of a missing table to the first write.
+    pub(super) fn connect_lazily(address: &str, durability: Durability) -> Result<PostgresStore, StoreError> {
         let refused = |Failure { source, .. }| StoreError::Refused { action: "connect", source };
         let config = hosts::parse(address).map_err(refused)?;
         let hosts = hosts::names(&config);
         let open = move || hosts::open(&config, durability);
-        // Only the first connection creates the table: one that disappears later is an error, not an empty store.
         let mut first = open().map_err(refused)?;
-        first.create_table().map_err(refused)?;
         first.warn();
         let location = Location::of(&format!("{hosts}/{}", first.place().map_err(refused)?));
         Ok(PostgresStore {
+            lacks_table: AtomicBool::new(!first.has_table),
             connections: Connections::new(SPARE_MAX, first, open),
             location,
             required: ArcSwapOption::empty(),
             logged_scan: partitions::scan_statement(),
         })
+    }
+
+    /// Creates the table only if the first connection missed it: one that disappears later is an error, not an empty store.
+    fn create_table(&self, action: &'static str) -> Result<(), StoreError> {
+        if self.lacks_table.load(Ordering::Relaxed) {
+            // Like a read, it can be repeated and leaves no row in doubt.
+            let create = |session: &mut Session| session.create_table().map_err(|it| Failure::unavailable(it.source));
+            self.connections.ask(action, Request::Read, create)?;
+            self.lacks_table.store(false, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Runs a statement for `row` and the rows after it.
@@ -122,7 +141,12 @@ impl PostgresStore {
     ) -> Result<Vec<SqlRow>, StoreError> {
         let required = self.required.load();
         let required = required.as_deref().filter(|_| !is_reserved(row));
+        if request != Request::Read {
+            self.create_table(action)?;
+        }
+        let may_lack_table = required.is_none() && self.lacks_table.load(Ordering::Relaxed);
         match self.connections.ask(action, request, |session| session.query(request, statement, with, required)) {
+            Err(error) if may_lack_table && has_code(&error, &SqlState::UNDEFINED_TABLE) => Ok(Vec::new()),
             Err(error) if has_code(&error, &SqlState::UNDEFINED_COLUMN) => Err(StoreIsLogged::refusal(action)),
             lines => lines,
         }

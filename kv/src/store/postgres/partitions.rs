@@ -246,6 +246,7 @@ impl Partitions for PostgresStore {
     }
 
     fn check_creation(&self) -> Result<String, StoreError> {
+        self.create_table(CREATE)?;
         self.connections.ask(CREATE, Request::Read, |session| {
             confirm::check(session)?;
             let lines = session.query(Request::Read, TABLE, &[], None)?;
@@ -259,6 +260,7 @@ impl Partitions for PostgresStore {
     }
 
     fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
+        self.create_table(CREATE)?;
         // The lock would stall a database that is in use.
         let any_row = |session: &mut Session| session.query(Request::Read, ANY_ROW, &[], None);
         if self.connections.ask(CREATE, Request::Read, any_row)?.is_empty() {

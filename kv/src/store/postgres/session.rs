@@ -36,8 +36,9 @@ const FIND: &str = "SELECT (SELECT relpersistence = 'p' FROM pg_class WHERE oid 
     pg_backend_pid(), current_setting('full_page_writes') = 'on'";
 const UNCONFIRMED: &str = "no synchronous standby has confirmed the write, because the wait was cancelled: \
     check that the standbys are connected";
-const PLACE: &str = "SELECT current_database() || '/' || relnamespace::regnamespace FROM pg_class
-    WHERE oid = 'seriatim_versions'::regclass";
+const PLACE: &str = "SELECT concat(current_database(), '/', coalesce(
+        (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('seriatim_versions')),
+        (SELECT oid FROM pg_namespace WHERE nspname = current_schema()))::regnamespace)";
 /// The lock keeps two clients from creating the table at once.
 const MAKE: &str = "SELECT pg_advisory_xact_lock(hashtext('seriatim_versions'));
     CREATE TABLE IF NOT EXISTS seriatim_versions
@@ -53,7 +54,7 @@ pub(super) struct Session {
     durability: Durability,
     /// Whether the first transaction was read-only.
     read_only: Option<bool>,
-    has_table: bool,
+    pub has_table: bool,
     has_full_page_writes: bool,
     /// Set when the server warns that it has stopped waiting for a standby. Relaxed: the connection's task runs on the thread
     /// that waits for the reply.
@@ -129,7 +130,7 @@ impl Session {
         Ok(())
     }
 
-    /// The database and the schema of the table.
+    /// The database and the schema in which the table is, or would be created.
     pub fn place(&mut self) -> Result<String, Failure> {
         Ok(first(&self.query(Request::Read, PLACE, &[], None)?)?.try_get(0)?)
     }

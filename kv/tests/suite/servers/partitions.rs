@@ -312,6 +312,9 @@ fn truncated_postgres_becomes_no_new_database() {
     let running = open();
     running.init_logged().unwrap();
     server.run(&format!("TRUNCATE {role}.seriatim_versions"));
+    for refusal in [open().snapshot().map(drop).unwrap_err(), open().feed_report().unwrap_err()] {
+        assert!(matches!(refusal.mismatch(), Some(Mismatch::Wiped { .. })), "{refusal}");
+    }
     for db in [open(), running] {
         let refusal = db.init_logged().unwrap_err();
         assert!(matches!(refusal.mismatch(), Some(Mismatch::Missing { .. })), "{refusal}");
