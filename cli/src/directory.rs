@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use clap::Args;
 use seriatim_console::output::OutputArgs;
@@ -48,7 +48,7 @@ pub fn check_empty(directory: &Path) -> Result<(), Box<dyn Error>> {
 /// As [`check_empty`], but the files that `is_ignored` names do not count.
 pub fn check_empty_except(directory: &Path, is_ignored: impl Fn(&str) -> bool) -> Result<(), Box<dyn Error>> {
     let named = |error: io::Error| format!("read {}: {error}", directory.display());
-    let entries = match fs::read_dir(directory) {
+    let entries = match fs::read_dir(once_created(directory)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries.map_err(named)?,
     };
@@ -69,6 +69,19 @@ pub fn check_empty_except(directory: &Path, is_ignored: impl Fn(&str) -> bool) -
         }
     }
     Ok(())
+}
+
+/// Where a path leads once its missing directories are created: `missing/..` leads nowhere before that.
+pub fn once_created(path: &Path) -> PathBuf {
+    let mut resolved = PathBuf::from(".");
+    for part in path.components() {
+        if part == Component::ParentDir && !resolved.exists() {
+            resolved.pop();
+        } else {
+            resolved.push(part);
+        }
+    }
+    resolved
 }
 
 /// Whether this is the name of a temporary directory of [`write_directory`].

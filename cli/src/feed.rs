@@ -6,21 +6,22 @@ mod line;
 pub mod list;
 
 use std::error::Error;
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use seriatim_client::Client;
-use seriatim_console::output::{Outcome, quoted};
+use seriatim_console::output::{Outcome, OutputArgs, quoted};
+use seriatim_console::target::TargetArgs;
 use seriatim_core::StoreName;
-use seriatim_core::feed::{FeedError, FeedId, FeedPosition, FeedRequest, HolderInfo, HolderKind, Release};
+use seriatim_core::feed::{FeedError, FeedId, FeedPosition, FeedReply, FeedRequest, HolderInfo, HolderKind, Release};
 
-use crate::args::CommonArgs;
 use crate::confirm::ConfirmArgs;
+use crate::tables::stores::Place;
 
 #[derive(Subcommand)]
 pub enum FeedCommand {
     /// List the feeds, and the stores and consumers that hold their entries
-    Ls(CommonArgs),
+    Ls(SequencerArgs),
     /// Print a database's committed transactions in order, as JSON lines; exit code 3 if the feed no longer has them
     #[command(after_help = "Examples:\n  seriatim feed follow --stores bank.toml\n  \
         seriatim feed follow --stores bank.toml --holder audit >> audit.jsonl\n  \
@@ -36,6 +37,32 @@ pub enum FeedCommand {
     Remove(RemoveArgs),
 }
 
+/// A server or an embedded database, and the output format.
+#[derive(Args)]
+pub struct SequencerArgs {
+    /// Directory of an embedded database, in place of a server. No program may have it open
+    #[arg(long, value_name = "DIR", conflicts_with = "addr")]
+    data: Option<PathBuf>,
+    #[command(flatten)]
+    target: TargetArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Makes a request about feeds.
+type Ask<'a> = dyn Fn(FeedRequest) -> Result<FeedReply, Box<dyn Error>> + 'a;
+
+impl SequencerArgs {
+    fn open(&self) -> Result<Box<Ask<'static>>, Box<dyn Error>> {
+        let Some(data) = &self.data else {
+            let client = self.target.connect_timed()?;
+            return Ok(Box::new(move |request| Ok(client.feed(&request)?)));
+        };
+        let (_, sequencer) = Place::embedded(data)?.open_unchecked()?;
+        Ok(Box::new(move |request| sequencer.feed(request)))
+    }
+}
+
 #[derive(Args)]
 struct HolderArgs {
     /// Name, as `seriatim feed ls` shows it
@@ -45,7 +72,7 @@ struct HolderArgs {
     #[arg(long, value_name = "ID", value_parser = feed_id)]
     feed: Option<FeedId>,
     #[command(flatten)]
-    common: CommonArgs,
+    common: SequencerArgs,
 }
 
 #[derive(Args)]
@@ -80,7 +107,7 @@ pub struct RemoveArgs {
     #[arg(value_name = "ID", value_parser = feed_id)]
     feed: FeedId,
     #[command(flatten)]
-    common: CommonArgs,
+    common: SequencerArgs,
     #[command(flatten)]
     confirm: ConfirmArgs,
 }
@@ -104,11 +131,11 @@ pub fn run(command: &FeedCommand) -> Outcome {
 
 impl HolderArgs {
     /// The one store or consumer of this name, and its feed.
-    fn find(&self, client: &Client, is_store: bool) -> Result<(FeedId, HolderInfo), Box<dyn Error>> {
+    fn find(&self, ask: &Ask<'_>, is_store: bool) -> Result<(FeedId, HolderInfo), Box<dyn Error>> {
         let is_named = |holder: &HolderInfo| {
             holder.name == self.name && matches!(holder.kind, HolderKind::Store { .. }) == is_store
         };
-        let feeds = list::feeds(client, self.feed)?.into_iter();
+        let feeds = list::feeds(ask, self.feed)?.into_iter();
         let mut found = feeds.filter_map(|feed| Some((feed.feed, feed.holders.into_iter().find(is_named)?)));
         let what = format!("{} {}", if is_store { "store" } else { "consumer" }, quoted(self.name.as_str()));
         match (found.next(), found.next()) {
@@ -127,15 +154,15 @@ impl HolderArgs {
 }
 
 fn acknowledge(AckArgs { holder, position }: &AckArgs) -> Outcome {
-    let client = holder.common.target.connect_timed()?;
-    let (feed, HolderInfo { name, .. }) = holder.find(&client, false)?;
-    client.feed(&FeedRequest::Release(Release { feed, holder: name, to: *position, replicas: 0, confirmed: 0 }))?;
+    let ask = holder.common.open()?;
+    let (feed, HolderInfo { name, .. }) = holder.find(&ask, false)?;
+    ask(FeedRequest::Release(Release { feed, holder: name, to: *position, replicas: 0, confirmed: 0 }))?;
     holder.finish(feed, &format!("holds no entry up to {position}"))
 }
 
 fn remove_consumer(RemoveConsumerArgs { holder, confirm }: &RemoveConsumerArgs) -> Outcome {
-    let client = holder.common.target.connect_timed()?;
-    let (feed, HolderInfo { name, bytes, .. }) = holder.find(&client, false)?;
+    let ask = holder.common.open()?;
+    let (feed, HolderInfo { name, bytes, .. }) = holder.find(&ask, false)?;
     let what = format!(
         "consumer {} of feed {feed} would lose its position, and the {bytes} bytes of entries that it has not acknowledged",
         quoted(name.as_str())
@@ -143,13 +170,13 @@ fn remove_consumer(RemoveConsumerArgs { holder, confirm }: &RemoveConsumerArgs) 
     if let Some(outcome) = confirm.unless_confirmed(&what, holder.common.output) {
         return outcome;
     }
-    client.feed(&FeedRequest::RemoveHolder { feed, holder: name })?;
+    ask(FeedRequest::RemoveHolder { feed, holder: name })?;
     holder.finish(feed, "is removed")
 }
 
 fn set_replicas(SetReplicasArgs { holder, replicas, confirm }: &SetReplicasArgs) -> Outcome {
-    let client = holder.common.target.connect_timed()?;
-    let (feed, HolderInfo { name, .. }) = holder.find(&client, true)?;
+    let ask = holder.common.open()?;
+    let (feed, HolderInfo { name, .. }) = holder.find(&ask, true)?;
     let what = format!(
         "feed {feed} would release entries once {replicas} replicas of store {} have them, and not before; promoting any \
          other replica could then lose commits",
@@ -158,13 +185,13 @@ fn set_replicas(SetReplicasArgs { holder, replicas, confirm }: &SetReplicasArgs)
     if let Some(outcome) = confirm.unless_confirmed(&what, holder.common.output) {
         return outcome;
     }
-    client.feed(&FeedRequest::SetReplicas { feed, holder: name, replicas: *replicas })?;
-    holder.finish(feed, &format!("has {replicas} replicas"))
+    ask(FeedRequest::SetReplicas { feed, holder: name, replicas: *replicas })?;
+    holder.finish(feed, &format!("has {}", list::replicas(*replicas)))
 }
 
 fn remove(&RemoveArgs { feed, ref common, confirm }: &RemoveArgs) -> Outcome {
-    let client = common.target.connect_timed()?;
-    let found = list::feeds(&client, Some(feed))?.pop().ok_or(FeedError::UnknownFeed(feed))?;
+    let ask = common.open()?;
+    let found = list::feeds(&ask, Some(feed))?.pop().ok_or(FeedError::UnknownFeed(feed))?;
     let holders: Vec<String> = found.holders.iter().map(|holder| quoted(holder.name.as_str())).collect();
     let what = format!(
         "feed {feed} would be removed with {} bytes of entries, and its database could never be used again; its holders are {}",
@@ -174,7 +201,7 @@ fn remove(&RemoveArgs { feed, ref common, confirm }: &RemoveArgs) -> Outcome {
     if let Some(outcome) = confirm.unless_confirmed(&what, common.output) {
         return outcome;
     }
-    client.feed(&FeedRequest::Remove(feed))?;
+    ask(FeedRequest::Remove(feed))?;
     common.output.finish(&json!({ "done": true, "feed": feed.to_string() }), |_, out| {
         writeln!(out, "removed feed {feed}")?;
         writeln!(out, "next:  remove the registration of its database, which `seriatim store ls` shows")

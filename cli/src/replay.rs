@@ -91,7 +91,7 @@ pub fn run(args: &ReplayArgs) -> Outcome {
 /// A database over the reachable stores, and their number. Only batches for the other stores have to wait.
 fn connect_stores(stores: &Stores, client: &Client) -> Result<(Db, usize), Box<dyn Error>> {
     let (mut reached, mut failed) = (Vec::new(), None);
-    for store in stores.connect_each() {
+    for store in stores.connect_each(seriatim_kv::AnyStore::connect) {
         match store {
             Ok(store) => reached.push(store),
             Err(why) => {

@@ -75,7 +75,7 @@ pub fn run(args: &CommonArgs) -> Outcome {
     let cluster = cluster::fetch_status(&args.target, &client)?;
     let oldest = if cluster.has_leader() { oldest(&client, state.server_time_ms) } else { None };
     let pruning = if cluster.has_leader() { client.pruning().ok() } else { None };
-    let feeds = if cluster.has_leader() { list::feeds(&client, None).ok() } else { None };
+    let feeds = if cluster.has_leader() { list::feeds(&|request| Ok(client.feed(&request)?), None).ok() } else { None };
     let report = Report {
         address,
         version: state.version,

@@ -19,7 +19,7 @@ pub enum TablesCommand {
     /// Create a logged database in empty stores: its commits carry their writes. It can be repeated
     #[command(after_help = "Examples:\n  seriatim tables init --stores bank.toml\n  seriatim tables init --data bank")]
     Init(init::InitArgs),
-    /// Compare the stores of a logged database with its feed; exit code 3 if a store needs an operator
+    /// Compare the positions of a logged database's stores with its feed, without reading rows; exit code 3 if a store needs an operator
     #[command(after_help = "Example: seriatim tables verify --stores bank.toml")]
     Verify(verify::VerifyArgs),
     /// Show each store's identity record and the kinds of tables; exit code 3 if stores and sequencer do not match

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use seriatim_console::output::{EXIT_FAILED, Outcome, chain, escape, print_error, stdout_result};
+use seriatim_console::output::{EXIT_FAILED, Outcome, chain, escape, print_error, quoted, stdout_result};
 use seriatim_core::feed::FeedError;
 use seriatim_kv::{FeedPosition, FollowOptions, Follower, StoreName};
 
@@ -30,7 +30,7 @@ pub struct FollowArgs {
     from: Option<FeedPosition>,
     /// Have the sequencer keep the entries under this name until they are acknowledged, within its limits for consumers.
     /// A line is acknowledged once it is synced to a file, or a second after a pipe's reader has taken it
-    #[arg(long, value_name = "NAME", value_parser = crate::store::name)]
+    #[arg(long, value_name = "NAME", value_parser = holder_name)]
     holder: Option<StoreName>,
     /// Acknowledge only the position of --from; the consumer runs `seriatim feed ack` for later ones
     #[arg(long, requires = "holder")]
@@ -49,6 +49,10 @@ pub struct FollowArgs {
     _format: String,
 }
 
+fn holder_name(text: &str) -> Result<StoreName, String> {
+    crate::store::name(text).map_err(|why| why.replace("a store name", "a holder's name"))
+}
+
 /// Runs the command.
 pub fn run(args: &FollowArgs) -> Outcome {
     let db = args.database.place()?.open()?;
@@ -65,7 +69,12 @@ pub fn run(args: &FollowArgs) -> Outcome {
             print_error(Box::<dyn Error>::from(format!("{}: {next}", chain(error.as_ref()))).as_ref());
             Ok(ExitCode::from(EXIT_FAILED))
         }
-        Err(error) => Err(error),
+        Err(error) => match error.downcast_ref() {
+            Some(seriatim_kv::Error::Feed(FeedError::WrongKind(name))) => {
+                Err(format!("{} is the name of a store: choose another for --holder", quoted(name.as_str())).into())
+            }
+            _ => Err(error),
+        },
     }
 }
 

@@ -4,11 +4,10 @@ use std::error::Error;
 use std::io::{self, Write};
 
 use serde::Serialize;
-use seriatim_client::Client;
 use seriatim_console::output::{Outcome, quoted};
 use seriatim_core::feed::{FeedId, FeedInfo, FeedPosition, FeedReply, FeedRequest, HolderInfo, HolderKind};
 
-use crate::args::CommonArgs;
+use super::{Ask, SequencerArgs};
 use crate::format::{duration, utc};
 
 #[derive(Serialize)]
@@ -40,27 +39,41 @@ struct Holder {
     oldest_ms: Option<u64>,
     /// Only for a store.
     replicas: Option<u32>,
+    /// Those that did not confirm its last release.
+    absent_replicas: Option<u32>,
     /// Only for a consumer.
     age_ms_max: Option<u64>,
     bytes_max: Option<u64>,
 }
 
 /// All feeds, or one.
-pub fn feeds(client: &Client, only: Option<FeedId>) -> Result<Vec<FeedInfo>, Box<dyn Error>> {
-    match client.feed(&FeedRequest::List(only))? {
+pub fn feeds(ask: &Ask<'_>, only: Option<FeedId>) -> Result<Vec<FeedInfo>, Box<dyn Error>> {
+    match ask(FeedRequest::List(only))? {
         FeedReply::Feeds(feeds) => Ok(feeds),
         _ => Err("the server's reply is not a list of feeds".into()),
     }
 }
 
 /// Runs the command.
-pub(super) fn run(args: &CommonArgs) -> Outcome {
-    let client = args.target.connect_timed()?;
-    let list = List { feeds: feeds(&client, None)?.iter().map(Feed::of).collect() };
+pub(super) fn run(args: &SequencerArgs) -> Outcome {
+    let list = List { feeds: feeds(&args.open()?, None)?.iter().map(Feed::of).collect() };
     args.output.finish(&list, |list, out| match &list.feeds[..] {
         [] => writeln!(out, "there is no feed: `seriatim tables init` creates a logged database, which has one"),
-        feeds => feeds.iter().try_for_each(|feed| feed.text(out)),
+        feeds => feeds.iter().try_for_each(|feed| {
+            feed.text(out)?;
+            feed.warning().iter().try_for_each(|warning| writeln!(out, "warning: {warning}"))
+        }),
     })
+}
+
+/// A number of replicas, with the noun.
+pub(super) fn replicas(count: u32) -> String {
+    format!("{count} {}", if count == 1 { "replica" } else { "replicas" })
+}
+
+/// A limit in the unit of the server's settings, if that is exact.
+fn limit(bytes: u64) -> String {
+    if bytes.is_multiple_of(1 << 20) { format!("{} MiB", bytes >> 20) } else { format!("{bytes} bytes") }
 }
 
 impl Feed {
@@ -79,6 +92,7 @@ impl Feed {
                 bytes: holder.bytes,
                 oldest_ms: Some(holder.oldest_ms).filter(|ms| *ms > 0),
                 replicas,
+                absent_replicas: replicas.map(|_| holder.absent_replicas),
                 age_ms_max: limits.map(|limits| limits.age_ms),
                 bytes_max: limits.map(|limits| limits.bytes),
             }
@@ -106,7 +120,7 @@ impl Feed {
         let Feed { bytes, staged_bytes, bytes_max, .. } = self;
         let (held, name) = self.slowest().map_or((0, String::new()), |it| (it.bytes, format!(" {}", quoted(&it.name))));
         let staged = if *staged_bytes > 0 { format!(", and open transactions {staged_bytes},") } else { String::new() };
-        format!("{bytes} bytes; the slowest store{name} holds {held}{staged} of at most {bytes_max}")
+        format!("{bytes} bytes; the slowest store{name} holds {held}{staged} of at most {}", limit(*bytes_max))
     }
 
     /// One line, with the store that holds most of the tail.
@@ -114,8 +128,23 @@ impl Feed {
         format!("{}: {}", self.feed, self.size())
     }
 
-    /// What to do if a store holds at least half of what it may.
+    /// What to do about a store that lets the tail grow.
     pub fn warning(&self) -> Option<String> {
+        self.warning_of_size().or_else(|| self.warning_of_replicas())
+    }
+
+    fn warning_of_replicas(&self) -> Option<String> {
+        let store = self.holders.iter().find(|holder| holder.absent_replicas > Some(0))?;
+        let (name, confirmed) = (quoted(&store.name), store.replicas?.saturating_sub(store.absent_replicas?));
+        Some(format!(
+            "store {name} releases nothing while a replica does not confirm, so the tail grows until commits are refused: start \
+             the replica, and run `seriatim tables clean --once`. If it is gone for good, as after a failover, run \
+             `seriatim feed set-replicas {name} {confirmed}`"
+        ))
+    }
+
+    /// For a store that holds at least half of what it may.
+    fn warning_of_size(&self) -> Option<String> {
         let store = self.slowest().filter(|store| store.bytes >= self.bytes_max / 2)?;
         Some(format!(
             "store {} holds {} % of the tail's limit, at which commits are refused: let it and its replicas take writes, and run \
@@ -132,8 +161,11 @@ impl Feed {
             let Holder { kind, released, bytes, .. } = holder;
             let name = quoted(&holder.name);
             let terms = match (holder.replicas, holder.age_ms_max.zip(holder.bytes_max)) {
-                (Some(replicas), _) => format!("{replicas} replicas"),
-                (_, Some((age_ms, bytes))) => format!("at most {} and {bytes} bytes", duration(age_ms)),
+                (Some(count), _) => match holder.absent_replicas.unwrap_or(0) {
+                    0 => replicas(count),
+                    absent => format!("{}, {absent} NOT CONFIRMING", replicas(count)),
+                },
+                (_, Some((age_ms, bytes))) => format!("at most {} and {}", duration(age_ms), limit(bytes)),
                 _ => {
                     writeln!(out, "  consumer {name}: dropped at {released}, by its limits or by a restore")?;
                     continue;

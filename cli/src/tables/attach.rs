@@ -2,10 +2,10 @@
 
 use clap::Args;
 use serde::Serialize;
-use seriatim_console::output::{Outcome, OutputArgs, escape, quoted};
+use seriatim_console::output::{Outcome, OutputArgs, chain, escape, quoted};
 
 use super::status::Status;
-use super::stores::DatabaseArgs;
+use super::stores::{DatabaseArgs, Place, open_halves};
 use crate::confirm::ConfirmArgs;
 
 #[derive(Args)]
@@ -36,17 +36,28 @@ struct Report {
 
 /// Runs the command.
 pub fn run(args: &AttachArgs) -> Outcome {
-    let (db, sequencer) = args.database.place()?.open_unchecked(args.confirm.yes)?;
-    let Status { mismatch, sequencer_id, feed, mut registrations, .. } = Status::of(&db, &sequencer)?;
+    let place = args.database.place()?;
+    // A missing log is created last, so that a refusal leaves room for the original.
+    let ((mut db, mut sequencer), without_log) = match (place.open_unchecked(), &place) {
+        (Err(why), Place::Embedded(data)) if !data.join("log").exists() => {
+            (open_halves(data, false)?, Some((*data, chain(why.as_ref()))))
+        }
+        (opened, _) => (opened?, None),
+    };
+    let Status { mismatch, feed, mut registrations, .. } = Status::of(&db, &sequencer)?;
+    let mismatch = without_log.as_ref().map(|(_, why)| why.clone()).or(mismatch);
     let mut registration = None;
     if let Some(mismatch) = &mismatch {
         if feed.is_some() {
-            let next = "correct the addresses, or use `seriatim tables restore`";
-            return Err(format!("a logged database cannot be attached, because its feed has part of its rows: {next}. The mismatch: {mismatch}").into());
+            return Err(format!(
+                "a logged database cannot be attached, because its feed has part of its rows: {mismatch}"
+            )
+            .into());
         }
+        let to = if without_log.is_some() { "a new log".to_owned() } else { format!("sequencer {}", sequencer.id()) };
         let mut what = format!(
-            "the stores would be attached to sequencer {sequencer_id} as they are. Committed rows may then be absent or \
-             old, and writes that never committed may be visible. This overrides: {mismatch}"
+            "the stores would be attached to {to} as they are. Committed rows may then be absent or old, and writes that \
+             never committed may be visible. This overrides: {mismatch}"
         );
         if args.remove_replaced && !registrations.is_empty() {
             let names: Vec<String> = registrations.iter().map(|name| quoted(name.as_str())).collect();
@@ -54,6 +65,12 @@ pub fn run(args: &AttachArgs) -> Outcome {
         }
         if let Some(outcome) = args.confirm.unless_confirmed(&what, args.output) {
             return outcome;
+        }
+        if let Some((data, _)) = without_log {
+            // Nothing overrides a record of a later format.
+            db.identities()?;
+            drop(db);
+            (db, sequencer) = open_halves(data, true)?;
         }
         registration = Some(db.attach()?.registration);
     }
@@ -64,7 +81,7 @@ pub fn run(args: &AttachArgs) -> Outcome {
     let report = Report {
         changed: mismatch.is_some(),
         overridden: mismatch,
-        sequencer_id,
+        sequencer_id: sequencer.id(),
         registration: registration.map(|name| name.to_string()),
         removed: args.remove_replaced && !registrations.is_empty(),
         replaced: registrations.iter().map(ToString::to_string).collect(),

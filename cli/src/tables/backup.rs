@@ -20,6 +20,7 @@ use super::files::{self, Database, FORMAT, IMAGE, MANIFEST, Manifest, rows_file}
 use super::progress::Progress;
 use super::stores::{DurabilityArgs, Stores};
 use crate::args::CommonArgs;
+use crate::directory::once_created;
 use crate::format::utc;
 
 /// How often a backup tries to get its transaction and its image.
@@ -50,7 +51,8 @@ struct Report {
 
 /// Runs the command.
 pub fn run(args: &BackupArgs) -> Outcome {
-    if fs::read_dir(&args.to).is_ok_and(|mut all| all.any(|entry| entry.is_ok_and(|it| it.file_name() != "lost+found")))
+    if fs::read_dir(once_created(&args.to))
+        .is_ok_and(|mut all| all.any(|entry| entry.is_ok_and(|it| it.file_name() != "lost+found")))
     {
         return Err(format!("{} is not empty: choose a new directory", args.to.display()).into());
     }

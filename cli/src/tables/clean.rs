@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde::Serialize;
-use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, print_error};
+use seriatim_console::output::{Outcome, OutputArgs, chain, escape};
 use seriatim_kv::cleaner::Pacing;
 use seriatim_kv::{Cleaned, Db};
 
 use super::progress::Progress;
-use super::stores::{DatabaseArgs, stop_on_signals};
+use super::stores::{DatabaseArgs, fail_on_mismatch, is_mismatch, stop_on_signals};
 use crate::format::duration;
 
 /// Exit code of a single pass that a signal ended.
@@ -71,17 +71,7 @@ impl fmt::Display for Report {
 
 /// Runs the command.
 pub fn run(args: &CleanArgs) -> Outcome {
-    match clean(args) {
-        Err(error) if is_mismatch(error.as_ref()) => {
-            print_error(error.as_ref());
-            Ok(ExitCode::from(EXIT_FAILED))
-        }
-        outcome => outcome,
-    }
-}
-
-fn is_mismatch(error: &(dyn Error + 'static)) -> bool {
-    error.downcast_ref().and_then(seriatim_kv::Error::mismatch).is_some()
+    fail_on_mismatch(clean(args))
 }
 
 fn clean(args: &CleanArgs) -> Outcome {

@@ -3,8 +3,9 @@
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{Outcome, OutputArgs, escape};
+use seriatim_kv::logged::PARTITIONS_MAX;
 
-use super::stores::{DatabaseArgs, Place};
+use super::stores::{DatabaseArgs, Place, fail_on_mismatch};
 use crate::directory::check_empty_except;
 
 #[derive(Args)]
@@ -12,7 +13,7 @@ pub struct InitArgs {
     #[command(flatten)]
     database: DatabaseArgs,
     /// Number of partitions, which is permanent [default: 16, and at least one for each store]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=PARTITIONS_MAX as i64))]
     partitions: Option<u16>,
     #[command(flatten)]
     output: OutputArgs,
@@ -31,6 +32,10 @@ struct Report {
 
 /// Runs the command.
 pub fn run(args: &InitArgs) -> Outcome {
+    fail_on_mismatch(init(args))
+}
+
+fn init(args: &InitArgs) -> Outcome {
     let place = args.database.place_to_create()?;
     if let Place::Embedded(data) = place
         && !data.join("store").is_dir()
@@ -48,6 +53,10 @@ pub fn run(args: &InitArgs) -> Outcome {
         stores: identity.shards.iter().map(ToString::to_string).collect(),
         partitions: db.feed_report()?.stores.iter().map(|store| store.partitions.len()).sum(),
     };
+    if let Some(asked) = args.partitions.filter(|asked| usize::from(*asked) != report.partitions) {
+        let has = report.partitions;
+        tracing::warn!("--partitions {asked} has no effect: the database has {has}, and that number is permanent");
+    }
     args.output.finish(&report, |Report { changed, feed, stores, partitions, .. }, out| {
         let done = if *changed { "created" } else { "nothing was done: there is already" };
         let (feed, stores) = (feed.as_deref().unwrap_or_default(), stores.join(", "));

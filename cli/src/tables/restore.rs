@@ -23,7 +23,7 @@ use seriatim_console::output::{Outcome, OutputArgs, escape};
 use seriatim_core::feed::HolderKind;
 use seriatim_core::{Published, StoreName, WritePointer};
 use seriatim_kv::backup::LoggedRestore;
-use seriatim_kv::{Db, Identity, Version, backup};
+use seriatim_kv::{Db, Identity, Mismatch, StoreError, Version, backup};
 use seriatim_net::{Clock, Embedded, Options, SavedState, SystemClock};
 use seriatim_wal::FileName;
 use seriatim_wire::SequencerId;
@@ -83,7 +83,7 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     })
     .and_then(|image| Ok(SavedState::read(&image)?))?;
     let targets = if args.to.is_some() { match_stores(args, &manifest)? } else { Vec::new() };
-    args.to.as_deref().map(|to| check_targets(to, &targets, state.store)).transpose()?;
+    args.to.as_deref().map(|to| check_targets(to, &targets, &manifest, state.store)).transpose()?;
     for at in 0..manifest.databases.len() {
         read_rows(args, &manifest, at, "verified", |_| Ok(()))?;
     }
@@ -124,14 +124,19 @@ fn match_stores(args: &RestoreArgs, manifest: &Manifest) -> Result<Vec<Stores>, 
 
 /// Refuses a directory or a store with anything but the remains of an unfinished restore. Returns a new identity for each
 /// database.
-fn check_targets(to: &Path, targets: &[Stores], sequencer: SequencerId) -> Result<Vec<Identity>, Box<dyn Error>> {
+fn check_targets(
+    to: &Path,
+    targets: &[Stores],
+    manifest: &Manifest,
+    sequencer: SequencerId,
+) -> Result<Vec<Identity>, Box<dyn Error>> {
     let journal = fs::read_to_string(to.join(JOURNAL)).ok();
     check_empty_except(to, |name| journal.is_some() && (name == JOURNAL || is_unfinished(name)))?;
     let is_noted =
         |identity: &Identity| journal.iter().flat_map(|text| text.lines()).any(|line| line == note(identity));
     let unused = Arc::new(Embedded::in_memory(&Options::default())?);
     let mut identities = Vec::new();
-    for target in targets {
+    for (target, database) in targets.iter().zip(&manifest.databases) {
         let stores = target.connect()?;
         let empty = stores.iter().map(|(_, store)| store.is_empty()).collect::<Vec<_>>();
         let db = Db::sharded(stores, Arc::clone(&unused));
@@ -144,6 +149,11 @@ fn check_targets(to: &Path, targets: &[Stores], sequencer: SequencerId) -> Resul
                     continue;
                 }
                 Some(record) if is_noted(&record.identity) => continue,
+                // A truncated PostgreSQL table keeps the layout of a logged database.
+                None if is_empty.as_ref().is_err_and(StoreError::is_logged) => match database.partitions {
+                    Some(_) => continue,
+                    None => return Err(Mismatch::Wiped { store: name }.into()),
+                },
                 None if is_empty? => continue,
                 Some(record) => format!("belongs to the database {}", record.identity.registration),
                 None => "has rows".to_owned(),
@@ -174,7 +184,7 @@ fn restore(
     let named = |error: io::Error| format!("write {}: {error}", to.display());
     let mut journal = open_journal(to).map_err(named)?;
     // Verifying the backup took time.
-    let identities = check_targets(to, targets, state.store)?;
+    let identities = check_targets(to, targets, manifest, state.store)?;
     // The line end comes first, because the line before may be torn.
     let notes: String = identities.iter().map(|identity| format!("\n{}", note(identity))).collect();
     journal.write_all(notes.as_bytes()).and_then(|()| journal.sync_all()).map_err(named)?;

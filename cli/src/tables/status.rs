@@ -63,7 +63,7 @@ struct Table {
 
 /// Runs the command.
 pub fn run(args: &StatusArgs) -> Outcome {
-    let (db, sequencer) = args.database.place()?.open_unchecked(false)?;
+    let (db, sequencer) = args.database.place()?.open_unchecked()?;
     let status = Status::of(&db, &sequencer)?;
     args.output.print_with_ids(&status, &["stamp", "cleaned", "expected_stamp", "expected_cleaned"], Status::text)?;
     Ok(if status.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })

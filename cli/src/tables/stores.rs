@@ -4,16 +4,18 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use clap::Args;
 use clap::error::ErrorKind;
 use seriatim_client::Client;
-use seriatim_console::output::{chain, escape};
+use seriatim_console::output::{EXIT_FAILED, Outcome, chain, escape, print_error};
 use seriatim_console::small_file;
 use seriatim_console::target::TargetArgs;
-use seriatim_kv::{AnyStore, Db, Durability, FjallStore, StoreName};
+use seriatim_core::feed::{FeedReply, FeedRequest};
+use seriatim_kv::{AnyStore, Db, Durability, FjallStore, StoreError, StoreName};
 use seriatim_net::{Embedded, Options};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
@@ -89,13 +91,7 @@ impl StoresArgs {
 
 impl DatabaseArgs {
     pub fn place(&self) -> Result<Place<'_>, Box<dyn Error>> {
-        match &self.data {
-            // Opening it would create a database.
-            Some(data) if !data.join("store").is_dir() => {
-                Err(format!("there is no embedded database in {}: it has no directory `store`", data.display()).into())
-            }
-            _ => self.place_to_create(),
-        }
+        self.data.as_deref().map_or_else(|| self.place_to_create(), Place::embedded)
     }
 
     /// As [`DatabaseArgs::place`], for a database that need not exist.
@@ -117,33 +113,63 @@ pub fn require_database(db: &Db) -> Result<(), Box<dyn Error>> {
     }
 }
 
+/// Opens the halves of an embedded database without comparing them. `with_log` creates a missing log; without it, the sequencer is a
+/// new one in memory.
+pub fn open_halves(data: &Path, with_log: bool) -> Result<(Db, Sequencer), Box<dyn Error>> {
+    let store = FjallStore::open(data.join("store"), Durability::Sync)?;
+    let embedded = Arc::new(match with_log {
+        true => Embedded::open(data.join("log"), &Options::default())?,
+        false => Embedded::in_memory(&Options::default())?,
+    });
+    Ok((Db::new(store, Arc::clone(&embedded)), Sequencer::Embedded(embedded)))
+}
+
+/// Whether stores and sequencer do not belong together.
+pub fn is_mismatch(error: &(dyn Error + 'static)) -> bool {
+    error.downcast_ref().and_then(seriatim_kv::Error::mismatch).is_some()
+}
+
+/// Gives a mismatch the exit code of a failed check.
+pub fn fail_on_mismatch(outcome: Outcome) -> Outcome {
+    match outcome {
+        Err(error) if is_mismatch(error.as_ref()) => {
+            print_error(error.as_ref());
+            Ok(ExitCode::from(EXIT_FAILED))
+        }
+        outcome => outcome,
+    }
+}
+
 impl Place<'_> {
+    /// An embedded database that exists. Opening any other directory would create one.
+    pub fn embedded(data: &Path) -> Result<Place<'_>, Box<dyn Error>> {
+        match data.join("store").is_dir() {
+            true => Ok(Place::Embedded(data)),
+            false => {
+                Err(format!("there is no embedded database in {}: it has no directory `store`", data.display()).into())
+            }
+        }
+    }
+
     /// Opens the database as a program does.
     pub fn open(&self) -> Result<Db, Box<dyn Error>> {
         match self {
             Place::Embedded(data) => Ok(Db::open(data)?),
-            Place::Served(..) => Ok(self.open_unchecked(false)?.0),
+            Place::Served(..) => Ok(self.open_unchecked()?.0),
         }
     }
 
-    /// Opens it whether or not its parts belong together. A missing log is created only with `may_create`.
-    pub fn open_unchecked(&self, may_create: bool) -> Result<(Db, Sequencer), Box<dyn Error>> {
+    /// Opens it whether or not its parts belong together.
+    pub fn open_unchecked(&self) -> Result<(Db, Sequencer), Box<dyn Error>> {
         match self {
             Place::Embedded(data) => {
-                let log = data.join("log");
                 // Only the log can tell a store's damaged end from a torn one, which opening the store alone would cut off.
                 if let Err(error) = Db::open(data)
                     && error.mismatch().is_none()
-                    && log.exists()
                 {
                     return Err(error.into());
                 }
-                let store = FjallStore::open(data.join("store"), Durability::Sync)?;
-                let embedded = Arc::new(match may_create || log.exists() {
-                    true => Embedded::open(log, &Options::default())?,
-                    false => Embedded::in_memory(&Options::default())?,
-                });
-                Ok((Db::new(store, Arc::clone(&embedded)), Sequencer::Embedded(embedded)))
+                open_halves(data, true)
             }
             Place::Served(stores, target) => {
                 let client = target.connect()?;
@@ -158,6 +184,13 @@ impl Sequencer {
         match self {
             Sequencer::Embedded(embedded) => embedded.sequencer_id().to_string(),
             Sequencer::Served(client) => client.hello().store.to_string(),
+        }
+    }
+
+    pub fn feed(&self, request: FeedRequest) -> Result<FeedReply, Box<dyn Error>> {
+        match self {
+            Sequencer::Embedded(embedded) => Ok(embedded.feed(request)?),
+            Sequencer::Served(client) => Ok(client.feed(&request)?),
         }
     }
 
@@ -185,17 +218,20 @@ impl Stores {
     }
 
     /// Connects to one store after the other.
-    pub fn connect_each(&self) -> impl Iterator<Item = Result<(StoreName, AnyStore), String>> {
-        self.all.iter().map(|(name, address)| match AnyStore::connect(address, self.durability) {
+    pub fn connect_each(
+        &self,
+        connect: fn(&str, Durability) -> Result<AnyStore, StoreError>,
+    ) -> impl Iterator<Item = Result<(StoreName, AnyStore), String>> {
+        self.all.iter().map(move |(name, address)| match connect(address, self.durability) {
             Ok(store) => Ok((name.clone(), store)),
             // Omit the address: it may contain a password.
             Err(error) => Err(escape(&format!("store {name}: {}", chain(&error))).into_owned()),
         })
     }
 
-    /// Connects to all stores, or fails.
+    /// Connects to all stores, or fails. That writes nothing.
     pub fn connect(&self) -> Result<Vec<(StoreName, AnyStore)>, String> {
-        self.connect_each().collect()
+        self.connect_each(AnyStore::connect_lazily).collect()
     }
 }
 

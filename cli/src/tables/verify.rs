@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, quoted};
-use seriatim_kv::{Db, MemoryStore, PartitionReport, PartitionState, StoreName, StoreReport};
+use seriatim_kv::{AnyStore, Db, MemoryStore, PartitionReport, PartitionState, StoreName, StoreReport};
 
 use super::stores::{DatabaseArgs, Place};
 use crate::feed::list::Feed;
@@ -76,9 +76,9 @@ pub fn run(args: &VerifyArgs) -> Outcome {
 /// Opens the database with an empty store in place of each unreachable one, so that the others can be verified.
 fn open(place: &Place<'_>) -> Result<(Db, Unreachable), Box<dyn Error>> {
     let mut unreachable = Unreachable::new();
-    let Place::Served(stores, target) = place else { return Ok((place.open_unchecked(false)?.0, unreachable)) };
+    let Place::Served(stores, target) = place else { return Ok((place.open_unchecked()?.0, unreachable)) };
     let client = target.connect()?;
-    let connected = stores.names().zip(stores.connect_each()).map(|(name, connected)| {
+    let connected = stores.names().zip(stores.connect_each(AnyStore::connect_lazily)).map(|(name, connected)| {
         connected.unwrap_or_else(|why| {
             unreachable.insert(name.clone(), why);
             (name.clone(), MemoryStore::new().into())
@@ -129,12 +129,10 @@ impl Report {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         self.feed.iter().try_for_each(|feed| feed.text(out))?;
         for Store { name, problem, partitions } in &self.stores {
-            writeln!(
-                out,
-                "store {}: {}",
-                quoted(name),
-                escape(problem.as_deref().unwrap_or("belongs to the database"))
-            )?;
+            match problem.as_deref().unwrap_or("belongs to the database") {
+                named if named.starts_with("store ") => writeln!(out, "{}", escape(named))?,
+                state => writeln!(out, "store {}: {}", quoted(name), escape(state))?,
+            }
             let mut by_state: BTreeMap<_, Vec<String>> = BTreeMap::new();
             for Partition { partition, state, next, .. } in partitions {
                 by_state.entry((state, next)).or_default().push(partition.to_string());
@@ -147,7 +145,10 @@ impl Report {
         self.warning.iter().try_for_each(|warning| writeln!(out, "warning: {warning}"))?;
         match &self.mismatch {
             Some(mismatch) => writeln!(out, "MISMATCH: {}", escape(mismatch)),
-            None if self.ok => writeln!(out, "the stores and the feed together hold every commit"),
+            None if self.ok => writeln!(
+                out,
+                "by their positions, the stores and the feed together hold every commit; no rows were read"
+            ),
             None => writeln!(out, "FAILED: a store needs an operator"),
         }
     }

@@ -1,5 +1,6 @@
 //! `seriatim tables` on logged databases.
 
+use seriatim_kit::postgres;
 use seriatim_kv::FollowOptions;
 
 use super::*;
@@ -35,7 +36,9 @@ fn init_is_repeatable_and_refuses_direct_data() {
     let served = Served::start(&STEADY);
     let (db, at) = bank(&site, &served);
     write(&db, 1);
-    let again = site.run(&format!("init {at} --partitions 4")).ok();
+    let again = site.run(&format!("init {at} --partitions 4"));
+    again.fails(0, "--partitions 4 has no effect");
+    let again = again.ok();
     assert_eq!((&again["changed"], &again["partitions"]), (&false.into(), &16.into()));
     assert_eq!(served.json(&["feed", "ls"]).1["feeds"][0]["feed"], again["feed"]);
     assert_eq!(contents(&db).len(), 8 + 2 + 12);
@@ -44,7 +47,7 @@ fn init_is_repeatable_and_refuses_direct_data() {
     write(&direct, 1);
     site.list("shop.toml", "redis", &[("oslo", 2)]);
     let at = format!("--stores shop.toml --addr {}", served.address);
-    site.run(&format!("init {at}")).fails(1, "direct");
+    site.run(&format!("init {at}")).fails(3, "direct");
     site.run(&format!("verify {at}")).fails(1, "logged");
     assert_eq!(contents(&direct), contents(&db));
     assert_eq!(served.json(&["feed", "ls"]).1["feeds"].as_array().unwrap().len(), 1);
@@ -56,6 +59,9 @@ fn embedded_database_is_created_verified_and_cleaned() {
     let run = |line: &str| Ended::after(command(&format!("{line} -o json")).current_dir(&directory));
     assert_eq!(run("tables init --data bank --partitions 3").ok()["partitions"], 3);
     run("tables init --data .").fails(1, "not empty");
+    run("tables init --data new/missing/../..").fails(1, "not empty");
+    run("tables init --data new --partitions 2000").fails(2, "--partitions");
+    assert!(!directory.path().join("new").exists());
     let start = run("feed follow --data bank --holder audit --once").prints(0, "progress");
     write(&Db::open(directory.path().join("bank")).unwrap(), 1);
     assert_eq!(run("tables init --data bank").ok()["changed"], false);
@@ -65,6 +71,105 @@ fn embedded_database_is_created_verified_and_cleaned() {
     run("tables clean --data bank --once").prints(0, r#""done":true"#);
     let lines = run("feed follow --data bank --holder audit --once").prints(0, r#""table":"visits""#);
     assert_eq!(lines.lines().next(), start.lines().next());
+}
+
+#[test]
+fn embedded_consumer_is_listed_acknowledged_and_removed() {
+    let directory = tempfile::tempdir().unwrap();
+    let run = |line: &str| Ended::after(command(&format!("{line} --data bank -o json")).current_dir(&directory));
+    let feed = || run("feed ls").ok()["feeds"][0].clone();
+    run("feed ls").fails(1, "no embedded database");
+    run("tables init").ok();
+    run("feed follow --holder store --once").fails(1, "is the name of a store");
+    run("feed follow --holder= --once").fails(2, "a holder's name");
+    run("feed follow --holder audit --once").prints(0, "progress");
+    write(&Db::open(directory.path().join("bank")).unwrap(), 1);
+    let before = feed();
+    assert_ne!(before["holders"][0]["released"], before["end"]);
+    run(&format!("feed ack audit {}", before["end"].as_str().unwrap())).ok();
+    assert_eq!(feed()["holders"][0]["released"], before["end"]);
+    run("feed remove-consumer audit --yes").ok();
+    assert_eq!(feed()["holders"][0]["name"], "store");
+}
+
+#[test]
+fn missing_log_is_named_and_not_replaced() {
+    let directory = tempfile::tempdir().unwrap();
+    let run = |line: &str| Ended::after(command(&format!("tables {line} --data bank")).current_dir(&directory));
+    let [bank, log, saved] = ["bank", "bank/log", "saved"].map(|name| directory.path().join(name));
+    run("init").prints(0, "created");
+    write(&Db::open(&bank).unwrap(), 1);
+    let before = contents(&Db::open(&bank).unwrap());
+    std::fs::rename(&log, &saved).unwrap();
+    for line in ["attach --yes", "verify", "status", "init", "clean --once"] {
+        let ended = run(line);
+        assert!(!log.exists(), "{line}");
+        ended.fails(1, "log is missing or empty");
+    }
+    std::fs::rename(&saved, &log).unwrap();
+    run("verify").prints(0, "no rows were read");
+    assert_eq!(contents(&Db::open(&bank).unwrap()), before);
+}
+
+#[test]
+fn wiped_postgres_table_is_named_and_restored() {
+    if postgres::programs().or_else(|| installed("postgres", "postgresql")).is_none() {
+        return;
+    }
+    let (server, directory) = (postgres::start("fsync=on", None).unwrap(), tempfile::tempdir().unwrap());
+    let sql = |statement| postgres::query(&server, statement);
+    until("PostgreSQL answers", || sql("SELECT 1").ok());
+    let address = postgres::address(&server, postgres::USER);
+    std::fs::write(directory.path().join("bank.toml"), format!("rome = {address:?}\n")).unwrap();
+    let run = |line: &str| Ended::after(command(&format!("tables {line} --stores bank.toml")).current_dir(&directory));
+    let open = |served: &Served| {
+        let store = AnyStore::connect(&address, Durability::Sync).unwrap();
+        Db::sharded([(StoreName::new("rome").unwrap(), store)], served.connect())
+    };
+    let served = Served::start(&STEADY);
+    let ask = |line: &str| run(&format!("{line} --addr {}", served.address));
+    let has_table = || sql("SELECT to_regclass('seriatim_versions') IS NOT NULL").unwrap() == "t";
+    ask("verify").fails(1, "logged");
+    ask("status").prints(0, "no identity record");
+    ask("clean --once").fails(1, "hold no database");
+    assert!(!has_table());
+
+    ask("init").prints(0, "created");
+    write(&open(&served), 1);
+    let before = contents(&open(&served));
+    ask("backup --to backup").prints(0, "");
+    for wipe in ["DROP TABLE seriatim_versions", "TRUNCATE seriatim_versions"] {
+        sql(wipe).unwrap();
+        for line in ["verify", "status"] {
+            ask(line).prints(3, "was wiped");
+        }
+        ask("init").fails(3, "was wiped");
+        run("restore backup --to data --dry-run").prints(0, "would restore");
+        assert_eq!(has_table(), wipe.starts_with("TRUNCATE"));
+        run("restore backup --to data").prints(0, "restored");
+        let restored = tempfile::tempdir().unwrap();
+        std::fs::rename(directory.path().join("data"), restored.path().join("data")).unwrap();
+        assert_eq!(contents(&open(&Served::start_in(restored, &STEADY))), before);
+    }
+}
+
+#[test]
+fn replica_that_does_not_confirm_is_shown_with_the_remedy() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let (db, at) = bank(&site, &served);
+    served.run("feed set-replicas rome 1 --yes").prints(0, "");
+    write(&db, 1);
+    let (refusal, remedy) = (db.catch_up().unwrap_err().to_string(), r#"`seriatim feed set-replicas "rome" 0`"#);
+    drop(db);
+    let list = served.run("feed ls").prints(0, r#"store "rome" (1 replica, 1 NOT CONFIRMING)"#);
+    assert!(list.contains(remedy) && list.contains("of at most 256 MiB"), "{list}");
+    assert!(refusal.contains("set-replicas"), "{refusal}");
+    let report = site.run(&format!("verify {at}")).ok();
+    assert!(report["warning"].as_str().unwrap().contains(remedy), "{report}");
+    assert_eq!([0, 1].map(|store| report["feed"]["holders"][store]["absent_replicas"].as_u64()), [Some(0), Some(1)]);
+    served.run("feed set-replicas rome 0 --yes").prints(0, "");
+    assert!(site.run(&format!("verify {at}")).ok()["warning"].is_null());
 }
 
 #[test]
@@ -169,7 +274,7 @@ fn verify_warns_of_a_filling_tail_and_clean_releases_it() {
     let served = Served::start(&["--conflict-index-mb", "4", "--feed-tail-mb", "2"]);
     let (db, at) = bank(&site, &served);
     // The store has no replica, so it can release nothing.
-    served.run("feed set-replicas bern 1 --yes").prints(0, "1 replicas");
+    served.run("feed set-replicas bern 1 --yes").prints(0, "has 1 replica\n");
     db.run(|tx| tx.put(&Table::new("files"), b"large", &vec![7; 1_200_000])).unwrap();
     drop(db);
     let warning = || site.run(&format!("verify {at}")).ok()["warning"].as_str().map(str::to_owned);

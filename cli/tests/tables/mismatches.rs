@@ -91,8 +91,8 @@ fn embedded_store_is_attached_to_a_new_log() {
     write(&open().unwrap(), 1);
     let before = contents(&open().unwrap());
     std::fs::remove_dir_all(site.path("bank/log")).unwrap();
-    site.run("status --data bank").prints(3, "belongs to sequencer");
-    site.run("attach --data bank --dry-run").ok();
+    site.run("status --data bank").fails(1, "log is missing or empty");
+    site.run("attach --data bank --dry-run").prints(0, "attached to a new log");
     assert!(!site.path("bank/log").exists());
     site.run("attach --data bank --yes").ok();
     assert_eq!(contents(&open().unwrap()), before);
