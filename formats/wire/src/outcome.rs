@@ -1,5 +1,6 @@
 //! Encoding of per-transaction results in replies: statuses, outcomes and errors.
 
+use std::marker::PhantomData;
 use std::sync::Arc;
 
 use seriatim_types::{BeginError, CommitError, CommitNumber, Full, InvalidCause, Status, WritePointer};
@@ -91,17 +92,27 @@ pub(crate) fn put_outcome(body: &mut Vec<u8>, outcome: &Result<CommitNumber, Com
 
 /// Skips an outcome if it is [`NEXT_COMMITTED`].
 #[inline(always)]
-pub(crate) fn take_next_committed(reader: &mut Reader<'_>, last: &mut u64) -> Option<CommitNumber> {
+fn take_next_committed(reader: &mut Reader<'_>, last: &mut u64) -> Option<CommitNumber> {
     reader.0 = reader.0.strip_prefix(&NEXT_COMMITTED)?;
     *last = last.wrapping_add(1);
     Some(CommitNumber(*last))
 }
 
-fn take_outcome(reader: &mut Reader<'_>, last: &mut u64) -> Result<Result<CommitNumber, CommitError>, DecodeError> {
-    take_commit_error(reader, |reader| {
-        *last = reader.distance(*last)?;
-        Ok(CommitNumber(*last))
-    })
+/// The number in the outcome of a commit that passed.
+pub(crate) fn take_committed(reader: &mut Reader<'_>, last: &mut u64) -> Result<CommitNumber, DecodeError> {
+    *last = reader.distance(*last)?;
+    Ok(CommitNumber(*last))
+}
+
+/// The error in the outcomes of one kind of commit.
+pub(crate) trait Refusal: Sized {
+    fn take_outcome(reader: &mut Reader<'_>, last: &mut u64) -> Result<Result<CommitNumber, Self>, DecodeError>;
+}
+
+impl Refusal for CommitError {
+    fn take_outcome(reader: &mut Reader<'_>, last: &mut u64) -> Result<Result<CommitNumber, Self>, DecodeError> {
+        take_commit_error(reader, |reader| take_committed(reader, last))
+    }
 }
 
 /// Encodes the result of a check.
@@ -218,35 +229,39 @@ pub(crate) fn take_label(reader: &mut Reader<'_>) -> Result<Option<Arc<str>>, De
 
 /// The outcomes of a commit request, in request order.
 #[derive(Clone, Debug)]
-pub struct Outcomes<'a> {
+pub struct Outcomes<'a, E = CommitError> {
     rest: Reader<'a>,
     last: u64,
     left: usize,
+    refusal: PhantomData<fn() -> E>,
 }
 
-impl<'a> Outcomes<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Outcomes<'a>, DecodeError> {
+impl<'a, E> Outcomes<'a, E> {
+    pub(crate) fn validate(body: &'a [u8]) -> Result<Self, DecodeError>
+    where
+        E: Refusal,
+    {
         let (mut reader, mut last, mut left) = (Reader(body), 0, 0);
         while !reader.is_empty() {
             if take_next_committed(&mut reader, &mut last).is_none() {
                 // Only decoding errors matter here; the inner result is the transaction's outcome.
-                let _ = take_outcome(&mut reader, &mut last)?;
+                let _ = E::take_outcome(&mut reader, &mut last)?;
             }
             left += 1;
         }
-        Ok(Outcomes { rest: Reader(body), last: 0, left })
+        Ok(Outcomes { rest: Reader(body), last: 0, left, refusal: PhantomData })
     }
 }
 
-impl Iterator for Outcomes<'_> {
-    type Item = Result<CommitNumber, CommitError>;
+impl<E: Refusal> Iterator for Outcomes<'_, E> {
+    type Item = Result<CommitNumber, E>;
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         self.left = self.left.checked_sub(1)?;
         match take_next_committed(&mut self.rest, &mut self.last) {
             Some(csn) => Some(Ok(csn)),
-            None => take_outcome(&mut self.rest, &mut self.last).ok(),
+            None => E::take_outcome(&mut self.rest, &mut self.last).ok(),
         }
     }
 
@@ -255,7 +270,7 @@ impl Iterator for Outcomes<'_> {
     }
 }
 
-impl ExactSizeIterator for Outcomes<'_> {}
+impl<E: Refusal> ExactSizeIterator for Outcomes<'_, E> {}
 
 /// The results of checks or checkpoints, in request order.
 #[derive(Clone, Debug)]

@@ -131,7 +131,7 @@ impl<'a> Reply<'a> {
         let mut reader = Reader(body);
         let reply = match request {
             Op::Hello => return HelloReply::decode(body).map(Reply::Hello),
-            Op::Commit => return Outcomes::decode(body).map(Reply::Commit),
+            Op::Commit => return Outcomes::validate(body).map(Reply::Commit),
             Op::Abort => return Statuses::decode(body).map(Reply::Abort),
             Op::Invalidate => return Bools::decode(body).map(Reply::Invalidate),
             Op::Status => return Statuses::decode(body).map(Reply::Status),

@@ -9,7 +9,7 @@ use crate::bytes::{Reader, put_blob, put_u64, put_varint};
 use crate::error::DecodeError;
 use crate::frame::FrameWriter;
 use crate::items::{self, CommitItem};
-use crate::outcome::take_next_committed;
+use crate::outcome::{self, Refusal, take_committed};
 use crate::reply::CommitWriter;
 
 /// Bytes that one transaction takes in the body of a commit with writes, at most.
@@ -125,20 +125,14 @@ pub fn commit_reply(out: &mut Vec<u8>, id: u64, outcomes: impl IntoIterator<Item
     reply.finish();
 }
 
-fn take_outcome(reader: &mut Reader<'_>, last: &mut u64) -> Result<Result<CommitNumber, FeedError>, DecodeError> {
-    take_result(reader, |reader| {
-        *last = reader.distance(*last)?;
-        Ok(CommitNumber(*last))
-    })
+impl Refusal for FeedError {
+    fn take_outcome(reader: &mut Reader<'_>, last: &mut u64) -> Result<Result<CommitNumber, Self>, DecodeError> {
+        take_result(reader, |reader| take_committed(reader, last))
+    }
 }
 
 /// The outcomes of a commit with writes, in request order.
-#[derive(Clone, Debug)]
-pub struct Outcomes<'a> {
-    rest: Reader<'a>,
-    last: u64,
-    left: usize,
-}
+pub type Outcomes<'a> = outcome::Outcomes<'a, FeedError>;
 
 impl<'a> Outcomes<'a> {
     /// Validates the body of a reply to [`FeedOp::Commit`].
@@ -146,29 +140,6 @@ impl<'a> Outcomes<'a> {
     /// # Errors
     /// If it is malformed.
     pub fn decode(body: &'a [u8]) -> Result<Outcomes<'a>, DecodeError> {
-        let left = Reader(body).count(|reader| match take_next_committed(reader, &mut 0) {
-            Some(_) => Ok(()),
-            None => take_outcome(reader, &mut 0).map(drop),
-        })?;
-        Ok(Outcomes { rest: Reader(body), last: 0, left })
+        Outcomes::validate(body)
     }
 }
-
-impl Iterator for Outcomes<'_> {
-    type Item = Result<CommitNumber, FeedError>;
-
-    #[inline]
-    fn next(&mut self) -> Option<Self::Item> {
-        self.left = self.left.checked_sub(1)?;
-        match take_next_committed(&mut self.rest, &mut self.last) {
-            Some(csn) => Some(Ok(csn)),
-            None => take_outcome(&mut self.rest, &mut self.last).ok(),
-        }
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left, Some(self.left))
-    }
-}
-
-impl ExactSizeIterator for Outcomes<'_> {}
