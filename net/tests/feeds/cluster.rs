@@ -1,5 +1,6 @@
 //! Feeds in a cluster: leader changes, state transfer, and members of a release without feeds.
 
+use seriatim_core::FeedRecord;
 use seriatim_wire::MembersChange;
 
 use super::*;
@@ -126,9 +127,10 @@ fn first_feed_needs_every_member_and_later_members_need_feeds() {
 fn new_leader_keeps_an_unapplied_feed_from_an_old_member() {
     let mut cluster = Cluster::of_three();
     let [leader, old] = [0, 2].map(|place| cluster.id(place));
+    // Whether a member has the feed's record waiting in its log, and whether it has applied it.
     let has_feed = |cluster: &Cluster, place: usize| {
-        let (_, published, _) = cluster.members[place].pipeline.inspect_member().unwrap();
-        published.has_used_feeds()
+        let (raft, published, _) = cluster.members[place].pipeline.inspect_member().unwrap();
+        (raft.has_undelivered(FeedRecord::has_kind), published.has_used_feeds())
     };
     cluster.links.lock().unwrap().cut(old);
     let client = cluster.leader().connect(1);
@@ -140,13 +142,13 @@ fn new_leader_keeps_an_unapplied_feed_from_an_old_member() {
     cluster.links.lock().unwrap().cut(leader);
     cluster.links.lock().unwrap().replays_feeds.insert(old, Some(false));
     cluster.pass_ms(100);
-    assert!(!has_feed(&cluster, 1));
+    assert_eq!(has_feed(&cluster, 1), (true, false));
     cluster.pass_ms(3_000);
-    assert!(!has_feed(&cluster, 2));
+    assert_eq!(has_feed(&cluster, 2), (false, false), "the old member");
 
     cluster.links.lock().unwrap().replays_feeds.clear();
     cluster.pass_ms(3_000);
-    assert!(has_feed(&cluster, 2), "after its upgrade");
+    assert_eq!(has_feed(&cluster, 2), (false, true), "after its upgrade");
     assert_eq!(cluster.feed(release(0, 0, 0)), Ok(FeedReply::Done));
 }
 
