@@ -7,7 +7,9 @@ use std::time::Duration;
 use crate::support::*;
 use seriatim_client::{AnyAnswer, Cause, Client, ClientOptions, Error, Outcome, ProtocolError};
 use seriatim_core::feed::*;
-use seriatim_core::{CommitError, CommitNumber, Full, InvalidCause, Status, StoreName, WritePointer};
+use seriatim_core::{
+    ChangeId, ChangeSet, CommitError, CommitNumber, Full, InvalidCause, Status, StoreName, WritePointer,
+};
 use seriatim_kit::{ALWAYS, FeedCall, ScriptedServer, Verdict, wait_until};
 use seriatim_wire::feed::{self, Call, FeedOp};
 use seriatim_wire::{ErrorCode, ErrorReply, Features, Op, reply};
@@ -154,6 +156,26 @@ fn pieces_fit_the_frames_and_the_log_of_the_server() {
     let error = commit(&client, &vec![0; 128 * 1000]).unwrap_err();
     assert!(matches!(error, Error::Feed(FeedError::OverLimit { what: FeedLimit::Pieces, max: 128, .. })), "{error:?}");
     assert_eq!(sizes(7), [0; 0]);
+
+    let (full, keys) = (sizes(0)[0], (0..50).map(|key| ChangeId::of(&[key])));
+    let many = ChangeSet { writes: keys.collect(), ..ChangeSet::default() };
+    client.commit_with_writes(begin(&client), &many, FEED, &writes[..2 * full]).unwrap();
+    assert!(matches!(sizes(7)[..], [a, b, c] if a == full && b + c == full), "the change set cuts only the last piece");
+}
+
+#[test]
+fn smaller_pieces_go_on_after_those_that_are_staged() {
+    let (server, client) = connected();
+    let too_large = |max| FeedError::OverLimit { what: FeedLimit::PieceBytes, value: 1000, max };
+    // The commit has less room than a piece, because of its change IDs.
+    server.script_feed(FeedOp::Request, 1, move |call| call.refuse(too_large(400_000)));
+    server.script_feed(FeedOp::Commit, 1, move |call| call.refuse(too_large(300_000)));
+    let writes: Vec<u8> = (0..1_150_000).map(|place| (place % 251) as u8).collect();
+    commit(&client, &writes).unwrap();
+    let sent = pieces(&server);
+    let sizes: Vec<_> = sent.iter().map(|(index, bytes)| (*index, bytes.len())).collect();
+    assert_eq!(sizes, [(0, PIECE_BYTES_MAX), (0, 400_000), (1, 400_000), (2, 350_000), (2, 300_000), (3, 50_000)]);
+    assert!([1, 2, 4, 5].map(|place| &sent[place].1[..]).concat() == writes);
 }
 
 #[test]

@@ -42,7 +42,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use seriatim_core::feed::{FeedRequest, FeedWrites, PIECE_BYTES_MAX};
+use seriatim_core::feed::{FeedWrites, PIECE_BYTES_MAX};
 use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
 use self::entry::Decoded;
@@ -144,11 +144,12 @@ impl Logged {
 
     /// Stages all pieces of an entry but the last, and returns what the commit has to carry.
     pub async fn stage<'a>(&self, io: &impl Io, tx: WritePointer, bytes: &'a [u8]) -> Result<FeedWrites<'a>, Error> {
-        let (pieces, last) = FeedWrites::split(self.manifest.feed(), bytes, self.settings.piece_bytes)?;
-        for (index, piece) in (0..).zip(pieces) {
-            io.feed(FeedRequest::Stage { tx, feed: last.feed, index, bytes: piece.to_vec() }).await?;
+        let mut rest = FeedWrites { feed: self.manifest.feed(), staged: 0, bytes };
+        while let Some((stage, left)) = rest.next_piece(tx, self.settings.piece_bytes)? {
+            io.feed(stage).await?;
+            rest = left;
         }
-        Ok(last)
+        Ok(rest)
     }
 
     /// Notes a commit of this process, which the mirror then need not fetch. `snapshot` is that of the transaction.

@@ -236,6 +236,17 @@ fn pipelined_pieces_and_their_commit_keep_their_order() {
 }
 
 #[test]
+fn late_piece_of_an_earlier_attempt_stays_out_of_the_entry() {
+    let (mut server, client) = start(&machine());
+    let ((tx, _), abandoned) = (server.begin(client), server.connect(1));
+    server.feed(client, stage(tx, 0, b"new")).unwrap();
+    let late = server.feed(abandoned, stage(tx, 0, b"old"));
+    assert_eq!(server.commit_writes(client, tx, FeedWrites { staged: 1, ..writes(b"end") }), Ok(CommitNumber(1)));
+    assert_eq!(content(&server.follow(client, after(0))), [(1, &b"new"[..]), (1, b"end")]);
+    assert_eq!(late, Err(FeedError::OtherPiece { tx, index: 0 }));
+}
+
+#[test]
 fn worker_commits_writes_beside_plain_commits() {
     let mut server = with_worker(&machine());
     let follower = server.connect(3);

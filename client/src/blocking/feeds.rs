@@ -12,7 +12,7 @@ impl Client {
     /// As [`Client::commit`], and logs `writes` as an entry of a feed if the commit passes. Both take one sync.
     ///
     /// Writes of more than one [piece](seriatim_types::feed::PIECE_BYTES_MAX) are staged first, within the same time limit.
-    /// Staged pieces stay with the transaction until it ends, so repeat a failed call only with the same writes.
+    /// Staged pieces stay with the transaction until it ends, and a repeated call that would stage others is refused.
     ///
     /// # Errors
     /// As [`Client::commit`]. [`Error::Feed`] if the writes were refused, or the server has no feeds; nothing was decided then.

@@ -3,13 +3,10 @@
 //! A follow waits in *rounds*, each well within the time after which a silent server counts as dead. So the link needs no
 //! exception for it, and a connection that dies during a long wait is noticed as during any other call.
 
-use std::slice::Chunks;
 use std::time::{Duration, Instant};
 
-use seriatim_types::feed::{
-    FeedError, FeedId, FeedLimit, FeedPage, FeedReply, FeedRequest, FeedWrites, Follow, PIECE_BYTES_MAX,
-};
-use seriatim_types::{CommitError, CommitNumber, Submission, WritePointer};
+use seriatim_types::feed::{FeedError, FeedId, FeedLimit, FeedPage, FeedReply, FeedRequest, FeedWrites, Follow};
+use seriatim_types::{ChangeSet, CommitError, CommitNumber, Submission, WritePointer};
 use seriatim_wire::feed::FOLLOW_WAIT_MS_MAX;
 
 use crate::connection::call::{Call, Done};
@@ -28,30 +25,32 @@ pub(crate) async fn commit(
     writes: &[u8],
     deadline: Deadline,
 ) -> Result<CommitNumber, Error> {
-    let piece_bytes = match piece_bytes_max(&caller.link().hello().limits, submission) {
-        // The change set alone is too large, which the session reports.
-        0 => PIECE_BYTES_MAX,
-        bytes => bytes,
-    };
-    match commit_in_pieces(caller, tx, submission, FeedWrites::split(feed, writes, piece_bytes)?, deadline).await {
-        // A log with small segments takes smaller pieces.
-        Err(Error::Feed(FeedError::OverLimit { what: FeedLimit::PieceBytes, max, .. })) if max > 0 => {
-            commit_in_pieces(caller, tx, submission, FeedWrites::split(feed, writes, max as usize)?, deadline).await
+    // The change set has no part in the first size, so that a repeated call stages the same pieces.
+    let mut piece_bytes = piece_bytes_max(&caller.link().hello().limits, (&ChangeSet::default()).into());
+    let mut rest = FeedWrites { feed, staged: 0, bytes: writes };
+    loop {
+        match commit_in_pieces(caller, tx, submission, &mut rest, piece_bytes, deadline).await {
+            // Small log segments, or many change IDs, leave less room. What is staged stays.
+            Err(Error::Feed(FeedError::OverLimit { what: FeedLimit::PieceBytes, max, .. }))
+                if (1..piece_bytes as u64).contains(&max) =>
+            {
+                piece_bytes = max as usize;
+            }
+            outcome => return outcome,
         }
-        outcome => outcome,
     }
 }
 
-/// Stages all pieces but the last, and commits with that.
+/// Stages all pieces of `rest` but the last, and commits with that.
 async fn commit_in_pieces(
     caller: &impl Caller,
     tx: WritePointer,
     submission: Submission<'_>,
-    (pieces, last): (Chunks<'_, u8>, FeedWrites<'_>),
+    rest: &mut FeedWrites<'_>,
+    piece_bytes: usize,
     deadline: Deadline,
 ) -> Result<CommitNumber, Error> {
-    for (piece, index) in pieces.zip(0..) {
-        let stage = FeedRequest::Stage { tx, feed: last.feed, index, bytes: piece.to_vec() };
+    while let Some((stage, left)) = rest.next_piece(tx, piece_bytes)? {
         // Whatever became of the piece, the commit was not sent and is not in doubt.
         once(caller, &stage, deadline).await.map_err(|error| match error {
             Error::TimedOut { after, .. } => Error::TimedOut { after, sent: false },
@@ -59,8 +58,9 @@ async fn commit_in_pieces(
             Error::Feed(FeedError::Overloaded(full)) => CommitError::Overloaded(full).into(),
             error => error,
         })?;
+        *rest = left;
     }
-    call_retry::commit(caller, tx, submission, Some(&last), None, deadline, None).await
+    call_retry::commit(caller, tx, submission, Some(&*rest), None, deadline, None).await
 }
 
 /// Makes a request within the handle's time limit, which a follow extends by its wait.

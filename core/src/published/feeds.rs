@@ -71,19 +71,17 @@ impl FeedState {
         }
     }
 
-    /// Adds a piece, or replaces one.
+    /// Adds a piece, unless it is a repetition.
     fn stage(&mut self, id: FeedId, tx: WritePointer, index: u32, bytes: &[u8]) -> Result<(), EventError> {
         let feed = self.feeds.get_mut(id).ok_or(EventError::OutOfRange)?;
         let staged = self.staged.entry(tx).or_insert(Staged { feed: id, pieces: Vec::new() });
         if staged.feed != id || index as usize > staged.pieces.len() || index >= PIECES_MAX - 1 {
             return Err(EventError::OutOfRange);
         }
-        feed.staged_size -= staged.size();
-        match staged.pieces.get_mut(index as usize) {
-            Some(piece) => *piece = Arc::new(bytes.to_vec()),
-            None => staged.pieces.push(Arc::new(bytes.to_vec())),
+        if index as usize == staged.pieces.len() {
+            staged.pieces.push(Arc::new(bytes.to_vec()));
+            feed.staged_size += piece_size(bytes.len());
         }
-        feed.staged_size += staged.size();
         Ok(())
     }
 

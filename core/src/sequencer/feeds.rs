@@ -6,6 +6,9 @@
 //!
 //! Space is taken when an entry or a piece is decided. It comes back only when a release, or the end of a transaction with staged
 //! pieces, is published, so a crash never leaves a tail over its limit. Holders are not here: replay judges their requests.
+//!
+//! A staged piece never changes. A client commits only after each of its pieces was accepted, so the entry is what it sent, whatever
+//! arrives late from an earlier attempt.
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
@@ -27,13 +30,30 @@ use crate::transaction::{CommitError, Full, Kind};
 #[derive(Default)]
 pub(super) struct Ledger {
     accounts: BTreeMap<FeedId, Account>,
-    /// The feed and the sizes of the pieces of each transaction that has staged some.
-    staged: BTreeMap<WritePointer, (FeedId, Vec<u64>)>,
+    /// The feed and the pieces of each transaction that has staged some.
+    staged: BTreeMap<WritePointer, (FeedId, Vec<StagedPiece>)>,
     /// What all accounts use. It is kept, so that a commit need not visit every feed.
     used: u64,
     tail_bytes_max: u64,
     /// The size of the records that one group is certain to take.
     group_bytes_max: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct StagedPiece {
+    size: u64,
+    /// Tells a repetition from other bytes.
+    hash: u128,
+}
+
+impl StagedPiece {
+    fn of(bytes: &[u8]) -> StagedPiece {
+        StagedPiece { size: piece_size(bytes.len()), hash: xxhash_rust::xxh3::xxh3_128(bytes) }
+    }
+}
+
+fn size_of_all(pieces: &[StagedPiece]) -> u64 {
+    pieces.iter().map(|piece| piece.size).sum()
 }
 
 /// The size of one feed, in the offsets of its tail.
@@ -73,8 +93,16 @@ impl Ledger {
         self.used = self.usages().map(|usage| usage.bytes()).sum();
     }
 
-    /// Checks that a piece of `len` bytes can be the one with this index, and fits the tail and, with `ids` change IDs, a group.
-    fn admit(&self, tx: WritePointer, piece: &FeedWrites<'_>, ids: usize, is_last: bool) -> Result<(), FeedError> {
+    /// Checks that a piece can be the one with this index, and fits the tail and, with `ids` change IDs, a group.
+    /// Without `to_stage` it is the last one.
+    fn admit(
+        &self,
+        tx: WritePointer,
+        piece: &FeedWrites<'_>,
+        ids: usize,
+        to_stage: Option<StagedPiece>,
+    ) -> Result<(), FeedError> {
+        let is_last = to_stage.is_none();
         let usage = self.accounts.get(&piece.feed).ok_or(FeedError::UnknownFeed(piece.feed))?.usage(piece.feed);
         let fitting = self.group_bytes_max.saturating_sub(logged_bytes(0, ids));
         // An empty piece counts too, because its change IDs alone may be too many.
@@ -82,16 +110,20 @@ impl Ledger {
         check_limit(FeedLimit::PieceBytes, len as u64, fitting.min(PIECE_BYTES_MAX) as u64)?;
         let count = u64::from(piece.staged) + if is_last { 1 } else { 2 };
         check_limit(FeedLimit::Pieces, count, PIECES_MAX.into())?;
-        let (feed, sizes) = self.staged.get(&tx).map_or((piece.feed, &[][..]), |(feed, sizes)| (*feed, sizes));
+        let (feed, staged) = self.staged.get(&tx).map_or((piece.feed, &[][..]), |(feed, staged)| (*feed, staged));
         let index = piece.staged as usize;
-        if feed != piece.feed || index > sizes.len() || is_last && index < sizes.len() {
-            return Err(FeedError::Pieces { tx, staged: sizes.len() as u32, named: piece.staged });
+        if feed != piece.feed || index > staged.len() || is_last && index < staged.len() {
+            return Err(FeedError::Pieces { tx, staged: staged.len() as u32, named: piece.staged });
         }
-        let (size, replaced) = (piece_size(piece.bytes.len()), sizes.get(index).copied().unwrap_or(0));
-        let own: u64 = sizes.iter().sum();
-        check_limit(FeedLimit::EntryBytes, own - replaced + size, self.tail_bytes_max)?;
+        match staged.get(index) {
+            Some(known) if to_stage == Some(*known) => return Ok(()),
+            Some(_) => return Err(FeedError::OtherPiece { tx, index: piece.staged }),
+            None => {}
+        }
+        let (size, own) = (piece_size(piece.bytes.len()), size_of_all(staged));
+        check_limit(FeedLimit::EntryBytes, own + size, self.tail_bytes_max)?;
         let bytes_max = usage.limit(self.used, self.tail_bytes_max);
-        if size <= replaced || usage.bytes() - replaced + size <= bytes_max {
+        if usage.bytes() + size <= bytes_max {
             return Ok(());
         }
         // The transaction's own pieces are not in its way.
@@ -104,7 +136,7 @@ impl Ledger {
 
     /// Checks the writes of a commit that logs this many change IDs in its own record.
     pub(super) fn admit_entry(&self, tx: WritePointer, writes: &FeedWrites<'_>, ids: usize) -> Result<(), FeedError> {
-        self.admit(tx, writes, ids, true)
+        self.admit(tx, writes, ids, None)
     }
 
     /// How many of these commits, each with its number of change IDs, can share an entries record.
@@ -136,20 +168,21 @@ impl Ledger {
     /// Notes admitted writes, if their transaction has committed.
     pub(super) fn note(&mut self, tx: WritePointer, writes: &FeedWrites<'_>, decision: &Decision) {
         if matches!(decision, Decision::Committed { .. }) {
-            let staged = self.staged.remove(&tx).map_or(0, |(_, sizes)| sizes.iter().sum());
+            let staged = self.staged.remove(&tx).map_or(0, |(_, pieces)| size_of_all(&pieces));
             self.account(writes.feed).staged_size -= staged;
             self.used -= staged;
             self.add_entries(writes.feed, staged + piece_size(writes.bytes.len()));
         }
     }
 
-    fn add_piece(&mut self, tx: WritePointer, feed: FeedId, index: usize, size: u64) {
-        let (_, sizes) = self.staged.entry(tx).or_insert((feed, Vec::new()));
-        sizes.resize(sizes.len().max(index + 1), 0);
-        let replaced = std::mem::replace(&mut sizes[index], size);
-        let account = self.account(feed);
-        account.staged_size = account.staged_size - replaced + size;
-        self.used = self.used - replaced + size;
+    /// Notes an admitted piece, unless it is a repetition.
+    fn add_piece(&mut self, tx: WritePointer, feed: FeedId, index: usize, piece: StagedPiece) {
+        let (_, pieces) = self.staged.entry(tx).or_insert((feed, Vec::new()));
+        if index == pieces.len() {
+            pieces.push(piece);
+            self.account(feed).staged_size += piece.size;
+            self.used += piece.size;
+        }
     }
 
     fn account(&mut self, feed: FeedId) -> &mut Account {
@@ -223,7 +256,8 @@ impl Sequencer {
         Box::new(FeedRecord::Entries { feed: writes.feed, entries: vec![entry] }.encode())
     }
 
-    /// Logs a piece for an open transaction's commit. `piece.staged` is its index; a piece that has that index is replaced.
+    /// Logs a piece for an open transaction's commit. `piece.staged` is its index. A repetition is logged too, because
+    /// the first may not be durable yet.
     /// Returns the event to wait for or, if the transaction cannot commit, the decision that a commit would get.
     ///
     /// # Errors
@@ -236,15 +270,16 @@ impl Sequencer {
     ) -> Result<Result<Ticket, Decision>, FeedError> {
         let FeedWrites { feed, staged: index, bytes } = *piece;
         let record = Box::new(FeedRecord::Piece { feed, tx, index, bytes }.encode());
+        let to_stage = StagedPiece::of(bytes);
         let mut ledger = self.ledger();
         // Holding puts the record before that of any end.
         let _held = match self.hold_open(now, tx) {
             Ok(held) => held,
             Err(not_open) => return Ok(Err(not_open.into())),
         };
-        ledger.admit(tx, piece, 0, false)?;
+        ledger.admit(tx, piece, 0, Some(to_stage))?;
         let ticket = self.ring.reserve()?.fill_with(Decided::of_feed(record));
-        ledger.add_piece(tx, feed, index as usize, piece_size(bytes.len()));
+        ledger.add_piece(tx, feed, index as usize, to_stage);
         Ok(Ok(ticket))
     }
 }
@@ -259,8 +294,8 @@ impl Publisher {
             ledger.accounts.insert(id, account);
         }
         for (tx, staged) in &published.feeds.staged {
-            let sizes = staged.pieces.iter().map(|piece| piece_size(piece.len())).collect();
-            ledger.staged.insert(*tx, (staged.feed, sizes));
+            let pieces = staged.pieces.iter().map(|piece| StagedPiece::of(piece)).collect();
+            ledger.staged.insert(*tx, (staged.feed, pieces));
         }
         ledger.recount();
     }
@@ -316,8 +351,8 @@ impl Publisher {
                 account.note_published(feed);
             }
         }
-        for (_, (feed, sizes)) in staged.extract_if(.., |tx, _| sequencer.look(*tx).is_none()) {
-            accounts.entry(feed).and_modify(|account| account.staged_size -= sizes.iter().sum::<u64>());
+        for (_, (feed, pieces)) in staged.extract_if(.., |tx, _| sequencer.look(*tx).is_none()) {
+            accounts.entry(feed).and_modify(|account| account.staged_size -= size_of_all(&pieces));
         }
         ledger.recount();
     }

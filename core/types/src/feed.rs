@@ -4,7 +4,6 @@
 //! decode an entry's bytes.
 
 use std::fmt;
-use std::slice::Chunks;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -90,20 +89,23 @@ pub struct FeedWrites<'a> {
     pub bytes: &'a [u8],
 }
 
-impl<'a> FeedWrites<'a> {
-    /// Cuts writes into the pieces to stage and the last one, of at most `piece_bytes` each.
+impl FeedWrites<'_> {
+    /// If the bytes are more than `piece_bytes`, returns the request that stages the next piece, and the writes that are then left.
     ///
     /// # Errors
-    /// [`FeedError::OverLimit`] if that makes more than [`PIECES_MAX`].
-    pub fn split(feed: FeedId, bytes: &'a [u8], piece_bytes: usize) -> Result<(Chunks<'a, u8>, Self), FeedError> {
-        let piece_bytes = piece_bytes.clamp(1, PIECE_BYTES_MAX);
-        let staged = bytes.len().saturating_sub(1) / piece_bytes;
-        if staged >= PIECES_MAX as usize {
-            let (value, max) = (staged as u64 + 1, PIECES_MAX.into());
+    /// [`FeedError::OverLimit`] if pieces of that size would be more than [`PIECES_MAX`].
+    pub fn next_piece(self, tx: WritePointer, piece_bytes: usize) -> Result<Option<(FeedRequest, Self)>, FeedError> {
+        let (FeedWrites { feed, staged, bytes }, piece_bytes) = (self, piece_bytes.clamp(1, PIECE_BYTES_MAX));
+        if bytes.len() <= piece_bytes {
+            return Ok(None);
+        }
+        let (value, max) = (u64::from(staged) + bytes.len().div_ceil(piece_bytes) as u64, PIECES_MAX.into());
+        if value > max {
             return Err(FeedError::OverLimit { what: FeedLimit::Pieces, value, max });
         }
-        let (before, bytes) = bytes.split_at(staged * piece_bytes);
-        Ok((before.chunks(piece_bytes), FeedWrites { feed, staged: staged as u32, bytes }))
+        let (piece, bytes) = bytes.split_at(piece_bytes);
+        let stage = FeedRequest::Stage { tx, feed, index: staged, bytes: piece.to_vec() };
+        Ok(Some((stage, FeedWrites { feed, staged: staged + 1, bytes })))
     }
 }
 
@@ -271,7 +273,8 @@ pub enum FeedRequest {
     List(Option<FeedId>),
     /// Answered with [`FeedReply::Page`].
     Follow(Follow),
-    /// Logs a piece of an open transaction's writes, for its commit. The piece goes if the transaction ends otherwise.
+    /// Logs a piece of an open transaction's writes, for its commit. The piece never changes, and goes if the transaction ends
+    /// otherwise.
     Stage {
         /// The transaction.
         tx: WritePointer,
@@ -401,6 +404,14 @@ pub enum FeedError {
         staged: u32,
         /// The number in the request.
         named: u32,
+    },
+    /// Other bytes are staged under the index of a piece.
+    #[error("transaction {tx} has staged other bytes as piece {index}: commit the same writes, or begin again")]
+    OtherPiece {
+        /// The transaction.
+        tx: WritePointer,
+        /// The index.
+        index: u32,
     },
     /// A size or a count is over its limit.
     #[error("{what} is {value}, over the limit of {max}")]

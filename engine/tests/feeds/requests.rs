@@ -287,7 +287,12 @@ fn commit_must_name_the_pieces_that_are_staged() {
     let tx = node.begin();
     let mismatch = |staged, named| FeedError::Pieces { tx, staged, named };
     assert_eq!(node.ask(stage(tx, 1, b"a")), Err(mismatch(0, 1)));
-    assert_eq!([node.ask(stage(tx, 0, b"old")), node.ask(stage(tx, 0, b"new"))], [DONE, DONE]);
+    assert_eq!(node.ask(stage(tx, 0, b"new")), DONE);
+    for _ in ["as decided", "as replayed"] {
+        let other = Err(FeedError::OtherPiece { tx, index: 0 });
+        assert_eq!([node.ask(stage(tx, 0, b"old")), node.ask(stage(tx, 0, b"new"))], [other, DONE]);
+        node = node.crash();
+    }
     for named in [0, 2] {
         assert_eq!(node.commit(tx, &keys([]), writes(named, b"b")), Err(mismatch(1, named)));
     }

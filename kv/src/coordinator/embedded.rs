@@ -164,27 +164,31 @@ impl registry::RegistryCalls for Embedded {
         feed: FeedId,
         writes: &[u8],
     ) -> Result<CommitNumber, WritesFailure> {
-        let in_pieces = |piece_bytes| {
-            let (pieces, last) = FeedWrites::split(feed, writes, piece_bytes)?;
-            for (piece, index) in pieces.zip(0..) {
-                self.ask_feed(FeedRequest::Stage { tx, feed, index, bytes: piece.to_vec() }).map_err(|error| {
-                    match error {
-                        FeedFailure::Refused(refusal) => WritesFailure::from(refusal),
-                        FeedFailure::Transport(failure) => CommitFailure::Transport(failure).into(),
-                    }
+        let mut rest = FeedWrites { feed, staged: 0, bytes: writes };
+        let mut in_pieces = |piece_bytes| {
+            while let Some((stage, left)) = rest.next_piece(tx, piece_bytes)? {
+                self.ask_feed(stage).map_err(|error| match error {
+                    FeedFailure::Refused(refusal) => WritesFailure::from(refusal),
+                    FeedFailure::Transport(failure) => CommitFailure::Transport(failure).into(),
                 })?;
+                rest = left;
             }
-            Embedded::commit_with_writes(self, tx, changes, &last).map_err(|error| match error {
+            Embedded::commit_with_writes(self, tx, changes, &rest).map_err(|error| match error {
                 EmbeddedError::Refused(refusal) => WritesFailure::from(refusal),
                 EmbeddedError::Failed(failure) => CommitFailure::Unknown(TransportError::new(failure, false)).into(),
             })
         };
-        match in_pieces(PIECE_BYTES_MAX) {
-            // A log with small segments takes smaller pieces.
-            Err(WritesFailure::Feed(FeedError::OverLimit { what: FeedLimit::PieceBytes, max, .. })) if max > 0 => {
-                in_pieces(max as usize)
+        let mut piece_bytes = PIECE_BYTES_MAX;
+        loop {
+            match in_pieces(piece_bytes) {
+                // Small log segments leave less room, and least beside the change IDs. What is staged stays.
+                Err(WritesFailure::Feed(FeedError::OverLimit { what: FeedLimit::PieceBytes, max, .. }))
+                    if (1..piece_bytes as u64).contains(&max) =>
+                {
+                    piece_bytes = max as usize;
+                }
+                outcome => return outcome,
             }
-            outcome => outcome,
         }
     }
 

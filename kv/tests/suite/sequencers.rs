@@ -4,8 +4,11 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use seriatim_kv::core::{CommitError, InvalidCause, Status, WritePointer};
-use seriatim_kv::{Coordinator, Db, Error, MemoryStore, RetryPolicy, RunOptions, StoreName, Table};
+use seriatim_core::feed::{FeedError, FeedId, FeedPosition, FeedReply, FeedRequest, Follow, Timeline};
+use seriatim_kv::core::{
+    BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, InvalidCause, Status, WritePointer,
+};
+use seriatim_kv::{Coordinator, Db, Error, MemoryStore, RetryPolicy, RunOptions, StoreName, Table, WritesFailure};
 use seriatim_net::{Embedded, Options};
 
 use crate::support::serving::{Serving, embedded, small};
@@ -218,4 +221,28 @@ fn view_expires_at_the_sequencers_snapshot_age() {
         assert!(matches!(late, Error::SnapshotTooOld { max_ms: 100, .. }), "{late}");
         assert!(late.is_retryable() && taken.elapsed() < Duration::from_secs(60));
     }
+}
+
+#[test]
+fn small_segments_take_large_writes_with_many_change_ids() {
+    let (mut options, feed) = (small(), FeedId(7));
+    (options.log.segment_bytes, options.log.group_bytes_max) = (seriatim_wal::SEGMENT_BYTES_MIN, 4096);
+    let sequencer = Embedded::in_memory(&options).unwrap();
+    sequencer.feed(FeedRequest::Create { feed, stores: vec![StoreName::new("bern").unwrap()] }).unwrap();
+    let tx = Coordinator::begin(&sequencer, BeginOptions::default()).unwrap().tx;
+    let too_large = sequencer.feed(FeedRequest::Stage { tx, feed, index: 0, bytes: vec![0; 1 << 20] });
+    let Err(seriatim_net::EmbeddedError::Refused(FeedError::OverLimit { max, .. })) = too_large else { panic!() };
+    // The last of 20 full pieces does not fit beside the change IDs.
+    let writes: Vec<u8> = (0..20 * max).map(|place| (place % 251) as u8).collect();
+    let changes = ChangeSet { writes: (0..100).map(|key| ChangeId::of(&[key])).collect(), ..ChangeSet::default() };
+    sequencer.feed(FeedRequest::Stage { tx, feed, index: 0, bytes: writes[..max as usize].to_vec() }).unwrap();
+    let commit = |writes| Coordinator::commit_with_writes(&sequencer, tx, changes.clone(), feed, writes);
+    assert!(matches!(commit(&writes[1..]), Err(WritesFailure::Feed(FeedError::OtherPiece { index: 0, .. }))));
+    commit(&writes).unwrap();
+
+    let after = Some(FeedPosition { timeline: Timeline(feed.0), csn: CommitNumber(0) });
+    let follow = Follow { feed, after, skip: 0, needs: None, wait_ms: 0, bytes_max: u32::MAX };
+    let Ok(FeedReply::Page(page)) = sequencer.feed(FeedRequest::Follow(follow)) else { panic!("no page") };
+    assert_eq!(page.pieces.len(), 21);
+    assert!(page.pieces.into_iter().flat_map(|piece| piece.bytes).eq(writes));
 }

@@ -175,8 +175,10 @@ impl Reference {
                 ensure(*index <= staged.len() as u64, invariants::FEED, || {
                     format!("{tx} skips a piece before {index}")
                 })?;
-                staged.resize(staged.len().max(*index as usize + 1), Vec::new());
-                staged[*index as usize] = bytes.to_vec();
+                if *index == staged.len() as u64 {
+                    staged.push(bytes.to_vec());
+                }
+                ensure(staged[*index as usize] == *bytes, invariants::FEED, || format!("{tx} changes piece {index}"))?;
                 return self.check_tail();
             }
             _ => feed.change_holder(record, CommitNumber(csn)),
