@@ -3,8 +3,8 @@
 
     alarms.py --seriatim target/debug/seriatim
 
-Starts servers with a panic, a full disk, a hung disk, a lost quorum, an expired certificate and an uncleaned store, and opens
-each page in Chromium. The full disk needs root and a loop device; without root it is reported as skipped.
+Starts servers with a panic, a full disk, a hung disk, a lost quorum, an expired certificate, an uncleaned store and a store that
+fills a feed, and opens each page in Chromium. The full disk needs root and a loop device; without root it is reported as skipped.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import socket
 import subprocess
 import sys
 import tempfile
@@ -24,7 +25,10 @@ from typing import Iterator, Optional
 from browser import Browser, chromium, wait_for
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "verify/kit"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "clients/python"))
 import kit
+
+from seriatim import messages, wire
 
 CERTIFICATES = Path(__file__).resolve().parents[2] / "cli/tests/certificates"
 
@@ -60,7 +64,20 @@ def expect(browser: Browser, server: Server, alarm: str) -> None:
     if alarm == "store_not_cleaned":
         panel = 'return document.querySelector("#cleaning").textContent'
         wait_for("the store and its remedy in the panel", lambda: "orders: run its cleaner" in browser.run(panel))
+    if alarm == "tail_half_full":
+        expect_feeds(browser)
     print(f"ok      {alarm}: {what}")
+
+
+def expect_feeds(browser: Browser) -> None:
+    """Checks the table of the server that `lagging_store` starts."""
+    tails = "700 KiB kept (100 KiB for open transactions), fullest tail at 68 %"
+    wait_for(repr(tails), lambda: browser.run('return document.querySelector("#tails").textContent') == tails)
+    rows = browser.run("""
+        const rows = [...document.querySelectorAll("#feeds:not([hidden]) tbody tr")];
+        return rows.map((row) => [...row.cells].slice(0, 4).map((cell) => cell.textContent));""")
+    feed = "0000000000000007"
+    assert rows == [["bern", feed, "store, fills the tail", "600 KiB"], ["audit", feed, "consumer", "600 KiB"]], rows
 
 
 def panic(binary: str, directory: Path, stack: ExitStack) -> Server:
@@ -143,6 +160,36 @@ def uncleaned_store(binary: str, directory: Path, stack: ExitStack) -> Server:
     return server
 
 
+def lagging_store(binary: str, directory: Path, stack: ExitStack) -> Server:
+    server = Server(binary, directory, "lagging", "--dev", "--feed-tail-mb", "1")
+    stack.callback(server.kill)
+    # The Python client has no calls for feeds.
+    connection, frames = stack.enter_context(socket.create_connection((server.host, server.port), 20)), wire.Frames()
+
+    def ask(op: int, *fields: bytes) -> bytes:
+        connection.sendall(wire.frame(op, 1, b"".join(fields)))
+        replies: list[wire.Frame] = []
+        while not replies:
+            received = connection.recv(4096)
+            assert received, "the server closed the connection"
+            replies = frames.feed(received)
+        assert replies[0].op == op + 0x80 and (op == 1 or replies[0].body[0] == 0), replies[0]
+        return replies[0].body[1:]
+
+    def piece(kib: int) -> bytes:
+        """One that counts this much, with its overhead."""
+        return wire.varint(kib * 1024 - 64) + bytes(kib * 1024 - 64)
+
+    ask(1, messages.hello(1, None, "page-test"))
+    feed = wire.u64(7)
+    committed, staging = (ask(2, b"\0\1")[:8] for _ in range(2))  # Begin
+    ask(35, b"\1", feed, b"\1", wire.text("bern"))  # Create
+    ask(35, b"\6", feed, wire.text("audit"), b"\0\0")  # Hold
+    ask(34, committed, b"\0\0", feed, b"\0", piece(600))  # CommitWithWrites
+    ask(35, b"\5", feed, staging, b"\0", piece(100))  # Stage
+    return server
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seriatim", required=True, help="the program")
@@ -150,6 +197,7 @@ def main() -> int:
     cases = {"panicked": panic, "certificate_expired": certificate, "no_quorum": lost_quorum, "disk_full": full_disk}
     cases["disk_stalled"] = hung_disk
     cases["store_not_cleaned"] = uncleaned_store
+    cases["tail_half_full"] = lagging_store
     if os.geteuid() != 0:
         print("skipped: the full disk needs root")
         del cases["disk_full"]
