@@ -14,6 +14,7 @@ use crate::coordinator::registry::{BRIEFLY, Entries};
 use crate::coordinator::{Begun, CommitFailure, Coordinator, WritesFailure};
 use crate::error::Error;
 use crate::identity::guard::Guarded;
+use crate::identity::records;
 use crate::logged::Io;
 use crate::store::StoreError;
 use crate::store::partitions::{Answer, Confirmation, Header, Partition, Read, Step};
@@ -184,6 +185,10 @@ impl Io for Blocking {
 
     fn now(&self) -> Duration {
         self.origin.elapsed()
+    }
+
+    fn random(&self) -> u64 {
+        records::random()
     }
 
     async fn pause(&self, time: Duration) {

@@ -42,7 +42,11 @@ impl Logged {
         while setbacks < ATTEMPTS_MAX {
             let mut headers = Vec::with_capacity(partitions.len());
             for (partition, answered) in partitions.iter().zip(&answered) {
-                headers.push(self.prepare(io, *partition, *answered, &mut undone).await?);
+                let heard = self.mirror().hear(*partition, *answered);
+                headers.push(match heard {
+                    Some(header) => header,
+                    None => self.examine(io, *partition, &mut undone).await?,
+                });
             }
             answered = headers.iter().copied().map(Some).collect();
             let lowest = headers.iter().map(|header| header.position.csn).min().expect("a store has a partition");
@@ -57,7 +61,7 @@ impl Logged {
             }
             if entries.is_empty() {
                 let at = headers.iter().position(|header| header.position.csn == lowest).expect("it is one of them");
-                (answered[at], setbacks) = (Some(self.examine(io, partitions[at]).await?), setbacks + 1);
+                (answered[at], setbacks) = (Some(self.examine(io, partitions[at], &mut undone).await?), setbacks + 1);
                 continue;
             }
             let (mut places, mut steps, mut records) = (Vec::new(), Vec::new(), Vec::new());
@@ -112,7 +116,7 @@ impl Logged {
                     bound = bound.max(version);
                 }
                 puts.push(Put { row: &write.row, version: write.version, value: write.value.as_deref() });
-                garbage.list(write, self.hooks().writer(entry, write));
+                garbage.list(write, self.hooks().writer(entry, write), entry.csn);
                 bytes += write.bytes();
             }
             to = Position { csn: entry.csn, writes: 0 };
@@ -153,7 +157,7 @@ impl Logged {
         for (partition, header) in self.manifest.partitions_in(store).into_iter().zip(headers) {
             match header.filter(|header| header.timeline == info.timeline) {
                 Some(header) => csn = csn.min(header.position.csn),
-                None => return self.examine(io, partition).await.map(drop),
+                None => return self.examine(io, partition, &mut 0).await.map(drop),
             }
         }
         let (holder, to) = (self.manifest.stores()[store].clone(), FeedPosition { timeline: info.timeline, csn });

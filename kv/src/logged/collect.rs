@@ -8,9 +8,8 @@
 
 use std::cmp;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use seriatim_core::feed::{FeedError, PIECE_BYTES_MAX, Timeline};
+use seriatim_core::feed::{PIECE_BYTES_MAX, Timeline};
 use seriatim_core::{CleanBound, Snapshot, WritePointer};
 
 use super::Logged;
@@ -35,8 +34,6 @@ const FOLD_BYTES_MAX: usize = 64;
 /// What a collection relies on.
 pub(super) struct Basis {
     pub bounds: CleanBound,
-    /// Taken after the bounds.
-    pub snapshot: Arc<Snapshot>,
     pub timeline: Timeline,
     pub tables: Vec<Table>,
 }
@@ -66,6 +63,11 @@ struct Job {
     records: Vec<Record>,
 }
 
+/// The counter that an item asks to fold.
+fn unfolded(item: &Item) -> Option<Vec<u8>> {
+    key_row(&item.row).filter(|_| item.kind == Listed::Add)
+}
+
 impl Basis {
     /// A step that only removes.
     pub fn step<'a>(
@@ -81,19 +83,6 @@ impl Basis {
     /// Whether a partition with this header accepts such a step.
     pub fn accepts(&self, header: Option<Header>, from: Position) -> bool {
         header.is_some_and(|header| header.timeline == self.timeline && header.position >= from)
-    }
-
-    fn is_undone(&self, item: &Item) -> bool {
-        self.snapshot.invalid.contains(item.writer)
-    }
-
-    /// The counter that an item asks to fold. An undone fold is in no mirror, so it is made again.
-    fn unfolded(&self, item: &Item) -> Option<Vec<u8>> {
-        match item.kind {
-            Listed::Add => key_row(&item.row),
-            Listed::Fold if self.is_undone(item) => Some(item.row.clone()),
-            _ => None,
-        }
     }
 
     fn cursors(&self, partitions: &[Partition], is_sweep: bool) -> Vec<Cursor> {
@@ -117,7 +106,7 @@ impl Logged {
         // It is higher only if the sequencer was restored between the two.
         bounds.visible = bounds.visible.min(snapshot.settled());
         let (timeline, tables) = (self.cover(io, &snapshot).await?, self.tables(io, &snapshot).await?);
-        Ok(Basis { bounds, snapshot, timeline, tables })
+        Ok(Basis { bounds, timeline, tables })
     }
 
     /// Takes the due records of a store. A sweep has folded all counters already, and takes any number of rounds.
@@ -137,12 +126,12 @@ impl Logged {
             let mut jobs = self.read_records(io, store, basis, &mut cursors).await?;
             let items = jobs.iter().flat_map(|job| &job.records).flat_map(|record| &record.items);
             if !is_sweep && folded.is_ok() {
-                let counters = items.filter_map(|item| basis.unfolded(item)).collect();
+                let counters = items.filter_map(unfolded).collect();
                 folded = self.fold(io, &counters, basis.bounds.visible).await;
             }
             // A full store fills the tail, which refuses folds. The other removals must go on, to make room.
             if folded.is_err() {
-                let needs_fold = |record: &Record| record.items.iter().any(|item| basis.unfolded(item).is_some());
+                let needs_fold = |record: &Record| record.items.iter().any(|item| unfolded(item).is_some());
                 jobs.iter_mut().for_each(|job| job.records.retain(|record| !needs_fold(record)));
             }
             jobs.retain(|job| !job.records.is_empty());
@@ -177,7 +166,7 @@ impl Logged {
             let from = Position { writes: 0, ..header.position };
             let (mut records, next) = garbage::decode(answer.page, self.settings.step_rows)?;
             // A restore may undo an entry that is partly applied, without taking the partition back.
-            records.retain(|record| record.to <= from);
+            records.retain(|record| record.is_up_to(from.csn));
             jobs.push(Job { partition: cursor.partition, purpose: cursor.purpose, from, records });
             cursors.extend(next.map(|start| Cursor { start, ..cursor }));
         }
@@ -187,7 +176,7 @@ impl Logged {
     fn removals<'a>(&self, basis: &Basis, job: &'a Job) -> Step<'a> {
         let (mut removals, mut bound) = (Vec::new(), WritePointer(0));
         for record in &job.records {
-            for item in record.items.iter().filter(|item| item.kind != Listed::Add && !basis.is_undone(item)) {
+            for item in record.items.iter().filter(|item| item.kind != Listed::Add) {
                 let reach = match job.purpose {
                     Purpose::Hidden => self.hooks().reach(item),
                     Purpose::Expired => Reach::UpTo,
@@ -195,7 +184,7 @@ impl Logged {
                 };
                 removals.push(Removal { row: &item.row, version: item.version, reach });
             }
-            removals.push(Removal { row: &record.row, version: record.due, reach: Reach::Only });
+            removals.push(record.removal());
             bound = bound.max(if job.purpose == Purpose::Expired { basis.bounds.visible } else { record.due });
         }
         basis.step(job.partition, job.from, removals, bound)
@@ -207,9 +196,7 @@ impl Logged {
         for job in jobs {
             let items = job.records.iter().flat_map(|record| &record.items);
             let mut highest = BTreeMap::<&[u8], &Item>::new();
-            for item in
-                items.filter(|item| matches!(item.kind, Listed::Fold | Listed::Counter) && !basis.is_undone(item))
-            {
+            for item in items.filter(|item| matches!(item.kind, Listed::Fold | Listed::Counter)) {
                 let plain = highest.entry(&item.row).or_insert(item);
                 *plain = cmp::max_by_key(*plain, item, |item| item.version);
             }
@@ -220,19 +207,13 @@ impl Logged {
         let limits = PageLimits { rows: self.settings.step_rows.max(1), versions: 1 };
         while !counters.is_empty() {
             let some = counters.split_off(counters.len().saturating_sub(COUNTERS_MAX));
-            let reads = some.iter().flat_map(|(job, plain, start)| {
+            let reads = some.iter().map(|(job, plain, start)| {
                 let (start, end, at_most) = (start.clone(), all_of(&plain.row).end, plain.version);
-                [
-                    Query::Row { row: plain.row.clone(), at_most, limit: 1 },
-                    Query::Range { start, end, at_most, limits, share: None },
-                ]
-                .map(|query| Read { partition: job.partition, query })
+                Read { partition: job.partition, query: Query::Range { start, end, at_most, limits, share: None } }
             });
             let (answers, mut steps) = (io.read(store, &reads.collect::<Vec<_>>()).await?, Vec::new());
-            for ((job, plain, _), [found, below]) in some.into_iter().zip(answers.as_chunks().0) {
-                // A put that was undone hides nothing, and may have left the invalid set by now.
-                let mut versions = found.page.rows.iter().flat_map(|found| &found.versions.newest);
-                if !basis.accepts(found.header, job.from) || !versions.any(|found| found.pointer == plain.version) {
+            for ((job, plain, _), below) in some.into_iter().zip(&answers) {
+                if !basis.accepts(below.header, job.from) {
                     continue;
                 }
                 let adds = below.page.rows.iter().filter_map(|add| Some((&add.row, add.versions.newest.first()?)));
@@ -291,27 +272,5 @@ impl Logged {
         let csn = io.commit(tx, self.stage(io, tx, &bytes).await?).await?;
         self.note_commit(snapshot, tx, csn, &bytes);
         Ok(true)
-    }
-
-    /// Reports a clean bound that was read before this call, unless a partition may hold an undone version, or get one back in a
-    /// failover. Partitions have no other versions of invalid transactions.
-    pub(super) async fn report(&self, io: &impl Io, clean: WritePointer) -> Result<bool, Error> {
-        let info = self.feed_info(io).await?;
-        if info.timeline != self.manifest.first_timeline() {
-            for (store, holder) in self.manifest.stores().iter().enumerate() {
-                let recorded = self.holder(&info, store)?.0;
-                let confirmation = self.confirm(io, store, recorded).await?;
-                let (confirmed, replicas) = (confirmation.confirmed, confirmation.replicas.max(recorded));
-                if confirmed < replicas {
-                    return Err(FeedError::ReplicasAbsent { holder: holder.clone(), confirmed, replicas }.into());
-                } else if !confirmation.headers.iter().all(|one| one.is_some_and(|one| one.timeline == info.timeline)) {
-                    return Ok(false);
-                }
-            }
-            if self.end(io).await?.timeline != info.timeline {
-                return Ok(false);
-            }
-        }
-        io.report_cleaned(&self.manifest.identity.registration, clean).await.map(|()| true)
     }
 }

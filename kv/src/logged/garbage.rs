@@ -5,26 +5,25 @@
 //! FF×8 'e' escaped(table) 00 01 · due · from · to  those of a table with a time to live; due when the newest has expired
 //!
 //! position = commit number u64 · writes u32        big-endian
-//! value    = for each version a write of its row, with: kind u8 · version u64 · [writer u64, of a fold]
+//! value    = for each version a write of its row, with: kind u8 · commit number u64 · version u64 · [writer u64, of a fold]
 //! ```
 //!
 //! A record is written and deleted in the same steps as what it lists, so the two agree after any failover.
 
 use std::collections::BTreeMap;
 
-use seriatim_core::WritePointer;
+use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_wire::{Writes, put_write};
 
 use super::entry::{Kind, Write};
-use crate::counter::rows::key_row;
+use crate::counter::rows::{self, key_row};
 use crate::identity::records;
 use crate::row::table_end;
-use crate::store::partitions::{Position, Put};
+use crate::store::partitions::{Position, Put, Reach, Removal};
 use crate::store::{Page, StoreError};
 
 const WRITTEN: u8 = b'g';
 const EXPIRING: u8 = b'e';
-const POSITION_BYTES: usize = 12;
 
 /// What a listed version is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,15 +43,42 @@ pub(super) struct Item {
     pub row: Vec<u8>,
     pub version: WritePointer,
     pub writer: WritePointer,
+    /// The entry that wrote it.
+    pub csn: CommitNumber,
 }
 
 pub(super) struct Record {
     pub row: Vec<u8>,
     /// Also the record's own version.
     pub due: WritePointer,
-    /// The position after the step that wrote it.
-    pub to: Position,
     pub items: Vec<Item>,
+}
+
+impl Record {
+    /// Whether it lists nothing of a later entry.
+    pub fn is_up_to(&self, csn: CommitNumber) -> bool {
+        self.items.iter().all(|item| item.csn <= csn)
+    }
+
+    pub fn removal(&self) -> Removal<'_> {
+        Removal { row: &self.row, version: self.due, reach: Reach::Only }
+    }
+
+    /// What is left of it when the entries after `csn` are undone, if anything.
+    ///
+    /// An undone fold is in no mirror, so no add may go because of it. It is listed as its newest add, which asks for a new fold.
+    pub fn cut_after(&self, csn: CommitNumber) -> Option<Encoded> {
+        let mut value = Vec::new();
+        for item in &self.items {
+            if item.csn <= csn {
+                put_item(&mut value, item.kind, &item.row, item.csn, [item.version, item.writer]);
+            } else if item.kind == Listed::Fold {
+                let add = rows::of(&item.row, item.version, rows::Kind::Add);
+                put_item(&mut value, Listed::Add, &add, CommitNumber(0), [item.version; 2]);
+            }
+        }
+        (!value.is_empty()).then(|| Encoded(self.row.clone(), self.due, value))
+    }
 }
 
 /// The records that are due below a pointer: those of expiring versions in the table with this prefix, or else the ordinary ones.
@@ -76,7 +102,7 @@ impl Encoded {
 }
 
 impl<'a> Garbage<'a> {
-    pub fn list(&mut self, write: &'a Write, writer: WritePointer) {
+    pub fn list(&mut self, write: &'a Write, writer: WritePointer, csn: CommitNumber) {
         let kind = match write.kind {
             Kind::Fold(_) => Listed::Fold,
             Kind::Counter => Listed::Counter,
@@ -84,14 +110,11 @@ impl<'a> Garbage<'a> {
             Kind::Plain if key_row(&write.row).is_some() => Listed::Add,
             _ => Listed::Value,
         };
-        let mut fields = [kind as u8; 17];
-        fields[1..9].copy_from_slice(&write.version.0.to_be_bytes());
-        fields[9..].copy_from_slice(&writer.0.to_be_bytes());
         let table = (write.kind == Kind::Expiring).then(|| table_end(&write.row).map(|end| &write.row[..=end]));
         for record in [None].into_iter().chain(table) {
             let (due, value) = self.0.entry(record).or_default();
             *due = writer.max(*due);
-            put_write(value, &write.row, Some(&fields[..if kind == Listed::Fold { 17 } else { 9 }]));
+            put_item(value, kind, &write.row, csn, [write.version, writer]);
         }
     }
 
@@ -107,20 +130,26 @@ impl<'a> Garbage<'a> {
     }
 }
 
+fn put_item(out: &mut Vec<u8>, kind: Listed, row: &[u8], csn: CommitNumber, [version, writer]: [WritePointer; 2]) {
+    let mut fields = [kind as u8; 25];
+    fields[1..9].copy_from_slice(&csn.0.to_be_bytes());
+    fields[9..17].copy_from_slice(&version.0.to_be_bytes());
+    fields[17..].copy_from_slice(&writer.0.to_be_bytes());
+    put_write(out, row, Some(&fields[..if kind == Listed::Fold { 25 } else { 17 }]));
+}
+
 fn item((row, fields): (&[u8], Option<&[u8]>)) -> Option<Item> {
-    let (kind, pointers) = fields?.split_first()?;
+    let (kind, numbers) = fields?.split_first()?;
+    let (csn, pointers) = numbers.split_first_chunk()?;
     let kind =
         *[Listed::Value, Listed::Tombstone, Listed::Add, Listed::Fold, Listed::Counter].get(usize::from(*kind))?;
     let [version, writer] =
         [pointers.first_chunk()?, pointers.last_chunk()?].map(|bytes| WritePointer(u64::from_be_bytes(*bytes)));
-    Some(Item { kind, row: row.to_vec(), version, writer })
+    Some(Item { kind, row: row.to_vec(), version, writer, csn: CommitNumber(u64::from_be_bytes(*csn)) })
 }
 
 fn record(row: &[u8], due: WritePointer, value: &[u8]) -> Option<Record> {
-    let (csn, writes) = row.last_chunk::<POSITION_BYTES>()?.split_first_chunk()?;
-    let csn = seriatim_core::CommitNumber(u64::from_be_bytes(*csn));
-    let to = Position { csn, writes: u32::from_be_bytes(writes.try_into().ok()?) };
-    Some(Record { row: row.to_vec(), due, to, items: Writes::new(value).ok()?.map(item).collect::<Option<_>>()? })
+    Some(Record { row: row.to_vec(), due, items: Writes::new(value).ok()?.map(item).collect::<Option<_>>()? })
 }
 
 /// The first records of a page, until they list `items_max` versions, and the row at which the others start.
@@ -140,8 +169,6 @@ pub(super) fn decode(page: Page, items_max: usize) -> Result<(Vec<Record>, Optio
 
 #[cfg(test)]
 mod tests {
-    use seriatim_core::CommitNumber;
-
     use super::*;
     use crate::row::Table;
 
@@ -152,8 +179,8 @@ mod tests {
         let write = |kind| Write { kind, row: row[..].into(), version: old, value: Some([].into()), partition: None };
         let (expiring, fold) = (write(Kind::Expiring), write(Kind::Fold(old)));
         let (mut garbage, to) = (Garbage::default(), Position { csn: CommitNumber(2), writes: 1 });
-        garbage.list(&fold, new);
-        garbage.list(&expiring, old);
+        garbage.list(&fold, new, to.csn);
+        garbage.list(&expiring, old, to.csn);
         let [all, expiry] = &garbage.encode(Position::default(), to)[..] else { panic!("two records") };
         let is_due = |record: &Encoded, table, below| {
             let (start, end) = range(table, WritePointer(below));
@@ -162,7 +189,7 @@ mod tests {
         assert_eq!([8, 9].map(|below| is_due(all, None, below)), [false, true]);
         assert_eq!([3, 4].map(|below| is_due(expiry, Some(table.prefix()), below)), [false, true]);
         let decoded = record(&all.0, all.1, &all.2).unwrap();
-        let item = |kind, writer| Item { kind, row: row.clone(), version: old, writer };
-        assert_eq!((decoded.to, decoded.items), (to, vec![item(Listed::Fold, new), item(Listed::Value, old)]));
+        let item = |kind, writer| Item { kind, row: row.clone(), version: old, writer, csn: to.csn };
+        assert_eq!(decoded.items, [item(Listed::Fold, new), item(Listed::Value, old)]);
     }
 }

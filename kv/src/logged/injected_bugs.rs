@@ -9,7 +9,7 @@ use seriatim_core::{CommitNumber, WritePointer};
 use super::entry::{Decoded, Write};
 use super::garbage::{Item, Listed};
 use super::lock;
-use super::mirror::{Mirror, timeline_of};
+use super::mirror::Mirror;
 use crate::store::partitions::{Confirmation, Header, Position, Reach};
 
 /// A deliberate bug of a logged database.
@@ -93,9 +93,9 @@ impl Hooks {
         if self.has(LoggedBug::PiecesShareOnePosition) { Position { csn: entry.csn, writes: 0 } } else { to }
     }
 
-    /// Hook for the header with which a partition goes on after a restore.
-    pub fn forked(self, stored: Header, forked: Header) -> Header {
-        if self.has(LoggedBug::TimelineIgnored) { Header { timeline: timeline_of(&forked), ..stored } } else { forked }
+    /// Hook for the first header that a partition gets on its way to `goal` after a restore.
+    pub fn forked(self, stored: Header, begun: Header, goal: Header) -> Header {
+        if self.has(LoggedBug::TimelineIgnored) { Header { timeline: goal.timeline, ..stored } } else { begun }
     }
 
     /// Hook for the bound that is compared with a restore.

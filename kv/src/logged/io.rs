@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::store::StoreError;
 use crate::store::partitions::{Answer, Confirmation, Header, Partition, Read, Step};
 
-/// The sequencer, the stores and the clock. The calls are those of [`Coordinator`](crate::Coordinator) and of
+/// The sequencer, the stores, the clock and randomness. The calls are those of [`Coordinator`](crate::Coordinator) and of
 /// [`Partitions`](crate::store::partitions::Partitions). `store` is an index into the sorted names of the stores.
 #[expect(async_fn_in_trait, reason = "each driver knows its own type, and whether its futures are `Send`")]
 pub trait Io {
@@ -67,6 +67,8 @@ pub trait Io {
 
     /// A monotonic time, from any origin.
     fn now(&self) -> Duration;
+    /// A random number.
+    fn random(&self) -> u64;
     /// Waits.
     async fn pause(&self, time: Duration);
 

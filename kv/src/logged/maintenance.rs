@@ -271,6 +271,7 @@ impl Logged {
     }
 
     /// Reports the clean bound if the sequencer may be waiting for that. Otherwise an idle database would write to the log.
+    /// No partition that serves reads has a version of an invalid transaction.
     async fn report_for(&self, io: &impl Io, cause: Cause) -> Result<(), Error> {
         let reported = {
             let (mut schedule, now) = (lock(&self.maintenance.schedule), io.now());
@@ -284,7 +285,8 @@ impl Logged {
             return Ok(());
         }
         let clean = io.clean_bound().await?.clean;
-        if clean != reported && self.report(io, clean).await? {
+        if clean != reported {
+            io.report_cleaned(&self.manifest.identity.registration, clean).await?;
             lock(&self.maintenance.schedule).reported = clean;
         }
         Ok(())

@@ -81,12 +81,7 @@ impl Manifest {
 
     /// The header of a partition that has no entry yet.
     pub(super) fn first_header(&self) -> Header {
-        Header {
-            timeline: self.first_timeline(),
-            position: Position::default(),
-            bound: WritePointer(0),
-            has_undone: false,
-        }
+        Header { timeline: self.first_timeline(), position: Position::default(), bound: WritePointer(0), undoing: None }
     }
 
     pub(super) fn encode(&self, place: usize) -> Vec<u8> {

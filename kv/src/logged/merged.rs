@@ -48,7 +48,8 @@ impl<I> Copy for Merged<'_, I> {}
 enum Obstacle {
     /// The mirror has moved away from the snapshot.
     Uncovered,
-    Doubtful(Partition),
+    /// These partitions look wrong, or may have undone versions.
+    Doubtful(Vec<Partition>),
     /// The partition is before the start of the mirror.
     Lagging(Partition, FeedPosition),
 }
@@ -149,10 +150,14 @@ impl<I: Io> Merged<'_, I> {
             };
             match obstacle {
                 Obstacle::Uncovered => {}
-                Obstacle::Doubtful(partition) => drop(logged.examine(io, partition).await?),
+                Obstacle::Doubtful(partitions) => {
+                    for partition in partitions {
+                        logged.examine(io, partition, &mut 0).await?;
+                    }
+                }
                 Obstacle::Lagging(partition, position) => match io.in_turn(logged.extend(io, position)).await? {
                     Extension::Done => answers = Some((start, current)),
-                    Extension::Refused => drop(logged.examine(io, partition).await?),
+                    Extension::Refused => drop(logged.examine(io, partition, &mut 0).await?),
                     Extension::TooLarge => {
                         let end = logged.refresh(io).await?;
                         logged.apply_store(io, logged.manifest.store_of(partition), end, None).await?;
@@ -174,12 +179,17 @@ impl<I: Io> Merged<'_, I> {
             return Some(Obstacle::Uncovered);
         };
         let mut lowest = (forged_start.unwrap_or(mirror.start).min(self.snapshot.csn), None);
+        let mut doubtful = Vec::new();
         for (read, answer) in reads.iter().zip(answers) {
             match mirror.hear(read.partition, answer.header) {
-                None => return Some(Obstacle::Doubtful(read.partition)),
+                None if doubtful.contains(&read.partition) => {}
+                None => doubtful.push(read.partition),
                 Some(header) if header.position.csn < lowest.0 => lowest = (header.position.csn, Some(read.partition)),
                 Some(_) => {}
             }
+        }
+        if !doubtful.is_empty() {
+            return Some(Obstacle::Doubtful(doubtful));
         }
         let (csn, partition) = lowest;
         partition

@@ -20,11 +20,6 @@ const BOOTS_MAX: usize = 16;
 /// This process's commits that may wait for earlier ones.
 const WAITING_MAX: usize = 256;
 
-/// The timeline that a header stands for. While it has undone versions it carries the complement, which refuses ordinary steps.
-pub(super) fn timeline_of(header: &Header) -> Timeline {
-    if header.has_undone { Timeline(!header.timeline.0) } else { header.timeline }
-}
-
 /// What the mirror lacks to serve a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lack {
@@ -208,7 +203,7 @@ impl Mirror {
 
     /// Notes a partition's header, and returns it unless the sequencer has to be asked about it.
     pub fn hear(&mut self, partition: Partition, header: Option<Header>) -> Option<Header> {
-        let header = header.filter(|header| Some(timeline_of(header)) == self.timeline)?;
+        let header = header.filter(|header| Some(header.timeline) == self.timeline)?;
         let (csn, last) = (header.position.csn, self.last());
         let heard = &mut self.partitions[usize::from(partition)];
         if csn > last && (csn <= self.complete_to || !heard.is_checked) {
@@ -220,7 +215,7 @@ impl Mirror {
 
     /// Notes that the sequencer has found nothing wrong with a header.
     pub fn vouch(&mut self, partition: Partition, header: &Header) {
-        if Some(timeline_of(header)) == self.timeline {
+        if Some(header.timeline) == self.timeline {
             self.partitions[usize::from(partition)] = Heard { position: Some(header.position.csn), is_checked: true };
         }
     }
@@ -311,7 +306,7 @@ mod tests {
 
     fn header(csn: u64) -> Option<Header> {
         let position = Position { csn: CommitNumber(csn), writes: 0 };
-        Some(Header { timeline: FIRST, position, bound: WritePointer(0), has_undone: false })
+        Some(Header { timeline: FIRST, position, bound: WritePointer(0), undoing: None })
     }
 
     /// Its start, its end, and the indexed versions.

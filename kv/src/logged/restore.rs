@@ -98,7 +98,7 @@ impl Restore {
                 let mut garbage = Garbage::default();
                 some.iter()
                     .filter(|write| write.kind == Kind::Expiring)
-                    .for_each(|write| garbage.list(write, write.version));
+                    .for_each(|write| garbage.list(write, write.version, Default::default()));
                 let records = garbage.encode(self.header(partition).position, Position::default());
                 let puts = some.iter().map(|it| Put { row: &it.row, version: it.version, value: it.value.as_deref() });
                 self.step(io, partition, puts.chain(records.iter().map(Encoded::put)).collect(), Vec::new()).await?;

@@ -4,17 +4,20 @@
 //! is refused only if it is behind a start that was read before it, or ahead of an end that was read after it, several times.
 //!
 //! After a restore, a partition goes on at the lower of its position and the fork. First it removes the versions that were undone,
-//! which its garbage records list. Meanwhile its header has the complement of the timeline, so no other step is accepted, and its
-//! position counts the records that are done. Each removal thus needs those before it, and a failover cannot lose one unnoticed.
+//! which its garbage records list with later commit numbers, and takes them out of those records. It serves no read before that, so
+//! nothing depends on the invalid set, which the sequencer may forget at any time.
+//!
+//! Meanwhile its header has a random number in place of a timeline, which refuses all other steps, and its position counts the records
+//! that are done, in their order. One primary gets that number, so all nodes that have it began with the same records, and those with
+//! the same count are equal. So any client can go on with the work, whichever of these nodes each of its calls reaches.
 
 use std::time::Duration;
 
 use seriatim_core::WritePointer;
 use seriatim_core::feed::{FeedError, FeedPosition, Follow, Timeline};
 
-use super::garbage::{self, Listed};
+use super::garbage::{self, Encoded, Listed};
 use super::io::{self, Io};
-use super::mirror::timeline_of;
 use super::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::error::Error;
 use crate::identity::Mismatch;
@@ -55,8 +58,8 @@ impl Logged {
         let Some(stored) = self.read_one(io, partition, Query::Header).await?.header else {
             return Err(Mismatch::PartitionMissing { store, partition }.into());
         };
-        let (timeline, mut header) = (timeline_of(&stored), stored);
-        if timeline != before.timeline {
+        let (timeline, mut header) = (stored.undoing.unwrap_or(stored.timeline), stored);
+        if stored.timeline != before.timeline {
             let after = Some(FeedPosition { timeline, csn: stored.position.csn });
             let csn = match io::follow(io, Follow { after, bytes_max: 1, ..self.follow_request() }).await {
                 Ok(_) | Err(Error::Feed(FeedError::BeforeTail { .. } | FeedError::Ahead { .. })) => stored.position.csn,
@@ -70,8 +73,8 @@ impl Logged {
                 }
                 Err(error) => return Err(error),
             };
-            let (timeline, position) = (Timeline(!before.timeline.0), Position { csn, writes: 0 });
-            header = self.hooks().forked(stored, Header { timeline, position, has_undone: true, ..stored });
+            header =
+                Header { timeline: before.timeline, position: Position { csn, writes: 0 }, undoing: None, ..stored };
         }
         let (after, position) = (self.end(io).await?, header.position.csn);
         if after.timeline != before.timeline {
@@ -85,11 +88,11 @@ impl Logged {
         }
     }
 
-    /// Asks store and sequencer about a partition, and moves it to the current timeline.
-    pub(super) async fn examine(&self, io: &impl Io, partition: Partition) -> Result<Header, Error> {
+    /// Asks store and sequencer about a partition, and moves it to the current timeline. Counts the undone versions that it removes.
+    pub(super) async fn examine(&self, io: &impl Io, partition: Partition, undone: &mut u64) -> Result<Header, Error> {
         for _ in 0..ATTEMPTS_MAX {
-            let ((stored, header), store) = (self.standing(io, partition).await?, self.manifest.store_of(partition));
-            if stored == header || io.replace_header(store, partition, stored, header).await? == Some(header) {
+            let (stored, header) = self.standing(io, partition).await?;
+            if stored == header || self.undo(io, partition, stored, header, undone).await? == Some(header) {
                 self.mirror().vouch(partition, &header);
                 return Ok(header);
             }
@@ -97,68 +100,58 @@ impl Logged {
         Err(unsteady())
     }
 
-    /// The header of a partition once it accepts steps, given its latest answer. Counts the undone versions that it removes.
-    pub(super) async fn prepare(
-        &self,
-        io: &impl Io,
-        partition: Partition,
-        mut answered: Option<Header>,
-        undone: &mut u64,
-    ) -> Result<Header, Error> {
-        for _ in 0..ATTEMPTS_MAX {
-            let heard = self.mirror().hear(partition, answered);
-            let header = match heard {
-                Some(header) => header,
-                None => self.examine(io, partition).await?,
-            };
-            if !header.has_undone {
-                return Ok(header);
-            }
-            answered = self.remove_undone(io, partition, header, undone).await?;
-        }
-        Err(unsteady())
-    }
-
-    /// Returns the header afterwards, or `None` if the partition has changed otherwise.
-    async fn remove_undone(
+    /// Takes a partition from an earlier timeline to `goal`. Returns its last header, which is another if it has changed otherwise.
+    async fn undo(
         &self,
         io: &impl Io,
         partition: Partition,
         mut header: Header,
+        goal: Header,
         undone: &mut u64,
     ) -> Result<Option<Header>, Error> {
-        let (store, snapshot) = (self.manifest.store_of(partition), io.snapshot().await?);
-        let (timeline, first) = (header.timeline, Position { writes: 0, ..header.position });
-        match self.cover(io, &snapshot).await {
-            Ok(current) if current == timeline_of(&header) => {}
-            Ok(_) | Err(Error::SnapshotUndone) => return Ok(None),
-            Err(error) => return Err(error),
+        let (store, csn) = (self.manifest.store_of(partition), goal.position.csn);
+        if header.undoing.is_none() || header.position.csn != csn {
+            let undoing = header.undoing.or(Some(header.timeline));
+            let begun = self.hooks().forked(header, Header { timeline: Timeline(io.random()), undoing, ..goal }, goal);
+            let after = io.replace_header(store, partition, header, begun).await?;
+            if after != Some(begun) || begun.undoing.is_none() {
+                return Ok(after);
+            }
+            header = begun;
         }
-        let has_reached = |done: Position| {
-            move |now: &Header| now.timeline == timeline && now.position.csn == done.csn && now.position >= done
-        };
+        let timeline = header.timeline;
+        let has_reached = |done: Position| move |now: &Header| now.timeline == timeline && now.position >= done;
         let (start, end) = garbage::range(None, WritePointer::MAX);
-        let (mut next, mut from, limits) = (Some(start), first, PageLimits { versions: 1, ..PageLimits::default() });
+        let (mut next, limits) = (Some(start), PageLimits { versions: 1, ..PageLimits::default() });
         while let Some(start) = next {
             let query = Query::Range { start, end: end.clone(), at_most: WritePointer::MAX, limits, share: None };
             let answer = self.read_one(io, partition, query).await?;
-            if answer.header.filter(has_reached(from)).is_none() {
-                return Ok(None);
+            let Some(read) = answer.header.filter(has_reached(header.position)) else { return Ok(answer.header) };
+            let (mut records, rest) = garbage::decode(answer.page, self.settings.step_rows)?;
+            records.retain(|record| !record.is_up_to(csn));
+            (header, next) = (read, rest);
+            if records.is_empty() {
+                continue;
             }
-            let (records, rest) = garbage::decode(answer.page, self.settings.step_rows)?;
             // An undone fold stays. The header's bound vouches for its value, and a fold that stands may have written it too.
-            let items = records.iter().flat_map(|record| &record.items).filter(|item| item.kind != Listed::Fold);
-            let items = items.filter(|item| snapshot.invalid.contains(item.writer));
-            let removals: Vec<_> =
+            let items = records.iter().flat_map(|record| &record.items);
+            let items = items.filter(|item| item.csn > csn && item.kind != Listed::Fold);
+            let mut removals: Vec<_> =
                 items.map(|item| Removal { row: &item.row, version: item.version, reach: Reach::Only }).collect();
-            let (to, count) = (Position { writes: from.writes + records.len() as u32, ..from }, removals.len());
-            let step = Step { partition, timeline, from, to, puts: Vec::new(), removals, bound: WritePointer(0) };
-            let Some(after) = io.apply(store, &[step]).await?.pop().flatten().filter(has_reached(to)) else {
-                return Ok(None);
-            };
-            (header, from, next, *undone) = (after, to, rest, *undone + count as u64);
+            let (count, mut kept) = (removals.len() as u64, Vec::new());
+            for record in &records {
+                match record.cut_after(csn) {
+                    Some(rest) => kept.push(rest),
+                    None => removals.push(record.removal()),
+                }
+            }
+            let (from, puts) = (header.position, kept.iter().map(Encoded::put).collect());
+            let to = Position { writes: from.writes + records.len() as u32, ..from };
+            let step = Step { partition, timeline, from, to, puts, removals, bound: WritePointer(0) };
+            let after = io.apply(store, &[step]).await?.pop().flatten();
+            let Some(after) = after.filter(has_reached(to)) else { return Ok(after) };
+            (header, *undone) = (after, *undone + count);
         }
-        let cleaned = Header { timeline: timeline_of(&header), position: first, has_undone: false, ..header };
-        Ok(io.replace_header(store, partition, header, cleaned).await?)
+        Ok(io.replace_header(store, partition, header, goal).await?)
     }
 }

@@ -61,7 +61,7 @@ impl Logged {
             self.apply_store(io, store, folded, None).await?;
             cleaned.outdated += self.collect_store(io, store, &later, false).await?.outdated;
         }
-        if self.report(io, basis.bounds.clean).await? { Ok(cleaned) } else { Err(unsteady()) }
+        io.report_cleaned(&self.manifest.identity.registration, basis.bounds.clean).await.map(|()| cleaned)
     }
 
     /// Cleans one page of a partition that has reached `from`. Returns the start of the next page.

@@ -53,8 +53,9 @@ pub struct Header {
     pub position: Position,
     /// The highest visibility bound that a step has relied on.
     pub bound: WritePointer,
-    /// It may hold versions that a restore of the sequencer has undone.
-    pub has_undone: bool,
+    /// The timeline that it is leaving, while it removes versions that a restore of the sequencer has undone. Then `timeline` is a
+    /// random number, and `position.writes` counts the progress.
+    pub undoing: Option<Timeline>,
 }
 
 /// A read from one partition.
@@ -208,7 +209,8 @@ pub trait Partitions: Send + Sync {
     /// If the store cannot answer.
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError>;
 
-    /// Replaces a header if it is `old`, and returns the header afterwards.
+    /// Replaces a header if it is `old`, and returns the header afterwards. It is not sent again once it may have taken effect, so
+    /// one call changes at most one primary.
     ///
     /// # Errors
     /// If the store cannot answer.

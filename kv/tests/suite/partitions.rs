@@ -37,7 +37,7 @@ pub fn position(csn: u64) -> Position {
 }
 
 pub fn header(csn: u64) -> Header {
-    Header { timeline: TIMELINE, position: position(csn), bound: WritePointer(0), has_undone: false }
+    Header { timeline: TIMELINE, position: position(csn), bound: WritePointer(0), undoing: None }
 }
 
 /// Creates the partitions 0, 1 and 65535.
@@ -160,7 +160,11 @@ pub fn random_steps_match_the_model(store: impl Store) {
         let partition = steps[0].partition;
         if round % 5 == 0 {
             let old = header_of(model, partition).filter(|_| rng.bool()).unwrap_or(header(1));
-            let new = Header { timeline: Timeline(rng.u64(..)), has_undone: rng.bool(), ..header(HIGH) };
+            let new = Header {
+                timeline: Timeline(rng.u64(..)),
+                undoing: rng.bool().then(|| Timeline(rng.u64(..))),
+                ..header(HIGH)
+            };
             let [found, expected] = [partitions, model].map(|it| it.replace_header(partition, old, new).unwrap());
             assert_eq!(found, expected);
         }

@@ -1,7 +1,7 @@
 //! The stored bytes of a header, and the terms of a step as a server gets them.
 //!
 //! ```text
-//! header   = timeline u64 · position · bound u64 · has undone u8
+//! header   = timeline u64 · position · bound u64 · [undoing u64]
 //! terms    = timeline u64 · from · to · bound u64
 //! position = commit number u64 · writes u32
 //! ```
@@ -22,11 +22,12 @@ impl Position {
 impl Header {
     pub(in crate::store) fn encode(self) -> Vec<u8> {
         let (timeline, bound) = (self.timeline.0.to_be_bytes(), self.bound.0.to_be_bytes());
-        [&timeline[..], &self.position.encode(), &bound, &[self.has_undone.into()]].concat()
+        let undoing = self.undoing.map(|timeline| timeline.0.to_be_bytes());
+        [&timeline[..], &self.position.encode(), &bound, undoing.as_slice().as_flattened()].concat()
     }
 
     pub(in crate::store) fn decode(bytes: &[u8]) -> Result<Header, StoreError> {
-        if bytes.len() != 29 || bytes[28] > 1 {
+        if !matches!(bytes.len(), 28 | 36) {
             return Err(StoreError::Corrupt { what: "header of a partition", bytes: bytes.to_vec() });
         }
         let number = |from: usize, to: usize| bytes[from..to].iter().fold(0, |high, byte| high << 8 | u64::from(*byte));
@@ -34,7 +35,7 @@ impl Header {
             timeline: Timeline(number(0, 8)),
             position: Position { csn: CommitNumber(number(8, 16)), writes: number(16, 20) as u32 },
             bound: WritePointer(number(20, 28)),
-            has_undone: bytes[28] == 1,
+            undoing: (bytes.len() == 36).then(|| Timeline(number(28, 36))),
         })
     }
 }

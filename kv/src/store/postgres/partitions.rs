@@ -11,12 +11,13 @@
 //!
 //! A request with steps is one transaction, which does not wait for its sync: a crash or a failover keeps a prefix of such transactions.
 //! It first locks its headers in the order of their keys, and touches only rows of those partitions, so appliers cannot deadlock. A
-//! read takes no lock. It gets header and rows from one statement, and so from one snapshot. Every request can be repeated.
+//! read takes no lock. It gets header and rows from one statement, and so from one snapshot.
 //!
 //! A plan that was cached while the table was small must still be fast when it is large. So no statement leaves the planner a join
 //! with the table: each reaches it through a lateral subquery with a limit or an offset.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::time::Instant;
 
 use seriatim_core::WritePointer;
 use tokio_postgres::Row as SqlRow;
@@ -365,8 +366,9 @@ impl Partitions for PostgresStore {
             (SWAP, &[(&heads[0], Type::BYTEA), (&old, Type::BYTEA), (&new, Type::BYTEA)]),
             (HEADERS, &[(&heads, Type::BYTEA_ARRAY)]),
         ];
-        let results =
-            self.ask_logged(REPLACE, Request::Remove, |session| session.query_all(Request::Remove, &statements))?;
+        let results = self.ask_logged(REPLACE, Request::Put(Instant::now()), |session| {
+            session.query_all(Request::Remove, &statements)
+        })?;
         results.map_or(Ok(None), |results| Ok(headers(&heads, &results[2])?[0]))
     }
 

@@ -73,7 +73,8 @@ local function step()
   local bound = compare(header, 21, terms, 33, 8) < 0 and sub(terms, 33, 40) or sub(header, 21, 28)
   local after = sub(header, 1, 8) .. (is_new and sub(terms, 21, 32) or sub(header, 9, 20)) .. bound .. sub(header, 29)
   local puts = is_new and removals > 4
-  if not puts then pass_if_full() end
+  -- A partition that is undoing commits has a longer header. Its puts replace garbage records.
+  if not puts or #header > 28 then pass_if_full() end
   if puts or removals <= #ARGV then
     -- A script has no rollback. So each command that writes runs once without effect, and meets any refusal first.
     call('ZADD', index, '0', '')

@@ -13,6 +13,7 @@
 //! so a crash or a failover keeps a prefix of the steps. Every request can be repeated.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use redis::{Cmd, Value, cmd};
 
@@ -188,7 +189,7 @@ impl Partitions for RedisStore {
 
     fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
         let calls = [(partition, [old, new].map(Header::encode))];
-        header(&self.connections.ask(REPLACE, Request::Remove, |session| replace(session, &calls))?[0])
+        header(&self.connections.ask(REPLACE, Request::Put(Instant::now()), |session| replace(session, &calls))?[0])
     }
 
     fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError> {

@@ -45,6 +45,9 @@ struct NodeState {
     syncs_slowly: AtomicBool,
     /// A replica that takes over just before the next confirmation.
     successor: Mutex<Option<Arc<MemoryStore>>>,
+    refuses_steps: AtomicBool,
+    /// Another primary, which gets the steps and the new headers.
+    rival: Mutex<Option<Arc<MemoryStore>>>,
 }
 
 impl Node {
@@ -59,6 +62,11 @@ impl Node {
 
     fn call<T>(&self, call: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>) -> Result<T, StoreError> {
         call(self.rows()?.partitions().unwrap())
+    }
+
+    fn write<T>(&self, call: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>) -> Result<T, StoreError> {
+        let rival = self.0.rival.lock().unwrap().clone();
+        call(rival.unwrap_or(self.rows()?).partitions().unwrap())
     }
 
     fn set_down(&self, is_down: bool) {
@@ -156,11 +164,14 @@ impl Partitions for Node {
     }
 
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        self.call(|rows| rows.apply(steps))
+        if self.0.refuses_steps.load(Ordering::SeqCst) {
+            return Err(StoreError::Refused { action: "write", source: "injected".into() });
+        }
+        self.write(|rows| rows.apply(steps))
     }
 
     fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
-        self.call(|rows| rows.replace_header(partition, old, new))
+        self.write(|rows| rows.replace_header(partition, old, new))
     }
 
     fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError> {

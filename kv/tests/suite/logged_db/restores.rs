@@ -1,20 +1,25 @@
-//! Restores of a database's directory, and of its stores.
+//! Restores of a database's sequencer, of its directory, and of its stores.
 
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use seriatim_core::WritePointer;
+use seriatim_core::{BeginOptions, ChangeSet, WritePointer};
+use seriatim_kit::wait_until;
 use seriatim_kv::backup::{self, LoggedRestore};
 use seriatim_kv::store::fjall::OpenError;
 use seriatim_kv::store::partitions::{Header, Partitions, Position, Query, Read};
-use seriatim_kv::{Db, Error, MemoryStore, Mismatch, Store, Version};
-use seriatim_net::{Embedded, Options};
+use seriatim_kv::{Db, Error, MemoryStore, Mismatch, Store, Table, Version};
+use seriatim_net::{Embedded, Options, SavedState};
 use seriatim_wal::{DiskOptions, DiskStorage};
 use tempfile::TempDir;
 
 use super::failures::image_of;
-use super::{Bank, Node, assert_mismatch, set, sum};
+use super::programs::forgetful;
+use super::{Bank, Node, accounts, assert_mismatch, set, sum};
+use crate::support::name;
+use crate::support::serving::{embedded, small};
 
 fn commit(directory: &TempDir, coins: u8) {
     let db = Db::open(directory).unwrap();
@@ -86,4 +91,126 @@ fn restore_notices_a_failover_to_a_replica_without_any_row() {
     assert_mismatch!(restore.finish(&[]), Mismatch::PartitionMissing { .. });
     loaded().finish(&[]).unwrap();
     assert_eq!(sum(&Db::new(node, sequencer)).unwrap(), 60);
+}
+
+/// The same stores, with a sequencer that is restored from an image into the returned directory.
+fn restore(bank: Bank, image: &SavedState) -> (Bank, TempDir) {
+    restore_with(bank, image, &small())
+}
+
+fn restore_with(bank: Bank, image: &SavedState, options: &Options) -> (Bank, TempDir) {
+    let directory = tempfile::tempdir().unwrap();
+    let (storage, known) = (DiskStorage::new(directory.path(), DiskOptions::default()), commit_nothing(&bank));
+    image.restore(storage, known, image.written_ms).unwrap();
+    (Bank { sequencer: Embedded::open(directory.path(), options).unwrap(), ..bank }, directory)
+}
+
+fn commit_nothing(bank: &Bank) -> WritePointer {
+    let tx = bank.sequencer.begin(&BeginOptions::default()).unwrap().first;
+    bank.sequencer.commit(tx, &ChangeSet::default()).map(|_| tx).unwrap()
+}
+
+/// Makes snapshots include every pointer that a restore has excluded.
+fn forget_invalid(bank: &Bank) {
+    bank.sequencer.truncate_before(commit_nothing(bank)).unwrap();
+    assert!(bank.sequencer.snapshot().invalid.is_empty());
+}
+
+/// A bank with two coins in each account, and the image from when it had one.
+fn bank_and_image() -> (Bank, SavedState) {
+    let bank = Bank::new();
+    set(&bank.open(), 1).unwrap();
+    let image = image_of(&bank.sequencer);
+    set(&bank.open(), 2).unwrap();
+    (bank, image)
+}
+
+/// Lets each partition of `b` begin to remove its undone versions, and fail. Returns the accounts that could be read.
+fn read_without_steps(bank: &Bank) -> Vec<Option<Vec<u8>>> {
+    bank.b.0.refuses_steps.store(true, Ordering::SeqCst);
+    let view = bank.open().snapshot().unwrap();
+    let read = (0..60).filter_map(|key| view.get(&accounts(), &[key]).ok()).collect();
+    bank.b.0.refuses_steps.store(false, Ordering::SeqCst);
+    read
+}
+
+#[test]
+fn undone_commits_stay_hidden_without_the_invalid_set() {
+    let (bank, image) = bank_and_image();
+    let (bank, _directory) = restore(bank, &image);
+    forget_invalid(&bank);
+    let read = read_without_steps(&bank);
+    assert!(!read.is_empty() && read.iter().all(|coins| *coins == Some(vec![1])), "{read:?}");
+    assert_eq!(sum(&bank.open()).unwrap(), 60);
+}
+
+#[test]
+fn scan_takes_back_any_number_of_partitions() {
+    let bank = Bank { sequencer: embedded(), a: Node::default(), b: Node::default() };
+    bank.open().init_logged_with(100).and_then(|_| set(&bank.open(), 1)).unwrap();
+    let image = image_of(&bank.sequencer);
+    let (bank, _directory) = restore(bank, &image);
+    assert_eq!(bank.open().snapshot().unwrap().scan(&accounts(), ..).unwrap().map(Result::unwrap).count(), 60);
+}
+
+#[test]
+fn second_restore_finishes_what_the_first_has_left() {
+    let (bank, image) = bank_and_image();
+    let (bank, _first) = restore(bank, &image);
+    read_without_steps(&bank);
+    forget_invalid(&bank);
+    bank.b.0.refuses_steps.store(true, Ordering::SeqCst);
+    let (image, db) = (image_of(&bank.sequencer), bank.open());
+    set(&db, 3).and_then(|()| db.catch_up()).unwrap_err();
+    drop(db);
+    bank.b.0.refuses_steps.store(false, Ordering::SeqCst);
+    let (bank, _second) = restore(bank, &image);
+    forget_invalid(&bank);
+    assert_eq!(sum(&bank.open()).unwrap(), 60);
+}
+
+/// The two primaries have other undone versions, so what a client reads from one must not count as done in the other.
+#[test]
+fn deposed_primary_does_not_vouch_for_its_successor() {
+    let (bank, image) = bank_and_image();
+    let deposed = bank.b.replica();
+    set(&bank.open(), 3).unwrap();
+    let (bank, _directory) = restore(bank, &image);
+    read_without_steps(&bank);
+    let successor = bank.b.replace(deposed);
+    read_without_steps(&bank);
+    *bank.b.0.rival.lock().unwrap() = Some(successor);
+    drop(bank.open().catch_up());
+    let successor = bank.b.0.rival.lock().unwrap().take().unwrap();
+    bank.b.replace(successor);
+    bank.open().catch_up().unwrap();
+    forget_invalid(&bank);
+    assert_eq!(sum(&bank.open()).unwrap(), 60);
+}
+
+/// No replica can get the undone fold from the feed, so a read that loses its primary would miss both it and the adds.
+#[test]
+fn undone_fold_is_made_again_before_its_adds_go() {
+    let (bank, counters) = (Bank::on(Embedded::in_memory(&forgetful(50)).unwrap()), Table::new("t").with_adds());
+    let last = |db: &Db| db.feed_report().unwrap().feed.last;
+    bank.stop_appliers();
+    let db = bank.open();
+    (0..3).for_each(|_| db.run(|tx| tx.add(&counters, b"n", 1)).unwrap());
+    // It keeps the fold from becoming due.
+    bank.sequencer.begin(&BeginOptions::default()).unwrap();
+    let (image, added) = (image_of(&bank.sequencer), last(&db));
+    wait_until("the adds are folded", || db.clean(&name("bank")).is_ok() && last(&db) > added);
+    db.catch_up().unwrap();
+    drop(db);
+
+    let (bank, _directory) = restore_with(bank, &image, &forgetful(50));
+    forget_invalid(&bank);
+    let db = bank.open();
+    set(&db, 1).unwrap();
+    let written = last(&db);
+    for node in [&bank.a, &bank.b] {
+        node.0.is_down_for_appliers.store(false, Ordering::SeqCst);
+    }
+    wait_until("the adds are folded again", || last(&db) > written);
+    assert_eq!(db.run(|tx| tx.counter(&counters, b"n")).unwrap(), 3);
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use seriatim_kit::{Redis, Replicated, installed, wait_until};
 use seriatim_kv::Durability::{Process, Sync};
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::{Partitions, Query, Reach, Read, Step};
+use seriatim_kv::store::partitions::{Header, Partitions, Query, Reach, Read, Step};
 use seriatim_kv::{PostgresStore, RedisStore, Store};
 
 use super::{assert_doubtful, assert_refused, connect};
@@ -197,6 +197,11 @@ fn full_redis_refuses_puts_and_runs_everything_else() {
     );
     assert_eq!(store.replace_header(0, header(4), header(5)).unwrap(), Some(header(5)));
     assert_eq!(counts(&store, 0, BRIEFLY), (0, 0));
+
+    // Otherwise the partition could neither serve reads nor make room after a restore.
+    let undoing = |csn| Header { undoing: Some(header(csn).timeline), ..header(csn) };
+    store.replace_header(0, header(5), undoing(5)).unwrap();
+    assert_eq!(store.apply(&[step(5, 6, &[put(b"row", 2, None)], &[])]).unwrap(), [Some(undoing(6))]);
 }
 
 #[test]

@@ -144,8 +144,8 @@ impl LoggedKnobs {
         if self.restores > 0 {
             // A restored directory has an image from the start, and is refused in another way without it.
             faults.weights.retain(|(fault, _)| *fault != Fault::Damage);
-            // An operator who makes the sequencer forget the undone transactions vouches that no store has their versions.
-            work.jobs.retain(|(kind, _)| !matches!(kind, JobKind::Reset | JobKind::Truncate));
+            // The sequencer may forget the undone transactions while stores still have their versions.
+            work.jobs.extend(rng.bool().then_some((JobKind::Reset, 3)));
         }
         if LoggedBug::injected().is_some() {
             // Faults of the sequencer and the work of others would only make it take longer to find.

@@ -123,10 +123,7 @@ impl World {
             Error::Mismatch(mismatch) if matches!(**mismatch, Mismatch::CleanedBeyondRestore { .. }) => {
                 let logged = self.logged();
                 let is_beyond = |timeline, bound| logged.settled.get(&timeline).is_some_and(|settled| bound > *settled);
-                let is_justified = logged
-                    .bounds
-                    .iter()
-                    .any(|(timeline, bound)| is_beyond(*timeline, *bound) || is_beyond(Timeline(!timeline.0), *bound));
+                let is_justified = logged.bounds.iter().any(|(timeline, bound)| is_beyond(*timeline, *bound));
                 let primaries = logged.stores.iter().map(|store| store.nodes[store.primary].state());
                 let mut headers = primaries.flat_map(|state| state.partitions.values().map(|contents| contents.header));
                 let is_final = headers.any(|header| is_beyond(timeline_of(&header), header.bound));
@@ -252,11 +249,12 @@ impl World {
         Ok(())
     }
 
-    /// The versions of tables that a logged store has, or that a crash or a promotion can bring back.
+    /// The versions of tables that a logged store has on the current timeline, or that a crash or a promotion can bring back.
     pub(super) fn logged_versions(&self) -> impl Iterator<Item = WritePointer> {
         let nodes = self.logged.iter().flat_map(|logged| &logged.stores).flat_map(|store| &store.nodes);
         let partitions = nodes.flat_map(|node| node.states()).flat_map(|state| state.partitions.values());
-        partitions.flat_map(Contents::table_rows).flat_map(|(_, versions)| versions.keys().copied())
+        let current = partitions.filter(|contents| Some(contents.header.timeline) == self.reference.feed.timeline);
+        current.flat_map(Contents::table_rows).flat_map(|(_, versions)| versions.keys().copied())
     }
 
     /// Describes something that keeps the database from being at rest, with just the values of the model.
@@ -269,7 +267,7 @@ impl World {
             self.logged.iter().flat_map(|logged| &logged.stores).map(|store| store.nodes[store.primary].state());
         let rows = primaries.flat_map(|state| state.partitions.values()).flat_map(Contents::table_rows);
         let mut missing = expected.values.clone();
-        // Expired values go together with those of their step, and pointers stand still while the clock is behind them.
+        // Expired values are removed with the others of their step, and pointers do not advance while the clock is behind them.
         let may_linger =
             self.reference.history[EXPIRING].iter().flatten().any(|write| write.version.pointer.0 >= expected.oldest);
         for (row, versions) in rows {
@@ -288,7 +286,7 @@ impl World {
     }
 }
 
-/// While a partition has undone versions, its header has the complement of the timeline.
+/// The timeline of a partition's rows.
 fn timeline_of(header: &Header) -> Timeline {
-    Timeline(if header.has_undone { !header.timeline.0 } else { header.timeline.0 })
+    header.undoing.unwrap_or(header.timeline)
 }

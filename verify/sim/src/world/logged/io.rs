@@ -1,5 +1,6 @@
 //! The I/O of a simulated `Db`: its client's session, the simulated stores, and virtual time.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +32,7 @@ pub(super) struct SimIo {
     pub world: Handle,
     client: usize,
     clock: SimClock,
+    rng: RefCell<fastrand::Rng>,
 }
 
 /// The error for a call that got no answer, or was turned away whole.
@@ -45,7 +47,8 @@ fn registration(name: &StoreName) -> &'static str {
 
 impl SimIo {
     pub async fn new(world: Handle, client: usize) -> SimIo {
-        SimIo { clock: world.with(|world| world.clock.clone()).await, world, client }
+        let (clock, rng) = world.with(|world| (world.clock.clone(), world.rng.fork())).await;
+        SimIo { world, client, clock, rng: RefCell::new(rng) }
     }
 
     /// A process may lose its processor at any await.
@@ -266,6 +269,10 @@ impl Io for SimIo {
 
     fn now(&self) -> Duration {
         Duration::from_micros(self.clock.now_us())
+    }
+
+    fn random(&self) -> u64 {
+        self.rng.borrow_mut().u64(..)
     }
 
     async fn pause(&self, time: Duration) {

@@ -120,7 +120,7 @@ impl World {
         self.recorder = recorder;
         self.received.restore(self.reference.csn());
         self.local_log = Default::default();
-        // The first group only stands in for the image.
+        // The first group is a placeholder for the image.
         written.into_iter().skip(1).try_for_each(|write| self.persisted(write))?;
         self.disturbances.extend_to(self.now());
         for client in 0..self.clients.len() {
