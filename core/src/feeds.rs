@@ -60,6 +60,11 @@ impl Feeds {
         self.0.is_empty()
     }
 
+    /// Whether a restore or a forced recovery has started a timeline in any of them.
+    pub fn has_forked(&self) -> bool {
+        self.0.values().any(|feed| !feed.forks.is_empty())
+    }
+
     /// Describes all feeds, or one if it exists. `tail_bytes_max` is the sequencer's setting.
     pub fn list(&self, feed: Option<FeedId>, tail_bytes_max: u64) -> Vec<FeedInfo> {
         let total = self.usages().map(|usage| usage.bytes()).sum();
@@ -187,14 +192,17 @@ impl Feeds {
             feed.forks.push(Fork { at: feed.position(csn), last: feed.tail.last, settled });
             feed.forks.drain(..feed.forks.len().saturating_sub(FORKS_MAX));
             feed.timeline = Timeline(xxhash_rust::xxh3::xxh3_64_with_seed(&feed.timeline.0.to_le_bytes(), random));
+            for holder in feed.holders.values_mut() {
+                holder.is_restored = matches!(holder.kind, HolderKind::Consumer(_));
+            }
         }
     }
 }
 
 impl Feed {
     fn new(id: FeedId, stores: &[StoreName]) -> Feed {
-        let store =
-            Holder { kind: HolderKind::Store { replicas: 0 }, released: CommitNumber(0), offset: 0, oldest_ms: 0 };
+        let kind = HolderKind::Store { replicas: 0 };
+        let store = Holder { kind, released: CommitNumber(0), offset: 0, oldest_ms: 0, is_restored: false };
         let holders = stores.iter().map(|name| (name.clone(), store)).collect();
         Feed { timeline: Timeline(id.0), forks: Vec::new(), tail: Tail::default(), holders, staged_size: 0 }
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::event::Event;
+use seriatim_core::feed::Timeline;
 use seriatim_core::{
     CommitNumber, Limits, Published, Publisher, RecoveredConflicts, Resume, Snapshot, Terms, WritePointer, resume_with,
 };
@@ -41,8 +42,10 @@ pub struct StartMark {
 }
 
 impl StartMark {
-    /// The mark of the run that follows `published`.
-    pub(crate) fn new(published: &Published, boot: u64, now: Now) -> StartMark {
+    /// The mark of the run that follows `published`. Its boot token comes from `random`, which is not 0.
+    pub(crate) fn new(published: &Published, random: u64, now: Now) -> StartMark {
+        let kept = if published.feeds().has_forked() { Timeline::BOOT_BITS } else { 0 };
+        let boot = ((published.boot() & kept) | (random & !kept)).max(1);
         let first = WritePointer(published.first_free().0.max(WritePointer::at_ms(now.wall_ms).0).max(1));
         let window_end = WritePointer::at_ms(now.wall_ms.max(first.ms_since_epoch()) + WINDOW_MS);
         StartMark { boot, first, window_end, made_at: now.monotonic }

@@ -140,10 +140,14 @@ pub fn new_identity(db: &Db, sequencer: SequencerId) -> Identity {
 pub fn replace_database(state: &mut Published, original: u64, restored: &Identity) {
     // A copy has no version of a pending batch, not even of the parts that the original stores had.
     state.reopen_batches(|part| readdress(part, original, restored.database));
-    // The copy has all that its feed holds.
-    let removal = FeedRecord::Change { feed: FeedId(original), change: FeedChange::Remove };
     if !state.feeds().list(Some(FeedId(original)), 0).is_empty() {
-        state.apply_feed_record::<BoxError>(&removal).expect("a removal can follow any event");
+        // The copy has all that the old feed holds. The restore forks the new one, which then tells every consumer.
+        for (feed, change) in
+            [(original, FeedChange::Remove), (restored.database, FeedChange::Create(restored.shards.clone()))]
+        {
+            let record = FeedRecord::Change { feed: FeedId(feed), change };
+            state.apply_feed_record::<BoxError>(&record).expect("a change can follow any event");
+        }
     }
     let prefix = format!("tables/{original:016x}/");
     let entries = state.stores().iter().chain(state.stores().bookmarks()).map(|(name, _)| name.clone());
@@ -191,10 +195,7 @@ fn remove_range(store: &dyn DynStore, start: Vec<u8>, end: &[u8]) -> Result<(), 
 pub struct LoggedRestore(Restore, Blocking);
 
 impl LoggedRestore {
-    /// The commits that [`LoggedRestore::finish`] makes if there are consumers.
-    pub const DROP_COMMITS: u64 = Restore::DROP_COMMITS;
-
-    /// Makes the stores the parts of a logged database without a feed. If they are that already, it **removes all their rows**.
+    /// Makes the stores the parts of an unregistered logged database. If they are that already, it **removes all their rows**.
     ///
     /// # Errors
     /// If a store fails, or belongs to another database.
@@ -212,13 +213,12 @@ impl LoggedRestore {
         ready(self.0.load(&self.1, versions))
     }
 
-    /// Makes the rows durable, and creates the feed. It has the original's `consumers` as dropped holders, so that each learns of
-    /// the gap.
+    /// Makes the rows durable, and completes the database, with the feed from [`replace_database`] or else a new one.
     ///
     /// # Errors
     /// As for [`LoggedRestore::load`], or if the sequencer fails.
-    pub fn finish(self, consumers: &[StoreName]) -> Result<(), Error> {
-        ready(self.0.finish(&self.1, consumers))
+    pub fn finish(self) -> Result<(), Error> {
+        ready(self.0.finish(&self.1))
     }
 }
 

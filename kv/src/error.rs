@@ -200,8 +200,8 @@ pub enum Error {
     /// The sequencer refused a request about the feed of a logged database.
     #[error("{0}")]
     Feed(#[source] FeedError),
-    /// The snapshot of a logged database may be from before a restore of the sequencer. Take a new one.
-    #[error("the snapshot may be from before a restore of the sequencer: take a new one")]
+    /// The snapshot of a logged database is from before a restore of the sequencer. Take a new one.
+    #[error("the snapshot is from before a restore of the sequencer: take a new one")]
     SnapshotUndone,
     /// A logged database cannot have this many partitions, or none.
     #[error("a logged database has 1 to {max} partitions, not {count}")]

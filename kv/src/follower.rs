@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use seriatim_core::feed::{
-    FeedId, FeedPage, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow, HolderLimits, Release,
+    FeedError, FeedId, FeedPage, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow, HolderLimits, Release,
 };
 use seriatim_core::{StoreName, WritePointer};
 
@@ -88,6 +88,20 @@ pub struct Follower {
     position: FeedPosition,
     /// The start of the entry after `position`.
     pieces: Pieces,
+    origin: Origin,
+}
+
+/// What vouches that a consumer has seen nothing after a follower's position that a restore has undone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// The position is the consumer's own, and each request checks it.
+    Consumer,
+    /// It came from the holder, and an earlier follower may have been further. So the holder is asked again on each timeline.
+    Holder,
+    /// The holder is in doubt, and the consumer has not had [`FeedError::Restored`] yet.
+    Untold,
+    /// The consumer has had that error, and has it again until it acknowledges.
+    Told,
 }
 
 impl Db {
@@ -112,22 +126,40 @@ impl Db {
 impl Follower {
     fn new(db: Db, feed: FeedId, options: FollowOptions) -> Result<Follower, Error> {
         let sequencer = db.shards().sequencer();
-        let position = match options.after.or(hold(sequencer, feed, &options, options.after)?) {
-            Some(position) => position,
-            None => end(sequencer, feed)?,
+        let (position, origin) = match (hold(sequencer, feed, &options, options.after), options.after) {
+            // The error waits for `poll`, so that the consumer gets a follower to make a first copy with.
+            (Err(Error::Feed(FeedError::Restored { at, .. })), _) => (at, Origin::Untold),
+            (Err(error), _) => return Err(error),
+            (Ok(_), Some(after)) => (after, Origin::Consumer),
+            (Ok(Some(held)), None) => (held, Origin::Holder),
+            (Ok(None), None) => (end(sequencer, feed)?, Origin::Consumer),
         };
-        Ok(Follower { db, feed, options, position, pieces: Pieces::default() })
+        Ok(Follower { db, feed, options, position, pieces: Pieces::default(), origin })
+    }
+
+    /// Fails with [`FeedError::Restored`] while the holder is in doubt.
+    fn ask_holder(&self) -> Result<(), Error> {
+        hold(self.db.shards().sequencer(), self.feed, &self.options, None).map(drop)
     }
 
     /// The next transactions: about 1 MiB of them, or one that is larger. If there is none, it waits up to `wait` for one. An empty
     /// result may still have advanced the [position](Follower::position).
     ///
     /// # Errors
-    /// [`Error::Feed`] if the feed no longer has the next entries, or a restore has undone some before them. After any error the
-    /// follower is at the position where it was.
+    /// [`Error::Feed`] if the feed no longer has the next entries, or a restore has undone some before them. A follower that
+    /// started without a position of its own gets [`FeedError::Restored`] after any restore, until it makes a
+    /// [first copy](Follower::first_copy) or [acknowledges](Follower::acknowledge) the position in that error. After any error the
+    /// follower is at the commit number where it was.
     pub fn poll(&mut self, wait: Duration) -> Result<Vec<Committed>, Error> {
         let began = Instant::now();
         loop {
+            if let Origin::Untold | Origin::Told = self.origin {
+                let asked = self.ask_holder();
+                if let Err(Error::Feed(FeedError::Restored { .. })) = asked {
+                    self.origin = Origin::Told;
+                }
+                self.origin = asked.map(|()| Origin::Holder)?;
+            }
             let left = wait.saturating_sub(began.elapsed()).min(REQUEST_WAIT_MAX);
             let follow = Follow {
                 feed: self.feed,
@@ -139,6 +171,10 @@ impl Follower {
             };
             let FeedPage { timeline, last, complete_to, pieces, .. } = page(self.db.shards().sequencer(), follow)?;
             let at = |csn| FeedPosition { timeline, csn };
+            if self.origin == Origin::Holder && timeline != self.position.timeline {
+                (self.position, self.origin) = (at(self.position.csn), Origin::Untold);
+                continue;
+            }
             let mut all = Vec::new();
             let taken: Result<(), Error> = pieces.into_iter().try_for_each(|piece| {
                 let whole = self.pieces.push(piece)?.map(|entry| decode(at(entry.csn), entry)).transpose()?;
@@ -162,15 +198,23 @@ impl Follower {
     /// Durably releases the holder's entries up to `to`, where its next follower will start. Without a holder it does nothing.
     ///
     /// # Errors
-    /// [`Error::Feed`] if the holder was dropped or removed, or the position is not one of this feed.
+    /// [`Error::Feed`] if the holder was dropped or removed, or the position is not one of this feed; or if
+    /// [`Follower::poll`] has yet to report a restore.
     pub fn acknowledge(&self, to: FeedPosition) -> Result<(), Error> {
+        if self.origin == Origin::Untold {
+            self.ask_holder()?;
+        }
+        self.release(to)
+    }
+
+    fn release(&self, to: FeedPosition) -> Result<(), Error> {
         let Some(holder) = self.options.holder.clone() else { return Ok(()) };
         let release = Release { feed: self.feed, holder, to, replicas: 0, confirmed: 0 };
         Ok(self.db.shards().sequencer().feed(FeedRequest::Release(release)).map(drop)?)
     }
 
     /// A view of everything committed so far. The follower goes on with the first transaction that the view lacks. This also starts
-    /// over after the feed has refused a position, or dropped the holder.
+    /// over after the feed has refused a position, or dropped the holder, and after a restore.
     ///
     /// The holder moves there too, and releases the earlier entries with their messages. It does not know whether the copy was
     /// finished: store the [position](Follower::position) with the finished copy, and without one make the copy again.
@@ -185,8 +229,8 @@ impl Follower {
         let view = self.db.snapshot()?;
         let position = FeedPosition { csn: view.snapshot().csn, ..end };
         // Otherwise a follower that resumes from the holder would get what the view has.
-        self.acknowledge(position)?;
-        (self.position, self.pieces) = (position, Pieces::default());
+        self.release(position)?;
+        (self.position, self.pieces, self.origin) = (position, Pieces::default(), Origin::Consumer);
         Ok(view)
     }
 }

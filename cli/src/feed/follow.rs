@@ -89,6 +89,7 @@ fn after_gap(error: &(dyn Error + 'static)) -> Option<&'static str> {
         FeedError::Forked { .. } => {
             "undo the effects after that position and pass it to --from, or copy the tables again"
         }
+        FeedError::Restored { .. } => "copy the tables again, or accept that and pass that position to --from",
         FeedError::Ahead { .. } | FeedError::UnknownTimeline(_) => {
             "check the position, the stores and the sequencer. After `seriatim tables restore`, copy the tables again"
         }

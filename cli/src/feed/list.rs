@@ -167,7 +167,7 @@ impl Feed {
                 },
                 (_, Some((age_ms, bytes))) => format!("at most {} and {}", duration(age_ms), limit(bytes)),
                 _ => {
-                    writeln!(out, "  consumer {name}: dropped at {released}, by its limits or by a restore")?;
+                    writeln!(out, "  consumer {name}: dropped at {released}")?;
                     continue;
                 }
             };

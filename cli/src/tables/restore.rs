@@ -6,7 +6,7 @@
 //! | 2. Choose the databases' new identities, and note them in the directory's journal. | a journal |
 //! | 3. Write the sequencer into a temporary directory. | no directory that a server would take for it |
 //! | 4. Mark the stores as incomplete, empty them, and load them. | stores that every client refuses |
-//! | 5. Attach them to that sequencer, or give a logged database its feed there. | stores that every other sequencer refuses |
+//! | 5. Attach them to that sequencer, or register a logged database there. | stores that every other sequencer refuses |
 //! | 6. Move the sequencer into place, and remove the journal. | with the identity file, a complete restore |
 //!
 //! A repetition starts over. It empties only stores that are incomplete, or whose identity is in the journal.
@@ -189,7 +189,6 @@ fn restore(
     let notes: String = identities.iter().map(|identity| format!("\n{}", note(identity))).collect();
     journal.write_all(notes.as_bytes()).and_then(|()| journal.sync_all()).map_err(named)?;
     remove_unfinished(to).and_then(|()| mark_restored(to)).map_err(named)?;
-    let consumers: Vec<_> = manifest.databases.iter().map(|database| consumers(database, &state.published)).collect();
     for (database, identity) in manifest.databases.iter().zip(&identities) {
         let original = u64::from_str_radix(&database.database_id, 16)?;
         backup::replace_database(&mut state.published, original, identity);
@@ -224,14 +223,12 @@ fn restore(
                 None => Ok(backup::load(db, part)?),
             })?;
         }
-        Ok(databases.into_iter().zip(&consumers).try_for_each(|((db, logged), consumers)| match logged {
-            Some(logged) => logged.finish(consumers).and_then(|()| db.catch_up()),
+        Ok(databases.into_iter().try_for_each(|(db, logged)| match logged {
+            Some(logged) => logged.finish().and_then(|()| db.catch_up()),
             None => db.attach().map(drop),
         })?)
     };
-    let followed = consumers.iter().filter(|names| !names.is_empty()).count() as u64;
-    let last = state.published.csn().0 + followed * LoggedRestore::DROP_COMMITS;
-    let is_right = |replayed: &Published| replayed.csn().0 == last && replayed.open_len() == 0;
+    let is_right = |replayed: &Published| replayed.csn() == state.published.csn() && replayed.open_len() == 0;
     write_directory(to, write, is_right)?;
     Ok(fs::remove_file(to.join(JOURNAL)).map_err(named)?)
 }

@@ -113,17 +113,26 @@ fn logged_backup_has_one_snapshot_and_gets_a_new_feed() {
     write(&db, 3);
     clean(&db);
     assert_eq!(finish().ok()["databases"][0]["partitions"], 16);
+    db.follow(follow("late", None)).unwrap();
     assert_eq!(site.run("restore backup --dry-run").ok()["consumers"], serde_json::json!(["audit"]));
 
     let restored = restore(&site);
     let new = site.db(RESTORED, &restored);
     assert_eq!((contents(&new), new.tables().unwrap()), (before, tables().to_vec()));
     // A consumer that knows only its name learns of the gap, also before the first commit.
-    let refused = new.follow(follow("audit", None)).map(drop).unwrap_err();
-    assert!(matches!(refused, seriatim_kv::Error::Feed(FeedError::Dropped { .. })), "{refused}");
-    let line = format!("feed follow --stores new.toml --holder audit --once --addr {}", restored.address);
-    Ended::after(command(&line).current_dir(&site.directory)).fails(3, "remove-consumer");
+    for holder in ["audit", "late"] {
+        let run = |more: &str| {
+            let line =
+                format!("feed follow --stores new.toml --holder {holder} --once --addr {}{more}", restored.address);
+            Ended::after(command(&line).current_dir(&site.directory))
+        };
+        run("").fails(3, "the feed was restored");
+        let told = new.follow(follow(holder, None)).unwrap().poll(Duration::ZERO);
+        let Err(seriatim_kv::Error::Feed(FeedError::Restored { at, .. })) = told else { panic!("{holder}: {told:?}") };
+        assert_eq!([run(&format!(" --from {at}")).code, run("").code], [0, 0]);
+    }
     let mut follower = new.follow(follow("search", None)).unwrap();
+    follower.first_copy().unwrap();
     write(&new, 3);
     clean(&new);
     assert_eq!((contents(&new), follower.poll(Duration::ZERO).unwrap().len()), (contents(&db), 1));

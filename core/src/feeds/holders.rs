@@ -1,7 +1,11 @@
 //! The holders of a feed, and the rules by which requests change them.
+//!
+//! A restore loses what consumers did after the restore point, their registrations included. So a consumer without a position of
+//! its own is told of it, whether the feed knows its name or not, until it releases a position on the new timeline. The reply alone
+//! does not end that, because it may be lost.
 
 use super::Feed;
-use crate::feed::{FeedError, FeedLimit, FeedReply, HOLDERS_MAX, HolderInfo, HolderKind};
+use crate::feed::{FeedError, FeedLimit, FeedPosition, FeedReply, HOLDERS_MAX, HolderInfo, HolderKind};
 use crate::feed_record::HolderChange;
 use crate::pointer::CommitNumber;
 use crate::store::StoreName;
@@ -14,6 +18,8 @@ pub(super) struct Holder {
     pub(super) offset: u64,
     /// The time of that entry; 0 if there is none.
     pub(super) oldest_ms: u64,
+    /// Whether its consumer may be unaware of a restore. It means nothing once the holder is dropped.
+    pub(super) is_restored: bool,
 }
 
 impl Holder {
@@ -32,7 +38,7 @@ impl Feed {
     pub(super) fn holder_at(&self, kind: HolderKind, released: CommitNumber) -> Holder {
         let first = self.tail.pieces_after(released).next();
         let (offset, oldest_ms) = first.map_or((self.tail.end_offset, 0), |first| (first.offset, first.head.at_ms));
-        Holder { kind, released, offset, oldest_ms }
+        Holder { kind, released, offset, oldest_ms, is_restored: false }
     }
 
     pub(super) fn holder_info(&self, name: &StoreName, holder: &Holder) -> HolderInfo {
@@ -58,6 +64,10 @@ impl Feed {
     ) -> Result<FeedReply, FeedError> {
         let is_store = holder.map(|holder| matches!(holder.kind, HolderKind::Store { .. }));
         let dropped = || FeedError::Dropped { holder: name.clone(), start: self.position(self.tail.start) };
+        let held = |holder: &Holder, from: Option<FeedPosition>| match self.position(holder.released) {
+            at if holder.is_restored && from.is_none() => Err(FeedError::Restored { holder: name.clone(), at }),
+            at => Ok(FeedReply::Held(at)),
+        };
         match (change, holder.as_mut()) {
             (HolderChange::Hold { .. } | HolderChange::Remove, _) if is_store == Some(true) => {
                 Err(FeedError::WrongKind(name.clone()))
@@ -66,17 +76,20 @@ impl Feed {
                 *holder = None;
                 Ok(FeedReply::Done)
             }
-            (HolderChange::Hold { limits, .. }, Some(live)) if live.holds() => {
+            (HolderChange::Hold { from, limits }, Some(live)) if live.holds() => {
                 live.kind = HolderKind::Consumer(limits);
-                Ok(FeedReply::Held(self.position(live.released)))
+                held(live, from)
             }
             (HolderChange::Hold { from: None, .. }, Some(_)) => Err(dropped()),
             (HolderChange::Hold { from, limits }, before) => {
                 let count = self.holders.len() + usize::from(before.is_none());
                 check_limit(FeedLimit::Holders, count as u64, HOLDERS_MAX as u64)?;
-                let from = from.map_or(Ok(self.tail.last), |from| self.resolve_in_tail(from, csn))?;
-                *holder = Some(self.holder_at(HolderKind::Consumer(limits), from));
-                Ok(FeedReply::Held(self.position(from)))
+                let released = from.map_or(Ok(self.tail.last), |from| self.resolve_in_tail(from, csn))?;
+                let is_restored = from.is_none() && !self.forks.is_empty();
+                held(
+                    holder.insert(Holder { is_restored, ..self.holder_at(HolderKind::Consumer(limits), released) }),
+                    from,
+                )
             }
             (_, None) => Err(FeedError::UnknownHolder(name.clone())),
             (HolderChange::SetReplicas(replicas), Some(store)) if is_store == Some(true) => {
@@ -85,7 +98,7 @@ impl Feed {
             }
             (HolderChange::SetReplicas(_), Some(_)) => Err(FeedError::WrongKind(name.clone())),
             (HolderChange::Release { to, replicas: seen, confirmed }, Some(holder)) => {
-                let to = self.resolve(to, csn)?;
+                let (is_current, to) = (to.timeline == self.timeline, self.resolve(to, csn)?);
                 match &mut holder.kind {
                     HolderKind::Dropped => return Err(dropped()),
                     HolderKind::Store { replicas } => {
@@ -95,10 +108,10 @@ impl Feed {
                             return Err(FeedError::ReplicasAbsent { holder, confirmed, replicas });
                         }
                     }
-                    HolderKind::Consumer(_) => {}
+                    HolderKind::Consumer(_) => holder.is_restored &= !is_current,
                 }
                 if to > holder.released {
-                    *holder = self.holder_at(holder.kind, to);
+                    *holder = Holder { is_restored: holder.is_restored, ..self.holder_at(holder.kind, to) };
                 }
                 Ok(FeedReply::Done)
             }

@@ -5,11 +5,12 @@
 //! | feed | ID, 8 bytes; timeline and start of the tail, as a position; list of forks; entries, then a 0; list of holders |
 //! | fork | the earlier timeline and the last shared commit, as a position; the last shared entry; the settled pointer |
 //! | entry | commit number and time, each less that of the entry before; transaction; label; list of pieces |
-//! | holder | name; released number; 0 and replicas for a store, 1 and limits for a consumer, or 2 for a dropped one |
+//! | holder | name; released number; 0 and replicas for a store, 1 and limits for a consumer, 2 for a dropped one, or 3 and limits for one that is to be told of a restore |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::holders::Holder;
 use super::tail::{Head, Tail};
 use super::{Feed, Feeds, Fork};
 use crate::encoding::{EventError, put_name, put_varint, take_byte, take_name, take_varint};
@@ -24,6 +25,7 @@ use crate::pointer::CommitNumber;
 const STORE: u8 = 0;
 const CONSUMER: u8 = 1;
 const DROPPED: u8 = 2;
+const RESTORED: u8 = 3;
 
 impl Feeds {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
@@ -43,7 +45,10 @@ impl Feeds {
                 put_varint(out, holder.released.0);
                 match holder.kind {
                     HolderKind::Store { replicas } => put_varints(out, [STORE.into(), replicas.into()]),
-                    HolderKind::Consumer(limits) => put_varints(out, [CONSUMER.into(), limits.age_ms, limits.bytes]),
+                    HolderKind::Consumer(limits) => {
+                        let tag = if holder.is_restored { RESTORED } else { CONSUMER };
+                        put_varints(out, [tag.into(), limits.age_ms, limits.bytes]);
+                    }
                     HolderKind::Dropped => out.push(DROPPED),
                 }
             }
@@ -62,13 +67,14 @@ impl Feeds {
             take_entries(rest, &mut feed.tail)?;
             for _ in 0..take_varint(rest)? {
                 let (name, released) = (take_name(rest)?, CommitNumber(take_varint(rest)?));
-                let kind = match take_byte(rest)? {
+                let tag = take_byte(rest)?;
+                let kind = match tag {
                     STORE => HolderKind::Store { replicas: take_u32(rest)? },
-                    CONSUMER => HolderKind::Consumer(take_limits(rest)?),
+                    CONSUMER | RESTORED => HolderKind::Consumer(take_limits(rest)?),
                     DROPPED => HolderKind::Dropped,
                     flags => return Err(EventError::UnknownFlags(flags)),
                 };
-                feed.holders.insert(name, feed.holder_at(kind, released));
+                feed.holders.insert(name, Holder { is_restored: tag == RESTORED, ..feed.holder_at(kind, released) });
             }
             if feeds.insert(id, Arc::new(feed)).is_some() {
                 return Err(EventError::OutOfRange);

@@ -36,6 +36,12 @@ pub struct FeedId(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub struct Timeline(pub u64);
 
+impl Timeline {
+    /// The bits of a boot token that tell whether two runs of a sequencer are on the same timelines. Once a feed has forked, each
+    /// run takes them from the run before, and only a restore or a forced recovery draws new ones.
+    pub const BOOT_BITS: u64 = u64::MAX << 32;
+}
+
 /// A place in a feed: after every entry up to a commit number. Its text is `TIMELINE:NUMBER`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub struct FeedPosition {
@@ -292,6 +298,7 @@ pub enum FeedRequest {
         /// The consumer.
         holder: StoreName,
         /// Where a new holder starts; by default at the end of the feed. One that was dropped needs a position.
+        /// Without one the consumer relies on its holder, and so may be answered with [`FeedError::Restored`].
         from: Option<FeedPosition>,
         /// Its limits; by default the sequencer's, which are also the greatest.
         limits: Option<HolderLimits>,
@@ -330,7 +337,8 @@ pub enum FeedReply {
     Held(FeedPosition),
 }
 
-/// Why a request about a feed was refused. It changed nothing, except that a release records more replicas.
+/// Why a request about a feed was refused. It changed nothing, except that a release records more replicas, and
+/// that [`FeedError::Restored`] leaves the holder registered.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FeedError {
@@ -344,7 +352,9 @@ pub enum FeedError {
     #[error("holder {0} is of the wrong kind for this request")]
     WrongKind(StoreName),
     /// The consumer exceeded its limits.
-    #[error("holder {holder} was dropped, by its limits or by a restore; the tail now starts after {start}")]
+    #[error(
+        "holder {holder} was dropped, so it neither keeps entries nor tells of a restore; the tail now starts after {start}"
+    )]
     Dropped {
         /// The consumer.
         holder: StoreName,
@@ -370,6 +380,17 @@ pub enum FeedError {
         at: FeedPosition,
         /// Every transaction up to this pointer had ended by then.
         settled: WritePointer,
+    },
+    /// A consumer relies on its holder, which a restore or a forced recovery has taken back, or may have forgotten. This is the
+    /// answer until the holder releases a position on the current timeline.
+    #[error(
+        "the feed was restored: unless {holder} is a new consumer, it may have seen entries that were undone, or missed some; its holder is at {at}"
+    )]
+    Restored {
+        /// The consumer.
+        holder: StoreName,
+        /// The position that the holder has released. For a name that the feed did not know, it was the end of the feed.
+        at: FeedPosition,
     },
     /// The position is of another feed or sequencer.
     #[error("timeline {0} is not in the history of this feed")]

@@ -186,7 +186,7 @@ impl AlarmInfo {
     pub const CONSUMER_DROPPED: AlarmInfo = AlarmInfo {
         bit: 17,
         name: "consumer_dropped",
-        what: "a consumer of a feed was dropped, by its limits or by a restore",
+        what: "a consumer of a feed was dropped",
         next_step: "`seriatim feed ls` names it: start it from a new copy, or use `seriatim feed remove-consumer`",
     };
 

@@ -1,7 +1,7 @@
 //! The requests that fill the mirror.
 //!
 //! A snapshot does not name its timeline, but the run of the sequencer that made it, and a run stays on one timeline. So the first
-//! snapshot of each run is checked against the feed.
+//! snapshot of each run is checked against the feed. Runs on one forked timeline have the same [`Timeline::BOOT_BITS`].
 
 use std::mem;
 use std::sync::Arc;
@@ -159,8 +159,11 @@ impl Logged {
                 return Ok(());
             }
         }
-        self.mirror().admit(timeline, current);
-        if current == boot { Ok(()) } else { Err(Error::SnapshotUndone) }
+        if (current ^ boot) & Timeline::BOOT_BITS != 0 {
+            return Err(Error::SnapshotUndone);
+        }
+        self.mirror().admit(timeline, boot);
+        Ok(())
     }
 
     /// Extends the mirror backwards, to the entry after a position.

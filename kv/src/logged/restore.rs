@@ -1,23 +1,25 @@
-//! Fills the partitions of a new database from a backup, before it has a feed.
+//! Fills the partitions of a new database from a backup, before it is registered.
 //!
 //! The rows keep their versions, and come before the first entry. Meanwhile a partition counts its steps in `position.writes`, so a
-//! failover that loses one makes the next fail. No client opens a database without a feed, and [`create`] makes the feed only when
+//! failover that loses one makes the next fail. No client opens an unregistered database, and [`create`] registers it only when
 //! every header is durably back at the start. So a restore that is cut off leaves stores that are refused, and starts over.
+//!
+//! The feed may exist already, empty and forked so that it tells consumers of the restore. The partitions then start on its
+//! current timeline, because they have nothing to undo.
 
 use std::collections::BTreeMap;
 
-use seriatim_core::feed::{FeedError, FeedRequest, FeedWrites, HolderLimits};
-use seriatim_core::{StoreName, WritePointer};
+use seriatim_core::WritePointer;
+use seriatim_core::feed::FeedError;
 
 use super::Settings;
-use super::entry::{Kind, Write, encode};
+use super::entry::{Kind, Write};
 use super::garbage::{Encoded, Garbage};
-use super::io::Io;
+use super::io::{Io, feed_info};
 use super::manifest::Manifest;
 use super::setup::{create, create_store};
 use crate::error::Error;
 use crate::identity::{Mismatch, records};
-use crate::read::NO_WRITES;
 use crate::row::Table;
 use crate::shards::kinds;
 use crate::store::partitions::{Confirmation, Header, Partition, Position, Put, Query, Reach, Read, Removal, Step};
@@ -36,9 +38,6 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
-    /// The entries that drop a holder: its largest does not count.
-    pub const DROP_COMMITS: u64 = 2;
-
     /// Makes empty stores the parts of this database, and removes the rows of an earlier attempt.
     pub async fn start(io: &impl Io, manifest: Manifest) -> Result<Restore, Error> {
         for store in 0..manifest.stores().len() {
@@ -59,6 +58,11 @@ impl Restore {
             let answer = io.read(self.manifest.store_of(partition), &[Read { partition, query }]).await?.remove(0);
             if let Some(header) = answer.header.filter(|_| std::mem::take(&mut is_first)) {
                 self.steps[usize::from(partition)] = header.position.writes;
+                // An attempt that got to its end has left the timeline of its own feed.
+                let (store, own) = (self.manifest.store_of(partition), self.header(partition));
+                if header != own {
+                    self.check(partition, io.replace_header(store, partition, header, own).await?, own)?;
+                }
             }
             let removals = answer.page.rows.iter().filter_map(|found| {
                 Some(Removal { row: &found.row, version: found.versions.newest.first()?.pointer, reach: Reach::UpTo })
@@ -107,9 +111,22 @@ impl Restore {
         Ok(())
     }
 
-    /// Makes the rows durable, and creates the feed. It has `consumers` as dropped holders.
-    pub async fn finish(self, io: &impl Io, consumers: &[StoreName]) -> Result<(), Error> {
+    /// Makes the rows durable, and completes the database.
+    pub async fn finish(self, io: &impl Io) -> Result<(), Error> {
         // A replica that has none of the steps has the first header too, so it must not take over once the headers are reset.
+        self.confirm(io, |partition| self.header(partition)).await?;
+        let mut first = self.manifest.first_header();
+        first.timeline = feed_info(io, self.manifest.feed()).await?.map_or(first.timeline, |info| info.timeline);
+        for partition in 0..self.steps.len() as Partition {
+            let after = io.replace_header(self.manifest.store_of(partition), partition, self.header(partition), first);
+            self.check(partition, after.await?, first)?;
+        }
+        self.confirm(io, |_| first).await?;
+        create(io, &self.manifest).await.map(drop)
+    }
+
+    /// Checks that all replicas have these headers durably.
+    async fn confirm(&self, io: &impl Io, expected: impl Fn(Partition) -> Header) -> Result<(), Error> {
         for store in 0..self.manifest.stores().len() {
             let partitions = self.manifest.partitions_in(store);
             let Confirmation { headers, replicas, confirmed } =
@@ -119,26 +136,8 @@ impl Restore {
                 return Err(FeedError::ReplicasAbsent { holder, confirmed, replicas }.into());
             }
             for (partition, found) in partitions.into_iter().zip(headers) {
-                self.check(partition, found, self.header(partition))?;
+                self.check(partition, found, expected(partition))?;
             }
-        }
-        let first = self.manifest.first_header();
-        for partition in 0..self.steps.len() as Partition {
-            let after = io.replace_header(self.manifest.store_of(partition), partition, self.header(partition), first);
-            self.check(partition, after.await?, first)?;
-        }
-        let feed = create(io, &self.manifest).await?.feed();
-        if consumers.is_empty() {
-            return Ok(());
-        }
-        // An unknown name would start at the end of the feed, unaware of the gap. Empty entries drop a holder that may hold nothing.
-        let limits = Some(HolderLimits { age_ms: 0, bytes: 0 });
-        for holder in consumers.iter().cloned() {
-            io.feed(FeedRequest::Hold { feed, holder, from: None, limits }).await?;
-        }
-        let bytes = &encode(&NO_WRITES, &[], &[]);
-        for _ in 0..Restore::DROP_COMMITS {
-            io.commit(io.begin().await?.tx, FeedWrites { feed, staged: 0, bytes }).await?;
         }
         Ok(())
     }

@@ -65,6 +65,10 @@ pub(super) fn put_error(body: &mut Vec<u8>, error: &FeedError) {
         }
         FeedError::Unsupported => body.push(44),
         FeedError::Overloaded(full) => body.extend_from_slice(&[45, *full as u8]),
+        FeedError::Restored { holder, at } => {
+            put_text(tagged(body, 46), holder.as_str());
+            put_position(body, *at);
+        }
         FeedError::OtherPiece { tx, index } => {
             put_u64(tagged(body, 47), tx.0);
             put_varint(body, (*index).into());
@@ -123,6 +127,7 @@ pub(super) fn take_result<'a, T>(
         }
         44 => FeedError::Unsupported,
         45 => FeedError::Overloaded(take_full(reader)?),
+        46 => FeedError::Restored { holder: take_store_name(reader)?, at: take_position(reader)? },
         47 => FeedError::OtherPiece { tx: reader.pointer()?, index: reader.varint_u32("index of a piece")? },
         code => return Err(DecodeError::UnknownNumber { what: "refusal about a feed", code: code.into() }),
     }))

@@ -52,6 +52,7 @@ pub fn errors() -> Vec<FeedError> {
         FeedError::BeforeTail { start: AT },
         FeedError::Ahead { end: AT },
         FeedError::Forked { at: AT, settled: pointer(4) },
+        FeedError::Restored { holder: name("search"), at: AT },
         FeedError::UnknownTimeline(Timeline(u64::MAX)),
         FeedError::TailFull { cause: TailCause::Store(name("bern")), bytes_max: 256 << 20 },
         FeedError::TailFull { cause: TailCause::Staged, bytes_max: 1 },

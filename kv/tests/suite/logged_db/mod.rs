@@ -2,6 +2,7 @@
 
 mod failures;
 mod feed;
+mod forks;
 mod programs;
 mod recognition;
 mod replicas;

@@ -88,13 +88,27 @@ fn restore_notices_a_failover_to_a_replica_without_any_row() {
     let (manifest, first) = (node.manifest().unwrap().unwrap(), Header { position: Position::default(), ..header });
     replica.partitions().unwrap().create(&manifest, &[0], first).unwrap();
     *node.0.successor.lock().unwrap() = Some(Arc::new(replica));
-    assert_mismatch!(restore.finish(&[]), Mismatch::PartitionMissing { .. });
-    loaded().finish(&[]).unwrap();
-    assert_eq!(sum(&Db::new(node, sequencer)).unwrap(), 60);
+    assert_mismatch!(restore.finish(), Mismatch::PartitionMissing { .. });
+    loaded().finish().unwrap();
+    assert_eq!(sum(&Db::new(node.clone(), sequencer)).unwrap(), 60);
+
+    // Each attempt of `tables restore` has a sequencer and a timeline of its own, and may be cut off after this.
+    for _ in 0..2 {
+        let mut state = image_of(&bank.sequencer);
+        backup::replace_database(&mut state.published, identity.database, &identity);
+        let directory = tempfile::tempdir().unwrap();
+        state
+            .restore(DiskStorage::new(directory.path(), DiskOptions::default()), WritePointer(0), state.written_ms)
+            .unwrap();
+        let db = Db::new(node.clone(), Embedded::open(directory.path(), &Options::default()).unwrap());
+        let mut restore = LoggedRestore::start(&db, identity.clone(), 1).unwrap();
+        restore.load(&rows).and_then(|()| restore.finish()).and_then(|()| db.catch_up()).unwrap();
+        assert_eq!(sum(&db).unwrap(), 60);
+    }
 }
 
 /// The same stores, with a sequencer that is restored from an image into the returned directory.
-fn restore(bank: Bank, image: &SavedState) -> (Bank, TempDir) {
+pub(super) fn restore(bank: Bank, image: &SavedState) -> (Bank, TempDir) {
     restore_with(bank, image, &small())
 }
 

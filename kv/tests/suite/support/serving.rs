@@ -1,6 +1,7 @@
 //! The sequencers that ship, each started for one test: embedded in this process, and a server on a port of its own.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::thread::{self, JoinHandle};
 
 use seriatim_client::{Client, ClientOptions};
@@ -32,13 +33,15 @@ impl Serving {
     }
 
     pub fn with(pipeline: Options) -> Serving {
-        let mut options = ServerOptions::new(StorageKind::Memory);
         let port = Port::reserve().unwrap();
-        (options.pipeline, options.listen) = (pipeline, port.address());
-        let server = Server::start(options).unwrap();
-        let stop = server.stop_handle();
-        let running = thread::spawn(move || server.run().unwrap());
-        Serving { port, stop, running: Some(running) }
+        let (stop, running) = run(StorageKind::Memory, pipeline, &port);
+        Serving { port, stop, running }
+    }
+
+    /// Stops it, and serves a data directory on the same port.
+    pub fn replace(&mut self, directory: &Path) {
+        self.stop();
+        (self.stop, self.running) = run(StorageKind::Disk(directory.to_owned()), small(), &self.port);
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -58,6 +61,12 @@ impl Serving {
             running.join().unwrap();
         }
     }
+}
+
+fn run(storage: StorageKind, pipeline: Options, port: &Port) -> (Stop, Option<JoinHandle<()>>) {
+    let server =
+        Server::start(ServerOptions { pipeline, listen: port.address(), ..ServerOptions::new(storage) }).unwrap();
+    (server.stop_handle(), Some(thread::spawn(move || server.run().unwrap())))
 }
 
 impl Drop for Serving {

@@ -1,0 +1,124 @@
+//! What snapshots and consumers notice of a restore of the sequencer.
+
+use std::time::Duration;
+
+use seriatim_core::feed::FeedError;
+use seriatim_core::{Snapshot, WritePointer};
+use seriatim_kv::{Db, Error, FollowOptions, Follower, MemoryStore, Version, backup};
+use seriatim_net::{Embedded, SavedState};
+use seriatim_wal::{DiskOptions, DiskStorage};
+use tempfile::TempDir;
+
+use super::failures::image_of;
+use super::restores::restore;
+use super::{Bank, set};
+use crate::support::name;
+use crate::support::serving::{Serving, small};
+
+fn restart(Bank { sequencer, a, b }: Bank, directory: &TempDir) -> Bank {
+    drop(sequencer);
+    Bank { sequencer: Embedded::open(directory.path(), &small()).unwrap(), a, b }
+}
+
+fn follow(bank: &Bank, holder: &str) -> Follower {
+    bank.open().follow(FollowOptions { holder: Some(name(holder)), ..FollowOptions::default() }).unwrap()
+}
+
+fn count(follower: &mut Follower) -> Result<usize, Error> {
+    follower.poll(Duration::ZERO).map(|all| all.len())
+}
+
+#[track_caller]
+fn assert_told<T: std::fmt::Debug>(result: Result<T, Error>) {
+    assert!(matches!(result, Err(Error::Feed(FeedError::Restored { .. }))), "{result:?}");
+}
+
+#[test]
+fn snapshot_outlives_a_restart_but_not_a_restore() {
+    let ones = |bank: &Bank, snapshot: &Snapshot| {
+        let mut ones = 0;
+        let count = |_: &[u8], version: &Version| {
+            ones += usize::from(version.value == Some(vec![1]));
+            Ok::<_, Error>(())
+        };
+        backup::copy(&bank.open(), snapshot, count).map(|()| ones)
+    };
+    let bank = Bank::new();
+    set(&bank.open(), 1).unwrap();
+    let (image, undone) = (image_of(&bank.sequencer), bank.sequencer.snapshot());
+    let (bank, directory) = restore(bank, &image);
+    let kept = bank.sequencer.snapshot();
+    let bank = restart(bank, &directory);
+    assert_eq!(ones(&bank, &kept).unwrap(), 60);
+    assert!(matches!(ones(&bank, &undone), Err(Error::SnapshotUndone)));
+
+    let image = image_of(&bank.sequencer);
+    let (bank, _directory) = restore(bank, &image);
+    assert!(matches!(ones(&bank, &kept), Err(Error::SnapshotUndone)));
+}
+
+#[test]
+fn consumer_with_only_a_holder_is_told_of_a_restore() {
+    let bank = Bank::new();
+    let mut early = follow(&bank, "early");
+    let before = early.position();
+    set(&bank.open(), 1).unwrap();
+    let (image, _late) = (image_of(&bank.sequencer), follow(&bank, "late"));
+    set(&bank.open(), 2).unwrap();
+    assert_eq!(count(&mut early).unwrap(), 2);
+    early.acknowledge(early.position()).unwrap();
+    let (mut bank, directory) = restore(bank, &image);
+    for (holder, kept) in [("early", 1), ("late", 0)] {
+        assert_told(count(&mut follow(&bank, holder)));
+        bank = restart(bank, &directory);
+        let mut follower = follow(&bank, holder);
+        assert_told(follower.acknowledge(follower.position()));
+        assert_told(count(&mut follower));
+        // This may have been sent before the restore.
+        follower.acknowledge(before).unwrap();
+        assert_told(count(&mut follower));
+        follower.acknowledge(follower.position()).unwrap();
+        assert_eq!([count(&mut follower).unwrap(), count(&mut follow(&bank, holder)).unwrap()], [kept; 2]);
+    }
+}
+
+/// Its own position is before the restore point, but the follower before it got further.
+#[test]
+fn running_follower_asks_its_holder_again_after_a_restore() {
+    let (mut serving, mut image) = (Serving::start(), Vec::new());
+    let db = Db::new(MemoryStore::new(), serving.client());
+    db.init_logged().unwrap();
+    let follow = |after| db.follow(FollowOptions { holder: Some(name("consumer")), after, limits: None }).unwrap();
+    let mut crashed = follow(None);
+    set(&db, 1).unwrap();
+    serving.client().dump_image(&mut image).unwrap();
+    set(&db, 2).unwrap();
+    assert_eq!(count(&mut crashed).unwrap(), 2);
+    let mut resumed = follow(None);
+    let mut with_position = follow(Some(resumed.position()));
+
+    let (image, directory) = (SavedState::read(&image).unwrap(), tempfile::tempdir().unwrap());
+    let storage = DiskStorage::new(directory.path(), DiskOptions::default());
+    image.restore(storage, WritePointer(0), image.written_ms).unwrap();
+    serving.replace(directory.path());
+    assert_eq!(count(&mut with_position).unwrap(), 1);
+    assert_told(count(&mut resumed));
+    resumed.acknowledge(resumed.position()).unwrap();
+    assert_eq!(count(&mut resumed).unwrap(), 1);
+    serving.stop();
+}
+
+#[test]
+fn new_consumer_starts_from_a_copy_or_a_position() {
+    let bank = Bank::new();
+    let image = image_of(&bank.sequencer);
+    let (bank, _directory) = restore(bank, &image);
+    let (db, mut copier) = (bank.open(), follow(&bank, "copier"));
+    copier.first_copy().unwrap();
+    let after = Some(db.follow(FollowOptions::default()).unwrap().position());
+    let listener = db.follow(FollowOptions { holder: Some(name("listener")), after, limits: None }).unwrap();
+    set(&db, 1).unwrap();
+    for mut follower in [copier, listener, follow(&bank, "copier"), follow(&bank, "listener")] {
+        assert_eq!(count(&mut follower).unwrap(), 1);
+    }
+}
