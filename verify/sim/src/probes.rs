@@ -233,6 +233,7 @@ logged_probes! {
     Expired: "a read skipped an expired value",
     DbDied: "a Db died and started afresh",
     Forked: "a position was beyond a fork",
+    ConsumerTold: "a consumer was told of a restore by its holder",
     RestoredWithinRecord: "a restore point lay among the commits of one entries record",
     PositionRewound: "a partition went back to a fork",
     StepOfOtherTimeline: "a step was refused for its timeline",

@@ -26,6 +26,8 @@ pub(crate) struct Feed {
     pub start: CommitNumber,
     pub holders: BTreeMap<String, Holder>,
     pub were_dropped: BTreeSet<String>,
+    /// Each state that a holder has had on the current timeline: its name, its position, and whether it was to be told of a restore.
+    pub holder_states: BTreeSet<(String, CommitNumber, bool)>,
     pub bytes_max: u64,
     /// The pieces that each transaction has sent.
     sent: FxHashMap<WritePointer, BTreeMap<u32, Vec<u8>>>,
@@ -38,6 +40,8 @@ pub(crate) struct Feed {
 pub(crate) struct Holder {
     pub kind: HolderKind,
     pub released: CommitNumber,
+    /// Its consumer has released nothing since a restore, which it may be unaware of.
+    pub is_restored: bool,
 }
 
 /// What a piece counts in every limit.
@@ -88,6 +92,27 @@ impl Feed {
         self.after(csn).iter().map(|piece| piece_size(&piece.bytes)).sum()
     }
 
+    /// What counts against a consumer's limit: all its entries but the largest.
+    fn lag_after(&self, csn: CommitNumber) -> u64 {
+        let entries = self.after(csn).chunk_by(|a, b| a.csn == b.csn);
+        let largest = entries.map(|entry| entry.iter().map(|piece| piece_size(&piece.bytes)).sum::<u64>()).max();
+        self.size_after(csn) - largest.unwrap_or(0)
+    }
+
+    /// Starts a timeline after the commit `csn`.
+    pub(super) fn fork(&mut self, timeline: Timeline, csn: CommitNumber) {
+        self.awaited.clear();
+        self.forks.extend(self.timeline.replace(timeline).map(|timeline| FeedPosition { timeline, csn }));
+        self.holders.values_mut().for_each(|holder| holder.is_restored = true);
+        self.holder_states.clear();
+        self.note_holders();
+    }
+
+    fn note_holders(&mut self) {
+        let consumers = self.holders.iter().filter(|(_, holder)| matches!(holder.kind, HolderKind::Consumer(_)));
+        self.holder_states.extend(consumers.map(|(name, holder)| (name.clone(), holder.released, holder.is_restored)));
+    }
+
     fn trim(&mut self) {
         let held = self.holders.values().filter(|holder| holder.kind != HolderKind::Dropped);
         self.start = held.map(|holder| self.last_up_to(holder.released)).min().unwrap_or_default();
@@ -97,7 +122,7 @@ impl Feed {
         let mut holders = std::mem::take(&mut self.holders);
         for (name, holder) in &mut holders {
             if let (HolderKind::Consumer(limits), Some(oldest)) = (holder.kind, self.after(holder.released).first())
-                && (self.size_after(holder.released) > limits.bytes || at_ms > oldest.at_ms + limits.age_ms)
+                && (self.lag_after(holder.released) > limits.bytes || at_ms > oldest.at_ms + limits.age_ms)
             {
                 holder.kind = HolderKind::Dropped;
                 self.were_dropped.insert(name.clone());
@@ -125,13 +150,14 @@ impl Feed {
         match *record {
             FeedRecord::Hold { holder: name, from, limits } => {
                 let from_in_tail = from.filter(|from| self.has(*from) && (self.start..=csn).contains(&from.csn));
-                let released = match self.holders.get(name) {
-                    Some(live) if live.kind != HolderKind::Dropped => Some(live.released),
-                    None if from.is_none() => Some(self.last()),
-                    _ => from_in_tail.map(|from| from.csn),
+                let state = match self.holders.get(name) {
+                    Some(live) if live.kind != HolderKind::Dropped => Some((live.released, live.is_restored)),
+                    None if from.is_none() => Some((self.last(), !self.forks.is_empty())),
+                    _ => from_in_tail.map(|from| (from.csn, false)),
                 };
-                let kind = HolderKind::Consumer(limits);
-                self.holders.extend(released.map(|released| (name.to_owned(), Holder { kind, released })));
+                let holder =
+                    |(released, is_restored)| Holder { kind: HolderKind::Consumer(limits), released, is_restored };
+                self.holders.extend(state.map(|state| (name.to_owned(), holder(state))));
             }
             FeedRecord::Release { holder, to, replicas: seen, confirmed } if self.has(to) && to.csn <= csn => {
                 let Some(holder) = self.holders.get_mut(holder) else { return };
@@ -143,6 +169,7 @@ impl Feed {
                     kind => *kind != HolderKind::Dropped,
                 };
                 holder.released = holder.released.max(if passes { to.csn } else { CommitNumber(0) });
+                holder.is_restored &= Some(to.timeline) != self.timeline;
             }
             FeedRecord::RemoveHolder(holder) => drop(self.holders.remove(holder)),
             FeedRecord::SetReplicas(holder, replicas) => {
@@ -151,6 +178,7 @@ impl Feed {
             }
             _ => {}
         }
+        self.note_holders();
         self.trim();
     }
 }
@@ -162,7 +190,8 @@ impl Reference {
         match record {
             _ if id != FEED => return violation(invariants::FEED, format!("feed {id} is in the log")),
             FeedRecord::Create(stores) if feed.timeline.is_none() => {
-                let store = Holder { kind: HolderKind::Store { replicas: 0 }, released: CommitNumber(0) };
+                let store =
+                    Holder { kind: HolderKind::Store { replicas: 0 }, released: CommitNumber(0), is_restored: false };
                 feed.holders = stores.iter().map(|name| (name.to_string(), store)).collect();
                 feed.timeline = Some(Timeline(id.0));
             }

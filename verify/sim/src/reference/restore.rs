@@ -1,6 +1,6 @@
 //! Takes the reference model back to an earlier commit, as a restore does with the sequencer.
 
-use seriatim_core::feed::{FeedPosition, Timeline};
+use seriatim_core::feed::Timeline;
 use seriatim_core::{CommitNumber, WritePointer};
 
 use super::{Reference, TxState};
@@ -24,9 +24,7 @@ impl Reference {
         let later = std::mem::replace(self, backup);
         (self.next_lsn, self.sequencer_ms, self.slices) = (2, 0, Default::default());
         self.maintenance.keep_requests_of(later.maintenance);
-        let (csn, feed) = (CommitNumber(self.csn()), &mut self.feed);
-        feed.awaited.clear();
-        feed.forks.extend(feed.timeline.replace(timeline).map(|timeline| FeedPosition { timeline, csn }));
+        self.feed.fork(timeline, CommitNumber(self.csn()));
         // Open transactions become invalid as if on request. Those that the log does not have yet are unaccounted.
         self.transactions.retain(|_, known| known.tx_state != TxState::Issued);
         self.transactions

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use rustc_hash::FxHashMap;
-use seriatim_core::feed::Timeline;
+use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{StoreName, WritePointer};
 use seriatim_kv::logged::{self, Change, Io, Logged, Manifest};
 
@@ -42,6 +42,8 @@ pub(crate) struct LoggedWorld {
     is_created: bool,
     /// What consumers must get of each transaction.
     changes: FxHashMap<WritePointer, Vec<Change>>,
+    /// By holder, the last entry that its consumer has acted on since it was told of a gap or a restore. A restore leaves this.
+    consumed: BTreeMap<StoreName, FeedPosition>,
     backup: Option<restore::Backup>,
     /// The number of events at which the next backup or restore is due.
     restore_due: u64,
@@ -61,6 +63,7 @@ impl LoggedWorld {
             dbs: BTreeMap::new(),
             is_created: false,
             changes: FxHashMap::default(),
+            consumed: BTreeMap::new(),
             backup: None,
             restore_due: restore::EVENTS_BETWEEN,
             bounds: FxHashMap::default(),
@@ -193,7 +196,7 @@ async fn open(io: &SimIo) -> Result<Logged, Violation> {
             }
             Ok(db)
         };
-        if let Some(db) = io.judge(attempt.await).await? {
+        if let Some(db) = io.judge_work(attempt).await? {
             io.world.with(|world| world.logged().is_created = true).await;
             return Ok(db);
         }
@@ -205,16 +208,18 @@ async fn open(io: &SimIo) -> Result<Logged, Violation> {
 async fn maintain(world: Handle, client: usize, db: Rc<Logged>) -> CheckResult {
     let io = SimIo::new(world, client).await;
     loop {
-        let done = match io.world.with(|world| world.rng.u8(..16)).await {
-            0..=3 => db.apply(&io).await,
-            4..=5 => db.release(&io).await,
-            6..=8 => db.collect(&io).await.map(drop),
-            9 if io.world.with(|world| world.once_in(4)).await => {
-                db.sweep(&io, &mut |_| std::ops::ControlFlow::Continue(())).await.map(drop)
+        let work = async {
+            match io.world.with(|world| world.rng.u8(..16)).await {
+                0..=3 => db.apply(&io).await,
+                4..=5 => db.release(&io).await,
+                6..=8 => db.collect(&io).await.map(drop),
+                9 if io.world.with(|world| world.once_in(4)).await => {
+                    db.sweep(&io, &mut |_| std::ops::ControlFlow::Continue(())).await.map(drop)
+                }
+                _ => db.maintain(&io).await.map(drop),
             }
-            _ => db.maintain(&io).await.map(drop),
         };
-        io.judge(done).await?;
+        io.judge_work(work).await?;
         io.rest().await;
     }
 }

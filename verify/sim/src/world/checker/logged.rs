@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use seriatim_core::feed::{
     FeedError, FeedLimit, FeedPage, FeedPosition, FeedReply, FeedRequest, Follow, HolderKind, Timeline,
 };
-use seriatim_core::{CommitNumber, Snapshot, StoreRefusal, WritePointer};
+use seriatim_core::{CommitNumber, Snapshot, StoreName, StoreRefusal, WritePointer};
 use seriatim_kv::store::partitions::Header;
 use seriatim_kv::{Entry, Error, Mismatch, StoreError};
 
@@ -107,8 +107,9 @@ impl World {
     }
 
     /// Only a restore may make a `Db` refuse its stores or a snapshot, and only one that went behind a removal does so for good.
-    pub fn check_error(&mut self, error: &Error) -> CheckResult {
-        let (was_restored, is_healed) = (!self.reference.feed.forks.is_empty(), self.phase != Phase::Safety);
+    /// `forks` is the number of restores before the first snapshot of the work that failed, if it has one.
+    pub fn check_error(&mut self, error: &Error, forks: Option<usize>) -> CheckResult {
+        let is_healed = self.phase != Phase::Safety;
         let is_justified = match error {
             Error::Transport(_) | Error::Store(StoreError::Doubtful { .. }) | Error::Begin(_) => true,
             Error::Refused(_) | Error::RefusalLost { .. } | Error::StoreRefused(StoreRefusal::NotHandedOut { .. }) => {
@@ -118,8 +119,8 @@ impl World {
             Error::Feed(FeedError::TailFull { .. } | FeedError::ReplicasAbsent { .. } | FeedError::Overloaded(_)) => {
                 true
             }
-            Error::Feed(FeedError::OverLimit { .. } | FeedError::Forked { .. } | FeedError::UnknownHolder(_)) => true,
-            Error::SnapshotUndone => was_restored,
+            Error::Feed(FeedError::OverLimit { .. } | FeedError::Forked { .. }) => true,
+            Error::SnapshotUndone => forks.is_some_and(|forks| forks < self.reference.feed.forks.len()),
             Error::Mismatch(mismatch) if matches!(**mismatch, Mismatch::CleanedBeyondRestore { .. }) => {
                 let logged = self.logged();
                 let is_beyond = |timeline, bound| logged.settled.get(&timeline).is_some_and(|settled| bound > *settled);
@@ -151,7 +152,17 @@ impl World {
             Some(FeedRequest::Release(release)) => Some(release.to),
             _ => None,
         };
+        let was_at = |holder: &StoreName, at: &FeedPosition, is_restored| {
+            Some(at.timeline) == feed.timeline
+                && feed.holder_states.contains(&(holder.to_string(), at.csn, is_restored))
+        };
         let (fits, probe) = match (request, reply) {
+            (Some(FeedRequest::Hold { holder, from, .. }), Ok(FeedReply::Held(at))) => {
+                (was_at(holder, at, false) || (from.is_some() && was_at(holder, at, true)), None)
+            }
+            (Some(FeedRequest::Hold { holder, from: None, .. }), Err(FeedError::Restored { at, .. })) => {
+                (was_at(holder, at, true), Some(LoggedProbe::ConsumerTold))
+            }
             (Some(FeedRequest::Follow(follow)), Ok(FeedReply::Page(page))) => {
                 return self.check_page(follow, page, context);
             }

@@ -57,7 +57,7 @@ impl<'a> View<'a> {
     /// Checks what was read of some keys. Returns their numbers, or `None` if the read failed or its snapshot had expired.
     async fn check(&mut self, keys: Vec<Key>, read: Result<Vec<Entry>, Error>) -> Result<Option<Vec<i64>>, Violation> {
         let expected = self.expected.clone();
-        let Some(entries) = self.io.judge(read).await? else { return Ok(None) };
+        let Some(entries) = self.io.judge_since(Some(expected.forks), read).await? else { return Ok(None) };
         let checked = self.io.world.with(move |world| world.check_entries(&expected, &keys, &entries)).await?;
         Ok(checked.map(|Observed { reads, sums, .. }| {
             let values = reads.iter().map(|(key, _)| self.expected.value(*key)).collect();
@@ -206,8 +206,8 @@ async fn transact(io: &SimIo, db: &Logged, work: Work, rng: &mut fastrand::Rng) 
     if let Some(writes) = writes {
         let message = (work == Work::Put).then(|| ("put".to_owned(), tx.0.to_be_bytes().to_vec()));
         let committed = commit(io, db, &view.snapshot, tx, &writes, message).await;
-        if io.judge(committed).await?.is_some() {
-            return io.judge(db.relieve(io).await).await.map(|_| true);
+        if io.judge_since(Some(view.expected.forks), committed).await?.is_some() {
+            return io.judge_work(db.relieve(io)).await.map(|_| true);
         }
     }
     io.judge(io.abort(tx).await).await.map(|_| false)
@@ -309,7 +309,7 @@ pub(super) async fn drain(world: Handle, client: usize, db: Rc<Logged>) -> Check
         for consumer in 0..if round % 8 == 0 { 2 } else { 0 } {
             io.judge(io.feed(FeedRequest::RemoveHolder { feed: FEED, holder: holder_name(consumer) }).await).await?;
         }
-        io.judge(db.maintain(&io).await).await?;
+        io.judge_work(db.maintain(&io)).await?;
         let Some(expected) = newest.clone() else { continue };
         let Some(left) = io.world.with(move |world| world.find_leftover(&expected)).await else { break };
         if is_refused(&io).await {

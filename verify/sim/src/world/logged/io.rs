@@ -63,9 +63,20 @@ impl SimIo {
 
     /// `None` for an error that the faults justify.
     pub async fn judge<T>(&self, result: Result<T, Error>) -> Result<Option<T>, Violation> {
+        self.judge_since(None, result).await
+    }
+
+    /// The same for work that takes snapshots, which a restore may undo meanwhile.
+    pub async fn judge_work<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<Option<T>, Violation> {
+        let forks = self.world.with(|world| world.reference.feed.forks.len()).await;
+        self.judge_since(Some(forks), work.await).await
+    }
+
+    /// The same for work with a snapshot, if any, that was taken after this many restores.
+    pub async fn judge_since<T>(&self, forks: Option<usize>, result: Result<T, Error>) -> Result<Option<T>, Violation> {
         match result {
             Ok(value) => Ok(Some(value)),
-            Err(error) => self.world.with(move |world| world.check_error(&error)).await.map(|()| None),
+            Err(error) => self.world.with(move |world| world.check_error(&error, forks)).await.map(|()| None),
         }
     }
 
