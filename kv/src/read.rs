@@ -13,7 +13,7 @@ use seriatim_core::{Snapshot, Status, WritePointer};
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::row::{self, Table};
+use crate::row::Table;
 use crate::store::{Page, PageLimits, Row, VERSIONS_FIRST, Version, Versions};
 
 /// Versions asked for when the first ones are all excluded.
@@ -230,6 +230,7 @@ impl<S: Source> Reader<'_, S> {
 /// The newest visible versions of a range of rows.
 pub(crate) struct RowScan<'a, S> {
     reader: Reader<'a, S>,
+    table: Table,
     oldest_unexpired: WritePointer,
     rows: vec::IntoIter<Row>,
     next: Option<Vec<u8>>,
@@ -248,7 +249,16 @@ impl<'a, S: Source> RowScan<'a, S> {
         let own = if start < end { own.range(start.clone()..end.clone()) } else { NO_WRITES.range(Vec::new()..) };
         let next = (start < end).then_some(start);
         let (oldest_unexpired, rows) = (reader.oldest_unexpired(table), Vec::new().into_iter());
-        RowScan { reader, oldest_unexpired, rows, next, end, had: Had::default(), own: own.peekable() }
+        RowScan {
+            reader,
+            table: table.clone(),
+            oldest_unexpired,
+            rows,
+            next,
+            end,
+            had: Had::default(),
+            own: own.peekable(),
+        }
     }
 
     pub async fn advance(&mut self) -> Result<Option<Entry>, Error> {
@@ -279,14 +289,14 @@ impl<'a, S: Source> RowScan<'a, S> {
                     self.rows.next();
                 }
                 if let Some((row, Some(value))) = self.own.next() {
-                    let (_, key) = row::split(row)?;
+                    let key = self.table.key(row)?;
                     return Ok(Some(Entry { key, value: value.clone(), version: None }));
                 }
             } else if let Some(Row { row, versions }) = self.rows.next()
                 && let Some(Version { pointer: version, value: Some(value) }) =
                     self.reader.choose(&row, versions, self.oldest_unexpired).await?
             {
-                let (_, key) = row::split(&row)?;
+                let key = self.table.key(&row)?;
                 return Ok(Some(Entry { key, value, version: Some(version) }));
             }
         }

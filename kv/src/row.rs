@@ -159,6 +159,11 @@ impl Table {
         let (key, rest) = unescape(row.strip_prefix(&*self.prefix)?)?;
         rest.is_empty().then_some(key)
     }
+
+    /// As [`Table::key_of`], for a row within this table's range.
+    pub(crate) fn key(&self, row: &[u8]) -> Result<Vec<u8>, StoreError> {
+        self.key_of(row).ok_or_else(|| corrupt(row))
+    }
 }
 
 /// The change ID of an encoded row or predicate.
@@ -178,11 +183,15 @@ pub(crate) fn after(row: &[u8]) -> Vec<u8> {
 
 /// Table name and key of a row.
 pub(crate) fn split(row: &[u8]) -> Result<(String, Vec<u8>), StoreError> {
-    let corrupt = || StoreError::Corrupt { what: "row", bytes: row.to_vec() };
+    let corrupt = || corrupt(row);
     let (table, rest) = unescape(row).ok_or_else(corrupt)?;
     let (key, rest) = unescape(rest).ok_or_else(corrupt)?;
     let table = String::from_utf8(table).map_err(|_| corrupt())?;
     if rest.is_empty() { Ok((table, key)) } else { Err(corrupt()) }
+}
+
+fn corrupt(row: &[u8]) -> StoreError {
+    StoreError::Corrupt { what: "row", bytes: row.to_vec() }
 }
 
 fn escape(bytes: &[u8], out: &mut Vec<u8>) {

@@ -60,7 +60,8 @@ impl Table {
         if key.len() > KEY_BYTES_MAX {
             return Err(Error::KeyTooLong { table: self.name.to_string(), len: key.len(), max: KEY_BYTES_MAX });
         }
-        let mut row = Vec::with_capacity(self.prefix.len() + key.len() + 2);
+        // Room to escape the zeros of a key that is a number.
+        let mut row = Vec::with_capacity(self.prefix.len() + key.len() + key.len().min(16) + 2);
         row.extend_from_slice(&self.prefix);
         escape(key, &mut row);
         row.extend_from_slice(&ending);
