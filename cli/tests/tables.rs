@@ -6,6 +6,7 @@ mod elections;
 mod feeds;
 mod logged;
 mod mismatches;
+mod restores;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -54,6 +54,14 @@ struct Fork {
     settled: WritePointer,
 }
 
+/// The last state that a new timeline is known to share with the one before it.
+#[derive(Clone, Debug)]
+pub(crate) struct ForkPoint {
+    pub(crate) csn: CommitNumber,
+    pub(crate) settled: WritePointer,
+    pub(crate) feeds: Feeds,
+}
+
 impl Feeds {
     /// Whether there is no feed.
     pub fn is_empty(&self) -> bool {
@@ -186,10 +194,15 @@ impl Feeds {
         self.0.iter().map(|(id, feed)| (*id, feed.as_ref()))
     }
 
-    /// Starts a timeline in every feed, because the commit numbers after `csn` will be used again.
-    pub(crate) fn fork(&mut self, random: u64, csn: CommitNumber, settled: WritePointer) {
-        for feed in Arc::make_mut(&mut self.0).values_mut().map(Arc::make_mut) {
-            feed.forks.push(Fork { at: feed.position(csn), last: feed.tail.last, settled });
+    /// Starts a timeline in every feed, because the commit numbers after `shared` may mean other commits than before.
+    pub(crate) fn fork(&mut self, random: u64, shared: &ForkPoint) {
+        for (id, feed) in Arc::make_mut(&mut self.0) {
+            let feed = Arc::make_mut(feed);
+            // A store releases only published entries, so the log up to them is shared too.
+            let stores = feed.holders.values().filter(|holder| matches!(holder.kind, HolderKind::Store { .. }));
+            let last = stores.map(|store| store.released).chain(shared.feeds.get(*id).map(Feed::last)).max();
+            let last = last.unwrap_or(CommitNumber(0)).min(feed.tail.last);
+            feed.forks.push(Fork { at: feed.position(shared.csn.max(last)), last, settled: shared.settled });
             feed.forks.drain(..feed.forks.len().saturating_sub(FORKS_MAX));
             feed.timeline = Timeline(xxhash_rust::xxh3::xxh3_64_with_seed(&feed.timeline.0.to_le_bytes(), random));
             for holder in feed.holders.values_mut() {

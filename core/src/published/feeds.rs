@@ -9,7 +9,7 @@ use crate::encoding::{EventError, put_varint, take_varint};
 use crate::event::take_pointer;
 use crate::feed::{FeedError, FeedId, FeedReply, PIECES_MAX};
 use crate::feed_record::{FeedChange, FeedRecord, HolderChange, LoggedEntry, put_bytes, take_bytes, take_word};
-use crate::feeds::{Feeds, Head, piece_size};
+use crate::feeds::{Feeds, ForkPoint, Head, piece_size};
 use crate::pointer::{CommitNumber, WritePointer};
 
 /// Counters of the records that a state has applied since it was loaded.
@@ -38,6 +38,8 @@ pub(crate) struct FeedState {
     was_used: bool,
     counts: FeedCounts,
     answers: Option<Vec<Result<FeedReply, FeedError>>>,
+    /// The state before a member's doubtful records.
+    fork_point: Option<Box<ForkPoint>>,
 }
 
 /// The first pieces of an open transaction's entry.
@@ -176,8 +178,20 @@ impl Published {
 
     /// Starts a new timeline in every feed. Call it on a state whose later commits were lost, before it serves again.
     pub fn fork_feeds(&mut self, random: u64) {
-        let settled = self.clone().next_snapshot().settled();
-        self.feeds.feeds.fork(random, self.csn, settled);
+        let shared = self.feeds.fork_point.take().map_or_else(|| self.fork_point(), |point| *point);
+        self.feeds.feeds.fork(random, &shared);
+    }
+
+    /// Notes that the next records are a member's which the majority may have replaced. Stores and consumers may then have other
+    /// commits under the same numbers, so [`Published::fork_feeds`] forks here. Only the first call counts.
+    pub fn doubt_later_records(&mut self) {
+        if self.feeds.fork_point.is_none() {
+            self.feeds.fork_point = Some(Box::new(self.fork_point()));
+        }
+    }
+
+    fn fork_point(&self) -> ForkPoint {
+        ForkPoint { csn: self.csn, settled: self.clone().next_snapshot().settled(), feeds: self.feeds.feeds.clone() }
     }
 
     /// Applies a record of a feed. The commits of its entries must be applied next.

@@ -3,7 +3,7 @@
 use seriatim_core::Published;
 use seriatim_quorum::Quorum;
 use seriatim_quorum::raft::{Malformed, Member, MemberId, Members, Memory, Raft, RaftOptions, Reach};
-use seriatim_wal::{Log, Recovered, SequencerId, Storage};
+use seriatim_wal::{Group, Log, Recovered, SequencerId, Storage};
 
 use super::exclusion::{abandon_future, start_timelines};
 use super::{Opened, Ready, Replayed, memory_check};
@@ -27,20 +27,32 @@ pub(crate) fn replay_entries(
     store: SequencerId,
     mut each: impl FnMut(u64),
 ) -> Result<Published, StartError> {
-    let Some(id) = raft_state.member()? else { return Ok(published) };
-    let known = raft_state.replay::<StartError>(store, Reach::Committed, |_| Ok(()))?;
-    let mut committed = None;
-    let all = raft_state.replay::<StartError>(store, Reach::Everything, |group| {
-        if group.header().first > known.last() {
+    if raft_state.member()?.is_none() {
+        return Ok(published);
+    }
+    let (is_doubtful, mut committed) = (doubtful_groups(raft_state, store)?, None);
+    raft_state.replay::<StartError>(store, Reach::Everything, |group| {
+        if is_doubtful(group) {
             committed.get_or_insert_with(|| published.clone());
         }
         apply_group(&mut published, group, |_| ()).map_err(replay_error)?;
         each(published.csn().0);
         Ok(())
     })?;
+    Ok(committed.unwrap_or(published))
+}
+
+/// A test for the groups of a member that it does not know to be on a majority.
+pub(super) fn doubtful_groups(
+    raft_state: &Memory,
+    store: SequencerId,
+) -> Result<impl Fn(&Group<'_>) -> bool + use<>, StartError> {
+    let (id, reach) = (raft_state.member()?, |reach| raft_state.replay::<StartError>(store, reach, |_| Ok(())));
+    let known = reach(Reach::Committed)?;
     // The only voter's disk is the majority.
-    let votes_alone = [known, all].iter().all(|replayed| replayed.members().voters().eq([id]));
-    Ok(committed.filter(|_| !votes_alone).unwrap_or(published))
+    let votes_alone = known.members().voters().eq(id) && reach(Reach::Everything)?.members().voters().eq(id);
+    let last = known.last();
+    Ok(move |group: &Group<'_>| !votes_alone && group.header().first > last)
 }
 
 /// Whether the server starts as a cluster member, given its directory and its options.
@@ -131,7 +143,11 @@ pub fn force_new<S: Storage>(
         committed = group.stamp().commits;
         Ok(())
     })?;
+    let is_doubtful = doubtful_groups(&raft_state, store)?;
     let replayed = raft_state.replay::<StartError>(store, Reach::Everything, |group| {
+        if is_doubtful(group) {
+            published.doubt_later_records();
+        }
         apply_group(&mut published, group, |_| ()).map_err(replay_error)
     })?;
     let commits = published.csn().0;

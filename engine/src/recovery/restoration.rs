@@ -131,9 +131,12 @@ impl SavedState {
         }
         #[cfg(feature = "cluster")]
         if raft_state.member()?.is_some() {
-            let mut is_reached = false;
+            let (is_doubtful, mut is_reached) = (super::member::doubtful_groups(&raft_state, recovered.store)?, false);
             raft_state.replay::<StartError>(recovered.store, seriatim_quorum::raft::Reach::Everything, |group| {
                 is_reached |= !until.reaches(group.stamp());
+                if is_doubtful(group) {
+                    published.doubt_later_records();
+                }
                 if is_reached { Ok(()) } else { apply(&mut published, group) }
             })?;
         }

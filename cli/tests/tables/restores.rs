@@ -1,0 +1,122 @@
+//! Logged databases whose cluster goes back to an earlier point, or whose store is wiped.
+
+use seriatim_client::{Client, ClientOptions};
+use seriatim_kv::FeedPosition;
+use seriatim_wire::MemberRole;
+
+use super::logged::bank;
+use super::*;
+use crate::common::{changes, run};
+
+const MEMBER: [&str; 4] = ["--admin", "off", "--conflict-index-mb", "4"];
+
+fn member(directory: tempfile::TempDir, arguments: &[&str]) -> Served {
+    Served::start_in(directory, &[&MEMBER, arguments].concat())
+}
+
+fn founder(directory: tempfile::TempDir) -> Served {
+    member(directory, &["--cluster-init", "--peers", "127.0.0.1:0"])
+}
+
+/// Two more voters.
+fn followers(leader: &Served) -> [Served; 2] {
+    let join = |()| member(tempfile::tempdir().unwrap(), &["--join", &leader.address, "--peers", "127.0.0.1:0"]);
+    let (followers, client) = ([(); 2].map(join), leader.connect());
+    until("three vote", || {
+        (client.members().ok()?.lines.iter().filter(|line| line.role == MemberRole::Voter).count() == 3).then_some(())
+    });
+    followers
+}
+
+/// Starts a killed member at the addresses that it had.
+fn restarter(served: Served) -> impl FnOnce() -> Served {
+    let (address, peers, directory) = (served.address.clone(), served.peers.clone().unwrap(), served.kill());
+    move || member(directory, &["--listen", &address, "--peers", &peers, "--join", &address])
+}
+
+/// Follows the feed to its end as the consumer `audit`, which has no position of its own.
+fn audit(site: &Site, served: &Served, more: &str) -> Ended {
+    let line = format!("feed follow --stores bank.toml --holder audit --once --addr {}{more}", served.address);
+    let lines = std::fs::File::create(site.path("lines")).unwrap();
+    Ended::after(command(&line).current_dir(&site.directory).stdout(lines))
+}
+
+/// Commits a round, which the stores and the consumer then have.
+fn commit_round(site: &Site, served: &Served, round: u8) {
+    let db = site.db(BANK, served);
+    write(&db, round);
+    db.catch_up().unwrap();
+    audit(site, served, "").prints(0, "");
+}
+
+/// The tables must have gone back to `before` although a reset comes first, and the consumer must be told.
+fn assert_goes_on(site: &Site, served: &Served, before: &BTreeMap<(String, Vec<u8>), Vec<u8>>) {
+    let client = served.connect();
+    client.reset(client.hello().store).unwrap();
+    crate::common::commit(&client, "later");
+    assert_eq!(contents(&site.db(BANK, served)), *before);
+    let told = audit(site, served, "").fails(3, "the feed was restored");
+    let at = told.split_whitespace().find_map(|word| word.trim_end_matches([':', ',', '.']).parse::<FeedPosition>().ok());
+    audit(site, served, &format!(" --from {}", at.unwrap())).prints(0, "");
+    commit_round(site, served, 3);
+    site.run(&format!("verify --stores bank.toml --addr {}", served.address)).ok();
+}
+
+#[test]
+fn restored_cluster_takes_its_stores_and_consumers_back() {
+    let Some(site) = Site::start() else { return };
+    let leader = founder(tempfile::tempdir().unwrap());
+    let (others, (db, _)) = (followers(&leader), bank(&site, &leader));
+    commit_round(&site, &leader, 1);
+    let (before, archive, directory) = (contents(&db), site.path("archive"), tempfile::tempdir().unwrap());
+    run(&format!("backup create --data {} --to {} -o json", leader.data().display(), archive.display())).ok();
+    commit_round(&site, &leader, 2);
+    drop((db, leader, others));
+    run(&format!("backup restore {} --to {}/data -o json", archive.display(), directory.path().display())).ok();
+    let leader = founder(directory);
+    let _others = followers(&leader);
+    assert_goes_on(&site, &leader, &before);
+}
+
+/// The survivor has a commit that no other member got, and they gave its number to an entry.
+#[test]
+fn forced_cluster_forks_before_its_doubtful_commits() {
+    let Some(site) = Site::start() else { return };
+    let leader = founder(tempfile::tempdir().unwrap());
+    let (others, (db, _)) = (followers(&leader), bank(&site, &leader));
+    commit_round(&site, &leader, 1);
+    let (before, options) =
+        (contents(&db), ClientOptions { request_timeout: Duration::from_secs(1), ..Default::default() });
+    drop(db);
+    let client = Client::connect(leader.address.as_str(), options).unwrap();
+    let transactions = [(); 2].map(|()| client.begin(Default::default()).unwrap());
+    let restarters = others.map(restarter);
+    std::thread::scope(|scope| {
+        for (key, tx) in transactions.into_iter().enumerate() {
+            scope.spawn(move || assert!(tx.commit(&changes([key as u8])).is_err()));
+        }
+    });
+    drop(client);
+    let (survivor, others) = (leader.kill(), restarters.map(|restart| restart()));
+    commit_round(&site, &others[0], 2);
+    drop(others);
+    run(&format!("cluster recover --data {}/data --force-new --yes -o json", survivor.path().display())).ok();
+    assert_goes_on(&site, &founder(survivor), &before);
+}
+
+#[test]
+fn wiped_store_gives_errors_and_no_empty_rows() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let (db, at) = bank(&site, &served);
+    commit_round(&site, &served, 1);
+    let read = |db: &Db, key| db.snapshot()?.get(&tables()[0], &[key]);
+    let before: Vec<_> = (0..12).map(|key| read(&db, key).unwrap()).collect();
+    site.redis.run(&["FLUSHDB"]).unwrap();
+    site.run(&format!("init {at}")).fails(1, "bern");
+    for db in [db, site.db(BANK, &served)] {
+        let (right, refused): (Vec<_>, Vec<_>) = (0..12).map(|key| (key, read(&db, key))).partition(|it| it.1.is_ok());
+        assert!(!refused.is_empty() && refused.iter().all(|(_, read)| read.as_ref().unwrap_err().mismatch().is_some()));
+        assert!(right.into_iter().all(|(key, read)| read.unwrap() == before[usize::from(key)]));
+    }
+}
