@@ -10,7 +10,7 @@ use crate::row::Table;
 pub struct Entries<'a, S>(Kind<'a, S>);
 
 enum Kind<'a, S> {
-    Plain(RowScan<'a, S>),
+    Plain(Box<RowScan<'a, S>>),
     Counters(Box<CounterScan<'a, S>>),
 }
 
@@ -29,7 +29,7 @@ impl<'a, S: Source> Entries<'a, S> {
         rows: (Vec<u8>, Vec<u8>),
     ) -> Result<Self, Error> {
         Ok(Entries(match table.has_adds()? {
-            false => Kind::Plain(RowScan::new(reader, table, own, rows)),
+            false => Kind::Plain(Box::new(RowScan::new(reader, table, own, rows))),
             true => Kind::Counters(Box::new(CounterScan::new(reader, table, own, rows))),
         }))
     }
