@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use seriatim_core::feed::{FeedId, FeedRequest};
+use seriatim_core::feed::{FeedId, FeedRequest, Timeline};
 use seriatim_core::{Snapshot, StoreName};
 
 use self::applier::Applier;
@@ -46,8 +46,10 @@ pub(crate) struct Driver {
     opened: Instant,
     /// The second, counted from `opened`, of the newest snapshot. Relaxed: it only spaces the reads of kinds.
     second: AtomicU64,
-    /// The run of the sequencer in which the full check passed, plus 1; or 0. Relaxed: it publishes nothing.
+    /// The run of the sequencer in which the full check passed, plus 1; or 0. Its release publishes a clearing of `kinds`.
     verified_in: AtomicU64,
+    /// The timeline of that run.
+    timeline: AtomicU64,
     /// Whether the rows end with this value, because all stores are in its memory alone.
     is_temporary: bool,
 }
@@ -86,6 +88,7 @@ impl Driver {
             opened: Instant::now(),
             second: AtomicU64::new(0),
             verified_in: AtomicU64::new(0),
+            timeline: AtomicU64::new(0),
             is_temporary: shards.is_temporary(),
         }))
     }
@@ -136,13 +139,19 @@ impl Driver {
         if self.second.load(Ordering::Relaxed) < second {
             self.second.fetch_max(second, Ordering::Relaxed);
         }
-        if self.verified_in.load(Ordering::Relaxed) != run {
+        if self.verified_in.load(Ordering::Acquire) != run {
             let Process { core, io, .. } = self.process();
             // A store that is down is checked by its next read.
-            if !report::looks_sound(io, core.manifest())? {
+            let (timeline, looks_sound) = report::glance(io, core.manifest())?.unwrap_or((Timeline(0), false));
+            if !looks_sound {
                 self.check(|problem| problem.mismatch().is_some())?;
             }
-            self.verified_in.store(run, Ordering::Relaxed);
+            // A restore may have undone the commit that stored a kind.
+            if self.timeline.load(Ordering::Acquire) != timeline.0 {
+                self.kinds.clear();
+                self.timeline.store(timeline.0, Ordering::Release);
+            }
+            self.verified_in.store(run, Ordering::Release);
         }
         Ok(())
     }

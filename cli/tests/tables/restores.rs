@@ -56,7 +56,8 @@ fn assert_goes_on(site: &Site, served: &Served, before: &BTreeMap<(String, Vec<u
     crate::common::commit(&client, "later");
     assert_eq!(contents(&site.db(BANK, served)), *before);
     let told = audit(site, served, "").fails(3, "the feed was restored");
-    let at = told.split_whitespace().find_map(|word| word.trim_end_matches([':', ',', '.']).parse::<FeedPosition>().ok());
+    let at =
+        told.split_whitespace().find_map(|word| word.trim_end_matches([':', ',', '.']).parse::<FeedPosition>().ok());
     audit(site, served, &format!(" --from {}", at.unwrap())).prints(0, "");
     commit_round(site, served, 3);
     site.run(&format!("verify --stores bank.toml --addr {}", served.address)).ok();

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use seriatim_core::feed::{FeedInfo, FeedPosition, FeedReply, FeedRequest};
+use seriatim_core::feed::{FeedInfo, FeedPosition, FeedReply, FeedRequest, Timeline};
 use seriatim_core::{CommitNumber, StoreName};
 
 use super::io::Blocking;
@@ -156,8 +156,9 @@ pub(super) fn problems(io: &Blocking, manifest: &Manifest) -> Result<Vec<Error>,
     }
 }
 
-/// Whether each store that answers is within the tail, which takes one call to each. Otherwise it may still be healthy.
-pub(super) fn looks_sound(io: &Blocking, manifest: &Manifest) -> Result<bool, Error> {
+/// The feed's timeline, and whether each store that answers is within the tail, which takes one call to each. Otherwise it may
+/// still be healthy.
+pub(super) fn glance(io: &Blocking, manifest: &Manifest) -> Result<Option<(Timeline, bool)>, Error> {
     let info = || match io.sequencer.feed(FeedRequest::List(Some(manifest.feed())))? {
         FeedReply::Feeds(mut feeds) => Ok::<_, Error>(feeds.pop()),
         _ => Ok(None),
@@ -167,11 +168,11 @@ pub(super) fn looks_sound(io: &Blocking, manifest: &Manifest) -> Result<bool, Er
         ready(io.read(store, &reads.collect::<Vec<_>>())).unwrap_or_default()
     };
     let (before, answers, after) = (info()?, (0..io.stores().len()).flat_map(headers).collect::<Vec<_>>(), info()?);
-    let Some((before, after)) = before.zip(after) else { return Ok(false) };
+    let Some((before, after)) = before.zip(after) else { return Ok(None) };
     let is_within = |answer: &Answer| {
         answer
             .header
             .is_some_and(|it| it.timeline == after.timeline && (before.start..=after.last).contains(&it.position.csn))
     };
-    Ok(answers.iter().all(is_within))
+    Ok(Some((after.timeline, answers.iter().all(is_within))))
 }

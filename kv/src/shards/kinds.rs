@@ -67,6 +67,10 @@ impl Default for Kinds {
 }
 
 impl Kinds {
+    pub fn clear(&self) {
+        self.slots.iter().for_each(|slot| slot.store(0, Ordering::Relaxed));
+    }
+
     /// The slot that has the table, or else one to replace.
     #[inline]
     fn slot(&self, table: &Table) -> &AtomicU64 {

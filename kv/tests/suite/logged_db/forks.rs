@@ -15,6 +15,13 @@ use super::{Bank, set};
 use crate::support::name;
 use crate::support::serving::{Serving, small};
 
+fn directory_of(image: &[u8]) -> TempDir {
+    let (image, directory) = (SavedState::read(image).unwrap(), tempfile::tempdir().unwrap());
+    let storage = DiskStorage::new(directory.path(), DiskOptions::default());
+    image.restore(storage, WritePointer(0), image.written_ms).unwrap();
+    directory
+}
+
 fn restart(Bank { sequencer, a, b }: Bank, directory: &TempDir) -> Bank {
     drop(sequencer);
     Bank { sequencer: Embedded::open(directory.path(), &small()).unwrap(), a, b }
@@ -97,9 +104,7 @@ fn running_follower_asks_its_holder_again_after_a_restore() {
     let mut resumed = follow(None);
     let mut with_position = follow(Some(resumed.position()));
 
-    let (image, directory) = (SavedState::read(&image).unwrap(), tempfile::tempdir().unwrap());
-    let storage = DiskStorage::new(directory.path(), DiskOptions::default());
-    image.restore(storage, WritePointer(0), image.written_ms).unwrap();
+    let directory = directory_of(&image);
     serving.replace(directory.path());
     assert_eq!(count(&mut with_position).unwrap(), 1);
     assert_told(count(&mut resumed));
@@ -121,4 +126,19 @@ fn new_consumer_starts_from_a_copy_or_a_position() {
     for mut follower in [copier, listener, follow(&bank, "copier"), follow(&bank, "listener")] {
         assert_eq!(count(&mut follower).unwrap(), 1);
     }
+}
+
+#[test]
+fn running_program_stores_an_undone_kind_again() {
+    let (mut serving, mut image) = (Serving::start(), Vec::new());
+    let db = Db::new(MemoryStore::new(), serving.client());
+    db.init_logged().unwrap();
+    serving.client().dump_image(&mut image).unwrap();
+    let (directory, counters) = (directory_of(&image), db.table("t").with_adds());
+    let add = || db.run(|tx| tx.add(&counters, b"n", 1)).unwrap();
+    (0..2).for_each(|_| add());
+    serving.replace(directory.path());
+    add();
+    assert_eq!(db.tables().unwrap(), std::slice::from_ref(&counters));
+    serving.stop();
 }
