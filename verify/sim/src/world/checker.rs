@@ -111,7 +111,7 @@ impl World {
         }
         self.check_forgotten(&seen.forgotten)?;
         self.check_released()?;
-        self.back_up(&group);
+        self.back_up(&group, seen.is_reset);
         let [earlier_us, last_us] = self.received.groups_us;
         self.received.groups_us = [last_us, self.now()];
         seen.orphans.iter().try_for_each(|tx| self.check_orphan(*tx, earlier_us))

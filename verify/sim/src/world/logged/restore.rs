@@ -67,14 +67,15 @@ impl World {
         }
     }
 
-    /// Keeps the state at the commit that was asked for, if the group that has just become durable has it.
-    pub fn back_up(&mut self, group: &WrittenGroup<'_>) {
+    /// Keeps the state at the commit that was asked for, if the group that has just become durable has it. If it also has a reset,
+    /// the direct store has changed with the whole group and may not fit that commit, so a later one is asked for.
+    pub fn back_up(&mut self, group: &WrittenGroup<'_>, has_reset: bool) {
         let reference::Backup::Made(_) = self.reference.backup else { return };
         let reference::Backup::Made(reference) = std::mem::take(&mut self.reference.backup) else { return };
         let is_covered = lock(&self.nodes[0].disk).images().any(|(image, _)| image >= FileName::Image(group.first_lsn));
         let state =
             self.replay(Until::Commit(reference.csn())).filter(|state| state.published.csn().0 == reference.csn());
-        let Some(state) = state.filter(|_| !is_covered) else { return };
+        let Some(state) = state.filter(|_| !is_covered && !has_reset) else { return };
         self.note("backup", &[("csn", reference.csn())]);
         self.probes.hit_logged(LoggedProbe::RestoredWithinRecord, reference.feed.awaits_commits());
         let (settled, store, recorder) =
