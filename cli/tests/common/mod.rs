@@ -145,7 +145,7 @@ impl Served {
 
     /// Like [`Served::start_in`], with the environment and the stderr of `command`.
     pub fn start_by(mut command: Command, directory: tempfile::TempDir, arguments: &[&str]) -> Served {
-        command.args(["serve", "-o", "json"]).stdout(Stdio::null());
+        command.args(["serve", "-o", "json", "--data"]).arg(directory.path().join("data")).stdout(Stdio::null());
         let listen = if arguments.contains(&"--listen") { [].as_slice() } else { &["--listen", ANY_PORT] };
         // Reserved ports let it restart at its addresses. Without `--admin`, it would also take the port after its own.
         for &argument in listen.iter().chain(arguments) {
@@ -154,7 +154,6 @@ impl Served {
                 false => command.arg(argument),
             };
         }
-        command.arg("--data").arg(directory.path().join("data"));
         let (process, Ports { client, admin, peers }) =
             seriatim_kit::serve(&mut command, &directory.path().join("ports")).unwrap();
         Served { process, address: client, admin, peers, directory }

@@ -114,7 +114,7 @@ fn wiped_store_gives_errors_and_no_empty_rows() {
     let read = |db: &Db, key| db.snapshot()?.get(&tables()[0], &[key]);
     let before: Vec<_> = (0..12).map(|key| read(&db, key).unwrap()).collect();
     site.redis.run(&["FLUSHDB"]).unwrap();
-    site.run(&format!("init {at}")).fails(1, "bern");
+    site.run(&format!("init {at}")).fails(3, "bern");
     for db in [db, site.db(BANK, &served)] {
         let (right, refused): (Vec<_>, Vec<_>) = (0..12).map(|key| (key, read(&db, key))).partition(|it| it.1.is_ok());
         assert!(!refused.is_empty() && refused.iter().all(|(_, read)| read.as_ref().unwrap_err().mismatch().is_some()));
