@@ -138,6 +138,11 @@ fn running_program_stores_an_undone_kind_again() {
     let add = || db.run(|tx| tx.add(&counters, b"n", 1)).unwrap();
     (0..2).for_each(|_| add());
     serving.replace(directory.path());
+    // A client refuses a sequencer with fewer commits than it has seen.
+    let other = serving.client();
+    for _ in 0..2 {
+        other.begin(Default::default()).unwrap().commit(&Default::default()).unwrap();
+    }
     add();
     assert_eq!(db.tables().unwrap(), std::slice::from_ref(&counters));
     serving.stop();
