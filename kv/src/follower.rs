@@ -196,6 +196,7 @@ impl Follower {
     }
 
     /// Durably releases the holder's entries up to `to`, where its next follower will start. Without a holder it does nothing.
+    /// A consumer that resumes from a position of its own stores `to` first.
     ///
     /// # Errors
     /// [`Error::Feed`] if the holder was dropped or removed, or the position is not one of this feed; or if

@@ -52,7 +52,7 @@ pub struct ConsumerArgs {
     /// The size limit of its holder.
     #[arg(long)]
     bytes: u64,
-    /// The position of the last transaction that was received.
+    /// The position up to which everything was received.
     #[arg(long)]
     after: FeedPosition,
     /// Resume at the holder's position, and skip what was received already.
@@ -64,6 +64,8 @@ pub struct ConsumerArgs {
 #[derive(Serialize, Deserialize)]
 enum Line {
     Received(Received),
+    /// It is about to acknowledge this commit number, which may be past entries that a consumer does not get, such as folds.
+    Progress(u64),
     /// It was told that it came too late.
     Dropped,
     Failed(String),
@@ -93,6 +95,7 @@ fn follow(db: &Db, holder: StoreName, args: &ConsumerArgs) -> Result<std::conver
         print(&new.map(|committed| Line::Received(summarise(committed, at))).collect::<Vec<_>>())
             .map_err(Error::abort)?;
         if Instant::now() >= acknowledge_at {
+            print(&[Line::Progress(follower.position().csn.0)]).map_err(Error::abort)?;
             follower.acknowledge(follower.position())?;
             acknowledge_at = Instant::now() + ACKNOWLEDGE_EVERY;
         }
@@ -148,6 +151,7 @@ impl Consumer {
             for line in BufReader::new(output).lines() {
                 match serde_json::from_str(&line.ok()?).ok()? {
                     Line::Received(received) => lock(&shared).apply(received),
+                    Line::Progress(csn) => lock(&shared).advance(csn),
                     last => return Some(last),
                 }
             }

@@ -53,7 +53,7 @@ struct Receipt {
 
 /// The state of a consumer, across its processes.
 pub struct Replica {
-    /// That of the last transaction.
+    /// Up to here it has every transaction.
     pub position: FeedPosition,
     /// In the order of their arrival.
     receipts: Vec<Receipt>,
@@ -63,6 +63,10 @@ pub struct Replica {
 impl Replica {
     pub fn after(position: FeedPosition) -> Replica {
         Replica { position, receipts: Vec::new(), rows: Rows::new() }
+    }
+
+    pub fn advance(&mut self, csn: u64) {
+        self.position.csn = self.position.csn.max(CommitNumber(csn));
     }
 
     pub fn apply(&mut self, Received { csn, tx, at, changes, messages }: Received) {
