@@ -24,7 +24,7 @@ const CRATES: [(&str, &str); 24] = [
     ("benches", "core wal wire net"),
     ("verify/conformance/rust", "core wire client"),
     ("verify/history", "files"),
-    ("verify/sim", "core wal quorum wire net client kv history"),
+    ("verify/sim", "core wal quorum wire net client kv history kit"),
     ("verify/compat", "core wal quorum wire net client kv perf history sim"),
     ("cli/console", "core files client"),
     ("cli/discovery", "finding kit"),

@@ -383,13 +383,7 @@ impl<P: BugHooks> Harness<P> {
     }
 
     pub fn clean_bound(&mut self, client: ConnectionId) -> CleanBound {
-        // The visibility bound lags while another test's thread has an epoch pinned.
-        let (reclaimed, waiting) = std::sync::mpsc::channel();
-        crossbeam_epoch::pin().defer(move || reclaimed.send(()));
-        while waiting.try_recv().is_err() {
-            crossbeam_epoch::pin().flush();
-            std::thread::yield_now();
-        }
+        seriatim_kit::wait_for_reclamation();
         let StoreReply::CleanBound(bounds) = self.ask_store(client, StoreRequest::CleanBound) else { panic!() };
         bounds
     }

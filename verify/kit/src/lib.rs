@@ -24,4 +24,4 @@ pub use scripted_server::{ALWAYS, Call, FeedCall, Greeting, ScriptedServer, Verd
 pub use sequencer::TestSequencer;
 pub use server::{Ports, serve};
 pub use supervised::{Script, Supervised};
-pub use wait::{TIMEOUT, poll, until, wait_until};
+pub use wait::{TIMEOUT, poll, until, wait_for_reclamation, wait_until};

@@ -33,3 +33,18 @@ pub fn until<T>(what: &str, probe: impl FnMut() -> Option<T>) -> T {
 pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     until(what, || holds().then_some(()));
 }
+
+/// Waits until the snapshots that this thread's sequencers have replaced are reclaimed. Epochs are shared by the whole process, so a
+/// thread that is descheduled while it has one pinned holds back every visibility bound, for any length of simulated time.
+pub fn wait_for_reclamation() {
+    let (reclaimed, waiting) = std::sync::mpsc::channel();
+    crossbeam_epoch::pin().defer(move || reclaimed.send(()));
+    for attempt in 0.. {
+        crossbeam_epoch::pin().flush();
+        if waiting.try_recv().is_ok() {
+            return;
+        } else if attempt > 8 {
+            std::thread::yield_now();
+        }
+    }
+}

@@ -24,6 +24,8 @@ use crate::violation::{CheckResult, ensure, violation};
 use crate::workers::Workers;
 use crate::world::World;
 
+/// Well below the second by which the visibility bound lags anyway.
+const RECLAIM_EVERY_US: u64 = 250_000;
 /// Number of consecutive idle turns without a wait that counts as a busy loop.
 const IDLE_TURNS_MAX: u32 = 2_000;
 /// Duration of a write to a slow disk.
@@ -73,6 +75,8 @@ pub(crate) struct Server {
     is_stopping: bool,
     /// Consecutive idle turns without a wait.
     idle_turns: u32,
+    /// When its replaced snapshots were last known to be reclaimed.
+    reclaimed_us: u64,
 }
 
 impl Node {
@@ -185,6 +189,7 @@ impl World {
             pauses_after: None,
             is_stopping: false,
             idle_turns: 0,
+            reclaimed_us: 0,
         });
         let is_promised = node.incarnation > 1 && now - node.received_us < PROMISE.as_micros() as u64;
         self.probes.hit_if(is_promised, Probe::RestartInPromise);
@@ -285,6 +290,10 @@ impl World {
         let Node { server: Some(server), clock, disk, workers, .. } = &mut self.nodes[index] else { return Ok(()) };
         server.next_turn_us = u64::MAX;
         server.peers.set_down(down);
+        if at >= server.reclaimed_us + RECLAIM_EVERY_US {
+            seriatim_kit::wait_for_reclamation();
+            server.reclaimed_us = at;
+        }
         match server.pauses_after.take() {
             Some(clock_reads) => clock.pause_after(clock_reads, at),
             None => clock.process_time().advance_to(at),
