@@ -52,7 +52,7 @@ fn commit_round(site: &Site, served: &Served, round: u8) {
 /// The tables must have gone back to `before` although a reset comes first, and the consumer must be told.
 fn assert_goes_on(site: &Site, served: &Served, before: &BTreeMap<(String, Vec<u8>), Vec<u8>>) {
     let client = served.connect();
-    client.reset(client.hello().store).unwrap();
+    until("a leader takes the reset", || client.reset(client.hello().store).ok());
     crate::common::commit(&client, "later");
     assert_eq!(contents(&site.db(BANK, served)), *before);
     let told = audit(site, served, "").fails(3, "the feed was restored");
