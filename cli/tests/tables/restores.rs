@@ -79,7 +79,7 @@ fn restored_cluster_takes_its_stores_and_consumers_back() {
     assert_goes_on(&site, &leader, &before);
 }
 
-/// The survivor has commits that no other member got. They gave some of those numbers to entries, and made no further commit.
+/// The survivor has a commit that no other member got, and they gave its number to an entry.
 #[test]
 fn forced_cluster_forks_before_its_doubtful_commits() {
     let Some(site) = Site::start() else { return };
@@ -90,7 +90,9 @@ fn forced_cluster_forks_before_its_doubtful_commits() {
         (contents(&db), ClientOptions { request_timeout: Duration::from_secs(1), ..Default::default() });
     drop(db);
     let client = Client::connect(leader.address.as_str(), options).unwrap();
-    let transactions = [(); 32].map(|()| client.begin(Default::default()).unwrap());
+    let transactions = [(); 2].map(|()| client.begin(Default::default()).unwrap());
+    // Only one group can be in flight, so the begins must not be it.
+    crate::common::commit(&client, "begun");
     let restarters = others.map(restarter);
     std::thread::scope(|scope| {
         for (key, tx) in transactions.into_iter().enumerate() {
