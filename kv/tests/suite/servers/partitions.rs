@@ -398,7 +398,7 @@ fn postgres_confirms_with_the_right_and_only_if_writable() {
     assert_refused(store.apply(&entry(3)), "read-only");
 }
 
-/// The role's own function stands in for a pooler that switches to another server after each transaction.
+/// The role's own function imitates a pooler that switches to another server after each transaction.
 #[test]
 fn postgres_confirms_nothing_across_a_change_of_server() {
     let Some(server) = Server::shared() else { return };
