@@ -41,9 +41,20 @@ pub fn without_passwords(text: &str) -> String {
     // A URL in quotes may have spaces.
     let is_url = |part: &str| part.split(' ').next().is_some_and(|word| word.contains("://"));
     let hide = |part: &str| if is_url(part) { without_login(part) } else { part.to_owned() };
+    let text = without_quoted_passwords(text);
     let text: String = text.split_inclusive(['\'', '"', '\n']).map(hide).collect();
     let text: String = text.split_inclusive(char::is_whitespace).map(without_login).collect();
     text.split_inclusive(|c: char| c == '&' || c.is_whitespace()).map(without_password_parameter).collect()
+}
+
+/// In PostgreSQL's `key=value` form, a password in quotes may have spaces.
+fn without_quoted_passwords(text: &str) -> String {
+    let mut parts = text.split("password='");
+    let start = parts.next().unwrap_or_default().to_owned();
+    parts.fold(start, |safe, part| {
+        let end = part.match_indices('\'').find(|(at, _)| !part[..*at].ends_with('\\'));
+        format!("{safe}password=…{}", end.map_or("", |(at, _)| &part[at + 1..]))
+    })
 }
 
 fn without_login(word: &str) -> String {
@@ -84,6 +95,7 @@ mod tests {
             ("'postgres://db/x?password=secret&user=me'", "'postgres://db/x?password=…&user=me'"),
             ("'redis+unix:///socket?pass=secret' for", "'redis+unix:///socket?pass=…' for"),
             ("host=db password=secret user=me", "host=db password=… user=me"),
+            (r"host=db password='a \' b' user=me", "host=db password=… user=me"),
         ] {
             assert_eq!(without_passwords(text), safe);
         }

@@ -6,4 +6,4 @@ mod verifier;
 
 pub use explain::{explain, explain_io, explain_pem};
 pub use parse::{certificates, private_key};
-pub use verifier::client_config;
+pub use verifier::{client_config, provider, verifier, verify_host};

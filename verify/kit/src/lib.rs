@@ -2,6 +2,7 @@
 //! checks.
 #![forbid(unsafe_code)]
 
+mod certificates;
 mod port;
 pub mod postgres;
 mod process;
@@ -14,6 +15,7 @@ mod server;
 mod supervised;
 mod wait;
 
+pub use certificates::Certificates;
 pub use port::Port;
 pub use process::{Process, StartError, installed, open_log, resident_bytes};
 pub use proxy::{Fault, Link, Proxy, Unit, Way, connect, frames};

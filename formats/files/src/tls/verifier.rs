@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
@@ -23,14 +24,25 @@ use super::explain::webpki_error;
 /// # Errors
 /// If `trusted` is empty or holds an invalid certificate.
 pub fn client_config(trusted: Vec<CertificateDer<'static>>) -> Result<ClientConfig, Error> {
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(verifier(trusted)?).with_no_client_auth())
+}
+
+/// The cryptography of a client, whichever provider the program has installed.
+pub fn provider() -> Arc<CryptoProvider> {
+    #[expect(deprecated, reason = "its successor takes more than a C compiler to build")]
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// The verifier of [`client_config`]. It checks the host's name last.
+///
+/// # Errors
+/// If `trusted` is empty or holds an invalid certificate.
+pub fn verifier(trusted: Vec<CertificateDer<'static>>) -> Result<Arc<dyn ServerCertVerifier>, Error> {
     let mut roots = RootCertStore::empty();
     trusted.iter().try_for_each(|certificate| roots.add(certificate.clone()))?;
-    #[expect(deprecated, reason = "its successor takes more than a C compiler to build")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let web_pki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
-    let verifier = Verifier { web_pki: web_pki.map_err(|error| Error::General(error.to_string()))?, trusted };
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
+    let web_pki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
+    Ok(Arc::new(Verifier { web_pki: web_pki.map_err(|error| Error::General(error.to_string()))?, trusted }))
 }
 
 #[derive(Debug)]
@@ -98,7 +110,17 @@ fn verify_trusted(der: &CertificateDer<'_>, host: &ServerName<'_>, time: UnixTim
     if purposes.is_some_and(|(_, purposes)| !purposes.0.contains(&ID_KP_SERVER_AUTH)) {
         return Err(CertificateError::InvalidPurpose.into());
     }
-    let parsed = ParsedCertificate::try_from(der)?;
+    verify_host(der, host)
+}
+
+/// Checks that a certificate names the host: as a subject alternative name or, if it has none, as its common name.
+///
+/// # Errors
+/// If it does not, or is damaged.
+pub fn verify_host(der: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), Error> {
+    let malformed = |_| CertificateError::BadEncoding;
+    let (certificate, parsed) = (Certificate::from_der(der).map_err(malformed)?, ParsedCertificate::try_from(der)?);
+    let fields = certificate.tbs_certificate();
     if fields.get_extension::<SubjectAltName>().map_err(malformed)?.is_some() {
         return verify_server_name(&parsed, host);
     }
