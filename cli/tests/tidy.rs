@@ -19,7 +19,7 @@ const CRATES: [(&str, &str); 24] = [
     ("engine", "core wal quorum wire"),
     ("net", "engine core files finding wal quorum wire tephra kit"),
     ("client", "types core files finding wire kit"),
-    ("kv", "core wal engine net client wire kit"),
+    ("kv", "core files wal engine net client wire kit"),
     ("perf", "core wire wal net client kv kit"),
     ("benches", "core wal wire net"),
     ("verify/conformance/rust", "core wire client"),

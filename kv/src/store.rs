@@ -14,6 +14,8 @@ pub mod postgres;
 pub mod redis;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 mod socket;
+#[cfg(any(feature = "redis", feature = "postgres"))]
+mod tls;
 mod tree;
 
 use std::sync::Arc;
