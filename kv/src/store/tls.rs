@@ -123,7 +123,11 @@ pub(super) fn explain(error: &(dyn Error + 'static)) -> Option<String> {
             "TLS failed: the server requires a client certificate: name one and its key in the address".into()
         }
         rustls::Error::AlertReceived(
-            alert @ (UnknownCA | BadCertificate | CertificateUnknown | CertificateExpired | CertificateRevoked
+            alert @ (UnknownCA
+            | BadCertificate
+            | CertificateUnknown
+            | CertificateExpired
+            | CertificateRevoked
             | UnsupportedCertificate),
         ) => format!("TLS failed: the server refused the client certificate ({alert:?}): use one that it trusts"),
         error => format!("TLS failed: {}", files::explain(error)),
@@ -155,7 +159,8 @@ impl ServerCertVerifier for Verifier {
             return Ok(ServerCertVerified::assertion());
         };
         // The name is checked last, so all else is right.
-        let is_name = matches!(error, rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }));
+        let is_name =
+            matches!(error, rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }));
         match is_name {
             true if !self.checks_host => Ok(ServerCertVerified::assertion()),
             true if self.accepts_common_name => {
