@@ -32,7 +32,9 @@ impl AnyStore {
     pub fn connect(address: &str, durability: Durability) -> Result<AnyStore, StoreError> {
         match address.split_once(':').map_or("", |(scheme, _)| scheme) {
             #[cfg(feature = "redis")]
-            "redis" | "redis+unix" | "unix" => Ok(super::redis::RedisStore::connect(address, durability)?.into()),
+            scheme if super::redis::is_scheme(scheme) => {
+                Ok(super::redis::RedisStore::connect(address, durability)?.into())
+            }
             #[cfg(feature = "postgres")]
             "postgres" | "postgresql" => Ok(super::postgres::PostgresStore::connect(address, durability)?.into()),
             // The rest of it may hold a password.

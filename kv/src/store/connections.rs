@@ -117,10 +117,20 @@ impl<C: Connection> Connections<C> {
         first: C,
         connect: impl Fn() -> Result<C, Failure> + Send + Sync + 'static,
     ) -> Connections<C> {
-        let slots = (0..spare_max).map(|_| Mutex::new(None)).collect();
-        let pool = Connections { connect: Box::new(connect), slots };
+        let pool = Connections::unopened(spare_max, connect);
         pool.keep(first);
         pool
+    }
+
+    /// A pool that connects at its first use.
+    pub fn unopened(spare_max: usize, connect: impl Fn() -> Result<C, Failure> + Send + Sync + 'static) -> Self {
+        Connections { connect: Box::new(connect), slots: (0..spare_max).map(|_| Mutex::new(None)).collect() }
+    }
+
+    /// A pooled or a new connection, for a caller that talks to several servers at once, and then calls `keep` or `clear`.
+    #[cfg(feature = "redis")]
+    pub fn take(&self, request: Request) -> Result<C, Failure> {
+        self.take_usable(request).map_or_else(&self.connect, Ok)
     }
 
     /// Sends a request on a pooled connection and, if that fails and repeating is safe, once more on a new one.
@@ -163,7 +173,7 @@ impl<C: Connection> Connections<C> {
         }
     }
 
-    fn take_usable(&self, request: Request) -> Option<C> {
+    pub fn take_usable(&self, request: Request) -> Option<C> {
         let is_put = matches!(request, Request::Put(_));
         let mut idle = self.drain().find_map(|mut idle| idle.connection.is_open(request).then_some(idle))?;
         if is_put && idle.since.elapsed() > IDLE_MAX && idle.connection.ping().is_err() {
@@ -186,11 +196,11 @@ impl<C: Connection> Connections<C> {
         })
     }
 
-    fn clear(&self) {
+    pub fn clear(&self) {
         self.drain().for_each(drop);
     }
 
-    fn keep(&self, connection: C) {
+    pub fn keep(&self, connection: C) {
         if let Some(mut slot) = self.slots.iter().filter_map(|slot| slot.try_lock().ok()).find(|slot| slot.is_none()) {
             *slot = Some(Idle { connection, since: Instant::now(), pid: process::id() });
         }

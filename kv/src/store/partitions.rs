@@ -273,6 +273,12 @@ pub(super) fn without_prefix(mut page: Page, len: usize) -> Page {
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(super) fn confirm_creation(store: &impl Partitions, partitions: &[Partition]) -> Result<(), StoreError> {
     let Confirmation { replicas, confirmed, .. } = store.confirm(partitions, 0, &|| super::socket::TIMEOUT)?;
+    require_replicas(replicas, confirmed)
+}
+
+/// Fails a creation that some replicas have not confirmed.
+#[cfg(any(feature = "redis", feature = "postgres"))]
+pub(super) fn require_replicas(replicas: u32, confirmed: u32) -> Result<(), StoreError> {
     if confirmed < replicas {
         let why = format!(
             "only {confirmed} of its {replicas} replicas confirmed it: check that they follow and sync, and repeat"

@@ -7,11 +7,19 @@
 //! All scores are equal, so members sort by their bytes. Each change is one Redis transaction or one script.
 //! Other keys are not touched. `redis/partitions.rs` has the keys of a logged database.
 
+mod address;
+mod cluster;
 mod confirm;
+mod create;
+mod keys;
 mod partitions;
+mod read;
 mod reply;
 mod scan;
+mod sentinel;
+mod servers;
 mod session;
+mod settings;
 mod transport;
 
 use std::sync::Arc;
@@ -19,14 +27,18 @@ use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
-use redis::{Cmd, ConnectionInfo, FromRedisValue, Pipeline, cmd, pipe};
+use redis::{Cmd, FromRedisValue, Pipeline, Value, cmd, pipe};
 use seriatim_core::WritePointer;
 
-use self::session::Session;
-use super::connections::{Connections, Request, put_in_chunks, remove_in_chunks};
-use super::partitions::Partitions;
+use self::address::Address;
+pub(super) use self::address::is_scheme;
+use self::keys::Keys;
+use self::servers::Servers;
+use super::connections::{Request, put_in_chunks, remove_in_chunks};
+use super::partitions::{Partitions, StoreIsLogged};
 use super::{
-    Durability, Location, Page, PageLimits, RowVersion, Store, StoreError, Version, Versions, Write, scan_row,
+    Durability, Location, Page, PageLimits, RequiredVersionMissing, RowVersion, Store, StoreError, Version, Versions,
+    Write, scan_row,
 };
 use crate::store::{VERSIONS_FIRST, is_reserved};
 
@@ -35,8 +47,6 @@ const TOMBSTONE: u8 = 0;
 const VALUE: u8 = 1;
 /// The maximum number of versions in one Redis transaction or script.
 const CHUNK_LEN: usize = 256;
-/// The maximum number of idle connections. By default a server accepts 10 000.
-const SPARE_MAX: usize = 64;
 
 /// Removes versions, and each row with its last one. A full server runs this script, but refuses every command inside `MULTI`.
 const REMOVE: &str = "for i = 1, #KEYS - 1 do \
@@ -49,50 +59,42 @@ const PUT_RECORD: &str = "redis.call('ZRANGEBYLEX', KEYS[1], '+', '-') \
                           redis.call('ZREMRANGEBYLEX', KEYS[2], ARGV[1], ARGV[2]) \
                           redis.call('ZADD', KEYS[2], 0, ARGV[3]) redis.call('ZADD', KEYS[1], 0, ARGV[4])";
 
-/// A store in a Redis server. The [module documentation](self) shows the key layout.
+/// A store in a Redis or Valkey server, or in a cluster of them. The [module documentation](self) shows the key layout.
 pub struct RedisStore {
-    connections: Connections<Session>,
+    servers: Servers,
     location: Location,
-    /// The number of the server's database.
-    database: i64,
     /// The command that finds the version of [`Store::require_version`].
     required: ArcSwapOption<Cmd>,
     /// Set once the server has denied a script to a scan. Relaxed: it guards no other memory.
     denies_scripts: AtomicBool,
-    /// Whether the address declares that the replicas sync each write.
-    replicas_sync: bool,
-    /// Whether the first connection found `appendfsync everysec`.
-    syncs_every_second: bool,
 }
 
 impl RedisStore {
-    /// Connects to `redis://HOST:PORT`. [`Durability::Sync`] requires that the server syncs before it replies
-    /// (`appendonly yes`, `appendfsync always`, `no-appendfsync-on-rewrite no`) and evicts nothing (`maxmemory-policy
-    /// noeviction`). Every connection and every write checks these settings. From Redis 7.2 on, a logged database also accepts
-    /// `appendfsync everysec`; so does an empty server, which then refuses direct writes.
+    /// Connects to `redis://HOST:PORT`, which may be any node of a cluster, to `rediss://HOST:PORT` with TLS, or through
+    /// `redis+sentinel://HOST:PORT,HOST:PORT/NAME`. The handbook's page on stores lists all forms and options. A cluster, Sentinels and
+    /// the option `key-prefix` need a logged database.
+    ///
+    /// [`Durability::Sync`] requires that the server syncs before it replies (`appendonly yes`, `appendfsync always`,
+    /// `no-appendfsync-on-rewrite no`) and evicts nothing (`maxmemory-policy noeviction`). Every connection and every write checks
+    /// these settings. A logged database also accepts `volatile-*` eviction and, from Redis 7.2 on, `appendfsync everysec` and a
+    /// server without `CONFIG`. So does an empty server, which then refuses direct writes.
     ///
     /// # Errors
-    /// If the server is unreachable, a replica, part of a Redis Cluster, or less durable than requested.
+    /// If the address is invalid, or the server is unreachable, a replica, or less durable than requested.
     pub fn connect(address: &str, durability: Durability) -> Result<RedisStore, StoreError> {
         let refused = |source| StoreError::Refused { action: "connect", source };
-        // The parser's message may quote the address, and with it the password.
-        let invalid = "invalid address: use redis://USER:PASSWORD@HOST:PORT/DB or redis+unix:///PATH, without TLS, \
-                       and percent-encode the password";
-        let info: ConnectionInfo = address.parse().map_err(|_| refused(invalid.into()))?;
-        let database = info.redis_settings().db();
-        let location = Location::of(&format!("{}/{database}", info.addr()));
-        let open = move || Session::open(&info, durability);
-        let mut first = open().map_err(|failure| refused(failure.source))?;
-        first.warn().map_err(|failure| refused(failure.source))?;
-        Ok(RedisStore {
-            syncs_every_second: first.is_logged_only,
-            connections: Connections::new(SPARE_MAX, first, open),
-            location,
-            database,
-            required: ArcSwapOption::empty(),
-            denies_scripts: AtomicBool::new(false),
-            replicas_sync: address.split(['?', '&']).skip(1).any(|option| option == confirm::REPLICAS_SYNC),
-        })
+        let address = Address::parse(address).map_err(|why| refused(why.into()))?;
+        address.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        let servers = Servers::connect(address, durability).map_err(refused)?;
+        let Address { hosts, database, service, .. } = &servers.terms.dialer.address;
+        let names = service.iter().map(|service| &*service.name).chain([servers.terms.keys.own_prefix()]);
+        let names: String = names.filter(|name| !name.is_empty()).flat_map(|name| ["/", name]).collect();
+        let location = Location::of(&format!("{}/{database}{names}", hosts[0]));
+        Ok(RedisStore { servers, location, required: ArcSwapOption::empty(), denies_scripts: AtomicBool::new(false) })
+    }
+
+    fn keys(&self) -> &Keys {
+        &self.servers.terms.keys
     }
 
     fn ask<T: FromRedisValue>(
@@ -115,7 +117,21 @@ impl RedisStore {
     ) -> Result<Vec<T>, StoreError> {
         let required = self.required.load();
         let required = required.as_deref().filter(|_| !is_reserved(row));
-        self.connections.ask(action, request, |session| session.run(request, commands, required))
+        let needs_logged = self.servers.needs_logged().filter(|_| request != Request::Read);
+        if let (Some(direct), None) = (self.servers.direct(), needs_logged) {
+            return direct.ask(action, request, |session| session.run(request, commands, required));
+        }
+        // Such a store reads as empty until it is logged.
+        let source = match needs_logged {
+            _ if self.manifest()?.is_some() => StoreIsLogged.into(),
+            Some(what) => format!("{what} needs a logged database: create one with `seriatim tables init`").into(),
+            None if required.is_some() => RequiredVersionMissing.into(),
+            None => {
+                let nothing = |_| T::from_redis_value(Value::Array(Vec::new())).expect("reads return lists");
+                return Ok(commands.cmd_iter().map(nothing).collect());
+            }
+        };
+        Err(StoreError::Refused { action, source })
     }
 }
 
@@ -146,17 +162,19 @@ fn newest(row: &[u8], at_most: WritePointer, count: usize) -> Cmd {
 /// Decodes at most `limit` members. A further one shows that there are more.
 fn read(members: Vec<Vec<u8>>, limit: usize) -> Result<Versions, StoreError> {
     let more = members.len() > limit;
-    let newest = members.into_iter().take(limit).map(|member| {
-        let corrupt = || StoreError::Corrupt { what: "version", bytes: member.clone() };
-        let (place, rest) = member.split_first_chunk::<8>().ok_or_else(corrupt)?;
-        let value = match rest.split_first() {
-            Some((&VALUE, value)) => Some(value.to_vec()),
-            Some((&TOMBSTONE, [])) => None,
-            _ => return Err(corrupt()),
-        };
-        Ok(Version { pointer: WritePointer(!u64::from_be_bytes(*place)), value })
-    });
-    Ok(Versions { newest: newest.collect::<Result<_, _>>()?, more })
+    Ok(Versions { newest: members.into_iter().take(limit).map(version_of).collect::<Result<_, _>>()?, more })
+}
+
+/// Decodes a member, and keeps its memory for the value.
+fn version_of(mut member: Vec<u8>) -> Result<Version, StoreError> {
+    let (pointer, has_value) = match member.split_first_chunk::<8>() {
+        Some((place, kind @ ([VALUE, ..] | [TOMBSTONE]))) => {
+            (WritePointer(!u64::from_be_bytes(*place)), kind[0] == VALUE)
+        }
+        _ => return Err(StoreError::Corrupt { what: "version", bytes: member }),
+    };
+    member.drain(..9);
+    Ok(Version { pointer, value: has_value.then_some(member) })
 }
 
 fn member(version: WritePointer, value: Option<&[u8]>) -> Vec<u8> {

@@ -186,7 +186,18 @@ pub fn random_steps_match_the_model(store: impl Store) {
             Read { partition: NUMBERS[rng.usize(..4)], query }
         };
         let reads: Vec<_> = (0..6).map(any_read).collect();
-        assert_eq!(partitions.read(&reads).unwrap(), model.read(&reads).unwrap(), "{reads:?}");
+        let (found, mut expected) = (partitions.read(&reads).unwrap(), model.read(&reads).unwrap());
+        // The versions of a single row may end early.
+        for ((read, found), expected) in reads.iter().zip(&found).zip(&mut expected) {
+            if let (Query::Row { .. }, [found], [expected]) =
+                (&read.query, &found.page.rows[..], &mut expected.page.rows[..])
+                && found.versions.more
+            {
+                expected.versions.newest.truncate(found.versions.newest.len().max(1));
+                expected.versions.more = true;
+            }
+        }
+        assert_eq!(found, expected, "{reads:?}");
     }
     let [found, expected] = [partitions, model].map(|it| it.confirm(&NUMBERS, 0, &|| Duration::ZERO).unwrap());
     assert_eq!(found, expected);

@@ -24,9 +24,16 @@ use crate::store::partitions::{Unconfirmable, Wait};
 use crate::store::socket::TIMEOUT;
 
 /// The option of an address with which an operator declares the setting of all replicas.
-pub(super) const REPLICAS_SYNC: &str = "replica-appendfsync=always";
+const REPLICAS_SYNC: &str = "replica-appendfsync=always";
 /// The longest wait of one command, which has to end before the socket's timeout.
 const BLOCK_MAX: Duration = TIMEOUT.saturating_sub(Duration::from_secs(1));
+
+/// The replicas that a primary has, and those that have confirmed.
+#[derive(Clone, Copy)]
+pub(super) struct Counts {
+    pub replicas: u32,
+    pub confirmed: u32,
+}
 
 /// The primary before the write.
 pub(super) struct Before {
@@ -85,22 +92,23 @@ impl Before {
     }
 }
 
-/// Fails unless the server can confirm a write. `replicas_sync` is the declaration in the address.
-pub(super) fn check(session: &mut Session, replicas_sync: bool) -> Result<Before, Failure> {
+/// Fails unless the server can confirm a write.
+pub(super) fn check(session: &mut Session) -> Result<Before, Failure> {
     let uses_waitaof = session.is_sync() && session.has_waitaof()?;
-    let can_prove_replicas = uses_waitaof || replicas_sync || !session.is_sync();
+    let can_prove_replicas = uses_waitaof || session.replicas_sync || !session.is_sync();
     let before = Before { replication: ask(session, None)?.1, uses_waitaof, can_prove_replicas };
     before.require_proof(before.replication.links.open).map(|()| before)
 }
 
-/// Waits for the primary, and for at most `wait` for all replicas, which are at least `expected`. Returns the number of replicas
-/// that the primary has, and the number that have confirmed.
+/// Waits for the primary, and for at most `wait` for all replicas, which are at least `expected`. Waits for several primaries
+/// share the time at which they `began`.
 pub(super) fn wait(
     session: &mut Session,
     before: &Before,
     expected: u32,
     wait: Wait<'_>,
-) -> Result<(u32, u32), Failure> {
+    began: &mut Option<Instant>,
+) -> Result<Counts, Failure> {
     let mut block = |replicas: u32, time: Duration| {
         let mut command = if before.uses_waitaof { cmd("WAITAOF").arg(1).clone() } else { cmd("WAIT") };
         // A timeout of 0 means none.
@@ -116,19 +124,22 @@ pub(super) fn wait(
         }
         .map_err(|error| Failure::new(Fault::Lost, error))?;
         if local == 0 {
-            let why = format!("the server did not sync its append-only file within {BLOCK_MAX:?}");
+            let why = format!(
+                "the server did not sync its append-only file within {BLOCK_MAX:?}: check its disk, and that appendfsync is everysec or always"
+            );
             return Err(Failure::new(Fault::TimedOut, why));
         }
         before.require_proof(now.links.open.max(confirmed)).map(|()| (now.links, confirmed))
     };
     let (mut tally, (links, acknowledged)) = (Tally::new(before.replication.links.open), block(0, BLOCK_MAX)?);
     tally.note(links, acknowledged);
-    let began = Instant::now();
+    let began = *began.get_or_insert_with(Instant::now);
     while let Some(awaited) = tally.awaited(expected).filter(|_| began.elapsed() < wait()) {
         let (links, acknowledged) = block(awaited, wait().saturating_sub(began.elapsed()).min(PAUSE_MAX))?;
         tally.note(links, acknowledged);
     }
-    Ok(tally.counts())
+    let (replicas, confirmed) = tally.counts();
+    Ok(Counts { replicas, confirmed })
 }
 
 #[cfg(test)]

@@ -1,15 +1,20 @@
--- One request to one partition. partitions.rs describes the keys. Returns nothing if one of them is missing, and otherwise the header
+-- One request to one partition. partitions.rs describes the keys. Returns nothing if one of them is missing or stale, and otherwise the header
 -- and the pages of a read.
 local newest, older, index = KEYS[1], KEYS[2], KEYS[3]
 local call, byte, sub, decode = redis.call, string.byte, string.sub, struct.unpack
-local ONLY, HIDDEN, UP_TO = 0, 1, 2
+local ONLY, HIDDEN, UP_TO = '0', '1', '2'
 -- After a row and a place, AFTER sorts behind that version. After a row, END sorts behind all its versions.
 local AFTER, END = '\255', '\255\255\255\255\255\255\255\255\255'
 
-local header = call('HGET', newest, '')
-if not (header and call('ZRANGEBYLEX', older, '-', '[')[1] and call('ZRANGEBYLEX', index, '-', '[')[1]) then
-  return {}
-end
+-- A mark sorts behind all rows.
+local MARK = '\255\255\255\255\255\255\255\255\255\255\255\255\255\255\255\255\255'
+-- The most arguments of one command. It is even, and well within Lua's stack.
+local ARGUMENTS_MAX = 2000
+
+local first = call('HMGET', newest, '', AFTER)
+local header, mark = first[1], first[2] or ''
+if not (header and call('ZSCORE', older, mark) and call('ZSCORE', index, mark)) then return {} end
+if ARGV[1] == 'read' and #ARGV == 1 then return {header} end
 
 -- Compares big-endian numbers in words of 32 bits: Lua's numbers are floats, and it compares strings by the server's locale.
 local function compare(a, a_at, b, b_at, len)
@@ -20,28 +25,66 @@ local function compare(a, a_at, b, b_at, len)
   return 0
 end
 
+-- As compare, for two places.
+local function age_of(a, b)
+  local a_high, a_low = decode('>I4I4', a)
+  local b_high, b_low = decode('>I4I4', b)
+  return a_high == b_high and a_low - b_low or a_high - b_high
+end
+
 local function remove_older(row_and_place)
   call('ZREMRANGEBYLEX', older, '[' .. row_and_place, '(' .. row_and_place .. AFTER)
 end
 
-local function put(row, version)
-  local top = call('HGET', newest, row)
-  local age = top and compare(version, 1, top, 1, 8)
-  if not top then
-    call('ZADD', index, '0', row)
-  elseif age < 0 then
-    call('ZADD', older, '0', row .. top)
-  elseif age > 0 then
-    remove_older(row .. sub(version, 1, 8))
-    return call('ZADD', older, '0', row .. version)
-  end
-  call('HSET', newest, row, version)
+local function call_with(command, key, arguments, len)
+  for at = 1, len, ARGUMENTS_MAX do call(command, key, unpack(arguments, at, math.min(at + ARGUMENTS_MAX - 1, len))) end
 end
 
-local function remove(row, place, reach)
-  local top = call('HGET', newest, row)
+-- The newest version of each row in ARGV from `from` to `to`, or false.
+local function tops_of(from, to, stride)
+  local tops, rows, len = {}, {}, 0
+  for i = from, to, stride do
+    len = len + 1
+    rows[len] = ARGV[i]
+    if len == ARGUMENTS_MAX or i + stride > to then
+      local found = call('HMGET', newest, unpack(rows, 1, len))
+      for j = 1, len do tops[rows[j]] = found[j] end
+      len = 0
+    end
+  end
+  return tops
+end
+
+-- Writes the puts in ARGV from `from` to `to`, with one command for each key, and `after` as the header. ZADD comes first.
+local function put_all(from, to, after)
+  local tops, fields, olds, news = tops_of(from, to, 2), {'', after}, {'0', mark}, {}
+  local fields_len, olds_len, news_len = 2, 2, 0
+  for i = from, to, 2 do
+    local row, version = ARGV[i], ARGV[i + 1]
+    local top = tops[row]
+    local age = top and age_of(version, top) or 0
+    if not top then
+      news[news_len + 1], news[news_len + 2], news_len = '0', row, news_len + 2
+    elseif age > 0 then
+      call_with('ZADD', older, olds, olds_len)
+      remove_older(row .. sub(version, 1, 8))
+      olds[1], olds[2], olds_len = '0', row .. version, 2
+    elseif age < 0 then
+      olds[olds_len + 1], olds[olds_len + 2], olds_len = '0', row .. top, olds_len + 2
+    end
+    if age <= 0 then
+      tops[row], fields[fields_len + 1], fields[fields_len + 2], fields_len = version, row, version, fields_len + 2
+    end
+  end
+  call_with('ZADD', older, olds, olds_len)
+  call_with('ZADD', index, news, news_len)
+  call_with('HSET', newest, fields, fields_len)
+end
+
+local function remove(tops, row, place, reach)
+  local top = tops[row]
   if not top then return end
-  local age, at, takes_it = compare(place, 1, top, 1, 8), row .. place, true
+  local age, at, takes_it = age_of(place, top), row .. place, true
   if reach == HIDDEN then
     local found = age > 0 and call('ZRANGEBYLEX', older, '[' .. at, '(' .. at .. AFTER)[1]
     if age ~= 0 and not found then return end
@@ -51,9 +94,11 @@ local function remove(row, place, reach)
   if takes_it and (age == 0 or age < 0 and reach == UP_TO) then
     local heir = reach == ONLY and call('ZRANGEBYLEX', older, '[' .. row, '(' .. row .. END, 'LIMIT', '0', '1')[1]
     if heir then
-      call('HSET', newest, row, sub(heir, #row + 1))
+      tops[row] = sub(heir, #row + 1)
+      call('HSET', newest, row, tops[row])
       remove_older(sub(heir, 1, #row + 8))
     else
+      tops[row] = false
       call('HDEL', newest, row)
       call('ZREMRANGEBYLEX', index, '[' .. row, '[' .. row)
     end
@@ -65,30 +110,37 @@ local function pass_if_full()
   call('ZREMRANGEBYLEX', older, '+', '-')
 end
 
--- ARGV: the terms, the number of puts, a row and a version for each put, and a row, a place and a reach for each removal.
+-- ARGV: the terms, a new mark or nothing, the number of puts, a row and a version for each put, and a row, a place and a reach for
+-- each removal.
 local function step()
-  local terms, removals = ARGV[2], 4 + 2 * ARGV[3]
+  local terms, removals = ARGV[2], 5 + 2 * ARGV[4]
   if sub(header, 1, 8) ~= sub(terms, 1, 8) or compare(header, 9, terms, 9, 12) < 0 then return {header} end
   local is_new = compare(header, 9, terms, 21, 12) < 0
   local bound = compare(header, 21, terms, 33, 8) < 0 and sub(terms, 33, 40) or sub(header, 21, 28)
   local after = sub(header, 1, 8) .. (is_new and sub(terms, 21, 32) or sub(header, 9, 20)) .. bound .. sub(header, 29)
-  local puts = is_new and removals > 4
+  local puts, removes = is_new and removals > 5, removals <= #ARGV
+  if not (puts or removes) and after == header then return {header} end
   -- A partition that is undoing commits has a longer header. Its puts replace garbage records.
   if not puts or #header > 28 then pass_if_full() end
-  if puts or removals <= #ARGV then
-    -- A script has no rollback. So each command that writes runs once without effect, and meets any refusal first.
-    call('ZADD', index, '0', '')
+  if puts or removes then
+    -- A script has no rollback. So each command that writes runs once without effect, and meets any refusal first, except for
+    -- ZADD, which makes the first change.
     call('HSET', newest, '', header)
-    call('HDEL', newest, AFTER)
-    pass_if_full()
-  elseif after == header then
-    return {header}
+    if puts then pass_if_full() end
+    if removes then call('HDEL', newest, END) end
+    if ARGV[3] ~= '' and MARK .. ARGV[3] ~= mark then
+      local old = '[' .. mark
+      mark = MARK .. ARGV[3]
+      for i = 2, 3 do
+        call('ZADD', KEYS[i], '0', mark)
+        call('ZREMRANGEBYLEX', KEYS[i], old, old)
+      end
+      call('HSET', newest, AFTER, mark)
+    end
   end
-  if puts then
-    for i = 4, removals - 2, 2 do put(ARGV[i], ARGV[i + 1]) end
-  end
-  for i = removals, #ARGV, 3 do remove(ARGV[i], ARGV[i + 1], tonumber(ARGV[i + 2])) end
-  call('HSET', newest, '', after)
+  if puts then put_all(5, removals - 2, after) else call('HSET', newest, '', after) end
+  local tops = tops_of(removals, #ARGV, 3)
+  for i = removals, #ARGV, 3 do remove(tops, ARGV[i], ARGV[i + 1], ARGV[i + 2]) end
   return {after}
 end
 
@@ -107,7 +159,7 @@ local function page_of(rows, place, rows_max, limit, charge_max, left)
   for i = 1, #rows do
     row, count, more = rows[i], 0, i > rows_max
     local top, from = not more and call('HGET', newest, row), '[' .. row .. place
-    if top and compare(top, 1, place, 1, 8) >= 0 then add(top) end
+    if top and age_of(top, place) >= 0 then add(top) end
     while top and not more do
       local wanted = largest == 0 and 1 or math.min(limit + 1 - count, math.floor(left / largest) + 1, 64)
       local some = call('ZRANGEBYLEX', older, from, '(' .. row .. END, 'LIMIT', '0', wanted)

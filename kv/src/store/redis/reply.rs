@@ -35,6 +35,11 @@ fn read_nested(from: &mut impl BufRead, line: &mut Vec<u8>, depth: usize) -> Res
         b':' => number().map(Value::Int),
         b'$' => {
             let Ok(len) = usize::try_from(number()?) else { return Ok(Value::Nil) };
+            if let Some((bytes, b"\r\n")) = from.fill_buf()?.get(..len + 2).map(|all| all.split_at(len)) {
+                let bytes = bytes.to_vec();
+                from.consume(len + 2);
+                return Ok(Value::BulkString(bytes));
+            }
             let mut bytes = Vec::with_capacity(len.min(RESERVED_MAX) + 2);
             if from.by_ref().take(len as u64 + 2).read_to_end(&mut bytes)? < len + 2 {
                 return Err(closed());
@@ -44,7 +49,11 @@ fn read_nested(from: &mut impl BufRead, line: &mut Vec<u8>, depth: usize) -> Res
         }
         b'*' if depth < DEPTH_MAX => {
             let Ok(len) = usize::try_from(number()?) else { return Ok(Value::Nil) };
-            (0..len).map(|_| read_nested(from, line, depth + 1)).collect::<Result<_, _>>().map(Value::Array)
+            let mut items = Vec::with_capacity(len.min(RESERVED_MAX / size_of::<Value>()));
+            for _ in 0..len {
+                items.push(read_nested(from, line, depth + 1)?);
+            }
+            Ok(Value::Array(items))
         }
         _ => Err(malformed()),
     }

@@ -4,24 +4,23 @@
 //! every write under [`Durability::Sync`] for its settings. The role comes first: a server that is the primary after the reader took
 //! its snapshot has every version of that snapshot. A logged store relies on the settings only when it confirms its positions.
 
-use redis::{Cmd, ConnectionAddr, ConnectionInfo, FromRedisValue, Pipeline, RedisError, Value, cmd};
-use socket2::SockAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::transport::Transport;
+use redis::{Cmd, FromRedisValue, Pipeline, RedisError, Value, cmd};
+
+use super::address::Endpoint;
+use super::keys::Keys;
+use super::settings::{self, Demands, field, text};
+use super::transport::{Dialer, Transport};
 use super::{ROWS, key_of};
+use crate::store::Durability;
 use crate::store::connections::{Connection, Failure, Fault, Request};
 use crate::store::partitions::StoreIsLogged;
-use crate::store::{Durability, socket};
 
-/// The settings that [`Durability::Sync`] relies on.
-const SYNC_SETTINGS: [(&str, &str); 4] = [
-    ("appendonly", "yes"),
-    ("appendfsync", "always"),
-    ("no-appendfsync-on-rewrite", "no"),
-    ("maxmemory-policy", "noeviction"),
-];
-/// The value of `appendfsync` that is enough where `WAITAOF` tells when a write is synced.
-const EVERY_SECOND: &str = "everysec";
+/// The maximum number of idle connections to one server. By default it accepts 10 000.
+pub(super) const SPARE_MAX: usize = 64;
+const SCRIPT: &str = include_str!("partitions.lua");
 /// Error codes that only a cluster sends.
 const CLUSTER: [&str; 5] = ["CROSSSLOT", "MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN"];
 /// Other error codes with which a server rejects a command, or a script before its first write.
@@ -31,14 +30,70 @@ const REJECTED: [&str; 10] =
 const ANY_SCRIPT: [&str; 2] = ["EVALSHA", "EVAL"];
 const READING_SCRIPT: [&str; 2] = ["EVALSHA_RO", "EVAL_RO"];
 
+/// What all connections of a store have in common.
+pub(super) struct Terms {
+    pub dialer: Arc<Dialer>,
+    pub keys: Keys,
+    pub durability: Durability,
+}
+
+/// The cause of a failed connection to what was taken for a single server.
+#[derive(Debug, thiserror::Error)]
+#[error("the server has become a node of a Redis Cluster: check the address, and connect again")]
+pub(super) struct IsCluster;
+
+/// A command of a logged store, whose keys are in one hash slot.
+pub(super) struct Call {
+    pub slot: u16,
+    command: Cmd,
+    is_script: bool,
+    needs_primary: bool,
+}
+
+impl Call {
+    pub fn command(slot: u16, command: Cmd) -> Call {
+        Call { slot, command, is_script: false, needs_primary: true }
+    }
+
+    /// A run of `partitions.lua`. The arguments start with the number of keys.
+    pub fn script(slot: u16, arguments: Cmd) -> Call {
+        Call { is_script: true, ..Call::command(slot, arguments) }
+    }
+
+    /// A read whose answer is right even if the server has become a replica.
+    pub fn on_any_copy(slot: u16, command: Cmd) -> Call {
+        Call { needs_primary: false, ..Call::command(slot, command) }
+    }
+}
+
+/// The calls of one round trip.
+pub(super) struct Batch<'c> {
+    pub request: Request,
+    pub calls: Vec<&'c Call>,
+    /// Whether they follow an `ASK`.
+    pub is_asking: bool,
+}
+
+impl<'c> Batch<'c> {
+    pub fn of(request: Request, calls: &'c [Call]) -> Batch<'c> {
+        Batch { request, calls: calls.iter().collect(), is_asking: false }
+    }
+}
+
 pub(super) struct Session {
     transport: Transport,
     /// The cheapest command that this server answers with its role; `None` if all are disabled.
     role: Option<Cmd>,
-    /// The queries for `SYNC_SETTINGS`; empty under [`Durability::Process`].
+    /// The queries for the settings; empty under [`Durability::Process`].
     settings: Vec<Cmd>,
-    /// Whether the settings are safe only for a logged database.
-    pub is_logged_only: bool,
+    /// Why direct writes are refused, if the settings are safe only for a logged database.
+    logged_only: Option<String>,
+    /// Whether the server syncs by its own clock, or may.
+    pub syncs_slowly: bool,
+    /// Whether the address declares that the replicas sync each write.
+    pub replicas_sync: bool,
+    /// Set once Sentinels have named another primary. Relaxed: it guards no other memory.
+    pub is_retired: Option<Arc<AtomicBool>>,
     /// `None` until it matters.
     has_waitaof: Option<bool>,
     /// The SHA-1 of the script of a logged store, once the server has computed it.
@@ -49,32 +104,15 @@ pub(super) struct Session {
 
 impl Session {
     /// Connects to the first of the host's addresses that passes the checks.
-    pub fn open(info: &ConnectionInfo, durability: Durability) -> Result<Session, Failure> {
-        let addresses = match info.addr() {
-            ConnectionAddr::Tcp(host, port) => socket::resolve(host, *port)?,
-            ConnectionAddr::Unix(path) => vec![SockAddr::unix(path)?],
-            _ => return Session::check(Transport::tls(info)?, durability),
-        };
-        let (mut unsuitable, mut unreachable) = (None, None);
-        for address in addresses {
-            match Transport::plain(&address, info.redis_settings()).and_then(|to| Session::check(to, durability)) {
-                Ok(session) => return Ok(session),
-                Err(failure) if failure.fault == Fault::Unavailable => unsuitable = Some(failure),
-                Err(failure) => unreachable = Some(failure),
-            }
-        }
-        Err(Failure::of_addresses(unsuitable, unreachable))
+    pub fn open(terms: &Terms, endpoint: &Endpoint) -> Result<Session, Failure> {
+        terms.dialer.dial(endpoint, |transport| Session::check(transport, terms))
     }
 
-    fn check(mut transport: Transport, durability: Durability) -> Result<Session, Failure> {
-        // Keys of two hash slots: this finds a cluster without admin commands, also behind a proxy.
-        let reply = transport.call(cmd("EXISTS").arg(ROWS).arg(key_of(b"")))?;
-        if code(&reply).is_some_and(|code| CLUSTER.contains(&code)) {
-            return Err(Failure::unavailable(
-                "Redis Cluster is not supported: use standalone servers, and Db::sharded to spread rows over them",
-            ));
+    fn check(mut transport: Transport, Terms { dialer, keys, durability }: &Terms) -> Result<Session, Failure> {
+        transport.log_in(&dialer.address.login, dialer.address.database)?;
+        if !keys.is_cluster && is_cluster(&mut transport, keys)? {
+            return Err(Failure::new(Fault::Refused, IsCluster));
         }
-        if_enabled(reply)?;
         let mut role = None;
         for command in [cmd("ROLE"), cmd("HELLO"), cmd("INFO").arg("replication").clone()] {
             if if_enabled(transport.call(&command)?)?.is_some_and(|reply| role_in(&reply).is_some()) {
@@ -83,14 +121,17 @@ impl Session {
             }
         }
         let settings = match durability {
-            Durability::Sync => settings_queries(&mut transport)?,
+            Durability::Sync => settings::queries(&mut transport)?,
             Durability::Process => Vec::new(),
         };
         let mut session = Session {
             transport,
             role,
             settings,
-            is_logged_only: false,
+            logged_only: None,
+            syncs_slowly: false,
+            replicas_sync: dialer.address.replicas_sync,
+            is_retired: None,
             has_waitaof: None,
             digest: None,
             is_reader: false,
@@ -100,13 +141,16 @@ impl Session {
             let mut may_be_logged = || {
                 let has_no_rows = |found: Value| is_fenced(&found) || found == Value::Array(Vec::new());
                 Ok::<_, Failure>(
-                    session.is_sync() && session.has_waitaof()? && has_no_rows(session.transport.call(&probe())?),
+                    session.is_sync() && (!keys.has_rows() || has_no_rows(session.transport.call(&probe())?)),
                 )
             };
             if failure.fault != Fault::Unavailable || !may_be_logged().unwrap_or(false) {
                 return Err(failure);
             }
-            session.is_logged_only = true;
+            if session.has_waitaof()? && !settings::has_config(&mut session.transport)? {
+                session.settings = settings::queries_without_config();
+            }
+            session.logged_only = Some(failure.source.to_string());
             session.ping()?;
         }
         Ok(session)
@@ -133,8 +177,8 @@ impl Session {
         commands: &Pipeline,
         required: Option<&Cmd>,
     ) -> Result<Vec<T>, Failure> {
-        if self.is_logged_only && request != Request::Read {
-            return Err(unsafe_setting("appendfsync", Some(EVERY_SECOND), "always"));
+        if let Some(why) = self.logged_only.as_deref().filter(|_| request != Request::Read) {
+            return Err(Failure::unavailable(why));
         }
         let settings = if request == Request::Read { &[] } else { &self.settings[..] };
         let probe = required.is_none().then(probe);
@@ -168,7 +212,7 @@ impl Session {
         let mut checks = self.transport.exchange(self.role.iter().chain(settings).chain(commands))?;
         let replies = checks.split_off(checks.len() - commands.len());
         let fault = fault_of(request, &replies);
-        self.verify(checks, self.has_waitaof == Some(true)).map_err(|failure| Failure { fault, ..failure })?;
+        self.verify(checks, true).map_err(|failure| Failure { fault, ..failure })?;
         Ok(replies)
     }
 
@@ -182,43 +226,92 @@ impl Session {
         })
     }
 
-    /// Runs a script for each call, by its digest. If the server lacks it, all calls run again with its text. It must be the same
-    /// script each time, and return a list.
-    pub fn run_script<C>(
-        &mut self,
-        request: Request,
-        script: &str,
-        calls: &[C],
-        arguments: impl Fn(&mut Cmd, &C),
-    ) -> Result<Vec<Vec<Value>>, Failure> {
-        let digest = match self.digest.clone() {
-            Some(digest) => digest,
-            None => {
-                let reply = self.transport.call(cmd("EVAL").arg("return redis.sha1hex(ARGV[1])").arg(0).arg(script))?;
-                self.digest.insert(Session::answers(Request::Read, vec![reply])?.remove(0)).clone()
-            }
-        };
-        let was_reader = self.is_reader && request == Request::Read;
-        let mut run = |[by_digest, by_text]: [&str; 2]| {
-            let mut send = |name: &str, script: &str| {
-                let command = |call| {
-                    let mut command = cmd(name);
-                    arguments(command.arg(script), call);
-                    command
-                };
-                self.exchange(request, false, &calls.iter().map(command).collect::<Vec<_>>())
-            };
-            let replies = send(by_digest, &digest)?;
-            if has_code(&replies, "NOSCRIPT") { send(by_text, script) } else { Ok(replies) }
-        };
-        let mut replies = run(if was_reader { READING_SCRIPT } else { ANY_SCRIPT })?;
-        if request == Request::Read && has_code(&replies, "NOPERM") {
-            let again = run(if was_reader { ANY_SCRIPT } else { READING_SCRIPT })?;
-            if again.iter().all(|reply| code(reply).is_none()) {
-                (replies, self.is_reader) = (again, !was_reader);
+    /// Runs calls in one round trip, and returns their replies, errors included.
+    pub fn call(&mut self, batch: &Batch<'_>) -> Result<Vec<Value>, Failure> {
+        self.send(batch)?;
+        self.receive(batch)
+    }
+
+    /// The first half of [`Session::call`].
+    pub fn send(&mut self, batch: &Batch<'_>) -> Result<(), Failure> {
+        if self.digest.is_none() && batch.calls.iter().any(|call| call.is_script) {
+            let reply = self.transport.call(cmd("EVAL").arg("return redis.sha1hex(ARGV[1])").arg(0).arg(SCRIPT));
+            let digest = reply.and_then(|reply| Session::answers(Request::Read, vec![reply]));
+            // None of the calls was sent.
+            self.digest = Some(
+                digest
+                    .map_err(|failure| match failure.fault {
+                        Fault::Lost => Failure::unavailable(failure.source),
+                        _ => failure,
+                    })?
+                    .remove(0),
+            );
+        }
+        self.send_as(batch, self.is_reader && batch.request == Request::Read, false)
+    }
+
+    /// The second half. If the server lacks the script, or denies this way to run it, all calls run again.
+    pub fn receive(&mut self, batch: &Batch<'_>) -> Result<Vec<Value>, Failure> {
+        let was_reader = self.is_reader && batch.request == Request::Read;
+        let replies = self.receive_or_load(batch, was_reader)?;
+        if batch.request == Request::Read
+            && has_code(&replies, "NOPERM")
+            && batch.calls.iter().any(|call| call.is_script)
+        {
+            self.send_as(batch, !was_reader, false)?;
+            let again = self.receive_or_load(batch, !was_reader)?;
+            if again.iter().all(|reply| code(reply).is_none_or(|code| CLUSTER.contains(&code))) {
+                self.is_reader = !was_reader;
+                return Ok(again);
             }
         }
-        Session::answers(request, replies)
+        Ok(replies)
+    }
+
+    fn receive_or_load(&mut self, batch: &Batch<'_>, as_reader: bool) -> Result<Vec<Value>, Failure> {
+        let replies = self.receive_once(batch)?;
+        if !has_code(&replies, "NOSCRIPT") {
+            return Ok(replies);
+        }
+        self.send_as(batch, as_reader, true)?;
+        self.receive_once(batch)
+    }
+
+    fn checks_role(&self, batch: &Batch<'_>) -> bool {
+        self.role.is_some() && batch.calls.iter().any(|call| call.needs_primary)
+    }
+
+    fn send_as(&mut self, batch: &Batch<'_>, as_reader: bool, with_text: bool) -> Result<(), Failure> {
+        if let Some(role) = self.role.as_ref().filter(|_| self.checks_role(batch)) {
+            self.transport.queue(&[], role);
+        }
+        let [by_digest, by_text] = if as_reader { READING_SCRIPT } else { ANY_SCRIPT };
+        let script =
+            if with_text { [by_text, SCRIPT] } else { [by_digest, self.digest.as_deref().unwrap_or_default()] };
+        for call in &batch.calls {
+            if batch.is_asking {
+                self.transport.queue(&["ASKING"], &Cmd::new());
+            }
+            self.transport.queue(if call.is_script { &script } else { &[] }, &call.command);
+        }
+        self.transport.send()
+    }
+
+    fn receive_once(&mut self, batch: &Batch<'_>) -> Result<Vec<Value>, Failure> {
+        let role = self.transport.receive(self.checks_role(batch).into())?;
+        let mut replies = self.transport.receive(batch.calls.len() << u8::from(batch.is_asking))?;
+        if batch.is_asking {
+            // A denied `ASKING` explains more than the `MOVED` after it.
+            let pairs = replies.as_chunks_mut().0.iter_mut();
+            replies = pairs
+                .map(|[asking, reply]| std::mem::take(if code(asking).is_some() { asking } else { reply }))
+                .collect();
+        }
+        if !role.is_empty() {
+            self.verify(role, true)
+                .map_err(|failure| Failure { fault: fault_of(batch.request, &replies), ..failure })?;
+        }
+        Ok(replies)
     }
 
     /// Whether the durability is [`Durability::Sync`].
@@ -234,36 +327,34 @@ impl Session {
         Ok(self.has_waitaof == Some(true))
     }
 
-    fn verify(&self, mut replies: Vec<Value>, allows_every_second: bool) -> Result<(), Failure> {
+    fn verify(&mut self, mut replies: Vec<Value>, is_logged: bool) -> Result<(), Failure> {
         if self.role.is_some() {
             let reply = replies.remove(0);
             let kind = match role_in(&reply) {
                 Some("master") => None,
-                Some("sentinel") => Some("a Sentinel"),
-                _ => Some("a replica, whose rows may be stale"),
+                Some("sentinel") => Some("a Sentinel: use redis+sentinel://HOST:PORT/NAME"),
+                _ => Some("a replica, whose rows may be stale: use the address of the primary"),
             };
             if let Some(kind) = kind {
                 reply.extract_error()?;
-                return Err(Failure::unavailable(format!("the server is {kind}: use the address of the primary")));
+                return Err(Failure::unavailable(format!("the server is {kind}")));
             }
         }
         if replies.is_empty() {
             return Ok(());
         }
         let replies = replies.into_iter().map(if_enabled).collect::<Result<Vec<_>, _>>()?;
-        for (setting, wanted) in SYNC_SETTINGS {
-            let found = replies.iter().flatten().find_map(|reply| field(reply, setting));
-            if found != Some(wanted) && !(allows_every_second && found == Some(EVERY_SECOND)) {
-                return Err(unsafe_setting(setting, found, wanted));
-            }
-        }
+        let demands =
+            if is_logged { Demands::Logged { has_waitaof: self.has_waitaof == Some(true) } } else { Demands::Direct };
+        self.syncs_slowly = !settings::verify(&Vec::from_iter(replies.into_iter().flatten()), demands)?;
         Ok(())
     }
 }
 
 impl Connection for Session {
     fn is_open(&mut self, request: Request) -> bool {
-        request == Request::Read || self.transport.is_open()
+        let is_retired = self.is_retired.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed));
+        !is_retired && (request == Request::Read || self.transport.is_open(request))
     }
 
     fn ping(&mut self) -> Result<(), Failure> {
@@ -274,7 +365,7 @@ impl Connection for Session {
         if code(&pong) != Some("MISCONF") {
             pong.extract_error()?;
         }
-        self.verify(replies, self.is_logged_only)
+        self.verify(replies, self.logged_only.is_some())
     }
 }
 
@@ -288,17 +379,18 @@ pub(super) fn is_fenced(reply: &Value) -> bool {
     code(reply) == Some("WRONGTYPE")
 }
 
-fn unsafe_setting(setting: &str, found: Option<&str>, wanted: &str) -> Failure {
-    let why = match found {
-        Some(value) => {
-            format!("the server's {setting} is {value}, so it may lose acknowledged writes: set it to {wanted}")
+/// Keys of two hash slots find a cluster without admin commands. The user may have the right to only one of the two pairs.
+fn is_cluster(transport: &mut Transport, keys: &Keys) -> Result<bool, Failure> {
+    let direct = keys.has_rows().then(|| cmd("EXISTS").arg(ROWS).arg(key_of(b"")).clone());
+    for exists in direct.iter().chain([&*cmd("EXISTS").arg(&keys.apart())]) {
+        let reply = transport.call(exists)?;
+        match code(&reply) {
+            Some("NOPERM") => {}
+            Some(code) if CLUSTER.contains(&code) => return Ok(true),
+            _ => return if_enabled(reply).map(|_| false),
         }
-        None => format!("the server's {setting} cannot be read: allow CONFIG GET"),
-    };
-    let logged =
-        ". From Redis 7.2 on, a logged database accepts it: create one in empty stores with `seriatim tables init`";
-    let logged = if found == Some(EVERY_SECOND) { logged } else { "" };
-    Failure::unavailable(format!("{why}, or choose a lower durability{logged}"))
+    }
+    Ok(false)
 }
 
 /// The fault of a request with these replies, if it fails.
@@ -306,21 +398,7 @@ fn fault_of(request: Request, replies: &[Value]) -> Fault {
     if request == Request::Read || did_nothing(replies) { Fault::Unavailable } else { Fault::Lost }
 }
 
-/// From Redis 7 on, one query names all settings.
-fn settings_queries(transport: &mut Transport) -> Result<Vec<Cmd>, Failure> {
-    let names = SYNC_SETTINGS.map(|(name, _)| name);
-    let query = |names: &[&str]| cmd("CONFIG").arg("GET").arg(names).clone();
-    let reply = transport.call(&query(&names))?;
-    let has_all = names.iter().all(|name| field(&reply, name).is_some());
-    Ok(names.chunks(if has_all { names.len() } else { 1 }).map(query).collect())
-}
-
-/// A text in a reply of names and values.
-fn field<'r>(reply: &'r Value, name: &str) -> Option<&'r str> {
-    text(reply.as_map_iter()?.find(|(found, _)| text(found) == Some(name))?.1)
-}
-
-fn code(reply: &Value) -> Option<&str> {
+pub(super) fn code(reply: &Value) -> Option<&str> {
     match reply {
         Value::ServerError(error) => Some(error.code()),
         _ => None,
@@ -346,14 +424,6 @@ fn role_in(reply: &Value) -> Option<&str> {
         Value::Array(fields) => text(fields.first()?).filter(|first| *first != "server"),
         info => text(info)?.lines().find_map(|line| line.strip_prefix("role:")),
     })
-}
-
-fn text(value: &Value) -> Option<&str> {
-    match value {
-        Value::BulkString(bytes) => str::from_utf8(bytes).ok(),
-        Value::SimpleString(text) | Value::VerbatimString { text, .. } => Some(text),
-        _ => None,
-    }
 }
 
 /// True if the replies prove that a write changed nothing. Redis has no rollback: an error inside `EXEC` or a script proves

@@ -1,63 +1,146 @@
-//! Sends commands to a Redis server and reads the replies.
+//! Connects to Redis servers, with or without TLS, sends commands and reads the replies.
 //!
-//! The `redis` crate encodes them. Its connection hides the socket, which is needed to see that an idle connection was closed.
+//! The `redis` crate's connection hides the socket, which is needed to see that an idle connection was closed, and cannot check a
+//! certificate without its host name.
 
 use std::io::{self, BufReader, Read, Write};
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use redis::{Client, Cmd, ConnectionInfo, RedisConnectionInfo, RedisError, Value, cmd};
+use redis::{Cmd, RedisError, Value, cmd};
+use rustls::{ClientConfig, ClientConnection};
 use socket2::{SockAddr, Socket};
 
-use crate::store::connections::{Failure, Fault};
+use super::address::{Address, Endpoint, Login};
+use crate::box_error::BoxError;
+use crate::store::connections::{Connection, Failure, Fault, Request};
 use crate::store::socket::{self, TIMEOUT};
+use crate::store::tls;
 
-pub(super) enum Transport {
-    Plain(Socket),
-    /// For programs that enable a TLS feature of the `redis` crate.
-    Tls(Box<redis::Connection>),
+/// Time limit for sending a large request to a server that keeps reading.
+const SEND_MAX: Duration = Duration::from_secs(20);
+/// The most memory that an idle connection keeps for its next request.
+const BUFFER_BYTES: usize = 16 << 10;
+
+/// Opens connections on the terms of an address.
+pub(super) struct Dialer {
+    pub address: Address,
+    /// The settings of TLS at the first connection.
+    config: Option<Arc<ClientConfig>>,
+}
+
+impl Dialer {
+    pub fn new(address: Address) -> Result<Dialer, BoxError> {
+        Ok(Dialer { config: config_of(&address)?, address })
+    }
+
+    /// Returns what `check` makes of the first of a host's addresses that passes it.
+    pub fn dial<T>(&self, endpoint: &Endpoint, check: impl Fn(Transport) -> Result<T, Failure>) -> Result<T, Failure> {
+        match endpoint {
+            Endpoint::Unix(path) => check(Transport::new(Timed::connect(&SockAddr::unix(path)?)?, None)),
+            Endpoint::Tcp(host, port) => first_of(socket::resolve(host, *port)?, |at| check(self.connect(&at, host)?)),
+        }
+    }
+
+    /// Clusters and Sentinels often name a server by its IP address, while its certificate has the name in the store's address.
+    fn connect(&self, at: &SockAddr, host: &str) -> Result<Transport, Failure> {
+        let (Some(first), Some(tls)) = (&self.config, &self.address.tls) else {
+            return Ok(Transport::new(Timed::connect(at)?, None));
+        };
+        // Files of the address are read again, because certificates are renewed. Those of the system take too long.
+        let has_files = tls.roots.is_some() || tls.identity.is_some();
+        let config = has_files.then(|| config_of(&self.address).ok()?).flatten().unwrap_or_else(|| Arc::clone(first));
+        let is_announced_ip = host.parse::<IpAddr>().is_ok() && !self.names().any(|name| name == host);
+        let mut names = self.names().filter(|name| is_announced_ip && name.parse::<IpAddr>().is_err());
+        let mut name = host;
+        loop {
+            let server = tls::server_name(name).map_err(Failure::unavailable)?;
+            let mut tls = ClientConnection::new(Arc::clone(&config), server).map_err(Failure::unavailable)?;
+            let mut socket = Timed::connect(at)?;
+            let Err(error) = tls.complete_io(&mut socket) else { return Ok(Transport::new(socket, Some(tls))) };
+            match names.next() {
+                Some(next) if matches!(tls_error(&error), Some(rustls::Error::InvalidCertificate(_))) => name = next,
+                _ => return Err(handshake_failure(&error)),
+            }
+        }
+    }
+
+    fn names(&self) -> impl Iterator<Item = &str> {
+        self.address
+            .hosts
+            .iter()
+            .filter_map(|host| if let Endpoint::Tcp(name, _) = host { Some(&**name) } else { None })
+    }
+}
+
+fn config_of(address: &Address) -> Result<Option<Arc<ClientConfig>>, BoxError> {
+    address.tls.as_ref().map(|tls| tls.config().map(Arc::new)).transpose()
+}
+
+/// The first success, or else the last failure of each kind. A refusal ends the search.
+pub(super) fn first_of<C, T>(
+    candidates: impl IntoIterator<Item = C>,
+    attempt: impl Fn(C) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let (mut unsuitable, mut unreachable) = (None, None);
+    for candidate in candidates {
+        match attempt(candidate) {
+            Err(failure) if failure.fault == Fault::Unavailable => unsuitable = Some(failure),
+            Err(failure) if failure.fault != Fault::Refused => unreachable = Some(failure),
+            done => return done,
+        }
+    }
+    Err(Failure::of_addresses(unsuitable, unreachable))
+}
+
+fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+fn handshake_failure(error: &io::Error) -> Failure {
+    let cause = match error.kind() {
+        io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => Failure::timed_out().source.to_string(),
+        _ => error.to_string(),
+    };
+    Failure::unavailable(tls::explain(error).unwrap_or_else(|| {
+        format!(
+            "TLS failed: {cause}: check that the port speaks TLS, and whether the server requires a client certificate"
+        )
+    }))
+}
+
+/// A connection.
+pub(super) struct Transport {
+    stream: BufReader<Stream>,
+    /// The next request, and scratch space for replies.
+    bytes: Vec<u8>,
+    has_replied: bool,
 }
 
 impl Transport {
-    /// Connects, authenticates and selects the database.
-    pub fn plain(address: &SockAddr, login: &RedisConnectionInfo) -> Result<Transport, Failure> {
-        let socket = socket::connect(address, TIMEOUT)?;
-        socket.set_read_timeout(Some(TIMEOUT))?;
-        socket.set_write_timeout(Some(TIMEOUT))?;
-        let mut transport = Transport::Plain(socket);
-        if let Some(password) = login.password() {
-            let mut reply = transport.call(cmd("AUTH").arg(login.username()).arg(password))?;
+    fn new(socket: Timed, tls: Option<ClientConnection>) -> Transport {
+        let stream = BufReader::with_capacity(BUFFER_BYTES, Stream { socket, tls: tls.map(Box::new) });
+        Transport { stream, bytes: Vec::new(), has_replied: false }
+    }
+
+    /// Authenticates, and selects the database.
+    pub fn log_in(&mut self, login: &Login, database: i64) -> Result<(), Failure> {
+        if let Some(password) = &login.password {
+            let mut reply = self.call(cmd("AUTH").arg(&login.user).arg(password))?;
             // Redis 5 has no user names.
             if matches!(&reply, Value::ServerError(error) if error.to_string().contains("wrong number of arguments")) {
-                reply = transport.call(cmd("AUTH").arg(password))?;
+                reply = self.call(cmd("AUTH").arg(password))?;
             }
             if let Value::ServerError(error) = reply {
                 // The text of the reply may quote the password.
                 return Err(Failure::unavailable(format!("authentication failed ({})", error.code())));
             }
         }
-        if login.db() != 0 {
-            transport.call(cmd("SELECT").arg(login.db()))?.extract_error()?;
+        if database != 0 {
+            self.call(cmd("SELECT").arg(database))?.extract_error()?;
         }
-        Ok(transport)
-    }
-
-    pub fn tls(info: &ConnectionInfo) -> Result<Transport, Failure> {
-        let tcp = info.tcp_settings().clone().set_linger_time(Duration::ZERO);
-        #[cfg(target_os = "linux")]
-        let tcp = tcp.set_user_timeout(TIMEOUT);
-        let connection = Client::open(info.clone().set_tcp_settings(tcp))?
-            .get_connection_with_timeout(TIMEOUT)
-            .map_err(without_reply)?;
-        connection.set_read_timeout(Some(TIMEOUT))?;
-        connection.set_write_timeout(Some(TIMEOUT))?;
-        Ok(Transport::Tls(Box::new(connection)))
-    }
-
-    pub fn is_open(&mut self) -> bool {
-        match self {
-            Transport::Plain(socket) => socket::is_quiet(socket),
-            Transport::Tls(_) => self.call(&cmd("PING")).is_ok(),
-        }
+        Ok(())
     }
 
     /// Sends one command. Fails with the server's reason if it rejects the connection itself, which it then closes.
@@ -75,37 +158,118 @@ impl Transport {
 
     /// One round trip. Returns one reply for each command, error replies included.
     pub fn exchange<'c>(&mut self, commands: impl IntoIterator<Item = &'c Cmd>) -> Result<Vec<Value>, Failure> {
-        let (mut bytes, mut count) = (Vec::new(), 0);
-        for command in commands {
-            command.write_packed_command(&mut bytes);
-            count += 1;
+        let count = commands.into_iter().map(|command| self.queue(&[], command)).count();
+        self.send()?;
+        self.receive(count)
+    }
+
+    /// Adds a command to the next request, with `first` before its words.
+    pub fn queue(&mut self, first: &[&str], command: &Cmd) {
+        let words = command.args_iter().map(|word| if let redis::Arg::Simple(bytes) = word { bytes } else { &[] });
+        push_length(&mut self.bytes, b'*', first.len() + words.len());
+        for word in first.iter().map(|word| word.as_bytes()).chain(words) {
+            push_length(&mut self.bytes, b'$', word.len());
+            self.bytes.extend_from_slice(word);
+            self.bytes.extend_from_slice(b"\r\n");
         }
-        match self {
-            Transport::Plain(socket) => {
-                let mut stream = Timed { socket, send_by: Instant::now() + SEND_MAX };
-                stream.write_all(&bytes)?;
-                let mut stream = BufReader::new(stream);
-                (0..count).map(|_| super::reply::read(&mut stream, &mut bytes)).collect()
+    }
+
+    pub fn send(&mut self) -> Result<(), Failure> {
+        let sent = self.stream.get_mut().send(&self.bytes);
+        self.bytes.clear();
+        self.bytes.shrink_to(BUFFER_BYTES);
+        sent.map_err(|error| self.explain(error.into()))
+    }
+
+    pub fn receive(&mut self, count: usize) -> Result<Vec<Value>, Failure> {
+        let mut replies = Vec::with_capacity(count);
+        for _ in 0..count {
+            replies.push(super::reply::read(&mut self.stream, &mut self.bytes).map_err(|it| self.explain(it))?);
+        }
+        self.bytes.clear();
+        self.has_replied = true;
+        Ok(replies)
+    }
+
+    /// A server that wants TLS, or a client's certificate, shows that only by failing the first request.
+    fn explain(&self, failure: Failure) -> Failure {
+        let Stream { socket, tls } = self.stream.get_ref();
+        let is_tcp = || socket.socket.local_addr().is_ok_and(|address| !address.is_unix());
+        match failure.source.downcast_ref::<io::Error>().filter(|_| !self.has_replied) {
+            Some(error) if tls.is_some() => handshake_failure(error),
+            Some(error) if is_tcp() => {
+                let why = format!("the server closed the new connection ({error}): if it needs TLS, use rediss://");
+                Failure::new(failure.fault, why)
             }
-            Transport::Tls(connection) => {
-                connection.send_packed_command(&bytes)?;
-                (0..count).map(|_| Ok(connection.recv_response()?)).collect()
-            }
+            _ => failure,
         }
     }
 }
 
-/// Time limit for sending a large request to a server that keeps reading.
-const SEND_MAX: Duration = Duration::from_secs(20);
+impl Connection for Transport {
+    fn is_open(&mut self, _: Request) -> bool {
+        self.stream.buffer().is_empty() && socket::is_quiet(&self.stream.get_ref().socket.socket)
+    }
 
-/// A socket on which sending has a deadline, and signals neither fail a read nor prolong it without end.
-struct Timed<'s> {
-    socket: &'s Socket,
+    fn ping(&mut self) -> Result<(), Failure> {
+        self.call(&cmd("PING")).map(drop)
+    }
+}
+
+fn push_length(bytes: &mut Vec<u8>, kind: u8, length: usize) {
+    bytes.push(kind);
+    let (start, mut rest) = (bytes.len(), length);
+    while rest > 0 || bytes.len() == start {
+        bytes.push(b'0' + (rest % 10) as u8);
+        rest /= 10;
+    }
+    bytes[start..].reverse();
+    bytes.extend_from_slice(b"\r\n");
+}
+
+struct Stream {
+    socket: Timed,
+    tls: Option<Box<ClientConnection>>,
+}
+
+impl Stream {
+    fn send(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        self.socket.send_by = Instant::now() + SEND_MAX;
+        let Some(tls) = &mut self.tls else { return self.socket.write_all(bytes) };
+        while !bytes.is_empty() {
+            bytes = &bytes[tls.writer().write(bytes)?..];
+            while tls.wants_write() {
+                tls.write_tls(&mut self.socket)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Read for Stream {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        match &mut self.tls {
+            Some(tls) => rustls::Stream::new(&mut **tls, &mut self.socket).read(bytes),
+            None => self.socket.read(bytes),
+        }
+    }
+}
+
+/// A socket on which sending has a deadline, and signals neither fail a call nor prolong it without end.
+struct Timed {
+    socket: Socket,
     send_by: Instant,
 }
 
-impl Write for Timed<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+impl Timed {
+    fn connect(address: &SockAddr) -> io::Result<Timed> {
+        let socket = socket::connect(address, TIMEOUT)?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        socket.set_write_timeout(Some(TIMEOUT))?;
+        Ok(Timed { socket, send_by: Instant::now() + SEND_MAX })
+    }
+
+    fn write_once(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let left = self.send_by.saturating_duration_since(Instant::now());
         if left < Duration::from_millis(1) {
             return Err(io::ErrorKind::TimedOut.into());
@@ -117,13 +281,24 @@ impl Write for Timed<'_> {
         let sent = self.socket.send_with_flags(bytes, libc::MSG_NOSIGNAL);
         self.socket.set_write_timeout(Some(TIMEOUT)).and(sent)
     }
+}
+
+impl Write for Timed {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        loop {
+            match self.write_once(bytes) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                sent => return sent,
+            }
+        }
+    }
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
 }
 
-impl Read for Timed<'_> {
+impl Read for Timed {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let started = Instant::now();
         while started.elapsed() < TIMEOUT {
@@ -138,26 +313,6 @@ impl Read for Timed<'_> {
 
 impl From<RedisError> for Failure {
     fn from(error: RedisError) -> Failure {
-        if error.is_timeout() { Failure::timed_out() } else { Failure::new(Fault::Lost, error) }
-    }
-}
-
-/// Drops the server's reply from a failed login, because it may quote the password.
-fn without_reply(error: RedisError) -> Failure {
-    match error.is_io_error() {
-        true => error.into(),
-        false => Failure::new(Fault::Lost, format!("login failed ({})", error.code().unwrap_or(error.category()))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn failed_tls_login_does_not_quote_the_reply() {
-        let reply = redis::parse_redis_value(b"-ERR unknown command 'AUTH', with args beginning with: 'hunter2'\r\n");
-        let failure = without_reply(reply.unwrap().extract_error().unwrap_err());
-        assert_eq!(failure.source.to_string(), "login failed (ERR)");
+        Failure::new(Fault::Lost, error)
     }
 }

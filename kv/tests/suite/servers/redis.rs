@@ -59,12 +59,10 @@ fn replica_serves_neither_reads_nor_writes() {
 }
 
 #[test]
-fn cluster_is_refused_at_connect() {
+fn cluster_without_slots_is_refused_at_connect() {
     let bus = seriatim_kit::Port::reserve().unwrap();
     let settings = format!("--cluster-enabled yes --cluster-port {}", bus.address().port());
     let Some(server) = RedisServer::with(&settings) else { return };
-    assert_refused(connect(&server.address(), Process), "Redis Cluster");
-    server.run("CLUSTER ADDSLOTSRANGE 0 16383");
     assert_refused(connect(&server.address(), Process), "Redis Cluster");
 }
 

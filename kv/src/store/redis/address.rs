@@ -1,0 +1,339 @@
+//! Parses the address of a Redis store, in the forms that providers and frameworks hand out.
+//!
+//! Earlier releases ignored every option that the `redis` crate does not know. An address that this crate takes therefore keeps its
+//! meaning, and gets a warning where any other gets an error. No message quotes what may be a part of a password.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use redis::{ConnectionAddr, ConnectionInfo, parse_redis_url};
+
+use crate::store::tls::{Tls, Verify};
+
+const INVALID: &str = "invalid address: use redis://USER:PASSWORD@HOST:PORT/DB, rediss:// for TLS, \
+                       redis+sentinel://HOST:PORT,HOST:PORT/NAME or redis+unix:///PATH, and percent-encode the password";
+const SENTINEL_PORT: u16 = 26379;
+/// Options that tune other clients, and mean nothing for what is stored or how it is protected.
+const TUNING: &str = "clientname connectiontimeout connecttimeout decoderesponses dialtimeout encoding family healthcheckinterval \
+                      maxconnections maxretries minidleconns poolsize pooltimeout protocol readtimeout retryontimeout \
+                      socketconnecttimeout socketkeepalive sockettimeout timeout writetimeout";
+
+/// Where a server listens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Endpoint {
+    Tcp(String, u16),
+    Unix(PathBuf),
+}
+
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Login {
+    pub user: Option<String>,
+    pub password: Option<String>,
+}
+
+/// The Sentinels' name for the primary, and the login at the Sentinels.
+#[derive(Default)]
+pub(super) struct Service {
+    pub name: String,
+    pub login: Login,
+}
+
+#[derive(Default)]
+pub(super) struct Address {
+    /// Servers, nodes of a cluster, or Sentinels. Never empty.
+    pub hosts: Vec<Endpoint>,
+    pub login: Login,
+    pub database: i64,
+    pub prefix: Option<String>,
+    pub tls: Option<Tls>,
+    pub service: Option<Service>,
+    /// Whether the operator declares that all replicas sync each write.
+    pub replicas_sync: bool,
+    pub warnings: Vec<String>,
+}
+
+/// Whether a scheme asks for TLS, and what follows its `+` or `-`.
+fn parse_scheme(scheme: &str) -> Option<(bool, &'static str)> {
+    let scheme = scheme.to_ascii_lowercase();
+    let (name, kind) = scheme.split_once(['+', '-']).unwrap_or((&scheme, ""));
+    let kind = ["", "unix", "sentinel", "cluster"].into_iter().find(|known| *known == kind)?;
+    match (name, kind) {
+        ("redis" | "valkey", _) => Some((false, kind)),
+        ("rediss" | "valkeys", "" | "sentinel" | "cluster") => Some((true, kind)),
+        ("unix", "") => Some((false, "unix")),
+        ("sentinel", "") => Some((false, "sentinel")),
+        _ => None,
+    }
+}
+
+/// Whether an address with this scheme is one of Redis.
+pub(in crate::store) fn is_scheme(scheme: &str) -> bool {
+    parse_scheme(scheme).is_some()
+}
+
+impl Address {
+    pub fn parse(text: &str) -> Result<Address, String> {
+        // The parser's message may quote the address, and with it the password.
+        let (scheme, rest) = text.trim().split_once(':').ok_or(INVALID)?;
+        let (has_tls, kind) = parse_scheme(scheme).ok_or(INVALID)?;
+        let earlier = text.parse::<ConnectionInfo>().ok();
+        let mut address = Address {
+            tls: has_tls.then_some(Tls { verify: Verify::Host, roots: None, identity: None }),
+            service: (kind == "sentinel").then(Service::default),
+            ..Address::default()
+        };
+        let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        match &earlier {
+            Some(info) => address.add_server(info),
+            None if kind == "unix" => return Err(INVALID.into()),
+            // Celery lists whole addresses.
+            None => rest.split(&format!(";{scheme}:")).try_for_each(|one| address.add_hosts(one, scheme))?,
+        }
+        address.set_options(query, earlier.is_some())?;
+        match (fragment, &mut address.tls, &mut address.service) {
+            ("", ..) => {}
+            ("insecure", Some(tls), _) => tls.verify = Verify::Nothing,
+            (name, _, Some(service)) if service.name.is_empty() => service.name = decode(name),
+            _ if earlier.is_some() => {}
+            _ => return Err("invalid address: only #insecure may end it; percent-encode a # in the password".into()),
+        }
+        if address.service.as_ref().is_some_and(|service| service.name.is_empty()) {
+            return Err("invalid address: it lacks the Sentinels' name for the primary, as in \
+                        redis+sentinel://HOST:PORT/NAME"
+                .into());
+        }
+        Ok(address)
+    }
+
+    fn add_server(&mut self, info: &ConnectionInfo) {
+        let settings = info.redis_settings();
+        self.hosts.extend(Endpoint::of(info));
+        self.database = settings.db();
+        if settings.username().or(settings.password()).is_some() {
+            let [user, password] = [settings.username(), settings.password()].map(|text| text.map(String::from));
+            self.login = Login { user, password };
+        }
+    }
+
+    /// Takes `//USER:PASSWORD@HOST:PORT,HOST:PORT/NAME/DB`.
+    fn add_hosts(&mut self, text: &str, scheme: &str) -> Result<(), String> {
+        let text = text.strip_prefix("//").ok_or(INVALID)?;
+        let (authority, path) = text.split_once('/').unwrap_or((text, ""));
+        let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
+        // Lettuce, whose schemes have a hyphen, takes a single word for the password.
+        let colon = if scheme.contains('-') && !login.contains(':') { ":" } else { "" };
+        let mut database = path.trim_matches('/');
+        if path.contains('@') {
+            return Err(INVALID.into());
+        } else if let Some(service) = self.service.as_mut().filter(|_| database.parse::<u32>().is_err()) {
+            let name;
+            (name, database) = database.split_once('/').unwrap_or((database, ""));
+            service.name = decode(name);
+        }
+        for host in hosts.split(',') {
+            let url = format!("redis://{colon}{login}@{}/{database}", self.with_port(host));
+            self.add_server(&url.parse().map_err(|_| INVALID)?);
+        }
+        Ok(())
+    }
+
+    fn with_port(&self, host: &str) -> String {
+        let has_port = host.rsplit(']').next().is_some_and(|end| end.contains(':'));
+        if has_port || self.service.is_none() { host.into() } else { format!("{host}:{SENTINEL_PORT}") }
+    }
+
+    fn set_options(&mut self, query: &str, is_earlier: bool) -> Result<(), String> {
+        let url = parse_redis_url(&format!("redis://host?{query}")).ok_or(INVALID)?;
+        // An unescaped `?` or `&` in a password starts what looks like an option.
+        let mut may_be_secret = query.split('&').any(|option| option.split('=').next().unwrap_or("").contains('@'));
+        for (name, value) in url.query_pairs() {
+            let key = name.to_ascii_lowercase().replace(['_', '-'], "");
+            let is_secret = may_be_secret || (value.contains('@') && !key.contains("pass") && !key.contains("user"));
+            let shown = if is_secret { "that may be a part of the password".into() } else { format!("{name:?}") };
+            may_be_secret |= key.contains("pass");
+            let why = match self.set_option(&name, &key, &value, is_earlier) {
+                Ok(true) => continue,
+                Err(wanted) if !is_earlier || name == "key-prefix" || self.tls.is_some() => {
+                    return Err(format!("invalid address: the option {name:?} takes {wanted}"));
+                }
+                Err(wanted) => format!("the option {name:?} takes {wanted}"),
+                Ok(false) if TUNING.split(' ').any(|known| known == key) => continue,
+                Ok(false) if self.tls.is_none() && (key.starts_with("ssl") || key.starts_with("tls")) => {
+                    format!("the option {shown} does not turn TLS on: start the address with rediss")
+                }
+                Ok(false) if key.contains("prefix") => format!("the option {shown} is unknown: use key-prefix"),
+                Ok(false) => format!("the option {shown} is unknown: remove it, or percent-encode the password"),
+            };
+            if !is_earlier {
+                return Err(format!("invalid address: {why}"));
+            }
+            self.warnings.push(format!("a part of a Redis address is ignored: {why}"));
+        }
+        match self.tls.as_ref().and_then(|tls| tls.identity.as_ref()) {
+            Some((certificate, _)) if certificate.as_os_str().is_empty() => {
+                Err("invalid address: it has a client's key without a certificate: add ssl_certfile".into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether the option is known. `key` is its name in lower case, without separators. An error names the right values.
+    fn set_option(&mut self, name: &str, key: &str, value: &str, is_earlier: bool) -> Result<bool, &'static str> {
+        let is_unix = matches!(self.hosts[0], Endpoint::Unix(_));
+        match (key, &mut self.service) {
+            _ if name == "key-prefix" && (value.is_empty() || value.contains(['{', '}'])) => {
+                return Err("a text without braces, such as shop:");
+            }
+            _ if name == "key-prefix" => self.prefix = Some(value.into()),
+            _ if is_unix && ["db", "user", "pass"].contains(&name) => {}
+            ("replicaappendfsync", _) if value == "always" => self.replicas_sync = true,
+            ("replicaappendfsync", _) => return Err("only always"),
+            ("db" | "database", _) if !is_earlier => self.database = value.parse().map_err(|_| "a number")?,
+            ("username" | "user", _) if !is_earlier => self.login.user = Some(value.into()),
+            ("password" | "pass", _) if !is_earlier => self.login.password = Some(value.into()),
+            ("addr" | "node", _) if !is_unix => {
+                let info = format!("redis://{}", self.with_port(value)).parse().map_err(|_| "HOST:PORT")?;
+                self.hosts.extend(Endpoint::of(&info));
+            }
+            ("mastername" | "service" | "servicename" | "sentinelmasterid" | "sentinelservicename", Some(service)) => {
+                service.name = value.into();
+            }
+            ("sentinelusername", Some(service)) => service.login.user = Some(value.into()),
+            ("sentinelpassword", Some(service)) => service.login.password = Some(value.into()),
+            _ => return self.tls.as_mut().map_or(Ok(false), |tls| set_tls_option(tls, key, value)),
+        }
+        Ok(true)
+    }
+}
+
+fn set_tls_option(tls: &mut Tls, key: &str, value: &str) -> Result<bool, &'static str> {
+    let word = value.to_ascii_lowercase();
+    let flag = || match &*word {
+        "true" | "yes" | "1" | "" => Ok(true),
+        "false" | "no" | "0" => Ok(false),
+        _ => Err("true or false"),
+    };
+    match key.strip_prefix("ssl").or(key.strip_prefix("tls")).unwrap_or(key) {
+        "" if flag()? => {}
+        "" => return Err("only true, because the scheme asks for TLS"),
+        "cacerts" | "cacert" | "cacertfile" | "cafile" | "rootcert" => tls.roots = Some(value.into()),
+        "certfile" | "cert" => {
+            // One file may hold both.
+            tls.identity = Some((value.into(), tls.identity.take().map_or_else(|| value.into(), |(_, key)| key)));
+        }
+        "keyfile" | "key" => tls.identity.get_or_insert_default().1 = value.into(),
+        "certreqs" | "verifypeer" => match word.trim_start_matches("ssl.").trim_start_matches("cert_") {
+            "none" | "false" | "0" => tls.verify = Verify::Nothing,
+            "ca" => tls.verify = Verify::Authority,
+            "required" | "optional" | "full" | "true" | "1" | "2" => {}
+            _ => return Err("required or none"),
+        },
+        "checkhostname" if !flag()? && matches!(tls.verify, Verify::Host) => tls.verify = Verify::Authority,
+        "insecure" | "skipverify" | "insecureskipverify" if flag()? => tls.verify = Verify::Nothing,
+        "checkhostname" | "insecure" | "skipverify" | "insecureskipverify" => {}
+        _ => return Ok(false),
+    }
+    Ok(true)
+}
+
+/// Undoes percent-encoding.
+fn decode(text: &str) -> String {
+    let url = parse_redis_url(&format!("redis://host?={}", text.replace('+', "%2B").replace('&', "%26")));
+    url.and_then(|url| Some(url.query_pairs().next()?.1.into_owned())).unwrap_or_default()
+}
+
+impl Endpoint {
+    fn of(info: &ConnectionInfo) -> Option<Endpoint> {
+        match info.addr() {
+            ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } => {
+                Some(Endpoint::Tcp(host.clone(), *port))
+            }
+            ConnectionAddr::Unix(path) => Some(Endpoint::Unix(path.clone())),
+            _ => None,
+        }
+    }
+
+    /// The server that this one has named. Without a host, it is on the same one.
+    pub fn peer(&self, host: &str, port: u16) -> Endpoint {
+        match (host, self) {
+            ("" | "?", Endpoint::Tcp(own, _)) => Endpoint::Tcp(own.clone(), port),
+            ("" | "?", Endpoint::Unix(_)) => Endpoint::Tcp("localhost".into(), port),
+            _ => Endpoint::Tcp(host.into(), port),
+        }
+    }
+}
+
+/// A direct database is registered under a hash of this text.
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Endpoint::Tcp(host, port) => write!(f, "{host}:{port}"),
+            Endpoint::Unix(path) => path.display().fmt(f),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn summary(text: &str) -> String {
+        let Address { hosts, login, database, prefix, tls, service, warnings, .. } = Address::parse(text).unwrap();
+        let show = |Login { user, password }| format!("{}:{}", user.unwrap_or_default(), password.unwrap_or_default());
+        let hosts: Vec<_> = hosts.iter().map(Endpoint::to_string).collect();
+        let mut parts = vec![format!("{}@{}/{database}", show(login), hosts.join(","))];
+        parts.extend(service.map(|service| format!("{} {}", service.name, show(service.login))));
+        if let Some(Tls { verify, roots, identity }) = tls {
+            let files = roots.into_iter().chain(identity.into_iter().flat_map(<[_; 2]>::from));
+            parts.push(format!("{verify:?}"));
+            parts.extend(files.map(|file| file.display().to_string()));
+        }
+        parts.into_iter().chain(prefix).chain(warnings.iter().map(|_| "warns".into())).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn addresses_of_providers_and_frameworks_are_understood() {
+        for (address, expected) in [
+            ("valkey://a?key-prefix=shop:&protocol=3", ":@a:6379/0 shop:"),
+            ("redis+unix:///run/r?db=2&user=u&pass=p", "u:p@/run/r/2"),
+            ("redis://a/1?db=2&ssl=true&prefix=p", ":@a:6379/1 warns warns warns"),
+            ("redis://u:p%40,@a:1,[::1],b:3?addr=c:4", "u:p@,@a:1,::1:6379,b:3,c:4/0"),
+            ("rediss://default:p@a:6380?ssl_cert_reqs=CERT_REQUIRED&socket_timeout=5", "default:p@a:6380/0 Host"),
+            ("valkeys://a/3#insecure", ":@a:6379/3 Nothing"),
+            ("rediss://a?ssl_cert_reqs=none&ssl_check_hostname=False&db=4", ":@a:6379/4 Nothing"),
+            ("rediss://a?ssl_keyfile=k&ssl_certfile=c&ssl_ca_certs=%2Fr", ":@a:6379/0 Host /r c k"),
+            ("rediss-cluster://a?tls-cert-file=c&verifyPeer=CA&node=b:2", ":@a:6379,b:2/0 Authority c c"),
+            ("redis+sentinel://:p@a,b:2/my%20set/5?sentinel_password=s", ":p@a:26379,b:2/5 my set :s"),
+            ("rediss+sentinel://[::1]/m?skip_verify=true", ":@::1:26379/0 m : Nothing"),
+            ("redis-sentinel://p@a,b/1#m", ":p@a:26379,b:26379/1 m :"),
+            ("redis-sentinel://a?sentinelMasterId=m&sentinelUsername=u&sentinelPassword=s", ":@a:26379/0 m u:s"),
+            ("sentinel://:p@a:1/2;sentinel://:p@b:1/2?master_name=m", ":p@a:1,b:1/2 m :"),
+        ] {
+            assert_eq!(summary(address), expected, "{address}");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_option_and_never_a_password() {
+        for (address, expected) in [
+            ("rediss://a?ssl_ca_crets=x", "\"ssl_ca_crets\" is unknown"),
+            ("rediss://a?keyPrefix=x", "use key-prefix"),
+            ("rediss://a?ssl_cert_reqs=hunter2", "takes required or none"),
+            ("rediss://a?ssl=false", "only true"),
+            ("rediss://a?ssl_keyfile=k", "add ssl_certfile"),
+            ("redis://a?key-prefix={x}", "without braces"),
+            ("redis+sentinel://a/m?ssl_ca_certs=x", "does not turn TLS on"),
+            ("redis+sentinel://a/0", "name for the primary"),
+            ("redis+sentinel://a/m?sentinel_password=a&hunter2", "a part of the password"),
+            ("redis+sentinel://u:1/hunter2@a/m", "percent-encode"),
+            ("rediss://u:1?hunter2@a", "a part of the password"),
+            ("rediss://u:1?hunter2=x@a", "a part of the password"),
+            ("rediss://u:1#hunter2@a", "percent-encode"),
+            ("rediss://a,/0", "invalid address"),
+        ] {
+            let error = Address::parse(address).err().expect(address);
+            assert!(error.contains(expected) && !error.contains("hunter2"), "{address}: {error}");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! The servers of a store: one primary, perhaps found by Sentinels, or a cluster. The calls of a logged store need not know which.
+
+use std::sync::Arc;
+
+use redis::{FromRedisValue, Value};
+
+use super::address::Address;
+use super::cluster::Cluster;
+use super::confirm::{self, Counts};
+use super::keys::Keys;
+use super::sentinel::Sentinels;
+use super::session::{Batch, Call, IsCluster, SPARE_MAX, Session, Terms};
+use super::transport::{Dialer, first_of};
+use crate::box_error::BoxError;
+use crate::store::connections::{Connections, Failure, Request};
+use crate::store::partitions::Wait;
+use crate::store::{Durability, StoreError};
+
+pub(super) struct Servers {
+    pub terms: Arc<Terms>,
+    route: Route,
+    /// Whether the first connection found a server that syncs by its own clock.
+    pub syncs_slowly: bool,
+}
+
+enum Route {
+    Primary(Connections<Session>, Option<Arc<Sentinels>>),
+    Cluster(Cluster),
+}
+
+impl Servers {
+    pub fn connect(address: Address, durability: Durability) -> Result<Servers, BoxError> {
+        let keys = Keys::new(address.prefix.as_deref(), false);
+        let terms = Arc::new(Terms { dialer: Arc::new(Dialer::new(address)?), keys, durability });
+        let sentinels = terms.dialer.address.service.is_some().then(|| Arc::new(Sentinels::new(&terms)));
+        let open = {
+            let (terms, sentinels) = (Arc::clone(&terms), sentinels.clone());
+            move || match &sentinels {
+                Some(sentinels) => sentinels.open(),
+                None => first_of(&terms.dialer.address.hosts, |host| Session::open(&terms, host)),
+            }
+        };
+        let servers = match open() {
+            Err(failure) if failure.source.is::<IsCluster>() => Servers::of_cluster(&terms),
+            opened => opened.and_then(|mut first| {
+                let syncs_slowly = first.warn().map(|()| first.syncs_slowly)?;
+                Ok(Servers {
+                    terms,
+                    route: Route::Primary(Connections::new(SPARE_MAX, first, open), sentinels),
+                    syncs_slowly,
+                })
+            }),
+        };
+        servers.map_err(|failure| failure.source)
+    }
+
+    fn of_cluster(Terms { dialer, durability, .. }: &Terms) -> Result<Servers, Failure> {
+        let keys = Keys::new(dialer.address.prefix.as_deref(), true);
+        let terms = Arc::new(Terms { dialer: Arc::clone(dialer), keys, durability: *durability });
+        let cluster = Cluster::discover(&terms)?;
+        let syncs_slowly = cluster.on_any_primary(|first| first.warn().map(|()| first.syncs_slowly))?;
+        Ok(Servers { terms, route: Route::Cluster(cluster), syncs_slowly })
+    }
+
+    /// The connections for the commands of a direct database, unless the store cannot hold one.
+    pub fn direct(&self) -> Option<&Connections<Session>> {
+        match &self.route {
+            Route::Primary(connections, _) if self.terms.keys.has_rows() => Some(connections),
+            _ => None,
+        }
+    }
+
+    /// The part of the deployment that only a logged database supports.
+    pub fn needs_logged(&self) -> Option<&'static str> {
+        match &self.route {
+            Route::Cluster(_) => Some("Redis Cluster"),
+            Route::Primary(_, Some(_)) => Some("an address of Sentinels"),
+            Route::Primary(..) => (!self.terms.keys.has_rows()).then_some("a key prefix"),
+        }
+    }
+
+    /// Runs calls in one round trip where it can, and fails if one does. Those of one slot run in their order.
+    pub fn run<T: FromRedisValue>(
+        &self,
+        action: &'static str,
+        request: Request,
+        calls: &[Call],
+    ) -> Result<Vec<T>, StoreError> {
+        let replies = match &self.route {
+            _ if calls.is_empty() => Vec::new(),
+            Route::Primary(connections, _) => {
+                let batch = Batch::of(request, calls);
+                connections.ask(action, request, |session| Session::answers(request, session.call(&batch)?))?
+            }
+            Route::Cluster(cluster) => cluster.run(action, request, calls)?,
+        };
+        decode(replies)
+    }
+
+    /// Runs calls that always write, and waits for them as [`Partitions::confirm`](crate::store::partitions::Partitions::confirm).
+    pub fn confirm<T: FromRedisValue>(
+        &self,
+        action: &'static str,
+        calls: &[Call],
+        replicas: u32,
+        wait: Wait<'_>,
+    ) -> Result<(Vec<T>, Counts), StoreError> {
+        let (replies, counts) = match &self.route {
+            Route::Primary(connections, sentinels) => {
+                let (replies, counts) = connections.ask(action, Request::Remove, |session| {
+                    let before = confirm::check(session)?;
+                    let replies = Session::answers(Request::Remove, session.call(&Batch::of(Request::Remove, calls))?)?;
+                    Ok((replies, confirm::wait(session, &before, replicas, wait, &mut None)?))
+                })?;
+                sentinels.iter().filter(|_| counts.confirmed < replicas).for_each(|sentinels| sentinels.doubt());
+                (replies, counts)
+            }
+            Route::Cluster(cluster) => cluster.confirm(action, calls, replicas, wait)?,
+        };
+        Ok((decode(replies)?, counts))
+    }
+
+    /// Fails unless every primary can confirm. Returns a text that no other server or cluster has.
+    pub fn check(&self, action: &'static str) -> Result<String, StoreError> {
+        let check = |session: &mut Session| Ok(confirm::check(session)?.server().to_owned());
+        match &self.route {
+            Route::Primary(connections, _) => connections.ask(action, Request::Read, check),
+            Route::Cluster(cluster) => cluster.check(action),
+        }
+    }
+
+    /// Notices a failover that has caused no error.
+    pub fn look_again(&self) {
+        if let Route::Primary(_, Some(sentinels)) = &self.route {
+            sentinels.look_again();
+        }
+    }
+}
+
+fn decode<T: FromRedisValue>(replies: Vec<Value>) -> Result<Vec<T>, StoreError> {
+    let corrupt = |_| StoreError::Corrupt { what: "partition", bytes: Vec::new() };
+    replies.into_iter().map(|reply| T::from_redis_value(reply).map_err(corrupt)).collect()
+}

@@ -1,0 +1,99 @@
+//! The settings of a server that [`Durability::Sync`](crate::Durability::Sync) relies on.
+//!
+//! A direct database needs a sync before each reply, which only `CONFIG` shows. For a logged one `WAITAOF` proves each sync that
+//! matters, and `INFO` shows the rest. Its keys never expire, so only the policies `allkeys-*` evict them.
+
+use redis::{Cmd, Value, cmd};
+
+use super::transport::Transport;
+use crate::store::connections::Failure;
+
+const SETTINGS: [(&str, &str); 4] = [
+    ("appendonly", "yes"),
+    ("appendfsync", "always"),
+    ("no-appendfsync-on-rewrite", "no"),
+    ("maxmemory-policy", "noeviction"),
+];
+
+/// The kind of database that the settings must suit.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Demands {
+    Direct,
+    Logged { has_waitaof: bool },
+}
+
+fn query(names: &[&str]) -> Cmd {
+    cmd("CONFIG").arg("GET").arg(names).clone()
+}
+
+/// From Redis 7 on, one query names all settings.
+pub(super) fn queries(transport: &mut Transport) -> Result<Vec<Cmd>, Failure> {
+    let names = SETTINGS.map(|(name, _)| name);
+    let reply = transport.call(&query(&names))?;
+    let has_all = names.iter().all(|name| field(&reply, name).is_some());
+    Ok(names.chunks(if has_all { names.len() } else { 1 }).map(query).collect())
+}
+
+/// Some services answer `CONFIG GET` with only a few settings.
+pub(super) fn has_config(transport: &mut Transport) -> Result<bool, Failure> {
+    let reply = transport.call(&query(&SETTINGS.map(|(name, _)| name)))?;
+    Ok(SETTINGS.iter().all(|(name, _)| field(&reply, name).is_some()))
+}
+
+pub(super) fn queries_without_config() -> Vec<Cmd> {
+    ["persistence", "memory"].map(|section| cmd("INFO").arg(section).clone()).into()
+}
+
+/// Checks the replies to the queries. Returns whether the server is known to sync each write.
+pub(super) fn verify(replies: &[Value], demands: Demands) -> Result<bool, Failure> {
+    let in_info =
+        |name: &str| replies.iter().filter_map(text).flat_map(str::lines).find_map(|line| line.strip_prefix(name));
+    let value = |setting: &str| {
+        replies.iter().find_map(|reply| field(reply, setting)).or_else(|| match setting {
+            "appendonly" => in_info("aof_enabled:").map(|flag| if flag == "1" { "yes" } else { "no" }),
+            "maxmemory-policy" => in_info("maxmemory_policy:"),
+            _ => None,
+        })
+    };
+    let has_waitaof = demands == Demands::Logged { has_waitaof: true };
+    for (setting, wanted) in SETTINGS {
+        let found = value(setting);
+        let suits_logged = |has_waitaof| match (setting, found) {
+            ("maxmemory-policy", Some(policy)) => policy.starts_with("volatile-"),
+            ("appendfsync", Some("everysec") | None) | ("no-appendfsync-on-rewrite", None) => has_waitaof,
+            _ => false,
+        };
+        if found == Some(wanted) || (demands != Demands::Direct && suits_logged(has_waitaof)) {
+            continue;
+        }
+        let why = match found {
+            Some(value) => {
+                format!("the server's {setting} is {value}, so it may lose acknowledged writes: set it to {wanted}")
+            }
+            None if has_waitaof => format!("the server's {setting} cannot be read: allow INFO or CONFIG GET"),
+            None => format!("the server's {setting} cannot be read: allow CONFIG GET"),
+        };
+        let logged = match !has_waitaof && (found.is_none() || suits_logged(true)) {
+            true => {
+                ". From Redis 7.2 on, a logged database accepts it, if WAITAOF is allowed: create one in empty stores with \
+                     `seriatim tables init`"
+            }
+            false => "",
+        };
+        return Err(Failure::unavailable(format!("{why}, or choose a lower durability{logged}")));
+    }
+    Ok(value("appendfsync") == Some("always"))
+}
+
+/// A text in a reply of names and values.
+pub(super) fn field<'r>(reply: &'r Value, name: &str) -> Option<&'r str> {
+    text(reply.as_map_iter()?.find(|(found, _)| text(found) == Some(name))?.1)
+}
+
+pub(super) fn text(value: &Value) -> Option<&str> {
+    match value {
+        Value::BulkString(bytes) => str::from_utf8(bytes).ok(),
+        Value::SimpleString(text) | Value::VerbatimString { text, .. } => Some(text),
+        _ => None,
+    }
+}
