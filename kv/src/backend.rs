@@ -2,6 +2,7 @@
 //! of them closes it.
 
 use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -15,6 +16,7 @@ use crate::error::Error;
 use crate::finish::{End, Open, finish};
 use crate::hot_keys::HotKeys;
 use crate::identity::{Identity, Mismatch};
+use crate::logged::Settings;
 use crate::options::RunOptions;
 use crate::read::Lifetime;
 use crate::recorded::{StoreBackoff, record};
@@ -31,6 +33,8 @@ pub(crate) struct Backend {
     pub coordinator: Arc<dyn Coordinator>,
     pub backoff: StoreBackoff,
     pub hot_keys: HotKeys,
+    /// Relaxed: it is written, and handed to the driver, in the binding's turn.
+    cache_bytes: AtomicUsize,
 }
 
 /// How a transaction or a view reaches the rows. Stores that are still empty count as direct.
@@ -43,7 +47,13 @@ pub(crate) enum Mode<'a> {
 impl Backend {
     pub fn new(store: Shards, coordinator: Arc<dyn Coordinator>) -> Backend {
         let (logged, backoff, hot_keys) = Default::default();
-        Backend { logged, store, coordinator, backoff, hot_keys }
+        Backend { logged, store, coordinator, backoff, hot_keys, cache_bytes: Settings::default().cache_bytes.into() }
+    }
+
+    pub fn set_cache_bytes(&self, bytes: usize) {
+        let _turn = self.store.binding.take_turn();
+        self.cache_bytes.store(bytes, Ordering::Relaxed);
+        self.logged.get().inspect(|driver| driver.set_cache_bytes(bytes));
     }
 
     /// The kind of the database. Until the stores belong to one, every call asks them.
@@ -68,7 +78,7 @@ impl Backend {
         }
         let _turn = self.store.binding.take_turn();
         if self.logged.get().is_none() {
-            match Driver::open(&self.store, &self.coordinator) {
+            match Driver::open(&self.store, &self.coordinator, self.cache_bytes.load(Ordering::Relaxed)) {
                 Ok(Some(driver)) => drop(self.logged.set(driver)),
                 // The checks of a direct database go on without the store that is down, or report it.
                 Ok(None) | Err(Error::Store(_)) => {}

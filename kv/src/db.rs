@@ -163,6 +163,15 @@ impl Db {
         Db { label: Some(label.into()), ..self.clone() }
     }
 
+    /// Sets the memory in which a logged database keeps rows that it has read, for this `Db` and its clones. The default is 64 MiB,
+    /// and 0 turns the cache off. The call empties it.
+    ///
+    /// The feed keeps cached rows up to date, so a read returns the same with and without them. Scans, counters and tables with a time
+    /// to live are not cached, and neither is a direct database.
+    pub fn set_cache_bytes(&self, bytes: usize) {
+        self.backend.set_cache_bytes(bytes);
+    }
+
     /// The table of this name; see [`Table::new`].
     pub fn table(&self, name: &str) -> Table {
         Table::new(name)

@@ -19,7 +19,7 @@ pub(crate) mod report;
 
 use std::ops::ControlFlow;
 use std::process;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -43,6 +43,8 @@ pub(crate) struct Driver {
     /// The state of the process that opened the database. `None` only during the drop.
     first: Option<Box<Process>>,
     kinds: Kinds,
+    /// For forked children. Relaxed: it guards no other memory.
+    cache_bytes: AtomicUsize,
     opened: Instant,
     /// The second, counted from `opened`, of the newest snapshot. Relaxed: it only spaces the reads of kinds.
     second: AtomicU64,
@@ -79,12 +81,18 @@ impl Driver {
     }
 
     /// `None` if no store is logged.
-    pub fn open(shards: &Shards, sequencer: &Arc<dyn Coordinator>) -> Result<Option<Driver>, Error> {
+    pub fn open(
+        shards: &Shards,
+        sequencer: &Arc<dyn Coordinator>,
+        cache_bytes: usize,
+    ) -> Result<Option<Driver>, Error> {
         let io = Blocking::new(shards.all(), sequencer);
-        let core = ready(Logged::open(&io, &io.names(), io.sequencer_id(), Settings::default()))?;
+        let core =
+            ready(Logged::open(&io, &io.names(), io.sequencer_id(), Settings { cache_bytes, ..Settings::default() }))?;
         Ok(core.map(|core| Driver {
             first: Some(Process::new(core, io)),
             kinds: Kinds::default(),
+            cache_bytes: cache_bytes.into(),
             opened: Instant::now(),
             second: AtomicU64::new(0),
             verified_in: AtomicU64::new(0),
@@ -105,9 +113,15 @@ impl Driver {
             return last;
         }
         last.child.get_or_init(|| {
-            let core = Logged::new(last.core.manifest().clone(), last.core.settings());
+            let settings = Settings { cache_bytes: self.cache_bytes.load(Ordering::Relaxed), ..last.core.settings() };
+            let core = Logged::new(last.core.manifest().clone(), settings);
             Process::new(core, Blocking::new(last.io.stores(), &last.io.sequencer))
         })
+    }
+
+    pub fn set_cache_bytes(&self, bytes: usize) {
+        self.cache_bytes.store(bytes, Ordering::Relaxed);
+        self.process().core.set_cache_bytes(bytes);
     }
 
     pub fn identity(&self) -> &Identity {

@@ -9,6 +9,7 @@
 //! | `manifest.rs`, `setup.rs` | what each store records; creating, opening and verifying |
 //! | `entry.rs` | the bytes of an entry |
 //! | `mirror.rs`, `follow.rs` | the mirror, and the requests that fill it |
+//! | `cache.rs` | rows that were read, which the mirror keeps up to date |
 //! | `merged.rs`, `totals.rs` | the merged view |
 //! | `standing.rs` | partitions that look wrong, and their way onto a new timeline |
 //! | `apply.rs` | steps and releases |
@@ -22,6 +23,7 @@
 //! positions that all replicas have, so it covers the difference.
 
 mod apply;
+mod cache;
 mod collect;
 mod entry;
 mod follow;
@@ -70,6 +72,8 @@ const ATTEMPTS_MAX: usize = 16;
 pub struct Settings {
     /// The memory of the mirror, besides its newest entry. Default 32 MiB.
     pub mirror_bytes: usize,
+    /// The memory of the cache. Default 64 MiB.
+    pub cache_bytes: usize,
     /// A step ends once it has this many bytes. Default 256 KiB.
     pub step_bytes: usize,
     /// Or this many rows. Default 1024.
@@ -98,6 +102,7 @@ impl Default for Settings {
     fn default() -> Settings {
         Settings {
             mirror_bytes: 32 << 20,
+            cache_bytes: 64 << 20,
             step_bytes: 256 << 10,
             step_rows: 1024,
             page_bytes: 1 << 20,
@@ -127,7 +132,7 @@ pub struct Logged {
 impl Logged {
     /// Starts with an empty mirror, and checks nothing. See [`Logged::open`].
     pub fn new(manifest: Manifest, settings: Settings) -> Logged {
-        let mirror = Mutex::new(Mirror::new(manifest.places.len(), settings.mirror_bytes));
+        let mirror = Mutex::new(Mirror::new(manifest.places.len(), &settings));
         let maintenance = Maintenance::new(manifest.identity.shards.len());
         Logged { manifest, settings, mirror, totals: Mutex::default(), maintenance, answering: AtomicUsize::new(0) }
     }
@@ -140,6 +145,11 @@ impl Logged {
     /// Its settings.
     pub fn settings(&self) -> Settings {
         self.settings
+    }
+
+    /// Empties the cache, and sets its limit.
+    pub fn set_cache_bytes(&self, bytes: usize) {
+        self.mirror().cache.resize(bytes);
     }
 
     /// Stages all pieces of an entry but the last, and returns what the commit has to carry.

@@ -40,6 +40,11 @@ impl Entry {
     }
 }
 
+/// The values of entries.
+pub(crate) fn values(entries: Vec<Option<Entry>>) -> Vec<Option<Vec<u8>>> {
+    entries.into_iter().map(|entry| entry.map(|entry| entry.value)).collect()
+}
+
 /// The lifetime of a snapshot. After it, the snapshot's versions may have been collected.
 #[derive(Clone, Copy)]
 pub(crate) struct Lifetime<'a> {
@@ -106,6 +111,12 @@ fn check_age(age: Duration, max: Duration) -> Result<(), Error> {
 /// The versions that a [`Reader`] chooses from: the stores of a direct database, or the merged view of a logged one.
 #[expect(async_fn_in_trait, reason = "each driver knows its source, and whether its futures are `Send`")]
 pub trait Source: Copy {
+    /// The newest visible and unexpired version of each of these rows, of a table without adds. `None`, the default, if the source
+    /// has no better way than a call for each row.
+    async fn visible(&self, _table: &Table, _rows: &[&[u8]]) -> Option<Result<Vec<Option<Version>>, Error>> {
+        None
+    }
+
     /// As [`Store::versions`](crate::Store::versions).
     async fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error>;
 
@@ -163,6 +174,28 @@ impl<S: Source> Reader<'_, S> {
         self.entry(table, key, &table.row(key)?, own).await
     }
 
+    /// As [`Reader::get`] for each key, with few calls to the stores.
+    pub async fn get_many<K: AsRef<[u8]>>(
+        &self,
+        table: &Table,
+        keys: &[K],
+        own: &Buffer,
+    ) -> Result<Vec<Option<Entry>>, Error> {
+        let rows = keys.iter().map(|key| table.row(key.as_ref())).collect::<Result<Vec<_>, _>>()?;
+        let stored: Vec<_> = rows.iter().filter(|row| !own.contains_key(*row)).map(Vec::as_slice).collect();
+        let found = if table.has_adds()? { None } else { self.source.visible(table, &stored).await };
+        let mut found = found.transpose()?.unwrap_or_default().into_iter();
+        self.source.check()?;
+        let mut entries = Vec::with_capacity(keys.len());
+        for (key, row) in keys.iter().map(K::as_ref).zip(&rows) {
+            entries.push(match (!own.contains_key(row)).then(|| found.next()).flatten() {
+                Some(version) => version.and_then(|version| Entry::of(key, version)),
+                None => self.entry(table, key, row, own).await?,
+            });
+        }
+        Ok(entries)
+    }
+
     /// As [`Reader::get`], for a caller that has the key's row.
     pub(crate) async fn entry(
         &self,
@@ -176,6 +209,10 @@ impl<S: Source> Reader<'_, S> {
         }
         if let Some(own) = own.get(row) {
             return Ok(own.clone().map(|value| Entry { key: key.to_vec(), value, version: None }));
+        }
+        if let Some(found) = self.source.visible(table, &[row]).await {
+            let found = found?.pop().flatten();
+            return self.source.check().map(|()| found.and_then(|version| Entry::of(key, version)));
         }
         let versions = self.source.versions_page(row, self.snapshot.read_pointer, VERSIONS_FIRST).await?;
         self.source.check()?;

@@ -5,7 +5,8 @@ use seriatim_core::{Snapshot, WritePointer};
 use crate::driver::Driver;
 use crate::error::Error;
 use crate::read::{Had, Lifetime, Source, ready};
-use crate::store::{DynStore, Page, PageLimits, Versions};
+use crate::row::Table;
+use crate::store::{DynStore, Page, PageLimits, Version, Versions};
 
 /// The stores of a database, for the lifetime of one snapshot.
 #[derive(Clone, Copy)]
@@ -33,6 +34,11 @@ impl<'a> Stores<'a> {
 
 // The logged calls are not awaited, so that the futures of direct reads stay small.
 impl Source for Stores<'_> {
+    async fn visible(&self, table: &Table, rows: &[&[u8]]) -> Option<Result<Vec<Option<Version>>, Error>> {
+        let Rows::Logged(driver, snapshot) = self.rows else { return None };
+        ready(driver.view(snapshot).visible(table, rows))
+    }
+
     async fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
         match self.rows {
             Rows::Direct(store) => Ok(store.versions(row, at_most, limit)?),

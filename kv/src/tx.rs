@@ -13,7 +13,7 @@ use crate::counter::rows::{self, Kind};
 use crate::error::Error;
 use crate::key_range::KeyRange;
 use crate::predicate::{Predicate, mark};
-use crate::read::{Buffer, Entry, Reader, ready};
+use crate::read::{Buffer, Entry, Reader, ready, values};
 use crate::row::{self, Table};
 use crate::scan::Scan;
 use crate::shards::Shards;
@@ -108,18 +108,49 @@ impl<'a> Tx<'a> {
     /// As for [`Tx::get`].
     pub fn entry(&self, table: &Table, key: &[u8]) -> Result<Option<Entry>, Error> {
         let row = table.row(key)?;
-        if !self.writes.contains_key(&row) {
-            let (mut reads, is_serializable) = (self.reads.borrow_mut(), self.isolation == Isolation::Serializable);
-            if is_serializable {
-                reads.note_row(&row)?;
-            }
-            match table.has_adds()? {
-                true if is_serializable => reads.check_adds(&row)?,
-                true => reads.note_counters(row.clone()..row::after(&row))?,
-                false => {}
-            }
-        }
+        self.note_read(table, &row)?;
         ready(self.reader(self.source.started_for(&row), table)?.entry(table, key, &row, &self.writes))
+    }
+
+    /// The values of several keys, in their order. A logged database reads them with one round trip to each store.
+    ///
+    /// ```
+    /// # fn main() -> Result<(), seriatim_kv::Error> {
+    /// let db = seriatim_kv::Db::in_memory()?;
+    /// let purses = db.table("purses");
+    /// db.run(|tx| tx.put(&purses, b"bob", b"7"))?;
+    /// assert_eq!(db.run(|tx| tx.get_many(&purses, &["alice", "bob"]))?, [None, Some(b"7".to_vec())]);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Tx::get`].
+    pub fn get_many<K: AsRef<[u8]>>(&self, table: &Table, keys: &[K]) -> Result<Vec<Option<Vec<u8>>>, Error> {
+        let mut started = None;
+        for key in keys {
+            let row = table.row(key.as_ref())?;
+            self.note_read(table, &row)?;
+            started.get_or_insert_with(|| self.source.started_for(&row));
+        }
+        let Some(started) = started else { return Ok(Vec::new()) };
+        ready(self.reader(started, table)?.get_many(table, keys, &self.writes)).map(values)
+    }
+
+    #[inline]
+    fn note_read(&self, table: &Table, row: &[u8]) -> Result<(), Error> {
+        if self.writes.contains_key(row) {
+            return Ok(());
+        }
+        let (mut reads, is_serializable) = (self.reads.borrow_mut(), self.isolation == Isolation::Serializable);
+        if is_serializable {
+            reads.note_row(row)?;
+        }
+        match table.has_adds()? {
+            true if is_serializable => reads.check_adds(row),
+            true => reads.note_counters(row.to_vec()..row::after(row)),
+            false => Ok(()),
+        }
     }
 
     /// The value of a counter, with this transaction's own adds; 0 if the key is absent.

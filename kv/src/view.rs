@@ -8,7 +8,7 @@ use crate::backend::Backend;
 use crate::counter;
 use crate::error::Error;
 use crate::key_range::KeyRange;
-use crate::read::{Entry, Lifetime, NO_WRITES, Reader, ready};
+use crate::read::{Entry, Lifetime, NO_WRITES, Reader, ready, values};
 use crate::row::Table;
 use crate::scan::Scan;
 use crate::source::Stores;
@@ -45,6 +45,14 @@ impl View {
     /// As for [`View::get`].
     pub fn entry(&self, table: &Table, key: &[u8]) -> Result<Option<Entry>, Error> {
         ready(self.reader(table)?.get(table, key, &NO_WRITES))
+    }
+
+    /// The values of several keys, as [`Tx::get_many`](crate::Tx::get_many) reads them.
+    ///
+    /// # Errors
+    /// As for [`View::get`].
+    pub fn get_many<K: AsRef<[u8]>>(&self, table: &Table, keys: &[K]) -> Result<Vec<Option<Vec<u8>>>, Error> {
+        ready(self.reader(table)?.get_many(table, keys, &NO_WRITES)).map(values)
     }
 
     /// The value of a counter; 0 if the key is absent.

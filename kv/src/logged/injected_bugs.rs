@@ -2,14 +2,11 @@
 //!
 //! The core calls the hooks in this file and names no bug. Each hook changes nothing unless `Settings::bug` is set.
 
-use std::sync::Mutex;
-
 use seriatim_core::{CommitNumber, WritePointer};
 
+use super::cache::Cache;
 use super::entry::{Decoded, Write};
 use super::garbage::{Item, Listed};
-use super::lock;
-use super::mirror::Mirror;
 use crate::store::partitions::{Confirmation, Header, Position, Reach};
 
 /// A deliberate bug of a logged database.
@@ -37,9 +34,13 @@ pub enum LoggedBug {
     TimelineIgnored,
     /// A partition goes on after a restore, whatever it has removed.
     BoundIgnored,
+    /// An entry updates the cache when it enters the mirror, and not when it leaves.
+    CacheUpdatedOnFollow,
+    /// The cache takes rows from a snapshot that lacks entries which the mirror has dropped.
+    CacheTakesOldSnapshots,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Hooks(pub Option<LoggedBug>);
 
 impl Hooks {
@@ -62,12 +63,28 @@ impl Hooks {
     }
 
     /// Hook before a read's request: what to take for the mirror's start when the answer is there.
-    pub fn start_at_request(self, mirror: &Mutex<Mirror>) -> Option<CommitNumber> {
+    pub fn start_at_request(self, start: impl FnOnce() -> CommitNumber) -> Option<CommitNumber> {
         match self.0? {
             LoggedBug::PositionUnchecked => Some(CommitNumber(0)),
-            LoggedBug::StartAsRequested => Some(lock(mirror).start),
+            LoggedBug::StartAsRequested => Some(start()),
             _ => None,
         }
+    }
+
+    /// Hook for an entry that enters the mirror.
+    pub fn entered(self, cache: &mut Cache, entry: &Decoded) {
+        if !self.updates_cache() {
+            cache.update(entry);
+        }
+    }
+
+    pub fn updates_cache(self) -> bool {
+        !self.has(LoggedBug::CacheUpdatedOnFollow)
+    }
+
+    /// Hook for the oldest snapshot from which the cache takes rows.
+    pub fn cache_start(self, start: CommitNumber) -> CommitNumber {
+        if self.has(LoggedBug::CacheTakesOldSnapshots) { CommitNumber(0) } else { start }
     }
 
     /// Hook for the transaction that a garbage record waits for.

@@ -16,7 +16,7 @@ use super::{ATTEMPTS_MAX, Logged, lock, unsteady};
 use crate::counter::rows::{all_of, key_row};
 use crate::error::Error;
 use crate::identity::records;
-use crate::read::{Entry, Had, NO_WRITES, Reader, Source};
+use crate::read::{Had, Reader, Source};
 use crate::row::Table;
 use crate::shards::kinds;
 use crate::store::partitions::{Answer, Partition, Query, Read};
@@ -26,6 +26,8 @@ use crate::store::{Page, PageLimits, Row, VERSIONS_FIRST, Version, Versions, is_
 const SCAN_FIRST: Had = Had { rows: 32, bytes: 1 << 20 };
 /// The most that a page takes from all partitions together, besides one larger value.
 const SCAN_BYTES_MAX: usize = 16 << 20;
+/// The single rows that one call reads.
+const ROWS_PER_CALL: usize = 512;
 
 /// A logged database as one snapshot needs it. It does not check the snapshot's age.
 pub struct Merged<'a, I> {
@@ -104,28 +106,44 @@ impl Logged {
 }
 
 impl<I: Io> Merged<'_, I> {
-    /// The entries of several keys, with one call to each store. Counters, and keys with many invisible versions, take more.
-    pub async fn get_all(&self, keys: &[(&Table, &[u8])]) -> Result<Vec<Option<Entry>>, Error> {
-        let (reader, at_most) = (Reader { source: *self, snapshot: self.snapshot }, self.snapshot.read_pointer);
-        let rows = keys.iter().map(|(table, key)| table.row(key)).collect::<Result<Vec<_>, _>>()?;
-        let mut reads = Vec::new();
-        for ((table, _), row) in keys.iter().zip(&rows) {
-            if !table.has_adds()? {
-                let query = Query::Row { row: row.clone(), at_most, limit: VERSIONS_FIRST };
-                reads.push(Read { partition: self.logged.manifest.partition_of(row), query });
+    /// Fills in the rows that the cache has. Returns the places of the others.
+    async fn take_cached(&self, rows: &[&[u8]], found: &mut [Option<Version>]) -> Result<Vec<usize>, Error> {
+        let Merged { logged, io, snapshot, .. } = *self;
+        let mut look = || {
+            let mirror = logged.mirror();
+            mirror.covers(snapshot.id.boot, logged.hooks().awaited(snapshot.csn)).ok()?;
+            let is_missing = |at: &usize| mirror.cached(rows[*at], snapshot).map(|it| found[*at] = it).is_none();
+            Some((0..rows.len()).filter(is_missing).collect())
+        };
+        if let Some(missing) = look() {
+            return Ok(missing);
+        }
+        logged.cover(io, snapshot).await?;
+        Ok(look().unwrap_or_else(|| (0..rows.len()).collect()))
+    }
+
+    /// As [`Source::visible`], with one call to each store for what the cache lacks. Rows with many invisible versions take more.
+    async fn read_visible(&self, table: &Table, rows: &[&[u8]]) -> Result<Vec<Option<Version>>, Error> {
+        let (Merged { logged, snapshot, .. }, mut found) = (*self, vec![None; rows.len()]);
+        let reader = Reader { source: *self, snapshot };
+        // Expired values leave the stores without an entry.
+        let is_cached = !table.expires();
+        let missing = if is_cached { self.take_cached(rows, &mut found).await? } else { (0..rows.len()).collect() };
+        let read = |&at: &usize| Read {
+            partition: logged.manifest.partition_of(rows[at]),
+            query: Query::Row { row: rows[at].to_vec(), at_most: snapshot.read_pointer, limit: VERSIONS_FIRST },
+        };
+        for some in missing.chunks(ROWS_PER_CALL) {
+            for (&at, page) in some.iter().zip(self.fetch(&some.iter().map(read).collect::<Vec<_>>()).await?) {
+                found[at] = reader.choose(rows[at], only_row(Some(page)), reader.oldest_unexpired(table)).await?;
+            }
+            if is_cached {
+                // If the snapshot has expired meanwhile, so have all others that lack the versions which it has missed.
+                let mut mirror = logged.mirror();
+                some.iter().for_each(|&at| mirror.keep(rows[at], snapshot, found[at].as_ref()));
             }
         }
-        let (mut pages, mut entries) = (self.fetch(&reads).await?.into_iter(), Vec::with_capacity(keys.len()));
-        for ((table, key), row) in keys.iter().zip(&rows) {
-            entries.push(match table.has_adds()? {
-                true => reader.counter(key, row, &NO_WRITES).await?,
-                false => {
-                    let found = reader.choose(row, only_row(pages.next()), reader.oldest_unexpired(table)).await?;
-                    found.and_then(|version| Entry::of(key, version))
-                }
-            });
-        }
-        Ok(entries)
+        Ok(found)
     }
 
     /// A page for each read. The reads are of single rows, which get the mirror's version, or all of one range, whose page from the
@@ -138,7 +156,7 @@ impl<I: Io> Merged<'_, I> {
                 Some(kept) => kept,
                 None => {
                     logged.cover(io, snapshot).await?;
-                    (logged.hooks().start_at_request(&logged.mirror), logged.read_all(io, reads).await?)
+                    (logged.hooks().start_at_request(|| logged.mirror().start), logged.read_all(io, reads).await?)
                 }
             };
             let obstacle = {
@@ -277,6 +295,10 @@ impl<I: Io> Merged<'_, I> {
 }
 
 impl<I: Io> Source for Merged<'_, I> {
+    async fn visible(&self, table: &Table, rows: &[&[u8]]) -> Option<Result<Vec<Option<Version>>, Error>> {
+        Some(self.read_visible(table, rows).await)
+    }
+
     async fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
         // A version that hides others is in every snapshot before they go, so it does no harm to read a row in several calls.
         self.versions_page(row, at_most, limit).await

@@ -11,7 +11,10 @@ use std::time::Duration;
 use seriatim_core::feed::{FeedPage, FeedPosition, Timeline};
 use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
+use super::Settings;
+use super::cache::Cache;
 use super::entry::{Decoded, Write};
+use super::injected_bugs::Hooks;
 use crate::store::partitions::{Header, Partition};
 use crate::store::{PAGE_BYTES_MAX, Page, Row, Version, Versions};
 
@@ -54,6 +57,7 @@ pub(super) struct Mirror {
     pub start: CommitNumber,
     pub complete_to: CommitNumber,
     pub followed_at: Duration,
+    pub cache: Cache,
     boots: VecDeque<u64>,
     entries: VecDeque<Arc<Decoded>>,
     /// The versions of each row, ascending.
@@ -64,11 +68,17 @@ pub(super) struct Mirror {
     partitions: Vec<Heard>,
     /// A number that all partitions had reached, and when.
     applied: (CommitNumber, Duration),
+    hooks: Hooks,
 }
 
 impl Mirror {
-    pub fn new(partitions: usize, bytes_max: usize) -> Mirror {
-        Mirror { partitions: vec![Heard::default(); partitions], bytes_max, ..Mirror::default() }
+    pub fn new(partitions: usize, settings: &Settings) -> Mirror {
+        Mirror::empty(partitions, settings.mirror_bytes, settings.cache_bytes, Hooks(settings.bug))
+    }
+
+    fn empty(partitions: usize, bytes_max: usize, cache_bytes: usize, hooks: Hooks) -> Mirror {
+        let (partitions, cache) = (vec![Heard::default(); partitions], Cache::new(cache_bytes));
+        Mirror { partitions, bytes_max, cache, hooks, ..Mirror::default() }
     }
 
     /// The newest entry that it knows of.
@@ -101,12 +111,13 @@ impl Mirror {
             return;
         }
         if self.timeline != Some(page.timeline) {
-            let empty = Mirror::new(self.partitions.len(), self.bytes_max);
+            let empty = Mirror::empty(self.partitions.len(), self.bytes_max, self.cache.bytes_max(), self.hooks);
             *self = Mirror { timeline: Some(page.timeline), generation: generation + 1, ..empty };
         }
         if self.last() != page.last {
             (self.entries, self.rows, self.bytes) = Default::default();
             self.start = page.last;
+            self.cache.clear(page.last);
         }
         self.complete_to = page.complete_to.max(page.last);
         self.take_waiting();
@@ -168,6 +179,11 @@ impl Mirror {
 
     fn index(&mut self, entry: &Arc<Decoded>) {
         self.bytes += entry.bytes;
+        if entry.writes.iter().any(|write| write.partition.is_none()) {
+            // A table may have got a time to live, and its values then leave the stores without an entry.
+            self.cache.clear(entry.csn);
+        }
+        self.hooks.entered(&mut self.cache, entry);
         for (index, write) in entry.writes.iter().enumerate() {
             let versions = self.rows.entry(Arc::clone(&write.row)).or_insert_with(|| VecDeque::with_capacity(1));
             let at = versions.partition_point(|other| other.write().version <= write.version);
@@ -178,6 +194,9 @@ impl Mirror {
     fn pop(&mut self) {
         let Some(entry) = self.entries.pop_front() else { return };
         (self.start, self.bytes) = (entry.csn, self.bytes - entry.bytes);
+        if self.hooks.updates_cache() {
+            self.cache.update(&entry);
+        }
         for write in &entry.writes {
             let versions = self.rows.get_mut(&write.row).expect("every write is indexed");
             let lowest = versions.partition_point(|other| other.write().version < write.version);
@@ -248,6 +267,20 @@ impl Mirror {
         newest(self.rows.get(row)?, at_most, snapshot)
     }
 
+    /// The newest version of a row that a covered snapshot sees, if the cache has the row.
+    pub fn cached(&self, row: &[u8], snapshot: &Snapshot) -> Option<Option<Version>> {
+        let cached = self.cache.get(row, snapshot.csn)?;
+        let is_newer = |version: &Version| cached.as_ref().is_none_or(|cached| cached.pointer < version.pointer);
+        Some(self.version(row, snapshot.read_pointer, snapshot).filter(is_newer).or_else(|| cached.clone()))
+    }
+
+    /// Caches the newest version of a row that a snapshot sees, unless the mirror has dropped a later entry.
+    pub fn keep(&mut self, row: &[u8], snapshot: &Snapshot, version: Option<&Version>) {
+        if self.hooks.cache_start(self.start) <= snapshot.csn && self.covers(snapshot.id.boot, snapshot.csn).is_ok() {
+            self.cache.insert(row, snapshot.csn, version);
+        }
+    }
+
     /// A page of at most `limit` rows, each with its [version](Mirror::version).
     pub fn page(&self, start: &[u8], end: &[u8], at_most: WritePointer, limit: usize, snapshot: &Snapshot) -> Page {
         let (mut page, mut bytes) = (Page::default(), 0);
@@ -273,6 +306,8 @@ fn newest(versions: &VecDeque<Indexed>, at_most: WritePointer, snapshot: &Snapsh
 
 #[cfg(test)]
 mod tests {
+    use seriatim_core::SnapshotId;
+
     use super::super::entry::Kind;
     use super::*;
     use crate::store::partitions::Position;
@@ -293,7 +328,7 @@ mod tests {
     }
 
     fn mirror(last: u64, bytes_max: usize) -> Mirror {
-        let mut mirror = Mirror::new(2, bytes_max);
+        let mut mirror = Mirror::new(2, &Settings { mirror_bytes: bytes_max, ..Settings::default() });
         mirror.restart(0, &end(FIRST, last));
         mirror.admit(FIRST, BOOT);
         mirror
@@ -343,6 +378,27 @@ mod tests {
         let second = Duration::from_secs(1);
         let starts = [1, 1, 2].map(|now| (mirror.trim(now * second, second), mirror.start.0).1);
         assert_eq!(starts, [3, 3, 4]);
+    }
+
+    #[test]
+    fn cached_row_outlives_entries_but_not_a_gap() {
+        let at = |csn| Snapshot {
+            id: SnapshotId { boot: BOOT, ..SnapshotId::default() },
+            csn: CommitNumber(csn),
+            read_pointer: WritePointer(10 * csn),
+            ..Snapshot::default()
+        };
+        let cached =
+            |mirror: &Mirror| [0, 1, 2, 3].map(|csn| Some(mirror.cached(b"r", &at(csn))?.map(|v| v.pointer.0)));
+        let mut mirror = mirror(0, 200);
+        mirror.keep(b"r", &at(0), None);
+        append(&mut mirror, 0, 2);
+        assert_eq!(cached(&mirror)[..3], [Some(None), Some(Some(10)), Some(Some(20))]);
+        append(&mut mirror, 2, 3);
+        mirror.keep(b"r", &at(0), None);
+        assert_eq!(cached(&mirror), [None, Some(Some(10)), Some(Some(20)), Some(Some(30))]);
+        mirror.restart(mirror.generation, &end(FIRST, 9));
+        assert_eq!(mirror.cached(b"r", &at(9)), None);
     }
 
     #[test]

@@ -51,6 +51,10 @@ logged_bugs! {
         "a partition keeps its position across a restore",
     BoundUnrecorded, "bound-unrecorded", core = BoundIgnored:
         "a partition goes on after a restore, whatever it has removed",
+    CacheOnFollow, "cache-on-follow", core = CacheUpdatedOnFollow:
+        "an entry updates the cache when it enters the mirror, and not when it leaves",
+    CacheFromOld, "cache-from-old", core = CacheTakesOldSnapshots:
+        "the cache takes a row from a snapshot that is before the start of the mirror",
 }
 
 thread_local! {
@@ -74,6 +78,10 @@ impl LoggedBug {
 
     pub(crate) fn is_injected(self) -> bool {
         LoggedBug::injected() == Some(self)
+    }
+
+    pub(crate) fn needs_cache(self) -> bool {
+        matches!(self, LoggedBug::CacheOnFollow | LoggedBug::CacheFromOld)
     }
 
     /// Whether only a restore exposes it. Clusters are not restored.

@@ -175,6 +175,8 @@ fn draw_settings(rng: &mut fastrand::Rng, think_us: u64, bug: Option<LoggedBug>)
         page_bytes: 200 << rng.u32(..7),
         piece_bytes: 100 << rng.u32(..3),
         backlog_bytes: 500 << rng.u32(..8),
+        // Half the runs have no cache, which hides faults of the stores. The smallest one takes some rows.
+        cache_bytes: if bug.map_or(rng.bool(), LoggedBug::needs_cache) { 3000 << rng.u32(..4) } else { 0 },
         trim_after,
         idle_after,
         release_every,

@@ -71,20 +71,13 @@ impl<'a> View<'a> {
     async fn get(&mut self, keys: Vec<Key>, is_batch: bool) -> Result<Option<Vec<i64>>, Violation> {
         let owned: Vec<_> = keys.iter().map(|key| (table_of(*key), key_bytes(*key))).collect();
         let read = async {
-            let wanted: Vec<_> = owned.iter().map(|(table, key)| (table, &key[..])).collect();
-            if is_batch {
-                return Ok(self
-                    .db
-                    .view(self.io, &self.snapshot)
-                    .get_all(&wanted)
-                    .await?
-                    .into_iter()
-                    .flatten()
-                    .collect());
-            }
-            let mut entries = Vec::new();
-            for (table, key) in wanted {
-                entries.extend(self.db.reader(self.io, &self.snapshot).get(table, key, &Buffer::new()).await?);
+            let (reader, mut entries) = (self.db.reader(self.io, &self.snapshot), Vec::new());
+            for some in owned.chunk_by(|one, other| is_batch && one.0 == other.0) {
+                let (table, keys) = (&some[0].0, Vec::from_iter(some.iter().map(|(_, key)| key)));
+                match is_batch {
+                    true => entries.extend(reader.get_many(table, &keys, &Buffer::new()).await?.into_iter().flatten()),
+                    false => entries.extend(reader.get(table, keys[0], &Buffer::new()).await?),
+                }
             }
             Ok(entries)
         };
