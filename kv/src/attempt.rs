@@ -92,7 +92,9 @@ impl<'a> Beginning<'a> {
         };
         contender.begun(Instant::now);
         // From here on an error or a panic ends the transaction.
-        let open = Open::new(coordinator, begun.tx, taken, timeout);
+        let mut open = Open::new(coordinator, begun.tx, taken, timeout);
+        // The next in a queue waits for the abort. In a direct database, one that is lost leaves an invalid transaction.
+        open.may_linger = self.mode.is_logged() && !contender.is_queued();
         self.mode.admit(&begun.snapshot, taken)?;
         let holder = Holder { coordinator, tx: begun.tx, timeout, has_doubtful_read: false.into() };
         Ok((Started { holder, snapshot: begun.snapshot, taken, age_max: open.age_max }, open))

@@ -118,6 +118,12 @@ pub trait Coordinator: Send + Sync + 'static {
     /// If there was no answer; the transaction may have ended or not.
     fn abort(&self, tx: WritePointer) -> Result<Status, TransportError>;
 
+    /// As [`Coordinator::abort`], for a caller that needs no answer. The abort may follow some milliseconds later. The default waits
+    /// for it.
+    fn abandon(&self, tx: WritePointer) {
+        drop(self.abort(tx));
+    }
+
     /// Ends a transaction whose versions may be in a store: they stay excluded. False if it had ended before.
     ///
     /// # Errors
@@ -370,6 +376,10 @@ impl<C: Coordinator> Coordinator for Arc<C> {
 
     fn abort(&self, tx: WritePointer) -> Result<Status, TransportError> {
         (**self).abort(tx)
+    }
+
+    fn abandon(&self, tx: WritePointer) {
+        (**self).abandon(tx);
     }
 
     fn invalidate(&self, tx: WritePointer) -> Result<bool, TransportError> {

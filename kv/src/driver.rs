@@ -3,6 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `driver/io.rs` | the core's I/O, as calls to the coordinator and the stores |
+//! | `driver/shared_reads.rs` | round trips that concurrent readers share |
 //! | `driver/commit.rs` | the commit, with the kinds of its tables |
 //! | `driver/applier.rs` | the background threads |
 //! | `driver/failures.rs` | warnings, and the check after a mismatch |
@@ -16,6 +17,7 @@ mod commit;
 mod failures;
 pub(crate) mod io;
 pub(crate) mod report;
+mod shared_reads;
 
 use std::ops::ControlFlow;
 use std::process;
@@ -227,6 +229,7 @@ impl Drop for Driver {
                 continue;
             }
             one.applier.stop();
+            one.io.sequencer.registry_access().inspect(|registry| registry.0.end_abandoned());
             if is_temporary {
                 // Otherwise they would stay in a server for good.
                 let manifest = one.core.manifest();

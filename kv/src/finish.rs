@@ -50,6 +50,8 @@ pub(crate) struct Open<'a> {
     /// The maximum age of its snapshot. A later run of the sequencer may announce another.
     pub age_max: Duration,
     written: Written,
+    /// Whether nobody needs its abort at once, nor is harmed if a crash loses it.
+    pub may_linger: bool,
     /// The process that began the transaction. Only that one may write or end it.
     pid: u32,
 }
@@ -67,7 +69,16 @@ enum Written {
 impl<'a> Open<'a> {
     pub fn new(coordinator: &'a dyn Coordinator, tx: WritePointer, since: Instant, timeout: Duration) -> Open<'a> {
         let age_max = coordinator.snapshot_age_max();
-        Open { coordinator, tx, since, timeout, age_max, written: Written::Nothing, pid: process::id() }
+        Open {
+            coordinator,
+            tx,
+            since,
+            timeout,
+            age_max,
+            written: Written::Nothing,
+            may_linger: false,
+            pid: process::id(),
+        }
     }
 
     /// Begins a transaction of the database's own, whose deadline only the sequencer checks.
@@ -143,6 +154,7 @@ impl Drop for Open<'_> {
         // No retry is needed: after a failure the transaction stays open and excluded, until its deadline invalidates
         // it.
         match self.written {
+            Written::Nothing if self.may_linger => self.coordinator.abandon(self.tx),
             Written::Nothing => drop(self.coordinator.abort(self.tx)),
             Written::Perhaps => drop(self.coordinator.invalidate(self.tx)),
             Written::Ended => {}

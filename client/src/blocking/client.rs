@@ -382,6 +382,14 @@ impl Client {
         self.status_of(Op::Abort, tx)
     }
 
+    /// Aborts a transaction that has written nothing, in the background and within about 10 ms.
+    #[doc(hidden)]
+    pub fn abort_later(&self, tx: WritePointer) {
+        if !self.link().background().push_lingering(tx) {
+            drop(self.abort(tx));
+        }
+    }
+
     /// Ends a transaction whose writes may remain in a store: every snapshot keeps excluding it. Returns false if it
     /// had already ended. Durable when it returns.
     ///

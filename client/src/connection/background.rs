@@ -14,6 +14,8 @@ use seriatim_types::{LONG_TIMEOUT_MS_DEFAULT, WritePointer};
 
 /// The pause before an end is sent again.
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
+/// How long an abort that is not urgent waits for others. They then share a request, and a write of the log.
+const LINGER: Duration = Duration::from_millis(10);
 
 /// How to end a dropped transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
@@ -67,6 +69,8 @@ struct State {
     /// The ends that the server has not taken, and until when they are repeated. They do not keep the connection alive.
     untaken: FxHashMap<(WritePointer, Ending), Instant>,
     repeat_at: Option<Instant>,
+    /// Set while none of the work is urgent.
+    lingers_until: Option<Instant>,
     sending: bool,
     closed: bool,
 }
@@ -87,11 +91,21 @@ impl BackgroundQueue {
 
     /// Queues the end of a transaction. If the queue is full, the transaction expires at its deadline.
     pub fn push(&self, tx: WritePointer, ending: Ending) {
-        self.add(|work| {
+        self.add(true, |work| {
             if work.transactions() < self.max {
                 work.push(tx, ending);
             }
         });
+    }
+
+    /// Queues an abort that may wait a few milliseconds. Returns false if the queue does not take it.
+    pub fn push_lingering(&self, tx: WritePointer) -> bool {
+        let mut is_taken = false;
+        self.add(false, |work| {
+            is_taken = work.transactions() < self.max / 4;
+            work.aborts.extend(is_taken.then_some(tx));
+        });
+        is_taken
     }
 
     /// Repeats an end until it is [`taken`](Self::taken), or the transaction's deadline has passed.
@@ -115,22 +129,26 @@ impl BackgroundQueue {
     }
 
     pub fn prefetch_timestamps(&self) {
-        self.add(|work| work.prefetch_timestamps = true);
+        self.add(true, |work| work.prefetch_timestamps = true);
     }
 
-    fn add(&self, change: impl FnOnce(&mut Work)) {
+    fn add(&self, is_urgent: bool, change: impl FnOnce(&mut Work)) {
         let mut state = self.lock();
         if state.closed {
             return;
         }
-        if state.keep_alive.is_none() {
+        let is_first = state.keep_alive.is_none();
+        if is_first {
             // If the owner is gone, the server ends the remaining transactions of its session.
             let Some(owner) = state.owner.as_ref().and_then(Weak::upgrade) else { return };
             state.keep_alive = Some(owner);
         }
         change(&mut state.work);
-        drop(state);
-        self.changed.notify_all();
+        if is_first || is_urgent {
+            state.lingers_until = (!is_urgent).then(|| Instant::now() + LINGER);
+            drop(state);
+            self.changed.notify_all();
+        }
     }
 
     /// Makes the thread exit once the queue is empty.
@@ -142,6 +160,9 @@ impl BackgroundQueue {
     /// Waits until the request for every queued transaction has been answered or has failed. Returns false on timeout.
     pub fn flush(&self, deadline: Instant) -> bool {
         let mut state = self.lock();
+        if state.lingers_until.take().is_some() {
+            self.changed.notify_all();
+        }
         while state.sending || state.work.transactions() > 0 {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -180,11 +201,12 @@ impl BackgroundQueue {
                     *keep_alive = owner.as_ref().and_then(Weak::upgrade);
                 }
             }
-            if let Some(owner) = state.keep_alive.take() {
+            let lingers_until = state.lingers_until.filter(|until| now < *until && !state.closed);
+            if let Some(owner) = state.keep_alive.take_if(|_| lingers_until.is_none()) {
                 state.sending = true;
                 return Some((owner, take(&mut state.work)));
             }
-            state = match state.repeat_at {
+            state = match lingers_until.or(state.repeat_at) {
                 _ if state.closed => return None,
                 Some(at) => self.changed.wait_timeout(state, at - now).unwrap_or_else(PoisonError::into_inner).0,
                 None => self.changed.wait(state).unwrap_or_else(PoisonError::into_inner),

@@ -303,6 +303,19 @@ fn commit_must_name_the_pieces_that_are_staged() {
 }
 
 #[test]
+fn removal_ends_transactions_with_staged_pieces() {
+    let mut node = Node::new(options(), FeedSettings::default());
+    let tx = node.begin();
+    assert_eq!([node.ask(stage(tx, 0, b"new")), node.ask(FeedRequest::Remove(FEED))], [DONE, DONE]);
+    node = node.crash();
+    node.ask(create()).unwrap();
+    let late = node.ask(stage(tx, 0, b"old"));
+    let ended = CommitError::NotInProgress { tx, ended: Status::Invalid(InvalidCause::Asked) };
+    assert_eq!(node.commit(tx, &keys([]), writes(1, b"b")), Err(ended.clone().into()));
+    assert_eq!(late, Err(ended.into()));
+}
+
+#[test]
 fn counts_and_sizes_over_their_limits_are_refused() {
     let mut node = Node::new(options(), FeedSettings::default());
     assert_eq!(node.write(&vec![0; PIECE_BYTES_MAX]), Ok(1));

@@ -58,6 +58,10 @@ impl Coordinator for Client {
         Ok(Client::abort(self, tx)?)
     }
 
+    fn abandon(&self, tx: WritePointer) {
+        self.abort_later(tx);
+    }
+
     fn invalidate(&self, tx: WritePointer) -> Result<bool, TransportError> {
         Ok(Client::invalidate(self, tx)?)
     }
@@ -128,6 +132,10 @@ impl registry::RegistryCalls for Client {
 
     fn try_remove(&self, name: &StoreName) {
         drop(self.remove_store(name));
+    }
+
+    fn end_abandoned(&self) {
+        self.flush(registry::BRIEFLY);
     }
 
     fn status(&self, tx: WritePointer) -> Result<Status, TransportError> {

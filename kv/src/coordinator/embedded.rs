@@ -64,6 +64,10 @@ impl Coordinator for Embedded {
         Ok(Embedded::abort(self, tx)?)
     }
 
+    fn abandon(&self, tx: WritePointer) {
+        Embedded::abandon(self, tx, false);
+    }
+
     fn invalidate(&self, tx: WritePointer) -> Result<bool, TransportError> {
         Ok(Embedded::invalidate(self, tx)?)
     }

@@ -24,6 +24,9 @@ pub(crate) trait RegistryCalls {
     /// Removes a registration, if the sequencer permits that.
     fn try_remove(&self, name: &StoreName);
 
+    /// Waits briefly until the [abandoned](Coordinator::abandon) transactions have ended.
+    fn end_abandoned(&self) {}
+
     fn status(&self, tx: WritePointer) -> Result<Status, TransportError>;
 
     /// The number of outcomes that the sequencer keeps.

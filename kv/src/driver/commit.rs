@@ -89,9 +89,9 @@ impl Driver {
         let end = conclude(open, answer?, &writes, &reads, policy, drop)?;
         end.csn.inspect(|csn| core.note_commit(snapshot, tx, *csn, &entry));
         drop((writes, entry));
-        applier.note_commit(core, io);
-        // The commit stands, whatever the stores do.
+        // The commit stands, whatever the stores do. A thread that began before this would take the backlog, and might end with it.
         ready(core.relieve(io)).unwrap_or_else(|error| io.report(None, &error));
+        applier.note_commit(core, io);
         Ok(end)
     }
 

@@ -10,6 +10,7 @@ use seriatim_core::{BeginOptions, ChangeSet, CleanBound, CommitNumber, Snapshot,
 use seriatim_wire::SequencerId;
 
 use super::failures::Failures;
+use super::shared_reads::SharedReads;
 use crate::coordinator::registry::{BRIEFLY, Entries};
 use crate::coordinator::{Begun, CommitFailure, Coordinator, WritesFailure};
 use crate::error::Error;
@@ -31,6 +32,7 @@ pub(crate) struct Blocking {
     stores: Arc<[Arc<Guarded>]>,
     /// Held during a follow, so that readers who wait for the same entries share one request.
     turn: Arc<Mutex<()>>,
+    shared_reads: Arc<SharedReads>,
     origin: Instant,
     /// Set when the database closes. Only the I/O of background threads sees that.
     is_stopping: Arc<AtomicBool>,
@@ -41,9 +43,9 @@ pub(crate) struct Blocking {
 
 impl Blocking {
     pub fn new(stores: &[Arc<Guarded>], sequencer: &Arc<dyn Coordinator>) -> Blocking {
-        let (turn, is_stopping, waits_until, failures) = Default::default();
+        let (turn, shared_reads, is_stopping, waits_until, failures) = Default::default();
         let (sequencer, stores) = (Arc::clone(sequencer), stores.into());
-        Blocking { sequencer, stores, turn, origin: Instant::now(), is_stopping, waits_until, failures }
+        Blocking { sequencer, stores, turn, shared_reads, origin: Instant::now(), is_stopping, waits_until, failures }
     }
 
     pub fn stores(&self) -> &[Arc<Guarded>] {
@@ -146,7 +148,10 @@ impl Io for Blocking {
     }
 
     async fn read(&self, store: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        self.stores[store].call_logged(|store| store.read(reads))
+        self.stores[store].call_logged(|partitions| match partitions.is_remote() {
+            true => self.shared_reads.read(store, reads, |reads| partitions.read(reads)),
+            false => partitions.read(reads),
+        })
     }
 
     async fn apply(&self, store: usize, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {

@@ -223,6 +223,11 @@ pub trait Partitions: Send + Sync {
     /// If the store cannot answer, or cannot tell whether the write is durable.
     fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError>;
 
+    /// Whether a call takes a round trip, so that callers gain by sharing one.
+    fn is_remote(&self) -> bool {
+        false
+    }
+
     /// Whether [`Partitions::confirm`] has to wait for a sync that the store makes by its own clock.
     fn syncs_slowly(&self) -> bool {
         false

@@ -84,6 +84,7 @@ fn is_replaced(work: fn(&mut Tx<'_>) -> Result<(), Error>) -> bool {
     let (db, admin) = (of_this_kind(Db::new(MemoryStore::new(), server.client())), server.client());
     let run = |work: &dyn Fn(&mut Tx<'_>) -> Result<(), Error>| db.run_with(once(), work);
     run(&|tx| increment(tx, b"n").and_then(|()| db.run(|other| increment(other, b"n")))).unwrap_err();
+    wait_until("the loser is aborted", || admin.state().unwrap().open == 0);
     let ended_before = admin.state().unwrap().outcomes;
     run(&work).unwrap();
     let state = admin.state().unwrap();

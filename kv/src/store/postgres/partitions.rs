@@ -359,6 +359,10 @@ impl Partitions for PostgresStore {
         Ok(requests.map(|steps| self.apply_at_once(steps)).collect::<Result<Vec<_>, _>>()?.concat())
     }
 
+    fn is_remote(&self) -> bool {
+        true
+    }
+
     fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
         let (heads, old, new) = (heads([partition]), old.encode(), new.encode());
         let statements: [(&str, &Parameters<'_>); 3] = [

@@ -117,6 +117,10 @@ impl Partitions for RedisStore {
         headers(&self.servers.run(APPLY, Request::Remove, &calls)?)
     }
 
+    fn is_remote(&self) -> bool {
+        true
+    }
+
     fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
         let calls = [self.replacement(partition, &old.encode(), &new.encode())];
         Ok(headers(&self.servers.run(REPLACE, Request::Put(Instant::now()), &calls)?)?.remove(0))
