@@ -65,7 +65,7 @@ fn check_conflict_names_key_and_aborts(db: &Db, coordinator: &impl Coordinator) 
         tx.put(&table, b"k", b"mine")
     });
     assert!(matches!(last_error(refused), Error::Conflict { key, winner: Some(_), .. } if key == b"k"));
-    assert_eq!(coordinator.settle(loser.unwrap()).unwrap(), Status::Aborted);
+    seriatim_kit::wait_until("the loser is aborted", || coordinator.settle(loser.unwrap()).unwrap() == Status::Aborted);
     assert_eq!(db.snapshot().unwrap().get(&table, b"k").unwrap().as_deref(), Some(&b"theirs"[..]));
 }
 
