@@ -8,6 +8,8 @@ pub mod fjall;
 pub mod memory;
 #[doc(hidden)]
 pub mod partitions;
+#[cfg(any(feature = "redis", feature = "postgres"))]
+mod pool;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 #[cfg(feature = "redis")]
@@ -173,6 +175,13 @@ impl Location {
         let machine = is_named.then(|| format!("{}\n", rustix::system::uname().nodename().to_string_lossy()));
         Location::At(machine.unwrap_or_default() + place)
     }
+}
+
+/// An address without the white space and the quotes that come along when it is copied from a shell or a file of variables.
+fn unquoted(address: &str) -> &str {
+    let address = address.trim();
+    let inner = |quote| address.strip_prefix(quote)?.strip_suffix(quote);
+    inner('"').or(inner('\'')).map_or(address, str::trim)
 }
 
 /// The cause of a failed call when the store lacks the version of [`Store::require_version`].

@@ -1,6 +1,6 @@
 //! A type-erased store, so that one database can mix kinds of stores.
 
-use super::{Durability, DynStore, Store, StoreError, first_rows};
+use super::{Durability, DynStore, Store, StoreError, first_rows, unquoted};
 
 /// A type-erased store. Every [`Store`] converts into it.
 ///
@@ -24,19 +24,22 @@ impl AnyStore {
     }
 
     /// Connects to the kind of store that the address names: `redis://HOST:PORT` or
-    /// `postgres://USER@HOST:PORT/DATABASE`.
+    /// `postgres://USER@HOST:PORT/DATABASE`, or another form that their stores take. Quotes and white space around it are dropped.
     ///
     /// # Errors
     /// If the address is of neither kind, or as the store's own `connect`.
     #[cfg_attr(not(any(feature = "redis", feature = "postgres")), expect(unused_variables))]
     pub fn connect(address: &str, durability: Durability) -> Result<AnyStore, StoreError> {
+        let address = unquoted(address);
         match address.split_once(':').map_or("", |(scheme, _)| scheme) {
             #[cfg(feature = "redis")]
             scheme if super::redis::is_scheme(scheme) => {
                 Ok(super::redis::RedisStore::connect(address, durability)?.into())
             }
             #[cfg(feature = "postgres")]
-            "postgres" | "postgresql" => Ok(super::postgres::PostgresStore::connect(address, durability)?.into()),
+            _ if super::postgres::is_address(address) => {
+                Ok(super::postgres::PostgresStore::connect(address, durability)?.into())
+            }
             // The rest of it may hold a password.
             scheme => {
                 let is_scheme = address[scheme.len()..].starts_with("://")
@@ -57,7 +60,7 @@ impl AnyStore {
     #[doc(hidden)]
     pub fn connect_lazily(address: &str, durability: Durability) -> Result<AnyStore, StoreError> {
         #[cfg(feature = "postgres")]
-        if matches!(address.split_once(':'), Some(("postgres" | "postgresql", _))) {
+        if super::postgres::is_address(address) {
             return Ok(super::postgres::PostgresStore::connect_lazily(address, durability)?.into());
         }
         AnyStore::connect(address, durability)

@@ -1,15 +1,15 @@
-//! The connection pool of a store, and the rules for repeating a request.
+//! Requests on the pooled connections of a store, and the rules for repeating them.
 //!
 //! A put whose reply is lost is never repeated. The first copy may still wait in a proxy or for a lock; if the second succeeded,
 //! the transaction could be rolled back and aborted, and the first would then appear as committed. So stale connections are
 //! found before a write is sent. A late copy of a read or a removal does no harm.
 
-use std::sync::Mutex;
+use std::io;
 use std::time::{Duration, Instant};
-use std::{io, mem, process};
 
 use seriatim_core::text::with_causes;
 
+use super::pool::Pool;
 use super::socket::TIMEOUT;
 use super::{Budget, PartlyDone, ROWS_PER_DEADLINE_CHECK, RequiredVersionMissing, RowVersion, StoreError, Write};
 use crate::box_error::BoxError;
@@ -26,6 +26,11 @@ pub(super) trait Connection: Sized {
 
     /// Makes a round trip that changes nothing.
     fn ping(&mut self) -> Result<(), Failure>;
+
+    /// True if a connection failed only because the server has too many.
+    fn is_crowded(_: &Failure) -> bool {
+        false
+    }
 }
 
 /// The kind of a request.
@@ -97,17 +102,9 @@ impl From<io::Error> for Failure {
     }
 }
 
-struct Idle<C> {
-    connection: C,
-    since: Instant,
-    /// The process that opened the connection.
-    pid: u32,
-}
-
 pub(super) struct Connections<C: Connection> {
     connect: Box<dyn Fn() -> Result<C, Failure> + Send + Sync>,
-    /// No thread waits for a slot: one that was locked during a `fork()` stays locked in the child.
-    slots: Vec<Mutex<Option<Idle<C>>>>,
+    pool: Pool<C>,
 }
 
 impl<C: Connection> Connections<C> {
@@ -122,9 +119,17 @@ impl<C: Connection> Connections<C> {
         pool
     }
 
+    /// Opens at most `limit` connections, and keeps them while they are needed. Further callers wait in order, so a request must not
+    /// make another. Only [`Connections::ask`] keeps to the limit.
+    #[cfg_attr(not(feature = "postgres"), allow(dead_code))]
+    pub fn limited(mut self, limit: usize) -> Connections<C> {
+        self.pool.limit = Some(limit);
+        self
+    }
+
     /// A pool that connects at its first use.
     pub fn unopened(spare_max: usize, connect: impl Fn() -> Result<C, Failure> + Send + Sync + 'static) -> Self {
-        Connections { connect: Box::new(connect), slots: (0..spare_max).map(|_| Mutex::new(None)).collect() }
+        Connections { connect: Box::new(connect), pool: Pool::new(spare_max) }
     }
 
     /// A pooled or a new connection, for a caller that talks to several servers at once, and then calls `keep` or `clear`.
@@ -145,11 +150,23 @@ impl<C: Connection> Connections<C> {
             false => StoreError::Refused { action, source },
         };
         let is_put = matches!(request, Request::Put(_));
+        let wait = |in_doubt| {
+            let why = || format!("the server answered on none of the store's connections within {TIMEOUT:?}");
+            self.pool.lease(TIMEOUT).ok_or_else(|| failed(in_doubt, Failure::unavailable(why())))
+        };
+        let mut lease = wait(false)?;
         let (mut pooled, mut in_doubt) = (self.take_usable(request), false);
         loop {
             let is_new = pooled.is_none();
-            let connection = pooled.take().map_or_else(&self.connect, Ok);
-            let mut connection = connection.map_err(|failure| failed(in_doubt, failure))?;
+            let mut connection = match pooled.take().map_or_else(&self.connect, Ok) {
+                Err(failure) if C::is_crowded(&failure) && lease.make_do() => {
+                    drop(lease);
+                    lease = wait(in_doubt)?;
+                    pooled = self.take_usable(request);
+                    continue;
+                }
+                connection => connection.map_err(|failure| failed(in_doubt, failure))?,
+            };
             let answer = match request {
                 Request::Put(called) if called.elapsed() >= SEND_WITHIN => {
                     Err(Failure::new(Fault::Refused, format!("the write could not be sent within {SEND_WITHIN:?}")))
@@ -175,7 +192,8 @@ impl<C: Connection> Connections<C> {
 
     pub fn take_usable(&self, request: Request) -> Option<C> {
         let is_put = matches!(request, Request::Put(_));
-        let mut idle = self.drain().find_map(|mut idle| idle.connection.is_open(request).then_some(idle))?;
+        let mut all = std::iter::from_fn(|| self.pool.take());
+        let mut idle = all.find_map(|mut idle| idle.connection.is_open(request).then_some(idle))?;
         if is_put && idle.since.elapsed() > IDLE_MAX && idle.connection.ping().is_err() {
             self.clear();
             return None;
@@ -183,33 +201,12 @@ impl<C: Connection> Connections<C> {
         Some(idle.connection)
     }
 
-    /// Takes this process's connections out of the pool, as far as the iterator is advanced.
-    fn drain(&self) -> impl Iterator<Item = Idle<C>> {
-        self.slots.iter().filter_map(|slot| {
-            let idle = slot.try_lock().ok()?.take()?;
-            if idle.pid != process::id() {
-                // Inherited through `fork()`. Dropping it could remove the socket from the parent's epoll set.
-                mem::forget(idle);
-                return None;
-            }
-            Some(idle)
-        })
-    }
-
     pub fn clear(&self) {
-        self.drain().for_each(drop);
+        self.pool.clear();
     }
 
     pub fn keep(&self, connection: C) {
-        if let Some(mut slot) = self.slots.iter().filter_map(|slot| slot.try_lock().ok()).find(|slot| slot.is_none()) {
-            *slot = Some(Idle { connection, since: Instant::now(), pid: process::id() });
-        }
-    }
-}
-
-impl<C: Connection> Drop for Connections<C> {
-    fn drop(&mut self) {
-        self.clear();
+        self.pool.keep(connection);
     }
 }
 
@@ -327,20 +324,7 @@ mod tests {
     #[test]
     fn idle_connection_is_pinged_before_a_put() {
         let pool = pool(&Arc::default());
-        pool.slots[0].lock().unwrap().as_mut().unwrap().since -= 2 * IDLE_MAX;
+        pool.pool.age(2 * IDLE_MAX);
         assert!(puts_on_new_connection(&pool));
-    }
-
-    #[test]
-    fn inherited_connection_is_neither_used_nor_closed() {
-        let first = Arc::default();
-        let (used, dropped) = (pool(&first), pool(&first));
-        for pool in [&used, &dropped] {
-            pool.slots[0].lock().unwrap().as_mut().unwrap().pid += 1;
-        }
-        let _locked_during_fork = used.slots[1].lock().unwrap();
-        assert!(puts_on_new_connection(&used));
-        drop(dropped);
-        assert_eq!(Arc::strong_count(&first), 3);
     }
 }

@@ -12,10 +12,16 @@
 //! A commit waits for the standby only if its transaction wrote to the server's log. A write that finds its work done may
 //! repeat one that no standby has, so every write logs something. Its confirmation covers all that the server logged before.
 
+mod address;
 mod confirm;
 mod hosts;
+mod login;
 mod partitions;
+mod query;
 mod session;
+mod ssl;
+mod syntax;
+mod table;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +32,13 @@ use tokio_postgres::Row as SqlRow;
 use tokio_postgres::error::{DbError, SqlState};
 use tokio_postgres::types::{ToSql, Type};
 
+use self::address::Address;
+#[doc(hidden)]
+pub use self::query::{QueryColumn, QueryRows, query_rows};
 use self::session::{Parameters, Session};
+#[doc(hidden)]
+pub use self::syntax::is_address;
+use self::table::Need;
 use super::connections::{Connections, Failure, Request, put_in_chunks, remove_in_chunks};
 use super::partitions::{Partitions, StoreIsLogged};
 use super::{
@@ -37,7 +49,7 @@ use crate::store::is_reserved;
 
 /// Versions that one statement puts or removes.
 const CHUNK_LEN: usize = 1024;
-/// The maximum number of idle connections. By default a server accepts 100 connections in total.
+/// The idle connections that a store keeps for good.
 const SPARE_MAX: usize = 8;
 
 /// An identical row is not updated, so applying a batch again leaves nothing to vacuum. The row is locked, which is logged.
@@ -89,7 +101,8 @@ pub struct PostgresStore {
 }
 
 impl PostgresStore {
-    /// Connects to `postgres://USER:PASSWORD@HOST:PORT/DATABASE`, without TLS. The address may name several hosts, or a
+    /// Connects to `postgres://USER:PASSWORD@HOST:PORT/DATABASE?sslmode=verify-full`. The address may have libpq's options and its
+    /// `key=value` form, or a form of JDBC, SQLAlchemy, Prisma or pgx. It may name several hosts, or a
     /// pooler in transaction mode. Writes use `synchronous_commit = on`, whatever the server's default. With
     /// [`Durability::Sync`], every connection and every write checks that `fsync` is on.
     ///
@@ -104,15 +117,15 @@ impl PostgresStore {
     /// Leaves the creation of a missing table to the first write.
     pub(super) fn connect_lazily(address: &str, durability: Durability) -> Result<PostgresStore, StoreError> {
         let refused = |Failure { source, .. }| StoreError::Refused { action: "connect", source };
-        let config = hosts::parse(address).map_err(refused)?;
-        let hosts = hosts::names(&config);
-        let open = move || hosts::open(&config, durability);
+        let address = Address::parse(address).map_err(refused)?;
+        let (hosts, limit) = (address.place.clone(), address.connections_max);
+        let open = move || hosts::open(&address, durability);
         let mut first = open().map_err(refused)?;
         first.warn();
         let location = Location::of(&format!("{hosts}/{}", first.place().map_err(refused)?));
         Ok(PostgresStore {
             lacks_table: AtomicBool::new(!first.has_table),
-            connections: Connections::new(SPARE_MAX, first, open),
+            connections: Connections::new(SPARE_MAX, first, open).limited(limit),
             location,
             required: ArcSwapOption::empty(),
             logged_scan: partitions::scan_statement(),
@@ -121,9 +134,12 @@ impl PostgresStore {
 
     /// Creates the table only if the first connection missed it: one that disappears later is an error, not an empty store.
     fn create_table(&self, action: &'static str) -> Result<(), StoreError> {
+        // Only the owner can make the table logged.
+        let need = if action == super::partitions::CREATE { Need::Own } else { Need::Use };
         if self.lacks_table.load(Ordering::Relaxed) {
             // Like a read, it can be repeated and leaves no row in doubt.
-            let create = |session: &mut Session| session.create_table().map_err(|it| Failure::unavailable(it.source));
+            let create =
+                |session: &mut Session| session.create_table(need).map_err(|it| Failure::unavailable(it.source));
             self.connections.ask(action, Request::Read, create)?;
             self.lacks_table.store(false, Ordering::Relaxed);
         }

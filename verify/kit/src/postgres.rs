@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
+use crate::certificates::Certificates;
 use crate::supervised::{Script, Supervised};
 
 /// The superuser.
@@ -35,6 +36,25 @@ pub fn start(settings: &str, log: Option<&Path>) -> io::Result<Supervised> {
 /// Starts an empty server with the settings of one from [`start`]. This is much quicker than `initdb`.
 pub fn start_like(other: &Supervised) -> io::Result<Supervised> {
     supervise(r#"cp -R "$2/template" data"#, other.directory(), None)
+}
+
+/// As [`start_like`], and the server also listens on a loopback port, with TLS. `rules` are the lines of `pg_hba.conf` for TCP. The
+/// files of `certificates` are copied into its data directory.
+pub fn start_with_tls(
+    other: &Supervised,
+    port: u16,
+    certificates: &Certificates,
+    rules: &str,
+) -> io::Result<Supervised> {
+    let prepare = format!(
+        r#"cp -R "$2/template" data && cp '{}'/* data && chmod 600 data/*.key
+        printf '%s\n' 'local all all trust' '{rules}' >data/pg_hba.conf
+        printf '%s\n' "listen_addresses='127.0.0.1'" port={port} ssl=on "ssl_cert_file='server.pem'" "ssl_ca_file='ca.pem'" \
+            >>data/postgresql.conf
+        ln -s .s.PGSQL.{port} .s.PGSQL.{PORT}"#,
+        certificates.directory().display()
+    );
+    supervise(&prepare, other.directory(), None)
 }
 
 /// Starts a streaming hot standby.

@@ -25,6 +25,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use super::session::{Parameters, Session, first};
+use super::table::VACUUM;
 use super::{PostgresStore, SCAN, Scan, confirm, has_code, number, one_more, versions};
 use crate::store::connections::{Failure, Fault, Request, chunks};
 use crate::store::partitions::{
@@ -41,9 +42,9 @@ const CHANGE_OVERHEAD_BYTES: usize = 64;
 
 const IS_LOGGED: &str =
     "SELECT FROM pg_attribute WHERE attrelid = to_regclass('seriatim_versions') AND attname = 'logged_key'";
-/// The table in this run of the server, whose copies have another start time; and whether the role can rename its column.
+/// The table in this run of the server, whose copies have another start time; and whether it is a plain table.
 const TABLE: &str = "SELECT concat_ws('/', extract(epoch FROM pg_postmaster_start_time()), current_database(), oid),
-        relkind = 'r' AND pg_has_role(relowner, 'USAGE')
+        relkind = 'r'
     FROM pg_class WHERE oid = 'seriatim_versions'::regclass";
 const ANY_ROW: &str = "SELECT version FROM seriatim_versions LIMIT 1";
 const HEADERS: &str = "SELECT logged_key, value FROM seriatim_versions WHERE logged_key = ANY($1) AND version = 0";
@@ -252,9 +253,12 @@ impl Partitions for PostgresStore {
             confirm::check(session)?;
             let lines = session.query(Request::Read, TABLE, &[], None)?;
             let table = first(&lines)?;
-            if !table.try_get::<_, bool>(1)? && session.query(Request::Read, IS_LOGGED, &[], None)?.is_empty() {
-                let why = "seriatim_versions is not a plain table that this role owns: drop it, and connect again";
-                return Err(Failure::new(Fault::Refused, why));
+            if session.query(Request::Read, IS_LOGGED, &[], None)?.is_empty() {
+                if !table.try_get::<_, bool>(1)? {
+                    let why = "seriatim_versions is not a plain table: drop it, and connect again";
+                    return Err(Failure::new(Fault::Refused, why));
+                }
+                session.require_owner()?;
             }
             Ok(table.try_get(0)?)
         })
@@ -275,7 +279,10 @@ impl Partitions for PostgresStore {
                 "DO $$ BEGIN
                     LOCK TABLE seriatim_versions;
                     IF EXISTS (SELECT FROM seriatim_versions) THEN RETURN; END IF;
-                    IF NOT EXISTS ({IS_LOGGED}) THEN ALTER TABLE seriatim_versions RENAME key TO logged_key; END IF;
+                    IF NOT EXISTS ({IS_LOGGED}) THEN
+                        ALTER TABLE seriatim_versions RENAME key TO logged_key;
+                        ALTER TABLE seriatim_versions SET ({VACUUM});
+                    END IF;
                     INSERT INTO seriatim_versions (logged_key, version, value) VALUES {} ON CONFLICT DO NOTHING;
                 END $$",
                 lines.chain([line(&[], manifest)]).collect::<Vec<_>>().join(", ")

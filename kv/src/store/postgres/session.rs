@@ -15,14 +15,13 @@ use std::time::Instant;
 
 use futures_util::future::{join, join3, maybe_done};
 use socket2::Socket;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream};
-use tokio::runtime::{Builder, Runtime};
-use tokio::time::timeout;
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{AsyncMessage, Client, Config, Error, NoTls, Row, Statement};
+use tokio_postgres::{Client, Error, Row, Statement};
 
+use super::address::Address;
+use super::login::{self, Driver, Login, announced_pid};
+use super::table::{self, Need};
 use crate::store::Durability;
 use crate::store::connections::{Connection, Failure, Fault, Request};
 use crate::store::socket::{self, TIMEOUT};
@@ -36,13 +35,13 @@ const FIND: &str = "SELECT (SELECT relpersistence = 'p' FROM pg_class WHERE oid 
     pg_backend_pid(), current_setting('full_page_writes') = 'on'";
 const UNCONFIRMED: &str = "no synchronous standby has confirmed the write, because the wait was cancelled: \
     check that the standbys are connected";
-const PLACE: &str = "SELECT concat(current_database(), '/', coalesce(
+/// Also whether the role is denied the table, and whether the search path has no schema.
+const PLACE: &str = "SELECT concat(current_database(), '/', coalesce(coalesce(
         (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('seriatim_versions')),
-        (SELECT oid FROM pg_namespace WHERE nspname = current_schema()))::regnamespace)";
-/// The lock keeps two clients from creating the table at once.
-const MAKE: &str = "SELECT pg_advisory_xact_lock(hashtext('seriatim_versions'));
-    CREATE TABLE IF NOT EXISTS seriatim_versions
-        (key bytea NOT NULL, version bigint NOT NULL, value bytea, PRIMARY KEY (key, version))";
+        (SELECT oid FROM pg_namespace WHERE nspname = current_schema()))::regnamespace::text, quote_ident($1))),
+    has_any_column_privilege(to_regclass('seriatim_versions')::oid, 'SELECT') IS FALSE, current_schema() IS NULL";
+const IS_OWNER: &str =
+    "SELECT FROM pg_class WHERE oid = to_regclass('seriatim_versions') AND pg_has_role(relowner, 'USAGE')";
 
 pub(super) type Parameters<'p> = [(&'p (dyn ToSql + Sync), Type)];
 
@@ -56,8 +55,9 @@ pub(super) struct Session {
     read_only: Option<bool>,
     pub has_table: bool,
     has_full_page_writes: bool,
-    /// Set when the server warns that it has stopped waiting for a standby. Relaxed: the connection's task runs on the thread
-    /// that waits for the reply.
+    /// The search path of the address.
+    schemas: Vec<String>,
+    /// See [`Login::unconfirmed`].
     unconfirmed: Arc<AtomicBool>,
     /// Prepared statements by their text; `None` behind a pooler.
     prepared: Option<HashMap<String, Statement>>,
@@ -69,17 +69,9 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Logs in and checks the server.
-    pub fn open(socket: Socket, config: &Config, durability: Durability) -> Result<Session, Failure> {
-        socket.set_nonblocking(true)?;
-        let driver = Driver(Some(Builder::new_current_thread().enable_all().build()?));
-        let unconfirmed = Arc::default();
-        let client = driver.run(async {
-            match socket.local_addr()?.is_unix() {
-                true => log_in(UnixStream::from_std(socket.try_clone()?.into())?, config, &unconfirmed).await,
-                false => log_in(TcpStream::from_std(socket.try_clone()?.into())?, config, &unconfirmed).await,
-            }
-        })??;
+    /// Checks the server.
+    pub fn open(login: Login, address: &Address, durability: Durability) -> Result<Session, Failure> {
+        let Login { driver, client, socket, unconfirmed } = login;
         let mut session = Session {
             driver,
             client,
@@ -88,6 +80,7 @@ impl Session {
             read_only: None,
             has_table: false,
             has_full_page_writes: true,
+            schemas: address.schemas.clone(),
             unconfirmed,
             prepared: None,
             expires: None,
@@ -95,8 +88,9 @@ impl Session {
             avoids_table_scans: false,
         };
         // A pooler announces a process ID of its own making.
-        if Some(session.check()?) == session.driver.run(announced_pid(&session.client))? {
-            let settings = format!("SET default_transaction_isolation = 'read committed'{}", settings("SESSION", true));
+        if Some(session.check()?) == session.driver.run(announced_pid(&session.client))? && !address.is_pooler {
+            let settings =
+                format!("SET default_transaction_isolation = 'read committed'{}", session.settings("SESSION", true));
             session.driver.run(session.client.batch_execute(&settings))??;
             session.prepared = Some(HashMap::new());
         }
@@ -122,17 +116,45 @@ impl Session {
         Ok(!self.query(Request::Read, READ_ONLY_LOGIN, &[], None)?.is_empty())
     }
 
-    /// Creates the table only if it is missing: a role that may use it need not be allowed to create it.
-    pub fn create_table(&mut self) -> Result<(), Failure> {
-        if !self.has_table {
-            self.driver.run(self.client.batch_execute(&format!("{}; {MAKE}; COMMIT", self.begin(true))))??;
+    /// Creates the table only if it is missing: a role that may use it need not be allowed to create it. One that may not is told
+    /// what to ask for, in order to do what it has to.
+    pub fn create_table(&mut self, need: Need) -> Result<(), Failure> {
+        if self.has_table {
+            return Ok(());
         }
-        Ok(())
+        let lacks_schema: bool = self.look_around()?.try_get(2)?;
+        let make = table::make(table::first_named(&self.schemas).filter(|_| lacks_schema));
+        match self.driver.run(self.client.batch_execute(&format!("{}; {make}; COMMIT", self.begin(true))))? {
+            Err(error)
+                if matches!(error.code(), Some(&SqlState::INSUFFICIENT_PRIVILEGE | &SqlState::INVALID_SCHEMA_NAME)) =>
+            {
+                self.driver.run(self.client.batch_execute("ROLLBACK"))??;
+                Err(self.refusal(need)?)
+            }
+            made => Ok(made?),
+        }
     }
 
-    /// The database and the schema in which the table is, or would be created.
+    /// Fails unless the role may alter the table.
+    pub fn require_owner(&mut self) -> Result<(), Failure> {
+        if self.query(Request::Read, IS_OWNER, &[], None)?.is_empty() { Err(self.refusal(Need::Own)?) } else { Ok(()) }
+    }
+
+    /// The database and the schema in which the table is, or would be created. Fails if the role may not read the table.
     pub fn place(&mut self) -> Result<String, Failure> {
-        Ok(first(&self.query(Request::Read, PLACE, &[], None)?)?.try_get(0)?)
+        let found = self.look_around()?;
+        if found.try_get(1)? { Err(self.refusal(Need::Use)?) } else { Ok(found.try_get(0)?) }
+    }
+
+    fn look_around(&mut self) -> Result<Row, Failure> {
+        let schema = table::first_named(&self.schemas).map(String::from);
+        first(&self.query(Request::Read, PLACE, &[(&schema, Type::TEXT)], None)?).cloned()
+    }
+
+    fn refusal(&mut self, need: Need) -> Result<Failure, Failure> {
+        let who = self.query(Request::Read, table::WHO, &[], None)?;
+        let rights = self.query(Request::Read, table::RIGHTS, &[(&table::schema(first(&who)?)?, Type::TEXT)], None)?;
+        table::refusal(need, first(&who)?, first(&rights)?)
     }
 
     /// Keeps the plans of prepared statements on the index, however small the table is when they are made. The penalty that this
@@ -262,7 +284,19 @@ impl Session {
     }
 
     fn begin(&self, writes: bool) -> String {
-        if self.prepared.is_some() { BEGIN.into() } else { format!("{BEGIN}{}", settings("LOCAL", writes)) }
+        if self.prepared.is_some() { BEGIN.into() } else { format!("{BEGIN}{}", self.settings("LOCAL", writes)) }
+    }
+
+    /// The server gives up when the client does. A commit waits for synchronous standbys, and the server reports an interrupted wait
+    /// only as a warning.
+    fn settings(&self, scope: &str, writes: bool) -> String {
+        let timeouts = ["statement_timeout", "idle_in_transaction_session_timeout"];
+        let timeouts = timeouts.map(|name| format!("; SET {scope} {name} = {}", TIMEOUT.as_millis())).concat();
+        let always = timeouts + &table::search_path(scope, &self.schemas);
+        match writes {
+            true => format!("{always}; SET {scope} synchronous_commit = on; SET {scope} client_min_messages = warning"),
+            false => always,
+        }
     }
 
     /// Checks the result of [`state`].
@@ -319,6 +353,10 @@ impl Connection for Session {
     fn ping(&mut self) -> Result<(), Failure> {
         self.check().map(drop)
     }
+
+    fn is_crowded(failure: &Failure) -> bool {
+        login::is_crowded(failure)
+    }
 }
 
 impl Drop for Session {
@@ -363,46 +401,6 @@ fn has_version(at: usize) -> String {
     format!("EXISTS (SELECT FROM seriatim_versions WHERE key = ${at} AND version >= ${})", at + 1)
 }
 
-/// The server gives up when the client does. A commit waits for synchronous standbys, and the server reports an interrupted wait
-/// only as a warning.
-fn settings(scope: &str, writes: bool) -> String {
-    let timeouts = ["statement_timeout", "idle_in_transaction_session_timeout"];
-    let timeouts = timeouts.map(|name| format!("; SET {scope} {name} = {}", TIMEOUT.as_millis())).concat();
-    match writes {
-        true => format!("{timeouts}; SET {scope} synchronous_commit = on; SET {scope} client_min_messages = warning"),
-        false => timeouts,
-    }
-}
-
-async fn log_in(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    config: &Config,
-    unconfirmed: &Arc<AtomicBool>,
-) -> Result<Client, Failure> {
-    let (client, mut connection) = config.connect_raw(stream, NoTls).await?;
-    let unconfirmed = Arc::clone(unconfirmed);
-    tokio::spawn(async move {
-        // The request that fails reports a lost connection.
-        while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
-            // The warning has no code of its own, and its text is translated.
-            if let AsyncMessage::Notice(notice) = message
-                && notice.parsed_severity() == Some(Severity::Warning)
-                && notice.file().is_none_or(|file| file.ends_with("syncrep.c"))
-            {
-                unconfirmed.store(true, Ordering::Relaxed);
-            }
-        }
-    });
-    Ok(client)
-}
-
-/// The process ID that the server announced at login. The client reveals it only in a cancel request, which goes to a buffer here.
-async fn announced_pid(client: &Client) -> Option<i32> {
-    let mut request = Vec::new();
-    client.cancel_token().cancel_query_raw(tokio::io::join(tokio::io::empty(), &mut request), NoTls).await.ok()?;
-    Some(i32::from_be_bytes(request.get(8..12)?.try_into().ok()?))
-}
-
 /// True if the error proves that the statement failed, which turns the COMMIT behind it into a rollback. Poolers report a
 /// lost server with the classes 08, 57P and XX; 40003 is "completion unknown".
 fn is_rejection(error: &Error) -> bool {
@@ -417,33 +415,4 @@ fn is_server_fault(error: &Error) -> bool {
     error.code().is_some_and(|code| {
         *code == SqlState::READ_ONLY_SQL_TRANSACTION || code.code().starts_with("53") || code.code().starts_with("58")
     })
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Failure {
-        // The outer error displays only "db error".
-        match error.as_db_error() {
-            Some(reply) => Failure::new(Fault::Lost, reply.clone()),
-            None => Failure::new(Fault::Lost, error),
-        }
-    }
-}
-
-/// Drives a connection while a caller waits for a reply. `None` only during the drop.
-struct Driver(Option<Runtime>);
-
-impl Driver {
-    fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, Failure> {
-        let runtime = self.0.as_ref().expect("it is not being dropped");
-        runtime.block_on(async { timeout(TIMEOUT, work).await }).map_err(|_| Failure::timed_out())
-    }
-}
-
-impl Drop for Driver {
-    /// A runtime that waited for its tasks would panic inside a task of another runtime.
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
-    }
 }

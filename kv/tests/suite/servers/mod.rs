@@ -3,6 +3,8 @@
 mod conformance;
 mod partitions;
 mod postgres;
+mod postgres_access;
+mod postgres_tls;
 mod redis;
 mod traffic;
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use seriatim_kit::{Script, Supervised, installed, postgres, wait_until};
+use seriatim_kit::{Certificates, Script, Supervised, installed, postgres, wait_until};
 use seriatim_kv::{Durability, PostgresStore};
 use tokio_postgres::SimpleQueryMessage;
 
@@ -36,6 +36,11 @@ impl Server {
     /// A server for one test.
     pub fn start() -> Option<Server> {
         Some(Server::answering(postgres::start_like(&Server::shared()?.0)))
+    }
+
+    /// A server for one test that also listens on a port, with TLS and these lines of `pg_hba.conf`.
+    pub fn with_tls(port: u16, certificates: &Certificates, rules: &str) -> Option<Server> {
+        Some(Server::answering(postgres::start_with_tls(&Server::shared()?.0, port, certificates, rules)))
     }
 
     /// A streaming hot standby of this server.

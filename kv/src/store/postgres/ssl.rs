@@ -1,0 +1,228 @@
+//! libpq's `sslmode` and its files, and the handshake.
+//!
+//! The client library gets a stream that is ready, with or without TLS, because it knows only three of the six modes.
+
+use std::future::{Ready, ready};
+use std::io;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use ring::digest;
+use rustls::{ClientConfig, ProtocolVersion};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
+use tokio_rustls::TlsConnector;
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
+use x509_cert::der::oid::db::rfc5912 as oid;
+
+use crate::box_error::BoxError;
+use crate::store::tls::{self, Tls, Verify};
+
+/// The protocol's `SSLRequest`.
+const REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
+const PROTOCOL: &[u8] = b"postgresql";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Mode {
+    Disable,
+    Allow,
+    Prefer,
+    Require,
+    VerifyCa,
+    VerifyFull,
+}
+
+/// The trusted certificates.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Roots {
+    /// Those of `~/.postgresql/root.crt`, if it exists.
+    Default,
+    File(PathBuf),
+    System,
+    /// The address asks for no verification.
+    Unused,
+}
+
+#[derive(Debug)]
+pub(super) struct Ssl {
+    pub mode: Mode,
+    pub roots: Roots,
+    pub certificate: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+    pub sends_certificate: bool,
+    pub sends_name: bool,
+    /// The handshake starts without a request.
+    pub is_direct: bool,
+    pub needs_tls_1_3: bool,
+}
+
+fn default_file(name: &str) -> Option<PathBuf> {
+    Some(std::env::home_dir()?.join(".postgresql").join(name)).filter(|file| file.exists())
+}
+
+impl Ssl {
+    pub fn contradiction(&self) -> Option<&'static str> {
+        match (self.mode, &self.roots) {
+            (Mode::Disable, _) => None,
+            (Mode::Allow | Mode::Prefer, _) if self.is_direct => {
+                Some("sslnegotiation=direct cannot do without TLS: use sslmode=require, verify-ca or verify-full")
+            }
+            (Mode::VerifyCa | Mode::VerifyFull, Roots::Unused) => {
+                Some("sslmode verifies the server, and another option says not to: remove one of them")
+            }
+            (mode, Roots::System) if mode != Mode::VerifyFull => {
+                Some("the system's authorities sign certificates for anybody: use sslmode=verify-full with them")
+            }
+            _ => None,
+        }
+    }
+
+    pub fn names_files(&self) -> bool {
+        matches!(self.roots, Roots::File(_)) || self.certificate.is_some() || self.key.is_some()
+    }
+
+    /// Reads the files.
+    pub fn config(&self) -> Result<ClientConfig, BoxError> {
+        let roots = match &self.roots {
+            Roots::Default => default_file("root.crt"),
+            Roots::File(file) => Some(file.clone()),
+            Roots::System | Roots::Unused => None,
+        };
+        let verify = match (self.mode, &roots) {
+            (Mode::VerifyFull, _) => Verify::Host,
+            (_, Some(_)) => Verify::Authority,
+            (Mode::VerifyCa, None) => {
+                return Err(
+                    "sslmode=verify-ca has no CA file for TLS: name one with sslrootcert, or use verify-full".into()
+                );
+            }
+            (_, None) => Verify::Nothing,
+        };
+        let identity = match self.certificate.clone().or_else(|| default_file("postgresql.crt")) {
+            _ if !self.sends_certificate => None,
+            Some(certificate) => {
+                let key = self.key.clone().or_else(|| default_file("postgresql.key"));
+                Some((certificate.clone(), key.unwrap_or(certificate)))
+            }
+            None if self.key.is_some() => return Err("the TLS key has no certificate: name it with sslcert".into()),
+            None => None,
+        };
+        let mut config = Tls { verify, roots, identity }.config()?;
+        (config.enable_sni, config.alpn_protocols) = (self.sends_name, vec![PROTOCOL.into()]);
+        Ok(config)
+    }
+
+    /// Starts TLS. The stream stays plain if the server has no TLS and the mode permits that.
+    pub async fn start(
+        &self,
+        mut stream: Stream,
+        config: ClientConfig,
+        host: &str,
+    ) -> Result<(Stream, Secured), BoxError> {
+        if !self.is_direct {
+            stream.write_all(&REQUEST).await?;
+            // One byte, so that nothing which came before the handshake passes for a part of the session.
+            match stream.read_u8().await? {
+                b'S' => {}
+                b'N' if self.mode < Mode::Require => return Ok((stream, Secured::default())),
+                b'N' => return Err("the server has no TLS: turn its setting `ssl` on, or use sslmode=disable".into()),
+                _ => {
+                    return Err("the server did not understand the request for TLS: check that it is PostgreSQL".into());
+                }
+            }
+        }
+        let indirect = "sslnegotiation=direct needs TLS to PostgreSQL 17 or later: remove that option";
+        let stream = match TlsConnector::from(Arc::new(config)).connect(tls::server_name(host)?, stream).await {
+            Err(error) if self.is_direct && tls::explain(&error).is_none() => return Err(indirect.into()),
+            stream => stream?,
+        };
+        let session = stream.get_ref().1;
+        if self.is_direct && session.alpn_protocol() != Some(PROTOCOL) {
+            return Err(indirect.into());
+        }
+        if self.needs_tls_1_3 && session.protocol_version() != Some(ProtocolVersion::TLSv1_3) {
+            return Err("the server does not offer TLS 1.3: lower ssl_min_protocol_version".into());
+        }
+        let binding = session.peer_certificates().and_then(|chain| end_point(chain.first()?));
+        Ok((Box::new(stream), Secured { is_tls: true, binding }))
+    }
+}
+
+/// The hash that binds a login to the server's certificate, by RFC 5929.
+fn end_point(certificate: &[u8]) -> Option<Vec<u8>> {
+    let hash = match Certificate::from_der(certificate).ok()?.signature_algorithm().oid {
+        oid::SHA_1_WITH_RSA_ENCRYPTION | oid::SHA_256_WITH_RSA_ENCRYPTION | oid::ECDSA_WITH_SHA_256 => &digest::SHA256,
+        oid::SHA_384_WITH_RSA_ENCRYPTION | oid::ECDSA_WITH_SHA_384 => &digest::SHA384,
+        oid::SHA_512_WITH_RSA_ENCRYPTION | oid::ECDSA_WITH_SHA_512 => &digest::SHA512,
+        _ => return None,
+    };
+    Some(digest::digest(hash, certificate).as_ref().to_vec())
+}
+
+pub(super) trait Duplex: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Duplex for S {}
+
+pub(super) type Stream = Box<dyn Duplex>;
+
+/// The result of a handshake. It stands in for the handshake of the client library.
+#[derive(Default)]
+pub(super) struct Secured {
+    pub is_tls: bool,
+    binding: Option<Vec<u8>>,
+}
+
+impl<S: Duplex> TlsConnect<S> for Secured {
+    type Stream = Channel<S>;
+    type Error = io::Error;
+    type Future = Ready<io::Result<Channel<S>>>;
+
+    fn connect(self, stream: S) -> Self::Future {
+        ready(Ok(Channel { stream, secured: self, is_flushed: true }))
+    }
+}
+
+pub(super) struct Channel<S: Duplex> {
+    stream: S,
+    secured: Secured,
+    is_flushed: bool,
+}
+
+impl<S: Duplex> TlsStream for Channel<S> {
+    fn channel_binding(&self) -> ChannelBinding {
+        self.secured.binding.clone().map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
+    }
+}
+
+impl<S: Duplex> AsyncRead for Channel<S> {
+    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(context, into)
+    }
+}
+
+impl<S: Duplex> AsyncWrite for Channel<S> {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.is_flushed = false;
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context).map_ok(|()| self.is_flushed = true)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+impl<S: Duplex> Drop for Channel<S> {
+    /// Ends TLS in order, or the server would log an error. The rest of an abandoned request must not be sent with that.
+    fn drop(&mut self) {
+        if self.secured.is_tls && self.is_flushed {
+            let _ = Pin::new(&mut self.stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! TLS to a real PostgreSQL server.
+
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::process::Command;
+use std::{env, fs, thread};
+
+use seriatim_kit::{Certificates, Port};
+use seriatim_kv::Durability::Process;
+use seriatim_kv::PostgresStore;
+use seriatim_kv::store::postgres::query_rows;
+
+use super::{assert_refused, connect, put, read};
+use crate::partitions::{create, entry, pointers};
+use crate::support::postgres::Server;
+use crate::support::warnings_of;
+
+const RULES: &str = "host all either all trust\nhostssl all secure all trust\nhostnossl all plain all trust
+hostssl all scram all scram-sha-256\nhostssl all tester all cert";
+
+struct Harness {
+    server: Server,
+    port: Port,
+    files: Certificates,
+}
+
+impl Harness {
+    fn start() -> Option<Harness> {
+        let (port, files) = (Port::reserve().unwrap(), Certificates::new().unwrap());
+        let server = Server::with_tls(port.address().port(), &files, RULES)?;
+        let roles = ["either", "secure", "plain", "scram"];
+        server.run(&roles.map(|role| format!("CREATE ROLE {role} SUPERUSER LOGIN PASSWORD 'hunter2';")).concat());
+        Some(Harness { server, port, files })
+    }
+
+    /// In `options`, a `~` stands for the directory of the certificates.
+    fn address(&self, role: &str, options: &str) -> String {
+        let options = options.replace('~', &self.files.directory().to_string_lossy());
+        format!(
+            "postgres://{role}:hunter2@localhost:{}/postgres?hostaddr=127.0.0.1&{options}",
+            self.port.address().port()
+        )
+    }
+
+    #[track_caller]
+    fn has_tls(&self, role: &str, options: &str) -> bool {
+        let mut rows =
+            query_rows(&self.address(role, options), "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()")
+                .unwrap();
+        rows.next().unwrap().unwrap() == [Some(b"t".to_vec())]
+    }
+
+    #[track_caller]
+    fn refuses(&self, role: &str, options: &str, why: &str) {
+        assert_refused(connect(&self.address(role, options), Process), why);
+    }
+}
+
+#[test]
+fn each_sslmode_means_what_it_does_in_libpq() {
+    let Some(it) = Harness::start() else { return };
+    for (role, options, has_tls) in [
+        ("either", "sslmode=disable", false),
+        ("either", "sslmode=allow", false),
+        ("secure", "sslmode=allow", true),
+        ("either", "", true),
+        ("plain", "sslmode=prefer", false),
+        ("either", "sslmode=require", true),
+        ("either", "sslmode=no-verify&sslrootcert=~/other-ca.pem", true),
+        ("either", "sslmode=verify-ca&sslrootcert=~/ca.pem", true),
+        ("either", "sslmode=verify-full&sslrootcert=~/ca.pem&ssl_min_protocol_version=TLSv1.3", true),
+        ("scram", "sslmode=require&channel_binding=require", true),
+    ] {
+        assert_eq!(it.has_tls(role, options), has_tls, "{role} {options}");
+    }
+    let warnings = warnings_of(|| assert!(!it.has_tls("either", "sslmode=prefer&sslrootcert=~/other-ca.pem")));
+    assert!(warnings.contains("not encrypted") && warnings.contains("unknown issuer"), "{warnings}");
+    it.refuses("secure", "sslmode=disable", "no encryption");
+    it.refuses("plain", "sslmode=require", "SSL encryption");
+    it.refuses("scram", "password=wrong", "password authentication failed");
+    it.refuses("either", "sslmode=require&channel_binding=require", "authentication error");
+    it.refuses("either", "sslmode=verify-ca", "name one with sslrootcert");
+    it.refuses("either", "sslrootcert=~/missing.pem", "missing.pem: No such file");
+    it.refuses("either", "sslmode=require&sslrootcert=~/client.key", "holds a private key, not a certificate");
+    it.server.set("ssl_max_protocol_version", "TLSv1.2");
+    assert!(it.has_tls("scram", "sslmode=verify-full&sslrootcert=~/ca.pem&channel_binding=require"));
+    it.refuses("either", "sslmode=require&ssl_min_protocol_version=TLSv1.3", "does not offer TLS 1.3");
+    it.server.set("ssl", "off");
+    assert!(!it.has_tls("either", ""));
+    it.refuses("either", "sslmode=require", "the server has no TLS");
+    connect(&format!("{}?sslmode=verify-full", it.server.address("either")), Process).unwrap();
+}
+
+#[test]
+fn wrong_certificate_or_host_name_is_refused() {
+    let Some(it) = Harness::start() else { return };
+    for mode in ["require", "verify-ca", "verify-full"] {
+        it.refuses("either", &format!("sslmode={mode}&sslrootcert=~/other-ca.pem"), "unknown issuer");
+    }
+    let (authority, full) = ("sslmode=verify-ca&sslrootcert=~/ca.pem", "sslmode=verify-full&sslrootcert=~/ca.pem");
+    // Its common name is right, but does not count beside another name.
+    it.server.set("ssl_cert_file", "wrong-name.pem");
+    it.refuses("either", full, "not valid for the name localhost; it names DnsName(elsewhere.test)");
+    assert!(it.has_tls("either", authority));
+    it.server.set("ssl_cert_file", "common-name.pem");
+    assert!(it.has_tls("either", full));
+    let by_number = it.address("either", full).replace("localhost", "127.0.0.1");
+    assert_refused(connect(&by_number, Process), "not valid for the name 127.0.0.1");
+    it.server.set("ssl_cert_file", "self-signed.pem");
+    it.refuses("either", authority, "the certificate is not in the CA file");
+    assert!(it.has_tls("either", "sslmode=verify-full&sslrootcert=~/self-signed.pem"));
+    it.server.set("ssl_cert_file", "version-1.pem");
+    it.server.set("ssl_key_file", "client.key");
+    it.refuses("either", authority, "not X.509 version 3");
+    assert!(it.has_tls("scram", "sslmode=require&channel_binding=require"));
+}
+
+#[test]
+fn stores_log_in_with_a_client_certificate() {
+    let Some(it) = Harness::start() else { return };
+    let with = |certificate: &str, key: &str| {
+        format!("sslmode=verify-full&sslrootcert=~/ca.pem&sslcert=~/{certificate}&sslkey=~/{key}")
+    };
+    let store = |schema: &str| {
+        let options = format!("{}&schema={schema}", with("client.pem", "client.key"));
+        PostgresStore::connect(&it.address("tester", &options), Process).unwrap()
+    };
+    let (direct, logged) = (store("direct"), store("logged"));
+    // Statements are prepared as they are without TLS.
+    it.server.run(
+        "CREATE FUNCTION prepared() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM pg_prepared_statements'; \
+         ALTER TABLE direct.seriatim_versions ADD CHECK (prepared() > 0)",
+    );
+    put(&direct, 1).unwrap();
+    assert_eq!(read(&direct).unwrap(), [1]);
+    create(&logged).apply(&entry(1)).unwrap();
+    assert_eq!(pointers(&logged), [1]);
+    drop((direct, logged));
+    seriatim_kit::wait_until("the sessions end", || it.server.run("SELECT count(*) FROM pg_stat_ssl WHERE ssl") == "0");
+    assert!(!it.server.log().contains("could not receive data"), "{}", it.server.log());
+    assert!(it.has_tls("tester", &with("version-1.pem", "client.key")));
+    it.refuses("tester", "sslmode=require", "requires a valid client certificate");
+    it.refuses("tester", &with("client.pem", "server.key"), "does not belong to");
+    it.refuses("tester", &with("self-signed.pem", "server.key"), "the server refused the client certificate");
+}
+
+/// The environment belongs to the process, so the test runs itself again.
+#[test]
+fn default_files_and_system_roots_are_used() {
+    if let Ok(address) = env::var("TLS_TEST_ADDRESS") {
+        return println!("{:?}", connect(&address, Process));
+    }
+    let Some(it) = Harness::start() else { return };
+    let home = tempfile::tempdir().unwrap();
+    let run = |role: &str, options: &str, system: &str, expected: &str| {
+        let mut test = Command::new(env::current_exe().unwrap());
+        test.args(["default_files_and_system_roots_are_used", "--nocapture"]).env("HOME", home.path());
+        test.env("SSL_CERT_FILE", it.files.directory().join(system)).env_remove("SSL_CERT_DIR");
+        let output = test.env("TLS_TEST_ADDRESS", it.address(role, options)).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{options}: {output:?}");
+    };
+    let install = |from: &str, to: &str| {
+        fs::create_dir_all(home.path().join(".postgresql")).unwrap();
+        fs::copy(it.files.directory().join(from), home.path().join(".postgresql").join(to)).unwrap();
+    };
+    run("either", "sslmode=verify-full", "ca.pem", "Ok(())");
+    run("either", "sslrootcert=system", "other-ca.pem", "unknown issuer");
+    install("other-ca.pem", "root.crt");
+    run("either", "sslmode=require", "ca.pem", "unknown issuer");
+    run("either", "sslrootcert=system", "ca.pem", "Ok(())");
+    install("client.key", "root.crt");
+    run("either", "", "ca.pem", "Ok(())");
+    install("ca.pem", "root.crt");
+    install("client.pem", "postgresql.crt");
+    install("client.key", "postgresql.key");
+    run("tester", "sslmode=verify-ca", "other-ca.pem", "Ok(())");
+}
+
+/// Proxies route by the first message of the handshake, which is not encrypted.
+#[test]
+fn handshake_names_the_host_and_the_protocol() {
+    for (options, asks_first, names_host) in
+        [("", true, true), ("sslsni=0", true, false), ("sslnegotiation=direct", false, true)]
+    {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let server = thread::spawn(move || {
+            let (mut client, mut head) = (listener.accept().unwrap().0, [0; 5]);
+            if asks_first {
+                client.read_exact(&mut [0; 8]).and_then(|()| client.write_all(b"S")).unwrap();
+            }
+            client.read_exact(&mut head).unwrap();
+            let mut hello = vec![0; u16::from_be_bytes([head[3], head[4]]).into()];
+            client.read_exact(&mut hello).unwrap();
+            String::from_utf8_lossy(&hello).into_owned()
+        });
+        let result =
+            connect(&format!("host=db.test hostaddr=127.0.0.1 port={port} sslmode=require {options}"), Process);
+        assert_refused(result, if asks_first { "" } else { "PostgreSQL 17 or later" });
+        let hello = server.join().unwrap();
+        assert_eq!((hello.contains("db.test"), hello.contains("postgresql")), (names_host, true), "{options}");
+    }
+}
