@@ -145,11 +145,17 @@ fn describe_feed(record: FeedRecord<'_>) -> (&'static str, Fields) {
 }
 
 fn describe_feed_change(change: FeedChange) -> (&'static str, Fields) {
+    let map_id = |id: u64| ("map", format!("{id:016x}").into());
     let (holder, change) = match change {
         FeedChange::Create(stores) => {
             return ("feed-create", vec![("stores", stores.iter().map(|store| store.as_str()).collect())]);
         }
         FeedChange::Remove => return ("feed-remove", Vec::new()),
+        FeedChange::Remap(remap) => {
+            let stores = ("stores", remap.stores.iter().map(|store| store.as_str()).collect());
+            let gains = ("gains", remap.gains.map(|(store, from)| format!("{store} after {from}")).into());
+            return ("feed-remap", vec![map_id(remap.map.id), stores, gains]);
+        }
         FeedChange::Holder(name, change) => (("holder", name.as_str().into()), change),
     };
     match change {
@@ -157,9 +163,12 @@ fn describe_feed_change(change: FeedChange) -> (&'static str, Fields) {
             let from = ("from", from.map(|from| from.to_string()).into());
             ("feed-hold", vec![holder, from, ("age_ms", limits.age_ms.into()), ("bytes_max", limits.bytes.into())])
         }
-        HolderChange::Release { to, replicas, confirmed } => {
+        HolderChange::Release { to, replicas, confirmed, map } => {
             let to = ("to", to.to_string().into());
-            ("feed-release", vec![holder, to, ("replicas", replicas.into()), ("confirmed", confirmed.into())])
+            (
+                "feed-release",
+                vec![holder, to, ("replicas", replicas.into()), ("confirmed", confirmed.into()), map_id(map)],
+            )
         }
         HolderChange::Remove => ("feed-remove-holder", vec![holder]),
         HolderChange::SetReplicas(replicas) => ("feed-set-replicas", vec![holder, ("replicas", replicas.into())]),

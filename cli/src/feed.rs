@@ -156,7 +156,7 @@ impl HolderArgs {
 fn acknowledge(AckArgs { holder, position }: &AckArgs) -> Outcome {
     let ask = holder.common.open()?;
     let (feed, HolderInfo { name, .. }) = holder.find(&ask, false)?;
-    ask(FeedRequest::Release(Release { feed, holder: name, to: *position, replicas: 0, confirmed: 0 }))?;
+    ask(FeedRequest::Release(Release { feed, holder: name, to: *position, replicas: 0, confirmed: 0, map: 0 }))?;
     holder.finish(feed, &format!("holds no entry up to {position}"))
 }
 

@@ -17,7 +17,7 @@ use crate::store::StoreName;
 use crate::transaction::{InvalidCause, Kind};
 
 /// The record kinds of log version 1. The numbers never change; 18 and 19 belong to
-/// [`SliceRecord`](crate::SliceRecord), and 20 to 27 to [`FeedRecord`](crate::FeedRecord).
+/// [`SliceRecord`](crate::SliceRecord), and 20 to 28 to [`FeedRecord`](crate::FeedRecord).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[repr(u8)]
 pub enum EventKind {

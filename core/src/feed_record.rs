@@ -7,19 +7,20 @@
 //! | 22 | create | the names of the stores |
 //! | 23 | remove | nothing |
 //! | 24 | hold | holder; 0, or 1 and a position; age limit in ms; size limit |
-//! | 25 | release | holder; position; replicas; those that confirmed |
+//! | 25 | release | holder; position; replicas; those that confirmed; map ID |
 //! | 26 | remove holder | holder |
 //! | 27 | set replicas | holder; replicas |
+//! | 28 | remap | the old map ID; the new one; the map; 0, or 1, the store that gains and a position; the names of the stores |
 //!
-//! Numbers are varints. Names, labels and pieces follow their length. A position is a timeline of 8 bytes and a commit number.
+//! Numbers are varints. Names, labels, maps and pieces follow their length. A position is a timeline of 8 bytes and a commit number.
 //! Transactions are relative to the one before in the same record, so no record uses or changes the group's [`PointerContext`].
 //!
-//! An entries record has the writes of the commits whose ordinary records follow it directly, in the same group. Kinds 22 to 27
+//! An entries record has the writes of the commits whose ordinary records follow it directly, in the same group. Kinds 22 to 28
 //! are requests: replay judges each against the state at its place in the log, and one that it refuses has no effect.
 
 use crate::encoding::{EventError, put_name, put_varint, take_byte, take_name, take_varint};
 use crate::event::{PointerContext, take_pointer};
-use crate::feed::{FeedId, FeedPosition, HolderLimits, Timeline};
+use crate::feed::{FeedId, FeedMap, FeedPosition, HolderLimits, Remap, Timeline};
 use crate::label_id::LABEL_BYTES_MAX;
 use crate::pointer::{CommitNumber, WritePointer};
 use crate::store::StoreName;
@@ -32,6 +33,7 @@ const KIND_HOLD: u8 = 24;
 const KIND_RELEASE: u8 = 25;
 const KIND_REMOVE_HOLDER: u8 = 26;
 const KIND_SET_REPLICAS: u8 = 27;
+const KIND_REMAP: u8 = 28;
 
 /// An upper bound of what an entry adds to a group besides its piece and its change IDs, in both of its records.
 pub(crate) const ENTRY_FIELDS_BYTES_MAX: usize = 64 + LABEL_BYTES_MAX;
@@ -88,6 +90,8 @@ pub enum FeedChange {
     Remove,
     /// Changes one of its holders.
     Holder(StoreName, HolderChange),
+    /// Replaces its map and its stores.
+    Remap(Box<Remap>),
 }
 
 /// A change of a holder. The fields are those of the [request](crate::feed::FeedRequest).
@@ -108,6 +112,8 @@ pub enum HolderChange {
         replicas: u32,
         /// Those that have the position.
         confirmed: u32,
+        /// The map by which a store knows its rows.
+        map: u64,
     },
     /// Removes a consumer.
     Remove,
@@ -128,7 +134,7 @@ impl<'a> FeedRecord<'a> {
     /// Whether records of this kind are read here, and not by [`Event::decode`](crate::event::Event::decode).
     #[inline]
     pub fn has_kind(kind: u8) -> bool {
-        (KIND_ENTRIES..=KIND_SET_REPLICAS).contains(&kind)
+        (KIND_ENTRIES..=KIND_REMAP).contains(&kind)
     }
 
     /// Encodes it.
@@ -163,6 +169,17 @@ impl<'a> FeedRecord<'a> {
                 put_name(out, name);
                 change.encode(out)
             }
+            FeedRecord::Change { change: FeedChange::Remap(remap), .. } => {
+                put_varint(out, remap.replaces);
+                put_map(out, &remap.map);
+                out.push(remap.gains.is_some().into());
+                if let Some((store, position)) = &remap.gains {
+                    put_name(out, store);
+                    put_position(out, *position);
+                }
+                remap.stores.iter().for_each(|store| put_name(out, store));
+                KIND_REMAP
+            }
         };
         EncodedRecord { kind, payload }
     }
@@ -192,6 +209,11 @@ impl<'a> FeedRecord<'a> {
             }
             KIND_CREATE => change(FeedChange::Create(take_all(rest, take_name)?)),
             KIND_REMOVE => change(FeedChange::Remove),
+            KIND_REMAP => {
+                let (replaces, map) = (take_varint(rest)?, take_map(rest)?);
+                let gains = take_option(rest, |rest| Ok((take_name(rest)?, take_position(rest)?)))?;
+                change(FeedChange::Remap(Box::new(Remap { replaces, map, gains, stores: take_all(rest, take_name)? })))
+            }
             _ => change(FeedChange::Holder(take_name(rest)?, HolderChange::decode(kind, rest)?)),
         };
         if rest.is_empty() { Ok(record) } else { Err(EventError::TooLong) }
@@ -207,9 +229,9 @@ impl HolderChange {
                 put_varints(out, [limits.age_ms, limits.bytes]);
                 KIND_HOLD
             }
-            HolderChange::Release { to, replicas, confirmed } => {
+            HolderChange::Release { to, replicas, confirmed, map } => {
                 put_position(out, to);
-                put_varints(out, [replicas.into(), confirmed.into()]);
+                put_varints(out, [replicas.into(), confirmed.into(), map]);
                 KIND_RELEASE
             }
             HolderChange::Remove => KIND_REMOVE_HOLDER,
@@ -222,18 +244,12 @@ impl HolderChange {
 
     fn decode(kind: u8, rest: &mut &[u8]) -> Result<HolderChange, EventError> {
         Ok(match kind {
-            KIND_HOLD => {
-                let from = match take_byte(rest)? {
-                    0 => None,
-                    1 => Some(take_position(rest)?),
-                    flags => return Err(EventError::UnknownFlags(flags)),
-                };
-                HolderChange::Hold { from, limits: take_limits(rest)? }
-            }
+            KIND_HOLD => HolderChange::Hold { from: take_option(rest, take_position)?, limits: take_limits(rest)? },
             KIND_RELEASE => HolderChange::Release {
                 to: take_position(rest)?,
                 replicas: take_u32(rest)?,
                 confirmed: take_u32(rest)?,
+                map: take_varint(rest)?,
             },
             KIND_REMOVE_HOLDER => HolderChange::Remove,
             _ => HolderChange::SetReplicas(take_u32(rest)?),
@@ -246,6 +262,26 @@ fn take_all<'a, T>(
     mut take: impl FnMut(&mut &'a [u8]) -> Result<T, EventError>,
 ) -> Result<Vec<T>, EventError> {
     std::iter::from_fn(|| (!rest.is_empty()).then(|| take(rest))).collect()
+}
+
+fn take_option<T>(
+    rest: &mut &[u8],
+    take: impl FnOnce(&mut &[u8]) -> Result<T, EventError>,
+) -> Result<Option<T>, EventError> {
+    match take_byte(rest)? {
+        0 => Ok(None),
+        1 => take(rest).map(Some),
+        flags => Err(EventError::UnknownFlags(flags)),
+    }
+}
+
+pub(crate) fn put_map(out: &mut Vec<u8>, map: &FeedMap) {
+    put_varint(out, map.id);
+    put_bytes(out, &map.bytes);
+}
+
+pub(crate) fn take_map(rest: &mut &[u8]) -> Result<FeedMap, EventError> {
+    Ok(FeedMap { id: take_varint(rest)?, bytes: take_bytes(rest)?.to_vec() })
 }
 
 pub(crate) fn put_varints<const N: usize>(out: &mut Vec<u8>, numbers: [u64; N]) {
@@ -311,7 +347,9 @@ mod tests {
             LoggedEntry { tx, label: Some("a"), staged: 2, bytes: &[8, 9] },
             LoggedEntry { tx: WritePointer(4), label: None, staged: 0, bytes: &[] },
         ];
-        let cases: [(FeedRecord<'_>, u8, &[u8]); 9] = [
+        let (map, gains) = (FeedMap { id: 4, bytes: vec![8] }, Some((name.clone(), to)));
+        let remap = FeedChange::Remap(Box::new(Remap { replaces: 3, map, stores: vec![name.clone()], gains }));
+        let cases: [(FeedRecord<'_>, u8, &[u8]); 10] = [
             (FeedRecord::Entries { feed, entries }, 20, &[6, 2, 1, b'a', 2, 8, 9, 2, 0, 0, 0]),
             (FeedRecord::Piece { feed, tx, index: 1, bytes: &[8] }, 21, &[3, 1, 1, 8]),
             (change(FeedChange::Create(vec![name.clone()])), 22, &[1, b's']),
@@ -319,12 +357,13 @@ mod tests {
             (hold(None), 24, &[1, b's', 0, 2, 3]),
             (hold(Some(to)), 24, &[1, b's', 1, 9, 0, 0, 0, 0, 0, 0, 0, 5, 2, 3]),
             (
-                holder(HolderChange::Release { to, replicas: 2, confirmed: 1 }),
+                holder(HolderChange::Release { to, replicas: 2, confirmed: 1, map: 6 }),
                 25,
-                &[1, b's', 9, 0, 0, 0, 0, 0, 0, 0, 5, 2, 1],
+                &[1, b's', 9, 0, 0, 0, 0, 0, 0, 0, 5, 2, 1, 6],
             ),
             (holder(HolderChange::Remove), 26, &[1, b's']),
             (holder(HolderChange::SetReplicas(4)), 27, &[1, b's', 4]),
+            (change(remap), 28, &[3, 4, 1, 8, 1, 1, b's', 9, 0, 0, 0, 0, 0, 0, 0, 5, 1, b's']),
         ];
         for (record, kind, rest) in cases {
             let payload = [&7u64.to_le_bytes(), rest].concat();

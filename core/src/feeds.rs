@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::feed::{
-    FEEDS_MAX, FeedError, FeedId, FeedInfo, FeedLimit, FeedPage, FeedPosition, FeedReply, Follow, HOLDERS_MAX,
-    HolderKind, Timeline,
+    FEEDS_MAX, FeedError, FeedId, FeedInfo, FeedLimit, FeedMap, FeedPage, FeedPosition, FeedReply, Follow, HOLDERS_MAX,
+    HolderKind, MAP_BYTES_MAX, Remap, Timeline,
 };
 use crate::feed_record::FeedChange;
 use crate::pointer::{CommitNumber, WritePointer};
@@ -40,6 +40,7 @@ pub(crate) struct Feed {
     forks: Vec<Fork>,
     tail: Tail,
     holders: BTreeMap<StoreName, Holder>,
+    map: Arc<FeedMap>,
     /// The size of the pieces that open transactions have staged for it.
     pub(crate) staged_size: u64,
 }
@@ -145,7 +146,9 @@ impl Feeds {
             (FeedChange::Create(_), Ok(_)) => Some(Ok(FeedReply::Feeds(self.list(Some(id), 0)))),
             (FeedChange::Create(stores), Err(_)) => check_new_feed(self.0.len(), stores).err().map(Err),
             (FeedChange::Remove, feed) => feed.is_err().then_some(Ok(FeedReply::Done)),
-            (FeedChange::Holder(..), Err(unknown)) => Some(Err(unknown)),
+            (FeedChange::Holder(..) | FeedChange::Remap(_), Err(unknown)) => Some(Err(unknown)),
+            (FeedChange::Remap(remap), Ok(feed)) if remap.map == *feed.map => Some(Ok(FeedReply::Done)),
+            (FeedChange::Remap(remap), Ok(feed)) => feed.holders_after(remap, csn).err().map(Err),
             (FeedChange::Holder(name, change), Ok(feed)) => {
                 let mut holder = feed.holders.get(name).copied();
                 let answer = feed.judge(name, &mut holder, *change, csn);
@@ -178,6 +181,12 @@ impl Feeds {
                 };
                 feed.trim();
                 answer
+            }
+            FeedChange::Remap(remap) => {
+                let feed = self.get_mut(id).ok_or(FeedError::UnknownFeed(id))?;
+                (feed.holders, feed.map) = (feed.holders_after(remap, csn)?, Arc::new(remap.map.clone()));
+                feed.trim();
+                Ok(FeedReply::Done)
             }
         }
     }
@@ -217,14 +226,15 @@ impl Feed {
         let kind = HolderKind::Store { replicas: 0 };
         let store = Holder { kind, released: CommitNumber(0), offset: 0, oldest_ms: 0, is_restored: false };
         let holders = stores.iter().map(|name| (name.clone(), store)).collect();
-        Feed { timeline: Timeline(id.0), forks: Vec::new(), tail: Tail::default(), holders, staged_size: 0 }
+        let (forks, tail, map) = Default::default();
+        Feed { timeline: Timeline(id.0), forks, tail, holders, map, staged_size: 0 }
     }
 
     fn info(&self, feed: FeedId, bytes_max: u64) -> FeedInfo {
         let Feed { timeline, tail, .. } = self;
         let holders = self.holders.iter().map(|(name, holder)| self.holder_info(name, holder)).collect();
-        let bytes = tail.size() + self.staged_size;
-        FeedInfo { feed, timeline: *timeline, start: tail.start, last: tail.last, bytes, bytes_max, holders }
+        let (bytes, map) = (tail.size() + self.staged_size, FeedMap::clone(&self.map));
+        FeedInfo { feed, timeline: *timeline, start: tail.start, last: tail.last, bytes, bytes_max, holders, map }
     }
 
     /// The offset of the next entry.
@@ -271,6 +281,12 @@ impl Feed {
             after => Ok(after),
         }
     }
+}
+
+/// Refuses a remap that might not fit into a record.
+pub(crate) fn check_remap(remap: &Remap) -> Result<(), FeedError> {
+    check_limit(FeedLimit::MapBytes, remap.map.bytes.len() as u64, MAP_BYTES_MAX as u64)?;
+    check_limit(FeedLimit::Holders, remap.stores.len() as u64, HOLDERS_MAX as u64)
 }
 
 /// Refuses a feed with these stores beside `others`.

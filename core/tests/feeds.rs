@@ -28,7 +28,10 @@ impl Harness {
 
     fn release_store(&mut self, feed: u64) {
         let to = FeedPosition { timeline: Timeline(feed), csn: self.published.csn() };
-        self.change(feed, FeedChange::Holder(name("store"), HolderChange::Release { to, replicas: 0, confirmed: 0 }));
+        self.change(
+            feed,
+            FeedChange::Holder(name("store"), HolderChange::Release { to, replicas: 0, confirmed: 0, map: 0 }),
+        );
     }
 
     /// Adds 1 MiB to a feed: by a bulk, by a single commit or as a staged piece, in turn.

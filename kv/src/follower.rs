@@ -210,7 +210,7 @@ impl Follower {
 
     fn release(&self, to: FeedPosition) -> Result<(), Error> {
         let Some(holder) = self.options.holder.clone() else { return Ok(()) };
-        let release = Release { feed: self.feed, holder, to, replicas: 0, confirmed: 0 };
+        let release = Release { feed: self.feed, holder, to, replicas: 0, confirmed: 0, map: 0 };
         Ok(self.db.shards().sequencer().feed(FeedRequest::Release(release)).map(drop)?)
     }
 

@@ -43,7 +43,7 @@ fn after(csn: u64) -> Follow {
 }
 
 fn release(csn: u64, replicas: u32, confirmed: u32) -> FeedRequest {
-    FeedRequest::Release(Release { feed: FEED, holder: name("bern"), to: at(csn), replicas, confirmed })
+    FeedRequest::Release(Release { feed: FEED, holder: name("bern"), to: at(csn), replicas, confirmed, map: 0 })
 }
 
 fn stage(tx: WritePointer, index: u32, bytes: &[u8]) -> FeedRequest {
@@ -313,8 +313,13 @@ fn client_role_owns_its_writes_and_cannot_weaken_a_feed() {
     }
     assert_eq!(server.feed(owner, remove("bern")), Err(FeedError::WrongKind(name("bern"))));
 
-    let for_admins =
-        [FeedRequest::SetReplicas { feed: FEED, holder: name("bern"), replicas: 0 }, FeedRequest::Remove(FEED)];
+    let remap =
+        Remap { replaces: 0, map: FeedMap { id: 1, bytes: Vec::new() }, stores: vec![name("bern")], gains: None };
+    let for_admins = [
+        FeedRequest::SetReplicas { feed: FEED, holder: name("bern"), replicas: 0 },
+        FeedRequest::Remap(FEED, Box::new(remap)),
+        FeedRequest::Remove(FEED),
+    ];
     let mut denied = vec![server.send_feed(other, stage(tx, 1, b"y")), server.send_writes(other, tx, &[], writes(b""))];
     denied.push(server.send_writes(other, tx, &[], writes(&[0; 200 << 10])));
     denied.extend(for_admins.clone().map(|request| server.send_feed(other, request)));

@@ -48,6 +48,7 @@ fn release(connection: &mut BlockingConnection, bytes_min: u64) -> Result<(), Er
             to,
             replicas: 0,
             confirmed: 0,
+            map: 0,
         }))?;
     }
     Ok(())

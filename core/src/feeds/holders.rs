@@ -4,8 +4,10 @@
 //! its own is told of it, whether the feed knows its name or not, until it releases a position on the new timeline. The reply alone
 //! does not end that, because it may be lost.
 
-use super::Feed;
-use crate::feed::{FeedError, FeedLimit, FeedPosition, FeedReply, HOLDERS_MAX, HolderInfo, HolderKind};
+use std::collections::BTreeMap;
+
+use super::{Feed, check_remap};
+use crate::feed::{FeedError, FeedLimit, FeedPosition, FeedReply, HOLDERS_MAX, HolderInfo, HolderKind, Remap};
 use crate::feed_record::HolderChange;
 use crate::pointer::CommitNumber;
 use crate::store::StoreName;
@@ -97,7 +99,11 @@ impl Feed {
                 Ok(FeedReply::Done)
             }
             (HolderChange::SetReplicas(_), Some(_)) => Err(FeedError::WrongKind(name.clone())),
-            (HolderChange::Release { to, replicas: seen, confirmed }, Some(holder)) => {
+            // The store may have gained rows that the request does not speak for.
+            (HolderChange::Release { map, .. }, _) if is_store == Some(true) && map != self.map.id => {
+                Err(FeedError::MapChanged)
+            }
+            (HolderChange::Release { to, replicas: seen, confirmed, .. }, Some(holder)) => {
                 let (is_current, to) = (to.timeline == self.timeline, self.resolve(to, csn)?);
                 match &mut holder.kind {
                     HolderKind::Dropped => return Err(dropped()),
@@ -116,6 +122,35 @@ impl Feed {
                 Ok(FeedReply::Done)
             }
         }
+    }
+
+    /// The holders after a remap, when the last commit is `csn`.
+    pub(super) fn holders_after(
+        &self,
+        remap: &Remap,
+        csn: CommitNumber,
+    ) -> Result<BTreeMap<StoreName, Holder>, FeedError> {
+        check_remap(remap)?;
+        if remap.replaces != self.map.id || remap.map.id == self.map.id {
+            return Err(FeedError::MapChanged);
+        }
+        let is_store = |holder: &Holder| matches!(holder.kind, HolderKind::Store { .. });
+        // A fork relies on a store never to have released more than was published.
+        let furthest = self.holders.values().filter(|holder| is_store(holder)).map(|store| store.released).max();
+        let new = self.holder_at(HolderKind::Store { replicas: 0 }, furthest.unwrap_or(self.tail.start));
+        let mut holders = self.holders.clone();
+        holders.retain(|name, holder| !is_store(holder) || remap.stores.contains(name));
+        for name in &remap.stores {
+            if !is_store(holders.entry(name.clone()).or_insert(new)) {
+                return Err(FeedError::WrongKind(name.clone()));
+            }
+        }
+        if let Some((name, position)) = &remap.gains {
+            let store = holders.get_mut(name).filter(|holder| is_store(holder));
+            let store = store.ok_or_else(|| FeedError::UnknownHolder(name.clone()))?;
+            *store = self.holder_at(store.kind, self.resolve_in_tail(*position, csn)?.min(store.released));
+        }
+        check_limit(FeedLimit::Holders, holders.len() as u64, HOLDERS_MAX as u64).map(|()| holders)
     }
 
     /// Notes the entries from this offset on, which were added at `at_ms`. Drops the consumers that are now beyond their limits,

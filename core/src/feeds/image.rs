@@ -2,7 +2,7 @@
 //!
 //! | item | fields |
 //! |---|---|
-//! | feed | ID, 8 bytes; timeline and start of the tail, as a position; list of forks; entries, then a 0; list of holders |
+//! | feed | ID, 8 bytes; timeline and start of the tail, as a position; list of forks; entries, then a 0; list of holders; ID and bytes of the map |
 //! | fork | the earlier timeline and the last shared commit, as a position; the last shared entry; the settled pointer |
 //! | entry | commit number and time, each less that of the entry before; transaction; label; list of pieces |
 //! | holder | name; released number; 0 and replicas for a store, 1 and limits for a consumer, 2 for a dropped one, or 3 and limits for one that is to be told of a restore |
@@ -17,8 +17,8 @@ use crate::encoding::{EventError, put_name, put_varint, take_byte, take_name, ta
 use crate::event::{PointerContext, take_pointer};
 use crate::feed::{FeedId, HolderKind, PIECES_MAX};
 use crate::feed_record::{
-    put_bytes, put_label, put_position, put_varints, take_bytes, take_label, take_limits, take_position, take_u32,
-    take_word,
+    put_bytes, put_label, put_map, put_position, put_varints, take_bytes, take_label, take_limits, take_map,
+    take_position, take_u32, take_word,
 };
 use crate::pointer::CommitNumber;
 
@@ -52,6 +52,7 @@ impl Feeds {
                     HolderKind::Dropped => out.push(DROPPED),
                 }
             }
+            put_map(out, &feed.map);
         }
     }
 
@@ -76,6 +77,7 @@ impl Feeds {
                 };
                 feed.holders.insert(name, Holder { is_restored: tag == RESTORED, ..feed.holder_at(kind, released) });
             }
+            feed.map = Arc::new(take_map(rest)?);
             if feeds.insert(id, Arc::new(feed)).is_some() {
                 return Err(EventError::OutOfRange);
             }

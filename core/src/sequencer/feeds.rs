@@ -19,7 +19,7 @@ use crate::change_set::{Changes, Submission};
 use crate::conflict::Scratch;
 use crate::feed::{FeedError, FeedId, FeedLimit, FeedWrites, PIECE_BYTES_MAX, PIECES_MAX};
 use crate::feed_record::{ENTRY_FIELDS_BYTES_MAX, EncodedRecord, FeedChange, FeedRecord, LoggedEntry};
-use crate::feeds::{Feed, Usage, check_limit, check_new_feed, piece_size};
+use crate::feeds::{Feed, Usage, check_limit, check_new_feed, check_remap, piece_size};
 use crate::pointer::{SequencerTime, WritePointer};
 use crate::published::Published;
 use crate::ring::Ticket;
@@ -319,6 +319,7 @@ impl Publisher {
             // The stores are ignored, and there may be too many for a record.
             FeedChange::Create(_) if exists => FeedChange::Create(Vec::new()),
             FeedChange::Create(ref stores) => check_new_feed(ledger.accounts.len(), stores).map(|()| change.clone())?,
+            FeedChange::Remap(ref remap) if exists => check_remap(remap).map(|()| change.clone())?,
             _ if exists => change,
             _ => return Err(FeedError::UnknownFeed(feed)),
         };

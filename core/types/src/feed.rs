@@ -21,6 +21,8 @@ pub const PIECES_MAX: u32 = 128;
 pub const FEEDS_MAX: usize = 256;
 /// The maximum number of holders of a feed.
 pub const HOLDERS_MAX: usize = 256;
+/// The maximum size of a feed's map: 32 KiB.
+pub const MAP_BYTES_MAX: usize = 32 << 10;
 /// The maximum size of the tails of all feeds, with what consumers hold and with staged pieces: 1 GiB. An image of any state then
 /// fits into a message between members.
 pub const TAILS_BYTES_MAX: u64 = 1 << 30;
@@ -224,6 +226,30 @@ pub struct FeedInfo {
     pub bytes_max: u64,
     /// Its holders, by name.
     pub holders: Vec<HolderInfo>,
+    /// Its map.
+    pub map: FeedMap,
+}
+
+/// A feed's record of which store holds which rows. The sequencer does not decode it. A new feed has the default.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct FeedMap {
+    /// A random number, which no other map of the feed has had.
+    pub id: u64,
+    /// The bytes.
+    pub bytes: Vec<u8>,
+}
+
+/// A change of a feed's map and of its stores, in one step.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Remap {
+    /// The ID of the map that the feed must have.
+    pub replaces: u64,
+    /// The new map.
+    pub map: FeedMap,
+    /// All stores from now on. A new one has released as much as the furthest of the others.
+    pub stores: Vec<StoreName>,
+    /// One of them that gains rows, and their position. It holds the entries after that again, which must be in the tail.
+    pub gains: Option<(StoreName, FeedPosition)>,
 }
 
 impl FeedInfo {
@@ -260,6 +286,8 @@ pub struct Release {
     pub replicas: u32,
     /// Those of them that have the position durably.
     pub confirmed: u32,
+    /// The ID of the map by which a store knows its rows. It is ignored for a consumer.
+    pub map: u64,
 }
 
 /// A request about feeds. Each can be repeated after a lost reply, and a change is answered once it is durable.
@@ -321,6 +349,8 @@ pub enum FeedRequest {
         /// The number.
         replicas: u32,
     },
+    /// Replaces a feed's map and its stores. Needs the admin role.
+    Remap(FeedId, Box<Remap>),
 }
 
 /// The reply to a [`FeedRequest`].
@@ -416,6 +446,9 @@ pub enum FeedError {
         /// The recorded number.
         replicas: u32,
     },
+    /// The request relies on a map that the feed no longer has.
+    #[error("the feed's map of its stores has changed: try again")]
+    MapChanged,
     /// A piece does not follow those that are staged.
     #[error("transaction {tx} has {staged} staged pieces, and the request expects {named}")]
     Pieces {
@@ -483,4 +516,7 @@ pub enum FeedLimit {
     /// Follows that wait at once.
     #[error("the number of waiting follows")]
     Follows = 8,
+    /// [`MAP_BYTES_MAX`].
+    #[error("the size of the map")]
+    MapBytes = 9,
 }

@@ -123,6 +123,9 @@ impl FeedRequests {
     fn note(&mut self, published: &Published, feed: FeedId, change: &FeedChange, now: Now) {
         let (holder, confirmed, seen) = match *change {
             FeedChange::Remove => return self.absent.retain(|(of, _), _| *of != feed),
+            FeedChange::Remap(ref remap) => {
+                return self.absent.retain(|(of, store), _| *of != feed || remap.stores.contains(store));
+            }
             FeedChange::Holder(ref holder, HolderChange::Release { confirmed, replicas, .. }) => {
                 (holder, confirmed, replicas)
             }
@@ -223,13 +226,14 @@ impl<S: Storage> GroupCommit<S> {
                 let limits = consumer_limits(limits, self.settings.feeds.consumer)?;
                 (feed, FeedChange::Holder(holder, HolderChange::Hold { from, limits }))
             }
-            FeedRequest::Release(Release { feed, holder, to, replicas, confirmed }) => {
-                (feed, FeedChange::Holder(holder, HolderChange::Release { to, replicas, confirmed }))
+            FeedRequest::Release(Release { feed, holder, to, replicas, confirmed, map }) => {
+                (feed, FeedChange::Holder(holder, HolderChange::Release { to, replicas, confirmed, map }))
             }
             FeedRequest::RemoveHolder { feed, holder } => (feed, FeedChange::Holder(holder, HolderChange::Remove)),
             FeedRequest::SetReplicas { feed, holder, replicas } => {
                 (feed, FeedChange::Holder(holder, HolderChange::SetReplicas(replicas)))
             }
+            FeedRequest::Remap(feed, remap) => (feed, FeedChange::Remap(remap)),
             _ => return Err(FeedError::Unsupported),
         };
         self.run.feeds.note(&self.published, feed, &change, now);

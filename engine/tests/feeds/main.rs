@@ -82,7 +82,7 @@ fn create() -> FeedRequest {
 }
 
 fn release(holder: &str, to: FeedPosition) -> FeedRequest {
-    FeedRequest::Release(Release { feed: FEED, holder: name(holder), to, replicas: 0, confirmed: 0 })
+    FeedRequest::Release(Release { feed: FEED, holder: name(holder), to, replicas: 0, confirmed: 0, map: 0 })
 }
 
 fn hold(holder: &str, from: Option<FeedPosition>, limits: Option<HolderLimits>) -> FeedRequest {

@@ -174,7 +174,7 @@ fn release_needs_every_recorded_replica() {
     node.write(b"a").unwrap();
     let holder = name("store");
     let confirm = |replicas, confirmed| {
-        FeedRequest::Release(Release { feed: FEED, holder: holder.clone(), to: at(1), replicas, confirmed })
+        FeedRequest::Release(Release { feed: FEED, holder: holder.clone(), to: at(1), replicas, confirmed, map: 0 })
     };
     let absent = |confirmed| Err(FeedError::ReplicasAbsent { holder: holder.clone(), confirmed, replicas: 2 });
     assert_eq!(node.ask(confirm(2, 1)), absent(1));
@@ -189,6 +189,32 @@ fn release_needs_every_recorded_replica() {
     assert_eq!(node.ask(FeedRequest::SetReplicas { feed: FEED, holder: holder.clone(), replicas: 1 }), DONE);
     assert_eq!(node.ask(confirm(1, 1)), DONE);
     assert_eq!((node.info().start.0, node.log.feed_statuses().remove(0).absent), (1, vec![]));
+}
+
+#[test]
+fn remap_changes_stores_and_refuses_stale_requests() {
+    let mut node = Node::new(options(), FeedSettings::default());
+    let map = |id| FeedMap { id, bytes: vec![id as u8] };
+    let remap = |replaces, id, stores: &[&str], from: Option<u64>| {
+        let (stores, gains) = (stores.iter().copied().map(name).collect(), from.map(|csn| (name("new"), at(csn))));
+        FeedRequest::Remap(FEED, Box::new(Remap { replaces, map: map(id), stores, gains }))
+    };
+    let released = |node: &Node| Vec::from_iter(node.info().holders.iter().map(|holder| holder.released.0));
+    node.ask(hold("mover", None, None)).unwrap();
+    assert_eq!([b"a", b"b", b"c"].map(|bytes| node.write(bytes)), [Ok(1), Ok(2), Ok(3)]);
+    assert_eq!([node.ask(release("mover", at(1))), node.ask(release("store", at(3)))], [DONE; 2]);
+    assert_eq!(node.ask(remap(0, 5, &["mover"], None)), Err(FeedError::WrongKind(name("mover"))));
+    assert_eq!([(); 2].map(|()| node.ask(remap(0, 5, &["new", "store"], None))), [DONE; 2]);
+    assert_eq!(released(&node), [1, 3, 3]);
+    assert_eq!(node.ask(remap(0, 6, &["new"], None)), Err(FeedError::MapChanged));
+    assert_eq!(node.ask(remap(5, 6, &["new"], Some(0))), Err(FeedError::BeforeTail { start: at(1) }));
+    assert_eq!(node.ask(remap(5, 6, &["new"], Some(2))), DONE);
+    assert_eq!(node.ask(release("new", at(3))), Err(FeedError::MapChanged));
+    for _replayed_then_loaded in 0..2 {
+        node = node.crash();
+        assert_eq!((released(&node), node.info().map), (vec![1, 2], map(6)));
+        node.save_image();
+    }
 }
 
 #[test]

@@ -9,13 +9,13 @@ mod replies;
 mod requests;
 
 use seriatim_types::CommitNumber;
-use seriatim_types::feed::{FeedId, FeedPosition, FeedRequest, HolderLimits, Timeline};
+use seriatim_types::feed::{FeedId, FeedMap, FeedPosition, FeedRequest, HolderLimits, Timeline};
 
 pub use commits::{CommitItems, Outcomes, commit, commit_item_bytes, commit_reply, put_commit_item};
 pub use replies::{decode_reply, reply};
 pub use requests::{put_request, request};
 
-use crate::bytes::{Reader, put_u64, put_varint};
+use crate::bytes::{Reader, put_blob, put_u64, put_varint};
 use crate::error::DecodeError;
 pub use crate::frame::FeedOp;
 use crate::frame::{FLAG_DEFER_SYNC, Frame, FrameWriter};
@@ -87,6 +87,15 @@ fn put_limits(body: &mut Vec<u8>, limits: HolderLimits) {
 
 fn take_limits(reader: &mut Reader<'_>) -> Result<HolderLimits, DecodeError> {
     Ok(HolderLimits { age_ms: reader.varint()?, bytes: reader.varint()? })
+}
+
+fn put_map(body: &mut Vec<u8>, map: &FeedMap) {
+    put_varint(body, map.id);
+    put_blob(body, &map.bytes);
+}
+
+fn take_map(reader: &mut Reader<'_>) -> Result<FeedMap, DecodeError> {
+    Ok(FeedMap { id: reader.varint()?, bytes: reader.blob()?.to_vec() })
 }
 
 fn put_option<T>(body: &mut Vec<u8>, value: Option<T>, put: impl FnOnce(&mut Vec<u8>, T)) {

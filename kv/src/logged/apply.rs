@@ -161,6 +161,8 @@ impl Logged {
             }
         }
         let (holder, to) = (self.manifest.stores()[store].clone(), FeedPosition { timeline: info.timeline, csn });
-        io.feed(FeedRequest::Release(Release { feed: info.feed, holder, to, replicas, confirmed })).await.map(drop)
+        io.feed(FeedRequest::Release(Release { feed: info.feed, holder, to, replicas, confirmed, map: 0 }))
+            .await
+            .map(drop)
     }
 }

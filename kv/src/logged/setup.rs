@@ -155,7 +155,7 @@ pub async fn create(io: &impl Io, proposal: &Manifest) -> Result<Manifest, Error
     io.feed(FeedRequest::Create { feed, stores: manifest.stores().to_vec() }).await?;
     let to = FeedPosition { timeline: existing_feed(io, &manifest).await?.timeline, csn: CommitNumber(0) };
     for (holder, replicas, confirmed) in confirmations {
-        io.feed(FeedRequest::Release(Release { feed, holder, to, replicas, confirmed })).await?;
+        io.feed(FeedRequest::Release(Release { feed, holder, to, replicas, confirmed, map: 0 })).await?;
     }
     io.register(&manifest.identity.registration).await?;
     Ok(manifest)

@@ -88,8 +88,8 @@ impl TestSequencer {
             FeedRequest::List(feed) => return Ok(FeedReply::Feeds(feeds.list(feed, u64::MAX))),
             FeedRequest::Follow(follow) => return feeds.follow(&follow, csn).map(FeedReply::Page),
             FeedRequest::Create { feed, stores } => (feed, FeedChange::Create(stores)),
-            FeedRequest::Release(Release { feed, holder, to, replicas, confirmed }) => {
-                (feed, FeedChange::Holder(holder, HolderChange::Release { to, replicas, confirmed }))
+            FeedRequest::Release(Release { feed, holder, to, replicas, confirmed, map }) => {
+                (feed, FeedChange::Holder(holder, HolderChange::Release { to, replicas, confirmed, map }))
             }
             _ => return Err(FeedError::Unsupported),
         };

@@ -11,7 +11,7 @@ use crate::stores::take_store_name;
 /// The tags below this one are those of a plain commit's outcome.
 const FIRST_TAG: u8 = 32;
 
-const LIMITS: [FeedLimit; 8] = [
+const LIMITS: [FeedLimit; 9] = [
     FeedLimit::PieceBytes,
     FeedLimit::Pieces,
     FeedLimit::EntryBytes,
@@ -20,6 +20,7 @@ const LIMITS: [FeedLimit; 8] = [
     FeedLimit::HolderAge,
     FeedLimit::HolderBytes,
     FeedLimit::Follows,
+    FeedLimit::MapBytes,
 ];
 
 pub(super) fn put_error(body: &mut Vec<u8>, error: &FeedError) {
@@ -73,6 +74,7 @@ pub(super) fn put_error(body: &mut Vec<u8>, error: &FeedError) {
             put_u64(tagged(body, 47), tx.0);
             put_varint(body, (*index).into());
         }
+        FeedError::MapChanged => body.push(48),
         other => unreachable!("{other:?} has no encoding"),
     }
 }
@@ -129,6 +131,7 @@ pub(super) fn take_result<'a, T>(
         45 => FeedError::Overloaded(take_full(reader)?),
         46 => FeedError::Restored { holder: take_store_name(reader)?, at: take_position(reader)? },
         47 => FeedError::OtherPiece { tx: reader.pointer()?, index: reader.varint_u32("index of a piece")? },
+        48 => FeedError::MapChanged,
         code => return Err(DecodeError::UnknownNumber { what: "refusal about a feed", code: code.into() }),
     }))
 }

@@ -4,7 +4,7 @@ use seriatim_types::feed::{FeedError, FeedInfo, FeedPage, FeedPiece, FeedReply, 
 use seriatim_types::{CommitNumber, WritePointer};
 
 use super::errors::{put_error, take_result};
-use super::{FeedOp, put_limits, put_position, take_csn, take_feed, take_limits, take_position};
+use super::{FeedOp, put_limits, put_map, put_position, take_csn, take_feed, take_limits, take_map, take_position};
 use crate::bytes::{Reader, put_blob, put_distance, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
 use crate::frame::FrameWriter;
@@ -120,6 +120,7 @@ fn put_info(body: &mut Vec<u8>, info: &FeedInfo) {
             put_varint(body, number);
         }
     }
+    put_map(body, &info.map);
 }
 
 fn take_info(reader: &mut Reader<'_>) -> Result<FeedInfo, DecodeError> {
@@ -131,6 +132,7 @@ fn take_info(reader: &mut Reader<'_>) -> Result<FeedInfo, DecodeError> {
         bytes: reader.varint()?,
         bytes_max: reader.varint()?,
         holders: (0..reader.varint()?).map(|_| take_holder(reader)).collect::<Result<_, _>>()?,
+        map: take_map(reader)?,
     })
 }
 

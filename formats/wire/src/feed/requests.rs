@@ -1,10 +1,11 @@
 //! The requests about feeds other than commits. The first byte of a body names the request.
 
-use seriatim_types::feed::{FeedId, FeedRequest, Follow, Release};
+use seriatim_types::feed::{FeedId, FeedRequest, Follow, Release, Remap};
 use seriatim_types::{STORES_MAX, StoreName};
 
 use super::{
-    FeedOp, put_limits, put_option, put_position, take_csn, take_feed, take_limits, take_option, take_position,
+    FeedOp, put_limits, put_map, put_option, put_position, take_csn, take_feed, take_limits, take_map, take_option,
+    take_position,
 };
 use crate::bytes::{Reader, put_blob, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
@@ -26,8 +27,7 @@ pub fn put_request(body: &mut Vec<u8>, request: &FeedRequest) {
     match request {
         FeedRequest::Create { feed, stores } => {
             put_head(body, 1, *feed);
-            put_varint(body, stores.len() as u64);
-            stores.iter().for_each(|store| put_text(body, store.as_str()));
+            put_stores(body, stores);
         }
         FeedRequest::Remove(feed) => put_head(body, 2, *feed),
         FeedRequest::List(feed) => {
@@ -53,16 +53,27 @@ pub fn put_request(body: &mut Vec<u8>, request: &FeedRequest) {
             put_option(body, *from, put_position);
             put_option(body, *limits, put_limits);
         }
-        FeedRequest::Release(Release { feed, holder, to, replicas, confirmed }) => {
+        FeedRequest::Release(Release { feed, holder, to, replicas, confirmed, map }) => {
             put_holder(body, 7, *feed, holder);
             put_position(body, *to);
             put_varint(body, (*replicas).into());
             put_varint(body, (*confirmed).into());
+            put_varint(body, *map);
         }
         FeedRequest::RemoveHolder { feed, holder } => put_holder(body, 8, *feed, holder),
         FeedRequest::SetReplicas { feed, holder, replicas } => {
             put_holder(body, 9, *feed, holder);
             put_varint(body, (*replicas).into());
+        }
+        FeedRequest::Remap(feed, remap) => {
+            put_head(body, 10, *feed);
+            put_varint(body, remap.replaces);
+            put_map(body, &remap.map);
+            put_stores(body, &remap.stores);
+            put_option(body, remap.gains.as_ref(), |body, (store, position)| {
+                put_text(body, store.as_str());
+                put_position(body, *position);
+            });
         }
         other => unreachable!("{other:?} has no encoding"),
     }
@@ -71,6 +82,11 @@ pub fn put_request(body: &mut Vec<u8>, request: &FeedRequest) {
 fn put_head(body: &mut Vec<u8>, kind: u8, feed: FeedId) {
     body.push(kind);
     put_u64(body, feed.0);
+}
+
+fn put_stores(body: &mut Vec<u8>, stores: &[StoreName]) {
+    put_varint(body, stores.len() as u64);
+    stores.iter().for_each(|store| put_text(body, store.as_str()));
 }
 
 fn put_holder(body: &mut Vec<u8>, kind: u8, feed: FeedId, holder: &StoreName) {
@@ -110,6 +126,7 @@ pub(super) fn decode(body: &[u8]) -> Result<FeedRequest, DecodeError> {
             to: take_position(reader)?,
             replicas: reader.varint_u32("number of replicas")?,
             confirmed: reader.varint_u32("number of replicas")?,
+            map: reader.varint()?,
         }),
         8 => FeedRequest::RemoveHolder { feed: take_feed(reader)?, holder: take_store_name(reader)? },
         9 => FeedRequest::SetReplicas {
@@ -117,6 +134,12 @@ pub(super) fn decode(body: &[u8]) -> Result<FeedRequest, DecodeError> {
             holder: take_store_name(reader)?,
             replicas: reader.varint_u32("number of replicas")?,
         },
+        10 => {
+            let (feed, replaces) = (take_feed(reader)?, reader.varint()?);
+            let (map, stores) = (take_map(reader)?, take_stores(reader)?);
+            let gains = take_option(reader, |reader| Ok((take_store_name(reader)?, take_position(reader)?)))?;
+            FeedRequest::Remap(feed, Box::new(Remap { replaces, map, stores, gains }))
+        }
         code => return Err(DecodeError::UnknownNumber { what: "request about a feed", code: code.into() }),
     };
     reader.finish().map(|()| request)

@@ -15,6 +15,10 @@ fn name(text: &str) -> StoreName {
     StoreName::new(text).expect("a short name")
 }
 
+fn map() -> FeedMap {
+    FeedMap { id: u64::MAX, bytes: b"a map".to_vec() }
+}
+
 fn framed(build: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut out = Vec::new();
     build(&mut out);
@@ -25,6 +29,7 @@ fn framed(build: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 pub fn requests(tx: WritePointer) -> Vec<FeedRequest> {
     let feed = FEED;
     let follow = Follow { feed, after: None, skip: 0, needs: None, wait_ms: 0, bytes_max: u32::MAX };
+    let remap = Remap { replaces: 0, map: map(), stores: vec![name("bern"), name("rome")], gains: None };
     vec![
         FeedRequest::Create { feed, stores: vec![name("bern"), name("süd")] },
         FeedRequest::List(None),
@@ -34,9 +39,11 @@ pub fn requests(tx: WritePointer) -> Vec<FeedRequest> {
         FeedRequest::Stage { tx, feed, index: 0, bytes: b"a piece".to_vec() },
         FeedRequest::Hold { feed, holder: name("search"), from: None, limits: None },
         FeedRequest::Hold { feed, holder: name("search"), from: Some(AT), limits: Some(LIMITS) },
-        FeedRequest::Release(Release { feed, holder: name("bern"), to: AT, replicas: 2, confirmed: 1 }),
+        FeedRequest::Release(Release { feed, holder: name("bern"), to: AT, replicas: 2, confirmed: 1, map: 0 }),
         FeedRequest::RemoveHolder { feed, holder: name("search") },
         FeedRequest::SetReplicas { feed, holder: name("bern"), replicas: 300 },
+        FeedRequest::Remap(feed, Box::new(remap.clone())),
+        FeedRequest::Remap(feed, Box::new(Remap { gains: Some((name("rome"), AT)), ..remap })),
         FeedRequest::Remove(feed),
     ]
 }
@@ -60,10 +67,11 @@ pub fn errors() -> Vec<FeedError> {
         FeedError::ReplicasAbsent { holder: name("bern"), confirmed: 1, replicas: 2 },
         FeedError::Pieces { tx: pointer(4), staged: 2, named: u32::MAX },
         FeedError::OtherPiece { tx: pointer(4), index: 126 },
+        FeedError::MapChanged,
         FeedError::Unsupported,
         FeedError::Overloaded(Full::EventRing),
     ];
-    let limits = [PieceBytes, Pieces, EntryBytes, Feeds, Holders, HolderAge, HolderBytes, Follows];
+    let limits = [PieceBytes, Pieces, EntryBytes, Feeds, Holders, HolderAge, HolderBytes, Follows, MapBytes];
     errors.extend(limits.map(|what| FeedError::OverLimit { what, value: 1 << 40, max: 128 }));
     errors.extend(super::outcomes().into_iter().filter_map(Result::err).map(FeedError::Commit));
     errors
@@ -92,7 +100,16 @@ pub fn replies() -> Vec<Result<FeedReply, FeedError>> {
     let holders = [HolderKind::Store { replicas: 2 }, HolderKind::Consumer(LIMITS), HolderKind::Dropped].map(|kind| {
         HolderInfo { name: name("bern"), kind, released: start, bytes: 700, oldest_ms: NOW_MS, absent_replicas: 1 }
     });
-    let info = FeedInfo { feed: FEED, timeline, start, last, bytes: 700, bytes_max: 1 << 28, holders: holders.into() };
+    let info = FeedInfo {
+        feed: FEED,
+        timeline,
+        start,
+        last,
+        bytes: 700,
+        bytes_max: 1 << 28,
+        holders: holders.into(),
+        map: map(),
+    };
     let replies = [
         FeedReply::Done,
         FeedReply::Feeds(Vec::new()),

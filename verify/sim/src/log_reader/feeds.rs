@@ -17,9 +17,10 @@ pub(crate) enum FeedRecord<'a> {
     Piece { tx: WritePointer, index: u64, bytes: &'a [u8] },
     Create(Vec<&'a str>),
     Hold { holder: &'a str, from: Option<FeedPosition>, limits: HolderLimits },
-    Release { holder: &'a str, to: FeedPosition, replicas: u64, confirmed: u64 },
+    Release { holder: &'a str, to: FeedPosition, replicas: u64, confirmed: u64, map: u64 },
     RemoveHolder(&'a str),
     SetReplicas(&'a str, u64),
+    Remap { replaces: u64, id: u64, bytes: &'a [u8], gains: Option<(&'a str, FeedPosition)>, stores: Vec<&'a str> },
 }
 
 /// `None` if the record is invalid, or of another kind.
@@ -44,10 +45,17 @@ pub(super) fn decode(kind: u8, payload: &[u8]) -> Option<(FeedId, FeedRecord<'_>
         },
         25 => {
             let (holder, to) = (rest.text()?, rest.position()?);
-            FeedRecord::Release { holder, to, replicas: rest.number()?, confirmed: rest.number()? }
+            FeedRecord::Release { holder, to, replicas: rest.number()?, confirmed: rest.number()?, map: rest.number()? }
         }
         26 => FeedRecord::RemoveHolder(rest.text()?),
         27 => FeedRecord::SetReplicas(rest.text()?, rest.number()?),
+        28 => FeedRecord::Remap {
+            replaces: rest.number()?,
+            id: rest.number()?,
+            bytes: rest.bytes()?,
+            gains: if rest.number()? == 1 { Some((rest.text()?, rest.position()?)) } else { None },
+            stores: rest.all(Fields::text)?,
+        },
         _ => return None,
     };
     rest.0.is_empty().then_some((feed, record))

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rustc_hash::FxHashMap;
-use seriatim_core::feed::{FeedId, FeedPiece, FeedPosition, HolderKind, Timeline};
+use seriatim_core::feed::{FeedId, FeedMap, FeedPiece, FeedPosition, HolderKind, Timeline};
 use seriatim_core::{CommitNumber, WritePointer};
 
 use super::{Reference, TxState};
@@ -29,6 +29,9 @@ pub(crate) struct Feed {
     /// Each state that a holder has had on the current timeline: its name, its position, and whether it was to be told of a restore.
     pub holder_states: BTreeSet<(String, CommitNumber, bool)>,
     pub bytes_max: u64,
+    pub map: FeedMap,
+    /// The highest release that a store has taken back. The entries up to it may take the tail over its limit.
+    taken_back: CommitNumber,
     /// The pieces that each transaction has sent.
     sent: FxHashMap<WritePointer, BTreeMap<u32, Vec<u8>>>,
     staged: BTreeMap<WritePointer, Vec<Vec<u8>>>,
@@ -159,9 +162,10 @@ impl Feed {
                     |(released, is_restored)| Holder { kind: HolderKind::Consumer(limits), released, is_restored };
                 self.holders.extend(state.map(|state| (name.to_owned(), holder(state))));
             }
-            FeedRecord::Release { holder, to, replicas: seen, confirmed } if self.has(to) && to.csn <= csn => {
+            FeedRecord::Release { holder, to, replicas: seen, confirmed, map } if self.has(to) && to.csn <= csn => {
                 let Some(holder) = self.holders.get_mut(holder) else { return };
                 let passes = match &mut holder.kind {
+                    HolderKind::Store { .. } if map != self.map.id => false,
                     HolderKind::Store { replicas } => {
                         *replicas = (*replicas).max(seen as u32);
                         confirmed >= u64::from(*replicas)
@@ -175,6 +179,23 @@ impl Feed {
             FeedRecord::SetReplicas(holder, replicas) => {
                 let kind = HolderKind::Store { replicas: replicas as u32 };
                 self.holders.get_mut(holder).into_iter().for_each(|holder| holder.kind = kind);
+            }
+            FeedRecord::Remap { replaces, id, bytes, gains, ref stores }
+                if replaces == self.map.id
+                    && gains.is_none_or(|(_, from)| self.has(from) && (self.start..=csn).contains(&from.csn)) =>
+            {
+                let is_store = |holder: &Holder| matches!(holder.kind, HolderKind::Store { .. });
+                let furthest = self.holders.values().filter(|it| is_store(it)).map(|store| store.released).max();
+                let released = furthest.expect("a feed has a store");
+                self.holders.retain(|name, holder| !is_store(holder) || stores.contains(&&name[..]));
+                for &name in stores {
+                    let new = Holder { kind: HolderKind::Store { replicas: 0 }, released, is_restored: false };
+                    let store = self.holders.entry(name.to_owned()).or_insert(new);
+                    if let Some((_, from)) = gains.filter(|(gains, from)| *gains == name && from.csn < store.released) {
+                        (self.taken_back, store.released) = (self.taken_back.max(store.released), from.csn);
+                    }
+                }
+                self.map = FeedMap { id, bytes: bytes.to_vec() };
             }
             _ => {}
         }
@@ -234,7 +255,7 @@ impl Reference {
         let Reference { feed, transactions, .. } = self;
         feed.staged.retain(|tx, _| transactions.get(tx).is_some_and(|known| known.tx_state == TxState::Open));
         let stores = feed.holders.values().filter(|holder| matches!(holder.kind, HolderKind::Store { .. }));
-        let held = stores.map(|store| feed.size_after(store.released)).max().unwrap_or(0);
+        let held = stores.map(|store| feed.size_after(store.released.max(feed.taken_back))).max().unwrap_or(0);
         let staged: u64 = feed.staged.values().flatten().map(|bytes| piece_size(bytes)).sum();
         ensure(held + staged <= feed.bytes_max, invariants::TAIL, || {
             format!("a store holds {held} bytes and {staged} are staged, but the limit is {}", feed.bytes_max)

@@ -51,7 +51,7 @@ pub(super) async fn consume(world: Handle, client: usize, consumer: usize) -> Ch
 }
 
 async fn release(io: &SimIo, holder: &StoreName, to: FeedPosition) -> Result<(), Error> {
-    let release = Release { feed: FEED, holder: holder.clone(), to, replicas: 0, confirmed: 0 };
+    let release = Release { feed: FEED, holder: holder.clone(), to, replicas: 0, confirmed: 0, map: 0 };
     io.feed(FeedRequest::Release(release)).await.map(drop)
 }
 
