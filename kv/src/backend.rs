@@ -132,7 +132,7 @@ impl Backend {
         Driver::create(&self.store, &self.coordinator, partitions)?;
         let driver = self.logged("create a logged database")?;
         driver.admit(&*self.coordinator.snapshot().map_err(Error::Transport)?, Instant::now())?;
-        Ok(driver.identity().clone())
+        driver.identity()
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
-use seriatim_core::feed::FeedId;
+use seriatim_core::feed::{FeedId, FeedReply, FeedRequest};
 use seriatim_core::retry::{Attempts, Next};
 use seriatim_core::{BeginOptions, ChangeId, CommitError, CommitNumber, StoreName, WritePointer};
 
@@ -26,7 +26,7 @@ use crate::error::Error;
 use crate::finish::{End, changes_of};
 use crate::identity::guard::Guarded;
 use crate::identity::{Identity, StoreIdentity};
-use crate::logged::{Manifest, PARTITIONS_DEFAULT};
+use crate::logged::{Manifest, Map, PARTITIONS_DEFAULT};
 use crate::options::RunOptions;
 use crate::read::Lifetime;
 use crate::recorded::{Replayed, replay};
@@ -75,6 +75,8 @@ impl Db {
 
     /// A database sharded over several stores. The names and the key determine a row's shard, so
     /// each store records them, and another list fails with [`Error::Mismatch`]. To mix kinds of stores, convert each to an [`AnyStore`].
+    ///
+    /// The list for a logged database may also have stores that are yet to be [added](Db::add_store), or were removed.
     ///
     /// # Panics
     /// If there is no store, or two have the same name.
@@ -368,9 +370,18 @@ impl Db {
     /// # Errors
     /// If a store does not answer, or its record cannot be read.
     pub fn identities(&self) -> Result<Vec<(StoreName, Option<StoreIdentity>)>, Error> {
+        // Only the sequencer knows the stores that a logged database has now.
+        let members = |feed| match self.backend.coordinator.feed(FeedRequest::List(Some(feed))) {
+            Ok(FeedReply::Feeds(mut feeds)) => feeds.pop().map(|info| info.map),
+            _ => None,
+        };
         let record = |shard: &Guarded| match shard.manifest()? {
             Some(bytes) => {
-                Manifest::decode(&shard.name, &bytes).map(|(it, place)| Some(StoreIdentity::new(it.identity, place)))
+                let (manifest, own) = Manifest::decode(&shard.name, &bytes)?;
+                let mut shards = Map::of(&manifest, &members(manifest.feed()).unwrap_or_default())?.stores;
+                shards.insert(own.clone());
+                let (place, shards) = (shards.range(..own).count(), shards.into_iter().collect());
+                Ok(Some(StoreIdentity::new(Identity { shards, ..manifest.identity }, place)))
             }
             None => match shard.record() {
                 Err(error) if matches!(error.mismatch(), Some(crate::Mismatch::Wiped { .. })) => Ok(None),

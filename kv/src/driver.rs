@@ -7,6 +7,7 @@
 //! | `driver/commit.rs` | the commit, with the kinds of its tables |
 //! | `driver/applier.rs` | the background threads |
 //! | `driver/failures.rs` | warnings, and the check after a mismatch |
+//! | `driver/unlisted.rs` | the stores that were added after the program started |
 //! | `driver/report.rs` | the comparison of the stores with the feed |
 //!
 //! The core and the threads belong to one process. A forked child may inherit their locks held, so it never touches them, and
@@ -18,6 +19,7 @@ mod failures;
 pub(crate) mod io;
 pub(crate) mod report;
 mod shared_reads;
+mod unlisted;
 
 use std::ops::ControlFlow;
 use std::process;
@@ -79,7 +81,7 @@ impl Driver {
     /// Creates the database, or completes its creation.
     pub fn create(shards: &Shards, sequencer: &Arc<dyn Coordinator>, partitions: usize) -> Result<(), Error> {
         let proposal = Manifest::of(shards.new_identity(), partitions)?;
-        ready(logged::create(&Blocking::new(shards.all(), sequencer), &proposal)).map(drop)
+        ready(logged::create(&Blocking::of(shards, sequencer), &proposal)).map(drop)
     }
 
     /// `None` if no store is logged.
@@ -88,7 +90,7 @@ impl Driver {
         sequencer: &Arc<dyn Coordinator>,
         cache_bytes: usize,
     ) -> Result<Option<Driver>, Error> {
-        let io = Blocking::new(shards.all(), sequencer);
+        let io = Blocking::of(shards, sequencer);
         let core =
             ready(Logged::open(&io, &io.names(), io.sequencer_id(), Settings { cache_bytes, ..Settings::default() }))?;
         Ok(core.map(|core| Driver {
@@ -116,8 +118,8 @@ impl Driver {
         }
         last.child.get_or_init(|| {
             let settings = Settings { cache_bytes: self.cache_bytes.load(Ordering::Relaxed), ..last.core.settings() };
-            let core = Logged::new(last.core.manifest().clone(), settings);
-            Process::new(core, Blocking::new(last.io.stores(), &last.io.sequencer))
+            let io = last.io.for_child();
+            Process::new(last.core.for_child(&io, settings), io)
         })
     }
 
@@ -126,8 +128,11 @@ impl Driver {
         self.process().core.set_cache_bytes(bytes);
     }
 
-    pub fn identity(&self) -> &Identity {
-        &self.last().core.manifest().identity
+    /// The identity, with the stores that the database has now.
+    pub fn identity(&self) -> Result<Identity, Error> {
+        let Process { core, io, .. } = self.process();
+        let shards = ready(core.learn_map(io))?.1.stores.iter().cloned().collect();
+        Ok(Identity { shards, ..core.manifest().identity.clone() })
     }
 
     pub fn partitions(&self) -> usize {
@@ -158,7 +163,7 @@ impl Driver {
         if self.verified_in.load(Ordering::Acquire) != run {
             let Process { core, io, .. } = self.process();
             // A store that is down is checked by its next read.
-            let (timeline, looks_sound) = report::glance(io, core.manifest())?.unwrap_or((Timeline(0), false));
+            let (timeline, looks_sound) = report::glance(io, core)?.unwrap_or((Timeline(0), false));
             if !looks_sound {
                 self.check(|problem| problem.mismatch().is_some())?;
             }
@@ -174,14 +179,14 @@ impl Driver {
 
     /// The full check. Every store must answer.
     pub fn verify(&self) -> Result<Identity, Error> {
-        self.check(|_| true).map(|()| self.identity().clone())
+        self.check(|_| true).and_then(|()| self.identity())
     }
 
     /// Fails with the first problem that counts.
     #[cold]
     fn check(&self, counts: impl Fn(&Error) -> bool) -> Result<(), Error> {
         let Process { core, io, .. } = self.process();
-        report::problems(io, core.manifest())?.into_iter().find(counts).map_or(Ok(()), Err)
+        report::problems(io, core)?.into_iter().find(counts).map_or(Ok(()), Err)
     }
 
     pub fn tables(&self, snapshot: &Snapshot) -> Result<Vec<Table>, Error> {

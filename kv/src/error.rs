@@ -12,6 +12,7 @@ pub use crate::box_error::BoxError;
 use crate::coordinator::{BeginFailure, FeedFailure, StoreFailure, TransportError};
 use crate::identity::mismatch::Mismatch;
 use crate::store::StoreError;
+use crate::store_change::MoveError;
 
 /// The known outcome of a transaction that returned an error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -211,6 +212,9 @@ pub enum Error {
         /// The limit.
         max: usize,
     },
+    /// A store was not added or removed.
+    #[error(transparent)]
+    Move(Box<MoveError>),
     /// A key is too long.
     #[error("a key of {len} bytes for table {table:?} is over the limit of {max}")]
     KeyTooLong {
@@ -300,6 +304,12 @@ fn cause_of_doubt(source: Option<&TransportError>) -> String {
 impl From<Mismatch> for Error {
     fn from(mismatch: Mismatch) -> Error {
         Error::Mismatch(Box::new(mismatch))
+    }
+}
+
+impl From<MoveError> for Error {
+    fn from(refusal: MoveError) -> Error {
+        Error::Move(Box::new(refusal))
     }
 }
 

@@ -73,6 +73,7 @@ mod identity;
 mod key_range;
 #[doc(hidden)]
 pub mod logged;
+mod moves;
 mod options;
 mod predicate;
 mod range;
@@ -85,6 +86,7 @@ mod shards;
 mod source;
 mod stock;
 pub mod store;
+mod store_change;
 #[doc(hidden)]
 pub mod testing;
 mod touched;
@@ -122,6 +124,7 @@ pub use store::redis::RedisStore;
 pub use store::{
     AnyStore, Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions, Write,
 };
+pub use store_change::{MoveError, Moved, PartitionMove, StoreChange};
 pub use touched::TX_BYTES_MAX;
 pub use tx::{Checkpoint, TOPIC_BYTES_MAX, Tx, VALUE_BYTES_MAX};
 pub use view::View;

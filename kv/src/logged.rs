@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `io.rs` | all that the core does outside its memory, time included |
 //! | `manifest.rs`, `setup.rs` | what each store records; creating, opening and verifying |
+//! | `map.rs`, `routes.rs` | which store has which partition, and a process's copy of that |
 //! | `entry.rs` | the bytes of an entry |
 //! | `mirror.rs`, `follow.rs` | the mirror, and the requests that fill it |
 //! | `cache.rs` | rows that were read, which the mirror keeps up to date |
@@ -15,8 +16,9 @@
 //! | `apply.rs` | steps and releases |
 //! | `garbage.rs`, `collect.rs`, `sweep.rs` | the removal of old versions |
 //! | `maintenance.rs` | the schedule of applying, releasing and collecting |
+//! | `moves.rs`, `mover.rs`, `copy.rs`, `compare.rs` | adding and removing stores |
 //!
-//! **Concurrency.** Any number of tasks and processes may run any call, stall at any `await`, or be dropped there. Mirror, totals and
+//! **Concurrency.** Any number of tasks and processes may run any call, stall at any `await`, or be dropped there. Mirror, totals, routes and
 //! schedule each have a mutex, which is never held across an `await` or together with another. The atomics are hints, and relaxed.
 //!
 //! **Durability.** A crash or a failover takes a partition back to its state after an earlier step. The tail is released only up to
@@ -25,6 +27,8 @@
 mod apply;
 mod cache;
 mod collect;
+mod compare;
+mod copy;
 mod entry;
 mod follow;
 mod garbage;
@@ -32,16 +36,20 @@ mod injected_bugs;
 mod io;
 mod maintenance;
 mod manifest;
+mod map;
 mod merged;
 mod mirror;
+mod mover;
+mod moves;
 mod restore;
+mod routes;
 mod setup;
 mod standing;
 mod sweep;
 mod totals;
 
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use seriatim_core::feed::{FeedWrites, PIECE_BYTES_MAX};
@@ -54,9 +62,13 @@ pub use self::injected_bugs::LoggedBug;
 pub use self::io::Io;
 use self::maintenance::Maintenance;
 pub use self::manifest::{Manifest, PARTITIONS_DEFAULT, PARTITIONS_MAX};
+pub use self::map::Map;
 pub use self::merged::Merged;
 use self::mirror::Mirror;
+pub use self::mover::MOVE_HOLDER;
+pub use self::moves::CheckedChange;
 pub(crate) use self::restore::Restore;
+use self::routes::Routes;
 pub use self::setup::{Report, StoreReport, create, verify};
 use self::totals::Totals;
 use crate::coordinator::TransportError;
@@ -122,19 +134,38 @@ impl Default for Settings {
 pub struct Logged {
     manifest: Manifest,
     settings: Settings,
+    routes: Routes,
     mirror: Mutex<Mirror>,
     totals: Mutex<Totals>,
     maintenance: Maintenance,
-    /// The store that last answered for reserved rows.
+    /// The partition that last answered for reserved rows.
     answering: AtomicUsize,
 }
 
 impl Logged {
-    /// Starts with an empty mirror, and checks nothing. See [`Logged::open`].
+    /// Starts with an empty mirror and the stores of the manifest, and checks nothing. See [`Logged::open`].
     pub fn new(manifest: Manifest, settings: Settings) -> Logged {
-        let mirror = Mutex::new(Mirror::new(manifest.places.len(), &settings));
-        let maintenance = Maintenance::new(manifest.identity.shards.len());
-        Logged { manifest, settings, mirror, totals: Mutex::default(), maintenance, answering: AtomicUsize::new(0) }
+        let routes = Routes::new(manifest.stores().to_vec(), Arc::new(Map::first(&manifest)), |_| unreachable!());
+        Logged::routed(manifest, settings, routes)
+    }
+
+    /// The state for a forked child. It takes no lock of this one.
+    pub fn for_child(&self, io: &impl Io, settings: Settings) -> Logged {
+        let (listed, map) = self.routes.first.clone();
+        Logged::routed(self.manifest.clone(), settings, Routes::new(listed, map, |store| io.unlisted(store)))
+    }
+
+    fn routed(manifest: Manifest, settings: Settings, routes: Routes) -> Logged {
+        let (mirror, maintenance) = (Mutex::new(Mirror::new(manifest.places.len(), &settings)), Maintenance::new());
+        Logged {
+            manifest,
+            settings,
+            routes,
+            mirror,
+            totals: Mutex::default(),
+            maintenance,
+            answering: AtomicUsize::new(0),
+        }
     }
 
     /// The database.

@@ -7,7 +7,7 @@ pub(crate) mod kinds;
 
 use std::cmp::Ordering;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use seriatim_core::{ChangeId, StoreName, WritePointer};
 
@@ -17,6 +17,10 @@ use crate::coordinator::Coordinator;
 use crate::counter::rows::{all_of, key_row};
 use crate::identity::guard::{Guarded, UNNAMED};
 use crate::store::{AnyStore, DynStore, Page, PageLimits, RowVersion, StoreError, Versions, Write};
+
+/// The program's way to a store that it has not listed, once it has given one.
+pub(crate) type Connector = Arc<OnceLock<Box<Connect>>>;
+type Connect = dyn Fn(&StoreName) -> Result<Option<AnyStore>, StoreError> + Send + Sync;
 
 /// The stores of a database, with the sequencer that they are checked against.
 pub(crate) struct Shards {
@@ -29,6 +33,7 @@ pub(crate) struct Shards {
     pub owns_sequencer: bool,
     pub binding: Binding,
     pub kinds: Kinds,
+    pub connector: Connector,
     /// The process that opened the database.
     pub pid: u32,
 }
@@ -53,8 +58,17 @@ impl Shards {
         shards.sort_by(|(one, _), (other, _)| one.cmp(other));
         assert!(shards.windows(2).all(|pair| pair[0].0 != pair[1].0), "two stores of a database have the same name");
         let all = shards.into_iter().map(|(name, store)| Guarded::new(name, store, Arc::clone(&sequencer))).collect();
-        let (binding, kinds) = Default::default();
-        Shards { all, are_named: true, sequencer, owns_sequencer: false, binding, kinds, pid: std::process::id() }
+        let (binding, kinds, connector) = Default::default();
+        Shards {
+            all,
+            are_named: true,
+            sequencer,
+            owns_sequencer: false,
+            binding,
+            kinds,
+            connector,
+            pid: std::process::id(),
+        }
     }
 
     /// The stores, in the order of their names.

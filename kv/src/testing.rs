@@ -162,6 +162,10 @@ impl<S: Store, I: Interceptor> Partitions for Intercepted<S, I> {
         partitions_of(&self.store)?.create(manifest, partitions, header)
     }
 
+    fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
+        partitions_of(&self.store)?.add(partition, header)
+    }
+
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         self.intercept_partitions(PartitionCall::Read(reads), || partitions_of(&self.store)?.read(reads))
     }

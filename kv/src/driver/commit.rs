@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use seriatim_core::feed::FeedError;
 use seriatim_core::{BeginOptions, ChangeId, ChangeSet, Snapshot};
 
+use super::io::marker_id;
 use super::{Driver, Process};
 use crate::coordinator::WritesFailure;
 use crate::counter::rows::{self, Kind, beside, key_row};
@@ -19,13 +20,15 @@ use crate::identity::Mismatch;
 use crate::logged;
 use crate::read::{Reader, Source, ready};
 use crate::retry::RetryPolicy;
-use crate::row::Table;
+use crate::row::{Table, split};
 use crate::shards::kinds::KindStore;
-use crate::store::PageLimits;
+use crate::store::{DynStore, PageLimits};
 use crate::touched::Touched;
 
 /// The bits of a kind's fingerprint by which two kinds of one table are told apart.
 const KIND_BITS: u8 = 32;
+/// The length of a row that every kind of store can hold.
+const ROW_BYTES_ANYWHERE: usize = 2_600;
 
 impl Driver {
     pub fn commit(
@@ -61,6 +64,9 @@ impl Driver {
         io.failures.resolve(|| self.check(|problem| problem.mismatch().is_some()))?;
         let Touched { mut writes, marks, reads, tables, messages } = touched;
         let mut changes = changes_of(&writes, marks, &reads)?;
+        if let Some(row) = writes.keys().filter(|row| row.len() > ROW_BYTES_ANYWHERE).max_by_key(|row| row.len()) {
+            self.check_long_row(row, &mut changes)?;
+        }
         for table in new_kinds {
             declare_kind(table, &mut changes);
             writes.extend([logged::kind_write(table)]);
@@ -93,6 +99,22 @@ impl Driver {
         ready(core.relieve(io)).unwrap_or_else(|error| io.report(None, &error));
         applier.note_commit(core, io);
         Ok(end)
+    }
+
+    /// Checks a row against the stores of the current map: one that cannot hold it would never get past its entry. A store that
+    /// joins later gets no partition before a marker, with which this transaction then conflicts, or before which it has committed.
+    #[cold]
+    fn check_long_row(&self, row: &[u8], changes: &mut ChangeSet) -> Result<(), Error> {
+        let Process { core, io, .. } = self.process();
+        ready(core.learn_map(io))?;
+        for store in core.members() {
+            if let Some(excess @ 1..) = row.len().checked_sub(io.store(store)?.row_bytes_max()) {
+                let (table, key) = split(key_row(row).as_deref().unwrap_or(row))?;
+                return Err(Error::KeyTooLong { table, len: key.len(), max: key.len().saturating_sub(excess) });
+            }
+        }
+        changes.reads.push(marker_id());
+        Ok(())
     }
 
     /// Checks the kind of a table that is used at `snapshot`. Returns false if none is stored yet.

@@ -6,17 +6,19 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use seriatim_core::feed::{FeedError, FeedReply, FeedRequest, FeedWrites};
-use seriatim_core::{BeginOptions, ChangeSet, CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
+use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
 use seriatim_wire::SequencerId;
 
 use super::failures::Failures;
 use super::shared_reads::SharedReads;
+use super::unlisted::Unlisted;
 use crate::coordinator::registry::{BRIEFLY, Entries};
 use crate::coordinator::{Begun, CommitFailure, Coordinator, WritesFailure};
 use crate::error::Error;
 use crate::identity::guard::Guarded;
 use crate::identity::records;
 use crate::logged::Io;
+use crate::shards::{Connector, Shards};
 use crate::store::StoreError;
 use crate::store::partitions::{Answer, Confirmation, Header, Partition, Read, Step};
 
@@ -26,10 +28,17 @@ const TURN_WAIT_MAX: Duration = Duration::from_millis(250);
 /// How long a database that closes waits for the replicas of a store.
 const CLOSING_WAIT_MAX: Duration = Duration::from_millis(100);
 
+/// The change ID that the marker of a move writes.
+pub(super) fn marker_id() -> ChangeId {
+    ChangeId::of(b"\xffmove")
+}
+
 #[derive(Clone)]
 pub(crate) struct Blocking {
     pub sequencer: Arc<dyn Coordinator>,
     stores: Arc<[Arc<Guarded>]>,
+    unlisted: Arc<Unlisted>,
+    connector: Connector,
     /// Held during a follow, so that readers who wait for the same entries share one request.
     turn: Arc<Mutex<()>>,
     shared_reads: Arc<SharedReads>,
@@ -43,11 +52,50 @@ pub(crate) struct Blocking {
 
 impl Blocking {
     pub fn new(stores: &[Arc<Guarded>], sequencer: &Arc<dyn Coordinator>) -> Blocking {
-        let (turn, shared_reads, is_stopping, waits_until, failures) = Default::default();
+        let (unlisted, connector, turn, shared_reads, is_stopping, waits_until, failures) = Default::default();
         let (sequencer, stores) = (Arc::clone(sequencer), stores.into());
-        Blocking { sequencer, stores, turn, shared_reads, origin: Instant::now(), is_stopping, waits_until, failures }
+        Blocking {
+            sequencer,
+            stores,
+            unlisted,
+            connector,
+            turn,
+            shared_reads,
+            origin: Instant::now(),
+            is_stopping,
+            waits_until,
+            failures,
+        }
     }
 
+    /// With the program's connector.
+    pub fn of(shards: &Shards, sequencer: &Arc<dyn Coordinator>) -> Blocking {
+        Blocking { connector: Arc::clone(&shards.connector), ..Blocking::new(shards.all(), sequencer) }
+    }
+
+    /// The I/O for a forked child. It takes no lock of this one.
+    pub fn for_child(&self) -> Blocking {
+        Blocking { connector: Arc::clone(&self.connector), ..Blocking::new(&self.stores, &self.sequencer) }
+    }
+
+    /// The store with this number. One that is not listed is connected first.
+    #[inline]
+    pub fn store(&self, number: usize) -> Result<&Arc<Guarded>, StoreError> {
+        match self.stores.get(number) {
+            Some(listed) => Ok(listed),
+            None => self.unlisted.get(number - self.stores.len()).store(&self.connector, &self.sequencer),
+        }
+    }
+
+    pub fn named(&self, name: &StoreName) -> Result<&Arc<Guarded>, StoreError> {
+        self.store(self.stores.iter().position(|store| store.name == *name).unwrap_or_else(|| self.unlisted(name)))
+    }
+
+    fn name(&self, number: usize) -> &StoreName {
+        self.stores.get(number).map_or_else(|| &self.unlisted.get(number - self.stores.len()).name, |store| &store.name)
+    }
+
+    /// The listed stores.
     pub fn stores(&self) -> &[Arc<Guarded>] {
         &self.stores
     }
@@ -76,11 +124,31 @@ impl Blocking {
         Blocking { waits_until: Instant::now().checked_add(time), ..self.clone() }
     }
 
+    fn commit_changes(
+        &self,
+        tx: WritePointer,
+        changes: ChangeSet,
+        writes: FeedWrites<'_>,
+    ) -> Result<CommitNumber, Error> {
+        if writes.staged > 0 {
+            // A coordinator takes whole entries. One of folds fits a piece.
+            return Err(FeedError::Pieces { tx, staged: 0, named: writes.staged }.into());
+        }
+        let committed = self.sequencer.commit_with_writes(tx, changes, writes.feed, writes.bytes);
+        committed.map_err(|failure| match failure {
+            WritesFailure::Feed(refusal) => refusal.into(),
+            WritesFailure::Commit(CommitFailure::Refused(refusal)) => refusal.into(),
+            WritesFailure::Commit(CommitFailure::Unknown(transport) | CommitFailure::Transport(transport)) => {
+                Error::Transport(transport)
+            }
+        })
+    }
+
     /// Notes a failure to apply, release or collect, and warns of it.
     pub fn report(&self, store: Option<usize>, error: &Error) {
         self.failures.note(error);
         if !self.is_stopping() {
-            self.failures.warn(store.map(|store| &self.stores[store].name), error);
+            self.failures.warn(store.map(|store| self.name(store)), error);
         }
     }
 }
@@ -99,18 +167,11 @@ impl Io for Blocking {
     }
 
     async fn commit(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {
-        if writes.staged > 0 {
-            // A coordinator takes whole entries. One of folds fits a piece.
-            return Err(FeedError::Pieces { tx, staged: 0, named: writes.staged }.into());
-        }
-        let committed = self.sequencer.commit_with_writes(tx, ChangeSet::default(), writes.feed, writes.bytes);
-        committed.map_err(|failure| match failure {
-            WritesFailure::Feed(refusal) => refusal.into(),
-            WritesFailure::Commit(CommitFailure::Refused(refusal)) => refusal.into(),
-            WritesFailure::Commit(CommitFailure::Unknown(transport) | CommitFailure::Transport(transport)) => {
-                Error::Transport(transport)
-            }
-        })
+        self.commit_changes(tx, ChangeSet::default(), writes)
+    }
+
+    async fn commit_marker(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {
+        self.commit_changes(tx, ChangeSet { marks: vec![marker_id()], ..ChangeSet::default() }, writes)
     }
 
     async fn abort(&self, tx: WritePointer) -> Result<(), Error> {
@@ -133,8 +194,12 @@ impl Io for Blocking {
         Ok(self.sequencer.store_cleaned(name, bound)?)
     }
 
+    fn unlisted(&self, name: &StoreName) -> usize {
+        self.stores.len() + self.unlisted.place_of(name)
+    }
+
     async fn manifest(&self, store: usize) -> Result<Option<Vec<u8>>, StoreError> {
-        self.stores[store].manifest()
+        self.store(store)?.manifest()
     }
 
     async fn create(
@@ -144,18 +209,22 @@ impl Io for Blocking {
         partitions: &[Partition],
         header: Header,
     ) -> Result<Vec<u8>, StoreError> {
-        self.stores[store].call_logged(|store| store.create(manifest, partitions, header))
+        self.store(store)?.call_logged(|store| store.create(manifest, partitions, header))
+    }
+
+    async fn add(&self, store: usize, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
+        self.store(store)?.call_logged(|store| store.add(partition, header))
     }
 
     async fn read(&self, store: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        self.stores[store].call_logged(|partitions| match partitions.is_remote() {
+        self.store(store)?.call_logged(|partitions| match partitions.is_remote() {
             true => self.shared_reads.read(store, reads, |reads| partitions.read(reads)),
             false => partitions.read(reads),
         })
     }
 
     async fn apply(&self, store: usize, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        self.stores[store].call_logged(|store| store.apply(steps))
+        self.store(store)?.call_logged(|store| store.apply(steps))
     }
 
     async fn replace_header(
@@ -165,7 +234,7 @@ impl Io for Blocking {
         old: Header,
         new: Header,
     ) -> Result<Option<Header>, StoreError> {
-        self.stores[store].call_logged(|store| store.replace_header(partition, old, new))
+        self.store(store)?.call_logged(|store| store.replace_header(partition, old, new))
     }
 
     async fn confirm(
@@ -177,7 +246,7 @@ impl Io for Blocking {
     ) -> Result<Confirmation, StoreError> {
         let wait = self.waits_until.map_or(wait, |end| wait.min(end.saturating_duration_since(Instant::now())));
         let wait = || if self.is_stopping() { wait.min(CLOSING_WAIT_MAX) } else { wait };
-        self.stores[store].call_logged(|store| match self.is_stopping() && store.syncs_slowly() {
+        self.store(store)?.call_logged(|store| match self.is_stopping() && store.syncs_slowly() {
             // Each short process would take a second longer to end. The next one that runs for longer releases instead.
             true => Err(StoreError::Refused { action: "sync", source: "the database is closing".into() }),
             false => store.confirm(partitions, replicas, &wait),

@@ -3,17 +3,18 @@
 use std::fmt;
 use std::sync::Arc;
 
-use seriatim_core::feed::{FeedInfo, FeedPosition, FeedReply, FeedRequest, Timeline};
+use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, Timeline};
 use seriatim_core::{CommitNumber, StoreName};
 
 use super::io::Blocking;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::identity::Mismatch;
-use crate::logged::{self, Io, Manifest, Report};
+use crate::logged::{self, Io, Logged, Report};
 use crate::read::ready;
 use crate::shards::Shards;
 use crate::store::partitions::{Answer, Query, Read};
+use crate::store_change::StoreChange;
 
 /// The result of [`Db::feed_report`](crate::Db::feed_report).
 #[derive(Debug)]
@@ -23,6 +24,8 @@ pub struct FeedReport {
     pub feed: FeedInfo,
     /// The stores, by name.
     pub stores: Vec<StoreReport>,
+    /// The change of the stores that has begun and not ended.
+    pub change: Option<StoreChange>,
 }
 
 /// One store of a logged database.
@@ -99,15 +102,15 @@ fn compare(io: &Blocking) -> Result<Option<Report>, Error> {
 
 /// `None` if no store is logged.
 pub(crate) fn of(shards: &Shards, sequencer: &Arc<dyn Coordinator>) -> Result<Option<FeedReport>, Error> {
-    let report = compare(&Blocking::new(shards.all(), sequencer))?;
-    Ok(report.map(|Report { manifest, feed, stores, .. }| {
-        let stores = (0..).zip(stores).map(|(place, store)| of_store(store, manifest.partitions_in(place), &feed));
-        FeedReport { stores: stores.collect(), feed }
+    let report = compare(&Blocking::of(shards, sequencer))?;
+    Ok(report.map(|Report { map, feed, stores, .. }| {
+        let stores = stores.into_iter().map(|store| of_store(store, &feed)).collect();
+        FeedReport { stores, feed, change: map.change.clone() }
     }))
 }
 
 /// The core reports the partitions in their order, each with either a position or a problem.
-fn of_store(found: logged::StoreReport, numbers: Vec<u16>, feed: &FeedInfo) -> StoreReport {
+fn of_store(found: logged::StoreReport, feed: &FeedInfo) -> StoreReport {
     let (mut problems, mut partitions) = (found.problems.into_iter().peekable(), Vec::new());
     let fault = |problem: &Error| match *problem.mismatch()? {
         Mismatch::PartitionMissing { .. } => Some((None, PartitionState::Missing)),
@@ -118,7 +121,7 @@ fn of_store(found: logged::StoreReport, numbers: Vec<u16>, feed: &FeedInfo) -> S
         }
         _ => None,
     };
-    for partition in numbers {
+    for partition in found.partitions {
         let (csn, state): (Option<CommitNumber>, _) = match found.positions.iter().find(|(of, _)| *of == partition) {
             Some(&(_, csn)) => {
                 (Some(csn), if csn < feed.last { PartitionState::Behind } else { PartitionState::Current })
@@ -135,7 +138,8 @@ fn of_store(found: logged::StoreReport, numbers: Vec<u16>, feed: &FeedInfo) -> S
 }
 
 /// All that is wrong with the stores of an open database.
-pub(super) fn problems(io: &Blocking, manifest: &Manifest) -> Result<Vec<Error>, Error> {
+pub(super) fn problems(io: &Blocking, core: &Logged) -> Result<Vec<Error>, Error> {
+    let manifest = core.manifest();
     let (store, identity) = (io.stores()[0].name.clone(), &manifest.identity);
     let missing = |store| Error::from(Mismatch::Missing { store, registration: identity.registration.clone() });
     match compare(io) {
@@ -150,6 +154,8 @@ pub(super) fn problems(io: &Blocking, manifest: &Manifest) -> Result<Vec<Error>,
         // No store that answers has a manifest.
         Err(down @ Error::Store(_)) => {
             let wiped = io.stores().iter().filter(|store| matches!(store.manifest(), Ok(None)));
+            let map = ready(core.learn_map(io))?.1;
+            let wiped = wiped.filter(|store| map.places.contains(&store.name));
             Ok(wiped.map(|store| missing(store.name.clone())).chain([down]).collect())
         }
         Err(error) => Err(error),
@@ -158,16 +164,17 @@ pub(super) fn problems(io: &Blocking, manifest: &Manifest) -> Result<Vec<Error>,
 
 /// The feed's timeline, and whether each store that answers is within the tail, which takes one call to each. Otherwise it may
 /// still be healthy.
-pub(super) fn glance(io: &Blocking, manifest: &Manifest) -> Result<Option<(Timeline, bool)>, Error> {
-    let info = || match io.sequencer.feed(FeedRequest::List(Some(manifest.feed())))? {
-        FeedReply::Feeds(mut feeds) => Ok::<_, Error>(feeds.pop()),
-        _ => Ok(None),
+pub(super) fn glance(io: &Blocking, core: &Logged) -> Result<Option<(Timeline, bool)>, Error> {
+    let info = || match ready(core.learn_map(io)) {
+        Err(Error::Feed(FeedError::UnknownFeed(_))) => Ok(None),
+        learned => learned.map(|(info, _)| Some(info)),
     };
     let headers = |store| {
-        let reads = manifest.partitions_in(store).into_iter().map(|partition| Read { partition, query: Query::Header });
-        ready(io.read(store, &reads.collect::<Vec<_>>())).unwrap_or_default()
+        let reads = core.partitions_in(store).into_iter().map(|partition| Read { partition, query: Query::Header });
+        let reads: Vec<_> = reads.collect();
+        if reads.is_empty() { Vec::new() } else { ready(io.read(store, &reads)).unwrap_or_default() }
     };
-    let (before, answers, after) = (info()?, (0..io.stores().len()).flat_map(headers).collect::<Vec<_>>(), info()?);
+    let (before, answers, after) = (info()?, core.members().into_iter().flat_map(headers).collect::<Vec<_>>(), info()?);
     let Some((before, after)) = before.zip(after) else { return Ok(None) };
     let is_within = |answer: &Answer| {
         answer

@@ -213,8 +213,22 @@ pub enum Mismatch {
         /// The feed.
         feed: FeedId,
     },
+    /// A logged database has partitions in a store that the program neither lists nor can [connect](crate::Db::with_connector) to.
+    #[error(
+        "the database has partitions in store {}, which is not listed: add it to the stores file, or to the program's list \
+         and restart the program",
+        name(store)
+    )]
+    Unlisted {
+        /// The store, as the database names it.
+        store: StoreName,
+    },
     /// A store of a logged database lacks a partition.
-    #[error("store {} lacks partition {partition}: correct its address, or restore it if it was wiped", name(store))]
+    #[error(
+        "store {} lacks partition {partition}: correct its address, or restore it if it was wiped. If the sequencer was \
+         restored, repeat the last `seriatim tables add-store` or `remove-store`",
+        name(store)
+    )]
     PartitionMissing {
         /// The store.
         store: StoreName,

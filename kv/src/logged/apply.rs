@@ -7,11 +7,11 @@
 use std::sync::Arc;
 
 use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, FeedRequest, HolderKind, Release};
-use seriatim_core::{CommitNumber, WritePointer};
+use seriatim_core::{CommitNumber, StoreName, WritePointer};
 
 use super::entry::{Decoded, Kind};
 use super::garbage::{Encoded, Garbage};
-use super::io::{Io, feed_info};
+use super::io::Io;
 use super::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::error::Error;
 use crate::store::partitions::{Confirmation, Header, Partition, Position, Put, Query, Read, Step};
@@ -31,9 +31,30 @@ impl Logged {
         io: &impl Io,
         store: usize,
         end: FeedPosition,
+        seen: Option<CommitNumber>,
+    ) -> Result<Applied, Error> {
+        for _ in 0..ATTEMPTS_MAX {
+            let (routing, partitions) = (self.routing(), self.partitions_in(store));
+            if partitions.is_empty() {
+                return Ok(Applied { lowest: end.csn, undone: 0 });
+            }
+            match self.apply_to(io, store, &partitions, end, seen).await {
+                Err(error) => self.reroute(io, routing, error).await?,
+                applied => return applied,
+            }
+        }
+        Err(unsteady())
+    }
+
+    /// The same for a store's copies of these partitions, wherever the map has them.
+    pub(super) async fn apply_to(
+        &self,
+        io: &impl Io,
+        store: usize,
+        partitions: &[Partition],
+        end: FeedPosition,
         mut seen: Option<CommitNumber>,
     ) -> Result<Applied, Error> {
-        let partitions = self.manifest.partitions_in(store);
         let reads: Vec<_> = partitions.iter().map(|&partition| Read { partition, query: Query::Header }).collect();
         let mut answered: Vec<_> = io.read(store, &reads).await?.into_iter().map(|answer| answer.header).collect();
         // The entries after a number. They are kept between steps, since a large one takes many.
@@ -45,7 +66,7 @@ impl Logged {
                 let heard = self.mirror().hear(*partition, *answered);
                 headers.push(match heard {
                     Some(header) => header,
-                    None => self.examine(io, *partition, &mut undone).await?,
+                    None => self.examine_in(io, store, *partition, &mut undone).await?,
                 });
             }
             answered = headers.iter().copied().map(Some).collect();
@@ -56,17 +77,17 @@ impl Logged {
                 return Ok(Applied { lowest, undone });
             }
             if lowest < after || entries.last().is_none_or(|last| last.csn <= lowest) {
-                let bytes = self.settings.step_bytes.saturating_mul(self.manifest.places.len());
-                (after, entries) = (lowest, self.entries_after(io, FeedPosition { csn: lowest, ..end }, bytes).await?);
+                (after, entries) = (lowest, self.entries_after(io, FeedPosition { csn: lowest, ..end }).await?);
             }
             if entries.is_empty() {
                 let at = headers.iter().position(|header| header.position.csn == lowest).expect("it is one of them");
-                (answered[at], setbacks) = (Some(self.examine(io, partitions[at], &mut undone).await?), setbacks + 1);
+                (answered[at], setbacks) =
+                    (Some(self.examine_in(io, store, partitions[at], &mut undone).await?), setbacks + 1);
                 continue;
             }
             let (mut places, mut steps, mut records) = (Vec::new(), Vec::new(), Vec::new());
             for (at, header) in headers.iter().enumerate() {
-                let (step, garbage) = self.step(partitions[at], at == 0, header, &entries);
+                let (step, garbage) = self.step(partitions[at], header, &entries);
                 if step.to > step.from {
                     places.push(at);
                     steps.push(step);
@@ -85,7 +106,8 @@ impl Logged {
     }
 
     /// The next entries, from the mirror or the sequencer. None if neither goes on from that position.
-    async fn entries_after(&self, io: &impl Io, after: FeedPosition, bytes: usize) -> Result<Vec<Arc<Decoded>>, Error> {
+    pub(super) async fn entries_after(&self, io: &impl Io, after: FeedPosition) -> Result<Vec<Arc<Decoded>>, Error> {
+        let bytes = self.settings.step_bytes.saturating_mul(self.manifest.places.len());
         let mirrored = self.mirror().entries_after(after, bytes);
         if !mirrored.is_empty() {
             return Ok(mirrored);
@@ -94,10 +116,9 @@ impl Logged {
     }
 
     /// The next step of a partition, and its garbage records. The entries start at or before its position.
-    fn step<'a>(
+    pub(super) fn step<'a>(
         &self,
         partition: Partition,
-        has_reserved: bool,
         header: &Header,
         entries: &'a [Arc<Decoded>],
     ) -> (Step<'a>, Vec<Encoded>) {
@@ -105,7 +126,7 @@ impl Logged {
         let (mut to, mut puts, mut bytes, mut bound) = (from, Vec::new(), 0, WritePointer(0));
         'entries: for entry in &entries[entries.partition_point(|entry| entry.csn <= from.csn)..] {
             for (index, write) in entry.writes.iter().enumerate().skip(to.writes as usize) {
-                if !write.partition.map_or(has_reserved, |own| own == partition) {
+                if write.partition.is_some_and(|own| own != partition) {
                     continue;
                 }
                 if !puts.is_empty() && (puts.len() >= self.settings.step_rows || bytes >= self.settings.step_bytes) {
@@ -125,44 +146,60 @@ impl Logged {
         (step, garbage.encode(from, to))
     }
 
-    pub(super) async fn feed_info(&self, io: &impl Io) -> Result<FeedInfo, Error> {
-        let feed = self.manifest.feed();
-        feed_info(io, feed).await?.ok_or(Error::Feed(FeedError::UnknownFeed(feed)))
-    }
-
     /// The number of replicas that the sequencer has recorded for a store, and how far that store has released.
-    pub(super) fn holder(&self, info: &FeedInfo, store: usize) -> Result<(u32, CommitNumber), Error> {
-        let name = &self.manifest.stores()[store];
+    pub(super) fn holder(&self, info: &FeedInfo, name: &StoreName) -> Result<(u32, CommitNumber), Error> {
         match info.holders.iter().find(|holder| holder.name == *name).map(|holder| (holder.kind, holder.released)) {
             Some((HolderKind::Store { replicas }, released)) => Ok((replicas, released)),
             _ => Err(FeedError::UnknownHolder(name.clone()).into()),
         }
     }
 
-    pub(super) async fn confirm(&self, io: &impl Io, store: usize, replicas: u32) -> Result<Confirmation, Error> {
-        let partitions = self.manifest.partitions_in(store);
-        let confirmation = io.confirm(store, &partitions, replicas, self.settings.confirm_wait).await?;
+    pub(super) async fn confirm(
+        &self,
+        io: &impl Io,
+        store: usize,
+        partitions: &[Partition],
+        replicas: u32,
+    ) -> Result<Confirmation, Error> {
+        let confirmation = io.confirm(store, partitions, replicas, self.settings.confirm_wait).await?;
         Ok(self.hooks().confirmation(confirmation, replicas))
     }
 
     /// Releases the entries that survive any failure of a store.
     pub(super) async fn release_store(&self, io: &impl Io, store: usize) -> Result<(), Error> {
-        let info = self.feed_info(io).await?;
-        let (recorded, released) = self.holder(&info, store)?;
+        for _ in 0..ATTEMPTS_MAX {
+            match self.release_by_map(io, store).await {
+                Err(Error::Feed(FeedError::MapChanged | FeedError::UnknownHolder(_))) => {}
+                released => return released,
+            }
+        }
+        Err(unsteady())
+    }
+
+    async fn release_by_map(&self, io: &impl Io, store: usize) -> Result<(), Error> {
+        let (known, holder) = (self.partitions_in(store), self.name_of(store));
+        let (info, map) = self.learn_map(io).await?;
+        if !map.stores.contains(&holder) {
+            return Ok(());
+        }
+        let (recorded, released) = self.holder(&info, &holder)?;
         if released >= info.last {
             return Ok(());
         }
-        let Confirmation { headers, replicas, confirmed } = self.confirm(io, store, recorded).await?;
+        let partitions = self.hooks().released(known, map.partitions_in(&holder));
+        let Confirmation { headers, replicas, confirmed } = match partitions.is_empty() {
+            // It is joining or leaving, has nothing to lose, and may be out of this program's reach.
+            true => Confirmation { headers: Vec::new(), replicas: 0, confirmed: recorded },
+            false => self.confirm(io, store, &partitions, recorded).await?,
+        };
         let mut csn = info.last;
-        for (partition, header) in self.manifest.partitions_in(store).into_iter().zip(headers) {
+        for (partition, header) in partitions.into_iter().zip(headers) {
             match header.filter(|header| header.timeline == info.timeline) {
                 Some(header) => csn = csn.min(header.position.csn),
                 None => return self.examine(io, partition, &mut 0).await.map(drop),
             }
         }
-        let (holder, to) = (self.manifest.stores()[store].clone(), FeedPosition { timeline: info.timeline, csn });
-        io.feed(FeedRequest::Release(Release { feed: info.feed, holder, to, replicas, confirmed, map: 0 }))
-            .await
-            .map(drop)
+        let (feed, to) = (info.feed, FeedPosition { timeline: info.timeline, csn });
+        io.feed(FeedRequest::Release(Release { feed, holder, to, replicas, confirmed, map: map.id })).await.map(drop)
     }
 }

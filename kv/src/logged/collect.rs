@@ -117,7 +117,7 @@ impl Logged {
         basis: &Basis,
         is_sweep: bool,
     ) -> Result<Cleaned, Error> {
-        let mut cursors = basis.cursors(&self.manifest.partitions_in(store), is_sweep);
+        let mut cursors = basis.cursors(&self.partitions_in(store), is_sweep);
         let (mut cleaned, mut folded) = (Cleaned { bounds: basis.bounds, ..Cleaned::default() }, Ok(()));
         for _ in 0..if is_sweep { usize::MAX } else { ROUNDS_MAX } {
             if cursors.is_empty() {

@@ -192,7 +192,7 @@ pub(super) struct Write {
     pub row: Arc<[u8]>,
     pub version: WritePointer,
     pub value: Option<Box<[u8]>>,
-    /// `None` for a reserved row, of which every store has a copy.
+    /// `None` for a reserved row, of which every partition has a copy.
     pub partition: Option<Partition>,
 }
 

@@ -2,12 +2,13 @@
 //!
 //! The core calls the hooks in this file and names no bug. Each hook changes nothing unless `Settings::bug` is set.
 
-use seriatim_core::{CommitNumber, WritePointer};
+use seriatim_core::feed::FeedPosition;
+use seriatim_core::{CommitNumber, StoreName, WritePointer};
 
 use super::cache::Cache;
 use super::entry::{Decoded, Write};
 use super::garbage::{Item, Listed};
-use crate::store::partitions::{Confirmation, Header, Position, Reach};
+use crate::store::partitions::{Confirmation, Header, Partition, Position, Reach};
 
 /// A deliberate bug of a logged database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,6 +39,16 @@ pub enum LoggedBug {
     CacheUpdatedOnFollow,
     /// The cache takes rows from a snapshot that lacks entries which the mirror has dropped.
     CacheTakesOldSnapshots,
+    /// A release speaks for the partitions that the client knew before it asked for the map.
+    ReleaseByOldMap,
+    /// A store that gains a partition does not take back its releases.
+    ReleasesStand,
+    /// A copy is put into service without a confirmation.
+    CopyUnconfirmed,
+    /// A copy takes pages from a source that is behind the entries which it gets.
+    CopyOfLaggingSource,
+    /// A copy keeps its header while it is emptied.
+    DropKeepsHeader,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -113,6 +124,30 @@ impl Hooks {
     /// Hook for the first header that a partition gets on its way to `goal` after a restore.
     pub fn forked(self, stored: Header, begun: Header, goal: Header) -> Header {
         if self.has(LoggedBug::TimelineIgnored) { Header { timeline: goal.timeline, ..stored } } else { begun }
+    }
+
+    /// Hook for the partitions that a release speaks for.
+    pub fn released(self, known: Vec<Partition>, current: Vec<Partition>) -> Vec<Partition> {
+        if self.has(LoggedBug::ReleaseByOldMap) { known } else { current }
+    }
+
+    /// Hook for the store that gains a partition, and the position of its copy.
+    pub fn gains(self, gains: (StoreName, FeedPosition)) -> Option<(StoreName, FeedPosition)> {
+        (!self.has(LoggedBug::ReleasesStand)).then_some(gains)
+    }
+
+    pub fn confirms_copy(self) -> bool {
+        !self.has(LoggedBug::CopyUnconfirmed)
+    }
+
+    /// Hook for the position that each page of a copy's source must have reached.
+    pub fn copied(self, first: FeedPosition) -> FeedPosition {
+        if self.has(LoggedBug::CopyOfLaggingSource) { FeedPosition { csn: CommitNumber(0), ..first } } else { first }
+    }
+
+    /// Hook for the header that a copy gets before it is emptied.
+    pub fn seized(self, found: Header, draft: Header) -> Header {
+        if self.has(LoggedBug::DropKeepsHeader) && !found.is_draft() { found } else { draft }
     }
 
     /// Hook for the bound that is compared with a restore.

@@ -12,7 +12,8 @@ use crate::store::StoreError;
 use crate::store::partitions::{Answer, Confirmation, Header, Partition, Read, Step};
 
 /// The sequencer, the stores, the clock and randomness. The calls are those of [`Coordinator`](crate::Coordinator) and of
-/// [`Partitions`](crate::store::partitions::Partitions). `store` is an index into the sorted names of the stores.
+/// [`Partitions`](crate::store::partitions::Partitions). `store` is an index into the sorted names of the listed stores, or a
+/// number from [`Io::unlisted`].
 #[expect(async_fn_in_trait, reason = "each driver knows its own type, and whether its futures are `Send`")]
 pub trait Io {
     /// A request about feeds. A refusal is [`Error::Feed`].
@@ -23,6 +24,8 @@ pub trait Io {
     async fn begin(&self) -> Result<Begun, Error>;
     /// Commits with an empty change set. A commit in doubt need not be settled.
     async fn commit(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error>;
+    /// As [`Io::commit`], for the marker of a move. It conflicts with the open transactions that write very long keys.
+    async fn commit_marker(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error>;
     /// Aborts a transaction, unless it has ended.
     async fn abort(&self, tx: WritePointer) -> Result<(), Error>;
     /// The bounds for cleaning.
@@ -34,6 +37,8 @@ pub trait Io {
     /// Reports the database as cleaned.
     async fn report_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), Error>;
 
+    /// The number of a store that is not listed, which is the same at every call. Calls to it may fail with `Mismatch::Unlisted`.
+    fn unlisted(&self, name: &StoreName) -> usize;
     /// The manifest of a store.
     async fn manifest(&self, store: usize) -> Result<Option<Vec<u8>>, StoreError>;
     /// Makes an empty store logged.
@@ -44,6 +49,8 @@ pub trait Io {
         partitions: &[Partition],
         header: Header,
     ) -> Result<Vec<u8>, StoreError>;
+    /// Gives a store an empty partition, unless it has one of that number.
+    async fn add(&self, store: usize, partition: Partition, header: Header) -> Result<Option<Header>, StoreError>;
     /// Reads from partitions.
     async fn read(&self, store: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError>;
     /// Applies steps.

@@ -66,6 +66,7 @@ struct StoreSchedule {
 
 #[derive(Default)]
 struct Schedule {
+    /// By their numbers. A store gets its place with its first duty.
     stores: Vec<StoreSchedule>,
     end: Option<FeedPosition>,
     report_due: Duration,
@@ -81,8 +82,8 @@ pub(super) struct Maintenance {
 }
 
 impl Maintenance {
-    pub fn new(stores: usize) -> Maintenance {
-        let schedule = Mutex::new(Schedule { stores: vec![StoreSchedule::default(); stores], ..Schedule::default() });
+    pub fn new() -> Maintenance {
+        let schedule = Mutex::default();
         Maintenance { schedule, unapplied: 0.into(), unreleased: 0.into(), tail_bytes_max: u64::MAX.into() }
     }
 
@@ -94,7 +95,9 @@ impl Maintenance {
 
     /// Whether the caller is to do a duty for a store now.
     fn claim(&self, store: usize, duty: Duty, cause: Cause, now: Duration) -> bool {
-        let times = &mut lock(&self.schedule).stores[store].duties[duty as usize];
+        let stores = &mut lock(&self.schedule).stores;
+        stores.resize_with(stores.len().max(store + 1), StoreSchedule::default);
+        let times = &mut stores[store].duties[duty as usize];
         let is_due = match cause {
             Cause::Request => true,
             Cause::Urgency => !times.was_slow || times.rests_until <= now,
@@ -213,7 +216,10 @@ impl Logged {
         end: Option<FeedPosition>,
     ) -> Result<Cleaned, Error> {
         let (mut cleaned, mut failure) = (Cleaned::default(), None);
-        for store in 0..self.manifest.stores().len() {
+        if cause == Cause::Request {
+            self.learn_map(io).await?;
+        }
+        for store in self.members() {
             let began = io.now();
             if !self.maintenance.claim(store, duty, cause, began) {
                 continue;
@@ -229,7 +235,7 @@ impl Logged {
             let now = io.now();
             let rest = result.as_ref().err().map(|_| (4 * now.saturating_sub(began)).clamp(REST_MIN, REST_MAX));
             if duty == Duty::Apply && rest.is_some() {
-                self.mirror().forget(&self.manifest.partitions_in(store));
+                self.mirror().forget(&self.partitions_in(store));
             }
             let (rest, lacks_replica) =
                 (rest.unwrap_or_default(), matches!(result, Err(Error::Feed(FeedError::ReplicasAbsent { .. }))));
@@ -251,7 +257,7 @@ impl Logged {
     async fn apply_turn(&self, io: &impl Io, store: usize, end: FeedPosition, cause: Cause) -> Result<(), Error> {
         let mut seen = None;
         if cause == Cause::Clock {
-            let (is_applied, now) = (self.mirror().is_applied(&self.manifest.partitions_in(store)), io.now());
+            let (is_applied, now) = (self.mirror().is_applied(&self.partitions_in(store)), io.now());
             let schedule = &mut lock(&self.maintenance.schedule).stores[store];
             if is_applied && now < schedule.look_due {
                 return Ok(());

@@ -1,7 +1,8 @@
 //! The manifest: what each store records about its database. It never changes, so a failover cannot make it stale.
 //!
 //! It has the named fields of an identity record, whose `database` is the feed, and a field `partition` for each partition, with the
-//! place of its store.
+//! place of its first store. These stores are the *founders*; the map has the current ones. A store that was added has a field `added`
+//! with its name.
 
 use seriatim_core::feed::{FeedId, Timeline};
 use seriatim_core::{StoreName, WritePointer};
@@ -19,13 +20,14 @@ pub const PARTITIONS_DEFAULT: usize = 16;
 pub const PARTITIONS_MAX: usize = 1024;
 
 const PARTITION: &[u8] = b"partition";
+const ADDED: &[u8] = b"added";
 
 /// A logged database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     /// Its identity, whose `database` is the ID of its feed.
     pub identity: Identity,
-    /// For each partition, the place of its store.
+    /// For each partition, the place of the store in which it was created.
     pub places: Vec<usize>,
 }
 
@@ -61,12 +63,12 @@ impl Manifest {
         (placement(row) % self.places.len() as u64) as Partition
     }
 
-    /// The partitions of a store, ascending. The first has its copy of the reserved rows.
+    /// The partitions that a founder is created with, ascending.
     pub fn partitions_in(&self, store: usize) -> Vec<Partition> {
         (0..).zip(&self.places).filter(|(_, place)| **place == store).map(|(partition, _)| partition).collect()
     }
 
-    pub(super) fn store_of(&self, partition: Partition) -> usize {
+    pub(super) fn first_store_of(&self, partition: Partition) -> usize {
         self.places[usize::from(partition)]
     }
 
@@ -90,16 +92,27 @@ impl Manifest {
         out
     }
 
-    /// Decodes the manifest of the store that the caller knows as `store`, and that store's place.
-    pub fn decode(store: &StoreName, bytes: &[u8]) -> Result<(Manifest, usize), Error> {
+    pub(super) fn encode_added(&self, store: &StoreName) -> Vec<u8> {
+        let mut out = self.encode(0);
+        put_write(&mut out, ADDED, Some(store.as_str().as_bytes()));
+        out
+    }
+
+    /// Decodes the manifest of the store that the caller knows as `store`, and that store's name in the map.
+    pub fn decode(store: &StoreName, bytes: &[u8]) -> Result<(Manifest, StoreName), Error> {
         let StoreIdentity { identity, place, .. } = StoreIdentity::decode(store, bytes)?;
         let (fields, stores) = (Writes::new(bytes).into_iter().flatten(), identity.shards.len());
         let number = |text: Option<&[u8]>| usize::from_str_radix(str::from_utf8(text?).ok()?, 16).ok();
         let places =
             fields.filter(|(name, _)| *name == PARTITION).map(|(_, text)| number(text).filter(|at| *at < stores));
         let places = places.collect::<Option<Vec<_>>>();
-        match places.filter(|all| all.len() <= PARTITIONS_MAX && (0..stores).all(|store| all.contains(&store))) {
-            Some(places) => Ok((Manifest { identity: identity.logged(), places }, place)),
+        let places = places.filter(|all| all.len() <= PARTITIONS_MAX && (0..stores).all(|store| all.contains(&store)));
+        let own = match Writes::new(bytes).into_iter().flatten().find(|(name, _)| *name == ADDED) {
+            Some((_, name)) => name.and_then(|name| StoreName::new(str::from_utf8(name).ok()?).ok()),
+            None => Some(identity.shards[place].clone()),
+        };
+        match places.zip(own) {
+            Some((places, own)) => Ok((Manifest { identity: identity.logged(), places }, own)),
             None => Err(StoreError::Corrupt { what: "manifest", bytes: bytes.to_vec() }.into()),
         }
     }
@@ -116,7 +129,9 @@ mod tests {
         let manifest = with(1).unwrap();
         assert_eq!(manifest.places, [0, 1, 2]);
         let bytes = manifest.encode(2);
-        assert_eq!(Manifest::decode(&names[0], &bytes).unwrap(), (manifest, 2));
+        assert_eq!(Manifest::decode(&names[0], &bytes).unwrap(), (manifest.clone(), names[2].clone()));
+        let added = StoreName::new("d").unwrap();
+        assert_eq!(Manifest::decode(&names[0], &manifest.encode_added(&added)).unwrap(), (manifest, added));
         assert!((0..bytes.len()).all(|len| Manifest::decode(&names[0], &bytes[..len]).is_err()));
         assert!([0, PARTITIONS_MAX + 1].iter().all(|count| matches!(with(*count), Err(Error::Partitions { .. }))));
     }

@@ -92,16 +92,21 @@ impl Logged {
 
     /// Reads with one call to each store.
     async fn read_all(&self, io: &impl Io, reads: &[Read]) -> Result<Vec<Answer>, Error> {
-        let store_of = |read: &Read| self.manifest.store_of(read.partition);
-        if let Some(store) = reads.first().map(store_of).filter(|store| reads.iter().all(|r| store_of(r) == *store)) {
-            return Ok(io.read(store, reads).await?);
+        if let [read] = reads {
+            return Ok(io.read(self.store_of(read.partition), reads).await?);
+        }
+        // A partition may move at any time, so each is looked up once.
+        let stores: Vec<_> = reads.iter().map(|read| self.store_of(read.partition)).collect();
+        if let Some(store) = stores.first().filter(|first| stores.iter().all(|store| store == *first)) {
+            return Ok(io.read(*store, reads).await?);
         }
         let mut answers = Vec::new();
-        for store in 0..self.manifest.stores().len() {
-            let part: Vec<_> = reads.iter().filter(|read| store_of(read) == store).cloned().collect();
+        for store in 0..stores.iter().max().map_or(0, |highest| highest + 1) {
+            let part: Vec<_> =
+                reads.iter().zip(&stores).filter(|(_, of)| **of == store).map(|(read, _)| read.clone()).collect();
             answers.push(if part.is_empty() { Vec::new() } else { io.read(store, &part).await? }.into_iter());
         }
-        Ok(reads.iter().map(|read| answers[store_of(read)].next().expect("an answer for each read")).collect())
+        Ok(stores.into_iter().map(|store| answers[store].next().expect("an answer for each read")).collect())
     }
 }
 
@@ -156,7 +161,15 @@ impl<I: Io> Merged<'_, I> {
                 Some(kept) => kept,
                 None => {
                     logged.cover(io, snapshot).await?;
-                    (logged.hooks().start_at_request(|| logged.mirror().start), logged.read_all(io, reads).await?)
+                    let (start, routing) =
+                        (logged.hooks().start_at_request(|| logged.mirror().start), logged.routing());
+                    match logged.read_all(io, reads).await {
+                        Ok(answers) => (start, answers),
+                        Err(error) => {
+                            logged.reroute(io, routing, error).await?;
+                            continue;
+                        }
+                    }
                 }
             };
             let obstacle = {
@@ -178,7 +191,7 @@ impl<I: Io> Merged<'_, I> {
                     Extension::Refused => drop(logged.examine(io, partition, &mut 0).await?),
                     Extension::TooLarge => {
                         let end = logged.refresh(io).await?;
-                        logged.apply_store(io, logged.manifest.store_of(partition), end, None).await?;
+                        logged.apply_store(io, logged.store_of(partition), end, None).await?;
                     }
                 },
             }
@@ -279,13 +292,20 @@ impl<I: Io> Merged<'_, I> {
     /// Reads reserved rows from any store that answers.
     async fn fetch_reserved(&self, query: Query) -> Result<Vec<Page>, Error> {
         let Logged { manifest, answering, .. } = self.logged;
-        let (first, count) = (answering.load(Ordering::Relaxed), manifest.stores().len());
-        let mut failure = None;
-        for store in (first..count).chain(0..first) {
-            match self.fetch(&[Read { partition: manifest.partitions_in(store)[0], query: query.clone() }]).await {
-                Err(error @ (Error::Store(_) | Error::Mismatch(_))) => failure = failure.or(Some(error)),
+        let (first, count) = (answering.load(Ordering::Relaxed), manifest.places.len());
+        let (mut failure, mut failed) = (None, Vec::new());
+        for partition in (first..count).chain(0..first) {
+            let store = self.logged.store_of(partition as Partition);
+            if failed.contains(&store) {
+                continue;
+            }
+            match self.fetch(&[Read { partition: partition as Partition, query: query.clone() }]).await {
+                Err(error @ (Error::Store(_) | Error::Mismatch(_))) => {
+                    failure = failure.or(Some(error));
+                    failed.push(store);
+                }
                 result => {
-                    answering.store(store, Ordering::Relaxed);
+                    answering.store(partition, Ordering::Relaxed);
                     return result;
                 }
             }

@@ -55,11 +55,12 @@ impl Restore {
         let mut is_first = true;
         while let Some(start) = next {
             let query = Query::Range { start, end: END.to_vec(), at_most: WritePointer::MAX, limits, share: None };
-            let answer = io.read(self.manifest.store_of(partition), &[Read { partition, query }]).await?.remove(0);
+            let answer =
+                io.read(self.manifest.first_store_of(partition), &[Read { partition, query }]).await?.remove(0);
             if let Some(header) = answer.header.filter(|_| std::mem::take(&mut is_first)) {
                 self.steps[usize::from(partition)] = header.position.writes;
                 // An attempt that got to its end has left the timeline of its own feed.
-                let (store, own) = (self.manifest.store_of(partition), self.header(partition));
+                let (store, own) = (self.manifest.first_store_of(partition), self.header(partition));
                 if header != own {
                     self.check(partition, io.replace_header(store, partition, header, own).await?, own)?;
                 }
@@ -87,8 +88,8 @@ impl Restore {
             };
             if let Some((prefix, kind)) = row.strip_prefix(&kind_rows[..]).zip(value.as_ref()) {
                 self.expiring.extend(Some(Table::of_prefix(prefix)?.with_stored_kind(kind)?).filter(Table::expires));
-                for store in 0..self.manifest.stores().len() {
-                    writes.entry(self.manifest.partitions_in(store)[0]).or_default().push(write(Kind::Plain));
+                for partition in 0..self.steps.len() as Partition {
+                    writes.entry(partition).or_default().push(write(Kind::Plain));
                 }
             } else {
                 let kind =
@@ -118,7 +119,8 @@ impl Restore {
         let mut first = self.manifest.first_header();
         first.timeline = feed_info(io, self.manifest.feed()).await?.map_or(first.timeline, |info| info.timeline);
         for partition in 0..self.steps.len() as Partition {
-            let after = io.replace_header(self.manifest.store_of(partition), partition, self.header(partition), first);
+            let after =
+                io.replace_header(self.manifest.first_store_of(partition), partition, self.header(partition), first);
             self.check(partition, after.await?, first)?;
         }
         self.confirm(io, |_| first).await?;
@@ -158,12 +160,12 @@ impl Restore {
         self.steps[usize::from(partition)] += 1;
         let expected = self.header(partition);
         let step = Step { partition, timeline, from, to: expected.position, puts, removals, bound };
-        let after = io.apply(self.manifest.store_of(partition), &[step]).await?.remove(0);
+        let after = io.apply(self.manifest.first_store_of(partition), &[step]).await?.remove(0);
         self.check(partition, after, expected)
     }
 
     fn check(&self, partition: Partition, found: Option<Header>, expected: Header) -> Result<(), Error> {
-        let store = self.manifest.stores()[self.manifest.store_of(partition)].clone();
+        let store = self.manifest.stores()[self.manifest.first_store_of(partition)].clone();
         if found == Some(expected) { Ok(()) } else { Err(Mismatch::PartitionMissing { store, partition }.into()) }
     }
 }

@@ -28,19 +28,30 @@ use crate::store::partitions::{Answer, Header, Partition, Position, Query, Reach
 const LOOKS: usize = 3;
 const PAUSE: Duration = Duration::from_millis(10);
 
+async fn read_in(io: &impl Io, store: usize, partition: Partition, query: Query) -> Result<Answer, Error> {
+    let mut answers = io.read(store, &[Read { partition, query }]).await?;
+    Ok(answers.pop().expect("an answer for each read"))
+}
+
 impl Logged {
     pub(super) async fn read_one(&self, io: &impl Io, partition: Partition, query: Query) -> Result<Answer, Error> {
-        let mut answers = io.read(self.manifest.store_of(partition), &[Read { partition, query }]).await?;
-        Ok(answers.pop().expect("an answer for each read"))
+        read_in(io, self.store_of(partition), partition, query).await
     }
 
-    /// The header of a partition, and the one with which it goes on. Changes nothing.
-    pub(super) async fn standing(&self, io: &impl Io, partition: Partition) -> Result<(Header, Header), Error> {
+    /// The header of a store's copy of a partition, and the one with which it goes on. Changes nothing.
+    pub(super) async fn standing(
+        &self,
+        io: &impl Io,
+        store: usize,
+        partition: Partition,
+    ) -> Result<(Header, Header), Error> {
         let mut refusals = 0;
         for _ in 0..ATTEMPTS_MAX {
-            match self.look(io, partition).await {
+            match self.look(io, store, partition).await {
                 Ok(Some(headers)) => return Ok(headers),
                 Ok(None) => {}
+                // The caller looks for a newer map, and readers should not wait for that.
+                Err(error) if self.has_moved(io, store, partition, &error).await => return Err(error),
                 Err(Error::Mismatch(_)) if refusals + 1 < LOOKS => {
                     refusals += 1;
                     io.pause(PAUSE).await;
@@ -51,11 +62,15 @@ impl Logged {
         Err(unsteady())
     }
 
+    async fn has_moved(&self, io: &impl Io, store: usize, partition: Partition, error: &Error) -> bool {
+        error.mismatch().is_some() && self.learn_map(io).await.is_ok() && self.store_of(partition) != store
+    }
+
     /// One attempt at [`Logged::standing`]. `None` if the timeline changed meanwhile.
-    async fn look(&self, io: &impl Io, partition: Partition) -> Result<Option<(Header, Header)>, Error> {
-        let store = self.manifest.stores()[self.manifest.store_of(partition)].clone();
-        let before = self.end(io).await?;
-        let Some(stored) = self.read_one(io, partition, Query::Header).await?.header else {
+    async fn look(&self, io: &impl Io, number: usize, partition: Partition) -> Result<Option<(Header, Header)>, Error> {
+        let (store, before) = (self.name_of(number), self.end(io).await?);
+        let Some(stored) = read_in(io, number, partition, Query::Header).await?.header.filter(|it| !it.is_draft())
+        else {
             return Err(Mismatch::PartitionMissing { store, partition }.into());
         };
         let (timeline, mut header) = (stored.undoing.unwrap_or(stored.timeline), stored);
@@ -91,8 +106,26 @@ impl Logged {
     /// Asks store and sequencer about a partition, and moves it to the current timeline. Counts the undone versions that it removes.
     pub(super) async fn examine(&self, io: &impl Io, partition: Partition, undone: &mut u64) -> Result<Header, Error> {
         for _ in 0..ATTEMPTS_MAX {
-            let (stored, header) = self.standing(io, partition).await?;
-            if stored == header || self.undo(io, partition, stored, header, undone).await? == Some(header) {
+            let (routing, store) = (self.routing(), self.store_of(partition));
+            match self.examine_in(io, store, partition, undone).await {
+                Err(error) => self.reroute(io, routing, error).await?,
+                header => return header,
+            }
+        }
+        Err(unsteady())
+    }
+
+    /// The same for one store's copy.
+    pub(super) async fn examine_in(
+        &self,
+        io: &impl Io,
+        store: usize,
+        partition: Partition,
+        undone: &mut u64,
+    ) -> Result<Header, Error> {
+        for _ in 0..ATTEMPTS_MAX {
+            let (stored, header) = self.standing(io, store, partition).await?;
+            if stored == header || self.undo(io, (store, partition), stored, header, undone).await? == Some(header) {
                 self.mirror().vouch(partition, &header);
                 return Ok(header);
             }
@@ -104,12 +137,12 @@ impl Logged {
     async fn undo(
         &self,
         io: &impl Io,
-        partition: Partition,
+        (store, partition): (usize, Partition),
         mut header: Header,
         goal: Header,
         undone: &mut u64,
     ) -> Result<Option<Header>, Error> {
-        let (store, csn) = (self.manifest.store_of(partition), goal.position.csn);
+        let csn = goal.position.csn;
         if header.undoing.is_none() || header.position.csn != csn {
             let undoing = header.undoing.or(Some(header.timeline));
             let begun = self.hooks().forked(header, Header { timeline: Timeline(io.random()), undoing, ..goal }, goal);
@@ -125,7 +158,7 @@ impl Logged {
         let (mut next, limits) = (Some(start), PageLimits { versions: 1, ..PageLimits::default() });
         while let Some(start) = next {
             let query = Query::Range { start, end: end.clone(), at_most: WritePointer::MAX, limits, share: None };
-            let answer = self.read_one(io, partition, query).await?;
+            let answer = read_in(io, store, partition, query).await?;
             let Some(read) = answer.header.filter(has_reached(header.position)) else { return Ok(answer.header) };
             let (mut records, rest) = garbage::decode(answer.page, self.settings.step_rows)?;
             records.retain(|record| !record.is_up_to(csn));

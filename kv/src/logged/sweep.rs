@@ -30,7 +30,8 @@ impl Logged {
         // The bounds stop at the newest ended transaction. Ending a new one moves them past the latest invalid ones.
         io.abort(io.begin().await?.tx).await?;
         let (basis, end) = (self.basis(io).await?, self.refresh(io).await?);
-        let (stores, from) = (0..self.manifest.stores().len(), Position { csn: end.csn, writes: 0 });
+        self.learn_map(io).await?;
+        let (stores, from) = (self.members().into_iter(), Position { csn: end.csn, writes: 0 });
         let mut cleaned = Cleaned { bounds: basis.bounds, ..Cleaned::default() };
         for store in stores.clone() {
             match self.apply_store(io, store, end, None).await {
@@ -120,7 +121,7 @@ impl Logged {
             }
         }
         if !removals.is_empty() {
-            io.apply(self.manifest.store_of(partition), &[basis.step(partition, from, removals, bound)]).await?;
+            io.apply(self.store_of(partition), &[basis.step(partition, from, removals, bound)]).await?;
         }
         self.fold(io, &counters, visible).await?;
         Ok(answer.page.next)

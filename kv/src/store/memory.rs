@@ -121,6 +121,10 @@ impl Partitions for MemoryStore {
         Ok(content.manifest.get_or_insert_with(|| manifest.to_vec()).clone())
     }
 
+    fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
+        Ok(Some(self.exclusive().partitions.entry(partition).or_insert(MemoryPartition::new(header)).header))
+    }
+
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         let content = self.shared();
         let answer = |read: &Read| content.partitions.get(&read.partition).map(|it| it.read(&read.query));

@@ -28,6 +28,8 @@ pub(super) const APPLY: &str = "apply a step";
 #[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
 pub(super) const READ: &str = "read a partition";
 #[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
+pub(super) const ADD: &str = "add a partition";
+#[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
 pub(super) const REPLACE: &str = "replace a header";
 #[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
 pub(super) const CONFIRM: &str = "confirm its positions";
@@ -56,6 +58,18 @@ pub struct Header {
     /// The timeline that it is leaving, while it removes versions that a restore of the sequencer has undone. Then `timeline` is a
     /// random number, and `position.writes` counts the progress.
     pub undoing: Option<Timeline>,
+}
+
+impl Header {
+    /// The first header of a *draft*: a copy that a move is filling or emptying. `number` is random, so no client accepts it.
+    pub fn draft(number: Timeline) -> Header {
+        Header { timeline: number, position: Position::default(), bound: WritePointer::MAX, undoing: None }
+    }
+
+    /// Whether it is the header of a draft.
+    pub fn is_draft(&self) -> bool {
+        self.bound == WritePointer::MAX
+    }
 }
 
 /// A read from one partition.
@@ -196,6 +210,12 @@ pub trait Partitions: Send + Sync {
     /// # Errors
     /// [`StoreError::Refused`] if it holds rows of a direct database.
     fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError>;
+
+    /// Gives a logged store an empty partition, unless it has that partition or a part of it. Returns the header afterwards.
+    ///
+    /// # Errors
+    /// If the store cannot answer.
+    fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError>;
 
     /// Reads. Each answer is atomic by itself.
     ///

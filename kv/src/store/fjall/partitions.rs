@@ -21,8 +21,8 @@ use seriatim_core::WritePointer;
 
 use super::{ANCHOR, FjallStore, TOMBSTONE, decode, doubtful, encode, fence, key};
 use crate::store::partitions::{
-    APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Put, Query, READ, REPLACE, Read, Step,
-    StepRows, StoreIsDirect, StoreIsLogged, Wait, check_steps, row_page, without_prefix,
+    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Put, Query, READ, REPLACE, Read,
+    Step, StepRows, StoreIsDirect, StoreIsLogged, Wait, check_steps, row_page, without_prefix,
 };
 use crate::store::{Budget, Page, RESERVED, Store, StoreError};
 
@@ -241,6 +241,15 @@ impl Partitions for FjallStore {
             batch.commit().map_err(doubtful(CREATE))?;
         }
         self.flush().map(|()| earlier.unwrap_or_else(|| manifest.to_vec()))
+    }
+
+    fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
+        self.check_process(ADD)?;
+        let _alone = self.lock(partition).write().unwrap_or_else(PoisonError::into_inner);
+        if self.kind.is_logged() && self.header(ADD, partition)?.is_none() {
+            self.rows.insert(header_key(partition), encode(Some(&header.encode()))).map_err(doubtful(ADD))?;
+        }
+        self.header(ADD, partition)
     }
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {

@@ -29,8 +29,8 @@ use super::table::VACUUM;
 use super::{PostgresStore, SCAN, Scan, confirm, has_code, number, one_more, versions};
 use crate::store::connections::{Failure, Fault, Request, chunks};
 use crate::store::partitions::{
-    APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ, REPLACE, Reach, Read,
-    Step, StoreIsDirect, Wait, check_steps, confirm_creation, row_page, without_prefix,
+    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ, REPLACE, Reach,
+    Read, Step, StoreIsDirect, Wait, check_steps, confirm_creation, row_page, without_prefix,
 };
 use crate::store::{Budget, PAGE_BYTES_MAX, Store, StoreError};
 
@@ -51,6 +51,8 @@ const HEADERS: &str = "SELECT logged_key, value FROM seriatim_versions WHERE log
 const UNSYNCED: &str = "SELECT set_config('synchronous_commit', 'off', true)";
 const LOCK: &str =
     "SELECT FROM seriatim_versions WHERE logged_key = ANY($1) AND version = 0 ORDER BY logged_key FOR UPDATE";
+const ADD_HEADER: &str =
+    "INSERT INTO seriatim_versions (logged_key, version, value) VALUES ($1, 0, $2) ON CONFLICT DO NOTHING";
 const SWAP: &str = "UPDATE seriatim_versions SET value = $3 WHERE logged_key = $1 AND version = 0 AND value = $2";
 
 /// The versions of many rows. The first of a row is always sent, and each other one if it is within its share of `$4` bytes.
@@ -293,6 +295,18 @@ impl Partitions for PostgresStore {
         }
         let stored = self.manifest()?.ok_or_else(StoreIsDirect::refusal)?;
         confirm_creation(self, partitions).map(|()| stored)
+    }
+
+    fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
+        let (heads, header) = (heads([partition]), header.encode());
+        let statements: [(&str, &Parameters<'_>); 3] = [
+            (UNSYNCED, &[]),
+            (ADD_HEADER, &[(&heads[0], Type::BYTEA), (&header, Type::BYTEA)]),
+            (HEADERS, &[(&heads, Type::BYTEA_ARRAY)]),
+        ];
+        let results =
+            self.ask_logged(ADD, Request::Remove, |session| session.query_all(Request::Remove, &statements))?;
+        results.map_or(Ok(None), |results| Ok(headers(&heads, &results[2])?[0]))
     }
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {

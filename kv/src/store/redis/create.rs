@@ -14,7 +14,7 @@ use super::session::Call;
 use crate::store::StoreError;
 use crate::store::connections::Request;
 use crate::store::partitions::{
-    CREATE, Header, Partition, Partitions, StoreIsDirect, confirm_creation, require_replicas,
+    ADD, CREATE, Header, Partition, Partitions, StoreIsDirect, confirm_creation, require_replicas,
 };
 use crate::store::socket::TIMEOUT;
 
@@ -61,6 +61,18 @@ const MAKE_ONE: &str = "local call = redis.call \
     call('HSET', KEYS[1], '', ARGV[1]) \
     if call('EXISTS', KEYS[2], KEYS[3]) == 0 then call('ZADD', KEYS[2], '0', '') call('ZADD', KEYS[3], '0', '') end \
     return 1";
+
+/// A further partition. One that has lost some of its keys stays as it is: with new ones it would look whole.
+const ADD_ONE: &str = "local call = redis.call \
+    if call('EXISTS', unpack(KEYS)) > 0 then return 0 end \
+    call('ZADD', KEYS[2], '0', '') call('ZADD', KEYS[3], '0', '') call('HSET', KEYS[1], '', ARGV[1]) \
+    return 1";
+
+pub(super) fn add(store: &RedisStore, partition: Partition, header: Header) -> Result<(), StoreError> {
+    let (keys, mut add) = (store.keys(), cmd("EVAL"));
+    keys.add_all(add.arg(ADD_ONE).arg(3), partition).arg(header.encode());
+    store.servers.run::<bool>(ADD, Request::Remove, &[Call::command(keys.slot(partition), add)]).map(drop)
+}
 
 pub(super) fn create(
     store: &RedisStore,

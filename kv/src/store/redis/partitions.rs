@@ -25,8 +25,8 @@ use super::session::{Call, Session, is_fenced, probe};
 use super::{RedisStore, TOMBSTONE, VALUE, place, read};
 use crate::store::connections::Request;
 use crate::store::partitions::{
-    APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, READ, REPLACE, Reach, Read, Step,
-    Wait, check_steps,
+    APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ, REPLACE, Reach, Read,
+    Step, Wait, check_steps,
 };
 use crate::store::{Store, StoreError};
 
@@ -105,6 +105,11 @@ impl Partitions for RedisStore {
 
     fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
         create::create(self, manifest, partitions, header)
+    }
+
+    fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
+        create::add(self, partition, header)?;
+        Ok(self.read(&[Read { partition, query: Query::Header }])?.remove(0).header)
     }
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {

@@ -156,6 +156,10 @@ impl Partitions for Node {
         self.call(|rows| rows.create(manifest, partitions, header))
     }
 
+    fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
+        self.call(|rows| rows.add(partition, header))
+    }
+
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         let answers = self.call(|rows| rows.read(reads))?;
         let versions = answers.iter().flat_map(|answer| &answer.page.rows).flat_map(|row| &row.versions.newest);
