@@ -232,12 +232,17 @@ logged_probes! {
     Folded: "a fold of a logged counter committed",
     Expired: "a read skipped an expired value",
     DbDied: "a Db died and started afresh",
+    StoresChanged: "a store was added or removed",
+    MoverKilled: "a mover was killed within a move",
+    DraftRead: "a read reached a copy that was dropped",
+    ReleaseFenced: "a release was refused for its map",
     Forked: "a position was beyond a fork",
     ConsumerTold: "a consumer was told of a restore by its holder",
     RestoredWithinRecord: "a restore point lay among the commits of one entries record",
     PositionRewound: "a partition went back to a fork",
     StepOfOtherTimeline: "a step was refused for its timeline",
     RefusedAfterRestore: "a partition was refused because it was cleaned beyond a restore",
+    CopyAdopted: "a mover found a partition that a restore had misplaced",
     WentOn: "a database went on after a restore",
 }
 

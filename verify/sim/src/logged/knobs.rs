@@ -19,6 +19,10 @@ pub(crate) struct LoggedKnobs {
     pub consumers: usize,
     /// The number of replicas of each store.
     pub replicas: Vec<usize>,
+    /// The number of stores that the database is created in.
+    pub founders: usize,
+    /// The number of `Db`s that also add and remove stores.
+    pub movers: usize,
     pub partitions: usize,
     pub settings: Settings,
     pub tail_bytes_max: u64,
@@ -96,6 +100,8 @@ impl LoggedKnobs {
             dbs: rng.usize(2..=3),
             consumers: rng.usize(..=2),
             replicas: (0..rng.usize(1..=3)).map(|_| rng.usize(..=2)).collect(),
+            founders: 0,
+            movers: 0,
             partitions: rng.usize(1..=4),
             settings: draw_settings(rng, think_us, bug),
             tail_bytes_max: if rng.u8(..3) == 0 { rng.u64(2_500..8_000) } else { 1 << 20 },
@@ -116,6 +122,7 @@ impl LoggedKnobs {
             logged.focus_on_counters(rng);
         }
         logged.adapt(knobs, rng);
+        logged.founders = logged.replicas.len();
         Some(logged)
     }
 

@@ -22,8 +22,8 @@ pub(crate) const TABLES: [Range<Key>; 4] = [ACCOUNTS, ITEMS, EXPIRING, COUNTERS]
 /// The model's value of a deletion.
 pub(crate) const DELETED: i64 = i64::MIN;
 pub(crate) const TIME_TO_LIVE: Duration = Duration::from_millis(400);
-/// The stores, sorted. A run has the first one to three.
-pub(crate) const STORE_NAMES: [&str; 3] = ["a", "b", "c"];
+/// The stores, sorted. A run has the first one to three, and maybe one more to add.
+pub(crate) const STORE_NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
 /// The keys of a table that can be read.
 pub(crate) fn readable(table: Range<Key>) -> impl Iterator<Item = Key> {

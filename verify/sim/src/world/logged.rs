@@ -3,10 +3,12 @@
 //! Each `Db` is a client whose tasks share one mirror. Its callers run transactions, views and consumers (`callers.rs`), and
 //! its background tasks apply, release and collect. All reach the sequencer and the stores through `io.rs`, where any await
 //! may stall. The stores fail by themselves (`stores.rs`), and a standalone sequencer is restored (`restore.rs`).
+//! In half of the runs, operators add and remove stores (`moves.rs`).
 
 mod callers;
 mod consumer;
 mod io;
+mod moves;
 mod restore;
 mod stores;
 
@@ -16,7 +18,7 @@ use std::rc::Rc;
 use rustc_hash::FxHashMap;
 use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{StoreName, WritePointer};
-use seriatim_kv::logged::{self, Change, Io, Logged, Manifest};
+use seriatim_kv::logged::{self, Change, Io, Logged, Manifest, Map};
 
 use self::io::SimIo;
 use crate::invariants;
@@ -52,6 +54,8 @@ pub(crate) struct LoggedWorld {
     pub settled: FxHashMap<Timeline, WritePointer>,
     /// A partition is rightly refused for good, and so the database needs a restore of its stores.
     pub is_refused: bool,
+    /// A restore has taken the map back, so a partition may be in another store than it says.
+    pub is_map_undone: bool,
 }
 
 impl LoggedWorld {
@@ -69,17 +73,29 @@ impl LoggedWorld {
             bounds: FxHashMap::default(),
             settled: FxHashMap::default(),
             is_refused: false,
+            is_map_undone: false,
         }
     }
 
     fn store_names(&self) -> Vec<StoreName> {
         STORE_NAMES[..self.stores.len()].iter().map(|name| StoreName::new(name).expect("a valid name")).collect()
     }
+
+    fn manifest(&self) -> Manifest {
+        let founders = self.store_names()[..self.knobs.founders].to_vec();
+        Manifest::new(FEED, None, founders, self.knobs.partitions).expect("few partitions")
+    }
 }
 
 impl World {
     pub fn logged(&mut self) -> &mut LoggedWorld {
         self.logged.as_mut().expect("the run has a logged database")
+    }
+
+    /// The durable map.
+    pub fn logged_map(&self) -> Map {
+        let manifest = self.logged.as_ref().expect("the run has a logged database").manifest();
+        Map::of(&manifest, &self.reference.feed.map).expect("a mover has written it")
     }
 
     /// Whether the next await or request stalls or fails.
@@ -125,6 +141,10 @@ impl World {
         let logged = self.logged();
         logged.dbs.insert(client, Some(db.clone()));
         let place = logged.dbs.range(..client).count();
+        let logged = self.logged.as_ref().expect("the run has a logged database");
+        if place < logged.knobs.movers {
+            self.tasks.spawn(Owner::Callers(client), |world| moves::operate(world, client));
+        }
         if logged.knobs.watches_folds && place + 1 == logged.knobs.dbs {
             return self
                 .tasks
@@ -158,6 +178,10 @@ impl World {
     /// Each `Db` must commit and read all tables, with whatever the faults have left in its memory. Then they all rest.
     pub fn commit_from_every_db(&mut self) -> CheckResult {
         self.await_callers("a caller of a Db does not end")?;
+        if let Some((client, _)) = self.opened_dbs().pop().filter(|_| self.logged().knobs.movers > 0) {
+            self.tasks.spawn(Owner::Callers(client), |world| moves::finish(world, client));
+            self.await_callers("a change of the stores does not end")?;
+        }
         for (client, db) in self.opened_dbs() {
             self.tasks.spawn(Owner::Callers(client), |world| callers::commit_and_read(world, client, db));
         }
@@ -177,18 +201,20 @@ impl World {
 /// Creates the database unless that is done, possibly together with other `Db`s, and opens it.
 async fn open(io: &SimIo) -> Result<Logged, Violation> {
     let plan = |world: &mut World| {
-        let logged = world.logged();
-        (logged.store_names(), logged.knobs.partitions, logged.knobs.settings, logged.is_created)
+        // A program may have been deployed with a store that is yet to be added, or else connects when it needs it.
+        let (lists_all, logged) = (world.logged().knobs.movers > 0 && world.rng.bool(), world.logged());
+        let names = if lists_all { logged.store_names() } else { logged.manifest().identity.shards };
+        (names, logged.manifest(), logged.knobs.settings, logged.is_created)
     };
     loop {
-        let (names, partitions, settings, is_created) = io.world.with(plan).await;
+        let (names, manifest, settings, is_created) = io.world.with(plan).await;
         let attempt = async {
             if !is_created {
                 // Every store with data must be registered before one reports.
                 for (name, _) in STORES {
                     io.register(&StoreName::new(name).expect("a valid name")).await?;
                 }
-                logged::create(io, &Manifest::new(FEED, None, names.clone(), partitions)?).await?;
+                logged::create(io, &manifest).await?;
             }
             let db = Logged::open(io, &names, None, settings).await?.expect("the database was created");
             if !is_created {

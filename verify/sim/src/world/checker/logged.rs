@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use seriatim_core::feed::{
-    FeedError, FeedLimit, FeedPage, FeedPosition, FeedReply, FeedRequest, Follow, HolderKind, Timeline,
+    FeedError, FeedLimit, FeedPage, FeedPosition, FeedReply, FeedRequest, Follow, HolderKind, Release, Timeline,
 };
 use seriatim_core::{CommitNumber, Snapshot, StoreName, StoreRefusal, WritePointer};
-use seriatim_kv::store::partitions::Header;
-use seriatim_kv::{Entry, Error, Mismatch, StoreError};
+use seriatim_kv::logged::MOVE_HOLDER;
+use seriatim_kv::store::partitions::{Header, Partition};
+use seriatim_kv::{Entry, Error, Mismatch, MoveError, StoreError};
 
 use crate::call::CallContext;
 use crate::invariants;
@@ -132,6 +133,10 @@ impl World {
                 self.probes.hit_logged(LoggedProbe::RefusedAfterRestore, is_justified);
                 is_justified
             }
+            Error::Mismatch(mismatch) => {
+                matches!(**mismatch, Mismatch::PartitionMissing { .. }) && self.logged().is_map_undone
+            }
+            Error::Move(refusal) => !matches!(**refusal, MoveError::Differs { .. }),
             _ => false,
         };
         ensure(is_justified, invariants::UNREFUSED, || format!("a Db failed with {error:?}"))
@@ -150,6 +155,7 @@ impl World {
                 *position
             }
             Some(FeedRequest::Release(release)) => Some(release.to),
+            Some(FeedRequest::Remap(_, remap)) => remap.gains.as_ref().map(|(_, from)| *from),
             _ => None,
         };
         let was_at = |holder: &StoreName, at: &FeedPosition, is_restored| {
@@ -168,8 +174,9 @@ impl World {
             }
             (Some(FeedRequest::Release(release)), Ok(_)) => {
                 let holder = feed.holders.get(release.holder.as_str());
-                // A consumer may have been dropped, removed or registered again since.
-                let is_store = holder.is_some_and(|holder| matches!(holder.kind, HolderKind::Store { .. }));
+                // A consumer may have been dropped, removed or registered again since, and a store may have gained a partition.
+                let is_store = holder.is_some_and(|holder| matches!(holder.kind, HolderKind::Store { .. }))
+                    && release.map == feed.map.id;
                 (!is_store || holder.is_some_and(|holder| holder.released >= release.to.csn), None)
             }
             (Some(FeedRequest::List(_)), Ok(FeedReply::Feeds(feeds)))
@@ -199,6 +206,15 @@ impl World {
             }
             (_, Err(FeedError::OverLimit { what: FeedLimit::EntryBytes, value, .. })) => {
                 (*value > feed.bytes_max, None)
+            }
+            (Some(FeedRequest::Release(Release { map, .. })), Err(FeedError::MapChanged)) => {
+                (*map != feed.map.id, Some(LoggedProbe::ReleaseFenced))
+            }
+            (Some(FeedRequest::Remap(_, remap)), Err(FeedError::MapChanged)) => (remap.replaces != feed.map.id, None),
+            (Some(FeedRequest::Release(Release { holder, map, .. })), Err(FeedError::UnknownHolder(_)))
+                if holder.as_str() == MOVE_HOLDER || *map != feed.map.id && STORE_NAMES.contains(&holder.as_str()) =>
+            {
+                (true, None)
             }
             // A restore may undo a consumer's registration.
             (_, Err(FeedError::UnknownHolder(holder))) => {
@@ -238,24 +254,28 @@ impl World {
         })
     }
 
-    /// No state that a crash or a promotion can bring back may lack an entry that its store has released.
+    /// No state that a crash or a promotion can bring back may lack an entry that its store has released. Once a restore has taken
+    /// the map back, it is enough if the tail reaches back to another store's copy.
     pub fn check_released(&self) -> CheckResult {
-        let feed = &self.reference.feed;
-        for (store, name) in self.logged.iter().flat_map(|logged| &logged.stores).zip(STORE_NAMES) {
-            let Some(released) = feed.holders.get(name).map(|holder| feed.last_up_to(holder.released)) else {
-                continue;
-            };
-            for (index, node) in store.nodes.iter().enumerate() {
-                for (partition, contents) in node.states().flat_map(|state| &state.partitions) {
-                    let header = &contents.header;
-                    let reached = header.position.csn.min(feed.shared_with(timeline_of(header)).unwrap_or_default());
-                    ensure(reached >= released, invariants::RELEASED, || {
-                        format!(
-                            "store {name} has released {released}, but partition {partition} of node {index} may fall back to {header:?}"
-                        )
-                    })?;
-                }
-            }
+        let (feed, Some(logged)) = (&self.reference.feed, &self.logged) else { return Ok(()) };
+        // A node whose copy may fall back before a commit, and the header that it would have.
+        let lacking = |store: usize, partition: Partition, csn| {
+            let nodes = logged.stores[store].nodes.iter().enumerate();
+            let mut headers =
+                nodes.flat_map(|(at, node)| node.states().map(move |state| (at, state.header(partition))));
+            let reached = |it: Header| Some(it.position.csn.min(feed.shared_with(timeline_of(&it))?));
+            headers.find(|(_, header)| header.and_then(reached) < Some(csn))
+        };
+        for (partition, name) in (0..).zip(&self.logged_map().places) {
+            let Some(holder) = feed.holders.get(name.as_str()) else { continue };
+            let released = feed.last_up_to(holder.released);
+            let Some((node, header)) = lacking(store_named(name), partition, released) else { continue };
+            let is_elsewhere = (0..logged.stores.len()).any(|other| lacking(other, partition, feed.start).is_none());
+            ensure(logged.is_map_undone && is_elsewhere, invariants::RELEASED, || {
+                format!(
+                    "store {name} has released {released}, but partition {partition} of node {node} may fall back to {header:?}"
+                )
+            })?;
         }
         Ok(())
     }
@@ -274,8 +294,10 @@ impl World {
         if feed.start != feed.last() {
             return Some(format!("the tail goes from {} to {}: {:?}", feed.start, feed.last(), feed.holders));
         }
+        // A store that has left may keep a copy that a failover has brought back. In a member it would show as a second row.
+        let (stores, members) = (&self.logged.as_ref()?.stores, self.logged_map().stores);
         let primaries =
-            self.logged.iter().flat_map(|logged| &logged.stores).map(|store| store.nodes[store.primary].state());
+            members.iter().map(|name| &stores[store_named(name)]).map(|store| store.nodes[store.primary].state());
         let rows = primaries.flat_map(|state| state.partitions.values()).flat_map(Contents::table_rows);
         let mut missing = expected.values.clone();
         // Expired values are removed with the others of their step, and pointers do not advance while the clock is behind them.
@@ -300,4 +322,8 @@ impl World {
 /// The timeline of a partition's rows.
 fn timeline_of(header: &Header) -> Timeline {
     header.undoing.unwrap_or(header.timeline)
+}
+
+fn store_named(name: &StoreName) -> usize {
+    STORE_NAMES.iter().position(|known| *known == name.as_str()).expect("a store of the run")
 }

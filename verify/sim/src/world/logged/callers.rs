@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use seriatim_core::feed::{FeedError, FeedRequest};
-use seriatim_core::{ChangeId, ChangeSet, Snapshot, WritePointer};
+use seriatim_core::{ChangeId, ChangeSet, Snapshot, StoreName, WritePointer};
 use seriatim_kv::logged::{self, Change, Io, Logged};
 use seriatim_kv::{Begun, Entry, Error};
 
@@ -299,8 +299,9 @@ pub(super) async fn drain(world: Handle, client: usize, db: Rc<Logged>) -> Check
             view.end().await?;
             newest = Some(view.expected);
         }
-        for consumer in 0..if round % 8 == 0 { 2 } else { 0 } {
-            io.judge(io.feed(FeedRequest::RemoveHolder { feed: FEED, holder: holder_name(consumer) }).await).await?;
+        let holders = [holder_name(0), holder_name(1), StoreName::new(logged::MOVE_HOLDER).expect("a valid name")];
+        for holder in holders.into_iter().filter(|_| round % 8 == 0) {
+            io.judge(io.feed(FeedRequest::RemoveHolder { feed: FEED, holder }).await).await?;
         }
         io.judge_work(db.maintain(&io)).await?;
         let Some(expected) = newest.clone() else { continue };

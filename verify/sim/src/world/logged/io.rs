@@ -17,6 +17,7 @@ use crate::clock::SimClock;
 use crate::job::Job;
 use crate::knobs::JobKind;
 use crate::logged::partition::SentStep;
+use crate::logged::tables::STORE_NAMES;
 use crate::probes::LoggedProbe;
 use crate::reference::Submitted;
 use crate::store::{STORES, Write};
@@ -195,6 +196,10 @@ impl Io for SimIo {
         committed
     }
 
+    async fn commit_marker(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {
+        self.commit_as(tx, &ChangeSet::default(), Vec::new(), writes).await
+    }
+
     async fn abort(&self, tx: WritePointer) -> Result<(), Error> {
         match self.call(Call::Abort(tx)).await {
             Some(CallResult::Status(Status::Aborted | Status::Invalid(_))) => {
@@ -236,6 +241,11 @@ impl Io for SimIo {
         }
     }
 
+    /// Each list is a start of all names.
+    fn unlisted(&self, name: &StoreName) -> usize {
+        STORE_NAMES.iter().position(|known| *known == name.as_str()).expect("a store of the run")
+    }
+
     async fn manifest(&self, store: usize) -> Result<Option<Vec<u8>>, StoreError> {
         self.store(store, async |link| link.manifest().await).await
     }
@@ -248,6 +258,10 @@ impl Io for SimIo {
         header: Header,
     ) -> Result<Vec<u8>, StoreError> {
         self.store(store, async |link| link.create(manifest, partitions, header).await).await
+    }
+
+    async fn add(&self, store: usize, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
+        self.store(store, async |link| link.add(partition, header).await).await
     }
 
     async fn read(&self, store: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {

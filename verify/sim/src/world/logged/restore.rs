@@ -49,7 +49,8 @@ impl World {
         let mut replicas = STORE_NAMES.iter().zip(&logged.knobs.replicas);
         if (logged.knobs.restores == 0 || self.events < logged.restore_due)
             || !(logged.is_created
-                && replicas.all(|(name, count)| self.reference.feed.replicas(name) == Some(*count as u32)))
+                && replicas
+                    .all(|(name, count)| self.reference.feed.replicas(name).is_none_or(|it| it == *count as u32)))
         {
             return Ok(());
         }
@@ -115,6 +116,7 @@ impl World {
         ensure(self.reference.feed.shared_with(timeline).is_none(), invariants::FEED, || {
             format!("a restore continues timeline {timeline}")
         })?;
+        self.logged().is_map_undone |= reference.feed.map != self.reference.feed.map;
         self.logged().settled.insert(old, settled);
         self.reference.restore(reference, timeline)?;
         self.store.restore(store);

@@ -1,7 +1,7 @@
 //! The logged stores as their clients see them: requests that are delayed, lost and overtaken, and servers that fail.
 
 use seriatim_kv::store::StoreError;
-use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Partition, Read};
+use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Partition, Query, Read};
 
 use crate::logged::knobs::StoreFault;
 use crate::logged::partition::{Contents, SentStep};
@@ -91,6 +91,16 @@ impl StoreLink {
         .await
     }
 
+    pub async fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
+        self.call(move |world, target| {
+            world.logged().stores[target.store].write(target.node, |state| {
+                state.partitions.entry(partition).or_insert(Contents { header, rows: Default::default() });
+            });
+            world.state_at(target).header(partition)
+        })
+        .await
+    }
+
     pub async fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         let reads = reads.to_vec();
         self.call(move |world, mut target| {
@@ -101,6 +111,9 @@ impl StoreLink {
             }
             let is_deposed = world.logged().stores[target.store].primary != target.node;
             world.probes.hit_logged(LoggedProbe::DeposedRead, is_deposed);
+            let is_draft = |read: &Read| world.state_at(target).header(read.partition).is_some_and(|it| it.is_draft());
+            let is_draft = reads.iter().filter(|read| matches!(read.query, Query::Row { .. })).any(is_draft);
+            world.probes.hit_logged(LoggedProbe::DraftRead, is_draft);
             let most = world.logged().knobs.page_max;
             let partitions = &world.state_at(target).partitions;
             let answer = |read: &Read| partitions.get(&read.partition).map(|contents| contents.read(&read.query, most));
@@ -121,7 +134,10 @@ impl StoreLink {
     ) -> Result<Option<Header>, StoreError> {
         self.call(move |world, target| {
             if world.state_at(target).header(partition) == Some(old) {
-                world.probes.hit_logged(LoggedProbe::PositionRewound, new.position < old.position);
+                world
+                    .probes
+                    .hit_logged(LoggedProbe::PositionRewound, new.undoing.is_some() && new.position < old.position);
+                world.note_bound(new);
                 world.logged().stores[target.store].write(target.node, |state| {
                     state.partitions.get_mut(&partition).expect("it has a header").header = new;
                 });
@@ -172,7 +188,7 @@ impl World {
     }
 
     fn apply_step(&mut self, target: Target, step: &SentStep) -> Option<Header> {
-        let mut contents = self.state_at(target).partitions[&step.partition].clone();
+        let mut contents = self.state_at(target).partitions.get(&step.partition)?.clone();
         let before = contents.header;
         let is_foreign = before.timeline != step.timeline;
         self.probes.hit_logged(LoggedProbe::StepOfOtherTimeline, is_foreign);
@@ -183,8 +199,7 @@ impl World {
         }
         self.probes.hit_logged(LoggedProbe::StepWithinEntry, contents.header.position.writes > 0);
         let header = contents.header;
-        let bound = self.logged().bounds.entry(header.timeline).or_default();
-        *bound = step.bound.max(*bound);
+        self.note_bound(Header { bound: step.bound, ..header });
         self.logged().stores[target.store]
             .write(target.node, |state| drop(state.partitions.insert(step.partition, contents)));
         let Target { store, node, .. } = target;
@@ -194,14 +209,23 @@ impl World {
         Some(header)
     }
 
+    fn note_bound(&mut self, header: Header) {
+        if !header.is_draft() {
+            let bound = self.logged().bounds.entry(header.timeline).or_default();
+            *bound = header.bound.max(*bound);
+        }
+    }
+
     /// Returns the replicas that a primary has, and those that have the write durably. `None` if the connection has broken.
     fn await_replicas(&mut self, target: Target, write: u64) -> Option<(u32, u32)> {
-        let now = self.now();
+        let (now, recorded) = (self.now(), self.reference.feed.replicas(STORE_NAMES[target.store]));
         let store = &mut self.logged().stores[target.store];
         if store.nodes[target.node].incarnation != target.incarnation {
             return None;
         }
-        let replicas = store.replicas_of(target.node).count() as u32;
+        // An operator adds only a store whose primary sees all its replicas. Nothing else could tell their number.
+        let (seen, all) = (store.replicas_of(target.node).count() as u32, store.nodes.len() as u32 - 1);
+        let replicas = if recorded == Some(all) { seen } else { all };
         Some((replicas, store.make_durable(target.node, write, |replica| replica.lags_to_us <= now)))
     }
 
