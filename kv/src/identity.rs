@@ -99,6 +99,11 @@ impl Identity {
         StoreName::bookmark(&format!("tables/{:016x}/{place}", self.database)).expect("a short name")
     }
 
+    /// The bookmark which says that the database has a store at this location, as the registration does for its first.
+    pub(crate) fn location_bookmark(&self, location: &Location) -> Option<StoreName> {
+        StoreName::bookmark(&format!("tables/{:016x}/{}", self.database, location_suffix(location)?)).ok()
+    }
+
     /// Whether rows are placed under `names` as under the stored names. A single store may have any name.
     pub(crate) fn has_shards(&self, names: &[StoreName]) -> bool {
         self.shards == names || (self.shards.len(), names.len()) == (1, 1)

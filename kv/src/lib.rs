@@ -87,6 +87,9 @@ mod source;
 mod stock;
 pub mod store;
 mod store_change;
+#[cfg(feature = "_servers")]
+#[doc(hidden)]
+pub mod stores_file;
 #[doc(hidden)]
 pub mod testing;
 mod touched;

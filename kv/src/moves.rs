@@ -59,7 +59,22 @@ impl Db {
         progress: &mut dyn FnMut(&Moved) -> ControlFlow<()>,
     ) -> Result<Moved, Error> {
         let (checked, io) = self.check_change(change)?;
-        ready(checked.run(&io, progress))
+        let ((own, others), is_added) = (checked.stores(&io), matches!(change, StoreChange::Add(_)));
+        // The registration names only the first founder's location, which may leave. If all stores were wiped then, they would pass
+        // for a new database.
+        let bookmark =
+            |store| checked.manifest().identity.location_bookmark(&io.store(store).ok()?.unguarded().location());
+        for bookmark in others.into_iter().chain(is_added.then_some(own)).filter_map(bookmark) {
+            io.sequencer.register_store(&bookmark)?;
+        }
+        let moved = ready(checked.run(&io, progress))?;
+        if let Some((registry, bookmark)) = io.sequencer.registry_access().zip(bookmark(own))
+            && moved.is_done
+            && !is_added
+        {
+            registry.0.try_remove(&bookmark);
+        }
+        Ok(moved)
     }
 
     /// The moves that [`Db::change_stores`] would make. It changes nothing.

@@ -171,7 +171,11 @@ impl Io for Blocking {
     }
 
     async fn commit_marker(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {
-        self.commit_changes(tx, ChangeSet { marks: vec![marker_id()], ..ChangeSet::default() }, writes)
+        self.commit_changes(
+            tx,
+            ChangeSet { marks: [marker_id()].into_iter().collect(), ..ChangeSet::default() },
+            writes,
+        )
     }
 
     async fn abort(&self, tx: WritePointer) -> Result<(), Error> {

@@ -73,7 +73,10 @@ impl Map {
         let mut bytes = Vec::new();
         let mut put = |field: &[u8], value: &[u8]| put_write(&mut bytes, field, Some(value));
         self.stores.iter().for_each(|store| put(b"store", store.as_str().as_bytes()));
-        put(b"places", &Vec::from_iter(self.places.iter().map(|store| self.stores.range(..store).count() as u8)));
+        put(
+            b"places",
+            &Vec::from_iter(self.places.iter().map(|store| self.stores.range::<StoreName, _>(..store).count() as u8)),
+        );
         match &self.change {
             Some(StoreChange::Add(store)) => put(b"add", store.as_str().as_bytes()),
             Some(StoreChange::Remove(store)) => put(b"remove", store.as_str().as_bytes()),

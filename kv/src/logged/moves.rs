@@ -37,6 +37,7 @@ use seriatim_wire::SequencerId;
 
 use super::entry::encode_folds;
 use super::io::Io;
+use super::manifest::Manifest;
 use super::map::Map;
 use super::mover::{Halt, Mover};
 use super::setup::{Survey, join, survey};
@@ -101,6 +102,17 @@ impl CheckedChange {
             checked.misplaced(io, &map).await?;
         }
         Ok(Some(checked))
+    }
+
+    /// The database.
+    pub fn manifest(&self) -> &Manifest {
+        self.db.manifest()
+    }
+
+    /// The numbers of the store that joins or leaves, and of the other members.
+    pub fn stores(&self, io: &impl Io) -> (usize, Vec<usize>) {
+        let own = self.db.number_of(io, self.change.store());
+        (own, self.db.members().into_iter().filter(|member| *member != own).collect())
     }
 
     /// Makes the change. `progress` is called after each page of rows, and can stop it.
@@ -331,7 +343,7 @@ impl<I: Io> Mover<'_, I> {
     async fn confirm(&self, info: &FeedInfo, store: usize, partition: Partition) -> Result<Confirmation, Halt> {
         let (db, holder) = (self.db, self.db.name_of(store));
         let confirmation = db.confirm(self.io, store, &[partition], db.holder(info, &holder)?.0).await?;
-        let (Confirmation { replicas, confirmed, .. }, feed) = (confirmation, info.feed);
+        let (Confirmation { replicas, confirmed, .. }, feed) = (confirmation.clone(), info.feed);
         let (to, map) = (FeedPosition { timeline: info.timeline, csn: CommitNumber(0) }, info.map.id);
         self.io.feed(FeedRequest::Release(Release { feed, holder, to, replicas, confirmed, map })).await?;
         Ok(confirmation)
@@ -341,7 +353,7 @@ impl<I: Io> Mover<'_, I> {
     async fn drop_unneeded(&mut self, map: &Map, further: &StoreName) -> Result<bool, Halt> {
         let mut has_any = false;
         self.moved.unreachable.clear();
-        for name in map.stores.iter().chain(Some(further).filter(|store| !map.stores.contains(store))) {
+        for name in map.stores.iter().chain(Some(further).filter(|store| !map.stores.contains(*store))) {
             let store = self.db.number_of(self.io, name);
             let unneeded = (0..map.places.len() as Partition).filter(|partition| !map.needs(*partition, name));
             match self.copies_among(store, unneeded.collect()).await {

@@ -60,7 +60,10 @@ pub(super) fn check(shards: &Shards, entries: Option<&Entries>, snapshot: &Snaps
 fn check_location(shard: &Guarded, entries: Option<&Entries>) -> Result<(), Error> {
     let suffix = location_suffix(&shard.unguarded().location());
     let is_here = |name: &str| name.starts_with("tables/") && suffix.as_ref().is_some_and(|end| name.ends_with(end));
-    if let Some(registration) = entries.and_then(|entries| entries.names().find(|name| is_here(name.as_str()))) {
+    let names = || entries.into_iter().flat_map(Entries::names);
+    let here = names().map(|name| name.bookmark_text().unwrap_or(name.as_str())).find(|name| is_here(name));
+    let database = here.and_then(|name| name.get(.."tables/0123456789abcdef/".len()));
+    if let Some(registration) = database.and_then(|start| names().find(|name| name.as_str().starts_with(start))) {
         shard.refuse_as_missing(registration)?;
     }
     Ok(())

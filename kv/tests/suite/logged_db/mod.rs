@@ -3,6 +3,7 @@
 mod failures;
 mod feed;
 mod forks;
+mod moves;
 mod programs;
 mod recognition;
 mod replicas;

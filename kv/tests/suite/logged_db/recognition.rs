@@ -117,8 +117,8 @@ fn other_stores_lists_and_sequencers_are_refused() {
     assert_refused!(sharded(sequencer, &[("a", b), ("b", a)]), Mismatch::Shards { .. });
     assert_refused!(sharded(sequencer, &[("a", a), ("b", a)]), Mismatch::Shards { .. });
     assert_refused!(sharded(sequencer, &[("a", a), ("z", b)]), Mismatch::Shards { .. });
-    assert_refused!(sharded(sequencer, &[("a", a), ("b", b), ("c", &empty)]), Mismatch::Shards { .. });
-    assert_refused!(Db::new(a.clone(), sequencer.clone()), Mismatch::Shards { .. });
+    assert_refused!(sharded(sequencer, &[("a", a), ("b", b), ("c", &other.b)]), Mismatch::Database { .. });
+    assert_refused!(Db::new(a.clone(), sequencer.clone()), Mismatch::Unlisted { .. });
     assert_refused!(sharded(sequencer, &[("a", a), ("b", &other.b)]), Mismatch::Database { .. });
     assert_refused!(sharded(sequencer, &[("a", a), ("b", &direct)]), Mismatch::Missing { .. });
     assert_refused!(sharded(&embedded(), &[("a", a), ("b", b)]), Mismatch::Sequencer { .. });

@@ -1,0 +1,298 @@
+//! Adding and removing stores.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use seriatim_core::WritePointer;
+use seriatim_core::feed::FeedError;
+use seriatim_kit::wait_until;
+use seriatim_kv::store::partitions::{Partitions, Put, Query, Read, Step};
+use seriatim_kv::{
+    AnyStore, Db, Durability, Error, FjallStore, MemoryStore, Mismatch, MoveError, Moved, StoreChange, Table,
+};
+use seriatim_net::Embedded;
+use seriatim_wal::{DiskOptions, DiskStorage};
+
+use super::failures::image_of;
+use super::programs::forgetful;
+use super::{Bank, Node, accounts, assert_mismatch, set, sum, tail_bytes};
+use crate::support::accounts::sharded;
+use crate::support::redis::RedisServer;
+use crate::support::serving::{embedded, small};
+use crate::support::{name, postgres};
+
+impl Bank {
+    /// With the store `c` in the list too.
+    fn open_with(&self, c: &Node) -> Db {
+        sharded(&self.sequencer, &[("a", &self.a), ("b", &self.b), ("c", c)])
+    }
+}
+
+/// The number of partitions in each store.
+fn shares(db: &Db) -> Vec<(String, usize)> {
+    let report = db.feed_report().unwrap();
+    assert!(report.is_sound(), "{report:?}");
+    report.stores.iter().map(|store| (store.name.to_string(), store.partitions.len())).collect()
+}
+
+fn versions_in(node: &Node) -> usize {
+    node.rows().unwrap().version_count()
+}
+
+#[track_caller]
+fn refusal<T: std::fmt::Debug>(result: Result<T, Error>) -> MoveError {
+    let Err(Error::Move(refusal)) = result else { panic!("{result:?}") };
+    *refusal
+}
+
+/// Adds `c`, and calls `act` at each report of progress.
+fn add_c(db: &Db, mut act: impl FnMut(&Moved) -> bool) -> Result<Moved, Error> {
+    let mut progress = |moved: &Moved| if act(moved) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) };
+    db.change_stores(&StoreChange::Add(name("c")), &mut progress)
+}
+
+#[test]
+fn programs_follow_a_move_or_name_the_store_that_they_lack() {
+    let (bank, c) = (Bank::new(), Node::default());
+    let (lacking, listing, late) = (bank.open(), bank.open_with(&c), c.clone());
+    let connecting = bank.open().with_connector(move |name| Ok((name.as_str() == "c").then(|| late.clone().into())));
+    listing.init_logged().and_then(|_| set(&listing, 1)).unwrap();
+    let old_view = connecting.snapshot().unwrap();
+    assert_eq!([&lacking, &connecting].map(|db| sum(db).unwrap()), [60; 2]);
+    set(&listing, 2).unwrap();
+    assert_eq!(listing.plan_stores(&StoreChange::Add(name("c"))).unwrap().len(), 5);
+    assert_eq!(c.manifest().unwrap(), None);
+
+    let moved = bank.open_with(&c).add_store(&name("c")).unwrap();
+    assert!(moved.is_done && moved.partitions == 5 && 2 * moved.compared == versions_in(&c) as u64, "{moved:?}");
+    assert_eq!(shares(&connecting), [("a".into(), 5), ("b".into(), 6), ("c".into(), 5)]);
+    assert!(old_view.scan(&accounts(), ..).unwrap().map(|entry| entry.unwrap().value).eq(vec![[1]; 60]));
+    assert_eq!([&listing, &connecting].map(|db| sum(db).unwrap()), [120; 2]);
+    for db in [lacking, bank.open()] {
+        let error = sum(&db).unwrap_err();
+        assert_eq!(error.mismatch(), Some(&Mismatch::Unlisted { store: name("c") }), "{error}");
+    }
+    assert_mismatch!(sum(&bank.open_with(&Node::default())), Mismatch::Missing { .. });
+    assert_mismatch!(
+        sum(&sharded(&bank.sequencer, &[("a", &c), ("b", &bank.b), ("c", &bank.a)])),
+        Mismatch::Shards { .. }
+    );
+    assert_eq!(listing.add_store(&name("c")).unwrap(), {
+        let mut none = Moved::default();
+        none.is_done = true;
+        none
+    });
+
+    assert_eq!(bank.open_with(&c).remove_store(&name("a")).unwrap().partitions, 5);
+    assert_eq!(versions_in(&bank.a), 0);
+    bank.a.set_down(true);
+    let without = sharded(&bank.sequencer, &[("b", &bank.b), ("c", &c)]);
+    assert_eq!([&connecting, &listing, &without, &bank.open_with(&c)].map(|db| sum(db).unwrap()), [120; 4]);
+    set(&connecting, 3).and_then(|()| connecting.catch_up()).unwrap();
+    assert_eq!((tail_bytes(&without), without.verify().unwrap().shards), (0, vec![name("b"), name("c")]));
+    assert_eq!(without.feed_report().unwrap().feed.holders.len(), 2);
+
+    drop((connecting, listing, without));
+    [&bank.b, &c].into_iter().for_each(|node| drop(node.replace(Arc::default())));
+    assert_mismatch!(sum(&sharded(&bank.sequencer, &[("b", &bank.b), ("c", &c)])), Mismatch::Missing { .. });
+}
+
+#[test]
+fn stopped_move_holds_no_entries_and_goes_on_or_back() {
+    let (bank, c) = (Bank::new(), Node::default());
+    let (db, mut stops) = (bank.open_with(&c), 0);
+    set(&db, 1).unwrap();
+    // It stops with a whole copy that is not in service. The tail then passes that copy.
+    while !add_c(&db, |moved| moved.dropped == 0 || moved.compared == 0).unwrap().is_done {
+        stops += 1;
+        set(&db, stops).and_then(|()| db.catch_up()).unwrap();
+        assert_eq!((sum(&db).unwrap(), tail_bytes(&db)), (60 * u32::from(stops), 0));
+    }
+    assert!(stops >= 4, "{stops}");
+    db.remove_store(&name("c")).unwrap();
+    assert!(!add_c(&db, |moved| moved.partitions < 2).unwrap().is_done);
+    assert_eq!(db.feed_report().unwrap().change, Some(StoreChange::Add(name("c"))));
+    assert_eq!(db.remove_store(&name("c")).unwrap().partitions, 2);
+    assert_eq!((versions_in(&c), db.feed_report().unwrap().change, shares(&bank.open()).len()), (0, None, 2));
+}
+
+#[test]
+fn unfit_change_is_refused_and_changes_nothing() {
+    let (bank, direct, other) = (Bank::new(), Node::default(), Bank::new());
+    set(&Db::new(direct.clone(), embedded()), 1).unwrap();
+    assert_eq!(refusal(bank.open_with(&direct).add_store(&name("c"))), MoveError::NotEmpty(name("c")));
+    assert_mismatch!(bank.open_with(&other.a).add_store(&name("c")), Mismatch::Database { .. });
+    assert_mismatch!(bank.open_with(&bank.a).add_store(&name("c")), Mismatch::Shards { .. });
+    assert_mismatch!(bank.open().add_store(&name("c")), Mismatch::Unlisted { .. });
+    assert_mismatch!(sharded(&bank.sequencer, &[("a", &bank.a)]).remove_store(&name("b")), Mismatch::Unlisted { .. });
+    assert_eq!(refusal(bank.open().remove_store(&name("c"))), MoveError::NotMember(name("c")));
+    assert!(matches!(Db::new(direct, embedded()).add_store(&name("c")), Err(Error::NotLogged { .. })));
+    assert_eq!(bank.open().feed_report().unwrap().feed.map.id, 0);
+
+    let (only, sequencer) = (Node::default(), embedded());
+    Db::new(only.clone(), sequencer.clone()).init_logged_with(1).unwrap();
+    let db = sharded(&sequencer, &[("a", &only), ("c", &Node::default())]);
+    assert_eq!(refusal(db.remove_store(&name("a"))), MoveError::LastStore(name("store")));
+    assert_eq!(refusal(db.add_store(&name("c"))), MoveError::TooFewPartitions(1));
+}
+
+#[test]
+fn copy_that_differs_or_lacks_a_replica_stays_out_of_service() {
+    let (bank, c) = (Bank::new(), Node::default());
+    let db = bank.open_with(&c);
+    set(&db, 1).unwrap();
+    let forge = |partition| {
+        let query = Query::Range {
+            start: vec![],
+            end: vec![0xff],
+            at_most: WritePointer::MAX,
+            limits: Default::default(),
+            share: None,
+        };
+        let answer = c.read(&[Read { partition, query }]).unwrap().remove(0);
+        if let Some((header, found)) = answer.header.zip(answer.page.rows.first()) {
+            // A step that moves the position would be noticed, so the header is put back.
+            let to = seriatim_kv::store::partitions::Position { writes: 1, ..header.position };
+            let puts = vec![Put { row: &found.row, version: found.versions.newest[0].pointer, value: Some(&[9]) }];
+            let (timeline, from, bound) = (header.timeline, header.position, header.bound);
+            let after = c.apply(&[Step { partition, timeline, from, to, puts, removals: vec![], bound }]).unwrap();
+            c.replace_header(partition, after[0].unwrap(), header).unwrap();
+        }
+        true
+    };
+    let differs = refusal(add_c(&db, |moved| forge(moved.plan[0].partition)));
+    assert!(matches!(&differs, MoveError::Differs { table, .. } if table == "accounts"), "{differs}");
+    assert_eq!(versions_in(&c), 0);
+    let absent = add_c(&db, |moved| (c.set_unconfirmed(moved.copied > 0), true).1);
+    assert!(matches!(absent, Err(Error::Feed(FeedError::ReplicasAbsent { .. }))), "{absent:?}");
+    assert_eq!((sum(&bank.open()).unwrap(), shares(&db)[2].1), (60, 0));
+
+    // The tail passes the whole copy that was left.
+    c.set_unconfirmed(false);
+    set(&db, 2).and_then(|()| db.catch_up()).unwrap();
+    assert_eq!((db.add_store(&name("c")).unwrap().partitions, sum(&db).unwrap()), (5, 120));
+}
+
+#[test]
+fn other_change_stops_the_one_that_is_running() {
+    let (bank, c) = (Bank::new(), Node::default());
+    let db = bank.open_with(&c);
+    let stopped = add_c(&db, |moved| moved.partitions != 1 || db.remove_store(&name("c")).is_ok());
+    assert_eq!(refusal(stopped), MoveError::Superseded(StoreChange::Add(name("c"))));
+    assert_eq!(shares(&db).len(), 2);
+}
+
+#[test]
+fn restored_map_is_refused_until_a_mover_finds_the_copies() {
+    let (bank, c, directory) = (Bank::new(), Node::default(), tempfile::tempdir().unwrap());
+    let db = bank.open_with(&c);
+    set(&db, 1).and_then(|()| db.catch_up()).unwrap();
+    let image = image_of(&bank.sequencer);
+    set(&db, 2).and_then(|()| db.add_store(&name("c"))).and_then(|_| db.remove_store(&name("a"))).unwrap();
+    drop(db);
+    let storage = DiskStorage::new(directory.path(), DiskOptions::default());
+    image.restore(storage, WritePointer(0), image.written_ms).unwrap();
+    let bank = Bank { sequencer: Embedded::open(directory.path(), &small()).unwrap(), ..bank };
+    assert_mismatch!(sum(&bank.open_with(&c)), Mismatch::PartitionMissing { .. });
+    let db = sharded(&bank.sequencer, &[("b", &bank.b), ("c", &c)]);
+    assert_eq!(db.remove_store(&name("a")).unwrap().found.len(), 10);
+    assert_eq!((sum(&db).unwrap(), shares(&db)), (60, vec![("b".into(), 8), ("c".into(), 8)]));
+}
+
+#[test]
+fn moved_partitions_lose_their_garbage_by_themselves() {
+    let (bank, c) = (Bank::on(Embedded::in_memory(&forgetful(300)).unwrap()), Node::default());
+    let db = bank.open_with(&c);
+    db.run(|tx| {
+        // This transaction keeps all versions until they have moved.
+        (1..=20).try_for_each(|coins| set(&db, coins))?;
+        db.add_store(&name("c"))?;
+        assert_eq!([&bank.a, &bank.b, &c].map(versions_in).iter().sum::<usize>(), 20 * 60);
+        tx.get(&accounts(), &[0])
+    })
+    .unwrap();
+    wait_until("one version of each row", || {
+        db.run(|tx| tx.emit("the bound moves", b"")).unwrap();
+        [&bank.a, &bank.b, &c].map(versions_in).iter().sum::<usize>() == 60
+    });
+}
+
+#[test]
+fn key_that_a_new_store_cannot_hold_is_refused() {
+    let Some(store) = postgres::store() else { return };
+    let (bank, store) = (Bank::new(), Arc::new(store));
+    let open = || {
+        let store = Arc::clone(&store);
+        bank.open().with_connector(move |_| Ok(Some(Arc::clone(&store).into())))
+    };
+    let (db, mut is_added) = (open(), false);
+    set(&db, 1).unwrap();
+    let put = db.run(|tx| {
+        is_added = is_added || open().add_store(&name("c"))?.is_done;
+        tx.put(&accounts(), &[7; 3_000], b"")
+    });
+    assert!(matches!(put, Err(Error::KeyTooLong { len: 3_000, .. })), "{put:?}");
+    assert_eq!(sum(&db).unwrap(), 60);
+}
+
+fn contents(db: &Db, tables: &[Table]) -> BTreeMap<(String, Vec<u8>), Vec<u8>> {
+    let view = db.snapshot().unwrap();
+    let of = |table: &Table| {
+        let (name, entries) = (table.name().to_owned(), view.scan(table, ..).unwrap().map(Result::unwrap));
+        entries.map(|entry| ((name.clone(), entry.key), entry.value)).collect::<Vec<_>>()
+    };
+    tables.iter().flat_map(of).collect()
+}
+
+#[test]
+fn partitions_pass_through_every_kind_of_store_under_load() {
+    let (Some(redis), Some(postgres)) = (RedisServer::start(), postgres::store()) else { return };
+    let (directory, first, sequencer) = (tempfile::tempdir().unwrap(), Arc::new(MemoryStore::new()), embedded());
+    Db::new(Arc::clone(&first), sequencer.clone()).init_logged_with(3).unwrap();
+    let fjall = FjallStore::open(directory.path(), Durability::Sync).unwrap();
+    let stores: [(_, AnyStore); 4] = [
+        ("memory", first.into()),
+        ("redis", redis.store().into()),
+        ("postgres", postgres.into()),
+        ("fjall", fjall.into()),
+    ];
+    let order = stores.each_ref().map(|(listed, _)| name(listed));
+    let (db, model) =
+        (Db::sharded(stores.map(|(listed, store)| (name(listed), store)), sequencer), Db::in_memory().unwrap());
+    let tables =
+        [accounts(), Table::new("e").with_time_to_live(Duration::from_secs(3600)), Table::new("n").with_adds()];
+    let write = |round: u16| {
+        let keys = if round == 0 { 0..4_000 } else { round % 50..round % 50 + 4 };
+        for db in [&db, &model] {
+            let one = |tx: &mut seriatim_kv::Tx<'_>, key: u16| match (key + round) % 8 {
+                0 => tx.delete(&tables[0], &key.to_be_bytes()),
+                1 => tx.put(&tables[1], &key.to_be_bytes(), &round.to_be_bytes()),
+                2 => tx.add(&tables[2], &[key as u8 % 4], round.into()),
+                _ => tx.put(&tables[0], &key.to_be_bytes(), &round.to_be_bytes()),
+            };
+            db.run(|tx| keys.clone().try_for_each(|key| one(tx, key))).unwrap();
+        }
+    };
+    write(0);
+    let is_done = AtomicBool::new(false);
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            for round in (1..5_000).take_while(|_| !is_done.load(Ordering::SeqCst)) {
+                write(round);
+                assert_eq!(contents(&db, &tables[2..]), contents(&model, &tables[2..]));
+                thread::sleep(Duration::from_millis(10));
+            }
+        });
+        let changed = order
+            .array_windows()
+            .try_for_each(|[old, new]| db.add_store(new).and_then(|_| db.remove_store(old)).map(drop));
+        is_done.store(true, Ordering::SeqCst);
+        changed.unwrap();
+    });
+    assert_eq!(shares(&db), [("fjall".into(), 3)]);
+    assert!(contents(&db, &tables) == contents(&model, &tables));
+}
