@@ -5,6 +5,7 @@ mod backup;
 mod clean;
 mod files;
 mod init;
+mod moves;
 mod progress;
 mod restore;
 mod status;
@@ -13,6 +14,7 @@ mod verify;
 
 use clap::Subcommand;
 use seriatim_console::output::Outcome;
+use seriatim_kv::StoreChange;
 
 #[derive(Subcommand)]
 pub enum TablesCommand {
@@ -40,6 +42,15 @@ pub enum TablesCommand {
         seriatim tables restore /backup/monday --stores bank.toml --stores shop.toml --to restored"
     )]
     Restore(restore::RestoreArgs),
+    /// Add an empty store to a logged database, and move its share of the partitions there, while transactions go on
+    #[command(after_help = "First let every program reach the store. The command can be killed and repeated.\n\n\
+        Examples:\n  seriatim tables add-store oslo --stores bank.toml --dry-run\n  \
+        seriatim tables add-store oslo --stores bank.toml")]
+    AddStore(moves::MoveArgs),
+    /// Move a store's partitions to the other stores of a logged database, and take it out, while transactions go on
+    #[command(after_help = "The command can be killed and repeated.\n\n\
+        Example: seriatim tables remove-store bern --stores bank.toml")]
+    RemoveStore(moves::MoveArgs),
     /// Accept stores as they are, although they do not match the sequencer or each other
     #[command(after_help = "Example: seriatim tables attach --stores bank.toml --dry-run")]
     Attach(attach::AttachArgs),
@@ -54,6 +65,8 @@ pub fn run(command: &TablesCommand) -> Outcome {
         TablesCommand::Clean(args) => clean::run(args),
         TablesCommand::Backup(args) => backup::run(args),
         TablesCommand::Restore(args) => restore::run(args),
+        TablesCommand::AddStore(args) => moves::run(args, StoreChange::Add),
+        TablesCommand::RemoveStore(args) => moves::run(args, StoreChange::Remove),
         TablesCommand::Attach(args) => attach::run(args),
     }
 }

@@ -6,6 +6,7 @@ mod elections;
 mod feeds;
 mod logged;
 mod mismatches;
+mod moves;
 mod restores;
 
 use std::collections::BTreeMap;

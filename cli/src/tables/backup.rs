@@ -61,7 +61,7 @@ pub fn run(args: &BackupArgs) -> Outcome {
     for (name, file) in files::database_names(&args.stores)?.into_iter().zip(&args.stores) {
         // A reader relies on no durability.
         let stores = Stores::in_file(file, DurabilityArgs { accept_volatile: true })?;
-        databases.push((name, Db::sharded(stores.connect()?, client.clone()), stores));
+        databases.push((name, stores.open(client.clone())?, stores));
     }
     seriatim_wal::create_directory(&args.to).map_err(|error| format!("write {}: {error}", args.to.display()))?;
     let report = copy(args, &client, &databases).inspect_err(|_| {
@@ -83,7 +83,9 @@ pub fn run(args: &BackupArgs) -> Outcome {
 fn copy(args: &BackupArgs, client: &Client, databases: &[(String, Db, Stores)]) -> Result<Report, Box<dyn Error>> {
     databases.iter().try_for_each(|(_, db, _)| super::stores::require_database(db))?;
     let identities = databases.iter().map(|(_, db, _)| db.verify()).collect::<Result<Vec<_>, _>>()?;
-    if let Some(at) = (1..identities.len()).find(|at| identities[..*at].contains(&identities[*at])) {
+    if let Some(at) =
+        (1..identities.len()).find(|at| identities[..*at].iter().any(|it| it.database == identities[*at].database))
+    {
         return Err(format!("{} names a database that is listed already", args.stores[at].display()).into());
     }
     let (holder, mut state) = hold_and_dump(args, client)?;

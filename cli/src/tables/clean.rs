@@ -15,11 +15,9 @@ use seriatim_kv::cleaner::Pacing;
 use seriatim_kv::{Cleaned, Db};
 
 use super::progress::Progress;
-use super::stores::{DatabaseArgs, fail_on_mismatch, is_mismatch, stop_on_signals};
+use super::stores::{DatabaseArgs, EXIT_INTERRUPTED, fail_on_mismatch, is_mismatch, stop_on_signals};
 use crate::format::duration;
 
-/// Exit code of a single pass that a signal ended.
-const EXIT_INTERRUPTED: u8 = 130;
 /// Interval at which a pause looks for signals.
 const SIGNAL_CHECK: Duration = Duration::from_millis(100);
 

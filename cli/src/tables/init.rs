@@ -43,7 +43,7 @@ fn init(args: &InitArgs) -> Outcome {
         check_empty_except(data, |name| name == "log")?;
     }
     let db = place.open()?;
-    let changed = db.identities()?.iter().any(|(_, record)| record.is_none());
+    let changed = db.feed_report().is_err();
     let identity = args.partitions.map_or_else(|| db.init_logged(), |count| db.init_logged_with(count))?;
     let report = Report {
         changed,

@@ -38,6 +38,8 @@ pub struct Status {
 #[derive(Serialize)]
 struct Store {
     name: String,
+    /// False for a listed store that is yet to be added to a logged database, or was removed.
+    member: bool,
     record: Option<Record>,
 }
 
@@ -99,8 +101,15 @@ impl Status {
             expected_stamp: known(&identity.bookmark(place)),
             expected_cleaned: known(&identity.registration),
         };
-        let stores =
-            records.into_iter().map(|(name, found)| Store { name: name.to_string(), record: found.map(record) });
+        let is_member = |found: &Option<StoreIdentity>| match identity.as_ref().filter(|it| it.feed.is_some()) {
+            Some(identity) => found.as_ref().is_some_and(|it| identity.shards.contains(&it.identity.shards[it.place])),
+            None => true,
+        };
+        let stores = records.into_iter().map(|(name, found)| Store {
+            name: name.to_string(),
+            member: is_member(&found),
+            record: found.map(record),
+        });
         let tables = if identity.is_some() { db.tables()? } else { Vec::new() };
         Ok(Status {
             ok: mismatch.is_none(),
@@ -115,7 +124,11 @@ impl Status {
 
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "sequencer ID {}", self.sequencer_id)?;
-        for Store { name, record } in &self.stores {
+        for Store { name, member, record } in &self.stores {
+            if !member {
+                writeln!(out, "store {}: not a part of the database", quoted(name))?;
+                continue;
+            }
             let Some(record) = record else {
                 writeln!(out, "store {}: no identity record", quoted(name))?;
                 continue;
@@ -139,7 +152,7 @@ impl Status {
         self.tables.iter().try_for_each(|Table { name, kind }| writeln!(out, "table {}: {kind}", quoted(name)))?;
         match &self.mismatch {
             Some(mismatch) => writeln!(out, "MISMATCH: {}", escape(mismatch)),
-            None if self.stores.iter().any(|store| store.record.is_none()) => {
+            None if self.stores.iter().any(|store| store.member && store.record.is_none()) => {
                 writeln!(out, "no mismatch found; the first client that uses the stores writes their records")
             }
             None => writeln!(out, "the stores and the sequencer belong together"),

@@ -15,9 +15,12 @@ use seriatim_console::output::{EXIT_FAILED, Outcome, chain, escape, print_error}
 use seriatim_console::small_file;
 use seriatim_console::target::TargetArgs;
 use seriatim_core::feed::{FeedReply, FeedRequest};
-use seriatim_kv::{AnyStore, Db, Durability, FjallStore, StoreError, StoreName};
+use seriatim_kv::{AnyStore, Db, Durability, FjallStore, StoreError, StoreName, stores_file};
 use seriatim_net::{Embedded, Options};
 use signal_hook::consts::{SIGINT, SIGTERM};
+
+/// Exit code of work that a signal ended.
+pub const EXIT_INTERRUPTED: u8 = 130;
 
 /// The stores of one database.
 #[derive(Args)]
@@ -57,6 +60,8 @@ pub struct DatabaseArgs {
 pub struct Stores {
     all: Vec<(StoreName, String)>,
     durability: Durability,
+    /// The file that has them, or some of them.
+    file: Option<PathBuf>,
 }
 
 /// Where a database is.
@@ -85,7 +90,7 @@ impl StoresArgs {
             let why = "two stores have the same name: store names must be unique\n";
             clap::Error::raw(ErrorKind::ArgumentConflict, why).exit();
         }
-        Ok(Stores::new(all, self.durability))
+        Ok(Stores::new(all, self.file.clone(), self.durability))
     }
 }
 
@@ -173,7 +178,7 @@ impl Place<'_> {
             }
             Place::Served(stores, target) => {
                 let client = target.connect()?;
-                Ok((Db::sharded(stores.connect()?, client.clone()), Sequencer::Served(client)))
+                Ok((stores.open(client.clone())?, Sequencer::Served(client)))
             }
         }
     }
@@ -204,13 +209,17 @@ impl Sequencer {
 }
 
 impl Stores {
-    fn new(mut all: Vec<(StoreName, String)>, DurabilityArgs { accept_volatile }: DurabilityArgs) -> Stores {
+    fn new(
+        mut all: Vec<(StoreName, String)>,
+        file: Option<PathBuf>,
+        DurabilityArgs { accept_volatile }: DurabilityArgs,
+    ) -> Stores {
         all.sort();
-        Stores { all, durability: if accept_volatile { Durability::Process } else { Durability::Sync } }
+        Stores { all, file, durability: if accept_volatile { Durability::Process } else { Durability::Sync } }
     }
 
     pub fn in_file(file: &Path, durability: DurabilityArgs) -> Result<Stores, Box<dyn Error>> {
-        Ok(Stores::new(stores_in(file)?, durability))
+        Ok(Stores::new(stores_in(file)?, Some(file.to_owned()), durability))
     }
 
     pub fn names(&self) -> impl ExactSizeIterator<Item = &StoreName> {
@@ -227,6 +236,12 @@ impl Stores {
             // Omit the address: it may contain a password.
             Err(error) => Err(escape(&format!("store {name}: {}", chain(&error))).into_owned()),
         })
+    }
+
+    /// The database. It finds a store that is added later in the file.
+    pub fn open(&self, client: Client) -> Result<Db, String> {
+        let db = Db::sharded(self.connect()?, client);
+        Ok(self.file.iter().fold(db, |db, file| db.with_stores_file(file, self.durability)))
     }
 
     /// Connects to all stores, or fails. That writes nothing.
@@ -248,22 +263,7 @@ fn parse(text: &str) -> Result<(StoreName, String), String> {
 fn stores_in(file: &Path) -> Result<Vec<(StoreName, String)>, Box<dyn Error>> {
     let text =
         small_file::read_text(file).map_err(|error| format!("read the stores in {}: {error}", file.display()))?;
-    let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
-        let line = error.span().and_then(|span| text.get(..span.start)).map_or(1, |before| before.split('\n').count());
-        format!("the stores in {}, line {line}: {}", file.display(), error.message())
-    })?;
-    if table.is_empty() {
-        return Err(format!("{} names no store", file.display()).into());
-    }
-    let store = |(name, address): (String, toml::Value)| match (StoreName::new(&name), address) {
-        (Ok(name), toml::Value::String(address)) => Ok((name, address)),
-        (Err(error), _) => Err(format!("{}: {error}", file.display()).into()),
-        (Ok(_), _) => {
-            let like = format!("{} = \"redis://127.0.0.1:6379\"", escape(&name));
-            Err(format!("{}: a store is a name and its address, as in {like}", file.display()).into())
-        }
-    };
-    table.into_iter().map(store).collect()
+    Ok(stores_file::parse(file, &text)?)
 }
 
 /// A flag that SIGINT and SIGTERM set, so that a command can finish its call to a store.

@@ -28,6 +28,8 @@ struct Report {
     mismatch: Option<String>,
     /// A store lets the tail fill up, though nothing is lost.
     warning: Option<String>,
+    /// The command that is changing the stores, or was cut off.
+    unfinished: Option<String>,
     feed: Option<Feed>,
     stores: Vec<Store>,
 }
@@ -59,14 +61,20 @@ pub fn run(args: &VerifyArgs) -> Outcome {
             ok: found.is_sound(),
             mismatch: None,
             warning: Feed::of(&found.feed).warning(),
+            unfinished: found.change.as_ref().map(ToString::to_string),
             feed: Some(Feed::of(&found.feed)),
             stores: found.stores.iter().map(|store| Store::of(store, unreachable.remove(&store.name))).collect(),
         },
         // The stores that are left cannot tell which database this is.
         Err(_) if let Some((_, why)) = unreachable.pop_first() => return Err(why.into()),
-        Err(error) if error.mismatch().is_some() => {
-            Report { ok: false, mismatch: Some(chain(&error)), warning: None, feed: None, stores: Vec::new() }
-        }
+        Err(error) if error.mismatch().is_some() => Report {
+            ok: false,
+            mismatch: Some(chain(&error)),
+            warning: None,
+            unfinished: None,
+            feed: None,
+            stores: Vec::new(),
+        },
         Err(error) => return Err(error.into()),
     };
     args.output.print(&report, Report::text)?;
@@ -105,7 +113,9 @@ impl Partition {
             ),
             PartitionState::Missing => (
                 "missing",
-                Some("its rows are gone: promote a replica that has them, or use `seriatim tables restore`"),
+                Some(
+                    "its rows are gone: promote a replica that has them, or use `seriatim tables restore`; after a restore of the sequencer, repeat the last `add-store` or `remove-store`",
+                ),
             ),
             PartitionState::BeforeTail => (
                 "before the tail",
@@ -143,6 +153,9 @@ impl Report {
             }
         }
         self.warning.iter().try_for_each(|warning| writeln!(out, "warning: {warning}"))?;
+        if let Some(change) = &self.unfinished {
+            writeln!(out, "note: `seriatim tables {}` has not ended; repeat it unless it is running", escape(change))?;
+        }
         match &self.mismatch {
             Some(mismatch) => writeln!(out, "MISMATCH: {}", escape(mismatch)),
             None if self.ok => writeln!(

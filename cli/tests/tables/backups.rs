@@ -44,7 +44,7 @@ fn back_up(site: &Site, served: &Served, to: &str) -> Value {
 }
 
 /// Starts a server on the directory `restored`.
-fn serve_restored(site: &Site) -> Served {
+pub fn serve_restored(site: &Site) -> Served {
     let directory = tempfile::tempdir().unwrap();
     fs::rename(site.path("restored"), directory.path().join("data")).unwrap();
     Served::start_in(directory, &QUICK)
