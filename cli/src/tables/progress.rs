@@ -27,12 +27,26 @@ impl Progress {
         is_due
     }
 
+    /// Draws the rows of a step so far, once a second. `share` gives the work done and all of it, in any unit, if that is known.
+    pub fn bar(&mut self, step: &str, rows: u64, share: impl FnOnce() -> Option<(u64, u64)>) {
+        if self.is_due() {
+            self.draw(&bar(step, rows, share()));
+        }
+    }
+
     pub fn draw(&mut self, line: &str) {
         if io::stderr().is_terminal() {
             write_stderr(&format!("\r\x1b[K{}", escape(line)));
             self.is_drawn = true;
         }
     }
+}
+
+/// The line of [`Progress::bar`].
+pub fn bar(step: &str, rows: u64, share: Option<(u64, u64)>) -> String {
+    let Some((done, all)) = share.filter(|(_, all)| *all > 0) else { return format!("{step}: {rows} rows") };
+    let percent = (done.min(all) * 100 / all) as usize;
+    format!("{step} [{:<25}] {percent:>3} %, {rows} rows", "#".repeat(percent / 4))
 }
 
 impl Drop for Progress {
