@@ -26,13 +26,13 @@ use tokio_postgres::types::Type;
 
 use super::session::{Parameters, Session, first};
 use super::table::VACUUM;
-use super::{PostgresStore, SCAN, Scan, confirm, has_code, number, one_more, versions};
+use super::{PostgresStore, SCAN, Scan, confirm, has_code, number, one_more, version};
 use crate::store::connections::{Failure, Fault, Request, chunks};
 use crate::store::partitions::{
     ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ, REPLACE, Reach,
     Read, Step, StoreIsDirect, Wait, check_steps, confirm_creation, row_page, without_prefix,
 };
-use crate::store::{Budget, PAGE_BYTES_MAX, Store, StoreError};
+use crate::store::{Budget, PAGE_BYTES_MAX, Store, StoreError, Versions};
 
 /// The maximum number of versions in the answer for one row.
 const VERSIONS_MAX: usize = 1024;
@@ -49,20 +49,39 @@ const TABLE: &str = "SELECT concat_ws('/', extract(epoch FROM pg_postmaster_star
 const ANY_ROW: &str = "SELECT version FROM seriatim_versions LIMIT 1";
 const HEADERS: &str = "SELECT logged_key, value FROM seriatim_versions WHERE logged_key = ANY($1) AND version = 0";
 const UNSYNCED: &str = "SELECT set_config('synchronous_commit', 'off', true)";
-const LOCK: &str =
-    "SELECT FROM seriatim_versions WHERE logged_key = ANY($1) AND version = 0 ORDER BY logged_key FOR UPDATE";
 const ADD_HEADER: &str =
     "INSERT INTO seriatim_versions (logged_key, version, value) VALUES ($1, 0, $2) ON CONFLICT DO NOTHING";
+/// It also does what [`UNSYNCED`] does, unless it finds no header, and then nothing is written.
+const LOCK: &str = "SELECT set_config('synchronous_commit', 'off', true) FROM seriatim_versions
+    WHERE logged_key = ANY($1) AND version = 0 ORDER BY logged_key FOR UPDATE";
 const SWAP: &str = "UPDATE seriatim_versions SET value = $3 WHERE logged_key = $1 AND version = 0 AND value = $2";
 
-/// The versions of many rows. The first of a row is always sent, and each other one if it is within its share of `$4` bytes.
-/// Subqueries hide the arrays from the planner, which would otherwise plan each call anew.
-const ROWS: &str = "SELECT asked.number, version, CASE WHEN fits THEN value END AS value, NOT fits AS is_withheld
-    FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[]), (SELECT $3::bigint[]))
-        WITH ORDINALITY AS asked (key, at_most, lines, number),
-    LATERAL (SELECT version, value, row_number() OVER (ORDER BY version DESC) = 1
-            OR octet_length(key) + coalesce(octet_length(value), 0) <= $4::integer / lines AS fits
-        FROM seriatim_versions WHERE logged_key = key AND version <= at_most ORDER BY version DESC LIMIT lines) AS newest";
+/// The versions of many rows and headers, newest first: the row's number in the arrays, the version, its value, and whether it has one.
+/// A value is withheld if it exceeds its share of `$4` bytes, unless the given condition holds.
+macro_rules! rows_unless {
+    ($condition:literal) => {
+        concat!(
+            "SELECT number, version, CASE WHEN octet_length(value) <= $4::integer / lines OR ",
+            $condition,
+            " THEN value END AS value, value IS NOT NULL AS has_value
+            FROM (SELECT unnest($1::bytea[]) AS key, unnest($2::bigint[]) AS at_most, unnest($3::bigint[]) AS lines,
+                generate_series(1, cardinality($1)) AS number) AS asked,
+            LATERAL (SELECT version, value FROM seriatim_versions
+                WHERE logged_key = key AND version <= at_most ORDER BY version DESC LIMIT lines) AS newest"
+        )
+    };
+}
+
+const ROWS: &str = rows_unless!("false");
+/// Always sends a row's first value. Its subquery costs a fifth of a small read even if it never runs, so it is the second attempt.
+const LARGE_ROWS: &str = rows_unless!(
+    "version = (SELECT version FROM seriatim_versions WHERE logged_key = key AND version <= at_most ORDER BY version DESC LIMIT 1)"
+);
+/// [`ROWS`] for one row after its header, without arrays and a join.
+const ROW: &str = "SELECT 1 AS number, version, value, true AS has_value FROM seriatim_versions
+    WHERE logged_key = substr($1::bytea, 1, 2) AND version = 0
+    UNION ALL (SELECT 2, version, CASE WHEN octet_length(value) <= $4::integer / $3::bigint THEN value END, value IS NOT NULL
+        FROM seriatim_versions WHERE logged_key = $1 AND version <= $2::bigint ORDER BY version DESC LIMIT $3)";
 
 /// The steps that are not refused, with their terms (`partitions/encoding.rs`). The puts do not change that set.
 macro_rules! with_admitted {
@@ -135,6 +154,28 @@ fn headers(heads: &[Vec<u8>], lines: &[SqlRow]) -> Result<Vec<Option<Header>>, S
     heads.iter().map(|head| lines.get(&head[..]).map(|line| header_in(line, 1)).transpose()).collect()
 }
 
+/// The lines of each row in a result of [`ROWS`].
+fn by_row(lines: &[SqlRow]) -> impl Iterator<Item = &[SqlRow]> {
+    lines.chunk_by(|one, other| one.get::<_, i32>(0) == other.get::<_, i32>(0))
+}
+
+fn is_withheld(line: &SqlRow) -> bool {
+    line.get::<_, Option<&[u8]>>(2).is_none() && line.get(3)
+}
+
+/// The versions in the lines of one row of [`ROWS`], as far as they fit a page.
+fn versions_within(row: &[u8], lines: &[SqlRow], limit: usize) -> Result<Versions, StoreError> {
+    let (mut newest, mut budget) = (Vec::new(), Budget::page());
+    for line in lines.iter().take(limit) {
+        let version = version(line, 1)?;
+        if is_withheld(line) || !budget.take(row, version.value.as_ref().map_or(0, Vec::len)) {
+            break;
+        }
+        newest.push(version);
+    }
+    Ok(Versions { more: lines.len() > newest.len(), newest })
+}
+
 /// Keys, versions and values.
 type Puts<'a> = (Vec<Vec<u8>>, Vec<i64>, Vec<Option<&'a [u8]>>);
 
@@ -190,8 +231,7 @@ fn size(step: &Step<'_>) -> usize {
 impl PostgresStore {
     fn apply_at_once(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
         let (all, rounds) = (heads(steps.iter().map(|step| step.partition)), Round::all(steps));
-        let mut statements: Vec<(&str, Vec<_>)> =
-            vec![(UNSYNCED, vec![]), (LOCK, vec![(&all as _, Type::BYTEA_ARRAY)])];
+        let mut statements: Vec<(&str, Vec<_>)> = vec![(LOCK, vec![(&all as _, Type::BYTEA_ARRAY)])];
         let mut headers_at = Vec::new();
         for Round { heads, terms, puts, removals } in &rounds {
             let steps: &Parameters<'_> = &[(heads, Type::BYTEA_ARRAY), (terms, Type::BYTEA_ARRAY)];
@@ -312,9 +352,9 @@ impl Partitions for PostgresStore {
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         // The first statement has the rows, and the headers as rows. Each range has a statement of its own.
         let (mut rows, mut header_at, mut ranges) = (<(Vec<_>, Vec<_>, Vec<_>)>::default(), HashMap::new(), Vec::new());
-        let mut ask_for = |partition, row: &[u8], at_most, limit: usize| {
-            rows.extend([(key(partition, row), number(at_most), one_more(limit.clamp(1, VERSIONS_MAX)))]);
-            rows.0.len() as i64
+        let mut ask_for = |partition, row: &[u8], at_most, lines| {
+            rows.extend([(key(partition, row), number(at_most), lines)]);
+            rows.0.len()
         };
         let mut row_at = vec![0; reads.len()];
         for (Read { partition, query }, at) in reads.iter().zip(&mut row_at) {
@@ -328,7 +368,7 @@ impl Partitions for PostgresStore {
             if let Query::Row { row, at_most, limit } = query
                 && !row.is_empty()
             {
-                *at = ask_for(*partition, row, *at_most, *limit);
+                *at = ask_for(*partition, row, *at_most, one_more((*limit).clamp(1, VERSIONS_MAX)));
             }
         }
         let scans = ranges.iter().map(|(start, end, at_most, limits, share)| {
@@ -336,37 +376,43 @@ impl Partitions for PostgresStore {
         });
         let scans: Vec<_> = scans.collect();
         let of_scans: Vec<_> = scans.iter().map(Scan::parameters).collect();
-        let of_rows: &Parameters<'_> = &[
-            (&rows.0, Type::BYTEA_ARRAY),
-            (&rows.1, Type::INT8_ARRAY),
-            (&rows.2, Type::INT8_ARRAY),
-            (&(PAGE_BYTES_MAX as i32), Type::INT4),
-        ];
+        let bytes = (&(PAGE_BYTES_MAX as i32) as _, Type::INT4);
+        let all: &Parameters<'_> =
+            &[(&rows.0, Type::BYTEA_ARRAY), (&rows.1, Type::INT8_ARRAY), (&rows.2, Type::INT8_ARRAY), bytes.clone()];
+        let of_rows: (&str, &Parameters<'_>) = match (header_at.len(), rows.0.len()) {
+            (1, 2) => (ROW, &[(&rows.0[1], Type::BYTEA), (&rows.1[1], Type::INT8), (&rows.2[1], Type::INT8), bytes]),
+            _ => (ROWS, all),
+        };
         let mut statements: Vec<_> = of_scans.iter().map(|with| (&*self.logged_scan, &with[..])).collect();
-        statements.extend((!header_at.is_empty()).then_some((ROWS, of_rows)));
-        let Some(results) =
-            self.ask_logged(READ, Request::Read, |session| session.query_all(Request::Read, &statements))?
-        else {
+        statements.extend((!header_at.is_empty()).then_some(of_rows));
+        let ask = |session: &mut Session| {
+            let mut results = session.read_partitions(&statements)?;
+            if let Some(lines) = results.get_mut(scans.len())
+                && by_row(lines).any(|lines| is_withheld(&lines[0]))
+            {
+                *lines = session.query(Request::Read, LARGE_ROWS, all, None)?;
+            }
+            Ok(results)
+        };
+        let Some(results) = self.ask_logged(READ, Request::Read, ask)? else {
             return Ok(vec![Answer::default(); reads.len()]);
         };
-        let lines = results.get(scans.len()).map_or(&[][..], |lines| lines);
-        let lines = lines.chunk_by(|one, other| one.get::<_, i64>(0) == other.get::<_, i64>(0));
-        let found: HashMap<i64, _> = lines.map(|lines| (lines[0].get(0), lines)).collect();
+        let mut found = vec![&[][..]; rows.0.len() + 1];
+        for lines in by_row(results.get(scans.len()).map_or(&[], |lines| lines)) {
+            found[lines[0].get::<_, i32>(0) as usize] = lines;
+        }
         let mut scanned = scans.iter().zip(&results);
-        let answer = |(read, at): (&Read, i64)| {
+        let answer = |(read, at): (&Read, usize)| {
             if matches!(read.query, Query::Range { .. }) {
                 let (scan, lines) = scanned.next().expect("each range has a result");
                 let header = lines.split_first().filter(|(first, _)| first.get::<_, &[u8]>(0).len() == 2);
                 let Some((header, lines)) = header else { return Ok(Answer::default()) };
                 return Ok(Answer { header: Some(header_in(header, 2)?), page: without_prefix(scan.page(lines)?, 2) });
             }
-            let Some(header) = found.get(&header_at[&read.partition]) else { return Ok(Answer::default()) };
-            let mut answer = Answer { header: Some(header_in(&header[0], 2)?), ..Answer::default() };
-            if let (Query::Row { row, limit, .. }, Some(lines)) = (&read.query, found.get(&at)) {
-                let (mut versions, mut budget) = (versions(lines, 1, (*limit).clamp(1, VERSIONS_MAX))?, Budget::page());
-                versions.newest.retain(|version| budget.take(row, version.value.as_ref().map_or(0, Vec::len)));
-                versions.more = lines.len() > versions.newest.len();
-                answer.page = row_page(row, versions);
+            let Some(header) = found[header_at[&read.partition]].first() else { return Ok(Answer::default()) };
+            let mut answer = Answer { header: Some(header_in(header, 2)?), ..Answer::default() };
+            if let Query::Row { row, limit, .. } = &read.query {
+                answer.page = row_page(row, versions_within(row, found[at], (*limit).clamp(1, VERSIONS_MAX))?);
             }
             Ok(answer)
         };

@@ -11,7 +11,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures_util::future::{join, join3, maybe_done};
 use socket2::Socket;
@@ -26,6 +26,8 @@ use crate::store::Durability;
 use crate::store::connections::{Connection, Failure, Fault, Request};
 use crate::store::socket::{self, TIMEOUT};
 
+/// For how long reads of partitions may stay on a primary that a switchover has made read-only.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// Under READ COMMITTED the server refuses no statement because of concurrent ones.
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
 const IS_READ_ONLY: &str = "current_setting('transaction_read_only') = 'on'";
@@ -66,6 +68,8 @@ pub(super) struct Session {
     /// True from sending a request until the server has ended its transaction.
     in_flight: bool,
     avoids_table_scans: bool,
+    /// When [`Session::read_partitions`] last checked the server.
+    checked: Option<Instant>,
 }
 
 impl Session {
@@ -86,6 +90,7 @@ impl Session {
             expires: None,
             in_flight: false,
             avoids_table_scans: false,
+            checked: None,
         };
         // A pooler announces a process ID of its own making.
         if Some(session.check()?) == session.driver.run(announced_pid(&session.client))? && !address.is_pooler {
@@ -158,10 +163,12 @@ impl Session {
     }
 
     /// Keeps the plans of prepared statements on the index, however small the table is when they are made. The penalty that this
-    /// adds to a plan's cost must not start the compiler.
+    /// adds to a plan's cost must not start the compiler. No call is planned for its own parameters, and no probe is cached.
     pub fn avoid_table_scans(&mut self) -> Result<(), Failure> {
         if self.prepared.is_some() && !self.avoids_table_scans {
-            let settings = "SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off";
+            let settings = "SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off;
+                SET plan_cache_mode = force_generic_plan;
+                SELECT set_config('enable_memoize', 'off', false) WHERE current_setting('enable_memoize', true) IS NOT NULL";
             self.driver.run(self.client.batch_execute(settings))??;
             self.avoids_table_scans = true;
         }
@@ -210,6 +217,20 @@ impl Session {
             .await;
             all.iter_mut().filter_map(|one| one.as_mut().take_output()).collect()
         })
+    }
+
+    /// As [`Session::query_all`]. A partition tells its position, so a server that has just turned read-only gives no wrong answer.
+    /// That is checked only now and then, and in between a lone statement goes out as it is.
+    pub fn read_partitions(&mut self, statements: &[(&str, &Parameters<'_>)]) -> Result<Vec<Vec<Row>>, Failure> {
+        if let [(statement, with)] = statements
+            && self.checked.is_some_and(|at| at.elapsed() < CHECK_EVERY)
+            && let Some(prepared) = self.prepare(statement)?
+        {
+            return Ok(vec![self.read(Some(&prepared), statement, with)?]);
+        }
+        let results = self.query_all(Request::Read, statements)?;
+        self.checked = Some(Instant::now());
+        Ok(results)
     }
 
     /// Runs `work` in a transaction with the checks of the server. It must send all its statements when it is first polled.
@@ -275,12 +296,15 @@ impl Session {
             "NULL, ".repeat(columns)
         );
         let prepared = self.prepare(&text)?;
-        let rows = self.driver.run(run(&self.client, prepared.as_ref(), &text, &[with, required].concat()))?;
-        let rows = rows.map_err(|error| match is_rejection(&error) {
+        let rows = self.read(prepared.as_ref(), &text, &[with, required].concat())?;
+        Ok(Some(rows).filter(|rows| rows.iter().all(|row| matches!(row.try_get(columns), Ok(false)))))
+    }
+
+    fn read(&self, prepared: Option<&Statement>, text: &str, with: &Parameters<'_>) -> Result<Vec<Row>, Failure> {
+        self.driver.run(run(&self.client, prepared, text, with))?.map_err(|error| match is_rejection(&error) {
             true => Failure { fault: Fault::Unavailable, ..error.into() },
             false => error.into(),
-        })?;
-        Ok(Some(rows).filter(|rows| rows.iter().all(|row| matches!(row.try_get(columns), Ok(false)))))
+        })
     }
 
     fn begin(&self, writes: bool) -> String {

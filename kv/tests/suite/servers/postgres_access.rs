@@ -1,16 +1,17 @@
-//! Schemas, rights, limits on connections, and users' queries in PostgreSQL.
+//! Schemas, rights, limits on connections, the cost of reads, and users' queries in PostgreSQL.
 
 use std::collections::BTreeSet;
 use std::thread;
 
 use seriatim_kit::wait_until;
 use seriatim_kv::Durability::Process;
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::core::WritePointer;
+use seriatim_kv::store::partitions::{Partitions, Query, Read};
 use seriatim_kv::store::postgres::query_rows;
 use seriatim_kv::{AnyStore, PostgresStore, Store, StoreError};
 
 use super::{assert_refused, put, read};
-use crate::partitions::{create, entry, pointers};
+use crate::partitions::{create, entry, pointers, step};
 use crate::support::postgres::Server;
 
 #[test]
@@ -142,4 +143,33 @@ fn query_waits_for_its_reader_and_reports_a_lost_server() {
     );
     wait_until("the server waits for the reader", || server.run(&kill) == "t");
     assert!(rows.any(|row| row.is_err()) && rows.next().is_none());
+}
+
+#[test]
+fn rows_of_partitions_are_read_with_one_statement() {
+    let Some(server) = Server::start() else { return };
+    server.set("log_statement", "all");
+    let (store, large) = (server.store("tester"), vec![7; 300_000]);
+    let puts = [(b"a", 1, Some(&large[..])), (b"a", 2, None), (b"a", 3, Some(&large)), (b"b", 1, Some(b"small"))];
+    let puts = puts.map(|(row, version, value)| crate::partitions::put(row, version, value));
+    create(&store).apply(&[step(0, 1, &puts, &[])]).unwrap();
+    let read =
+        |row: &[u8]| Read { partition: 0, query: Query::Row { row: row.into(), at_most: WritePointer::MAX, limit: 4 } };
+    let statements = |rows: &[&[u8]]| {
+        let (reads, before): (Vec<_>, _) = (rows.iter().map(|row| read(row)).collect(), server.log().len());
+        let versions = store.read(&reads).unwrap().remove(0).page.rows.remove(0).versions;
+        let lengths: Vec<_> = versions.newest.iter().map(|it| it.value.as_ref().map(Vec::len)).collect();
+        (server.log()[before..].matches(" LOG: ").count(), lengths, versions.more)
+    };
+    assert_eq!(statements(&[b"b"]), (1, vec![Some(5)], false));
+    assert_eq!(statements(&[b"b", b"c"]), (1, vec![Some(5)], false));
+    // A value beyond its share of a page takes a second one if it is the first, and otherwise ends the answer.
+    assert_eq!(statements(&[b"a"]), (2, vec![Some(large.len()), None], true));
+    assert_eq!(statements(&[b"a", b"b"]), (2, vec![Some(large.len()), None], true));
+    // A reader leaves a primary that has been fenced.
+    let backend =
+        "SELECT min(pid) FROM pg_stat_activity WHERE query LIKE '%logged' || '_key%' AND pid <> pg_backend_pid()";
+    let first = server.run(backend);
+    server.set("default_transaction_read_only", "on");
+    wait_until("the store reconnects", || store.read(&[read(b"b")]).is_ok() && server.run(backend) != first);
 }
