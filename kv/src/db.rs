@@ -104,9 +104,15 @@ impl Db {
     /// is then a [`fjall::OpenError`](crate::store::fjall::OpenError) or the log's error, and nothing was changed.
     #[cfg(all(feature = "fjall", feature = "embedded"))]
     pub fn open(directory: impl AsRef<Path>) -> Result<Db, Error> {
-        let directory = directory.as_ref();
+        Db::open_with(directory.as_ref(), &seriatim_engine::Options::default())
+    }
+
+    /// As [`Db::open`], for benchmarks. Not a stable API.
+    #[cfg(all(feature = "fjall", feature = "embedded"))]
+    #[doc(hidden)]
+    pub fn open_with(directory: &Path, options: &seriatim_engine::Options) -> Result<Db, Error> {
         let failed = |source: BoxError| Error::Open { directory: directory.to_path_buf(), source };
-        let (store, sequencer) = crate::store::fjall::open_database(directory).map_err(failed)?;
+        let (store, sequencer) = crate::store::fjall::open_database(directory, options).map_err(failed)?;
         let db = Db::over(sequencer, |sequencer| {
             let mut shards = Shards::one(store.into(), sequencer);
             shards.owns_sequencer = true;
@@ -271,6 +277,12 @@ impl Db {
     pub fn catch_up(&self) -> Result<(), Error> {
         let driver = self.backend.logged("apply the feed")?;
         self.snapshot().and_then(|_| driver.catch_up())
+    }
+
+    /// One of the collections that a logged database makes in the background, for benchmarks. Not a stable API.
+    #[doc(hidden)]
+    pub fn collect_due(&self) -> Result<Cleaned, Error> {
+        self.backend.logged("collect garbage")?.collect()
     }
 
     /// Compares each store of a logged database with its identity and with the feed. It changes nothing, and a store that is down

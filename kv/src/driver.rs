@@ -203,6 +203,11 @@ impl Driver {
         }
     }
 
+    pub fn collect(&self) -> Result<Cleaned, Error> {
+        let Process { core, io, .. } = self.process();
+        ready(core.collect(io))
+    }
+
     /// As [`clean`](crate::clean::clean). Values expire by the stored times to live, so `expiring` is only checked.
     pub fn clean(
         &self,

@@ -13,6 +13,8 @@ mod confirm;
 mod create;
 mod keys;
 mod partitions;
+#[doc(hidden)]
+pub mod plain;
 mod read;
 mod reply;
 mod scan;

@@ -32,7 +32,7 @@ const BOOKMARK_PREFIX: &str = "fjall/";
 const STORE_HAS_DATA: &str = "the store beside it has data";
 
 /// Opens or creates the store and the sequencer below `directory`.
-pub(crate) fn open_database(directory: &Path) -> Result<(FjallStore, Embedded), BoxError> {
+pub(crate) fn open_database(directory: &Path, options: &Options) -> Result<(FjallStore, Embedded), BoxError> {
     create_private(directory)?;
     // Without this lock, two racing processes could get one half each and both fail. Errors are ignored: log and store
     // have their own locks for safety.
@@ -65,7 +65,7 @@ pub(crate) fn open_database(directory: &Path) -> Result<(FjallStore, Embedded), 
             opened.set(Some(store));
             Ok(())
         };
-        let sequencer = Embedded::open_if(&log_path, &Options::default(), &check).map_err(|error| match error {
+        let sequencer = Embedded::open_if(&log_path, options, &check).map_err(|error| match error {
             StartError::Rejected(reason) => reason,
             error => error.into(),
         })?;
@@ -78,7 +78,7 @@ pub(crate) fn open_database(directory: &Path) -> Result<(FjallStore, Embedded), 
         // In parallel, because fjall alone takes about 30 syncs to create its files.
         thread::scope(|scope| {
             let store = thread::Builder::new().spawn_scoped(scope, || open_store(verified))?;
-            let sequencer = Embedded::open(&log_path, &Options::default());
+            let sequencer = Embedded::open(&log_path, options);
             let store = store.join().unwrap_or_else(|panic| panic::resume_unwind(panic));
             sequencer.map_err(BoxError::from).and_then(|sequencer| Ok((store?, sequencer)))
         })?

@@ -125,6 +125,10 @@ impl Cluster {
         })
     }
 
+    pub fn take_sessions(&self) -> Result<Vec<Session>, Failure> {
+        self.map.load().primaries().into_iter().map(|node| node.take(Request::Read)).collect()
+    }
+
     /// The primary of a slot.
     fn owner(&self, slot: u16, attempts: &Attempts) -> Result<Arc<Node>, StoreError> {
         let known = || self.map.load().owner(slot).cloned();

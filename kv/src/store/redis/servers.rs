@@ -129,6 +129,14 @@ impl Servers {
         }
     }
 
+    /// Takes a connection to each primary out of its pool.
+    pub fn take_sessions(&self) -> Result<Vec<Session>, Failure> {
+        match &self.route {
+            Route::Primary(connections, _) => Ok(vec![connections.take(Request::Read)?]),
+            Route::Cluster(cluster) => cluster.take_sessions(),
+        }
+    }
+
     /// Notices a failover that has caused no error.
     pub fn look_again(&self) {
         if let Route::Primary(_, Some(sentinels)) = &self.route {

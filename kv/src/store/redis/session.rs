@@ -108,6 +108,10 @@ impl Session {
         terms.dialer.dial(endpoint, |transport| Session::check(transport, terms))
     }
 
+    pub fn into_transport(self) -> Transport {
+        self.transport
+    }
+
     fn check(mut transport: Transport, Terms { dialer, keys, durability }: &Terms) -> Result<Session, Failure> {
         transport.log_in(&dialer.address.login, dialer.address.database)?;
         if !keys.is_cluster && is_cluster(&mut transport, keys)? {
