@@ -51,6 +51,8 @@ pub use load::{Arrival, Commits, Kind, Load, LoadError};
 pub use machine::{Machine, RunInfo};
 pub use report::{Latency, Report, ServerInfo, Sweep, Transport, WholeRun};
 pub use server_driver::{drive_server, drive_server_chained, drive_server_with};
+#[doc(hidden)]
+pub use server_process::server_process_of;
 pub use tally::Second;
 pub use target::Target;
 pub use watch::{Moment, Phase};

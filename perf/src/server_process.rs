@@ -4,10 +4,18 @@
 //! another user or in another namespace gives `None`.
 
 use std::fs;
+use std::io::Read;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use seriatim_client::Client;
 
 use crate::socket::Socket;
+use crate::target::Target;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+const ACCEPTED_WITHIN: Duration = Duration::from_millis(100);
 
 /// The server's process ID, if it can be found and is not this process.
 pub(crate) fn of(socket: &Socket) -> Option<u32> {
@@ -17,6 +25,16 @@ pub(crate) fn of(socket: &Socket) -> Option<u32> {
         Socket::Unix(stream) => of_unix(stream),
     };
     pid.filter(|pid| *pid != std::process::id())
+}
+
+/// The ID of the process that has answered a client, if it can be found and is not this process.
+pub fn server_process_of(client: &Client) -> Option<u32> {
+    let address = client.socket_address().map_or_else(|| client.address(), Into::into);
+    let mut socket = Socket::connect(&Target { address, token: None, tls: None }, TIMEOUT).ok()?;
+    // A connection has no owner until it is accepted, and a server sends nothing first.
+    socket.set_read_timeout(Some(ACCEPTED_WITHIN)).ok()?;
+    drop(socket.read(&mut [0]));
+    of(&socket)
 }
 
 fn of_tcp(stream: &TcpStream) -> Option<u32> {
