@@ -34,6 +34,9 @@ pub enum BenchCommand {
     #[command(flatten)]
     Workload(WorkloadCommand),
     Hot(workload::hot::HotArgs),
+    Transfer(workload::transfer::TransferArgs),
+    Workloads(workload::all::AllArgs),
+    Soak(workload::soak::SoakArgs),
     Sweep(sweep::SweepArgs),
     Report(report::ReportArgs),
 }
@@ -54,6 +57,9 @@ pub fn run(command: &BenchCommand) -> Outcome {
         }
         BenchCommand::Workload(command) => workload::run(command),
         BenchCommand::Hot(args) => workload::hot::run(args),
+        BenchCommand::Transfer(args) => workload::transfer::run(args),
+        BenchCommand::Workloads(args) => workload::all::run(args),
+        BenchCommand::Soak(args) => workload::soak::run(args),
         BenchCommand::Sweep(args) => sweep::run(args),
         BenchCommand::Report(args) => report::run(args),
     }

@@ -79,7 +79,7 @@ enum Command {
     /// Benchmark a server or an embedded sequencer
     #[command(
         subcommand,
-        after_help = "Examples:\n  seriatim bench tx\n  seriatim bench tx --rate 100000 --secs 30 -o json\n  seriatim bench tx --embedded"
+        after_help = "Examples:\n  seriatim bench tx\n  seriatim bench tx --rate 100000 --secs 30 -o json\n  seriatim bench tx --embedded\n  seriatim bench transfer --store postgres --baseline"
     )]
     Bench(bench::BenchCommand),
     /// List, inspect, abort and invalidate transactions

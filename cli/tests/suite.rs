@@ -5,6 +5,7 @@ mod anomalies;
 mod backup;
 mod bank;
 mod batches;
+mod benchmarks;
 mod chained;
 mod cluster;
 mod common;

@@ -27,6 +27,12 @@ pub enum CheckError {
     /// A transaction or an audit of the run itself failed.
     #[error("cannot {doing}")]
     Database { doing: &'static str, source: seriatim_kv::Error },
+    /// A request of the run itself to a store failed.
+    #[error("cannot {doing}")]
+    Store { doing: &'static str, source: seriatim_kv::BoxError },
+    /// A server or a directory would give false figures, or holds data.
+    #[error("{0}")]
+    Unsuitable(String),
     #[error("cannot reach the server")]
     Connect(#[source] seriatim_kv::BoxError),
     #[error("cannot put the server under load")]
@@ -68,4 +74,9 @@ pub fn doing(doing: &'static str) -> impl FnOnce(io::Error) -> CheckError {
 /// Adds what was being done to an error of the database.
 pub fn running(doing: &'static str) -> impl FnOnce(seriatim_kv::Error) -> CheckError {
     move |source| CheckError::Database { doing, source }
+}
+
+/// Adds what was being done to an error of a store's client.
+pub fn asking<E: Into<seriatim_kv::BoxError>>(doing: &'static str) -> impl FnOnce(E) -> CheckError {
+    move |source| CheckError::Store { doing, source: source.into() }
 }

@@ -2,11 +2,26 @@
 //!
 //! Each worker runs one transaction at a time and adds up the effects of those that commit. At the end, the tables must
 //! match these sums.
+//!
+//! | file | job |
+//! |---|---|
+//! | `smallbank.rs`, `ycsb.rs`, `tpcc.rs`, `hot.rs` | the workloads |
+//! | `all.rs` | the first three on a direct and on a logged database |
+//! | `transfer.rs` | transfers, beside the store's own transactions |
+//! | `soak.rs` | a long run that watches size and read latency |
+//! | `rounds.rs` | alternating rounds |
+//! | `database.rs`, `host.rs` | a database that lasts for one run, and the servers of its stores |
 
+pub mod all;
+mod database;
+mod host;
 pub mod hot;
+mod rounds;
 mod rows;
 mod smallbank;
+pub mod soak;
 mod tpcc;
+pub mod transfer;
 mod ycsb;
 
 use std::collections::BTreeSet;
@@ -22,12 +37,14 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 use seriatim_client::Client;
 use seriatim_core::WritePointer;
+use seriatim_core::feed::{FeedError, FeedRequest};
 use seriatim_kv::{
-    AnyStore, Db, Durability, Error, FjallStore, Isolation, MemoryStore, Mismatch, RunOptions, StoreError, StoreName,
-    Table,
+    AnyStore, Coordinator, Db, Durability, Error, FeedFailure, FjallStore, Identity, Isolation, MemoryStore, Mismatch,
+    RunOptions, StoreError, StoreName, Table, Tx,
 };
 use seriatim_net::{Embedded, Options};
 
+use crate::error::CheckError;
 use crate::harness::args::SeedArgs;
 use crate::harness::coordinator::Wrapper;
 use crate::harness::report::{EXAMPLES_MAX, print_report};
@@ -38,6 +55,8 @@ use seriatim_console::target::ServerArgs;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for all atomic batches to be applied.
 const TIMEOUT: Duration = Duration::from_secs(60);
+const NOT_EMPTY: &str = "the store is not empty; use an empty store";
+const AUDIT_TIMEOUT_MS: u64 = 3_600_000;
 
 /// The workload subcommands.
 #[derive(Clone, Debug, Subcommand)]
@@ -87,6 +106,9 @@ struct SetupArgs {
     /// Commit each transaction as an atomic batch, which is applied even if the client dies
     #[arg(long)]
     recorded: bool,
+    /// Create a logged database in the empty stores, instead of a direct one
+    #[arg(long, conflicts_with = "recorded")]
+    logged: bool,
     /// Use serializable isolation: also check reads for conflicts
     #[arg(long)]
     serializable: bool,
@@ -120,7 +142,16 @@ trait Workload: Sync {
     fn step(&self, db: &Db, options: RunOptions, random: &mut fastrand::Rng) -> Result<Step<Self::Change>, Error>;
 
     /// Describes each difference between the tables and the expected effect of `changes`.
-    fn differences(&self, db: &Db, changes: Self::Change) -> Result<Vec<String>, Error>;
+    fn differences(&self, tx: &Tx<'_>, changes: &Self::Change) -> Result<Vec<String>, Error>;
+}
+
+/// Reads the tables once the stores have every commit. A transaction may take longer for that than a view.
+fn audit<T>(db: &Db, read: impl Fn(&Tx<'_>) -> Result<T, Error>) -> Result<T, Error> {
+    if db.is_logged()? {
+        db.catch_up()?;
+    }
+    let options = RunOptions { timeout_ms: Some(AUDIT_TIMEOUT_MS), ..RunOptions::default() };
+    db.run_with(options, |tx| read(tx)).map(|done| done.value)
 }
 
 /// One transaction that has committed.
@@ -135,12 +166,17 @@ impl<C> Step<C> {
     fn of(done: seriatim_kv::Done<C>) -> Step<C> {
         Step { change: done.value, attempts: done.attempts, pending: done.pending.then_some(done.tx) }
     }
+
+    fn with<D>(self, change: impl FnOnce(C) -> D) -> Step<D> {
+        Step { change: change(self.change), attempts: self.attempts, pending: self.pending }
+    }
 }
 
 /// Results of the run. Field names are stable JSON keys.
 #[derive(Serialize)]
 struct Report {
     workload: &'static str,
+    logged: bool,
     tx_per_s: f64,
     transactions: u64,
     /// Attempts that were retried.
@@ -159,20 +195,25 @@ struct Report {
 /// Runs a workload.
 pub fn run(command: &WorkloadCommand) -> Outcome {
     match command {
-        WorkloadCommand::Smallbank(args) => run_workload("smallbank", &args.run, &smallbank::Smallbank::new(args)),
-        WorkloadCommand::Ycsb(args) => run_workload("ycsb", &args.run, &ycsb::Ycsb::new(args)),
-        WorkloadCommand::Tpcc(args) => run_workload("tpcc", &args.run, &tpcc::Tpcc::new(args)),
+        WorkloadCommand::Smallbank(args) => {
+            run_workload("smallbank", &args.run, &smallbank::Smallbank::new(args.customers))
+        }
+        WorkloadCommand::Ycsb(args) => {
+            run_workload("ycsb", &args.run, &ycsb::Ycsb::new(args.mix, args.records, args.bytes))
+        }
+        WorkloadCommand::Tpcc(args) => run_workload("tpcc", &args.run, &tpcc::Tpcc::new(args.warehouses)),
     }
 }
 
 fn run_workload<W: Workload>(name: &'static str, args: &RunArgs, workload: &W) -> Outcome {
     let (setup, seed, temporary) = (&args.setup, args.setup.seed.choose(), tempfile::tempdir()?);
-    let db = open(setup, temporary.path(), &Wrapper::default(), &workload.tables())?;
+    let db = open(setup, temporary.path(), None, &workload.tables())?;
     workload.fill(&db)?;
     let (tx_per_s, totals) =
         measure(&db, setup, args.threads, seed, |_, options, random| workload.step(&db, options, random))?;
     let mut report = Report {
         workload: name,
+        logged: db.is_logged()?,
         tx_per_s,
         transactions: totals.ns.len(),
         retried: totals.retried,
@@ -181,7 +222,7 @@ fn run_workload<W: Workload>(name: &'static str, args: &RunArgs, workload: &W) -
         p99_us: microseconds(totals.ns.value_at_quantile(0.99)),
         max_us: microseconds(totals.ns.max()),
         differences: 0,
-        examples: workload.differences(&db, totals.changes)?,
+        examples: audit(&db, |tx| workload.differences(tx, &totals.changes))?,
         seed,
     };
     report.differences = report.examples.len() as u64;
@@ -203,26 +244,12 @@ fn measure<C: Default + Send + AddAssign>(
 ) -> Result<(f64, Totals<C>), Box<dyn std::error::Error>> {
     let isolation = if args.serializable { Isolation::Serializable } else { Isolation::Snapshot };
     let options = RunOptions { isolation, recorded: args.recorded, ..RunOptions::default() };
-    let work = |worker: u16, is_over: &AtomicBool| {
-        let mut random = fastrand::Rng::with_seed(seed.wrapping_add(worker.into()));
-        let (mut totals, started) = (Totals::new(), Instant::now());
-        while !is_over.load(Ordering::Relaxed) {
-            let asked = Instant::now();
-            match step(worker, options, &mut random) {
-                Ok(step) => totals.note(step, asked.elapsed()),
-                Err(error) => totals.give_up(error),
-            }
-        }
-        totals.mean_waits_us.push(microseconds(started.elapsed().as_nanos() as u64 / totals.ns.len().max(1)));
-        totals
-    };
-    let began = Instant::now();
-    let (all, ()) = alongside(0..threads, work, || {
+    let step = &step;
+    let callers = (0..threads).map(|worker| move |random: &mut fastrand::Rng| step(worker, options, random));
+    let (took, mut totals) = repeat(callers, seed, || {
         thread::sleep(Duration::from_secs(args.secs.into()));
         Ok(())
     })?;
-    let (took, mut totals) = (began.elapsed(), Totals::new());
-    all.into_iter().for_each(|one| totals.add(one));
     if let Some(error) = totals.doubt {
         return Err(format!("cannot verify the tables, because a commit is in doubt: {}", chain(&error)).into());
     }
@@ -231,6 +258,38 @@ fn measure<C: Default + Send + AddAssign>(
     }
     apply_remaining(db, std::mem::take(&mut totals.pending))?;
     Ok((totals.ns.len() as f64 / took.as_secs_f64(), totals))
+}
+
+/// Repeats each caller on a thread, at least once and until `wait` returns. Returns the time until the last has ended.
+fn repeat<C: Default + Send + AddAssign>(
+    callers: impl Iterator<Item = impl FnMut(&mut fastrand::Rng) -> Result<Step<C>, Error> + Send>,
+    seed: u64,
+    wait: impl FnOnce() -> Result<(), CheckError>,
+) -> Result<(Duration, Totals<C>), CheckError> {
+    let callers: Vec<_> = callers.map(|step| (step, Totals::new())).zip(0..).collect();
+    let began = Instant::now();
+    let (all, ()) = alongside(
+        callers,
+        |((mut step, mut totals), worker), is_over: &AtomicBool| {
+            let (mut random, started) = (fastrand::Rng::with_seed(seed.wrapping_add(worker)), Instant::now());
+            loop {
+                let asked = Instant::now();
+                match step(&mut random) {
+                    Ok(step) => totals.note(step, asked.elapsed()),
+                    Err(error) => totals.give_up(error),
+                }
+                if is_over.load(Ordering::Relaxed) {
+                    break;
+                }
+            }
+            totals.mean_waits_us.push(microseconds(started.elapsed().as_nanos() as u64 / totals.ns.len().max(1)));
+            totals
+        },
+        wait,
+    )?;
+    let (took, mut totals) = (began.elapsed(), Totals::new());
+    all.into_iter().for_each(|one| totals.add(one));
+    Ok((took, totals))
 }
 
 /// Waits until the `pending` batches are applied, by this or another process, so that the tables can be verified.
@@ -306,11 +365,11 @@ impl<C: Default + AddAssign> Totals<C> {
     }
 }
 
-/// The database of a run. If the run has created it, a server forgets it afterwards: no cleaner will come, so it would stop the
-/// pruning of all others.
+/// The database of a run.
 struct RunDb {
     db: Db,
-    registration: Option<(Client, StoreName)>,
+    /// Dropped after the database, whose threads still use it.
+    _registration: Option<Registration>,
 }
 
 impl std::ops::Deref for RunDb {
@@ -321,16 +380,20 @@ impl std::ops::Deref for RunDb {
     }
 }
 
-impl Drop for RunDb {
+/// Makes a server forget a database that a run has created. No cleaner will come, so it would stop the pruning of all others.
+struct Registration(Client, Identity);
+
+impl Drop for Registration {
     fn drop(&mut self) {
-        if let Some((client, name)) = &self.registration
-            && let Err(error) = client.remove_store(name)
-        {
-            note!(
-                "the store {:?} stays registered, and stops pruning until it is removed: {}",
-                name.as_str(),
-                chain(&error)
-            );
+        let Registration(client, Identity { registration, feed, .. }) = self;
+        match feed.map(|feed| (feed, Coordinator::feed(client, FeedRequest::Remove(feed)))) {
+            // A database in memory has removed it.
+            None | Some((_, Ok(_) | Err(FeedFailure::Refused(FeedError::UnknownFeed(_))))) => {}
+            Some((feed, Err(error))) => note!("the feed {feed} stays until it is removed: {}", chain(&error)),
+        }
+        if let Err(error) = client.remove_store(registration) {
+            let name = registration.as_str();
+            note!("the store {name:?} stays registered, and stops pruning until it is removed: {}", chain(&error));
         }
     }
 }
@@ -339,20 +402,23 @@ impl Drop for RunDb {
 fn open(
     args: &SetupArgs,
     temporary: &Path,
-    wrapper: &Wrapper,
+    wrapper: Option<&Wrapper>,
     tables: &[&Table],
 ) -> Result<RunDb, Box<dyn std::error::Error>> {
     let (db, is_empty) = open_stores(args, args.dir.as_deref().unwrap_or(temporary), wrapper)?;
     let is_new = is_empty && db.identities()?.iter().all(|(_, record)| record.is_none());
-    let (identity, is_own) = match db.verify() {
+    let (identity, is_own) = match if args.logged { db.init_logged() } else { db.verify() } {
         // An earlier run has left it.
         Err(error) if matches!(error.mismatch(), Some(Mismatch::Unregistered { registration }) if registration.as_str().contains("/store-0")) => {
-            (db.attach()?, true)
+            match db.attach() {
+                Err(Error::NotDirect { .. }) => return Err(NOT_EMPTY.into()),
+                attached => (attached?, true),
+            }
         }
         identity => (identity?, is_new),
     };
     let client = args.addr.as_ref().filter(|_| is_own).map(|address| connect(address, args)).transpose()?;
-    let db = RunDb { db, registration: client.map(|client| (client, identity.registration)) };
+    let db = RunDb { db, _registration: client.map(|client| Registration(client, identity)) };
     for table in tables {
         if db.snapshot()?.scan(table, ..)?.next().transpose()?.is_some() {
             return Err(format!("the table {:?} is not empty; use an empty store", table.name()).into());
@@ -366,28 +432,31 @@ fn connect(address: &str, args: &SetupArgs) -> Result<Client, Box<dyn std::error
     Ok(Client::connect(address, server.options(REQUEST_TIMEOUT)?)?)
 }
 
+fn store_name(number: usize) -> StoreName {
+    StoreName::new(&format!("store-{number}")).expect("a short name")
+}
+
 /// Also returns whether the stores have no rows.
 fn open_stores(
     args: &SetupArgs,
     directory: &Path,
-    wrapper: &Wrapper,
+    wrapper: Option<&Wrapper>,
 ) -> Result<(Db, bool), Box<dyn std::error::Error>> {
-    let name = |number: usize| StoreName::new(&format!("store-{number}")).expect("a short name");
     if !args.url.is_empty() {
         if args.url.iter().collect::<BTreeSet<_>>().len() < args.url.len() {
             return Err("the same store is named twice with --url".into());
         }
         let connect = |(number, address): (usize, &String)| {
-            Ok::<_, StoreError>((name(number), AnyStore::connect(address, Durability::Process)?))
+            Ok::<_, StoreError>((store_name(number), AnyStore::connect(address, Durability::Process)?))
         };
         let stores = args.url.iter().enumerate().map(connect).collect::<Result<Vec<_>, _>>()?;
         return over(stores, args, wrapper, Some(directory));
     }
     match args.store {
-        StoreKind::Memory => over([(name(0), MemoryStore::new())], args, wrapper, None),
+        StoreKind::Memory => over([(store_name(0), MemoryStore::new())], args, wrapper, None),
         StoreKind::Fjall => {
             let store = FjallStore::open(directory.join("store"), Durability::Sync)?;
-            over([(name(0), store)], args, wrapper, Some(directory))
+            over([(store_name(0), store)], args, wrapper, Some(directory))
         }
     }
 }
@@ -395,30 +464,38 @@ fn open_stores(
 fn over<S: Into<AnyStore>>(
     stores: impl IntoIterator<Item = (StoreName, S)>,
     args: &SetupArgs,
-    wrapper: &Wrapper,
+    wrapper: Option<&Wrapper>,
     log: Option<&Path>,
 ) -> Result<(Db, bool), Box<dyn std::error::Error>> {
     let stores: Vec<(StoreName, AnyStore)> = stores.into_iter().map(|(name, store)| (name, store.into())).collect();
     let is_empty = stores.iter().try_fold(true, |all, (_, store)| store.is_empty().map(|one| all && one))?;
     if let Some(address) = &args.addr {
-        return Ok((Db::sharded(stores, wrapper.around(connect(address, args)?)), is_empty));
+        return Ok((sharded(stores, connect(address, args)?, wrapper), is_empty));
     }
     // A new sequencer knows none of the earlier transactions, so their rows would be invisible.
     if !is_empty {
-        return Err("the store is not empty; use an empty store".into());
+        return Err(NOT_EMPTY.into());
     }
     let options = Options::default();
     let sequencer = match log {
         Some(directory) => Embedded::open(directory.join("log"), &options)?,
         None => Embedded::in_memory(&options)?,
     };
-    Ok((Db::sharded(stores, wrapper.around(sequencer)), true))
+    Ok((sharded(stores, sequencer, wrapper), true))
+}
+
+fn sharded(stores: Vec<(StoreName, AnyStore)>, sequencer: impl Coordinator, wrapper: Option<&Wrapper>) -> Db {
+    match wrapper {
+        Some(wrapper) => Db::sharded(stores, wrapper.around(sequencer)),
+        None => Db::sharded(stores, sequencer),
+    }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Report { workload, tx_per_s, transactions, retried, given_up, p50_us, p99_us, max_us, seed, .. } = self;
-        writeln!(f, "{workload}: {tx_per_s:.0} transactions/s ({transactions} committed, {retried} retries)")?;
+        let kind = if self.logged { "logged" } else { "direct" };
+        writeln!(f, "{workload}, {kind}: {tx_per_s:.0} transactions/s ({transactions} committed, {retried} retries)")?;
         writeln!(f, "latency: p50 {p50_us:.0} µs, p99 {p99_us:.0} µs, max {max_us:.0} µs")?;
         if *given_up > 0 {
             writeln!(f, "{given_up} transactions failed")?;

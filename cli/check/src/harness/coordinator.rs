@@ -4,11 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use seriatim_core::feed::FeedId;
 use seriatim_core::{
     BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Priority, Snapshot, Status,
     StoreName, WritePointer,
 };
-use seriatim_kv::{BeginFailure, Begun, CommitFailure, Coordinator, Registry, StoreFailure, TransportError};
+use seriatim_kv::{
+    BeginFailure, Begun, CommitFailure, Coordinator, Registry, StoreFailure, TransportError, WritesFailure,
+};
 use seriatim_wire::BatchInfo;
 
 /// What a wrapper does besides passing calls on. By default it only counts.
@@ -83,6 +86,20 @@ impl<C: Coordinator> Coordinator for Wrapped<C> {
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
         self.wrapper.decide(changes, |changes| self.inner.commit(tx, changes))
+    }
+
+    fn commit_with_writes(
+        &self,
+        tx: WritePointer,
+        changes: ChangeSet,
+        feed: FeedId,
+        writes: &[u8],
+    ) -> Result<CommitNumber, WritesFailure> {
+        let send = |changes| match self.inner.commit_with_writes(tx, changes, feed, writes) {
+            Err(WritesFailure::Commit(failure)) => Err(failure),
+            other => Ok(other),
+        };
+        self.wrapper.decide(changes, send)?
     }
 
     fn abort(&self, tx: WritePointer) -> Result<Status, TransportError> {

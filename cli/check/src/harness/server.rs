@@ -15,6 +15,7 @@ use seriatim_kit::{Port, Ports, Process, Signal, StartError, poll};
 
 use super::args::{InjectedBug, value_name};
 use super::child_process::{self, Restrictions};
+use super::cpu;
 use super::threads::lock;
 use crate::error::{CheckError, doing};
 
@@ -142,8 +143,12 @@ impl Server {
         ended.transpose().map_err(doing("wait for the server"))
     }
 
+    pub fn pid(&self) -> u32 {
+        lock(&self.process).id()
+    }
+
     pub fn resident_bytes(&self) -> Result<u64, CheckError> {
-        seriatim_kit::resident_bytes(lock(&self.process).id()).map_err(doing("read the server's memory usage"))
+        seriatim_kit::resident_bytes(self.pid()).map_err(doing("read the server's memory usage"))
     }
 
     /// The size of the files in its data directory.
@@ -155,7 +160,7 @@ impl Server {
 
     /// Sleeps for `time` and returns the share of one CPU that the server used meanwhile.
     pub fn cpu_share(&self, time: Duration) -> Result<f64, CheckError> {
-        let used = || cpu_seconds(lock(&self.process).id()).map_err(doing("read the server's CPU time"));
+        let used = || cpu::of_threads(self.pid()).map_err(doing("read the server's CPU time"));
         let (started, before) = (Instant::now(), used()?);
         thread::sleep(time);
         Ok((used()? - before) / started.elapsed().as_secs_f64())
@@ -267,16 +272,6 @@ fn launch(
         StartError::Ended(status) => CheckError::ServerEnded { status, log: setup.log.clone() },
         StartError::Silent => CheckError::ServerSilent { log: setup.log.clone() },
     })
-}
-
-fn cpu_seconds(pid: u32) -> io::Result<f64> {
-    // The first field of `schedstat` is the thread's CPU time in ns.
-    let of_thread = |thread: io::Result<fs::DirEntry>| {
-        let stat = fs::read_to_string(thread?.path().join("schedstat"))?;
-        let ran = stat.split_ascii_whitespace().next().and_then(|ran| ran.parse::<f64>().ok());
-        ran.map(|ns| ns / 1e9).ok_or_else(|| io::Error::other("no time in schedstat"))
-    };
-    fs::read_dir(format!("/proc/{pid}/task"))?.map(of_thread).sum()
 }
 
 /// Connects, retrying while the server starts.

@@ -142,7 +142,7 @@ pub fn run(args: &HotArgs) -> Outcome {
     }
     let (keys, seed, temporary) = (Keys::new(args), args.setup.seed.choose(), tempfile::tempdir()?);
     let wrapper = Wrapper { hides_queues: args.no_queue, ..Wrapper::default() };
-    let db = open(&args.setup, temporary.path(), &wrapper, &[&keys.table])?;
+    let db = open(&args.setup, temporary.path(), Some(&wrapper), &[&keys.table])?;
     keys.fill(&db)?;
     let (attempts, has_own_key) = (AtomicU64::new(0), args.keys >= args.callers.into());
     let (per_s, totals) = measure(&db, &args.setup, args.callers, seed, |caller, options, random| {

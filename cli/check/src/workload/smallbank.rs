@@ -19,7 +19,7 @@ const AT_ONCE: u32 = 5_000;
 pub struct SmallbankArgs {
     /// Number of customers; a quarter of all accesses go to 100 of them
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(2..))]
-    customers: u32,
+    pub(super) customers: u32,
     #[command(flatten)]
     pub run: RunArgs,
 }
@@ -31,8 +31,8 @@ pub struct Smallbank {
 }
 
 impl Smallbank {
-    pub fn new(args: &SmallbankArgs) -> Smallbank {
-        Smallbank { customers: args.customers, checking: Table::new("checking"), savings: Table::new("savings") }
+    pub fn new(customers: u32) -> Smallbank {
+        Smallbank { customers, checking: Table::new("checking"), savings: Table::new("savings") }
     }
 
     fn customer(&self, random: &mut fastrand::Rng) -> Vec<u8> {
@@ -106,11 +106,10 @@ impl Workload for Smallbank {
         Ok(Step::of(done))
     }
 
-    fn differences(&self, db: &Db, change: i64) -> Result<Vec<String>, Error> {
-        let view = db.snapshot()?;
+    fn differences(&self, tx: &Tx<'_>, change: &i64) -> Result<Vec<String>, Error> {
         let mut holds = 0;
         for table in [&self.checking, &self.savings] {
-            for entry in view.scan(table, ..)? {
+            for entry in tx.scan(table, ..)? {
                 holds += read::<1>(&entry?.value)[0];
             }
         }

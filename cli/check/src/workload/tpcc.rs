@@ -4,7 +4,7 @@
 use std::ops::AddAssign;
 
 use clap::Args;
-use seriatim_kv::{Db, Error, RunOptions, Table, View};
+use seriatim_kv::{Db, Error, RunOptions, Table, Tx};
 
 use super::rows::{get, key, read, value};
 use super::{RunArgs, Step, Workload};
@@ -22,7 +22,7 @@ const AT_ONCE: usize = 5_000;
 pub struct TpccArgs {
     /// Number of warehouses. Payments to the same warehouse conflict
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    warehouses: u32,
+    pub(super) warehouses: u32,
     #[command(flatten)]
     pub run: RunArgs,
 }
@@ -61,10 +61,10 @@ impl AddAssign for Change {
 }
 
 impl Tpcc {
-    pub fn new(args: &TpccArgs) -> Tpcc {
+    pub fn new(warehouses: u32) -> Tpcc {
         let table = Table::new;
         Tpcc {
-            warehouses: args.warehouses,
+            warehouses,
             warehouse: table("warehouse"),
             district: table("district"),
             customer: table("customer"),
@@ -74,10 +74,10 @@ impl Tpcc {
         }
     }
 
-    fn sum<const N: usize>(&self, view: &View, table: &Table, prefix: &[u8]) -> Result<([i64; N], u64), Error> {
+    fn sum<const N: usize>(&self, tx: &Tx<'_>, table: &Table, prefix: &[u8]) -> Result<([i64; N], u64), Error> {
         let (mut sums, mut rows) = ([0; N], 0);
         let end = [prefix, &[0xff; 16]].concat();
-        for entry in view.scan(table, prefix.to_vec()..end)? {
+        for entry in tx.scan(table, prefix.to_vec()..end)? {
             let numbers = read::<N>(&entry?.value);
             sums.iter_mut().zip(numbers).for_each(|(sum, number)| *sum += number);
             rows += 1;
@@ -148,8 +148,8 @@ impl Workload for Tpcc {
         Ok(Step::of(done))
     }
 
-    fn differences(&self, db: &Db, change: Change) -> Result<Vec<String>, Error> {
-        let (view, mut wrong) = (db.snapshot()?, Vec::new());
+    fn differences(&self, tx: &Tx<'_>, change: &Change) -> Result<Vec<String>, Error> {
+        let mut wrong = Vec::new();
         let mut hold = |what: String, is: i64, due: i64| {
             if is != due {
                 wrong.push(format!("{what}: {is}, expected {due}"));
@@ -157,22 +157,22 @@ impl Workload for Tpcc {
         };
         let (mut orders_in_all, mut paid_in_all) = (0, 0);
         for warehouse in 0..self.warehouses {
-            let ([paid], _) = self.sum(&view, &self.warehouse, &key([warehouse]))?;
-            let ([by_district, _], _) = self.sum(&view, &self.district, &key([warehouse]))?;
+            let ([paid], _) = self.sum(tx, &self.warehouse, &key([warehouse]))?;
+            let ([by_district, _], _) = self.sum(tx, &self.district, &key([warehouse]))?;
             hold(format!("payments to the districts of warehouse {warehouse}"), by_district, paid);
             paid_in_all += paid;
             for district in 0..DISTRICTS {
                 let place = key([warehouse, district]);
-                let ([_, next], _) = self.sum(&view, &self.district, &place)?;
-                let ([_, lines_due], orders) = self.sum(&view, &self.order, &place)?;
-                let (_, lines): ([i64; 2], u64) = self.sum(&view, &self.line, &place)?;
+                let ([_, next], _) = self.sum(tx, &self.district, &place)?;
+                let ([_, lines_due], orders) = self.sum(tx, &self.order, &place)?;
+                let (_, lines): ([i64; 2], u64) = self.sum(tx, &self.line, &place)?;
                 hold(format!("orders of district {warehouse}/{district}"), orders as i64, next - 1);
                 hold(format!("order lines of district {warehouse}/{district}"), lines as i64, lines_due);
                 orders_in_all += orders as i64;
             }
         }
-        let ([_, ordered], _) = self.sum(&view, &self.stock, &[])?;
-        let ([balances, _], _) = self.sum(&view, &self.customer, &[])?;
+        let ([_, ordered], _) = self.sum(tx, &self.stock, &[])?;
+        let ([balances, _], _) = self.sum(tx, &self.customer, &[])?;
         hold("balances of the customers".into(), balances, -change.paid);
         hold("orders".into(), orders_in_all, change.orders);
         hold("quantity ordered".into(), ordered, change.pieces);

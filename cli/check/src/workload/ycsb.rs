@@ -1,9 +1,12 @@
 //! The mixes of the Yahoo! Cloud Serving Benchmark (Cooper and others, 2010), each operation a transaction.
 
+use std::collections::HashMap;
+use std::ops::AddAssign;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use clap::{Args, ValueEnum};
-use seriatim_kv::{Db, Error, RunOptions, Table};
+use seriatim_core::WritePointer;
+use seriatim_kv::{Db, Error, RunOptions, Table, Tx};
 
 use super::rows::{key, read, value};
 use super::{RunArgs, Step, Workload};
@@ -20,20 +23,20 @@ const THETA: f64 = 0.99;
 pub struct YcsbArgs {
     /// The mix of operations
     #[arg(value_enum, default_value_t)]
-    mix: Mix,
+    pub(super) mix: Mix,
     /// Initial number of records
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(2..=100_000_000))]
-    records: u32,
+    pub(super) records: u32,
     /// Bytes of a record
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(8..=1_000_000))]
-    bytes: u32,
+    pub(super) bytes: u32,
     #[command(flatten)]
     pub run: RunArgs,
 }
 
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
-enum Mix {
-    /// 50 % reads, 50 % updates. Updates read first, so that they can be counted; A therefore equals F
+pub enum Mix {
+    /// 50 % reads, 50 % updates
     #[default]
     A,
     /// 95 % reads, 5 % updates
@@ -58,30 +61,46 @@ pub struct Ycsb {
     zipf: Zipf,
 }
 
+/// The summed effect of transactions.
+#[derive(Default)]
+pub struct Change {
+    /// Inserts and read-modify-writes, each of which raises the sum of all records by 1.
+    counted: i64,
+    /// The last update of each record. Writers of one key do not overlap, so it has the highest write pointer.
+    updates: HashMap<u32, (WritePointer, i64)>,
+}
+
+impl AddAssign for Change {
+    fn add_assign(&mut self, other: Change) {
+        self.counted += other.counted;
+        for (record, update) in other.updates {
+            self.updates.entry(record).and_modify(|last| *last = update.max(*last)).or_insert(update);
+        }
+    }
+}
+
 impl Ycsb {
-    pub fn new(args: &YcsbArgs) -> Ycsb {
-        let records = args.records;
+    pub fn new(mix: Mix, records: u32, bytes: u32) -> Ycsb {
         Ycsb {
-            mix: args.mix,
+            mix,
             records,
-            bytes: args.bytes as usize,
+            bytes: bytes as usize,
             next: AtomicU32::new(records),
             table: Table::new("usertable"),
             zipf: Zipf::new(records),
         }
     }
 
-    /// Builds a record, which starts with its write count.
-    fn record(&self, written: i64) -> Vec<u8> {
-        let mut record = value([written]);
+    /// Builds a record, which starts with a number.
+    fn record(&self, number: i64) -> Vec<u8> {
+        let mut record = value([number]);
         record.resize(self.bytes, b'.');
         record
     }
 }
 
 impl Workload for Ycsb {
-    /// How many writes were committed.
-    type Change = i64;
+    type Change = Change;
 
     fn tables(&self) -> Vec<&Table> {
         vec![&self.table]
@@ -95,7 +114,7 @@ impl Workload for Ycsb {
         Ok(())
     }
 
-    fn step(&self, db: &Db, options: RunOptions, random: &mut fastrand::Rng) -> Result<Step<i64>, Error> {
+    fn step(&self, db: &Db, options: RunOptions, random: &mut fastrand::Rng) -> Result<Step<Change>, Error> {
         let (writes_of_100, newest, scans) = match self.mix {
             Mix::A | Mix::F => (50, false, false),
             Mix::B => (5, false, false),
@@ -114,6 +133,12 @@ impl Workload for Ycsb {
                 let record = key([self.next.fetch_add(1, Ordering::Relaxed)]);
                 db.run_with(options, |tx| tx.put(&self.table, &record, &self.record(1)).map(|()| 1))?
             }
+            (true, false) if !matches!(self.mix, Mix::F) => {
+                let number = random.i64(2..1 << 32);
+                let done = db.run_with(options, |tx| tx.put(&self.table, &key([record]), &self.record(number)))?;
+                let updates = HashMap::from([(record, (done.tx, number))]);
+                return Ok(Step::of(done).with(|()| Change { counted: 0, updates }));
+            }
             (true, false) => db.run_with(options, |tx| {
                 let [written] = super::rows::get(tx, &self.table, &key([record]))?;
                 tx.put(&self.table, &key([record]), &self.record(written + 1)).map(|()| 1)
@@ -127,17 +152,18 @@ impl Workload for Ycsb {
             }
             (false, _) => db.run_with(options, |tx| tx.get(&self.table, &key([record])).map(|_| 0))?,
         };
-        Ok(Step::of(done))
+        Ok(Step::of(done).with(|counted| Change { counted, ..Change::default() }))
     }
 
-    fn differences(&self, db: &Db, writes: i64) -> Result<Vec<String>, Error> {
-        let mut written = 0;
-        for entry in db.snapshot()?.scan(&self.table, ..)? {
-            written += read::<1>(&entry?.value)[0];
+    fn differences(&self, tx: &Tx<'_>, change: &Change) -> Result<Vec<String>, Error> {
+        let mut sum = 0;
+        for entry in tx.scan(&self.table, ..)? {
+            sum += read::<1>(&entry?.value)[0];
         }
-        let due = i64::from(self.records) + writes;
-        let lost = || format!("the records were written {written} times, and {due} writes were committed");
-        Ok((written != due).then(lost).into_iter().collect())
+        let updated: i64 = change.updates.values().map(|(_, number)| number - 1).sum();
+        let due = i64::from(self.records) + change.counted + updated;
+        let lost = || format!("the records add up to {sum}, but the committed transactions imply {due}");
+        Ok((sum != due).then(lost).into_iter().collect())
     }
 }
 

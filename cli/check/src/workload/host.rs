@@ -1,0 +1,101 @@
+//! The server of a store, as a benchmark sees it: one that it starts, or one that may hold other data.
+//!
+//! On a given server a run has key names or a schema of its own, and removes them when it is dropped.
+
+pub mod postgres;
+pub mod redis;
+
+use std::fmt;
+use std::path::Path;
+
+use self::postgres::PostgresHost;
+use self::redis::RedisHost;
+use crate::error::{CheckError, doing};
+use crate::harness::run::Run;
+
+/// What a run keeps on a server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Tenant {
+    Logged,
+    Direct,
+    /// Plain rows, for the store's own transactions.
+    Baseline,
+}
+
+pub enum Host {
+    Redis(RedisHost),
+    Postgres(PostgresHost),
+}
+
+impl Host {
+    /// Uses the server at `url`.
+    pub fn at(url: &str, tenant: Tenant) -> Result<Host, CheckError> {
+        match url.starts_with("postgres") {
+            true => PostgresHost::at(url).map(Host::Postgres),
+            false => RedisHost::at(url, tenant).map(Host::Redis),
+        }
+    }
+
+    /// The address at which a store gets the run's own part of the server.
+    pub fn url(&self) -> &str {
+        match self {
+            Host::Redis(host) => &host.url,
+            Host::Postgres(host) => &host.url,
+        }
+    }
+
+    /// The CPU seconds of each of its servers, under a name that tells them from others. `None` if they cannot be seen.
+    pub fn cpu(&self) -> Result<Option<Vec<(String, f64)>>, CheckError> {
+        match self {
+            Host::Redis(host) => host.cpu().map(Some),
+            Host::Postgres(host) => host.cpu(),
+        }
+    }
+
+    /// The memory of Redis, or the size of the run's tables in PostgreSQL.
+    pub fn bytes(&self) -> Result<u64, CheckError> {
+        match self {
+            Host::Redis(host) => host.bytes(),
+            Host::Postgres(host) => host.bytes(),
+        }
+    }
+
+    /// Prepares the filled tables for alternating rounds.
+    pub fn prepare_rounds(&self) -> Result<(), CheckError> {
+        if let Host::Postgres(host) = self { host.take_over_vacuum() } else { Ok(()) }
+    }
+
+    /// Completes the server's own deferred work.
+    pub fn settle(&self, run: &Run) -> Result<(), CheckError> {
+        match self {
+            Host::Redis(host) => host.await_files(run),
+            Host::Postgres(host) => host.vacuum(),
+        }
+    }
+}
+
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Host::Redis(host) => &host.description,
+            Host::Postgres(host) => &host.description,
+        })
+    }
+}
+
+/// Appends an option to a URL. It overrides an earlier one of the same name.
+fn with_option(url: &str, option: &str) -> String {
+    let (url, fragment) = url.split_at(url.find('#').unwrap_or(url.len()));
+    format!("{url}{}{option}{fragment}", if url.contains('?') { '&' } else { '?' })
+}
+
+/// Refuses a directory whose syncs do nothing.
+pub fn require_disk(directory: &Path) -> Result<(), CheckError> {
+    const RAMFS_MAGIC: u32 = 0x8584_58f6;
+    let kind = rustix::fs::statfs(directory).map_err(|error| doing("examine the directory")(error.into()))?.f_type;
+    if [libc::TMPFS_MAGIC as u32, RAMFS_MAGIC].contains(&(kind as u32)) {
+        let why = "the temporary directory is in memory, so nothing would be durable: set TMPDIR to one on a disk";
+        return Err(CheckError::Unsuitable(why.into()));
+    }
+    Ok(())
+}

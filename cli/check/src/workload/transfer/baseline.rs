@@ -1,0 +1,251 @@
+//! The stores' own transactions, durable and with as few round trips as they allow. Each caller has a connection.
+//!
+//! | store | first round trip | second | only reading |
+//! |---|---|---|---|
+//! | Redis | `WATCH`, `MGET` | `MULTI`, `MSET`, `EXEC` | `MGET` |
+//! | PostgreSQL | `BEGIN`, one `SELECT` | two `UPDATE`s, `COMMIT` | the `SELECT` |
+//! | fjall | an optimistic transaction that syncs its journal | | a snapshot |
+
+use std::ops::Range;
+use std::{fmt, slice};
+
+use fjall::{KeyspaceCreateOptions, OptimisticTxDatabase, OptimisticTxKeyspace, PersistMode, Readable};
+use futures_util::future::{join, join3};
+use redis::{Value, cmd, from_redis_value};
+use seriatim_kv::store::redis::plain::PlainConnection;
+use seriatim_kv::{BoxError, Error};
+use tokio_postgres::error::SqlState;
+use tokio_postgres::{Row, Statement};
+
+use super::accounts::{Accounts, OPENING, Transfer, balance, chunks, key};
+use crate::error::{CheckError, asking};
+use crate::harness::cpu;
+use crate::harness::run::Run;
+use crate::workload::database::{DatabaseArgs, cpu_of};
+use crate::workload::host::postgres::Session;
+use crate::workload::host::redis::RedisHost;
+use crate::workload::host::{Host, Tenant};
+use crate::workload::rounds::{Caller, Cpu, Side};
+
+/// The session waits for its commits whatever the server's default, and plans each statement once.
+const SESSION: &str = "SET synchronous_commit = on; SET default_transaction_isolation = 'repeatable read';
+    SET plan_cache_mode = force_generic_plan; SET enable_bitmapscan = off; SET enable_seqscan = off";
+const SELECT: &str = "SELECT balance FROM accounts WHERE id IN ($1, $2) ORDER BY id";
+const UPDATE: &str = "UPDATE accounts SET balance = $2 WHERE id = $1";
+
+pub struct Baseline {
+    accounts: Accounts,
+    store: Store,
+}
+
+enum Store {
+    Server(Host),
+    Fjall(OptimisticTxDatabase, OptimisticTxKeyspace),
+}
+
+/// Tries a transfer once. Returns false after a conflict.
+type Attempt<'a> = Box<dyn FnMut(Transfer) -> Result<bool, BoxError> + Send + 'a>;
+
+impl Baseline {
+    pub fn at(url: &str, accounts: Accounts) -> Result<Baseline, CheckError> {
+        Baseline { accounts, store: Store::Server(Host::at(url, Tenant::Baseline)?) }.filled()
+    }
+
+    /// Starts one store of the database's kind.
+    pub fn start(run: &Run, args: &DatabaseArgs, accounts: Accounts, callers: u16) -> Result<Baseline, CheckError> {
+        let store = match args.start_host(run, Tenant::Baseline, callers)? {
+            Some(host) => Store::Server(host),
+            None => {
+                let database = OptimisticTxDatabase::builder(&run.directory).open().map_err(asking("open fjall"))?;
+                let rows =
+                    database.keyspace("accounts", KeyspaceCreateOptions::default).map_err(asking("open fjall"))?;
+                Store::Fjall(database, rows)
+            }
+        };
+        Baseline { accounts, store }.filled()
+    }
+
+    fn filled(self) -> Result<Baseline, CheckError> {
+        self.require_durability()?;
+        let (count, opening) = (self.accounts.count, OPENING.to_le_bytes());
+        match &self.store {
+            Store::Server(Host::Redis(host)) => insert(host, 0..count, &opening)?,
+            Store::Server(Host::Postgres(host)) => {
+                host.session.ask(&format!(
+                    "CREATE TABLE accounts (id integer PRIMARY KEY, balance bigint NOT NULL) WITH (fillfactor = 90);
+                    INSERT INTO accounts SELECT id, {OPENING} FROM generate_series(0, {count} - 1) AS id"
+                ))?;
+                host.take_over_vacuum()?;
+            }
+            Store::Fjall(_, rows) => {
+                (0..count).try_for_each(|number| rows.insert(key(number), opening)).map_err(asking("fill fjall"))?;
+            }
+        }
+        Ok(self)
+    }
+
+    fn require_durability(&self) -> Result<(), CheckError> {
+        match &self.store {
+            Store::Server(Host::Redis(host)) => host.require_transactions(),
+            Store::Server(Host::Postgres(host)) if host.session.ask_one("SHOW fsync")? != "on" => {
+                let why = "the baseline is not durable with fsync off: set it to on, or give another server with --baseline-url";
+                Err(CheckError::Unsuitable(why.into()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The memory that further keys take, if the store is Redis.
+    pub fn growth(&self, numbers: Range<u32>, value: &[u8]) -> Result<Option<u64>, CheckError> {
+        let Store::Server(Host::Redis(host)) = &self.store else { return Ok(None) };
+        let before = host.bytes()?;
+        insert(host, numbers, value)?;
+        Ok(Some(host.bytes()?.saturating_sub(before)))
+    }
+
+    fn attempt(&self) -> Result<Attempt<'_>, CheckError> {
+        Ok(match &self.store {
+            Store::Server(Host::Redis(host)) => {
+                let (mut connection, prefix) = (host.connect()?, &host.prefix);
+                Box::new(move |transfer| on_redis(&mut connection, prefix, transfer))
+            }
+            Store::Server(Host::Postgres(host)) => {
+                let session = Session::open(&host.url)?;
+                session.ask(SESSION)?;
+                let prepare = |text| {
+                    session.runtime.block_on(session.client.prepare(text)).map_err(asking("prepare a statement"))
+                };
+                let statements = [prepare(SELECT)?, prepare(UPDATE)?];
+                Box::new(move |transfer| session.runtime.block_on(on_postgres(&session.client, &statements, transfer)))
+            }
+            Store::Fjall(database, rows) => Box::new(|transfer| on_fjall(database, rows, transfer)),
+        })
+    }
+
+    fn balances(&self) -> Result<Vec<i64>, BoxError> {
+        let (mut balances, numbers) = (Vec::new(), 0..self.accounts.count);
+        match &self.store {
+            Store::Server(Host::Redis(host)) => {
+                for some in chunks(numbers) {
+                    let names: Vec<_> = some.map(|number| name(&host.prefix, number)).collect();
+                    let values: Vec<Option<Vec<u8>>> = host.ask(cmd("MGET").arg(names))?;
+                    balances.extend(values.into_iter().flat_map(balance));
+                }
+            }
+            Store::Server(Host::Postgres(host)) => {
+                let rows = host.session.ask("SELECT balance FROM accounts ORDER BY id")?;
+                balances.extend(rows.iter().flat_map(|balance| balance.parse::<i64>()));
+            }
+            Store::Fjall(_, rows) => {
+                for number in numbers {
+                    balances.extend(balance(rows.get(key(number))?));
+                }
+            }
+        }
+        Ok(balances)
+    }
+}
+
+impl Side<i64> for Baseline {
+    fn caller(&self) -> Result<Caller<'_, i64>, CheckError> {
+        let (mut attempt, accounts) = (self.attempt()?, self.accounts);
+        Ok(Box::new(move |random| {
+            let (transfer, mut attempts) = (accounts.draw(random), 1);
+            while !attempt(transfer).map_err(Error::abort)? {
+                attempts += 1;
+            }
+            Ok(transfer.committed(attempts))
+        }))
+    }
+
+    fn cpu(&self) -> Result<Cpu<f64>, CheckError> {
+        let store = if let Store::Server(host) = &self.store { cpu_of(slice::from_ref(host))? } else { None };
+        Ok(Cpu { store, sequencer: None, client: Some(cpu::of_this_process()) })
+    }
+
+    fn settle(&self, run: &Run) -> Result<(), CheckError> {
+        self.require_durability()?;
+        if let Store::Server(host) = &self.store { host.settle(run) } else { Ok(()) }
+    }
+
+    fn differences(&self, change: &i64) -> Result<Vec<String>, CheckError> {
+        Ok(self.accounts.differences(&self.balances().map_err(asking("read the baseline's accounts"))?, *change))
+    }
+}
+
+impl fmt::Display for Baseline {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.store, self.accounts.writes()) {
+            (Store::Server(host @ Host::Redis(_)), true) => write!(f, "WATCH and MGET, then MULTI and EXEC, on {host}"),
+            (Store::Server(host @ Host::Redis(_)), false) => write!(f, "MGET on {host}"),
+            (Store::Server(host), true) => write!(f, "REPEATABLE READ with prepared statements on {host}"),
+            (Store::Server(host), false) => write!(f, "one prepared SELECT on {host}"),
+            (Store::Fjall(..), true) => write!(f, "fjall's optimistic transactions, with a sync"),
+            (Store::Fjall(..), false) => write!(f, "fjall's snapshots"),
+        }
+    }
+}
+
+fn name(prefix: &str, number: u32) -> Vec<u8> {
+    [prefix.as_bytes(), &key(number)].concat()
+}
+
+fn insert(host: &RedisHost, numbers: Range<u32>, value: &[u8]) -> Result<(), CheckError> {
+    chunks(numbers).try_for_each(|some| {
+        host.ask(cmd("MSET").arg(some.map(|number| (name(&host.prefix, number), value)).collect::<Vec<_>>()))
+    })
+}
+
+fn on_redis(connection: &mut PlainConnection, prefix: &str, transfer: Transfer) -> Result<bool, BoxError> {
+    let [first, second] = transfer.accounts.map(|number| name(prefix, number));
+    let on_both = |command| cmd(command).arg(&first).arg(&second).take();
+    let read = match transfer.writes() {
+        true => connection.run(&[on_both("WATCH"), on_both("MGET")])?,
+        false => connection.run(&[on_both("MGET")])?,
+    };
+    let (one, other): (Option<Vec<u8>>, Option<Vec<u8>>) = from_redis_value(read)?;
+    let Some(balances) = transfer.apply([balance(one)?, balance(other)?]) else { return Ok(true) };
+    let [one, other] = balances.map(i64::to_le_bytes);
+    let write = cmd("MSET").arg(&first).arg(&one[..]).arg(&second).arg(&other[..]).take();
+    Ok(connection.run(&[cmd("MULTI"), write, cmd("EXEC")])? != Value::Nil)
+}
+
+/// The client sends statements in the order in which they are first polled, and does not wait in between.
+async fn on_postgres(
+    client: &tokio_postgres::Client,
+    [select, update]: &[Statement; 2],
+    transfer: Transfer,
+) -> Result<bool, BoxError> {
+    let [first, second] = transfer.accounts.map(|number| number as i32);
+    let begin = async { if transfer.writes() { client.batch_execute("BEGIN").await } else { Ok(()) } };
+    let (begun, rows) = join(begin, client.query(select, &[&first, &second])).await;
+    let rows: [Row; 2] = begun.and(rows)?.try_into().map_err(|_| "an account is missing")?;
+    let Some(balances) = transfer.apply(rows.map(|row| row.get(0))) else { return Ok(true) };
+    let write = async |id: i32, balance: i64| client.execute(update, &[&id, &balance]).await;
+    // After an error, `COMMIT` rolls back.
+    let (one, other, ended) =
+        join3(write(first, balances[0]), write(second, balances[1]), client.batch_execute("COMMIT")).await;
+    match one.and(other).and(ended) {
+        Err(error) if error.code() == Some(&SqlState::T_R_SERIALIZATION_FAILURE) => Ok(false),
+        result => Ok(result.map(|()| true)?),
+    }
+}
+
+fn on_fjall(
+    database: &OptimisticTxDatabase,
+    rows: &OptimisticTxKeyspace,
+    transfer: Transfer,
+) -> Result<bool, BoxError> {
+    fn read(at: &impl Readable, rows: &OptimisticTxKeyspace, keys: [[u8; 8]; 2]) -> Result<[i64; 2], BoxError> {
+        Ok([balance(at.get(rows, keys[0])?)?, balance(at.get(rows, keys[1])?)?])
+    }
+    let keys = transfer.keys();
+    if !transfer.writes() {
+        return read(&database.read_tx(), rows, keys).map(|_| true);
+    }
+    let mut tx = database.write_tx()?.durability(Some(PersistMode::SyncData));
+    for (key, balance) in keys.into_iter().zip(transfer.apply(read(&tx, rows, keys)?).into_iter().flatten()) {
+        tx.insert(rows, key, balance.to_le_bytes());
+    }
+    Ok(tx.commit()?.is_ok())
+}

@@ -1,0 +1,116 @@
+//! Short runs of the benchmarks over tables. Their figures are not enforced. They mostly wait, so they run side by side.
+
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use serde_json::Value;
+use seriatim_core::feed::{FeedReply, FeedRequest};
+use seriatim_kit::{Redis, postgres, wait_until};
+
+use crate::common::{Ended, Served, command};
+
+const SHORT: &str = "--callers 3 --rounds 1 --round-ms 50";
+
+/// Runs commands at once, with their files on a disk that PostgreSQL's user can reach.
+fn run_all<const N: usize>(lines: [String; N]) -> [Ended; N] {
+    let directory = tempfile::tempdir_in("/var/tmp").unwrap();
+    std::fs::set_permissions(&directory, Permissions::from_mode(0o755)).unwrap();
+    lines.map(|line| command(&line).env("TMPDIR", directory.path()).spawn().unwrap()).map(Ended::of)
+}
+
+fn transfer(flags: &str) -> String {
+    format!("bench transfer {SHORT} --accounts 2000 {flags}")
+}
+
+fn is_positive(figure: &Value) -> bool {
+    figure["median"].as_f64() > Some(0.0)
+}
+
+fn start_redis(settings: &str) -> (Redis, tempfile::TempDir) {
+    let directory = tempfile::tempdir().unwrap();
+    (Redis::start(Command::new(Redis::program()), directory.path(), settings).unwrap(), directory)
+}
+
+#[test]
+fn transfer_measures_both_sides_on_its_own_servers() {
+    let flags = ["--table three-redis -o json", "--table read-many", "--store fjall --baseline"];
+    let [redis, read, fjall] = run_all(flags.map(transfer));
+    let row = &redis.ok()["rows"][0];
+    let (ours, theirs) = (&row["seriatim"], &row["baseline"]);
+    assert!(is_positive(&row["ratio"]) && is_positive(&theirs["cpu_us"]["store"]), "{row}");
+    assert!(["client", "sequencer", "store"].iter().all(|part| is_positive(&ours["cpu_us"][part])), "{row}");
+    assert!(ours["per_s"]["median"].as_f64() < ours["under_load_per_s"]["median"].as_f64(), "{row}");
+    assert!(["seriatim", "plain"].iter().all(|side| row["row_bytes"][side].as_f64() > Some(100.0)), "{row}");
+    read.prints(0, "| the same with `get_many` | 3 |");
+    fjall.prints(0, "the balances are right");
+}
+
+#[test]
+fn transfer_leaves_given_servers_as_they_were() {
+    let (served, redis) = (Served::start(&["--snapshot-age-secs", "1"]), start_redis(Redis::SYNCED));
+    let (redis, server) = (&redis.0, postgres::start("", None).unwrap());
+    redis.run(&["MSET", "v:mine", "1", "bench-mine", "2", "seriatim:{0}:newest", "3"]).unwrap();
+    wait_until("PostgreSQL answers", || postgres::query(&server, "CREATE TABLE accounts AS SELECT 7 AS id").is_ok());
+    let on = |url: &str, flags| {
+        format!("bench transfer {SHORT} --url {url} --addr {} --baseline -o json {flags}", served.address)
+    };
+    let lines = [
+        on(&redis.address(), "--accounts 50 --direct"),
+        on(&redis.address(), "--accounts 50 --cache-mb 0"),
+        on(&postgres::address(&server, postgres::USER), "--accounts 2"),
+    ];
+    let reports = run_all(lines).map(|ended| ended.ok());
+    let contended = &reports[2];
+    assert!(contended["baseline"]["conflicts"].as_u64() > Some(0), "{contended}");
+    assert!(
+        ["sequencer", "store"].iter().all(|part| is_positive(&contended["seriatim"]["cpu_us"][part])),
+        "{contended}"
+    );
+
+    assert_eq!((redis.ask(&["DBSIZE"]).unwrap(), redis.ask(&["GET", "v:mine"]).unwrap()), ("3".into(), "1".into()));
+    let tables =
+        "SELECT string_agg(schemaname || '.' || relname, ' '), (SELECT id FROM accounts) FROM pg_stat_user_tables";
+    assert_eq!(postgres::query(&server, tables).unwrap(), "public.accounts|7");
+    let client = served.connect();
+    assert_eq!(client.feed(&FeedRequest::List(None)).unwrap(), FeedReply::Feeds(Vec::new()));
+    assert!(client.pruning().unwrap().stores.is_empty());
+}
+
+#[test]
+fn transfer_refuses_what_is_not_durable_or_not_its_own() {
+    let (redis, _directory) = start_redis(Redis::EVERY_SECOND);
+    redis.run(&["SET", "rows", "mine"]).unwrap();
+    let flags = ["--baseline", "--direct"].map(|flag| transfer(&format!("--url {} {flag}", redis.address())));
+    let [volatile, taken] = run_all(flags);
+    volatile.fails(1, "the baseline is not durable with appendfsync everysec");
+    taken.fails(1, "has a key `rows`");
+    assert_eq!((redis.ask(&["DBSIZE"]).unwrap(), redis.ask(&["GET", "rows"]).unwrap()), ("1".into(), "mine".into()));
+    Ended::after(command(&transfer("--baseline")).env("TMPDIR", "/dev/shm")).fails(1, "nothing would be durable");
+}
+
+#[test]
+fn workloads_verify_logged_and_direct_databases() {
+    let logged = |workload| format!("bench {workload} --logged --threads 2 --secs 1 -o json");
+    let [both, logged @ ..] = run_all([
+        format!("bench workloads ycsb-a --store fjall --rows 200 {SHORT}"),
+        logged("smallbank --customers 50"),
+        logged("ycsb e --records 200"),
+        logged("ycsb f --records 200"),
+        logged("tpcc --warehouses 1"),
+    ]);
+    both.prints(0, "| YCSB A: 50 % updates | ");
+    for report in logged.map(|ended| ended.ok()) {
+        assert!(report["logged"] == true && report["transactions"].as_u64() > Some(0), "{report}");
+    }
+}
+
+/// A run that passes would take too long. `soak.rs` tests the verdict on flat series.
+#[test]
+fn soak_fails_while_versions_pile_up() {
+    let [soak] = run_all(["bench soak --secs 2 --rows 100 --rate 2000 -o json".into()]);
+    let report = soak.json();
+    assert_eq!((soak.code, report["samples"].as_array().map(Vec::len)), (3, Some(60)), "{}", soak.errors);
+    let problems = report["problems"].to_string();
+    assert!(problems.contains("the size grew") && !problems.contains("last value"), "{problems}");
+}
