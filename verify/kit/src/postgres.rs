@@ -13,8 +13,11 @@ pub const USER: &str = "tester";
 /// The default port, which only names the socket.
 const PORT: u16 = 5432;
 
-/// The directory of the server's programs. Debian keeps them outside the path, by version.
+/// The directory of the server's programs. Debian keeps them outside the path, by version. `SERIATIM_POSTGRES_PROGRAMS` names another.
 pub fn programs() -> Option<PathBuf> {
+    if let Some(named) = env::var_os("SERIATIM_POSTGRES_PROGRAMS") {
+        return Some(named.into());
+    }
     let path = env::var_os("PATH").unwrap_or_default();
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let mut places: Vec<PathBuf> = versions.map(|version| version.path().join("bin")).collect();

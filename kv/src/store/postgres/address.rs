@@ -19,6 +19,8 @@ use crate::store::connections::Failure;
 const PORT_DEFAULT: u16 = 5432;
 /// By default a server accepts 100 connections in total.
 const CONNECTIONS_DEFAULT: usize = 16;
+/// A wait for standbys occupies one for seconds, and must not hold up reads.
+const CONNECTIONS_MIN: usize = 2;
 /// The server would cut a longer name, so that two schemas could become one.
 const NAME_BYTES_MAX: usize = 63;
 
@@ -94,7 +96,7 @@ impl Address {
             ssl: options.ssl(parts.is_jdbc)?,
             schemas,
             is_pooler: options.flag("pgbouncer")?.unwrap_or(false),
-            connections_max: connections_max.unwrap_or(CONNECTIONS_DEFAULT),
+            connections_max: connections_max.unwrap_or(CONNECTIONS_DEFAULT).max(CONNECTIONS_MIN),
         })
     }
 }

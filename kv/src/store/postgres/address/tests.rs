@@ -48,8 +48,8 @@ fn addresses_of_providers_and_frameworks_are_understood() {
             u - a:1,b:2 d Prefer Default [] 16
         postgres://u:p@[::1]/d?sslmode=no-verify&port=6432&
             u p ::1:6432 d Require Unused [] 16
-        postgres://h/d?sslaccept=strict&sslcert=ca.pem
-            - - h:5432 d VerifyFull File("ca.pem") [] 16
+        postgres://h/d?sslaccept=strict&sslcert=ca.pem&connection_limit=1
+            - - h:5432 d VerifyFull File("ca.pem") [] 2
         postgres://h/d?pool_max_conns=10&pool_max_conn_lifetime=1h30m&sslrootcert=system&search_path=app
             - - h:5432 d VerifyFull System ["app"] 10
         host = a,b port=1,2 dbname=d user=u password='a \' b' sslmode=allow TimeZone=Asia/Shanghai sslrootcert=''
@@ -118,4 +118,16 @@ fn errors_name_the_option_but_never_a_password() {
         let error = Address::parse(text).err().expect(text).source.to_string();
         assert!(error.contains(why) && !error.contains("hunter2"), "{text}: {error}");
     }
+}
+
+#[test]
+fn options_without_an_effect_are_documented() {
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/stores.md")).unwrap();
+    let table = page.split_once("have no effect:").unwrap().1.split("\n#").next().unwrap();
+    let mut listed: Vec<_> = table.split('`').skip(1).step_by(2).filter_map(known).collect();
+    let mut ignored: Vec<_> = IGNORED.split_whitespace().collect();
+    listed.sort();
+    listed.dedup();
+    ignored.sort();
+    assert_eq!(listed, ignored);
 }
