@@ -50,11 +50,25 @@ pub fn copy<E: From<Error>>(
         return copy_logged(driver, snapshot, each);
     }
     let reader = Reader { source: Stores::direct(db.direct("copy the rows")?, Lifetime::unlimited()), snapshot };
-    let (mut next, tables) = (Some(Vec::new()), db.tables()?);
+    let tables = db.tables()?;
+    for name in table_names(reader.source, &tables)? {
+        let (start, end) = Table::new(&name).rows(&..)?;
+        // In the order of a counter's read: an add that a fold removes meanwhile is part of the plain version.
+        let has_adds = copy_range(reader, beside(&start)..beside(&end), false, &mut each)?;
+        copy_range(reader, start..end, has_adds, &mut each)?;
+    }
+    tables.iter().try_for_each(|table| {
+        each(&kinds::row_of(table), &Version { pointer: WritePointer(0), value: Some(table.encode_kind()) })
+    })
+}
+
+/// The names of `tables`, and of those in a direct database that have rows of an earlier release, and no stored kind.
+pub(crate) fn table_names(source: Stores<'_>, tables: &[Table]) -> Result<BTreeSet<String>, Error> {
+    let mut next = Some(Vec::new());
     // Known tables need no search, from which a concurrent fold can hide one that has only adds.
     let mut names: BTreeSet<String> = tables.iter().map(|table| table.name().to_owned()).collect();
     while let Some(start) = next {
-        let page = ready(reader.source.scan(&start, &END, WritePointer::MAX, PageLimits { rows: 1, versions: 1 }))?;
+        let page = ready(source.scan(&start, &END, WritePointer::MAX, PageLimits { rows: 1, versions: 1 }))?;
         let Some(Row { row: first, .. }) = page.rows.first() else {
             next = page.next;
             continue;
@@ -67,15 +81,7 @@ pub fn copy<E: From<Error>>(
         next = Some(beside(&Table::new(&table).rows(&..)?.1));
         names.insert(table);
     }
-    for name in names {
-        let (start, end) = Table::new(&name).rows(&..)?;
-        // In the order of a counter's read: an add that a fold removes meanwhile is part of the plain version.
-        let has_adds = copy_range(reader, beside(&start)..beside(&end), false, &mut each)?;
-        copy_range(reader, start..end, has_adds, &mut each)?;
-    }
-    tables.iter().try_for_each(|table| {
-        each(&kinds::row_of(table), &Version { pointer: WritePointer(0), value: Some(table.encode_kind()) })
-    })
+    Ok(names)
 }
 
 /// Every table of a logged database has a stored kind, which comes before its rows.

@@ -93,6 +93,8 @@ pub mod stores_file;
 #[doc(hidden)]
 pub mod testing;
 mod touched;
+#[doc(hidden)]
+pub mod transfer;
 mod tx;
 mod view;
 

@@ -131,6 +131,16 @@ impl Table {
         }
     }
 
+    /// Whether its values are [counters](Table::with_adds).
+    pub fn is_counters(&self) -> bool {
+        self.has_adds
+    }
+
+    /// The [time to live](Table::with_time_to_live) of its values.
+    pub fn time_to_live(&self) -> Option<Duration> {
+        self.time_to_live
+    }
+
     /// Whether it has a time to live.
     pub(crate) fn expires(&self) -> bool {
         self.time_to_live.is_some()

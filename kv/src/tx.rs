@@ -314,11 +314,7 @@ impl<'a> Tx<'a> {
     }
 
     fn buffer(&mut self, table: &Table, key: &[u8], row: Vec<u8>, value: Option<Vec<u8>>) -> Result<(), Error> {
-        let row_bytes_max = self.store.row_bytes_max();
-        if row.len() > row_bytes_max {
-            let max = row_bytes_max.saturating_sub(row.len() - key.len());
-            return Err(Error::KeyTooLong { table: table.name().to_owned(), len: key.len(), max });
-        }
+        table.check_row(key, &row, self.store.row_bytes_max())?;
         let replaced = entry_bytes(&row, self.writes.get(&row));
         let writes_bytes = self.writes_bytes - replaced + entry_bytes(&row, Some(&value));
         let undo_bytes = if self.checkpoints.is_empty() { 0 } else { self.undo_bytes + replaced.max(row.len()) };

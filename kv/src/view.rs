@@ -26,6 +26,11 @@ impl View {
         View { backend, snapshot, lifetime }
     }
 
+    /// The same view without a limit to its age, for a caller that keeps its versions by other means.
+    pub(crate) fn unlimited(self) -> View {
+        View { lifetime: Lifetime::unlimited(), ..self }
+    }
+
     /// The view's snapshot.
     pub fn snapshot(&self) -> &Arc<Snapshot> {
         &self.snapshot

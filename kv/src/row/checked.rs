@@ -35,6 +35,15 @@ impl Table {
         self.key_ending(key, END)
     }
 
+    /// Fails if a row of this key is longer than the stores allow.
+    pub(crate) fn check_row(&self, key: &[u8], row: &[u8], row_bytes_max: usize) -> Result<(), Error> {
+        if row.len() > row_bytes_max {
+            let max = row_bytes_max.saturating_sub(row.len() - key.len());
+            return Err(Error::KeyTooLong { table: self.name.to_string(), len: key.len(), max });
+        }
+        Ok(())
+    }
+
     /// The rows from `start` up to, but not including, `end` that hold exactly the keys in `range`.
     pub(crate) fn rows(&self, range: &impl KeyRange) -> Result<(Vec<u8>, Vec<u8>), Error> {
         let (start, end) = range.bounds();
