@@ -9,6 +9,7 @@ mod args;
 mod backup;
 mod batch;
 mod bench;
+mod bytes;
 mod check;
 mod cluster;
 mod completions;

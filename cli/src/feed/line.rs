@@ -1,10 +1,9 @@
 //! The JSON lines of `seriatim feed follow`.
 
-use std::fmt;
-
 use serde::Serialize;
-use serde::ser::{SerializeMap, Serializer};
 use seriatim_kv::{ChangeKind, Committed, FeedPosition};
+
+use crate::bytes::Bytes;
 
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
@@ -48,13 +47,6 @@ pub struct Message<'a> {
     payload: Bytes<'a>,
 }
 
-/// A field with text under its name, or with hexadecimal digits under `NAME_hex`.
-struct Bytes<'a> {
-    name: &'static str,
-    bytes: &'a [u8],
-    always_hex: bool,
-}
-
 impl<'a> Line<'a> {
     pub fn progress(position: FeedPosition) -> Line<'a> {
         Line::Progress { position: position.to_string() }
@@ -82,20 +74,5 @@ impl<'a> Line<'a> {
             changes: changes.collect(),
             messages: messages.map(|it| Message { topic: &it.topic, payload: field("payload", &it.payload) }).collect(),
         }
-    }
-}
-
-impl Serialize for Bytes<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(Some(1))?;
-        // Shells and PostgreSQL cannot keep a NUL in a string.
-        match str::from_utf8(self.bytes).ok().filter(|text| !self.always_hex && !text.contains('\0')) {
-            Some(text) => map.serialize_entry(self.name, text)?,
-            None => {
-                let hex = fmt::from_fn(|f| self.bytes.iter().try_for_each(|byte| write!(f, "{byte:02x}")));
-                map.serialize_entry(&format!("{}_hex", self.name), &hex.to_string())?;
-            }
-        }
-        map.end()
     }
 }
