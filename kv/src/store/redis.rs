@@ -22,6 +22,7 @@ mod sentinel;
 mod servers;
 mod session;
 mod settings;
+mod source;
 mod transport;
 
 use std::sync::Arc;
@@ -36,6 +37,8 @@ use self::address::Address;
 pub(super) use self::address::is_scheme;
 use self::keys::Keys;
 use self::servers::Servers;
+#[doc(hidden)]
+pub use self::source::{Content, PlainKey, plain_keys};
 use super::connections::{Request, put_in_chunks, remove_in_chunks};
 use super::partitions::{Partitions, StoreIsLogged};
 use super::{

@@ -9,6 +9,8 @@ use super::ROWS;
 use crate::store::partitions::Partition;
 
 const PREFIX_DEFAULT: &str = "seriatim:";
+/// The keys of a partition.
+const NAMES: [&str; 3] = ["newest", "older", "index"];
 pub(super) const SLOTS: usize = 16384;
 /// The slots are divided into this many equal ranges, each with a tag.
 const RANGES: usize = 1024;
@@ -69,6 +71,18 @@ impl Keys {
         if self.prefix == PREFIX_DEFAULT { "" } else { &self.prefix }
     }
 
+    /// The prefix of the logged store that would have this key, in the same deployment.
+    pub fn prefix_of<'k>(&self, key: &'k [u8]) -> Option<&'k str> {
+        if key == ROWS {
+            return (!self.is_cluster).then_some(PREFIX_DEFAULT);
+        }
+        let (prefix, rest) = str::from_utf8(key).ok()?.split_once('{')?;
+        let is_of_partition = rest.split_once("}:").is_some_and(|(tag, name)| {
+            tag.parse::<u16>().is_ok() && NAMES.contains(&name.rsplit(':').next().unwrap_or(name))
+        });
+        (is_of_partition || rest == "manifest}").then_some(prefix)
+    }
+
     /// Two keys in different slots.
     pub fn apart(&self) -> [String; 2] {
         ["a", "b"].map(|tag| format!("{}{{{tag}}}", self.prefix))
@@ -89,7 +103,7 @@ impl Keys {
 
     /// Adds the three keys of a partition to a command.
     pub fn add_all<'c>(&self, command: &'c mut Cmd, partition: Partition) -> &'c mut Cmd {
-        ["newest", "older", "index"].into_iter().fold(command, |command, name| self.add(command, partition, name))
+        NAMES.into_iter().fold(command, |command, name| self.add(command, partition, name))
     }
 
     /// Adds one of them.
