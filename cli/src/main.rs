@@ -104,7 +104,7 @@ enum Command {
     /// Register stores (the clients' databases) and track their cleanup
     #[command(subcommand, after_help = "Examples:\n  seriatim store ls\n  seriatim store remove old-cache --dry-run")]
     Store(store::StoreCommand),
-    /// Create, clean, back up, restore and check the tables that seriatim-kv keeps in stores
+    /// Create, clean, import, export, back up, restore and check the tables that seriatim-kv keeps in stores
     #[command(
         subcommand,
         after_help = "Examples:\n  seriatim tables init --stores bank.toml\n  seriatim tables status --stores bank.toml\n  seriatim tables clean --stores bank.toml\n  seriatim tables backup --stores bank.toml --to /backup/monday"

@@ -3,11 +3,15 @@
 mod attach;
 mod backup;
 mod clean;
+mod export;
 mod files;
+mod holder;
+mod import;
 mod init;
 mod moves;
 mod progress;
 mod restore;
+mod rows;
 mod status;
 pub mod stores;
 mod verify;
@@ -51,6 +55,13 @@ pub enum TablesCommand {
     #[command(after_help = "The command can be killed and repeated.\n\n\
         Example: seriatim tables remove-store bern --stores bank.toml")]
     RemoveStore(moves::MoveArgs),
+    /// Copy rows from CSV, JSON, Redis or PostgreSQL into tables; exit code 3 if both sides differ afterwards. It can be repeated
+    #[command(after_help = import::EXAMPLES)]
+    Import(Box<import::ImportArgs>),
+    /// Write tables as JSON lines or CSV, as of one moment, while transactions go on; exit code 3 if a second read differs
+    #[command(after_help = "Examples:\n  seriatim tables export --stores bank.toml --to bank.jsonl\n  \
+        seriatim tables export --data bank --table accounts --format csv")]
+    Export(export::ExportArgs),
     /// Accept stores as they are, although they do not match the sequencer or each other
     #[command(after_help = "Example: seriatim tables attach --stores bank.toml --dry-run")]
     Attach(attach::AttachArgs),
@@ -67,6 +78,8 @@ pub fn run(command: &TablesCommand) -> Outcome {
         TablesCommand::Restore(args) => restore::run(args),
         TablesCommand::AddStore(args) => moves::run(args, StoreChange::Add),
         TablesCommand::RemoveStore(args) => moves::run(args, StoreChange::Remove),
+        TablesCommand::Import(args) => import::run(args),
+        TablesCommand::Export(args) => export::run(args),
         TablesCommand::Attach(args) => attach::run(args),
     }
 }

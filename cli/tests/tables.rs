@@ -8,6 +8,7 @@ mod logged;
 mod mismatches;
 mod moves;
 mod restores;
+mod transfers;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,7 +1,6 @@
 //! `seriatim tables backup`: an image of the sequencer, and the versions that the image's snapshot sees.
 //!
-//! A transaction begins before the image is taken. While it is open, no cleaner removes a version that this snapshot or a later
-//! one reads. So the copy is right if that transaction is still open at the end, however long it took.
+//! A [`Holder`] begins before the image is taken, and keeps those versions.
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -9,14 +8,14 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde::Serialize;
-use seriatim_client::{Client, Tx};
+use seriatim_client::Client;
 use seriatim_console::output::{Outcome, escape};
 use seriatim_core::event::Event;
-use seriatim_core::{BeginOptions, Status, WritePointer};
 use seriatim_kv::Db;
 use seriatim_net::SavedState;
 
 use super::files::{self, Database, FORMAT, IMAGE, MANIFEST, Manifest, rows_file};
+use super::holder::{DeadlineArgs, Holder};
 use super::progress::Progress;
 use super::stores::{DurabilityArgs, Stores};
 use crate::args::CommonArgs;
@@ -34,9 +33,8 @@ pub struct BackupArgs {
     /// Directory to create; it must be missing or empty
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
-    /// Seconds after which the backup fails. No cleaning advances while it runs
-    #[arg(long, value_name = "S", default_value_t = 86_400, value_parser = clap::value_parser!(u64).range(1..=86_400))]
-    deadline_secs: u64,
+    #[command(flatten)]
+    deadline: DeadlineArgs,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -110,10 +108,7 @@ fn copy(args: &BackupArgs, client: &Client, databases: &[(String, Db, Stores)]) 
                 rows += 1;
                 if progress.is_due() {
                     progress.draw(&format!("database {name}: copied {rows} rows"));
-                    // Fails early. Without an answer, the check at the end decides.
-                    if client.status(holder.id()).is_ok_and(|status| status != Status::Open) {
-                        return Err(ended(holder.id()).into());
-                    }
+                    holder.check_early()?;
                 }
                 Ok(files::put_version(out, row, version)?)
             })
@@ -123,12 +118,9 @@ fn copy(args: &BackupArgs, client: &Client, databases: &[(String, Db, Stores)]) 
         let partitions = seriatim_kv::backup::partitions(db)?;
         manifest.databases.push(Database { name: name.clone(), stores, database_id, partitions, rows, digest });
     }
-    if client.status(holder.id())? != Status::Open {
-        return Err(ended(holder.id()).into());
-    }
+    holder.check()?;
     databases.iter().try_for_each(|(_, db, _)| db.verify().map(drop))?;
-    // Otherwise the server ends it, some seconds after this process.
-    let _ = holder.abort();
+    holder.end();
     seal(&args.to, &manifest)?;
     let is_copied = |name: &str| identities.iter().any(|identity| identity.registration.as_str() == name);
     let registered = state.published.stores().iter().map(|(name, _)| name.as_str());
@@ -136,15 +128,14 @@ fn copy(args: &BackupArgs, client: &Client, databases: &[(String, Db, Stores)]) 
 }
 
 /// Begins the transaction that holds back cleaning, and reads an image. A change of leader may lose either, and both start over.
-fn hold_and_dump(args: &BackupArgs, client: &Client) -> Result<(Tx, SavedState), Box<dyn Error>> {
-    let options = BeginOptions { timeout_ms: Some(args.deadline_secs * 1000), deferred: true, ..Default::default() };
+fn hold_and_dump(args: &BackupArgs, client: &Client) -> Result<(Holder, SavedState), Box<dyn Error>> {
     let mut starts = 0;
     loop {
         starts += 1;
-        let (holder, mut image) = (client.begin_as(options, "seriatim tables backup")?, Vec::new());
+        let (holder, mut image) = (Holder::begin(client, args.deadline, "backup")?, Vec::new());
         let error: Box<dyn Error> = match client.dump_image(&mut image) {
-            Ok(_) if client.status(holder.id())? == Status::Open => return Ok((holder, SavedState::read(&image)?)),
-            Ok(_) => ended(holder.id()).into(),
+            Ok(_) if holder.is_open()? => return Ok((holder, SavedState::read(&image)?)),
+            Ok(_) => holder.ended(),
             Err(error @ seriatim_client::Error::ImageGone { .. }) => error.into(),
             Err(error) => return Err(error.into()),
         };
@@ -152,13 +143,6 @@ fn hold_and_dump(args: &BackupArgs, client: &Client) -> Result<(Tx, SavedState),
             return Err(error);
         }
     }
-}
-
-fn ended(holder: WritePointer) -> String {
-    format!(
-        "transaction {holder}, which holds back cleaning, has ended before the backup: it passed --deadline-secs, lost its \
-         connection, or was ended by an operator. Run the backup again"
-    )
 }
 
 /// Writes the manifest, once the names of the other files are durable.

@@ -222,6 +222,11 @@ impl Stores {
         Ok(Stores::new(stores_in(file)?, Some(file.to_owned()), durability))
     }
 
+    /// A reader relies on no durability.
+    pub fn for_reading(self) -> Stores {
+        Stores { durability: Durability::Process, ..self }
+    }
+
     pub fn names(&self) -> impl ExactSizeIterator<Item = &StoreName> {
         self.all.iter().map(|(name, _)| name)
     }

@@ -1,0 +1,353 @@
+//! `seriatim tables export`: the rows that one snapshot sees, as JSON lines or CSV.
+//!
+//! A file is written as `NAME.partial`, synced, read back as an import would, and compared with a second read of the tables. Only
+//! then is it renamed. So `NAME` is always a complete export, and the next export takes over what a killed one left.
+
+use std::error::Error;
+use std::fs::{self, File, Permissions};
+use std::hash::{DefaultHasher, Hash};
+use std::io::{self, BufWriter, Read, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Args;
+use serde::Serialize;
+use seriatim_console::output::{
+    EXIT_FAILED, Format, Outcome, OutputArgs, json, note, restrict_output_file, stdout_result,
+};
+use seriatim_core::text::quote;
+use seriatim_kv::{Db, Entry, Table, View, transfer};
+
+use super::holder::{DeadlineArgs, Holder};
+use super::progress::{self, Progress};
+use super::rows::columns::ColumnArgs;
+use super::rows::kind::{Kind, TableRows};
+use super::rows::{FileArgs, FileFormat, csv};
+use super::stores::{DatabaseArgs, Place, fail_on_mismatch, require_database};
+use crate::bytes::{Bytes, as_text, hex};
+
+/// How the two formats start.
+const STARTS: [&[u8]; 2] = [b"{\"table", b"table,"];
+
+#[derive(Args)]
+pub struct ExportArgs {
+    #[command(flatten)]
+    database: DatabaseArgs,
+    /// Table to export; may be repeated [default: all]
+    #[arg(long = "table", value_name = "NAME")]
+    tables: Vec<String>,
+    /// File to write. It appears when it is complete, and replaces only an earlier export [default: standard output]
+    #[arg(long, value_name = "FILE")]
+    to: Option<PathBuf>,
+    /// Format of the rows [default: csv for a file NAME.csv, and otherwise jsonl]
+    #[arg(id = "file_format", long = "format", value_name = "FORMAT", value_enum)]
+    format: Option<FileFormat>,
+    /// Write all keys and values as hexadecimal digits, and not only those that are no text. Counters stay decimal
+    #[arg(long)]
+    hex: bool,
+    /// Count the rows and the bytes, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    deadline: DeadlineArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+#[derive(Serialize)]
+struct Report {
+    /// False if the comparison found a difference.
+    ok: bool,
+    dry_run: bool,
+    /// The last commit of the snapshot.
+    commit: u64,
+    rows: u64,
+    bytes: u64,
+    tables: Vec<TableRows>,
+}
+
+/// Runs the command.
+pub fn run(args: &ExportArgs) -> Outcome {
+    fail_on_mismatch(export(args))
+}
+
+fn export(args: &ExportArgs) -> Outcome {
+    let to = args.to.as_deref().filter(|to| *to != Path::new("-"));
+    let format = args.format.or(to.and_then(FileFormat::of)).unwrap_or(FileFormat::Jsonl);
+    let to = to.map(destination).transpose()?;
+    // No other process has an embedded database open, so nothing cleans it.
+    let (db, client) = match args.database.place()? {
+        place @ Place::Embedded(_) => (place.open()?, None),
+        Place::Served(stores, target) => {
+            let client = target.connect()?;
+            (Db::sharded(stores.for_reading().connect()?, client.clone()), Some(client))
+        }
+    };
+    require_database(&db)?;
+    let holder = client.map(|client| Holder::begin(&client, args.deadline, "export")).transpose()?;
+    let view = transfer::lasting_view(&db)?;
+    let tables = Tables { view, all: choose(transfer::all_tables(&db)?, &args.tables)?, holder };
+    let partial = to.filter(|_| !args.dry_run).map(Partial::create).transpose()?;
+    let out: Box<dyn Write> = match &partial {
+        Some(partial) => Box::new(&partial.file),
+        None if args.dry_run => Box::new(io::sink()),
+        None => {
+            restrict_output_file();
+            Box::new(io::stdout().lock())
+        }
+    };
+    let (mut report, mut written) =
+        match write(args, format, &tables, out).map_err(|error| error.downcast::<io::Error>()) {
+            Ok(done) => done,
+            Err(Ok(error)) if let Some(partial) = &partial => return Err(partial.failed(*error)),
+            Err(Ok(error)) => return stdout_result(Err(*error)).map(|()| ExitCode::SUCCESS),
+            Err(Err(error)) => return Err(error),
+        };
+    if let Some(partial) = &partial {
+        written = partial.read_back(format, report.rows)?;
+    }
+    if !args.dry_run {
+        let mut second = Digest::default();
+        tables.each("comparing", Some(report.rows), |_, line| {
+            second.add(line);
+            Ok(())
+        })?;
+        report.ok = second.finish() == written.finish();
+    }
+    if let Some(holder) = tables.holder {
+        holder.check()?;
+        holder.end();
+    }
+    let rows_took_stdout = partial.is_none() && !args.dry_run;
+    if let Some(partial) = partial.filter(|_| report.ok) {
+        partial.publish()?;
+    }
+    let mut text = Vec::new();
+    match args.output.format {
+        _ if !rows_took_stdout => args.output.print(&report, Report::write)?,
+        Format::Json => json::write_line(&mut text, &report, &[])?,
+        Format::Text => report.write(&mut text)?,
+    }
+    String::from_utf8_lossy(&text).lines().for_each(|line| note!("{line}"));
+    Ok(if report.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+}
+
+impl Report {
+    fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        let Report { rows, bytes, commit, .. } = self;
+        let done = if self.dry_run { "would export" } else { "exported" };
+        writeln!(out, "{done} {rows} rows, {:.1} MB, as of commit {commit}", *bytes as f64 / 1e6)?;
+        self.tables.iter().try_for_each(|table| writeln!(out, "  {table}"))?;
+        match self.ok {
+            _ if self.dry_run => Ok(()),
+            true => writeln!(out, "compared: a second read of the tables gave the same rows"),
+            false => writeln!(
+                out,
+                "FAILED: a second read of the tables gave other rows, so no file was kept. Check the stores with `seriatim \
+                 tables status`, and export again"
+            ),
+        }
+    }
+}
+
+fn choose(all: Vec<Table>, names: &[String]) -> Result<Vec<Table>, String> {
+    if let Some(missing) = names.iter().find(|name| !all.iter().any(|table| table.name() == *name)) {
+        let known: Vec<_> = all.iter().take(20).map(|table| quote(table.name())).collect();
+        let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+        return Err(format!("there is no table {}: choose one that the database has ({known})", quote(missing)));
+    }
+    Ok(all.into_iter().filter(|table| names.is_empty() || names.iter().any(|name| name == table.name())).collect())
+}
+
+/// The chosen tables at the snapshot.
+struct Tables {
+    view: View,
+    all: Vec<Table>,
+    holder: Option<Holder>,
+}
+
+/// A row as it is written.
+#[derive(Hash)]
+struct Line<'a> {
+    table: &'a [u8],
+    kind: &'a [u8],
+    key: &'a [u8],
+    value: &'a [u8],
+}
+
+impl Tables {
+    /// Passes each row to `each`, with the index of its table.
+    fn each(
+        &self,
+        step: &str,
+        total: Option<u64>,
+        mut each: impl FnMut(usize, &Line<'_>) -> io::Result<()>,
+    ) -> Result<(), Box<dyn Error>> {
+        let (mut progress, mut rows) = (Progress::new(), 0);
+        for (at, table) in self.all.iter().enumerate() {
+            let (kind, name) = (Kind::of(table), table.name());
+            // Without a kind, a row with a blank name could pass for an empty line.
+            let kind_text =
+                if kind == Kind::Plain && !name.trim().is_empty() { String::new() } else { kind.to_string() };
+            for entry in self.view.scan(table, ..)? {
+                let Entry { key, mut value, .. } = entry?;
+                if let (Kind::Counters, Ok(number)) = (kind, value[..].try_into()) {
+                    value = i64::from_be_bytes(number).to_string().into();
+                }
+                each(at, &Line { table: name.as_bytes(), kind: kind_text.as_bytes(), key: &key, value: &value })?;
+                rows += 1;
+                if progress.is_due() {
+                    progress.draw(&progress::bar(step, rows, total.map(|total| (rows, total))));
+                    self.holder.iter().try_for_each(Holder::check_early)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A hash of rows in their order.
+#[derive(Default)]
+struct Digest(DefaultHasher);
+
+impl Digest {
+    fn add(&mut self, line: &Line<'_>) {
+        line.hash(&mut self.0);
+    }
+
+    fn finish(&self) -> u64 {
+        std::hash::Hasher::finish(&self.0)
+    }
+}
+
+#[derive(Serialize)]
+struct JsonLine<'a> {
+    #[serde(flatten)]
+    table: Bytes<'a>,
+    #[serde(flatten)]
+    kind: Option<Bytes<'a>>,
+    #[serde(flatten)]
+    key: Bytes<'a>,
+    #[serde(flatten)]
+    value: Bytes<'a>,
+}
+
+/// Errors of `out` are an [`io::Error`].
+fn write(
+    args: &ExportArgs,
+    format: FileFormat,
+    tables: &Tables,
+    out: impl Write,
+) -> Result<(Report, Digest), Box<dyn Error>> {
+    let (mut out, mut digest, mut text, mut bytes) = (BufWriter::new(out), Digest::default(), Vec::new(), 0);
+    let mut reports: Vec<_> = tables.all.iter().map(|table| TableRows::of(table, 0)).collect();
+    let names = ["table", "kind", "key", "key_hex", "value", "value_hex", "table_hex"];
+    let width = names.len() - usize::from(tables.all.iter().all(|table| as_text(table.name().as_bytes()).is_some()));
+    let mut send = |text: &mut Vec<u8>| {
+        bytes += text.len() as u64;
+        out.write_all(text).map(|()| text.clear())
+    };
+    if format == FileFormat::Csv {
+        csv::write(&mut text, names[..width].iter().copied())?;
+        send(&mut text)?;
+    }
+    tables.each("exporting", None, |at, line| {
+        let field = |name, bytes, always_hex| Bytes { name, bytes, always_hex };
+        let (table, kind) = (field("table", line.table, false), field("kind", line.kind, false));
+        let (key, value) =
+            (field("key", line.key, args.hex), field("value", line.value, args.hex && line.kind != b"counters"));
+        if format == FileFormat::Jsonl {
+            let kind = Some(kind).filter(|kind| !kind.bytes.is_empty());
+            json::write_line(&mut text, &JsonLine { table, kind, key, value }, &[])?;
+        } else {
+            let [table, kind, key, value] = [table, kind, key, value].map(|field| match field.text() {
+                Some(text) => (text, String::new()),
+                None => ("", hex(field.bytes)),
+            });
+            csv::write(
+                &mut text,
+                [table.0, kind.0, key.0, &key.1, value.0, &value.1, &table.1].into_iter().take(width),
+            )?;
+        }
+        digest.add(line);
+        reports[at].rows += 1;
+        send(&mut text)
+    })?;
+    out.flush()?;
+    let (rows, commit) = (reports.iter().map(|table| table.rows).sum(), tables.view.snapshot().csn.0);
+    Ok((Report { ok: true, dry_run: args.dry_run, commit, rows, bytes, tables: reports }, digest))
+}
+
+/// The file that `to` leads to, if an export may take its place.
+fn destination(to: &Path) -> Result<PathBuf, String> {
+    let refused = |why: &str| Err(format!("{} {why}", to.display()));
+    let Ok(path) = to.canonicalize() else {
+        let has_directory = to.parent().is_some_and(|parent| parent.as_os_str().is_empty() || parent.is_dir());
+        return if has_directory { Ok(to.to_owned()) } else { refused("is in no directory: create that first") };
+    };
+    if !path.is_file() {
+        return refused("is not a regular file: name a file, or leave out --to for standard output");
+    }
+    let mut start = Vec::new();
+    match File::open(&path).and_then(|file| file.take(16).read_to_end(&mut start)) {
+        Ok(read) if read == 0 || STARTS.iter().any(|it| start.starts_with(it)) => Ok(path),
+        _ => refused("exists, and is no earlier export: remove it, or choose another name"),
+    }
+}
+
+/// The locked file `NAME.partial`. Dropping it removes it.
+struct Partial {
+    file: File,
+    path: PathBuf,
+    destination: PathBuf,
+}
+
+impl Partial {
+    fn create(destination: PathBuf) -> Result<Partial, Box<dyn Error>> {
+        let path = destination.with_added_extension("partial");
+        let failed = |error: io::Error| format!("write {}: {error}", path.display());
+        let no_link = rustix::fs::OFlags::NOFOLLOW.bits() as i32;
+        let file = File::options().write(true).create(true).mode(0o600).custom_flags(no_link).open(&path);
+        let file = file.map_err(failed)?;
+        // The holder of the lock may have renamed the file since it was opened.
+        let has_name = || fs::metadata(&path).is_ok_and(|it| file.metadata().is_ok_and(|own| own.ino() == it.ino()));
+        if matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) || !has_name() {
+            return Err(format!("another export is writing {}: wait for it", path.display()).into());
+        }
+        file.set_permissions(Permissions::from_mode(0o600)).and_then(|()| file.set_len(0)).map_err(failed)?;
+        Ok(Partial { file, path, destination })
+    }
+
+    fn failed(&self, error: io::Error) -> Box<dyn Error> {
+        format!("write {}: {error}", self.path.display()).into()
+    }
+
+    fn read_back(&self, format: FileFormat, total: u64) -> Result<Digest, Box<dyn Error>> {
+        let file = self.file.sync_all().and_then(|()| File::open(&self.path)).map_err(|error| self.failed(error))?;
+        let (mut digest, mut progress, mut rows) = (Digest::default(), Progress::new(), 0);
+        FileArgs::of(format).read(&self.path, file, &ColumnArgs::default(), &mut |row| {
+            let table = row.table.as_deref().unwrap_or_default();
+            digest.add(&Line { table, kind: &row.kind, key: &row.key, value: &row.value });
+            rows += 1;
+            progress.bar("reading the file", rows, || Some((rows, total)));
+            Ok(())
+        })?;
+        Ok(digest)
+    }
+
+    fn publish(mut self) -> Result<(), Box<dyn Error>> {
+        fs::rename(&self.path, &self.destination).map_err(|error| self.failed(error))?;
+        // The name is free for another export.
+        self.path.clear();
+        let directory = self.destination.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let synced = File::open(directory).and_then(|directory| directory.sync_all());
+        Ok(synced.map_err(|error| format!("write {}: {error}", directory.display()))?)
+    }
+}
+
+impl Drop for Partial {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.path);
+    }
+}

@@ -1,0 +1,212 @@
+//! `seriatim tables import`: rows from a file, Redis or PostgreSQL.
+//!
+//! 1. Read the whole source into a sorted temporary file. That finds bad input and repeated keys, also in a pipe.
+//! 2. Look up each key in its table. Nothing is written so far, and a dry run ends here.
+//! 3. Write the rows, in ordinary transactions that each look their keys up again.
+//! 4. Compare the tables with the sorted rows, and those with a second read of the source.
+//!
+//! **Durability.** The command keeps no state. A kill leaves some whole transactions, whose rows the next run finds equal. Counters
+//! are put and never added to, so a repetition cannot count twice.
+
+mod load;
+mod postgres;
+mod redis;
+mod report;
+mod source;
+mod spool;
+mod targets;
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Instant;
+
+use clap::Args;
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape};
+use seriatim_core::text::quote;
+use seriatim_kv::{Db, StoreError};
+
+use self::load::{Duplicates, Existing, Load, Step};
+use self::report::{Compared, Named, Report};
+use self::source::{Source, SourceArgs};
+use self::spool::Spool;
+use self::targets::{TableArgs, Targets};
+use super::progress::Progress;
+use super::rows::columns::Part;
+use super::rows::kind::TableRows;
+use super::stores::{DatabaseArgs, fail_on_mismatch};
+
+pub const EXAMPLES: &str = "Examples:
+  seriatim tables import bank.jsonl --stores bank.toml
+  seriatim tables import people.csv --data bank --table people --key id --dry-run
+  seriatim tables import redis://old:6379 --stores bank.toml --table users --strip-prefix user:
+  seriatim tables import postgres://app@old/shop --stores bank.toml --table stock --key sku --query 'SELECT * FROM stock'";
+
+#[derive(Args)]
+pub struct ImportArgs {
+    #[command(flatten)]
+    database: DatabaseArgs,
+    #[command(flatten)]
+    targets: TableArgs,
+    /// What to do with a key that the source has more than once
+    #[arg(long, value_name = "WHAT", value_enum, default_value_t)]
+    duplicates: Duplicates,
+    /// What to do with a key that the table has already, with another value
+    #[arg(long, value_name = "WHAT", value_enum, default_value_t)]
+    existing: Existing,
+    /// Read and check everything, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Directory in which the rows are sorted; it needs room for them twice [default: $TMPDIR, or /var/tmp]
+    #[arg(long, value_name = "DIR")]
+    temp_dir: Option<PathBuf>,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    source: SourceArgs,
+}
+
+impl ImportArgs {
+    fn temp_dir(&self) -> PathBuf {
+        // `/tmp` is often memory.
+        let on_disk = Some(PathBuf::from("/var/tmp")).filter(|directory| {
+            std::env::var_os("TMPDIR").is_none() && rustix::fs::access(directory, rustix::fs::Access::WRITE_OK).is_ok()
+        });
+        self.temp_dir.clone().or(on_disk).unwrap_or_else(std::env::temp_dir)
+    }
+}
+
+/// Runs the command.
+pub fn run(args: &ImportArgs) -> Outcome {
+    fail_on_mismatch(import(args))
+}
+
+fn import(args: &ImportArgs) -> Outcome {
+    let source = args.source.source(args.targets.has_table())?;
+    let db = args.database.place()?.open()?;
+    super::stores::require_database(&db).map_err(|error| match error.is::<seriatim_kv::Error>() {
+        true => error,
+        false => "the stores hold no database: check their addresses, or create one with `seriatim tables init`".into(),
+    })?;
+    let (mut targets, mut report) =
+        (Targets::new(&db, &args.targets)?, Report { ok: true, dry_run: args.dry_run, ..Report::default() });
+    let rows = read(args, &source, &mut targets, "reading", &mut report)?;
+    source.refuse_skipped(&report.skipped)?;
+    count(args, &source, &targets, &rows, &mut report)?;
+
+    let (tables, total) = (targets.tables(), report.rows);
+    let load = Load { db: &db, tables, rows: &rows, total, duplicates: args.duplicates, existing: args.existing };
+    let mut found = load.run(Step::Check)?;
+    if args.existing == Existing::Refuse && found.different.count > 0 {
+        return Err(format!("{}. Nothing was written", load::refusal(&found.different)).into());
+    }
+    if !args.dry_run {
+        let started = Instant::now();
+        found = load.run(Step::Write).map_err(|error| {
+            format!("{}. Some rows may be written: run the import again to complete it", chain(&*error))
+        })?;
+        apply_feed(&db);
+        let after = load.run(Step::Compare(started))?;
+        let mut changed_in_source = None;
+        if source.can_be_read_again() {
+            let again = read(args, &source, &mut targets, "reading again", &mut Report::default());
+            let again = again
+                .map_err(|error| format!("the rows are written, but a second read of the source failed: {error}"))?;
+            changed_in_source = Some(changes(args, &targets, [&rows, &again], total)?);
+        }
+        report.compared = Some(Compared { found: after, changed_in_source });
+    }
+    (report.new, report.unchanged) = (found.missing.count, found.equal);
+    *if args.existing == Existing::Keep { &mut report.kept } else { &mut report.overwritten } = found.different.count;
+    if let Some(Compared { found, changed_in_source }) = &report.compared {
+        let is_steady = changed_in_source.as_ref().is_none_or(|changed| changed.count == 0);
+        report.ok = is_steady && found.missing.count == 0 && found.different.count <= report.kept;
+    }
+    args.output.print(&report, Report::write)?;
+    Ok(if report.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+}
+
+/// Checks and sorts all rows of the source.
+fn read(
+    args: &ImportArgs,
+    source: &Source<'_>,
+    targets: &mut Targets<'_>,
+    step: &str,
+    report: &mut Report,
+) -> Result<Spool, Box<dyn Error>> {
+    let mut rows = Spool::new(&args.temp_dir())?;
+    rows.rereads = source.is_redis();
+    report.skipped = source.read(step, &args.temp_dir(), &mut |row| {
+        let (table, value) = targets.check(&row)?;
+        report.first_row.get_or_insert_with(|| format!("key {}, value {}", quote(&row.key), quote(&row.value)));
+        rows.push(table, &row.key, &value, row.origin).map_err(|why| (Part::None, why))
+    })?;
+    rows.finish()?;
+    Ok(rows)
+}
+
+/// Counts the keys of each table, and those that the source repeats.
+fn count(
+    args: &ImportArgs,
+    source: &Source<'_>,
+    targets: &Targets<'_>,
+    rows: &Spool,
+    report: &mut Report,
+) -> Result<(), Box<dyn Error>> {
+    let (mut sorted, mut progress, mut counts) = (rows.sorted(), Progress::new(), vec![0; targets.tables().len()]);
+    while let Some((row, other)) = args.duplicates.next(&mut sorted)? {
+        counts[row.table] += 1;
+        report.rows += 1;
+        if let Some(origins) = other {
+            report.duplicates.add(|| format!("{} ({})", targets.name(&row), source.origins(&row.key, origins)));
+        }
+        progress.bar("sorting", report.rows, || None);
+    }
+    report.tables = targets.tables().iter().zip(counts).map(|(table, rows)| TableRows::of(table, rows)).collect();
+    if args.duplicates == Duplicates::Refuse && report.duplicates.count > 0 {
+        return Err(format!(
+            "{} repeats {}: correct it, or choose with --duplicates first or --duplicates last. Nothing was written",
+            source.name(),
+            report.duplicates
+        )
+        .into());
+    }
+    Ok(())
+}
+
+/// The keys in which two reads of the source differ.
+fn changes(args: &ImportArgs, targets: &Targets<'_>, reads: [&Spool; 2], total: u64) -> Result<Named, String> {
+    let (mut changed, mut progress, mut rows) = (Named::default(), Progress::new(), 0);
+    let (mut sorted, mut heads) = (reads.map(Spool::sorted), [None, None]);
+    loop {
+        for (head, sorted) in heads.iter_mut().zip(&mut sorted).filter(|(head, _)| head.is_none()) {
+            *head = args.duplicates.next(sorted)?.map(|(row, _)| row);
+        }
+        let Some(lowest) = heads.iter().flatten().map(|row| (row.table, row.key.clone())).min() else {
+            return Ok(changed);
+        };
+        match heads.each_mut().map(|head| head.take_if(|row| row.table == lowest.0 && row.key == lowest.1)) {
+            [Some(first), Some(second)] if first.value == second.value => {}
+            [Some(row), _] | [_, Some(row)] => changed.add(|| targets.name(&row)),
+            [None, None] => unreachable!("one has the lowest key"),
+        }
+        rows += 1;
+        progress.bar("comparing the source", rows, || Some((rows, total)));
+    }
+}
+
+/// The message of a store's error speaks of a store.
+fn source_failed(error: StoreError) -> String {
+    match error {
+        StoreError::Refused { action, source } => format!("the source: cannot {action}: {}", chain(&*source)),
+        error => format!("the source: {}", chain(&error)),
+    }
+}
+
+/// No other program may be running that would release the feed's tail.
+fn apply_feed(db: &Db) {
+    match db.catch_up() {
+        Ok(()) | Err(seriatim_kv::Error::NotLogged { .. }) => {}
+        Err(error) => tracing::warn!("the feed keeps its tail: {}", escape(&chain(&error))),
+    }
+}

@@ -1,0 +1,201 @@
+//! The passes of an import over its sorted rows: each looks them up in the tables, in batches on a few threads.
+
+use std::error::Error;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::thread;
+use std::time::Instant;
+
+use clap::ValueEnum;
+use seriatim_console::output::{chain, escape};
+use seriatim_kv::{BoxError, Db, RetryPolicy, RunOptions, Table, Tx};
+
+use super::report::{Found, Named};
+use super::spool::{Item, Sorted, Spool};
+use super::targets::name;
+use crate::tables::progress::Progress;
+
+/// While one waits for a sync, the others read and encode.
+const THREADS: usize = 4;
+/// A batch ends at either size. Other clients of a store wait for at most one.
+const BATCH_ROWS: usize = 1000;
+const BATCH_BYTES: usize = 512 << 10;
+
+#[derive(Clone, Copy, Default, PartialEq, ValueEnum)]
+pub enum Duplicates {
+    /// Fail before anything is written
+    #[default]
+    Refuse,
+    /// Import the first row with that key
+    First,
+    /// Import the last one
+    Last,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, ValueEnum)]
+pub enum Existing {
+    /// Fail before anything is written
+    #[default]
+    Refuse,
+    /// Keep the table's value
+    Keep,
+    /// Replace it with the source's
+    Overwrite,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Step {
+    Check,
+    Write,
+    /// With the time at which writing began.
+    Compare(Instant),
+}
+
+type Chosen = (Item, Option<[u64; 2]>);
+
+impl Duplicates {
+    /// The row to import for the next key, and the origins of the first two if there are several.
+    pub fn next(self, sorted: &mut Sorted<'_>) -> Result<Option<Chosen>, String> {
+        let Some(mut chosen) = sorted.take()? else { return Ok(None) };
+        let (first, mut origins) = (chosen.origin, None);
+        while let Some(next) = sorted.take_same(&chosen)? {
+            let is_again = |origin| sorted.spool.rereads && next.origin == origin;
+            origins = origins.or((!is_again(first)).then_some([first, next.origin]));
+            if self == Duplicates::Last || is_again(chosen.origin) {
+                chosen = next;
+            }
+        }
+        Ok(Some((chosen, origins)))
+    }
+}
+
+pub fn refusal(different: &Named) -> String {
+    format!("the database has other values for {different}: use --existing keep or --existing overwrite")
+}
+
+pub struct Load<'a> {
+    pub db: &'a Db,
+    pub tables: &'a [Table],
+    pub rows: &'a Spool,
+    pub total: u64,
+    pub duplicates: Duplicates,
+    pub existing: Existing,
+}
+
+/// What the threads of a pass share.
+struct Pass<'a> {
+    sorted: Sorted<'a>,
+    progress: Progress,
+    done: u64,
+    found: Found,
+    failure: Option<BoxError>,
+}
+
+impl Load<'_> {
+    /// What the tables had before the step.
+    pub fn run(&self, step: Step) -> Result<Found, Box<dyn Error>> {
+        let label = match step {
+            Step::Check => "checking",
+            Step::Write => "writing",
+            Step::Compare(_) => "comparing",
+        };
+        let (sorted, progress) = (self.rows.sorted(), Progress::new());
+        let pass = Mutex::new(Pass { sorted, progress, done: 0, found: Found::default(), failure: None });
+        let (lock, has_warned) = (|| pass.lock().unwrap_or_else(PoisonError::into_inner), AtomicBool::new(false));
+        let work = || -> Result<(), BoxError> {
+            loop {
+                let batch = self.next_batch(&mut lock())?;
+                if batch.is_empty() {
+                    return Ok(());
+                }
+                let found = self.transact(step, &batch, &has_warned)?;
+                let pass = &mut *lock();
+                pass.found.merge(found);
+                pass.done += batch.len() as u64;
+                pass.progress.bar(label, pass.done, || Some((pass.done, self.total)));
+            }
+        };
+        thread::scope(|scope| {
+            for _ in 0..THREADS {
+                scope.spawn(|| work().unwrap_or_else(|error| _ = lock().failure.get_or_insert(error)));
+            }
+        });
+        let Pass { found, failure, .. } = pass.into_inner().unwrap_or_else(PoisonError::into_inner);
+        failure.map_or(Ok(found), |error| Err(error as _))
+    }
+
+    fn next_batch(&self, pass: &mut Pass<'_>) -> Result<Vec<Item>, String> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while pass.failure.is_none()
+            && batch.len() < BATCH_ROWS
+            && bytes < BATCH_BYTES
+            && let Some((row, _)) = self.duplicates.next(&mut pass.sorted)?
+        {
+            bytes += row.key.len() + row.value.len();
+            batch.push(row);
+        }
+        Ok(batch)
+    }
+
+    /// Waits for as long as the feed's tail is full, or the sequencer overloaded.
+    fn transact(&self, step: Step, batch: &[Item], has_warned: &AtomicBool) -> Result<Found, BoxError> {
+        use seriatim_kv::Error::{Closure, RetriesExhausted};
+        let db = self.db.with_label("seriatim tables import");
+        // The first attempt is alone, so that a wait is reported at once.
+        let mut retry = RetryPolicy::once();
+        loop {
+            match db.run_with(RunOptions { retry, ..RunOptions::default() }, |tx| self.look_up(tx, step, batch)) {
+                Err(RetriesExhausted { last, .. }) if let Some(pause) = last.retry_after() => {
+                    if !has_warned.swap(true, Ordering::Relaxed) {
+                        let why = chain(&last);
+                        tracing::warn!("the import is held up: {}; wait, or stop it and repeat it later", escape(&why));
+                    }
+                    thread::sleep(pause);
+                }
+                Err(RetriesExhausted { .. }) if retry == RetryPolicy::once() => retry = RetryPolicy::default(),
+                Err(Closure(reason)) => return Err(reason),
+                result => return Ok(result?.value),
+            }
+        }
+    }
+
+    fn look_up(&self, tx: &mut Tx<'_>, step: Step, batch: &[Item]) -> Result<Found, seriatim_kv::Error> {
+        let mut found = Found::default();
+        for rows in batch.chunk_by(|one, next| one.table == next.table) {
+            let (table, keys) = (&self.tables[rows[0].table], rows.iter().map(|row| &row.key).collect::<Vec<_>>());
+            let values = tx.get_many(table, &keys)?;
+            // A value that was kept has an age of its own.
+            let may_have_expired = table.time_to_live().is_some_and(|time| {
+                matches!(step, Step::Compare(since) if since.elapsed() >= time || self.existing == Existing::Keep)
+            });
+            for (row, value) in rows.iter().zip(values) {
+                let is_to_write = match value {
+                    None if may_have_expired => {
+                        found.expired += 1;
+                        false
+                    }
+                    None => {
+                        found.missing.add(|| name(table, &row.key));
+                        true
+                    }
+                    Some(value) if value == row.value => {
+                        found.equal += 1;
+                        // Its time starts again, as that of the others.
+                        table.time_to_live().is_some()
+                    }
+                    Some(_) => {
+                        found.different.add(|| name(table, &row.key));
+                        self.existing == Existing::Overwrite
+                    }
+                };
+                if is_to_write && step == Step::Write {
+                    tx.put(table, &row.key, &row.value)?;
+                }
+            }
+        }
+        match step == Step::Write && self.existing == Existing::Refuse && found.different.count > 0 {
+            true => Err(seriatim_kv::Error::abort(refusal(&found.different))),
+            false => Ok(found),
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! The counts of an import, and its result as text and JSON.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{self, Write};
+
+use serde::Serialize;
+
+use crate::tables::rows::kind::TableRows;
+
+const NAMES_MAX: usize = 10;
+
+/// A number of keys, and the names of the first.
+#[derive(Default, Serialize)]
+pub struct Named {
+    pub count: u64,
+    examples: Vec<String>,
+}
+
+impl Named {
+    pub fn add(&mut self, name: impl FnOnce() -> String) {
+        self.count += 1;
+        if self.examples.len() < NAMES_MAX {
+            self.examples.push(name());
+        }
+    }
+
+    fn merge(&mut self, other: Named) {
+        self.count += other.count;
+        self.examples.extend(other.examples.into_iter().take(NAMES_MAX - self.examples.len()));
+    }
+}
+
+impl fmt::Display for Named {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = self.examples.join(", ");
+        match self.count {
+            1 => write!(f, "1 key, {names}"),
+            count if count > NAMES_MAX as u64 => write!(f, "{count} keys, such as {names}"),
+            count => write!(f, "{count} keys, {names}"),
+        }
+    }
+}
+
+/// The keys of a source that are no rows, by the reason.
+pub type Skipped = BTreeMap<String, Named>;
+
+/// What the tables have for the keys of the source.
+#[derive(Default, Serialize)]
+pub struct Found {
+    pub equal: u64,
+    /// Absent from a table with a time to live, which has passed.
+    pub expired: u64,
+    pub missing: Named,
+    pub different: Named,
+}
+
+impl Found {
+    pub fn merge(&mut self, other: Found) {
+        self.equal += other.equal;
+        self.expired += other.expired;
+        self.missing.merge(other.missing);
+        self.different.merge(other.different);
+    }
+}
+
+#[derive(Serialize)]
+pub struct Compared {
+    #[serde(flatten)]
+    pub found: Found,
+    /// `None` for a source that can be read only once.
+    pub changed_in_source: Option<Named>,
+}
+
+#[derive(Default, Serialize)]
+pub struct Report {
+    /// False if the comparison found a difference.
+    pub ok: bool,
+    pub dry_run: bool,
+    /// The distinct keys of the source: the sum of the next four.
+    pub rows: u64,
+    pub new: u64,
+    pub unchanged: u64,
+    pub overwritten: u64,
+    pub kept: u64,
+    pub duplicates: Named,
+    pub skipped: Skipped,
+    pub tables: Vec<TableRows>,
+    pub compared: Option<Compared>,
+    #[serde(skip)]
+    pub first_row: Option<String>,
+}
+
+impl Report {
+    pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        let Report { rows, new, unchanged, overwritten, kept, .. } = self;
+        let done = if self.dry_run { "would import" } else { "imported" };
+        writeln!(out, "{done} {rows} rows: {new} new, {unchanged} unchanged, {overwritten} overwritten, {kept} kept")?;
+        self.tables.iter().try_for_each(|table| writeln!(out, "  {table}"))?;
+        if let Some(row) = self.first_row.as_ref().filter(|_| self.dry_run) {
+            writeln!(out, "the first row has {row}")?;
+        }
+        if self.tables.iter().any(|table| table.kind.starts_with("ttl")) {
+            writeln!(out, "note: times to live count from the import")?;
+        }
+        if *rows == 0 {
+            writeln!(out, "note: the source has no rows: check that it is the right one, and complete")?;
+        }
+        if self.duplicates.count > 0 {
+            writeln!(out, "note: the source repeats {}", self.duplicates)?;
+        }
+        self.skipped.iter().try_for_each(|(reason, keys)| writeln!(out, "note: left out ({reason}): {keys}"))?;
+        let Some(Compared { found, changed_in_source }) = &self.compared else { return Ok(()) };
+        if found.expired > 0 {
+            writeln!(out, "note: {} rows have expired already", found.expired)?;
+        }
+        if self.ok {
+            return writeln!(out, "compared: the tables have the source's value for {} keys", found.equal);
+        }
+        let different = Some(&found.different).filter(|different| different.count > *kept);
+        let findings = [
+            ("the tables lack", Some(&found.missing)),
+            ("the tables have other values for", different),
+            ("the source has changed in", changed_in_source.as_ref()),
+        ];
+        for (what, keys) in findings {
+            keys.filter(|keys| keys.count > 0).map_or(Ok(()), |keys| writeln!(out, "FAILED: {what} {keys}"))?;
+        }
+        writeln!(
+            out,
+            "stop the programs that write these keys, and import again with --existing overwrite. That deletes no key"
+        )
+    }
+}

@@ -1,0 +1,123 @@
+//! The tables that an import writes to, and the checks of a row against its table.
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+
+use clap::Args;
+use seriatim_core::text::quote;
+use seriatim_kv::{Db, Error, Table, VALUE_BYTES_MAX, transfer};
+
+use super::spool::Item;
+use crate::tables::rows::columns::{Part, Row};
+use crate::tables::rows::kind::{Kind, counter, table_name};
+
+#[derive(Args)]
+pub struct TableArgs {
+    /// Table to write to [default: the one that each row of an export names]
+    #[arg(long, value_name = "NAME", value_parser = table_name)]
+    table: Option<String>,
+    /// Kind of a new table: plain, counters, or a time to live such as ttl=30m [default: as in the export, or plain]
+    #[arg(long)]
+    kind: Option<Kind>,
+}
+
+impl TableArgs {
+    pub fn has_table(&self) -> bool {
+        self.table.is_some()
+    }
+}
+
+pub struct Targets<'a> {
+    db: &'a Db,
+    args: &'a TableArgs,
+    /// The kind of each table of the database; `None` if only an earlier release has written to it.
+    existing: HashMap<String, Option<Kind>>,
+    tables: Vec<Table>,
+    /// By the name in the source: the index of the table, and the text of a kind that fits it.
+    places: HashMap<Vec<u8>, (usize, Vec<u8>)>,
+}
+
+pub fn name(table: &Table, key: &[u8]) -> String {
+    format!("{} in table {}", quote(key), quote(table.name()))
+}
+
+impl<'a> Targets<'a> {
+    pub fn new(db: &'a Db, args: &'a TableArgs) -> Result<Targets<'a>, Error> {
+        let (all, stored) = (transfer::all_tables(db)?, db.tables()?);
+        let kind = |table: &Table| Some(Kind::of(table)).filter(|it| *it == Kind::Counters || stored.contains(table));
+        let existing = all.iter().map(|table| (table.name().to_owned(), kind(table))).collect();
+        Ok(Targets { db, args, existing, tables: Vec::new(), places: HashMap::new() })
+    }
+
+    pub fn tables(&self) -> &[Table] {
+        &self.tables
+    }
+
+    pub fn name(&self, row: &Item) -> String {
+        name(&self.tables[row.table], &row.key)
+    }
+
+    /// The index of a row's table, and its value as that table stores it.
+    pub fn check<'r>(&mut self, row: &'r Row<'_>) -> Result<(usize, Cow<'r, [u8]>), (Part, String)> {
+        let at = match self.places.get(row.table.as_deref().unwrap_or_default()) {
+            Some((at, kind)) if **kind == *row.kind && (row.table.is_some() || self.args.has_table()) => *at,
+            _ => self.add(row)?,
+        };
+        let (table, len) = (&self.tables[at], row.value.len());
+        transfer::check_key(self.db, table, &row.key)
+            .map_err(|error| (Part::Key, format!("{error}: use a shorter key")))?;
+        let value = match table.is_counters() {
+            true if !row.is_binary => counter(&row.value).map(|number| number.to_vec().into()),
+            true if len != size_of::<i64>() => Err(format!("a counter has 8 bytes, not {len}: write it as a number")),
+            _ if len > VALUE_BYTES_MAX => {
+                Err(format!("{}: split it", Error::ValueTooLong { len, max: VALUE_BYTES_MAX }))
+            }
+            _ => Ok(row.value[..].into()),
+        };
+        Ok((at, value.map_err(|why| (Part::Value, why))?))
+    }
+
+    /// Finds the table of a row whose name or kind is not that of the rows before.
+    fn add(&mut self, row: &Row<'_>) -> Result<usize, (Part, String)> {
+        let source_name = row.table.as_deref().unwrap_or_default();
+        let known = self.places.get(source_name).map(|(at, _)| *at);
+        let name = match (&self.args.table, row.table.as_deref().map(str::from_utf8)) {
+            (Some(_), _) if known.is_none() && !self.tables.is_empty() => {
+                Err("the rows are of several tables, which --table would mix: remove it, or export one table".into())
+            }
+            (Some(name), _) => Ok(name.clone()),
+            (None, Some(Ok(name))) => table_name(name),
+            (None, Some(Err(_))) => Err("the name of a table must be UTF-8".into()),
+            (None, None) => Err("the row names no table: name one with --table".into()),
+        };
+        let name = name.map_err(|why| (Part::Table, why))?;
+        let wanted = match self.args.kind {
+            None if !row.kind.is_empty() => {
+                Some(String::from_utf8_lossy(&row.kind).parse().map_err(|why| (Part::Kind, why))?)
+            }
+            kind => kind,
+        };
+        let present = known.map(|at| Some(Kind::of(&self.tables[at]))).or(self.existing.get(&name).copied());
+        let kind = match (present, wanted) {
+            (Some(Some(present)), Some(wanted)) if present != wanted => {
+                let why = format!(
+                    "table {} is of kind {present}, not {wanted}: choose another --table, or use --kind {present}",
+                    quote(&name)
+                );
+                return Err((Part::Kind, why));
+            }
+            (Some(None), None) => {
+                let why =
+                    format!("an earlier release has stored no kind for table {}: name it with --kind", quote(&name));
+                return Err((Part::None, why));
+            }
+            (present, wanted) => present.flatten().or(wanted).unwrap_or(Kind::Plain),
+        };
+        let at = known.unwrap_or_else(|| {
+            self.tables.push(kind.table(&name));
+            self.tables.len() - 1
+        });
+        self.places.insert(source_name.to_vec(), (at, row.kind.to_vec()));
+        Ok(at)
+    }
+}

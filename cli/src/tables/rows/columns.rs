@@ -1,0 +1,185 @@
+//! The mapping from the named fields of a record, in a file or a query, to a row.
+
+use std::borrow::Cow;
+
+use clap::Args;
+use seriatim_core::text::quote;
+
+use crate::bytes::from_hex;
+
+#[derive(Args, Default, PartialEq)]
+#[command(next_help_heading = "Columns of a file or query")]
+pub struct ColumnArgs {
+    /// Column with the key; repeat it for a key of several. A column NAME_hex stands for NAME, with bytes as hexadecimal
+    /// digits [default: the layout of `tables export`]
+    #[arg(long = "key", value_name = "COLUMN")]
+    pub keys: Vec<String>,
+    /// Text between the parts of a key [default: ":"]
+    #[arg(long, value_name = "TEXT", requires = "keys")]
+    pub key_separator: Option<String>,
+    /// Column, or field of a Redis hash, with the value [default with --key: the whole row as a JSON object]
+    #[arg(long, value_name = "COLUMN")]
+    pub value: Option<String>,
+}
+
+/// A row as its source has it.
+#[derive(Default)]
+pub struct Row<'a> {
+    pub table: Option<Cow<'a, [u8]>>,
+    /// Empty if it is not given.
+    pub kind: Cow<'a, [u8]>,
+    pub key: Cow<'a, [u8]>,
+    pub value: Cow<'a, [u8]>,
+    /// Whether the source has the value as bytes. Otherwise a counter is a decimal number.
+    pub is_binary: bool,
+    /// Where the source has it, such as its line.
+    pub origin: u64,
+}
+
+/// The part of a row that is refused.
+#[derive(Clone, Copy)]
+pub enum Part {
+    Table,
+    Kind,
+    Key,
+    Value,
+    /// The row is not at fault.
+    None,
+}
+
+/// The receiver of a source's rows.
+pub type Each<'a> = &'a mut dyn FnMut(Row<'_>) -> Result<(), (Part, String)>;
+
+/// What is wrong with a record, and in which of its fields.
+pub struct Problem(pub Option<usize>, pub String);
+
+pub trait Record {
+    fn field(&self, at: usize) -> Result<Cow<'_, [u8]>, String>;
+
+    /// All fields, as a JSON object.
+    fn object(&self) -> Result<Vec<u8>, Problem>;
+
+    /// As [`Row::origin`].
+    fn origin(&self) -> u64;
+}
+
+/// The fields `NAME` and `NAME_hex`.
+#[derive(Clone, Copy, Default)]
+struct Field {
+    text: Option<usize>,
+    hex: Option<usize>,
+}
+
+/// The places of a row's parts among the fields.
+pub struct Columns<'a> {
+    table: Field,
+    kind: Field,
+    keys: Vec<Field>,
+    separator: &'a str,
+    value: Option<Field>,
+    is_export: bool,
+}
+
+impl ColumnArgs {
+    /// Finds the columns among the names of a record's fields. An empty name is no column.
+    pub fn find(&self, names: &[String]) -> Result<Columns<'_>, Problem> {
+        let required = |name: &str, flag: &str| match Field::find(names, name)? {
+            Field { text: None, hex: None } => {
+                let found: Vec<_> = names.iter().take(20).map(quote).collect();
+                let (name, found) = (quote(name), found.join(", "));
+                Err(Problem(None, format!("there is no column {name}, only {found}: choose one with {flag}")))
+            }
+            field => Ok(field),
+        };
+        let is_export = self.keys.is_empty() && self.value.is_none();
+        let keys = match &self.keys[..] {
+            [] => vec![required("key", "--key")?],
+            keys => keys.iter().map(|name| required(name, "--key")).collect::<Result<_, _>>()?,
+        };
+        let value = self.value.as_deref().or(is_export.then_some("value"));
+        let value = value.map(|name| required(name, "--value")).transpose()?;
+        let optional = |name| if is_export { Field::find(names, name) } else { Ok(Field::default()) };
+        let separator = self.key_separator.as_deref().unwrap_or(":");
+        let columns = Columns { table: optional("table")?, kind: optional("kind")?, keys, separator, value, is_export };
+        let used = [columns.table, columns.kind, columns.keys[0], value.unwrap_or_default()];
+        let is_unused = |at: &usize| !used.iter().any(|field| field.text == Some(*at) || field.hex == Some(*at));
+        match (0..names.len()).filter(|at| is_export && !names[*at].is_empty()).find(is_unused) {
+            Some(at) => {
+                let why = "this column would be lost: use --key key to store each row as a JSON object, or --value value to \
+                           store that column alone";
+                Err(Problem(Some(at), why.to_owned()))
+            }
+            None => Ok(columns),
+        }
+    }
+}
+
+impl Field {
+    fn find(names: &[String], name: &str) -> Result<Field, Problem> {
+        let only = |name: &str| {
+            let has_exact = names.iter().any(|it| it == name);
+            let matches = |it: &str| if has_exact { it == name } else { it.eq_ignore_ascii_case(name) };
+            let mut found = (0..names.len()).filter(|at| matches(&names[*at]));
+            match (found.next(), found.next()) {
+                (first, None) => Ok(first),
+                (_, second) => Err(Problem(second, "an earlier column has the same name: rename one".to_owned())),
+            }
+        };
+        Ok(Field { text: only(name)?, hex: only(&format!("{name}_hex"))? })
+    }
+
+    fn place(self) -> Option<usize> {
+        self.text.or(self.hex)
+    }
+}
+
+impl Columns<'_> {
+    /// The place of the value, unless that is the whole record.
+    pub fn value(&self) -> Option<usize> {
+        self.value?.text
+    }
+
+    /// Passes the row of a record to `each`.
+    pub fn pass(&self, record: &dyn Record, each: Each) -> Result<(), Problem> {
+        let (table, kind) = (self.read(self.table, record)?.0, self.read(self.kind, record)?.0);
+        // An export gives the kind of a table whose name is empty.
+        let table = Some(table).filter(|name| self.table.place().is_some() && !(name.is_empty() && kind.is_empty()));
+        let mut key = Cow::default();
+        for (at, field) in self.keys.iter().enumerate() {
+            let part = self.read(*field, record)?.0;
+            key = if at == 0 { part } else { [&key[..], &part].join(self.separator.as_bytes()).into() };
+        }
+        if key.len() == self.separator.len() * (self.keys.len() - 1) && table.is_none() {
+            return Err(Problem(self.keys[0].place(), "the key is empty: fill it in, or remove the row".to_owned()));
+        }
+        let (value, is_binary) = match self.value {
+            Some(field) => self.read(field, record)?,
+            None => (record.object()?.into(), false),
+        };
+        each(Row { table, kind, key, value, is_binary, origin: record.origin() }).map_err(|(part, why)| {
+            let field = match part {
+                Part::Table => Some(self.table),
+                Part::Kind => Some(self.kind),
+                Part::Key => Some(self.keys[0]),
+                Part::Value => self.value,
+                Part::None => None,
+            };
+            Problem(field.and_then(Field::place), why)
+        })
+    }
+
+    /// The bytes of a field, and whether they were hexadecimal.
+    fn read<'r>(&self, field: Field, record: &'r dyn Record) -> Result<(Cow<'r, [u8]>, bool), Problem> {
+        let read =
+            |at: Option<usize>| at.map_or(Ok(Cow::default()), |at| record.field(at)).map_err(|why| Problem(at, why));
+        let text = read(field.text)?;
+        let hex = if text.is_empty() || self.is_export { read(field.hex)? } else { Cow::default() };
+        let why = match from_hex(&hex) {
+            _ if hex.is_empty() => return Ok((text, false)),
+            Some(bytes) if text.is_empty() => return Ok((bytes.into(), true)),
+            Some(_) => "the row has this as text too: remove one of the two".to_owned(),
+            None => format!("{} is not hexadecimal: write two digits for each byte", quote(&hex)),
+        };
+        Err(Problem(field.hex, why))
+    }
+}

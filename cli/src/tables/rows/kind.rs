@@ -1,0 +1,106 @@
+//! The kind of a table as text, and the values of counters.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use jiff::fmt::friendly::{SpanParser, SpanPrinter};
+use jiff::{Span, SpanRelativeTo};
+use serde::Serialize;
+use seriatim_core::text::quote;
+use seriatim_kv::{TABLE_BYTES_MAX, Table};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Kind {
+    Plain,
+    Counters,
+    Expiring(Duration),
+}
+
+impl Kind {
+    pub fn of(table: &Table) -> Kind {
+        match table.time_to_live() {
+            Some(time) => Kind::Expiring(time),
+            None if table.is_counters() => Kind::Counters,
+            None => Kind::Plain,
+        }
+    }
+
+    /// `name` must have passed [`table_name`].
+    pub fn table(self, name: &str) -> Table {
+        match self {
+            Kind::Plain => Table::new(name),
+            Kind::Counters => Table::new(name).with_adds(),
+            Kind::Expiring(time) => Table::new(name).with_time_to_live(time),
+        }
+    }
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Kind::Plain => f.write_str("plain"),
+            Kind::Counters => f.write_str("counters"),
+            Kind::Expiring(time) => {
+                write!(f, "ttl={}", SpanPrinter::new().unsigned_duration_to_string(time).replace(' ', ""))
+            }
+        }
+    }
+}
+
+impl FromStr for Kind {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Kind, String> {
+        let with_days = |time: &str| {
+            let span: Span = time.parse().ok()?;
+            span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
+        };
+        let duration = |time: &str| SpanParser::new().parse_unsigned_duration(time).ok().or_else(|| with_days(time));
+        match text {
+            "plain" => Ok(Kind::Plain),
+            "counters" => Ok(Kind::Counters),
+            _ if let Some(time) = text.strip_prefix("ttl=").and_then(duration) => Ok(Kind::Expiring(time)),
+            _ => Err(format!(
+                "{} is no kind of table: write plain, counters, or a time to live such as ttl=30m",
+                quote(text)
+            )),
+        }
+    }
+}
+
+/// A table in a report.
+#[derive(Serialize)]
+pub struct TableRows {
+    pub name: String,
+    pub kind: String,
+    pub rows: u64,
+}
+
+impl TableRows {
+    pub fn of(table: &Table, rows: u64) -> TableRows {
+        TableRows { name: table.name().to_owned(), kind: Kind::of(table).to_string(), rows }
+    }
+}
+
+impl fmt::Display for TableRows {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "table {} ({}): {} rows", quote(&self.name), self.kind, self.rows)
+    }
+}
+
+/// Checks the name of a table.
+pub fn table_name(name: &str) -> Result<String, String> {
+    match name.len() {
+        ..=TABLE_BYTES_MAX => Ok(name.to_owned()),
+        len => Err(format!("a table name of {len} bytes is over the limit of {TABLE_BYTES_MAX}: use a shorter one")),
+    }
+}
+
+/// The stored form of a counter that is written in decimal.
+pub fn counter(text: &[u8]) -> Result<[u8; 8], String> {
+    let number = str::from_utf8(text).ok().and_then(|text| text.parse().ok());
+    number.map(i64::to_be_bytes).ok_or_else(|| {
+        format!("{} is no counter: write a whole number from -2^63 to 2^63-1, without separators", quote(text))
+    })
+}

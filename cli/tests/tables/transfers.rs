@@ -1,0 +1,252 @@
+//! `seriatim tables import` and `export`.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use serde_json::json;
+use seriatim_kit::postgres;
+
+use super::*;
+
+/// Every row of every table, with the table's kind.
+fn everything(db: &Db) -> Vec<(Table, Vec<u8>, Vec<u8>)> {
+    let (view, mut all) = (db.snapshot().unwrap(), Vec::new());
+    for table in db.tables().unwrap() {
+        all.extend(view.scan(&table, ..).unwrap().map(Result::unwrap).map(|it| (table.clone(), it.key, it.value)));
+    }
+    all
+}
+
+/// The rows of a table as `key=value`.
+fn rows(db: &Db, table: &str) -> Vec<String> {
+    let of_table = everything(db).into_iter().filter(|(found, ..)| found.name() == table);
+    of_table
+        .map(|(_, key, value)| [key, value].map(|it| it.escape_ascii().to_string().replace("\\\"", "'")).join("="))
+        .collect()
+}
+
+/// New, unchanged, overwritten and kept rows.
+fn counts(report: &Value) -> [u64; 4] {
+    ["new", "unchanged", "overwritten", "kept"].map(|name| report[name].as_u64().unwrap())
+}
+
+fn numbered(count: usize, value_bytes: usize) -> String {
+    (0..count).fold("key,value\n".to_owned(), |text, key| text + &format!("{key},{key:0value_bytes$}\n"))
+}
+
+#[test]
+fn export_then_import_gives_equal_tables_for_any_bytes() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let db = site.db(BANK, &served);
+    site.list("bank.toml", "redis", BANK);
+    (1..=2).for_each(|round| write(&db, round));
+    let texts = ["", " ", "a,\"b\"", "\r", "x\r\n", "\u{feff}é\u{9b}", "\u{a0}", "\0", "null", "key"];
+    let filled = db.run(|tx| {
+        for (table, text) in ["", " ", "a\0\n", "table"].into_iter().flat_map(|table| texts.map(|text| (table, text))) {
+            tx.put(&Table::new(table), text.as_bytes(), text.as_bytes())?;
+        }
+        tx.put(&Table::new("ages").with_time_to_live(Duration::MAX), b"\xff", &Vec::from_iter(0..=255))?;
+        tx.add(&tables()[2], b"least", i64::MIN)
+    });
+    filled.unwrap();
+    let (all, at) = (everything(&db), format!("--stores bank.toml --addr {}", served.address));
+    assert_eq!(site.run(&format!("export {at} --to none.csv --dry-run")).ok()["rows"], all.len());
+    assert!(!site.path("none.csv").exists());
+    // Each copy is made from the one before.
+    let mut from = at;
+    for (data, file) in [("one", "all.csv"), ("two", "all.jsonl"), ("three", "all.csv --hex")] {
+        site.run(&format!("export {from} --to {file}")).ok();
+        from = format!("--data {data}");
+        site.run(&format!("init {from}")).ok();
+        let report = site.run(&format!("import {} {from}", file.trim_end_matches(" --hex"))).ok();
+        assert_eq!(report["compared"]["equal"], all.len());
+        assert_eq!(everything(&Db::open(site.path(data)).unwrap()), all, "{file}");
+    }
+    let piped = site.run("export --data one --table visits");
+    piped.prints(0, r#"{"table":"visits","kind":"counters","key":"least","value":"-9223372036854775808"}"#);
+    assert_eq!(piped.errors.parse::<Value>().unwrap()["rows"], 13);
+    let line = format!("tables import - --data {} --table copy -o json", site.path("two").display());
+    assert_eq!(counts(&crate::common::feed(&line, &piped.stdout).ok()), [13, 0, 0, 0]);
+    assert_eq!(counts(&crate::common::feed(&line, &piped.stdout).ok()), [0, 13, 0, 0]);
+    site.run("import all.jsonl --data two --table mixed").fails(1, "several tables");
+    site.run("export --data one --table visit").fails(1, "no table \"visit\"");
+    site.run("export --data one --to bank.toml").fails(1, "is no earlier export");
+}
+
+#[test]
+fn import_resolves_nothing_silently_and_checks_first() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let import = |text: &str, flags: &str| {
+        fs::write(site.path("in.csv"), format!("key,value\n{text}")).unwrap();
+        site.run(&format!("import in.csv --stores bank.toml --addr {} --table {flags}", served.address))
+    };
+    site.list("bank.toml", "redis", BANK);
+    import("a,1\n", "t").fails(1, "seriatim tables init");
+    let (db, _) = logged::bank(&site, &served);
+    import("a,1\nb,2\na,3\n", "t").fails(1, r#"in.csv repeats 1 key, "a" in table "t" (lines 2 and 4)"#);
+    import(&format!("a,1\n{},2\n", "k".repeat(20_000)), "t").fails(1, "in.csv: line 3, column 1 (\"key\"): a key of");
+    import("a,1\nb,1.5\n", "n --kind counters").fails(1, "line 3, column 2 (\"value\"): \"1.5\" is no counter");
+    assert_eq!(counts(&import("a,1\n", "t --dry-run").ok()), [1, 0, 0, 0]);
+    assert_eq!(everything(&db), []);
+
+    assert_eq!(import("a,1\nb,2\na,3\n", "t --duplicates first").ok()["duplicates"]["count"], 1);
+    import("a,1\nb,2\na,3\nc,4\n", "t --duplicates last").fails(1, r#"other values for 1 key, "a""#);
+    assert_eq!(rows(&db, "t"), ["a=1", "b=2"]);
+    assert_eq!(counts(&import("a,3\nb,2\nc,4\n", "t --existing keep").ok()), [1, 1, 0, 1]);
+    assert_eq!(rows(&db, "t"), ["a=1", "b=2", "c=4"]);
+    assert_eq!(counts(&import("a,3\n", "t --existing overwrite").ok()), [0, 0, 1, 0]);
+    assert_eq!(rows(&db, "t"), ["a=3", "b=2", "c=4"]);
+
+    let counters = Table::new("n").with_adds();
+    db.run(|tx| tx.add(&counters, b"a", 5)).unwrap();
+    import("a,7\n", "n --kind ttl=7d").fails(1, "is of kind counters, not ttl=168h");
+    assert_eq!(counts(&import("a,7\n", "n --existing overwrite").ok()), [0, 0, 1, 0]);
+    assert_eq!(db.snapshot().unwrap().counter(&counters, b"a").unwrap(), 7);
+}
+
+#[test]
+fn import_waits_for_a_full_tail_and_survives_a_kill() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&["--conflict-index-mb", "4", "--feed-tail-mb", "2"]);
+    let (db, at) = logged::bank(&site, &served);
+    // The store has no replica, so it can release nothing.
+    served.run("feed set-replicas bern 1 --yes").prints(0, "has 1 replica\n");
+    fs::write(site.path("in.csv"), numbered(300, 10_000)).unwrap();
+    let line = format!("import in.csv --table t {at}");
+    let mut both = [site.spawn(&line), site.spawn(&line.replace("table t", "table u"))];
+    for child in &mut both {
+        let mut lines = BufReader::new(child.stderr.as_mut().unwrap()).lines();
+        assert!(lines.any(|line| line.unwrap().contains("the import is held up")));
+    }
+    let [mut killed, waiting] = both;
+    killed.kill().and_then(|()| killed.wait()).unwrap();
+    served.run("feed set-replicas bern 0 --yes").prints(0, "0 replicas");
+    assert_eq!(counts(&Ended::of(waiting).ok()), [300, 0, 0, 0]);
+    let written = rows(&db, "t").len() as u64;
+    assert_eq!(counts(&site.run(&line).ok()), [300 - written, written, 0, 0]);
+    assert!(written < 300 && rows(&db, "t") == rows(&db, "u"));
+}
+
+#[test]
+fn import_finds_changes_on_both_sides_afterwards() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let (db, at) = logged::bank(&site, &served);
+    site.list("bank.toml", "proxy", BANK);
+    let (file, is_done, table) = (site.path("in.csv"), std::sync::Mutex::new(false), Table::new("t"));
+    fs::write(&file, "key,value\na,1\nb,2\nc,3\n").unwrap();
+    site.proxy(move || {
+        let mut is_done = is_done.lock().unwrap();
+        if !*is_done && db.snapshot().is_ok_and(|view| view.get(&table, b"a").is_ok_and(|it| it.is_some())) {
+            db.run(|tx| tx.delete(&table, b"a").and_then(|()| tx.put(&table, b"b", b"0"))).unwrap();
+            fs::write(&file, "key,value\na,1\nb,2\nd,4\n").unwrap();
+            *is_done = true;
+        }
+    });
+    let ended = site.run(&format!("import in.csv --table t {at}"));
+    ended.prints(3, r#""ok":false"#);
+    let found =
+        ["missing", "different", "changed_in_source"].map(|what| ended.json()["compared"][what]["count"].clone());
+    assert_eq!(found, [1, 1, 2]);
+}
+
+#[test]
+fn export_outlasts_cleaning_and_appears_only_when_complete() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&QUICK);
+    let db = site.db(BANK, &served);
+    (1..=2).for_each(|round| write(&db, round));
+    let at = format!("--stores bank.toml --addr {}", served.address);
+    site.list("bank.toml", "redis", BANK);
+    let before = site.run(&format!("export {at}")).prints(0, "accounts");
+
+    let (partial, is_released) = (site.path("out.partial"), Arc::new(AtomicBool::new(false)));
+    let (seen, released) = (partial.clone(), Arc::clone(&is_released));
+    site.proxy(move || {
+        // Within the timeout of a store.
+        let give_up = Instant::now() + Duration::from_secs(3);
+        let goes_on = || !seen.exists() || released.load(Ordering::SeqCst) || Instant::now() > give_up;
+        until("the request may go on", || goes_on().then_some(()));
+    });
+    site.list("bank.toml", "proxy", BANK);
+    let export = site.spawn(&format!("export {at} --to out"));
+    until("the export has its snapshot", || partial.exists().then_some(()));
+    write(&db, 3);
+    let written = Instant::now();
+    until("a pass has begun after the snapshot age", || {
+        let is_late = written.elapsed() > Duration::from_millis(2_500);
+        db.clean_pass(&mut |_| std::ops::ControlFlow::Continue(())).unwrap();
+        is_late.then_some(())
+    });
+    assert!(!site.path("out").exists());
+    is_released.store(true, Ordering::SeqCst);
+    assert_eq!(Ended::of(export).ok()["commit"], 2);
+    assert_eq!(fs::read_to_string(site.path("out")).unwrap(), before);
+
+    fs::write(&partial, "left by a kill\n".repeat(1000)).unwrap();
+    assert_eq!(site.run(&format!("export {at} --to out")).ok()["commit"], 3);
+    assert!(!partial.exists() && !fs::read_to_string(site.path("out")).unwrap().contains("kill"));
+}
+
+#[test]
+fn import_reads_the_redis_that_holds_the_store() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let (db, at) = logged::bank(&site, &served);
+    let script = "local call = redis.call
+        call('SET', 'u[1]:a', string.char(255, 0)) call('HSET', 'u[1]:b', 'name', 'Bo', 'age', '7')
+        call('SET', 'u[1]:c', 'soon', 'EX', 999) call('RPUSH', 'u[1]:d', 'x') call('SET', 'u1:e', 'other')
+        for field = 1, 1500 do call('HSET', 'wide', field, field) end";
+    site.redis.run(&["EVAL", &script.replace('\n', " "), "0"]).unwrap();
+    let import = |flags: &str| site.run(&format!("import {} {at} --table {flags}", site.address("redis", 0)));
+    let refusal = import("u --strip-prefix u[1]:").fails(1, r#"a time to live for 1 key, "u[1]:c""#);
+    assert!(refusal.contains(r#"the type list for 1 key, "u[1]:d""#), "{refusal}");
+    let skipped = &import("u --strip-prefix u[1]: --skip-other-types --expiring-keys skip").ok()["skipped"];
+    assert_eq!([&skipped["time to live"]["count"], &skipped["type list"]["count"]], [1, 1]);
+    assert_eq!(rows(&db, "u"), [r"a=\xff\x00", "b={'age':'7','name':'Bo'}"]);
+    import("x --match u* --strip-prefix u[").fails(1, r#"key "u1:e": it does not start with"#);
+    import("names --match *:b --value name").ok();
+    assert_eq!(rows(&db, "names"), ["u[1]:b=Bo"]);
+
+    let report = import("all --field-separator / --skip-other-types --expiring-keys import").ok();
+    assert_eq!((&report["rows"], report["skipped"].as_object().unwrap().len()), (&1505.into(), 2));
+    assert!(report["skipped"]["a store's own"]["count"].as_u64() > Some(0));
+    assert_eq!(rows(&db, "all")[..3], ["u1:e=other", r"u[1]:a=\xff\x00", "u[1]:b/age=7"]);
+    site.redis.run(&["SET", "wide/7", "7"]).unwrap();
+    import("x --match wide* --field-separator /").fails(1, r#"repeats 1 key, "wide/7""#);
+}
+
+#[test]
+fn import_reads_a_postgres_query() {
+    if postgres::programs().or_else(|| installed("postgres", "postgresql")).is_none() {
+        return;
+    }
+    let (server, directory) = (postgres::start("fsync=off", None).unwrap(), tempfile::tempdir().unwrap());
+    until("PostgreSQL answers", || postgres::query(&server, "SELECT 1").ok());
+    let run = |line: &str, more: &[&str]| Ended::after(command(line).args(more).current_dir(&directory));
+    run("tables init --data db", &[]).prints(0, "created");
+    fs::write(directory.path().join("address"), postgres::address(&server, postgres::USER) + "\n").unwrap();
+    let query = r#"SELECT * FROM (VALUES ('a', 9007199254740993, 1.10, true, '\xff'::bytea, '{"x":1}'::json),
+        ('a', 2, 'NaN', NULL, '', NULL)) AS t(shop, id, price, sold, photo, more);"#;
+    let import = |flags: &str| {
+        run(&format!("tables import --address-file address --data db -o json --table {flags}"), &["--query", query])
+    };
+    import("x --key shop").fails(1, "(rows 1 and 2)");
+    import("x --key id --value sold").fails(1, "row 2, column 4 (\"sold\"): a key or a value cannot be NULL");
+    import("photos --key id --value photo").ok();
+    assert_eq!(
+        import("rows --key shop --key id").ok()["compared"]["changed_in_source"],
+        json!({"count": 0, "examples": []})
+    );
+    let db = Db::open(directory.path().join("db")).unwrap();
+    assert_eq!(rows(&db, "photos"), ["2=", r"9007199254740993=\xff"]);
+    let expected = [
+        "a:2={'shop':'a','id':2,'price':'NaN','sold':null,'photo_hex':'','more':null}",
+        "a:9007199254740993={'shop':'a','id':9007199254740993,'price':1.10,'sold':true,'photo_hex':'ff','more':{'x':1}}",
+    ];
+    assert_eq!(rows(&db, "rows"), expected);
+}
