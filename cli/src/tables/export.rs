@@ -17,7 +17,7 @@ use seriatim_console::output::{
     EXIT_FAILED, Format, Outcome, OutputArgs, json, note, restrict_output_file, stdout_result,
 };
 use seriatim_core::text::quote;
-use seriatim_kv::{Db, Entry, Table, View, transfer};
+use seriatim_kv::{Entry, Table, View, transfer};
 
 use super::holder::{DeadlineArgs, Holder};
 use super::progress::{self, Progress};
@@ -81,7 +81,7 @@ fn export(args: &ExportArgs) -> Outcome {
         place @ Place::Embedded(_) => (place.open()?, None),
         Place::Served(stores, target) => {
             let client = target.connect()?;
-            (Db::sharded(stores.for_reading().connect()?, client.clone()), Some(client))
+            (stores.for_reading().open(client.clone())?, Some(client))
         }
     };
     require_database(&db)?;

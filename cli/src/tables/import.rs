@@ -34,7 +34,7 @@ use self::targets::{TableArgs, Targets};
 use super::progress::Progress;
 use super::rows::columns::Part;
 use super::rows::kind::TableRows;
-use super::stores::{DatabaseArgs, fail_on_mismatch};
+use super::stores::{DatabaseArgs, Place, fail_on_mismatch};
 
 pub const EXAMPLES: &str = "Examples:
   seriatim tables import bank.jsonl --stores bank.toml
@@ -83,7 +83,8 @@ pub fn run(args: &ImportArgs) -> Outcome {
 
 fn import(args: &ImportArgs) -> Outcome {
     let source = args.source.source(args.targets.has_table())?;
-    let db = args.database.place()?.open()?;
+    let place = args.database.place()?;
+    let db = place.open()?;
     super::stores::require_database(&db).map_err(|error| match error.is::<seriatim_kv::Error>() {
         true => error,
         false => "the stores hold no database: check their addresses, or create one with `seriatim tables init`".into(),
@@ -106,7 +107,9 @@ fn import(args: &ImportArgs) -> Outcome {
             format!("{}. Some rows may be written: run the import again to complete it", chain(&*error))
         })?;
         apply_feed(&db);
-        let after = load.run(Step::Compare(started))?;
+        // A new client has none of the rows in its cache, and reads the stores.
+        let reader = if let Place::Served(..) = place { place.open()? } else { db.clone() };
+        let after = Load { db: &reader, ..load }.run(Step::Compare(started))?;
         let mut changed_in_source = None;
         if source.can_be_read_again() {
             let again = read(args, &source, &mut targets, "reading again", &mut Report::default());

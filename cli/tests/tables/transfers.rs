@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use serde_json::json;
 use seriatim_kit::postgres;
+use seriatim_kv::{RedisStore, Store};
 
 use super::*;
 
@@ -190,6 +191,23 @@ fn export_outlasts_cleaning_and_appears_only_when_complete() {
     fs::write(&partial, "left by a kill\n".repeat(1000)).unwrap();
     assert_eq!(site.run(&format!("export {at} --to out")).ok()["commit"], 3);
     assert!(!partial.exists() && !fs::read_to_string(site.path("out")).unwrap().contains("kill"));
+}
+
+#[test]
+fn export_keeps_no_file_if_a_second_read_differs() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let put = site.db(&BANK[..1], &served).run_with(Default::default(), |tx| tx.put(&Table::new("t"), b"k", b"right"));
+    let (version, partial) = (put.unwrap().tx, site.path("out.partial"));
+    let store = RedisStore::connect(&site.address("redis", 0), Durability::Sync).unwrap();
+    site.proxy(move || {
+        if partial.metadata().is_ok_and(|file| file.len() > 0) {
+            store.put(b"t\0\x01k\0\x01", version, Some(b"wrong")).unwrap();
+        }
+    });
+    site.list("bank.toml", "proxy", &BANK[..1]);
+    site.run(&format!("export --stores bank.toml --to out --addr {}", served.address)).prints(3, r#""ok":false"#);
+    assert!(!site.path("out").exists() && !site.path("out.partial").exists());
 }
 
 #[test]
