@@ -148,7 +148,7 @@ impl Load<'_> {
                 Err(RetriesExhausted { last, .. }) if let Some(pause) = last.retry_after() => {
                     if !has_warned.swap(true, Ordering::Relaxed) {
                         let why = chain(&last);
-                        tracing::warn!("the import is held up: {}; wait, or stop it and repeat it later", escape(&why));
+                        tracing::warn!("the import is held up: {}; let it wait, or repeat it later", escape(&why));
                     }
                     thread::sleep(pause);
                 }

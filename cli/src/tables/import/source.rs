@@ -84,8 +84,10 @@ impl SourceArgs {
             (is_redis && !self.columns.keys.is_empty(), "Redis has no columns: use --strip-prefix in place of --key"),
             (needs_table && !has_table, "name the table to write to with --table"),
         ];
-        mistakes.iter().filter(|(is_made, _)| *is_made).for_each(|(_, why)| usage(why));
-        Ok(Source { args: self, from })
+        match mistakes.iter().find(|(is_made, _)| *is_made) {
+            Some((_, why)) => usage(why),
+            None => Ok(Source { args: self, from }),
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use seriatim_core::text::quote;
 use seriatim_kv::{Db, Error, Table, VALUE_BYTES_MAX, transfer};
 
 use super::spool::Item;
-use crate::tables::rows::columns::{Part, Row};
+use crate::tables::rows::columns::{Part, Refusal, Row};
 use crate::tables::rows::kind::{Kind, counter, table_name};
 
 #[derive(Args)]
@@ -58,7 +58,7 @@ impl<'a> Targets<'a> {
     }
 
     /// The index of a row's table, and its value as that table stores it.
-    pub fn check<'r>(&mut self, row: &'r Row<'_>) -> Result<(usize, Cow<'r, [u8]>), (Part, String)> {
+    pub fn check<'r>(&mut self, row: &'r Row<'_>) -> Result<(usize, Cow<'r, [u8]>), Refusal> {
         let at = match self.places.get(row.table.as_deref().unwrap_or_default()) {
             Some((at, kind)) if **kind == *row.kind && (row.table.is_some() || self.args.has_table()) => *at,
             _ => self.add(row)?,
@@ -78,7 +78,7 @@ impl<'a> Targets<'a> {
     }
 
     /// Finds the table of a row whose name or kind is not that of the rows before.
-    fn add(&mut self, row: &Row<'_>) -> Result<usize, (Part, String)> {
+    fn add(&mut self, row: &Row<'_>) -> Result<usize, Refusal> {
         let source_name = row.table.as_deref().unwrap_or_default();
         let known = self.places.get(source_name).map(|(at, _)| *at);
         let name = match (&self.args.table, row.table.as_deref().map(str::from_utf8)) {

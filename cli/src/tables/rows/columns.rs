@@ -47,8 +47,11 @@ pub enum Part {
     None,
 }
 
+/// That part, and the reason.
+pub type Refusal = (Part, String);
+
 /// The receiver of a source's rows.
-pub type Each<'a> = &'a mut dyn FnMut(Row<'_>) -> Result<(), (Part, String)>;
+pub type Each<'a> = &'a mut dyn FnMut(Row<'_>) -> Result<(), Refusal>;
 
 /// What is wrong with a record, and in which of its fields.
 pub struct Problem(pub Option<usize>, pub String);
