@@ -66,6 +66,12 @@ fn export_then_import_gives_equal_tables_for_any_bytes() {
         assert_eq!(report["compared"]["equal"], all.len());
         assert_eq!(everything(&Db::open(site.path(data)).unwrap()), all, "{file}");
     }
+    let direct = site.db(&[("oslo", 2)], &served);
+    direct.verify().unwrap();
+    let oslo = format!("--store oslo={} --addr {}", site.address("redis", 2), served.address);
+    site.run(&format!("import all.jsonl {oslo}")).ok();
+    assert_eq!(everything(&direct), all);
+    assert_eq!(site.run(&format!("import {} {oslo} --table own", site.address("redis", 2))).ok()["rows"], 0);
     let piped = site.run("export --data one --table visits");
     piped.prints(0, r#"{"table":"visits","kind":"counters","key":"least","value":"-9223372036854775808"}"#);
     assert_eq!(piped.errors.parse::<Value>().unwrap()["rows"], 13);
