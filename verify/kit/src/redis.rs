@@ -1,17 +1,22 @@
 //! The launcher of Redis.
 
 use std::env;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use rustix::process::Signal;
+
+use crate::certificates::Certificates;
 use crate::process::{Process, StartError, open_log};
 
 /// A Redis server without RDB snapshots, across restarts. It listens on the Unix socket `redis` in its directory.
 pub struct Redis {
     command: Command,
     socket: PathBuf,
+    /// The value of `--requirepass` in its settings.
+    password: Option<String>,
     process: Process,
 }
 
@@ -47,7 +52,29 @@ impl Redis {
         command.args(["--port", "0", "--bind", "127.0.0.1", "--save", "", "--unixsocket", "redis", "--dir"]);
         command.arg(directory).args(settings.split_whitespace()).stdout(log.try_clone()?).stderr(log);
         let socket = directory.join("redis");
-        Ok(Redis { process: launch(&mut command, &socket)?, command, socket })
+        let password = settings.split_whitespace().skip_while(|word| *word != "--requirepass").nth(1).map(String::from);
+        Ok(Redis { process: launch(&mut command, &socket, password.as_deref())?, command, socket, password })
+    }
+
+    /// Settings with which it listens on a port with TLS, asks clients for their certificates, and uses TLS with other servers.
+    pub fn tls_settings(certificates: &Certificates, port: u16) -> String {
+        let (ca, (certificate, key)) = (certificates.ca(), certificates.server());
+        let [ca, certificate, key] = [&ca, &certificate, &key].map(|file| file.display());
+        format!(
+            "--tls-port {port} --tls-ca-cert-file {ca} --tls-cert-file {certificate} --tls-key-file {key} \
+             --tls-replication yes --tls-cluster yes"
+        )
+    }
+
+    /// The options of an address for such a server.
+    pub fn tls_options(certificates: &Certificates) -> String {
+        let (ca, (certificate, key)) = (certificates.ca(), certificates.client());
+        format!("ssl_ca_certs={}&ssl_certfile={}&ssl_keyfile={}", ca.display(), certificate.display(), key.display())
+    }
+
+    /// Sends it a signal.
+    pub fn signal(&self, signal: Signal) -> io::Result<()> {
+        self.process.signal(signal)
     }
 
     /// Kills it with SIGKILL.
@@ -58,7 +85,7 @@ impl Redis {
     /// Kills it, if it runs, and starts it again on the same data.
     pub fn restart(&mut self) -> Result<(), StartError> {
         self.kill();
-        self.process = launch(&mut self.command, &self.socket)?;
+        self.process = launch(&mut self.command, &self.socket, self.password.as_deref())?;
         Ok(())
     }
 
@@ -72,9 +99,10 @@ impl Redis {
         self.ask(words).map(drop)
     }
 
-    /// Runs a command, and returns its reply: a string, a number or a status. Nil is empty.
+    /// Runs a command, and returns its reply: a string, a number or a status, or a line for each in a list. Nil is empty.
+    /// A replica in a cluster answers reads.
     pub fn ask(&self, words: &[&str]) -> io::Result<String> {
-        run(&self.socket, words)
+        run(&self.socket, self.password.as_deref(), words)
     }
 
     pub(crate) fn socket(&self) -> &Path {
@@ -82,22 +110,37 @@ impl Redis {
     }
 }
 
-fn launch(command: &mut Command, socket: &Path) -> Result<Process, StartError> {
+fn launch(command: &mut Command, socket: &Path, password: Option<&str>) -> Result<Process, StartError> {
     let mut process = Process::spawn(command)?;
-    process.ready(|| run(socket, &["PING"]).ok())?;
+    process.ready(|| run(socket, password, &["PING"]).ok())?;
     Ok(process)
 }
 
-fn run(socket: &Path, words: &[&str]) -> io::Result<String> {
-    let (mut socket, mut reply) = (UnixStream::connect(socket)?, String::new());
-    writeln!(socket, "{}", words.iter().map(|word| format!("\"{word}\" ")).collect::<String>())?;
+fn run(socket: &Path, password: Option<&str>, words: &[&str]) -> io::Result<String> {
+    let mut socket = UnixStream::connect(socket)?;
+    let first = password.map_or("READONLY".into(), |password| format!("AUTH {password}"));
+    socket.write_all(
+        format!("{first}\n{}\n", words.iter().map(|word| format!("\"{word}\" ")).collect::<String>()).as_bytes(),
+    )?;
     let mut socket = BufReader::new(socket);
+    // Only a cluster knows `READONLY`.
+    socket.skip_until(b'\n')?;
+    read_reply(&mut socket)
+}
+
+fn read_reply(socket: &mut impl BufRead) -> io::Result<String> {
+    let mut reply = String::new();
     socket.read_line(&mut reply)?;
     match reply.trim_end().split_at_checked(1) {
         None | Some(("-", _)) => Err(io::Error::other(reply)),
         Some(("$", length)) => {
-            let mut bytes = vec![0; length.parse().unwrap_or(0)];
-            socket.read_exact(&mut bytes).map(|()| String::from_utf8_lossy(&bytes).into_owned())
+            let Ok(length) = length.parse::<usize>() else { return Ok(String::new()) };
+            let mut bytes = vec![0; length + 2];
+            socket.read_exact(&mut bytes).map(|()| String::from_utf8_lossy(&bytes[..length]).into_owned())
+        }
+        Some(("*", count)) => {
+            let items = (0..count.parse().unwrap_or(0)).map(|_| read_reply(socket));
+            Ok(items.collect::<io::Result<Vec<_>>>()?.join("\n"))
         }
         Some((_, line)) => Ok(line.to_owned()),
     }

@@ -19,7 +19,7 @@ use crate::supervised::Supervised;
 use crate::wait::{TIMEOUT, poll};
 
 /// A new replica is served at once.
-const REDIS_SETTINGS: &str = "--repl-diskless-sync-delay 0";
+pub(crate) const REDIS_SETTINGS: &str = "--repl-diskless-sync-delay 0";
 /// A standby that lags still finds its log, and reconnects promptly. A new copy need not wait for a slow checkpoint.
 const POSTGRES_SETTINGS: &str = "wal_keep_size=256MB wal_retrieve_retry_interval=50ms checkpoint_completion_target=0";
 const POLL_PAUSE: Duration = Duration::from_millis(50);
@@ -173,10 +173,7 @@ impl Replicated {
             Node::Redis(server) => {
                 server.restart().map_err(io::Error::other)?;
                 server.run(&["REPLICAOF", &upstream.ip().to_string(), &upstream.port().to_string()])?;
-                // Until the rewrite after the copy is over, the replica has no append-only file.
-                let wanted = ["master_link_status:up", "aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"];
-                let follows = |info: String| wanted.iter().all(|line| info.contains(line));
-                wait_for("a replica to follow", || server.ask(&["INFO"]).is_ok_and(follows))
+                wait_until_redis_follows(server)
             }
             Node::Postgres(server) => {
                 server.take().into_iter().for_each(Supervised::stop);
@@ -250,7 +247,14 @@ fn running(server: &Option<Supervised>) -> io::Result<&Supervised> {
     server.as_ref().ok_or_else(|| io::Error::other("the node was killed"))
 }
 
-fn wait_for(what: &str, mut holds: impl FnMut() -> bool) -> io::Result<()> {
+pub(crate) fn wait_until_redis_follows(replica: &Redis) -> io::Result<()> {
+    // Until the rewrite after the copy is over, the replica has no append-only file.
+    let wanted = ["master_link_status:up", "aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"];
+    let follows = |info: String| wanted.iter().all(|line| info.contains(line));
+    wait_for("a replica to follow", || replica.ask(&["INFO"]).is_ok_and(follows))
+}
+
+pub(crate) fn wait_for(what: &str, mut holds: impl FnMut() -> bool) -> io::Result<()> {
     let held = poll(TIMEOUT, POLL_PAUSE, || holds().then_some(()));
     held.ok_or_else(|| io::Error::other(format!("timed out waiting for {what}")))
 }

@@ -1,6 +1,7 @@
 //! Stores on real servers that fill up, fail over, restart, hang, or are badly configured.
 
 mod conformance;
+mod deployments;
 mod partitions;
 mod postgres;
 mod postgres_access;

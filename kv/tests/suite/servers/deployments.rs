@@ -1,0 +1,314 @@
+//! Redis as teams run it: shared under prefixes, without `CONFIG`, with TLS, in a cluster, and under Sentinels.
+
+use std::process::Command;
+use std::thread;
+use std::time::Duration;
+
+use seriatim_kit::{Certificates, GroupPlan, Port, Redis, RedisGroup, installed, until, wait_until};
+use seriatim_kv::Durability::{Process, Sync};
+use seriatim_kv::core::WritePointer;
+use seriatim_kv::store::partitions::{Partitions, Query, Reach, Read};
+use seriatim_kv::{RedisStore, Store, StoreError};
+
+use super::{assert_refused, connect, put, read};
+use crate::partitions::{self, create, entry, header, header_of, pointers, removal, step};
+use crate::support::redis::RedisServer;
+use crate::support::warnings_of;
+
+const BRIEFLY: Duration = Duration::from_millis(20);
+const PATIENTLY: Duration = Duration::from_secs(30);
+
+/// The replicas, and those that confirm.
+fn counts(store: &RedisStore, recorded: u32, wait: Duration) -> Result<(u32, u32), StoreError> {
+    store.confirm(&[0, 1], recorded, &|| wait).map(|it| (it.replicas, it.confirmed))
+}
+
+/// The newest version in partition 0, as a transaction reads it.
+fn newest(store: &RedisStore) -> u64 {
+    let query = Query::Row { row: b"row".into(), at_most: WritePointer::MAX, limit: 1 };
+    store.read(&[Read { partition: 0, query }]).unwrap()[0].page.rows[0].versions.newest[0].pointer.0
+}
+
+/// Each primary has one replica, and only a test starts a failover.
+fn group(directory: &tempfile::TempDir, shards: Option<usize>, tls: Option<&Certificates>) -> Option<RedisGroup> {
+    let program = installed(&Redis::program(), Redis::PROGRAM)?;
+    let plan = GroupPlan { shards, replicas: 1, settings: "--hz 100", down_after_ms: 60_000, tls };
+    Some(RedisGroup::start(|| Ok(Command::new(&program)), directory.path(), plan).unwrap())
+}
+
+fn with_prefix(address: &str, prefix: &str) -> RedisStore {
+    RedisStore::connect(&format!("{address}&key-prefix={prefix}"), Process).unwrap()
+}
+
+#[test]
+fn prefixes_share_a_server_and_touch_no_other_key() {
+    let Some(server) = RedisServer::start() else { return };
+    put(&server.store(), 7).unwrap();
+    let stores = ["a", "a:"].map(|prefix| {
+        server.run(&format!("ACL SETUSER {prefix} on >secret ~{prefix}{{* +@all"));
+        with_prefix(&format!("{}?user={prefix}&pass=secret", server.address()), prefix)
+    });
+    assert_ne!(stores[0].check_creation().unwrap(), stores[1].check_creation().unwrap());
+    assert_eq!(read(&stores[0]).unwrap(), []);
+    assert_refused(put(&stores[0], 1), "a key prefix needs a logged database");
+    create(&stores[0]).apply(&entry(1)).unwrap();
+    assert_eq!(stores[1].manifest().unwrap(), None);
+    create(&stores[1]).apply(&[entry(1), entry(2)].concat()).unwrap();
+    assert!(put(&stores[0], 1).unwrap_err().is_logged() && read(&stores[0]).unwrap_err().is_logged());
+    assert_eq!(
+        (pointers(&stores[0]), pointers(&stores[1]), read(&server.store()).unwrap()),
+        (vec![1], vec![2, 1], vec![7])
+    );
+    assert_eq!(server.query::<Vec<redis::Value>>("ACL LOG").unwrap(), []);
+}
+
+#[test]
+fn earlier_address_with_unknown_option_warns_and_works() {
+    let Some(server) = RedisServer::start() else { return };
+    put(&server.store(), 1).unwrap();
+    let address = format!("valkey://127.0.0.1:{}?prefix=app", server.listen());
+    let warnings = warnings_of(|| assert_eq!(read(&RedisStore::connect(&address, Process).unwrap()).unwrap(), [1]));
+    assert!(warnings.contains("\"prefix\" is unknown: use key-prefix"), "{warnings}");
+    connect(&address, Process).unwrap();
+}
+
+#[test]
+fn logged_store_without_config_is_proved_by_waitaof() {
+    let settings = format!("{} --maxmemory-policy volatile-lru --rename-command CONFIG hidden", Redis::EVERY_SECOND);
+    let Some(server) = RedisServer::with(&settings) else { return };
+    if !Redis::has_waitaof() {
+        return assert_refused(connect(&server.address(), Sync), "From Redis 7.2 on, a logged database accepts it");
+    }
+    let store = RedisStore::connect(&server.address(), Sync).unwrap();
+    assert_refused(put(&store, 1), "seriatim tables init");
+    create(&store).apply(&entry(1)).unwrap();
+    assert!(store.syncs_slowly());
+    for (setting, bad, good) in [("maxmemory-policy", "allkeys-lru", "noeviction"), ("appendonly", "no", "yes")] {
+        server.run(&format!("hidden SET {setting} {bad}"));
+        assert_refused(counts(&store, 0, BRIEFLY), setting);
+        assert_refused(connect(&server.address(), Sync), setting);
+        server.run(&format!("hidden SET {setting} {good}"));
+    }
+}
+
+#[test]
+fn newest_versions_take_one_command_for_each_partition() {
+    let Some(server) = RedisServer::start() else { return };
+    let (store, rows) = (server.store(), Vec::from_iter((0..100u8).map(|row| [row])));
+    let puts = |version| Vec::from_iter(rows.iter().map(|row| partitions::put(row, version, Some(b"value"))));
+    create(&store).apply(&[step(0, 1, &puts(1), &[])]).unwrap();
+    let commands_of = |call: &dyn Fn()| {
+        let mut admin = server.connection().unwrap();
+        redis::cmd("CONFIG").arg("RESETSTAT").exec(&mut admin).unwrap();
+        call();
+        let info: String = redis::cmd("INFO").arg("stats").query(&mut admin).unwrap();
+        info.lines().find_map(|line| line.strip_prefix("total_commands_processed:")).unwrap().parse::<u32>().unwrap()
+            - 1
+    };
+    let read_at = |at_most| {
+        let query = |row: &[u8; 1]| Query::Row { row: row.into(), at_most: WritePointer(at_most), limit: 4 };
+        let answers =
+            store.read(&Vec::from_iter(rows.iter().map(|row| Read { partition: 0, query: query(row) }))).unwrap();
+        assert!(answers.iter().all(|answer| answer.page.rows[0].versions.newest[0].pointer.0 == at_most));
+    };
+    assert!(commands_of(&|| drop(store.apply(&[step(1, 2, &puts(2), &[])]).unwrap())) <= 11);
+    assert_eq!(commands_of(&|| read_at(2)), 1);
+    read_at(1);
+}
+
+#[test]
+fn tls_refuses_a_wrong_authority_name_or_client() {
+    let (certificates, port) = (Certificates::new().unwrap(), Port::reserve().unwrap());
+    let Some(server) = RedisServer::with(&Redis::tls_settings(&certificates, port.address().port())) else { return };
+    let right = format!("rediss://{}/1?{}", port.address(), Redis::tls_options(&certificates));
+    let (direct, large) = (RedisStore::connect(&right, Process).unwrap(), vec![7; 1 << 20]);
+    direct.put(b"large", WritePointer(1), Some(&large)).unwrap();
+    server.run("CLIENT KILL TYPE normal");
+    put(&direct, 1).unwrap();
+    assert!(direct.versions(b"large", WritePointer::MAX, 1).unwrap().newest[0].value == Some(large));
+    partitions::random_steps_match_the_model(RedisStore::connect(&right.replace("/1?", "/2?"), Process).unwrap());
+
+    let (with_system_roots, with_other_ca) =
+        (right.replace("ssl_ca_certs", "client_name"), right.replace("/ca.pem", "/other-ca.pem"));
+    for (wrong, why) in [
+        (&with_system_roots, "TLS"),
+        (&with_other_ca, "TLS failed"),
+        (&right.replace("/ca.pem", "/missing.pem"), "cannot use the TLS CA file"),
+        (&right.replace("ssl_certfile", "client_name").replace("ssl_keyfile", "client_name"), "client certificate"),
+        (&format!("redis://{}", port.address()), "use rediss://"),
+    ] {
+        assert_refused(connect(wrong, Process), why);
+    }
+    connect(&format!("{with_system_roots}#insecure"), Process).unwrap();
+    server.run(&format!("CONFIG SET tls-cert-file {}", certificates.wrong_name().0.display()));
+    assert_refused(connect(&right, Process), "TLS failed");
+    assert_refused(connect(&format!("{with_other_ca}&ssl_check_hostname=false"), Process), "TLS failed");
+    connect(&format!("{right}&ssl_check_hostname=false"), Process).unwrap();
+}
+
+/// A cluster takes seconds to form, so one serves all cases, each under its own prefix.
+#[test]
+fn cluster_keeps_partitions_through_moves_and_failovers() {
+    let (directory, certificates) = (tempfile::tempdir().unwrap(), Certificates::new().unwrap());
+    let Some(mut cluster) = group(&directory, Some(3), Some(&certificates)) else { return };
+    partitions_conform(&cluster);
+    creation_goes_on_after_any_step(&cluster);
+    migration_is_followed_and_not_confirmed(&cluster);
+    keys_of_different_times_are_missing(&cluster);
+    each_shard_needs_its_own_replicas(&mut cluster);
+}
+
+fn partitions_conform(cluster: &RedisGroup) {
+    let needs_direct_rows = |name: &str| name.contains("direct_store") || name.contains("first_put");
+    for (at, (name, case)) in partitions::cases().into_iter().filter(|(name, _)| !needs_direct_rows(name)).enumerate() {
+        println!("{name}");
+        // Primaries and replicas serve as the address.
+        case(with_prefix(&cluster.address_of(at % 6), name));
+    }
+    let store = RedisStore::connect(&cluster.address(), Process).unwrap();
+    assert_refused(put(&store, 1), "Redis Cluster needs a logged database");
+    assert_eq!(
+        store.check_creation().unwrap(),
+        with_prefix(&cluster.address_of(4), "seriatim:").check_creation().unwrap()
+    );
+    store.create(b"manifest", &Vec::from_iter(0..16), header(0)).unwrap();
+    for node in 0..3 {
+        assert!((5..=6).contains(&cluster.slots_on(node, "seriatim:*:newest").unwrap().len()));
+        assert_eq!(cluster.ask(node, "KEYS rows").unwrap(), "");
+    }
+}
+
+/// The primary with a partition, and its slot.
+fn place_of(cluster: &RedisGroup, prefix: &str, partition: u16) -> (usize, u16) {
+    let slot_on = |node| cluster.slots_on(node, &format!("{prefix}*:{partition}:newest")).unwrap().pop();
+    cluster.primaries().into_iter().find_map(|node| Some((node, slot_on(node)?))).unwrap()
+}
+
+/// Each primary in turn denies a command, which stops the creation as a kill would.
+fn creation_goes_on_after_any_step(cluster: &RedisGroup) {
+    for (node, denied) in [(0, "zadd"), (1, "zadd"), (2, "zadd")] {
+        let (store, all) = (with_prefix(&cluster.address(), &format!("cut{node}")), Vec::from_iter(0..8));
+        cluster.ask(node, &format!("ACL SETUSER default -{denied}")).unwrap();
+        store.create(b"first", &all, header(1)).unwrap_err();
+        cluster.ask(node, &format!("ACL SETUSER default +{denied}")).unwrap();
+        assert_eq!(store.manifest().unwrap(), None);
+        assert_eq!(store.create(b"second", &[9], header(2)).unwrap(), b"first");
+        assert!(all.iter().all(|partition| header_of(&store, *partition) == Some(header(1))));
+        assert_eq!(header_of(&store, 9), None);
+    }
+    let store = with_prefix(&cluster.address(), "cut0");
+    let delete = |pattern: &str| {
+        for node in cluster.primaries() {
+            let keys = cluster.ask(node, &format!("KEYS {pattern}")).unwrap();
+            keys.lines().for_each(|key| drop(cluster.ask(node, &format!("DEL {key}")).unwrap()));
+        }
+    };
+    delete("cut0*:3:*");
+    assert_eq!((store.create(b"first", &[3], header(1)).unwrap(), header_of(&store, 3)), (b"first".to_vec(), None));
+    delete("cut0{manifest}");
+    assert_refused(store.create(b"third", &[0, 3], header(1)), "has no manifest");
+}
+
+fn migration_is_followed_and_not_confirmed(cluster: &RedisGroup) {
+    let [store, stale] = [(); 2].map(|()| with_prefix(&cluster.address(), "moved"));
+    create(&store).apply(&entry(1)).unwrap();
+    let (from, slot) = place_of(cluster, "moved", 0);
+    let (to, mut csn) = ((from + 1) % 3, 1);
+    let left_at_source = || cluster.ask(from, "KEYS moved*:0:*").unwrap().lines().count();
+    let retries = || {
+        cluster.ask(from, "INFO errorstats").unwrap().lines().find(|line| line.contains("TRYAGAIN")).map(String::from)
+    };
+    thread::scope(|scope| {
+        let mut waiting = None;
+        let between = |left| {
+            match left_at_source() {
+                1 | 2 if waiting.is_none() => {
+                    let (before, store, next) = (retries(), &store, csn + 1);
+                    waiting = Some(scope.spawn(move || store.apply(&entry(next)).unwrap()));
+                    wait_until("the step is told to try again", || retries() != before);
+                }
+                1 | 2 => {}
+                _ => {
+                    csn += waiting.take().map_or(0, |step| step.join().map(|_| 1).unwrap()) + 1;
+                    cluster.ask(to, "SCRIPT FLUSH").unwrap();
+                    assert_eq!(store.apply(&entry(csn)).unwrap(), [Some(header(csn))]);
+                }
+            }
+            assert!(waiting.is_some() || newest(&store) == csn);
+            if left == 0 || csn == 2 {
+                assert!(counts(&store, 0, BRIEFLY).unwrap_err().to_string().contains("is being migrated"));
+            }
+        };
+        cluster.migrate(slot, [from, to], between).unwrap();
+    });
+    assert_eq!((counts(&stale, 1, PATIENTLY).unwrap(), pointers(&stale)), ((1, 1), Vec::from_iter((1..=csn).rev())));
+}
+
+fn keys_of_different_times_are_missing(cluster: &RedisGroup) {
+    let store = with_prefix(&cluster.address(), "mixed");
+    create(&store).apply(&[entry(1), entry(2)].concat()).unwrap();
+    let node = place_of(cluster, "mixed", 0).0;
+    let older = cluster.ask(node, "KEYS mixed*:0:older").unwrap();
+    cluster.ask(node, &format!("COPY {older} {older}-copy")).unwrap();
+    store.apply(&[step(2, 2, &[], &[removal(b"row", 2, Reach::Hidden)])]).unwrap();
+    cluster.ask(node, &format!("RENAME {older}-copy {older}")).unwrap();
+    assert_eq!((header_of(&store, 0), store.apply(&entry(3)).unwrap()), (None, vec![None]));
+}
+
+fn each_shard_needs_its_own_replicas(cluster: &mut RedisGroup) {
+    cluster.settle().unwrap();
+    let store = with_prefix(&cluster.address(), "failed");
+    create(&store).apply(&entry(1)).unwrap();
+    assert_eq!(counts(&store, 1, PATIENTLY).unwrap(), (1, 1));
+    let old = place_of(cluster, "failed", 0).0;
+    let new = cluster.replicas_of(old)[0];
+    cluster.cut_off(new, true).unwrap();
+    store.apply(&entry(2)).unwrap();
+    assert_eq!(counts(&store, 1, BRIEFLY).unwrap().1, 0);
+    wait_until("the primary misses its replica", || cluster.ask(old, "INFO").unwrap().contains("connected_slaves:0"));
+    assert!(counts(&store, 0, BRIEFLY).unwrap_err().to_string().contains("CLUSTER FORGET"));
+
+    cluster.kill(old);
+    assert!(store.replace_header(0, header(2), header(9)).unwrap_err().is_definite());
+    cluster.ask(new, "CLUSTER FAILOVER TAKEOVER").unwrap();
+    cluster.await_successor(&[new]).unwrap();
+    assert_eq!(until("the store finds the new primary", || store.apply(&entry(3)).ok()), [Some(header(1))]);
+    store.apply(&[entry(2), entry(3)].concat()).unwrap();
+    assert_eq!(until("the primaries agree", || counts(&store, 1, BRIEFLY).ok()), (0, 0));
+    cluster.rejoin(old, new).unwrap();
+    assert_eq!((counts(&store, 1, PATIENTLY).unwrap(), pointers(&store)), ((1, 1), vec![3, 2, 1]));
+}
+
+#[test]
+fn sentinels_lead_to_the_primary_of_the_moment() {
+    let (directory, certificates) = (tempfile::tempdir().unwrap(), Certificates::new().unwrap());
+    let Some(mut group) = group(&directory, None, Some(&certificates)) else { return };
+    let address = group.address();
+    assert_refused(connect(&address.replace("/main", "/other"), Process), "knows no primary named \"other\"");
+    assert_refused(connect(&address.replace("sentinel_password", "client_name"), Process), "sentinel_password");
+    assert_refused(connect(&address.replace("watchword", "wrong"), Process), "authentication failed");
+    let plain = address.replace("+sentinel", "").replace("/main", "").replace("sentinel_password", "password");
+    assert_refused(connect(&plain, Process), "use redis+sentinel://");
+
+    let [store, idle] = [(); 2].map(|()| RedisStore::connect(&address, Process).unwrap());
+    assert_refused(put(&store, 1), "Sentinels needs a logged database");
+    create(&store).apply(&entry(1)).unwrap();
+    assert_eq!(counts(&store, 1, PATIENTLY).unwrap(), (1, 1));
+    assert!(put(&RedisStore::connect(&group.address_of(0), Process).unwrap(), 1).unwrap_err().is_logged());
+    group.cut_off(1, true).unwrap();
+    store.apply(&entry(2)).unwrap();
+    assert_eq!(newest(&idle), 2);
+
+    // The Sentinels turn to the replica, and never tell the old primary, which goes on without an error.
+    group.kill_sentinel(0);
+    group.ask(1, "REPLICAOF NO ONE").unwrap();
+    let port = group.address_of(1).split([':', '?']).nth(2).unwrap().to_owned();
+    for sentinel in [1, 2] {
+        group.ask_sentinel(sentinel, "SENTINEL REMOVE main").unwrap();
+        group.ask_sentinel(sentinel, &format!("SENTINEL MONITOR main 127.0.0.1 {port} 2")).unwrap();
+    }
+    assert_eq!(counts(&store, 1, BRIEFLY).unwrap().1, 0);
+    wait_until("the store leaves the deposed primary", || header_of(&store, 0) == Some(header(1)));
+    group.kill(0);
+    assert_eq!(newest(&idle), 1);
+}
