@@ -11,6 +11,7 @@
 mod branches;
 pub mod client;
 mod failover;
+mod group;
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use seriatim_kv::{Db, Error};
 
 use self::branches::Branches;
 use self::client::is_outage;
-use self::failover::{Failovers, PARTITIONS, StoreKind, Stores};
+use self::failover::{Failovers, PARTITIONS, StoreArgs, Stores};
 use crate::bank::accounts::{ACCOUNTS_MIN, Bank};
 use crate::bank::audit::{Auditor, Findings};
 use crate::bank::coupons::Coupons;
@@ -53,15 +54,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
 pub struct LoggedArgs {
-    /// The kind of the stores
-    #[arg(long, value_enum, default_value_t = StoreKind::Redis)]
-    store: StoreKind,
-    /// Number of primaries. Default: 3 for Redis, 1 for PostgreSQL
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
-    shards: Option<u8>,
-    /// Replicas of each primary
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=4))]
-    replicas: u8,
+    #[command(flatten)]
+    stores: StoreArgs,
     /// Use a direct database, which overlooks that a store went back; the check must then fail
     #[arg(long)]
     direct: bool,
@@ -121,7 +115,7 @@ pub fn run(args: &LoggedArgs) -> Outcome {
 }
 
 fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
-    let mut stores = Stores::start(harness, args.store, args.shards, args.replicas)?;
+    let mut stores = Stores::start(harness, args.stores, args.direct)?;
     let (shards, bank, violations) = (stores.named(), Bank::new(args.accounts), &harness.violations);
     let open = || open_shards(&shards, args.direct, connect(harness.servers.addresses(), ClientOptions::default())?);
     let (db, record) = (open()?, Arc::new(HistoryFile::create(&harness.directory.join("history.jsonl"))?));
@@ -228,7 +222,7 @@ fn inject_faults(
             harness.kill_and_restart()?;
             (leader_dies, results.leaders_killed) = (Instant::now() + LEADER_LIFE, results.leaders_killed + 1);
         }
-        stores.restore_replicas(store)?;
+        stores.restore_replicas(store, &mut random, &mut results.failovers)?;
         // Clients and the auditor take many errors for an outage, so one that never ends would go unnoticed.
         let has_resumed = || pool.poll().map(|()| progress()).map(|now| now.0 > audits && now.1 > acknowledged);
         if !harness.holds_within(TIMEOUT, PAUSE, has_resumed)? {
@@ -272,6 +266,7 @@ impl fmt::Display for Results {
             ("  that lacked rows of a killed primary", self.failovers.with_loss),
             ("  after a release of the tail", self.after_release),
             ("balances that stores lost", self.failovers.rows_lost),
+            ("slots migrated", self.failovers.slots_migrated),
             ("leaders killed", self.leaders_killed),
             ("clients killed", self.clients_killed),
         ];

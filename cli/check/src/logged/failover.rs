@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use serde::Serialize;
 use seriatim_core::WritePointer;
-use seriatim_kit::{Fault, Redis, Replicated};
+use seriatim_kit::{Certificates, Fault, GroupPlan, Redis, RedisGroup, Replicated};
 use seriatim_kv::store::partitions::{Query, Read};
 use seriatim_kv::store::{PageLimits, Row, Store, StoreError};
 use seriatim_kv::{Durability, Error, PostgresStore, RedisStore};
 
+use super::group;
 use crate::clients::ClientPool;
 use crate::error::{CheckError, doing, running};
 use crate::harness::run::Run;
@@ -27,6 +28,8 @@ const LONG_LAG_MS: Range<u64> = 4_000..7_000;
 /// Every this many failovers, the old primary runs on for a while, and its clients do not notice.
 const DEPOSED_ONE_IN: u64 = 4;
 const DEPOSED_MS: Range<u64> = 100..700;
+/// The silence after which a cluster or Sentinels replace a primary.
+const DOWN_AFTER_MS: u32 = 1_500;
 
 /// The kinds of store that have replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -35,6 +38,10 @@ pub enum StoreKind {
     Redis,
     /// PostgreSQL with asynchronous standbys
     Postgres,
+    /// A Redis Cluster of such servers, whose slots also migrate
+    Cluster,
+    /// Such a Redis under three Sentinels
+    Sentinel,
 }
 
 /// Counts of failovers. Field names are stable JSON keys.
@@ -49,48 +56,109 @@ pub struct Failovers {
     pub with_loss: u64,
     /// The number of such balances.
     pub rows_lost: u64,
+    /// Hash slots with a partition that moved to another primary.
+    pub slots_migrated: u64,
+}
+
+impl Failovers {
+    pub fn note_loss(&mut self, rows: usize) {
+        (self.with_loss, self.rows_lost) = (self.with_loss + u64::from(rows > 0), self.rows_lost + rows as u64);
+    }
+}
+
+/// What the stores of a run consist of.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct StoreArgs {
+    /// The kind of the stores
+    #[arg(long, value_enum, default_value_t = StoreKind::Redis)]
+    pub store: StoreKind,
+    /// Number of primaries. Default: 3 for Redis and in a cluster, and otherwise 1
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
+    shards: Option<u8>,
+    /// Replicas of each primary
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=4))]
+    replicas: u8,
+    /// Use TLS with client certificates; for a cluster and for Sentinels
+    #[arg(long)]
+    tls: bool,
+}
+
+enum Servers {
+    /// The check promotes a replica.
+    Replicated(Box<Replicated>),
+    /// They do it themselves. With the last killed primary and its successor.
+    Group(RedisGroup, [usize; 2]),
 }
 
 /// The stores of a run.
 pub struct Stores {
-    all: Vec<Replicated>,
+    all: Vec<Servers>,
     description: String,
-    /// The query of their URLs.
-    query: &'static str,
+    /// An option of their URLs.
+    option: Option<&'static str>,
+    _certificates: Option<Certificates>,
 }
 
 impl Stores {
-    pub fn start(run: &Run, kind: StoreKind, count: Option<u8>, replicas: u8) -> Result<Stores, CheckError> {
-        let (count, what, settings) = match kind {
-            StoreKind::Redis if Redis::has_waitaof() => (count.unwrap_or(3), "Redis", Redis::EVERY_SECOND),
-            StoreKind::Redis => (count.unwrap_or(3), "Redis before 7.2", Redis::SYNCED),
-            StoreKind::Postgres => (count.unwrap_or(1), "PostgreSQL", "max_connections=300"),
+    pub fn start(run: &Run, args: StoreArgs, is_direct: bool) -> Result<Stores, CheckError> {
+        let StoreArgs { store: kind, shards, replicas, tls } = args;
+        let (redis, settings) = match kind {
+            StoreKind::Postgres => ("", "max_connections=300"),
+            _ if Redis::has_waitaof() => ("Redis", Redis::EVERY_SECOND),
+            _ => ("Redis before 7.2", Redis::SYNCED),
         };
-        let start = |number| {
-            let place = run.directory.join(format!("store-{number}"));
-            match kind {
-                StoreKind::Redis => Replicated::redis(redis_command, &place, replicas.into(), settings),
-                StoreKind::Postgres => {
-                    Replicated::postgres(replicas.into(), settings, Some(&place.with_extension("log")))
-                }
+        let (count, shards, what) = match kind {
+            StoreKind::Redis | StoreKind::Postgres if tls => {
+                return Err(CheckError::Impossible("--tls needs --store cluster or --store sentinel"));
             }
+            StoreKind::Cluster | StoreKind::Sentinel if is_direct => {
+                return Err(CheckError::Impossible(
+                    "a cluster and Sentinels need a logged database: leave out --direct",
+                ));
+            }
+            StoreKind::Redis => (shards.unwrap_or(3), None, redis.into()),
+            StoreKind::Postgres => (shards.unwrap_or(1), None, "PostgreSQL".into()),
+            StoreKind::Sentinel => (shards.unwrap_or(1), None, format!("{redis} under Sentinels")),
+            StoreKind::Cluster => match usize::from(shards.unwrap_or(3)) {
+                ..3 => return Err(CheckError::Impossible("a cluster fails over only with --shards 3 or more")),
+                shards => (1, Some(shards), format!("a cluster of {shards} x {redis}")),
+            },
+        };
+        let certificates = tls.then(Certificates::new).transpose().map_err(doing("write certificates"))?;
+        let start = |number| {
+            let (place, replicas) = (run.directory.join(format!("store-{number}")), replicas.into());
+            let replicated = match kind {
+                StoreKind::Redis => Replicated::redis(redis_command, &place, replicas, settings),
+                StoreKind::Postgres => Replicated::postgres(replicas, settings, Some(&place.with_extension("log"))),
+                StoreKind::Cluster | StoreKind::Sentinel => {
+                    let (down_after_ms, tls) = (DOWN_AFTER_MS, certificates.as_ref());
+                    let plan = GroupPlan { shards, replicas, settings, down_after_ms, tls };
+                    return RedisGroup::start(redis_command, &place, plan).map(|group| Servers::Group(group, [0; 2]));
+                }
+            };
+            replicated.map(|replicated| Servers::Replicated(Box::new(replicated)))
         };
         let all = (0..count).map(start).collect::<Result<_, _>>().map_err(doing("start a store with its replicas"))?;
         // Such a Redis cannot tell whether its replicas have synced.
-        let query = if settings == Redis::SYNCED { "?replica-appendfsync=always" } else { "" };
-        Ok(Stores { all, query, description: format!("{count} x {what} ({settings}), replicas of each: {replicas}") })
+        let option = (settings == Redis::SYNCED).then_some("replica-appendfsync=always");
+        let tls = if tls { " with TLS" } else { "" };
+        let description = format!("{count} x {what}{tls} ({settings}), replicas of each: {replicas}");
+        Ok(Stores { all, option, description, _certificates: certificates })
     }
 
     /// Each store as `NAME=URL`.
     pub fn named(&self) -> Vec<String> {
-        self.all
-            .iter()
-            .enumerate()
-            .map(|(number, store)| format!("store-{number}={}{}", store.address(), self.query))
-            .collect()
+        let named = |(number, store): (usize, &Servers)| {
+            let (address, separator) = match store {
+                Servers::Replicated(store) => (store.address(), '?'),
+                Servers::Group(group, _) => (group.address(), '&'),
+            };
+            format!("store-{number}={address}{}", self.option.map(|it| format!("{separator}{it}")).unwrap_or_default())
+        };
+        self.all.iter().enumerate().map(named).collect()
     }
 
-    /// Lets a replica of a random store lag, promotes it, and kills the old primary. Returns the store's number.
+    /// Lets a replica of a random store lag, has it promoted, and kills the old primary. Returns the store's number.
     pub fn fail_over(
         &mut self,
         is_direct: bool,
@@ -99,15 +167,24 @@ impl Stores {
         counts: &mut Failovers,
     ) -> Result<usize, CheckError> {
         let number = random.usize(..self.all.len());
-        let store = &mut self.all[number];
-        let (old, new) = (store.primary(), random.choice(store.replicas()).expect("there is a replica"));
-        store.lag(new, true);
         counts.promotions += 1;
         let lag_ms = if counts.promotions.is_multiple_of(LONG_LAG_ONE_IN) { LONG_LAG_MS } else { LAG_MS };
-        pool.poll_for(Duration::from_millis(random.u64(lag_ms)))?;
-        if counts.promotions.is_multiple_of(DEPOSED_ONE_IN) {
+        let lag = Duration::from_millis(random.u64(lag_ms));
+        let deposed =
+            counts.promotions.is_multiple_of(DEPOSED_ONE_IN).then(|| Duration::from_millis(random.u64(DEPOSED_MS)));
+        let store = match &mut self.all[number] {
+            Servers::Replicated(store) => store,
+            Servers::Group(group, last) => {
+                *last = group::fail_over(group, (lag, deposed), pool, random, counts)?;
+                return Ok(number);
+            }
+        };
+        let (old, new) = (store.primary(), random.choice(store.replicas()).expect("there is a replica"));
+        store.lag(new, true);
+        pool.poll_for(lag)?;
+        if let Some(time) = deposed {
             store.promote(new).map_err(doing("promote a replica"))?;
-            pool.poll_for(Duration::from_millis(random.u64(DEPOSED_MS)))?;
+            pool.poll_for(time)?;
             store.kill(old);
             counts.deposed += 1;
             return Ok(number);
@@ -119,15 +196,30 @@ impl Stores {
         store.promote(new).map_err(doing("promote a replica"))?;
         let after = balances(store, is_direct)?;
         store.front().fault(Fault::None);
-        let lost = before.iter().filter(|(row, version)| after.get(*row) < Some(version)).count() as u64;
-        (counts.with_loss, counts.rows_lost) = (counts.with_loss + u64::from(lost > 0), counts.rows_lost + lost);
+        counts.note_loss(before.iter().filter(|(row, version)| after.get(*row) < Some(version)).count());
         Ok(number)
     }
 
-    /// Gives a store's other nodes a new copy of its primary. Any of them may have been ahead of it.
-    pub fn restore_replicas(&mut self, number: usize) -> Result<(), CheckError> {
-        let store = &mut self.all[number];
-        store.replicas().into_iter().try_for_each(|node| store.rejoin(node)).map_err(doing("start a replica"))
+    /// Gives a store's other nodes a new copy of its primary. Any of them may have been ahead of it. Then a cluster moves slots.
+    pub fn restore_replicas(
+        &mut self,
+        number: usize,
+        random: &mut fastrand::Rng,
+        counts: &mut Failovers,
+    ) -> Result<(), CheckError> {
+        match &mut self.all[number] {
+            Servers::Replicated(store) => {
+                store.replicas().into_iter().try_for_each(|node| store.rejoin(node)).map_err(doing("start a replica"))
+            }
+            Servers::Group(group, [old, new]) => {
+                group.rejoin(*old, *new).map_err(doing("start a replica"))?;
+                if group.is_cluster() {
+                    group::migrate(group, random, counts).map_err(doing("migrate a slot"))
+                } else {
+                    Ok(())
+                }
+            }
+        }
     }
 }
 
