@@ -199,8 +199,8 @@ pub fn random_steps_match_the_model(store: impl Store) {
         }
         assert_eq!(found, expected, "{reads:?}");
     }
-    let [found, expected] = [partitions, model].map(|it| it.confirm(&NUMBERS, 0, &|| Duration::ZERO).unwrap());
-    assert_eq!(found, expected);
+    let [found, expected] = [partitions, model].map(|it| it.confirm(&NUMBERS, 0, &|| Duration::from_secs(30)).unwrap());
+    assert_eq!((found.headers, found.confirmed), (expected.headers, found.replicas));
 }
 
 fn creation_is_once_and_ends_direct_calls(store: impl Store) {

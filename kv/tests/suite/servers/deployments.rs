@@ -49,7 +49,7 @@ fn prefixes_share_a_server_and_touch_no_other_key() {
         with_prefix(&format!("{}?user={prefix}&pass=secret", server.address()), prefix)
     });
     assert_ne!(stores[0].check_creation().unwrap(), stores[1].check_creation().unwrap());
-    assert_eq!(read(&stores[0]).unwrap(), []);
+    assert!(read(&stores[0]).unwrap().is_empty());
     assert_refused(put(&stores[0], 1), "a key prefix needs a logged database");
     create(&stores[0]).apply(&entry(1)).unwrap();
     assert_eq!(stores[1].manifest().unwrap(), None);
