@@ -67,7 +67,8 @@ fn without_login(word: &str) -> String {
 
 /// PostgreSQL and Redis also take a password as a parameter.
 fn without_password_parameter(word: &str) -> String {
-    let Some(start) = ["password=", "pass="].iter().find_map(|key| Some(word.find(key)? + key.len())) else {
+    let Some(start) = ["password=", "Password=", "pass="].iter().find_map(|key| Some(word.find(key)? + key.len()))
+    else {
         return word.to_owned();
     };
     let end = word.trim_end_matches(|c: char| c == '&' || c.is_whitespace() || QUOTES.contains(&c)).len();
@@ -94,6 +95,7 @@ mod tests {
             ("value 'redis://:a@b c@db' for 'me@db'", "value 'redis://…@db' for 'me@db'"),
             ("'postgres://db/x?password=secret&user=me'", "'postgres://db/x?password=…&user=me'"),
             ("'redis+unix:///socket?pass=secret' for", "'redis+unix:///socket?pass=…' for"),
+            ("redis-sentinel://a?sentinelPassword=secret", "redis-sentinel://a?sentinelPassword=…"),
             ("host=db password=secret user=me", "host=db password=… user=me"),
             (r"host=db password='a \' b' user=me", "host=db password=… user=me"),
         ] {

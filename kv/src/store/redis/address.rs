@@ -76,7 +76,9 @@ impl Address {
         // The parser's message may quote the address, and with it the password.
         let (scheme, rest) = text.trim().split_once(':').ok_or(INVALID)?;
         let (has_tls, kind) = parse_scheme(scheme).ok_or(INVALID)?;
+        // It takes some lists of hosts for one name.
         let earlier = text.parse::<ConnectionInfo>().ok();
+        let earlier = earlier.filter(|info| kind == "unix" || !info.addr().to_string().contains(','));
         let mut address = Address {
             tls: has_tls.then_some(Tls { verify: Verify::Host, roots: None, identity: None }),
             service: (kind == "sentinel").then(Service::default),
@@ -299,6 +301,7 @@ mod tests {
             ("redis+unix:///run/r?db=2&user=u&pass=p", "u:p@/run/r/2"),
             ("redis://a/1?db=2&ssl=true&prefix=p", ":@a:6379/1 warns warns warns"),
             ("redis://u:p%40,@a:1,[::1],b:3?addr=c:4", "u:p@,@a:1,::1:6379,b:3,c:4/0"),
+            ("redis://a,b", ":@a:6379,b:6379/0"),
             ("rediss://default:p@a:6380?ssl_cert_reqs=CERT_REQUIRED&socket_timeout=5", "default:p@a:6380/0 Host"),
             ("valkeys://a/3#insecure", ":@a:6379/3 Nothing"),
             ("rediss://a?ssl_cert_reqs=none&ssl_check_hostname=False&db=4", ":@a:6379/4 Nothing"),

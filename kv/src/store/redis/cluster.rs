@@ -80,7 +80,9 @@ impl Attempts {
 }
 
 fn unsettled(slot: u16) -> String {
-    format!("hash slot {slot} is being migrated: try again, and if that lasts, finish it with redis-cli --cluster fix")
+    format!(
+        "hash slot {slot} is being migrated or taken over: try again, and if that lasts, run redis-cli --cluster fix"
+    )
 }
 
 impl Cluster {

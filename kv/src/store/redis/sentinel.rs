@@ -77,8 +77,10 @@ impl Sentinels {
     pub fn look_again(&self) {
         let second = self.opened.elapsed().as_secs();
         if self.asked.fetch_max(second, Relaxed) < second {
-            // The primary serves without its Sentinels.
+            // The primary serves without its Sentinels. If they hang, asking them takes at most a tenth of the time.
+            let began = Instant::now();
             let _ = self.first_answer(|primary| Ok(self.note(primary)));
+            self.asked.fetch_max(second + 10 * began.elapsed().as_secs(), Relaxed);
         }
     }
 
