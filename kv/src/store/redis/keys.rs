@@ -45,9 +45,10 @@ const fn slot_of(mut tag: &[u8]) -> u16 {
     crc % SLOTS as u16
 }
 
-/// Steps of the golden ratio spread any first partitions, and every n-th of them, evenly over the slots.
+/// Steps near the golden ratio spread any first partitions, and every n-th of them, evenly over the slots. With these two numbers the
+/// default of 16 divides as evenly as it can among 2, 3, 4, 6 or 8 primaries.
 fn tag_of(partition: Partition) -> (u16, u16) {
-    TAGS[usize::from(partition.wrapping_mul(40_503)) / (65_536 / RANGES)]
+    TAGS[usize::from(partition.wrapping_mul(40_183).wrapping_add(63_488)) / (65_536 / RANGES)]
 }
 
 #[derive(Clone)]

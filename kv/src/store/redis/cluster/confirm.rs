@@ -47,9 +47,18 @@ impl View {
         self.lines().find(|fields| fields[2].split(',').any(|flag| flag == "myself")).map(|fields| fields[0])
     }
 
+    fn replicas_of(&self, primary: Option<&str>) -> u32 {
+        self.lines().filter(|fields| Some(fields[3]) == primary).count() as u32
+    }
+
     fn replicas(&self) -> u32 {
-        let own = self.own_id();
-        self.lines().filter(|fields| Some(fields[3]) == own).count() as u32
+        self.replicas_of(self.own_id())
+    }
+
+    /// The replicas of the shard that has fewest. Any shard may get a partition.
+    fn fewest_replicas(&self) -> u32 {
+        let primaries = self.lines().filter(|fields| fields.len() > 8);
+        primaries.map(|fields| self.replicas_of(Some(fields[0]))).min().unwrap_or(0)
     }
 
     /// One of these slots that the node `owner` lacks, or that the viewer is sending or receiving.
@@ -185,7 +194,9 @@ fn wait_for(shards: &mut [Shard], recorded: u32, wait: Wait<'_>, attempts: &Atte
         }
     }
     let all: Vec<_> = counts.into_iter().zip(views.iter().map(View::replicas)).collect();
-    combine(&all, recorded).map_err(|at| {
+    // Without a write, there is nothing to lose.
+    let Some(view) = views.first() else { return Ok(Counts { replicas: recorded, confirmed: recorded }) };
+    combine(&all, view.fewest_replicas(), recorded).map_err(|at| {
         let (Counts { replicas, confirmed }, listed) = all[at];
         let why = format!(
             "only {confirmed} of its {} replicas confirmed: start the others, or remove them with CLUSTER FORGET",
@@ -197,8 +208,8 @@ fn wait_for(shards: &mut [Shard], recorded: u32, wait: Wait<'_>, attempts: &Atte
 
 /// The counts of the store, from those of each shard and the replicas listed for it. Fails with the place of a shard that lacks an
 /// answer if the store's number is 0, below which no count can fall.
-fn combine(shards: &[(Counts, u32)], recorded: u32) -> Result<Counts, usize> {
-    let replicas = shards.iter().map(|(counts, _)| counts.replicas).min().unwrap_or(0);
+fn combine(shards: &[(Counts, u32)], fewest: u32, recorded: u32) -> Result<Counts, usize> {
+    let replicas = shards.iter().map(|(counts, _)| counts.replicas).fold(fewest, u32::min);
     let confirmed = shards.iter().map(|(counts, _)| counts.confirmed).min().unwrap_or(0);
     match shards.iter().position(|(counts, listed)| counts.confirmed < counts.replicas.max(*listed)) {
         None => Ok(Counts { replicas, confirmed }),
@@ -215,6 +226,7 @@ mod tests {
         // For each shard: connected, confirmed and listed.
         for (shards, recorded, expected, case) in [
             ([(1, 1, 1), (2, 2, 2)], 1, Ok((1, 1)), "all confirm"),
+            ([(2, 2, 2), (2, 2, 2)], 1, Ok((1, 2)), "a third shard has only one"),
             ([(1, 1, 1), (2, 1, 2)], 1, Ok((1, 0)), "a second replica lags"),
             ([(1, 1, 1), (1, 1, 2)], 1, Ok((1, 0)), "a second replica is cut off"),
             ([(0, 0, 1), (2, 2, 2)], 1, Ok((0, 0)), "a primary is deposed"),
@@ -222,7 +234,7 @@ mod tests {
             ([(0, 0, 0), (0, 0, 1)], 0, Err(1), "and the other's is cut off"),
         ] {
             let shards = shards.map(|(replicas, confirmed, listed)| (Counts { replicas, confirmed }, listed));
-            assert_eq!(combine(&shards, recorded).map(|it| (it.replicas, it.confirmed)), expected, "{case}");
+            assert_eq!(combine(&shards, 1, recorded).map(|it| (it.replicas, it.confirmed)), expected, "{case}");
         }
     }
 
@@ -233,7 +245,7 @@ mod tests {
              c h:5@6 slave,fail a 0 0 1 disconnected\nd h:7@8 slave b 0 0 2 connected\n"
                 .into(),
         );
-        assert_eq!((view.own_id(), view.replicas()), (Some("a"), 1));
+        assert_eq!((view.own_id(), view.replicas(), view.fewest_replicas()), (Some("a"), 1, 1));
         assert_eq!(
             [[0, 12], [9, 7], [9, 10]].map(|slots| view.unsettled(Some("a"), &slots)),
             [None, Some(7), Some(10)]
