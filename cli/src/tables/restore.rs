@@ -30,7 +30,7 @@ use seriatim_wire::SequencerId;
 
 use super::files::{self, Database, IMAGE, Manifest, rows_file};
 use super::progress::Progress;
-use super::stores::{DurabilityArgs, Stores};
+use super::stores::{DurabilityArgs, Stores, is_mismatch};
 use crate::backup::restore::{mark_restored, reach};
 use crate::directory::{check_empty_except, is_part, storage_in, write_directory};
 use crate::format::utc;
@@ -76,12 +76,15 @@ struct Report {
 /// Runs the command.
 pub fn run(args: &RestoreArgs) -> Outcome {
     let manifest = Manifest::read(&args.backup)?;
-    let mut state = files::read(&args.backup.join(IMAGE), manifest.image, |input| {
-        let mut image = Vec::new();
-        input.read_to_end(&mut image)?;
-        Ok(image)
-    })
-    .and_then(|image| Ok(SavedState::read(&image)?))?;
+    let read_state = || {
+        files::read(&args.backup.join(IMAGE), manifest.image, |input| {
+            let mut image = Vec::new();
+            input.read_to_end(&mut image)?;
+            Ok(image)
+        })
+        .and_then(|image| Ok(SavedState::read(&image)?))
+    };
+    let mut state = read_state()?;
     let targets = if args.to.is_some() { match_stores(args, &manifest)? } else { Vec::new() };
     args.to.as_deref().map(|to| check_targets(to, &targets, &manifest, state.store)).transpose()?;
     for at in 0..manifest.databases.len() {
@@ -90,7 +93,13 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     let consumers = manifest.databases.iter().flat_map(|database| consumers(database, &state.published));
     let consumers = consumers.map(|name| name.to_string()).collect();
     let written_to = args.to.as_deref().filter(|_| !args.dry_run);
-    written_to.map(|to| restore(args, &manifest, &mut state, &targets, to)).transpose()?;
+    if let Some(to) = written_to {
+        match restore(args, &manifest, &mut state, &targets, to) {
+            // A Redis Cluster shows the identity from a cut-off restore only once this attempt has completed its creation.
+            Err(error) if is_mismatch(error.as_ref()) => restore(args, &manifest, &mut read_state()?, &targets, to)?,
+            restored => restored?,
+        }
+    }
     let report = Report { manifest, batches: state.published.batches_len(), consumers, written: written_to.is_some() };
     args.output.finish(&report, |report, out| text(report, written_to, out))
 }
