@@ -151,9 +151,10 @@ fn tls_refuses_a_wrong_authority_name_or_client() {
 fn cluster_keeps_partitions_through_moves_and_failovers() {
     let (directory, certificates) = (tempfile::tempdir().unwrap(), Certificates::new().unwrap());
     let Some(mut cluster) = group(&directory, Some(3), Some(&certificates)) else { return };
+    partitions_spread_over_all_primaries(&cluster);
+    migration_is_followed_and_not_confirmed(&cluster);
     partitions_conform(&cluster);
     creation_goes_on_after_any_step(&cluster);
-    migration_is_followed_and_not_confirmed(&cluster);
     keys_of_different_times_are_missing(&cluster);
     each_shard_needs_its_own_replicas(&mut cluster);
 }
@@ -165,6 +166,9 @@ fn partitions_conform(cluster: &RedisGroup) {
         // Primaries and replicas serve as the address.
         case(with_prefix(&cluster.address_of(at % 6), name));
     }
+}
+
+fn partitions_spread_over_all_primaries(cluster: &RedisGroup) {
     let store = RedisStore::connect(&cluster.address(), Process).unwrap();
     assert_refused(put(&store, 1), "Redis Cluster needs a logged database");
     assert_eq!(
@@ -186,11 +190,11 @@ fn place_of(cluster: &RedisGroup, prefix: &str, partition: u16) -> (usize, u16) 
 
 /// Each primary in turn denies a command, which stops the creation as a kill would.
 fn creation_goes_on_after_any_step(cluster: &RedisGroup) {
-    for (node, denied) in [(0, "zadd"), (1, "zadd"), (2, "zadd")] {
+    for node in 0..3 {
         let (store, all) = (with_prefix(&cluster.address(), &format!("cut{node}")), Vec::from_iter(0..8));
-        cluster.ask(node, &format!("ACL SETUSER default -{denied}")).unwrap();
+        cluster.ask(node, "ACL SETUSER default -zadd").unwrap();
         store.create(b"first", &all, header(1)).unwrap_err();
-        cluster.ask(node, &format!("ACL SETUSER default +{denied}")).unwrap();
+        cluster.ask(node, "ACL SETUSER default +zadd").unwrap();
         assert_eq!(store.manifest().unwrap(), None);
         assert_eq!(store.create(b"second", &[9], header(2)).unwrap(), b"first");
         assert!(all.iter().all(|partition| header_of(&store, *partition) == Some(header(1))));
