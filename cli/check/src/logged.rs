@@ -12,6 +12,7 @@ mod branches;
 pub mod client;
 mod failover;
 mod group;
+mod growth;
 
 use std::fmt;
 use std::sync::Arc;
@@ -98,6 +99,8 @@ struct Results {
     failovers: Failovers,
     /// Failovers before which the tail had been released further, so that it could not repair everything.
     after_release: u64,
+    /// The partitions of the store that was added.
+    partitions_moved: u64,
     leaders_killed: u64,
     clients_killed: u64,
 }
@@ -117,11 +120,14 @@ pub fn run(args: &LoggedArgs) -> Outcome {
 fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
     let mut stores = Stores::start(harness, args.stores, args.direct)?;
     let (shards, bank, violations) = (stores.named(), Bank::new(args.accounts), &harness.violations);
-    let open = || open_shards(&shards, args.direct, connect(harness.servers.addresses(), ClientOptions::default())?);
-    let (db, record) = (open()?, Arc::new(HistoryFile::create(&harness.directory.join("history.jsonl"))?));
+    let open =
+        |shards| open_shards(shards, args.direct, connect(harness.servers.addresses(), ClientOptions::default())?);
+    // All programs list the store that will be added.
+    let (founders, added) = shards.split_at(shards.len() - usize::from(args.stores.add_store));
     if !args.direct {
-        db.init_logged_with(PARTITIONS).map_err(running("create the database"))?;
+        open(founders)?.init_logged_with(PARTITIONS).map_err(running("create the database"))?;
     }
+    let (db, record) = (open(&shards)?, Arc::new(HistoryFile::create(&harness.directory.join("history.jsonl"))?));
     for opened in bank.open(&db).map_err(running("open the accounts"))? {
         record.add(&rows::opening(opened));
     }
@@ -156,14 +162,23 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
         }
         auditor
     };
-    let faults =
-        || inject_faults(args, harness, &findings, &mut stores, &mut pool, &mut results).and_then(|()| pool.end());
+    let faults = || {
+        let mut inject = |pool: &mut _| inject_faults(args, harness, &findings, &mut stores, pool, &mut results);
+        match added {
+            [store] => {
+                let plan = (&db, &**store, Duration::from_secs(args.secs) / 2);
+                results.partitions_moved = growth::add_store(plan, violations, &mut pool, inject)?;
+            }
+            _ => inject(&mut pool)?,
+        }
+        pool.end()
+    };
     let (auditors, ()) = alongside([()], watch, faults)?;
 
     if !args.direct {
         release_tail(harness, &db)?;
     }
-    let fresh = open()?;
+    let fresh = open(&shards)?;
     let auditor = || Auditor::new(&bank, &fresh, &findings, Some(&record));
     let lost = audit(&mut auditor(), violations).and_then(|()| auditor().final_audit(&auditors));
     results.acknowledged_lost = lost.map_err(running("make the last audit"))?;
@@ -214,6 +229,7 @@ fn inject_faults(
         pool.poll_for(due.saturating_duration_since(Instant::now()))?;
         let start = harness::calls::feeds(&client)?.first().map_or(start_before, |feed| feed.start);
         results.after_release += u64::from(start > std::mem::replace(&mut start_before, start));
+        stores.has_spare &= started.elapsed() < Duration::from_secs(args.secs) / 2;
         let store = stores.fail_over(args.direct, pool, &mut random, &mut results.failovers)?;
         let (audits, acknowledged) = progress();
         // While the store is behind, and lacks a replica.
@@ -267,6 +283,7 @@ impl fmt::Display for Results {
             ("  after a release of the tail", self.after_release),
             ("balances that stores lost", self.failovers.rows_lost),
             ("slots migrated", self.failovers.slots_migrated),
+            ("partitions moved to an added store", self.partitions_moved),
             ("leaders killed", self.leaders_killed),
             ("clients killed", self.clients_killed),
         ];

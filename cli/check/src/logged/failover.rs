@@ -27,6 +27,8 @@ const LONG_LAG_ONE_IN: u64 = 7;
 const LONG_LAG_MS: Range<u64> = 4_000..7_000;
 /// Every this many failovers, the old primary runs on for a while, and its clients do not notice.
 const DEPOSED_ONE_IN: u64 = 4;
+/// The same where the servers fail over themselves, which takes longer.
+const DEPOSED_IN_GROUP_ONE_IN: u64 = 2;
 const DEPOSED_MS: Range<u64> = 100..700;
 /// The silence after which a cluster or Sentinels replace a primary.
 const DOWN_AFTER_MS: u32 = 1_500;
@@ -81,6 +83,9 @@ pub struct StoreArgs {
     /// Use TLS with client certificates; for a cluster and for Sentinels
     #[arg(long)]
     tls: bool,
+    /// Add one more such store after half of the run, while clients and faults go on
+    #[arg(long, conflicts_with = "direct")]
+    pub add_store: bool,
 }
 
 enum Servers {
@@ -93,6 +98,8 @@ enum Servers {
 /// The stores of a run.
 pub struct Stores {
     all: Vec<Servers>,
+    /// Whether the last one is yet to be added, and is spared until then.
+    pub has_spare: bool,
     description: String,
     /// An option of their URLs.
     option: Option<&'static str>,
@@ -101,7 +108,7 @@ pub struct Stores {
 
 impl Stores {
     pub fn start(run: &Run, args: StoreArgs, is_direct: bool) -> Result<Stores, CheckError> {
-        let StoreArgs { store: kind, shards, replicas, tls } = args;
+        let StoreArgs { store: kind, shards, replicas, tls, add_store } = args;
         let (redis, settings) = match kind {
             StoreKind::Postgres => ("", "max_connections=300"),
             _ if Redis::has_waitaof() => ("Redis", Redis::EVERY_SECOND),
@@ -138,12 +145,15 @@ impl Stores {
             };
             replicated.map(|replicated| Servers::Replicated(Box::new(replicated)))
         };
-        let all = (0..count).map(start).collect::<Result<_, _>>().map_err(doing("start a store with its replicas"))?;
+        let all = (0..count + u8::from(add_store))
+            .map(start)
+            .collect::<Result<_, _>>()
+            .map_err(doing("start a store with its replicas"))?;
         // Such a Redis cannot tell whether its replicas have synced.
         let option = (settings == Redis::SYNCED).then_some("replica-appendfsync=always");
         let tls = if tls { " with TLS" } else { "" };
         let description = format!("{count} x {what}{tls} ({settings}), replicas of each: {replicas}");
-        Ok(Stores { all, option, description, _certificates: certificates })
+        Ok(Stores { all, has_spare: add_store, option, description, _certificates: certificates })
     }
 
     /// Each store as `NAME=URL`.
@@ -166,12 +176,12 @@ impl Stores {
         random: &mut fastrand::Rng,
         counts: &mut Failovers,
     ) -> Result<usize, CheckError> {
-        let number = random.usize(..self.all.len());
+        let number = random.usize(..self.all.len() - usize::from(self.has_spare));
         counts.promotions += 1;
         let lag_ms = if counts.promotions.is_multiple_of(LONG_LAG_ONE_IN) { LONG_LAG_MS } else { LAG_MS };
         let lag = Duration::from_millis(random.u64(lag_ms));
-        let deposed =
-            counts.promotions.is_multiple_of(DEPOSED_ONE_IN).then(|| Duration::from_millis(random.u64(DEPOSED_MS)));
+        let one_in = if let Servers::Group(..) = self.all[number] { DEPOSED_IN_GROUP_ONE_IN } else { DEPOSED_ONE_IN };
+        let deposed = counts.promotions.is_multiple_of(one_in).then(|| Duration::from_millis(random.u64(DEPOSED_MS)));
         let store = match &mut self.all[number] {
             Servers::Replicated(store) => store,
             Servers::Group(group, last) => {
