@@ -3,6 +3,7 @@
 mod attach;
 mod backup;
 mod clean;
+mod convert;
 mod export;
 mod files;
 mod holder;
@@ -25,6 +26,11 @@ pub enum TablesCommand {
     /// Create a logged database in empty stores: its commits carry their writes. It can be repeated
     #[command(after_help = "Examples:\n  seriatim tables init --stores bank.toml\n  seriatim tables init --data bank")]
     Init(init::InitArgs),
+    /// Turn a direct database into a logged one, in its own stores. Programs fail meanwhile. It can be killed and repeated; exit code 3
+    /// if a check stops it
+    #[command(after_help = "Examples:\n  seriatim tables convert --stores bank.toml --dry-run\n  \
+        seriatim tables convert --stores bank.toml --yes\n  seriatim tables convert --data bank --yes")]
+    Convert(convert::ConvertArgs),
     /// Compare the positions of a logged database's stores with its feed, without reading rows; exit code 3 if a store needs an operator
     #[command(after_help = "Example: seriatim tables verify --stores bank.toml")]
     Verify(verify::VerifyArgs),
@@ -71,6 +77,7 @@ pub enum TablesCommand {
 pub fn run(command: &TablesCommand) -> Outcome {
     match command {
         TablesCommand::Init(args) => init::run(args),
+        TablesCommand::Convert(args) => convert::run(args),
         TablesCommand::Verify(args) => verify::run(args),
         TablesCommand::Status(args) => status::run(args),
         TablesCommand::Clean(args) => clean::run(args),

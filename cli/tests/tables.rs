@@ -2,6 +2,7 @@
 
 mod backups;
 mod cleaning;
+mod conversions;
 mod elections;
 mod feeds;
 mod logged;

@@ -12,13 +12,15 @@ use crate::clean;
 use crate::cleaned::Cleaned;
 use crate::coordinator::Coordinator;
 use crate::driver::Driver;
+use crate::driver::io::Blocking;
 use crate::error::Error;
 use crate::finish::{End, Open, finish};
 use crate::hot_keys::HotKeys;
 use crate::identity::{Identity, Mismatch};
 use crate::logged::Settings;
+use crate::logged::conversion::{Parts, Stage};
 use crate::options::RunOptions;
-use crate::read::Lifetime;
+use crate::read::{Lifetime, ready};
 use crate::recorded::{StoreBackoff, record};
 use crate::row::Table;
 use crate::shards::Shards;
@@ -56,10 +58,10 @@ impl Backend {
         self.logged.get().inspect(|driver| driver.set_cache_bytes(bytes));
     }
 
-    /// The kind of the database. Until the stores belong to one, every call asks them.
+    /// The kind of the database. Until the stores belong to one, and during a conversion, every call asks them.
     #[inline]
     pub fn mode(&self) -> Result<Mode<'_>, Error> {
-        if self.logged.get().is_none() && !self.store.binding.is_direct() {
+        if self.logged.get().is_none() && (!self.store.binding.is_direct() || self.store.is_converting()) {
             self.recognise()?;
         }
         Ok(self.known_mode())
@@ -72,7 +74,7 @@ impl Backend {
     }
 
     #[cold]
-    fn recognise(&self) -> Result<(), Error> {
+    pub fn recognise(&self) -> Result<(), Error> {
         if self.store.all().iter().all(|shard| shard.unguarded().partitions().is_none()) {
             return Ok(());
         }
@@ -80,15 +82,27 @@ impl Backend {
         if self.logged.get().is_none() {
             match Driver::open(&self.store, &self.coordinator, self.cache_bytes.load(Ordering::Relaxed)) {
                 Ok(Some(driver)) => drop(self.logged.set(driver)),
+                // A conversion may have been cancelled.
+                Ok(None) => {
+                    self.store.all().iter().for_each(|shard| shard.is_converting.store(false, Ordering::Relaxed))
+                }
                 // The checks of a direct database go on without the store that is down, or report it.
-                Ok(None) | Err(Error::Store(_)) => {}
-                Err(error) => return Err(error),
+                Err(Error::Store(_)) => {}
+                Err(error) => return Err(self.explain_missing_feed(error)),
             }
         }
         Ok(())
     }
 
-    /// Whether an attempt failed only because another client has made the empty stores logged since its begin.
+    /// A database that is being converted has no feed yet.
+    fn explain_missing_feed(&self, error: Error) -> Error {
+        let parts = || ready(Parts::read(&Blocking::of(&self.store, &self.coordinator), &self.store.names()));
+        let is_converting = matches!(error.mismatch(), Some(Mismatch::NoFeed { .. }))
+            && (self.store.is_converting() || parts().is_ok_and(|parts| parts.stage() != Stage::Logged));
+        if is_converting { Mismatch::Converting.into() } else { error }
+    }
+
+    /// Whether an attempt failed only because another client has made the stores logged since its begin.
     pub fn has_become_logged(&self, error: &Error) -> bool {
         is_of_logged_store(error) && matches!(self.mode(), Ok(Mode::Logged(_)))
     }
@@ -129,7 +143,7 @@ impl Backend {
         if has_empty {
             self.store.check_creation()?;
         }
-        Driver::create(&self.store, &self.coordinator, partitions)?;
+        Driver::create(&self.store, &self.coordinator, partitions).map_err(|error| self.explain_missing_feed(error))?;
         let driver = self.logged("create a logged database")?;
         driver.admit(&*self.coordinator.snapshot().map_err(Error::Transport)?, Instant::now())?;
         driver.identity()
@@ -137,7 +151,7 @@ impl Backend {
 }
 
 fn is_of_logged_store(error: &Error) -> bool {
-    matches!(error.mismatch(), Some(Mismatch::Logged { .. }))
+    matches!(error.mismatch(), Some(Mismatch::Logged { .. } | Mismatch::Converting))
         || matches!(error, Error::Store(error) if error.is_logged())
 }
 

@@ -4,7 +4,7 @@
 //! that is applied after the restore finds its place among them. A logged database has no batches, so its copy has only the values,
 //! and each counter as its sum.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::thread;
 
@@ -18,14 +18,13 @@ use crate::box_error::BoxError;
 use crate::coordinator::registry::Entries;
 use crate::counter::rows::{self, Kind, beside, key_row};
 use crate::db::Db;
-use crate::driver::Driver;
 use crate::driver::io::Blocking;
 use crate::error::Error;
 use crate::identity::{Identity, records};
 use crate::logged::{Manifest, Restore};
 use crate::read::{Entry, Lifetime, NO_WRITES, Reader, Source, ready};
 use crate::recorded::readdress;
-use crate::row::{self, Table};
+use crate::row::{self, TABLE_BYTES_MAX, Table};
 use crate::shards::kinds;
 use crate::source::Stores;
 use crate::store::{DynStore, PageLimits, Row, RowVersion, StoreError, Version, Write};
@@ -47,12 +46,14 @@ pub fn copy<E: From<Error>>(
     mut each: impl FnMut(&[u8], &Version) -> Result<(), E>,
 ) -> Result<(), E> {
     if let Mode::Logged(driver) = db.backend().mode()? {
-        return copy_logged(driver, snapshot, each);
+        let reader = Reader { source: driver.view(snapshot), snapshot };
+        let (tables, _) = all_tables(reader, driver.tables(snapshot)?)?;
+        return copy_values(reader, &tables, |_, row, version| each(row, &version));
     }
     let reader = Reader { source: Stores::direct(db.direct("copy the rows")?, Lifetime::unlimited()), snapshot };
     let tables = db.tables()?;
-    for name in table_names(reader.source, &tables)? {
-        let (start, end) = Table::new(&name).rows(&..)?;
+    for found in all_tables(reader, tables.clone())?.0 {
+        let (start, end) = found.table.rows(&..)?;
         // In the order of a counter's read: an add that a fold removes meanwhile is part of the plain version.
         let has_adds = copy_range(reader, beside(&start)..beside(&end), false, &mut each)?;
         copy_range(reader, start..end, has_adds, &mut each)?;
@@ -62,40 +63,70 @@ pub fn copy<E: From<Error>>(
     })
 }
 
-/// The names of `tables`, and of those in a direct database that have rows of an earlier release, and no stored kind.
-pub(crate) fn table_names(source: Stores<'_>, tables: &[Table]) -> Result<BTreeSet<String>, Error> {
-    let mut next = Some(Vec::new());
-    // Known tables need no search, from which a concurrent fold can hide one that has only adds.
-    let mut names: BTreeSet<String> = tables.iter().map(|table| table.name().to_owned()).collect();
-    while let Some(start) = next {
-        let page = ready(source.scan(&start, &END, WritePointer::MAX, PageLimits { rows: 1, versions: 1 }))?;
-        let Some(Row { row: first, .. }) = page.rows.first() else {
-            next = page.next;
-            continue;
-        };
-        let Ok((table, _)) = row::split(key_row(first).as_ref().unwrap_or(first)) else {
-            // No table can read it.
-            next = Some([&first[..], &[0]].concat());
-            continue;
-        };
-        next = Some(beside(&Table::new(&table).rows(&..)?.1));
-        names.insert(table);
-    }
-    Ok(names)
+/// A table that has rows or a stored kind.
+pub(crate) struct Found {
+    pub table: Table,
+    /// False for a table of an earlier release without adds: it may be used as any kind, until its next write stores one.
+    pub has_kind: bool,
+    pub has_add_rows: bool,
 }
 
-/// Every table of a logged database has a stored kind, which comes before its rows.
-fn copy_logged<E: From<Error>>(
-    driver: &Driver,
-    snapshot: &Snapshot,
-    mut each: impl FnMut(&[u8], &Version) -> Result<(), E>,
+/// The tables in the order of their names, and the number of values that belong to none. Those with a `stored` kind need no search, from
+/// which a concurrent fold can hide one that has only adds.
+pub(crate) fn all_tables(reader: Reader<'_, impl Source>, stored: Vec<Table>) -> Result<(Vec<Found>, u64), Error> {
+    let first_in = |start: Vec<u8>, end: &[u8]| {
+        let (mut next, limits) = (Some(start), PageLimits { rows: 1, versions: 1 });
+        while let Some(start) = next {
+            let mut page = ready(reader.source.scan(&start, end, reader.snapshot.read_pointer, limits))?;
+            if !page.rows.is_empty() {
+                return Ok::<_, Error>(Some(page.rows.swap_remove(0)));
+            }
+            next = page.next;
+        }
+        Ok(None)
+    };
+    let mut tables: BTreeMap<_, _> = stored.into_iter().map(|table| (table.name().to_owned(), Some(table))).collect();
+    let (mut start, mut foreign) = (Vec::new(), 0);
+    while let Some(Row { row: first, versions }) = first_in(start, &END)? {
+        match row::split(key_row(&first).as_ref().unwrap_or(&first)) {
+            Ok((name, _)) if name.len() <= TABLE_BYTES_MAX => {
+                start = beside(&Table::new(&name).rows(&..)?.1);
+                tables.entry(name).or_default();
+            }
+            _ => {
+                foreign += versions.newest.iter().flat_map(|version| &version.value).count() as u64;
+                // In fjall a row is followed by its version.
+                start = [&first[..], &[0xff; 9]].concat();
+            }
+        }
+    }
+    let found = |(name, stored): (String, Option<Table>)| {
+        let (plain, (start, end)) = (Table::new(&name), Table::new(&name).rows(&..)?);
+        let has_add_rows = first_in(beside(&start), &beside(&end))?.is_some();
+        let known = stored.or_else(|| has_add_rows.then(|| plain.clone().with_adds()));
+        Ok(Found { has_kind: known.is_some(), table: known.unwrap_or(plain), has_add_rows })
+    };
+    Ok((tables.into_iter().map(found).collect::<Result<_, Error>>()?, foreign))
+}
+
+/// Calls `each` with what a logged database needs of these tables: the name, and the row of the kind and then of each value.
+pub(crate) fn copy_values<E: From<Error>>(
+    reader: Reader<'_, impl Source>,
+    tables: &[Found],
+    mut each: impl FnMut(&str, &[u8], Version) -> Result<(), E>,
 ) -> Result<(), E> {
-    let reader = Reader { source: driver.view(snapshot), snapshot };
-    for table in driver.tables(snapshot)? {
-        each(&kinds::row_of(&table), &Version { pointer: WritePointer(1), value: Some(table.encode_kind()) })?;
-        let mut entries = reader.range(&table, .., &NO_WRITES)?;
+    for Found { table, has_kind, .. } in tables {
+        if *has_kind {
+            each(
+                table.name(),
+                &kinds::row_of(table),
+                Version { pointer: WritePointer(1), value: Some(table.encode_kind()) },
+            )?;
+        }
+        let mut entries = reader.range(table, .., &NO_WRITES)?;
         while let Some(Entry { key, value, version }) = ready(entries.advance())? {
-            each(&table.row(&key)?, &Version { pointer: version.expect("no write is its own"), value: Some(value) })?;
+            let pointer = version.expect("no write is its own");
+            each(table.name(), &table.row(&key)?, Version { pointer, value: Some(value) })?;
         }
     }
     Ok(())

@@ -265,7 +265,7 @@ impl Db {
         let lifetime = Lifetime { taken, age_max: self.backend.coordinator.snapshot_age_max(), holder: None };
         match mode.admit(&snapshot, taken) {
             Err(error) if !mode.is_logged() && self.backend.has_become_logged(&error) => self.snapshot(),
-            admitted => admitted.map(|()| View::new(Arc::clone(&self.backend), snapshot, lifetime)),
+            admitted => admitted.map(|()| View::new(Arc::clone(&self.backend), snapshot, lifetime, !mode.is_logged())),
         }
     }
 
@@ -348,15 +348,17 @@ impl Db {
 
     /// Applies pending [atomic batches](RunOptions::recorded) of any client to these stores, as many as one lease
     /// returns. Call it periodically; several clients may do so at once. A store that times out is skipped for a while,
-    /// so that it does not delay the others. A logged database has no batches.
+    /// so that it does not delay the others. A logged database has only those of programs that took it for direct after its conversion.
     ///
     /// # Errors
     /// If the sequencer does not answer, or a store does not [belong](Error::Mismatch) to it. A store's failure is no error: the
     /// batch is offered again later. A batch whose keys are no rows of tables is quarantined.
     pub fn replay(&self) -> Result<Replayed, Error> {
         match self.backend.mode()? {
-            Mode::Direct(shards) => replay(shards, &*self.backend.coordinator, &self.backend.backoff),
-            Mode::Logged(_) => Ok(Replayed::default()),
+            Mode::Direct(shards) => {
+                replay(shards, &*self.backend.coordinator, &self.backend.backoff, WritePointer::MAX)
+            }
+            Mode::Logged(driver) => driver.replay(self.shards()),
         }
     }
 

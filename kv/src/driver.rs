@@ -5,6 +5,7 @@
 //! | `driver/io.rs` | the core's I/O, as calls to the coordinator and the stores |
 //! | `driver/shared_reads.rs` | round trips that concurrent readers share |
 //! | `driver/commit.rs` | the commit, with the kinds of its tables |
+//! | `driver/batches.rs` | atomic batches that arrive after a conversion |
 //! | `driver/applier.rs` | the background threads |
 //! | `driver/failures.rs` | warnings, and the check after a mismatch |
 //! | `driver/unlisted.rs` | the stores that were added after the program started |
@@ -14,6 +15,7 @@
 //! appends its own to the list.
 
 mod applier;
+mod batches;
 mod commit;
 mod failures;
 pub(crate) mod io;

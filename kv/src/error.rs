@@ -94,7 +94,8 @@ pub enum Error {
     Unnamed,
     /// The call needs a logged database.
     #[error(
-        "cannot {action}: the database is not logged. Create one in empty stores, with Db::init_logged or `seriatim tables init`"
+        "cannot {action}: the database is not logged. Convert it with `seriatim tables convert`, or create one in empty \
+         stores with Db::init_logged or `seriatim tables init`"
     )]
     NotLogged {
         /// The call, as a verb and its object.

@@ -59,6 +59,8 @@ mod clean;
 mod cleaned;
 #[doc(hidden)]
 pub mod cleaner;
+#[doc(hidden)]
+pub mod convert;
 mod coordinator;
 mod counter;
 mod db;

@@ -8,6 +8,7 @@
 //! | `io.rs` | all that the core does outside its memory, time included |
 //! | `manifest.rs`, `setup.rs` | what each store records; creating, opening and verifying |
 //! | `map.rs`, `routes.rs` | which store has which partition, and a process's copy of that |
+//! | `restore.rs`, `conversion.rs` | filling new partitions from a backup, or from a direct database |
 //! | `entry.rs` | the bytes of an entry |
 //! | `mirror.rs`, `follow.rs` | the mirror, and the requests that fill it |
 //! | `cache.rs` | rows that were read, which the mirror keeps up to date |
@@ -28,6 +29,7 @@ mod apply;
 mod cache;
 mod collect;
 mod compare;
+pub(crate) mod conversion;
 mod copy;
 mod entry;
 mod follow;

@@ -120,7 +120,7 @@ fn by_store<'w>(shards: &'w Shards, writes: &'w Buffer) -> BTreeMap<&'w StoreNam
 
 /// The row by which a part names its database, since the shards of two databases may have the same names. It is no table's. An
 /// applier of an earlier release stores it as a tombstone, which the next cleaning removes.
-fn address_row(identity: &Identity) -> Vec<u8> {
+pub(crate) fn address_row(identity: &Identity) -> Vec<u8> {
     [ADDRESS, &identity.database.to_be_bytes()].concat()
 }
 
@@ -275,11 +275,12 @@ fn warning(store: &StoreName, error: &dyn std::fmt::Display) -> String {
     format!("cannot apply an atomic batch to store {store}: {error}").escape_debug().to_string()
 }
 
-/// Leases pending batches and applies them.
+/// Leases pending batches, and applies those up to a pointer.
 pub(crate) fn replay(
     shards: &Shards,
     coordinator: &dyn Coordinator,
     backoff: &StoreBackoff,
+    up_to: WritePointer,
 ) -> Result<Replayed, Error> {
     if !shards.are_named() {
         return Err(Error::Unnamed);
@@ -295,7 +296,7 @@ pub(crate) fn replay(
     let mut pass =
         Pass { sequencer: coordinator, backoff, logged: BTreeSet::new(), records: BTreeMap::new(), mismatch: None };
     for batch in &batches {
-        let parts = batch.parts.iter().enumerate().filter_map(|(number, part)| {
+        let parts = batch.parts.iter().enumerate().filter(|_| batch.tx <= up_to).filter_map(|(number, part)| {
             let (writes, store) = (part.writes.as_ref()?, shards.named(&part.store)?);
             Some((number, pass.apply(store, batch.version, writes, asked)))
         });
@@ -334,7 +335,7 @@ pub(crate) fn replay(
 
 /// Decodes a part into its address row, if it has one, and its rows. If a row occurs twice, the last write wins. `None` if a key is
 /// no row of a table: no client would ever read it.
-fn read(writes: &[u8]) -> Option<(Option<&[u8]>, Vec<Write<'_>>)> {
+pub(crate) fn read(writes: &[u8]) -> Option<(Option<&[u8]>, Vec<Write<'_>>)> {
     let mut rows: Vec<_> = Writes::new(writes).ok()?.collect::<BTreeMap<_, _>>().into_iter().collect();
     let address = rows.pop_if(|(row, _)| row.starts_with(ADDRESS)).map(|(row, _)| row);
     rows.iter().all(|(row, _)| is_of_a_table(row)).then_some((address, rows))

@@ -7,14 +7,17 @@ pub(crate) mod kinds;
 
 use std::cmp::Ordering;
 use std::convert::Infallible;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, atomic};
 
 use seriatim_core::{ChangeId, StoreName, WritePointer};
 
 use self::binding::Binding;
 use self::kinds::Kinds;
 use crate::coordinator::Coordinator;
+use crate::coordinator::registry::Entries;
 use crate::counter::rows::{all_of, key_row};
+use crate::error::Error;
+use crate::identity::Identity;
 use crate::identity::guard::{Guarded, UNNAMED};
 use crate::store::{AnyStore, DynStore, Page, PageLimits, RowVersion, StoreError, Versions, Write};
 
@@ -87,6 +90,18 @@ impl Shards {
     /// True if the stores have names, which atomic batches need.
     pub fn are_named(&self) -> bool {
         self.are_named
+    }
+
+    /// Whether a call has met a store that a conversion has fenced.
+    #[inline]
+    pub fn is_converting(&self) -> bool {
+        self.all.iter().any(|shard| shard.is_converting.load(atomic::Ordering::Relaxed))
+    }
+
+    /// Whether a logged database was direct before. Only then does the sequencer have stamps for it.
+    pub fn was_converted(&self, identity: &Identity) -> Result<bool, Error> {
+        let entries = Entries::of(self.sequencer()).map_err(Error::Transport)?;
+        Ok(entries.is_some_and(|entries| entries.get(&identity.bookmark(0)).is_some()))
     }
 
     /// The store with this name.

@@ -5,6 +5,7 @@ use std::ops::Deref;
 use seriatim_core::WritePointer;
 
 pub use crate::identity::mismatch::OVERLOOKED;
+use crate::store::partitions::convertible::{Convertible, Markers, Room, Size};
 use crate::store::partitions::{Answer, Confirmation, Header, Partition, Partitions, Read, Step, Wait};
 use crate::store::{Location, Page, PageLimits, Store, StoreError, Versions, Write, is_reserved};
 
@@ -34,6 +35,8 @@ pub enum PartitionCall<'a> {
     ReplaceHeader(Partition),
     /// `confirm`.
     Confirm(&'a [Partition]),
+    /// A call of a conversion that changes the store.
+    Convert,
 }
 
 /// Code that runs around every call to a store, except those for its identity.
@@ -186,5 +189,51 @@ impl<S: Store, I: Interceptor> Partitions for Intercepted<S, I> {
 
     fn syncs_slowly(&self) -> bool {
         self.store.partitions().is_some_and(Partitions::syncs_slowly)
+    }
+
+    fn convertible(&self) -> Option<&dyn Convertible> {
+        self.store.partitions()?.convertible().map(|_| self as _)
+    }
+}
+
+fn convertible(store: &impl Store) -> &dyn Convertible {
+    store.partitions().and_then(Partitions::convertible).expect("the wrapper has these calls only if the store has")
+}
+
+impl<S: Store, I: Interceptor> Convertible for Intercepted<S, I> {
+    fn inspect(&self, copy: Size) -> Result<Room, StoreError> {
+        convertible(&self.store).inspect(copy)
+    }
+
+    fn set_aside(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<(), StoreError> {
+        self.intercept_partitions(PartitionCall::Convert, || {
+            convertible(&self.store).set_aside(manifest, partitions, header)
+        })
+    }
+
+    fn put_back(&self, partitions: &[Partition], header: Header) -> Result<(), StoreError> {
+        self.intercept_partitions(PartitionCall::Convert, || convertible(&self.store).put_back(partitions, header))
+    }
+
+    fn scan_aside(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        at_most: WritePointer,
+        limits: PageLimits,
+    ) -> Result<Page, StoreError> {
+        self.call(start, StoreCall::Scan, || convertible(&self.store).scan_aside(start, end, at_most, limits))
+    }
+
+    fn put_aside(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
+        self.intercept_partitions(PartitionCall::Convert, || convertible(&self.store).put_aside(version, writes))
+    }
+
+    fn drop_aside(&self, progress: &mut dyn FnMut(u64)) -> Result<(), StoreError> {
+        self.intercept_partitions(PartitionCall::Convert, || convertible(&self.store).drop_aside(progress))
+    }
+
+    fn markers(&self) -> Option<&dyn Markers> {
+        convertible(&self.store).markers()
     }
 }

@@ -1,12 +1,11 @@
 //! The database's part of `seriatim tables import` and `export`. Not a stable API.
 
 use crate::backend::Mode;
-use crate::backup::table_names;
+use crate::backup;
 use crate::db::Db;
 use crate::error::Error;
-use crate::read::Lifetime;
+use crate::read::{Lifetime, Reader};
 use crate::row::Table;
-use crate::shards::kinds::KindStore;
 use crate::source::Stores;
 use crate::store::DynStore;
 use crate::view::View;
@@ -26,17 +25,13 @@ pub fn lasting_view(db: &Db) -> Result<View, Error> {
 /// # Errors
 /// If a store fails.
 pub fn all_tables(db: &Db) -> Result<Vec<Table>, Error> {
-    let mut tables = db.tables()?;
-    if let Mode::Direct(shards) = db.backend().mode()? {
-        for name in table_names(Stores::direct(shards, Lifetime::unlimited()), &tables)? {
-            if !tables.iter().any(|table| table.name() == name) {
-                let plain = Table::new(&name);
-                tables.push(if shards.has_unfolded_adds(&plain)? { plain.with_adds() } else { plain });
-            }
-        }
-    }
-    tables.sort_by(|one, other| one.name().cmp(other.name()));
-    Ok(tables)
+    let (stored, view) = (db.tables()?, db.snapshot()?);
+    let (snapshot, lifetime) = (&**view.snapshot(), Lifetime::unlimited());
+    let source = match db.backend().mode()? {
+        Mode::Direct(shards) => Stores::direct(shards, lifetime),
+        Mode::Logged(driver) => Stores::logged(driver, snapshot, lifetime),
+    };
+    Ok(backup::all_tables(Reader { source, snapshot }, stored)?.0.into_iter().map(|found| found.table).collect())
 }
 
 /// Checks a key as a write does.

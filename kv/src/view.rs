@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use seriatim_core::Snapshot;
 
-use crate::backend::Backend;
+use crate::backend::{Backend, Mode};
 use crate::counter;
 use crate::error::Error;
 use crate::key_range::KeyRange;
@@ -19,11 +19,20 @@ pub struct View {
     backend: Arc<Backend>,
     snapshot: Arc<Snapshot>,
     lifetime: Lifetime<'static>,
+    /// Whether it is of a direct database. A conversion keeps no version for an earlier snapshot.
+    is_direct: bool,
 }
 
 impl View {
-    pub(crate) fn new(backend: Arc<Backend>, snapshot: Arc<Snapshot>, lifetime: Lifetime<'static>) -> View {
-        View { backend, snapshot, lifetime }
+    pub(crate) fn new(
+        backend: Arc<Backend>,
+        snapshot: Arc<Snapshot>,
+        lifetime: Lifetime<'static>,
+        is_direct: bool,
+    ) -> View {
+        // A view of stores that were still empty sees no row in either way.
+        let is_direct = is_direct && backend.store.binding.is_direct();
+        View { backend, snapshot, lifetime, is_direct }
     }
 
     /// The same view without a limit to its age, for a caller that keeps its versions by other means.
@@ -77,8 +86,8 @@ impl View {
     }
 
     fn reader(&self, table: &Table) -> Result<Reader<'_, Stores<'_>>, Error> {
-        // A view of stores that were still empty sees no row in either way.
-        let source = self.backend.known_mode().source(table, &self.snapshot, self.lifetime)?;
+        let mode = if self.is_direct { Mode::Direct(&self.backend.store) } else { self.backend.known_mode() };
+        let source = mode.source(table, &self.snapshot, self.lifetime)?;
         Ok(Reader { source, snapshot: &self.snapshot })
     }
 }

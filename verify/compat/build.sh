@@ -1,13 +1,16 @@
 #!/usr/bin/env bash
-# Builds the earlier releases from the git history into target/compat, and the old programs against them.
+# Builds the earlier releases from the git history into target/compat, and the old programs against them. With the name of one
+# release, it builds only that.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=.ci/cargo-settings
 source .ci/cargo-settings
+only=${1:-}
 
 build() { # build COMMIT CARGO_OPTIONS...
     local release=$1 tree=target/compat/${1:0:7}
     shift
+    [[ $release == "$only"* ]] || return 0
     if ! git cat-file -e "$release" 2>/dev/null; then
         echo "commit $release is missing: this needs a clone with its history (git fetch --unshallow)" >&2
         exit 1

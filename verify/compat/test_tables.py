@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import shutil
 import subprocess
 import tempfile
 import unittest
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Callable
 
@@ -195,6 +196,62 @@ class Tables(Case):
         shutil.copytree(self.directory / "embedded/store", self.directory / "alone/store")
         with self.assertRaisesRegex(RuntimeError, "exited with 1"):
             run(OLD_PROGRAM, "die", self.directory / "alone")
+
+    def convert_with_ten_kills(self, *where: object) -> None:
+        convert = [str(word) for word in (NEW, "tables", "convert", "--accept-volatile", *where)]
+        self.assertEqual(sum(table["rows"] for table in run_json(*convert, "--dry-run")["tables"]), len(self.rows))
+        stages = set()
+        for step in ("measured", "fenced", "fenced", "claimed", "claimed", "outwaited", "copied", "compared", "sealed", "dropped"):
+            kill_after(step, [*convert, "--yes"])
+            stages.add(run_json(*convert, "--dry-run")["stage"])
+            # A program gets everything or an error, and a write that it was told of stays.
+            with suppress(RuntimeError):
+                self.write(OLD_PROGRAM, 3)
+            with suppress(RuntimeError):
+                self.assert_whole(NEW_PROGRAM)
+        self.assertLessEqual({"copying", "sealed"}, stages)
+        run(*convert, "--yes")
+        for number in (4, 5):
+            self.assert_whole(NEW_PROGRAM)
+            for step in (number, "print"):
+                with self.assertRaisesRegex(RuntimeError, "exited with 1"):
+                    run(OLD_PROGRAM, step, *self.place)
+            self.write(NEW_PROGRAM, number)
+            run(NEW_PROGRAM, "clean", *self.place)
+        self.assert_whole(NEW_PROGRAM)
+
+    @unittest.skipIf(IS_FIRST, "the second release writes the same rows, and counters")
+    def test_old_servers_are_converted_despite_kills(self) -> None:
+        stores = [f"{name}=redis+unix://{self.start_redis(name)}" for name in ("bern", "rome")] + [f"oslo={self.start_postgres()}"]
+        server = self.serve(OLD, "data")
+        self.place, where = [server.address, *stores], ["--addr", server.address, *(f"--store={store}" for store in stores)]
+        self.write_with_old_release()
+        with self.assertRaisesRegex(RuntimeError, "exited with 3.*nothing was changed"):
+            run(NEW, "tables", "convert", "--accept-volatile", "--yes", *where)
+        server.stop()
+        server.start_as(NEW)
+        self.convert_with_ten_kills(*where)
+
+    @unittest.skipIf(IS_FIRST, "the second release writes the same rows, and counters")
+    def test_old_embedded_database_is_converted_despite_kills(self) -> None:
+        self.place = [self.directory / "embedded"]
+        self.write_with_old_release()
+        self.convert_with_ten_kills("--data", *self.place)
+
+
+def kill_after(step: str, command: list[str]) -> None:
+    """Kills a conversion when it has logged a step. Its stderr takes one line at a time, so it gets at most two steps further."""
+    reader, writer = os.pipe2(os.O_DIRECT | os.O_CLOEXEC)
+    fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, 4096)
+    with subprocess.Popen(command, stderr=writer, env={**os.environ, "SERIATIM_LOG": "seriatim_kv::convert=debug"}) as process:
+        os.close(writer)
+        said = b""
+        while step.encode() not in said and (line := os.read(reader, 4096)):
+            said += line
+        process.kill()
+    os.close(reader)
+    if step.encode() not in said:
+        raise AssertionError(f"the conversion ended before it had {step}: {said.decode()}")
 
 
 def has_counters(program: Path) -> bool:

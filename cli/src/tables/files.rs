@@ -9,6 +9,7 @@
 //! The manifest is written last, after the other files are synced. So a directory with an intact one is a whole backup.
 
 use std::error::Error;
+use std::fmt;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
@@ -57,6 +58,18 @@ pub struct Digest {
     pub crc32c: u32,
 }
 
+/// A file that is not the one which the backup wrote.
+#[derive(Debug)]
+pub struct Damaged(PathBuf);
+
+impl fmt::Display for Damaged {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} is damaged, or belongs to another backup: use an intact copy", self.0.display())
+    }
+}
+
+impl Error for Damaged {}
+
 pub fn rows_file(database: usize) -> String {
     format!("{database}.rows")
 }
@@ -91,7 +104,10 @@ pub fn read<T>(
     consume: impl FnOnce(&mut dyn BufRead) -> Result<T, Box<dyn Error>>,
 ) -> Result<T, Box<dyn Error>> {
     let named = |error: &dyn Error| format!("read {}: {error}", path.display());
-    let file = File::open(path).map_err(|error| named(&error))?;
+    let file = match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(Damaged(path.to_owned()).into()),
+        file => file.map_err(|error| named(&error))?,
+    };
     let bytes = file.metadata().map_err(|error| named(&error))?.len();
     let mut input = BufReader::new(Crc32cReader::new(file));
     match (bytes == digest.bytes).then(|| consume(&mut input)) {
@@ -103,7 +119,7 @@ pub fn read<T>(
         },
         _ => {}
     }
-    Err(format!("{} is damaged, or belongs to another backup: use an intact copy", path.display()).into())
+    Err(Damaged(path.to_owned()).into())
 }
 
 pub fn put_version(out: &mut dyn Write, row: &[u8], version: &Version) -> io::Result<()> {
@@ -155,12 +171,12 @@ impl Manifest {
         }
         let named = |error: &dyn Error| format!("read {}: {error}", path.display());
         let text = small_file::read_text(&path).map_err(|error| named(&error))?;
-        let json: serde_json::Value = serde_json::from_str(&text).map_err(|error| named(&error))?;
+        let json: serde_json::Value = serde_json::from_str(&text).map_err(|_| Damaged(path.clone()))?;
         if let Some(format) = json["format"].as_u64().filter(|format| *format > FORMAT.into()) {
             return Err(
                 format!("{shown} has format {format}, but this release reads up to {FORMAT}: upgrade it").into()
             );
         }
-        Ok(serde_json::from_value(json).map_err(|error| named(&error))?)
+        Ok(serde_json::from_value(json).map_err(|_| Damaged(path))?)
     }
 }

@@ -15,11 +15,12 @@ use std::error::Error;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::Args;
 use serde::Serialize;
-use seriatim_console::output::{Outcome, OutputArgs, escape};
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape, print_error};
 use seriatim_core::feed::HolderKind;
 use seriatim_core::{Published, StoreName, WritePointer};
 use seriatim_kv::backup::LoggedRestore;
@@ -53,7 +54,7 @@ pub struct RestoreArgs {
     /// Data directory to create; it must be missing or empty
     #[arg(long, value_name = "DIR", requires = "stores")]
     to: Option<PathBuf>,
-    /// Verify the backup, and the stores and the directory if they are given, without restoring anything
+    /// Verify the backup, and the stores and the directory if they are given, without restoring anything; exit code 3 for damage
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -75,6 +76,17 @@ struct Report {
 
 /// Runs the command.
 pub fn run(args: &RestoreArgs) -> Outcome {
+    match verify_and_restore(args) {
+        // A dry run is a check, and has then done its work.
+        Err(error) if args.dry_run && error.is::<files::Damaged>() => {
+            print_error(error.as_ref());
+            Ok(ExitCode::from(EXIT_FAILED))
+        }
+        outcome => outcome,
+    }
+}
+
+fn verify_and_restore(args: &RestoreArgs) -> Outcome {
     let manifest = Manifest::read(&args.backup)?;
     let read_state = || {
         files::read(&args.backup.join(IMAGE), manifest.image, |input| {

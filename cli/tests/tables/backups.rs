@@ -349,7 +349,7 @@ fn restore_refuses_parts_that_do_not_belong_together() {
             fs::write(&path, wrong).unwrap();
             restore(RESTORED, "").fails(1, &format!("{file} is damaged, or belongs to another backup"));
         }
-        site.run("restore backup --dry-run").fails(1, "is damaged");
+        site.run("restore backup --dry-run").fails(3, "is damaged");
         fs::write(&path, intact).unwrap();
     }
     fs::remove_file(site.path("earlier/manifest.json")).unwrap();

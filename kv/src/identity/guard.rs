@@ -23,6 +23,7 @@ use crate::coordinator::registry::{self, Entries};
 use crate::coordinator::{Coordinator, TransportError};
 use crate::error::Error;
 use crate::store::partitions::Partitions;
+use crate::store::partitions::convertible::Convertible;
 use crate::store::{
     AnyStore, DynStore, Location, Page, PageLimits, RowVersion, StoreError, Versions, Write, first_rows,
 };
@@ -51,6 +52,8 @@ pub(crate) struct Guarded {
     /// The run of the sequencer that passed the full check; 0 if that has no bookmarks, or the store can have no copies.
     stamped_in: AtomicU64,
     has_failed: AtomicBool,
+    /// Set when a direct call finds that this database has become logged, or is about to.
+    pub is_converting: AtomicBool,
     pub(crate) stamper: Stamper,
     this: Weak<Guarded>,
 }
@@ -143,6 +146,7 @@ impl Guarded {
             opened: Instant::now(),
             stamped_in: AtomicU64::new(0),
             has_failed: AtomicBool::new(false),
+            is_converting: AtomicBool::new(false),
             stamper: Stamper::default(),
             this: this.clone(),
         })
@@ -165,10 +169,26 @@ impl Guarded {
             .map_err(|error| match error {
                 Error::Store(error) if error.is_logged() => match self.manifest() {
                     Ok(None) => Mismatch::Wiped { store: self.name.clone() }.into(),
+                    Ok(Some(manifest)) if self.meets_conversion(&manifest) => Mismatch::Converting.into(),
                     _ => Mismatch::Logged { store: self.name.clone() }.into(),
                 },
                 error => error,
             })
+    }
+
+    /// Notes whether a manifest may be that of the expected database, and returns whether it is known to be.
+    fn meets_conversion(&self, manifest: &[u8]) -> bool {
+        let found = StoreIdentity::decode(&self.name, manifest).ok().map(|record| record.identity.database);
+        let is_own = self.expected.get().map(|expected| Some(expected.identity.database) == found);
+        self.is_converting.store(is_own != Some(false), Ordering::Relaxed);
+        is_own == Some(true)
+    }
+
+    /// The calls of a conversion.
+    pub fn convertible(&self) -> Result<&dyn Convertible, StoreError> {
+        let refused =
+            || self.named(StoreError::Refused { action: "be converted", source: "it has no partitions".into() });
+        self.unguarded().partitions().and_then(Partitions::convertible).ok_or_else(refused)
     }
 
     /// The manifest, if the store is logged.
@@ -294,8 +314,9 @@ impl Guarded {
     /// The store's stamp, if it has reached the floor or passes the full check.
     fn checked_stamp(&self, expected: &StoreIdentity, sequencer: &dyn Coordinator) -> Result<WritePointer, Error> {
         let floor = WritePointer(self.floor.load(Ordering::Relaxed));
-        match self.rows_of(expected).get(Field::Stamp)? {
-            stamp if stamp >= floor && self.is_verified.load(Ordering::Acquire) => Ok(stamp),
+        match self.rows_of(expected).get(Field::Stamp) {
+            Ok(stamp) if stamp >= floor && self.is_verified.load(Ordering::Acquire) => Ok(stamp),
+            Err(error) if !error.is_logged() => Err(error.into()),
             _ => Ok(self.verify_with(sequencer)?.map_or(floor, |record| record.progress.stamp)),
         }
     }

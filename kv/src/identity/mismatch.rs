@@ -93,6 +93,12 @@ pub enum Mismatch {
         /// The store.
         store: StoreName,
     },
+    /// The database is being converted to a logged one, or was since this call's snapshot. The same `Db` works again afterwards.
+    #[error(
+        "the database is being converted to a logged one: try again when `seriatim tables convert` has ended. If that was \
+         interrupted, repeat it"
+    )]
+    Converting,
     /// The store has the layout of a logged database but no manifest, as a truncated PostgreSQL table has.
     #[error(
         "store {} was a part of a logged database, but was wiped: use `seriatim tables restore`. To use it for a direct \
@@ -104,7 +110,10 @@ pub enum Mismatch {
         store: StoreName,
     },
     /// The store has the rows of a direct database, and so cannot become a part of a logged one.
-    #[error("store {} is a part of a direct database: create a logged database in empty stores", name(store))]
+    #[error(
+        "store {} is a part of a direct database: make it logged with `seriatim tables convert`, or name empty stores",
+        name(store)
+    )]
     Direct {
         /// The store.
         store: StoreName,
@@ -206,8 +215,8 @@ pub enum Mismatch {
     },
     /// The stores are logged, and the sequencer does not have their feed.
     #[error(
-        "the stores belong to feed {feed}, which the sequencer does not have: repeat `seriatim tables init` if it was \
-         interrupted, or else use the right sequencer. If the feed was removed, use `seriatim tables restore`"
+        "the stores belong to feed {feed}, which the sequencer does not have: repeat `seriatim tables init` or `convert` if \
+         it was interrupted, or else use the right sequencer. If the feed was removed, use `seriatim tables restore`"
     )]
     NoFeed {
         /// The feed.

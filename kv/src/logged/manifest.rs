@@ -86,7 +86,7 @@ impl Manifest {
         Header { timeline: self.first_timeline(), position: Position::default(), bound: WritePointer(0), undoing: None }
     }
 
-    pub(super) fn encode(&self, place: usize) -> Vec<u8> {
+    pub(crate) fn encode(&self, place: usize) -> Vec<u8> {
         let mut out = StoreIdentity::new(self.identity.clone(), place).encode();
         self.places.iter().for_each(|place| put_write(&mut out, PARTITION, Some(format!("{place:x}").as_bytes())));
         out

@@ -23,18 +23,30 @@ use crate::identity::{Mismatch, records};
 use crate::row::Table;
 use crate::shards::kinds;
 use crate::store::partitions::{Confirmation, Header, Partition, Position, Put, Query, Reach, Read, Removal, Step};
-use crate::store::{PageLimits, Version};
+use crate::store::{PageLimits, Version, is_reserved};
 
 /// Sorts after every row, the reserved ones included.
 const END: [u8; 9] = [0xff; 9];
 
 /// A restore in progress.
 pub(crate) struct Restore {
-    manifest: Manifest,
+    pub(super) manifest: Manifest,
+    /// The header of a partition before the first step.
+    base: Header,
     /// The number of steps in each partition.
     steps: Vec<u32>,
     /// The tables so far that have a time to live.
     expiring: Vec<Table>,
+}
+
+/// Makes the partitions of a store durable. Fails unless all its replicas confirm that.
+pub(super) async fn confirm_store(io: &impl Io, manifest: &Manifest, store: usize) -> Result<Confirmation, Error> {
+    let found = io.confirm(store, &manifest.partitions_in(store), 0, Settings::default().confirm_wait).await?;
+    let Confirmation { replicas, confirmed, .. } = found;
+    if confirmed < replicas {
+        return Err(FeedError::ReplicasAbsent { holder: manifest.stores()[store].clone(), confirmed, replicas }.into());
+    }
+    Ok(found)
 }
 
 impl Restore {
@@ -43,35 +55,55 @@ impl Restore {
         for store in 0..manifest.stores().len() {
             create_store(io, &manifest, manifest.stores(), store).await?;
         }
-        let mut restore = Restore { steps: vec![0; manifest.places.len()], manifest, expiring: Vec::new() };
+        let mut restore = Restore::over(manifest.clone(), manifest.first_header());
         for partition in 0..restore.steps.len() as Partition {
-            restore.empty(io, partition).await?;
+            let store = manifest.first_store_of(partition);
+            let Some(header) = io.read(store, &[Read { partition, query: Query::Header }]).await?[0].header else {
+                continue;
+            };
+            restore.steps[usize::from(partition)] = header.position.writes;
+            // An attempt that got to its end has left the timeline of its own feed.
+            let own = restore.header(partition);
+            if header != own {
+                restore.check(partition, io.replace_header(store, partition, header, own).await?, own)?;
+            }
         }
-        Ok(restore)
+        restore.empty(io).await.map(|()| restore)
     }
 
-    async fn empty(&mut self, io: &impl Io, partition: Partition) -> Result<(), Error> {
-        let (mut next, limits) = (Some(Vec::new()), PageLimits { versions: 1, ..PageLimits::default() });
-        let mut is_first = true;
-        while let Some(start) = next {
-            let query = Query::Range { start, end: END.to_vec(), at_most: WritePointer::MAX, limits, share: None };
-            let answer =
-                io.read(self.manifest.first_store_of(partition), &[Read { partition, query }]).await?.remove(0);
-            if let Some(header) = answer.header.filter(|_| std::mem::take(&mut is_first)) {
-                self.steps[usize::from(partition)] = header.position.writes;
-                // An attempt that got to its end has left the timeline of its own feed.
-                let (store, own) = (self.manifest.first_store_of(partition), self.header(partition));
-                if header != own {
-                    self.check(partition, io.replace_header(store, partition, header, own).await?, own)?;
-                }
+    /// For partitions that all have this header.
+    pub(super) fn over(manifest: Manifest, base: Header) -> Restore {
+        Restore { steps: vec![0; manifest.places.len()], manifest, base, expiring: Vec::new() }
+    }
+
+    pub(super) async fn empty(&mut self, io: &impl Io) -> Result<(), Error> {
+        let limits = PageLimits { versions: 1, ..PageLimits::default() };
+        for partition in 0..self.steps.len() as Partition {
+            let mut next = Some(Vec::new());
+            while let Some(start) = next {
+                let query = Query::Range { start, end: END.to_vec(), at_most: WritePointer::MAX, limits, share: None };
+                let answer =
+                    io.read(self.manifest.first_store_of(partition), &[Read { partition, query }]).await?.remove(0);
+                let removals = answer.page.rows.iter().filter_map(|found| {
+                    Some(Removal {
+                        row: &found.row,
+                        version: found.versions.newest.first()?.pointer,
+                        reach: Reach::UpTo,
+                    })
+                });
+                self.step(io, partition, Vec::new(), removals.collect()).await?;
+                next = answer.page.next;
             }
-            let removals = answer.page.rows.iter().filter_map(|found| {
-                Some(Removal { row: &found.row, version: found.versions.newest.first()?.pointer, reach: Reach::UpTo })
-            });
-            self.step(io, partition, Vec::new(), removals.collect()).await?;
-            next = answer.page.next;
         }
         Ok(())
+    }
+
+    /// The partitions that get a row. Each has the kinds of all tables.
+    pub(super) fn partitions_for(manifest: &Manifest, row: &[u8]) -> Vec<Partition> {
+        match is_reserved(row) {
+            true => (0..manifest.places.len() as Partition).collect(),
+            false => vec![manifest.partition_of(row)],
+        }
     }
 
     /// Writes versions. The kind of a table must come before its rows.
@@ -88,13 +120,10 @@ impl Restore {
             };
             if let Some((prefix, kind)) = row.strip_prefix(&kind_rows[..]).zip(value.as_ref()) {
                 self.expiring.extend(Some(Table::of_prefix(prefix)?.with_stored_kind(kind)?).filter(Table::expires));
-                for partition in 0..self.steps.len() as Partition {
-                    writes.entry(partition).or_default().push(write(Kind::Plain));
-                }
-            } else {
-                let kind =
-                    if self.expiring.iter().any(|table| table.holds(row)) { Kind::Expiring } else { Kind::Plain };
-                writes.entry(self.manifest.partition_of(row)).or_default().push(write(kind));
+            }
+            let kind = if self.expiring.iter().any(|table| table.holds(row)) { Kind::Expiring } else { Kind::Plain };
+            for partition in Restore::partitions_for(&self.manifest, row) {
+                writes.entry(partition).or_default().push(write(kind));
             }
         }
         for (partition, writes) in writes {
@@ -128,25 +157,19 @@ impl Restore {
     }
 
     /// Checks that all replicas have these headers durably.
-    async fn confirm(&self, io: &impl Io, expected: impl Fn(Partition) -> Header) -> Result<(), Error> {
+    pub(super) async fn confirm(&self, io: &impl Io, expected: impl Fn(Partition) -> Header) -> Result<(), Error> {
         for store in 0..self.manifest.stores().len() {
-            let partitions = self.manifest.partitions_in(store);
-            let Confirmation { headers, replicas, confirmed } =
-                io.confirm(store, &partitions, 0, Settings::default().confirm_wait).await?;
-            if confirmed < replicas {
-                let holder = self.manifest.stores()[store].clone();
-                return Err(FeedError::ReplicasAbsent { holder, confirmed, replicas }.into());
-            }
-            for (partition, found) in partitions.into_iter().zip(headers) {
+            let headers = confirm_store(io, &self.manifest, store).await?.headers;
+            for (partition, found) in self.manifest.partitions_in(store).into_iter().zip(headers) {
                 self.check(partition, found, expected(partition))?;
             }
         }
         Ok(())
     }
 
-    fn header(&self, partition: Partition) -> Header {
+    pub(super) fn header(&self, partition: Partition) -> Header {
         let position = Position { writes: self.steps[usize::from(partition)], ..Position::default() };
-        Header { position, ..self.manifest.first_header() }
+        Header { position, ..self.base }
     }
 
     async fn step(

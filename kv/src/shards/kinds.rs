@@ -85,7 +85,7 @@ impl Kinds {
         self.slot(table).load(Ordering::Relaxed) == word(table, State::Stored, second)
     }
 
-    /// As [`Shards::check_kind`], for a database in which every table with rows has a stored kind.
+    /// As [`Shards::check_kind`], for a logged database: only a conversion leaves a table with rows and no stored kind, and none with adds.
     pub fn check(
         &self,
         table: &Table,

@@ -8,6 +8,7 @@
 //! fjall trusts the page cache, and takes damage for the end of its journal. So this store verifies fjall's files before it
 //! opens them, and records how much of them is synced. `fjall/partitions.rs` has the rows of a logged database.
 
+mod convert;
 #[cfg(feature = "embedded")]
 mod database;
 mod durable;

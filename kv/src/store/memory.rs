@@ -5,12 +5,13 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use seriatim_core::WritePointer;
 
+use super::partitions::convertible::{Convertible, Room, Size};
 use super::partitions::{
     Answer, Confirmation, Header, MemoryPartition, Partition, Partitions, Read, Step, StoreIsDirect, StoreIsLogged,
     Wait, check_steps,
 };
 use super::tree::Tree;
-use super::{Budget, Location, Page, PageLimits, Store, StoreError, Versions};
+use super::{Budget, Location, Page, PageLimits, Store, StoreError, Versions, Write};
 
 /// Rows in a tree behind one lock.
 #[derive(Debug, Default)]
@@ -18,7 +19,7 @@ pub struct MemoryStore {
     content: RwLock<Content>,
 }
 
-/// Either the rows of a direct database, or a manifest and partitions.
+/// The rows of a direct database, or a manifest and partitions. During a conversion it has both.
 #[derive(Debug, Default)]
 struct Content {
     rows: Tree,
@@ -144,5 +145,57 @@ impl Partitions for MemoryStore {
         let content = self.shared();
         let headers = partitions.iter().map(|number| Some(content.partitions.get(number)?.header)).collect();
         Ok(Confirmation { headers, replicas: 0, confirmed: 0 })
+    }
+
+    fn convertible(&self) -> Option<&dyn Convertible> {
+        Some(self)
+    }
+}
+
+impl Convertible for MemoryStore {
+    fn inspect(&self, copy: Size) -> Result<Room, StoreError> {
+        Ok(Room { needed_bytes: copy.key_bytes + copy.value_bytes, free_bytes: None })
+    }
+
+    fn set_aside(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<(), StoreError> {
+        let mut content = self.exclusive();
+        if content.manifest.is_none() {
+            content.partitions = partitions.iter().map(|number| (*number, MemoryPartition::new(header))).collect();
+            content.manifest = Some(manifest.to_vec());
+        }
+        Ok(())
+    }
+
+    fn put_back(&self, partitions: &[Partition], header: Header) -> Result<(), StoreError> {
+        let mut content = self.exclusive();
+        if content.partitions.get(&partitions[0]).is_some_and(|first| first.header == header) {
+            (content.manifest, content.partitions) = Default::default();
+        }
+        Ok(())
+    }
+
+    fn scan_aside(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        at_most: WritePointer,
+        limits: PageLimits,
+    ) -> Result<Page, StoreError> {
+        Ok(self.shared().rows.scan(start, end, at_most, limits, Budget::page()))
+    }
+
+    fn put_aside(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
+        let mut content = self.exclusive();
+        if !content.rows.is_empty() {
+            writes.iter().for_each(|(row, value)| content.rows.put(row, version, value.map(<[u8]>::to_vec)));
+        }
+        Ok(())
+    }
+
+    fn drop_aside(&self, progress: &mut dyn FnMut(u64)) -> Result<(), StoreError> {
+        let dropped =
+            Some(self.exclusive()).filter(|it| it.manifest.is_some()).map(|mut it| std::mem::take(&mut it.rows));
+        dropped.inspect(|rows| progress(rows.version_count() as u64));
+        Ok(())
     }
 }

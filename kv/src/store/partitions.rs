@@ -6,6 +6,7 @@
 //!
 //! Rows are not empty, and none is a prefix of another. Versions are at most [`WritePointer::MAX`].
 
+pub mod convertible;
 #[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
 mod encoding;
 mod in_memory;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use seriatim_core::feed::Timeline;
 use seriatim_core::{CommitNumber, WritePointer};
 
+use self::convertible::Convertible;
 pub use self::in_memory::MemoryPartition;
 pub(super) use self::rules::{StepRows, check_steps};
 use super::{Page, PageLimits, Row, StoreError, Versions};
@@ -252,6 +254,11 @@ pub trait Partitions: Send + Sync {
     fn syncs_slowly(&self) -> bool {
         false
     }
+
+    /// The calls that turn a direct store into a logged one.
+    fn convertible(&self) -> Option<&dyn Convertible> {
+        None
+    }
 }
 
 /// The cause of a failed call of [`Store`](super::Store) after [`Partitions::create`].
@@ -267,7 +274,7 @@ impl StoreIsLogged {
 
 /// The cause of a refused [`Partitions::create`].
 #[derive(Debug, thiserror::Error)]
-#[error("it has rows of a direct database: use an empty store")]
+#[error("it has rows of a direct database: convert that with `seriatim tables convert`, or use an empty store")]
 pub struct StoreIsDirect;
 
 impl StoreIsDirect {

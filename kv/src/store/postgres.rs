@@ -14,6 +14,7 @@
 
 mod address;
 mod confirm;
+mod convert;
 mod hosts;
 mod login;
 mod partitions;

@@ -10,6 +10,7 @@
 mod address;
 mod cluster;
 mod confirm;
+mod convert;
 mod create;
 mod keys;
 mod partitions;
@@ -124,7 +125,8 @@ impl RedisStore {
         let required = required.as_deref().filter(|_| !is_reserved(row));
         let needs_logged = self.servers.needs_logged().filter(|_| request != Request::Read);
         if let (Some(direct), None) = (self.servers.direct(), needs_logged) {
-            return direct.ask(action, request, |session| session.run(request, commands, required));
+            let answer = direct.ask(action, request, |session| session.run(request, commands, required));
+            return answer.map_err(|error| self.explain(action, error));
         }
         // Such a store reads as empty until it is logged.
         let source = match needs_logged {

@@ -4,6 +4,8 @@ mod background;
 mod cleaning;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod contexts;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod conversion;
 #[cfg(feature = "embedded")]
 mod counter_costs;
 mod counter_model;

@@ -1,7 +1,7 @@
 //! The partitions of a logged database, in the keyspace that a direct one would use.
 //!
 //! ```text
-//! 'r' · partition u16 · row      the rows of a partition
+//! FD · partition u16 · row       the rows of a partition
 //! FF×8 'h' · partition u16       its header, as version 0
 //! FF×8 'm'                       the manifest, as version 0
 //! ```
@@ -20,6 +20,7 @@ use fjall::Keyspace;
 use seriatim_core::WritePointer;
 
 use super::{ANCHOR, FjallStore, TOMBSTONE, decode, doubtful, encode, fence, key};
+use crate::store::partitions::convertible::Convertible;
 use crate::store::partitions::{
     ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Put, Query, READ, REPLACE, Read,
     Step, StepRows, StoreIsDirect, StoreIsLogged, Wait, check_steps, row_page, without_prefix,
@@ -28,6 +29,8 @@ use crate::store::{Budget, Page, RESERVED, Store, StoreError};
 
 /// The number of locks that the partitions share.
 pub(super) const LOCKS: usize = 16;
+/// The first byte of their rows. No row of a direct store has it, so the two can lie side by side.
+pub(super) const PARTITION_ROWS: u8 = 0xfd;
 const PREFIX_BYTES: usize = 3;
 const ROW_BYTES_MAX: usize = u16::MAX as usize - PREFIX_BYTES - super::POINTER_BYTES;
 
@@ -59,22 +62,27 @@ impl Kind {
         if self.claim(Kind::DIRECT) { Ok(()) } else { Err(StoreIsLogged::refusal(action)) }
     }
 
+    /// For a conversion, whose later steps wait for the writes that are under way.
+    pub fn set(&self, is_logged: bool) {
+        self.0.store(if is_logged { Kind::LOGGED } else { Kind::DIRECT }, Ordering::Relaxed);
+    }
+
     fn claim(&self, kind: u8) -> bool {
         let swap = || self.0.compare_exchange(Kind::UNWRITTEN, kind, Ordering::Relaxed, Ordering::Relaxed);
         self.0.load(Ordering::Relaxed) == kind || swap().err().is_none_or(|found| found == kind)
     }
 }
 
-fn manifest_key() -> Vec<u8> {
+pub(super) fn manifest_key() -> Vec<u8> {
     key(&[&RESERVED[..], b"m"].concat(), WritePointer(0))
 }
 
-fn header_key(partition: Partition) -> Vec<u8> {
+pub(super) fn header_key(partition: Partition) -> Vec<u8> {
     key(&[&RESERVED[..], b"h", &partition.to_be_bytes()].concat(), WritePointer(0))
 }
 
 fn stored_row(partition: Partition, row: &[u8]) -> Vec<u8> {
-    [b"r", &partition.to_be_bytes()[..], row].concat()
+    [&[PARTITION_ROWS], &partition.to_be_bytes()[..], row].concat()
 }
 
 /// The headers among the reserved rows of a store.
@@ -103,8 +111,25 @@ impl FjallStore {
         self.rows.get(key).map_err(doubtful(action))?.map_or(Ok(None), |value| decode(&value))
     }
 
-    fn header(&self, action: &'static str, partition: Partition) -> Result<Option<Header>, StoreError> {
+    pub(super) fn header(&self, action: &'static str, partition: Partition) -> Result<Option<Header>, StoreError> {
         self.value(action, &header_key(partition))?.as_deref().map(Header::decode).transpose()
+    }
+
+    /// Raises the fence, and then writes the manifest and the headers as one record.
+    pub(super) fn write_manifest(
+        &self,
+        action: &'static str,
+        manifest: &[u8],
+        partitions: &[Partition],
+        header: Header,
+    ) -> Result<(), StoreError> {
+        fence::raise(&self.directory).map_err(doubtful(action))?;
+        let mut batch = self.database.batch();
+        batch.insert(&self.rows, manifest_key(), encode(Some(manifest)));
+        for partition in partitions {
+            batch.insert(&self.rows, header_key(*partition), encode(Some(&header.encode())));
+        }
+        batch.commit().map_err(doubtful(action))
     }
 
     fn answer(&self, action: &'static str, partition: Partition, query: &Query) -> Result<Answer, StoreError> {
@@ -232,13 +257,7 @@ impl Partitions for FjallStore {
             if self.rows.range(..ANCHOR.to_vec()).next().is_some() || !self.kind.claim(Kind::LOGGED) {
                 return Err(StoreIsDirect::refusal());
             }
-            fence::raise(&self.directory).map_err(doubtful(CREATE))?;
-            let mut batch = self.database.batch();
-            batch.insert(&self.rows, manifest_key(), encode(Some(manifest)));
-            for partition in partitions {
-                batch.insert(&self.rows, header_key(*partition), encode(Some(&header.encode())));
-            }
-            batch.commit().map_err(doubtful(CREATE))?;
+            self.write_manifest(CREATE, manifest, partitions, header)?;
         }
         self.flush().map(|()| earlier.unwrap_or_else(|| manifest.to_vec()))
     }
@@ -269,5 +288,9 @@ impl Partitions for FjallStore {
         let headers = partitions.iter().map(|partition| Ok(self.answer(CONFIRM, *partition, &Query::Header)?.header));
         let headers = headers.collect::<Result<_, StoreError>>()?;
         self.flush().map(|()| Confirmation { headers, replicas: 0, confirmed: 0 })
+    }
+
+    fn convertible(&self) -> Option<&dyn Convertible> {
+        Some(self)
     }
 }

@@ -28,6 +28,7 @@ use super::session::{Parameters, Session, first};
 use super::table::VACUUM;
 use super::{PostgresStore, SCAN, Scan, confirm, has_code, number, one_more, version};
 use crate::store::connections::{Failure, Fault, Request, chunks};
+use crate::store::partitions::convertible::Convertible;
 use crate::store::partitions::{
     ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ, REPLACE, Reach,
     Read, Step, StoreIsDirect, Wait, check_steps, confirm_creation, row_page, without_prefix,
@@ -40,7 +41,7 @@ const VERSIONS_MAX: usize = 1024;
 /// What a put or a removal counts towards the size of a request, besides its bytes. That limits their number.
 const CHANGE_OVERHEAD_BYTES: usize = 64;
 
-const IS_LOGGED: &str =
+pub(super) const IS_LOGGED: &str =
     "SELECT FROM pg_attribute WHERE attrelid = to_regclass('seriatim_versions') AND attname = 'logged_key'";
 /// The table in this run of the server, whose copies have another start time; and whether it is a plain table.
 const TABLE: &str = "SELECT concat_ws('/', extract(epoch FROM pg_postmaster_start_time()), current_database(), oid),
@@ -142,6 +143,16 @@ fn key(partition: Partition, row: &[u8]) -> Vec<u8> {
 
 fn heads(partitions: impl IntoIterator<Item = Partition>) -> Vec<Vec<u8>> {
     partitions.into_iter().map(|partition| key(partition, &[])).collect()
+}
+
+/// The lines of headers and of a manifest, as SQL. A block takes no parameters, but only a block can plan a statement after it has renamed
+/// the column.
+pub(super) fn first_lines(manifest: Option<&[u8]>, partitions: &[Partition], header: Header) -> String {
+    let text = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let line =
+        |key: &[u8], value: &[u8]| format!("(decode('{}', 'hex'), 0, decode('{}', 'hex'))", text(key), text(value));
+    let lines = heads(partitions.iter().copied()).into_iter().map(|head| line(&head, &header.encode()));
+    lines.chain(manifest.map(|manifest| line(&[], manifest))).collect::<Vec<_>>().join(", ")
 }
 
 fn header_in(line: &SqlRow, at: usize) -> Result<Header, StoreError> {
@@ -311,12 +322,6 @@ impl Partitions for PostgresStore {
         // The lock would stall a database that is in use.
         let any_row = |session: &mut Session| session.query(Request::Read, ANY_ROW, &[], None);
         if self.connections.ask(CREATE, Request::Read, any_row)?.is_empty() {
-            // A block takes no parameters, but only a block can plan a statement after it has renamed the column.
-            let text = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-            let line = |key: &[u8], value: &[u8]| {
-                format!("(decode('{}', 'hex'), 0, decode('{}', 'hex'))", text(key), text(value))
-            };
-            let lines = heads(partitions.iter().copied()).into_iter().map(|head| line(&head, &header.encode()));
             let make = format!(
                 "DO $$ BEGIN
                     LOCK TABLE seriatim_versions;
@@ -327,7 +332,7 @@ impl Partitions for PostgresStore {
                     END IF;
                     INSERT INTO seriatim_versions (logged_key, version, value) VALUES {} ON CONFLICT DO NOTHING;
                 END $$",
-                lines.chain([line(&[], manifest)]).collect::<Vec<_>>().join(", ")
+                first_lines(Some(manifest), partitions, header)
             );
             self.check_creation()?;
             self.connections
@@ -450,5 +455,9 @@ impl Partitions for PostgresStore {
             self.ask_logged(CONFIRM, Request::Remove, |session| confirm::run(session, read, replicas, wait))?;
         let (lines, replicas, confirmed) = confirmed.unwrap_or_default();
         Ok(Confirmation { headers: headers(&heads, &lines)?, replicas, confirmed })
+    }
+
+    fn convertible(&self) -> Option<&dyn Convertible> {
+        Some(self)
     }
 }

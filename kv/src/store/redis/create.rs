@@ -7,7 +7,7 @@
 //! 2. The partitions of that plan are made, unless they exist.
 //! 3. The plan becomes the manifest. Until then the store counts as empty; from then on no partition is made again.
 
-use redis::cmd;
+use redis::{Cmd, cmd};
 
 use super::RedisStore;
 use super::session::Call;
@@ -22,7 +22,7 @@ pub(super) const MANIFEST: &str = "manifest";
 
 /// Returns the manifest, or nothing if one of the keys is taken. A direct put creates `rows` in the transaction of its version, so
 /// only one of the two succeeds. A command that is denied must be so before the first write.
-const MAKE: &str = "local call = redis.call \
+pub(super) const MAKE: &str = "local call = redis.call \
     if call('EXISTS', KEYS[1]) == 1 then \
         local found = redis.pcall('HGET', KEYS[1], ARGV[1]) \
         return type(found) == 'string' and found \
@@ -74,6 +74,17 @@ pub(super) fn add(store: &RedisStore, partition: Partition, header: Header) -> R
     store.servers.run::<bool>(ADD, Request::Remove, &[Call::command(keys.slot(partition), add)]).map(drop)
 }
 
+/// The call of a script with the keys and arguments of [`MAKE`].
+pub(super) fn make(store: &RedisStore, script: &str, manifest: &[u8], partitions: &[Partition], header: Header) -> Cmd {
+    let (keys, mut make) = (store.keys(), cmd("EVAL"));
+    make.arg(script).arg(1 + 3 * partitions.len()).arg(keys.manifest());
+    for partition in partitions {
+        keys.add_all(&mut make, *partition);
+    }
+    make.arg(MANIFEST).arg(manifest).arg(header.encode());
+    make
+}
+
 pub(super) fn create(
     store: &RedisStore,
     manifest: &[u8],
@@ -85,12 +96,7 @@ pub(super) fn create(
     if keys.is_cluster {
         return create_in_cluster(store, manifest, partitions, header);
     }
-    let mut make = cmd("EVAL");
-    make.arg(MAKE).arg(1 + 3 * partitions.len()).arg(keys.manifest());
-    for partition in partitions {
-        keys.add_all(&mut make, *partition);
-    }
-    make.arg(MANIFEST).arg(manifest).arg(header.encode());
+    let make = make(store, MAKE, manifest, partitions, header);
     let stored: Option<Vec<u8>> = store.servers.run(CREATE, Request::Remove, &[Call::command(0, make)])?.remove(0);
     let stored = stored.ok_or_else(StoreIsDirect::refusal)?;
     confirm_creation(store, partitions).map(|()| stored)

@@ -24,6 +24,7 @@ use super::create::{self, MANIFEST};
 use super::session::{Call, Session, is_fenced, probe};
 use super::{RedisStore, TOMBSTONE, VALUE, place, read};
 use crate::store::connections::Request;
+use crate::store::partitions::convertible::Convertible;
 use crate::store::partitions::{
     APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ, REPLACE, Reach, Read,
     Step, Wait, check_steps,
@@ -139,5 +140,9 @@ impl Partitions for RedisStore {
 
     fn syncs_slowly(&self) -> bool {
         self.servers.syncs_slowly
+    }
+
+    fn convertible(&self) -> Option<&dyn Convertible> {
+        self.keys().has_rows().then_some(self)
     }
 }

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
-use redis::{RedisError, Value, cmd, pipe};
+use redis::{Cmd, RedisError, Value, cmd, pipe};
 use seriatim_core::WritePointer;
 
 use super::{ROWS, RedisStore, newest, place, read};
@@ -44,6 +44,18 @@ const SCAN: &str = "local rows, limit, bytes = ARGV[4] - 1, ARGV[5] - 1, ARGV[6]
     end \
     return page";
 
+/// The script for a page of the rows in `index`. It declares no key, because the user would need the right to write it.
+pub(super) fn script(index: &[u8], start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Cmd {
+    let mut script = cmd("EVAL");
+    script
+        .arg(SCAN)
+        .arg(0)
+        .arg(&[[b"[", start].concat(), [b"(", end].concat()])
+        .arg([b"[", &place(at_most)[..]].concat());
+    script.arg(limits.rows + 1).arg(limits.versions + 1).arg(PAGE_BYTES_MAX).arg(index);
+    script
+}
+
 pub(super) fn page(
     store: &RedisStore,
     start: &[u8],
@@ -53,11 +65,7 @@ pub(super) fn page(
 ) -> Result<Page, StoreError> {
     let range = [[b"[", start].concat(), [b"(", end].concat()];
     if !store.denies_scripts.load(Ordering::Relaxed) {
-        // It declares no key, because the user would need the right to write it.
-        let mut script = cmd("EVAL");
-        script.arg(SCAN).arg(0).arg(&range).arg([b"[", &place(at_most)[..]].concat());
-        script.arg(limits.rows + 1).arg(limits.versions + 1).arg(PAGE_BYTES_MAX).arg(ROWS);
-        match store.ask(ACTION, Request::Read, start, script) {
+        match store.ask(ACTION, Request::Read, start, script(ROWS, start, end, at_most, limits)) {
             Err(error) if is_script_denied(&error) => store.denies_scripts.store(true, Ordering::Relaxed),
             reply => return decode(reply?),
         }

@@ -117,6 +117,10 @@ impl Session {
         if !keys.is_cluster && is_cluster(&mut transport, keys)? {
             return Err(Failure::new(Fault::Refused, IsCluster));
         }
+        if keys.has_rows() {
+            // A conversion takes connections without a name for those of earlier releases.
+            transport.call(cmd("CLIENT").arg("SETNAME").arg("seriatim"))?;
+        }
         let mut role = None;
         for command in [cmd("ROLE"), cmd("HELLO"), cmd("INFO").arg("replication").clone()] {
             if if_enabled(transport.call(&command)?)?.is_some_and(|reply| role_in(&reply).is_some()) {

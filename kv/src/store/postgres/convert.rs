@@ -1,0 +1,133 @@
+//! The conversion of a direct PostgreSQL store. One transaction renames its table to `seriatim_direct`, and puts a logged one with the
+//! same owner and rights in its place. That takes the table's exclusive lock, so a direct statement comes wholly before it or fails.
+
+use std::time::Instant;
+
+use seriatim_core::WritePointer;
+use tokio_postgres::Row as SqlRow;
+use tokio_postgres::types::Type;
+
+use super::partitions::{IS_LOGGED, first_lines};
+use super::session::{Parameters, first};
+use super::{CHUNK_LEN, PUT, PostgresStore, SCAN, Scan, number};
+use crate::store::connections::{Request, put_in_chunks};
+use crate::store::partitions::convertible::action::{DROP_ASIDE, PUT_ASIDE, PUT_BACK, SCAN_ASIDE, SET_ASIDE};
+use crate::store::partitions::convertible::{Convertible, INSPECT, Room, Size};
+use crate::store::partitions::{Header, Partition};
+use crate::store::{Budget, Page, PageLimits, StoreError, Write};
+
+/// What a line takes in the table and in its index, besides its key and its value.
+const LINE_BYTES: u64 = 80;
+
+/// What would stop a conversion, or NULL.
+const OBSTACLE: &str = "SELECT CASE
+        WHEN to_regclass('seriatim_direct') IS NOT NULL THEN 'there is a table seriatim_direct already: rename or drop it'
+        WHEN NOT pg_has_role(relowner, 'USAGE') THEN
+            format('only the owner of seriatim_versions can convert it: connect as %s', relowner::regrole)
+        WHEN NOT has_schema_privilege(relowner, relnamespace, 'CREATE') THEN
+            format('the role may not create a table: run GRANT CREATE ON SCHEMA %s TO %s', relnamespace::regnamespace, relowner::regrole)
+        ELSE (SELECT format('%s depends on seriatim_versions, which is replaced: drop it first', pg_describe_object(classid, objid, 0))
+            FROM pg_depend WHERE refclassid = 'pg_class'::regclass AND refobjid = pg_class.oid AND deptype = 'n'
+                AND classid IN ('pg_rewrite'::regclass, 'pg_constraint'::regclass, 'pg_policy'::regclass, 'pg_proc'::regclass)
+            LIMIT 1)
+    END FROM pg_class WHERE oid = 'seriatim_versions'::regclass";
+
+/// Statements of a block, whose variables are `direct` and `granted`.
+const REPLACE_TABLE: &str = "SELECT * INTO direct FROM pg_class WHERE oid = 'seriatim_versions'::regclass;
+    ALTER TABLE seriatim_versions RENAME TO seriatim_direct;
+    EXECUTE format('CREATE TABLE %s.seriatim_versions (LIKE seriatim_direct INCLUDING ALL) %s', direct.relnamespace::regnamespace,
+        (SELECT 'TABLESPACE ' || quote_ident(spcname) FROM pg_tablespace WHERE oid = direct.reltablespace));
+    ALTER TABLE seriatim_versions RENAME key TO logged_key;
+    EXECUTE format('ALTER TABLE seriatim_versions OWNER TO %s', direct.relowner::regrole);
+    FOR granted IN SELECT * FROM aclexplode(direct.relacl) LOOP
+        EXECUTE format('GRANT %s ON seriatim_versions TO %s %s', granted.privilege_type,
+            CASE granted.grantee WHEN 0 THEN 'PUBLIC' ELSE granted.grantee::regrole::text END,
+            CASE WHEN granted.is_grantable THEN 'WITH GRANT OPTION' END);
+    END LOOP";
+
+impl PostgresStore {
+    fn ask_aside(
+        &self,
+        action: &'static str,
+        request: Request,
+        statement: &str,
+        with: &Parameters<'_>,
+    ) -> Result<Vec<SqlRow>, StoreError> {
+        self.connections.ask(action, request, |session| session.query(request, statement, with, None))
+    }
+}
+
+fn aside(statement: &str) -> String {
+    statement.replace("seriatim_versions", "seriatim_direct")
+}
+
+impl Convertible for PostgresStore {
+    fn inspect(&self, Size { rows, key_bytes, value_bytes }: Size) -> Result<Room, StoreError> {
+        let obstacle: Option<String> = self.connections.ask(INSPECT, Request::Read, |session| {
+            match session.query(Request::Read, IS_LOGGED, &[], None)?.is_empty() {
+                true => Ok(first(&session.query(Request::Read, OBSTACLE, &[], None)?)?.try_get(0)?),
+                false => Ok(None),
+            }
+        })?;
+        let room = Room { needed_bytes: rows * LINE_BYTES + 2 * key_bytes + value_bytes, free_bytes: None };
+        obstacle.map_or(Ok(room), |why| Err(StoreError::Refused { action: INSPECT, source: why.into() }))
+    }
+
+    fn set_aside(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<(), StoreError> {
+        let block = format!(
+            "DO $$ DECLARE direct record; granted record; BEGIN
+                LOCK TABLE seriatim_versions;
+                IF EXISTS ({IS_LOGGED}) THEN RETURN; END IF;
+                {REPLACE_TABLE};
+                INSERT INTO seriatim_versions (logged_key, version, value) VALUES {};
+            END $$",
+            first_lines(Some(manifest), partitions, header)
+        );
+        self.ask_aside(SET_ASIDE, Request::Put(Instant::now()), &block, &[]).map(drop)
+    }
+
+    fn put_back(&self, partitions: &[Partition], header: Header) -> Result<(), StoreError> {
+        let block = format!(
+            "DO $$ BEGIN
+                LOCK TABLE seriatim_versions;
+                IF NOT EXISTS ({IS_LOGGED}) THEN RETURN; END IF;
+                IF NOT EXISTS (SELECT FROM seriatim_versions WHERE (logged_key, version, value) = {}) THEN RETURN; END IF;
+                DROP TABLE seriatim_versions;
+                ALTER TABLE seriatim_direct RENAME TO seriatim_versions;
+            END $$",
+            first_lines(None, &partitions[..1], header)
+        );
+        self.ask_aside(PUT_BACK, Request::Remove, &block, &[]).map(drop)
+    }
+
+    fn scan_aside(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        at_most: WritePointer,
+        limits: PageLimits,
+    ) -> Result<Page, StoreError> {
+        let scan = Scan::new(start, end, at_most, limits, Budget::page());
+        scan.page(&self.ask_aside(SCAN_ASIDE, Request::Read, &aside(SCAN), &scan.parameters())?)
+    }
+
+    fn put_aside(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
+        put_in_chunks(writes, CHUNK_LEN, |request, writes| {
+            let (rows, values): (Vec<&[u8]>, Vec<Option<&[u8]>>) = writes.iter().copied().unzip();
+            let with: &Parameters<'_> =
+                &[(&number(version), Type::INT8), (&rows, Type::BYTEA_ARRAY), (&values, Type::BYTEA_ARRAY)];
+            self.ask_aside(PUT_ASIDE, request, &aside(PUT), with).map(drop)
+        })
+    }
+
+    /// Only the table beside the logged one: another schema of the search path may have one of that name.
+    fn drop_aside(&self, _: &mut dyn FnMut(u64)) -> Result<(), StoreError> {
+        let block = format!(
+            "DO $$ BEGIN IF EXISTS ({IS_LOGGED}) THEN
+                EXECUTE (SELECT format('DROP TABLE IF EXISTS %s.seriatim_direct', relnamespace::regnamespace)
+                    FROM pg_class WHERE oid = 'seriatim_versions'::regclass);
+            END IF; END $$"
+        );
+        self.ask_aside(DROP_ASIDE, Request::Remove, &block, &[]).map(drop)
+    }
+}
