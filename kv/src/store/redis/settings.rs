@@ -75,8 +75,8 @@ pub(super) fn verify(replies: &[Value], demands: Demands) -> Result<bool, Failur
         };
         let logged = match !has_waitaof && (found.is_none() || suits_logged(true)) {
             true => {
-                ". From Redis 7.2 on, a logged database accepts it, if WAITAOF is allowed: convert a direct one first with `seriatim tables convert`, or create one with \
-                     `seriatim tables init`"
+                ". From Redis 7.2 on, a logged database accepts it, if WAITAOF is allowed: create one with `seriatim tables init`, \
+                     or run `seriatim tables convert` before you change the setting"
             }
             false => "",
         };

@@ -26,14 +26,21 @@ use crate::support::{is_applier, name, once};
 
 const OPTIONS: Options = Options { partitions: 2, wait: Duration::from_secs(30), force: false };
 
-/// Runs after each call, and is told whether that was a confirmation. If it breaks, that reply is lost and no further call arrives.
-type Hook = Box<dyn FnMut(bool) -> ControlFlow<()> + Send>;
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Call {
+    Read,
+    Change,
+    Confirm,
+}
+
+/// Runs after each call. If it breaks, that reply is lost and no further call arrives.
+type Hook = Box<dyn FnMut(Call) -> ControlFlow<()> + Send>;
 
 #[derive(Clone, Default)]
 struct Trap(Arc<Mutex<(Option<Hook>, bool)>>);
 
 impl Trap {
-    fn new(hook: impl FnMut(bool) -> ControlFlow<()> + Send + 'static) -> Trap {
+    fn new(hook: impl FnMut(Call) -> ControlFlow<()> + Send + 'static) -> Trap {
         Trap(Arc::new(Mutex::new((Some(Box::new(hook)), false))))
     }
 
@@ -48,13 +55,13 @@ impl Trap {
         (trap, move || *calls.lock().unwrap() >= nth)
     }
 
-    fn call<T, E>(&self, confirms: bool, call: impl FnOnce() -> Result<T, E>, lost: impl Fn() -> E) -> Result<T, E> {
+    fn call<T, E>(&self, kind: Call, call: impl FnOnce() -> Result<T, E>, lost: impl Fn() -> E) -> Result<T, E> {
         if self.0.lock().unwrap().1 {
             return Err(lost());
         }
         let answer = call();
         let (hook, is_dead) = &mut *self.0.lock().unwrap();
-        *is_dead = hook.as_mut().filter(|_| !is_applier()).is_some_and(|hook| hook(confirms).is_break());
+        *is_dead = hook.as_mut().filter(|_| !is_applier()).is_some_and(|hook| hook(kind).is_break());
         if *is_dead { Err(lost()) } else { answer }
     }
 }
@@ -75,7 +82,12 @@ impl Interceptor for Trap {
         call: PartitionCall<'_>,
         forward: impl FnOnce() -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        self.call(matches!(call, PartitionCall::Confirm(_)), forward, killed)
+        let kind = match call {
+            PartitionCall::Read(_) => Call::Read,
+            PartitionCall::Confirm(_) => Call::Confirm,
+            _ => Call::Change,
+        };
+        self.call(kind, forward, killed)
     }
 }
 
@@ -84,7 +96,7 @@ struct Trapped(Embedded, Trap);
 
 impl Trapped {
     fn call<T, E: From<TransportError>>(&self, call: impl FnOnce(&dyn Coordinator) -> Result<T, E>) -> Result<T, E> {
-        self.1.call(false, || call(&self.0), || TransportError::new("injected", false).into())
+        self.1.call(Call::Change, || call(&self.0), || TransportError::new("injected", false).into())
     }
 }
 

@@ -38,6 +38,7 @@ fn mixed_stores_survive_a_death_after_each_call() {
     }
     assert!(matches!(convert::cancel(&site.open()), Err(ConvertError::Sealed)));
     assert!((1..).take_while(|nth| site.kill_after(*nth)).count() > 10);
+    assert_eq!(program.run(|tx| tx.counter(&tables()[2], &[0])).unwrap(), 3);
     let twin = Site::in_memory();
     let values =
         |db: &Db| contents(db).into_iter().filter(|((_, key), _)| key.len() == 1).map(|(key, (value, _))| (key, value));
@@ -47,7 +48,7 @@ fn mixed_stores_survive_a_death_after_each_call() {
 
 /// A failover takes both stores back to their last confirmation.
 #[test]
-fn failover_after_any_call_loses_nothing() {
+fn failover_after_any_change_loses_nothing() {
     let Some(redis) = RedisServer::start() else { return };
     let script = "for db = 0, 1 do redis.call('SELECT', ARGV[2] + db) redis.call('FLUSHDB') redis.call('SELECT', ARGV[1] + db) \
         for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('COPY', key, key, 'DB', ARGV[2] + db) end end";
@@ -63,10 +64,10 @@ fn failover_after_any_call_loses_nothing() {
         copy(0, 4);
         let calls = Arc::new(Mutex::new(0));
         let counted = Arc::clone(&calls);
-        let trap = Trap::new(move |confirms| {
-            *counted.lock().unwrap() += 1;
-            confirms.then(|| copy(0, 2));
-            (*counted.lock().unwrap() == nth).then(|| copy(2, 0));
+        let trap = Trap::new(move |call| {
+            *counted.lock().unwrap() += usize::from(call == Call::Change);
+            (call == Call::Confirm).then(|| copy(0, 2));
+            (call == Call::Change && *counted.lock().unwrap() == nth).then(|| copy(2, 0));
             ControlFlow::Continue(())
         });
         if run(&site.open_with(&trap)).is_err() {
