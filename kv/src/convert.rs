@@ -10,7 +10,7 @@
 //! | 4. Take a pointer, and wait until all transactions up to it have ended. Their batches are applied to the rows aside. | the same; a batch counts as applied once all replicas have it |
 //! | 5. Copy one snapshot. Read both sides again, and compare them. | whole direct rows, and a part of a copy; a lost step fails the next |
 //! | 6. Confirm the copy on all replicas, and seal it. | two whole copies; a lost seal fails the next step |
-//! | 7. Drop the direct rows, and raise their stamps in the sequencer, so that an old copy of a store is refused. | a whole copy |
+//! | 7. Drop the direct rows, and raise their stamps in the sequencer, so that an old copy of a store is refused. A bookmark tells idle programs. | a whole copy |
 //! | 8. Confirm that, reset the headers, and create the feed. | a whole copy, and with the feed a logged database |
 //!
 //! A repetition starts at step 2, or after the seal at step 7. Before the seal, [`cancel`] puts the direct rows back.
@@ -387,9 +387,7 @@ impl Conversion<'_> {
             Ok(())
         })?;
         plan.open_transactions = snapshot.in_progress.len();
-        // The sequencer may be too old for feeds.
-        let checks =
-            [ready(self.io.feed(seriatim_core::feed::FeedRequest::List(None))).map(drop), self.shards.check_creation()];
+        let checks = [ready(conversion::check_sequencer(&self.io, &manifest)), self.shards.check_creation()];
         plan.obstacles.extend(checks.into_iter().filter_map(|checked| Some(checked.err()?.to_string())));
         for (shard, size) in all.iter().zip(sizes) {
             let inspected = shard.convertible()?.inspect(size).map_err(|error| shard.named(error));
@@ -546,8 +544,10 @@ impl Conversion<'_> {
         }
         debug!("dropped the direct rows");
         let (run, now) = (self.snapshot()?.id.boot, self.shards.new_pointer()?);
-        let raise = |place| registry::raise(self.shards.sequencer(), run, &manifest.identity.bookmark(place), now);
-        (0..self.shards.all().len()).try_for_each(raise).map_err(Error::from)?;
+        let stamps = (0..self.shards.all().len()).map(|place| manifest.identity.bookmark(place));
+        for bookmark in stamps.chain([manifest.identity.converted()]) {
+            registry::raise(self.shards.sequencer(), run, &bookmark, now).map_err(Error::from)?;
+        }
         Ok(())
     }
 }

@@ -104,6 +104,11 @@ impl Identity {
         StoreName::bookmark(&format!("tables/{:016x}/{}", self.database, location_suffix(location)?)).ok()
     }
 
+    /// The name of the bookmark that a conversion leaves, once the direct rows are gone.
+    pub(crate) fn converted(&self) -> StoreName {
+        StoreName::bookmark(&format!("tables/{:016x}/converted", self.database)).expect("a short name")
+    }
+
     /// Whether rows are placed under `names` as under the stored names. A single store may have any name.
     pub(crate) fn has_shards(&self, names: &[StoreName]) -> bool {
         self.shards == names || (self.shards.len(), names.len()) == (1, 1)

@@ -98,10 +98,10 @@ impl Shards {
         self.all.iter().any(|shard| shard.is_converting.load(atomic::Ordering::Relaxed))
     }
 
-    /// Whether a logged database was direct before. Only then does the sequencer have stamps for it.
+    /// Whether a logged database was direct before.
     pub fn was_converted(&self, identity: &Identity) -> Result<bool, Error> {
         let entries = Entries::of(self.sequencer()).map_err(Error::Transport)?;
-        Ok(entries.is_some_and(|entries| entries.get(&identity.bookmark(0)).is_some()))
+        Ok(entries.is_some_and(|entries| entries.get(&identity.converted()).is_some()))
     }
 
     /// The store with this name.

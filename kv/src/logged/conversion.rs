@@ -11,7 +11,9 @@
 //! headers, those of the first store last, and then replaces them, that of partition 0 first. Headers never recur. So of an attempt
 //! that seals and one that claims, only one gets partition 0, and the other's later replacements fail too.
 
-use seriatim_core::feed::{FeedInfo, FeedPosition, FeedRequest, Release, Timeline};
+use seriatim_core::feed::{
+    FEEDS_MAX, FeedError, FeedInfo, FeedLimit, FeedPosition, FeedReply, FeedRequest, Release, Timeline,
+};
 use seriatim_core::{ChangeId, CommitNumber, StoreName, WritePointer};
 
 use super::io::{Io, feed_info};
@@ -214,6 +216,7 @@ impl Claim {
 
     /// Makes the copy final.
     pub async fn seal(self, io: &impl Io) -> Result<(), Error> {
+        check_sequencer(io, &self.0.manifest).await?;
         self.confirm(io).await?;
         replace(io, &self.0.manifest, 0, [self.0.header(0), sealed(&self.0.manifest)]).await
     }
@@ -248,6 +251,18 @@ pub(crate) async fn confirm_seal(io: &impl Io, manifest: &Manifest) -> Result<Ve
         }
     }
     Ok(all)
+}
+
+/// Fails if the sequencer would refuse the feed, as a cluster does until all its members know feeds.
+pub(crate) async fn check_sequencer(io: &impl Io, manifest: &Manifest) -> Result<(), Error> {
+    feed_info(io, manifest.feed()).await?;
+    match io.feed(FeedRequest::List(None)).await? {
+        FeedReply::Feeds(feeds) if feeds.len() >= FEEDS_MAX => {
+            Err(FeedError::OverLimit { what: FeedLimit::Feeds, value: feeds.len() as u64 + 1, max: FEEDS_MAX as u64 }
+                .into())
+        }
+        _ => Ok(()),
+    }
 }
 
 fn is_unused(feed: &FeedInfo) -> bool {

@@ -149,6 +149,10 @@ impl Shards {
     fn follow(&self, second: u64) -> Result<bool, Error> {
         let Some(identity) = self.binding.identity() else { return Ok(false) };
         let entries = Entries::of(self.sequencer()).map_err(Error::Transport)?;
+        if entries.as_ref().is_some_and(|entries| entries.get(&identity.converted()).is_some()) {
+            self.all()[0].is_converting.store(true, Ordering::Relaxed);
+            return Err(Mismatch::Converting.into());
+        }
         self.all().iter().for_each(|shard| shard.follow(entries.as_ref()));
         let is_registered = entries.is_none_or(|entries| entries.get(&identity.registration).is_some());
         self.binding.followed.fetch_max(if is_registered { second } else { 0 }, Ordering::Release);
