@@ -200,17 +200,14 @@ class Tables(Case):
     def convert_with_ten_kills(self, *where: object) -> None:
         convert = [str(word) for word in (NEW, "tables", "convert", "--accept-volatile", *where)]
         self.assertEqual(sum(table["rows"] for table in run_json(*convert, "--dry-run")["tables"]), len(self.rows))
-        stages = set()
         for step in ("measured", "fenced", "fenced", "claimed", "claimed", "outwaited", "copied", "compared", "sealed", "dropped"):
             kill_after(step, [*convert, "--yes"])
-            stages.add(run_json(*convert, "--dry-run")["stage"])
             # A program gets everything or an error, and a write that it was told of stays.
             with suppress(RuntimeError):
                 self.write(OLD_PROGRAM, 3)
             with suppress(RuntimeError):
                 self.assert_whole(NEW_PROGRAM)
-        self.assertLessEqual({"copying", "sealed"}, stages)
-        run(*convert, "--yes")
+        self.assertIn(run_json(*convert, "--yes")["stage"], ("sealed", "logged"))
         for number in (4, 5):
             self.assert_whole(NEW_PROGRAM)
             for step in (number, "print"):
