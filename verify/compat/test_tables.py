@@ -200,7 +200,7 @@ class Tables(Case):
     def convert_with_ten_kills(self, *where: object) -> None:
         convert = [str(word) for word in (NEW, "tables", "convert", "--accept-volatile", *where)]
         self.assertEqual(sum(table["rows"] for table in run_json(*convert, "--dry-run")["tables"]), len(self.rows))
-        for step in ("measured", "fenced", "fenced", "claimed", "claimed", "outwaited", "copied", "compared", "sealed", "dropped"):
+        for step in "measured fenced fenced claimed claimed outwaited copied compared sealed dropped".split():
             kill_after(step, [*convert, "--yes"])
             # A program gets everything or an error, and a write that it was told of stays.
             with suppress(RuntimeError):
@@ -219,7 +219,8 @@ class Tables(Case):
 
     @unittest.skipIf(IS_FIRST, "the second release writes the same rows, and counters")
     def test_old_servers_are_converted_despite_kills(self) -> None:
-        stores = [f"{name}=redis+unix://{self.start_redis(name)}" for name in ("bern", "rome")] + [f"oslo={self.start_postgres()}"]
+        stores = [f"{name}=redis+unix://{self.start_redis(name)}" for name in ("bern", "rome")]
+        stores.append(f"oslo={self.start_postgres()}")
         server = self.serve(OLD, "data")
         self.place, where = [server.address, *stores], ["--addr", server.address, *(f"--store={store}" for store in stores)]
         self.write_with_old_release()
@@ -237,7 +238,7 @@ class Tables(Case):
 
 
 def kill_after(step: str, command: list[str]) -> None:
-    """Kills a conversion when it has logged a step. Its stderr takes one line at a time, so it gets at most two steps further."""
+    """Kills a conversion when it has logged a step. Its stderr takes one line at a time, so it cannot run far ahead."""
     reader, writer = os.pipe2(os.O_DIRECT | os.O_CLOEXEC)
     fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, 4096)
     with subprocess.Popen(command, stderr=writer, env={**os.environ, "SERIATIM_LOG": "seriatim_kv::convert=debug"}) as process:
