@@ -18,6 +18,8 @@ mod convert;
 mod hosts;
 mod login;
 mod partitions;
+#[doc(hidden)]
+pub mod plain;
 mod query;
 mod session;
 mod ssl;
