@@ -174,7 +174,7 @@ impl Database {
     /// of a pass depends on the number of rows, and not on the load.
     pub fn settle(&self, run: &Run) -> Result<(), CheckError> {
         let newest = self.db.snapshot().map_err(running("take a snapshot"))?.snapshot().clone();
-        let (csn, pointer) = (newest.csn, newest.settled());
+        let (csn, pointer) = (newest.csn, newest.read_pointer);
         // An embedded sequencer keeps its bounds below the snapshots that are in use.
         drop(newest);
         if self.settled.replace(csn) == csn {

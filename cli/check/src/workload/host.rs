@@ -30,7 +30,9 @@ pub enum Host {
 impl Host {
     /// Uses the server at `url`.
     pub fn at(url: &str, tenant: Tenant) -> Result<Host, CheckError> {
-        match url.starts_with("postgres") {
+        let url = url.trim();
+        let url = ['"', '\''].iter().find_map(|&quote| url.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(url);
+        match seriatim_kv::store::postgres::is_address(url) {
             true => PostgresHost::at(url).map(Host::Postgres),
             false => RedisHost::at(url, tenant).map(Host::Redis),
         }

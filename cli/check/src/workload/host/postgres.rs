@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use seriatim_console::output::{chain, note};
 use seriatim_kit::{Port, Supervised, TIMEOUT, postgres};
-use tokio::runtime::{Builder, Runtime};
-use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
+use seriatim_kv::store::postgres::plain::PlainConnection;
+use tokio_postgres::SimpleQueryMessage;
 
 use crate::error::{CheckError, asking, doing};
 use crate::harness::cpu;
@@ -16,29 +16,17 @@ use crate::harness::run::Run;
 const SETTINGS: &str = "shared_buffers=128MB min_wal_size=80MB max_wal_size=1GB";
 /// Connections beyond one for each caller.
 const CONNECTIONS_SPARE: u16 = 100;
-const TABLES: &str = "FROM pg_class WHERE relkind = 'r' AND relnamespace = current_schema()::regnamespace";
 
-/// A connection that its caller's thread drives, so that a reply wakes no other thread.
-pub struct Session {
-    pub client: Client,
-    pub runtime: Runtime,
-}
+pub struct Session(pub PlainConnection);
 
 impl Session {
     pub fn open(url: &str) -> Result<Session, CheckError> {
-        // The parser's message may quote the password.
-        let invalid = "invalid address of a store: use postgres://USER:PASSWORD@HOST:PORT/DATABASE";
-        let mut config: Config = url.parse().map_err(|_| CheckError::Unsuitable(invalid.into()))?;
-        let runtime = Builder::new_current_thread().enable_all().build().map_err(doing("start a runtime"))?;
-        let connect = config.connect_timeout(Duration::from_secs(10)).connect(NoTls);
-        let (client, connection) = runtime.block_on(connect).map_err(asking("connect to PostgreSQL"))?;
-        runtime.spawn(connection);
-        Ok(Session { client, runtime })
+        PlainConnection::open(url).map(Session).map_err(asking("connect to PostgreSQL"))
     }
 
     /// Runs statements, and returns the first column of their rows.
     pub fn ask(&self, statements: &str) -> Result<Vec<String>, CheckError> {
-        let messages = self.runtime.block_on(self.client.simple_query(statements));
+        let messages = self.0.run(async |client| client.simple_query(statements).await);
         let first = |message| match message {
             SimpleQueryMessage::Row(row) => Some(row.get(0).unwrap_or_default().to_owned()),
             _ => None,
@@ -52,11 +40,11 @@ impl Session {
 }
 
 pub struct PostgresHost {
-    /// With the schema as the search path.
+    /// It names the schema, which only a store heeds.
     pub url: String,
     pub description: String,
     pub session: Session,
-    schema: String,
+    pub schema: String,
     /// The parent of its processes, if they are on this machine.
     postmaster: Option<u32>,
     started: Option<(Supervised, Port)>,
@@ -82,12 +70,11 @@ impl PostgresHost {
 
     pub fn at(url: &str) -> Result<PostgresHost, CheckError> {
         let schema = format!("seriatim_bench_{:08x}", fastrand::u32(..));
-        let url = with_search_path(url, &schema);
+        let option = format!("schema={schema}");
+        // libpq's other form is `host=… dbname=…`.
+        let is_url = url.split('=').next().is_some_and(|start| start.contains(':'));
+        let url = if is_url { super::with_option(url, &option) } else { format!("{url} {option}") };
         let session = Session::open(&url)?;
-        if session.ask_one("SHOW search_path")? != schema {
-            let why = "the benchmark cannot keep to a schema of its own: connect to PostgreSQL without a pooler";
-            return Err(CheckError::Unsuitable(why.into()));
-        }
         let version = session.ask_one("SELECT split_part(current_setting('server_version'), ' ', 1)")?;
         let postmaster = postmaster(&session)?;
         session.ask(&format!("CREATE SCHEMA {schema}"))?;
@@ -107,7 +94,7 @@ impl PostgresHost {
     }
 
     pub fn bytes(&self) -> Result<u64, CheckError> {
-        Ok(self.session.ask_one(&format!("SELECT sum(pg_total_relation_size(oid)) {TABLES}"))?.parse().unwrap_or(0))
+        Ok(self.of_tables("pg_total_relation_size(oid)")?.iter().flat_map(|bytes| bytes.parse::<u64>()).sum())
     }
 
     /// Autovacuum would run in anybody's turn.
@@ -120,8 +107,15 @@ impl PostgresHost {
         self.each_table(|table| format!("VACUUM {table}"))
     }
 
+    fn of_tables(&self, column: &str) -> Result<Vec<String>, CheckError> {
+        let schema = &self.schema;
+        self.session.ask(&format!(
+            "SELECT {column} FROM pg_class WHERE relkind = 'r' AND relnamespace = '{schema}'::regnamespace"
+        ))
+    }
+
     fn each_table(&self, statement: fn(&str) -> String) -> Result<(), CheckError> {
-        let tables = self.session.ask(&format!("SELECT oid::regclass {TABLES}"))?;
+        let tables = self.of_tables("oid::regclass")?;
         tables.iter().try_for_each(|table| self.session.ask(&statement(table)).map(drop))
     }
 }
@@ -136,33 +130,10 @@ impl Drop for PostgresHost {
     }
 }
 
-/// Adds to the address's own `options`, if it has any.
-fn with_search_path(url: &str, schema: &str) -> String {
-    let (base, query) = url.split_once('?').unwrap_or((url, ""));
-    let (options, mut others): (Vec<_>, Vec<_>) = query.split('&').partition(|pair| pair.starts_with("options="));
-    let start = options.last().map_or("options=".into(), |given| format!("{given}%20"));
-    let options = format!("{start}-csearch_path%3D{schema}");
-    others.retain(|pair| !pair.is_empty());
-    others.push(&options);
-    format!("{base}?{}", others.join("&"))
-}
-
 /// A backend's title names its client, which tells it from a local process with the same ID.
 fn postmaster(session: &Session) -> Result<Option<u32>, CheckError> {
     let backend = session.ask_one("SELECT pg_backend_pid()")?;
     let client = session.ask_one("SELECT coalesce('(' || inet_client_port() || ')', '[local]')")?;
     let title = fs::read_to_string(format!("/proc/{backend}/cmdline")).unwrap_or_default();
     Ok(backend.parse().ok().filter(|_| title.starts_with("postgres") && title.contains(&client)).and_then(cpu::parent))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn search_path_joins_the_given_options() {
-        assert_eq!(with_search_path("postgres://h/d", "s"), "postgres://h/d?options=-csearch_path%3Ds");
-        let joined = with_search_path("postgres://h/d?options=-cjit%3Doff&port=1", "s");
-        assert_eq!(joined, "postgres://h/d?port=1&options=-cjit%3Doff%20-csearch_path%3Ds");
-    }
 }

@@ -30,8 +30,6 @@ use crate::workload::rounds::{Caller, Cpu, Side};
 /// The session waits for its commits whatever the server's default, and plans each statement once.
 const SESSION: &str = "SET synchronous_commit = on; SET default_transaction_isolation = 'repeatable read';
     SET plan_cache_mode = force_generic_plan; SET enable_bitmapscan = off; SET enable_seqscan = off";
-const SELECT: &str = "SELECT balance FROM accounts WHERE id IN ($1, $2) ORDER BY id";
-const UPDATE: &str = "UPDATE accounts SET balance = $2 WHERE id = $1";
 
 pub struct Baseline {
     accounts: Accounts,
@@ -71,9 +69,10 @@ impl Baseline {
         match &self.store {
             Store::Server(Host::Redis(host)) => insert(host, 0..count, &opening)?,
             Store::Server(Host::Postgres(host)) => {
+                let schema = &host.schema;
                 host.session.ask(&format!(
-                    "CREATE TABLE accounts (id integer PRIMARY KEY, balance bigint NOT NULL) WITH (fillfactor = 90);
-                    INSERT INTO accounts SELECT id, {OPENING} FROM generate_series(0, {count} - 1) AS id"
+                    "CREATE TABLE {schema}.accounts (id integer PRIMARY KEY, balance bigint NOT NULL) WITH (fillfactor = 90);
+                    INSERT INTO {schema}.accounts SELECT id, {OPENING} FROM generate_series(0, {count} - 1) AS id"
                 ))?;
                 host.take_over_vacuum()?;
             }
@@ -112,11 +111,17 @@ impl Baseline {
             Store::Server(Host::Postgres(host)) => {
                 let session = Session::open(&host.url)?;
                 session.ask(SESSION)?;
-                let prepare = |text| {
-                    session.runtime.block_on(session.client.prepare(text)).map_err(asking("prepare a statement"))
+                let (Session(connection), schema) = (session, &host.schema);
+                let prepare = |text: String| {
+                    connection.run(async |client| client.prepare(&text).await).map_err(asking("prepare a statement"))
                 };
-                let statements = [prepare(SELECT)?, prepare(UPDATE)?];
-                Box::new(move |transfer| session.runtime.block_on(on_postgres(&session.client, &statements, transfer)))
+                let statements = [
+                    prepare(format!("SELECT balance FROM {schema}.accounts WHERE id IN ($1, $2) ORDER BY id"))?,
+                    prepare(format!("UPDATE {schema}.accounts SET balance = $2 WHERE id = $1"))?,
+                ];
+                Box::new(move |transfer| {
+                    connection.run(async |client| on_postgres(client, &statements, transfer).await)
+                })
             }
             Store::Fjall(database, rows) => Box::new(|transfer| on_fjall(database, rows, transfer)),
         })
@@ -133,7 +138,7 @@ impl Baseline {
                 }
             }
             Store::Server(Host::Postgres(host)) => {
-                let rows = host.session.ask("SELECT balance FROM accounts ORDER BY id")?;
+                let rows = host.session.ask(&format!("SELECT balance FROM {}.accounts ORDER BY id", host.schema))?;
                 balances.extend(rows.iter().flat_map(|balance| balance.parse::<i64>()));
             }
             Store::Fjall(_, rows) => {
