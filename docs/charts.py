@@ -1,8 +1,15 @@
 #!/usr/bin/env python3
-"""Draws the charts of `benchmarks.md` from that page's tables, into `docs/images`. `check.py` fails if one is stale."""
+"""Draws the charts of `benchmarks.md` from that page's tables, into `docs/images`. `check.py` fails if one is stale.
 
+With `--tables` it first copies the tables of a benchmark's output into the page, each over the one with the same header:
+
+    seriatim bench workloads | docs/charts.py --tables
+"""
+
+import argparse
 import math
 import re
+import sys
 from html import escape
 from pathlib import Path
 from typing import Iterator, NamedTuple, Optional
@@ -28,6 +35,22 @@ def table(header: str) -> list[list[str]]:
     page = (DOCS / "benchmarks.md").read_text()
     lines = page[page.index(header) :].split("\n\n")[0].splitlines()[2:]
     return [[cell.strip(" *").replace("`", "") for cell in line.split("|")[1:-1]] for line in lines]
+
+
+def copy_tables(output: str) -> None:
+    """Replaces tables of the page, and prints the output, whose other lines describe the run."""
+    print(output, end="")
+    file, tables = DOCS / "benchmarks.md", re.findall(r"(?:^\|.*\n)+", output, re.MULTILINE)
+    page = file.read_text()
+    if not tables or "FAILED" in output:
+        sys.exit("the input has no table of a run that passed: the page is unchanged")
+    for new in tables:
+        header = new.splitlines()[0]
+        old = re.search(rf"^{re.escape(header)}\n(?:\|.*\n)+", page, re.MULTILINE)
+        if not old:
+            sys.exit(f"{file.name} has no table with this header, and is unchanged: {header}")
+        page = page.replace(old[0], new)
+    file.write_text(page)
 
 
 def targets() -> Iterator[Point]:
@@ -79,5 +102,9 @@ def drawn() -> Iterator[tuple[Path, str]]:
 
 
 if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--tables", action="store_true", help="first copy the tables on standard input into the page")
+    if parser.parse_args().tables:
+        copy_tables(sys.stdin.read())
     for file, text in drawn():
         file.write_text(text)
