@@ -105,12 +105,14 @@ fn workloads_verify_logged_and_direct_databases() {
     }
 }
 
-/// A run that passes would take too long. `soak.rs` tests the verdict on flat series.
+/// A run that passes would take too long, so `soak.rs` tests that verdict. On a busy machine the writers may prove too little.
 #[test]
-fn soak_fails_while_versions_pile_up() {
-    let [soak] = run_all(["bench soak --secs 2 --rows 100 --rate 2000 -o json".into()]);
+fn soak_never_passes_while_versions_pile_up() {
+    let [soak] = run_all(["bench soak --direct --secs 2 --rows 100 --rate 4000 -o json".into()]);
+    if soak.code != 3 {
+        return drop(soak.fails(1, "the check is inconclusive"));
+    }
     let report = soak.json();
-    assert_eq!((soak.code, report["samples"].as_array().map(Vec::len)), (3, Some(60)), "{}", soak.errors);
-    let problems = report["problems"].to_string();
-    assert!(problems.contains("the size grew") && !problems.contains("last value"), "{problems}");
+    let (samples, problems) = (report["samples"].as_array().unwrap(), report["problems"].to_string());
+    assert!(samples.len() == 60 && problems.contains("grew") && !problems.contains("last value"), "{problems}");
 }

@@ -151,6 +151,10 @@ fn judge(setup: String, rows: u32, samples: Vec<Sample>, wrong_rows: u32, seed: 
     if problems.is_empty() && last.overwrites_per_s <= LOAD_KEPT_MIN * second.overwrites_per_s {
         return Err(CheckError::Inconclusive("the writers fell behind in the last third: lower --rate"));
     }
+    let overwritten = last.overwrites_per_s * (last.secs - second.secs) * VALUE_BYTES as f64;
+    if problems.is_empty() && overwritten <= (SIZE_GROWTH_MAX - 1.0) * second.bytes as f64 {
+        return Err(CheckError::Inconclusive("so few overwrites could not show growth: raise --rate or --secs"));
+    }
     Ok(Report {
         setup,
         rows,
@@ -282,11 +286,12 @@ mod tests {
 
     /// `series` gives size, latency and load by the number of the sample.
     fn problems(series: fn(u64) -> (u64, u64, u64)) -> Option<Vec<String>> {
-        let sample = |(bytes, us, load): (u64, u64, u64)| {
+        let sample = |at: u64| {
+            let (bytes, us, load) = series(at);
             let (read_p50_us, overwrites_per_s) = (us as f64, load as f64);
-            Sample { secs: 0.0, overwrites_per_s, bytes, read_p50_us, read_p99_us: 0.0, steal_percent: 0.0 }
+            Sample { secs: at as f64, overwrites_per_s, bytes, read_p50_us, read_p99_us: 0.0, steal_percent: 0.0 }
         };
-        let samples = (1..=3 * SAMPLES as u64).map(series).map(sample).collect();
+        let samples = (1..=3 * SAMPLES as u64).map(sample).collect();
         judge(String::new(), 1, samples, 0, 0).ok().map(|report| report.problems)
     }
 
@@ -296,5 +301,6 @@ mod tests {
         assert_eq!(problems(|at| (20 + at, 9, 5)).unwrap(), ["the size grew by a factor of 1.33"]);
         assert_eq!(problems(|at| (7, at, 5)).unwrap(), ["the read latency grew by a factor of 1.65"]);
         assert_eq!(problems(|at| (7, 9, if at > 40 { 1 } else { 5 })), None);
+        assert_eq!(problems(|at| (1_000_000 + 500 * at, 9, 5)), None);
     }
 }
