@@ -118,8 +118,7 @@ impl Database {
         }
         let (directory, mut server, mut client) = (run.directory.join("db"), None, None);
         let db = if hosts.is_empty() {
-            let mut options = Options::default();
-            options.snapshot_age_ms = age_secs * 1_000;
+            let options = Options { snapshot_age_ms: age_secs * 1_000, ..Options::default() };
             Db::open_with(&directory, &options).map_err(running("open the database"))?
         } else {
             let connected = match &args.addr {

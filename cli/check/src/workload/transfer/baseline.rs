@@ -36,6 +36,7 @@ pub struct Baseline {
     store: Store,
 }
 
+#[allow(clippy::large_enum_variant, reason = "a run has one")]
 enum Store {
     Server(Host),
     Fjall(OptimisticTxDatabase, OptimisticTxKeyspace),
