@@ -55,6 +55,16 @@ logged_bugs! {
         "an entry updates the cache when it enters the mirror, and not when it leaves",
     CacheFromOld, "cache-from-old", core = CacheTakesOldSnapshots:
         "the cache takes a row from a snapshot that is before the start of the mirror",
+    ReleaseByOldMap, "release-by-old-map", core = ReleaseByOldMap:
+        "a client releases for a store without knowing all its partitions",
+    ReleasesStand, "releases-stand", core = ReleasesStand:
+        "a store that gains a partition does not hold the entries that the copy lacks",
+    CopyUnconfirmed, "copy-unconfirmed", core = CopyUnconfirmed:
+        "a copy is put into service before the replicas have it",
+    CopyOfLagging, "copy-of-lagging", core = CopyOfLaggingSource:
+        "a copy takes pages from a source that is behind the entries which it gets",
+    DropKeepsHeader, "drop-keeps-header", core = DropKeepsHeader:
+        "a copy can be read while it is emptied",
 }
 
 thread_local! {
@@ -82,6 +92,12 @@ impl LoggedBug {
 
     pub(crate) fn needs_cache(self) -> bool {
         matches!(self, LoggedBug::CacheOnFollow | LoggedBug::CacheFromOld)
+    }
+
+    /// Whether only a change of the stores exposes it.
+    pub(crate) fn needs_moves(self) -> bool {
+        use LoggedBug::*;
+        matches!(self, ReleaseByOldMap | ReleasesStand | CopyUnconfirmed | CopyOfLagging | DropKeepsHeader)
     }
 
     /// Whether only a restore exposes it. Clusters are not restored.

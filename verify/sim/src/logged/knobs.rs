@@ -123,6 +123,12 @@ impl LoggedKnobs {
         }
         logged.adapt(knobs, rng);
         logged.founders = logged.replicas.len();
+        if bug.map_or(rng.bool(), LoggedBug::needs_moves) {
+            (logged.movers, logged.partitions) = (rng.usize(1..=2), logged.partitions.max(logged.founders + 1));
+            logged.replicas.push(rng.usize(..=2));
+            // A move takes a hundred calls.
+            logged.unlucky_one_in *= 4;
+        }
         Some(logged)
     }
 
