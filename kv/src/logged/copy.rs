@@ -114,8 +114,11 @@ impl<I: Io> Mover<'_, I> {
     }
 
     /// Makes a copy this mover's draft, if it still has this header.
-    pub async fn seize(&self, store: usize, partition: Partition, found: Header) -> Result<Option<Draft>, Halt> {
-        let header = self.db.hooks().seized(found, Header::draft(Timeline(self.io.random())));
+    pub async fn seize(&mut self, store: usize, partition: Partition, found: Header) -> Result<Option<Draft>, Halt> {
+        if self.db.hooks().empties_whole_copy() && !found.is_draft() {
+            self.empty(&mut Draft { store, partition, header: found }).await?;
+        }
+        let header = Header::draft(Timeline(self.io.random()));
         let after = self.io.replace_header(store, partition, found, header).await?;
         Ok((after == Some(header)).then_some(Draft { store, partition, header }))
     }
@@ -124,8 +127,8 @@ impl<I: Io> Mover<'_, I> {
         let (partition, Header { timeline, position: from, bound, .. }) = (draft.partition, draft.header);
         let to = Position { csn: CommitNumber(from.csn.0 + u64::from(draft.header.is_draft())), ..from };
         let steps = [Step { partition, timeline, from, to, puts, removals, bound }];
-        draft.header.position = to;
         let after = retried(async || self.io.apply(draft.store, &steps).await).await?;
+        draft.header.position = to;
         if after == [Some(draft.header)] { Ok(()) } else { Err(Halt::Setback) }
     }
 
@@ -153,6 +156,16 @@ impl<I: Io> Mover<'_, I> {
         let mut draft = self.seize(store, partition, found).await?.ok_or(Halt::Setback)?;
         self.empty(&mut draft).await?;
         draft = self.seize(store, partition, draft.header).await?.ok_or(Halt::Setback)?;
+        let filled = self.fill(source, &mut draft).await;
+        // The draft may have filled a store that also has partitions in service. If it cannot go now, the next mover removes it.
+        if matches!(filled, Err(Halt::Failed(Error::Store(StoreError::Refused { .. })))) {
+            drop(self.empty(&mut draft).await);
+        }
+        filled
+    }
+
+    async fn fill(&mut self, source: usize, draft: &mut Draft) -> Result<(), Halt> {
+        let Draft { store, partition, .. } = *draft;
         let (db, first) = (self.db, self.begin_hold().await?);
         let position = Position { csn: first.csn, writes: 0 };
         let mut whole = Header { timeline: first.timeline, position, bound: WritePointer(0), undoing: None };
@@ -177,8 +190,8 @@ impl<I: Io> Mover<'_, I> {
                 queries.extend(below.map(older));
             }
             self.moved.copied += puts.len() as u64;
-            self.write(&mut draft, puts, Vec::new()).await?;
-            self.catch_up(&mut draft, &mut whole).await?;
+            self.write(draft, puts, Vec::new()).await?;
+            self.catch_up(draft, &mut whole).await?;
             self.report()?;
         }
         let after = self.io.replace_header(store, partition, draft.header, whole).await?;

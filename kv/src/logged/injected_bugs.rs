@@ -145,9 +145,8 @@ impl Hooks {
         if self.has(LoggedBug::CopyOfLaggingSource) { FeedPosition { csn: CommitNumber(0), ..first } } else { first }
     }
 
-    /// Hook for the header that a copy gets before it is emptied.
-    pub fn seized(self, found: Header, draft: Header) -> Header {
-        if self.has(LoggedBug::DropKeepsHeader) && !found.is_draft() { found } else { draft }
+    pub fn empties_whole_copy(self) -> bool {
+        self.has(LoggedBug::DropKeepsHeader)
     }
 
     /// Hook for the bound that is compared with a restore.

@@ -50,6 +50,8 @@ struct NodeState {
     refuses_steps: AtomicBool,
     /// Another primary, which gets the steps and the new headers.
     rival: Mutex<Option<Arc<MemoryStore>>>,
+    /// What happens while the next new header is on its way.
+    before_header: Mutex<Option<Box<dyn FnOnce() + Send>>>,
 }
 
 impl Node {
@@ -177,6 +179,8 @@ impl Partitions for Node {
     }
 
     fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
+        let before = self.0.before_header.lock().unwrap().take();
+        before.into_iter().for_each(|act| act());
         self.write(|rows| rows.replace_header(partition, old, new))
     }
 

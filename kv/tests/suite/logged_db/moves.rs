@@ -106,7 +106,7 @@ fn stopped_move_holds_no_entries_and_goes_on_or_back() {
     let (bank, c) = (Bank::new(), Node::default());
     let (db, mut stops) = (bank.open_with(&c), 0);
     set(&db, 1).unwrap();
-    // It stops with a whole copy that is not in service. The tail then passes that copy.
+    // It stops within each drop.
     while !add_c(&db, |moved| moved.dropped == 0 || moved.compared == 0).unwrap().is_done {
         stops += 1;
         set(&db, stops).and_then(|()| db.catch_up()).unwrap();
@@ -178,12 +178,14 @@ fn copy_that_differs_or_lacks_a_replica_stays_out_of_service() {
 }
 
 #[test]
-fn other_change_stops_the_one_that_is_running() {
+fn stalled_drop_spares_a_partition_that_has_come_back() {
     let (bank, c) = (Bank::new(), Node::default());
-    let db = bank.open_with(&c);
-    let stopped = add_c(&db, |moved| moved.partitions != 1 || db.remove_store(&name("c")).is_ok());
-    assert_eq!(refusal(stopped), MoveError::Superseded(StoreChange::Add(name("c"))));
-    assert_eq!(shares(&db).len(), 2);
+    let (db, other) = (bank.open_with(&c), bank.open_with(&c));
+    set(&db, 1).and_then(|()| db.catch_up()).unwrap();
+    let undo = move || assert_eq!(other.remove_store(&name("c")).unwrap().partitions, 1);
+    *bank.a.0.before_header.lock().unwrap() = Some(Box::new(undo));
+    assert_eq!(refusal(db.add_store(&name("c"))), MoveError::Superseded(StoreChange::Add(name("c"))));
+    assert_eq!((sum(&bank.open()).unwrap(), shares(&db).len()), (60, 2));
 }
 
 #[test]
@@ -237,6 +239,28 @@ fn key_that_a_new_store_cannot_hold_is_refused() {
     });
     assert!(matches!(put, Err(Error::KeyTooLong { len: 3_000, .. })), "{put:?}");
     assert_eq!(sum(&db).unwrap(), 60);
+}
+
+#[test]
+fn copy_that_a_store_refuses_is_removed_from_it() {
+    let Some(store) = postgres::store() else { return };
+    let (only, store, sequencer) = (Node::default(), Arc::new(store), embedded());
+    let db = sharded(&sequencer, &[("a", &only)]);
+    db.init_logged_with(2).and_then(|_| set(&db, 1)).unwrap();
+    db.run(|tx| (0..8).try_for_each(|key| tx.put(&Table::new("long"), &[key; 3_000], b""))).unwrap();
+    let connected = Arc::clone(&store);
+    let db = db.with_connector(move |_| Ok(Some(Arc::clone(&connected).into())));
+    let refused = db.add_store(&name("c")).unwrap_err();
+    assert!(refused.to_string().contains("cannot hold"), "{refused}");
+    let query = Query::Range {
+        start: vec![],
+        end: vec![0xff; 9],
+        at_most: WritePointer::MAX,
+        limits: Default::default(),
+        share: None,
+    };
+    assert_eq!(store.read(&[Read { partition: 1, query }]).unwrap()[0].page.rows, []);
+    assert_eq!((db.remove_store(&name("c")).unwrap().partitions, sum(&db).unwrap()), (0, 60));
 }
 
 fn contents(db: &Db, tables: &[Table]) -> BTreeMap<(String, Vec<u8>), Vec<u8>> {
