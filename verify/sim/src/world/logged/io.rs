@@ -57,6 +57,13 @@ impl SimIo {
         self.world.sleep(|world| if world.is_unlucky() { world.stall_us() } else { 0 }).await;
     }
 
+    /// Before a switch and a drop, which rely on what the mover has read earlier.
+    async fn stall_often(&self) {
+        self.world
+            .sleep(|world| if world.phase == Phase::Safety && world.rng.bool() { world.stall_us() } else { 0 })
+            .await;
+    }
+
     /// The pause between two pieces of work. It is long once the faults are over, since most of that time is idle.
     pub async fn rest(&self) {
         self.world.sleep(|world| world.think_us() + if world.phase == Phase::Safety { 0 } else { 100_000 }).await;
@@ -169,6 +176,9 @@ impl Io for SimIo {
         if let FeedRequest::Stage { tx, index, bytes, .. } = request.clone() {
             self.world.with(move |world| world.reference.feed.send(tx, index, bytes)).await;
         }
+        if matches!(&request, FeedRequest::Remap(_, remap) if remap.gains.is_some()) {
+            self.stall_often().await;
+        }
         let result = self.send(Job::new(JobKind::Task, Call::Feed), Payload::Request(request)).await;
         self.stall().await;
         match result {
@@ -279,6 +289,9 @@ impl Io for SimIo {
         old: Header,
         new: Header,
     ) -> Result<Option<Header>, StoreError> {
+        if new.is_draft() && !old.is_draft() {
+            self.stall_often().await;
+        }
         self.store(store, async |link| link.replace_header(partition, old, new).await).await
     }
 
