@@ -93,6 +93,8 @@ fn change_stores(args: &MoveArgs, change: &StoreChange) -> Outcome {
     if !args.dry_run {
         report = keep_moving(args, &db, change, report, &*stop_on_signals()?)?;
     }
+    // Each move has left an entry in the feed, and no other program may be running. `tables verify` shows what fails here.
+    drop(report.done.then(|| db.catch_up()));
     args.output.print(&report, |report, out| report.text(args.dry_run, is_added, out))?;
     Ok(if report.done || args.dry_run { ExitCode::SUCCESS } else { ExitCode::from(EXIT_INTERRUPTED) })
 }

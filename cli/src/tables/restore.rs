@@ -119,7 +119,11 @@ fn verify_and_restore(args: &RestoreArgs) -> Outcome {
 fn consumers(database: &Database, state: &Published) -> Vec<StoreName> {
     let feeds = state.feeds().list(None, 0).into_iter();
     let holders = feeds.filter(|info| database.database_id == info.feed.to_string()).flat_map(|info| info.holders);
-    holders.filter(|holder| !matches!(holder.kind, HolderKind::Store { .. })).map(|it| it.name).filter(|name| name.as_str() != seriatim_kv::logged::MOVE_HOLDER).collect()
+    holders
+        .filter(|holder| !matches!(holder.kind, HolderKind::Store { .. }))
+        .map(|it| it.name)
+        .filter(|name| name.as_str() != seriatim_kv::logged::MOVE_HOLDER)
+        .collect()
 }
 
 /// The stores for each database of the backup.
