@@ -200,7 +200,11 @@ fn write(db: &Db, round: u8, options: RunOptions) -> Result<seriatim_kv::Done<()
     let [plain, sessions, visits] = &tables();
     db.run_with(options, |tx| {
         (0..4).try_for_each(|key| {
-            if (key + round % 3) % 3 == 0 { tx.delete(plain, &[key]) } else { tx.put(plain, &[key], &[round]) }?;
+            if (key + round % 3).is_multiple_of(3) {
+                tx.delete(plain, &[key])
+            } else {
+                tx.put(plain, &[key], &[round])
+            }?;
             tx.put(sessions, &[key % 2], &[round])?;
             tx.add(visits, &[key], round.into())
         })
@@ -522,7 +526,10 @@ fn tables_without_a_kind_come_over_with_committed_rows_only() {
     let db = site.open();
     assert_eq!((contents_of(&db, &all).unwrap(), store.version_count()), (expected, 4));
     let mut copied = 0;
-    let count = |row: &[u8], _: &_| Ok::<(), Error>(copied += usize::from(row[0] != 0xff));
+    let count = |row: &[u8], _: &_| {
+        copied += usize::from(row[0] != 0xff);
+        Ok::<(), Error>(())
+    };
     seriatim_kv::backup::copy(&db, db.snapshot().unwrap().snapshot(), count).unwrap();
     assert_eq!(copied, 4, "a backup has the tables without a kind");
     db.run(|tx| tx.add(&folded, &[0], 5).and_then(|()| tx.put(sessions, &[1], b""))).unwrap();
