@@ -34,8 +34,13 @@ fn start_redis(settings: &str) -> (Redis, tempfile::TempDir) {
 
 #[test]
 fn transfer_measures_both_sides_on_its_own_servers() {
-    let flags = ["--table three-redis -o json", "--table read-many", "--store fjall --baseline"];
-    let [redis, read, fjall] = run_all(flags.map(transfer));
+    let flags = [
+        "--table three-redis -o json",
+        "--table read-many",
+        "--store cluster --baseline --op read",
+        "--store fjall --baseline",
+    ];
+    let [redis, read, cluster, fjall] = run_all(flags.map(transfer));
     let row = &redis.ok()["rows"][0];
     let (ours, theirs) = (&row["seriatim"], &row["baseline"]);
     assert!(is_positive(&row["ratio"]) && is_positive(&theirs["cpu_us"]["store"]), "{row}");
@@ -43,6 +48,7 @@ fn transfer_measures_both_sides_on_its_own_servers() {
     assert!(ours["per_s"]["median"].as_f64() < ours["under_load_per_s"]["median"].as_f64(), "{row}");
     assert!(["seriatim", "plain"].iter().all(|side| row["row_bytes"][side].as_f64() > Some(100.0)), "{row}");
     read.prints(0, "| the same with `get_many` | 3 |");
+    cluster.prints(0, "a Cluster of 3 primaries");
     fjall.prints(0, "the balances are right");
 }
 

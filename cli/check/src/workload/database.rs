@@ -62,6 +62,8 @@ pub enum Product {
     /// The program `redis-server`, or the one in SERIATIM_REDIS_SERVER
     #[default]
     Redis,
+    /// A Redis Cluster of that program. Its baseline is one server
+    Cluster,
     /// PostgreSQL
     Postgres,
     /// `Db::open`: fjall and the sequencer in this process
@@ -80,11 +82,14 @@ impl DatabaseArgs {
             .then_some("--store fjall has one store and its own sequencer: omit --shards and --addr")
     }
 
-    /// Starts one server, unless the store is embedded.
+    /// Starts one server or Cluster, unless the store is embedded.
     pub fn start_host(&self, run: &Run, tenant: Tenant, callers: u16) -> Result<Option<Host>, CheckError> {
         require_disk(&run.directory)?;
         Ok(match self.store {
-            Product::Redis => Some(Host::Redis(RedisHost::start(run, tenant)?)),
+            Product::Cluster if tenant != Tenant::Baseline => {
+                Some(Host::Redis(RedisHost::start_cluster(run, tenant, self.shards.unwrap_or(3))?))
+            }
+            Product::Redis | Product::Cluster => Some(Host::Redis(RedisHost::start(run, tenant)?)),
             Product::Postgres => Some(Host::Postgres(PostgresHost::start(run, callers)?)),
             Product::Fjall => None,
         })
@@ -112,7 +117,7 @@ impl Database {
             (if is_logged { Tenant::Logged } else { Tenant::Direct }, args.snapshot_age_secs.unwrap_or(1));
         let mut hosts = args.url.iter().map(|url| Host::at(url, tenant)).collect::<Result<Vec<_>, _>>()?;
         if hosts.is_empty() {
-            for number in 0..args.shards.unwrap_or(1) {
+            for number in 0..args.shards.filter(|_| args.store != Product::Cluster).unwrap_or(1) {
                 hosts.extend(args.start_host(&run.part(&format!("store-{number}"))?, tenant, callers)?);
             }
         }

@@ -1,5 +1,6 @@
 //! A Redis server, or the primaries of a Cluster.
 
+use std::any::Any;
 use std::collections::HashMap;
 use std::slice;
 use std::sync::Mutex;
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use redis::{Cmd, FromRedisValue, cmd};
 use seriatim_console::output::{chain, note};
-use seriatim_kit::{Port, Redis, TIMEOUT};
+use seriatim_kit::{GroupPlan, Port, Redis, RedisGroup, TIMEOUT};
 use seriatim_kv::store::redis::plain::PlainConnection;
 use seriatim_kv::{BoxError, Durability, RedisStore};
 
@@ -34,7 +35,8 @@ pub struct RedisHost {
     /// Only for opening connections.
     store: RedisStore,
     primaries: Vec<Mutex<PlainConnection>>,
-    started: Option<(Redis, Port)>,
+    /// The servers, if the run has started them.
+    started: Option<Box<dyn Any + Send + Sync>>,
 }
 
 /// The quickest settings under which a tenant is durable.
@@ -49,7 +51,17 @@ impl RedisHost {
         let command = redis_command().map_err(doing("start redis-server"))?;
         let server = Redis::start(command, &run.directory, &settings).map_err(redis_failed)?;
         let mut host = RedisHost::at(&format!("redis://{}", port.address()), tenant)?;
-        host.started = Some((server, port));
+        host.started = Some(Box::new((server, port)));
+        Ok(host)
+    }
+
+    /// Starts a Cluster without replicas, like the single servers that it is compared with.
+    pub fn start_cluster(run: &Run, tenant: Tenant, primaries: u8) -> Result<RedisHost, CheckError> {
+        let (shards, settings) = (Some(primaries.into()), settings(tenant));
+        let plan = GroupPlan { shards, replicas: 0, settings, down_after_ms: 15_000, tls: None };
+        let group = RedisGroup::start(redis_command, &run.directory, plan).map_err(doing("start a Redis Cluster"))?;
+        let mut host = RedisHost::at(&group.address_of(0), tenant)?;
+        host.started = Some(Box::new(group));
         Ok(host)
     }
 

@@ -25,6 +25,8 @@ pub enum Setup {
     Redis,
     /// Three Redis, against one
     ThreeRedis,
+    /// A Redis Cluster of three primaries, against one Redis
+    Cluster,
     /// PostgreSQL
     Postgres,
     /// `Db::open`, against fjall's transactions
@@ -41,6 +43,7 @@ impl Setup {
         match self {
             Setup::Redis => ("one Redis", Product::Redis, None, Op::Transfer, [0.9, 1.5]),
             Setup::ThreeRedis => ("three Redis, against one", Product::Redis, Some(3), Op::Transfer, [0.8, 1.3]),
+            Setup::Cluster => ("a Redis Cluster, against one", Product::Cluster, None, Op::Transfer, [0.8, 1.3]),
             Setup::Postgres => ("PostgreSQL", Product::Postgres, None, Op::Transfer, [1.0, 2.0]),
             Setup::Fjall => ("`Db::open`, against fjall", Product::Fjall, None, Op::Transfer, [0.9, 10.0]),
             Setup::Read => ("two reads, against `MGET`", Product::Redis, None, Op::Read, [0.35, 0.7]),
