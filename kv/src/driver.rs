@@ -6,6 +6,7 @@
 //! | `driver/shared_reads.rs` | round trips that concurrent readers share |
 //! | `driver/commit.rs` | the commit, with the kinds of its tables |
 //! | `driver/batches.rs` | atomic batches that arrive after a conversion |
+//! | `driver/own_commits.rs` | the commits that are on their way into the mirror |
 //! | `driver/applier.rs` | the background threads |
 //! | `driver/failures.rs` | warnings, and the check after a mismatch |
 //! | `driver/unlisted.rs` | the stores that were added after the program started |
@@ -19,12 +20,12 @@ mod batches;
 mod commit;
 mod failures;
 pub(crate) mod io;
+mod own_commits;
 pub(crate) mod report;
 mod shared_reads;
 mod unlisted;
 
 use std::ops::ControlFlow;
-use std::process;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -38,6 +39,7 @@ use crate::cleaned::{Cleaned, register_alias};
 use crate::coordinator::Coordinator;
 use crate::coordinator::registry::briefly;
 use crate::error::Error;
+use crate::fork::process_id;
 use crate::identity::Identity;
 use crate::logged::{self, Logged, Manifest, Merged, Settings};
 use crate::read::ready;
@@ -75,7 +77,7 @@ struct Process {
 impl Process {
     fn new(core: Logged, io: Blocking) -> Box<Process> {
         let (applier, child) = Default::default();
-        Box::new(Process { pid: process::id(), core: Arc::new(core), io, applier, child })
+        Box::new(Process { pid: process_id(), core: Arc::new(core), io, applier, child })
     }
 }
 
@@ -115,7 +117,7 @@ impl Driver {
 
     fn process(&self) -> &Process {
         let last = self.last();
-        if last.pid == process::id() {
+        if last.pid == process_id() {
             return last;
         }
         last.child.get_or_init(|| {
@@ -232,10 +234,10 @@ impl Driver {
 impl Drop for Driver {
     fn drop(&mut self) {
         let mut next = self.first.take();
-        let is_temporary = self.is_temporary && next.as_ref().is_some_and(|first| first.pid == process::id());
+        let is_temporary = self.is_temporary && next.as_ref().is_some_and(|first| first.pid == process_id());
         while let Some(mut one) = next {
             next = one.child.take();
-            if one.pid != process::id() || next.is_some() {
+            if one.pid != process_id() || next.is_some() {
                 // Another thread may have been changing it during the fork.
                 std::mem::forget(one);
                 continue;

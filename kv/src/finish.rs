@@ -12,8 +12,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{process, thread};
 
 use seriatim_core::{
     BeginOptions, CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, CommitNumber, Snapshot, Status, WritePointer, retry,
@@ -22,6 +22,7 @@ use seriatim_core::{
 use crate::coordinator::{CommitFailure, Coordinator, TransportError};
 use crate::counter::rows::key_row;
 use crate::error::Error;
+use crate::fork::process_id;
 use crate::predicate::Predicate;
 use crate::read::Buffer;
 use crate::retry::RetryPolicy;
@@ -77,7 +78,7 @@ impl<'a> Open<'a> {
             age_max,
             written: Written::Nothing,
             may_linger: false,
-            pid: process::id(),
+            pid: process_id(),
         }
     }
 
@@ -102,7 +103,7 @@ impl<'a> Open<'a> {
 
     /// Fails in a forked child. Its writes would be mixed with the parent's, and its rollback would remove them.
     pub fn check_process(&self) -> Result<(), Error> {
-        if self.pid == process::id() {
+        if self.pid == process_id() {
             return Ok(());
         }
         let why = "the transaction began before fork(): only the parent process can commit it";
@@ -148,7 +149,7 @@ impl<'a> Open<'a> {
 
 impl Drop for Open<'_> {
     fn drop(&mut self) {
-        if self.pid != process::id() {
+        if self.pid != process_id() {
             return;
         }
         // No retry is needed: after a failure the transaction stays open and excluded, until its deadline invalidates

@@ -70,6 +70,7 @@ mod embedded_service;
 mod error;
 mod finish;
 mod follower;
+mod fork;
 mod hot_keys;
 mod identity;
 mod key_range;

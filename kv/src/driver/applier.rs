@@ -28,9 +28,9 @@ enum Job {
 }
 
 impl Job {
-    /// The pause between rounds while there are commits, which a round then takes together.
+    /// The pause between rounds while there are commits, which a round then takes together. A step costs a store as much as ten rows.
     fn pause_min(self) -> Duration {
-        Duration::from_millis(if self == Job::Apply { 10 } else { 250 })
+        Duration::from_millis(if self == Job::Apply { 50 } else { 250 })
     }
 }
 

@@ -80,6 +80,7 @@ impl Driver {
                 Err(WritesFailure::Feed(refusal)) => Err(Error::from(refusal)),
             }
         };
+        let under_way = io.own_commits.enter();
         let answer = match send(changes.clone()) {
             Err(full @ Error::Feed(FeedError::TailFull { .. })) => {
                 // The refusal names the store that is left behind. The threads go on asking that store.
@@ -94,7 +95,7 @@ impl Driver {
         };
         let end = conclude(open, answer?, &writes, &reads, policy, drop)?;
         end.csn.inspect(|csn| core.note_commit(snapshot, tx, *csn, &entry));
-        drop((writes, entry));
+        drop((under_way, writes, entry));
         // The commit stands, whatever the stores do. A thread that began before this would take the backlog, and might end with it.
         ready(core.relieve(io)).unwrap_or_else(|error| io.report(None, &error));
         applier.note_commit(core, io);

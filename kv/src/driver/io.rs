@@ -10,6 +10,7 @@ use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CleanBound, CommitNumber,
 use seriatim_wire::SequencerId;
 
 use super::failures::Failures;
+use super::own_commits::OwnCommits;
 use super::shared_reads::SharedReads;
 use super::unlisted::Unlisted;
 use crate::coordinator::registry::{BRIEFLY, Entries};
@@ -42,6 +43,7 @@ pub(crate) struct Blocking {
     /// Held during a follow, so that readers who wait for the same entries share one request.
     turn: Arc<Mutex<()>>,
     shared_reads: Arc<SharedReads>,
+    pub(super) own_commits: Arc<OwnCommits>,
     origin: Instant,
     /// Set when the database closes. Only the I/O of background threads sees that.
     is_stopping: Arc<AtomicBool>,
@@ -61,6 +63,7 @@ impl Blocking {
             connector,
             turn,
             shared_reads,
+            own_commits: Arc::default(),
             origin: Instant::now(),
             is_stopping,
             waits_until,
@@ -271,6 +274,10 @@ impl Io for Blocking {
 
     async fn pause(&self, time: Duration) {
         thread::sleep(time);
+    }
+
+    fn await_own_commits(&self, is_covered: impl Fn() -> bool) -> bool {
+        self.own_commits.wait(is_covered)
     }
 
     async fn in_turn<T>(&self, follow: impl Future<Output = T>) -> T {

@@ -1,15 +1,14 @@
 //! The cache: the newest version of rows that were read, so that further reads need no store.
 //!
-//! A cached row is right from some commit number on, up to the start of the mirror. The mirror has all later versions. To keep that
-//! true, a row is cached only from a snapshot that has every entry that the mirror has dropped, and each entry that the mirror drops
-//! later updates its cached rows. So the cache never serves an outdated value, and needs no message from other processes.
-
-use std::sync::Arc;
+//! A cached row is right from some commit number on, up to the end of the mirror. Each entry that the mirror gets updates its cached
+//! rows. A read is cached together with what the mirror has got since its snapshot, and not at all if the mirror has dropped some of
+//! that. So the cache never serves an outdated value, and needs no message from other processes.
 
 use quick_cache::{Weighter, unsync};
 use seriatim_core::CommitNumber;
+use smallvec::SmallVec;
 
-use super::entry::{Decoded, Kind};
+use super::entry::{Decoded, Kind, Write};
 use crate::store::Version;
 
 /// About the memory that a row takes in the cache, besides its bytes.
@@ -17,17 +16,20 @@ const OVERHEAD_BYTES: usize = 160;
 /// One row may take this fraction of the cache.
 const SHARE_MAX: usize = 16;
 
-/// A row as the snapshots from `since` on see it, apart from the mirror. `None` if it has no version.
-struct Cached {
-    since: CommitNumber,
-    version: Option<Version>,
+/// Short rows are compared without a further cache miss.
+type Key = SmallVec<[u8; 32]>;
+
+/// A row as the snapshots from `since` on see it. `None` if it has no version.
+pub(super) struct Cached {
+    pub since: CommitNumber,
+    pub version: Option<Version>,
 }
 
 #[derive(Clone)]
 struct Bytes;
 
-impl Weighter<Arc<[u8]>, Cached> for Bytes {
-    fn weight(&self, row: &Arc<[u8]>, cached: &Cached) -> u64 {
+impl Weighter<Key, Cached> for Bytes {
+    fn weight(&self, row: &Key, cached: &Cached) -> u64 {
         size(row, cached.version.as_ref().and_then(|version| version.value.as_deref())) as u64
     }
 }
@@ -37,7 +39,7 @@ fn size(row: &[u8], value: Option<&[u8]>) -> usize {
 }
 
 pub(super) struct Cache {
-    rows: unsync::Cache<Arc<[u8]>, Cached, Bytes>,
+    rows: unsync::Cache<Key, Cached, Bytes>,
     bytes_max: usize,
     /// Older snapshots add nothing.
     floor: CommitNumber,
@@ -70,33 +72,37 @@ impl Cache {
         self.floor = self.floor.max(floor);
     }
 
-    /// The row as a snapshot with this number sees it, apart from the mirror.
-    pub fn get(&self, row: &[u8], csn: CommitNumber) -> Option<&Option<Version>> {
-        self.rows.get(row).filter(|cached| cached.since <= csn).map(|cached| &cached.version)
+    pub fn get(&self, row: &[u8]) -> Option<&Cached> {
+        self.rows.get(row)
     }
 
-    /// Adds what a snapshot has read. Its number must be at least the start of the mirror.
+    /// Adds a row. The mirror must have no later version of it, and must not have dropped one.
     pub fn insert(&mut self, row: &[u8], since: CommitNumber, version: Option<&Version>) {
         if since >= self.floor && self.fits(row, version.and_then(|version| version.value.as_deref())) {
             self.rows.insert(row.into(), Cached { since, version: version.cloned() });
         }
     }
 
-    /// Takes over the versions of an entry that leaves the mirror.
+    /// Takes over the versions of the next entry. A write is no use of a row, and does not keep it in the cache.
     pub fn update(&mut self, entry: &Decoded) {
-        for write in &entry.writes {
-            let Some(cached) = self.rows.peek(&write.row).filter(|cached| cached.since < entry.csn) else { continue };
-            let is_newest = cached.version.as_ref().is_none_or(|version| version.pointer < write.version);
-            if is_newest && write.kind == Kind::Plain && self.fits(&write.row, write.value.as_deref()) {
-                let version = Version { pointer: write.version, value: write.value.as_deref().map(<[u8]>::to_vec) };
-                // A write is no use of the row, and does not keep it in the cache.
+        for write @ Write { row, value, .. } in &entry.writes {
+            let Some(mut cached) = self.rows.peek_mut(&row[..]) else { continue };
+            if let Cached { since, version: Some(Version { pointer, value: Some(old) }) } = &mut *cached
+                && let Some(new) = value.as_deref().filter(|new| write.kind == Kind::Plain && new.len() == old.len())
+            {
+                old.copy_from_slice(new);
+                (*since, *pointer) = (entry.csn, write.version);
+                continue;
+            }
+            drop(cached);
+            if write.kind == Kind::Plain && self.fits(row, value.as_deref()) {
                 let _ = self.rows.replace(
-                    Arc::clone(&write.row),
-                    Cached { since: entry.csn, version: Some(version) },
+                    row[..].into(),
+                    Cached { since: entry.csn, version: Some(write.to_version()) },
                     true,
                 );
             } else {
-                self.rows.remove(&write.row);
+                self.rows.remove(&row[..]);
             }
         }
     }

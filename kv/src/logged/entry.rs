@@ -197,6 +197,10 @@ pub(super) struct Write {
 }
 
 impl Write {
+    pub fn to_version(&self) -> Version {
+        Version { pointer: self.version, value: self.value.as_deref().map(<[u8]>::to_vec) }
+    }
+
     pub fn bytes(&self) -> usize {
         self.row.len() + self.value.as_ref().map_or(0, |value| value.len())
     }

@@ -135,6 +135,10 @@ impl Logged {
                     Err(_) => mirror.complete_to,
                 }
             };
+            if io.await_own_commits(|| self.mirror().covers(boot, csn).is_ok()) {
+                setbacks += 1;
+                continue;
+            }
             let follow = async {
                 let covered = self.mirror().covers(boot, csn);
                 match covered {

@@ -5,7 +5,6 @@
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
 
-use super::cache::Cache;
 use super::entry::{Decoded, Write};
 use super::garbage::{Item, Listed};
 use crate::store::partitions::{Confirmation, Header, Partition, Position, Reach};
@@ -35,8 +34,8 @@ pub enum LoggedBug {
     TimelineIgnored,
     /// A partition goes on after a restore, whatever it has removed.
     BoundIgnored,
-    /// An entry updates the cache when it enters the mirror, and not when it leaves.
-    CacheUpdatedOnFollow,
+    /// The cache takes a row as it was read, although the mirror has followed past a later version.
+    CacheIgnoresMirror,
     /// The cache takes rows from a snapshot that lacks entries which the mirror has dropped.
     CacheTakesOldSnapshots,
     /// A release speaks for the partitions that the client knew before it asked for the map.
@@ -82,15 +81,9 @@ impl Hooks {
         }
     }
 
-    /// Hook for an entry that enters the mirror.
-    pub fn entered(self, cache: &mut Cache, entry: &Decoded) {
-        if !self.updates_cache() {
-            cache.update(entry);
-        }
-    }
-
-    pub fn updates_cache(self) -> bool {
-        !self.has(LoggedBug::CacheUpdatedOnFollow)
+    /// Hook for the entries that a row which enters the cache is known to have.
+    pub fn cached_up_to(self, csn: CommitNumber) -> CommitNumber {
+        if self.has(LoggedBug::CacheIgnoresMirror) { CommitNumber(u64::MAX) } else { csn }
     }
 
     /// Hook for the oldest snapshot from which the cache takes rows.

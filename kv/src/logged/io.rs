@@ -82,6 +82,12 @@ pub trait Io {
     /// Receives each failure to apply, release or collect for a store. A call of the core returns only its first.
     fn note_failure(&self, _store: usize, _error: &Error) {}
 
+    /// Lets the commits of this process that have their answers reach the mirror, which may save a reader its follow. Returns whether
+    /// `is_covered` has become true.
+    fn await_own_commits(&self, _is_covered: impl Fn() -> bool) -> bool {
+        false
+    }
+
     /// Runs a reader's follow. If a driver runs one at a time, each also serves the readers that have waited for it. Never nested.
     async fn in_turn<T>(&self, follow: impl Future<Output = T>) -> T {
         follow.await

@@ -115,7 +115,7 @@ impl<I: Io> Merged<'_, I> {
     async fn take_cached(&self, rows: &[&[u8]], found: &mut [Option<Version>]) -> Result<Vec<usize>, Error> {
         let Merged { logged, io, snapshot, .. } = *self;
         let mut look = || {
-            let mirror = logged.mirror();
+            let mut mirror = logged.mirror();
             mirror.covers(snapshot.id.boot, logged.hooks().awaited(snapshot.csn)).ok()?;
             let is_missing = |at: &usize| mirror.cached(rows[*at], snapshot).map(|it| found[*at] = it).is_none();
             Some((0..rows.len()).filter(is_missing).collect())
@@ -175,7 +175,7 @@ impl<I: Io> Merged<'_, I> {
             let obstacle = {
                 let mut mirror = logged.mirror();
                 match self.obstacle(&mut mirror, start, reads, &current) {
-                    None => return Ok(self.join(&mirror, reads, current)),
+                    None => return Ok(self.join(&mut mirror, reads, current)),
                     Some(obstacle) => obstacle,
                 }
             };
@@ -228,7 +228,7 @@ impl<I: Io> Merged<'_, I> {
             .map(|partition| Obstacle::Lagging(partition, FeedPosition { timeline, csn }))
     }
 
-    fn join(&self, mirror: &Mirror, reads: &[Read], answers: Vec<Answer>) -> Vec<Page> {
+    fn join(&self, mirror: &mut Mirror, reads: &[Read], answers: Vec<Answer>) -> Vec<Page> {
         let mut pages: Vec<_> = answers.into_iter().map(|answer| answer.page).collect();
         if !self.uses_mirror {
             return pages;

@@ -13,7 +13,7 @@ use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
 use super::Settings;
 use super::cache::Cache;
-use super::entry::{Decoded, Write};
+use super::entry::{Decoded, Kind, Write};
 use super::injected_bugs::Hooks;
 use crate::store::partitions::{Header, Partition};
 use crate::store::{PAGE_BYTES_MAX, Page, Row, Version, Versions};
@@ -60,6 +60,8 @@ pub(super) struct Mirror {
     pub cache: Cache,
     boots: VecDeque<u64>,
     entries: VecDeque<Arc<Decoded>>,
+    /// The number of first entries that are in `rows`. Reads that the cache answers need no index, so it is built on demand.
+    indexed: usize,
     /// The versions of each row, ascending.
     rows: BTreeMap<Arc<[u8]>, VecDeque<Indexed>>,
     bytes: usize,
@@ -115,7 +117,7 @@ impl Mirror {
             *self = Mirror { timeline: Some(page.timeline), generation: generation + 1, ..empty };
         }
         if self.last() != page.last {
-            (self.entries, self.rows, self.bytes) = Default::default();
+            (self.entries, self.indexed, self.rows, self.bytes) = Default::default();
             self.start = page.last;
             self.cache.clear(page.last);
         }
@@ -138,6 +140,7 @@ impl Mirror {
     pub fn prepend(&mut self, after: CommitNumber, entries: Vec<Arc<Decoded>>) {
         let start = self.start;
         for entry in entries.into_iter().rev().filter(|entry| entry.csn <= start) {
+            self.count(&entry);
             self.index(&entry);
             self.entries.push_front(entry);
         }
@@ -166,7 +169,8 @@ impl Mirror {
 
     fn push(&mut self, entry: Arc<Decoded>) {
         self.make_room(entry.bytes);
-        self.index(&entry);
+        self.count(&entry);
+        self.cache.update(&entry);
         self.entries.push_back(entry);
     }
 
@@ -177,13 +181,22 @@ impl Mirror {
         }
     }
 
-    fn index(&mut self, entry: &Arc<Decoded>) {
+    fn count(&mut self, entry: &Decoded) {
         self.bytes += entry.bytes;
         if entry.writes.iter().any(|write| write.partition.is_none()) {
             // A table may have got a time to live, and its values then leave the stores without an entry.
             self.cache.clear(entry.csn);
         }
-        self.hooks.entered(&mut self.cache, entry);
+    }
+
+    fn index_all(&mut self) {
+        while let Some(entry) = self.entries.get(self.indexed) {
+            self.index(&Arc::clone(entry));
+        }
+    }
+
+    fn index(&mut self, entry: &Arc<Decoded>) {
+        self.indexed += 1;
         for (index, write) in entry.writes.iter().enumerate() {
             let versions = self.rows.entry(Arc::clone(&write.row)).or_insert_with(|| VecDeque::with_capacity(1));
             let at = versions.partition_point(|other| other.write().version <= write.version);
@@ -194,9 +207,8 @@ impl Mirror {
     fn pop(&mut self) {
         let Some(entry) = self.entries.pop_front() else { return };
         (self.start, self.bytes) = (entry.csn, self.bytes - entry.bytes);
-        if self.hooks.updates_cache() {
-            self.cache.update(&entry);
-        }
+        let Some(indexed) = self.indexed.checked_sub(1) else { return };
+        self.indexed = indexed;
         for write in &entry.writes {
             let versions = self.rows.get_mut(&write.row).expect("every write is indexed");
             let lowest = versions.partition_point(|other| other.write().version < write.version);
@@ -263,33 +275,49 @@ impl Mirror {
     }
 
     /// The newest version of a row up to `at_most` that the snapshot sees.
-    pub fn version(&self, row: &[u8], at_most: WritePointer, snapshot: &Snapshot) -> Option<Version> {
-        newest(self.rows.get(row)?, at_most, snapshot)
+    pub fn version(&mut self, row: &[u8], at_most: WritePointer, snapshot: &Snapshot) -> Option<Version> {
+        self.index_all();
+        newest(self.rows.get(row)?, at_most, snapshot).map(Write::to_version)
     }
 
     /// The newest version of a row that a covered snapshot sees, if the cache has the row.
-    pub fn cached(&self, row: &[u8], snapshot: &Snapshot) -> Option<Option<Version>> {
-        let cached = self.cache.get(row, snapshot.csn)?;
-        let is_newer = |version: &Version| cached.as_ref().is_none_or(|cached| cached.pointer < version.pointer);
-        Some(self.version(row, snapshot.read_pointer, snapshot).filter(is_newer).or_else(|| cached.clone()))
+    pub fn cached(&mut self, row: &[u8], snapshot: &Snapshot) -> Option<Option<Version>> {
+        let cached = self.cache.get(row)?;
+        if cached.since <= snapshot.csn {
+            return Some(cached.version.clone());
+        }
+        // Plain writes of a row conflict, so they commit in the order of their pointers, and no store has a newer one.
+        self.index_all();
+        let write = newest(self.rows.get(row)?, snapshot.read_pointer, snapshot)?;
+        (write.kind == Kind::Plain).then(|| Some(write.to_version()))
     }
 
-    /// Caches the newest version of a row that a snapshot sees, unless the mirror has dropped a later entry.
+    /// Caches a row of which a snapshot has read this version.
     pub fn keep(&mut self, row: &[u8], snapshot: &Snapshot, version: Option<&Version>) {
-        if self.hooks.cache_start(self.start) <= snapshot.csn && self.covers(snapshot.id.boot, snapshot.csn).is_ok() {
-            self.cache.insert(row, snapshot.csn, version);
+        if self.hooks.cache_start(self.start) > snapshot.csn || self.covers(snapshot.id.boot, snapshot.csn).is_err() {
+            return;
+        }
+        self.index_all();
+        let last = self.rows.get(row).and_then(VecDeque::back);
+        match last.filter(|last| last.0.csn > self.hooks.cached_up_to(snapshot.csn)) {
+            None => self.cache.insert(row, snapshot.csn, version),
+            Some(last) if last.write().kind == Kind::Plain => {
+                self.cache.insert(row, last.0.csn, Some(&last.write().to_version()));
+            }
+            Some(_) => {}
         }
     }
 
     /// A page of at most `limit` rows, each with its [version](Mirror::version).
-    pub fn page(&self, start: &[u8], end: &[u8], at_most: WritePointer, limit: usize, snapshot: &Snapshot) -> Page {
+    pub fn page(&mut self, start: &[u8], end: &[u8], at_most: WritePointer, limit: usize, snapshot: &Snapshot) -> Page {
+        self.index_all();
         let (mut page, mut bytes) = (Page::default(), 0);
         for (row, versions) in self.rows.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end))) {
             if page.rows.len() >= limit || bytes >= PAGE_BYTES_MAX {
                 page.next = Some(row.to_vec());
                 break;
             }
-            if let Some(version) = newest(versions, at_most, snapshot) {
+            if let Some(version) = newest(versions, at_most, snapshot).map(Write::to_version) {
                 bytes += row.len() + version.value.as_ref().map_or(0, Vec::len);
                 page.rows.push(Row { row: row.to_vec(), versions: Versions { newest: vec![version], more: false } });
             }
@@ -298,10 +326,9 @@ impl Mirror {
     }
 }
 
-fn newest(versions: &VecDeque<Indexed>, at_most: WritePointer, snapshot: &Snapshot) -> Option<Version> {
+fn newest<'a>(versions: &'a VecDeque<Indexed>, at_most: WritePointer, snapshot: &Snapshot) -> Option<&'a Write> {
     let below = versions.range(..versions.partition_point(|one| one.write().version <= at_most));
-    let write = below.rev().map(Indexed::write).find(|write| snapshot.is_visible(write.version))?;
-    Some(Version { pointer: write.version, value: write.value.as_deref().map(<[u8]>::to_vec) })
+    below.rev().map(Indexed::write).find(|write| snapshot.is_visible(write.version))
 }
 
 #[cfg(test)]
@@ -345,7 +372,8 @@ mod tests {
     }
 
     /// Its start, its end, and the indexed versions.
-    fn shape(mirror: &Mirror) -> (u64, u64, Vec<u64>) {
+    fn shape(mirror: &mut Mirror) -> (u64, u64, Vec<u64>) {
+        mirror.index_all();
         let versions = mirror.rows.values().flatten().map(|one| one.write().version.0);
         (mirror.start.0, mirror.complete_to.0, versions.collect())
     }
@@ -360,7 +388,7 @@ mod tests {
         append(&mut mirror, 2, 4);
         append(&mut mirror, 2, 3);
         mirror.prepend(CommitNumber(1), (2..=4).map(entry).collect());
-        assert_eq!(shape(&mirror), (1, 5, vec![20, 30, 40, 50]));
+        assert_eq!(shape(&mut mirror), (1, 5, vec![20, 30, 40, 50]));
         let in_progress = [WritePointer(40)].into_iter().collect();
         let snapshot = Snapshot { read_pointer: WritePointer(45), in_progress, ..Snapshot::default() };
         assert_eq!(mirror.version(b"r", WritePointer::MAX, &snapshot).unwrap().pointer.0, 30);
@@ -370,10 +398,10 @@ mod tests {
     fn memory_is_bounded_and_follows_the_answering_stores() {
         let mut mirror = mirror(0, 300);
         append(&mut mirror, 0, 5);
-        assert_eq!(shape(&mirror), (2, 5, vec![30, 40, 50]));
+        assert_eq!(shape(&mut mirror), (2, 5, vec![30, 40, 50]));
         assert!(mirror.hear(0, header(4)).is_some() && mirror.hear(1, header(3)).is_some());
         mirror.trim(Duration::ZERO, Duration::ZERO);
-        assert_eq!(shape(&mirror), (3, 5, vec![40, 50]));
+        assert_eq!(shape(&mut mirror), (3, 5, vec![40, 50]));
         mirror.forget(&[1]);
         let second = Duration::from_secs(1);
         let starts = [1, 1, 2].map(|now| (mirror.trim(now * second, second), mirror.start.0).1);
@@ -389,14 +417,14 @@ mod tests {
             ..Snapshot::default()
         };
         let cached =
-            |mirror: &Mirror| [0, 1, 2, 3].map(|csn| Some(mirror.cached(b"r", &at(csn))?.map(|v| v.pointer.0)));
+            |mirror: &mut Mirror| [0, 1, 2, 3].map(|csn| Some(mirror.cached(b"r", &at(csn))?.map(|v| v.pointer.0)));
         let mut mirror = mirror(0, 200);
+        append(&mut mirror, 0, 1);
         mirror.keep(b"r", &at(0), None);
-        append(&mut mirror, 0, 2);
-        assert_eq!(cached(&mirror)[..3], [Some(None), Some(Some(10)), Some(Some(20))]);
-        append(&mut mirror, 2, 3);
+        assert_eq!(cached(&mut mirror)[..2], [None, Some(Some(10))]);
+        append(&mut mirror, 1, 3);
         mirror.keep(b"r", &at(0), None);
-        assert_eq!(cached(&mirror), [None, Some(Some(10)), Some(Some(20)), Some(Some(30))]);
+        assert_eq!(cached(&mut mirror), [None, None, Some(Some(20)), Some(Some(30))]);
         mirror.restart(mirror.generation, &end(FIRST, 9));
         assert_eq!(mirror.cached(b"r", &at(9)), None);
     }
@@ -410,7 +438,7 @@ mod tests {
         mirror.restart(generation, &end(Timeline(2), 3));
         mirror.restart(generation, &end(FIRST, 9));
         append(&mut mirror, 3, 4);
-        assert_eq!(shape(&mirror), (3, 3, vec![]));
+        assert_eq!(shape(&mut mirror), (3, 3, vec![]));
         assert_eq!((mirror.covers(BOOT, CommitNumber(0)), mirror.hear(0, header(1))), (Err(Lack::Timeline), None));
     }
 }

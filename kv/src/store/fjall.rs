@@ -41,6 +41,7 @@ use self::shared_sync::{SharedSync, SyncError};
 use super::partitions::{Partitions, StoreIsLogged};
 use super::{Budget, Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions};
 use crate::box_error::BoxError;
+use crate::fork::process_id;
 
 const KEYSPACE: &str = "seriatim_rows";
 const POINTER_BYTES: usize = 8;
@@ -109,7 +110,7 @@ impl FjallStore {
             durability,
             syncs: SharedSync::default(),
             durable,
-            pid: std::process::id(),
+            pid: process_id(),
             location: Location::of(&directory.to_string_lossy()),
             directory,
             kind,
@@ -216,7 +217,7 @@ impl FjallStore {
 
     /// A forked child would read a stale copy of the memtable and write into its parent's journal.
     fn check_process(&self, action: &'static str) -> Result<(), StoreError> {
-        if self.pid == std::process::id() {
+        if self.pid == process_id() {
             return Ok(());
         }
         let why = "the store was opened before fork(): open it in the one process that uses it";
@@ -227,7 +228,7 @@ impl FjallStore {
 impl Drop for FjallStore {
     /// Leaves an exact mark on the disk. After an error the older one is still right.
     fn drop(&mut self) {
-        if self.pid == std::process::id() && self.sync().is_ok() {
+        if self.pid == process_id() && self.sync().is_ok() {
             self.durable.get_mut().unwrap_or_else(PoisonError::into_inner).sync_mark().ok();
         }
     }

@@ -51,8 +51,8 @@ logged_bugs! {
         "a partition keeps its position across a restore",
     BoundUnrecorded, "bound-unrecorded", core = BoundIgnored:
         "a partition goes on after a restore, whatever it has removed",
-    CacheOnFollow, "cache-on-follow", core = CacheUpdatedOnFollow:
-        "an entry updates the cache when it enters the mirror, and not when it leaves",
+    CacheIgnoresMirror, "cache-ignores-mirror", core = CacheIgnoresMirror:
+        "the cache takes a row as it was read, although the mirror has a later version",
     CacheFromOld, "cache-from-old", core = CacheTakesOldSnapshots:
         "the cache takes a row from a snapshot that is before the start of the mirror",
     ReleaseByOldMap, "release-by-old-map", core = ReleaseByOldMap:
@@ -91,7 +91,7 @@ impl LoggedBug {
     }
 
     pub(crate) fn needs_cache(self) -> bool {
-        matches!(self, LoggedBug::CacheOnFollow | LoggedBug::CacheFromOld)
+        matches!(self, LoggedBug::CacheIgnoresMirror | LoggedBug::CacheFromOld)
     }
 
     /// Whether only a change of the stores exposes it.
