@@ -132,6 +132,12 @@ impl Client {
         self.link().hello()
     }
 
+    /// The longest time for which the server keeps the versions of a snapshot. Unlike [`Client::hello`], it takes no lock.
+    #[doc(hidden)]
+    pub fn snapshot_age_max(&self) -> Duration {
+        self.link().snapshot_age()
+    }
+
     /// The address of the current server.
     pub fn address(&self) -> Address {
         self.link().address()

@@ -8,12 +8,13 @@
 //! pieces, is published, so a crash never leaves a tail over its limit. Holders are not here: replay judges their requests.
 //!
 //! A staged piece never changes. A client commits only after each of its pieces was accepted, so the entry is what it sent, whatever
-//! arrives late from an earlier attempt.
+//! arrives late from an earlier attempt. The removal of a feed drops its pieces, and so ends their transactions.
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
-use super::{Decision, Publisher, Sequencer};
+use super::{Decision, End, Publisher, Sequencer};
+use crate::InvalidCause;
 use crate::bulk::Decided;
 use crate::change_set::{Changes, Submission};
 use crate::conflict::Scratch;
@@ -323,6 +324,13 @@ impl Publisher {
             _ if exists => change,
             _ => return Err(FeedError::UnknownFeed(feed)),
         };
+        if change == FeedChange::Remove {
+            for (tx, _) in ledger.staged.iter().filter(|(_, (staged_for, _))| *staged_for == feed) {
+                if let End::Denied(CommitError::Overloaded(full)) = sequencer.invalidate(*tx, InvalidCause::Asked) {
+                    return Err(full.into());
+                }
+            }
+        }
         let slot = sequencer.ring.reserve()?;
         match &change {
             FeedChange::Create(stores) if !exists => {

@@ -75,7 +75,7 @@ impl Coordinator for Client {
     }
 
     fn snapshot_age_max(&self) -> Duration {
-        Duration::from_millis(u64::from(self.hello().limits.snapshot_age_ms))
+        Client::snapshot_age_max(self)
     }
 
     fn record(&self, tx: WritePointer, changes: ChangeSet, parts: Vec<BatchPart>) -> Result<(), CommitFailure> {
