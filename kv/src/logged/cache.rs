@@ -87,15 +87,17 @@ impl Cache {
     pub fn update(&mut self, entry: &Decoded) {
         for write @ Write { row, value, .. } in &entry.writes {
             let Some(mut cached) = self.rows.peek_mut(&row[..]) else { continue };
+            let is_newest =
+                write.kind == Kind::Plain && cached.version.as_ref().is_none_or(|it| it.pointer < write.version);
             if let Cached { since, version: Some(Version { pointer, value: Some(old) }) } = &mut *cached
-                && let Some(new) = value.as_deref().filter(|new| write.kind == Kind::Plain && new.len() == old.len())
+                && let Some(new) = value.as_deref().filter(|new| is_newest && new.len() == old.len())
             {
                 old.copy_from_slice(new);
                 (*since, *pointer) = (entry.csn, write.version);
                 continue;
             }
             drop(cached);
-            if write.kind == Kind::Plain && self.fits(row, value.as_deref()) {
+            if is_newest && self.fits(row, value.as_deref()) {
                 let _ = self.rows.replace(
                     row[..].into(),
                     Cached { since: entry.csn, version: Some(write.to_version()) },

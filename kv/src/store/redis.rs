@@ -167,7 +167,7 @@ fn newest(row: &[u8], at_most: WritePointer, count: usize) -> Cmd {
 }
 
 /// Decodes at most `limit` members. A further one shows that there are more.
-fn read(members: Vec<Vec<u8>>, limit: usize) -> Result<Versions, StoreError> {
+fn versions_of(members: Vec<Vec<u8>>, limit: usize) -> Result<Versions, StoreError> {
     let more = members.len() > limit;
     Ok(Versions { newest: members.into_iter().take(limit).map(version_of).collect::<Result<_, _>>()?, more })
 }
@@ -233,7 +233,7 @@ impl Store for RedisStore {
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        read(self.ask("read a row", Request::Read, row, newest(row, at_most, limit.saturating_add(1)))?, limit)
+        versions_of(self.ask("read a row", Request::Read, row, newest(row, at_most, limit.saturating_add(1)))?, limit)
     }
 
     /// Only a script can see the size of a member, and would slow every read down. So a first look gets just the newest version.
@@ -242,7 +242,7 @@ impl Store for RedisStore {
             return scan_row(self, row, at_most, limit);
         }
         let members: Vec<_> = self.ask("read a row", Request::Read, row, newest(row, at_most, 1))?;
-        Ok(Versions { more: !members.is_empty(), ..read(members, limit)? })
+        Ok(Versions { more: !members.is_empty(), ..versions_of(members, limit)? })
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {

@@ -21,8 +21,9 @@ use std::time::Instant;
 use redis::{Cmd, RedisWrite, Value, cmd};
 
 use super::create::{self, MANIFEST};
+use super::read::{self, header};
 use super::session::{Call, Session, is_fenced, probe};
-use super::{RedisStore, TOMBSTONE, VALUE, place, read};
+use super::{RedisStore, TOMBSTONE, VALUE, place};
 use crate::store::connections::Request;
 use crate::store::partitions::convertible::Convertible;
 use crate::store::partitions::{
@@ -66,18 +67,6 @@ impl RedisStore {
                 });
             }
         })
-    }
-}
-
-pub(super) fn corrupt() -> StoreError {
-    StoreError::Corrupt { what: "partition", bytes: Vec::new() }
-}
-
-pub(super) fn header(reply: &[Value]) -> Result<Option<Header>, StoreError> {
-    match reply.first() {
-        None | Some(Value::Nil) => Ok(None),
-        Some(Value::BulkString(bytes)) => Header::decode(bytes).map(Some),
-        Some(_) => Err(corrupt()),
     }
 }
 

@@ -6,11 +6,10 @@
 
 use redis::{Cmd, Value};
 
-use super::partitions::{corrupt, header};
 use super::session::Call;
 use super::{RedisStore, place, scan, version_of};
 use crate::store::connections::Request;
-use crate::store::partitions::{Answer, Query, READ, Read, row_page};
+use crate::store::partitions::{Answer, Header, Query, READ, Read, row_page};
 use crate::store::{Budget, StoreError, VERSIONS_FIRST, Versions};
 
 /// The maximum number of rows in a page, and of versions of one row. The server does nothing else while it collects them.
@@ -66,6 +65,18 @@ fn call(store: &RedisStore, reads: &[Read], group: &[(usize, bool)]) -> Call {
     let mut command = Cmd::with_capacity(3 + group.len(), 64 + rows.clone().map(Vec::len).sum::<usize>());
     rows.fold(store.keys().add(command.arg("HMGET"), partition, "newest").arg(""), |command, row| command.arg(row));
     Call::on_any_copy(store.keys().slot(partition), command)
+}
+
+fn corrupt() -> StoreError {
+    StoreError::Corrupt { what: "partition", bytes: Vec::new() }
+}
+
+pub(super) fn header(reply: &[Value]) -> Result<Option<Header>, StoreError> {
+    match reply.first() {
+        None | Some(Value::Nil) => Ok(None),
+        Some(Value::BulkString(bytes)) => Header::decode(bytes).map(Some),
+        Some(_) => Err(corrupt()),
+    }
 }
 
 fn add_query(command: &mut Cmd, query: &Query) {

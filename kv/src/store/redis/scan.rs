@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use redis::{Cmd, RedisError, Value, cmd, pipe};
 use seriatim_core::WritePointer;
 
-use super::{ROWS, RedisStore, newest, place, read};
+use super::{ROWS, RedisStore, newest, place, versions_of};
 use crate::store::connections::Request;
 use crate::store::{PAGE_BYTES_MAX, Page, PageLimits, Row, StoreError, Versions};
 
@@ -84,7 +84,7 @@ pub(super) fn page(
         false => store.ask_all(ACTION, Request::Read, start, &content)?,
     };
     let rows = names.into_iter().zip(content).filter(|(_, members)| !members.is_empty());
-    let rows = rows.map(|(row, members)| Ok(Row { row, versions: read(members, limits.versions)? }));
+    let rows = rows.map(|(row, members)| Ok(Row { row, versions: versions_of(members, limits.versions)? }));
     Ok(Page { rows: rows.collect::<Result<_, StoreError>>()?, next })
 }
 
@@ -97,7 +97,10 @@ pub(super) fn decode(reply: Vec<Value>) -> Result<Page, StoreError> {
     while let Some(row) = reply.next() {
         let Some(Value::Int(count)) = reply.next() else { return Err(corrupt()) };
         let members = reply.by_ref().take(count.unsigned_abs() as usize).map(bytes).collect::<Result<_, _>>()?;
-        rows.push(Row { row: bytes(row)?, versions: Versions { more: count < 0, ..read(members, usize::MAX)? } });
+        rows.push(Row {
+            row: bytes(row)?,
+            versions: Versions { more: count < 0, ..versions_of(members, usize::MAX)? },
+        });
     }
     Ok(Page { rows, next })
 }
