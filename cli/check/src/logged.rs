@@ -10,6 +10,7 @@
 
 mod branches;
 pub mod client;
+mod counts;
 mod failover;
 mod group;
 mod growth;
@@ -29,7 +30,8 @@ use seriatim_kv::{Db, Error};
 
 use self::branches::Branches;
 use self::client::is_outage;
-use self::failover::{Failovers, PARTITIONS, StoreArgs, Stores};
+use self::counts::Failovers;
+use self::failover::{PARTITIONS, StoreArgs, Stores};
 use crate::bank::accounts::{ACCOUNTS_MIN, Bank};
 use crate::bank::audit::{Auditor, Findings};
 use crate::bank::coupons::Coupons;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use seriatim_kit::{RedisGroup, Signal};
 
-use super::failover::Failovers;
+use super::counts::Failovers;
 use crate::clients::ClientPool;
 use crate::error::{CheckError, doing};
 
