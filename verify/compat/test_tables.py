@@ -210,9 +210,9 @@ class Tables(Case):
         self.assertIn(run_json(*convert, "--yes")["stage"], ("sealed", "logged"))
         for number in (4, 5):
             self.assert_whole(NEW_PROGRAM)
-            for step in (number, "print"):
+            for action in (str(number), "print"):
                 with self.assertRaisesRegex(RuntimeError, "exited with 1"):
-                    run(OLD_PROGRAM, step, *self.place)
+                    run(OLD_PROGRAM, action, *self.place)
             self.write(NEW_PROGRAM, number)
             run(NEW_PROGRAM, "clean", *self.place)
         self.assert_whole(NEW_PROGRAM)
@@ -240,7 +240,7 @@ class Tables(Case):
 def kill_after(step: str, command: list[str]) -> None:
     """Kills a conversion when it has logged a step. Its stderr takes one line at a time, so it cannot run far ahead."""
     reader, writer = os.pipe2(os.O_DIRECT | os.O_CLOEXEC)
-    fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, 4096)
+    fcntl.fcntl(writer, 1031, 4096)  # F_SETPIPE_SZ, which Python names only from 3.10 on
     with subprocess.Popen(command, stderr=writer, env={**os.environ, "SERIATIM_LOG": "seriatim_kv::convert=debug"}) as process:
         os.close(writer)
         said = b""
