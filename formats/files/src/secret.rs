@@ -60,15 +60,18 @@ fn without_quoted_passwords(text: &str) -> String {
 fn without_login(word: &str) -> String {
     let start = word.find("://").map_or(usize::from(word.starts_with(QUOTES)), |at| at + "://".len());
     match word[start..].rsplit_once('@') {
-        Some((login, place)) if login.contains([':', '…']) => format!("{}…@{place}", &word[..start]),
+        // After a scheme with a hyphen, as in redis-sentinel, a single word is the password.
+        Some((login, place)) if login.contains([':', '…']) || word[..start].contains('-') => {
+            format!("{}…@{place}", &word[..start])
+        }
         _ => word.to_owned(),
     }
 }
 
 /// PostgreSQL and Redis also take a password as a parameter.
 fn without_password_parameter(word: &str) -> String {
-    let Some(start) = ["password=", "Password=", "pass="].iter().find_map(|key| Some(word.find(key)? + key.len()))
-    else {
+    let lower = word.to_ascii_lowercase();
+    let Some(start) = ["password=", "pass="].iter().find_map(|key| Some(lower.find(key)? + key.len())) else {
         return word.to_owned();
     };
     let end = word.trim_end_matches(|c: char| c == '&' || c.is_whitespace() || QUOTES.contains(&c)).len();
@@ -96,6 +99,7 @@ mod tests {
             ("'postgres://db/x?password=secret&user=me'", "'postgres://db/x?password=…&user=me'"),
             ("'redis+unix:///socket?pass=secret' for", "'redis+unix:///socket?pass=…' for"),
             ("redis-sentinel://a?sentinelPassword=secret", "redis-sentinel://a?sentinelPassword=…"),
+            ("redis-sentinel://secret@a/0#m PASSWORD=secret", "redis-sentinel://…@a/0#m PASSWORD=…"),
             ("host=db password=secret user=me", "host=db password=… user=me"),
             (r"host=db password='a \' b' user=me", "host=db password=… user=me"),
         ] {

@@ -7,12 +7,14 @@
 //! its socket from the parent's epoll set.
 
 use std::collections::VecDeque;
+use std::mem;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use std::{mem, process};
 
 use arc_swap::ArcSwap;
+
+use crate::fork::process_id;
 
 /// How long a pool with a limit keeps a connection beyond its spare ones, and how long a full server lowers that limit.
 const HOLD: Duration = Duration::from_secs(10);
@@ -53,7 +55,7 @@ pub(super) struct Lease<'a, C> {
 impl<C> OfProcess<C> {
     fn new() -> Arc<OfProcess<C>> {
         let state = State { idle: VecDeque::new(), leases: 0, waiting: VecDeque::new(), lowered: None, returns: 0 };
-        Arc::new(OfProcess { pid: process::id(), state: Mutex::new(state) })
+        Arc::new(OfProcess { pid: process_id(), state: Mutex::new(state) })
     }
 
     /// Only a failed allocation can panic under the lock.
@@ -76,7 +78,7 @@ impl<C> Pool<C> {
 
     fn own(&self) -> Arc<OfProcess<C>> {
         let found = self.own.load_full();
-        if found.pid == process::id() {
+        if found.pid == process_id() {
             return found;
         }
         self.own.compare_and_swap(&found, OfProcess::new());

@@ -78,7 +78,7 @@ pub(super) fn manifest_key() -> Vec<u8> {
 }
 
 pub(super) fn header_key(partition: Partition) -> Vec<u8> {
-    key(&[&RESERVED[..], b"h", &partition.to_be_bytes()].concat(), WritePointer(0))
+    key(&[&RESERVED[..], b"h2", &partition.to_be_bytes()].concat(), WritePointer(0))
 }
 
 fn stored_row(partition: Partition, row: &[u8]) -> Vec<u8> {

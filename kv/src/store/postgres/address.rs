@@ -199,6 +199,7 @@ impl<'a> Options<'a> {
     fn servers(&self, parts: &Parts) -> Result<(Vec<Server>, String), String> {
         let mut hosts = parts.authority.iter().map(|(name, _)| host(name)).collect::<Result<Vec<_>, _>>()?;
         let mut ports = self.list("port").map(|it| port(&it)).collect::<Result<Vec<_>, _>>()?;
+        let mut has_own_port = false;
         for list in self.all("host") {
             let is_path = parts.is_url && list.starts_with(b"/");
             for name in list.split(|byte| *byte == b',' && !is_path) {
@@ -207,6 +208,7 @@ impl<'a> Options<'a> {
                     Host::Tcp(name) if name.matches(':').count() == 1 => {
                         let (name, number) = name.split_once(':').unwrap_or_default();
                         ports.push(port(number)?);
+                        has_own_port = true;
                         Host::Tcp(name.into())
                     }
                     host => host,
@@ -231,7 +233,7 @@ impl<'a> Options<'a> {
         if ports.is_empty() || first.len() + ports.len() == count {
             ports.splice(..0, first);
         }
-        if ports.len() > 1 && ports.len() != count {
+        if (ports.len() > 1 || has_own_port) && ports.len() != count {
             return Err("it must have one port, or one for each host".into());
         }
         let port = |at| *ports.get(at).or(ports.first()).unwrap_or(&PORT_DEFAULT);
@@ -241,9 +243,11 @@ impl<'a> Options<'a> {
         });
         let place =
             format!("{}:{}", names.chain(ips.iter().map(IpAddr::to_string)).collect::<Vec<_>>().join(","), port(0));
-        // Prisma needs a host before the path even if an option names a socket.
+        // Prisma needs a host before the path even if an option names a socket. Earlier releases tried that host first, so only
+        // the sockets of Cloud SQL replace it.
         let has_placeholder = match (&parts.authority[..], hosts.get(1)) {
-            ([(name, _)], Some(next)) => name.is_empty() || (name == b"localhost" && matches!(next, Host::Unix(_))),
+            ([(name, _)], Some(Host::Unix(at))) if name == b"localhost" => at.starts_with("/cloudsql"),
+            ([(name, _)], Some(_)) => name.is_empty(),
             _ => false,
         };
         let server = |at: usize| {

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use redis::{ConnectionAddr, ConnectionInfo, parse_redis_url};
 
 use crate::store::tls::{Tls, Verify};
+use crate::store::unquoted;
 
 const INVALID: &str = "invalid address: use redis://USER:PASSWORD@HOST:PORT/DB, rediss:// for TLS, \
                        redis+sentinel://HOST:PORT,HOST:PORT/NAME or redis+unix:///PATH, and percent-encode the password";
@@ -73,8 +74,9 @@ pub(in crate::store) fn is_scheme(scheme: &str) -> bool {
 
 impl Address {
     pub fn parse(text: &str) -> Result<Address, String> {
+        let text = unquoted(text);
         // The parser's message may quote the address, and with it the password.
-        let (scheme, rest) = text.trim().split_once(':').ok_or(INVALID)?;
+        let (scheme, rest) = text.split_once(':').ok_or(INVALID)?;
         let (has_tls, kind) = parse_scheme(scheme).ok_or(INVALID)?;
         // It takes some lists of hosts for one name.
         let earlier = text.parse::<ConnectionInfo>().ok();
@@ -111,7 +113,9 @@ impl Address {
     fn add_server(&mut self, info: &ConnectionInfo) {
         let settings = info.redis_settings();
         self.hosts.extend(Endpoint::of(info));
-        self.database = settings.db();
+        if settings.db() != 0 {
+            self.database = settings.db();
+        }
         if settings.username().or(settings.password()).is_some() {
             let [user, password] = [settings.username(), settings.password()].map(|text| text.map(String::from));
             self.login = Login { user, password };
@@ -192,6 +196,10 @@ impl Address {
             ("replicaappendfsync", _) if value == "always" => self.replicas_sync = true,
             ("replicaappendfsync", _) => return Err("only always"),
             ("db" | "database", _) if !is_earlier => self.database = value.parse().map_err(|_| "a number")?,
+            // Whether earlier releases took TLS depends on the program's features. Two programs must not choose two databases.
+            ("db" | "database", _) if self.tls.is_some() && value.parse() != Ok(self.database) => {
+                return Err("only the number in the path: write rediss://HOST/DB");
+            }
             ("username" | "user", _) if !is_earlier => self.login.user = Some(value.into()),
             ("password" | "pass", _) if !is_earlier => self.login.password = Some(value.into()),
             ("addr" | "node", _) if !is_unix => {
@@ -232,7 +240,7 @@ fn set_tls_option(tls: &mut Tls, key: &str, value: &str) -> Result<bool, &'stati
             _ => return Err("required or none"),
         },
         "checkhostname" if !flag()? && matches!(tls.verify, Verify::Host) => tls.verify = Verify::Authority,
-        "insecure" | "skipverify" | "insecureskipverify" if flag()? => tls.verify = Verify::Nothing,
+        "insecure" | "skipverify" | "insecureskipverify" if !word.is_empty() && flag()? => tls.verify = Verify::Nothing,
         "checkhostname" | "insecure" | "skipverify" | "insecureskipverify" => {}
         _ => return Ok(false),
     }
@@ -303,6 +311,8 @@ mod tests {
             ("redis://u:p%40,@a:1,[::1],b:3?addr=c:4", "u:p@,@a:1,::1:6379,b:3,c:4/0"),
             ("redis://a,b", ":@a:6379,b:6379/0"),
             ("rediss://default:p@a:6380?ssl_cert_reqs=CERT_REQUIRED&socket_timeout=5", "default:p@a:6380/0 Host"),
+            ("'rediss://a?skip_verify='", ":@a:6379/0 Host"),
+            ("sentinel://a/2;sentinel://b?master_name=m", ":@a:26379,b:26379/2 m :"),
             ("valkeys://a/3#insecure", ":@a:6379/3 Nothing"),
             ("rediss://a?ssl_cert_reqs=none&ssl_check_hostname=False&db=4", ":@a:6379/4 Nothing"),
             ("rediss://a?ssl_keyfile=k&ssl_certfile=c&ssl_ca_certs=%2Fr", ":@a:6379/0 Host /r c k"),

@@ -127,7 +127,10 @@ local function step()
     -- ZADD, which makes the first change.
     call('HSET', newest, '', header)
     if puts then pass_if_full() end
-    if removes then call('HDEL', newest, END) end
+    if removes then
+      call('HDEL', newest, END)
+      call('ZRANGEBYLEX', older, '+', '-')
+    end
     if ARGV[3] ~= '' and MARK .. ARGV[3] ~= mark then
       local old = '[' .. mark
       mark = MARK .. ARGV[3]

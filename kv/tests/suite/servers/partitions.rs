@@ -222,7 +222,7 @@ fn documented_rights_suffice_and_fewer_tear_no_step() {
     let read = command("ZRANGEBYLEX v:row - +").exec(&mut client.get_connection().unwrap());
     assert_eq!(read.unwrap_err().code(), Some("NOPERM"));
     let change = [step(1, 2, &[put(b"sow", 2, None), put(b"row", 3, None)], &[removal(b"row", 3, Reach::Hidden)])];
-    for denied in ["hset", "hdel", "zadd", "zremrangebylex"] {
+    for denied in ["hset", "hdel", "zadd", "zrangebylex", "zremrangebylex"] {
         server.run(&format!("ACL SETUSER app -{denied}"));
         store.apply(&change).unwrap_err();
         assert_eq!((header_of(&store, 0), pointers(&store)), (Some(header(1)), vec![1]), "{denied}");

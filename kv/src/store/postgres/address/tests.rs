@@ -80,6 +80,7 @@ fn earlier_addresses_keep_their_meaning() {
         });
         let names: Vec<_> = names.chain(old.get_hostaddrs().iter().map(ToString::to_string)).collect();
         assert_eq!(place, format!("{}:{}", names.join(","), old.get_ports().first().unwrap_or(&5432)));
+        assert!(servers.len() >= old.get_hosts().len() - usize::from(text.contains("//:")), "{text}");
         assert_eq!(servers.last().unwrap().port, *old.get_ports().last().unwrap_or(&5432), "{text}");
         let fields = |it: &Config| {
             let login =
