@@ -15,6 +15,7 @@ use seriatim_wire::SequencerId;
 
 use crate::backend::Mode;
 use crate::box_error::BoxError;
+use crate::catalog::{END, Found, all_tables};
 use crate::coordinator::registry::Entries;
 use crate::counter::rows::{self, Kind, beside, key_row};
 use crate::db::Db;
@@ -24,13 +25,10 @@ use crate::identity::{Identity, records};
 use crate::logged::{Manifest, Restore};
 use crate::read::{Entry, Lifetime, NO_WRITES, Reader, Source, ready};
 use crate::recorded::readdress;
-use crate::row::{self, TABLE_BYTES_MAX, Table};
 use crate::shards::kinds;
 use crate::source::Stores;
 use crate::store::{DynStore, PageLimits, Row, RowVersion, StoreError, Version, Write};
 
-/// Sorts after the rows of all tables, and before the reserved ones.
-const END: [u8; 1] = [0xff];
 const PAGE: PageLimits = PageLimits { rows: 256, versions: 2 };
 /// A store takes one pointer for each request, and syncs it. Concurrent requests share those syncs.
 const LOADERS: usize = 8;
@@ -47,12 +45,12 @@ pub fn copy<E: From<Error>>(
 ) -> Result<(), E> {
     if let Mode::Logged(driver) = db.backend().mode()? {
         let reader = Reader { source: driver.view(snapshot), snapshot };
-        let (tables, _) = all_tables(reader, driver.tables(snapshot)?)?;
+        let (tables, _) = ready(all_tables(reader, driver.tables(snapshot)?))?;
         return copy_values(reader, &tables, |_, row, version| each(row, &version));
     }
     let reader = Reader { source: Stores::direct(db.direct("copy the rows")?, Lifetime::unlimited()), snapshot };
     let tables = db.tables()?;
-    for found in all_tables(reader, tables.clone())?.0 {
+    for found in ready(all_tables(reader, tables.clone()))?.0 {
         let (start, end) = found.table.rows(&..)?;
         // In the order of a counter's read: an add that a fold removes meanwhile is part of the plain version.
         let has_adds = copy_range(reader, beside(&start)..beside(&end), false, &mut each)?;
@@ -61,52 +59,6 @@ pub fn copy<E: From<Error>>(
     tables.iter().try_for_each(|table| {
         each(&kinds::row_of(table), &Version { pointer: WritePointer(0), value: Some(table.encode_kind()) })
     })
-}
-
-/// A table that has rows or a stored kind.
-pub(crate) struct Found {
-    pub table: Table,
-    /// False for a table of an earlier release without adds: it may be used as any kind, until its next write stores one.
-    pub has_kind: bool,
-    pub has_add_rows: bool,
-}
-
-/// The tables in the order of their names, and the number of values that belong to none. Those with a `stored` kind need no search, from
-/// which a concurrent fold can hide one that has only adds.
-pub(crate) fn all_tables(reader: Reader<'_, impl Source>, stored: Vec<Table>) -> Result<(Vec<Found>, u64), Error> {
-    let first_in = |start: Vec<u8>, end: &[u8]| {
-        let (mut next, limits) = (Some(start), PageLimits { rows: 1, versions: 1 });
-        while let Some(start) = next {
-            let mut page = ready(reader.source.scan(&start, end, reader.snapshot.read_pointer, limits))?;
-            if !page.rows.is_empty() {
-                return Ok::<_, Error>(Some(page.rows.swap_remove(0)));
-            }
-            next = page.next;
-        }
-        Ok(None)
-    };
-    let mut tables: BTreeMap<_, _> = stored.into_iter().map(|table| (table.name().to_owned(), Some(table))).collect();
-    let (mut start, mut foreign) = (Vec::new(), 0);
-    while let Some(Row { row: first, versions }) = first_in(start, &END)? {
-        match row::split(key_row(&first).as_ref().unwrap_or(&first)) {
-            Ok((name, _)) if name.len() <= TABLE_BYTES_MAX => {
-                start = beside(&Table::new(&name).rows(&..)?.1);
-                tables.entry(name).or_default();
-            }
-            _ => {
-                foreign += versions.newest.iter().flat_map(|version| &version.value).count() as u64;
-                // In fjall a row is followed by its version.
-                start = [&first[..], &[0xff; 9]].concat();
-            }
-        }
-    }
-    let found = |(name, stored): (String, Option<Table>)| {
-        let (plain, (start, end)) = (Table::new(&name), Table::new(&name).rows(&..)?);
-        let has_add_rows = first_in(beside(&start), &beside(&end))?.is_some();
-        let known = stored.or_else(|| has_add_rows.then(|| plain.clone().with_adds()));
-        Ok(Found { has_kind: known.is_some(), table: known.unwrap_or(plain), has_add_rows })
-    };
-    Ok((tables.into_iter().map(found).collect::<Result<_, Error>>()?, foreign))
 }
 
 /// Calls `each` with what a logged database needs of these tables: the name, and the row of the kind and then of each value.

@@ -55,6 +55,7 @@ mod backend;
 #[doc(hidden)]
 pub mod backup;
 mod box_error;
+mod catalog;
 mod clean;
 mod cleaned;
 #[doc(hidden)]

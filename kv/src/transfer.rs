@@ -1,10 +1,10 @@
 //! The database's part of `seriatim tables import` and `export`. Not a stable API.
 
 use crate::backend::Mode;
-use crate::backup;
+use crate::catalog;
 use crate::db::Db;
 use crate::error::Error;
-use crate::read::{Lifetime, Reader};
+use crate::read::{Lifetime, Reader, ready};
 use crate::row::Table;
 use crate::source::Stores;
 use crate::store::DynStore;
@@ -31,7 +31,11 @@ pub fn all_tables(db: &Db) -> Result<Vec<Table>, Error> {
         Mode::Direct(shards) => Stores::direct(shards, lifetime),
         Mode::Logged(driver) => Stores::logged(driver, snapshot, lifetime),
     };
-    Ok(backup::all_tables(Reader { source, snapshot }, stored)?.0.into_iter().map(|found| found.table).collect())
+    Ok(ready(catalog::all_tables(Reader { source, snapshot }, stored))?
+        .0
+        .into_iter()
+        .map(|found| found.table)
+        .collect())
 }
 
 /// Checks a key as a write does.

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use seriatim_core::{Snapshot, WritePointer};
 
-use crate::backup::{all_tables, copy_values};
+use crate::backup::copy_values;
+use crate::catalog::all_tables;
 use crate::db::Db;
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::identity::guard::Guarded;
 use crate::logged::conversion::Parts;
-use crate::read::{Lifetime, Reader};
+use crate::read::{Lifetime, Reader, ready};
 use crate::shards::Shards;
 use crate::source::Stores;
 use crate::store::partitions::{Partition, Unconfirmable};
@@ -59,7 +60,7 @@ impl DirectRows {
         each: impl FnMut(&str, &[u8], Version) -> Result<(), Error>,
     ) -> Result<u64, Error> {
         let reader = Reader { source: Stores::direct(&self.read_only, Lifetime::unlimited()), snapshot };
-        let (tables, foreign) = all_tables(reader, self.read_only.tables()?)?;
+        let (tables, foreign) = ready(all_tables(reader, self.read_only.tables()?))?;
         // Programs of earlier releases count such adds, and those of this one do not.
         if let Some(found) =
             tables.iter().find(|found| found.has_add_rows && !matches!(found.table.has_adds(), Ok(true)))

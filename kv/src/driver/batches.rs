@@ -4,7 +4,7 @@
 //! A transaction commits the batch's writes to the feed, and then the batch is reported as applied. Until then the batch holds their keys,
 //! so that transaction declares only a row of its own: a receipt, which lets one of all appliers commit.
 
-use seriatim_core::{BeginOptions, ChangeSet, Status, WritePointer};
+use seriatim_core::{BeginOptions, ChangeSet, Status, StoreName, WritePointer};
 
 use super::Driver;
 use crate::coordinator::WritesFailure;
@@ -28,11 +28,16 @@ impl Driver {
         }
         // The batches of earlier releases name no database, and must not go to a new one whose stores have the same names.
         let was_converted = shards.was_converted(identity)?;
-        let (names, own) = (shards.all().iter().map(|shard| shard.name.as_str()), address_row(identity));
+        // A batch has one receipt, so its lease must have all parts, also those for stores that have left. An only store has any name.
+        let founders = if identity.shards.len() == 1 && shards.all().len() == 1 {
+            shards.names()
+        } else {
+            identity.shards.clone()
+        };
+        let (names, own) = (founders.iter().map(StoreName::as_str), address_row(identity));
         for batch in sequencer.lease_batches(&names.collect::<Vec<_>>()).map_err(Error::Transport)? {
             let (mut writes, mut applied, mut is_unreadable) = (Vec::new(), 0, false);
-            for (number, part) in batch.parts.iter().enumerate().filter(|(_, part)| shards.named(&part.store).is_some())
-            {
+            for (number, part) in batch.parts.iter().enumerate().filter(|(_, part)| founders.contains(&part.store)) {
                 match part.writes.as_deref().map(read) {
                     Some(Some((address, rows))) if address.map_or(was_converted, |address| address == own) => {
                         writes.extend(rows);
@@ -72,7 +77,8 @@ impl Driver {
             |row: &[u8]| key_row(row).map_or_else(|| row.to_vec(), |counter| rows::of(&counter, open.tx(), Kind::Add));
         let mut writes: Buffer = rows.iter().map(|(row, value)| (own(row), value.map(<[u8]>::to_vec))).collect();
         let receipt = receipts.row(&key)?;
-        let changes = ChangeSet::of_writes([&receipt[..]]);
+        let mut changes = ChangeSet::of_writes([&receipt[..]]);
+        self.check_rows(&writes, &mut changes)?;
         writes.insert(receipt, Some(Vec::new()));
         let entry = logged::encode(&writes, &self.tables(&snapshot)?, &[]);
         // After a commit in doubt, the next attempt looks for the receipt.

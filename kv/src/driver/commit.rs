@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::finish::{End, Open, changes_of, conclude};
 use crate::identity::Mismatch;
 use crate::logged;
-use crate::read::{Reader, Source, ready};
+use crate::read::{Buffer, Reader, Source, ready};
 use crate::retry::RetryPolicy;
 use crate::row::{Table, split};
 use crate::shards::kinds::KindStore;
@@ -64,9 +64,7 @@ impl Driver {
         io.failures.resolve(|| self.check(|problem| problem.mismatch().is_some()))?;
         let Touched { mut writes, marks, reads, tables, messages } = touched;
         let mut changes = changes_of(&writes, marks, &reads)?;
-        if let Some(row) = writes.keys().filter(|row| row.len() > ROW_BYTES_ANYWHERE).max_by_key(|row| row.len()) {
-            self.check_long_row(row, &mut changes)?;
-        }
+        self.check_rows(&writes, &mut changes)?;
         for table in new_kinds {
             declare_kind(table, &mut changes);
             writes.extend([logged::kind_write(table)]);
@@ -100,6 +98,12 @@ impl Driver {
         ready(core.relieve(io)).unwrap_or_else(|error| io.report(None, &error));
         applier.note_commit(core, io);
         Ok(end)
+    }
+
+    /// Fails if a store cannot hold one of these rows.
+    pub(super) fn check_rows(&self, writes: &Buffer, changes: &mut ChangeSet) -> Result<(), Error> {
+        let longest = writes.keys().filter(|row| row.len() > ROW_BYTES_ANYWHERE).max_by_key(|row| row.len());
+        longest.map_or(Ok(()), |row| self.check_long_row(row, changes))
     }
 
     /// Checks a row against the stores of the current map: one that cannot hold it would never get past its entry. A store that

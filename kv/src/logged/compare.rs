@@ -9,6 +9,7 @@ use seriatim_core::{Snapshot, WritePointer};
 use super::io::Io;
 use super::mover::{Halt, Mover};
 use super::{ATTEMPTS_MAX, Logged};
+use crate::catalog::all_tables;
 use crate::error::Error;
 use crate::read::{Entry, NO_WRITES, Reader, Source};
 use crate::shards::kinds;
@@ -103,6 +104,9 @@ impl<I: Io> Mover<'_, I> {
         let [original, copied] = sides.each_ref().map(|source| Reader { source, snapshot });
         copied.source.read(Query::Header).await?;
         self.advance_hold(end).await?;
+        // A converted database may have tables without a stored kind.
+        let mut tables = Vec::from_iter(all_tables(original, tables).await?.0.into_iter().map(|found| found.table));
+        tables.sort_by(|one, other| one.prefix().cmp(other.prefix()));
         let until = io.now() + db.settings.release_every;
         for table in tables {
             if table.prefix() < &cursor.0[..] {

@@ -3,8 +3,8 @@
 //! | header of partition 0 | stage |
 //! |---|---|
 //! | none | direct, or fenced only in other stores |
-//! | the highest bound, and a random timeline | copying: the attempt with that timeline has *claimed* the partitions |
-//! | the highest bound, and the feed's timeline | *sealed*: the copy is complete and durable, and nothing claims it again |
+//! | the bound [`CONVERTING`], and a random timeline | copying: the attempt with that timeline has *claimed* the partitions |
+//! | the bound [`CONVERTING`], and the feed's timeline | *sealed*: the copy is complete and durable, and nothing claims it again |
 //! | any other | logged |
 //!
 //! A step is refused on another timeline, so a claim fences off all earlier attempts, however long they stall. An attempt reads all
@@ -25,6 +25,9 @@ use crate::identity::{Mismatch, records};
 use crate::shards::kinds;
 use crate::store::partitions::{Header, Partition, Query, Read};
 use crate::store::{PageLimits, Version, is_reserved};
+
+/// The bound in the headers of a conversion. The draft of a move has the next one.
+const CONVERTING: WritePointer = WritePointer(WritePointer::MAX.0 - 1);
 
 /// How far a conversion has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +60,7 @@ pub(crate) struct Digests(Vec<(u64, u64)>);
 pub(crate) struct Claim(Restore);
 
 fn is_converting(header: &Header) -> bool {
-    header.bound == WritePointer::MAX
+    header.bound == CONVERTING
 }
 
 /// A header that no attempt has had.
@@ -66,7 +69,7 @@ pub(crate) fn new_claim(io: &impl Io, manifest: &Manifest) -> Header {
 }
 
 fn sealed(manifest: &Manifest) -> Header {
-    Header { bound: WritePointer::MAX, ..manifest.first_header() }
+    Header { bound: CONVERTING, ..manifest.first_header() }
 }
 
 fn lost(manifest: &Manifest, partition: Partition) -> Error {

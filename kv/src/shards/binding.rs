@@ -301,7 +301,11 @@ impl Shards {
             };
             kept = kept.or(found.filter(|found| found.sequencer == new.sequencer && found.has_shards(&new.shards)));
         }
-        Ok(kept.unwrap_or(new))
+        // These are copies from before a conversion then, and the feed with that number is not theirs.
+        match kept {
+            Some(kept) if !self.was_converted(&kept)? => Ok(kept),
+            _ => Ok(new),
+        }
     }
 
     /// Binds the stores as they are to this sequencer and list. Until the last step, they are refused as before or as incomplete.

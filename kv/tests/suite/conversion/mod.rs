@@ -14,8 +14,8 @@ use seriatim_kv::convert::{self, ConvertError, Converted, Options, Stage};
 use seriatim_kv::logged::{add_row, row};
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
 use seriatim_kv::{
-    AnyStore, BeginFailure, Begun, CommitFailure, Coordinator, Db, Error, FeedFailure, MemoryStore, Mismatch, Registry,
-    RunOptions, Stock, Store, StoreError, StoreFailure, Table, TransportError,
+    AnyStore, BeginFailure, Begun, CommitFailure, Coordinator, Db, Error, FeedFailure, MemoryStore, Mismatch,
+    PageLimits, Registry, RunOptions, Stock, Store, StoreError, StoreFailure, Table, TransportError,
 };
 use seriatim_net::Embedded;
 use seriatim_wire::{BatchAction, BatchInfo, BatchReply, BatchRequest};
@@ -537,6 +537,61 @@ fn tables_without_a_kind_come_over_with_committed_rows_only() {
     let registered =
         site.sequencer.registry().unwrap().into_iter().filter(|(name, _)| name.as_str().starts_with("tables/"));
     assert_eq!(registered.map(|(name, _)| name).collect::<Vec<_>>(), [registration]);
+}
+
+#[test]
+fn late_batch_is_whole_although_a_store_was_removed() {
+    let site = Site::in_memory();
+    let program = site.open();
+    write(&program, 1, once()).unwrap();
+    run(&site.open()).unwrap();
+    write(&program, 10, RunOptions { recorded: true, ..RunOptions::default() }).unwrap();
+    site.open().remove_store(&name("b")).unwrap();
+    let db = Db::sharded(site.named(&Trap::default()).take(1), site.sequencer.clone());
+    site.release();
+    db.replay().unwrap();
+    let view = db.snapshot().unwrap();
+    assert_eq!([0, 1, 2, 3].map(|key| view.counter(&tables()[2], &[key]).unwrap()), [14; 4]);
+    assert_eq!(site.batches(), []);
+}
+
+#[test]
+fn drafts_of_a_move_are_no_conversion() {
+    let site = Site::in_memory();
+    let expected = contents(&site.open());
+    run(&site.open()).unwrap();
+    site.open().remove_store(&name("b")).unwrap();
+    assert_eq!(site.stage(), Stage::Logged);
+    run(&site.open()).unwrap();
+    site.assert_converted(&expected);
+}
+
+#[test]
+fn move_compares_tables_without_a_kind() {
+    let store = Arc::new(MemoryStore::new());
+    let mut site = Site::empty(vec![shared(Arc::clone(&store))]);
+    let tx = site.sequencer.begin(&BeginOptions::default()).unwrap().first;
+    (0..9).for_each(|key| store.put(&row(&tables()[0], &[key]).unwrap(), tx, Some(b"old")).unwrap());
+    Coordinator::commit(&site.sequencer, tx, ChangeSet::default()).unwrap();
+    run(&site.open()).unwrap();
+    site.stores.push(shared(MemoryStore::new()));
+    let added = site.open().add_store(&name("b")).unwrap();
+    assert_eq!(added.compared + site.open().remove_store(&name("a")).unwrap().compared, 9);
+}
+
+#[test]
+fn copy_from_before_a_conversion_is_attached_as_a_new_database() {
+    let (store, copy) = (Arc::new(MemoryStore::new()), MemoryStore::new());
+    let mut site = Site::new(vec![shared(Arc::clone(&store))]);
+    let expected = contents(&site.open());
+    let limits = PageLimits { rows: 1 << 10, versions: 1 << 10 };
+    for found in store.scan(b"", &[0xff; 16], WritePointer::MAX, limits).unwrap().rows {
+        found.versions.newest.iter().for_each(|it| copy.put(&found.row, it.pointer, it.value.as_deref()).unwrap());
+    }
+    let converted = run(&site.open()).unwrap().identity;
+    site.stores = vec![shared(copy)];
+    assert_ne!(site.open().attach().unwrap().database, converted.database, "that number has a used feed");
+    assert_eq!(contents(&site.open()), expected);
 }
 
 #[test]
