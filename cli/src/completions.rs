@@ -82,7 +82,8 @@ mod tests {
             let Some(example) = line.trim_start_matches("Example:").trim().strip_prefix("seriatim ") else { continue };
             // Cut off the description, which follows two spaces, and any redirection.
             let typed = example.split("  ").next().unwrap_or_default().split(" >").next().unwrap_or_default();
-            let words = std::iter::once("seriatim").chain(typed.split_whitespace());
+            let (typed, quoted) = typed.split_once('\'').map_or((typed, None), |(typed, last)| (typed, Some(last)));
+            let words = std::iter::once("seriatim").chain(typed.split_whitespace()).chain(quoted);
             if let Err(error) = command.clone().try_get_matches_from(words) {
                 panic!("{line}: {error}");
             }

@@ -114,6 +114,7 @@ fn wiped_store_gives_errors_and_no_empty_rows() {
     let (db, at) = bank(&site, &served);
     commit_round(&site, &served, 1);
     let read = |db: &Db, key| db.snapshot()?.get(&tables()[0], &[key]);
+    db.set_cache_bytes(0);
     let before: Vec<_> = (0..12).map(|key| read(&db, key).unwrap()).collect();
     site.redis.run(&["FLUSHDB"]).unwrap();
     site.run(&format!("init {at}")).fails(3, "bern");

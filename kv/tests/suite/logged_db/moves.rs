@@ -213,6 +213,7 @@ fn moved_partitions_lose_their_garbage_by_themselves() {
         // This transaction keeps all versions until they have moved.
         (1..=20).try_for_each(|coins| set(&db, coins))?;
         db.add_store(&name("c"))?;
+        db.catch_up()?;
         assert_eq!([&bank.a, &bank.b, &c].map(versions_in).iter().sum::<usize>(), 20 * 60);
         tx.get(&accounts(), &[0])
     })
