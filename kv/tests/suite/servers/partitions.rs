@@ -225,8 +225,8 @@ fn documented_rights_suffice_and_fewer_tear_no_step() {
     for denied in ["hset", "hdel", "zadd", "zrangebylex", "zremrangebylex"] {
         server.run(&format!("ACL SETUSER app -{denied}"));
         store.apply(&change).unwrap_err();
-        assert_eq!((header_of(&store, 0), pointers(&store)), (Some(header(1)), vec![1]), "{denied}");
         server.run(&format!("ACL SETUSER app +{denied}"));
+        assert_eq!((header_of(&store, 0), pointers(&store)), (Some(header(1)), vec![1]), "{denied}");
     }
     assert_eq!((store.apply(&change).unwrap(), pointers(&store)), (vec![Some(header(2))], vec![2]));
 }
