@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 
 const YIELDS_MAX: usize = 3;
-/// After so many waits in vain, in a row, only one reader of [`RETRY_EVERY`] tries.
+/// After this many failed waits in a row, only one reader of [`RETRY_EVERY`] tries.
 const FAILURES_MAX: u32 = 16;
 const RETRY_EVERY: u32 = 64;
 

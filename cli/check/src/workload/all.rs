@@ -19,7 +19,7 @@ use crate::harness::run::{Run, run_and_print};
 
 /// The size of YCSB's records.
 const RECORD_BYTES: u32 = 1_000;
-/// About so many rows has a warehouse.
+/// The approximate number of rows in a warehouse.
 const ROWS_PER_WAREHOUSE: u32 = 12_500;
 
 /// Measure SmallBank, YCSB A to F and TPC-C, each on a direct and on a logged database; exit code 3 if a table is wrong

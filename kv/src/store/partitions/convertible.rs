@@ -82,7 +82,7 @@ pub trait Convertible: Send + Sync {
     /// If the store cannot answer; call it again.
     fn drop_aside(&self, progress: &mut dyn FnMut(u64)) -> Result<(), StoreError>;
 
-    /// The markers that stand in for dropped rows, if earlier releases could not tell otherwise that the store is logged.
+    /// The markers that replace dropped rows, if earlier releases could not tell otherwise that the store is logged.
     fn markers(&self) -> Option<&dyn Markers> {
         None
     }

@@ -168,7 +168,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Duplex for S {}
 
 pub(super) type Stream = Box<dyn Duplex>;
 
-/// The result of a handshake. It stands in for the handshake of the client library.
+/// The result of a handshake. It replaces the handshake of the client library.
 #[derive(Default)]
 pub(super) struct Secured {
     pub is_tls: bool,

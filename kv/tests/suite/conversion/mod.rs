@@ -44,7 +44,7 @@ impl Trap {
         Trap(Arc::new(Mutex::new((Some(Box::new(hook)), false))))
     }
 
-    /// Runs `act` after the `nth` call, from 1. The flag tells whether there were so many.
+    /// Runs `act` after the `nth` call, from 1. The flag tells whether that call was made.
     fn after(nth: usize, mut act: impl FnMut() -> ControlFlow<()> + Send + 'static) -> (Trap, impl Fn() -> bool) {
         let calls = Arc::new(Mutex::new(0));
         let counted = Arc::clone(&calls);
