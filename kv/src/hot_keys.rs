@@ -1,11 +1,11 @@
 //! The keys over which transactions of this database have lately lost a conflict.
 
-use std::collections::HashMap;
 use std::panic::Location;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use rustc_hash::FxHashMap;
 use seriatim_core::ChangeId;
 
 /// How long a key counts as hot. A queue hides whether it still is, so after this time transactions try without one.
@@ -17,7 +17,7 @@ const LOCK_ATTEMPTS: usize = 100;
 /// The call of [`Db::run`](crate::Db::run) in the program. A transaction that only reads a hot key elsewhere must not queue.
 pub(crate) type CallSite = &'static Location<'static>;
 
-type Keys = HashMap<(CallSite, ChangeId), Instant>;
+type Keys = FxHashMap<(CallSite, ChangeId), Instant>;
 
 #[derive(Default)]
 pub(crate) struct HotKeys {

@@ -1,9 +1,9 @@
 //! A transaction inside its closure: reads at the snapshot, writes into a buffer.
 
 use std::cell::RefCell;
-use std::collections::{BTreeSet, HashSet};
-use std::hash::{BuildHasherDefault, DefaultHasher};
+use std::collections::BTreeSet;
 
+use rustc_hash::FxHashSet;
 use seriatim_core::{ChangeId, Isolation, Snapshot, WritePointer};
 
 use crate::attempt::{Source, Started};
@@ -54,7 +54,7 @@ pub struct Tx<'a> {
     marks: BTreeSet<ChangeId>,
     reads: RefCell<Reads>,
     /// As [`Touched::tables`].
-    tables: HashSet<Table, BuildHasherDefault<DefaultHasher>>,
+    tables: FxHashSet<Table>,
 }
 
 /// A savepoint in a transaction. See [`Tx::checkpoint`].
@@ -80,7 +80,7 @@ impl<'a> Tx<'a> {
             last_checkpoint: 0,
             marks: BTreeSet::new(),
             reads: RefCell::default(),
-            tables: HashSet::default(),
+            tables: FxHashSet::default(),
         }
     }
 

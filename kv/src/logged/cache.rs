@@ -6,18 +6,14 @@
 
 use quick_cache::{Weighter, unsync};
 use seriatim_core::CommitNumber;
-use smallvec::SmallVec;
 
-use super::entry::{Decoded, Kind, Write};
+use super::entry::{Decoded, Kind, ShortRow, Write};
 use crate::store::Version;
 
 /// About the memory that a row takes in the cache, besides its bytes.
 const OVERHEAD_BYTES: usize = 160;
 /// One row may take this fraction of the cache.
 const SHARE_MAX: usize = 16;
-
-/// Short rows are compared without a further cache miss.
-type Key = SmallVec<[u8; 32]>;
 
 /// A row as the snapshots from `since` on see it. `None` if it has no version.
 pub(super) struct Cached {
@@ -28,8 +24,8 @@ pub(super) struct Cached {
 #[derive(Clone)]
 struct Bytes;
 
-impl Weighter<Key, Cached> for Bytes {
-    fn weight(&self, row: &Key, cached: &Cached) -> u64 {
+impl Weighter<ShortRow, Cached> for Bytes {
+    fn weight(&self, row: &ShortRow, cached: &Cached) -> u64 {
         size(row, cached.version.as_ref().and_then(|version| version.value.as_deref())) as u64
     }
 }
@@ -39,7 +35,7 @@ fn size(row: &[u8], value: Option<&[u8]>) -> usize {
 }
 
 pub(super) struct Cache {
-    rows: unsync::Cache<Key, Cached, Bytes>,
+    rows: unsync::Cache<ShortRow, Cached, Bytes>,
     bytes_max: usize,
     /// Older snapshots add nothing.
     floor: CommitNumber,

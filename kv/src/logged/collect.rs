@@ -178,7 +178,9 @@ impl Logged {
         for record in &job.records {
             for item in record.items.iter().filter(|item| item.kind != Listed::Add) {
                 let reach = match job.purpose {
-                    Purpose::Hidden => self.hooks().reach(item),
+                    // A value goes only together with all below it.
+                    Purpose::Hidden if item.kind == Listed::Value => Reach::Below,
+                    Purpose::Hidden => self.hooks().reach(item, Reach::Hidden),
                     Purpose::Expired => Reach::UpTo,
                     Purpose::Nothing => break,
                 };
@@ -187,6 +189,9 @@ impl Logged {
             removals.push(record.removal());
             bound = bound.max(if job.purpose == Purpose::Expired { basis.bounds.visible } else { record.due });
         }
+        // The newest value of a row does the work of its older versions, and a store finds rows faster in their order.
+        removals.sort_unstable_by_key(|removal| (removal.row, cmp::Reverse(removal.version)));
+        removals.dedup_by(|older, newer| older.row == newer.row && newer.reach == Reach::Below);
         basis.step(job.partition, job.from, removals, bound)
     }
 

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use seriatim_core::feed::FeedPiece;
 use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_wire::{Writes, put_write};
+use smallvec::SmallVec;
 
 use super::manifest::Manifest;
 use crate::counter::amount;
@@ -186,12 +187,15 @@ pub fn changes(bytes: &[u8]) -> Result<Vec<Change>, Error> {
     Ok(changes)
 }
 
+/// A row that needs no allocation if it is short, and is then compared without a further cache miss.
+pub(super) type ShortRow = SmallVec<[u8; 32]>;
+
 /// A version that an entry gives to a row.
 pub(super) struct Write {
     pub kind: Kind,
-    pub row: Arc<[u8]>,
+    pub row: ShortRow,
     pub version: WritePointer,
-    pub value: Option<Box<[u8]>>,
+    pub value: Option<SmallVec<[u8; 16]>>,
     /// `None` for a reserved row, of which every partition has a copy.
     pub partition: Option<Partition>,
 }
@@ -210,14 +214,14 @@ impl Write {
 pub(super) struct Decoded {
     pub csn: CommitNumber,
     pub tx: WritePointer,
-    pub writes: Vec<Write>,
+    pub writes: SmallVec<[Write; 2]>,
     /// Its memory in the mirror.
     pub bytes: usize,
 }
 
 impl Decoded {
     pub fn new(manifest: &Manifest, csn: CommitNumber, tx: WritePointer, bytes: &[u8]) -> Result<Arc<Decoded>, Error> {
-        let mut writes = Vec::new();
+        let mut writes = SmallVec::<[Write; 2]>::new();
         for item in items(bytes)? {
             let (kind, row, value) = item?;
             let version = match kind {
@@ -226,9 +230,12 @@ impl Decoded {
                 _ => tx,
             };
             let partition = (!is_reserved(row)).then(|| manifest.partition_of(row));
-            writes.push(Write { kind, row: row.into(), version, value: value.map(Box::from), partition });
+            let (row, value) = (SmallVec::from_slice(row), value.map(SmallVec::from_slice));
+            writes.push(Write { kind, row, version, value, partition });
         }
-        let bytes = OVERHEAD_BYTES + writes.iter().map(|write| write.bytes() + OVERHEAD_BYTES).sum::<usize>();
+        // The index has a copy of each row.
+        let sizes = writes.iter().map(|write| write.bytes() + write.row.len() + OVERHEAD_BYTES);
+        let bytes = OVERHEAD_BYTES + sizes.sum::<usize>();
         Ok(Arc::new(Decoded { csn, tx, writes, bytes }))
     }
 }

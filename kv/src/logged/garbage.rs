@@ -176,7 +176,8 @@ mod tests {
     fn records_round_trip_and_sort_by_when_they_are_due() {
         let (table, [old, new]) = (Table::new("t"), [3, 8].map(WritePointer));
         let row = table.row(b"k").unwrap();
-        let write = |kind| Write { kind, row: row[..].into(), version: old, value: Some([].into()), partition: None };
+        let write =
+            |kind| Write { kind, row: row[..].into(), version: old, value: Some([][..].into()), partition: None };
         let (expiring, fold) = (write(Kind::Expiring), write(Kind::Fold(old)));
         let (mut garbage, to) = (Garbage::default(), Position { csn: CommitNumber(2), writes: 1 });
         garbage.list(&fold, new, to.csn);

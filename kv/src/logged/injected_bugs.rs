@@ -101,12 +101,8 @@ impl Hooks {
     }
 
     /// Hook for the removal of what a version hides.
-    pub fn reach(self, item: &Item) -> Reach {
-        if self.has(LoggedBug::TombstoneRemovedAlone) && item.kind == Listed::Tombstone {
-            Reach::Only
-        } else {
-            Reach::Hidden
-        }
+    pub fn reach(self, item: &Item, reach: Reach) -> Reach {
+        if self.has(LoggedBug::TombstoneRemovedAlone) && item.kind == Listed::Tombstone { Reach::Only } else { reach }
     }
 
     /// Hook for the position of a step that ends within an entry.

@@ -13,7 +13,7 @@ use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
 use super::Settings;
 use super::cache::Cache;
-use super::entry::{Decoded, Kind, Write};
+use super::entry::{Decoded, Kind, ShortRow, Write};
 use super::injected_bugs::Hooks;
 use crate::store::partitions::{Header, Partition};
 use crate::store::{PAGE_BYTES_MAX, Page, Row, Version, Versions};
@@ -63,7 +63,7 @@ pub(super) struct Mirror {
     /// The number of first entries that are in `rows`. Reads that the cache answers need no index, so it is built on demand.
     indexed: usize,
     /// The versions of each row, ascending.
-    rows: BTreeMap<Arc<[u8]>, VecDeque<Indexed>>,
+    rows: BTreeMap<ShortRow, VecDeque<Indexed>>,
     bytes: usize,
     bytes_max: usize,
     waiting: BTreeMap<CommitNumber, Arc<Decoded>>,
@@ -198,7 +198,7 @@ impl Mirror {
     fn index(&mut self, entry: &Arc<Decoded>) {
         self.indexed += 1;
         for (index, write) in entry.writes.iter().enumerate() {
-            let versions = self.rows.entry(Arc::clone(&write.row)).or_insert_with(|| VecDeque::with_capacity(1));
+            let versions = self.rows.entry(write.row.clone()).or_insert_with(|| VecDeque::with_capacity(1));
             let at = versions.partition_point(|other| other.write().version <= write.version);
             versions.insert(at, Indexed(Arc::clone(entry), index));
         }
@@ -346,7 +346,7 @@ mod tests {
     fn entry(csn: u64) -> Arc<Decoded> {
         let tx = WritePointer(10 * csn);
         let write = Write { kind: Kind::Plain, row: b"r"[..].into(), version: tx, value: None, partition: Some(0) };
-        Arc::new(Decoded { csn: CommitNumber(csn), tx, writes: vec![write], bytes: 100 })
+        Arc::new(Decoded { csn: CommitNumber(csn), tx, writes: [write].into_iter().collect(), bytes: 100 })
     }
 
     fn end(timeline: Timeline, last: u64) -> FeedPage {

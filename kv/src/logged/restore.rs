@@ -115,7 +115,7 @@ impl Restore {
                 kind,
                 row: row[..].into(),
                 version: *pointer,
-                value: value.as_deref().map(Box::from),
+                value: value.as_deref().map(Into::into),
                 partition: None,
             };
             if let Some((prefix, kind)) = row.strip_prefix(&kind_rows[..]).zip(value.as_ref()) {

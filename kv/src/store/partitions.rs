@@ -153,6 +153,8 @@ pub enum Reach {
     Hidden,
     /// That version and all below it.
     UpTo,
+    /// All below that version. It needs no lookup, but the row must have that version, a newer one, or none at all.
+    Below,
 }
 
 /// One atomic change of a partition.

@@ -118,12 +118,15 @@ fn steps_follow_their_rules(store: impl Store) {
     check(step(0, 2, &late, &[]), header(2), &all);
     check(remove(6, Reach::Hidden), header(2), &all);
     check(remove(0, Reach::Hidden), header(2), &all);
+    check(remove(0, Reach::Below), header(2), &all);
     check(step(0, 1, &late, &[removal(b"row", 1, Reach::Hidden)]), header(2), &all[..6]);
     check(remove(9, Reach::Only), header(2), &all[1..6]);
     check(remove(2, Reach::UpTo), header(2), &all[1..5]);
     check(remove(5, Reach::Hidden), header(2), &[8, 7]);
+    check(remove(7, Reach::Below), header(2), &[8, 7]);
+    check(remove(8, Reach::Below), header(2), &[8]);
     let bounded = Header { bound: WritePointer(HIGH), ..header(2) };
-    check(Step { bound: bounded.bound, ..step(2, 2, &[], &[]) }, bounded, &[8, 7]);
+    check(Step { bound: bounded.bound, ..step(2, 2, &[], &[]) }, bounded, &[8]);
     check(step(1, 3, &late, &[removal(b"row", 20, Reach::Hidden)]), Header { position: position(3), ..bounded }, &[]);
     for wrong in [put(b"", 1, None), put(b"row", u64::MAX, None)] {
         assert!(partitions.apply(&[step(3, 4, &[], &[]), step(4, 5, &[wrong], &[])]).unwrap_err().is_definite());
@@ -290,7 +293,7 @@ pub fn concurrent_appliers_keep_reads_atomic(store: impl Store) {
         for csn in 1..=LAST {
             let (puts, removals) = (
                 [b"a", b"b"].map(|row| put(row, csn, Some(b""))),
-                [b"a", b"b"].map(|row| removal(row, csn, Reach::Hidden)),
+                [removal(b"a", csn, Reach::Hidden), removal(b"b", csn, Reach::Below)],
             );
             let steps = order.map(|partition| Step { partition, ..step(csn - 1, csn, &puts, &removals) });
             assert!(partitions.apply(&steps).unwrap().iter().all(|after| after.unwrap().position >= position(csn)));

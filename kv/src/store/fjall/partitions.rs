@@ -37,7 +37,7 @@ const ROW_BYTES_MAX: usize = u16::MAX as usize - PREFIX_BYTES - super::POINTER_B
 /// The maximum number of rows in a [`Cleared`], which then starts again.
 const HOT_ROWS_MAX: usize = 256;
 
-/// For the rows that had several removals in one step, the version below which they have none. fjall passes each removed key until
+/// For the rows that lost several versions in one removal, the version below which they have none. fjall passes each removed key until
 /// a compaction drops it, so without this a hot row would get slower with every removal.
 pub(super) type Cleared = HashMap<Vec<u8>, WritePointer>;
 
@@ -163,8 +163,8 @@ impl FjallStore {
         let mut hot = self.lock(partition).write().unwrap_or_else(PoisonError::into_inner);
         let Some(old) = self.header(action, partition)? else { return Ok(None) };
         // A step that fails must not leave its removals in it.
-        let (values, cleared) = Default::default();
-        let mut changes = Changes { rows: &self.rows, partition, values, cleared, hot: std::mem::take(&mut *hot) };
+        let (values, cleared) = (BTreeMap::new(), std::mem::take(&mut *hot));
+        let mut changes = Changes { rows: &self.rows, partition, values, hot: cleared };
         let new = change(old, &mut changes)?;
         if new != old || !changes.values.is_empty() {
             let mut batch = self.database.batch();
@@ -189,8 +189,6 @@ struct Changes<'a> {
     partition: Partition,
     /// The new value of each key; `None` removes it.
     values: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    /// As [`Cleared`], for the other rows of this step.
-    cleared: HashMap<Vec<u8>, WritePointer>,
     hot: Cleared,
 }
 
@@ -215,12 +213,6 @@ impl StepRows for Changes<'_> {
 
     fn remove(&mut self, row: &[u8], versions: RangeInclusive<WritePointer>) -> Result<(), StoreError> {
         let (row, (oldest, newest)) = (stored_row(self.partition, row), versions.into_inner());
-        if let Some((row, floor)) = self.cleared.remove_entry(&row) {
-            if self.hot.len() == HOT_ROWS_MAX {
-                self.hot.clear();
-            }
-            self.hot.insert(row, floor);
-        }
         let floor = self.hot.get_mut(&row);
         let from = floor.as_deref().map_or(oldest, |floor| oldest.max(*floor));
         if from > newest {
@@ -228,13 +220,21 @@ impl StepRows for Changes<'_> {
         }
         let keys = key(&row, newest)..=key(&row, from);
         self.values.range_mut(keys.clone()).for_each(|(_, value)| *value = None);
+        let mut taken = 0;
         for entry in self.rows.range(keys) {
             self.values.insert(entry.key().map_err(doubtful(APPLY))?.to_vec(), None);
+            taken += 1;
         }
         match floor {
             _ if oldest.0 > 0 => {}
             Some(floor) => *floor = WritePointer(newest.0 + 1),
-            None => drop(self.cleared.insert(row, WritePointer(newest.0 + 1))),
+            None if taken > 1 => {
+                if self.hot.len() == HOT_ROWS_MAX {
+                    self.hot.clear();
+                }
+                self.hot.insert(row, WritePointer(newest.0 + 1));
+            }
+            None => {}
         }
         Ok(())
     }

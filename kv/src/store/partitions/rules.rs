@@ -31,6 +31,7 @@ impl Step<'_> {
         for &Removal { row, version, reach } in &self.removals {
             let newest = match reach {
                 Reach::Only | Reach::UpTo => Some(version.0),
+                Reach::Below => version.0.checked_sub(1),
                 Reach::Hidden => rows.is_tombstone(row, version)?.and_then(|is| version.0.checked_sub((!is).into())),
             };
             if let Some(newest) = newest {

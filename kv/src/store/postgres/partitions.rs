@@ -222,7 +222,7 @@ impl<'a> Round<'a> {
         // A statement does not see its own removals. That matters only where one takes the version that a later one looks for.
         let mut taken = HashSet::new();
         for removal in &step.removals {
-            let (version, reach) = (number(removal.version), removal.reach);
+            let (version, reach) = (number(removal.version) - i64::from(removal.reach == Reach::Below), removal.reach);
             if reach == Reach::Only {
                 taken.insert((removal.row, version));
             }

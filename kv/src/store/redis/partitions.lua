@@ -110,15 +110,16 @@ local function pass_if_full()
   call('ZREMRANGEBYLEX', older, '+', '-')
 end
 
--- ARGV: the terms, a new mark or nothing, the number of puts, a row and a version for each put, and a row, a place and a reach for
--- each removal.
+-- ARGV: the terms, a new mark or nothing, and the numbers of puts and of ranges; a row and a version for each put; the ends of each
+-- range of older versions to remove; and a row, a place and a reach for each other removal.
 local function step()
-  local terms, removals = ARGV[2], 5 + 2 * ARGV[4]
+  local terms, ranges = ARGV[2], 6 + 2 * ARGV[4]
+  local removals = ranges + 2 * ARGV[5]
   if sub(header, 1, 8) ~= sub(terms, 1, 8) or compare(header, 9, terms, 9, 12) < 0 then return {header} end
   local is_new = compare(header, 9, terms, 21, 12) < 0
   local bound = compare(header, 21, terms, 33, 8) < 0 and sub(terms, 33, 40) or sub(header, 21, 28)
   local after = sub(header, 1, 8) .. (is_new and sub(terms, 21, 32) or sub(header, 9, 20)) .. bound .. sub(header, 29)
-  local puts, removes = is_new and removals > 5, removals <= #ARGV
+  local puts, removes = is_new and ranges > 6, ranges <= #ARGV
   if not (puts or removes) and after == header then return {header} end
   -- A partition that is undoing commits has a longer header. Its puts replace garbage records.
   if not puts or #header > 28 then pass_if_full() end
@@ -141,7 +142,8 @@ local function step()
       call('HSET', newest, AFTER, mark)
     end
   end
-  if puts then put_all(5, removals - 2, after) else call('HSET', newest, '', after) end
+  if puts then put_all(6, ranges - 2, after) else call('HSET', newest, '', after) end
+  for i = ranges, removals - 2, 2 do call('ZREMRANGEBYLEX', older, ARGV[i], ARGV[i + 1]) end
   local tops = tops_of(removals, #ARGV, 3)
   for i = removals, #ARGV, 3 do remove(tops, ARGV[i], ARGV[i + 1], ARGV[i + 2]) end
   return {after}

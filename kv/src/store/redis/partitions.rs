@@ -32,6 +32,9 @@ use crate::store::partitions::{
 };
 use crate::store::{Store, StoreError};
 
+/// As in `partitions.lua`. Its first byte is that script's `AFTER`.
+const END: [u8; 9] = [0xff; 9];
+
 impl RedisStore {
     /// A run of `partitions.lua`. `arguments` adds those of the operation.
     pub(super) fn script(&self, partition: Partition, operation: &str, arguments: impl FnOnce(&mut Cmd)) -> Call {
@@ -51,23 +54,35 @@ impl RedisStore {
         // A forked child would repeat its parent's random numbers, but not the time.
         let mark = self.keys().is_cluster.then(|| RandomState::new().hash_one(Instant::now()).to_be_bytes());
         self.script(step.partition, "step", |command| {
-            command.arg(step.terms()).arg(mark.as_slice().as_flattened()).arg(step.puts.len());
+            // These never take a row's newest version, so their place among the removals makes no difference.
+            let ranges = step.removals.iter().filter(|removal| removal.reach == Reach::Below);
+            command.arg(step.terms()).arg(mark.as_slice().as_flattened());
+            command.arg(step.puts.len()).arg(ranges.clone().count());
             for put in &step.puts {
                 let kind = [if put.value.is_some() { VALUE } else { TOMBSTONE }];
-                let mut member = command.arg(put.row).writer_for_next_arg();
-                for part in [&place(put.version)[..], &kind, put.value.unwrap_or_default()] {
-                    member.write_all(part).expect("it writes to memory");
-                }
+                add_joined(command.arg(put.row), &[&place(put.version), &kind, put.value.unwrap_or_default()]);
+            }
+            for removal in ranges {
+                add_joined(command, &[b"[", removal.row, &place(removal.version), &END[..1]]);
+                add_joined(command, &[b"(", removal.row, &END]);
             }
             for removal in &step.removals {
-                command.arg(removal.row).arg(&place(removal.version)[..]).arg(match removal.reach {
+                let reach = match removal.reach {
                     Reach::Only => "0",
                     Reach::Hidden => "1",
                     Reach::UpTo => "2",
-                });
+                    Reach::Below => continue,
+                };
+                command.arg(removal.row).arg(&place(removal.version)[..]).arg(reach);
             }
         })
     }
+}
+
+/// Adds one argument.
+fn add_joined(command: &mut Cmd, parts: &[&[u8]]) {
+    let mut argument = command.writer_for_next_arg();
+    parts.iter().for_each(|part| argument.write_all(part).expect("it writes to memory"));
 }
 
 fn headers(replies: &[Vec<Value>]) -> Result<Vec<Option<Header>>, StoreError> {

@@ -72,6 +72,7 @@ impl Contents {
         versions.retain(|pointer, value| match reach {
             Reach::Only => *pointer != version,
             Reach::UpTo => *pointer > version,
+            Reach::Below => *pointer >= version,
             Reach::Hidden if *pointer == version => value.is_some(),
             Reach::Hidden => *pointer > version || !is_present,
         });
