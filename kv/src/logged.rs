@@ -10,7 +10,7 @@
 //! | `map.rs`, `routes.rs` | which store has which partition, and a process's copy of that |
 //! | `restore.rs`, `conversion.rs` | filling new partitions from a backup, or from a direct database |
 //! | `entry.rs` | the bytes of an entry |
-//! | `mirror.rs`, `follow.rs` | the mirror, and the requests that fill it |
+//! | `mirror.rs`, `recent.rs`, `follow.rs` | the mirror, its entries, and the requests that fill it |
 //! | `cache.rs` | rows that were read, which the mirror keeps up to date |
 //! | `merged.rs`, `totals.rs` | the merged view |
 //! | `standing.rs` | partitions that look wrong, and their way onto a new timeline |
@@ -43,6 +43,7 @@ mod merged;
 mod mirror;
 mod mover;
 mod moves;
+mod recent;
 mod restore;
 mod routes;
 mod setup;

@@ -25,7 +25,11 @@ use crate::store::PageLimits;
 use crate::store::partitions::{Header, Partition, Position, Query, Reach, Read, Removal, Step};
 
 /// The calls for records that a routine collection makes to one store.
-const ROUNDS_MAX: usize = 64;
+const ROUNDS_MAX: usize = 16;
+/// One such call takes the rows of this many full steps from each partition.
+const STEPS_PER_ROUND: usize = 8;
+/// Nothing waits for removals, so their steps are this many times smaller: readers wait for a store's current step.
+const STEP_DIVISOR: usize = 4;
 /// The counters that one transaction folds, and those whose adds one call reads.
 const COUNTERS_MAX: usize = 64;
 /// The size of a fold, besides its row.
@@ -66,6 +70,21 @@ struct Job {
 /// The counter that an item asks to fold.
 fn unfolded(item: &Item) -> Option<Vec<u8>> {
     key_row(&item.row).filter(|_| item.kind == Listed::Add)
+}
+
+/// Groups items in their order. A batch ends once it has this size.
+fn batches<T>(items: Vec<T>, size_max: usize, size_of: impl Fn(&T) -> usize) -> impl Iterator<Item = Vec<T>> {
+    let mut items = items.into_iter();
+    std::iter::from_fn(move || {
+        let (mut batch, mut size) = (Vec::new(), 0);
+        while size < size_max.max(1)
+            && let Some(item) = items.next()
+        {
+            size += size_of(&item);
+            batch.push(item);
+        }
+        (!batch.is_empty()).then_some(batch)
+    })
 }
 
 impl Basis {
@@ -137,8 +156,10 @@ impl Logged {
             jobs.retain(|job| !job.records.is_empty());
             cleaned.outdated += self.remove_adds(io, store, basis, &jobs).await?;
             let steps: Vec<_> = jobs.iter().map(|job| self.removals(basis, job)).collect();
-            if !steps.is_empty() {
-                io.apply(store, &steps).await?;
+            // The store pauses between them, unless the collection is behind and cannot afford the round trips.
+            let rows_max = if cursors.is_empty() { self.removals_max() } else { usize::MAX };
+            for some in batches(steps, rows_max, |step| step.removals.len()) {
+                io.apply(store, &some).await?;
             }
             cleaned.rows +=
                 jobs.iter().flat_map(|job| &job.records).map(|record| record.items.len() as u64).sum::<u64>();
@@ -164,13 +185,18 @@ impl Logged {
             // An applier sees to a partition that is not ready.
             let Some(header) = answer.header.filter(|header| header.timeline == basis.timeline) else { continue };
             let from = Position { writes: 0, ..header.position };
-            let (mut records, next) = garbage::decode(answer.page, self.settings.step_rows)?;
+            let (mut records, next) = garbage::decode(answer.page, STEPS_PER_ROUND * self.settings.step_rows)?;
             // A restore may undo an entry that is partly applied, without taking the partition back.
             records.retain(|record| record.is_up_to(from.csn));
-            jobs.push(Job { partition: cursor.partition, purpose: cursor.purpose, from, records });
+            let job = |records| Job { partition: cursor.partition, purpose: cursor.purpose, from, records };
+            jobs.extend(batches(records, self.removals_max(), |record| record.items.len()).map(job));
             cursors.extend(next.map(|start| Cursor { start, ..cursor }));
         }
         Ok(jobs)
+    }
+
+    fn removals_max(&self) -> usize {
+        self.settings.step_rows.div_ceil(STEP_DIVISOR)
     }
 
     fn removals<'a>(&self, basis: &Basis, job: &'a Job) -> Step<'a> {

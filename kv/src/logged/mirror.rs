@@ -1,10 +1,9 @@
-//! The mirror: the entries of one timeline after `start` and up to `complete_to`, with an index by row.
+//! The mirror: the entries of one timeline after `start` and up to `complete_to`.
 //!
 //! Replies may arrive late and in any order. Within a timeline that does no harm, because they only join ranges that touch. A change
 //! of timeline raises the *generation*, and a reply to a request of an earlier generation is dropped.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,8 +12,9 @@ use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
 use super::Settings;
 use super::cache::Cache;
-use super::entry::{Decoded, Kind, ShortRow, Write};
+use super::entry::{Decoded, Kind};
 use super::injected_bugs::Hooks;
+use super::recent::Recent;
 use crate::store::partitions::{Header, Partition};
 use crate::store::{PAGE_BYTES_MAX, Page, Row, Version, Versions};
 
@@ -22,6 +22,9 @@ use crate::store::{PAGE_BYTES_MAX, Page, Row, Version, Versions};
 const BOOTS_MAX: usize = 16;
 /// This process's commits that may wait for earlier ones.
 const WAITING_MAX: usize = 256;
+/// The entries that nobody needs and that go at once: with a trim, and with each new entry.
+const POPS_PER_TRIM: usize = 64;
+const POPS_PER_PUSH: usize = 2;
 
 /// What the mirror lacks to serve a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,15 +32,6 @@ pub(super) enum Lack {
     /// The knowledge that the snapshot is of its timeline.
     Timeline,
     Entries,
-}
-
-/// An entry, and the index of one of its writes.
-struct Indexed(Arc<Decoded>, usize);
-
-impl Indexed {
-    fn write(&self) -> &Write {
-        &self.0.writes[self.1]
-    }
 }
 
 /// What was last heard of a partition.
@@ -59,17 +53,15 @@ pub(super) struct Mirror {
     pub followed_at: Duration,
     pub cache: Cache,
     boots: VecDeque<u64>,
-    entries: VecDeque<Arc<Decoded>>,
-    /// The number of first entries that are in `rows`. Reads that the cache answers need no index, so it is built on demand.
-    indexed: usize,
-    /// The versions of each row, ascending.
-    rows: BTreeMap<ShortRow, VecDeque<Indexed>>,
+    recent: Recent,
     bytes: usize,
     bytes_max: usize,
     waiting: BTreeMap<CommitNumber, Arc<Decoded>>,
     partitions: Vec<Heard>,
     /// A number that all partitions had reached, and when.
     applied: (CommitNumber, Duration),
+    /// The entries up to this number may go.
+    unneeded_to: CommitNumber,
     hooks: Hooks,
 }
 
@@ -85,7 +77,7 @@ impl Mirror {
 
     /// The newest entry that it knows of.
     pub fn last(&self) -> CommitNumber {
-        self.entries.back().map_or(self.start, |entry| entry.csn)
+        self.recent.entries().back().map_or(self.start, |entry| entry.csn)
     }
 
     pub fn room(&self) -> usize {
@@ -117,7 +109,7 @@ impl Mirror {
             *self = Mirror { timeline: Some(page.timeline), generation: generation + 1, ..empty };
         }
         if self.last() != page.last {
-            (self.entries, self.indexed, self.rows, self.bytes) = Default::default();
+            (self.recent, self.bytes) = Default::default();
             self.start = page.last;
             self.cache.clear(page.last);
         }
@@ -141,11 +133,10 @@ impl Mirror {
         let start = self.start;
         for entry in entries.into_iter().rev().filter(|entry| entry.csn <= start) {
             self.count(&entry);
-            self.index(&entry);
-            self.entries.push_front(entry);
+            self.recent.push_front(entry);
         }
         self.start = start.min(after);
-        self.applied.0 = self.applied.0.min(after);
+        (self.applied.0, self.unneeded_to) = (self.applied.0.min(after), self.unneeded_to.min(after));
     }
 
     /// Adds a commit of a transaction that began in the run `boot`, once no number before it is unknown.
@@ -168,15 +159,16 @@ impl Mirror {
     }
 
     fn push(&mut self, entry: Arc<Decoded>) {
+        self.pop_unneeded(POPS_PER_PUSH);
         self.make_room(entry.bytes);
         self.count(&entry);
         self.cache.update(&entry);
-        self.entries.push_back(entry);
+        self.recent.push_back(entry);
     }
 
     /// Drops the oldest entries until there is room for this many bytes, or none is left.
     fn make_room(&mut self, bytes: usize) {
-        while self.bytes + bytes > self.bytes_max && !self.entries.is_empty() {
+        while self.bytes + bytes > self.bytes_max && !self.recent.entries().is_empty() {
             self.pop();
         }
     }
@@ -189,45 +181,30 @@ impl Mirror {
         }
     }
 
-    fn index_all(&mut self) {
-        while let Some(entry) = self.entries.get(self.indexed) {
-            self.index(&Arc::clone(entry));
-        }
-    }
-
-    fn index(&mut self, entry: &Arc<Decoded>) {
-        self.indexed += 1;
-        for (index, write) in entry.writes.iter().enumerate() {
-            let versions = self.rows.entry(write.row.clone()).or_insert_with(|| VecDeque::with_capacity(1));
-            let at = versions.partition_point(|other| other.write().version <= write.version);
-            versions.insert(at, Indexed(Arc::clone(entry), index));
-        }
-    }
-
     fn pop(&mut self) {
-        let Some(entry) = self.entries.pop_front() else { return };
+        let Some(entry) = self.recent.pop_front() else { return };
         (self.start, self.bytes) = (entry.csn, self.bytes - entry.bytes);
-        let Some(indexed) = self.indexed.checked_sub(1) else { return };
-        self.indexed = indexed;
-        for write in &entry.writes {
-            let versions = self.rows.get_mut(&write.row).expect("every write is indexed");
-            let lowest = versions.partition_point(|other| other.write().version < write.version);
-            let offset = versions.range(lowest..).position(|other| Arc::ptr_eq(&other.0, &entry));
-            versions.remove(lowest + offset.expect("every write is indexed"));
-            if versions.is_empty() {
-                self.rows.remove(&write.row);
+    }
+
+    /// Drops up to `count` of the entries that nobody needs.
+    fn pop_unneeded(&mut self, count: usize) {
+        for _ in 0..count {
+            if self.recent.entries().front().is_none_or(|entry| entry.csn > self.unneeded_to) {
+                break;
             }
+            self.pop();
         }
     }
 
-    /// Drops the entries that all partitions of answering stores have had for `delay`.
+    /// Gives up the entries that all partitions of answering stores have had for `delay`. If they are many, most go as new ones
+    /// arrive, or with the next call: dropping them at once would stop all readers for milliseconds.
     pub fn trim(&mut self, now: Duration, delay: Duration) {
+        self.recent.forget_searches();
         let Some(lowest) = self.partitions.iter().filter_map(|heard| heard.position).min() else { return };
         if now.saturating_sub(self.applied.1) >= delay {
-            let up_to = if delay.is_zero() { lowest } else { lowest.min(self.applied.0) };
-            while self.entries.front().is_some_and(|entry| entry.csn <= up_to) {
-                self.pop();
-            }
+            self.pop_unneeded(usize::MAX);
+            self.unneeded_to = if delay.is_zero() { lowest } else { lowest.min(self.applied.0) };
+            self.pop_unneeded(POPS_PER_TRIM);
             self.applied = (lowest, now);
         }
     }
@@ -266,7 +243,8 @@ impl Mirror {
         if self.timeline != Some(after.timeline) || after.csn < self.start {
             return Vec::new();
         }
-        let (entries, mut taken) = (self.entries.range(self.entries.partition_point(|e| e.csn <= after.csn)..), 0);
+        let all = self.recent.entries();
+        let (entries, mut taken) = (all.range(all.partition_point(|entry| entry.csn <= after.csn)..), 0);
         let fits = |entry: &&Arc<Decoded>| {
             taken += entry.bytes;
             taken - entry.bytes <= bytes
@@ -276,8 +254,7 @@ impl Mirror {
 
     /// The newest version of a row up to `at_most` that the snapshot sees.
     pub fn version(&mut self, row: &[u8], at_most: WritePointer, snapshot: &Snapshot) -> Option<Version> {
-        self.index_all();
-        newest(self.rows.get(row)?, at_most, snapshot).map(Write::to_version)
+        self.recent.newest(row, at_most, |version| snapshot.is_visible(version)).map(|(_, write)| write.to_version())
     }
 
     /// The newest version of a row that a covered snapshot sees, if the cache has the row.
@@ -287,8 +264,7 @@ impl Mirror {
             return Some(cached.version.clone());
         }
         // Plain writes of a row conflict, so they commit in the order of their pointers, and no store has a newer one.
-        self.index_all();
-        let write = newest(self.rows.get(row)?, snapshot.read_pointer, snapshot)?;
+        let (_, write) = self.recent.newest(row, snapshot.read_pointer, |version| snapshot.is_visible(version))?;
         (write.kind == Kind::Plain).then(|| Some(write.to_version()))
     }
 
@@ -297,27 +273,23 @@ impl Mirror {
         if self.hooks.cache_start(self.start) > snapshot.csn || self.covers(snapshot.id.boot, snapshot.csn).is_err() {
             return;
         }
-        self.index_all();
-        let last = self.rows.get(row).and_then(VecDeque::back);
-        match last.filter(|last| last.0.csn > self.hooks.cached_up_to(snapshot.csn)) {
+        let last = self.recent.newest(row, WritePointer(u64::MAX), |_| true);
+        match last.filter(|(csn, _)| *csn > self.hooks.cached_up_to(snapshot.csn)) {
             None => self.cache.insert(row, snapshot.csn, version),
-            Some(last) if last.write().kind == Kind::Plain => {
-                self.cache.insert(row, last.0.csn, Some(&last.write().to_version()));
-            }
+            Some((csn, write)) if write.kind == Kind::Plain => self.cache.insert(row, csn, Some(&write.to_version())),
             Some(_) => {}
         }
     }
 
     /// A page of at most `limit` rows, each with its [version](Mirror::version).
     pub fn page(&mut self, start: &[u8], end: &[u8], at_most: WritePointer, limit: usize, snapshot: &Snapshot) -> Page {
-        self.index_all();
         let (mut page, mut bytes) = (Page::default(), 0);
-        for (row, versions) in self.rows.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end))) {
+        for (row, found) in self.recent.range([start, end], at_most, |version| snapshot.is_visible(version)) {
             if page.rows.len() >= limit || bytes >= PAGE_BYTES_MAX {
                 page.next = Some(row.to_vec());
                 break;
             }
-            if let Some(version) = newest(versions, at_most, snapshot).map(Write::to_version) {
+            if let Some(version) = found.map(|(_, write)| write.to_version()) {
                 bytes += row.len() + version.value.as_ref().map_or(0, Vec::len);
                 page.rows.push(Row { row: row.to_vec(), versions: Versions { newest: vec![version], more: false } });
             }
@@ -326,16 +298,11 @@ impl Mirror {
     }
 }
 
-fn newest<'a>(versions: &'a VecDeque<Indexed>, at_most: WritePointer, snapshot: &Snapshot) -> Option<&'a Write> {
-    let below = versions.range(..versions.partition_point(|one| one.write().version <= at_most));
-    below.rev().map(Indexed::write).find(|write| snapshot.is_visible(write.version))
-}
-
 #[cfg(test)]
 mod tests {
     use seriatim_core::SnapshotId;
 
-    use super::super::entry::Kind;
+    use super::super::entry::Write;
     use super::*;
     use crate::store::partitions::Position;
 
@@ -371,11 +338,11 @@ mod tests {
         Some(Header { timeline: FIRST, position, bound: WritePointer(0), undoing: None })
     }
 
-    /// Its start, its end, and the indexed versions.
+    /// Its start, its end, and the versions that a search finds.
     fn shape(mirror: &mut Mirror) -> (u64, u64, Vec<u64>) {
-        mirror.index_all();
-        let versions = mirror.rows.values().flatten().map(|one| one.write().version.0);
-        (mirror.start.0, mirror.complete_to.0, versions.collect())
+        let has = |tx: &u64| mirror.recent.newest(b"r", WritePointer::MAX, |version| version.0 == *tx).is_some();
+        let versions = (0..100).filter(has).collect();
+        (mirror.start.0, mirror.complete_to.0, versions)
     }
 
     #[test]
@@ -406,6 +373,18 @@ mod tests {
         let second = Duration::from_secs(1);
         let starts = [1, 1, 2].map(|now| (mirror.trim(now * second, second), mirror.start.0).1);
         assert_eq!(starts, [3, 3, 4]);
+    }
+
+    #[test]
+    fn long_trim_is_spread_over_new_entries_and_the_next_trim() {
+        let mut mirror = mirror(0, 1 << 20);
+        append(&mut mirror, 0, 200);
+        assert!(mirror.hear(0, header(200)).is_some());
+        mirror.trim(Duration::ZERO, Duration::ZERO);
+        append(&mut mirror, 200, 210);
+        assert_eq!(mirror.start.0, (POPS_PER_TRIM + 10 * POPS_PER_PUSH) as u64);
+        mirror.trim(Duration::ZERO, Duration::ZERO);
+        assert_eq!(mirror.start.0, 200);
     }
 
     #[test]

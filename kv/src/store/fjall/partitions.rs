@@ -277,7 +277,12 @@ impl Partitions for FjallStore {
 
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
         check_steps(steps, ROW_BYTES_MAX)?;
-        steps.iter().map(|step| self.change(APPLY, step.partition, |header, rows| step.run(header, rows))).collect()
+        let apply = |step: &Step<'_>| {
+            // Threads that wait for this processor would otherwise wait for whole time slices.
+            std::thread::yield_now();
+            self.change(APPLY, step.partition, |header, rows| step.run(header, rows))
+        };
+        steps.iter().map(apply).collect()
     }
 
     fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
