@@ -13,9 +13,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
-use seriatim_console::output::{
-    EXIT_FAILED, Format, Outcome, OutputArgs, json, note, restrict_output_file, stdout_result,
-};
+use seriatim_console::output::{EXIT_FAILED, Format, Outcome, OutputArgs, json, note, restrict_output_file};
 use seriatim_core::text::quote;
 use seriatim_kv::{Entry, Table, View, transfer};
 
@@ -27,8 +25,10 @@ use super::rows::{FileArgs, FileFormat, csv};
 use super::stores::{DatabaseArgs, Place, fail_on_mismatch, require_database};
 use crate::bytes::{Bytes, as_text, hex};
 
-/// How the two formats start.
-const STARTS: [&[u8]; 2] = [b"{\"table", b"table,"];
+/// The columns of CSV. The last is there only if a table needs it.
+const COLUMNS: [&str; 7] = ["table", "kind", "key", "key_hex", "value", "value_hex", "table_hex"];
+/// The first row's key starts within this many bytes.
+const START_BYTES: u64 = 2_048;
 
 #[derive(Args)]
 pub struct ExportArgs {
@@ -88,6 +88,14 @@ fn export(args: &ExportArgs) -> Outcome {
     let holder = client.map(|client| Holder::begin(&client, args.deadline, "export")).transpose()?;
     let view = transfer::lasting_view(&db)?;
     let tables = Tables { view, all: choose(transfer::all_tables(&db)?, &args.tables)?, holder };
+    let stored = db.tables()?;
+    for table in tables.all.iter().filter(|table| !table.is_counters() && !stored.contains(table)) {
+        tracing::warn!(
+            "an earlier release has stored no kind for table {}, so it is exported as plain, with any expired values: if it has \
+             a time to live, let an upgraded program write to it first",
+            quote(table.name())
+        );
+    }
     let partial = to.filter(|_| !args.dry_run).map(Partial::create).transpose()?;
     let out: Box<dyn Write> = match &partial {
         Some(partial) => Box::new(&partial.file),
@@ -101,7 +109,8 @@ fn export(args: &ExportArgs) -> Outcome {
         match write(args, format, &tables, out).map_err(|error| error.downcast::<io::Error>()) {
             Ok(done) => done,
             Err(Ok(error)) if let Some(partial) = &partial => return Err(partial.failed(*error)),
-            Err(Ok(error)) => return stdout_result(Err(*error)).map(|()| ExitCode::SUCCESS),
+            // Also a closed pipe, which other commands overlook.
+            Err(Ok(error)) => return Err(format!("write to standard output: {error}: the export is incomplete").into()),
             Err(Err(error)) => return Err(error),
         };
     if let Some(partial) = &partial {
@@ -242,14 +251,13 @@ fn write(
 ) -> Result<(Report, Digest), Box<dyn Error>> {
     let (mut out, mut digest, mut text, mut bytes) = (BufWriter::new(out), Digest::default(), Vec::new(), 0);
     let mut reports: Vec<_> = tables.all.iter().map(|table| TableRows::of(table, 0)).collect();
-    let names = ["table", "kind", "key", "key_hex", "value", "value_hex", "table_hex"];
-    let width = names.len() - usize::from(tables.all.iter().all(|table| as_text(table.name().as_bytes()).is_some()));
+    let width = COLUMNS.len() - usize::from(tables.all.iter().all(|table| as_text(table.name().as_bytes()).is_some()));
     let mut send = |text: &mut Vec<u8>| {
         bytes += text.len() as u64;
         out.write_all(text).map(|()| text.clear())
     };
     if format == FileFormat::Csv {
-        csv::write(&mut text, names[..width].iter().copied())?;
+        csv::write(&mut text, COLUMNS[..width].iter().copied())?;
         send(&mut text)?;
     }
     tables.each("exporting", None, |at, line| {
@@ -290,10 +298,18 @@ fn destination(to: &Path) -> Result<PathBuf, String> {
         return refused("is not a regular file: name a file, or leave out --to for standard output");
     }
     let mut start = Vec::new();
-    match File::open(&path).and_then(|file| file.take(16).read_to_end(&mut start)) {
-        Ok(read) if read == 0 || STARTS.iter().any(|it| start.starts_with(it)) => Ok(path),
+    match File::open(&path).and_then(|file| file.take(START_BYTES).read_to_end(&mut start)) {
+        Ok(_) if is_export(&String::from_utf8_lossy(&start)) => Ok(path),
         _ => refused("exists, and is no earlier export: remove it, or choose another name"),
     }
+}
+
+/// Whether a file starts as either format does. JSON without rows is empty.
+fn is_export(start: &str) -> bool {
+    let Some(line) = start.lines().next() else { return true };
+    let is_json =
+        |table| line.starts_with(table) && [r#"","key":""#, r#"","key_hex":""#].iter().any(|it| line.contains(it));
+    [r#"{"table":""#, r#"{"table_hex":""#].into_iter().any(is_json) || line.starts_with(&COLUMNS[..6].join(","))
 }
 
 /// The locked file `NAME.partial`. Dropping it removes it.

@@ -34,7 +34,7 @@ use self::targets::{TableArgs, Targets};
 use super::progress::Progress;
 use super::rows::columns::Part;
 use super::rows::kind::TableRows;
-use super::stores::{DatabaseArgs, Place, fail_on_mismatch};
+use super::stores::{DatabaseArgs, Place, fail_on_mismatch, is_mismatch};
 
 pub const EXAMPLES: &str = "Examples:
   seriatim tables import bank.jsonl --stores bank.toml
@@ -103,25 +103,30 @@ fn import(args: &ImportArgs) -> Outcome {
     }
     if !args.dry_run {
         let started = Instant::now();
-        found = load.run(Step::Write).map_err(|error| {
-            format!("{}. Some rows may be written: run the import again to complete it", chain(&*error))
+        found = load.run(Step::Write).map_err(|error| match is_mismatch(&*error) {
+            true => error,
+            false => format!("{}. Some rows may be written: remove the cause, and import again", chain(&*error)).into(),
         })?;
         apply_feed(&db);
         // A new client has none of the rows in its cache, and reads the stores.
         let reader = if let Place::Served(..) = place { place.open()? } else { db.clone() };
-        let after = Load { db: &reader, ..load }.run(Step::Compare(started))?;
+        let load = Load { db: &reader, ..load };
+        let (mut after, only_in_tables) = (load.run(Step::Compare(started))?, load.only_in(|it| targets.existed(it))?);
+        if args.existing == Existing::Keep {
+            after.excuse(&found);
+        }
         let mut changed_in_source = None;
         if source.can_be_read_again() {
             let again = read(args, &source, &mut targets, "reading again", &mut Report::default());
             let again = again
                 .map_err(|error| format!("the rows are written, but a second read of the source failed: {error}"))?;
-            changed_in_source = Some(changes(args, &targets, [&rows, &again], total)?);
+            changed_in_source = Some(changes(args, &source, &targets, [&rows, &again], total)?);
         }
-        report.compared = Some(Compared { found: after, changed_in_source });
+        report.compared = Some(Compared { found: after, changed_in_source, only_in_tables });
     }
     (report.new, report.unchanged) = (found.missing.count, found.equal);
     *if args.existing == Existing::Keep { &mut report.kept } else { &mut report.overwritten } = found.different.count;
-    if let Some(Compared { found, changed_in_source }) = &report.compared {
+    if let Some(Compared { found, changed_in_source, .. }) = &report.compared {
         let is_steady = changed_in_source.as_ref().is_none_or(|changed| changed.count == 0);
         report.ok = is_steady && found.missing.count == 0 && found.different.count <= report.kept;
     }
@@ -178,7 +183,13 @@ fn count(
 }
 
 /// The keys in which two reads of the source differ.
-fn changes(args: &ImportArgs, targets: &Targets<'_>, reads: [&Spool; 2], total: u64) -> Result<Named, String> {
+fn changes(
+    args: &ImportArgs,
+    source: &Source<'_>,
+    targets: &Targets<'_>,
+    reads: [&Spool; 2],
+    total: u64,
+) -> Result<Named, String> {
     let (mut changed, mut progress, mut rows) = (Named::default(), Progress::new(), 0);
     let (mut sorted, mut heads) = (reads.map(Spool::sorted), [None, None]);
     loop {
@@ -190,6 +201,7 @@ fn changes(args: &ImportArgs, targets: &Targets<'_>, reads: [&Spool; 2], total: 
         };
         match heads.each_mut().map(|head| head.take_if(|row| row.table == lowest.0 && row.key == lowest.1)) {
             [Some(first), Some(second)] if first.value == second.value => {}
+            [Some(first), None] if source.expires(first.origin) => {}
             [Some(row), _] | [_, Some(row)] => changed.add(|| targets.name(&row)),
             [None, None] => unreachable!("one has the lowest key"),
         }

@@ -1,7 +1,8 @@
 //! `seriatim tables import` and `export`.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
@@ -80,7 +81,16 @@ fn export_then_import_gives_equal_tables_for_any_bytes() {
     assert_eq!(counts(&crate::common::feed(&line, &piped.stdout).ok()), [0, 13, 0, 0]);
     site.run("import all.jsonl --data two --table mixed").fails(1, "several tables");
     site.run("export --data one --table visit").fails(1, "no table \"visit\"");
-    site.run("export --data one --to bank.toml").fails(1, "is no earlier export");
+    site.run("import all.jsonl --data two --kind plain").fails(1, "--kind would change all");
+    site.run("export --data one --to all.jsonl").ok();
+    for text in ["[bank]", "table,seats\n", r#"{"tables":[]}"#, r#"{"table":"7","seats":4}"#] {
+        fs::write(site.path("mine"), text).unwrap();
+        site.run("export --data one --to mine").fails(1, "is no earlier export");
+    }
+    let (reader, closed) = std::io::pipe().unwrap();
+    drop(reader);
+    let cut = command("tables export --data one").current_dir(&site.directory).stdout(closed).spawn();
+    Ended::of(cut.unwrap()).fails(1, "the export is incomplete");
 }
 
 #[test]
@@ -105,7 +115,9 @@ fn import_resolves_nothing_silently_and_checks_first() {
     assert_eq!(rows(&db, "t"), ["a=1", "b=2"]);
     assert_eq!(counts(&import("a,3\nb,2\nc,4\n", "t --existing keep").ok()), [1, 1, 0, 1]);
     assert_eq!(rows(&db, "t"), ["a=1", "b=2", "c=4"]);
-    assert_eq!(counts(&import("a,3\n", "t --existing overwrite").ok()), [0, 0, 1, 0]);
+    let report = import("a,3\nc,4\n", "t --existing overwrite").ok();
+    assert_eq!(counts(&report), [0, 1, 1, 0]);
+    assert_eq!(report["compared"]["only_in_tables"], json!({"count": 1, "examples": [r#""b" in table "t""#]}));
     assert_eq!(rows(&db, "t"), ["a=3", "b=2", "c=4"]);
 
     let counters = Table::new("n").with_adds();
@@ -113,6 +125,9 @@ fn import_resolves_nothing_silently_and_checks_first() {
     import("a,7\n", "n --kind ttl=7d").fails(1, "is of kind counters, not ttl=168h");
     assert_eq!(counts(&import("a,7\n", "n --existing overwrite").ok()), [0, 0, 1, 0]);
     assert_eq!(db.snapshot().unwrap().counter(&counters, b"a").unwrap(), 7);
+    fs::write(site.path("plain.jsonl"), r#"{"table":"n","key":"b","value":"1"}"#).unwrap();
+    let plain = format!("import plain.jsonl --stores bank.toml --addr {}", served.address);
+    site.run(&plain).fails(1, "is of kind counters, not plain");
 }
 
 #[test]
@@ -145,6 +160,7 @@ fn import_finds_changes_on_both_sides_afterwards() {
     let (db, at) = logged::bank(&site, &served);
     site.list("bank.toml", "proxy", BANK);
     let (file, is_done, table) = (site.path("in.csv"), std::sync::Mutex::new(false), Table::new("t"));
+    let table = table.with_time_to_live(Duration::from_secs(3_600));
     fs::write(&file, "key,value\na,1\nb,2\nc,3\n").unwrap();
     site.proxy(move || {
         let mut is_done = is_done.lock().unwrap();
@@ -154,7 +170,7 @@ fn import_finds_changes_on_both_sides_afterwards() {
             *is_done = true;
         }
     });
-    let ended = site.run(&format!("import in.csv --table t {at}"));
+    let ended = site.run(&format!("import in.csv --table t --kind ttl=1h --existing keep {at}"));
     ended.prints(3, r#""ok":false"#);
     let found =
         ["missing", "different", "changed_in_source"].map(|what| ended.json()["compared"][what]["count"].clone());
@@ -240,8 +256,31 @@ fn import_reads_the_redis_that_holds_the_store() {
     assert_eq!((&report["rows"], report["skipped"].as_object().unwrap().len()), (&1505.into(), 2));
     assert!(report["skipped"]["a store's own"]["count"].as_u64() > Some(0));
     assert_eq!(rows(&db, "all")[..3], ["u1:e=other", r"u[1]:a=\xff\x00", "u[1]:b/age=7"]);
+    if site.redis.run(&["HEXPIRE", "u[1]:b", "999", "FIELDS", "1", "age"]).is_ok() {
+        import("some --match *:b").fails(1, r#"a time to live for 1 key, "u[1]:b""#);
+        import("some --match *:b --expiring-keys skip").ok();
+        assert_eq!(rows(&db, "some"), ["u[1]:b={'name':'Bo'}"]);
+    }
     site.redis.run(&["SET", "wide/7", "7"]).unwrap();
     import("x --match wide* --field-separator /").fails(1, r#"repeats 1 key, "wide/7""#);
+}
+
+#[test]
+fn key_that_expires_during_an_import_is_no_change() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let (db, at) = logged::bank(&site, &served);
+    site.list("bank.toml", "proxy", BANK);
+    site.redis.run(&["SET", "session", "1", "EX", "999"]).unwrap();
+    let (source, socket) = (site.address("redis", 0), site.path("redis"));
+    site.proxy(move || {
+        if db.snapshot().is_ok_and(|view| view.get(&Table::new("t"), b"session").is_ok_and(|it| it.is_some())) {
+            let mut redis = UnixStream::connect(&socket).unwrap();
+            redis.write_all(b"DEL session\r\n").and_then(|()| redis.read_exact(&mut [0])).unwrap();
+        }
+    });
+    site.run(&format!("import {source} {at} --table t --match session --expiring-keys import")).ok();
+    assert_eq!(site.redis.ask(&["EXISTS", "session"]).unwrap(), "0");
 }
 
 #[test]

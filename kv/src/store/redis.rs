@@ -39,7 +39,7 @@ pub(super) use self::address::is_scheme;
 use self::keys::Keys;
 use self::servers::Servers;
 #[doc(hidden)]
-pub use self::source::{Content, PlainKey, plain_keys};
+pub use self::source::{Content, Field, PlainKey, plain_keys};
 use super::connections::{Request, put_in_chunks, remove_in_chunks};
 use super::partitions::{Partitions, StoreIsLogged};
 use super::{

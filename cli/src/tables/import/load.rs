@@ -1,6 +1,7 @@
 //! The passes of an import over its sorted rows: each looks them up in the tables, in batches on a few threads.
 
 use std::error::Error;
+use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
@@ -124,6 +125,35 @@ impl Load<'_> {
         failure.map_or(Ok(found), |error| Err(error as _))
     }
 
+    /// The first keys that these tables have and the rows lack.
+    pub fn only_in(&self, is_wanted: impl Fn(&Table) -> bool) -> Result<Named, Box<dyn Error>> {
+        let (mut sorted, mut progress, mut found, mut done) =
+            (self.rows.sorted(), Progress::new(), Named::default(), 0);
+        let mut head = sorted.take()?;
+        for (at, table) in self.tables.iter().enumerate().filter(|(_, table)| is_wanted(table)) {
+            let mut after = Bound::Unbounded;
+            while !found.is_full() {
+                // A snapshot for each page, so that none gets too old.
+                let page = self.db.run(|tx| {
+                    let entries = tx.scan(table, (after.clone(), Bound::Unbounded))?.take(BATCH_ROWS);
+                    entries.map(|entry| Ok(entry?.key)).collect::<Result<Vec<_>, _>>()
+                })?;
+                for key in &page {
+                    while head.as_ref().is_some_and(|row| (row.table, &row.key) < (at, key)) {
+                        (head, done) = (sorted.take()?, done + 1);
+                    }
+                    if !found.is_full() && head.as_ref().is_none_or(|row| (row.table, &row.key) != (at, key)) {
+                        found.add(|| name(table, key));
+                    }
+                }
+                progress.bar("looking for other keys", done, || Some((done, self.total)));
+                let Some(last) = page.into_iter().next_back() else { break };
+                after = Bound::Excluded(last);
+            }
+        }
+        Ok(found)
+    }
+
     fn next_batch(&self, pass: &mut Pass<'_>) -> Result<Vec<Item>, String> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while pass.failure.is_none()
@@ -164,10 +194,8 @@ impl Load<'_> {
         for rows in batch.chunk_by(|one, next| one.table == next.table) {
             let (table, keys) = (&self.tables[rows[0].table], rows.iter().map(|row| &row.key).collect::<Vec<_>>());
             let values = tx.get_many(table, &keys)?;
-            // A value that was kept has an age of its own.
-            let may_have_expired = table.time_to_live().is_some_and(|time| {
-                matches!(step, Step::Compare(since) if since.elapsed() >= time || self.existing == Existing::Keep)
-            });
+            let is_over = |time| matches!(step, Step::Compare(since) if since.elapsed() >= time);
+            let may_have_expired = table.time_to_live().is_some_and(is_over);
             for (row, value) in rows.iter().zip(values) {
                 let is_to_write = match value {
                     None if may_have_expired => {
@@ -185,6 +213,7 @@ impl Load<'_> {
                     }
                     Some(_) => {
                         found.different.add(|| name(table, &row.key));
+                        found.different_expiring += u64::from(table.time_to_live().is_some());
                         self.existing == Existing::Overwrite
                     }
                 };

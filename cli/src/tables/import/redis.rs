@@ -9,7 +9,7 @@ use std::path::Path;
 use clap::{Args, ValueEnum};
 use seriatim_core::text::quote;
 use seriatim_kv::VALUE_BYTES_MAX;
-use seriatim_kv::store::redis::{Content, PlainKey, plain_keys};
+use seriatim_kv::store::redis::{Content, Field, PlainKey, plain_keys};
 
 use super::report::Skipped;
 use super::spool::Spool;
@@ -18,6 +18,8 @@ use crate::tables::rows::columns::{Each, Row};
 
 const EXPIRING: &str = "time to live";
 const OWN: &str = "a store's own";
+/// Set in the origin of a row that has a time to live.
+pub const EXPIRES: u64 = 1 << 63;
 
 #[derive(Args, Default, PartialEq)]
 #[command(next_help_heading = "Redis")]
@@ -34,7 +36,7 @@ pub struct RedisArgs {
     /// Leave out keys that are neither strings nor hashes, instead of failing
     #[arg(long)]
     skip_other_types: bool,
-    /// What to do with keys that have a time to live [default: fail before anything is written]
+    /// What to do with keys, and fields of hashes, that have a time to live [default: fail before anything is written]
     #[arg(long, value_name = "WHAT", value_enum)]
     expiring_keys: Option<Expiring>,
 }
@@ -52,6 +54,8 @@ enum Expiring {
 struct Hash {
     fields: BTreeMap<Vec<u8>, Vec<u8>>,
     bytes: usize,
+    /// Whether a field had a time to live of its own, even one that was left out.
+    has_expiring: bool,
 }
 
 impl RedisArgs {
@@ -66,7 +70,7 @@ impl RedisArgs {
 
     /// The Redis key of a row. A row's origin is the length of that key without the prefix.
     pub fn origin(&self, key: &[u8], origin: u64) -> String {
-        quote([self.prefix(), &key[..origin as usize]].concat())
+        quote([self.prefix(), &key[..(origin & !EXPIRES) as usize]].concat())
     }
 
     /// Fails unless the flags allow each reason to leave keys out.
@@ -95,31 +99,44 @@ impl RedisArgs {
         // They are sorted too, so that a key that comes twice counts once.
         let mut left_out = Spool::new(temp_dir)?;
         let (mut hash, mut progress, mut rows) = (Hash::default(), Progress::new(), 0);
+        let takes_expiring = self.expiring_keys == Some(Expiring::Import);
         let mut take = |PlainKey { key, expires, content }: PlainKey<'_>| {
             progress.bar(step, rows, || None);
             let name = key.strip_prefix(self.prefix());
-            let mut pass = |suffix: &[u8], value: &[u8]| {
+            let mut pass = |suffix: &[u8], value: &[u8], is_expiring: bool| {
                 let name = name.ok_or("it does not start with --strip-prefix: correct that, or --match")?;
                 rows += 1;
-                let (key, origin) = ([name, suffix].concat().into(), name.len() as u64);
+                let origin = name.len() as u64 | if expires || is_expiring { EXPIRES } else { 0 };
+                let key = [name, suffix].concat().into();
                 each(Row { key, value: value.into(), origin, ..Row::default() }).map_err(|(_, why)| why)
             };
             match content {
                 Content::Own => left_out.push(0, key, OWN.as_bytes(), 0),
                 Content::Other(kind) => left_out.push(0, key, format!("type {kind}").as_bytes(), 0),
-                _ if expires && self.expiring_keys != Some(Expiring::Import) => {
-                    left_out.push(0, key, EXPIRING.as_bytes(), 0)
-                }
+                _ if expires && !takes_expiring => left_out.push(0, key, EXPIRING.as_bytes(), 0),
                 Content::TooLong(len) => Err(format!(
                     "a value of {len} bytes is over the limit of {VALUE_BYTES_MAX}: leave it out with --match"
                 )),
-                Content::String(value) => pass(b"", &value),
-                Content::Fields { fields, .. } if let Some(separator) = &self.field_separator => {
-                    fields.iter().try_for_each(|(name, value)| pass(&[separator.as_bytes(), name].concat(), value))
-                }
-                Content::Fields { fields, is_last } => {
-                    hash.add(fields.into_iter().filter(|(name, _)| field.is_none_or(|it| it.as_bytes() == name)))?;
-                    if is_last { pass(b"", &std::mem::take(&mut hash).value(field)?) } else { Ok(()) }
+                Content::String(value) => pass(b"", &value, false),
+                Content::Fields { mut fields, is_last } => {
+                    fields.retain(|it| field.is_none_or(|wanted| wanted.as_bytes() == it.name));
+                    let has_expiring = fields.iter().any(|it| it.expires);
+                    if has_expiring && !takes_expiring {
+                        left_out.push(0, key, EXPIRING.as_bytes(), 0)?;
+                        fields.retain(|it| !it.expires);
+                    }
+                    if let Some(separator) = &self.field_separator {
+                        let suffix = |name: &[u8]| [separator.as_bytes(), name].concat();
+                        return fields.iter().try_for_each(|it| pass(&suffix(&it.name), &it.value, it.expires));
+                    }
+                    hash.has_expiring |= has_expiring;
+                    hash.add(fields)?;
+                    match is_last.then(|| std::mem::take(&mut hash)) {
+                        Some(whole @ Hash { has_expiring, .. }) if !(has_expiring && whole.fields.is_empty()) => {
+                            pass(b"", &whole.value(field)?, has_expiring)
+                        }
+                        _ => Ok(()),
+                    }
                 }
             }
         };
@@ -139,8 +156,8 @@ impl RedisArgs {
 }
 
 impl Hash {
-    fn add(&mut self, fields: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> Result<(), String> {
-        for (name, value) in fields {
+    fn add(&mut self, fields: Vec<Field>) -> Result<(), String> {
+        for Field { name, value, .. } in fields {
             let bytes = name.len() + value.len();
             self.bytes += if self.fields.insert(name, value).is_none() { bytes } else { 0 };
         }

@@ -25,6 +25,11 @@ impl Named {
         }
     }
 
+    /// Whether a further key would get no name.
+    pub fn is_full(&self) -> bool {
+        self.examples.len() == NAMES_MAX
+    }
+
     fn merge(&mut self, other: Named) {
         self.count += other.count;
         self.examples.extend(other.examples.into_iter().take(NAMES_MAX - self.examples.len()));
@@ -53,12 +58,23 @@ pub struct Found {
     pub expired: u64,
     pub missing: Named,
     pub different: Named,
+    /// Those of them in tables with a time to live.
+    #[serde(skip)]
+    pub different_expiring: u64,
 }
 
 impl Found {
+    /// Takes the missing keys for expired, if values that were `kept` account for all of them. Those have ages of their own.
+    pub fn excuse(&mut self, kept: &Found) {
+        if self.missing.count + self.different_expiring <= kept.different_expiring {
+            self.expired += std::mem::take(&mut self.missing).count;
+        }
+    }
+
     pub fn merge(&mut self, other: Found) {
         self.equal += other.equal;
         self.expired += other.expired;
+        self.different_expiring += other.different_expiring;
         self.missing.merge(other.missing);
         self.different.merge(other.different);
     }
@@ -70,6 +86,8 @@ pub struct Compared {
     pub found: Found,
     /// `None` for a source that can be read only once.
     pub changed_in_source: Option<Named>,
+    /// Keys that the source lacks, up to ten. They are no failure.
+    pub only_in_tables: Named,
 }
 
 #[derive(Default, Serialize)]
@@ -110,9 +128,13 @@ impl Report {
             writeln!(out, "note: the source repeats {}", self.duplicates)?;
         }
         self.skipped.iter().try_for_each(|(reason, keys)| writeln!(out, "note: left out ({reason}): {keys}"))?;
-        let Some(Compared { found, changed_in_source }) = &self.compared else { return Ok(()) };
+        let Some(Compared { found, changed_in_source, only_in_tables }) = &self.compared else { return Ok(()) };
         if found.expired > 0 {
             writeln!(out, "note: {} rows have expired already", found.expired)?;
+        }
+        if only_in_tables.count > 0 {
+            let at_least = if only_in_tables.is_full() { "at least " } else { "" };
+            writeln!(out, "note: the tables also have {at_least}{only_in_tables}, which the source lacks")?;
         }
         if self.ok {
             return writeln!(out, "compared: the tables have the source's value for {} keys", found.equal);

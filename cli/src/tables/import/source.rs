@@ -11,7 +11,7 @@ use seriatim_console::small_file;
 use seriatim_files::secret::printable;
 
 use super::postgres;
-use super::redis::RedisArgs;
+use super::redis::{EXPIRES, RedisArgs};
 use super::report::Skipped;
 use crate::tables::progress::Progress;
 use crate::tables::rows::FileArgs;
@@ -115,6 +115,11 @@ impl Source<'_> {
 
     pub fn is_redis(&self) -> bool {
         matches!(self.from, From::Redis { .. })
+    }
+
+    /// Whether the source drops the row with this origin by itself.
+    pub fn expires(&self, origin: u64) -> bool {
+        self.is_redis() && origin & EXPIRES != 0
     }
 
     pub fn can_be_read_again(&self) -> bool {

@@ -16,7 +16,7 @@ pub struct TableArgs {
     /// Table to write to [default: the one that each row of an export names]
     #[arg(long, value_name = "NAME", value_parser = table_name)]
     table: Option<String>,
-    /// Kind of a new table: plain, counters, or a time to live such as ttl=30m [default: as in the export, or plain]
+    /// Kind of the table, if there is only one: plain, counters, or a time to live such as ttl=30m [default: as in the export, or plain]
     #[arg(long)]
     kind: Option<Kind>,
 }
@@ -53,6 +53,11 @@ impl<'a> Targets<'a> {
         &self.tables
     }
 
+    /// Whether the database had this table before the import.
+    pub fn existed(&self, table: &Table) -> bool {
+        self.existing.contains_key(table.name())
+    }
+
     pub fn name(&self, row: &Item) -> String {
         name(&self.tables[row.table], &row.key)
     }
@@ -81,9 +86,14 @@ impl<'a> Targets<'a> {
     fn add(&mut self, row: &Row<'_>) -> Result<usize, Refusal> {
         let source_name = row.table.as_deref().unwrap_or_default();
         let known = self.places.get(source_name).map(|(at, _)| *at);
+        let is_further = known.is_none() && !self.tables.is_empty();
         let name = match (&self.args.table, row.table.as_deref().map(str::from_utf8)) {
-            (Some(_), _) if known.is_none() && !self.tables.is_empty() => {
+            (Some(_), _) if is_further => {
                 Err("the rows are of several tables, which --table would mix: remove it, or export one table".into())
+            }
+            _ if is_further && self.args.kind.is_some() => {
+                Err("the rows are of several tables, and --kind would change all: remove it, or export one table"
+                    .into())
             }
             (Some(name), _) => Ok(name.clone()),
             (None, Some(Ok(name))) => table_name(name),
@@ -91,13 +101,15 @@ impl<'a> Targets<'a> {
             (None, None) => Err("the row names no table: name one with --table".into()),
         };
         let name = name.map_err(|why| (Part::Table, why))?;
+        let present = known.map(|at| Some(Kind::of(&self.tables[at]))).or(self.existing.get(&name).copied());
         let wanted = match self.args.kind {
             None if !row.kind.is_empty() => {
                 Some(String::from_utf8_lossy(&row.kind).parse().map_err(|why| (Part::Kind, why))?)
             }
+            // An export leaves this kind out.
+            None if row.table.is_some() && present.flatten().is_some() => Some(Kind::Plain),
             kind => kind,
         };
-        let present = known.map(|at| Some(Kind::of(&self.tables[at]))).or(self.existing.get(&name).copied());
         let kind = match (present, wanted) {
             (Some(Some(present)), Some(wanted)) if present != wanted => {
                 let why = format!(

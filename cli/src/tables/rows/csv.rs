@@ -174,7 +174,8 @@ impl Line<'_> {
             )
         } else if let Some(at) = (0..width).filter(|at| uses_all && self.names[*at].is_empty()).find(is_filled) {
             (Some(at), "the column has no name: name it in the header, or use --skip-lines 1 and --columns".to_owned())
-        } else if (0..width).all(|at| self.cells.bytes(at).trim_ascii() == self.names[at].as_bytes()) {
+        } else if (0..width).all(|at| self.cells.bytes(at).trim_ascii().eq_ignore_ascii_case(self.names[at].as_bytes()))
+        {
             (None, "the row repeats the header: remove it. With --columns, use --skip-lines for a header".to_owned())
         } else {
             return Ok(());
@@ -258,7 +259,7 @@ fn find_delimiter(text: &mut Text<'_>, args: &CsvArgs, wanted: &ColumnArgs) -> R
     };
     let fits = |cells: &Cells| match args.columns.len() {
         0 => cells.names().is_ok_and(|names| wanted.find(&names).is_ok()),
-        count => cells.all.len() == count,
+        count => cells.all.len() >= count && (count..cells.all.len()).all(|at| cells.bytes(at).trim_ascii().is_empty()),
     };
     let split: Vec<_> = DELIMITERS.into_iter().filter_map(first_record).filter(|(_, it)| it.all.len() > 1).collect();
     match split.iter().filter(|(_, cells)| fits(cells)).collect::<Vec<_>>()[..] {

@@ -83,6 +83,8 @@ fn bad_input_is_refused_with_its_place() {
         ("", b"key,value\na ,b\n", "line 2, column 1 (\"key\"): \"a \" has spaces around it"),
         ("", b"key,value\n,12\n", "line 2, column 1 (\"key\"): the key is empty"),
         ("", b"key,value\na,b\n\xef\xbb\xbfkey,value\n", "line 3: the row repeats the header"),
+        ("--columns key,value", b"Key,Value\na,b\n", "line 1: the row repeats the header"),
+        ("--columns key,value", b"1;2,50;\n", "line 1: more than one character could separate"),
         ("", b"key,value,age\n", "line 1, column 3 (\"age\"): this column would be lost"),
         ("", b"key,value, value\n", "line 1, column 3 (\"value\"): an earlier column has the same name"),
         ("--key a", b"a,b,b\n", "line 1, column 3 (\"b\"): an earlier column has the same name"),

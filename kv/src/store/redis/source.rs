@@ -21,7 +21,7 @@ const ACTION: &str = "read the keys";
 const PAGE_LEN: usize = 500;
 /// The bytes of the strings in one round trip, besides its last.
 const STRINGS_BYTES: usize = 4 << 20;
-/// The hashes whose first pages share a round trip.
+/// The hashes whose first pages share a round trip. Together these ask for as many fields as one later page.
 const HASHES_MAX: usize = 32;
 
 /// A key that matches. It may come twice, and a long hash comes in consecutive parts.
@@ -42,8 +42,8 @@ pub enum Content {
     TooLong(usize),
     /// A part of a hash. A field may come twice.
     Fields {
-        /// Names and values.
-        fields: Vec<(Vec<u8>, Vec<u8>)>,
+        /// Its fields.
+        fields: Vec<Field>,
         /// Whether the hash ends here.
         is_last: bool,
     },
@@ -51,6 +51,16 @@ pub enum Content {
     Other(String),
     /// A part of a store.
     Own,
+}
+
+/// A field of a hash.
+pub struct Field {
+    /// Its name.
+    pub name: Vec<u8>,
+    /// Its value.
+    pub value: Vec<u8>,
+    /// Whether it has a time to live of its own.
+    pub expires: bool,
 }
 
 enum Stop<E> {
@@ -152,9 +162,8 @@ fn read_strings<E>(session: &mut Session, keys: &[(&[u8], bool)], each: Each<E>)
 }
 
 fn read_hashes<E>(session: &mut Session, keys: &[(&[u8], bool)], each: Each<E>) -> Result<(), Stop<E>> {
-    type Page = (u64, Vec<(Vec<u8>, Vec<u8>)>);
-    let page = |key, cursor: u64| about("HSCAN", key).arg(cursor).arg("COUNT").arg(PAGE_LEN).clone();
-    let first: Vec<Page> = ask(session, keys.iter().map(|(key, _)| page(key, 0)))?;
+    let starts: Vec<_> = keys.iter().map(|(key, _)| (*key, 0)).collect();
+    let first = hash_pages(session, &starts, PAGE_LEN / HASHES_MAX)?;
     // A hash without fields is gone.
     for (&(key, expires), mut found) in keys.iter().zip(first).filter(|(_, it)| it.0 != 0 || !it.1.is_empty()) {
         loop {
@@ -163,10 +172,36 @@ fn read_hashes<E>(session: &mut Session, keys: &[(&[u8], bool)], each: Each<E>) 
             if cursor == 0 {
                 break;
             }
-            found = ask(session, [page(key, cursor)].into_iter())?.remove(0);
+            found = hash_pages(session, &[(key, cursor)], PAGE_LEN)?.remove(0);
         }
     }
     Ok(())
+}
+
+/// For each hash and cursor, the next cursor and about `len` fields.
+fn hash_pages(session: &mut Session, from: &[(&[u8], u64)], len: usize) -> Result<Vec<(u64, Vec<Field>)>, Failure> {
+    type Page = (u64, Vec<(Vec<u8>, Vec<u8>)>);
+    let scans = from.iter().map(|(key, cursor)| about("HSCAN", key).arg(cursor).arg("COUNT").arg(len).clone());
+    let pages: Vec<Page> = ask(session, scans)?;
+    let lives = from.iter().zip(&pages).filter(|(_, page)| !page.1.is_empty()).map(|((key, _), (_, fields))| {
+        let names: Vec<_> = fields.iter().map(|(name, _)| name).collect();
+        about("HPTTL", key).arg("FIELDS").arg(names.len()).arg(names).clone()
+    });
+    let lives: Vec<Vec<i64>> = match ask(session, lives) {
+        // Fields expire from Redis 7.4 and Valkey 9 on.
+        Err(failure) if failure.source.to_string().contains("unknown command") => Vec::new(),
+        lives => lives?,
+    };
+    // -1 stands for no time to live, and -2 for a field that is gone by now.
+    let mut lives = lives.into_iter().flatten();
+    let mut field = |(name, value)| {
+        let life = lives.next().unwrap_or(-1);
+        (life != -2).then_some(Field { name, value, expires: life >= 0 })
+    };
+    Ok(pages
+        .into_iter()
+        .map(|(cursor, fields)| (cursor, fields.into_iter().filter_map(&mut field).collect()))
+        .collect())
 }
 
 /// The stores that the source holds. A key is a store's if it has such a name, and that store exists.
