@@ -223,6 +223,8 @@ pub fn convert(db: &Db, options: &Options, progress: Progress<'_>) -> Result<Con
         }
         debug!("measured the direct rows");
         total = Some(tables.iter().map(|(_, size)| size.rows).sum());
+    } else if from == Stage::Copying {
+        conversion.refuse_earlier_programs(options.force)?;
     }
     if matches!(from, Stage::Direct | Stage::Copying) {
         conversion.fence(&parts, options, progress)?;
@@ -254,7 +256,7 @@ pub fn convert(db: &Db, options: &Options, progress: Progress<'_>) -> Result<Con
 /// Makes the database direct again, as it was. Returns false if it is that already.
 ///
 /// # Errors
-/// [`ConvertError::Sealed`]. After any other, call it again.
+/// [`ConvertError::Sealed`] and [`ConvertError::Empty`]. After any other, call it again.
 pub fn cancel(db: &Db) -> Result<bool, ConvertError> {
     let conversion @ Conversion { shards, io, .. } = &Conversion::of(db);
     let parts = conversion.parts()?;
@@ -269,7 +271,7 @@ pub fn cancel(db: &Db) -> Result<bool, ConvertError> {
             return Err(ConvertError::Interrupted { store: shard.name.clone() });
         }
     }
-    shards.examine()?;
+    conversion.require_rows()?;
     Ok(parts.stage() == Stage::Copying)
 }
 
@@ -279,10 +281,7 @@ pub fn cancel(db: &Db) -> Result<bool, ConvertError> {
 /// [`ConvertError::Refused`] if a program of an earlier release seems to be connected, and without `force`.
 pub fn remove_markers(db: &Db, force: bool, is_dry: bool, progress: Progress<'_>) -> Result<u64, ConvertError> {
     db.backend().logged("remove the markers")?.verify()?;
-    let risks: Vec<_> = db.shards().all().iter().filter_map(|shard| earlier_programs(shard)).collect();
-    if !risks.is_empty() && !force {
-        return Err(ConvertError::Refused(risks));
-    }
+    Conversion::of(db).refuse_earlier_programs(force)?;
     let mut removed = 0;
     for shard in db.shards().all().iter().filter(|_| !is_dry) {
         let Some(markers) = shard.convertible().ok().and_then(|store| store.markers()) else { continue };
@@ -343,6 +342,20 @@ impl Conversion<'_> {
         }
     }
 
+    fn refuse_earlier_programs(&self, force: bool) -> Result<(), ConvertError> {
+        let risks: Vec<_> = self.shards.all().iter().filter_map(|shard| earlier_programs(shard)).collect();
+        if risks.is_empty() || force { Ok(()) } else { Err(ConvertError::Refused(risks)) }
+    }
+
+    /// Fails unless the stores, of which none is fenced, hold a database.
+    fn require_rows(&self) -> Result<(), ConvertError> {
+        if self.shards.examine()?.is_some() {
+            return Ok(());
+        }
+        let has_rows = self.shards.all().iter().map(|shard| shard.has_direct_rows()).collect::<Result<Vec<_>, _>>()?;
+        has_rows.contains(&true).then_some(()).ok_or(ConvertError::Empty)
+    }
+
     fn snapshot(&self) -> Result<std::sync::Arc<Snapshot>, Error> {
         ready(self.io.snapshot())
     }
@@ -362,9 +375,8 @@ impl Conversion<'_> {
         if let Some(shard) = all.iter().find(|shard| shard.convertible().is_err()) {
             return Err(Error::CannotBeLogged { store: shard.name.clone() }.into());
         }
-        if stage == Stage::Direct && self.shards.examine()?.is_none() {
-            let has_rows = all.iter().map(|shard| shard.has_direct_rows()).collect::<Result<Vec<_>, _>>()?;
-            has_rows.contains(&true).then_some(()).ok_or(ConvertError::Empty)?;
+        if stage == Stage::Direct {
+            self.require_rows()?;
         }
         // A snapshot lists only the open transactions below one that has ended.
         self.shards.new_pointer()?;
@@ -401,7 +413,9 @@ impl Conversion<'_> {
             plan.risks.extend(earlier_programs(shard));
             plan.stores.push((shard.name.clone(), size, room));
         }
-        plan.risks.extend((foreign > 0).then(|| format!("{foreign} rows belong to no table, and would be dropped")));
+        if foreign > 0 && stage == Stage::Direct {
+            plan.risks.push(format!("{foreign} rows belong to no table, and would be dropped"));
+        }
         Ok(plan)
     }
 

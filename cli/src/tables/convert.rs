@@ -174,12 +174,12 @@ fn stage_name(stage: Stage) -> &'static str {
 
 /// Prints the error, and the state that it leaves.
 fn fail(db: &Db, error: ConvertError) -> Outcome {
-    let is_check = match &error {
-        ConvertError::Database(cause) => cause.mismatch().is_some(),
-        other => matches!(other, ConvertError::Refused(_) | ConvertError::Differs { .. }),
-    };
+    let is_mismatch = matches!(&error, ConvertError::Database(cause) if cause.mismatch().is_some());
+    let is_check = is_mismatch || matches!(error, ConvertError::Refused(_) | ConvertError::Differs { .. });
     print_error(&error);
     match convert::stage(db) {
+        // The database may be elsewhere, in any state.
+        Ok(Stage::Direct) if is_mismatch || matches!(error, ConvertError::Empty) => {}
         Ok(Stage::Direct) => print_note("the database is still direct, and programs can use it"),
         Ok(Stage::Copying) => print_note(
             "programs cannot use the database until the conversion has ended. Repeat it, or go back with --cancel --yes",
@@ -202,7 +202,7 @@ fn print_plan(args: &ConvertArgs, plan: Plan) -> Outcome {
     });
     let report = DryRun {
         done: false,
-        ok: obstacles.is_empty() && (risks.is_empty() || args.force || stage != Stage::Direct),
+        ok: obstacles.is_empty() && (risks.is_empty() || args.force),
         stage: stage_name(stage),
         partitions,
         tables: tables.into_iter().map(|(name, size)| amount(name, size)).collect(),

@@ -22,7 +22,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 pub struct MoveArgs {
-    /// The store. It must be among the listed ones, together with all stores of the database
+    /// The store. List it with all stores of the database, unless it is gone and has no partition
     #[arg(value_name = "NAME", value_parser = |name: &str| StoreName::new(name))]
     name: StoreName,
     #[command(flatten)]

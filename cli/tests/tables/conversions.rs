@@ -8,7 +8,9 @@ fn conversion_needs_confirmation_and_frees_pruning() {
     let served = Served::start(&QUICK);
     site.list("bank.toml", "redis", BANK);
     let run = |line: &str| site.run(&format!("{line} --stores bank.toml --addr {}", served.address));
-    run("convert --yes").fails(1, "the stores hold no database");
+    for line in ["convert --yes", "convert --cancel --yes"] {
+        assert!(!run(line).fails(1, "the stores hold no database").contains("still direct"));
+    }
     let db = site.db(BANK, &served);
     (1..=2).for_each(|round| write(&db, round));
     leave_invalid(&served);

@@ -56,6 +56,16 @@ fn store_is_added_and_removed_while_a_program_follows() {
 }
 
 #[test]
+fn dry_run_of_a_move_finds_a_lost_partition() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let (_, at) = bank(&site, &served);
+    site.list("bank.toml", "redis", ALL);
+    site.redis.run(&["EVAL", "redis.call('DEL', redis.call('KEYS', '*:index')[1])", "0"]).unwrap();
+    site.run(&format!("add-store oslo {at} --dry-run")).fails(3, "partition");
+}
+
+#[test]
 fn killed_move_leaves_the_database_whole_and_goes_on() {
     let Some(site) = Site::start() else { return };
     let served = Served::start(&STEADY);

@@ -69,10 +69,10 @@ impl CheckedChange {
         let Some(Survey { logged: db, map, stores, .. }) = survey(io, listed, sequencer, settings).await? else {
             return Ok(None);
         };
-        let mut unlisted = None;
         for (_, checked) in stores {
             match checked {
-                Err(error) if matches!(error.mismatch(), Some(Mismatch::Unlisted { .. })) => unlisted = Some(error),
+                // After a restore, the map may name a store that is gone for good.
+                Err(error) if matches!(error.mismatch(), Some(Mismatch::Unlisted { .. })) => {}
                 Err(Error::Store(_)) | Ok(()) => {}
                 Err(error) => return Err(error),
             }
@@ -97,10 +97,7 @@ impl CheckedChange {
             return Err(MoveError::TooFewPartitions(map.places.len()).into());
         }
         let checked = CheckedChange { db, change, listed: listed.len(), plan };
-        // After a restore, the map may name a store that is gone for good.
-        if unlisted.is_some() {
-            checked.misplaced(io, &map).await?;
-        }
+        checked.misplaced(io, &map).await?;
         Ok(Some(checked))
     }
 
