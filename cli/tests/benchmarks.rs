@@ -7,6 +7,7 @@ use std::process::Command;
 use serde_json::Value;
 use seriatim_core::feed::{FeedReply, FeedRequest};
 use seriatim_kit::{Redis, postgres, wait_until};
+use seriatim_kv::{Db, Durability, RedisStore, Table};
 
 use crate::common::{Ended, Served, command};
 
@@ -92,7 +93,33 @@ fn transfer_refuses_what_is_not_durable_or_not_its_own() {
     volatile.fails(1, "the baseline is not durable with appendfsync everysec");
     taken.fails(1, "has a key `rows`");
     assert_eq!((redis.ask(&["DBSIZE"]).unwrap(), redis.ask(&["GET", "rows"]).unwrap()), ("1".into(), "mine".into()));
+    redis.run(&["CONFIG", "SET", "maxmemory", "100mb"]).unwrap();
+    let [small] = run_all([transfer(&format!("--url {}", redis.address()))]);
+    small.fails(1, "less than 512 MiB left");
     Ended::after(command(&transfer("--baseline")).env("TMPDIR", "/dev/shm")).fails(1, "nothing would be durable");
+}
+
+#[test]
+fn benchmark_leaves_a_database_at_its_address_alone() {
+    let (served, (redis, _directory)) = (Served::start(&[]), start_redis(Redis::SYNCED));
+    let (url, mine) = (format!("{}?key-prefix=shop:", redis.address()), Table::new("mine"));
+    let db = Db::new(RedisStore::connect(&url, Durability::Sync).unwrap(), served.connect());
+    db.init_logged().unwrap();
+    let [refused] = run_all([transfer(&format!("--direct --url {url} --addr {}", served.address))]);
+    refused.fails(1, "leads to a database");
+    assert!(db.feed_report().unwrap().is_sound() && db.tables().unwrap().is_empty());
+
+    // A program that starts during the run joins its database.
+    let line = format!("bench transfer --direct --accounts 9 --callers 1 --round-ms 99999 --url {}", redis.address());
+    let bench = command(&format!("{line} --addr {}", served.address)).spawn().unwrap();
+    let db = Db::new(RedisStore::connect(&redis.address(), Durability::Sync).unwrap(), served.connect());
+    wait_until("the run has its table", || {
+        db.examine().is_ok_and(|it| it.is_some()) && db.tables().unwrap().len() == 1
+    });
+    db.run(|tx| tx.put(&mine, b"k", b"v")).unwrap();
+    assert!(Command::new("kill").args(["-INT", &bench.id().to_string()]).status().unwrap().success());
+    assert!(Ended::of(bench).errors.contains("stays in Redis"));
+    assert_eq!(db.verify().and_then(|_| db.snapshot()?.get(&mine, b"k")).unwrap().unwrap(), b"v");
 }
 
 #[test]

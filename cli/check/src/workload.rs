@@ -350,7 +350,7 @@ impl<C: Default + AddAssign> Totals<C> {
     fn give_up(&mut self, error: Error) {
         self.given_up += 1;
         let place = if error.outcome() == seriatim_kv::Outcome::Unknown { &mut self.doubt } else { &mut self.failed };
-        *place = Some(error);
+        *place = graver(Some(error), place.take());
     }
 
     fn add(&mut self, other: Totals<C>) {
@@ -360,9 +360,14 @@ impl<C: Default + AddAssign> Totals<C> {
         self.retried += other.retried;
         self.given_up += other.given_up;
         self.pending.extend(other.pending);
-        self.failed = self.failed.take().or(other.failed);
+        self.failed = graver(self.failed.take(), other.failed);
         self.doubt = self.doubt.take().or(other.doubt);
     }
+}
+
+/// Lost conflicts are expected, and must not hide another error.
+fn graver(one: Option<Error>, other: Option<Error>) -> Option<Error> {
+    one.into_iter().chain(other).min_by_key(|error| matches!(error, Error::RetriesExhausted { .. }))
 }
 
 /// The database of a run.

@@ -1,6 +1,6 @@
 //! A durable database that lasts for one run, with its sequencer and its stores.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -9,10 +9,11 @@ use std::{fmt, fs, io};
 
 use clap::{Args, ValueEnum};
 use seriatim_client::ClientOptions;
+use seriatim_console::output::note;
 use seriatim_console::target::ServerArgs;
 use seriatim_core::CommitNumber;
 use seriatim_kit::TIMEOUT;
-use seriatim_kv::{AnyStore, Coordinator, Db, Durability, RunOptions};
+use seriatim_kv::{AnyStore, Coordinator, Db, Durability, RunOptions, Table};
 use seriatim_net::Options;
 
 use super::host::postgres::PostgresHost;
@@ -99,7 +100,7 @@ impl DatabaseArgs {
 /// The fields are dropped in this order.
 pub struct Database {
     pub db: Db,
-    _registration: Option<Registration>,
+    registration: Option<Registration>,
     _server: Option<Server>,
     /// Empty for `Db::open`.
     pub hosts: Vec<Host>,
@@ -109,6 +110,23 @@ pub struct Database {
     directory: PathBuf,
     /// The last commit whose garbage is collected.
     settled: Cell<CommitNumber>,
+    /// The tables that the run writes to.
+    pub own_tables: RefCell<Vec<Table>>,
+}
+
+impl Drop for Database {
+    /// A direct database in Redis has no prefix, so another program may have joined it.
+    fn drop(&mut self) {
+        let is_own = |table: &Table| self.own_tables.borrow().contains(table);
+        let mut unprefixed = self.hosts.iter_mut().filter_map(Host::unprefixed).peekable();
+        if unprefixed.peek().is_some() && !self.db.tables().is_ok_and(|tables| tables.iter().all(is_own)) {
+            note!(
+                "the benchmark's database stays in Redis and registered, because other programs may have tables in it"
+            );
+            return std::mem::forget(self.registration.take());
+        }
+        unprefixed.for_each(|host| host.owns_rows = true);
+    }
 }
 
 impl Database {
@@ -146,6 +164,9 @@ impl Database {
             let stores = hosts.iter().enumerate().map(store).collect::<Result<Vec<_>, _>>();
             Db::sharded(stores.map_err(asking("connect to a store"))?, client.insert(connected).clone())
         };
+        if db.identities().map_err(running("examine the stores"))?.iter().any(|(_, record)| record.is_some()) {
+            return Err(CheckError::Unsuitable("a --url leads to a database of Seriatim: use another address".into()));
+        }
         let identity =
             if is_logged { db.init_logged() } else { db.verify() }.map_err(running("create the database"))?;
         let snapshot_age = client.as_ref().map_or(Duration::from_secs(age_secs.into()), Coordinator::snapshot_age_max);
@@ -156,13 +177,14 @@ impl Database {
                 .as_ref()
                 .map(Server::pid)
                 .or_else(|| seriatim_perf::server_process_of(client.as_ref()?)),
-            _registration: client.map(|client| Registration(client, identity)),
+            registration: client.map(|client| Registration(client, identity)),
             _server: server,
             hosts,
             is_logged,
             snapshot_age,
             directory,
             settled: Cell::default(),
+            own_tables: RefCell::default(),
         })
     }
 
@@ -235,6 +257,7 @@ pub struct Loaded<'a, W>(&'a Database, &'a W);
 
 impl<'a, W: Workload> Loaded<'a, W> {
     pub fn fill(run: &Run, database: &'a Database, workload: &'a W) -> Result<Loaded<'a, W>, CheckError> {
+        database.own_tables.borrow_mut().extend(workload.tables().into_iter().cloned());
         workload.fill(&database.db).map_err(running("fill the tables"))?;
         if database.is_logged {
             database.db.catch_up().map_err(running("apply the feed"))?;

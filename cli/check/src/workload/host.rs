@@ -46,6 +46,11 @@ impl Host {
         }
     }
 
+    /// A given Redis in which the run has a direct database.
+    pub fn unprefixed(&mut self) -> Option<&mut RedisHost> {
+        if let Host::Redis(host) = self { Some(host).filter(|host| host.is_unprefixed()) } else { None }
+    }
+
     /// The CPU seconds of each of its servers, under a name that tells them from others. `None` if they cannot be seen.
     pub fn cpu(&self) -> Result<Option<Vec<(String, f64)>>, CheckError> {
         match self {

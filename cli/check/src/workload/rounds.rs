@@ -2,7 +2,8 @@
 //!
 //! A side's *turn* is its load, and then the work that it has deferred. The next turn starts when its processes are idle. All CPU time
 //! of a turn is charged to its side. The deferred part also counts as time: divided by the processors that the load kept busy, and at
-//! least by one. Mere waiting, for a snapshot to age or for a periodic sync, does not count.
+//! least by one. Mere waiting, for a snapshot to age or for a periodic sync, does not count, and neither does the CPU time that the
+//! side would have used meanwhile without any work.
 
 use std::fmt;
 use std::ops::AddAssign;
@@ -182,13 +183,18 @@ pub fn alternate<C: Default + Send + AddAssign>(
     let mut states = Vec::new();
     for &side in sides {
         let callers = (0..callers).map(|_| side.caller()).collect::<Result<Vec<_>, _>>()?;
-        states.push((side, callers, C::default(), Vec::new()));
+        states.push((side, callers, C::default(), Vec::new(), 0.0));
     }
     let (load, mut random) = (Duration::from_millis(args.round_ms), run.random());
     for round in 0..args.warmup_rounds + args.rounds {
         let (seed, mut rates) = (random.u64(..), Vec::new());
-        for (side, callers, changes, turns) in &mut states {
-            let turn = take_turn(run, *side, callers, changes, load, seed)?;
+        for (side, callers, changes, turns, idle_share) in &mut states {
+            if round == args.warmup_rounds {
+                let (before, since) = (side.cpu()?.total(), Instant::now());
+                run.wait(load)?;
+                *idle_share = (side.cpu()?.total() - before) / since.elapsed().as_secs_f64();
+            }
+            let turn = take_turn(run, *side, callers, changes, (load, *idle_share), seed)?;
             turns.extend((round >= args.warmup_rounds).then_some(turn));
             rates.push(format!("{:.0}/s", turn.per_s));
         }
@@ -197,7 +203,10 @@ pub fn alternate<C: Default + Send + AddAssign>(
             None => note!("warm-up: {}", rates.join(", ")),
         }
     }
-    states.into_iter().map(|(side, _, changes, turns)| Ok(Measured::of(turns, side.differences(&changes)?))).collect()
+    states
+        .into_iter()
+        .map(|(side, _, changes, turns, _)| Ok(Measured::of(turns, side.differences(&changes)?)))
+        .collect()
 }
 
 fn take_turn<C: Default + Send + AddAssign>(
@@ -205,7 +214,7 @@ fn take_turn<C: Default + Send + AddAssign>(
     side: &dyn Side<C>,
     callers: &mut [Caller<'_, C>],
     changes: &mut C,
-    load: Duration,
+    (load, idle_share): (Duration, f64),
     seed: u64,
 ) -> Result<Turn, CheckError> {
     let (before, steal) = (side.cpu()?, Steal::now());
@@ -216,11 +225,13 @@ fn take_turn<C: Default + Send + AddAssign>(
         return Err(running("run a transaction")(error));
     }
     *changes += totals.changes;
+    let since = Instant::now();
     side.settle(run)?;
     let (after, took, count) = (wait_until_idle(run, side)?, took.as_secs_f64(), transactions as f64);
+    let deferred = after.total() - loaded.total() - idle_share * since.elapsed().as_secs_f64();
     let each = |part: fn(Cpu<f64>) -> Option<f64>| Some((part(after)? - part(before)?).max(0.0) * 1e6 / count);
     Ok(Turn {
-        per_s: count / charged_secs(took, loaded.total() - before.total(), after.total() - loaded.total()),
+        per_s: count / charged_secs(took, loaded.total() - before.total(), deferred),
         under_load_per_s: count / took,
         p50_us: microseconds(totals.ns.value_at_quantile(0.5)),
         p99_us: microseconds(totals.ns.value_at_quantile(0.99)),

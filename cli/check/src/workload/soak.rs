@@ -36,7 +36,7 @@ const READ_EVERY: Duration = Duration::from_millis(10);
 /// The limits for the last third divided by the second. Latency depends on the machine's other work too.
 const SIZE_GROWTH_MAX: f64 = 1.15;
 const LATENCY_GROWTH_MAX: f64 = 1.3;
-/// A run whose load falls further than this between the two proves nothing.
+/// A run in which either has a smaller share of its load proves nothing.
 const LOAD_KEPT_MIN: f64 = 0.8;
 
 /// Overwrite rows for a long time without a cleaner; exit code 3 unless the stores' size and the read latency stay flat
@@ -57,7 +57,7 @@ pub struct SoakArgs {
     #[arg(long, value_name = "N", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(i64::from(WRITERS)..=10_000_000))]
     rows: u32,
     /// Use a direct database, which keeps every version; the run must then fail
-    #[arg(long)]
+    #[arg(long, conflicts_with = "url")]
     direct: bool,
     #[command(flatten)]
     seed: SeedArgs,
@@ -124,6 +124,7 @@ fn soak(run: &Run, args: &SoakArgs) -> Result<Report, CheckError> {
     setup.snapshot_age_secs.get_or_insert(SNAPSHOT_AGE_MAX.as_secs() as u32);
     let database = Database::create(run, &setup, !args.direct, WRITERS as u16)?;
     let load = Load { db: &database.db, table: Table::new("soak"), args, written: 0.into(), has_failed: false.into() };
+    database.own_tables.borrow_mut().push(load.table.clone());
     database.db.set_cache_bytes(0);
     load.fill().map_err(running("fill the table"))?;
     note!("{database}");
@@ -136,10 +137,16 @@ fn soak(run: &Run, args: &SoakArgs) -> Result<Report, CheckError> {
     let (written, samples) = alongside(0..WRITERS, write, || load.watch(run, &database))?;
     let written = written.into_iter().collect::<Result<Vec<_>, _>>().map_err(running("overwrite rows"))?;
     let wrong = audit(load.db, |tx| load.wrong_rows(tx, &written)).map_err(running("verify the table"))?;
-    judge(database.to_string(), args.rows, samples, wrong, run.seed)
+    judge(database.to_string(), (args.rows, args.rate), samples, wrong, run.seed)
 }
 
-fn judge(setup: String, rows: u32, samples: Vec<Sample>, wrong_rows: u32, seed: u64) -> Result<Report, CheckError> {
+fn judge(
+    setup: String,
+    (rows, rate): (u32, u32),
+    samples: Vec<Sample>,
+    wrong_rows: u32,
+    seed: u64,
+) -> Result<Report, CheckError> {
     let thirds @ [_, second, last] = [0, 1, 2].map(|third| Sample::of(&samples[third * SAMPLES..][..SAMPLES]));
     let (size_growth, latency_growth) =
         (last.bytes as f64 / second.bytes as f64, last.read_p50_us / second.read_p50_us);
@@ -148,8 +155,8 @@ fn judge(setup: String, rows: u32, samples: Vec<Sample>, wrong_rows: u32, seed: 
     let mut problems: Vec<_> =
         grown.map(|(what, growth, _)| format!("the {what} grew by a factor of {growth:.2}")).collect();
     problems.extend((wrong_rows > 0).then(|| format!("{wrong_rows} rows lack their last value")));
-    if problems.is_empty() && last.overwrites_per_s <= LOAD_KEPT_MIN * second.overwrites_per_s {
-        return Err(CheckError::Inconclusive("the writers fell behind in the last third: lower --rate"));
+    if problems.is_empty() && second.overwrites_per_s.min(last.overwrites_per_s) <= LOAD_KEPT_MIN * f64::from(rate) {
+        return Err(CheckError::Inconclusive("the writers fell behind: lower --rate"));
     }
     let overwritten = last.overwrites_per_s * (last.secs - second.secs) * VALUE_BYTES as f64;
     if problems.is_empty() && overwritten <= (SIZE_GROWTH_MAX - 1.0) * second.bytes as f64 {
@@ -292,7 +299,7 @@ mod tests {
             Sample { secs: at as f64, overwrites_per_s, bytes, read_p50_us, read_p99_us: 0.0, steal_percent: 0.0 }
         };
         let samples = (1..=3 * SAMPLES as u64).map(sample).collect();
-        judge(String::new(), 1, samples, 0, 0).ok().map(|report| report.problems)
+        judge(String::new(), (1, 5), samples, 0, 0).ok().map(|report| report.problems)
     }
 
     #[test]
@@ -301,6 +308,7 @@ mod tests {
         assert_eq!(problems(|at| (20 + at, 9, 5)).unwrap(), ["the size grew by a factor of 1.33"]);
         assert_eq!(problems(|at| (7, at, 5)).unwrap(), ["the read latency grew by a factor of 1.65"]);
         assert_eq!(problems(|at| (7, 9, if at > 40 { 1 } else { 5 })), None);
+        assert_eq!(problems(|_| (7, 9, 1)), None);
         assert_eq!(problems(|at| (1_000_000 + 500 * at, 9, 5)), None);
     }
 }

@@ -22,6 +22,8 @@ use crate::harness::threads::lock;
 const ROWS: &str = "rows";
 /// Keys that one command scans or removes.
 const AT_ONCE: usize = 1_000;
+/// More than a run with default sizes takes.
+const ROOM_BYTES: f64 = (512 << 20) as f64;
 /// The time in which a server with `appendfsync everysec` has synced a write.
 const SYNCED_WITHIN: Duration = Duration::from_millis(1_100);
 
@@ -30,6 +32,8 @@ pub struct RedisHost {
     pub description: String,
     /// The start of the run's key names, unless they are those of a direct database.
     pub prefix: String,
+    /// Whether all rows of a direct database are known to be the run's, and may be removed.
+    pub owns_rows: bool,
     tenant: Tenant,
     syncs_later: bool,
     /// Only for opening connections.
@@ -85,16 +89,29 @@ impl RedisHost {
         if tenant == Tenant::Direct && ask(first, cmd("EXISTS").arg(ROWS)).map_err(asking("read Redis"))? {
             return refused("Redis has a key `rows`, which a direct database needs: use another database number");
         }
+        for primary in &mut primaries {
+            let memory = Info::of(primary, "memory")?;
+            if (1.0..memory.number("used_memory") + ROOM_BYTES).contains(&memory.number("maxmemory")) {
+                return refused(
+                    "Redis has less than 512 MiB left under maxmemory, and might drop keys: use another server",
+                );
+            }
+        }
         Ok(RedisHost {
             url: if tenant == Tenant::Direct { url.into() } else { prefixed },
             description,
             prefix,
+            owns_rows: false,
             tenant,
             syncs_later: sync.is_none_or(|sync| sync != "always"),
             store,
             primaries: primaries.into_iter().map(Mutex::new).collect(),
             started: None,
         })
+    }
+
+    pub fn is_unprefixed(&self) -> bool {
+        self.started.is_none() && self.tenant == Tenant::Direct
     }
 
     /// Connects to the first primary.
@@ -158,7 +175,8 @@ impl RedisHost {
     fn remove_keys(&self) -> Result<(), BoxError> {
         // The server may have closed an idle connection.
         self.store.plain_connections()?.iter_mut().try_for_each(|primary| match self.tenant {
-            Tenant::Direct => remove_direct(primary),
+            Tenant::Direct if self.owns_rows => remove_direct(primary),
+            Tenant::Direct => Ok(()),
             Tenant::Logged | Tenant::Baseline => remove_prefixed(primary, &self.prefix),
         })
     }
