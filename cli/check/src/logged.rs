@@ -17,7 +17,7 @@ mod growth;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,8 @@ use seriatim_kv::{Db, Error};
 use self::branches::Branches;
 use self::client::is_outage;
 use self::counts::Failovers;
-use self::failover::{PARTITIONS, StoreArgs, Stores};
+use self::failover::{PARTITIONS, StoreArgs, StoreKind, Stores};
+use self::growth::Growth;
 use crate::bank::accounts::{ACCOUNTS_MIN, Bank};
 use crate::bank::audit::{Auditor, Findings};
 use crate::bank::coupons::Coupons;
@@ -150,10 +151,14 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
     };
     let mut pool = ClientPool::start(setup, args.clients)?;
     let mut results = Results { stores: stores.to_string(), ..Results::default() };
+    let growth = added.first().map(|store| Growth::new(store, Instant::now() + Duration::from_secs(args.secs) / 2));
+    let watched = Watched { findings: &findings, audits: AtomicU64::new(0), growth: growth.as_ref() };
     let watch = |(), is_over: &AtomicBool| {
         let mut auditor = Auditor::new(&bank, &db, &findings, Some(&record));
         while !is_over.load(Ordering::Relaxed) {
-            if let Some(error) = audit(&mut auditor, violations).err().filter(|error| !is_outage(error)) {
+            let audited =
+                audit(&mut auditor, violations).inspect(|()| _ = watched.audits.fetch_add(1, Ordering::Relaxed));
+            if let Some(error) = audited.err().filter(|error| !is_outage(error)) {
                 match args.direct {
                     // Only wrong values show that the check sees a loss.
                     true => note!("an audit failed: {}", chain(&error)),
@@ -165,14 +170,9 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
         auditor
     };
     let faults = || {
-        let mut inject = |pool: &mut _| inject_faults(args, harness, &findings, &mut stores, pool, &mut results);
-        match added {
-            [store] => {
-                let plan = (&db, &**store, Duration::from_secs(args.secs) / 2);
-                results.partitions_moved = growth::add_store(plan, violations, &mut pool, inject)?;
-            }
-            _ => inject(&mut pool)?,
-        }
+        let add =
+            |growth: &Growth, is_over: &AtomicBool| growth.add(&db, is_over).unwrap_or_else(|why| violations.add(why));
+        alongside(&growth, add, || inject_faults(args, harness, &watched, &mut stores, &mut pool, &mut results))?;
         pool.end()
     };
     let (auditors, ()) = alongside([()], watch, faults)?;
@@ -181,6 +181,12 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
         release_tail(harness, &db)?;
     }
     let fresh = open(&shards)?;
+    if let Some(growth) = &growth {
+        results.partitions_moved = growth.partitions(&fresh).map_err(running("verify the stores"))?;
+        if results.partitions_moved == 0 {
+            violations.add("the added store has no partition");
+        }
+    }
     let auditor = || Auditor::new(&bank, &fresh, &findings, Some(&record));
     let lost = audit(&mut auditor(), violations).and_then(|()| auditor().final_audit(&auditors));
     results.acknowledged_lost = lost.map_err(running("make the last audit"))?;
@@ -190,10 +196,16 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
     let (history, audited, reported) = (record.check()?, lock(&findings.report), lock(&findings.expected_state));
     audited.examples.iter().for_each(|example| violations.add(example));
     history.anomalies.iter().for_each(|anomaly| violations.add(anomaly));
-    (results.acknowledged, results.audits) = (reported.acknowledged.len() as u64, audited.audits);
+    (results.acknowledged, results.audits) = (reported.acknowledged.len() as u64, watched.audits.into_inner());
     (results.transactions, results.clients_killed) = (history.transactions, pool.kills);
     if violations.count() == 0 && results.failovers.with_loss < args.promotions {
         return Err(CheckError::Inconclusive("too few failovers lost a row"));
+    }
+    if violations.count() == 0 && args.stores.store == StoreKind::Cluster && results.failovers.slots_migrated == 0 {
+        return Err(CheckError::Inconclusive("no slot has migrated"));
+    }
+    if violations.count() == 0 && growth.is_some() && results.failovers.during_move == 0 {
+        return Err(CheckError::Inconclusive("no store failed over during the move"));
     }
     if violations.count() == 0 && results.transactions < results.acknowledged {
         return Err(CheckError::Inconclusive("the history lacks acknowledged transfers"));
@@ -204,15 +216,23 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
 /// Checks a new snapshot.
 fn audit(auditor: &mut Auditor<'_>, violations: &Violations) -> Result<(), Error> {
     let (view, balances) = auditor.audit()?;
-    let wrong = [Branches::new().miscounted(&view, &balances)?, Coupons::new().miscounted(&view)?];
-    wrong.into_iter().flatten().for_each(|text| violations.add(text));
+    Branches::new().miscounted(&view, &balances)?.into_iter().for_each(|text| violations.add(text));
+    Coupons::new().miscounted(&view)?.into_iter().for_each(|text| violations.add(text));
     Ok(())
+}
+
+/// What goes on beside the faults.
+struct Watched<'a> {
+    findings: &'a Findings,
+    /// Those that have read everything. Relaxed: it guards no other memory.
+    audits: AtomicU64,
+    growth: Option<&'a Growth>,
 }
 
 fn inject_faults(
     args: &LoggedArgs,
     harness: &Harness,
-    findings: &Findings,
+    Watched { findings, audits, growth }: &Watched<'_>,
     stores: &mut Stores,
     pool: &mut ClientPool,
     results: &mut Results,
@@ -223,16 +243,24 @@ fn inject_faults(
     let needs_more = |so_far: Failovers| {
         so_far.with_loss < args.promotions && so_far.promotions < args.promotions * PROMOTIONS_FOR_A_LOSS
     };
-    let progress = || {
-        let audits = lock(&findings.report).audits;
-        (audits, lock(&findings.expected_state).acknowledged.len())
-    };
-    while due < end || needs_more(results.failovers) {
+    let progress = || (audits.load(Ordering::Relaxed), lock(&findings.expected_state).acknowledged.len());
+    // The last failover comes after the move, so that clients are seen to go on.
+    let mut is_growing = growth.is_some();
+    while due < end || needs_more(results.failovers) || is_growing && due < end + 3 * TIMEOUT {
         pool.poll_for(due.saturating_duration_since(Instant::now()))?;
         let start = harness::calls::feeds(&client)?.first().map_or(start_before, |feed| feed.start);
         results.after_release += u64::from(start > std::mem::replace(&mut start_before, start));
-        stores.has_spare &= started.elapsed() < Duration::from_secs(args.secs) / 2;
-        let store = stores.fail_over(args.direct, pool, &mut random, &mut results.failovers)?;
+        is_growing &= growth.is_some_and(|growth| !growth.has_ended());
+        // An added store is the last. It is spared until it has a partition, and is the next one then.
+        let (last, grown) = (stores.count() - 1, growth.filter(|growth| growth.has_partition()));
+        let store = match grown {
+            Some(_) if results.failovers.in_added_store == 0 => last,
+            None if growth.is_some() => random.usize(..last),
+            _ => random.usize(..=last),
+        };
+        stores.fail_over(store, args.direct, pool, &mut random, &mut results.failovers)?;
+        results.failovers.in_added_store += u64::from(grown.is_some() && store == last);
+        results.failovers.during_move += u64::from(grown.is_some_and(Growth::note_failover));
         let (audits, acknowledged) = progress();
         // While the store is behind, and lacks a replica.
         pool.choose_victim(&mut random)?;
@@ -283,6 +311,8 @@ impl fmt::Display for Results {
             ("  beside a primary that still ran", self.failovers.deposed),
             ("  that lacked rows of a killed primary", self.failovers.with_loss),
             ("  after a release of the tail", self.after_release),
+            ("  while partitions moved", self.failovers.during_move),
+            ("  in the added store", self.failovers.in_added_store),
             ("balances that stores lost", self.failovers.rows_lost),
             ("slots migrated", self.failovers.slots_migrated),
             ("partitions moved to an added store", self.partitions_moved),

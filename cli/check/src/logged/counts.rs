@@ -16,6 +16,11 @@ pub struct Failovers {
     pub rows_lost: u64,
     /// Hash slots with a partition that moved to another primary.
     pub slots_migrated: u64,
+    /// Promotions while partitions were moving to an added store, and those in that store.
+    #[serde(rename = "promotions_during_move")]
+    pub during_move: u64,
+    #[serde(rename = "promotions_in_added_store")]
+    pub in_added_store: u64,
 }
 
 impl Failovers {

@@ -61,7 +61,7 @@ pub struct StoreArgs {
     /// Use TLS with client certificates; for a cluster and for Sentinels
     #[arg(long)]
     tls: bool,
-    /// Add one more such store after half of the run, while clients and faults go on
+    /// Add one more such store after half of the run. Clients and faults go on until that is done
     #[arg(long, conflicts_with = "direct")]
     pub add_store: bool,
 }
@@ -76,8 +76,6 @@ enum Servers {
 /// The stores of a run.
 pub struct Stores {
     all: Vec<Servers>,
-    /// Whether the last one is yet to be added, and is spared until then.
-    pub has_spare: bool,
     description: String,
     /// An option of their URLs.
     option: Option<&'static str>,
@@ -131,7 +129,11 @@ impl Stores {
         let option = (settings == Redis::SYNCED).then_some("replica-appendfsync=always");
         let tls = if tls { " with TLS" } else { "" };
         let description = format!("{count} x {what}{tls} ({settings}), replicas of each: {replicas}");
-        Ok(Stores { all, has_spare: add_store, option, description, _certificates: certificates })
+        Ok(Stores { all, option, description, _certificates: certificates })
+    }
+
+    pub fn count(&self) -> usize {
+        self.all.len()
     }
 
     /// Each store as `NAME=URL`.
@@ -146,15 +148,15 @@ impl Stores {
         self.all.iter().enumerate().map(named).collect()
     }
 
-    /// Lets a replica of a random store lag, has it promoted, and kills the old primary. Returns the store's number.
+    /// Lets a replica of a store lag, has it promoted, and kills the old primary.
     pub fn fail_over(
         &mut self,
+        number: usize,
         is_direct: bool,
         pool: &mut ClientPool,
         random: &mut fastrand::Rng,
         counts: &mut Failovers,
-    ) -> Result<usize, CheckError> {
-        let number = random.usize(..self.all.len() - usize::from(self.has_spare));
+    ) -> Result<(), CheckError> {
         counts.promotions += 1;
         let lag_ms = if counts.promotions.is_multiple_of(LONG_LAG_ONE_IN) { LONG_LAG_MS } else { LAG_MS };
         let lag = Duration::from_millis(random.u64(lag_ms));
@@ -164,7 +166,7 @@ impl Stores {
             Servers::Replicated(store) => store,
             Servers::Group(group, last) => {
                 *last = group::fail_over(group, (lag, deposed), pool, random, counts)?;
-                return Ok(number);
+                return Ok(());
             }
         };
         let (old, new) = (store.primary(), random.choice(store.replicas()).expect("there is a replica"));
@@ -175,7 +177,7 @@ impl Stores {
             pool.poll_for(time)?;
             store.kill(old);
             counts.deposed += 1;
-            return Ok(number);
+            return Ok(());
         }
         let before = balances(store, is_direct)?;
         store.kill(old);
@@ -185,7 +187,7 @@ impl Stores {
         let after = balances(store, is_direct)?;
         store.front().fault(Fault::None);
         counts.note_loss(before.iter().filter(|(row, version)| after.get(*row) < Some(version)).count());
-        Ok(number)
+        Ok(())
     }
 
     /// Gives a store's other nodes a new copy of its primary. Any of them may have been ahead of it. Then a cluster moves slots.

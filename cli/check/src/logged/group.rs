@@ -41,8 +41,9 @@ pub fn fail_over(
     replicas.iter().try_for_each(|node| group.cut_off(*node, true)).map_err(doing("cut a replica off"))?;
     pool.poll_for(lag)?;
     let read = |node: &usize| balances(group, *node).map(|found| (*node, found));
+    // The primary comes first, so that only a replica that lags can lack any of its rows.
     let all: HashMap<_, _> =
-        replicas.iter().chain([&old]).map(read).collect::<Result<_, _>>().map_err(doing("read a node"))?;
+        [&old].into_iter().chain(&replicas).map(read).collect::<Result<_, _>>().map_err(doing("read a node"))?;
     match deposed {
         Some(_) => group.server(old).signal(Signal::STOP).map_err(doing("stop a primary"))?,
         None => group.kill(old),

@@ -3,60 +3,90 @@
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use seriatim_console::output::{chain, note};
-use seriatim_kit::TIMEOUT;
-use seriatim_kv::{Db, Error, StoreChange, StoreName};
+use seriatim_core::feed::FeedError;
+use seriatim_kv::{Db, Error, Moved, StoreChange, StoreName};
 
 use super::PAUSE;
-use crate::clients::ClientPool;
-use crate::error::CheckError;
-use crate::harness::report::Violations;
+use super::client::is_outage;
 
-/// Runs `faults`, and from `after` on adds the store given as `NAME=URL`. Then the clients go on until that is done. Returns the number
-/// of partitions that the store has.
-pub fn add_store(
-    (db, store, after): (&Db, &str, Duration),
-    violations: &Violations,
-    pool: &mut ClientPool,
-    faults: impl FnOnce(&mut ClientPool) -> Result<(), CheckError>,
-) -> Result<u64, CheckError> {
-    let name =
-        store.split_once('=').and_then(|(name, _)| StoreName::new(name).ok()).expect("the check passes NAME=URL");
-    let (change, start, is_over) = (StoreChange::Add(name.clone()), Instant::now() + after, AtomicBool::new(false));
-    let goes_on = || if is_over.load(Ordering::Relaxed) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
-    let add = || {
-        let mut why = "it took too long".to_owned();
-        while goes_on().is_continue() {
+/// The addition of one store. Its flags are relaxed: they guard no other memory.
+pub struct Growth {
+    name: StoreName,
+    start: Instant,
+    /// The store has a partition, so the number of its replicas is recorded.
+    has_partition: AtomicBool,
+    /// A failover has come since then. Until it has, the move does not end.
+    has_met_failover: AtomicBool,
+    has_ended: AtomicBool,
+}
+
+impl Growth {
+    /// For the store given as `NAME=URL`.
+    pub fn new(store: &str, start: Instant) -> Growth {
+        let name = store.split_once('=').and_then(|(name, _)| StoreName::new(name).ok());
+        let [has_partition, has_met_failover, has_ended] = Default::default();
+        Growth { name: name.expect("the check passes NAME=URL"), start, has_partition, has_met_failover, has_ended }
+    }
+
+    pub fn has_partition(&self) -> bool {
+        self.has_partition.load(Ordering::Relaxed)
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::Relaxed)
+    }
+
+    /// Notes that a failover has ended, which began while the store had a partition. Returns whether the move is still under way.
+    pub fn note_failover(&self) -> bool {
+        let is_under_way = !self.has_ended();
+        self.has_met_failover.store(true, Ordering::Relaxed);
+        is_under_way
+    }
+
+    /// Adds the store, unless the run is over first. The error says what went wrong.
+    pub fn add(&self, db: &Db, is_over: &AtomicBool) -> Result<(), String> {
+        let added = self.keep_adding(db, is_over);
+        self.has_ended.store(true, Ordering::Relaxed);
+        let name = &self.name;
+        added.map_err(|why| format!("{name} could not be added: {why}"))
+    }
+
+    fn keep_adding(&self, db: &Db, is_over: &AtomicBool) -> Result<(), String> {
+        let (change, mut why) = (StoreChange::Add(self.name.clone()), "it took too long".to_owned());
+        let mut progress = |moved: &Moved| {
+            self.has_partition.fetch_or(moved.partitions > 0, Ordering::Relaxed);
+            let is_slowed = || self.has_partition() && !self.has_met_failover.load(Ordering::Relaxed);
+            // The last partition waits, and the others race with the failover.
+            while moved.partitions + 1 >= moved.plan.len() && is_slowed() && !is_over.load(Ordering::Relaxed) {
+                thread::sleep(PAUSE);
+            }
+            if is_over.load(Ordering::Relaxed) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        while !is_over.load(Ordering::Relaxed) {
             thread::sleep(PAUSE);
-            match (Instant::now() >= start).then(|| db.change_stores(&change, &mut |_| goes_on())) {
-                Some(Ok(moved)) if moved.is_done => return Ok(()),
-                Some(Err(error @ (Error::Move(_) | Error::Mismatch(_)))) => return Err(chain(&error)),
-                // A server or a replica is down.
-                Some(Err(error)) => why = chain(&error),
+            match (Instant::now() >= self.start).then(|| db.change_stores(&change, &mut progress)) {
+                Some(Ok(moved)) if moved.is_done => {
+                    note!("{} is added", self.name);
+                    return Ok(());
+                }
+                Some(Err(error)) if is_outage(&error) || is_replica_down(&error) => why = chain(&error),
+                Some(Err(error)) => return Err(chain(&error)),
                 _ => {}
             }
         }
         Err(why)
-    };
-    let added = thread::scope(|scope| {
-        let adder = scope.spawn(|| add().inspect(|()| note!("{name} is added")));
-        let ran = faults(pool).and_then(|()| {
-            let give_up = Instant::now() + 3 * TIMEOUT;
-            while !adder.is_finished() && Instant::now() < give_up {
-                pool.poll()?;
-            }
-            Ok(())
-        });
-        is_over.store(true, Ordering::Relaxed);
-        ran.map(|()| adder.join().expect("it does not panic"))
-    })?;
-    let report = added.and_then(|()| db.feed_report().map_err(|error| chain(&error)));
-    match report.map(|report| report.stores.iter().filter(|it| it.name == name).map(|it| it.partitions.len()).sum()) {
-        Ok(count @ 1_usize..) => return Ok(count as u64),
-        Ok(_) => violations.add(format!("{name} was added, but has no partition")),
-        Err(why) => violations.add(format!("{name} could not be added: {why}")),
     }
-    Ok(0)
+
+    /// The number of partitions that the store has.
+    pub fn partitions(&self, db: &Db) -> Result<u64, Error> {
+        let stores = db.feed_report()?.stores;
+        Ok(stores.iter().filter(|store| store.name == self.name).map(|store| store.partitions.len() as u64).sum())
+    }
+}
+
+fn is_replica_down(error: &Error) -> bool {
+    matches!(error, Error::Feed(FeedError::ReplicasAbsent { .. }))
 }
