@@ -46,7 +46,10 @@ fn transfer_measures_both_sides_on_its_own_servers() {
     let (ours, theirs) = (&row["seriatim"], &row["baseline"]);
     assert!(is_positive(&row["ratio"]) && is_positive(&theirs["cpu_us"]["store"]), "{row}");
     assert!(["client", "sequencer", "store"].iter().all(|part| is_positive(&ours["cpu_us"][part])), "{row}");
-    assert!(ours["per_s"]["median"].as_f64() < ours["under_load_per_s"]["median"].as_f64(), "{row}");
+    // So short a load may defer less than the idle side seems to use.
+    let [rate, under_load, after_load, idle] = ["per_s", "under_load_per_s", "after_load_cpu_secs", "idle_cpu_secs"]
+        .map(|figure| ours["turns"][0][figure].as_f64().unwrap());
+    assert!(after_load > 0.0 && if after_load > idle { rate < under_load } else { rate == under_load }, "{row}");
     assert!(["seriatim", "plain"].iter().all(|side| row["row_bytes"][side].as_f64() > Some(100.0)), "{row}");
     read.prints(0, "| the same with `get_many` | 3 |");
     cluster.prints(0, "a Cluster of 3 primaries");

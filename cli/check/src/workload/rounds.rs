@@ -109,6 +109,9 @@ pub struct Turn {
     p50_us: f64,
     p99_us: f64,
     cpu_us: Cpu<f64>,
+    /// The CPU seconds after the load, and those that the idle side uses in as much time. The difference is the deferred work.
+    after_load_cpu_secs: f64,
+    idle_cpu_secs: f64,
     transactions: u64,
     conflicts: u64,
     given_up: u64,
@@ -228,14 +231,17 @@ fn take_turn<C: Default + Send + AddAssign>(
     let since = Instant::now();
     side.settle(run)?;
     let (after, took, count) = (wait_until_idle(run, side)?, took.as_secs_f64(), transactions as f64);
-    let deferred = after.total() - loaded.total() - idle_share * since.elapsed().as_secs_f64();
+    let after_load_cpu_secs = after.total() - loaded.total();
+    let idle_cpu_secs = idle_share * since.elapsed().as_secs_f64();
     let each = |part: fn(Cpu<f64>) -> Option<f64>| Some((part(after)? - part(before)?).max(0.0) * 1e6 / count);
     Ok(Turn {
-        per_s: count / charged_secs(took, loaded.total() - before.total(), deferred),
+        per_s: count / charged_secs(took, loaded.total() - before.total(), after_load_cpu_secs - idle_cpu_secs),
         under_load_per_s: count / took,
         p50_us: microseconds(totals.ns.value_at_quantile(0.5)),
         p99_us: microseconds(totals.ns.value_at_quantile(0.99)),
         cpu_us: Cpu { client: each(|it| it.client), sequencer: each(|it| it.sequencer), store: each(|it| it.store) },
+        after_load_cpu_secs,
+        idle_cpu_secs,
         transactions,
         conflicts: totals.retried,
         given_up: totals.given_up,
