@@ -515,6 +515,9 @@ impl Shared {
         while is_waiting() {
             if let Some(mut writer) = self.try_lock_writer() {
                 writer.check()?;
+                if self.spins == 0 {
+                    self.wait_queue.yield_to_woken();
+                }
                 self.write_group_as(&mut writer, Step::Sync)?;
                 let lacks_segment = !writer.group_commit.log().is_in_flight();
                 drop(writer);

@@ -23,6 +23,11 @@ use std::time::Duration;
 use crossbeam_utils::sync::{Parker, Unparker};
 use seriatim_core::Ticket;
 
+/// With more woken threads than this, the processors are the limit, and not the disk.
+const WAKING_FEW: usize = 4;
+/// The times that a log writer lets them run before it writes a group.
+const YIELDS_MAX: usize = 2;
+
 #[derive(Default)]
 pub(super) struct WaitQueue(Mutex<List>);
 
@@ -31,6 +36,8 @@ struct List {
     /// Ordered by ticket, then by arrival.
     asleep: BTreeMap<(Ticket, u64), Unparker>,
     arrivals: u64,
+    /// The threads that were woken and have not run yet.
+    waking: usize,
 }
 
 impl WaitQueue {
@@ -48,7 +55,13 @@ impl WaitQueue {
         drop(list);
         parker.park_timeout(within);
         // After a timeout this thread must not be chosen as the next writer.
-        self.list().asleep.remove(&place);
+        let mut list = self.list();
+        list.waking -= usize::from(list.asleep.remove(&place).is_none());
+    }
+
+    /// Lets woken threads run first, if they are many. Their next commits then join this group instead of waiting for it.
+    pub(super) fn yield_to_woken(&self) {
+        (0..YIELDS_MAX).take_while(|_| self.list().waking > WAKING_FEW).for_each(|_| std::thread::yield_now());
     }
 
     /// Wakes the threads with tickets below `released_to` and, if `has_next`, one more as the next writer.
@@ -60,6 +73,7 @@ impl WaitQueue {
         let others = list.asleep.split_off(&(Ticket(released_to), 0));
         let released = std::mem::replace(&mut list.asleep, others);
         let next = if has_next { list.asleep.pop_first() } else { None };
+        list.waking += released.len() + usize::from(next.is_some());
         drop(list);
         next.into_iter().chain(released).for_each(|(_, sleeper)| sleeper.unpark());
     }
@@ -138,6 +152,7 @@ mod tests {
             }
         });
         assert_eq!(released_to.into_inner(), THREADS * ROUNDS);
+        assert_eq!(wait_queue.list().waking, 0);
         assert!(wait_queue.list().asleep.is_empty());
     }
 }
