@@ -71,6 +71,8 @@ pub struct FjallStore {
     kind: Kind,
     /// The locks of the partitions.
     locks: [RwLock<Cleared>; LOCKS],
+    /// Held throughout a change of a partition that exists, and taken before its lock.
+    writers: [Mutex<()>; LOCKS],
 }
 
 impl FjallStore {
@@ -114,6 +116,7 @@ impl FjallStore {
             location: Location::of(&directory.to_string_lossy()),
             directory,
             kind,
+            writers: Default::default(),
             locks: Default::default(),
         })
     }

@@ -61,6 +61,7 @@ impl Convertible for FjallStore {
     }
 
     fn put_back(&self, partitions: &[Partition], header: Header) -> Result<(), StoreError> {
+        let _writers = self.writers.each_ref().map(|writer| writer.lock().unwrap_or_else(PoisonError::into_inner));
         let mut all = self.locks.each_ref().map(|lock| lock.write().unwrap_or_else(PoisonError::into_inner));
         if self.header(PUT_BACK, partitions[0])? != Some(header) {
             return Ok(());

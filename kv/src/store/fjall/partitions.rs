@@ -6,7 +6,8 @@
 //! FF×8 'm'                       the manifest, as version 0
 //! ```
 //! A step is one record of the journal, so a crash keeps a prefix of the steps. fjall's readers can see a part of a record, so a
-//! step holds its partition's lock exclusively, and a read shares it.
+//! step holds its partition's lock exclusively while it writes, and a read shares it. The search for versions to remove takes much
+//! longer, and keeps only other writers out.
 //!
 //! A store becomes direct or logged by one compare-and-swap of its [`Kind`], before the first write. So `create` and a first put
 //! cannot both succeed.
@@ -14,7 +15,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use fjall::Keyspace;
 use seriatim_core::WritePointer;
@@ -39,7 +40,7 @@ const HOT_ROWS_MAX: usize = 256;
 
 /// For the rows that lost several versions in one removal, the version below which they have none. fjall passes each removed key until
 /// a compaction drops it, so without this a hot row would get slower with every removal.
-pub(super) type Cleared = HashMap<Vec<u8>, WritePointer>;
+pub(super) type Cleared = HashMap<Arc<[u8]>, WritePointer>;
 
 /// What the store is used for, since it was opened. Relaxed: it guards no other memory.
 pub(super) struct Kind(AtomicU8);
@@ -141,7 +142,7 @@ impl FjallStore {
             Query::Header => Page::default(),
             Query::Row { row, at_most, limit } => {
                 let stored = stored(row);
-                let at_least = hot.get(&stored).map_or(WritePointer(0), |floor| *floor.min(at_most));
+                let at_least = hot.get(&stored[..]).map_or(WritePointer(0), |floor| *floor.min(at_most));
                 row_page(row, self.read_row(&stored, [at_least, *at_most], (*limit).max(1), Budget::page())?)
             }
             Query::Range { start, end, at_most, limits, share } => {
@@ -160,12 +161,14 @@ impl FjallStore {
         change: impl FnOnce(Header, &mut Changes<'_>) -> Result<Header, StoreError>,
     ) -> Result<Option<Header>, StoreError> {
         self.check_process(action)?;
-        let mut hot = self.lock(partition).write().unwrap_or_else(PoisonError::into_inner);
+        let _writer = self.writers[usize::from(partition) % LOCKS].lock().unwrap_or_else(PoisonError::into_inner);
         let Some(old) = self.header(action, partition)? else { return Ok(None) };
-        // A step that fails must not leave its removals in it.
-        let (values, cleared) = (BTreeMap::new(), std::mem::take(&mut *hot));
-        let mut changes = Changes { rows: &self.rows, partition, values, hot: cleared };
+        let hot = self.lock(partition).read().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut changes = Changes { rows: &self.rows, partition, values: BTreeMap::new(), hot };
         let new = change(old, &mut changes)?;
+        let mut hot = self.lock(partition).write().unwrap_or_else(PoisonError::into_inner);
+        // After a failed write, neither the old floors nor the new ones are known to be right.
+        hot.clear();
         if new != old || !changes.values.is_empty() {
             let mut batch = self.database.batch();
             for (key, value) in changes.values {
@@ -197,7 +200,7 @@ impl StepRows for Changes<'_> {
 
     fn put(&mut self, put: &Put<'_>) {
         let row = stored_row(self.partition, put.row);
-        if let Some(floor) = self.hot.get_mut(&row) {
+        if let Some(floor) = self.hot.get_mut(&row[..]) {
             *floor = put.version.min(*floor);
         }
         self.values.insert(key(&row, put.version), Some(encode(put.value)));
@@ -213,7 +216,7 @@ impl StepRows for Changes<'_> {
 
     fn remove(&mut self, row: &[u8], versions: RangeInclusive<WritePointer>) -> Result<(), StoreError> {
         let (row, (oldest, newest)) = (stored_row(self.partition, row), versions.into_inner());
-        let floor = self.hot.get_mut(&row);
+        let floor = self.hot.get_mut(&row[..]);
         let from = floor.as_deref().map_or(oldest, |floor| oldest.max(*floor));
         if from > newest {
             return Ok(());
@@ -232,7 +235,7 @@ impl StepRows for Changes<'_> {
                 if self.hot.len() == HOT_ROWS_MAX {
                     self.hot.clear();
                 }
-                self.hot.insert(row, WritePointer(newest.0 + 1));
+                self.hot.insert(row.into(), WritePointer(newest.0 + 1));
             }
             None => {}
         }
@@ -297,5 +300,23 @@ impl Partitions for FjallStore {
 
     fn convertible(&self) -> Option<&dyn Convertible> {
         Some(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seriatim_core::feed::Timeline;
+
+    use super::*;
+    use crate::store::Durability;
+
+    #[test]
+    fn readers_go_on_while_a_step_is_prepared() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallStore::open(&directory, Durability::Process).unwrap();
+        let [old, new] = [1, 2].map(|number| Header::draft(Timeline(number)));
+        store.create(b"manifest", &[0], old).unwrap();
+        let prepare = |_, _: &mut Changes<'_>| Ok(if store.lock(0).try_read().is_ok() { new } else { old });
+        assert_eq!(store.change(APPLY, 0, prepare).unwrap(), Some(new));
     }
 }
