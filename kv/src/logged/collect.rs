@@ -7,7 +7,7 @@
 //! counter needs only the second round.
 
 use std::cmp;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use seriatim_core::feed::{PIECE_BYTES_MAX, Timeline};
 use seriatim_core::{CleanBound, Snapshot, WritePointer};
@@ -21,13 +21,17 @@ use crate::counter::rows::{self, Kind, all_of, key_row};
 use crate::error::Error;
 use crate::read::Reader;
 use crate::row::Table;
-use crate::store::PageLimits;
 use crate::store::partitions::{Header, Partition, Position, Query, Reach, Read, Removal, Step};
+use crate::store::{PAGE_BYTES_MAX, PageLimits, is_reserved};
 
 /// The calls for records that a routine collection makes to one store.
 const ROUNDS_MAX: usize = 16;
 /// One such call takes the rows of this many full steps from each partition.
 const STEPS_PER_ROUND: usize = 8;
+/// And this many bytes from all together, besides one record of each.
+const ROUND_BYTES_MAX: usize = 16 << 20;
+/// The full steps in one call of a collection that is behind.
+const STEPS_PER_CALL: usize = 16;
 /// Nothing waits for removals, so their steps are this many times smaller: readers wait for a store's current step.
 const STEP_DIVISOR: usize = 4;
 /// The counters that one transaction folds, and those whose adds one call reads.
@@ -70,6 +74,20 @@ struct Job {
 /// The counter that an item asks to fold.
 fn unfolded(item: &Item) -> Option<Vec<u8>> {
     key_row(&item.row).filter(|_| item.kind == Listed::Add)
+}
+
+/// For each row, the newest value whose older versions are due.
+type Newest<'a> = HashMap<&'a [u8], WritePointer>;
+
+fn newest_values(jobs: &[Job]) -> Newest<'_> {
+    let records = jobs.iter().filter(|job| job.purpose == Purpose::Hidden).flat_map(|job| &job.records);
+    let mut newest = Newest::with_capacity(records.clone().map(|record| record.items.len()).sum());
+    for item in records.flat_map(|record| &record.items).filter(|item| item.kind == Listed::Value) {
+        // Each partition has its own copy of a reserved row, so none can rely on another's record.
+        let version = if is_reserved(&item.row) { WritePointer(0) } else { item.version };
+        newest.entry(&item.row).and_modify(|known| *known = version.max(*known)).or_insert(version);
+    }
+    newest
 }
 
 /// Groups items in their order. A batch ends once it has this size.
@@ -155,9 +173,14 @@ impl Logged {
             }
             jobs.retain(|job| !job.records.is_empty());
             cleaned.outdated += self.remove_adds(io, store, basis, &jobs).await?;
-            let steps: Vec<_> = jobs.iter().map(|job| self.removals(basis, job)).collect();
+            let newest = newest_values(&jobs);
+            let steps: Vec<_> = jobs.iter().map(|job| self.removals(basis, job, &newest)).collect();
             // The store pauses between them, unless the collection is behind and cannot afford the round trips.
-            let rows_max = if cursors.is_empty() { self.removals_max() } else { usize::MAX };
+            let rows_max = if cursors.is_empty() {
+                self.removals_max()
+            } else {
+                self.settings.step_rows.saturating_mul(STEPS_PER_CALL)
+            };
             for some in batches(steps, rows_max, |step| step.removals.len()) {
                 io.apply(store, &some).await?;
             }
@@ -176,9 +199,10 @@ impl Logged {
         cursors: &mut Vec<Cursor>,
     ) -> Result<Vec<Job>, Error> {
         let (at_most, limits) = (WritePointer::MAX, PageLimits { versions: 1, ..PageLimits::default() });
+        let share = Some(ROUND_BYTES_MAX / cursors.len()).filter(|share| *share < PAGE_BYTES_MAX);
         let read = |Cursor { partition, start, end, .. }: &Cursor| Read {
             partition: *partition,
-            query: Query::Range { start: start.clone(), end: end.clone(), at_most, limits, share: None },
+            query: Query::Range { start: start.clone(), end: end.clone(), at_most, limits, share },
         };
         let (answers, mut jobs) = (io.read(store, &cursors.iter().map(read).collect::<Vec<_>>()).await?, Vec::new());
         for (cursor, answer) in std::mem::take(cursors).into_iter().zip(answers) {
@@ -199,13 +223,20 @@ impl Logged {
         self.settings.step_rows.div_ceil(STEP_DIVISOR)
     }
 
-    fn removals<'a>(&self, basis: &Basis, job: &'a Job) -> Step<'a> {
+    fn removals<'a>(&self, basis: &Basis, job: &'a Job, newest: &Newest<'_>) -> Step<'a> {
         let (mut removals, mut bound) = (Vec::new(), WritePointer(0));
         for record in &job.records {
             for item in record.items.iter().filter(|item| item.kind != Listed::Add) {
                 let reach = match job.purpose {
-                    // A value goes only together with all below it.
-                    Purpose::Hidden if item.kind == Listed::Value => Reach::Below,
+                    Purpose::Hidden if item.kind == Listed::Value => match newest[&item.row[..]] {
+                        // That one's record does the work. The bound keeps a restore from undoing it.
+                        newer if newer > item.version => {
+                            bound = bound.max(newer);
+                            continue;
+                        }
+                        // A value goes only together with all below it.
+                        _ => Reach::Below,
+                    },
                     Purpose::Hidden => self.hooks().reach(item, Reach::Hidden),
                     Purpose::Expired => Reach::UpTo,
                     Purpose::Nothing => break,
@@ -223,18 +254,16 @@ impl Logged {
 
     /// Removes the adds below the counters' plain versions in these records, and counts them.
     async fn remove_adds(&self, io: &impl Io, store: usize, basis: &Basis, jobs: &[Job]) -> Result<u64, Error> {
-        let (mut counters, mut removed) = (Vec::new(), 0);
+        let (mut highest, mut removed) = (BTreeMap::<&[u8], (&Job, &Item)>::new(), 0);
         for job in jobs {
             let items = job.records.iter().flat_map(|record| &record.items);
-            let mut highest = BTreeMap::<&[u8], &Item>::new();
             for item in items.filter(|item| matches!(item.kind, Listed::Fold | Listed::Counter)) {
-                let plain = highest.entry(&item.row).or_insert(item);
-                *plain = cmp::max_by_key(*plain, item, |item| item.version);
+                let plain = highest.entry(&item.row).or_insert((job, item));
+                *plain = cmp::max_by_key(*plain, (job, item), |(_, item)| item.version);
             }
-            counters.extend(
-                highest.into_values().map(|plain| (job, plain, rows::of(&plain.row, plain.version, Kind::Total))),
-            );
         }
+        let start = |plain: &Item| rows::of(&plain.row, plain.version, Kind::Total);
+        let mut counters: Vec<_> = highest.into_values().map(|(job, plain)| (job, plain, start(plain))).collect();
         let limits = PageLimits { rows: self.settings.step_rows.max(1), versions: 1 };
         while !counters.is_empty() {
             let some = counters.split_off(counters.len().saturating_sub(COUNTERS_MAX));

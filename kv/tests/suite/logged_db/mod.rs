@@ -1,5 +1,6 @@
 //! What only logged databases do, through `Db`. The cases that both kinds share run as `logged::` and `also_logged::`.
 
+mod collections;
 mod failures;
 mod feed;
 mod forks;
@@ -44,6 +45,9 @@ struct NodeState {
     waiting: AtomicUsize,
     /// The bytes of the values that reads have returned outside the background threads.
     bytes_read: AtomicUsize,
+    /// The most of them in one call.
+    largest_read: AtomicUsize,
+    removals: AtomicUsize,
     syncs_slowly: AtomicBool,
     /// A replica that takes over just before the next confirmation.
     successor: Mutex<Option<Arc<MemoryStore>>>,
@@ -168,6 +172,7 @@ impl Partitions for Node {
         let versions = answers.iter().flat_map(|answer| &answer.page.rows).flat_map(|row| &row.versions.newest);
         let bytes = versions.filter(|_| !is_applier()).flat_map(|version| &version.value).map(Vec::len).sum();
         self.0.bytes_read.fetch_add(bytes, Ordering::SeqCst);
+        self.0.largest_read.fetch_max(bytes, Ordering::SeqCst);
         Ok(answers)
     }
 
@@ -175,6 +180,7 @@ impl Partitions for Node {
         if self.0.refuses_steps.load(Ordering::SeqCst) {
             return Err(StoreError::Refused { action: "write", source: "injected".into() });
         }
+        self.0.removals.fetch_add(steps.iter().map(|step| step.removals.len()).sum(), Ordering::SeqCst);
         self.write(|rows| rows.apply(steps))
     }
 
