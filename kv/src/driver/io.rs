@@ -1,12 +1,15 @@
 //! The logged core's I/O as blocking calls. Every future is ready at its first poll.
 
+use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use seriatim_core::feed::{FeedError, FeedReply, FeedRequest, FeedWrites};
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
+use seriatim_core::{
+    BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, StoreName, WritePointer,
+};
 use seriatim_wire::SequencerId;
 
 use super::failures::Failures;
@@ -14,7 +17,7 @@ use super::own_commits::OwnCommits;
 use super::shared_reads::SharedReads;
 use super::unlisted::Unlisted;
 use crate::coordinator::registry::{BRIEFLY, Entries};
-use crate::coordinator::{Begun, CommitFailure, Coordinator, WritesFailure};
+use crate::coordinator::{Begun, CommitFailure, Coordinator, TransportError, WritesFailure};
 use crate::error::Error;
 use crate::identity::guard::Guarded;
 use crate::identity::records;
@@ -83,14 +86,14 @@ impl Blocking {
 
     /// The store with this number. One that is not listed is connected first.
     #[inline]
-    pub fn store(&self, number: usize) -> Result<&Arc<Guarded>, StoreError> {
+    pub fn store(&self, number: usize) -> Result<Cow<'_, Arc<Guarded>>, StoreError> {
         match self.stores.get(number) {
-            Some(listed) => Ok(listed),
+            Some(listed) => Ok(Cow::Borrowed(listed)),
             None => self.unlisted.get(number - self.stores.len()).store(&self.connector, &self.sequencer),
         }
     }
 
-    pub fn named(&self, name: &StoreName) -> Result<&Arc<Guarded>, StoreError> {
+    pub fn named(&self, name: &StoreName) -> Result<Cow<'_, Arc<Guarded>>, StoreError> {
         self.store(self.stores.iter().position(|store| store.name == *name).unwrap_or_else(|| self.unlisted(name)))
     }
 
@@ -140,10 +143,15 @@ impl Blocking {
         let committed = self.sequencer.commit_with_writes(tx, changes, writes.feed, writes.bytes);
         committed.map_err(|failure| match failure {
             WritesFailure::Feed(refusal) => refusal.into(),
-            WritesFailure::Commit(CommitFailure::Refused(refusal)) => refusal.into(),
-            WritesFailure::Commit(CommitFailure::Unknown(transport) | CommitFailure::Transport(transport)) => {
-                Error::Transport(transport)
+            // A failover causes these two. Folds and markers can be repeated, whatever has become of them.
+            WritesFailure::Commit(CommitFailure::Refused(ended @ CommitError::NotInProgress { .. })) => {
+                Error::Transport(TransportError::new(ended, true))
             }
+            WritesFailure::Commit(CommitFailure::Unknown(doubt)) => {
+                Error::Transport(TransportError { transient: true, ..doubt })
+            }
+            WritesFailure::Commit(CommitFailure::Refused(refusal)) => refusal.into(),
+            WritesFailure::Commit(CommitFailure::Transport(transport)) => Error::Transport(transport),
         })
     }
 

@@ -2,6 +2,7 @@
 //!
 //! They belong to one process, in a list that only grows, so that a store keeps its number and a look-up takes no lock.
 
+use std::borrow::Cow;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use seriatim_core::StoreName;
@@ -47,17 +48,30 @@ impl Unlisted {
 }
 
 impl Entry {
-    pub fn store(&self, connector: &Connector, sequencer: &Arc<dyn Coordinator>) -> Result<&Arc<Guarded>, StoreError> {
+    /// A store is kept only once it has shown a manifest, so that a wrong address can be corrected.
+    pub fn store(
+        &self,
+        connector: &Connector,
+        sequencer: &Arc<dyn Coordinator>,
+    ) -> Result<Cow<'_, Arc<Guarded>>, StoreError> {
         if let Some(store) = self.store.get() {
-            return Ok(store);
+            return Ok(Cow::Borrowed(store));
         }
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(store) = self.store.get() {
-            return Ok(store);
+            return Ok(Cow::Borrowed(store));
         }
         match connector.get().map_or(Ok(None), |connect| connect(&self.name)) {
             Ok(Some(store)) => {
-                Ok(self.store.get_or_init(|| Guarded::new(self.name.clone(), store, Arc::clone(sequencer))))
+                let store = Guarded::new(self.name.clone(), store, Arc::clone(sequencer));
+                // Readers must not wait for each other's timeouts.
+                if store.unguarded().partitions().is_some_and(|it| it.is_remote()) {
+                    drop(turn);
+                }
+                Ok(match store.manifest()? {
+                    Some(_) => Cow::Borrowed(self.store.get_or_init(|| store)),
+                    None => Cow::Owned(store),
+                })
             }
             Ok(None) => {
                 let unlisted = Error::from(Mismatch::Unlisted { store: self.name.clone() });

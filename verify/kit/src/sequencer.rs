@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use seriatim_core::event::{Event, PointerContext};
-use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest, Release};
+use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest, HolderLimits, Release};
 use seriatim_core::{
     Advice, Applied, BeginError, BeginOptions, Begun, ChangeSet, Checkpointing, CommitError, CommitNumber, Decision,
     End, InvalidCause, LabelId, Limits, OUTCOMES_MAX_DEFAULT, OpenTransaction, Owner, Published, Publisher, Resume,
@@ -91,6 +91,12 @@ impl TestSequencer {
             FeedRequest::Release(Release { feed, holder, to, replicas, confirmed, map }) => {
                 (feed, FeedChange::Holder(holder, HolderChange::Release { to, replicas, confirmed, map }))
             }
+            FeedRequest::Hold { feed, holder, from, limits } => {
+                let limits = limits.unwrap_or(HolderLimits { age_ms: 60_000, bytes: 1 << 30 });
+                (feed, FeedChange::Holder(holder, HolderChange::Hold { from, limits }))
+            }
+            FeedRequest::RemoveHolder { feed, holder } => (feed, FeedChange::Holder(holder, HolderChange::Remove)),
+            FeedRequest::Remap(feed, remap) => (feed, FeedChange::Remap(remap)),
             _ => return Err(FeedError::Unsupported),
         };
         state.published.keep_feed_answers();

@@ -23,7 +23,7 @@ use super::{Bank, Node, accounts, assert_mismatch, set, sum, tail_bytes};
 use crate::support::accounts::sharded;
 use crate::support::redis::RedisServer;
 use crate::support::serving::{embedded, small};
-use crate::support::{name, postgres};
+use crate::support::{CommitFault, Sequencer, name, postgres};
 
 impl Bank {
     /// With the store `c` in the list too.
@@ -99,6 +99,30 @@ fn programs_follow_a_move_or_name_the_store_that_they_lack() {
     drop((connecting, listing, without));
     [&bank.b, &c].into_iter().for_each(|node| drop(node.replace(Arc::default())));
     assert_mismatch!(sum(&sharded(&bank.sequencer, &[("b", &bank.b), ("c", &c)])), Mismatch::Missing { .. });
+}
+
+#[test]
+fn corrected_address_of_an_added_store_needs_no_restart() {
+    let (bank, c, is_corrected) = (Bank::new(), Node::default(), Arc::new(AtomicBool::new(false)));
+    let (nodes, choice) = ([Node::default(), c.clone()], Arc::clone(&is_corrected));
+    let db =
+        bank.open().with_connector(move |_| Ok(Some(nodes[usize::from(choice.load(Ordering::SeqCst))].clone().into())));
+    set(&db, 1).and_then(|()| bank.open_with(&c).add_store(&name("c"))).unwrap();
+    assert_mismatch!(sum(&db), Mismatch::PartitionMissing { .. });
+    is_corrected.store(true, Ordering::SeqCst);
+    assert_eq!(set(&db, 2).and_then(|()| sum(&db)).unwrap(), 120);
+}
+
+#[test]
+fn move_that_loses_its_marker_can_be_retried() {
+    let (sequencer, stores) = (Arc::new(Sequencer::default()), ["a", "c"].map(|it| (name(it), Node::default())));
+    let first = Db::sharded([stores[0].clone()], sequencer.clone());
+    first.init_logged().and_then(|_| set(&first, 1)).unwrap();
+    sequencer.script().faults.push_back(CommitFault::Ended);
+    let db = Db::sharded(stores, sequencer);
+    let error = db.add_store(&name("c")).unwrap_err();
+    assert!(error.is_retryable(), "{error}");
+    assert_eq!((db.add_store(&name("c")).unwrap().partitions, sum(&db).unwrap()), (8, 60));
 }
 
 #[test]

@@ -26,6 +26,8 @@ pub enum CommitFault {
     RequestLost,
     /// The reply is lost on the way.
     ReplyLost,
+    /// All open transactions end before it arrives, as in a failover.
+    Ended,
 }
 
 /// The faults of further calls.
@@ -104,6 +106,10 @@ impl Sequencer {
         script.unreachable |= script.disconnects_after_commit;
         match script.faults.pop_front() {
             None => Ok(commit(sequencer)?),
+            Some(CommitFault::Ended) => {
+                sequencer.unended().iter().for_each(|open| _ = sequencer.abort(open.tx));
+                Ok(commit(sequencer)?)
+            }
             Some(CommitFault::NotSent) => Err(CommitFailure::Transport(no_answer())),
             Some(CommitFault::RequestLost) => Err(CommitFailure::Unknown(no_answer())),
             Some(CommitFault::ReplyLost) => {
