@@ -9,6 +9,7 @@ use tokio_postgres::types::Type;
 
 use super::partitions::{IS_LOGGED, first_lines};
 use super::session::{Parameters, first};
+use super::table::VACUUM;
 use super::{CHUNK_LEN, PUT, PostgresStore, SCAN, Scan, number};
 use crate::store::connections::{Request, put_in_chunks};
 use crate::store::partitions::convertible::action::{DROP_ASIDE, PUT_ASIDE, PUT_BACK, SCAN_ASIDE, SET_ASIDE};
@@ -26,19 +27,28 @@ const OBSTACLE: &str = "SELECT CASE
             format('only the owner of seriatim_versions can convert it: connect as %s', relowner::regrole)
         WHEN NOT has_schema_privilege(relowner, relnamespace, 'CREATE') THEN
             format('the role may not create a table: run GRANT CREATE ON SCHEMA %s TO %s', relnamespace::regnamespace, relowner::regrole)
+        WHEN EXISTS (SELECT FROM pg_policy WHERE polrelid = pg_class.oid) THEN
+            'seriatim_versions has a row security policy, and is replaced: protect it with GRANT and REVOKE instead'
         ELSE (SELECT format('%s depends on seriatim_versions, which is replaced: drop it first', pg_describe_object(classid, objid, 0))
             FROM pg_depend WHERE refclassid = 'pg_class'::regclass AND refobjid = pg_class.oid AND deptype = 'n'
                 AND classid IN ('pg_rewrite'::regclass, 'pg_constraint'::regclass, 'pg_policy'::regclass, 'pg_proc'::regclass)
             LIMIT 1)
     END FROM pg_class WHERE oid = 'seriatim_versions'::regclass";
 
-/// Statements of a block, whose variables are `direct` and `granted`.
+/// Statements of a block, whose variables are `direct` and `granted`. The new table gets the default privileges, which the old one may lack.
 const REPLACE_TABLE: &str = "SELECT * INTO direct FROM pg_class WHERE oid = 'seriatim_versions'::regclass;
     ALTER TABLE seriatim_versions RENAME TO seriatim_direct;
     EXECUTE format('CREATE TABLE %s.seriatim_versions (LIKE seriatim_direct INCLUDING ALL) %s', direct.relnamespace::regnamespace,
         (SELECT 'TABLESPACE ' || quote_ident(spcname) FROM pg_tablespace WHERE oid = direct.reltablespace));
     ALTER TABLE seriatim_versions RENAME key TO logged_key;
     EXECUTE format('ALTER TABLE seriatim_versions OWNER TO %s', direct.relowner::regrole);
+    IF direct.relrowsecurity THEN ALTER TABLE seriatim_versions ENABLE ROW LEVEL SECURITY; END IF;
+    IF direct.relforcerowsecurity THEN ALTER TABLE seriatim_versions FORCE ROW LEVEL SECURITY; END IF;
+    FOR granted IN SELECT DISTINCT grantee FROM pg_class, aclexplode(relacl)
+        WHERE oid = 'seriatim_versions'::regclass AND grantee <> relowner LOOP
+        EXECUTE format('REVOKE ALL ON seriatim_versions FROM %s',
+            CASE granted.grantee WHEN 0 THEN 'PUBLIC' ELSE granted.grantee::regrole::text END);
+    END LOOP;
     FOR granted IN SELECT * FROM aclexplode(direct.relacl) LOOP
         EXECUTE format('GRANT %s ON seriatim_versions TO %s %s', granted.privilege_type,
             CASE granted.grantee WHEN 0 THEN 'PUBLIC' ELSE granted.grantee::regrole::text END,
@@ -79,6 +89,7 @@ impl Convertible for PostgresStore {
                 LOCK TABLE seriatim_versions;
                 IF EXISTS ({IS_LOGGED}) THEN RETURN; END IF;
                 {REPLACE_TABLE};
+                ALTER TABLE seriatim_versions SET ({VACUUM});
                 INSERT INTO seriatim_versions (logged_key, version, value) VALUES {};
             END $$",
             first_lines(Some(manifest), partitions, header)

@@ -73,7 +73,9 @@ const DROP: &str = "local rows = redis.call('ZRANGEBYLEX', KEYS[1], '-', '+', 'L
 /// Returns the next cursor, and the number of markers that it has removed.
 const UNMARK: &str = "local found, count = redis.call('SCAN', ARGV[2], 'MATCH', 'v:*\\0*', 'COUNT', '1000'), 0 \
     for _, key in ipairs(found[2]) do \
-        if redis.pcall('GET', key) == ARGV[1] then count = count + redis.call('UNLINK', key) end \
+        if redis.call('TYPE', key).ok == 'string' and redis.call('GET', key) == ARGV[1] then \
+            count = count + redis.call('UNLINK', key) \
+        end \
     end \
     return {found[1], count}";
 

@@ -126,6 +126,9 @@ fn reader_of_an_earlier_release_is_noticed_and_then_fails() {
     let remove = |force| convert::remove_markers(&program, force, false, &mut |_, _, _| ());
     assert!(matches!(remove(false), Err(ConvertError::Refused(_))));
     redis.run("SET v:own converted");
+    redis.run("ACL SETUSER default resetkeys ~rows ~seriatim:*");
+    assert!(remove(true).is_err(), "it may not see the markers");
+    redis.run("ACL SETUSER default allkeys");
     assert!(remove(true).unwrap() > 10);
     assert_eq!(redis.query::<Vec<String>>("KEYS v:*").unwrap(), ["v:own"]);
 }
@@ -137,15 +140,22 @@ fn postgres_table_keeps_its_rights_and_names_obstacles() {
     let site = Site::new(vec![shared(server.store(&owner))]);
     let expected = contents(&site.open());
     server.run(&format!("GRANT SELECT ON {owner}.seriatim_versions TO {reader}"));
+    server.run(&format!("ALTER DEFAULT PRIVILEGES FOR ROLE {owner} GRANT DELETE ON TABLES TO {reader}, PUBLIC"));
+    server.run(&format!("ALTER TABLE {owner}.seriatim_versions ENABLE ROW LEVEL SECURITY"));
     server.run(&format!("CREATE VIEW {owner}.report AS SELECT key FROM {owner}.seriatim_versions"));
     assert!(matches!(run(&site.open()), Err(ConvertError::Refused(why)) if why[0].contains("view report")));
     server.run(&format!("DROP VIEW {owner}.report"));
+    server.run(&format!("CREATE POLICY all_rows ON {owner}.seriatim_versions USING (true)"));
+    assert!(matches!(run(&site.open()), Err(ConvertError::Refused(why)) if why[0].contains("policy")));
+    server.run(&format!("DROP POLICY all_rows ON {owner}.seriatim_versions"));
     run(&site.open()).unwrap();
     site.assert_converted(&expected);
     let state = format!(
-        "SELECT concat(has_table_privilege('{reader}', '{owner}.seriatim_versions', 'SELECT'), to_regclass('{owner}.seriatim_direct'))"
+        "SELECT concat(has_table_privilege('{reader}', oid, 'SELECT'), has_table_privilege('{reader}', oid, 'DELETE'), \
+            relrowsecurity, reloptions::text LIKE '%autovacuum%', to_regclass('{owner}.seriatim_direct')) \
+        FROM pg_class WHERE oid = '{owner}.seriatim_versions'::regclass"
     );
-    assert_eq!(server.run(&state), "t");
+    assert_eq!(server.run(&state), "tftt");
 }
 
 #[test]
