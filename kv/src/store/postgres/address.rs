@@ -148,6 +148,10 @@ impl<'a> Options<'a> {
                     ),
                 });
             };
+            // An unset variable in a template must not lower the protection.
+            if value.is_empty() && ["sslmode", "ssl", "requiressl", "sslaccept", "channel_binding"].contains(&name) {
+                return Err(format!("the option `{name}` is empty: give it a value, or remove it"));
+            }
             if value.is_empty() && name != "password" {
                 continue;
             }

@@ -69,8 +69,8 @@ pub(super) fn split(text: &str, is_option: fn(&str) -> bool) -> Result<Parts, &'
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         // JDBC encodes as a form does. Its drivers take a name alone for a flag.
         let pair = if is_jdbc { pair.replace('+', " ") } else { pair.into() };
-        let flag = (is_jdbc && pair == "ssl").then_some(("ssl", "true"));
-        let (name, value) = pair.split_once('=').or(flag).ok_or("each option must have the form NAME=VALUE")?;
+        let flag = (is_jdbc && matches!(&*pair, "ssl" | "ssl=")).then_some(("ssl", "true"));
+        let (name, value) = flag.or(pair.split_once('=')).ok_or("each option must have the form NAME=VALUE")?;
         let name = percent_decode_str(name).decode_utf8_lossy();
         parts.add(&name, decode(value), is_quotable);
         is_quotable = !is_password(&name) && !query.contains('@');

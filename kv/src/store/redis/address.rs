@@ -91,6 +91,9 @@ impl Address {
         match &earlier {
             Some(info) => address.add_server(info),
             None if kind == "unix" => return Err(INVALID.into()),
+            None if [query, fragment].iter().any(|end| end.contains(&format!(";{scheme}:"))) => {
+                return Err("invalid address: put the options of a list after the last address".into());
+            }
             // Celery lists whole addresses.
             None => rest.split(&format!(";{scheme}:")).try_for_each(|one| address.add_hosts(one, scheme))?,
         }
@@ -343,6 +346,7 @@ mod tests {
             ("rediss://u:1?hunter2@a", "a part of the password"),
             ("rediss://u:1?hunter2=x@a", "a part of the password"),
             ("rediss://u:1#hunter2@a", "percent-encode"),
+            ("sentinel://a/0?master_name=m;sentinel://:hunter2@b/0", "after the last address"),
             ("rediss://a,/0", "invalid address"),
         ] {
             let error = Address::parse(address).err().expect(address);

@@ -40,6 +40,8 @@ fn addresses_of_providers_and_frameworks_are_understood() {
             u@srv a b+ h:25060 d VerifyFull Default ["one", "Two"] 16
         jdbc:postgresql://h/d?ssl&sslfactory=org.postgresql.ssl.NonValidatingFactory
             - - h:5432 d Require Unused [] 16
+        jdbc:postgresql://h/d?ssl=
+            - - h:5432 d VerifyFull Default [] 16
         jdbc:postgresql:d
             - - localhost:5432 d Prefer Default [] 16
         postgresql+asyncpg://u:a+b@h/d?ssl=verify-ca&prepared_statement_cache_size=0
@@ -104,6 +106,8 @@ fn errors_name_the_option_but_never_a_password() {
         ("postgres://u:hunter2/d", "a port must be a number"),
         ("postgres://h/d?sslmode=hunter2", "`sslmode` must be one of: disable, allow, prefer, require"),
         ("postgres://h/d?connection_limit=-1", "`connection_limit` must be a whole number"),
+        ("postgres://h/d?sslmode=", "`sslmode` is empty"),
+        ("host=h channel_binding=''", "`channel_binding` is empty"),
         ("postgres://h/d?sslcrl=x", "`sslcrl` is not supported"),
         ("postgres://h/d?gssencmode=require", "`gssencmode` must be one of"),
         ("postgres://h/d?sslnegotiation=direct", "cannot do without TLS"),
