@@ -27,7 +27,7 @@ use seriatim_core::text::quote;
 use seriatim_kv::{Db, StoreError};
 
 use self::load::{Duplicates, Existing, Load, Step};
-use self::report::{Compared, Named, Report};
+use self::report::{Compared, Found, Named, Report};
 use self::source::{Source, SourceArgs};
 use self::spool::Spool;
 use self::targets::{TableArgs, Targets};
@@ -84,7 +84,9 @@ pub fn run(args: &ImportArgs) -> Outcome {
 fn import(args: &ImportArgs) -> Outcome {
     let source = args.source.source(args.targets.has_table())?;
     let place = args.database.place()?;
-    let db = place.open()?;
+    // A cache would answer the comparison in place of the stores.
+    let open = || place.open().inspect(|db| db.set_cache_bytes(0));
+    let db = open()?;
     super::stores::require_database(&db).map_err(|error| match error.is::<seriatim_kv::Error>() {
         true => error,
         false => "the stores hold no database: check their addresses, or create one with `seriatim tables init`".into(),
@@ -108,13 +110,16 @@ fn import(args: &ImportArgs) -> Outcome {
             false => format!("{}. Some rows may be written: remove the cause, and import again", chain(&*error)).into(),
         })?;
         apply_feed(&db);
-        // A new client has none of the rows in its cache, and reads the stores.
-        let reader = if let Place::Served(..) = place { place.open()? } else { db.clone() };
+        // A new client has none of the rows in its mirror either.
+        let reader = if let Place::Served(..) = place { open()? } else { db.clone() };
         let load = Load { db: &reader, ..load };
-        let (mut after, only_in_tables) = (load.run(Step::Compare(started))?, load.only_in(|it| targets.existed(it))?);
-        if args.existing == Existing::Keep {
-            after.excuse(&found);
-        }
+        let mut after = load.run(Step::Compare(started))?;
+        let kept = if args.existing == Existing::Keep { &found } else { &Found::default() };
+        after.excuse(kept);
+        let only_in_tables = load.only_in(|it| targets.existed(it)).unwrap_or_else(|error| {
+            tracing::warn!("the report names no keys that only the tables have: {}", escape(&chain(&*error)));
+            Named::default()
+        });
         let mut changed_in_source = None;
         if source.can_be_read_again() {
             let again = read(args, &source, &mut targets, "reading again", &mut Report::default());
@@ -122,13 +127,14 @@ fn import(args: &ImportArgs) -> Outcome {
                 .map_err(|error| format!("the rows are written, but a second read of the source failed: {error}"))?;
             changed_in_source = Some(changes(args, &source, &targets, [&rows, &again], total)?);
         }
-        report.compared = Some(Compared { found: after, changed_in_source, only_in_tables });
+        report.compared =
+            Some(Compared { differs: after.differs_beyond(kept), found: after, changed_in_source, only_in_tables });
     }
     (report.new, report.unchanged) = (found.missing.count, found.equal);
     *if args.existing == Existing::Keep { &mut report.kept } else { &mut report.overwritten } = found.different.count;
-    if let Some(Compared { found, changed_in_source, .. }) = &report.compared {
+    if let Some(Compared { found, differs, changed_in_source, .. }) = &report.compared {
         let is_steady = changed_in_source.as_ref().is_none_or(|changed| changed.count == 0);
-        report.ok = is_steady && found.missing.count == 0 && found.different.count <= report.kept;
+        report.ok = is_steady && found.missing.count == 0 && !differs;
     }
     args.output.print(&report, Report::write)?;
     Ok(if report.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })

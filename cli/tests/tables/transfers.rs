@@ -178,6 +178,23 @@ fn import_finds_changes_on_both_sides_afterwards() {
 }
 
 #[test]
+fn kept_value_that_expires_excuses_no_other_difference() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let (db, at) = logged::bank(&site, &served);
+    site.list("bank.toml", "proxy", BANK);
+    let (plain, expiring) = (Table::new("p"), Table::new("e").with_time_to_live(Duration::from_secs(3_600)));
+    db.run(|tx| tx.put(&expiring, b"k", b"kept")).unwrap();
+    fs::write(site.path("in.csv"), "table,kind,key,value\ne,ttl=1h,k,1\np,,k,1\n").unwrap();
+    site.proxy(move || {
+        if db.snapshot().and_then(|view| view.get(&plain, b"k")).is_ok_and(|it| it.as_deref() == Some(b"1")) {
+            db.run(|tx| tx.delete(&expiring, b"k").and_then(|()| tx.put(&plain, b"k", b"0"))).unwrap();
+        }
+    });
+    site.run(&format!("import in.csv --existing keep {at}")).prints(3, r#""ok":false"#);
+}
+
+#[test]
 fn export_outlasts_cleaning_and_appears_only_when_complete() {
     let Some(site) = Site::start() else { return };
     let served = Served::start(&QUICK);
@@ -211,6 +228,7 @@ fn export_outlasts_cleaning_and_appears_only_when_complete() {
     assert_eq!(fs::read_to_string(site.path("out")).unwrap(), before);
 
     fs::write(&partial, "left by a kill\n".repeat(1000)).unwrap();
+    site.run(&format!("import out.partial {at}")).fails(2, "an export that was cut off");
     assert_eq!(site.run(&format!("export {at} --to out")).ok()["commit"], 3);
     assert!(!partial.exists() && !fs::read_to_string(site.path("out")).unwrap().contains("kill"));
 }

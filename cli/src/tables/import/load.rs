@@ -204,6 +204,7 @@ impl Load<'_> {
                     }
                     None => {
                         found.missing.add(|| name(table, &row.key));
+                        found.missing_expiring += u64::from(table.time_to_live().is_some());
                         true
                     }
                     Some(value) if value == row.value => {

@@ -56,6 +56,8 @@ struct Hash {
     bytes: usize,
     /// Whether a field had a time to live of its own, even one that was left out.
     has_expiring: bool,
+    /// Whether one has none, and so keeps the hash in existence.
+    has_lasting: bool,
 }
 
 impl RedisArgs {
@@ -130,10 +132,11 @@ impl RedisArgs {
                         return fields.iter().try_for_each(|it| pass(&suffix(&it.name), &it.value, it.expires));
                     }
                     hash.has_expiring |= has_expiring;
+                    hash.has_lasting |= fields.iter().any(|it| !it.expires);
                     hash.add(fields)?;
                     match is_last.then(|| std::mem::take(&mut hash)) {
-                        Some(whole @ Hash { has_expiring, .. }) if !(has_expiring && whole.fields.is_empty()) => {
-                            pass(b"", &whole.value(field)?, has_expiring)
+                        Some(whole @ Hash { has_lasting, .. }) if !(whole.has_expiring && whole.fields.is_empty()) => {
+                            pass(b"", &whole.value(field)?, !has_lasting)
                         }
                         _ => Ok(()),
                     }

@@ -58,7 +58,9 @@ pub struct Found {
     pub expired: u64,
     pub missing: Named,
     pub different: Named,
-    /// Those of them in tables with a time to live.
+    /// Of those two, the keys in tables with a time to live.
+    #[serde(skip)]
+    pub missing_expiring: u64,
     #[serde(skip)]
     pub different_expiring: u64,
 }
@@ -66,14 +68,23 @@ pub struct Found {
 impl Found {
     /// Takes the missing keys for expired, if values that were `kept` account for all of them. Those have ages of their own.
     pub fn excuse(&mut self, kept: &Found) {
-        if self.missing.count + self.different_expiring <= kept.different_expiring {
+        if self.missing.count == self.missing_expiring
+            && self.missing.count + self.different_expiring <= kept.different_expiring
+        {
             self.expired += std::mem::take(&mut self.missing).count;
         }
+    }
+
+    /// Whether more values differ than were `kept`, in tables with a time to live or in the others.
+    pub fn differs_beyond(&self, kept: &Found) -> bool {
+        let lasting = |found: &Found| found.different.count - found.different_expiring;
+        lasting(self) > lasting(kept) || self.different_expiring > kept.different_expiring
     }
 
     pub fn merge(&mut self, other: Found) {
         self.equal += other.equal;
         self.expired += other.expired;
+        self.missing_expiring += other.missing_expiring;
         self.different_expiring += other.different_expiring;
         self.missing.merge(other.missing);
         self.different.merge(other.different);
@@ -84,6 +95,9 @@ impl Found {
 pub struct Compared {
     #[serde(flatten)]
     pub found: Found,
+    /// Whether values differ that were not kept.
+    #[serde(skip)]
+    pub differs: bool,
     /// `None` for a source that can be read only once.
     pub changed_in_source: Option<Named>,
     /// Keys that the source lacks, up to ten. They are no failure.
@@ -128,7 +142,9 @@ impl Report {
             writeln!(out, "note: the source repeats {}", self.duplicates)?;
         }
         self.skipped.iter().try_for_each(|(reason, keys)| writeln!(out, "note: left out ({reason}): {keys}"))?;
-        let Some(Compared { found, changed_in_source, only_in_tables }) = &self.compared else { return Ok(()) };
+        let Some(Compared { found, differs, changed_in_source, only_in_tables }) = &self.compared else {
+            return Ok(());
+        };
         if found.expired > 0 {
             writeln!(out, "note: {} rows have expired already", found.expired)?;
         }
@@ -139,7 +155,7 @@ impl Report {
         if self.ok {
             return writeln!(out, "compared: the tables have the source's value for {} keys", found.equal);
         }
-        let different = Some(&found.different).filter(|different| different.count > *kept);
+        let different = differs.then_some(&found.different);
         let findings = [
             ("the tables lack", Some(&found.missing)),
             ("the tables have other values for", different),

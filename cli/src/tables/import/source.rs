@@ -82,6 +82,10 @@ impl SourceArgs {
                 "--query needs an address such as postgres://USER@HOST/DATABASE",
             ),
             (is_redis && !self.columns.keys.is_empty(), "Redis has no columns: use --strip-prefix in place of --key"),
+            (
+                is_file && path.extension().is_some_and(|it| it == "partial"),
+                "a file NAME.partial is an export that was cut off: export again, or rename it to import that part",
+            ),
             (needs_table && !has_table, "name the table to write to with --table"),
         ];
         match mistakes.iter().find(|(is_made, _)| *is_made) {

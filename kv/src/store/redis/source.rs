@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 
 use redis::{Cmd, FromRedisValue, Value, cmd};
+use seriatim_core::text::quote;
 
 use super::address::Address;
 use super::keys::Keys;
@@ -21,6 +22,8 @@ const ACTION: &str = "read the keys";
 const PAGE_LEN: usize = 500;
 /// The bytes of the strings in one round trip, besides its last.
 const STRINGS_BYTES: usize = 4 << 20;
+/// The fields of a hash are held back until they have this many bytes, in case it goes before its last page.
+const FIELDS_BYTES: usize = 4 << 20;
 /// The hashes whose first pages share a round trip. Together these ask for as many fields as one later page.
 const HASHES_MAX: usize = 32;
 
@@ -165,17 +168,34 @@ fn read_hashes<E>(session: &mut Session, keys: &[(&[u8], bool)], each: Each<E>) 
     let starts: Vec<_> = keys.iter().map(|(key, _)| (*key, 0)).collect();
     let first = hash_pages(session, &starts, PAGE_LEN / HASHES_MAX)?;
     // A hash without fields is gone.
-    for (&(key, expires), mut found) in keys.iter().zip(first).filter(|(_, it)| it.0 != 0 || !it.1.is_empty()) {
-        loop {
-            let (cursor, fields) = found;
-            each(key, expires, Content::Fields { fields, is_last: cursor == 0 })?;
-            if cursor == 0 {
-                break;
-            }
-            found = hash_pages(session, &[(key, cursor)], PAGE_LEN)?.remove(0);
+    let mut found = keys.iter().zip(first).filter(|(_, it)| it.0 != 0 || !it.1.is_empty());
+    found.try_for_each(|(key, first)| read_hash(session, *key, first, each))
+}
+
+/// Goes on from the first page.
+fn read_hash<E>(
+    session: &mut Session,
+    (key, expires): (&[u8], bool),
+    (mut cursor, mut fields): (u64, Vec<Field>),
+    each: Each<E>,
+) -> Result<(), Stop<E>> {
+    let size = |fields: &[Field]| fields.iter().map(|it| size_of::<Field>() + it.name.len() + it.value.len()).sum();
+    let (mut bytes, mut is_begun): (usize, _) = (size(&fields), false);
+    while cursor != 0 {
+        if bytes >= FIELDS_BYTES {
+            each(key, expires, Content::Fields { fields: std::mem::take(&mut fields), is_last: false })?;
+            (bytes, is_begun) = (0, true);
         }
+        let (next, more) = hash_pages(session, &[(key, cursor)], PAGE_LEN)?.remove(0);
+        // The scan of a key that is gone ends like any other.
+        if next == 0 && more.is_empty() && ask::<i64>(session, [about("PTTL", key)].into_iter())? == [-2] {
+            let why = format!("the hash {} went away while it was read: try again", quote(key));
+            return if is_begun { Err(Failure::new(Fault::Refused, why).into()) } else { Ok(()) };
+        }
+        (cursor, bytes) = (next, bytes + size(&more));
+        fields.extend(more);
     }
-    Ok(())
+    each(key, expires, Content::Fields { fields, is_last: true })
 }
 
 /// For each hash and cursor, the next cursor and about `len` fields.

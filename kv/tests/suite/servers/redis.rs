@@ -7,6 +7,7 @@ use std::thread;
 use seriatim_kit::wait_until;
 use seriatim_kv::Durability::{Process, Sync};
 use seriatim_kv::core::{Status, WritePointer};
+use seriatim_kv::store::redis::{Content, plain_keys};
 use seriatim_kv::{Db, Error, PageLimits, RedisStore, Store, StoreName, Table, Versions};
 
 use super::{assert_doubtful, assert_refused, connect, put, read, remove};
@@ -228,4 +229,25 @@ pub fn hang() {
     server.run("CLIENT UNPAUSE");
     put(&store, 2).unwrap();
     assert_eq!(read(&store).unwrap(), [2]);
+}
+
+#[test]
+fn hash_that_goes_while_it_is_read_never_looks_whole() {
+    let Some(server) = RedisServer::start() else { return };
+    // The number of fields in each last part. Both hashes go once any part has arrived.
+    let read = |value_bytes| {
+        let (fields, mut lasts) = (Vec::from_iter((0..1_000).map(|name| (name, "v".repeat(value_bytes)))), Vec::new());
+        for key in ["a", "b"] {
+            command("HSET").arg(key).arg(&fields).exec(&mut server.connection().unwrap()).unwrap();
+        }
+        let ended = plain_keys(&server.address(), b"*", |key| {
+            if let Content::Fields { fields, is_last: true } = key.content {
+                lasts.push(fields.len());
+            }
+            server.query::<()>("DEL a b")
+        });
+        ended.map(|deleted| deleted.map(|()| lasts).unwrap())
+    };
+    assert_eq!(read(1).unwrap(), [1_000]);
+    assert_refused(read(10_000), "went away");
 }
