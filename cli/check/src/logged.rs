@@ -248,6 +248,10 @@ fn inject_faults(
     let mut is_growing = growth.is_some();
     while due < end || needs_more(results.failovers) || is_growing && due < end + 3 * TIMEOUT {
         pool.poll_for(due.saturating_duration_since(Instant::now()))?;
+        if let Some(growth) = growth.filter(|_| due >= end && results.failovers.during_move > 0) {
+            // On a slow machine, further failovers could keep the move from ever ending.
+            harness.holds_within(3 * TIMEOUT, PAUSE, || pool.poll().map(|()| growth.has_ended()))?;
+        }
         let start = harness::calls::feeds(&client)?.first().map_or(start_before, |feed| feed.start);
         results.after_release += u64::from(start > std::mem::replace(&mut start_before, start));
         is_growing &= growth.is_some_and(|growth| !growth.has_ended());
