@@ -160,7 +160,7 @@ pub enum ConvertError {
         store: StoreName,
     },
     /// A cancellation came after the seal.
-    #[error("the conversion can no longer be cancelled, because its copy is complete: repeat it, to let it end")]
+    #[error("the conversion can no longer be cancelled, because its copy is complete: if it was cut off, repeat it")]
     Sealed,
 }
 

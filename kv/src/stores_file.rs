@@ -24,7 +24,7 @@ pub fn parse(file: &Path, text: &str) -> Result<Vec<(StoreName, String)>, String
         (Err(error), _) => Err(format!("{}: {error}", file.display())),
         (Ok(_), _) => {
             let like = format!("{} = \"redis://127.0.0.1:6379\"", escape(&name));
-            Err(format!("{}: a store is a name and its address, as in {like}", file.display()))
+            Err(format!("{}: a store is a name and its address, as in {like}, under no [header]", file.display()))
         }
     };
     table.into_iter().map(store).collect()

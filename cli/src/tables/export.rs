@@ -37,7 +37,7 @@ pub struct ExportArgs {
     /// Table to export; may be repeated [default: all]
     #[arg(long = "table", value_name = "NAME")]
     tables: Vec<String>,
-    /// File to write. It appears when it is complete, and replaces only an earlier export [default: standard output]
+    /// File to write. It appears when it is complete, and replaces only what starts like an export [default: standard output]
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
     /// Format of the rows [default: csv for a file NAME.csv, and otherwise jsonl]

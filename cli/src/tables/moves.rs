@@ -130,6 +130,11 @@ fn keep_moving(
         let (since, moved) = *failing_since.get_or_insert((now, report.moved));
         let since = if moved == report.moved { since } else { failing_since.insert((now, report.moved)).0 };
         if !is_passing(&error) || now.duration_since(since).as_secs() >= args.retry_secs.into() {
+            if matches!(error, seriatim_kv::Error::Store(_)) {
+                tracing::warn!(
+                    "the move is unfinished: keep all its stores, let each take writes, and repeat or undo it"
+                );
+            }
             return Err(error.into());
         } else if stop.load(Ordering::Relaxed) {
             return Ok(report);

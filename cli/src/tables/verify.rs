@@ -109,7 +109,9 @@ impl Partition {
             PartitionState::Current => ("current", None),
             PartitionState::Behind => (
                 "behind",
-                Some("reads are right; the next program that commits, or `seriatim tables clean`, applies the rest"),
+                Some(
+                    "reads are right; the next program that commits, or `seriatim tables clean`, applies the rest if the store has room",
+                ),
             ),
             PartitionState::Missing => (
                 "missing",
