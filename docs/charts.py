@@ -26,7 +26,7 @@ class Point(NamedTuple):
     label: str
     value: float
     line: tuple[float, float]
-    is_good: bool
+    is_blue: bool
     target: Optional[float] = None
 
 
@@ -64,6 +64,13 @@ def other_systems() -> Iterator[Point]:
         yield Point(f"{other} / {ours}, {load}", float(ratio), (1, float(ratio)), float(ratio) >= 1)
 
 
+def workloads() -> Iterator[Point]:
+    for name, direct, logged, *_ in table("| workload | direct,"):
+        for kind, rate in ("direct", direct), ("logged", logged):
+            median, low, high = map(float, re.findall(r"[\d.]+", rate))
+            yield Point(f"{name}, {kind}", median, (low, high), kind == "logged")
+
+
 def chart(title: str, legend: str, ticks: list[float], points: list[Point]) -> str:
     """An SVG with a row for each point. The axis spans the ticks and all lines."""
     ends = [*ticks, *(end for point in points for end in point.line)]
@@ -82,7 +89,7 @@ def chart(title: str, legend: str, ticks: list[float], points: list[Point]) -> s
         parts.append(f'<path d="M{x(tick)} {TOP - 6}V{bottom}" stroke="{GREY if tick == 1 else "#ddd"}"/>')
         parts.append(f'<text x="{x(tick)}" y="{TOP - 11}" text-anchor="middle">{tick:g}</text>')
     for row, point in enumerate(points):
-        y, colour = TOP + ROW * row + 4, BLUE if point.is_good else ORANGE
+        y, colour = TOP + ROW * row + 4, BLUE if point.is_blue else ORANGE
         parts.append(f'<text x="{LEFT - 10}" y="{y + 4}" text-anchor="end">{escape(point.label)}</text>')
         parts.append(f'<path d="M{x(point.line[0])} {y}H{x(point.line[1])}" stroke="{colour}" stroke-width="3" opacity=".4"/>')
         parts.append(f'<circle cx="{x(point.value)}" cy="{y}" r="4" fill="{colour}"/>')
@@ -99,6 +106,9 @@ def drawn() -> Iterator[tuple[Path, str]]:
     title = "Seriatim's rate divided by that of other systems"
     legend = "Rows: other system / Seriatim's operation, connections x depth. Blue: Seriatim is faster. Orange: slower."
     yield DOCS / "images/other-systems.svg", chart(title, legend, [0.5, 1, 2, 5, 10, 20, 50, 100], list(other_systems()))
+    title = "Transactions a second on one Redis"
+    legend = "Dot: median. Line: quartiles. Orange: a direct database. Blue: a logged one."
+    yield DOCS / "images/workloads.svg", chart(title, legend, [300, 1_000, 3_000, 10_000, 30_000], list(workloads()))
 
 
 if __name__ == "__main__":
