@@ -74,7 +74,12 @@ enum Line {
 /// Follows the feed until it is killed.
 pub fn run(args: &ConsumerArgs) -> Outcome {
     let db = open_shards(&args.shard, false, connect(&args.server, ClientOptions::default())?)?;
-    let Err(error) = follow(&db, StoreName::new(&args.holder)?, args);
+    let holder = StoreName::new(&args.holder)?;
+    let Err(mut error) = follow(&db, holder.clone(), args);
+    // A poll knows only its position. The holder says why the entries are gone.
+    if matches!(error, Error::Feed(FeedError::BeforeTail { .. })) {
+        error = db.follow(FollowOptions { holder: Some(holder), ..FollowOptions::default() }).err().unwrap_or(error);
+    }
     print(&[match &error {
         Error::Feed(FeedError::Dropped { .. }) => Line::Dropped,
         error => Line::Failed(chain(error)),
