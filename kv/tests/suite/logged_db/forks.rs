@@ -93,9 +93,11 @@ fn consumer_with_only_a_holder_is_told_of_a_restore() {
 #[test]
 fn running_follower_asks_its_holder_again_after_a_restore() {
     let (mut serving, mut image) = (Serving::start(), Vec::new());
-    let db = Db::new(MemoryStore::new(), serving.client());
+    // The writer's threads take snapshots, and its client ends the connection when one goes back.
+    let store = std::sync::Arc::new(MemoryStore::new());
+    let [db, reader] = [(); 2].map(|()| Db::new(store.clone(), serving.client()));
     db.init_logged().unwrap();
-    let follow = |after| db.follow(FollowOptions { holder: Some(name("consumer")), after, limits: None }).unwrap();
+    let follow = |after| reader.follow(FollowOptions { holder: Some(name("consumer")), after, limits: None }).unwrap();
     let mut crashed = follow(None);
     set(&db, 1).unwrap();
     serving.client().dump_image(&mut image).unwrap();
