@@ -20,6 +20,9 @@ use crate::read::ready;
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The longest pause after a failure, so that a store that is back soon gets what it lacks.
 const RETRY_MAX: Duration = Duration::from_secs(1);
+/// Below this backlog, rounds are this far apart: their steps would cost more than their rows.
+const LIGHT_BYTES: u64 = 128 << 10;
+const LIGHT_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Job {
@@ -84,8 +87,13 @@ fn run(job: Job, core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
         let ended = Instant::now();
         while !io.is_stopping() {
             let due = if has_commit.load(Ordering::SeqCst) { job.pause_min() } else { pause };
-            let Some(left) = due.checked_sub(ended.elapsed()) else { break };
-            thread::park_timeout(left);
+            match due.checked_sub(ended.elapsed()) {
+                Some(left) => thread::park_timeout(left),
+                None if job == Job::Apply && core.backlog() < LIGHT_BYTES && ended.elapsed() < LIGHT_PAUSE => {
+                    thread::park_timeout(job.pause_min());
+                }
+                None => break,
+            }
         }
         let began = Instant::now();
         if io.is_stopping() {
