@@ -2,14 +2,20 @@
 //!
 //! They keep different old versions, so it compares what a snapshot reads from each: every key with its value and its version, every
 //! counter, and the kinds of the tables. A new snapshot goes on each second, so collection need not wait for it.
+//!
+//! A full source cannot take the newest entries. It has nothing to compare for the keys that these write, which are left out.
+
+use std::collections::HashSet;
 
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{Snapshot, WritePointer};
 
 use super::io::Io;
+use super::merged::stored_tables;
 use super::mover::{Halt, Mover};
 use super::{ATTEMPTS_MAX, Logged};
 use crate::catalog::all_tables;
+use crate::counter::rows::key_row;
 use crate::error::Error;
 use crate::read::{Entry, NO_WRITES, Reader, Source};
 use crate::shards::kinds;
@@ -17,7 +23,7 @@ use crate::store::partitions::{Partition, Query};
 use crate::store::{Page, PageLimits, Versions};
 use crate::store_change::{MoveError, PartitionMove};
 
-/// One copy alone, once it has every entry of a snapshot.
+/// One copy alone, once it has reached `end`.
 struct Side<'a, I> {
     db: &'a Logged,
     io: &'a I,
@@ -93,6 +99,24 @@ impl<I: Io> Mover<'_, I> {
         Err(Halt::Setback)
     }
 
+    /// The rows of a partition's keys that the entries after a position write, at least up to `end`.
+    async fn written(
+        &self,
+        partition: Partition,
+        mut after: FeedPosition,
+        end: FeedPosition,
+    ) -> Result<HashSet<Vec<u8>>, Halt> {
+        let mut rows = HashSet::new();
+        while after.csn < end.csn {
+            let entries = self.db.entries_after(self.io, after).await?;
+            after.csn = entries.last().ok_or(Halt::Setback)?.csn;
+            let writes = entries.iter().flat_map(|entry| &entry.writes);
+            let own = writes.filter(|write| write.partition.is_none_or(|of| of == partition));
+            rows.extend(own.map(|write| key_row(&write.row).unwrap_or_else(|| write.row.to_vec())));
+        }
+        Ok(rows)
+    }
+
     async fn compare_some(&mut self, copies: [(usize, Partition); 2], cursor: &mut Cursor) -> Result<Found, Halt> {
         let (db, io, before) = (self.db, self.io, self.moved.compared);
         let snapshot = &*io.snapshot().await?;
@@ -100,10 +124,18 @@ impl<I: Io> Mover<'_, I> {
         if timeline != end.timeline {
             return Ok(Found::Unfinished);
         }
-        let (tables, sides) = (db.tables(io, snapshot).await?, copies.map(|copy| Side { db, io, copy, end, snapshot }));
+        let reached = db.reach(io, copies[0], end).await?;
+        let lacking = self.written(copies[0].1, reached, end).await?;
+        let sides = [(copies[0], reached), (copies[1], end)].map(|(copy, end)| Side { db, io, copy, end, snapshot });
         let [original, copied] = sides.each_ref().map(|source| Reader { source, snapshot });
         copied.source.read(Query::Header).await?;
         self.advance_hold(end).await?;
+        let mut tables = stored_tables(copied).await?;
+        for table in stored_tables(original).await? {
+            if tables.iter().all(|known| known.prefix() != table.prefix()) {
+                tables.push(table);
+            }
+        }
         // A converted database may have tables without a stored kind.
         let mut tables = Vec::from_iter(all_tables(original, tables).await?.0.into_iter().map(|found| found.table));
         tables.sort_by(|one, other| one.prefix().cmp(other.prefix()));
@@ -115,7 +147,9 @@ impl<I: Io> Mover<'_, I> {
                 *cursor = (table.prefix().to_vec(), Vec::new());
             }
             let (kind, top) = (kinds::row_of(&table), snapshot.read_pointer);
-            if original.newest_version(&kind, top).await? != copied.newest_version(&kind, top).await? {
+            if !lacking.contains(&kind)
+                && original.newest_version(&kind, top).await? != copied.newest_version(&kind, top).await?
+            {
                 return Ok(Found::Different(table.name().to_owned()));
             }
             let mut one = original.range(&table, cursor.1.clone().., &NO_WRITES)?;
@@ -124,7 +158,14 @@ impl<I: Io> Mover<'_, I> {
             let has_adds = table.has_adds()?;
             let comparable = |entry: Entry| Entry { version: entry.version.filter(|_| !has_adds), ..entry };
             loop {
-                let pair = [one.advance().await?, other.advance().await?].map(|entry| entry.map(comparable));
+                let mut pair = [None, None];
+                for (side, next) in [&mut one, &mut other].into_iter().zip(&mut pair) {
+                    while next.is_none()
+                        && let Some(entry) = side.advance().await?
+                    {
+                        *next = (!lacking.contains(&table.row(&entry.key)?)).then(|| comparable(entry));
+                    }
+                }
                 let Some(key) = pair.iter().flatten().map(|entry| &entry.key).min() else { break };
                 cursor.1.clone_from(key);
                 if pair[0] != pair[1] {

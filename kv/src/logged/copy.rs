@@ -73,6 +73,23 @@ impl Logged {
         }
         Err(unsteady())
     }
+
+    /// Brings a whole copy to `end`, and returns that. If its store refuses, as a full one does, it returns where the copy has stopped.
+    pub(super) async fn reach(
+        &self,
+        io: &impl Io,
+        (store, partition): (usize, Partition),
+        end: FeedPosition,
+    ) -> Result<FeedPosition, Error> {
+        match self.read_reached(io, (store, partition), self.hooks().copied(end), &Query::Header).await {
+            Err(refusal @ Error::Store(StoreError::Refused { .. })) => {
+                let header = read(io, store, partition, Query::Header).await?.header;
+                let stopped = header.filter(|it| it.timeline == end.timeline).ok_or(refusal)?.position.csn;
+                Ok(FeedPosition { csn: stopped.min(end.csn), ..end })
+            }
+            reached => reached.map(|_| end),
+        }
+    }
 }
 
 impl<I: Io> Mover<'_, I> {
@@ -166,7 +183,9 @@ impl<I: Io> Mover<'_, I> {
 
     async fn fill(&mut self, source: usize, draft: &mut Draft) -> Result<(), Halt> {
         let Draft { store, partition, .. } = *draft;
-        let (db, first) = (self.db, self.begin_hold().await?);
+        let (db, held) = (self.db, self.begin_hold().await?);
+        // The source's own holder keeps the entries that it lacks.
+        let first = db.reach(self.io, (source, partition), held).await?;
         let position = Position { csn: first.csn, writes: 0 };
         let mut whole = Header { timeline: first.timeline, position, bound: WritePointer(0), undoing: None };
         let limits = PageLimits { rows: db.settings.step_rows, versions: VERSIONS_FIRST };

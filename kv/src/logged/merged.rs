@@ -75,19 +75,7 @@ impl Logged {
 
     /// The tables whose kind is stored.
     pub async fn tables(&self, io: &impl Io, snapshot: &Snapshot) -> Result<Vec<Table>, Error> {
-        let (reader, mut tables) = (self.reader(io, snapshot), Vec::new());
-        let [first, end] = [kinds::TAG, kinds::TAG + 1].map(|tag| records::row(tag, &[]));
-        let mut next = Some(first.clone());
-        while let Some(start) = next {
-            let page = reader.source.scan(&start, &end, snapshot.read_pointer, PageLimits::default()).await?;
-            for Row { row, versions } in page.rows {
-                if let Some(Version { value: Some(kind), .. }) = reader.choose(&row, versions, WritePointer(0)).await? {
-                    tables.push(Table::of_prefix(&row[first.len()..])?.with_stored_kind(&kind)?);
-                }
-            }
-            next = page.next;
-        }
-        Ok(tables)
+        stored_tables(self.reader(io, snapshot)).await
     }
 
     /// Reads with one call to each store.
@@ -350,6 +338,23 @@ impl<I: Io> Source for Merged<'_, I> {
     fn check(&self) -> Result<(), Error> {
         Ok(())
     }
+}
+
+/// The tables whose kind a source has.
+pub(super) async fn stored_tables(reader: Reader<'_, impl Source>) -> Result<Vec<Table>, Error> {
+    let (snapshot, mut tables) = (reader.snapshot, Vec::new());
+    let [first, end] = [kinds::TAG, kinds::TAG + 1].map(|tag| records::row(tag, &[]));
+    let mut next = Some(first.clone());
+    while let Some(start) = next {
+        let page = reader.source.scan(&start, &end, snapshot.read_pointer, PageLimits::default()).await?;
+        for Row { row, versions } in page.rows {
+            if let Some(Version { value: Some(kind), .. }) = reader.choose(&row, versions, WritePointer(0)).await? {
+                tables.push(Table::of_prefix(&row[first.len()..])?.with_stored_kind(&kind)?);
+            }
+        }
+        next = page.next;
+    }
+    Ok(tables)
 }
 
 fn only_row(page: Option<Page>) -> Versions {

@@ -288,6 +288,27 @@ fn copy_that_a_store_refuses_is_removed_from_it() {
     assert_eq!((db.remove_store(&name("c")).unwrap().partitions, sum(&db).unwrap()), (0, 60));
 }
 
+#[test]
+fn full_store_is_relieved_by_a_new_one() {
+    let Some(redis) = RedisServer::start() else { return };
+    let (c, views) = (Node::default(), Table::new("views").with_adds());
+    let db = Db::sharded([(name("a"), redis.store())], embedded()).with_connector(move |_| Ok(Some(c.clone().into())));
+    let add = |keys| db.run(|tx| (0..keys).try_for_each(|key| tx.add(&views, &[key], 1)));
+    db.init_logged_with(4).and_then(|_| set(&db, 1)).and_then(|()| add(20)).and_then(|()| db.catch_up()).unwrap();
+    redis.run("CONFIG SET maxmemory 1");
+    db.run(|tx| (0..10).try_for_each(|key| tx.delete(&accounts(), &[key]))).and_then(|()| add(10)).unwrap();
+    db.run(|tx| (10..20).try_for_each(|key| tx.put(&Table::new("new"), &[key], b""))).unwrap();
+    assert!(db.catch_up().unwrap_err().to_string().contains("maxmemory"));
+    let tables = db.tables().unwrap();
+    let before = contents(&db, &tables);
+
+    let (added, removed) = (db.add_store(&name("c")).unwrap(), db.remove_store(&name("a")).unwrap());
+    assert_eq!(added.compared + removed.compared, 50 + 10, "the keys that the full store has up to date");
+    db.catch_up().unwrap();
+    assert_eq!((shares(&db), tail_bytes(&db), before.len()), (vec![("c".into(), 4)], 0, 80));
+    assert_eq!(contents(&db, &tables), before);
+}
+
 fn contents(db: &Db, tables: &[Table]) -> BTreeMap<(String, Vec<u8>), Vec<u8>> {
     let view = db.snapshot().unwrap();
     let of = |table: &Table| {
