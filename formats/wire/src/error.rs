@@ -68,6 +68,14 @@ pub enum DecodeError {
         /// Its value.
         value: u64,
     },
+    /// A request has too many items. A server refuses it and keeps the connection.
+    #[error("the request has more than {max} {what}")]
+    TooMany {
+        /// The items.
+        what: &'static str,
+        /// The limit.
+        max: u64,
+    },
     /// Bytes that should be UTF-8 and are not.
     #[error("{what} is not UTF-8")]
     NotText {
@@ -107,7 +115,7 @@ impl DecodeError {
             DecodeError::FrameTooLarge { .. } => ErrorCode::FrameTooLarge,
             DecodeError::UnknownOp(_) => ErrorCode::UnknownOp,
             DecodeError::BadMagic(_) => ErrorCode::NotHello,
-            DecodeError::CountTooLarge { .. } => ErrorCode::LimitExceeded,
+            DecodeError::CountTooLarge { .. } | DecodeError::TooMany { .. } => ErrorCode::LimitExceeded,
             _ => ErrorCode::Malformed,
         }
     }
@@ -118,6 +126,7 @@ impl DecodeError {
             DecodeError::FrameTooLarge { len, max } => (len, max),
             DecodeError::UnknownOp(op) => (u64::from(op), 0),
             DecodeError::CountTooLarge { value, .. } => (value, u32::MAX.into()),
+            DecodeError::TooMany { max, .. } => (max + 1, max),
             _ => (0, 0),
         }
     }

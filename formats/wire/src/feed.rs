@@ -98,14 +98,14 @@ fn take_map(reader: &mut Reader<'_>) -> Result<FeedMap, DecodeError> {
     Ok(FeedMap { id: reader.varint()?, bytes: reader.blob()?.to_vec() })
 }
 
-fn put_option<T>(body: &mut Vec<u8>, value: Option<T>, put: impl FnOnce(&mut Vec<u8>, T)) {
+pub(crate) fn put_option<T>(body: &mut Vec<u8>, value: Option<T>, put: impl FnOnce(&mut Vec<u8>, T)) {
     body.push(value.is_some().into());
     if let Some(value) = value {
         put(body, value);
     }
 }
 
-fn take_option<'a, T>(
+pub(crate) fn take_option<'a, T>(
     reader: &mut Reader<'a>,
     take: impl FnOnce(&mut Reader<'a>) -> Result<T, DecodeError>,
 ) -> Result<Option<T>, DecodeError> {

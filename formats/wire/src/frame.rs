@@ -281,7 +281,7 @@ impl<'o> FrameWriter<'o> {
         FrameWriter::open(out, Op::ERROR, id)
     }
 
-    fn open(out: &'o mut Vec<u8>, op: u8, id: u64) -> FrameWriter<'o> {
+    pub(crate) fn open(out: &'o mut Vec<u8>, op: u8, id: u64) -> FrameWriter<'o> {
         let start = out.len();
         let [i0, i1, i2, i3, i4, i5, i6, i7] = id.to_le_bytes();
         out.extend_from_slice(&[0, 0, 0, 0, op, 0, 0, 0, i0, i1, i2, i3, i4, i5, i6, i7]);

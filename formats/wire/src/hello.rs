@@ -151,7 +151,9 @@ impl Features {
     pub const PRIORITY: Features = Features(16);
     /// The server answers the operations of [`feed`](crate::feed).
     pub const FEEDS: Features = Features(32);
-    /// All that this crate knows.
+    /// The server is a table server: it answers the operations of [`tables`](crate::tables), and not those of a sequencer.
+    pub const TABLES: Features = Features(64);
+    /// All that a sequencer has.
     pub const ALL: Features = Features(
         Features::CHAINED_BEGIN.0
             | Features::QUEUED_BEGIN.0

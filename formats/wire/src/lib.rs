@@ -39,6 +39,7 @@ pub mod samples;
 mod snapshot;
 mod state;
 mod stores;
+pub mod tables;
 mod writes;
 
 pub use admin::{Fenced, IMAGE_PAGE_BYTES_MAX, ImagePage, ImageRequest, Truncated};

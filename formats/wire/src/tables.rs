@@ -1,0 +1,47 @@
+//! The messages of a table server, which has [`Features::TABLES`](crate::Features::TABLES). `formats/wire/TABLES.md` specifies them.
+
+mod failure;
+pub mod replies;
+mod requests;
+mod writes;
+
+pub use failure::{Conflict, Failure, FailureKind, FeedReason};
+pub use requests::{Action, Begin, Call, Follow, FollowAction, Keys, Range, Step, Target};
+pub use writes::{Write, Writes};
+
+use crate::frame::{FrameWriter, Op};
+
+/// The most writes, and the most keys, in one request.
+pub const ITEMS_MAX: usize = 4096;
+/// The size from which a result takes no further value, and a request should take no further write.
+pub const PAGE_BYTES: usize = 1 << 20;
+
+/// An operation of a table server.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
+#[non_exhaustive]
+#[repr(u8)]
+pub enum TableOp {
+    /// A [`Step`] of a transaction.
+    Transaction = 36,
+    /// A [`Follow`].
+    Follow = 37,
+    /// Lists the tables.
+    Tables = 38,
+}
+
+impl TableOp {
+    /// The operation of a request with this code.
+    pub fn from_u8(code: u8) -> Option<TableOp> {
+        [TableOp::Transaction, TableOp::Follow, TableOp::Tables].into_iter().find(|op| *op as u8 == code)
+    }
+
+    /// Opens a request.
+    pub fn request(self, out: &mut Vec<u8>, id: u64) -> FrameWriter<'_> {
+        FrameWriter::open(out, self as u8, id)
+    }
+
+    /// Opens its reply.
+    pub fn reply(self, out: &mut Vec<u8>, id: u64) -> FrameWriter<'_> {
+        FrameWriter::open(out, self as u8 | Op::REPLY, id)
+    }
+}

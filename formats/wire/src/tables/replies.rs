@@ -1,0 +1,228 @@
+//! The replies of a table server. The layout of a result depends on its request.
+
+use seriatim_types::{CommitNumber, WritePointer};
+
+use super::failure::Failure;
+use super::requests::{Action, Call, FollowAction};
+use super::writes::Write;
+use crate::bytes::{Reader, put_blob, put_text, put_u64, put_varint};
+use crate::error::DecodeError;
+use crate::feed::{put_option, take_option};
+use crate::stores::take_bool;
+
+/// A reply.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Reply<'a> {
+    /// To a step, with its transaction.
+    Transaction(Result<(WritePointer, Found), Failure>),
+    /// To a follow: the new cursor, and the follower's position with the result.
+    Follow(&'a [u8], Result<(&'a str, Followed<'a>), Failure>),
+    /// The tables.
+    Tables(Result<Vec<TableInfo>, Failure>),
+}
+
+/// The result of a step.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Found {
+    /// That of a Write or an Abort.
+    Nothing,
+    /// The values of the first keys.
+    Values(Vec<Option<Vec<u8>>>),
+    /// The counters of the first keys.
+    Counters(Vec<i64>),
+    /// Keys and values, and whether there may be more.
+    Page(Vec<(Vec<u8>, Vec<u8>)>, bool),
+    /// The commit number; 0 if nothing was written.
+    Committed(CommitNumber),
+}
+
+/// The result of a follow.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Followed<'a> {
+    /// None but the position.
+    Nothing,
+    /// The next commits.
+    Commits(Vec<Commit<'a>>),
+    /// The transaction of a first copy.
+    Copy(WritePointer),
+}
+
+/// A commit in the feed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Commit<'a> {
+    /// Its position.
+    pub position: String,
+    /// Its transaction.
+    pub tx: WritePointer,
+    /// Its time, in ms since the Unix epoch.
+    pub at_ms: u64,
+    /// Its label, or empty.
+    pub label: &'a str,
+    /// Its changes, and then its messages.
+    pub writes: Vec<Write<'a>>,
+}
+
+/// A table and its kind.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TableInfo {
+    /// Its name.
+    pub name: String,
+    /// Its values are counters.
+    pub is_counters: bool,
+    /// The time after which its values expire.
+    pub time_to_live_ms: Option<u64>,
+}
+
+impl<'a> Reply<'a> {
+    /// Appends its body.
+    pub fn put(&self, body: &mut Vec<u8>) {
+        match self {
+            Reply::Transaction(result) => put_result(body, result, |body, (tx, found)| {
+                put_u64(body, tx.0);
+                found.put(body);
+            }),
+            Reply::Follow(cursor, result) => {
+                put_blob(body, cursor);
+                put_result(body, result, |body, (position, followed)| {
+                    put_text(body, position);
+                    match followed {
+                        Followed::Nothing => {}
+                        Followed::Commits(commits) => commits.iter().for_each(|commit| commit.put(body)),
+                        Followed::Copy(tx) => put_u64(body, tx.0),
+                    }
+                });
+            }
+            Reply::Tables(result) => put_result(body, result, |body, tables| {
+                for table in tables {
+                    put_text(body, &table.name);
+                    body.push(table.is_counters.into());
+                    put_option(body, table.time_to_live_ms, put_varint);
+                }
+            }),
+        }
+    }
+
+    /// Decodes the body of the reply to a request.
+    ///
+    /// # Errors
+    /// If it is invalid, or does not fit the request.
+    pub fn decode(call: &Call<'_>, body: &'a [u8]) -> Result<Reply<'a>, DecodeError> {
+        let mut reader = Reader(body);
+        match call {
+            Call::Transaction(step) => {
+                take_result(reader, |reader| Ok((reader.pointer()?, Found::take(&step.action, reader)?)))
+                    .map(Reply::Transaction)
+            }
+            Call::Follow(follow) => {
+                let cursor = reader.blob()?;
+                let result = take_result(reader, |reader| {
+                    let position = reader.text("position")?;
+                    Ok(match follow.action {
+                        FollowAction::Poll(_) => (position, Followed::Commits(take_all(reader, Commit::take)?)),
+                        FollowAction::FirstCopy(_) => (position, Followed::Copy(reader.pointer()?)),
+                        _ => (position, Followed::Nothing),
+                    })
+                });
+                Ok(Reply::Follow(cursor, result?))
+            }
+            Call::Tables => {
+                let table = |reader: &mut Reader<'_>| {
+                    let (name, is_counters) = (reader.text("table")?.to_owned(), take_bool(reader)?);
+                    Ok(TableInfo { name, is_counters, time_to_live_ms: take_option(reader, Reader::varint)? })
+                };
+                take_result(reader, |reader| take_all(reader, table)).map(Reply::Tables)
+            }
+        }
+    }
+}
+
+impl Found {
+    fn put(&self, body: &mut Vec<u8>) {
+        match self {
+            Found::Nothing => {}
+            Found::Values(values) => values.iter().for_each(|value| put_option(body, value.as_deref(), put_blob)),
+            Found::Counters(counters) => counters.iter().for_each(|counter| put_u64(body, *counter as u64)),
+            Found::Page(entries, has_more) => {
+                body.push((*has_more).into());
+                entries.iter().flat_map(|(key, value)| [key, value]).for_each(|bytes| put_blob(body, bytes));
+            }
+            Found::Committed(csn) => put_varint(body, csn.0),
+        }
+    }
+
+    fn take(action: &Action<'_>, reader: &mut Reader<'_>) -> Result<Found, DecodeError> {
+        let bytes = |reader: &mut Reader<'_>| reader.blob().map(<[u8]>::to_vec);
+        Ok(match action {
+            Action::Write | Action::Abort => Found::Nothing,
+            Action::Get(asked) => {
+                Found::Values(take_some(reader, true, asked.keys.len() as u64, |reader| take_option(reader, bytes))?)
+            }
+            Action::Count(asked) => {
+                Found::Counters(take_some(reader, true, asked.keys.len() as u64, |reader| Ok(reader.u64()? as i64))?)
+            }
+            Action::Scan(range) => {
+                let has_more = take_bool(reader)?;
+                Found::Page(
+                    take_some(reader, has_more, range.limit, |reader| Ok((bytes(reader)?, bytes(reader)?)))?,
+                    has_more,
+                )
+            }
+            Action::Commit | Action::Settle => Found::Committed(CommitNumber(reader.varint()?)),
+        })
+    }
+}
+
+impl<'a> Commit<'a> {
+    fn put(&self, body: &mut Vec<u8>) {
+        put_text(body, &self.position);
+        put_u64(body, self.tx.0);
+        put_varint(body, self.at_ms);
+        put_text(body, self.label);
+        put_varint(body, self.writes.len() as u64);
+        self.writes.iter().for_each(|write| write.put(body));
+    }
+
+    fn take(reader: &mut Reader<'a>) -> Result<Commit<'a>, DecodeError> {
+        let (position, tx) = (reader.text("position")?.to_owned(), reader.pointer()?);
+        let (at_ms, label) = (reader.varint()?, reader.text("label")?);
+        let writes = (0..reader.varint()?).map(|_| Write::take(reader)).collect::<Result<_, _>>()?;
+        Ok(Commit { position, tx, at_ms, label, writes })
+    }
+}
+
+fn put_result<T>(body: &mut Vec<u8>, result: &Result<T, Failure>, put: impl FnOnce(&mut Vec<u8>, &T)) {
+    match result {
+        Ok(value) => {
+            body.push(0);
+            put(body, value);
+        }
+        Err(failure) => failure.put(body),
+    }
+}
+
+fn take_result<'a, T>(
+    mut reader: Reader<'a>,
+    take: impl FnOnce(&mut Reader<'a>) -> Result<T, DecodeError>,
+) -> Result<Result<T, Failure>, DecodeError> {
+    match reader.u8()? {
+        0 => take(&mut reader).and_then(|value| reader.finish().map(|()| Ok(value))),
+        kind => Failure::take(kind, reader).map(Err),
+    }
+}
+
+fn take_all<'a, T>(
+    reader: &mut Reader<'a>,
+    take: impl Fn(&mut Reader<'a>) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    take_some(reader, false, u64::MAX, take)
+}
+
+/// Up to `max` items. Without one that is needed, a client would ask for ever.
+fn take_some<'a, T>(
+    reader: &mut Reader<'a>,
+    needs_one: bool,
+    max: u64,
+    take: impl Fn(&mut Reader<'a>) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    (0..max).map_while(|at| (!reader.is_empty() || needs_one && at == 0).then(|| take(reader))).collect()
+}

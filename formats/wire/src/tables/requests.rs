@@ -1,0 +1,299 @@
+//! The requests to a table server. They borrow from their frames.
+
+use seriatim_types::WritePointer;
+
+use super::writes::Writes;
+use super::{ITEMS_MAX, TableOp};
+use crate::bytes::{Reader, put_blob, put_text, put_u64, put_varint};
+use crate::error::DecodeError;
+use crate::feed::{put_option, take_option};
+use crate::frame::{FLAG_DEFER_SYNC, Frame};
+use crate::stores::take_bool;
+
+const SERIALIZABLE: u8 = 1;
+const ONCE: u8 = 2;
+
+/// A request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Call<'a> {
+    /// See [`TableOp::Transaction`].
+    Transaction(Step<'a>),
+    /// See [`TableOp::Follow`].
+    Follow(Follow<'a>),
+    /// See [`TableOp::Tables`].
+    Tables,
+}
+
+/// One round trip of a transaction.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Step<'a> {
+    /// The transaction.
+    pub target: Target<'a>,
+    /// The writes since its last step.
+    pub writes: Writes<'a>,
+    /// The work after them.
+    pub action: Action<'a>,
+}
+
+/// The transaction of a step.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Target<'a> {
+    /// One that begins with it.
+    New(Begin<'a>),
+    /// One that has begun.
+    Open(WritePointer),
+}
+
+/// The options of a new transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Begin<'a> {
+    /// Its reads are checked too.
+    pub is_serializable: bool,
+    /// It ends with the reply, unless that leaves something to read.
+    pub is_once: bool,
+    /// 0 for the default.
+    pub timeout_ms: u64,
+    /// The number that its retries share, or 0.
+    pub run: u64,
+    /// The number of its function.
+    pub site: u64,
+    /// Empty for that of the connection.
+    pub label: &'a str,
+}
+
+/// The work of a step.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Action<'a> {
+    /// Only takes the writes.
+    Write,
+    /// Reads values.
+    Get(Keys<'a>),
+    /// Reads counters.
+    Count(Keys<'a>),
+    /// Reads a page of a range.
+    Scan(Range<'a>),
+    /// Commits.
+    Commit,
+    /// Aborts.
+    Abort,
+    /// Resolves a commit in doubt.
+    Settle,
+}
+
+/// Keys of one table.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Keys<'a> {
+    /// The table.
+    pub table: &'a str,
+    /// At most [`ITEMS_MAX`].
+    pub keys: Vec<&'a [u8]>,
+}
+
+/// The keys of a table that have a prefix and lie between two bounds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Range<'a> {
+    /// The table.
+    pub table: &'a str,
+    /// The prefix.
+    pub prefix: &'a [u8],
+    /// The lower bound.
+    pub start: &'a [u8],
+    /// The key `start` is left out.
+    pub excludes_start: bool,
+    /// The upper bound, which is left out.
+    pub end: Option<&'a [u8]>,
+    /// The most entries; at least 1.
+    pub limit: u64,
+}
+
+/// A request of a feed's consumer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Follow<'a> {
+    /// Its holder, or empty.
+    pub holder: &'a str,
+    /// Its state, from the last reply.
+    pub cursor: &'a [u8],
+    /// The work.
+    pub action: FollowAction<'a>,
+}
+
+/// The work of a [`Follow`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FollowAction<'a> {
+    /// Starts after this position, unless it is empty.
+    Open(&'a str),
+    /// Reads the next commits, and waits for them for so many ms.
+    Poll(u64),
+    /// Releases the entries up to this position.
+    Acknowledge(&'a str),
+    /// Begins a transaction with this timeout in ms, and moves to its snapshot.
+    FirstCopy(u64),
+    /// Removes the holder.
+    Remove,
+}
+
+impl<'a> Call<'a> {
+    /// Decodes and validates a whole request.
+    ///
+    /// # Errors
+    /// If the operation is not a [`TableOp`], or the body is invalid.
+    pub fn decode(frame: &Frame<'a>) -> Result<Call<'a>, DecodeError> {
+        let (op, mut reader) =
+            (TableOp::from_u8(frame.op).ok_or(DecodeError::UnknownOp(frame.op))?, Reader(frame.body));
+        if frame.flags & !FLAG_DEFER_SYNC != 0 {
+            return Err(DecodeError::UnknownFlags { what: "request", flags: frame.flags.into() });
+        }
+        let call = match op {
+            TableOp::Transaction => Call::Transaction(Step::take(&mut reader)?),
+            TableOp::Follow => Call::Follow(Follow::take(&mut reader)?),
+            TableOp::Tables => Call::Tables,
+        };
+        reader.finish().map(|()| call)
+    }
+
+    /// Its operation.
+    pub fn op(&self) -> TableOp {
+        match self {
+            Call::Transaction(_) => TableOp::Transaction,
+            Call::Follow(_) => TableOp::Follow,
+            Call::Tables => TableOp::Tables,
+        }
+    }
+
+    /// Appends its body.
+    pub fn put(&self, body: &mut Vec<u8>) {
+        match self {
+            Call::Transaction(step) => step.put(body),
+            Call::Follow(follow) => follow.put(body),
+            Call::Tables => {}
+        }
+    }
+}
+
+impl<'a> Step<'a> {
+    fn take(reader: &mut Reader<'a>) -> Result<Step<'a>, DecodeError> {
+        let target = match reader.pointer()? {
+            WritePointer(0) => Target::New(Begin::take(reader)?),
+            tx => Target::Open(tx),
+        };
+        let action = match (reader.u8()?, target) {
+            (0, _) => Action::Write,
+            (1, _) => Action::Get(Keys::take(reader)?),
+            (2, _) => Action::Count(Keys::take(reader)?),
+            (3, _) => Action::Scan(Range::take(reader)?),
+            (4, Target::Open(_)) => Action::Commit,
+            (5, Target::Open(_)) => Action::Abort,
+            (6, Target::Open(_)) => Action::Settle,
+            (code, _) => return Err(DecodeError::UnknownNumber { what: "action", code: code.into() }),
+        };
+        let writes = match (target, &action) {
+            (Target::New(Begin { is_once: true, .. }), _) | (_, Action::Abort | Action::Settle) => Writes::default(),
+            _ => Writes::take(reader)?,
+        };
+        Ok(Step { target, writes, action })
+    }
+
+    fn put(&self, body: &mut Vec<u8>) {
+        match self.target {
+            Target::Open(tx) => put_u64(body, tx.0),
+            Target::New(begin) => begin.put(body),
+        }
+        match &self.action {
+            Action::Write => body.push(0),
+            Action::Get(keys) => keys.put(1, body),
+            Action::Count(keys) => keys.put(2, body),
+            Action::Scan(range) => range.put(body),
+            Action::Commit => body.push(4),
+            Action::Abort => body.push(5),
+            Action::Settle => body.push(6),
+        }
+        body.extend_from_slice(self.writes.0);
+    }
+}
+
+impl<'a> Begin<'a> {
+    fn take(reader: &mut Reader<'a>) -> Result<Begin<'a>, DecodeError> {
+        let flags = reader.u8()?;
+        if flags & !(SERIALIZABLE | ONCE) != 0 {
+            return Err(DecodeError::UnknownFlags { what: "begin", flags: flags.into() });
+        }
+        let (is_serializable, is_once) = (flags & SERIALIZABLE != 0, flags & ONCE != 0);
+        let (timeout_ms, run, site) = (reader.varint()?, reader.varint()?, reader.varint()?);
+        Ok(Begin { is_serializable, is_once, timeout_ms, run, site, label: reader.text("label")? })
+    }
+
+    fn put(&self, body: &mut Vec<u8>) {
+        put_u64(body, 0);
+        body.push(u8::from(self.is_serializable) * SERIALIZABLE + u8::from(self.is_once) * ONCE);
+        [self.timeout_ms, self.run, self.site].into_iter().for_each(|number| put_varint(body, number));
+        put_text(body, self.label);
+    }
+}
+
+impl<'a> Keys<'a> {
+    fn take(reader: &mut Reader<'a>) -> Result<Keys<'a>, DecodeError> {
+        let (table, count) = (reader.text("table")?, reader.varint()?);
+        if count > ITEMS_MAX as u64 {
+            return Err(DecodeError::TooMany { what: "keys", max: ITEMS_MAX as u64 });
+        }
+        Ok(Keys { table, keys: (0..count).map(|_| reader.blob()).collect::<Result<_, _>>()? })
+    }
+
+    fn put(&self, action: u8, body: &mut Vec<u8>) {
+        body.push(action);
+        put_text(body, self.table);
+        put_varint(body, self.keys.len() as u64);
+        self.keys.iter().for_each(|key| put_blob(body, key));
+    }
+}
+
+impl<'a> Range<'a> {
+    fn take(reader: &mut Reader<'a>) -> Result<Range<'a>, DecodeError> {
+        let (table, prefix, start) = (reader.text("table")?, reader.blob()?, reader.blob()?);
+        let (excludes_start, end) = (take_bool(reader)?, take_option(reader, Reader::blob)?);
+        match reader.varint()? {
+            0 => Err(DecodeError::OutOfRange { what: "limit of a scan", value: 0 }),
+            limit => Ok(Range { table, prefix, start, excludes_start, end, limit }),
+        }
+    }
+
+    fn put(&self, body: &mut Vec<u8>) {
+        body.push(3);
+        [self.table.as_bytes(), self.prefix, self.start].into_iter().for_each(|bytes| put_blob(body, bytes));
+        body.push(self.excludes_start.into());
+        put_option(body, self.end, put_blob);
+        put_varint(body, self.limit);
+    }
+}
+
+impl<'a> Follow<'a> {
+    fn take(reader: &mut Reader<'a>) -> Result<Follow<'a>, DecodeError> {
+        let (code, holder, cursor) = (reader.u8()?, reader.text("holder")?, reader.blob()?);
+        let action = match code {
+            0 => FollowAction::Open(reader.text("position")?),
+            1 => FollowAction::Poll(reader.varint()?),
+            2 => FollowAction::Acknowledge(reader.text("position")?),
+            3 => FollowAction::FirstCopy(reader.varint()?),
+            4 => FollowAction::Remove,
+            _ => return Err(DecodeError::UnknownNumber { what: "action", code: code.into() }),
+        };
+        Ok(Follow { holder, cursor, action })
+    }
+
+    fn put(&self, body: &mut Vec<u8>) {
+        body.push(match self.action {
+            FollowAction::Open(_) => 0,
+            FollowAction::Poll(_) => 1,
+            FollowAction::Acknowledge(_) => 2,
+            FollowAction::FirstCopy(_) => 3,
+            FollowAction::Remove => 4,
+        });
+        put_text(body, self.holder);
+        put_blob(body, self.cursor);
+        match self.action {
+            FollowAction::Open(position) | FollowAction::Acknowledge(position) => put_text(body, position),
+            FollowAction::Poll(ms) | FollowAction::FirstCopy(ms) => put_varint(body, ms),
+            FollowAction::Remove => {}
+        }
+    }
+}
