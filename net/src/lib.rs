@@ -17,6 +17,7 @@
 //! | `server`, `loop_clock` | the entry point and its settings; the event loop's time |
 //! | `worker` | threads that decide beside the event loop |
 //! | `cluster` | leadership, membership changes and the connections between members |
+//! | `port` | the same connections, admission and backpressure for the table server |
 //! | `tephra` | the gateway for Apache Tephra's clients |
 //! | `admin`, `monitoring` | the HTTP admin port, and what it reports |
 //! | every `injected_bugs.rs` | bugs that prove the checkers; skip them on a first reading |
@@ -30,6 +31,8 @@ mod deprecated;
 mod loop_clock;
 mod monitoring;
 mod pipeline;
+#[doc(hidden)]
+pub mod port;
 mod request_handler;
 mod server;
 mod tephra;

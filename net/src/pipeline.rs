@@ -56,14 +56,13 @@ use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network, NetworkEvent};
 use crate::transport::table::ConnectionTable;
 use crate::worker::pool::Workers;
-use admission::Admission;
-pub(crate) use admission::InternalAccess;
-use backpressure::BufferLimits;
+pub(crate) use admission::{Admission, InternalAccess};
+pub(crate) use backpressure::BufferLimits;
 use current::Current;
 use large::{LARGE_BYTES, LargeRequests, is_large};
 #[cfg(not(feature = "cluster"))]
 use leadership::Leadership;
-use maintenance::Schedule;
+pub(crate) use maintenance::Schedule;
 use sessions::Sessions;
 use sliced::{NamedTransactions, SlicedQueue};
 use waiting::{NAP, Wait, Waiting};
@@ -648,20 +647,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.deny_with(connection, id, ErrorReply::new(error.code(), &message).with_numbers(asked, limit));
     }
 
-    /// Replies with an error. Any error closes an unauthenticated connection.
     fn deny_with(&mut self, connection: &mut Connection, id: u64, reply: ErrorReply<'_>) {
-        let closes = reply.closes || connection.phase == Phase::New;
-        ErrorReply { closes, ..reply }.encode(&mut connection.output, id);
-        if closes {
-            let rejection = match reply.code {
-                ErrorCode::Unauthorized => Some(Rejection::Unauthorized),
-                // Redirects are routine and not counted.
-                code if code.is_retryable() => None,
-                _ => Some(Rejection::Protocol),
-            };
-            if let Some(rejection) = rejection {
-                self.admission.rejections.note(rejection, self.clock.now().monotonic, reply.message);
-            }
+        if self.admission.deny(connection, id, reply, self.clock.now().monotonic) {
             self.end(connection);
         }
     }

@@ -18,7 +18,7 @@ use seriatim_engine::driver::{QueueCounts, SharedCleaning, random};
 use seriatim_wal::Storage;
 use seriatim_wire::{
     BatchRequest, ErrorCode, ErrorReply, FLAG_REGISTRY, Features, Frame, Hello, HelloLimits, HelloReply, Request, Role,
-    StoreRequest,
+    SequencerId, StoreRequest, VERSION,
 };
 use subtle::ConstantTimeEq;
 
@@ -64,7 +64,7 @@ pub(crate) struct InternalAccess {
 
 /// Authentication settings, and the connections that have not authenticated yet.
 #[derive(Default)]
-pub(super) struct Admission {
+pub(crate) struct Admission {
     authenticator: Option<Authenticator>,
     /// The credential of internal clients, accepted in addition to the tokens.
     internal_secret: Option<[u8; 32]>,
@@ -124,13 +124,125 @@ impl Admission {
             }
         }
     }
+
+    pub fn ask_for_tokens(&mut self, authenticator: Authenticator) {
+        self.version = authenticator.version();
+        self.authenticator = Some(authenticator);
+    }
+
+    /// The rights that a hello's credentials grant, if any.
+    fn authenticate(&self, credentials: &[u8]) -> Option<Credentials> {
+        let Admission { authenticator, internal_secret, .. } = self;
+        let is_own = internal_secret.is_some_and(|secret| bool::from(secret.as_slice().ct_eq(credentials)));
+        if is_own {
+            return Some(Credentials::TRUSTED);
+        }
+        authenticator.as_ref().map_or(Some(Credentials::TRUSTED), |authenticator| authenticator.admit(credentials))
+    }
+
+    /// Opens a connection to the server `store`, and returns the version. Otherwise it replies, and the connection must end.
+    pub fn greet(
+        &mut self,
+        connection: &mut Connection,
+        (id, hello): (u64, &Hello<'_>),
+        (what, store): (&str, SequencerId),
+        now: Duration,
+    ) -> Option<u16> {
+        let message;
+        let denial = match (hello.choose_version(), self.authenticate(hello.credentials)) {
+            (None, _) => {
+                let (min, max) = (hello.version_min, hello.version_max);
+                message = format!("this server speaks version {VERSION}, the client {min} to {max}");
+                ErrorReply::new(ErrorCode::BadVersion, &message).with_numbers(max.into(), VERSION.into())
+            }
+            (_, None) if hello.credentials.is_empty() => {
+                unauthorized(Role::Client, None, "this server requires a token, and none was given")
+            }
+            (_, None) => unauthorized(Role::Client, None, "this server does not accept the token"),
+            _ if hello.store.is_some_and(|wanted| wanted != store) => {
+                message = format!("this server's {what} ID is {store}");
+                ErrorReply::new(ErrorCode::WrongStore, &message)
+            }
+            (version, Some(credentials)) => {
+                (connection.phase, connection.credentials) = (Phase::Open, credentials);
+                self.unregister(connection, now);
+                return version;
+            }
+        };
+        self.deny(connection, id, denial, now);
+        None
+    }
+
+    /// Replies with an error, and returns whether the connection must end. Any error ends an unauthenticated one.
+    pub fn deny(&mut self, connection: &mut Connection, id: u64, reply: ErrorReply<'_>, now: Duration) -> bool {
+        let closes = reply.closes || connection.phase == Phase::New;
+        ErrorReply { closes, ..reply }.encode(&mut connection.output, id);
+        // Redirects are routine and not counted.
+        if closes && !reply.code.is_retryable() {
+            let rejection =
+                if reply.code == ErrorCode::Unauthorized { Rejection::Unauthorized } else { Rejection::Protocol };
+            self.rejections.note(rejection, now, reply.message);
+        }
+        closes
+    }
+
+    /// Takes out the oldest unauthenticated connection.
+    pub fn take_oldest(&mut self, connections: &mut ConnectionTable, now: Duration) -> Option<Box<Connection>> {
+        let oldest = connections.remove(self.unauthenticated.keys().next()?.1)?;
+        self.unregister(&oldest, now);
+        Some(oldest)
+    }
+
+    /// Replies that the connection limit is reached.
+    pub fn deny_over_limit(&mut self, connection: &mut Connection, limit: usize, now: Duration) {
+        let (message, limit) = (format!("{limit} connections are open, which is the limit"), limit as u64);
+        self.rejections.note(Rejection::Limit, now, &message);
+        if !connection.is_tephra {
+            ErrorReply::new(ErrorCode::TooManyConnections, &message)
+                .with_numbers(limit, limit)
+                .encode(&mut connection.output, 0);
+        }
+    }
+
+    /// Has the connections closed whose hello is overdue.
+    pub fn break_off_overdue(&mut self, connections: &mut ConnectionTable, within: Duration, now: Duration) {
+        while let Some((opened_at, id)) = self.unauthenticated.keys().next().copied()
+            && now.saturating_sub(opened_at) > within
+        {
+            self.unauthenticated.pop_first();
+            if let Some(connection) = connections.for_reply(id) {
+                self.rejections.note(Rejection::HelloTimeout, now, format_args!("no hello within {within:?}"));
+                connection.mark_broken();
+            }
+        }
+    }
+
+    /// Whether the tokens have changed since the last call.
+    pub fn check_new_tokens(&mut self) -> bool {
+        let newest = self.authenticator.as_ref().map_or(self.version, Authenticator::version);
+        std::mem::replace(&mut self.version, newest) != newest
+    }
+
+    /// Gives each connection the role that its token has now, and returns those whose token was revoked.
+    pub fn revoked(&mut self, connections: &mut ConnectionTable, now: Duration) -> Vec<ConnectionId> {
+        let (Some(authenticator), mut revoked) = (&self.authenticator, Vec::new()) else { return Vec::new() };
+        for connection in connections.values_mut().filter(|connection| connection.phase == Phase::Open) {
+            match authenticator.admit_again(connection.credentials) {
+                Some(credentials) => connection.credentials = credentials,
+                None => {
+                    self.rejections.note(Rejection::Unauthorized, now, "its token was revoked");
+                    revoked.push(connection.id);
+                }
+            }
+        }
+        revoked
+    }
 }
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Requires a token from every connection that authenticates from now on.
     pub fn ask_for_tokens(&mut self, authenticator: Authenticator) {
-        self.admission.version = authenticator.version();
-        self.admission.authenticator = Some(authenticator);
+        self.admission.ask_for_tokens(authenticator);
     }
 
     /// Admits clients inside this process, with full rights.
@@ -152,65 +264,24 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.admission.rejections.counts.clone()
     }
 
-    /// The rights that a hello's credentials grant, if any.
-    fn authenticate(&self, credentials: &[u8]) -> Option<Credentials> {
-        let Admission { authenticator, internal_secret, .. } = &self.admission;
-        let is_own = internal_secret.is_some_and(|secret| bool::from(secret.as_slice().ct_eq(credentials)));
-        if is_own {
-            return Some(Credentials::TRUSTED);
-        }
-        authenticator.as_ref().map_or(Some(Credentials::TRUSTED), |authenticator| authenticator.admit(credentials))
-    }
-
     /// Closes the oldest unauthenticated connection to free its slot. Returns false if there is none.
     pub(super) fn evict_unauthenticated(&mut self) -> bool {
-        let oldest = self.admission.unauthenticated.keys().next();
-        let Some(mut connection) = oldest.and_then(|(_, id)| self.connections.remove(*id)) else { return false };
-        self.admission.unregister(&connection, self.clock.now().monotonic);
-        self.reject_over_limit(&mut connection);
-        true
+        let oldest = self.admission.take_oldest(&mut self.connections, self.clock.now().monotonic);
+        oldest.map(|mut connection| self.reject_over_limit(&mut connection)).is_some()
     }
 
     /// Replies that the connection limit is reached, and closes the connection.
     pub(super) fn reject_over_limit(&mut self, connection: &mut Connection) {
-        let limit = self.limits.connections_max as u64;
-        let message = format!("{limit} connections are open, which is the limit");
-        let reply = ErrorReply::new(ErrorCode::TooManyConnections, &message).with_numbers(limit, limit);
-        self.admission.rejections.note(Rejection::Limit, self.clock.now().monotonic, &message);
-        if !connection.is_tephra {
-            reply.encode(&mut connection.output, 0);
-        }
+        self.admission.deny_over_limit(connection, self.limits.connections_max, self.clock.now().monotonic);
         connection.send(&mut self.network);
         self.close_socket(connection);
     }
 
     pub(super) fn hello(&mut self, connection: &mut Connection, id: u64, hello: &Hello<'_>) {
-        let Some(version) = hello.choose_version() else {
-            let message = format!(
-                "this server speaks version {}, the client {} to {}",
-                seriatim_wire::VERSION,
-                hello.version_min,
-                hello.version_max
-            );
-            let (theirs, ours) = (u64::from(hello.version_max), u64::from(seriatim_wire::VERSION));
-            let reply = ErrorReply::new(ErrorCode::BadVersion, &message).with_numbers(theirs, ours);
-            return self.deny_with(connection, id, reply);
+        let (store, now) = (self.sequencer_id(), self.clock.now().monotonic);
+        let Some(version) = self.admission.greet(connection, (id, hello), ("sequencer", store), now) else {
+            return self.end(connection);
         };
-        let Some(credentials) = self.authenticate(hello.credentials) else {
-            let message = match hello.credentials {
-                [] => "this server requires a token, and none was given",
-                _ => "this server does not accept the token",
-            };
-            return self.deny_with(connection, id, unauthorized(Role::Client, None, message));
-        };
-        let store = self.sequencer_id();
-        if hello.store.is_some_and(|wanted| wanted != store) {
-            let message = format!("this server's sequencer ID is {store}");
-            return self.deny_with(connection, id, ErrorReply::new(ErrorCode::WrongStore, &message));
-        }
-        connection.phase = Phase::Open;
-        self.admission.unregister(connection, self.clock.now().monotonic);
-        connection.credentials = credentials;
         connection.session = self.sessions.join(hello.session, || self.handler.group_commit.random());
         connection.label = self.handler.group_commit.core().label_id(hello.label);
         let limits = self.handler.group_commit.core().limits();
@@ -267,36 +338,14 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Closes connections whose hello is overdue or whose token was revoked. The latter still get their pending
     /// replies.
     pub(super) fn close_unauthorized(&mut self) {
-        let (now, within) = (self.clock.now().monotonic, self.limits.hello_within);
-        while let Some((opened_at, id)) = self.admission.unauthenticated.keys().next().copied()
-            && now.saturating_sub(opened_at) > within
-        {
-            self.admission.unauthenticated.pop_first();
-            if let Some(connection) = self.connections.for_reply(id) {
-                self.admission.rejections.note(
-                    Rejection::HelloTimeout,
-                    now,
-                    format_args!("no hello within {within:?}"),
-                );
-                connection.mark_broken();
-            }
-        }
-        let newest = self.admission.authenticator.as_ref().map_or(self.admission.version, Authenticator::version);
-        if std::mem::replace(&mut self.admission.version, newest) == newest {
+        let now = self.clock.now().monotonic;
+        self.admission.break_off_overdue(&mut self.connections, self.limits.hello_within, now);
+        if !self.admission.check_new_tokens() {
             return;
         }
         self.recall();
-        let Some(authenticator) = &self.admission.authenticator else { return };
-        let mut revoked = Vec::new();
-        for connection in self.connections.values_mut().filter(|connection| connection.phase == Phase::Open) {
-            match authenticator.admit_again(connection.credentials) {
-                Some(credentials) => connection.credentials = credentials,
-                None => revoked.push(connection.id),
-            }
-        }
-        for id in revoked {
+        for id in self.admission.revoked(&mut self.connections, now) {
             let mut connection = self.connections.remove(id).expect("the connection was just listed");
-            self.admission.rejections.note(Rejection::Unauthorized, now, "its token was revoked");
             self.end(&mut connection);
             self.connections.put_back(connection);
         }

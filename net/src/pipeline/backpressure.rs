@@ -11,6 +11,7 @@
 //! turn reads only a few.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use seriatim_engine::Clock;
 use seriatim_wal::Storage;
@@ -18,7 +19,7 @@ use seriatim_wire::HEADER_BYTES;
 
 use super::Pipeline;
 use super::large::LARGE_BYTES;
-use crate::monitoring::rejections::Rejection;
+use crate::monitoring::rejections::{Rejection, Rejections};
 use crate::transport::connection::{Connection, Phase, SMALL_BYTES, TURN_BYTES};
 use crate::transport::network::{ConnectionId, Network};
 use crate::transport::table::ConnectionTable;
@@ -31,7 +32,7 @@ const RECEIVED_BYTES_MIN: usize = 32 << 10;
 
 /// The buffer space in use, and the connections that wait to be read.
 #[derive(Default)]
-pub(super) struct BufferLimits {
+pub(crate) struct BufferLimits {
     /// Bytes of the large frames that are being read, as their headers say, or decided in slices.
     pub reserved: usize,
     /// Connections that have begun a large frame and wait for a reservation.
@@ -141,7 +142,7 @@ impl BufferLimits {
     }
 
     /// Whether others wait for this connection's reservation, and it has sent too little since the last check.
-    pub fn is_overdue(&self, connection: &mut Connection) -> bool {
+    fn is_overdue(&self, connection: &mut Connection) -> bool {
         if connection.reservation.bytes() == 0 {
             return false;
         }
@@ -149,22 +150,54 @@ impl BufferLimits {
         // If input is unread, or a complete frame waits for its turn, the delay is the server's.
         !self.queue.is_empty() && !connection.reading.has_more() && is_slow
     }
+
+    /// Frees the buffers of idle connections, and closes slow ones.
+    pub fn check_connections(&self, connections: &mut ConnectionTable, rejections: &mut Rejections, now: Duration) {
+        connections.break_off_if(|connection| {
+            if connection.reading.check_idle() {
+                connection.input.release();
+            }
+            let (is_overdue, is_full) = (self.is_overdue(connection), connection.check_full(now));
+            if is_overdue {
+                let why = "the client sends a large frame too slowly while others wait for buffer space";
+                rejections.note(Rejection::Slow, now, why);
+            }
+            if is_full {
+                let why = format!("the client does not read its replies: {} bytes are unsent", connection.unsent());
+                rejections.note(Rejection::Slow, now, why);
+            }
+            is_overdue || is_full
+        });
+    }
+
+    /// The connection with the most unread replies, if the total is over the limit. Clients that still read count only above
+    /// twice the limit.
+    pub fn slow_reader(
+        &self,
+        connections: &ConnectionTable,
+        rejections: &mut Rejections,
+        max: usize,
+        now: Duration,
+    ) -> Option<ConnectionId> {
+        let all = (self.unsent > max).then(|| connections.values().filter(|one| one.counted() > 0))?;
+        let most = all.max_by_key(|one| (one.is_stalled(now), one.counted()));
+        let most = most.filter(|most| most.is_stalled(now) || self.unsent > 2 * max)?;
+        let why = format!("the client reads its replies too slowly: {} bytes are unsent", most.unsent());
+        rejections.note(Rejection::Slow, now, why);
+        Some(most.id)
+    }
+
+    /// Takes a closed connection out of the total.
+    pub fn forget(&mut self, connection: &Connection) {
+        self.unsent -= connection.counted();
+    }
 }
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
-    /// Closes the connections with the most unread replies until the total is within the limit. Clients that still read
-    /// are closed only above twice the limit.
     pub(super) fn close_slow_readers(&mut self) {
         let (now, max) = (self.clock.now().monotonic, self.limits.waiting_bytes_max);
-        while self.buffers.unsent > max {
-            let all = self.connections.values().filter(|one| one.counted() > 0);
-            let Some(most) = all.max_by_key(|one| (one.is_stalled(now), one.counted())) else { return };
-            if !most.is_stalled(now) && self.buffers.unsent <= 2 * max {
-                return;
-            }
-            let why = format!("the client reads its replies too slowly: {} bytes are unsent", most.unsent());
-            self.admission.rejections.note(Rejection::Slow, now, why);
-            self.close(most.id);
+        while let Some(id) = self.buffers.slow_reader(&self.connections, &mut self.admission.rejections, max, now) {
+            self.close(id);
         }
     }
 
@@ -180,7 +213,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Frees the buffers and the socket of a connection that is no longer in the map.
     pub(super) fn close_socket(&mut self, connection: &Connection) {
         self.abandon_sliced(connection.id);
-        self.buffers.unsent -= connection.counted();
+        self.buffers.forget(connection);
         self.network.close(connection.id);
     }
 }

@@ -6,14 +6,13 @@ use seriatim_engine::Clock;
 use seriatim_wal::Storage;
 
 use super::{Pipeline, TURN_MAX};
-use crate::monitoring::rejections::Rejection;
 use crate::transport::network::Network;
 
 /// Interval at which all connections are checked, including idle ones.
 const CHECK_ALL_EVERY: Duration = Duration::from_millis(500);
 
 /// When the periodic work last ran.
-pub(super) struct Schedule {
+pub(crate) struct Schedule {
     maintained_at: Duration,
     checked_all_at: Duration,
 }
@@ -28,7 +27,7 @@ impl Schedule {
     }
 
     /// Notes a run. Returns true if it must check all connections too.
-    fn start(&mut self, now: Duration) -> bool {
+    pub fn start(&mut self, now: Duration) -> bool {
         self.maintained_at = now;
         let checks_all = now - self.checked_all_at >= CHECK_ALL_EVERY;
         if checks_all {
@@ -62,26 +61,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.handler.counts.connections.set(self.connections_len() as u64);
         self.update_cluster_metrics();
         if self.maintenance.start(now.monotonic) {
-            self.check_connections(now.monotonic);
+            self.buffers.check_connections(&mut self.connections, &mut self.admission.rejections, now.monotonic);
         }
-    }
-
-    /// Frees the buffers of idle connections, and closes slow ones.
-    fn check_connections(&mut self, now: Duration) {
-        self.connections.break_off_if(|connection| {
-            if connection.reading.check_idle() {
-                connection.input.release();
-            }
-            let (is_overdue, is_full) = (self.buffers.is_overdue(connection), connection.check_full(now));
-            if is_overdue {
-                let why = "the client sends a large frame too slowly while others wait for buffer space";
-                self.admission.rejections.note(Rejection::Slow, now, why);
-            }
-            if is_full {
-                let why = format!("the client does not read its replies: {} bytes are unsent", connection.unsent());
-                self.admission.rejections.note(Rejection::Slow, now, why);
-            }
-            is_overdue || is_full
-        });
     }
 }

@@ -188,6 +188,11 @@ impl Sockets {
         self.poll.registry().as_fd().try_clone_to_owned()
     }
 
+    /// Whether the last poll has left connections to accept.
+    pub(crate) fn has_unaccepted(&self) -> bool {
+        self.accept_again == Some(Duration::ZERO)
+    }
+
     /// Removes a connection, and keeps its index reserved.
     fn take(&mut self, id: ConnectionId) -> Option<Connection> {
         self.connection(id)?;
