@@ -1,10 +1,11 @@
 //! Client calls for feeds: commits that carry their writes, and the requests of those who follow them.
 
-use seriatim_types::feed::{FeedId, FeedReply, FeedRequest};
-use seriatim_types::{CommitNumber, Submission, WritePointer};
+use seriatim_types::feed::{FeedId, FeedReply, FeedRequest, FeedWrites};
+use seriatim_types::{ChangeSet, CommitNumber, Submission, WritePointer};
 
 use crate::blocking::client::Client;
-use crate::connection::call_retry::poll_once;
+use crate::connection::call::Call;
+use crate::connection::call_retry::{self, poll_once};
 use crate::connection::feed_calls;
 use crate::error::Error;
 
@@ -24,6 +25,21 @@ impl Client {
         writes: &[u8],
     ) -> Result<CommitNumber, Error> {
         poll_once(feed_calls::commit(self.link(), tx, submission.into(), feed, writes, self.connection().deadline()))
+    }
+
+    /// Several commits of one piece each, in one round trip. Not a stable API.
+    #[doc(hidden)]
+    pub fn commit_all_with_writes(
+        &self,
+        commits: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
+    ) -> Vec<Result<CommitNumber, Error>> {
+        let (link, deadline) = (self.link(), self.connection().deadline());
+        let calls = commits.iter().map(|(tx, changes, writes)| Call::CommitWithWrites(*tx, (*changes).into(), writes));
+        let answers = commits.iter().zip(link.call_all(&calls.collect::<Vec<_>>(), deadline));
+        let outcomes = answers.map(|((tx, changes, writes), first)| {
+            poll_once(call_retry::commit(link, *tx, (*changes).into(), Some(writes), None, deadline, Some(first)))
+        });
+        outcomes.collect()
     }
 
     /// Makes a request about feeds, and resends it after a lost connection or a change of leader. So a removal may fail to find

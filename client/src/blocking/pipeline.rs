@@ -1,5 +1,6 @@
 //! Pipelines: many begins and commits in one round trip.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use seriatim_types::{BeginOptions, ChangeSet, CommitNumber};
@@ -35,7 +36,7 @@ use crate::error::Error;
 #[must_use = "a pipeline does nothing until `send` is called"]
 pub struct Pipeline<'p> {
     connection: Handle,
-    begins: Vec<BeginOptions>,
+    begins: Vec<(BeginOptions, Option<Arc<str>>)>,
     commits: Vec<(&'p Tx, &'p ChangeSet)>,
 }
 
@@ -55,7 +56,12 @@ impl<'p> Pipeline<'p> {
 
     /// Begins a transaction, as [`Client::begin`](crate::Client::begin).
     pub fn begin(&mut self, options: BeginOptions) {
-        self.begins.push(options);
+        self.begins.push((options, None));
+    }
+
+    /// Begins a transaction, as [`Client::begin_as`](crate::Client::begin_as).
+    pub fn begin_as(&mut self, options: BeginOptions, label: impl Into<Arc<str>>) {
+        self.begins.push((options, Some(label.into())));
     }
 
     /// Commits a transaction, as [`Tx::commit`].
@@ -74,7 +80,8 @@ impl<'p> Pipeline<'p> {
         let Pipeline { connection, begins, commits } = self;
         let (deadline, asked) = (connection.deadline(), Instant::now());
         let submissions: Vec<_> = commits.iter().map(|(tx, changes)| tx.submission(changes)).collect();
-        let begin_calls = begins.iter().map(|options| Call::Begin(connection.declare(*options), None));
+        let begin_calls =
+            begins.iter().map(|(options, label)| Call::Begin(connection.declare(*options), label.as_ref()));
         let commit_calls = commits.iter().zip(&submissions).filter_map(|((tx, _), submission)| {
             let submission = submission.as_ref().ok()?;
             Some(Call::Commit(tx.id(), *submission))
@@ -82,25 +89,18 @@ impl<'p> Pipeline<'p> {
         let calls: Vec<_> = begin_calls.chain(commit_calls).collect();
         let mut answers = caller.call_all(&calls, deadline).await.into_iter();
         // Guard every new transaction before the next await, so that cancellation leaks none.
-        let begun: Vec<(BeginOptions, Result<Tx, Answer>)> = begins
-            .into_iter()
-            .zip(answers.by_ref())
-            .map(|(options, answer)| match answer {
-                Ok(Done::Begun { pointer, snapshot }) => {
-                    (options, Ok(Tx::new(connection.clone(), pointer, snapshot, options, asked)))
-                }
-                other => (options, Err(other)),
-            })
-            .collect();
-        let mut pipelined = Pipelined { begun: Vec::with_capacity(begun.len()), committed: Vec::new() };
-        for (options, begun) in begun {
+        let guarded = begins.iter().zip(answers.by_ref()).map(|((options, label), answer)| match answer {
+            Ok(done @ Done::Begun { .. }) => Ok(Tx::from_reply(done, &connection, *options, label.as_ref(), asked)),
+            other => Err(other),
+        });
+        let guarded: Vec<Result<_, Answer>> = guarded.collect();
+        let mut pipelined = Pipelined { begun: Vec::with_capacity(guarded.len()), committed: Vec::new() };
+        for (((options, label), call), begun) in begins.iter().zip(calls).zip(guarded) {
             pipelined.begun.push(match begun {
-                Ok(tx) => Ok(tx),
-                Err(first) => {
-                    call_retry::ask(caller, Call::Begin(connection.declare(options), None), deadline, Some(first))
-                        .await
-                        .and_then(|done| Tx::from_reply(done, &connection, options, None, asked))
-                }
+                Ok(tx) => tx,
+                Err(first) => call_retry::ask(caller, call, deadline, Some(first))
+                    .await
+                    .and_then(|done| Tx::from_reply(done, &connection, *options, label.as_ref(), asked)),
             });
         }
         for ((tx, _), submission) in commits.into_iter().zip(submissions) {
