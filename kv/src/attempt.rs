@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use seriatim_core::{BeginOptions, ChangeId, Contender, SHORT_TIMEOUT_MS_DEFAULT, Snapshot, WritePointer};
 
 use crate::backend::{Backend, Mode};
+use crate::coordinator::Begun;
 use crate::error::Error;
 use crate::finish::Open;
 use crate::hot_keys::CallSite;
@@ -39,18 +40,28 @@ pub(crate) trait Source: Sync {
     fn started_for(&self, row: &[u8]) -> &Started<'_>;
 }
 
+impl Source for Started<'_> {
+    fn started(&self) -> &Started<'_> {
+        self
+    }
+
+    fn started_for(&self, _: &[u8]) -> &Started<'_> {
+        self
+    }
+}
+
 /// How the attempts of one run begin.
 #[derive(Clone, Copy)]
-pub(crate) struct Beginning<'a> {
+pub(crate) struct Beginning<'a, 'l> {
     pub backend: &'a Backend,
     pub mode: Mode<'a>,
     pub options: BeginOptions,
-    pub label: Option<&'a str>,
+    pub label: Option<&'l str>,
     pub site: CallSite,
 }
 
 pub(crate) struct Attempt<'a> {
-    beginning: Beginning<'a>,
+    beginning: Beginning<'a, 'a>,
     first: Started<'a>,
     queued: OnceLock<(Started<'a>, Contender)>,
     /// Relaxed: only the closure's thread uses it.
@@ -59,7 +70,7 @@ pub(crate) struct Attempt<'a> {
     open: Mutex<Result<Open<'a>, Error>>,
 }
 
-impl<'a> Beginning<'a> {
+impl<'a> Beginning<'a, 'a> {
     pub fn attempt(self, contender: &mut Contender) -> Result<Attempt<'a>, Error> {
         let (first, open) = self.begin(contender, None)?;
         Ok(Attempt {
@@ -70,14 +81,15 @@ impl<'a> Beginning<'a> {
             open: Mutex::new(Ok(open)),
         })
     }
+}
 
-    fn begin(
+impl<'a> Beginning<'a, '_> {
+    pub fn begin(
         self,
         contender: &mut Contender,
         mut unused: Option<WritePointer>,
     ) -> Result<(Started<'a>, Open<'a>), Error> {
         let (coordinator, options) = (&*self.backend.coordinator, self.options);
-        let timeout = Duration::from_millis(options.timeout_ms.unwrap_or(SHORT_TIMEOUT_MS_DEFAULT));
         let (taken, begun) = loop {
             // Taken before the begin is sent, so that the client times out no later than the sequencer.
             let taken = Instant::now();
@@ -91,10 +103,17 @@ impl<'a> Beginning<'a> {
             }
         };
         contender.begun(Instant::now);
+        self.start(begun, taken, contender.is_queued())
+    }
+
+    /// Takes over a transaction whose begin was sent after `taken`.
+    pub fn start(self, begun: Begun, taken: Instant, is_queued: bool) -> Result<(Started<'a>, Open<'a>), Error> {
+        let coordinator = &*self.backend.coordinator;
+        let timeout = Duration::from_millis(self.options.timeout_ms.unwrap_or(SHORT_TIMEOUT_MS_DEFAULT));
         // From here on an error or a panic ends the transaction.
         let mut open = Open::new(coordinator, begun.tx, taken, timeout);
         // The next in a queue waits for the abort. In a direct database, one that is lost leaves an invalid transaction.
-        open.may_linger = self.mode.is_logged() && !contender.is_queued();
+        open.may_linger = self.mode.is_logged() && !is_queued;
         self.mode.admit(&begun.snapshot, taken)?;
         let holder = Holder { coordinator, tx: begun.tx, timeout, has_doubtful_read: false.into() };
         Ok((Started { holder, snapshot: begun.snapshot, taken, age_max: open.age_max }, open))

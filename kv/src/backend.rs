@@ -181,6 +181,14 @@ impl<'a> Mode<'a> {
         }
     }
 
+    /// Checks the kind of a table. Returns false if none is stored yet.
+    pub fn check_kind(self, table: &Table, snapshot: &Snapshot) -> Result<bool, Error> {
+        match self {
+            Mode::Direct(shards) => shards.check_kind(table, snapshot),
+            Mode::Logged(driver) => driver.check_kind(table, snapshot),
+        }
+    }
+
     /// Whether a commit has to be told that it writes to this table.
     #[inline]
     pub fn needs_table(self, table: &Table) -> bool {

@@ -24,6 +24,7 @@ use crate::coordinator::Coordinator;
 use crate::driver::report::{self, FeedReport};
 use crate::error::Error;
 use crate::finish::{End, changes_of};
+use crate::hot_keys::CallSite;
 use crate::identity::guard::Guarded;
 use crate::identity::{Identity, StoreIdentity};
 use crate::logged::{Manifest, Map, PARTITIONS_DEFAULT};
@@ -214,7 +215,7 @@ impl Db {
         options: RunOptions,
         mut closure: impl FnMut(&mut Tx<'_>) -> Result<T, Error>,
     ) -> Result<Done<T>, Error> {
-        let (backend, site) = (&*self.backend, Location::caller());
+        let (backend, site) = (&*self.backend, CallSite::Local(Location::caller()));
         let mut attempts = Attempts::new(None);
         loop {
             let (contender, mut changes) = (&mut attempts.contender, None);
@@ -468,7 +469,7 @@ impl Db {
 }
 
 /// The change ID of the key that another transaction took first.
-fn contended_id(error: &Error) -> Option<ChangeId> {
+pub(crate) fn contended_id(error: &Error) -> Option<ChangeId> {
     match error {
         Error::Conflict { table, key, .. } => Table::new(table).change_id(key).ok(),
         Error::RangeConflict { table, prefix, .. } => Table::new(table).predicate_id(prefix).ok(),

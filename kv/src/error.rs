@@ -124,6 +124,14 @@ pub enum Error {
         /// The limit.
         max: usize,
     },
+    /// The name of a table, which a remote client has sent, is too long.
+    #[error("a table name of {len} bytes is over the limit of {max}")]
+    TableTooLong {
+        /// Its length.
+        len: usize,
+        /// The limit.
+        max: usize,
+    },
     /// The checkpoint belongs to another transaction, or a rollback to an earlier checkpoint discarded it.
     #[error("the transaction has no such checkpoint")]
     NoCheckpoint,

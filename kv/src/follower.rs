@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use seriatim_core::feed::{
     FeedError, FeedId, FeedPage, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow, HolderLimits, Release,
 };
-use seriatim_core::{StoreName, WritePointer};
+use seriatim_core::{CommitNumber, StoreName, WritePointer};
 
 use crate::coordinator::{Coordinator, TransportError};
 use crate::db::Db;
@@ -137,6 +137,21 @@ impl Follower {
         Ok(Follower { db, feed, options, position, pieces: Pieces::default(), origin })
     }
 
+    /// Its state, which the client of a table server keeps. Not a stable API.
+    #[doc(hidden)]
+    pub fn cursor(&self) -> String {
+        format!("{}/{}", self.position, self.origin as u8)
+    }
+
+    /// The follower that had this cursor; `None` if it is none.
+    pub(crate) fn at_cursor(db: Db, feed: FeedId, holder: Option<StoreName>, cursor: &[u8]) -> Option<Follower> {
+        let (position, origin) = str::from_utf8(cursor).ok()?.split_once('/')?;
+        let origin =
+            *[Origin::Consumer, Origin::Holder, Origin::Untold, Origin::Told].get(origin.parse::<usize>().ok()?)?;
+        let options = FollowOptions { holder, ..FollowOptions::default() };
+        Some(Follower { db, feed, options, position: position.parse().ok()?, pieces: Pieces::default(), origin })
+    }
+
     /// Fails with [`FeedError::Restored`] while the holder is in doubt.
     fn ask_holder(&self) -> Result<(), Error> {
         hold(self.db.shards().sequencer(), self.feed, &self.options, None).map(drop)
@@ -223,12 +238,20 @@ impl Follower {
     /// # Errors
     /// As for [`Db::snapshot`] and [`Db::follow`].
     pub fn first_copy(&mut self) -> Result<View, Error> {
+        self.first_copy_by(|db| db.snapshot().map(|view| (view.snapshot().csn, view)))
+    }
+
+    /// As [`Follower::first_copy`]. `take` takes the snapshot, and returns its commit number.
+    pub(crate) fn first_copy_by<T>(
+        &mut self,
+        take: impl FnOnce(&Db) -> Result<(CommitNumber, T), Error>,
+    ) -> Result<T, Error> {
         let sequencer = self.db.shards().sequencer();
         // Both come before the snapshot: the holder keeps all that follows it, and a restore in between is noticed.
         let end = end(sequencer, self.feed)?;
         hold(sequencer, self.feed, &self.options, Some(end))?;
-        let view = self.db.snapshot()?;
-        let position = FeedPosition { csn: view.snapshot().csn, ..end };
+        let (csn, view) = take(&self.db)?;
+        let position = FeedPosition { csn, ..end };
         // Otherwise a follower that resumes from the holder would get what the view has.
         self.release(position)?;
         (self.position, self.pieces, self.origin) = (position, Pieces::default(), Origin::Consumer);
@@ -255,7 +278,7 @@ fn end(sequencer: &dyn Coordinator, feed: FeedId) -> Result<FeedPosition, Error>
     Ok(FeedPosition { timeline: page.timeline, csn: page.complete_to })
 }
 
-fn page(sequencer: &dyn Coordinator, follow: Follow) -> Result<FeedPage, Error> {
+pub(crate) fn page(sequencer: &dyn Coordinator, follow: Follow) -> Result<FeedPage, Error> {
     match sequencer.feed(FeedRequest::Follow(follow))? {
         FeedReply::Page(page) => Ok(page),
         _ => Err(unexpected_reply()),

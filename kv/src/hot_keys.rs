@@ -15,7 +15,12 @@ const KEYS_MAX: usize = 1024;
 const LOCK_ATTEMPTS: usize = 100;
 
 /// The call of [`Db::run`](crate::Db::run) in the program. A transaction that only reads a hot key elsewhere must not queue.
-pub(crate) type CallSite = &'static Location<'static>;
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum CallSite {
+    Local(&'static Location<'static>),
+    /// The number that the client of a table server gives its function.
+    Remote(u64),
+}
 
 type Keys = FxHashMap<(CallSite, ChangeId), Instant>;
 

@@ -72,6 +72,8 @@ mod error;
 mod finish;
 mod follower;
 mod fork;
+#[doc(hidden)]
+pub mod hosted;
 mod hot_keys;
 mod identity;
 mod key_range;

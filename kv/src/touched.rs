@@ -23,7 +23,7 @@ pub(crate) struct Reads {
     pub adds: BTreeSet<Vec<u8>>,
     /// The ranges of counters that were read.
     pub counters: BTreeSet<(Vec<u8>, Vec<u8>)>,
-    bytes: usize,
+    pub bytes: usize,
 }
 
 /// The writes, marks, reads and messages to commit.

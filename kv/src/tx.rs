@@ -57,6 +57,31 @@ pub struct Tx<'a> {
     tables: FxHashSet<Table>,
 }
 
+/// The reads and writes of a transaction without checkpoints, between two requests of a remote client.
+#[derive(Default)]
+pub(crate) struct Suspended {
+    writes: Buffer,
+    messages: Vec<(String, Vec<u8>)>,
+    writes_bytes: usize,
+    marks: BTreeSet<ChangeId>,
+    reads: Reads,
+    tables: FxHashSet<Table>,
+}
+
+impl Suspended {
+    /// About its memory.
+    pub fn bytes(&self) -> usize {
+        const ITEM_BYTES: usize = 128;
+        let Reads { rows, ranges, adds, counters, bytes } = &self.reads;
+        let items = self.writes.len() + self.messages.len() + rows.len() + ranges.len() + adds.len() + counters.len();
+        self.writes_bytes + bytes + ITEM_BYTES * items + 2 * size_of::<ChangeId>() * self.marks.len()
+    }
+
+    pub fn has_writes(&self) -> bool {
+        !(self.writes.is_empty() && self.messages.is_empty())
+    }
+}
+
 /// A savepoint in a transaction. See [`Tx::checkpoint`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
@@ -82,6 +107,18 @@ impl<'a> Tx<'a> {
             reads: RefCell::default(),
             tables: FxHashSet::default(),
         }
+    }
+
+    pub(crate) fn resume(
+        self,
+        Suspended { writes, messages, writes_bytes, marks, reads, tables }: Suspended,
+    ) -> Tx<'a> {
+        Tx { writes, messages, writes_bytes, marks, reads: reads.into(), tables, ..self }
+    }
+
+    pub(crate) fn suspend(self) -> Suspended {
+        let Tx { writes, messages, writes_bytes, marks, reads, tables, .. } = self;
+        Suspended { writes, messages, writes_bytes, marks, reads: reads.into_inner(), tables }
     }
 
     /// The transaction's ID, and the version of its writes.
@@ -138,7 +175,7 @@ impl<'a> Tx<'a> {
     }
 
     #[inline]
-    fn note_read(&self, table: &Table, row: &[u8]) -> Result<(), Error> {
+    pub(crate) fn note_read(&self, table: &Table, row: &[u8]) -> Result<(), Error> {
         if self.writes.contains_key(row) {
             return Ok(());
         }
@@ -169,14 +206,20 @@ impl<'a> Tx<'a> {
     /// # Errors
     /// If a bound is too long. A failure of the store comes from the iterator.
     pub fn scan(&self, table: &Table, range: impl KeyRange) -> Result<Scan<'_>, Error> {
-        let rows = table.rows(&range)?;
+        let rows = self.note_scan(table, &range)?;
+        Scan::new(self.reader(self.source.started(), table)?, table, &self.writes, rows)
+    }
+
+    /// Returns the rows of the range.
+    pub(crate) fn note_scan(&self, table: &Table, range: &impl KeyRange) -> Result<(Vec<u8>, Vec<u8>), Error> {
+        let rows = table.rows(range)?;
         if self.isolation == Isolation::Serializable && rows.0 < rows.1 {
-            self.reads.borrow_mut().note_range(Predicate::covering(table, &range))?;
+            self.reads.borrow_mut().note_range(Predicate::covering(table, range))?;
         }
         if table.has_adds()? && rows.0 < rows.1 {
             self.reads.borrow_mut().note_counters(rows.0.clone()..rows.1.clone())?;
         }
-        Scan::new(self.reader(self.source.started(), table)?, table, &self.writes, rows)
+        Ok(rows)
     }
 
     /// Writes a value.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_client::{Client, Error};
-use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest};
+use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::{
     BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Priority,
     RegisteredStore, Snapshot, Status, StoreName, WritePointer,
@@ -153,10 +153,25 @@ impl registry::RegistryCalls for Client {
         feed: FeedId,
         writes: &[u8],
     ) -> Result<CommitNumber, WritesFailure> {
-        Client::commit_with_writes(self, tx, changes, feed, writes).map_err(|error| match error {
-            Error::Feed(refusal) => refusal.into(),
-            error => failure_of(error).into(),
-        })
+        Client::commit_with_writes(self, tx, changes, feed, writes).map_err(writes_failure_of)
+    }
+
+    fn begin_all(&self, all: &[(BeginOptions, Option<Arc<str>>)]) -> Vec<Result<Begun, BeginFailure>> {
+        let mut pipeline = self.with_registered_stores().pipeline();
+        for (options, label) in all {
+            match label {
+                Some(label) => pipeline.begin_as(*options, Arc::clone(label)),
+                None => pipeline.begin(*options),
+            }
+        }
+        pipeline.send().begun.into_iter().map(begun).collect()
+    }
+
+    fn commit_all(
+        &self,
+        all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
+    ) -> Vec<Result<CommitNumber, WritesFailure>> {
+        self.commit_all_with_writes(all).into_iter().map(|outcome| outcome.map_err(writes_failure_of)).collect()
     }
 
     fn ask_feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {
@@ -179,6 +194,10 @@ fn begun(result: Result<seriatim_client::Tx, Error>) -> Result<Begun, BeginFailu
         Err(Error::Begin(refusal)) => Err(BeginFailure::Refused(refusal)),
         Err(error) => Err(BeginFailure::Transport(error.into())),
     }
+}
+
+fn writes_failure_of(error: Error) -> WritesFailure {
+    if let Error::Feed(refusal) = error { refusal.into() } else { failure_of(error).into() }
 }
 
 fn failure_of(error: Error) -> CommitFailure {

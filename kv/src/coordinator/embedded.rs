@@ -196,6 +196,23 @@ impl registry::RegistryCalls for Embedded {
         }
     }
 
+    fn begin_all(&self, all: &[(BeginOptions, Option<Arc<str>>)]) -> Vec<Result<Begun, BeginFailure>> {
+        all.iter().map(|(options, label)| begun(self.begin_registered(options, label.as_deref(), None))).collect()
+    }
+
+    fn commit_all(
+        &self,
+        all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
+    ) -> Vec<Result<CommitNumber, WritesFailure>> {
+        match self.commit_many_with_writes(all.iter().copied(), &mut Default::default()) {
+            Ok(outcomes) => outcomes.into_iter().map(|outcome| Ok(outcome?)).collect(),
+            Err(failure) => {
+                let unknown = |_| Err(CommitFailure::Unknown(TransportError::new(failure.clone(), false)).into());
+                all.iter().map(unknown).collect()
+            }
+        }
+    }
+
     fn ask_feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {
         Embedded::feed(self, request).map_err(|error| match error {
             EmbeddedError::Refused(refusal) => refusal.into(),

@@ -1,12 +1,15 @@
 //! What the sequencers of this project tell a database beyond [`Coordinator`]'s own calls.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_core::feed::{FeedId, FeedReply, FeedRequest};
-use seriatim_core::{ChangeSet, CommitNumber, RegisteredStore, Status, StoreName, StoreRefusal, WritePointer};
+use seriatim_core::feed::{FeedId, FeedReply, FeedRequest, FeedWrites};
+use seriatim_core::{
+    BeginOptions, ChangeSet, CommitNumber, RegisteredStore, Status, StoreName, StoreRefusal, WritePointer,
+};
 use seriatim_wire::SequencerId;
 
-use super::{Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure};
+use super::{BeginFailure, Begun, Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure};
 
 /// Access to a sequencer's ID, registered stores and feeds. A [`Coordinator`] that wraps another passes it on.
 #[derive(Clone, Copy)]
@@ -39,6 +42,15 @@ pub(crate) trait RegistryCalls {
         feed: FeedId,
         writes: &[u8],
     ) -> Result<CommitNumber, WritesFailure>;
+
+    /// Begins transactions with these options and labels, in one round trip.
+    fn begin_all(&self, all: &[(BeginOptions, Option<Arc<str>>)]) -> Vec<Result<Begun, BeginFailure>>;
+
+    /// Commits transactions of one piece each, in one round trip and one sync.
+    fn commit_all(
+        &self,
+        all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
+    ) -> Vec<Result<CommitNumber, WritesFailure>>;
 
     fn ask_feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure>;
 }

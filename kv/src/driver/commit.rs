@@ -5,14 +5,16 @@
 //!
 //! A table's kind is a reserved row, which the first transaction that writes to the table writes too.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use seriatim_core::feed::FeedError;
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, Snapshot};
+use seriatim_core::feed::{FeedError, FeedWrites};
+use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Snapshot};
 
 use super::io::marker_id;
 use super::{Driver, Process};
-use crate::coordinator::WritesFailure;
+use crate::coordinator::registry::Registry;
+use crate::coordinator::{CommitFailure, WritesFailure};
 use crate::counter::rows::{self, Kind, beside, key_row};
 use crate::error::Error;
 use crate::finish::{End, Open, changes_of, conclude};
@@ -23,12 +25,30 @@ use crate::retry::RetryPolicy;
 use crate::row::{Table, split};
 use crate::shards::kinds::KindStore;
 use crate::store::{DynStore, PageLimits};
-use crate::touched::Touched;
+use crate::touched::{Reads, Touched};
 
 /// The bits of a kind's fingerprint by which two kinds of one table are told apart.
 const KIND_BITS: u8 = 32;
 /// The length of a row that every kind of store can hold.
 const ROW_BYTES_ANYWHERE: usize = 2_600;
+
+/// A commit that is ready to be sent.
+struct Prepared {
+    changes: ChangeSet,
+    entry: Vec<u8>,
+    /// These two name the key of a conflict.
+    writes: Buffer,
+    reads: Reads,
+}
+
+/// The sequencer's answer to a commit, unless the feed has refused it.
+fn answer_of(outcome: Result<CommitNumber, WritesFailure>) -> Result<Result<CommitNumber, CommitFailure>, Error> {
+    match outcome {
+        Ok(csn) => Ok(Ok(csn)),
+        Err(WritesFailure::Commit(failure)) => Ok(Err(failure)),
+        Err(WritesFailure::Feed(refusal)) => Err(refusal.into()),
+    }
+}
 
 impl Driver {
     pub fn commit(
@@ -38,6 +58,59 @@ impl Driver {
         touched: Touched,
         policy: &RetryPolicy,
     ) -> Result<End, Error> {
+        let new_kinds = self.new_kinds(&touched, snapshot)?;
+        self.send(open, snapshot, touched, &new_kinds, policy)
+    }
+
+    /// Commits small transactions in one round trip. So that none delays the others, it settles none, and does not wait for a full tail.
+    pub fn commit_all(
+        &self,
+        registry: Registry<'_>,
+        all: Vec<(Open<'_>, Arc<Snapshot>, Touched)>,
+    ) -> Vec<Result<End, Error>> {
+        let (Process { core, io, .. }, feed) = (self.process(), self.feed());
+        let prepared = Vec::from_iter(all.into_iter().map(|(mut open, snapshot, touched)| {
+            // A refusal passes a queue on, so the abort after it is not urgent.
+            open.may_linger = true;
+            let new_kinds = self.new_kinds(&touched, &snapshot)?;
+            let prepared = self.prepare(touched, &new_kinds)?;
+            open.check_deadline().map(|()| (open, snapshot, prepared))
+        }));
+        let commits = prepared
+            .iter()
+            .flatten()
+            .map(|(open, _, it)| (open.tx(), &it.changes, FeedWrites { feed, staged: 0, bytes: &it.entry }));
+        let under_way = io.own_commits.enter();
+        let mut outcomes = registry.0.commit_all(&commits.collect::<Vec<_>>()).into_iter();
+        let ends = Vec::from_iter(prepared.into_iter().map(|prepared| {
+            let (open, snapshot, Prepared { changes, entry, writes, reads }) = prepared?;
+            let (tx, mut outcome) = (open.tx(), outcomes.next().expect("an outcome for each commit"));
+            if let Err(WritesFailure::Feed(FeedError::OverLimit { .. })) = outcome {
+                // Small log segments need smaller pieces.
+                outcome = registry.0.commit_to_feed(tx, &changes, feed, &entry);
+            }
+            let end = match answer_of(outcome)? {
+                Err(CommitFailure::Unknown(cause)) => return Err(Error::Unknown { tx, source: Some(cause) }),
+                answer => conclude(open, answer, &writes, &reads, &RetryPolicy::default(), drop)?,
+            };
+            end.csn.inspect(|csn| core.note_commit(&snapshot, tx, *csn, &entry));
+            Ok(end)
+        }));
+        drop(under_way);
+        self.keep_up();
+        ends
+    }
+
+    /// Does a committer's share of applying, and wakes the threads. A commit stands, whatever the stores do.
+    pub fn keep_up(&self) {
+        let Process { core, io, applier, .. } = self.process();
+        // A thread that began before this would take the backlog, and might end with it.
+        ready(core.relieve(io)).unwrap_or_else(|error| io.report(None, &error));
+        applier.note_commit(core, io);
+    }
+
+    /// The written tables that have no stored kind yet.
+    fn new_kinds(&self, touched: &Touched, snapshot: &Snapshot) -> Result<Vec<Table>, Error> {
         let mut new_kinds = Vec::new();
         for table in &touched.tables {
             if !self.check_kind(table, snapshot)? {
@@ -48,7 +121,20 @@ impl Driver {
         if let Some([stored, used]) = new_kinds.array_windows().find(|[one, other]| one.name() == other.name()) {
             return Err(Mismatch::TableKind { stored: stored.clone(), used: used.clone() }.into());
         }
-        self.send(open, snapshot, touched, &new_kinds, policy)
+        Ok(new_kinds)
+    }
+
+    fn prepare(&self, touched: Touched, new_kinds: &[Table]) -> Result<Prepared, Error> {
+        // A blind write reads no store, and would go on into a tail that cannot be applied.
+        self.process().io.failures.resolve(|| self.check(|problem| problem.mismatch().is_some()))?;
+        let Touched { mut writes, marks, reads, tables, messages } = touched;
+        let mut changes = changes_of(&writes, marks, &reads)?;
+        self.check_rows(&writes, &mut changes)?;
+        for table in new_kinds {
+            declare_kind(table, &mut changes);
+            writes.extend([logged::kind_write(table)]);
+        }
+        Ok(Prepared { entry: logged::encode(&writes, &tables, &messages), changes, writes, reads })
     }
 
     fn send(
@@ -60,23 +146,10 @@ impl Driver {
         policy: &RetryPolicy,
     ) -> Result<End, Error> {
         let (Process { core, io, applier, .. }, tx) = (self.process(), open.tx());
-        // A blind write reads no store, and would go on into a tail that cannot be applied.
-        io.failures.resolve(|| self.check(|problem| problem.mismatch().is_some()))?;
-        let Touched { mut writes, marks, reads, tables, messages } = touched;
-        let mut changes = changes_of(&writes, marks, &reads)?;
-        self.check_rows(&writes, &mut changes)?;
-        for table in new_kinds {
-            declare_kind(table, &mut changes);
-            writes.extend([logged::kind_write(table)]);
-        }
-        let entry = logged::encode(&writes, &tables, &messages);
+        let Prepared { changes, entry, writes, reads } = self.prepare(touched, new_kinds)?;
         let send = |changes| {
             open.check_deadline()?;
-            match open.coordinator().commit_with_writes(tx, changes, self.feed(), &entry) {
-                Ok(csn) => Ok(Ok(csn)),
-                Err(WritesFailure::Commit(failure)) => Ok(Err(failure)),
-                Err(WritesFailure::Feed(refusal)) => Err(Error::from(refusal)),
-            }
+            answer_of(open.coordinator().commit_with_writes(tx, changes, self.feed(), &entry))
         };
         let under_way = io.own_commits.enter();
         let answer = match send(changes.clone()) {
@@ -94,9 +167,7 @@ impl Driver {
         let end = conclude(open, answer?, &writes, &reads, policy, drop)?;
         end.csn.inspect(|csn| core.note_commit(snapshot, tx, *csn, &entry));
         drop((under_way, writes, entry));
-        // The commit stands, whatever the stores do. A thread that began before this would take the backlog, and might end with it.
-        ready(core.relieve(io)).unwrap_or_else(|error| io.report(None, &error));
-        applier.note_commit(core, io);
+        self.keep_up();
         Ok(end)
     }
 

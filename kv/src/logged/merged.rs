@@ -99,6 +99,11 @@ impl Logged {
 }
 
 impl<I: Io> Merged<'_, I> {
+    /// Whether a read of these rows needs no store now.
+    pub(crate) async fn has_cached(&self, rows: &[&[u8]]) -> Result<bool, Error> {
+        Ok(self.take_cached(rows, &mut vec![None; rows.len()]).await?.is_empty())
+    }
+
     /// Fills in the rows that the cache has. Returns the places of the others.
     async fn take_cached(&self, rows: &[&[u8]], found: &mut [Option<Version>]) -> Result<Vec<usize>, Error> {
         let Merged { logged, io, snapshot, .. } = *self;
