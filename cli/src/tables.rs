@@ -13,6 +13,7 @@ mod moves;
 mod progress;
 mod restore;
 mod rows;
+mod serve;
 mod status;
 pub mod stores;
 mod verify;
@@ -23,6 +24,8 @@ use seriatim_kv::StoreChange;
 
 #[derive(Subcommand)]
 pub enum TablesCommand {
+    /// Serve tables to programs in Python, Java, Go, Node and Rust
+    Serve(Box<serve::ServeArgs>),
     /// Create a logged database in empty stores: its commits carry their writes. It can be repeated
     #[command(after_help = "Examples:\n  seriatim tables init --stores bank.toml\n  seriatim tables init --data bank")]
     Init(init::InitArgs),
@@ -76,6 +79,7 @@ pub enum TablesCommand {
 /// Runs a command.
 pub fn run(command: &TablesCommand) -> Outcome {
     match command {
+        TablesCommand::Serve(args) => serve::run(args),
         TablesCommand::Init(args) => init::run(args),
         TablesCommand::Convert(args) => convert::run(args),
         TablesCommand::Verify(args) => verify::run(args),

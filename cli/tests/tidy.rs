@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// The folder of each crate with its dependencies, those of its tests included. A crate is named after the last part of its
 /// folder, and may depend only on earlier ones.
-const CRATES: [(&str, &str); 24] = [
+const CRATES: [(&str, &str); 25] = [
     ("core/types", ""),
     ("core", "types"),
     ("wal", ""),
@@ -20,6 +20,7 @@ const CRATES: [(&str, &str); 24] = [
     ("net", "engine core files finding wal quorum wire tephra kit"),
     ("client", "types core files finding wire kit"),
     ("kv", "core files wal engine net client wire kit"),
+    ("tables", "core wal net client kv wire kit"),
     ("perf", "core wire wal net client kv kit"),
     ("benches", "core wal wire net"),
     ("verify/conformance/rust", "core wire client"),
@@ -30,7 +31,7 @@ const CRATES: [(&str, &str); 24] = [
     ("cli/discovery", "finding kit"),
     ("cli/server", "core files wal quorum wire net client console discovery kit"),
     ("cli/check", "core wal wire net client kv perf history console kit"),
-    ("cli", "console server check core files wal quorum wire tephra net client kv perf kit"),
+    ("cli", "console server check core files wal quorum wire tephra net client kv tables perf kit"),
 ];
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.

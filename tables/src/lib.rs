@@ -1,0 +1,26 @@
+//! The table server: serves a [`Db`](seriatim_kv::Db) to remote clients. `formats/wire/TABLES.md` specifies its protocol.
+//!
+//! | module | job |
+//! |---|---|
+//! | `server` | the threads. Start reading there |
+//! | `dispatcher` | open transactions and limits; turns requests into jobs |
+//! | `job`, `lanes` | a request on its way, and the queues that form batches |
+//! | `steps`, `follow` | the work, which may wait for the sequencer and the stores |
+//! | `failure`, `counts` | the database's errors on the wire; metrics |
+//!
+//! **Durability.** The server keeps only open transactions. It answers a commit once the sequencer has, and any other server can ask
+//! the sequencer for that outcome.
+#![forbid(unsafe_code)]
+
+mod counts;
+mod dispatcher;
+mod failure;
+mod follow;
+mod job;
+mod lanes;
+mod server;
+mod steps;
+
+pub use counts::{FAILURES, REQUESTS, TableCounts};
+pub use dispatcher::TableLimits;
+pub use server::{ServeError, TableServer};

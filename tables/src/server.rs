@@ -1,0 +1,261 @@
+//! The server's threads.
+//!
+//! All workers are alike. Each waits for the port, reads what has arrived, takes a batch, works on it, and sends its replies. So a lone
+//! request stays on one thread, and costs no wake-up beyond that of its socket. A worker that takes a batch leaves another one waiting,
+//! and starts it if necessary; the lanes limit their number.
+//!
+//! **Concurrency.** One mutex guards port and dispatcher, and nothing waits under it. A transaction is in the dispatcher or in one job,
+//! and moves only under that mutex. A thread that unlocks it with work left raises an event. The thread that consumes that event looks
+//! for work under the mutex afterwards, so none is forgotten.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::{self, Scope};
+use std::time::{Duration, Instant};
+
+use seriatim_core::text::escape;
+use seriatim_kv::Db;
+use seriatim_kv::hosted::Host;
+use seriatim_net::port::{Port, Readiness};
+use seriatim_net::{ServerOptions, StartError, Stop};
+use seriatim_wire::SequencerId;
+
+use crate::counts::TableCounts;
+use crate::dispatcher::{Dispatcher, TableLimits, Task};
+use crate::steps;
+
+const TICK: Duration = Duration::from_millis(25);
+/// The ticks from one look at all transactions to the next.
+const TICKS_PER_LOOK: u64 = 8;
+const PROBE_EVERY: Duration = Duration::from_millis(500);
+const MAINTAIN_EVERY: Duration = Duration::from_secs(2);
+const WARN_EVERY: Duration = Duration::from_secs(60);
+
+/// Why a table server did not start, or has ended.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ServeError {
+    /// The database does not open, or its embedded log has failed.
+    #[error(transparent)]
+    Database(#[from] seriatim_kv::Error),
+    /// The server may not or cannot listen.
+    #[error(transparent)]
+    Listen(#[from] StartError),
+    /// The system has refused a thread, or a wait for sockets.
+    #[error(transparent)]
+    System(#[from] io::Error),
+}
+
+/// A table server that listens, and serves once it is run.
+pub struct TableServer {
+    host: Host,
+    port: Port,
+    readiness: Readiness,
+    stop: Stop,
+    address: SocketAddr,
+    limits: TableLimits,
+    counts: Arc<TableCounts>,
+}
+
+impl TableServer {
+    /// Checks the database, and listens. Of the options it uses the addresses, the credentials and the limits of connections.
+    ///
+    /// # Errors
+    /// See [`ServeError`].
+    pub fn start(db: Db, options: &ServerOptions, limits: TableLimits) -> Result<TableServer, ServeError> {
+        let host = Host::new(db)?;
+        let (port, readiness, stop) = Port::listen(options, host.id())?;
+        let (address, counts) = (port.address()?, Arc::new(TableCounts::new(port.rejections())));
+        Ok(TableServer { host, port, readiness, stop, address, limits, counts })
+    }
+
+    /// Where clients connect.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// The ID that all servers of this database announce.
+    pub fn database_id(&self) -> SequencerId {
+        self.host.id()
+    }
+
+    /// Its metrics.
+    pub fn counts(&self) -> Arc<TableCounts> {
+        Arc::clone(&self.counts)
+    }
+
+    /// A handle that stops it from any thread.
+    pub fn stop_handle(&self) -> Stop {
+        self.stop.clone()
+    }
+
+    /// Serves until it is stopped. The commits that are under way then get their replies, and open transactions are aborted.
+    ///
+    /// # Errors
+    /// See [`ServeError`]. Acknowledged commits are safe; end the process.
+    pub fn run(self) -> Result<(), ServeError> {
+        let TableServer { host, port, readiness, stop, limits, counts, .. } = self;
+        let state =
+            State { port, dispatcher: Dispatcher::new(&host, &counts, limits), idle: 0, is_over: false, failure: None };
+        let shared = Shared { host: &host, counts: &counts, readiness, stop, state: Mutex::new(state) };
+        let served = thread::scope(|scope| {
+            let served = shared.serve(scope);
+            shared.lock().is_over = true;
+            served.and(shared.readiness.wake())
+        });
+        let failure = shared.lock().failure.take();
+        failure.map_or(served.map_err(ServeError::from), Err)
+    }
+}
+
+struct State<'h> {
+    port: Port,
+    dispatcher: Dispatcher<'h>,
+    /// The workers that wait for the port.
+    idle: usize,
+    is_over: bool,
+    failure: Option<ServeError>,
+}
+
+struct Shared<'h> {
+    host: &'h Host,
+    counts: &'h TableCounts,
+    readiness: Readiness,
+    stop: Stop,
+    state: Mutex<State<'h>>,
+}
+
+/// Calls `act` now and then, until the channel closes.
+fn repeat(every: Duration, closed: &Receiver<()>, mut act: impl FnMut()) {
+    act();
+    while closed.recv_timeout(every) == Err(RecvTimeoutError::Timeout) {
+        act();
+    }
+}
+
+impl<'h> Shared<'h> {
+    fn lock(&self) -> MutexGuard<'_, State<'h>> {
+        self.state.lock().expect("no thread panics")
+    }
+
+    /// Unlocks, and has a worker look after what is left.
+    fn leave(&self, state: MutexGuard<'_, State<'h>>) -> io::Result<()> {
+        let has_work = state.port.has_more() || state.dispatcher.has_batch();
+        drop(state);
+        if has_work { self.readiness.wake() } else { Ok(()) }
+    }
+
+    fn fail(&self, failure: ServeError) {
+        self.lock().failure.get_or_insert(failure);
+        self.stop.stop();
+    }
+
+    /// Starts the other threads, and keeps the time limits.
+    fn serve<'s>(&'s self, scope: &'s Scope<'s, '_>) -> io::Result<()> {
+        let [(_probing, probed), (_maintaining, maintained)] = [mpsc::channel(), mpsc::channel()];
+        let named = |name: &str| thread::Builder::new().name(name.to_owned());
+        named("tables-probe").spawn_scoped(scope, move || repeat(PROBE_EVERY, &probed, || self.probe()))?;
+        let mut warned = None;
+        named("tables-maintain")
+            .spawn_scoped(scope, move || repeat(MAINTAIN_EVERY, &maintained, || self.maintain(&mut warned)))?;
+        self.add_worker(scope, &mut self.lock().idle)?;
+        loop {
+            let (mut state, is_stopping) = (self.lock(), self.stop.is_asked());
+            let State { port, dispatcher, .. } = &mut *state;
+            if is_stopping {
+                self.counts.set_obstacle(Some("the table server is stopping".to_owned()));
+                port.set_refusal(self.counts.obstacle());
+                dispatcher.end_all();
+            }
+            port.receive(dispatcher)?;
+            let ended = dispatcher.tick(port, self.counts.ticks.get().is_multiple_of(TICKS_PER_LOOK));
+            port.flush(dispatcher);
+            let is_done = is_stopping && dispatcher.is_idle();
+            self.counts.ticks.add(1);
+            self.leave(state)?;
+            drop(ended);
+            if is_done {
+                return Ok(());
+            }
+            thread::sleep(TICK);
+        }
+    }
+
+    fn add_worker<'s>(&'s self, scope: &'s Scope<'s, '_>, idle: &mut usize) -> io::Result<()> {
+        let work = move || self.work(scope).unwrap_or_else(|error| self.fail(error.into()));
+        thread::Builder::new().name("tables-worker".to_owned()).spawn_scoped(scope, work)?;
+        self.counts.threads.add(1);
+        *idle += 1;
+        Ok(())
+    }
+
+    fn work<'s>(&'s self, scope: &'s Scope<'s, '_>) -> io::Result<()> {
+        loop {
+            self.readiness.wait()?;
+            let mut state = self.lock();
+            let State { port, dispatcher, idle, is_over, .. } = &mut *state;
+            if *is_over {
+                // The event stays, for the next worker.
+                return self.readiness.rearm();
+            }
+            *idle -= 1;
+            port.receive(dispatcher).and(self.readiness.rearm())?;
+            loop {
+                let State { port, dispatcher, idle, .. } = &mut *state;
+                port.flush(dispatcher);
+                let Some((batch, tasks)) = dispatcher.take(port) else { break };
+                if *idle == 0 {
+                    // Without a further thread, the port waits for this one or for the next tick.
+                    drop(self.add_worker(scope, idle));
+                }
+                self.leave(state)?;
+                let mut jobs = Vec::with_capacity(tasks.len());
+                for task in tasks {
+                    match task {
+                        Task::Request(job) => jobs.push(job),
+                        Task::Abort(held) => drop(held),
+                    }
+                }
+                steps::run(self.host, batch.lane, &mut jobs);
+                state = self.lock();
+                let State { port, dispatcher, .. } = &mut *state;
+                dispatcher.finish(batch, jobs, port);
+            }
+            state.idle += 1;
+            self.leave(state)?;
+        }
+    }
+
+    /// Sends the clients to another server while the sequencer does not answer this one.
+    fn probe(&self) {
+        let obstacle = match self.host.probe() {
+            Err(error) if self.host.is_embedded() => return self.fail(seriatim_kv::Error::Transport(error).into()),
+            probed => {
+                probed.err().map(|error| format!("the table server is not ready: {}", escape(&error.to_string())))
+            }
+        };
+        let mut state = self.lock();
+        match (self.counts.obstacle(), &obstacle) {
+            _ if self.stop.is_asked() => return,
+            (None, Some(why)) => tracing::warn!("{why}; check the sequencer with `seriatim status`"),
+            (Some(_), None) => tracing::info!("the sequencer answers again"),
+            _ => {}
+        }
+        self.counts.set_obstacle(obstacle.clone());
+        state.port.set_refusal(obstacle);
+    }
+
+    fn maintain(&self, warned: &mut Option<Instant>) {
+        if let Err(error) = self.host.maintain()
+            && warned.is_none_or(|at| at.elapsed() >= WARN_EVERY)
+        {
+            *warned = Some(Instant::now());
+            tracing::warn!(
+                "cannot replay atomic batches: {}; check with `seriatim tables status`",
+                escape(&error.to_string())
+            );
+        }
+    }
+}
