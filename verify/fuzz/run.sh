@@ -3,7 +3,7 @@
 # Inputs that add coverage are saved beside it in corpus/TARGET, and a failing input as crash-*.
 set -euo pipefail
 cd "$(dirname "$0")"
-target=${1:?"segment, image, events, requests, replies or tephra"} runs=${2:-1000000}
+target=${1:?"segment, image, events, requests, replies, tables or tephra"} runs=${2:-1000000}
 shift $(($# < 2 ? $# : 2))
 
 # LLVM's coverage pass also works on a stable toolchain; counters and comparisons guide the mutation.

@@ -1,0 +1,104 @@
+//! Commits in doubt, and stores and sequencers that do not answer.
+
+use std::sync::{Arc, RwLock};
+
+use seriatim_client::{Client, ClientOptions};
+use seriatim_kit::{Fault, Proxy, until, wait_until};
+use seriatim_kv::store::partitions::Query;
+use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
+use seriatim_kv::{MemoryStore, StoreError};
+use seriatim_net::{Authenticator, Server, ServerOptions, Tokens};
+use seriatim_wire::tables::Action::{Count, Get, Settle};
+use seriatim_wire::tables::Write::{Add, Put};
+use seriatim_wire::tables::replies::Found;
+use seriatim_wire::tables::{FailureKind, Target};
+use seriatim_wire::{ErrorCode, Hello, Role};
+
+use crate::support::{Running, Served, keys, logged, new, options, sequencer, values};
+
+#[test]
+fn commit_that_is_sent_to_two_servers_has_one_outcome() {
+    let (store, sequencer) = (Arc::new(MemoryStore::new()), sequencer());
+    let servers = [(); 2].map(|()| Served::of(logged(Arc::clone(&store), sequencer.clone())));
+    let ([mut first, mut second], add) = (servers.each_ref().map(Served::connect), [Add("views", b"a", 1)]);
+    let committed = first.write(&add).unwrap();
+    assert_eq!(
+        [&mut first, &mut second].map(|peer| peer.commit(committed.0, &add).unwrap()),
+        [committed.clone(), committed]
+    );
+    let late = first.begin(&[]);
+    assert_eq!(
+        [&mut second, &mut first].map(|peer| peer.commit(late, &add).unwrap_err().kind),
+        [FailureKind::Lost, FailureKind::Lost]
+    );
+    assert_eq!(second.read(Count(keys("views", &["a"]))), Found::Counters(vec![1]));
+}
+
+#[test]
+fn role_client_cannot_end_the_transaction_of_another() {
+    let gate = Authenticator::new(Tokens::parse(&Tokens::line(Role::Client, "app", "secret")).unwrap());
+    let options = ServerOptions { gate: Some(gate.clone()), ..options() };
+    let served = Served::with(logged(MemoryStore::new(), sequencer()), &options, Default::default());
+    assert_eq!(served.greet(Hello::new(1)).err(), Some(ErrorCode::Unauthorized));
+    let [mut owner, mut other] =
+        [1, 2].map(|session| served.greet(Hello { credentials: b"secret", ..Hello::new(session) }).unwrap());
+    let tx = owner.begin(&[Put("t", b"a", b"1")]);
+    assert_eq!(other.commit(tx, &[]).unwrap_err().kind, FailureKind::Again);
+    assert_eq!(owner.commit(tx, &[]).unwrap(), other.step(Target::Open(tx), &[], Settle).unwrap());
+    owner.begin(&[]);
+    gate.replace(Tokens::parse(&Tokens::line(Role::Client, "app", "new")).unwrap());
+    wait_until("the revoked token has lost its transaction", || served.counts.abandoned.get() == 1);
+}
+
+#[test]
+fn server_without_its_sequencer_sends_clients_away() {
+    let sequencer = Server::start(options()).unwrap();
+    let proxy = Proxy::to(sequencer.address()).unwrap();
+    let _running = Running::new(sequencer.stop_handle(), move || sequencer.run().unwrap());
+    let client =
+        Client::connect(proxy.address(), ClientOptions { attempts_max: 2, ..ClientOptions::default() }).unwrap();
+    let served = Served::of(logged(MemoryStore::new(), client));
+    proxy.fault(Fault::Cut);
+    assert_eq!(until("a refusal", || served.greet(Hello::new(1)).err()), ErrorCode::ShuttingDown);
+    assert!(served.counts.obstacle().unwrap().contains("sequencer"));
+    proxy.fault(Fault::None);
+    until("it is ready again", || served.greet(Hello::new(1)).ok()).write(&[Put("t", b"a", b"1")]).unwrap();
+}
+
+/// Reads of the table `t` wait while the lock is held.
+struct Gate(Arc<RwLock<()>>);
+
+impl Interceptor for Gate {
+    fn intercept<T>(&self, _: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        forward()
+    }
+
+    fn intercept_partitions<T>(
+        &self,
+        call: PartitionCall<'_>,
+        forward: impl FnOnce() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        if matches!(call, PartitionCall::Read([read]) if matches!(&read.query, Query::Row { row, .. } if row[0] == b't'))
+        {
+            drop(self.0.read());
+        }
+        forward()
+    }
+}
+
+#[test]
+fn store_that_hangs_delays_no_cached_read_or_commit() {
+    let lock = Arc::new(RwLock::new(()));
+    let served =
+        Served::of(logged(Intercepted::<_, Gate>::new(MemoryStore::new(), Gate(Arc::clone(&lock))), sequencer()));
+    let (mut stuck, mut other, cached) = (served.connect(), served.connect(), Get(keys("t", &["a"])));
+    other.write(&[Put("t", b"a", b"1")]).unwrap();
+    other.read(cached.clone());
+    let hanging = lock.write();
+    (0..200).for_each(|_| stuck.send_step(new(), &[], Get(keys("t", &["b"]))));
+    wait_until("all threads for stores wait", || served.counts.threads.get() > 64);
+    other.write(&[Put("t", b"a", b"2")]).unwrap();
+    assert_eq!(other.read(cached.clone()), values(&[Some("2")]));
+    drop(hanging);
+    (0..200).for_each(|_| assert_eq!(stuck.answer(cached.clone()).unwrap().1, values(&[None])));
+}

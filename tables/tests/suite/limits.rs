@@ -1,0 +1,90 @@
+//! Clients that send too much, read nothing or go away.
+
+use std::io::Write as _;
+
+use seriatim_core::Status;
+use seriatim_kit::wait_until;
+use seriatim_kv::{Db, MemoryStore};
+use seriatim_wire::tables::Action::{self, Get, Scan};
+use seriatim_wire::tables::Write::{Delete, Put};
+use seriatim_wire::tables::replies::Found;
+use seriatim_wire::tables::{Begin, FailureKind, ITEMS_MAX, PAGE_BYTES, Target};
+use seriatim_wire::{ErrorCode, Hello, SequencerId};
+
+use crate::support::{Served, keys, logged, new, sequencer, values, whole};
+
+#[test]
+fn bad_frames_get_typed_errors() {
+    let served = Served::start();
+    let header = |len: u32, op| [&len.to_le_bytes()[..], &[op, 0, 0, 0], &[1; 8]].concat();
+    for (bytes, code) in [
+        (header(u32::MAX, 36), ErrorCode::FrameTooLarge),
+        (header(0, 36), ErrorCode::Malformed),
+        (header(0, 10), ErrorCode::UnknownOp),
+        (header(0, 1), ErrorCode::NotHello),
+    ] {
+        let mut peer = served.connect();
+        peer.stream.write_all(&bytes).unwrap();
+        assert_eq!(peer.receive(), Err(code));
+    }
+    let mut peer = served.connect();
+    peer.send_step(new(), &vec![Delete("t", b""); ITEMS_MAX + 1], Action::Write);
+    peer.send_step(new(), &[], Get(keys("t", &vec![""; ITEMS_MAX + 1])));
+    peer.send_step(new(), &[], Action::Commit);
+    assert_eq!(
+        [(); 3].map(|()| peer.receive().unwrap_err()),
+        [ErrorCode::LimitExceeded, ErrorCode::LimitExceeded, ErrorCode::Malformed]
+    );
+    assert_eq!(served.greet(Hello { store: Some(SequencerId(1)), ..Hello::new(1) }).err(), Some(ErrorCode::WrongStore));
+}
+
+#[test]
+fn abandoned_transactions_are_aborted() {
+    let sequencer = sequencer();
+    for db in [logged(MemoryStore::new(), sequencer.clone()), Db::new(MemoryStore::new(), sequencer.clone())] {
+        let served = Served::of(db);
+        let (mut stays, mut leaves) = (served.connect(), served.connect());
+        let brief =
+            stays.step(Target::New(Begin { timeout_ms: 1_000, ..Begin::default() }), &[], Action::Write).unwrap().0;
+        let [left, at_stop] = [&mut leaves, &mut stays].map(|peer| peer.begin(&[Put("t", b"a", b"1")]));
+        drop(leaves);
+        wait_until("two have ended", || {
+            served.counts.abandoned.get() == 2 && sequencer.status(left) == Status::Aborted
+        });
+        assert_eq!(stays.step(Target::Open(brief), &[], Action::Write).unwrap_err().kind, FailureKind::Lost);
+        drop(served);
+        wait_until("the third has ended", || sequencer.status(at_stop) == Status::Aborted);
+    }
+}
+
+#[test]
+fn one_connection_leaves_transactions_and_memory_to_others() {
+    let served = Served::limited(|limits| (limits.open_max, limits.buffer_bytes_max) = (8, 1 << 20));
+    let (mut greedy, mut other, value) = (served.connect(), served.connect(), vec![0; 500 << 10]);
+    let [first, second, ..] = [(); 4].map(|()| Target::Open(greedy.begin(&[])));
+    assert_eq!(greedy.step(new(), &[], Action::Write).unwrap_err().kind, FailureKind::Again);
+    greedy.step(first, &[Put("t", b"a", &value)], Action::Write).unwrap();
+    assert_eq!(
+        greedy.step(second, &[Put("t", b"a", &value)], Action::Write).unwrap_err().kind,
+        FailureKind::Unavailable
+    );
+    other.write(&[Put("t", b"b", b"1")]).unwrap();
+    assert_eq!(greedy.step(first, &[Put("t", b"c", &value)], Action::Write).unwrap_err().kind, FailureKind::Invalid);
+    wait_until("the memory is free", || (served.counts.buffered_bytes.get(), served.counts.open.get()) == (0, 2));
+}
+
+#[test]
+fn unread_pages_are_not_made_and_delay_nobody() {
+    let served = Served::start();
+    let (mut deaf, mut other, value) = (served.connect(), served.connect(), vec![7; PAGE_BYTES]);
+    other.write(&[Put("t", b"a", &value), Put("t", b"b", b"1")]).unwrap();
+    assert!(other.read(Get(keys("t", &["a"; 500]))) == Found::Values(vec![Some(value.clone())]));
+    (0..150).for_each(|_| deaf.send_step(new(), &[], Scan(whole("t"))));
+    wait_until("the first pages", || served.counts.open.get() > 4);
+    // This one is behind all others in its lane.
+    assert_eq!(other.read(Get(keys("t", &["b"]))), values(&[Some("1")]));
+    let made: u64 = served.counts.request_time[3].buckets().map(|(_, count)| count).sum();
+    assert!(made < 100, "{made}");
+    let page = Found::Page(vec![(b"a".to_vec(), value)], true);
+    (0..150).for_each(|_| assert!(deaf.answer(Scan(whole("t"))).unwrap().1 == page));
+}

@@ -1,0 +1,6 @@
+//! The table server, frame by frame. The conformance suite tests it through the clients.
+
+mod failures;
+mod limits;
+mod support;
+mod transactions;

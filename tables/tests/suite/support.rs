@@ -1,0 +1,168 @@
+//! A table server in this process, and a connection without any retries.
+
+use std::io::Write as _;
+use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+
+use seriatim_core::WritePointer;
+use seriatim_kv::{AnyStore, Coordinator, Db, MemoryStore};
+use seriatim_net::{Embedded, ServerOptions, Stop, StorageKind};
+use seriatim_tables::{TableCounts, TableLimits, TableServer};
+use seriatim_wire::tables::replies::{Found, Reply};
+use seriatim_wire::tables::{Action, Begin, Call, Failure, Keys, Range, Step, Target, Write, Writes};
+use seriatim_wire::{BODY_BYTES_MAX, ErrorCode, Frame, FrameBuffer, Hello};
+
+pub fn options() -> ServerOptions {
+    let mut options = ServerOptions::new(StorageKind::Memory);
+    options.pipeline.limits.conflict_index_bytes = 1 << 20;
+    options
+}
+
+pub fn sequencer() -> Embedded {
+    Embedded::in_memory(&options().pipeline).unwrap()
+}
+
+pub fn logged(store: impl Into<AnyStore>, sequencer: impl Coordinator) -> Db {
+    let db = Db::new(store, sequencer);
+    db.init_logged().unwrap();
+    db
+}
+
+/// A server's thread, which ends with this value.
+pub struct Running(Stop, Option<JoinHandle<()>>);
+
+impl Running {
+    pub fn new(stop: Stop, run: impl FnOnce() + Send + 'static) -> Running {
+        Running(stop, Some(thread::spawn(run)))
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.stop();
+        self.1.take().filter(|_| !thread::panicking()).into_iter().for_each(|thread| thread.join().unwrap());
+    }
+}
+
+pub struct Served {
+    pub db: Db,
+    pub address: SocketAddr,
+    pub counts: Arc<TableCounts>,
+    _running: Running,
+}
+
+impl Served {
+    pub fn start() -> Served {
+        Served::limited(|_| {})
+    }
+
+    pub fn limited(change: impl FnOnce(&mut TableLimits)) -> Served {
+        let mut limits = TableLimits::default();
+        change(&mut limits);
+        Served::with(logged(MemoryStore::new(), sequencer()), &options(), limits)
+    }
+
+    pub fn of(db: Db) -> Served {
+        Served::with(db, &options(), TableLimits::default())
+    }
+
+    pub fn with(db: Db, options: &ServerOptions, limits: TableLimits) -> Served {
+        let server = TableServer::start(db.clone(), options, limits).unwrap();
+        let (address, counts) = (server.address(), server.counts());
+        Served { db, address, counts, _running: Running::new(server.stop_handle(), move || server.run().unwrap()) }
+    }
+
+    pub fn connect(&self) -> Peer {
+        self.greet(Hello::new(1)).unwrap()
+    }
+
+    pub fn greet(&self, hello: Hello<'_>) -> Result<Peer, ErrorCode> {
+        let (stream, mut out) = (TcpStream::connect(self.address).unwrap(), Vec::new());
+        stream.set_read_timeout(Some(seriatim_kit::TIMEOUT)).and(stream.set_nodelay(true)).unwrap();
+        let mut peer = Peer { stream, input: FrameBuffer::new(BODY_BYTES_MAX) };
+        hello.encode(&mut out, 1);
+        peer.stream.write_all(&out).unwrap();
+        peer.receive().map(|_| peer)
+    }
+}
+
+pub struct Peer {
+    pub stream: TcpStream,
+    input: FrameBuffer,
+}
+
+pub type Answer = Result<(WritePointer, Found), Failure>;
+
+pub fn new() -> Target<'static> {
+    Target::New(Begin::default())
+}
+
+pub fn keys<'a>(table: &'a str, keys: &[&'a str]) -> Keys<'a> {
+    Keys { table, keys: keys.iter().map(|key| key.as_bytes()).collect() }
+}
+
+pub fn whole(table: &str) -> Range<'_> {
+    Range { table, prefix: b"", start: b"", excludes_start: false, end: None, limit: u64::MAX }
+}
+
+pub fn values(all: &[Option<&str>]) -> Found {
+    Found::Values(all.iter().map(|value| value.map(Vec::from)).collect())
+}
+
+impl Peer {
+    pub fn send(&mut self, call: &Call<'_>) {
+        let mut out = Vec::new();
+        let mut frame = call.op().request(&mut out, 2);
+        call.put(frame.body());
+        frame.finish();
+        self.stream.write_all(&out).unwrap();
+    }
+
+    /// The body of the next reply, or the code of an error frame.
+    pub fn receive(&mut self) -> Result<Vec<u8>, ErrorCode> {
+        loop {
+            match self.input.next_frame().unwrap() {
+                Some(Frame { op: 0xff, body, .. }) => return Err(ErrorCode::from_u16(body[0].into())),
+                Some(frame) => return Ok(frame.body.to_vec()),
+                None => assert!(self.input.read_from(&mut self.stream).unwrap() > 0, "the server has closed"),
+            }
+        }
+    }
+
+    pub fn send_step(&mut self, target: Target<'_>, writes: &[Write<'_>], action: Action<'_>) {
+        let mut bytes = Vec::new();
+        writes.iter().for_each(|write| write.put(&mut bytes));
+        self.send(&Call::Transaction(Step { target, writes: Writes(&bytes), action }));
+    }
+
+    pub fn answer(&mut self, action: Action<'_>) -> Answer {
+        let call = Call::Transaction(Step { target: new(), writes: Writes::default(), action });
+        let Ok(Reply::Transaction(answer)) = Reply::decode(&call, &self.receive().unwrap()) else {
+            panic!("no reply to {call:?}")
+        };
+        answer
+    }
+
+    pub fn step(&mut self, target: Target<'_>, writes: &[Write<'_>], action: Action<'_>) -> Answer {
+        self.send_step(target, writes, action.clone());
+        self.answer(action)
+    }
+
+    pub fn begin(&mut self, writes: &[Write<'_>]) -> WritePointer {
+        self.step(new(), writes, Action::Write).unwrap().0
+    }
+
+    pub fn commit(&mut self, tx: WritePointer, writes: &[Write<'_>]) -> Answer {
+        self.step(Target::Open(tx), writes, Action::Commit)
+    }
+
+    pub fn write(&mut self, writes: &[Write<'_>]) -> Answer {
+        let tx = self.begin(&[]);
+        self.commit(tx, writes)
+    }
+
+    pub fn read(&mut self, action: Action<'_>) -> Found {
+        self.step(Target::New(Begin { is_once: true, ..Begin::default() }), &[], action).unwrap().1
+    }
+}
