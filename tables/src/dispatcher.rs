@@ -177,8 +177,10 @@ impl<'h> Dispatcher<'h> {
     fn begin(&mut self, request: &Request<'_>, begin: &Begin<'_>, action: &Action<'_>) -> Result<Work<'h>, Failure> {
         self.check_memory(request, 0)?;
         let (client, max) = (&self.clients[&request.connection], self.limits.open_max);
-        // Any request may be a begin.
-        if self.open + self.pending >= max || client.transactions.len() + client.pending >= max.div_ceil(2) {
+        // Any request may be a begin, and any task an abort.
+        if self.open + self.pending.max(self.lanes.waiting()) >= max
+            || client.transactions.len() + client.pending >= max.div_ceil(2)
+        {
             return Err(again(format!(
                 "too many transactions are open: the limit is {max}, and half of it for a connection"
             )));

@@ -87,6 +87,10 @@ impl<J> Lanes<J> {
         )
     }
 
+    pub fn waiting(&self) -> usize {
+        self.0.iter().map(|queue| queue.waiting.len()).sum()
+    }
+
     pub fn has_batch(&self, now: Instant) -> bool {
         self.next(now).is_some()
     }
