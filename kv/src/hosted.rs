@@ -109,6 +109,7 @@ impl Host {
 
     /// Applies, cleans and replays what other clients have left. It is called every few seconds.
     pub fn maintain(&self) -> Result<(), Error> {
+        self.kinds.age();
         match self.db.backend().mode()? {
             Mode::Logged(driver) => driver.keep_up(),
             Mode::Direct(_) => {

@@ -69,12 +69,14 @@ pub(crate) struct Suspended {
 }
 
 impl Suspended {
+    /// About the memory of a write or a read, besides its bytes.
+    pub const ITEM_BYTES: usize = 128;
+
     /// About its memory.
     pub fn bytes(&self) -> usize {
-        const ITEM_BYTES: usize = 128;
         let Reads { rows, ranges, adds, counters, bytes } = &self.reads;
         let items = self.writes.len() + self.messages.len() + rows.len() + ranges.len() + adds.len() + counters.len();
-        self.writes_bytes + bytes + ITEM_BYTES * items + 2 * size_of::<ChangeId>() * self.marks.len()
+        self.writes_bytes + bytes + Self::ITEM_BYTES * items + 2 * size_of::<ChangeId>() * self.marks.len()
     }
 
     pub fn has_writes(&self) -> bool {

@@ -126,6 +126,11 @@ impl Port {
         self.connections.get(id).is_some_and(|connection| connection.unsent() > OUTPUT_BYTES_MAX)
     }
 
+    /// Whether all connections together have too many.
+    pub fn is_over_limit(&self) -> bool {
+        self.buffers.unsent() > self.limits.waiting_bytes_max
+    }
+
     /// Reads what has arrived. It also enforces the time limits, and so has to be called every 50 ms.
     pub fn receive(&mut self, service: &mut dyn Service) -> io::Result<()> {
         let now = self.started.elapsed();
@@ -156,10 +161,15 @@ impl Port {
     }
 
     /// Appends the reply to a request that the service has kept.
-    pub fn reply(&mut self, id: ConnectionId, reply: &[u8]) {
+    pub fn reply(&mut self, id: ConnectionId, mut reply: Vec<u8>) {
+        // The limit counts allocations.
+        reply.shrink_to(OUTPUT_BYTES_MAX);
         if let Some(connection) = self.connections.for_reply(id) {
             connection.waiting -= 1;
-            connection.output.extend_from_slice(reply);
+            match connection.output.is_empty() && reply.len() > connection.output.capacity() {
+                true => connection.output = reply,
+                false => connection.output.extend_from_slice(&reply),
+            }
         }
     }
 

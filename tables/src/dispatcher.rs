@@ -14,13 +14,13 @@ use seriatim_wire::{DecodeError, Frame, Hello, Role};
 
 use crate::counts::TableCounts;
 use crate::failure::{again, invalid, lost, unavailable};
-use crate::job::{Job, Request, Work};
+use crate::job::{Job, Request, Work, memory_for};
 use crate::lanes::{Lane, Lanes, Running};
 
 /// The requests without a reply of one connection.
 const PENDING_MAX: usize = 8192;
-/// A request or a transaction up to this size is small. Large ones leave a fifth of the memory to those, and join no batch.
-const SMALL_BYTES: usize = 32 << 10;
+/// A larger request joins no batch.
+const SMALL_BYTES: usize = 64 << 10;
 /// A job that has found no thread for so long fails. It is more than a poll waits.
 const WAIT_MAX: Duration = Duration::from_secs(15);
 /// The runs between two attempts, and how long each is kept.
@@ -49,6 +49,7 @@ struct Client<'h> {
     label: Option<Arc<str>>,
     transactions: HashMap<WritePointer, Slot<'h>>,
     pending: usize,
+    bytes: usize,
 }
 
 /// An open transaction. While a job has it, the two options are empty.
@@ -57,6 +58,7 @@ struct Slot<'h> {
     run: Option<Box<(u64, Run)>>,
     bytes: usize,
     deadline: Instant,
+    is_committing: bool,
 }
 
 /// Work for one thread.
@@ -87,11 +89,22 @@ fn label(text: &str) -> Option<Arc<str>> {
     (!text.is_empty()).then(|| text[..text.floor_char_boundary(LABEL_BYTES_MAX)].into())
 }
 
+/// Whether replies have to be read first. Only that of a poll can be longer than a frame.
+fn must_wait(job: &Job<'_>, port: &Port) -> bool {
+    port.is_full(job.request.connection) || job.work.lane == Lane::Poll && port.is_over_limit()
+}
+
 impl Service for Dispatcher<'_> {
     fn opened(&mut self, id: ConnectionId, hello: &Hello<'_>) {
         self.clients.insert(
             id,
-            Client { session: hello.session, label: label(hello.label), transactions: HashMap::new(), pending: 0 },
+            Client {
+                session: hello.session,
+                label: label(hello.label),
+                transactions: HashMap::new(),
+                pending: 0,
+                bytes: 0,
+            },
         );
     }
 
@@ -104,8 +117,11 @@ impl Service for Dispatcher<'_> {
     ) -> Result<(), DecodeError> {
         let (call, counts, arrived) = (Call::decode(frame)?, self.counts, Instant::now());
         let (id, op, body, time) = (frame.id, call.op(), frame.body.to_vec(), counts.time_of(&call));
-        let mut request = Request { connection, role, id, op, body, arrived, counts, time, taken: None };
-        if let Call::Transaction(Step { target: Target::Open(tx), action: Action::Abort, .. }) = call {
+        let bytes = memory_for(&call, body.len());
+        let mut request = Request { connection, role, id, op, body, bytes, arrived, counts, time, taken: None };
+        if let Call::Transaction(Step { target: Target::Open(tx), action: Action::Abort, .. }) = call
+            && !self.is_committing(connection, tx)
+        {
             self.remove(connection, tx);
             request.answer(&Reply::Transaction(Ok((tx, Found::Nothing))), out);
             return Ok(());
@@ -113,7 +129,8 @@ impl Service for Dispatcher<'_> {
         match self.admit(&mut request, &call) {
             Ok(work) => {
                 self.client(connection).pending += 1;
-                (self.pending, self.bytes) = (self.pending + 1, self.bytes + request.bytes());
+                self.pending += 1;
+                self.recount(connection, 0, request.bytes);
                 self.push(Box::new(Job { request, work }));
             }
             Err(failure) => request.fail(failure, out),
@@ -124,7 +141,7 @@ impl Service for Dispatcher<'_> {
     fn ended(&mut self, id: ConnectionId) {
         for slot in self.clients.remove(&id).into_iter().flat_map(|client| client.transactions.into_values()) {
             self.counts.abandoned.add(slot.held.is_some().into());
-            self.free(slot);
+            self.free(id, slot);
         }
     }
 }
@@ -139,6 +156,10 @@ impl<'h> Dispatcher<'h> {
         self.clients.get_mut(&id).expect("only an open connection sends requests")
     }
 
+    fn is_committing(&self, connection: ConnectionId, tx: WritePointer) -> bool {
+        self.clients[&connection].transactions.get(&tx).is_some_and(|slot| slot.is_committing)
+    }
+
     fn admit(&mut self, request: &mut Request<'h>, call: &Call<'_>) -> Result<Work<'h>, Failure> {
         if self.client(request.connection).pending >= PENDING_MAX {
             return Err(again(format!(
@@ -150,7 +171,8 @@ impl<'h> Dispatcher<'h> {
         {
             return Ok(work);
         }
-        let work = Work { lane: Lane::Other, ..Work::default() };
+        let is_poll = matches!(call, Call::Follow(Follow { action: FollowAction::Poll(_), .. }));
+        let work = Work { lane: if is_poll { Lane::Poll } else { Lane::Other }, ..Work::default() };
         match call {
             Call::Transaction(Step { target: Target::New(begin), action, .. }) => self.begin(request, begin, action),
             Call::Follow(Follow { action: FollowAction::FirstCopy(timeout_ms), .. }) => {
@@ -161,17 +183,24 @@ impl<'h> Dispatcher<'h> {
         }
     }
 
+    /// Connections that hold much leave a fifth of the memory to the others.
     fn check_memory(&self, request: &Request<'_>, held_bytes: usize) -> Result<(), Failure> {
-        let (own, all) = (request.bytes() + held_bytes, self.limits.buffer_bytes_max);
-        match if own <= SMALL_BYTES { all } else { all / 5 * 4 } {
+        let (own, all) = (request.bytes + held_bytes, self.limits.buffer_bytes_max);
+        match if self.clients[&request.connection].bytes + request.bytes <= all / 32 { all } else { all / 5 * 4 } {
             max if own > max => {
                 Err(invalid(format!("the transaction takes {own} bytes in the table server, over the limit of {max}")))
             }
-            max if self.bytes + request.bytes() > max => {
+            max if self.bytes + request.bytes > max => {
                 Err(unavailable(format!("the table server's {max} bytes for transactions are in use")))
             }
             _ => Ok(()),
         }
+    }
+
+    /// Changes the memory that a connection holds.
+    fn recount(&mut self, connection: ConnectionId, from: usize, to: usize) {
+        let own = self.clients.get_mut(&connection).map(|client| &mut client.bytes);
+        own.into_iter().chain([&mut self.bytes]).for_each(|bytes| *bytes = *bytes + to - from);
     }
 
     fn begin(&mut self, request: &Request<'_>, begin: &Begin<'_>, action: &Action<'_>) -> Result<Work<'h>, Failure> {
@@ -200,7 +229,7 @@ impl<'h> Dispatcher<'h> {
         let lane = match run.queue() {
             Some(_) => Lane::Queue,
             // A begin with a long timeout waits for the disk.
-            None if request.bytes() > SMALL_BYTES || begin.timeout_ms > seriatim_core::SHORT_TIMEOUT_MS_DEFAULT => {
+            None if request.bytes > SMALL_BYTES || begin.timeout_ms > seriatim_core::SHORT_TIMEOUT_MS_DEFAULT => {
                 Lane::Store
             }
             None => Lane::Quick,
@@ -218,7 +247,9 @@ impl<'h> Dispatcher<'h> {
         let connection = request.connection;
         let slot = self.client(connection).transactions.get(&tx).map(|slot| (slot.held.is_some(), slot.bytes));
         let checked = match (slot, action) {
-            (Some((false, _)), Action::Commit | Action::Settle) => {
+            (Some((false, _)), _)
+                if matches!(action, Action::Commit | Action::Settle) || self.is_committing(connection, tx) =>
+            {
                 return Err(again(format!("transaction {tx} has a request without a reply")));
             }
             (None, Action::Commit) | (_, Action::Settle) => {
@@ -235,13 +266,13 @@ impl<'h> Dispatcher<'h> {
         };
         checked.inspect_err(|_| _ = self.remove(connection, tx))?;
         let lane = match action {
-            _ if request.bytes() > SMALL_BYTES || !self.host.is_logged() => Lane::Store,
+            _ if request.bytes > SMALL_BYTES || !self.host.is_logged() => Lane::Store,
             Action::Commit => Lane::Commit,
             Action::Write | Action::Get(_) => Lane::Quick,
             _ => Lane::Store,
         };
         let slot = self.client(connection).transactions.get_mut(&tx).expect("it was found");
-        request.taken = Some(tx);
+        (request.taken, slot.is_committing) = (Some(tx), *action == Action::Commit);
         Ok(Some(Work { held: slot.held.take(), run: slot.run.take(), lane, ..Work::default() }))
     }
 
@@ -253,17 +284,18 @@ impl<'h> Dispatcher<'h> {
     /// Aborts a transaction, and returns false if the connection did not have it. One that a job has ends with that job.
     fn remove(&mut self, connection: ConnectionId, tx: WritePointer) -> bool {
         let slot = self.clients.get_mut(&connection).and_then(|client| client.transactions.remove(&tx));
-        slot.map(|slot| self.free(slot)).is_some()
+        slot.map(|slot| self.free(connection, slot)).is_some()
     }
 
-    fn free(&mut self, slot: Slot<'h>) {
-        (self.open, self.bytes) = (self.open - 1, self.bytes - slot.bytes);
+    fn free(&mut self, connection: ConnectionId, slot: Slot<'h>) {
+        self.open -= 1;
+        self.recount(connection, slot.bytes, 0);
         slot.held.into_iter().for_each(|held| self.end(held));
     }
 
     fn end(&mut self, held: Box<Held<'h>>) {
         if held.has_urgent_abort() {
-            self.lanes.push(Lane::Store, None, Task::Abort(held))
+            self.lanes.push(Lane::Abort, None, Task::Abort(held))
         } else {
             self.ended.push(*held)
         }
@@ -281,7 +313,7 @@ impl<'h> Dispatcher<'h> {
                 Task::Request(job) if !self.clients.contains_key(&job.request.connection) => {
                     self.fail(job, "the connection has ended", port);
                 }
-                Task::Request(job) if port.is_full(job.request.connection) => self.deferred.push(*job),
+                Task::Request(job) if must_wait(&job, port) => self.deferred.push(*job),
                 task => return Some(task),
             }
             None
@@ -305,15 +337,19 @@ impl<'h> Dispatcher<'h> {
 
     fn reply(&mut self, Job { request, work }: Job<'h>, port: &mut Port) {
         let (Work { mut held, mut run, stays_open, reply, .. }, connection) = (work, request.connection);
-        port.reply(connection, &reply);
-        (self.pending, self.bytes) = (self.pending - 1, self.bytes - request.bytes());
+        port.reply(connection, reply);
+        self.pending -= 1;
+        self.recount(connection, request.bytes, 0);
         let is_wanted = request.taken.is_none_or(|tx| self.remove(connection, tx));
         if let Some(client) = self.clients.get_mut(&connection) {
             client.pending -= 1;
             if let Some(held) = held.take_if(|_| stays_open && is_wanted) {
                 let (tx, bytes, deadline) = (held.tx(), held.bytes(), Instant::now() + held.time_left());
-                client.transactions.insert(tx, Slot { held: Some(held), run: run.take(), bytes, deadline });
-                (self.open, self.bytes) = (self.open + 1, self.bytes + bytes);
+                client
+                    .transactions
+                    .insert(tx, Slot { held: Some(held), run: run.take(), bytes, deadline, is_committing: false });
+                self.open += 1;
+                self.recount(connection, 0, bytes);
             } else if let Some((number @ 1.., run)) = run.map(|run| *run).filter(|_| self.runs.len() < RUNS_MAX) {
                 self.runs.insert((connection, number), (run, Instant::now()));
             }
@@ -329,7 +365,8 @@ impl<'h> Dispatcher<'h> {
     /// Does the periodic work, and returns the transactions to drop. `looks_at_all` includes every client.
     pub fn tick(&mut self, port: &mut Port, looks_at_all: bool) -> Vec<Held<'h>> {
         let now = Instant::now();
-        std::mem::take(&mut self.deferred).into_iter().for_each(|job| self.push(Box::new(job)));
+        let is_due = |job: &mut Job<'_>| !must_wait(job, port) || !self.clients.contains_key(&job.request.connection);
+        Vec::from_iter(self.deferred.extract_if(.., is_due)).into_iter().for_each(|job| self.push(Box::new(job)));
         for task in
             self.lanes.take_overdue(|task| matches!(task, Task::Request(job) if now > job.request.arrived + WAIT_MAX))
         {
@@ -339,10 +376,13 @@ impl<'h> Dispatcher<'h> {
         if looks_at_all {
             self.runs.retain(|_, (_, failed)| now < *failed + RUN_KEPT);
             let is_over = |_: &_, slot: &mut Slot<'_>| slot.held.is_some() && slot.deadline <= now;
-            let expired = self.clients.values_mut().flat_map(|client| client.transactions.extract_if(is_over));
-            for (_, slot) in expired.collect::<Vec<_>>() {
+            let expired = self
+                .clients
+                .iter_mut()
+                .flat_map(|(id, client)| client.transactions.extract_if(is_over).map(|(_, slot)| (*id, slot)));
+            for (id, slot) in expired.collect::<Vec<_>>() {
                 self.counts.abandoned.add(1);
-                self.free(slot);
+                self.free(id, slot);
             }
         }
         let TableCounts { connections, open, pending, buffered_bytes, .. } = self.counts;

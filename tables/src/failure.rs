@@ -36,6 +36,12 @@ pub(crate) fn of_error(host: &Host, error: &Error) -> Failure {
                 quote(table)
             ));
         }
+        Error::NotACounter { table, .. } => {
+            return invalid(format!(
+                "table {} holds counters: add to them or set them, and keep other values elsewhere",
+                quote(table)
+            ));
+        }
         Error::Conflict { table, key, csn, winner, label, .. }
         | Error::RangeConflict { table, prefix: key, csn, winner, label, .. } => {
             FailureKind::Conflict(Box::new(Conflict {

@@ -96,6 +96,6 @@ pub(crate) fn watch(host: &Host, jobs: &mut [Box<Job<'_>>]) {
     let wait = awaited.map(|(_, until)| until.saturating_duration_since(Instant::now())).fold(ROUND, Duration::min);
     let (has_entry, now) = (host.await_entry(lowest, wait + Duration::from_millis(1)), Instant::now());
     for job in jobs.iter_mut().filter(|job| has_entry || job.work.awaits.is_some_and(|(_, until)| until <= now)) {
-        job.work.lane = Lane::Other;
+        job.work.lane = Lane::Poll;
     }
 }

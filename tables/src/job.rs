@@ -25,6 +25,8 @@ pub(crate) struct Request<'h> {
     pub id: u64,
     pub op: TableOp,
     pub body: Vec<u8>,
+    /// See [`memory_for`].
+    pub bytes: usize,
     pub arrived: Instant,
     pub counts: &'h TableCounts,
     pub time: &'h Histogram,
@@ -52,15 +54,15 @@ pub(crate) struct Work<'h> {
     pub reply: Vec<u8>,
 }
 
+/// The memory of a request, and what it may add to its transaction.
+pub(crate) fn memory_for(call: &Call<'_>, body_bytes: usize) -> usize {
+    size_of::<Job<'_>>() + body_bytes + if let Call::Transaction(step) = call { Held::overhead_of(step) } else { 0 }
+}
+
 impl Request<'_> {
     pub fn call(&self) -> Call<'_> {
         Call::decode(&Frame { op: self.op as u8, flags: 0, id: self.id, body: &self.body })
             .expect("it was checked on arrival")
-    }
-
-    /// Its memory.
-    pub fn bytes(&self) -> usize {
-        self.body.len() + size_of::<Job<'_>>()
     }
 
     /// Appends its reply.

@@ -1,4 +1,5 @@
-//! The queues of jobs. Each kind of wait has its own, with its own threads, so a slow store or a hot key delays nothing else.
+//! The queues of jobs. Each kind of wait has its own, with its own threads, so a hot key or a slow read takes no thread from a
+//! commit. Any lane may wait for a store to confirm a table's kind, once a second.
 //!
 //! Batching needs no timer: while a lane has its usual batches under way, the jobs that arrive form the next one.
 
@@ -23,13 +24,18 @@ pub(crate) enum Lane {
     Queue,
     /// Steps that wait for stores. Their threads share round trips.
     Store,
-    /// Settling, following and listing.
+    /// Aborts that wait for the sequencer.
+    Abort,
+    /// Polls. They are few at a time, because one entry may have 64 MiB.
+    Poll,
+    /// Settling, listing, and the holders of consumers.
     Other,
     /// Polls that wait for the feed.
     Watch,
 }
 
-const LANES: [Lane; 6] = [Lane::Commit, Lane::Quick, Lane::Queue, Lane::Store, Lane::Other, Lane::Watch];
+const LANES: [Lane; 8] =
+    [Lane::Commit, Lane::Quick, Lane::Queue, Lane::Store, Lane::Abort, Lane::Poll, Lane::Other, Lane::Watch];
 
 impl Lane {
     /// The jobs of a batch, the usual batches at a time, and the most if they are slow.
@@ -39,6 +45,8 @@ impl Lane {
             Lane::Quick => [256, 1, 8],
             Lane::Queue => [1, 8, 64],
             Lane::Store => [1, 16, 64],
+            Lane::Abort => [1, 16, 16],
+            Lane::Poll => [1, 2, 2],
             Lane::Other => [1, 4, 16],
             Lane::Watch => [usize::MAX, 1, 1],
         }

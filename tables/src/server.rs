@@ -10,8 +10,9 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
@@ -43,7 +44,7 @@ pub enum ServeError {
     /// The server may not or cannot listen.
     #[error(transparent)]
     Listen(#[from] StartError),
-    /// The system has refused a thread, or a wait for sockets.
+    /// The system has refused a thread, or a wait for sockets; or a thread has panicked.
     #[error(transparent)]
     System(#[from] io::Error),
 }
@@ -103,7 +104,7 @@ impl TableServer {
         let served = thread::scope(|scope| {
             let served = shared.serve(scope);
             shared.lock().is_over = true;
-            served.and(shared.readiness.wake())
+            served.and(shared.readiness.wake()).and(shared.readiness.rearm())
         });
         let failure = shared.lock().failure.take();
         failure.map_or(served.map_err(ServeError::from), Err)
@@ -137,7 +138,8 @@ fn repeat(every: Duration, closed: &Receiver<()>, mut act: impl FnMut()) {
 
 impl<'h> Shared<'h> {
     fn lock(&self) -> MutexGuard<'_, State<'h>> {
-        self.state.lock().expect("no thread panics")
+        // After a panic the server only stops.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Unlocks, and has a worker look after what is left.
@@ -163,7 +165,7 @@ impl<'h> Shared<'h> {
         self.add_worker(scope, &mut self.lock().idle)?;
         loop {
             let (mut state, is_stopping) = (self.lock(), self.stop.is_asked());
-            let State { port, dispatcher, .. } = &mut *state;
+            let State { port, dispatcher, failure, .. } = &mut *state;
             if is_stopping {
                 self.counts.set_obstacle(Some("the table server is stopping".to_owned()));
                 port.set_refusal(self.counts.obstacle());
@@ -172,7 +174,7 @@ impl<'h> Shared<'h> {
             port.receive(dispatcher)?;
             let ended = dispatcher.tick(port, self.counts.ticks.get().is_multiple_of(TICKS_PER_LOOK));
             port.flush(dispatcher);
-            let is_done = is_stopping && dispatcher.is_idle();
+            let is_done = is_stopping && (dispatcher.is_idle() || failure.is_some());
             self.counts.ticks.add(1);
             self.leave(state)?;
             drop(ended);
@@ -184,7 +186,12 @@ impl<'h> Shared<'h> {
     }
 
     fn add_worker<'s>(&'s self, scope: &'s Scope<'s, '_>, idle: &mut usize) -> io::Result<()> {
-        let work = move || self.work(scope).unwrap_or_else(|error| self.fail(error.into()));
+        let work = move || {
+            let worked = catch_unwind(AssertUnwindSafe(|| self.work(scope)));
+            if let Err(error) = worked.unwrap_or_else(|_| Err(io::Error::other("a worker has panicked"))) {
+                self.fail(error.into());
+            }
+        };
         thread::Builder::new().name("tables-worker".to_owned()).spawn_scoped(scope, work)?;
         self.counts.threads.add(1);
         *idle += 1;

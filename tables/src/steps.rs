@@ -15,7 +15,8 @@ use crate::lanes::Lane;
 pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) {
     match lane {
         Lane::Watch => follow::watch(host, jobs),
-        Lane::Other => jobs.iter_mut().for_each(|job| other(host, job)),
+        Lane::Abort => {}
+        Lane::Poll | Lane::Other => jobs.iter_mut().for_each(|job| other(host, job)),
         Lane::Commit | Lane::Quick | Lane::Queue | Lane::Store => {
             begin(host, lane, jobs);
             let due =

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use seriatim_core::{CommitNumber, Isolation, Snapshot, WritePointer};
 use seriatim_wire::tables::replies::Found;
-use seriatim_wire::tables::{ITEMS_MAX, Keys, PAGE_BYTES, Range, Write, Writes};
+use seriatim_wire::tables::{Action, ITEMS_MAX, Keys, PAGE_BYTES, Range, Step, Write, Writes};
 
 use super::Host;
 use super::kinds::Known;
@@ -21,6 +21,7 @@ use crate::error::Error;
 use crate::finish::Open;
 use crate::identity::Mismatch;
 use crate::read::ready;
+use crate::row::Table;
 use crate::touched::Touched;
 use crate::tx::{Suspended, Tx};
 
@@ -72,6 +73,21 @@ impl<'h> Held<'h> {
         self.state.bytes() + TABLE_BYTES * (self.written.len() + self.counted.len())
     }
 
+    /// About the most that a step adds to that, beyond its own size.
+    pub fn overhead_of(step: &Step<'_>) -> usize {
+        let mut last = None;
+        let writes = step.writes.iter().map(|write| {
+            2 * Suspended::ITEM_BYTES + TABLE_BYTES * usize::from(last.replace(write.table()) != Some(write.table()))
+        });
+        writes.sum::<usize>()
+            + match &step.action {
+                Action::Get(read) | Action::Count(read) => {
+                    2 * read.keys.len() * (Suspended::ITEM_BYTES + read.table.len())
+                }
+                _ => 0,
+            }
+    }
+
     /// Whether its drop waits for the sequencer, and should not be delayed.
     pub fn has_urgent_abort(&self) -> bool {
         !self.open.may_linger
@@ -118,7 +134,7 @@ impl<'h> Held<'h> {
         for name in writes.iter().filter_map(|write| write.table()) {
             if !self.written.contains_key(name) {
                 let mut known = self.table(name)?;
-                if !known.is_stored && self.counted.contains(name) {
+                if !known.is_stored && self.counted.contains(name) && !self.has_rows(&known.table)? {
                     known = Known::new(known.table.clone().with_adds(), false);
                 }
                 self.written.insert(name.into(), known);
@@ -127,6 +143,10 @@ impl<'h> Held<'h> {
         self.resume(|this, tx| {
             let table = |name: &str| &this.written[name].table;
             writes.iter().try_for_each(|write| match write {
+                // Text of 8 bytes would pass for a number.
+                Write::Put(name, key, value) if table(name).is_counters() => {
+                    Err(Error::NotACounter { table: name.to_owned(), key: key.to_vec(), len: value.len() })
+                }
                 Write::Put(name, key, value) => {
                     this.written[name].note_value(value.len());
                     tx.put(table(name), key, value)
@@ -147,6 +167,8 @@ impl<'h> Held<'h> {
             while values.len() < keys.len() && bytes < PAGE_BYTES {
                 let count = (PAGE_BYTES / known.longest()).clamp(1, KEYS_PER_READ[usize::from(!values.is_empty())]);
                 let some = &keys[values.len()..keys.len().min(values.len() + count)];
+                // A key that is repeated would multiply a long value before its length is known.
+                let some = &some[..(1..some.len()).find(|at| some[..*at].contains(&some[*at])).unwrap_or(some.len())];
                 note_as_counters(tx, known, some)?;
                 for value in tx.get_many(&known.table, some)? {
                     let len = value.as_ref().map_or(0, Vec::len);
@@ -163,11 +185,11 @@ impl<'h> Held<'h> {
     pub fn count(&mut self, Keys { table, keys }: &Keys<'_>) -> Result<Found, Error> {
         let keys = &keys[..keys.len().min(COUNTERS_MAX)];
         self.note_counted(table);
+        let Known { table: found, is_stored, .. } = &*self.table(table)?;
+        if !found.is_counters() && (*is_stored || self.written.contains_key(*table) || self.has_rows(found)?) {
+            return Err(Error::NoAdds { table: (*table).to_owned() });
+        }
         self.read(table, |tx, known| {
-            // Text of 8 bytes would pass for a number.
-            if known.is_stored && !known.table.is_counters() {
-                return Err(Error::NoAdds { table: (*table).to_owned() });
-            }
             note_as_counters(tx, known, keys)?;
             keys.iter().map(|key| tx.counter(&known.table, key)).collect::<Result<_, _>>().map(Found::Counters)
         })
@@ -216,6 +238,12 @@ impl<'h> Held<'h> {
         let touched =
             Tx::new(self.host.db.shards(), self.mode, &self.started, self.isolation).resume(self.state).into_touched();
         (self.open, self.started.snapshot, touched)
+    }
+
+    /// Whether a table without a kind has values: those of an earlier release.
+    fn has_rows(&self, table: &Table) -> Result<bool, Error> {
+        let apart = Tx::new(self.host.db.shards(), self.mode, &self.started, Isolation::Snapshot);
+        Ok(apart.scan(table, ..)?.next().transpose()?.is_some())
     }
 
     fn note_counted(&mut self, table: &str) {

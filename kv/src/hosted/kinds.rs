@@ -17,7 +17,7 @@ pub(super) struct Known {
     pub table: Table,
     /// False if the table has no kind yet.
     pub is_stored: bool,
-    /// The longest value that this server has seen in it. Relaxed: it only sizes reads.
+    /// The longest value that this server has lately seen in it. Relaxed: it only sizes reads.
     longest: AtomicUsize,
 }
 
@@ -43,6 +43,13 @@ pub(super) struct KnownKinds(Mutex<HashMap<Box<str>, Arc<Known>>>);
 impl KnownKinds {
     pub fn get(&self, name: &str) -> Option<Arc<Known>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+    }
+
+    /// Lets the longest values fade, so that one of them does not slow a table for good.
+    pub fn age(&self) {
+        for known in self.0.lock().unwrap_or_else(PoisonError::into_inner).values() {
+            known.longest.store(known.longest() - known.longest() / 8, Ordering::Relaxed);
+        }
     }
 
     /// The table with its stored kind, or else a plain one.

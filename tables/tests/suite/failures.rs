@@ -8,7 +8,7 @@ use seriatim_kv::store::partitions::Query;
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
 use seriatim_kv::{MemoryStore, StoreError};
 use seriatim_net::{Authenticator, Server, ServerOptions, Tokens};
-use seriatim_wire::tables::Action::{Count, Get, Settle};
+use seriatim_wire::tables::Action::{Abort, Commit, Count, Get, Settle};
 use seriatim_wire::tables::Write::{Add, Put};
 use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{FailureKind, Target};
@@ -65,11 +65,14 @@ fn server_without_its_sequencer_sends_clients_away() {
     until("it is ready again", || served.greet(Hello::new(1)).ok()).write(&[Put("t", b"a", b"1")]).unwrap();
 }
 
-/// Reads of the table `t` wait while the lock is held.
+/// Direct puts, and logged reads of the table `t`, wait while the lock is held.
 struct Gate(Arc<RwLock<()>>);
 
 impl Interceptor for Gate {
-    fn intercept<T>(&self, _: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+    fn intercept<T>(&self, call: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        if matches!(call, StoreCall::Put(_)) {
+            drop(self.0.read());
+        }
         forward()
     }
 
@@ -101,4 +104,19 @@ fn store_that_hangs_delays_no_cached_read_or_commit() {
     assert_eq!(other.read(cached.clone()), values(&[Some("2")]));
     drop(hanging);
     (0..200).for_each(|_| assert_eq!(stuck.answer(cached.clone()).unwrap().1, values(&[None])));
+}
+
+#[test]
+fn commit_under_way_is_not_reported_as_ended() {
+    let lock = Arc::new(RwLock::new(()));
+    let store = Intercepted::<_, Gate>::new(MemoryStore::new(), Gate(Arc::clone(&lock)));
+    let served = Served::of(seriatim_kv::Db::new(store, sequencer()));
+    let mut peer = served.connect();
+    let (tx, hanging) = (Target::Open(peer.begin(&[Put("t", b"a", b"1")])), lock.write());
+    peer.send_step(tx, &[], Commit);
+    for action in [Abort, Get(keys("t", &["a"])), Settle] {
+        assert_eq!(peer.step(tx, &[], action).unwrap_err().kind, FailureKind::Again);
+    }
+    drop(hanging);
+    peer.answer(Commit).unwrap();
 }

@@ -88,3 +88,16 @@ fn unread_pages_are_not_made_and_delay_nobody() {
     let page = Found::Page(vec![(b"a".to_vec(), value)], true);
     (0..150).for_each(|_| assert!(deaf.answer(Scan(whole("t"))).unwrap().1 == page));
 }
+
+#[test]
+fn many_small_writes_count_with_their_real_memory() {
+    let served = Served::limited(|limits| limits.buffer_bytes_max = 4 << 20);
+    let (mut greedy, mut other, keys) = (served.connect(), served.connect(), Vec::from_iter(0..=u8::MAX));
+    let (waiting, writes) =
+        (other.begin(&[Put("t", b"a", b"1")]), Vec::from_iter(keys.chunks(1).map(|key| Delete("t", key))));
+    (0..400).for_each(|_| greedy.send_step(new(), &writes, Action::Write));
+    let taken = (0..400).filter(|_| greedy.answer(Action::Write).is_ok()).count();
+    assert!((1..=100).contains(&taken), "{taken}");
+    while greedy.step(new(), &writes[..8], Action::Write).is_ok() {}
+    other.commit(waiting, &[]).and_then(|_| other.write(&writes)).unwrap();
+}

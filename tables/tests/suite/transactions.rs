@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use seriatim_kit::wait_until;
-use seriatim_kv::{Db, MemoryStore, Table};
+use seriatim_kv::{Db, MemoryStore, Store, Table};
 use seriatim_wire::tables::Action::{self, Count, Get, Scan};
 use seriatim_wire::tables::Write::{Add, Delete, Emit, Put, Set};
 use seriatim_wire::tables::replies::{Followed, Found, Reply};
@@ -130,4 +130,25 @@ fn waiting_polls_get_a_commit_through_any_server() {
         assert_eq!((commits.len(), commits[0].tx, &commits[0].writes[..]), (1, tx, &writes[..]));
     }
     assert!(second.counts.threads.get() <= 18);
+}
+
+#[test]
+fn text_never_passes_for_a_counter() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    peer.write(&[Add("views", b"a", 1)]).unwrap();
+    assert_eq!(peer.write(&[Put("views", b"a", b"12345678")]).unwrap_err().kind, FailureKind::Invalid);
+    assert_eq!(
+        peer.step(new(), &[Put("new", b"a", b"12345678")], Count(keys("new", &["a"]))).unwrap_err().kind,
+        FailureKind::Invalid
+    );
+
+    // Rows without a kind, as an earlier release wrote them.
+    let (store, sequencer) = (MemoryStore::new(), sequencer());
+    let tx = sequencer.begin(&Default::default()).unwrap().first;
+    store.put(&seriatim_kv::logged::row(&Table::new("old"), b"a").unwrap(), tx, Some(b"12345678")).unwrap();
+    sequencer.commit(tx, &seriatim_core::ChangeSet::of_writes([&b"a"[..]])).unwrap();
+    let served = Served::of(Db::new(store, sequencer));
+    assert_eq!(served.connect().step(new(), &[], Count(keys("old", &["a"]))).unwrap_err().kind, FailureKind::Invalid);
+    assert_eq!(served.connect().write(&[Add("old", b"b", 1)]).unwrap_err().kind, FailureKind::Invalid);
 }
