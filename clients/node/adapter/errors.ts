@@ -1,13 +1,14 @@
 // The client's errors, as the conformance suite names them.
 
 import * as seriatim from "../src/index.js";
-
-/** The driver told a function or a participant to fail. */
-export class Failed extends Error {}
+import { Failed, shown } from "./driver.js";
 
 /** A subclass comes before its base. */
 const KINDS: [abstract new (...args: never[]) => Error, string][] = [
   [seriatim.ConflictError, "conflict"],
+  [seriatim.LostError, "lost"],
+  [seriatim.StoreError, "store"],
+  [seriatim.FeedError, "feed"],
   [seriatim.TooOldError, "too-old"],
   [seriatim.SnapshotTooOldError, "snapshot-too-old"],
   [seriatim.HeldError, "held"],
@@ -40,6 +41,11 @@ export function describe(error: unknown, outcome: seriatim.Outcome | undefined):
 }
 
 function details(error: unknown): object {
+  if (error instanceof seriatim.FeedError) return { reason: error.reason, position: error.position };
+  if (error instanceof seriatim.TableConflictError) {
+    const { table, key, range, winner, label, csn } = error;
+    return { table, key: shown(key), range, winner, label, csn };
+  }
   if (error instanceof seriatim.ConflictError) {
     const { key, winner, label, csn } = error;
     return { key: key instanceof Uint8Array ? `hex:${Buffer.from(key).toString("hex")}` : key, winner, label, csn };

@@ -2,59 +2,9 @@
 
 import { createInterface } from "node:readline";
 import * as seriatim from "../src/index.js";
-import { describe, Failed } from "./errors.js";
-
-/** The fields of all steps. The driver sends those that the op requires. */
-interface Step extends Partial<Record<"writes" | "reads" | "marks" | "adds" | "check_adds" | "participants" | "undo", string[]>> {
-  id: number;
-  op: string;
-  client: string;
-  tx: string;
-  chain?: string;
-  addresses: string[];
-  label?: string;
-  timeout_ms?: number;
-  reply_timeout_ms?: number;
-  lifetime_ms?: number;
-  token?: string;
-  ca_file?: string;
-  async?: boolean;
-  long?: boolean;
-  deferred?: boolean;
-  detached?: boolean;
-  queue?: string;
-  stoppable?: boolean;
-  keep?: boolean;
-  retries?: number;
-  commit_and_wrap?: boolean;
-  versions: string[];
-  parts: Record<string, string>;
-  pointer: string;
-  count: number;
-  stores: string[];
-  store: string;
-  bound: string;
-  step: number;
-}
-
-interface Answer {
-  answer: number;
-  fail?: string;
-}
-
-class Names<T> extends Map<string | undefined, T> {
-  need(name: string | undefined): T {
-    const value = this.get(name);
-    if (value === undefined) throw new Error(`nothing is named ${name}`);
-    return value;
-  }
-
-  take(name: string | undefined): T {
-    const value = this.need(name);
-    this.delete(name);
-    return value;
-  }
-}
+import { type Answer, ask, calls, connectOptions, Failed, keyOf, Names, outcomes, type Step, send } from "./driver.js";
+import { describe } from "./errors.js";
+import { databases, TABLE_OPS } from "./tables.js";
 
 const clients = new Names<seriatim.Client>();
 const chains = new Names<seriatim.Chain>();
@@ -63,20 +13,9 @@ const snapshots = new Names<seriatim.Snapshot>();
 /** The clients, chains and transactions whose steps are stopped directly, and not by a SIGINT. */
 const direct = new Set<string | undefined>();
 const stops = new Map<number, () => void>();
-const outcomes = new Map<number, seriatim.Outcome>();
-const calls = new Map<number, (answer: Answer) => void>();
-let lastCall = 0;
-
-function send(message: object): void {
-  process.stdout.write(`${JSON.stringify(message, (_, value) => (typeof value === "bigint" ? value.toString() : value))}\n`);
-}
 
 async function callDriver(tx: seriatim.Transaction, fields: object): Promise<void> {
-  const call = ++lastCall;
-  send({ call, pointer: tx.id, ...fields });
-  const { fail } = await new Promise<Answer>((resolve) => calls.set(call, resolve));
-  calls.delete(call);
-  if (fail !== undefined) throw new Failed(fail);
+  await ask({ pointer: tx.id, ...fields });
 }
 
 function enlist(tx: seriatim.Transaction, step: Step): void {
@@ -85,10 +24,6 @@ function enlist(tx: seriatim.Transaction, step: Step): void {
     tx.enlist({ storeName: step.store, flush: forward("flush"), rollback: forward("rollback"), committed: forward("committed") });
   }
   for (const participant of step.undo ?? []) tx.onRollback(() => callDriver(tx, { method: "rollback", participant }));
-}
-
-function keyOf(text: string): seriatim.Key {
-  return text.startsWith("hex:") ? Buffer.from(text.slice(4), "hex") : text;
 }
 
 function partsOf(step: Step): Map<string, Uint8Array> {
@@ -125,12 +60,12 @@ async function last<T>(step: Step, action: (tx: seriatim.Transaction) => Promise
 }
 
 const OPS: Record<string, (step: Step) => unknown> = {
+  ...TABLE_OPS,
   async connect(step) {
-    const { label, token, ca_file: tls, timeout_ms: timeoutMs, reply_timeout_ms: replyTimeoutMs } = step;
-    clients.set(step.client, await seriatim.connect(step.addresses.join(","), { label, token, tls, timeoutMs, replyTimeoutMs }));
+    clients.set(step.client, await seriatim.connect(step.addresses.join(","), connectOptions(step)));
     if (step.async) direct.add(step.client);
   },
-  close: (step) => clients.need(step.client).close(),
+  close: (step) => (databases.get(step.client) ?? clients.need(step.client)).close(),
   async begin(step) {
     const { label, long, deferred, detached, lifetime_ms: lifetimeMs } = step;
     if (direct.has(step.chain ?? step.client)) direct.add(step.tx);

@@ -24,9 +24,10 @@ export function u64(name: string, value: unknown): bigint {
   return value;
 }
 
-export function integer(name: string, value: unknown, max: number): number {
+export function integer(name: string, value: unknown, max: number, min = 0): number {
   if (typeof value !== "number") throw wrongType(name, "a number", value);
-  if (!Number.isInteger(value) || value < 0 || value > max) throw new InvalidArgumentError(`${name} must be an integer from 0 to ${max}`);
+  if (!Number.isInteger(value) || value < min || value > max)
+    throw new InvalidArgumentError(`${name} must be an integer from ${min} to ${max}`);
   return value;
 }
 
@@ -81,10 +82,13 @@ export function label(value: unknown): string {
 }
 
 export function storeName(value: unknown): string {
-  const name = text("a store name", value);
+  return shortName("a store name", value);
+}
+
+export function shortName(what: string, value: unknown): string {
+  const name = text(what, value);
   const size = Buffer.byteLength(name);
-  if (size === 0 || size > NAME_BYTES_MAX)
-    throw new InvalidArgumentError(`a store name must have 1 to ${NAME_BYTES_MAX} bytes, not ${size}`);
+  if (size === 0 || size > NAME_BYTES_MAX) throw new InvalidArgumentError(`${what} must have 1 to ${NAME_BYTES_MAX} bytes, not ${size}`);
   return name;
 }
 

@@ -42,9 +42,9 @@ export abstract class Call<T> implements Task {
   }
 
   /** Sends again after a pause. */
-  retry(why: SeriatimError): void {
+  retry(why: SeriatimError, leastMs = 0): void {
     this.#why = why;
-    if (!this.done) this.dispatcher.resume(this, backoff(this.#failures++));
+    if (!this.done) this.dispatcher.resume(this, Math.max(leastMs, backoff(this.#failures++)));
   }
 
   /** The deadline has passed. `reason` is the error, if the client knows one that is not peculiar to this call. */
@@ -92,6 +92,12 @@ export class Pause extends Call<undefined> {
   override expire(): void {
     this.succeed(undefined);
   }
+}
+
+export function pause(dispatcher: Dispatcher, ms: number, signal: AbortSignal | undefined): Promise<void> {
+  const call = new Pause(dispatcher);
+  dispatcher.watch(call, ms, signal);
+  return call.promise;
 }
 
 /** A request that is safe to repeat. `read` may throw the call's error; after an overload the call is retried. */

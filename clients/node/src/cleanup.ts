@@ -1,12 +1,12 @@
 import { performance } from "node:perf_hooks";
 import { backoff } from "./backoff.js";
 import type { Connection, Request } from "./connection.js";
-import type { Op } from "./wire.js";
+import { Action, Op } from "./wire.js";
 
 /** How many are sent after each pause, while the server denies them. */
 const DENIED_MAX = 64;
 
-export type EndOp = typeof Op.abort | typeof Op.invalidate;
+export type EndOp = typeof Op.abort | typeof Op.invalidate | typeof Op.transaction;
 
 export interface Cleanup {
   readonly op: EndOp;
@@ -76,7 +76,9 @@ export class Cleanups {
         lost: () => ended(true),
       };
       this.#inFlight++;
-      connection.start(request).u64(cleanup.pointer).endFrame();
+      const out = connection.start(request).u64(cleanup.pointer);
+      if (cleanup.op === Op.transaction) out.u8(Action.abort);
+      out.endFrame();
     }
     if (this.#denials > 0) this.#pause();
   }

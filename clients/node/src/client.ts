@@ -1,19 +1,15 @@
-import { performance } from "node:perf_hooks";
-import { parseAddresses } from "./address.js";
 import * as check from "./arguments.js";
 import { BeginCall, SnapshotCall, type Terms, termsOf } from "./begin.js";
-import { Pause } from "./call.js";
 import { Chain } from "./chain.js";
-import { Dispatcher } from "./dispatcher.js";
+import type { Dispatcher } from "./dispatcher.js";
 import { BeginRefusedError, InvalidArgumentError, ServerError, UnavailableError, UnknownOutcomeError } from "./errors.js";
+import { open } from "./open.js";
 import { readBatches, readBeginRefusal, readState, readStatus, readStoreResult } from "./replies.js";
-import { abort, ask, askStatus, invalidate } from "./requests.js";
+import { abort, ask, askStatus, invalidate, nothing } from "./requests.js";
 import { Runner } from "./run.js";
-import { Session } from "./session.js";
 import type { Snapshot } from "./snapshot.js";
 import { Stores } from "./stores.js";
 import { Transaction } from "./transaction.js";
-import { secureContext } from "./trust.js";
 import type {
   Batch,
   BatchAppliedOptions,
@@ -38,45 +34,7 @@ const LEASE_STORES_MAX = 1024;
  * @param address `host:port`, `unix:PATH`, or a path with a slash. Several are an array, or are separated by commas.
  */
 export async function connect(address: string | readonly string[], options: ConnectOptions = check.NO_OPTIONS): Promise<Client> {
-  const places = parseAddresses(address);
-  check.options(options);
-  const { label = "", token = "", timeoutMs, replyTimeoutMs = 5000, silenceTimeoutMs = 1000, sequencerId, signal } = options;
-  if (sequencerId !== undefined && check.bytes("sequencerId", sequencerId).length !== 16) {
-    throw new InvalidArgumentError("sequencerId must be the 16 bytes from client.state()");
-  }
-  const session = new Session(check.label(label), check.token(token), sequencerId && Uint8Array.from(sequencerId));
-  const settings = {
-    timeoutMs,
-    replyTimeoutMs: check.positiveWait("replyTimeoutMs", replyTimeoutMs),
-    silenceTimeoutMs: check.positiveWait("silenceTimeoutMs", silenceTimeoutMs),
-  };
-  const dispatcher = new Dispatcher(session, places, settings);
-  const client = new Client(dispatcher);
-  try {
-    const startedAt = performance.now();
-    const fromFile = typeof options.tls === "string";
-    const context = secureContext(options.tls);
-    dispatcher.context = await (fromFile ? readInTime(dispatcher, context, signal) : context);
-    await client.ping({ signal, timeoutMs: dispatcher.timeoutMs - (fromFile ? performance.now() - startedAt : 0) });
-    return client;
-  } catch (error) {
-    await client.close();
-    throw error;
-  }
-}
-
-/** A file can take for ever: on a network file system, or while the program keeps Node's thread pool busy. */
-async function readInTime<T>(dispatcher: Dispatcher, read: Promise<T>, signal: AbortSignal | undefined): Promise<T> {
-  const pause = new Pause(dispatcher);
-  dispatcher.watch(pause, dispatcher.timeoutMs, signal);
-  const late = pause.promise.then(() => {
-    throw new UnavailableError("the CA file was not read before the deadline: its file system is slow, or the event loop was blocked");
-  });
-  try {
-    return await Promise.race([read, late]);
-  } finally {
-    pause.succeed(undefined);
-  }
+  return new Client(await open("sequencer", address, options));
 }
 
 /** A session with a sequencer. Share it: all callers use one connection, and none waits for another's reply. */
@@ -251,5 +209,3 @@ export class Client {
     return askStatus(this.#dispatcher, op, check.u64("pointer", pointer), options);
   }
 }
-
-function nothing(): void {}

@@ -5,7 +5,7 @@ import { Call } from "./call.js";
 import type { ChangeSet } from "./changes.js";
 import type { Connection, Request } from "./connection.js";
 import type { Dispatcher } from "./dispatcher.js";
-import { AbortError, CommitRefusedError, NotInProgressError, OverloadedError, type SeriatimError, UnknownOutcomeError } from "./errors.js";
+import { CommitRefusedError, inDoubt, NotInProgressError, OverloadedError, type SeriatimError } from "./errors.js";
 import { type Refusal, readFailure, readStatus } from "./replies.js";
 import type { Spare } from "./spare.js";
 import type { Status } from "./types.js";
@@ -28,7 +28,7 @@ export function encodeParts(writes: unknown): Uint8Array {
   const out = new Writer(PARTS_BYTES_USUAL).u8(0).u8(parts.length); // 0: the transaction may have read data.
   for (const [store, part] of parts) {
     const bytes = check.bytes("the writes for a store", part);
-    out.text(check.storeName(store)).varint(bytes.length).bytes(bytes);
+    out.text(check.storeName(store)).blob(bytes);
   }
   return out.take();
 }
@@ -136,10 +136,7 @@ export class CommitCall extends Call<bigint | undefined> implements Request {
   }
 
   override fail(error: SeriatimError): void {
-    const { pointer } = this.#proposal;
-    if (!this.#inFlight && !this.#inDoubt) super.fail(error);
-    else
-      super.fail(error instanceof AbortError ? new AbortError(error.cause, pointer) : new UnknownOutcomeError(pointer, { cause: error }));
+    super.fail(this.#inFlight || this.#inDoubt ? inDoubt(error, this.#proposal.pointer) : error);
   }
 
   #notInProgress(error: NotInProgressError): void {

@@ -50,7 +50,7 @@ export interface Target {
 export interface ConnectionOwner {
   readonly session: Session;
   readonly replyMs: number;
-  /** Infinite if there is no other server to move to. */
+  /** The time until a ping, and then until its reply. Infinite for a sequencer if there is no other to move to. */
   readonly silenceMs: number;
   /** The limit for connect, TLS and hello together. */
   readonly turnMs: number;
@@ -127,7 +127,12 @@ export class Connection {
   get dueAt(): number {
     const { replyMs, silenceMs } = this.#owner;
     if (this.server === undefined) return this.#silentSince + Math.min(replyMs, this.#owner.turnMs);
-    return Math.min(Math.min(this.#silentSince, this.#oldestAt) + replyMs, (this.#pingedAt ?? this.#silentSince) + silenceMs);
+    return Math.min(this.#overdueAt, (this.#pingedAt ?? this.#silentSince) + silenceMs);
+  }
+
+  /** A table server may take any time for a reply, as long as it answers pings. */
+  get #overdueAt(): number {
+    return this.server?.tables ? Infinity : Math.min(this.#silentSince, this.#oldestAt) + this.#owner.replyMs;
   }
 
   /** Starts the frame of a request. The caller writes the body to the result, and ends the frame. */
@@ -161,8 +166,7 @@ export class Connection {
     // A long reply that is still arriving holds up the others.
     this.#oldestAt = oldest === undefined ? Infinity : this.#frames.incomplete ? now : Math.max(this.#oldestAt, oldest.sentAt);
     if (now < this.dueAt) return;
-    const overdue = now >= Math.min(this.#silentSince, this.#oldestAt) + this.#owner.replyMs;
-    if (this.server === undefined || this.#pingedAt !== undefined || overdue) {
+    if (this.server === undefined || this.#pingedAt !== undefined || now >= this.#overdueAt) {
       this.end({ error: new UnavailableError("the server does not respond"), kind: "silent" });
       return;
     }

@@ -84,7 +84,7 @@ export class Dispatcher implements ConnectionOwner {
   }
 
   get silenceMs(): number {
-    return this.#route.hasOthers ? this.settings.silenceTimeoutMs : Infinity;
+    return Math.min(this.#route.hasOthers ? this.settings.silenceTimeoutMs : Infinity, this.session.tables ? this.replyMs / 2 : Infinity);
   }
 
   get turnMs(): number {
@@ -265,7 +265,7 @@ export class Dispatcher implements ConnectionOwner {
     if (this.closed) return undefined;
     // A server that has answered before is probably restarting.
     const patient = this.session.server !== undefined || this.settings.timeoutMs !== undefined;
-    const verdict = this.#route.verdict(!patient && now - this.#createdAt >= MISSING_SERVER_MS);
+    const verdict = this.#route.verdict(!patient && now - this.#createdAt >= MISSING_SERVER_MS, this.session.tables);
     if (verdict !== undefined) for (const task of this.#unsent.splice(0)) task.fail(verdict);
     const awaited = this.#unsent.some((task) => !task.done);
     if (!awaited && !this.#staysConnected(now)) return undefined;
@@ -354,7 +354,8 @@ export class Dispatcher implements ConnectionOwner {
     for (const task of this.#tasks) task.fail(error);
     this.#unsent = [];
     this.#route.close();
-    if (this.#connection?.server !== undefined && !this.#isDrained()) {
+    // A table server ends the transactions of a closed connection at once.
+    if (this.#connection?.server?.tables === false && !this.#isDrained()) {
       let timer: NodeJS.Timeout | undefined;
       await new Promise<void>((resolve) => {
         this.#drained = resolve;

@@ -21,7 +21,7 @@ function withoutBigints(fields: object): Record<string, unknown> {
   return JSON.parse(JSON.stringify(fields, (_, value) => (typeof value === "bigint" ? value.toString() : value)));
 }
 
-/** An argument has the wrong type or an impossible value. Nothing was sent. */
+/** An argument has the wrong type or an impossible value. Nothing was sent, unless a table server has refused it. */
 export class InvalidArgumentError extends SeriatimError {
   override name = "InvalidArgumentError";
 }
@@ -79,6 +79,52 @@ export class ConflictError extends SeriatimError {
     this.winner = winner;
     this.label = label;
   }
+}
+
+/** A conflict in a table. Its `key` is a string if it is valid UTF-8, and its `changeId` is 0. */
+export class TableConflictError extends ConflictError {
+  override name = "TableConflictError";
+  declare readonly key: Key;
+  readonly table: string;
+  /** Whether `key` is the prefix of a scanned range. */
+  readonly range: boolean;
+
+  constructor(message: string, conflict: Pick<TableConflictError, "table" | "key" | "range" | "csn" | "winner" | "label">) {
+    super({ ...conflict, changeId: 0n });
+    this.message = message;
+    this.table = conflict.table;
+    this.range = conflict.range;
+  }
+}
+
+/** A transaction on tables has ended without a commit: by its `lifetimeMs`, a lost connection, a failover or an operator. */
+export class LostError extends SeriatimError {
+  override name = "LostError";
+  override readonly retryable: boolean = true;
+}
+
+/** A store of the table server has failed, or does not belong to the database. */
+export class StoreError extends SeriatimError {
+  override name = "StoreError";
+}
+
+/** The feed does not go on from the follower's position. */
+export class FeedError extends SeriatimError {
+  override name = "FeedError";
+
+  /** @param position The start of the remaining entries if `reason` is "gone", and the last one kept if it is "restored". */
+  constructor(
+    message: string,
+    readonly reason: "gone" | "restored" | "other",
+    readonly position: string | undefined,
+  ) {
+    super(message);
+  }
+}
+
+/** Stored bytes were read as text or as a counter, and are none. The transaction stays usable. */
+export class DecodeError extends SeriatimError {
+  override name = "DecodeError";
 }
 
 /** The transaction is too old for conflict detection. */
@@ -193,7 +239,7 @@ export class UnauthorizedError extends ServerError {
   override name = "UnauthorizedError";
 }
 
-/** The address leads to another sequencer than the one that this client knows. */
+/** The address leads to another sequencer or database than the one that this client knows, or to the wrong kind of server. */
 export class WrongStoreError extends ServerError {
   override name = "WrongStoreError";
 }
@@ -211,6 +257,14 @@ export function withOutcome(error: unknown, outcome: Outcome, pointer: bigint): 
   const message = `${error.message} (from another call: the outcome of this transaction is "${outcome}")`;
   if (foreign) return Object.assign(new SeriatimError(message, { cause: error }), { outcome });
   return Object.assign(copyOf(error, message), { outcome, retryable: false });
+}
+
+/**
+ * The error of a commit that may have taken effect.
+ * @internal
+ */
+export function inDoubt(cause: SeriatimError, pointer: bigint): SeriatimError {
+  return cause instanceof AbortError ? new AbortError(cause.cause, pointer) : new UnknownOutcomeError(pointer, { cause });
 }
 
 /**

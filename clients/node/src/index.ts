@@ -8,17 +8,22 @@ export {
   BeginRefusedError,
   CommitRefusedError,
   ConflictError,
+  DecodeError,
   ExpiredError,
+  FeedError,
   HeldError,
   InvalidArgumentError,
   InvalidStateError,
+  LostError,
   NotInProgressError,
   OverloadedError,
   ProtocolError,
   SeriatimError,
   ServerError,
   SnapshotTooOldError,
+  StoreError,
   StoreRefusedError,
+  TableConflictError,
   TooOldError,
   UnauthorizedError,
   UnavailableError,
@@ -28,5 +33,9 @@ export {
   WrongStoreError,
 } from "./errors.js";
 export type { Snapshot } from "./snapshot.js";
+export { type Database, openTables } from "./tables/database.js";
+export type { Follower } from "./tables/follower.js";
+export type { TableReader, TableSnapshot, TableTransaction } from "./tables/transaction.js";
+export type * from "./tables/types.js";
 export type { Participant, Transaction } from "./transaction.js";
 export type * from "./types.js";

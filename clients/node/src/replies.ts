@@ -29,6 +29,7 @@ export interface Welcome {
   readonly chains: boolean;
   readonly queues: boolean;
   readonly priorities: boolean;
+  readonly tables: boolean;
 }
 
 export function readWelcome(reader: Reader): Welcome {
@@ -52,6 +53,7 @@ export function readWelcome(reader: Reader): Welcome {
     chains: (features & 1) !== 0,
     queues: (features & 2) !== 0,
     priorities: (features & 16) !== 0,
+    tables: (features & 64) !== 0,
   };
 }
 
@@ -87,6 +89,11 @@ const CODES: Record<number, readonly [name: string, advice: string]> = {
 const TRANSIENT = [7, 9, 11, 13, 14, 15];
 const MAY_HAVE_RUN = [9, 13, 15];
 
+/** A server's text, made safe for a terminal or a log. */
+export function printable(text: string): string {
+  return text.replace(/\p{C}/gu, "\ufffd");
+}
+
 export function readRefusal(reader: Reader): Refusal {
   const code = reader.u16();
   const closes = (reader.u8() & 1) !== 0;
@@ -95,7 +102,7 @@ export function readRefusal(reader: Reader): Refusal {
   const text = reader.text();
   const [name, advice] = CODES[code] ?? [`error ${code}`, "upgrade the client"];
   const shown = code !== 11 ? text : text === "" ? "the cluster has no leader" : `the leader is ${text}`;
-  const message = `${name}: ${shown.replace(/\p{C}/gu, "\ufffd")} (${advice})`;
+  const message = `${name}: ${printable(shown)} (${advice})`;
   const transient = TRANSIENT.includes(code);
   const kind = code === 10 ? WrongStoreError : code === 12 ? UnauthorizedError : ServerError;
   const error = code === 7 ? new OverloadedError(message) : new kind(code, message, transient || code === 8);

@@ -9,6 +9,8 @@ import type { Known } from "./session.js";
 import type { CallOptions, Status } from "./types.js";
 import { Op, type Reader, type Writer } from "./wire.js";
 
+export function nothing(): void {}
+
 export function ask<T>(
   dispatcher: Dispatcher,
   op: number,

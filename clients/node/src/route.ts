@@ -110,8 +110,9 @@ export class Route {
   /**
    * The error for the waiting calls, once for each round that leaves no hope. Ask between turns.
    * @param impatient Whether it also counts that nothing listens, or that a name does not exist.
+   * @param tables Whether the client needs a table server.
    */
-  verdict(impatient: boolean): SeriatimError | undefined {
+  verdict(impatient: boolean, tables = false): SeriatimError | undefined {
     // A running lookup may bring another candidate.
     if (this.#judged || this.#waiting().length > 0 || this.#names.some((name) => name.stopLookup)) return undefined;
     this.#judged = true;
@@ -122,7 +123,8 @@ export class Route {
     if (!this.#names.every(isDead)) return undefined;
     const refusal = this.refusal();
     if (refusal !== undefined || !impatient) return refusal;
-    const advice = "check the address, start a server with `seriatim serve`, or pass timeoutMs to wait for one that is starting";
+    const command = tables ? "`seriatim tables serve`" : "`seriatim serve`";
+    const advice = `check the address, start a server with ${command}, or pass timeoutMs to wait for one that is starting`;
     const cause = this.#current?.said?.error.cause ?? this.#names[0]?.failure;
     return new UnavailableError(`cannot connect to ${this.#report()} (${advice})`, { cause });
   }

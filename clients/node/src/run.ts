@@ -3,7 +3,7 @@
 import * as check from "./arguments.js";
 import { backoff } from "./backoff.js";
 import type { Priority, Terms } from "./begin.js";
-import { Pause } from "./call.js";
+import { pause } from "./call.js";
 import type { Dispatcher } from "./dispatcher.js";
 import { AbortError, ConflictError, SeriatimError, ServerError, UnavailableError } from "./errors.js";
 import type { Transaction } from "./transaction.js";
@@ -12,7 +12,7 @@ import type { RetryOptions } from "./types.js";
 const DEFAULT_RETRIES = 10;
 /** Consecutive commits of one key after which the next transaction is expected to change it too. */
 const COMMITS_MIN = 2;
-const FUNCTIONS_MAX = 1024;
+export const FUNCTIONS_MAX = 1024;
 const RESERVED_MAX = 4096;
 /** Failed attempts before one may reserve. */
 const FAILURES_MIN = 3;
@@ -84,7 +84,7 @@ export class Runner {
           const reserved = [...(allLost ?? []), ...tx.checkedIds()].slice(0, RESERVED_MAX);
           priority = { since: priority.since, leaseMs: 2 * (performance.now() - begunAt), reserved };
         } else priority &&= { since: priority.since, leaseMs: 0, reserved: [] };
-        if (queue !== undefined || lost === undefined) await this.#pause(backoff(attempt), options.signal);
+        if (queue !== undefined || lost === undefined) await pause(this.#dispatcher, backoff(attempt), options.signal);
         queue = lost;
       }
     }
@@ -104,12 +104,6 @@ export class Runner {
     if (this.#hot.size >= FUNCTIONS_MAX) this.#hot.clear(); // Functions that are still hot return with their next conflict.
     this.#hot.set(name, { id, commits: 0 });
   }
-
-  #pause(ms: number, signal: AbortSignal | undefined): Promise<void> {
-    const pause = new Pause(this.#dispatcher);
-    this.#dispatcher.watch(pause, ms, signal);
-    return pause.promise;
-  }
 }
 
 /** Asks again for as long as the server says that the attempt is still queued. */
@@ -124,7 +118,7 @@ async function beginInQueue(begin: Begin, terms: Terms, options: RetryOptions): 
 }
 
 /** The error and all that it wraps. The causes of the client's own errors are left out: they concern the sequencer. */
-function causesOf(thrown: unknown): Error[] {
+export function causesOf(thrown: unknown): Error[] {
   const errors = new Set([thrown]);
   for (const error of errors) {
     if (!(error instanceof Error) || error instanceof SeriatimError) continue;
@@ -140,6 +134,6 @@ function cutsOff(error: Error): boolean {
 }
 
 /** What all closures of one function share: its source text. A wrong guess only costs a wait in a queue. */
-function identify(work: Work<unknown>): string {
+export function identify(work: (tx: never) => unknown): string {
   return Function.prototype.toString.call(work);
 }

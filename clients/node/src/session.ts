@@ -8,6 +8,9 @@ import { malformed, type Reader, type Writer } from "./wire.js";
 
 const MAGIC_AND_VERSIONS = Buffer.from("SRTM\x01\x00\x01\x00", "latin1");
 const LOST_STATE = "the server has lost acknowledged data, so stop and have an operator check its data directory";
+const NO_SEQUENCER = "the server is a table server: call openTables(), or give connect() a sequencer's address, by default port 7600";
+const NO_TABLES =
+  "the server is a sequencer: call connect(), or give openTables() the address of `seriatim tables serve`, by default port 7650";
 
 /** What was known when a request was sent. Its reply is read against this, not against anything newer. */
 export interface Known {
@@ -20,6 +23,8 @@ export interface Known {
 export class Session {
   /** The reply to the latest hello. */
   server: Welcome | undefined;
+  /** Whether the client needs a table server, and not a sequencer. It is set before the first call. */
+  tables = false;
   readonly #id: bigint;
   readonly #label: string;
   readonly #token: string;
@@ -45,9 +50,11 @@ export class Session {
 
   /** Pins the sequencer ID: another sequencer lacks this one's decisions. */
   welcomed(server: Welcome): void {
+    if (server.tables !== this.tables) throw new WrongStoreError(10, this.tables ? NO_TABLES : NO_SEQUENCER);
     this.#sequencerId ??= server.sequencerId;
     if (Buffer.compare(this.#sequencerId, server.sequencerId) !== 0) {
-      throw new WrongStoreError(10, "the server is another sequencer than the one that this client knows: check the address");
+      const other = this.tables ? "has another database" : "is another sequencer";
+      throw new WrongStoreError(10, `the server ${other} than the one that this client knows: check the address`);
     }
     this.server = server;
   }

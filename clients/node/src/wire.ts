@@ -22,7 +22,13 @@ export const Op = {
   leaseBatches: 29,
   batchApplied: 30,
   batchFailed: 31,
+  transaction: 36,
+  follow: 37,
+  tables: 38,
 } as const;
+
+/** The actions of `Op.transaction`. */
+export const Action = { write: 0, get: 1, count: 2, scan: 3, commit: 4, abort: 5, settle: 6 } as const;
 
 /** Added to the op of a request. */
 export const REPLY = 0x80;
@@ -115,6 +121,11 @@ export class Writer {
     return this;
   }
 
+  /** Text or bytes, after their length. */
+  blob(value: string | Uint8Array): this {
+    return typeof value === "string" ? this.text(value) : this.varint(value.length).bytes(value);
+  }
+
   /** The bytes since the last `take`. They are never overwritten. */
   take(): Buffer {
     const taken = this.#bytes.subarray(this.#start, this.#at);
@@ -176,6 +187,10 @@ export class Reader {
     return this.#view.getBigUint64(this.skip(8), true);
   }
 
+  i64(): bigint {
+    return this.#view.getBigInt64(this.skip(8), true);
+  }
+
   /** A varint as a number if it has at most 7 bytes, which is exact and much faster. */
   anyVarint(): number | bigint {
     let small = 0;
@@ -214,8 +229,12 @@ export class Reader {
     return Buffer.from(new Uint8Array(this.#view.buffer, this.#view.byteOffset + at, size));
   }
 
+  blob(): Buffer {
+    return this.bytes(this.varint());
+  }
+
   text(): string {
-    return this.bytes(this.varint()).toString();
+    return this.blob().toString();
   }
 
   /** Returns the position before the skipped bytes. */

@@ -59,6 +59,7 @@ test("replies are decoded as in the protocol's page", () => {
   const { sequencerId, ...limits } = replies.readWelcome(body("hello reply"));
   assert.equal(sequencerId[0], 0xcd);
   assert.deepEqual(limits, {
+    tables: false,
     boot: 77n,
     bodyBytesMax: 16 << 20,
     beginsMax: 1024,

@@ -1,0 +1,56 @@
+// Argument checks for tables. Bytes are copied, because they are encoded later.
+
+import { isUint8Array } from "node:util/types";
+import * as check from "../arguments.js";
+import { InvalidArgumentError } from "../errors.js";
+import type { Key } from "../types.js";
+import type { TableSnapshotOptions, Value } from "./types.js";
+
+const NAME_BYTES_MAX = 255;
+const KEY_BYTES_MAX = 16 << 10;
+const LIFETIME_MS_MAX = 24 * 3_600_000;
+
+function within<T extends Value>(what: string, value: T, max: number): T {
+  // A unit of UTF-16 takes at most three bytes.
+  if (3 * value.length <= max || Buffer.byteLength(value) <= max) return value;
+  throw new InvalidArgumentError(`${what} has ${Buffer.byteLength(value)} bytes, and the limit is ${max}: shorten it`);
+}
+
+/** A table's name, a topic or a position. */
+export function name(what: string, value: unknown): string {
+  return within(what, check.text(what, value), NAME_BYTES_MAX);
+}
+
+export function data(what: string, value: unknown): Value {
+  if (typeof value === "string") return check.text(what, value);
+  if (isUint8Array(value)) return Buffer.from(value);
+  const advice = value instanceof Promise ? "await it" : value === undefined ? "" : "convert it with String() or JSON.stringify()";
+  throw check.wrongType(what, "a string or a Uint8Array", value, advice);
+}
+
+export function key(value: unknown, what = "a key"): Key {
+  return within(what, data(what, value), KEY_BYTES_MAX);
+}
+
+export function keys(value: unknown): Key[] {
+  return check.array("keys", value).map((each) => key(each));
+}
+
+export function i64(what: string, value: unknown): bigint {
+  if (typeof value === "number") return BigInt(check.integer(what, value, Number.MAX_SAFE_INTEGER, Number.MIN_SAFE_INTEGER));
+  if (typeof value !== "bigint") throw check.wrongType(what, "a number or a bigint", value);
+  if (BigInt.asIntN(64, value) !== value) throw new InvalidArgumentError(`${what} must be between -2^63 and 2^63 - 1`);
+  return value;
+}
+
+/** An integer, or `Infinity`. */
+export function count(what: string, value: unknown, min: number): number {
+  return value === Infinity ? value : check.integer(what, value, Number.MAX_SAFE_INTEGER, min);
+}
+
+/** Checks the options, and returns their lifetime, or 0 for the server's default. */
+export function lifetimeOf(options: TableSnapshotOptions): number {
+  check.options(options);
+  const { lifetimeMs } = options;
+  return lifetimeMs === undefined ? 0 : check.integer("lifetimeMs", Math.ceil(check.wait("lifetimeMs", lifetimeMs)), LIFETIME_MS_MAX, 1);
+}

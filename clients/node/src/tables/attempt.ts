@@ -1,0 +1,276 @@
+// One transaction on a table server: its buffered writes, the order of its reads, and its end.
+//
+// Calls take effect in the order in which the program makes them, however it awaits them. So a read notes how many writes there were
+// at its call, and carries only those.
+
+import type { Dispatcher } from "../dispatcher.js";
+import { InvalidArgumentError, InvalidStateError, type SeriatimError } from "../errors.js";
+import { nothing } from "../requests.js";
+import type { CallOptions, Key } from "../types.js";
+import { Action, malformed, Op, type Reader, type Writer } from "../wire.js";
+import { abort, type Failure, OutcomeCall, readPointer, TableCall } from "./calls.js";
+import { type Write, writeWrite } from "./records.js";
+
+export const SERIALIZABLE = 1;
+export const ONCE = 2;
+/** The most writes, keys or entries in one request. */
+export const ITEMS_MAX = 4096;
+const PAGE_BYTES = 1 << 20;
+const WRITTEN_BYTES_MAX = 64 << 20;
+/** Upper bounds for a Write request without its writes, and for the kind and the lengths in one write. */
+const HEAD_BYTES = 100;
+const FRAMING_BYTES = 10;
+
+export interface Begin {
+  readonly flags: number;
+  readonly lifetimeMs: number;
+  readonly run: number;
+  readonly site: number;
+  readonly label: string;
+}
+
+export const PLAIN: Begin = { flags: 0, lifetimeMs: 0, run: 0, site: 0, label: "" };
+
+/** A way to read keys. */
+export interface Lookup<V> {
+  readonly action: number;
+  read(reader: Reader): V;
+}
+
+export const VALUES: Lookup<Buffer | undefined> = { action: Action.get, read: (reader) => (reader.flag() ? reader.blob() : undefined) };
+export const COUNTERS: Lookup<bigint> = { action: Action.count, read: (reader) => reader.i64() };
+
+/** Consecutive reads of one table, as from `Promise.all`. They share their requests. */
+interface Batch {
+  readonly lookup: Lookup<unknown>;
+  readonly table: string;
+  readonly keys: Key[];
+  readonly values: Promise<unknown[]>;
+}
+
+export class Attempt {
+  /** All writes, also those that were sent, because scans look for the ones that they have missed. */
+  readonly writes: Write[] = [];
+  /** The error of its first failed request, which all later calls repeat. */
+  error: SeriatimError | undefined;
+  /** Set if the server has reported that error. */
+  failure: Failure | undefined;
+  /** The number of reads that are running or waiting. */
+  #pending = 0;
+  readonly #dispatcher: Dispatcher;
+  readonly #begin: Begin;
+  readonly #options: CallOptions;
+  /** The size for the writes of a request, and for its keys. Together they stay below the server's limit. */
+  readonly #pageBytes: number;
+  readonly #bodyBytesMax: number;
+  #sent = 0;
+  #writtenBytes = 0;
+  #lastRead: Promise<unknown> | undefined;
+  /** The latest call, if further reads can join it. */
+  #batch: Batch | undefined;
+  #call: TableCall<unknown> | undefined;
+  /** The program may make no further call. */
+  #ended = false;
+  /** The server has the transaction, so its end takes a request. */
+  #open: boolean;
+
+  /** @param pointer 0 until the transaction has begun. */
+  constructor(
+    dispatcher: Dispatcher,
+    begin: Begin,
+    options: CallOptions,
+    public pointer = 0n,
+  ) {
+    this.#dispatcher = dispatcher;
+    this.#begin = begin;
+    this.#options = options;
+    this.#open = pointer !== 0n;
+    this.#bodyBytesMax = dispatcher.session.server?.bodyBytesMax ?? 0;
+    this.#pageBytes = Math.min(PAGE_BYTES, this.#bodyBytesMax >>> 2);
+  }
+
+  write(kind: number, name: string, key: Write["key"], value: Write["value"]): void {
+    this.checkUsable();
+    const bytes = Buffer.byteLength(name) + Buffer.byteLength(key ?? "") + (typeof value === "bigint" ? 8 : Buffer.byteLength(value ?? ""));
+    const limit = this.#bodyBytesMax - HEAD_BYTES - FRAMING_BYTES;
+    if (bytes > limit) throw new InvalidArgumentError(`the write has ${bytes} bytes, and the server's limit is ${limit}: split the value`);
+    if (this.#writtenBytes + bytes > WRITTEN_BYTES_MAX) throw new InvalidArgumentError("the writes exceed 64 MiB: split the transaction");
+    this.#writtenBytes += bytes;
+    this.#batch = undefined;
+    this.writes.push({ kind, name, key, value, size: bytes + FRAMING_BYTES });
+  }
+
+  /** Reads the keys, and takes over their array. */
+  get<V, T>(lookup: Lookup<V>, table: string, keys: Key[], convert: (values: V[]) => T): Promise<T> {
+    const count = keys.length;
+    if (this.#batch?.lookup === lookup && this.#batch.table === table) for (const key of keys) this.#batch.keys.push(key);
+    else {
+      const values = this.inTurn((written) => this.#getAll(lookup, table, keys, written));
+      if (count === 0 || this.#ended) return this.#quiet(values.then(convert));
+      this.#batch = { lookup, table, keys, values };
+    }
+    const end = this.#batch.keys.length;
+    return this.#quiet(this.#batch.values.then((values) => convert(values.slice(end - count, end) as V[])));
+  }
+
+  /** Starts a read after the earlier ones. It gets the number of writes that precede it. */
+  inTurn<T>(read: (written: number) => Promise<T>): Promise<T> {
+    if (this.#ended) return Promise.reject(endedError());
+    const written = this.writes.length;
+    const start = () => (this.error === undefined ? read(written) : Promise.reject(this.error));
+    this.#batch = undefined;
+    const result = this.#pending === 0 ? start() : (this.#lastRead as Promise<unknown>).then(start);
+    const finished = () => this.#pending--;
+    this.#pending++;
+    this.#lastRead = result.then(finished, finished);
+    return result;
+  }
+
+  /** Sends an action, after the first `written` writes. */
+  async request<T>(written: number, action: (out: Writer) => void, read: (reader: Reader) => T): Promise<T> {
+    while (this.#pageEnd(written) < written) await this.#writeAhead(written);
+    return await this.#step(written, action, read);
+  }
+
+  /** Begins without a read. */
+  begin(): Promise<void> {
+    return this.#writeAhead(0);
+  }
+
+  /** Commits the writes, if there are any. `close` must follow. */
+  async commit(): Promise<void> {
+    this.checkUsable();
+    if (this.#pending > 0) {
+      // The code that waits for the read may have more to write, so a commit could be half a transaction.
+      throw new InvalidStateError("the function returned while a read was pending, so nothing was committed: await every read");
+    }
+    this.#ended = true;
+    const written = this.writes.length;
+    if (written === 0) return;
+    while (this.pointer === 0n || this.#pageEnd(written) < written) await this.#writeAhead(written);
+    const write = (out: Writer) => this.#putWrites(out.u64(this.pointer).u8(Action.commit), written);
+    await this.#submit(new OutcomeCall(this.#dispatcher, this.pointer, false, write));
+    this.#open = false;
+  }
+
+  /** Rejects the pending reads, and aborts the transaction if it is still open. */
+  close(): void {
+    this.#ended = true;
+    this.#batch = undefined;
+    if (this.#pending > 0) {
+      this.error ??= endedError();
+      this.#call?.fail(this.error);
+    }
+    this.#abort();
+  }
+
+  #abort(): void {
+    if (this.#open && this.failure === undefined) abort(this.#dispatcher, this.pointer);
+    this.#open = false;
+  }
+
+  checkUsable(): void {
+    if (this.#ended) throw endedError();
+    if (this.error !== undefined) throw this.error;
+  }
+
+  /** One failure rejects all pending reads. Those that the program no longer gets to await must not end the process. */
+  #quiet<T>(read: Promise<T>): Promise<T> {
+    if (!this.#ended) read.catch(nothing);
+    return read;
+  }
+
+  async #getAll<V>(lookup: Lookup<V>, table: string, keys: Key[], written: number): Promise<V[]> {
+    const values: V[] = [];
+    let end = 0;
+    const keysEnd = () => Math.max(values.length + 1, pageEnd(keys, values.length, keys.length, this.#pageBytes, sizeOfKey));
+    // The keys are chosen when the request is encoded, so that it has all that joined in this turn of the event loop.
+    const action = (out: Writer): void => {
+      end = keysEnd();
+      out
+        .u8(lookup.action)
+        .text(table)
+        .varint(end - values.length);
+      for (let at = values.length; at < end; at++) out.blob(keys[at] as Key);
+    };
+    const read = (reader: Reader): void => {
+      do values.push(lookup.read(reader));
+      while (reader.remaining > 0);
+      if (values.length > end) throw malformed("more values than keys");
+    };
+    if ((this.#begin.flags & ONCE) !== 0 && keysEnd() === keys.length) {
+      await this.#step(written, action, read, true);
+      this.#open = values.length < keys.length;
+    }
+    while (values.length < keys.length) await this.request(written, action, read);
+    if (this.#batch?.keys === keys) this.#batch = undefined;
+    return values;
+  }
+
+  #pageEnd(written: number): number {
+    return pageEnd(this.writes, this.#sent, written, this.#pageBytes, (write) => write.size);
+  }
+
+  /** Sends a page of writes, or a single one that is larger. */
+  #writeAhead(written: number): Promise<void> {
+    const end = Math.max(this.#pageEnd(written), Math.min(this.#sent + 1, written));
+    return this.#step(end, (out) => out.u8(Action.write), nothing);
+  }
+
+  #putWrites(out: Writer, end: number): void {
+    for (let at = this.#sent; at < end; at++) writeWrite(out, this.writes[at] as Write);
+  }
+
+  #step<T>(end: number, action: (out: Writer) => void, read: (reader: Reader) => T, once = false): Promise<T> {
+    const write = (out: Writer): void => {
+      out.u64(this.pointer);
+      if (this.pointer === 0n) {
+        const { flags, lifetimeMs, run, site, label } = this.#begin;
+        out.u8(once ? flags : flags & ~ONCE);
+        out.varint(lifetimeMs).varint(run).varint(site).text(label);
+      }
+      action(out);
+      this.#putWrites(out, end);
+    };
+    const call: TableCall<T> = new TableCall(this.#dispatcher, Op.transaction, write, (reader) => {
+      const begins = this.pointer === 0n;
+      this.pointer = readPointer(reader, this.pointer);
+      this.#open ||= begins;
+      this.#sent = end;
+      if (call.done) this.#abort();
+      return read(reader);
+    });
+    return this.#submit(call);
+  }
+
+  async #submit<T>(call: TableCall<T>): Promise<T> {
+    if (this.error !== undefined) throw this.error;
+    this.#call = call as TableCall<unknown>;
+    try {
+      return await this.#dispatcher.submit(call, this.#options);
+    } catch (error) {
+      this.error = error as SeriatimError;
+      this.failure = call.failure;
+      this.#abort();
+      throw error;
+    }
+  }
+}
+
+/** The end of the items from `start` that fit into one request. */
+function pageEnd<T>(items: readonly T[], start: number, end: number, bytes: number, sizeOf: (item: T) => number): number {
+  const last = Math.min(end, start + ITEMS_MAX);
+  for (let at = start, left = bytes; at < last; at++) {
+    left -= sizeOf(items[at] as T);
+    if (left < 0) return at;
+  }
+  return last;
+}
+
+function sizeOfKey(key: Key): number {
+  return Buffer.byteLength(key) + 3;
+}
+
+function endedError(): InvalidStateError {
+  return new InvalidStateError("the transaction or snapshot has ended: await all its work before the function returns or you close it");
+}

@@ -1,0 +1,117 @@
+// The encoding of writes, and the rows and commits that reads return.
+
+import { isUtf8 } from "node:buffer";
+import { DecodeError } from "../errors.js";
+import type { Key } from "../types.js";
+import { malformed, type Reader, type Writer } from "../wire.js";
+import type { Change, Commit, Entry, Message, Value } from "./types.js";
+
+export const Kind = { put: 0, delete: 1, add: 2, set: 3, emit: 4 } as const;
+
+export interface Write {
+  readonly kind: number;
+  /** The table, or the topic of a message. */
+  readonly name: string;
+  readonly key: Key | undefined;
+  readonly value: Value | bigint | undefined;
+  /** At least the size of its encoding. */
+  readonly size: number;
+}
+
+export function writeWrite(out: Writer, { kind, name, key, value }: Write): void {
+  out.u8(kind).text(name);
+  if (key !== undefined) out.blob(key);
+  if (typeof value === "bigint") out.u64(value);
+  else if (value !== undefined) out.blob(value);
+}
+
+/** Refuses what `toString` would replace: written back, that text would destroy the data. */
+function decode(bytes: Buffer, instead: string): string {
+  const text = bytes.toString();
+  if (text.includes("\ufffd") && !isUtf8(bytes)) throw new DecodeError(`the stored bytes are not UTF-8 text: read them with ${instead}`);
+  return text;
+}
+
+export function textOf(value: Buffer | undefined): string | undefined {
+  return value && decode(value, "getBytes() or getManyBytes()");
+}
+
+export function textOrBytes(bytes: Buffer): Value {
+  return isUtf8(bytes) ? bytes.toString() : bytes;
+}
+
+/** Shows text as text in `console.log` and in JSON, which both skip getters. */
+class Shown {
+  toJSON(): object {
+    const show = ([name, value]: [string, unknown]) =>
+      Buffer.isBuffer(value) && isUtf8(value) ? [name.replace("Bytes", ""), value.toString()] : [name, value];
+    return Object.fromEntries(Object.entries(this).map(show));
+  }
+
+  [Symbol.for("nodejs.util.inspect.custom")](): object {
+    return this.toJSON();
+  }
+}
+
+class Keyed extends Shown {
+  constructor(readonly keyBytes: Buffer) {
+    super();
+  }
+
+  get key(): string {
+    return decode(this.keyBytes, "keyBytes");
+  }
+}
+
+export class Row extends Keyed implements Entry {
+  constructor(
+    keyBytes: Buffer,
+    readonly valueBytes: Buffer,
+  ) {
+    super(keyBytes);
+  }
+
+  get value(): string {
+    return decode(this.valueBytes, "valueBytes");
+  }
+
+  get counter(): bigint {
+    if (this.valueBytes.length !== 8) throw new DecodeError("the value is no counter: read it with value or valueBytes");
+    return this.valueBytes.readBigInt64BE();
+  }
+}
+
+class Emitted extends Shown implements Message {
+  constructor(
+    readonly topic: string,
+    readonly payloadBytes: Buffer,
+  ) {
+    super();
+  }
+
+  get payload(): string {
+    return decode(this.payloadBytes, "payloadBytes");
+  }
+}
+
+export function readCommit(reader: Reader): Commit {
+  const changes: Change[] = [];
+  const messages: Message[] = [];
+  const head = { position: reader.text(), pointer: reader.u64(), time: new Date(reader.varint()), label: reader.text() };
+  for (let count = reader.varint(); count > 0; count--) {
+    const [kind, table, bytes] = [reader.u8(), reader.text(), reader.blob()];
+    if (kind === Kind.put) changes.push(Object.assign(new Row(bytes, reader.blob()), { table, kind: "put" as const }));
+    else if (kind === Kind.delete) changes.push(Object.assign(new Keyed(bytes), { table, kind: "delete" as const }));
+    else if (kind === Kind.add) changes.push(Object.assign(new Keyed(bytes), { table, kind: "add" as const, amount: reader.i64() }));
+    else if (kind === Kind.emit) messages.push(new Emitted(table, bytes));
+    else throw malformed(`the unknown write ${kind}`);
+  }
+  return { ...head, changes, messages };
+}
+
+/** The items up to the end of a reply. */
+export function readAll<T>(reader: Reader, read: (reader: Reader) => T): T[] {
+  const items: T[] = [];
+  while (reader.remaining > 0) items.push(read(reader));
+  return items;
+}
