@@ -1,8 +1,11 @@
-// bench SIDE ADDRESS CALLERS WARMUP_SECS SECS: the throughput and latency of one durable write per call.
+// bench SIDE ADDRESS CALLERS WARMUP_SECS SECS: the throughput and latency of one durable write or transfer per call.
 
 import { randomBytes } from "node:crypto";
 import { createHistogram, performance } from "node:perf_hooks";
-import { connect } from "../../../clients/node/src/index.js";
+import { connect, openTables } from "../../../clients/node/src/index.js";
+
+const SIDES = ["run", "chain", "redis", "transfer", "watch"];
+const ACCOUNTS = 100_000;
 
 interface Side {
   /** The operation of one more caller. */
@@ -10,11 +13,61 @@ interface Side {
   close(): Promise<void>;
 }
 
-async function open(side: string, address: string): Promise<Side> {
+function twoAccounts(): [string, string] {
+  const payer = Math.floor(Math.random() * ACCOUNTS);
+  const payee = (payer + 1 + Math.floor(Math.random() * (ACCOUNTS - 1))) % ACCOUNTS;
+  return [`account:${payer}`, `account:${payee}`];
+}
+
+async function openTransfer(address: string): Promise<Side> {
+  const db = await openTables(address, { label: "bench" });
+  const transfer = () => {
+    const [payer, payee] = twoAccounts();
+    return db.run(async (tx) => {
+      const [has, gets] = await tx.getMany("accounts", [payer, payee]);
+      tx.put("accounts", payer, String(Number(has ?? 0) - 1));
+      tx.put("accounts", payee, String(Number(gets ?? 0) + 1));
+    });
+  };
+  return { caller: () => transfer, close: () => db.close() };
+}
+
+async function connectRedis(address: string) {
+  const { createClient } = await import("redis");
+  return createClient({ url: `redis://${address}`, socket: { reconnectStrategy: false } }).connect();
+}
+
+/** A WATCH belongs to its connection, so each caller has one. A transfer takes two round trips. */
+async function openWatch(address: string, callers: number): Promise<Side> {
+  const { WatchError } = await import("redis");
+  const all = await Promise.all(Array.from({ length: callers }, () => connectRedis(address)));
+  let taken = 0;
+  return {
+    caller() {
+      const redis = all[taken++] as (typeof all)[number];
+      return async () => {
+        const [payer, payee] = twoAccounts();
+        for (;;) {
+          const [, [has, gets]] = await Promise.all([redis.watch([payer, payee]), redis.mGet([payer, payee])]);
+          const pairs = [payer, String(Number(has ?? 0) - 1), payee, String(Number(gets ?? 0) + 1)];
+          try {
+            return await redis.multi().mSet(pairs).exec();
+          } catch (error) {
+            if (!(error instanceof WatchError)) throw error;
+          }
+        }
+      };
+    },
+    close: async () => void (await Promise.all(all.map((redis) => redis.close()))),
+  };
+}
+
+async function open(side: string, address: string, callers: number): Promise<Side> {
+  if (side === "transfer") return openTransfer(address);
+  if (side === "watch") return openWatch(address, callers);
   if (side === "redis") {
     // One connection, as node-redis advises: it pipelines the commands of one turn of the event loop.
-    const { createClient } = await import("redis");
-    const redis = await createClient({ url: `redis://${address}`, socket: { reconnectStrategy: false } }).connect();
+    const redis = await connectRedis(address);
     return { caller: () => (key) => redis.set(key, "1"), close: () => redis.close() };
   }
   const client = await connect(address, { label: "bench" });
@@ -36,10 +89,10 @@ async function open(side: string, address: string): Promise<Side> {
 async function main(): Promise<void> {
   const [name = "", address = "", ...numbers] = process.argv.slice(2);
   const [callers = 0, warmupSecs = 0, secs = 0] = numbers.map(Number);
-  if (!["run", "chain", "redis"].includes(name) || !(callers >= 1 && warmupSecs >= 0 && secs > 0)) {
-    throw new Error("usage: bench run|chain|redis ADDRESS CALLERS WARMUP_SECS SECS");
+  if (!SIDES.includes(name) || !(callers >= 1 && warmupSecs >= 0 && secs > 0)) {
+    throw new Error(`usage: bench ${SIDES.join("|")} ADDRESS CALLERS WARMUP_SECS SECS`);
   }
-  const side = await open(name, address);
+  const side = await open(name, address, callers);
   const nanoseconds = createHistogram();
   const prefix = randomBytes(3).toString("hex");
   let counter = 1e9; // Ten digits, which with the prefix make 16 bytes.
