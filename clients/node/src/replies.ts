@@ -17,7 +17,7 @@ import {
   WrongStoreError,
 } from "./errors.js";
 import type { Batch, BatchPart, InvalidCause, Key, ServerState, Status } from "./types.js";
-import { malformed, type Reader } from "./wire.js";
+import { malformed, printable, type Reader } from "./wire.js";
 
 /** The reply to a hello. */
 export interface Welcome {
@@ -88,11 +88,6 @@ const CODES: Record<number, readonly [name: string, advice: string]> = {
 };
 const TRANSIENT = [7, 9, 11, 13, 14, 15];
 const MAY_HAVE_RUN = [9, 13, 15];
-
-/** A server's text, made safe for a terminal or a log. */
-export function printable(text: string): string {
-  return text.replace(/\p{C}/gu, "\ufffd");
-}
 
 export function readRefusal(reader: Reader): Refusal {
   const code = reader.u16();

@@ -255,6 +255,11 @@ export function unzigzag(value: number | bigint): bigint {
   return BigInt(value % 2 === 0 ? value / 2 : -(value + 1) / 2);
 }
 
+/** A server's text, made safe for a terminal or a log. */
+export function printable(text: string): string {
+  return text.replace(/\p{C}/gu, "\ufffd");
+}
+
 export function malformed(what: string): ProtocolError {
   return new ProtocolError(`the server's reply has ${what}: check that the address is that of a Seriatim server`);
 }

@@ -6,7 +6,7 @@ import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { promisify } from "node:util";
-import { ROOT, readText, temporaryDirectory, testWithServer } from "./support.js";
+import { ROOT, readText, startServer, temporaryDirectory, testWithServer } from "./support.js";
 
 const run = promisify(execFile);
 const PACKAGE = join(ROOT, "clients/node");
@@ -17,30 +17,35 @@ testWithServer("every program compiles, runs and commits", async (client, addres
   await tsc("-p", PACKAGE, "--outDir", "node_modules/seriatim/dist");
   copyFileSync(join(PACKAGE, "package.json"), join(directory.path, "node_modules/seriatim/package.json"));
 
+  const tables = await startServer(t, "tables", "serve");
   const pages = readText("docs/node.md") + readText("clients/node/README.md");
   const blocks = [...pages.matchAll(/^```(\w+)\n(.*?)^```$/gms)].filter(([, language]) => language !== "console");
   assert.ok(blocks.length >= 8);
   const files = blocks.map(([, language, code = ""], index) => {
     const file = `block${index}.${code.includes("require(") ? "c" : "m"}${language}`;
-    writeFileSync(join(directory.path, file), code.replaceAll("127.0.0.1:7600", address));
+    writeFileSync(join(directory.path, file), code.replaceAll("127.0.0.1:7600", address).replaceAll("127.0.0.1:7650", tables));
     return file;
   });
   const types = ["--types", "node", "--typeRoots", join(PACKAGE, "node_modules/@types")];
   await tsc("--strict", "--module", "nodenext", "--target", "es2022", ...types, ...files.filter((file) => file.endsWith("ts")));
 
+  const has = (file: string, text: string) => readFileSync(join(directory.path, file), "utf8").includes(text);
+  let output = "";
   for (const file of files) {
     const before = await client.state();
-    const { stderr } = await run(process.execPath, [file.replace(/ts$/, "js")], { cwd: directory.path, timeout: 30_000 });
+    const { stdout, stderr } = await run(process.execPath, [file.replace(/ts$/, "js")], { cwd: directory.path, timeout: 30_000 });
     const after = await client.state();
-    const cleans = readFileSync(join(directory.path, file), "utf8").includes("storeCleaned");
-    assert.deepEqual([stderr, after.csn > before.csn, after.open, after.invalid], ["", !cleans, 0, 0], file);
+    const commits = !has(file, "storeCleaned") && !has(file, "openTables");
+    if (has(file, "openTables")) output += stdout;
+    assert.deepEqual([stderr, after.csn > before.csn, after.open, after.invalid], ["", commits, 0, 0], file);
   }
+  assert.equal(output, "[ '90', '10' ]\nalice/1 { apples: 2 }\n2n\norder placed alice/1\n[ '80', '20' ]\n");
 
-  await t.test("the first one leaves nothing invalid after a refused commit", async () => {
+  await t.test("a refused participant leaves nothing invalid", async () => {
     await using rival = await client.begin({ deferred: true });
     rival.write("alice");
     await rival.record({ bern: Buffer.from("holds the key until it is applied") });
-    await assert.rejects(run(process.execPath, ["block0.mjs"], { cwd: directory.path }), /HeldError/);
+    await assert.rejects(run(process.execPath, [files.find((file) => has(file, "tx.enlist")) ?? ""], { cwd: directory.path }), /HeldError/);
     assert.equal((await client.state()).invalid, 0);
   });
 });

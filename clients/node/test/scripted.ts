@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { EventEmitter, on, once } from "node:events";
 import { type AddressInfo, createServer, type Socket } from "node:net";
-import { type BeginOptions, type Client, type ConnectOptions, connect, type Transaction } from "../src/index.js";
+import { type BeginOptions, type Client, type ConnectOptions, connect, type Database, openTables, type Transaction } from "../src/index.js";
 import { ERROR, Op, REPLY, Writer } from "../src/wire.js";
 
 type Body = (out: Writer) => unknown;
@@ -34,9 +34,9 @@ export class Received {
   }
 }
 
-function welcome(out: Writer, snapshotAgeMs: number): void {
+function welcome(out: Writer, snapshotAgeMs: number, features: bigint): void {
   const limits = new Uint32Array([16 << 20, 1 << 20, 4, snapshotAgeMs, 5000]); // 4 in a begin.
-  out.u8(1).u8(0).bytes(new Uint8Array(16)).u64(7n).u64(0n).bytes(new Uint8Array(limits.buffer)).u64(3n);
+  out.u8(1).u8(0).bytes(new Uint8Array(16)).u64(7n).u64(0n).bytes(new Uint8Array(limits.buffer)).u64(features);
 }
 
 export class Scripted {
@@ -45,6 +45,8 @@ export class Scripted {
   readonly #sockets: Socket[] = [];
   readonly #server = createServer({ noDelay: true }, (socket) => this.#serve(socket));
   #client: Client | undefined;
+  #db: Database | undefined;
+  #features = 3n;
   #pointer = 1000n;
   #snapshotAgeMs = 0;
   /** The ops received, other than those that it answers itself. */
@@ -58,6 +60,19 @@ export class Scripted {
     // With the default limits, a stall of the machine could add a connection and a request.
     scripted.#client = await connect(Array(members).fill(scripted.address), { timeoutMs: 30_000, replyTimeoutMs: 30_000, ...options });
     return scripted;
+  }
+
+  static async startTables(): Promise<Scripted> {
+    const scripted = new Scripted();
+    scripted.#features = 64n;
+    await once(scripted.#server.listen(0, "127.0.0.1"), "listening");
+    scripted.#db = await openTables(scripted.address, { timeoutMs: 30_000, replyTimeoutMs: 30_000 });
+    return scripted;
+  }
+
+  get db(): Database {
+    assert.ok(this.#db);
+    return this.#db;
   }
 
   get address(): string {
@@ -94,7 +109,7 @@ export class Scripted {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.goDown();
-    await this.#client?.close();
+    await (this.#client ?? this.#db)?.close();
     await once(this.#server.close(), "close");
   }
 
@@ -108,7 +123,7 @@ export class Scripted {
         const end = 16 + data.readUInt32LE();
         const request = new Received(socket, data.readUInt8(4), data.readUInt8(5), data.readUInt32LE(8), data.subarray(16, end));
         data = data.subarray(end);
-        if (request.op === Op.hello) request.reply((out) => welcome(out, this.#snapshotAgeMs));
+        if (request.op === Op.hello) request.reply((out) => welcome(out, this.#snapshotAgeMs, this.#features));
         else if (request.op === Op.ping) request.reply(() => {});
         else if (request.op === Op.registerStore) request.reply((out) => out.u8(0).u8(1));
         else {

@@ -35,24 +35,30 @@ export function temporaryDirectory(): Disposable & { path: string } {
   return { path, [Symbol.dispose]: () => rmSync(path, { recursive: true }) };
 }
 
+/** Starts a server that lasts as long as the test, and returns its address. */
+export async function startServer(t: TestContext, ...command: string[]): Promise<string> {
+  using directory = temporaryDirectory();
+  const ports = join(directory.path, "ports");
+  const flags = ["--dev", "--listen", "127.0.0.1:0", "--ports-file", ports];
+  const env = { ...process.env, ...(command[0] === "tables" && { SERIATIM_TABLES_ADMIN: "off" }) };
+  const child = spawn(process.env.SERIATIM_BIN ?? join(ROOT, "target/debug/seriatim"), [...command, ...flags], { stdio: "ignore", env });
+  await once(child, "spawn");
+  const exited = once(child, "exit");
+  t.after(async () => {
+    child.kill("SIGKILL");
+    await exited;
+  });
+  while (!existsSync(ports)) {
+    if (child.exitCode !== null || child.signalCode !== null) throw new Error("the server did not start");
+    await setTimeout(5);
+  }
+  return JSON.parse(readFileSync(ports, "utf8")).client;
+}
+
 /** Defines a test that has its own server, and a client of it. */
 export function testWithServer(name: string, body: (client: Client, address: string, t: TestContext) => Promise<void>): void {
   test(name, { timeout: 240_000 }, async (t) => {
-    using directory = temporaryDirectory();
-    const ports = join(directory.path, "ports");
-    const flags = ["--dev", "--listen", "127.0.0.1:0", "--admin", "off", "--ports-file", ports, "--conflict-index-mb", "4"];
-    const child = spawn(process.env.SERIATIM_BIN ?? join(ROOT, "target/debug/seriatim"), ["serve", ...flags], { stdio: "ignore" });
-    await once(child, "spawn");
-    const exited = once(child, "exit");
-    t.after(async () => {
-      child.kill("SIGKILL");
-      await exited;
-    });
-    while (!existsSync(ports)) {
-      if (child.exitCode !== null || child.signalCode !== null) throw new Error("the server did not start");
-      await setTimeout(5);
-    }
-    const address = JSON.parse(readFileSync(ports, "utf8")).client;
+    const address = await startServer(t, "serve", "--admin", "off", "--conflict-index-mb", "4");
     await using client = await connect(address);
     await body(client, address, t);
   });

@@ -14,8 +14,8 @@ import {
   TableConflictError,
   UnavailableError,
 } from "../errors.js";
-import { printable, type Refusal } from "../replies.js";
-import { malformed, Op, type Reader, type Writer } from "../wire.js";
+import type { Refusal } from "../replies.js";
+import { malformed, Op, printable, type Reader, type Writer } from "../wire.js";
 import { textOrBytes } from "./records.js";
 
 const Fault = { again: 1, conflict: 2, lost: 3, invalid: 4, unavailable: 5, unknown: 7, feed: 8 } as const;

@@ -5,7 +5,7 @@ import * as check from "../arguments.js";
 import { backoff } from "../backoff.js";
 import { pause } from "../call.js";
 import type { Dispatcher } from "../dispatcher.js";
-import { InvalidArgumentError, inDoubt, LostError, withOutcome } from "../errors.js";
+import { copyOf, InvalidArgumentError, inDoubt, LostError, withOutcome } from "../errors.js";
 import { open } from "../open.js";
 import { nothing } from "../requests.js";
 import { causesOf, FUNCTIONS_MAX, identify } from "../run.js";
@@ -162,7 +162,8 @@ export class Database {
         const { error, failure, pointer } = attempt;
         attempt.close();
         if (error === undefined || !causesOf(thrown).includes(error)) throw withOutcome(thrown, "not-committed", pointer);
-        if (!failure?.error.retryable || made >= attempts) throw thrown;
+        // The stack of a shared read names no caller, and that of the copy does.
+        if (!failure?.error.retryable || made >= attempts) throw thrown === error ? copyOf(error) : thrown;
         pauseMs = failure.atOnce ? 0 : Math.max(failure.pauseMs, backoff(made - 2)); // At most 1 ms at first.
       }
     }

@@ -1,0 +1,198 @@
+// Tables, where the conformance suite cannot look: overlapping calls, misuse, cancellation and malformed replies.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { DecodeError, InvalidArgumentError, InvalidStateError, openTables, ProtocolError, type TableTransaction } from "../src/index.js";
+import { Action, Op, type Writer } from "../src/wire.js";
+import { type Received, Scripted } from "./scripted.js";
+import { seeded, startServer } from "./support.js";
+
+const POINTER = 77n;
+const ok = (out: Writer) => out.u8(0).u64(POINTER);
+const lost = (out: Writer) => out.u8(3).u8(3).varint(0).text("lost");
+const put = (tx: TableTransaction) => tx.put("t", "a", "1");
+
+async function expectAction(server: Scripted, action: number): Promise<Received> {
+  const request = await server.next(Op.transaction);
+  assert.deepEqual([request.body.readBigUInt64LE(), request.body[8]], [POINTER, action]);
+  return request;
+}
+
+test("with a table server", { timeout: 240_000 }, async (t) => {
+  await using db = await openTables(await startServer(t, "tables", "serve"));
+
+  await t.test("overlapping calls take effect in program order", async () => {
+    const random = seeded(1);
+    const work = async (tx: TableTransaction) => {
+      const model = new Map<string, string>();
+      const reads: Promise<unknown>[] = [];
+      const expected: unknown[] = [];
+      let [scan, last] = [tx.scan("order"), ""];
+      for (let step = 0; step < 1500; step++) {
+        const [choice, key] = [random(9), `k${random(12)}`];
+        if (choice === 0) {
+          tx.put("order", key, `${step}`);
+          model.set(key, `${step}`);
+        } else if (choice === 1) {
+          tx.delete("order", key);
+          model.delete(key);
+        } else if (choice < 5) {
+          const keys = [key, "k1"].slice(random(3));
+          reads.push(tx.getMany("order", keys));
+          expected.push(keys.map((each) => model.get(each)));
+        } else if (choice < 7) {
+          const next = [...model.keys()].sort().find((each) => each > last);
+          reads.push(scan.next().then(({ value }) => value && [value.key, value.value]));
+          expected.push(next && [next, model.get(next)]);
+          [scan, last] = next === undefined ? [tx.scan("order"), ""] : [scan, next];
+        } else await (choice === 7 ? new Promise(setImmediate) : reads.at(-1 - random(3)));
+      }
+      assert.deepEqual(await Promise.all(reads), expected);
+    };
+    await db.run(work);
+  });
+
+  await t.test("a function that has not finished commits nothing", async () => {
+    let read!: Promise<unknown>;
+    const hasty = (tx: TableTransaction) => {
+      put(tx);
+      read = tx.get("t", "b");
+    };
+    await assert.rejects(db.run(hasty), { name: "InvalidStateError", message: /await every read/ });
+    await assert.rejects(read, InvalidStateError);
+    await assert.rejects(
+      db.run(async function* (tx) {
+        yield put(tx);
+      }),
+      InvalidArgumentError,
+    );
+    assert.equal(await db.get("t", "a"), undefined);
+  });
+
+  await t.test("use after the end is refused", async () => {
+    const { tx, scan } = await db.run(async (tx) => {
+      for (const key of "ab") tx.put("late", key, "");
+      const scan = tx.scan("late");
+      await scan.next();
+      return { tx, scan };
+    });
+    assert.throws(() => put(tx), InvalidStateError);
+    await assert.rejects(tx.get("late", "a"), InvalidStateError);
+    await assert.rejects(scan.next(), InvalidStateError);
+  });
+
+  await t.test("wrong arguments leave the transaction usable", async () => {
+    await db.run(async (tx) => {
+      for (const wrong of [1, null, undefined, {}, "\ud800", new Uint16Array(1)] as never[]) {
+        assert.throws(() => tx.put("t", "a", wrong), InvalidArgumentError);
+        assert.throws(() => tx.delete(wrong, "a"), InvalidArgumentError);
+        await assert.rejects(tx.get("t", wrong), InvalidArgumentError);
+      }
+      for (const amount of [0.5, NaN, 2 ** 53, 2n ** 63n]) assert.throws(() => tx.add("n", "a", amount), InvalidArgumentError);
+      assert.throws(() => tx.scan("t", "prefix" as never), InvalidArgumentError);
+      await assert.rejects(tx.getMany("t", "ab" as never), InvalidArgumentError);
+      tx.add("n", "a", -3);
+      assert.equal((await tx.scan("n").next()).value.counter, -3n);
+    });
+    for (const options of [{ attempts: 0 }, { lifetimeMs: 0 }]) await assert.rejects(db.run(put, options), InvalidArgumentError);
+    await assert.rejects(db.settle(0n), InvalidArgumentError);
+    await assert.rejects(db.follow({ after: "" }), InvalidArgumentError);
+  });
+
+  await t.test("bytes are copied, and never replaced in text", async () => {
+    const bytes = Buffer.of(255);
+    await db.run((tx) => {
+      tx.put("raw", bytes, bytes);
+      tx.put("raw", "text", "\ufeff\ufffd");
+      bytes[0] = 0;
+    });
+    assert.deepEqual(await db.getBytes("raw", Buffer.of(255)), Buffer.of(255));
+    await assert.rejects(db.get("raw", Buffer.of(255)), DecodeError);
+    assert.equal(await db.get("raw", "text"), "\ufeff\ufffd");
+  });
+
+  await t.test("a follower loses nothing at a break", async () => {
+    const follower = await db.follow({ holder: "loop" });
+    for (const payload of "ab") await db.run((tx) => tx.emit("news", payload));
+    for await (const commit of follower) {
+      await follower.acknowledge(commit.position);
+      assert.equal(follower.position, commit.position);
+      break;
+    }
+    assert.equal(JSON.stringify((await follower.poll(Infinity))[0]?.messages), '[{"topic":"news","payload":"b"}]');
+  });
+});
+
+test("reads share a request, and its failure is handled", async () => {
+  await using server = await Scripted.startTables();
+  const run = server.db.run(async (tx) => {
+    const [a, b] = [tx.get("t", "a"), tx.get("t", "b")];
+    return [await a, await b];
+  });
+  (await server.next(Op.transaction)).reply(lost);
+  (await server.next(Op.transaction)).reply((out) => ok(out).u8(0).u8(1).text("2"));
+  assert.deepEqual(await run, [undefined, "2"]);
+  await expectAction(server, Action.abort);
+});
+
+test("the failure of a nested run is not retried", async () => {
+  await using server = await Scripted.startTables();
+  const run = server.db.run(() => server.db.run(put, { attempts: 1 }));
+  (await server.next(Op.transaction)).reply(lost);
+  await assert.rejects(run, { name: "LostError" });
+});
+
+test("a cancelled begin is aborted when its reply arrives", async () => {
+  await using server = await Scripted.startTables();
+  const controller = new AbortController();
+  const run = server.db.run(put, { signal: controller.signal });
+  const begin = await server.next(Op.transaction);
+  controller.abort();
+  await assert.rejects(run, { name: "AbortError", outcome: "not-committed" });
+  begin.reply(ok);
+  await expectAction(server, Action.abort);
+});
+
+test("a cancelled or garbled commit has an unknown outcome", async () => {
+  for (const name of ["AbortError", "UnknownOutcomeError"]) {
+    await using server = await Scripted.startTables();
+    const controller = new AbortController();
+    const run = server.db.run(put, { signal: controller.signal });
+    (await server.next(Op.transaction)).reply(ok);
+    const commit = await expectAction(server, Action.commit);
+    if (name === "AbortError") controller.abort();
+    else commit.reply((out) => lost(out).u8(0));
+    await assert.rejects(run, { name, outcome: "unknown", pointer: POINTER, retryable: false });
+  }
+});
+
+test("a reply with too few or too many values is refused", async () => {
+  await using server = await Scripted.startTables();
+  for (const count of [0, 2]) {
+    const read = server.db.get("t", "a");
+    (await server.next(Op.transaction)).reply((out) => ok(out).bytes(new Uint8Array(count)));
+    await assert.rejects(read, ProtocolError);
+    await expectAction(server, Action.abort);
+  }
+});
+
+test("a cancelled poll leaves the follower in its place", async () => {
+  await using server = await Scripted.startTables();
+  const at = (place: string) => (out: Writer) => out.text(place).u8(0).text(place);
+  const opened = server.db.follow();
+  (await server.next(Op.follow)).reply(at("first"));
+  const follower = await opened;
+  const controller = new AbortController();
+  const poll = follower.poll(Infinity, { signal: controller.signal });
+  const request = await server.next(Op.follow);
+  await assert.rejects(follower.poll(), InvalidStateError);
+  controller.abort();
+  await assert.rejects(poll, { name: "AbortError" });
+  request.reply(at("second"));
+  const tables = server.db.tables(); // Its reply follows the late one.
+  (await server.next(Op.tables)).reply((out) => out.u8(0));
+  await tables;
+  follower.poll().catch(() => {});
+  assert.ok((await server.next(Op.follow)).body.includes("first"));
+  assert.equal(follower.position, "first");
+});
