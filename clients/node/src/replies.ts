@@ -17,7 +17,7 @@ import {
   WrongStoreError,
 } from "./errors.js";
 import type { Batch, BatchPart, InvalidCause, Key, ServerState, Status } from "./types.js";
-import { malformed, type Reader } from "./wire.js";
+import { malformed, printable, type Reader } from "./wire.js";
 
 /** The reply to a hello. */
 export interface Welcome {
@@ -29,6 +29,7 @@ export interface Welcome {
   readonly chains: boolean;
   readonly queues: boolean;
   readonly priorities: boolean;
+  readonly tables: boolean;
 }
 
 export function readWelcome(reader: Reader): Welcome {
@@ -52,6 +53,7 @@ export function readWelcome(reader: Reader): Welcome {
     chains: (features & 1) !== 0,
     queues: (features & 2) !== 0,
     priorities: (features & 16) !== 0,
+    tables: (features & 64) !== 0,
   };
 }
 
@@ -95,7 +97,7 @@ export function readRefusal(reader: Reader): Refusal {
   const text = reader.text();
   const [name, advice] = CODES[code] ?? [`error ${code}`, "upgrade the client"];
   const shown = code !== 11 ? text : text === "" ? "the cluster has no leader" : `the leader is ${text}`;
-  const message = `${name}: ${shown.replace(/\p{C}/gu, "\ufffd")} (${advice})`;
+  const message = `${name}: ${printable(shown)} (${advice})`;
   const transient = TRANSIENT.includes(code);
   const kind = code === 10 ? WrongStoreError : code === 12 ? UnauthorizedError : ServerError;
   const error = code === 7 ? new OverloadedError(message) : new kind(code, message, transient || code === 8);
