@@ -16,9 +16,10 @@ type call struct {
 	ctx      context.Context
 	deadline time.Time
 	pauses   backoff
-	conn     *conn // of the previous attempt
-	last     error // why that failed
-	searched bool  // it has had to wait for a connection
+	conn     *conn  // of the previous attempt
+	last     error  // why that failed
+	advice   advice // of the table server, if it has failed that attempt
+	searched bool   // it has had to wait for a connection
 }
 
 func (c *Client) newCall(ctx context.Context) call {
@@ -86,6 +87,7 @@ func (c *call) end(op opcode, pointer uint64, life lifetime) (decoder, error) {
 
 // attempt sends a request once, and waits for it. The request is nil if it reached no connection.
 func (c *call) attempt(q question) (*request, error) {
+	c.advice = advice{}
 	if c.ctx.Err() != nil || time.Until(c.deadline) <= 0 {
 		return nil, c.stopped()
 	}
@@ -128,7 +130,7 @@ func (c *call) retry(err error) error {
 	if c.conn.broken.Load() && !c.conn.served.Load() {
 		return nil // The keeper's backoff goes on.
 	}
-	until := time.Now().Add(c.pauses.next())
+	until := time.Now().Add(max(c.pauses.next(), c.advice.pause))
 	if until.After(c.deadline) {
 		until = c.deadline
 	}
@@ -174,7 +176,7 @@ func (c *call) stopped() error {
 type backoff int
 
 func (b *backoff) next() time.Duration {
-	longest := min(2*time.Millisecond<<min(*b, 7), 250*time.Millisecond)
+	longest := min(time.Millisecond<<min(*b+1, 8), 250*time.Millisecond)
 	*b++
 	return time.Duration(rand.Int63n(int64(longest)))
 }
@@ -198,4 +200,35 @@ func (c *Client) wait(ctx context.Context, done <-chan struct{}, deadline time.T
 		c.timers.Put(timer)
 	}
 	return ok
+}
+
+// stopped returns the error for a context that has ended between two requests. last is the failure of the first, or nil.
+func (c *Client) stopped(ctx context.Context, last error) error {
+	return (&call{client: c, ctx: ctx, last: last}).stopped()
+}
+
+// A gate is a mutex for which a caller can stop waiting.
+type gate chan struct{}
+
+func newGate() gate { return make(gate, 1) }
+
+func (g gate) lock()   { g <- struct{}{} }
+func (g gate) unlock() { <-g }
+
+// lockWithin returns false, without the lock, if the context has ended first.
+func (g gate) lockWithin(ctx context.Context) bool {
+	if ctx.Err() != nil {
+		return false
+	}
+	select {
+	case g <- struct{}{}: // This avoids the lock of a context that many callers share.
+		return true
+	default:
+	}
+	select {
+	case g <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }

@@ -17,6 +17,7 @@ var errClientClosed error = errorf(ErrClosed, "the client takes no more calls")
 // connection, and none waits for another's reply.
 type Client struct {
 	settings  settings
+	tables    bool   // it belongs to a DB, and its servers are table servers
 	id        uint64 // of the session
 	route     *route
 	session   session
@@ -48,6 +49,10 @@ type Client struct {
 // If nothing listens at any address, Connect gives up after 1 s. To wait for a server that is starting, give ctx a deadline or
 // pass [WithTimeout]. The context has no effect on the client after Connect has returned.
 func Connect(ctx context.Context, address string, options ...Option) (*Client, error) {
+	return newClient(ctx, address, options, false)
+}
+
+func newClient(ctx context.Context, address string, options []Option, tables bool) (*Client, error) {
 	given, err := parseAddresses(address)
 	if err != nil {
 		return nil, err
@@ -60,7 +65,7 @@ func Connect(ctx context.Context, address string, options ...Option) (*Client, e
 	if _, err := rand.Read(id[:]); err != nil {
 		return nil, fmt.Errorf("seriatim: cannot choose a session ID: %w", err)
 	}
-	c := &Client{settings: settings, id: le.Uint64(id[:]), route: newRoute(given, &settings)}
+	c := &Client{settings: settings, tables: tables, id: le.Uint64(id[:]), route: newRoute(given, &settings)}
 	c.wakeUp, c.search, c.postponed = make(chan struct{}, 1), newSearch(), map[ending]lifetime{}
 	c.openTxs.origin = time.Now()
 	c.life, c.endLife = context.WithCancel(context.Background())

@@ -233,23 +233,28 @@ func (c *conn) checkTimeouts(now time.Time) error {
 		}
 	}
 	next := s.replyTimeout - now.Sub(oldest)
-	if next <= 0 {
+	if c.client.tables { // A reply may wait for a store or a hot key, so only a ping has a limit.
+		next = s.replyTimeout
+	} else if next <= 0 {
 		return noReplyIn(s.replyTimeout)
 	}
-	if c.client.route.several.Load() {
+	if several := c.client.route.several.Load(); several || c.client.tables {
+		limit := min(s.silenceTimeout, s.replyTimeout)
 		heard := c.opened.Add(time.Duration(c.heardAt.Load()))
 		silent, pinged := min(now.Sub(heard), now.Sub(oldest)), c.pingedAt.After(heard)
 		if pinged {
-			silent = now.Sub(c.pingedAt)
+			if silent = now.Sub(c.pingedAt); !several {
+				limit = s.replyTimeout
+			}
 		}
-		if silent >= s.silenceTimeout {
+		if silent >= limit {
 			if pinged {
 				return silence("the server stopped responding")
 			}
 			c.queue, c.pingedAt, silent = append(c.queue, &request{question: question{op: opPing}}), now, 0
 			c.work.Signal()
 		}
-		next = min(next, s.silenceTimeout-silent)
+		next = min(next, limit-silent)
 	}
 	c.watchdog.Reset(next)
 	return nil

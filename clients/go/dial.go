@@ -30,7 +30,7 @@ func (c *Client) open(t turn, expected *SequencerID) (*conn, error) {
 	if failed := net.Error(nil); errors.As(err, &failed) && failed.Timeout() {
 		return nil, noReplyIn(t.limit)
 	} else if err != nil {
-		return nil, dialError(err)
+		return nil, c.dialError(err)
 	}
 	stream := socket
 	if config := c.settings.tls; config != nil && network == "tcp" {
@@ -52,7 +52,7 @@ func (c *Client) open(t turn, expected *SequencerID) (*conn, error) {
 			return opened, nil
 		}
 		socket.Close()
-		return nil, dialError(err)
+		return nil, c.dialError(err)
 	case <-ctx.Done():
 		socket.Close()
 		select {
@@ -82,18 +82,26 @@ func (c *Client) hello(stream io.Writer, frames *frameReader, expected *Sequence
 		return welcome{}, errorf(ErrProtocol, "op %#x answers the hello", reply.op)
 	}
 	server, err := decodeWelcome(reply.body)
-	if err == nil && expected != nil && server.sequencer != *expected {
+	switch tables := server.features&featureTables != 0; {
+	case err != nil:
+	case tables && !c.tables:
+		err = errorf(ErrWrongStore, "it is a table server: call OpenTables, or Connect to a sequencer, by default on port 7600")
+	case !tables && c.tables:
+		err = errorf(ErrWrongStore, "it is a sequencer: call Connect, or OpenTables with a table server (`seriatim tables serve`), by default on port 7650")
+	case expected != nil && server.sequencer != *expected:
 		err = errorf(ErrWrongStore, "it has the ID %v instead of %v: check the address", server.sequencer, *expected)
 	}
 	return server, err
 }
 
 // dialError adds advice to the error of a turn.
-func dialError(err error) error {
+func (c *Client) dialError(err error) error {
 	var untrusted *tls.CertificateVerificationError
 	switch {
 	case errors.As(err, &untrusted):
 		return errorf(ErrUntrusted, "%v (check the host name, or pass its CA with WithCAFile)", untrusted.Err).causedBy(err)
+	case nothingListens(err) && c.tables:
+		return fmt.Errorf("%w (check the address, or start a server with `seriatim tables serve`)", err)
 	case nothingListens(err):
 		return fmt.Errorf("%w (check the address, or start a server with `seriatim serve`)", err)
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):

@@ -1,5 +1,12 @@
 // Package seriatim is the client of Seriatim, a transaction sequencer for stores that have no transactions of their own.
 //
+// # Tables
+//
+// [OpenTables] returns a [DB], which all goroutines share. [DB.Run] runs a function that reads and writes through a [TableTx],
+// commits, and retries after a conflict. [DB.Snapshot] only reads, and [DB.Follow] delivers the commits in their order.
+//
+// # Stores of your own
+//
 // [Connect] returns a [Client], which all goroutines share. [Client.Run] runs a function in a transaction, commits, and
 // retries after a conflict. [Client.Begin] starts a transaction that the caller ends. A store writes its versions under
 // [Tx.WritePointer], and reads those for which [Tx.Sees] is true.

@@ -21,7 +21,13 @@ var (
 	ErrSnapshotTooOld = retryableKind("the snapshot has expired")
 	// ErrUnavailable means that there was no reply, or only overload, until the deadline. It never matches a commit in doubt.
 	ErrUnavailable = retryableKind("the server is unavailable")
+	// ErrLost means that a transaction on tables has ended without a commit: by its [Lifetime], a lost connection or a failover.
+	ErrLost = retryableKind("the transaction is lost")
 
+	// ErrStore means that a store of the table server has failed, or does not belong to the database.
+	ErrStore = finalKind("a store has failed")
+	// ErrFeed matches a [FeedError].
+	ErrFeed = finalKind("the feed cannot go on")
 	// ErrUnknownOutcome matches an [UnknownOutcomeError].
 	ErrUnknownOutcome = finalKind("the outcome is unknown")
 	// ErrNotInProgress matches a [NotInProgressError].
@@ -36,13 +42,14 @@ var (
 	ErrUntrusted = finalKind("the server is not trusted")
 	// ErrUnauthorized matches the [ServerError] for a token that is missing, unknown, or lacks the required role.
 	ErrUnauthorized = finalKind("unauthorized")
-	// ErrWrongStore matches the [ServerError] of a server with another sequencer ID than the client expects.
-	ErrWrongStore = finalKind("wrong sequencer")
+	// ErrWrongStore matches the [ServerError] of a server with another sequencer ID than the client expects. It also means a
+	// table server in place of a sequencer, or the reverse.
+	ErrWrongStore = finalKind("wrong server")
 	// ErrWentBack means that the server has lost acknowledged state. No guarantee holds: stop.
 	ErrWentBack = finalKind("the server has lost acknowledged state")
 	// ErrProtocol means that a reply is malformed.
 	ErrProtocol = finalKind("malformed reply")
-	// ErrInvalidArgument means that an argument or a call is impossible. Nothing was sent.
+	// ErrInvalidArgument means that an argument or a call is impossible. Nothing was sent, unless a table server refused it.
 	ErrInvalidArgument = finalKind("invalid argument")
 	// ErrTxDone means that the transaction has already been committed or ended.
 	ErrTxDone = finalKind("the transaction has ended")
@@ -56,8 +63,8 @@ func IsRetryable(err error) bool {
 	return errors.As(err, &known) && known.retryable() && OutcomeOf(err) == NotCommitted
 }
 
-// OutcomeOf returns the outcome of the transaction whose [Tx.Commit], [Tx.Record] or [Client.Run] returned err, which may be
-// wrapped. For nil that is [Committed].
+// OutcomeOf returns the outcome of the transaction whose [Tx.Commit], [Tx.Record], [Client.Run] or [DB.Run] returned err, which
+// may be wrapped. For nil that is [Committed].
 func OutcomeOf(err error) Outcome {
 	var known verdict
 	switch {
@@ -124,6 +131,14 @@ func callerFailure(what string, err error) *failure {
 	return e
 }
 
+// functionFailure returns the error of a run that did not commit because its function returned err.
+func functionFailure(err error) error {
+	if OutcomeOf(err) != NotCommitted {
+		return callerFailure("this transaction did not commit, because its function failed", err)
+	}
+	return err
+}
+
 // withoutDoubt matches all that its error matches, except an unknown outcome.
 type withoutDoubt struct{ error }
 
@@ -184,10 +199,12 @@ func describe(err error) string {
 // A ConflictError reports that another transaction changed one of the keys after this one began. Roll back and run it again.
 type ConflictError struct {
 	Key      string // as it was declared
-	ChangeID uint64 // the hash that stands for the key, or for the adds to it
+	ChangeID uint64 // the hash that stands for the key, or for the adds to it; 0 with tables
 	CSN      uint64 // the winner's commit number, or 0 if it has reserved the key and not committed yet
 	Winner   uint64 // the winner's ID, or 0 if the server no longer knows it
 	Label    string // the winner's label
+	Table    string // with tables, that of the key
+	Range    bool   // with tables: the key is the prefix of a scanned range
 }
 
 func (e *ConflictError) Error() string {
@@ -198,7 +215,14 @@ func (e *ConflictError) Error() string {
 	if e.Label != "" {
 		winner += fmt.Sprintf(" of %q", e.Label)
 	}
-	return fmt.Sprintf("seriatim: conflict over %q with %s: run the transaction again", e.Key, winner)
+	over := fmt.Sprintf("%q", e.Key)
+	if e.Range {
+		over = "the prefix " + over
+	}
+	if e.Table != "" {
+		over += fmt.Sprintf(" in table %q", e.Table)
+	}
+	return fmt.Sprintf("seriatim: conflict over %s with %s: run the transaction again", over, winner)
 }
 
 // Is matches [ErrConflict].
@@ -220,8 +244,8 @@ func (e *NotInProgressError) Is(target error) bool { return target == ErrNotInPr
 func (e *NotInProgressError) retryable() bool      { return e.outcome() == NotCommitted }
 func (e *NotInProgressError) outcome() Outcome     { return e.Status.Outcome() }
 
-// An UnknownOutcomeError reports a commit that may have succeeded. Neither undo nor repeat the transaction before [Tx.Settle]
-// or [Client.Settle] has given its outcome.
+// An UnknownOutcomeError reports a commit that may have succeeded. Neither undo nor repeat the transaction before [Tx.Settle],
+// [Client.Settle] or [DB.Settle] has given its outcome.
 type UnknownOutcomeError struct {
 	ID    uint64 // see [Tx.ID]
 	cause error
@@ -250,6 +274,31 @@ func (e *UnknownOutcomeError) As(target any) bool {
 
 func (e *UnknownOutcomeError) retryable() bool  { return false }
 func (e *UnknownOutcomeError) outcome() Outcome { return Unknown }
+
+// A FeedError reports that the feed does not go on from a follower's position. [Follower.FirstCopy] starts over.
+type FeedError struct {
+	Reason   FeedReason
+	Position string // where the feed starts now, or was restored; empty for [FeedOther]
+	message  string
+}
+
+// A FeedReason is the cause of a [FeedError].
+type FeedReason uint8
+
+const (
+	FeedGone     FeedReason = iota + 1 // the entries after the position are gone
+	FeedRestored                       // a restore has undone entries that the consumer may have seen
+	FeedOther                          // for example, the position is of another database
+)
+
+func (r FeedReason) String() string { return nameOf(r, "none", "gone", "restored", "other") }
+
+func (e *FeedError) Error() string { return ErrFeed.Error() + ": " + e.message }
+
+// Is matches [ErrFeed].
+func (e *FeedError) Is(target error) bool { return target == ErrFeed }
+func (e *FeedError) retryable() bool      { return false }
+func (e *FeedError) outcome() Outcome     { return NotCommitted }
 
 // A ServerError is the server's refusal of a whole request. The wire protocol's table of errors explains the fields.
 type ServerError struct {
@@ -308,6 +357,12 @@ func (e *ServerError) transient() bool {
 		return true
 	}
 	return false
+}
+
+// hadNoEffect reports whether the code rules out that the request was executed.
+func (e *ServerError) hadNoEffect() bool {
+	_, known := codeNames[e.Code]
+	return known && e.Code != codeShuttingDown && e.Code != codeLogFailed && e.Code != codeSlowReader
 }
 
 func (e *ServerError) retryable() bool  { return e.transient() || e.Code == codeDiskFull }

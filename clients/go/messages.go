@@ -10,6 +10,7 @@ const (
 	featureChained  = 1
 	featureQueued   = 2
 	featurePriority = 16
+	featureTables   = 64
 )
 
 // A SequencerID identifies a data directory, or a cluster, for its whole life.

@@ -13,11 +13,12 @@ import (
 )
 
 const (
+	tableRetries  = 31
 	nameBytesMax  = 64
 	tokenBytesMax = 15 << 10 // A hello takes at most 16 KiB.
 )
 
-// An Option configures a [Client].
+// An Option configures a [Client] or a [DB].
 type Option func(*settings) error
 
 type settings struct {
@@ -77,7 +78,8 @@ func WithTimeout(d time.Duration) Option {
 	}
 }
 
-// WithReplyTimeout sets how long a connection may leave a request unanswered before it is replaced. The default is 5 s.
+// WithReplyTimeout sets how long a connection may leave a request unanswered before it is replaced. The default is 5 s. At a
+// table server, only a ping has this limit.
 func WithReplyTimeout(d time.Duration) Option {
 	return func(s *settings) error {
 		s.replyTimeout = d
@@ -133,7 +135,8 @@ type TxOption func(*txOptions) error
 
 type txOptions struct {
 	beginOptions
-	retries int
+	retries      int
+	serializable bool
 }
 
 // beginOptions is comparable: equal begins can share a request.
@@ -147,7 +150,25 @@ type beginOptions struct {
 }
 
 func newTxOptions(options []TxOption) (txOptions, error) {
-	defaults := txOptions{retries: 10}
+	o, err := applyTxOptions(txOptions{retries: 10}, options)
+	if o.serializable {
+		err = errorf(ErrInvalidArgument, "Serializable is for tables: with stores of your own, declare the reads with Tx.Read")
+	}
+	return o, err
+}
+
+func newTableOptions(options []TxOption) (txOptions, error) {
+	o, err := applyTxOptions(txOptions{retries: tableRetries}, options)
+	switch {
+	case o.long || o.deferred || o.detached || o.hasQueue:
+		err = errorf(ErrInvalidArgument, "Long, Deferred, Detached and Queue do not apply to tables")
+	case o.hasLifetime && (o.lifetime == 0 || o.lifetime > longLifetime):
+		err = errorf(ErrInvalidArgument, "the lifetime must be more than 0, and at most 24 h")
+	}
+	return o, err
+}
+
+func applyTxOptions(defaults txOptions, options []TxOption) (txOptions, error) {
 	if len(options) == 0 {
 		return defaults, nil // without an allocation
 	}
@@ -180,6 +201,14 @@ func Lifetime(d time.Duration) TxOption {
 			return errorf(ErrInvalidArgument, "the lifetime is negative")
 		}
 		o.hasLifetime, o.lifetime = true, d
+		return nil
+	}
+}
+
+// Serializable makes the commit of a [DB.Run] fail also if another transaction has changed what it has read or scanned.
+func Serializable() TxOption {
+	return func(o *txOptions) error {
+		o.serializable = true
 		return nil
 	}
 }
@@ -220,7 +249,7 @@ func QueueID(id uint64) TxOption {
 	}
 }
 
-// Retries sets how often [Client.Run] and [Chain.Run] may run their function again. The default is 10. Begin ignores it.
+// Retries sets how often a Run may run its function again. The default is 10, and 31 for [DB.Run]. Begin ignores it.
 func Retries(n int) TxOption {
 	return func(o *txOptions) error {
 		if n < 0 {

@@ -43,6 +43,7 @@ type question struct {
 	options beginOptions // of a begin
 	alone   bool         // a begin that shares no frame
 	noBase  bool
+	begins  bool     // a transaction at a table server
 	chained *request // a begin to send right after this commit
 	cleanup *cleanup // the job that it does, if nobody waits for it
 }
@@ -72,6 +73,8 @@ func (r *request) finish(err error) {
 func (r *request) abortUnused() {
 	if r.op == opBegin && (r.err == nil || r.err == errMismatch) {
 		r.conn.client.cleanUp(cleanup{ending{opAbort, r.pointer}, newLifetime(r)})
+	} else if r.begins && r.err == nil {
+		r.conn.abortTableTx(begunBy(r))
 	}
 }
 

@@ -120,8 +120,8 @@ func (tx *Tx) runOnce(ctx context.Context, fn func(*Tx) error) (err error) {
 		return failed
 	case phase == phaseInDoubt && (!errors.Is(err, why) || OutcomeOf(err) != Unknown):
 		return errors.Join(why, err)
-	case phase != phaseInDoubt && OutcomeOf(err) != NotCommitted:
-		return callerFailure("this transaction did not commit, because its function failed", err)
+	case phase != phaseInDoubt:
+		return functionFailure(err)
 	}
 	return err
 }

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"encoding/binary"
 	"io"
+	"math"
 	"slices"
 	"time"
 )
@@ -30,6 +31,9 @@ const (
 	opLeaseBatches  opcode = 29
 	opBatchApplied  opcode = 30
 	opBatchFailed   opcode = 31
+	opTransaction   opcode = 36
+	opFollow        opcode = 37
+	opTables        opcode = 38
 	opReply         opcode = 0x80 // added to the request's
 	opError         opcode = 0xff
 )
@@ -51,7 +55,9 @@ var le = binary.LittleEndian
 func appendU64(b []byte, n uint64) []byte    { return le.AppendUint64(b, n) }
 func appendVarint(b []byte, n uint64) []byte { return binary.AppendUvarint(b, n) }
 
-func appendText(b []byte, s string) []byte { return append(appendVarint(b, uint64(len(s))), s...) }
+func appendText[T string | []byte](b []byte, s T) []byte {
+	return append(appendVarint(b, uint64(len(s))), s...)
+}
 
 // milliseconds rounds up, because 0 can mean no limit.
 func milliseconds(d time.Duration) uint64 { return (uint64(max(d, 0)) + 999_999) / 1_000_000 }
@@ -172,11 +178,17 @@ func (d *decoder) number(bytes uint64) uint64 {
 	return le.Uint64(padded[:])
 }
 
-func (d *decoder) u8() byte     { return byte(d.number(1)) }
-func (d *decoder) u16() uint16  { return uint16(d.number(2)) }
-func (d *decoder) u32() uint32  { return uint32(d.number(4)) }
-func (d *decoder) u64() uint64  { return d.number(8) }
-func (d *decoder) text() string { return string(d.take(d.varint())) }
+func (d *decoder) u8() byte      { return byte(d.number(1)) }
+func (d *decoder) u16() uint16   { return uint16(d.number(2)) }
+func (d *decoder) u32() uint32   { return uint32(d.number(4)) }
+func (d *decoder) u64() uint64   { return d.number(8) }
+func (d *decoder) bytes() []byte { return d.take(d.varint()) }
+func (d *decoder) text() string  { return string(d.bytes()) }
+
+// duration reads milliseconds, and saturates.
+func (d *decoder) duration() time.Duration {
+	return time.Duration(min(d.varint(), math.MaxInt64/1_000_000)) * time.Millisecond
+}
 
 func (d *decoder) flag() bool {
 	value := d.u8()

@@ -18,6 +18,9 @@ var kinds = []struct {
 	{seriatim.ErrConflict, "conflict"},
 	{seriatim.ErrTooOld, "too-old"},
 	{seriatim.ErrSnapshotTooOld, "snapshot-too-old"},
+	{seriatim.ErrLost, "lost"},
+	{seriatim.ErrStore, "store"},
+	{seriatim.ErrFeed, "feed"},
 	{seriatim.ErrHeld, "held"},
 	{seriatim.ErrExpired, "expired"},
 	{seriatim.ErrNotInProgress, "not-in-progress"},
@@ -37,11 +40,12 @@ var kinds = []struct {
 
 func describe(err error, op string) object {
 	described := object{"kind": "other", "message": err.Error(), "retryable": seriatim.IsRetryable(err)}
-	if op == "commit" || op == "record" || op == "run" {
+	if op == "commit" || op == "record" || op == "run" || op == "table_run" {
 		described["outcome"] = strings.ReplaceAll(seriatim.OutcomeOf(err).String(), " ", "-")
 	}
 	var (
 		conflict *seriatim.ConflictError
+		feed     *seriatim.FeedError
 		ended    *seriatim.NotInProgressError
 		unknown  *seriatim.UnknownOutcomeError
 		refusal  *seriatim.ServerError
@@ -50,6 +54,11 @@ func describe(err error, op string) object {
 	case errors.As(err, &conflict):
 		described["key"], described["label"] = nameOfKey(conflict.Key), conflict.Label
 		described["winner"], described["csn"] = number(conflict.Winner), number(conflict.CSN)
+		if conflict.Table != "" {
+			described["table"], described["key"], described["range"] = conflict.Table, textOf([]byte(conflict.Key)), conflict.Range
+		}
+	case errors.As(err, &feed):
+		described["reason"], described["position"] = feed.Reason.String(), feed.Position
 	case errors.As(err, &ended):
 		described["status"] = ended.Status.State.String()
 	case errors.As(err, &unknown):

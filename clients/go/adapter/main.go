@@ -48,13 +48,14 @@ type step struct {
 	Pointer, Bound                                        number
 	Versions                                              []number
 	Parts                                                 map[string]string
+	tableFields
 }
 
 type adapter struct {
 	named     sync.Map // clients, chains, transactions and snapshots
 	asyncOnes sync.Map // the names whose steps are stopped without a signal
 	stops     sync.Map // step ID to func() error
-	answers   sync.Map // call number to chan error
+	answers   sync.Map // call number to chan *step
 	calls     atomic.Int64
 
 	mu     sync.Mutex
@@ -90,19 +91,24 @@ func (a *adapter) execute(s *step) {
 	ctx, release := a.contextOf(s)
 	result, err := a.do(ctx, s)
 	release()
+	message := report(s.Op, result, err)
+	message["id"] = s.ID
+	a.write(message)
+}
+
+func report(op string, result object, err error) object {
 	if err != nil {
-		a.write(object{"id": s.ID, "error": describe(err, s.Op)})
+		return object{"error": describe(err, op)}
 	} else if result == nil {
-		a.write(object{"id": s.ID, "ok": object{}})
-	} else {
-		a.write(object{"id": s.ID, "ok": result})
+		result = object{}
 	}
+	return object{"ok": result}
 }
 
 func (a *adapter) contextOf(s *step) (context.Context, func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	release := cancel
-	if s.TimeoutMS != nil && s.Op != "connect" {
+	if s.TimeoutMS != nil && s.Op != "connect" && s.Op != "open_tables" {
 		ctx, release = context.WithTimeout(ctx, duration(*s.TimeoutMS))
 	}
 	stopListening := func() {}
@@ -142,9 +148,14 @@ var errFailed = errors.New("the driver said to fail")
 
 // call asks the driver about a transaction, and waits for its answer.
 func (a *adapter) call(tx *seriatim.Tx, fields object) error {
-	id, answer := int(a.calls.Add(1)), make(chan error, 1)
+	fields["pointer"] = number(tx.ID())
+	return a.ask(fields).failure()
+}
+
+func (a *adapter) ask(fields object) *step {
+	id, answer := int(a.calls.Add(1)), make(chan *step, 1)
 	a.answers.Store(id, answer)
-	fields["call"], fields["pointer"] = id, number(tx.ID())
+	fields["call"] = id
 	a.write(fields)
 	return <-answer
 }
@@ -154,11 +165,14 @@ func (a *adapter) answer(s *step) {
 	if !ok {
 		log.Fatalf("no call has the number %d", *s.Answer)
 	}
-	var err error
+	waiting.(chan *step) <- s
+}
+
+func (s *step) failure() error {
 	if s.Fail != nil {
-		err = fmt.Errorf("%w: %s", errFailed, *s.Fail)
+		return fmt.Errorf("%w: %s", errFailed, *s.Fail)
 	}
-	waiting.(chan error) <- err
+	return nil
 }
 
 // A store is a participant that leaves everything to the driver.

@@ -51,7 +51,7 @@ func lookUp[T any](a *adapter, name string) T {
 func (a *adapter) do(ctx context.Context, s *step) (object, error) {
 	tx := lookUp[*seriatim.Tx](a, s.Tx)
 	switch s.Op {
-	case "connect":
+	case "connect", "open_tables":
 		return nil, a.connect(ctx, s)
 	case "begin":
 		return a.begin(ctx, s)
@@ -84,6 +84,9 @@ func (a *adapter) do(ctx context.Context, s *step) (object, error) {
 			return nil, stop.(func() error)()
 		}
 		return nil, fmt.Errorf("step %d cannot be stopped", s.Step)
+	}
+	if db := lookUp[*seriatim.DB](a, s.Client); db != nil {
+		return a.doWithTables(ctx, db, s)
 	}
 	return a.doWithClient(ctx, lookUp[*seriatim.Client](a, s.Client), s)
 }
@@ -143,6 +146,11 @@ func (a *adapter) connect(ctx context.Context, s *step) error {
 	if s.CAFile != nil {
 		options = append(options, seriatim.WithCAFile(*s.CAFile))
 	}
+	if s.Op == "open_tables" {
+		db, err := seriatim.OpenTables(ctx, strings.Join(s.Addresses, ","), options...)
+		a.named.Store(s.Client, db)
+		return err
+	}
 	client, err := seriatim.Connect(ctx, strings.Join(s.Addresses, ","), options...)
 	a.named.Store(s.Client, client)
 	return err
@@ -160,6 +168,12 @@ func txOptions(s *step) (options []seriatim.TxOption) {
 	}
 	if s.Retries != nil {
 		options = append(options, seriatim.Retries(*s.Retries))
+	}
+	if s.Attempts != nil {
+		options = append(options, seriatim.Retries(*s.Attempts-1))
+	}
+	if s.Serializable {
+		options = append(options, seriatim.Serializable())
 	}
 	if s.Long {
 		options = append(options, seriatim.Long())

@@ -1,0 +1,203 @@
+package seriatim
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+)
+
+var errTableTxDone error = errorf(ErrTxDone, "use a transaction only inside its function, and a snapshot only until Close")
+
+// A TableReader has the reads of a [TableTx] or a [TableSnapshot]. They see one snapshot, and a transaction's own writes. A key is
+// a string of any bytes, at most 16 KiB. Concurrent calls take turns.
+//
+// After a call has failed, timed out or been cancelled, all further calls and the commit fail with the same error. Only an argument
+// that the client itself refuses, with [ErrInvalidArgument], has no such effect.
+type TableReader struct {
+	client   *Client
+	writable bool
+	failure  atomic.Pointer[error] // atomic, because a caller that gives up waiting for its turn sets it
+
+	turn    gate // guards all that follows, and the scans
+	begin   tableBegin
+	conn    *conn  // to which the transaction belongs
+	pointer uint64 // 0 unless the server has it open
+	advice  advice // of the failure
+	writes  writeBuffer
+	scans   []*scanRange // those whose pages a write could make stale
+}
+
+type tableBegin struct {
+	serializable, once bool
+	lifetime           time.Duration
+	run, site          uint64
+	label              string
+}
+
+// Get returns the value of a key, or nil if it is absent. An empty value is not nil. For text, use string(value).
+func (r *TableReader) Get(ctx context.Context, table, key string) ([]byte, error) {
+	return only(r.GetMany(ctx, table, key))
+}
+
+// GetMany is [TableReader.Get] for any number of keys, which share their round trips. The values are in the order of the keys.
+func (r *TableReader) GetMany(ctx context.Context, table string, keys ...string) ([][]byte, error) {
+	return readKeys(ctx, r, actionGet, table, keys, func(d *decoder) []byte {
+		if d.flag() {
+			return d.bytes()
+		}
+		return nil
+	})
+}
+
+// Counter returns the value of a counter, or 0 if it is absent.
+func (r *TableReader) Counter(ctx context.Context, table, key string) (int64, error) {
+	return only(readKeys(ctx, r, actionCount, table, []string{key}, func(d *decoder) int64 { return int64(d.u64()) }))
+}
+
+func only[T any](values []T, err error) (value T, _ error) {
+	if err == nil {
+		value = values[0]
+	}
+	return value, err
+}
+
+func readKeys[T any](ctx context.Context, r *TableReader, action byte, table string, keys []string, read func(*decoder) T) ([]T, error) {
+	if err := checkKeys(table, keys...); err != nil {
+		return nil, err
+	}
+	if err := r.enter(ctx); err != nil {
+		return nil, err
+	}
+	defer r.turn.unlock()
+	call, values, fields := r.client.newCall(ctx), make([]T, 0, len(keys)), make([]byte, 0, 128)
+	for len(values) < len(keys) {
+		before := len(values)
+		asked := firstKeys(keys[before:], min(pageBytes, r.capacity())-len(table)-4)
+		r.begin.once = r.begin.once && len(asked) == len(keys)
+		fields = appendVarint(appendText(fields[:0], table), uint64(len(asked)))
+		for _, key := range asked {
+			fields = appendText(fields, key)
+		}
+		d, err := r.read(&call, action, fields)
+		if err == nil {
+			for more := true; more; more = len(d.rest) > 0 && len(values) < before+len(asked) {
+				values = append(values, read(&d))
+			}
+			err = d.end()
+		}
+		if err != nil {
+			return nil, r.fail(&call, err)
+		}
+	}
+	if r.begin.once {
+		r.pointer = 0
+	}
+	return values, nil
+}
+
+// firstKeys returns those that fit one request, and at least one.
+func firstKeys(keys []string, space int) []string {
+	for i, key := range keys {
+		if space -= len(key) + 3; i == itemsMax || i > 0 && space < 0 {
+			return keys[:i]
+		}
+	}
+	return keys
+}
+
+// capacity returns how many bytes the fields of an action and the writes may have in one request.
+func (r *TableReader) capacity() int {
+	return int(min(r.client.conn.Load().server.bodyBytesMax, bodyBytesMax)) - headBytesMax
+}
+
+// enter takes the turn, unless it returns an error.
+func (r *TableReader) enter(ctx context.Context) error {
+	if !r.turn.lockWithin(ctx) {
+		r.setFailure(r.client.stopped(ctx, nil))
+		return r.err()
+	}
+	err := r.err()
+	if err != nil {
+		r.turn.unlock()
+	}
+	return err
+}
+
+func (r *TableReader) err() error {
+	if err := r.failure.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+func (r *TableReader) setFailure(err error) bool { return r.failure.CompareAndSwap(nil, &err) }
+
+// fail ends the transaction with the error of a call, if there is one, and returns it.
+func (r *TableReader) fail(call *call, err error) error {
+	if err == nil {
+		return nil
+	}
+	if r.setFailure(err) {
+		r.advice = call.advice
+	}
+	if !call.advice.ended && OutcomeOf(err) != Unknown {
+		r.conn.abortTableTx(r.pointer)
+	}
+	r.pointer = 0
+	return err
+}
+
+func (r *TableReader) end() {
+	r.turn.lock()
+	defer r.turn.unlock()
+	r.failure.Store(&errTableTxDone)
+	r.conn.abortTableTx(r.pointer)
+	r.pointer, r.writes, r.scans = 0, writeBuffer{}, nil
+}
+
+// read sends the new writes and an action, and returns its result after the pointer.
+func (r *TableReader) read(call *call, action byte, fields []byte) (decoder, error) {
+	writes, err := r.sendAhead(call, r.capacity()-len(fields))
+	if err != nil {
+		return decoder{}, err
+	}
+	return r.step(call, action, fields, writes)
+}
+
+// sendAhead empties the buffer. It returns the last writes if they fit into space bytes, and sends all others.
+func (r *TableReader) sendAhead(call *call, space int) ([]byte, error) {
+	if len(r.writes.last) > max(space, 0) {
+		r.writes.turnPage()
+	}
+	taken := r.writes
+	r.writes = writeBuffer{bytes: taken.bytes, used: taken.used}
+	for _, page := range taken.full {
+		if err := r.sendWrites(call, page); err != nil {
+			return nil, err
+		}
+	}
+	return taken.last, nil
+}
+
+func (r *TableReader) sendWrites(call *call, writes []byte) error {
+	d, err := r.step(call, actionWrite, nil, writes)
+	return d.endWith(err)
+}
+
+func (r *TableReader) step(call *call, action byte, fields, writes []byte) (decoder, error) {
+	d, _, err := call.askTables(question{op: opTransaction, body: r.body(action, fields, writes), begins: r.pointer == 0}, r.pointer)
+	if err != nil {
+		return decoder{}, err
+	}
+	r.conn, r.pointer = call.conn, d.tablePointer(r.pointer)
+	return d, d.err
+}
+
+func (r *TableReader) body(action byte, fields, writes []byte) []byte {
+	b := appendU64(make([]byte, 0, headBytesMax+len(fields)+len(writes)), r.pointer)
+	if o := &r.begin; r.pointer == 0 {
+		b = appendVarint(append(b, bit(o.serializable, 1)|bit(o.once, 2)), milliseconds(o.lifetime))
+		b = appendText(appendVarint(appendVarint(b, o.run), o.site), o.label)
+	}
+	return append(append(append(b, action), fields...), writes...)
+}

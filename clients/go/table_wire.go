@@ -1,0 +1,179 @@
+package seriatim
+
+import (
+	"errors"
+	"time"
+	"unicode/utf8"
+)
+
+// The numbers of formats/wire/TABLES.md.
+const (
+	actionWrite = iota
+	actionGet
+	actionCount
+	actionScan
+	actionCommit
+	actionAbort
+	actionSettle
+)
+
+const (
+	writePut = iota
+	writeDelete
+	writeAdd
+	writeSet
+	writeEmit
+)
+
+const (
+	followOpen = iota
+	followPoll
+	followAcknowledge
+	followFirstCopy
+	followRemove
+)
+
+const (
+	failureAgain = iota + 1
+	failureConflict
+	failureLost
+	failureInvalid
+	failureUnavailable
+	failureStore
+	failureUnknown
+	failureFeed
+)
+
+const (
+	itemsMax      = 4096    // writes, keys or entries of one request
+	pageBytes     = 1 << 20 // of the writes, and of the keys, in one request
+	headBytesMax  = 112     // of a pointer, a begin and the number of an action
+	tableBytesMax = 255     // of a table's name or a topic
+	keyBytesMax   = 16 << 10
+	txBytesMax    = 64 << 20
+)
+
+// advice is the part of a failure that is about the next attempt.
+type advice struct {
+	ended, retry, atOnce bool // ended: the server no longer has the transaction
+	pause                time.Duration
+}
+
+// tableResult reads the start of a reply. After nil, the result follows. The pointer is for an unknown outcome.
+func (c *call) tableResult(d *decoder, pointer uint64) (err error) {
+	kind := d.u8()
+	if kind == 0 {
+		return d.err
+	}
+	flags, pause, message := d.u8(), d.duration(), d.text()
+	ended := kind != failureAgain && kind != failureUnknown
+	advised := advice{ended: ended, retry: ended && flags&1 != 0, atOnce: flags&2 != 0, pause: pause}
+	plain := func(kind error) error {
+		failed := errorf(kind, "%s", message)
+		failed.mayRetry = advised.retry
+		return failed
+	}
+	switch kind {
+	case failureAgain:
+		err = &setback{errors.New(message)}
+	case failureConflict:
+		err = &ConflictError{Table: d.text(), Key: d.text(), Range: d.flag(), Winner: d.u64(), CSN: d.varint(), Label: d.text()}
+	case failureLost:
+		err = plain(ErrLost)
+	case failureInvalid:
+		err = plain(ErrInvalidArgument)
+	case failureUnavailable:
+		err = plain(ErrUnavailable)
+	case failureStore:
+		err = plain(ErrStore)
+	case failureUnknown:
+		err = &UnknownOutcomeError{ID: pointer, cause: errors.New(message)}
+	case failureFeed:
+		err = &FeedError{Reason: min(FeedReason(d.u8()), FeedOther), Position: d.text(), message: message}
+	default:
+		d.rest, err = nil, plain(ErrStore) // A new kind may have further fields.
+	}
+	if d.end() != nil {
+		return d.err
+	}
+	c.advice = advised
+	return err
+}
+
+// askTables repeats a request until it has a result or has failed. inDoubt says whether one that failed may have had its effect.
+func (c *call) askTables(q question, pointer uint64) (d decoder, inDoubt bool, err error) {
+	for {
+		req, err := c.attempt(q)
+		if refusal, ok := err.(*ServerError); req.wasSent() && !(ok && refusal.hadNoEffect()) {
+			inDoubt = true
+		}
+		if err == nil {
+			d = decoder{rest: req.reply}
+			if err = c.tableResult(&d, pointer); err == nil || c.advice.ended {
+				return d, false, err
+			}
+		}
+		if err = c.retry(err); err != nil {
+			return d, inDoubt, err
+		}
+	}
+}
+
+// decideTables sends a Commit or a Settle, and returns nil if the transaction has committed.
+func (c *call) decideTables(body []byte, pointer uint64) error {
+	d, inDoubt, err := c.askTables(question{op: opTransaction, body: body}, pointer)
+	if err == nil {
+		d.tablePointer(pointer)
+		d.varint()
+		err, inDoubt = d.end(), true
+	}
+	if inDoubt && OutcomeOf(err) == NotCommitted {
+		return &UnknownOutcomeError{ID: pointer, cause: err}
+	}
+	return err
+}
+
+// tablePointer reads the pointer of a result, which must be the known one unless that is 0.
+func (d *decoder) tablePointer(known uint64) uint64 {
+	pointer := d.u64()
+	if pointer == 0 || known != 0 && pointer != known {
+		d.fail("it is about the wrong transaction, %d", pointer)
+		return known
+	}
+	return pointer
+}
+
+// begunBy returns the transaction that a reply has begun, or 0.
+func begunBy(r *request) uint64 {
+	d := decoder{rest: r.reply}
+	if r.op == opFollow {
+		d.bytes() // the cursor
+	}
+	if d.u8() != 0 {
+		return 0
+	}
+	if r.op == opFollow {
+		d.bytes() // the position
+	}
+	return d.u64()
+}
+
+// abortTableTx does not wait, and is never repeated: the end of the connection aborts the transaction too.
+func (c *conn) abortTableTx(pointer uint64) {
+	if pointer != 0 {
+		c.submit(&request{question: question{op: opTransaction, body: append(appendU64(nil, pointer), actionAbort)}})
+	}
+}
+
+// checkKeys also checks the name of their table, or a topic.
+func checkKeys(table string, keys ...string) error {
+	if len(table) > tableBytesMax || !utf8.ValidString(table) {
+		return errorf(ErrInvalidArgument, "a table name or topic must be at most %d bytes of UTF-8", tableBytesMax)
+	}
+	for _, key := range keys {
+		if len(key) > keyBytesMax {
+			return errorf(ErrInvalidArgument, "a key of table %q has %d bytes; the limit is %d", table, len(key), keyBytesMax)
+		}
+	}
+	return nil
+}
