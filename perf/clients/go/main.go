@@ -1,6 +1,6 @@
 // Command bench measures the Go client, or Redis' official client on the same loop.
 //
-//	bench run|chain|redis ADDRESS CALLERS WARMUP_SECS SECS
+//	bench run|chain|redis|transfer|watch ADDRESS CALLERS WARMUP_SECS SECS
 package main
 
 import (
@@ -19,7 +19,7 @@ import (
 	"seriatim.example/seriatim"
 )
 
-// A caller does one durable write at a time.
+// A caller does one durable write at a time. A transfer chooses its own keys.
 type caller struct {
 	write func(key string) error
 	close func()
@@ -31,13 +31,15 @@ type shared struct {
 	close     func() error
 }
 
-// sides gets its third entry from redis.go, so that this file can be checked without compiling Redis' client.
-var sides = map[string]func(ctx context.Context, address string, callers int) (shared, error){"run": connectRun, "chain": connectChain}
+// sides gets further entries from redis.go, so that this file can be checked without compiling Redis' client.
+var sides = map[string]func(ctx context.Context, address string, callers int) (shared, error){
+	"run": connectRun, "chain": connectChain, "transfer": connectTransfer,
+}
 
 func main() {
 	log.SetFlags(0)
 	if len(os.Args) != 6 {
-		log.Fatal("usage: bench run|chain|redis ADDRESS CALLERS WARMUP_SECS SECS")
+		log.Fatal("usage: bench run|chain|redis|transfer|watch ADDRESS CALLERS WARMUP_SECS SECS")
 	}
 	if err := bench(context.Background(), os.Args[1], os.Args[2], os.Args[3], os.Args[4], os.Args[5]); err != nil {
 		log.Fatal(err)
@@ -52,7 +54,7 @@ func bench(ctx context.Context, side, address, callersText, warmUpText, secsText
 		return err
 	}
 	if sides[side] == nil || count < 1 {
-		return errors.New("the side must be run, chain or redis, and CALLERS at least 1")
+		return errors.New("the side must be run, chain, redis, transfer or watch, and CALLERS at least 1")
 	}
 	client, err := sides[side](ctx, address, count)
 	if err != nil {
@@ -101,6 +103,38 @@ func connectChain(ctx context.Context, address string, _ int) (shared, error) {
 		write := func(key string) error { return chain.Run(ctx, func(tx *seriatim.Tx) error { return tx.Write(key) }) }
 		return caller{write, func() { chain.Close(ctx) }}, err
 	})
+}
+
+func connectTransfer(ctx context.Context, address string, _ int) (shared, error) {
+	db, err := seriatim.OpenTables(ctx, address)
+	if err != nil {
+		return shared{}, err
+	}
+	transfer := func(string) error {
+		payer, payee := twoAccounts()
+		return db.Run(ctx, func(tx *seriatim.TableTx) error {
+			values, err := tx.GetMany(ctx, "accounts", payer, payee)
+			if err != nil {
+				return err
+			}
+			has, gets, err := moveOne(string(values[0]), string(values[1]))
+			return errors.Join(err, tx.PutString("accounts", payer, has), tx.PutString("accounts", payee, gets))
+		})
+	}
+	return shared{func() (caller, error) { return caller{transfer, func() {}}, nil }, db.Close}, nil
+}
+
+func twoAccounts() (payer, payee string) {
+	const accounts = 100_000
+	first := rand.IntN(accounts)
+	return "account:" + strconv.Itoa(first), "account:" + strconv.Itoa((first+1+rand.IntN(accounts-1))%accounts)
+}
+
+// moveOne returns the new balances.
+func moveOne(from, to string) (string, string, error) {
+	has, fromErr := strconv.Atoi(from)
+	gets, toErr := strconv.Atoi(to)
+	return strconv.Itoa(has - 1), strconv.Itoa(gets + 1), errors.Join(fromErr, toErr)
 }
 
 // loop returns the latencies of the writes that finish between start and end.
