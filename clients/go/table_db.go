@@ -98,16 +98,21 @@ type TableSnapshot struct{ TableReader }
 
 // Snapshot returns a snapshot with all commits so far. The options are [Lifetime] and [Label]. The context governs only this call.
 func (db *DB) Snapshot(ctx context.Context, options ...TxOption) (*TableSnapshot, error) {
-	return RunValue(ctx, db, func(tx *TableTx) (*TableSnapshot, error) {
+	var snapshot *TableSnapshot
+	err := db.Run(ctx, func(tx *TableTx) error {
 		call := db.client.newCall(ctx)
 		tx.begin.run, tx.begin.serializable = 0, false
 		if err := tx.fail(&call, tx.sendWrites(&call, nil)); err != nil {
-			return nil, err
+			return err
 		}
-		snapshot := newTableSnapshot(tx.conn, tx.pointer)
+		snapshot = newTableSnapshot(tx.conn, tx.pointer)
 		tx.pointer = 0 // so that the run does not abort it
-		return snapshot, nil
+		return nil
 	}, options...)
+	if snapshot == nil {
+		return nil, err
+	}
+	return snapshot, nil // even if the context has ended since: the caller has to close it
 }
 
 func newTableSnapshot(over *conn, pointer uint64) *TableSnapshot {
