@@ -77,13 +77,19 @@ func inBackground(f func() error) <-chan error {
 
 // realServer starts a server, and returns its address.
 func realServer(t testing.TB) string {
+	return startServer(t, "serve", "--data", filepath.Join(t.TempDir(), "data"), "--admin", "off", "--conflict-index-mb", "4")
+}
+
+func realTableServer(t testing.TB) string { return startServer(t, "tables", "serve", "--dev") }
+
+func startServer(t testing.TB, arguments ...string) string {
 	binary, dir := os.Getenv("SERIATIM_BIN"), t.TempDir()
 	if binary == "" {
 		binary = root + "/target/debug/seriatim"
 	}
 	portsFile := filepath.Join(dir, "ports.json")
-	server := exec.Command(binary, "serve", "--data", filepath.Join(dir, "data"), "--listen", "127.0.0.1:0", "--admin", "off",
-		"--ports-file", portsFile, "--conflict-index-mb", "4")
+	server := exec.Command(binary, append(arguments, "--listen", "127.0.0.1:0", "--ports-file", portsFile)...)
+	server.Env = append(os.Environ(), "SERIATIM_TABLES_ADMIN=off")
 	if err := server.Start(); err != nil {
 		t.Fatalf("%v: run `cargo build`, or set SERIATIM_BIN", err)
 	}
@@ -115,6 +121,7 @@ type fake struct {
 	deaf     sync.RWMutex // while it is locked, the server reads no further request
 	pointer  uint64
 	down     atomic.Bool // it closes each new connection
+	tables   atomic.Bool // it is a table server
 	accepted atomic.Int64
 }
 
@@ -160,7 +167,7 @@ func (f *fake) serve(socket net.Conn) {
 			for _, limit := range []uint32{bodyBytesMax, 1 << 20, 1024, 60_000, 5000} {
 				b = le.AppendUint32(b, limit)
 			}
-			a.reply(appendU64(b, featureChained|featureQueued)...)
+			a.reply(appendU64(b, featureChained|featureQueued|uint64(bit(f.tables.Load(), featureTables)))...)
 		case a.op == opPing:
 			a.reply(a.body...)
 		case a.op == opRegisterStore && string(a.body[1:]) == placeholderStore:

@@ -33,9 +33,11 @@ func block(ctx context.Context, client *seriatim.Client) error {
 %s}
 `
 
+var forTables = strings.NewReplacer("client", "db", "Client", "DB", "Connect", "OpenTables", "7600", "7650")
+
 // Each block becomes a package of one program, because linking is the slow part. A comment "// prints: TEXT" is checked.
 func TestTheBlocksOfThePagesRun(t *testing.T) {
-	address, dir := realServer(t), t.TempDir()
+	address, tables, dir := realServer(t), realTableServer(t), t.TempDir()
 	write := func(name, text string) {
 		path := filepath.Join(dir, name)
 		check(t, os.MkdirAll(filepath.Dir(path), 0o700))
@@ -45,12 +47,19 @@ func TestTheBlocksOfThePagesRun(t *testing.T) {
 	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(pages, -1)
 	equal(t, len(blocks) > 5, true)
 	var imports, mains string
+	var participant int
 	for i, block := range blocks {
 		program := block[1]
-		if !strings.HasPrefix(program, "package main") {
+		switch {
+		case strings.Contains(program, "func (*coins) Rollback"):
+			participant = i
+		case strings.HasPrefix(program, "package main"):
+		case strings.Contains(program, "client."):
 			program = fmt.Sprintf(wrapper, program)
+		default:
+			program = fmt.Sprintf(forTables.Replace(wrapper), program)
 		}
-		program = strings.NewReplacer("package main", "package block", "127.0.0.1:7600", address).Replace(program)
+		program = strings.NewReplacer("package main", "package block", "127.0.0.1:7600", address, "127.0.0.1:7650", tables).Replace(program)
 		write(fmt.Sprintf("b%d/block.go", i), program+"\nvar Main = main\n")
 		imports += fmt.Sprintf("import b%d \"page/b%[1]d\"\n", i)
 		mains += fmt.Sprintf("\"%d\": b%[1]d.Main,", i)
@@ -75,12 +84,12 @@ func TestTheBlocksOfThePagesRun(t *testing.T) {
 		}
 		equal(t, run(filepath.Join(dir, "page"), fmt.Sprint(i)), want)
 	}
-	t.Run("the first leaves nothing invalid after a refused commit", func(t *testing.T) {
+	t.Run("the participant leaves nothing invalid after a refused commit", func(t *testing.T) {
 		client := connect(t, address)
 		rival := must(client.Begin(ctx, Deferred()))
 		check(t, rival.Write("alice"))
 		must(rival.Record(ctx, map[string][]byte{"bern": []byte("holds the key until it is applied")}))
-		equal(t, strings.HasPrefix(run(filepath.Join(dir, "page"), "0"), NotCommitted.String()), true)
+		equal(t, strings.HasPrefix(run(filepath.Join(dir, "page"), fmt.Sprint(participant)), NotCommitted.String()), true)
 		equal(t, must(client.State(ctx)).Invalid, 0)
 	})
 }

@@ -176,7 +176,10 @@ func FuzzReplies(f *testing.F) {
 		batch := decoder{rest: body}
 		batch.batch(Batch{}.Deadline)
 		commit := decision{pointer: examplePointer}
-		for _, err := range []error{begin, batch.err, commit.read(opCommit, body), (&decoder{rest: body}).storeResult()} {
+		feed := decoder{rest: body}
+		feed.commits()
+		tables := new(call).tableResult(&decoder{rest: body}, 1)
+		for _, err := range []error{begin, feed.err, tables, batch.err, commit.read(opCommit, body), (&decoder{rest: body}).storeResult()} {
 			var typed verdict
 			if err != nil && err != errMismatch && !isTransient(err) && !errors.As(err, &typed) {
 				t.Fatalf("untyped error %v", err)
