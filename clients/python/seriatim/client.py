@@ -11,20 +11,17 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
 
 from . import arguments
-from .base import BaseClient, log
+from .base import log
 from .chain import BaseChain
-from .errors import Late, Lost, SeriatimError, Unavailable, WrongType
+from .driver import Driver
+from .errors import WrongType
 from .hot_keys import Attempts, HotKeys, bind
-from .interrupts import from_handler, reraise_interrupt
-from .keeper import TICK_SECONDS, Alarm, Keeper
-from .link import Link
+from .interrupts import from_handler
 from .messages import Batch, Begin, CleanBound, HotId, ServerState, Status, begin_options
 from .participant import Participant
-from .session import Ask, Pause, Steps
 from .snapshot import Snapshot
 from .tls import Tls
 from .transaction import Changes, Key
-from .wire import Reader
 
 if TYPE_CHECKING:
     from typing_extensions import Concatenate, ParamSpec
@@ -213,7 +210,7 @@ def _retry(new: Callable[[], Transaction], function: Callable[[Transaction], T],
             time.sleep(pause)
 
 
-class Client(BaseClient[Keeper]):
+class Client(Driver):
     """A client that reconnects automatically.
 
     Every call has a deadline: its own `timeout`, else the client's, else 10 s. Until then the client repeats
@@ -224,22 +221,6 @@ class Client(BaseClient[Keeper]):
     For a cluster, pass the members' addresses as a list or separated by commas. The client finds the leader and
     follows failovers. It pings a member that sends nothing for `silence_timeout` seconds while a reply is pending.
     """
-
-    _KEEPER = Keeper
-
-    def __enter__(self) -> Client:
-        return self
-
-    def __exit__(self, *error: object) -> None:
-        self.close()
-
-    def close(self) -> None:
-        """Closes the connection. The server ends open transactions after its grace period for disconnected clients."""
-        self._closed = True
-        keeper, until = self._keeper(), time.monotonic() + TICK_SECONDS
-        keeper.close()
-        while keeper.running and time.monotonic() < until:
-            time.sleep(0.0005)
 
     def transaction(
         self,
@@ -354,10 +335,6 @@ class Client(BaseClient[Keeper]):
         """The server's identity and counters."""
         return self._run(self._session.state(), timeout)
 
-    def ping(self, *, timeout: Optional[float] = None) -> None:
-        """Returns when the server has answered."""
-        self._run(self._session.ping(), timeout)
-
     def register_store(self, name: str, *, timeout: Optional[float] = None) -> bool:
         """Makes the server keep invalid transactions until this store has cleaned them. False if already
         registered.
@@ -398,77 +375,6 @@ class Client(BaseClient[Keeper]):
         """Reports a failure to apply a batch. It is offered again, or quarantined if its writes are `unreadable`."""
         return self._run(self._session.batch_failed(pointer, unreadable), timeout)
 
-    def _run(self, steps: Steps[T], timeout: Optional[float] = None) -> T:
-        start = time.monotonic()
-        deadline = self._deadline(start, timeout)
-        keeper = self._keeper()
-        answered: Optional[tuple[Ask, Reader]] = None
-        try:
-            step = next(steps)
-            while True:
-                try:
-                    reply = self._do(keeper, step, start, deadline, timeout)
-                except SeriatimError as error:
-                    reraise_interrupt(error)
-                    step = steps.throw(error)
-                else:
-                    answered = (step, reply) if isinstance(step, Ask) else None
-                    step = steps.send(reply)
-        except StopIteration as end:
-            if from_handler(end):
-                raise
-            result: T = end.value
-            return result
-        except SeriatimError as error:
-            reraise_interrupt(error)
-            error._reported = True
-            # The frames of the retry loop tell the caller nothing.
-            raise error.with_traceback(None) from (None if isinstance(error, Unavailable) else error.__cause__)
-        except BaseException:
-            if answered is not None and answered[0].late is not None:
-                keeper.session.clean_up(answered[0].late(answered[1].from_start()))
-            raise
-        finally:
-            steps.close()  # Later, in the garbage collector, its code could swallow another interrupt.
-
-    def _do(self, keeper: Keeper, step: Union[Ask, Pause], start: float, deadline: float, timeout: Optional[float]) -> Reader:
-        now = time.monotonic()
-        if isinstance(step, Pause):
-            if now + step.seconds > deadline:
-                raise Late(sent=False)
-            time.sleep(step.seconds)
-            return Reader(b"")
-        link = keeper.link
-        if link is None or not link.usable() or self._closed:
-            link, now = self._connected(keeper, start, deadline, timeout), time.monotonic()
-        if now >= deadline:
-            raise Late(sent=False)
-        until = min(deadline, now + self._reply_timeout)
-        try:
-            return link.ask(step, until)
-        except Late as late:
-            reraise_interrupt(late)
-            if until == deadline:
-                raise
-            link.close(late)
-            raise Lost(f"no reply in {self._reply_timeout} s", sent=True) from None
-
-    def _connected(self, keeper: Keeper, start: float, deadline: float, timeout: Optional[float]) -> Link:
-        """Waits for the connection that all threads share."""
-        alarm = Alarm()
-        try:
-            while True:
-                self._check_open(keeper)
-                link = keeper.link
-                if link is not None and link.usable():
-                    return link
-                self._check_route(keeper, start, timeout)
-                keeper.want(alarm.ring, deadline)
-                if keeper.link is link:
-                    alarm.wait(deadline - time.monotonic())
-        finally:
-            keeper.forget(alarm.ring)
-
 
 def connect(
     address: Union[str, Sequence[str]],
@@ -492,11 +398,4 @@ def connect(
         token=token,
         tls=tls,
     )
-    try:
-        client.ping()
-    except BaseException as error:
-        client.close()
-        if isinstance(error, SeriatimError) and not from_handler(error):
-            raise error.with_traceback(None) from None
-        raise
-    return client
+    return client._greeted()

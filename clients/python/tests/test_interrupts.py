@@ -27,7 +27,7 @@ from .attempt import Attempt
 from .server import CA_FILE, TLS_OPTIONS, Observer, Server
 
 PACKAGE = os.path.dirname(seriatim.__file__)
-STATEFUL = ("client", "link", "transaction", "session", "base", "route", "keeper", "tls", "fork")
+STATEFUL = ("client", "driver", "link", "transaction", "session", "base", "route", "keeper", "tls", "fork")
 EXHAUSTIVE = bool(os.environ.get("SERIATIM_EVERY_OPCODE"))
 """Bytecodes instead of lines in all tests."""
 
@@ -148,7 +148,7 @@ class Interrupts(unittest.TestCase):
 
     def test_interrupt_anywhere_in_a_tls_reconnect(self) -> None:
         self.start(ssl.create_default_context(cafile=CA_FILE))
-        modules = STATEFUL if EXHAUSTIVE else ("client", "keeper", "link", "tls", "fork")
+        modules = STATEFUL if EXHAUSTIVE else ("client", "driver", "keeper", "link", "tls", "fork")
         self.sweep(Sweep(self.raising(lambda: OSError(errno.ETIMEDOUT, "time limit")), modules), reconnect=True)
 
     def test_client_recovers_when_no_cleanup_runs(self) -> None:
@@ -168,7 +168,7 @@ class Interrupts(unittest.TestCase):
 
         self.start()
         self.sweep(Sweep(handler, ("link",)))
-        self.sweep(Sweep(handler, ("client", "keeper")), reconnect=True)
+        self.sweep(Sweep(handler, ("client", "driver", "keeper")), reconnect=True)
 
     def test_interrupted_wait_leaves_nothing_open(self) -> None:
         self.start()
@@ -197,7 +197,10 @@ class Interrupts(unittest.TestCase):
     @mock.patch("seriatim.aio_link._FLUSH_SECONDS_MAX", 0)
     def test_event_loop_survives_an_interrupt_anywhere(self) -> None:
         self.start()
-        client, sweep = aio.connect(self.server.address), Sweep(self.raising(KeyboardInterrupt), ("aio", "aio_link"))
+        client, sweep = (
+            aio.connect(self.server.address),
+            Sweep(self.raising(KeyboardInterrupt), ("aio", "aio_driver", "aio_link")),
+        )
         with contextlib.closing(asyncio.new_event_loop()) as loop, mock.patch.object(logging.getLogger("asyncio"), "error"):
             loop.run_until_complete(client.ping())
             for _ in sweep:

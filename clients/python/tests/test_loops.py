@@ -14,7 +14,7 @@ from unittest import mock
 from kit import wait_until
 
 import seriatim
-from seriatim import Outcome, State, aio
+from seriatim import Outcome, State, aio, aio_driver
 
 from .attempt import Attempt
 from .fixtures import WithServer
@@ -128,7 +128,7 @@ class Loops(WithServer):
         greeted, withdrawn, offered = threading.Event(), threading.Event(), threading.Event()
         links = []
 
-        class Interleaved(aio._Keeper):
+        class Interleaved(aio_driver._Keeper):
             """Offers the connection after the caller has withdrawn, and before its task has ended."""
 
             def _greet(self, *arguments):
@@ -158,7 +158,7 @@ class Loops(WithServer):
             await asyncio.wait([task, connecting])
             self.assertEqual([link.lost is None for link in links], [False])
 
-        with mock.patch.object(aio.Client, "_KEEPER", Interleaved), mock.patch.object(aio, "TICK_SECONDS", 20):
+        with mock.patch.object(aio.Client, "_KEEPER", Interleaved), mock.patch.object(aio_driver, "TICK_SECONDS", 20):
             asyncio.run(main())
 
     def test_blocking_client_refuses_async_functions(self) -> None:

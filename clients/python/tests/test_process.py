@@ -100,7 +100,7 @@ class Threads(WithName):
             with mock.patch.object(socket.socket, "connect", connect):
                 self.assertIsNotNone(commit(self.server.address))
 
-    @mock.patch("seriatim.client.TICK_SECONDS", 30)
+    @mock.patch("seriatim.driver.TICK_SECONDS", 30)
     def test_close_ends_the_thread_in_a_turn(self) -> None:
         with socket.create_server(("127.0.0.1", 0)) as frozen, ThreadPoolExecutor(1) as thread:
             client = seriatim.Client(f"127.0.0.1:{frozen.getsockname()[1]}", timeout=30, reply_timeout=600)
