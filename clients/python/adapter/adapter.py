@@ -13,6 +13,7 @@ import inspect
 import itertools
 import json
 import logging
+import math
 import os
 import queue
 import signal
@@ -29,6 +30,9 @@ Json = dict[str, Any]
 
 KINDS: list[tuple[type[BaseException], str]] = [
     (seriatim.Conflict, "conflict"),
+    (seriatim.TransactionLost, "lost"),
+    (seriatim.StoreFailed, "store"),
+    (seriatim.FeedError, "feed"),
     (seriatim.TooOld, "too-old"),
     (seriatim.SnapshotTooOld, "snapshot-too-old"),
     (seriatim.Held, "held"),
@@ -62,6 +66,12 @@ def describe(error: BaseException, outcome: Optional[seriatim.Outcome]) -> Json:
     if isinstance(error, seriatim.Conflict):
         key = f"hex:{error.key.hex()}" if isinstance(error.key, bytes) else error.key
         described.update(key=key, winner=str(error.winner), label=error.label, csn=str(error.csn))
+        if error.table is not None:
+            described.update(table=error.table, key=shown(error.key), range=error.is_range)
+    elif isinstance(error, seriatim.FeedError):
+        described.update(reason=error.reason, position=error.position or "")
+    elif kind == "cancelled" and isinstance(error.__cause__, seriatim.UnknownOutcome):
+        described.update(outcome="unknown", pointer=str(error.__cause__.pointer))
     elif isinstance(error, seriatim.NotInProgress):
         described["status"] = error.status.state.name.lower()
     elif isinstance(error, seriatim.UnknownOutcome):
@@ -73,6 +83,13 @@ def describe(error: BaseException, outcome: Optional[seriatim.Outcome]) -> Json:
 
 def key_of(text: str) -> Union[str, bytes]:
     return bytes.fromhex(text[4:]) if text.startswith("hex:") else text
+
+
+def shown(data: Any) -> Optional[str]:
+    with contextlib.suppress(UnicodeDecodeError):
+        if data is None or not data.startswith(b"hex:"):
+            return None if data is None else str(data, "utf-8")
+    return f"hex:{data.hex()}"
 
 
 def seconds(step: Json, field: str) -> Optional[float]:
@@ -121,12 +138,73 @@ class Store:
         return self._call("committed", tx)
 
 
+async def entries(scan: Any, count: float = math.inf) -> list[list[Optional[str]]]:
+    found: list[list[Optional[str]]] = []
+    with contextlib.suppress(StopIteration, StopAsyncIteration):
+        while len(found) < count:
+            found.append(list(map(shown, await scan.__anext__() if isinstance(scan, aio.Scan) else next(scan))))
+    return found
+
+
+def commit_of(commit: seriatim.Committed) -> Json:
+    def change(it: seriatim.Change) -> Json:
+        more: Json = {"put": {"value": shown(it.value)}, "add": {"amount": str(it.amount)}, "delete": {}}
+        return {"table": it.table, "key": shown(it.key), "kind": it.kind, **more[it.kind]}
+
+    messages = [{"topic": topic, "payload": shown(payload)} for topic, payload in commit.messages]
+    head = {"position": commit.position, "pointer": str(commit.pointer), "label": commit.label}
+    return {**head, "changes": list(map(change, commit.changes)), "messages": messages}
+
+
+class Operations:
+    """Does the driver's operations on a transaction, a snapshot or a follower."""
+
+    def __init__(self, subject: Any) -> None:
+        self._subject = subject
+
+    async def do(self, asked: Json) -> Json:
+        it, op, table = self._subject, asked["op"], asked.get("table")
+        key, keys = key_of(asked.get("key", "")), map(key_of, asked.get("keys", ()))
+        if op == "get":
+            return {"value": shown(await done(it.get(table, key)))}
+        if op == "counter":
+            return {"value": str(await done(it.counter(table, key)))}
+        if op == "get_many":
+            return {"values": list(map(shown, await done(it.get_many(table, keys))))}
+        if op == "next":
+            return {"entries": await entries(self._scan, asked["count"])}
+        if op == "poll":
+            commits = await done(it.poll(seconds(asked, "wait_ms") or 0))
+            return {"position": it.position, "commits": list(map(commit_of, commits))}
+        if op == "first_copy":
+            copy = await done(it.first_copy())
+            try:
+                return {"position": it.position, "entries": await entries(copy.scan(table))}
+            finally:
+                await done(copy.close())
+        if op == "put":
+            for key in keys:
+                it.put(table, key, key_of(asked["value"]) * asked.get("times", 1))
+        elif op == "delete":
+            it.delete(table, key)
+        elif op == "emit":
+            it.emit(asked["topic"], key_of(asked["payload"]))
+        elif op == "scan":
+            bounds = {bound: key_of(asked[bound]) for bound in ("prefix", "start", "end") if bound in asked}
+            self._scan: Any = it.scan(table, limit=asked.get("limit"), **bounds)
+        elif op == "acknowledge":
+            await done(it.acknowledge(asked["position"]))
+        else:
+            {"add": it.add, "set_counter": it.set_counter}[op](table, key, int(asked["amount"]))
+        return {}
+
+
 class Adapter:
     def __init__(self) -> None:
         self._named: dict[str, Any] = {}
         self._output = threading.Lock()
         self._numbers = itertools.count(1)
-        self._calls: dict[int, Future[None]] = {}
+        self._calls: dict[int, Future[Optional[Json]]] = {}
         self._stops: dict[int, Callable[[], object]] = {}
         self._outcomes: dict[int, seriatim.Outcome] = {}
         self._threads = ThreadPoolExecutor(256)
@@ -147,7 +225,7 @@ class Adapter:
             step = json.loads(line)
             if "answer" in step:
                 call = self._calls.pop(step["answer"])
-                call.set_exception(Failed(step["fail"])) if "fail" in step else call.set_result(None)
+                call.set_exception(Failed(step["fail"])) if "fail" in step else call.set_result(step.get("do"))
             elif self._is_async(step):
                 asyncio.run_coroutine_threadsafe(self._execute_as_task(step), self._loop)
             elif step.get("stoppable"):
@@ -158,7 +236,9 @@ class Adapter:
 
     def _is_async(self, step: Json) -> bool:
         subjects = [self._named.get(step.get(field, "")) for field in ("client", "chain", "tx")]
-        return step.get("async") or any(isinstance(each, (aio.Client, aio.Chain, aio.Transaction)) for each in subjects)
+        return step.get("async") or any(
+            isinstance(each, (aio.Client, aio.Tables, aio.Chain, aio.Transaction)) for each in subjects
+        )
 
     def _write(self, message: Json) -> None:
         with self._output:
@@ -166,10 +246,14 @@ class Adapter:
 
     def call(self, about: Any, **fields: object) -> object:
         """Waits for the driver's answer, or returns an awaitable if the transaction `about` is asyncio's."""
+        return self._call(isinstance(about, aio.Transaction), pointer=str(about.id), **fields)
+
+    def _call(self, is_async: bool, **fields: object) -> object:
         number = next(self._numbers)
         answer = self._calls[number] = Future()
-        self._write({"call": number, "pointer": str(about.id), **fields})
-        return asyncio.wrap_future(answer) if isinstance(about, aio.Transaction) else answer.result()
+        answer.set_running_or_notify_cancel()  # The driver may still answer a task that it has stopped.
+        self._write({"call": number, **fields})
+        return asyncio.wrap_future(answer) if is_async else answer.result()
 
     async def _execute_as_task(self, step: Json) -> None:
         task = asyncio.current_task()
@@ -186,7 +270,7 @@ class Adapter:
         self._write({"id": step["id"], **result})
 
     async def do_connect(self, step: Json) -> None:
-        connect: Any = aio.connect if step.get("async") else seriatim.connect
+        connect = getattr(aio if step.get("async") else seriatim, step["op"])
         client = connect(
             ",".join(step["addresses"]),
             label=step.get("label", ""),
@@ -196,6 +280,8 @@ class Adapter:
             tls=step.get("ca_file"),
         )
         self._named[step["client"]] = await done(client)
+
+    do_open_tables = do_connect
 
     async def do_close(self, step: Json) -> None:
         await done(self._named[step["client"]].close())
@@ -349,6 +435,56 @@ class Adapter:
 
     async def do_store_cleaned(self, step: Json) -> None:
         await done(self._named[step["client"]].store_cleaned(step["store"], int(step["bound"])))
+
+    async def _operate(self, step: Json, subject: Any) -> None:
+        operations, is_async = Operations(subject), self._is_async(step)
+        last: Json = {}
+        failure: Exception = Failed("no operation has failed")
+        while asked := await done(self._call(is_async, method="operate", step=step["id"], **last)):
+            if asked["op"] == "rethrow":
+                raise failure
+            try:
+                last = {"last": {"ok": await operations.do(asked)}}
+            except Exception as error:
+                failure, last = error, {"last": {"error": describe(error, None)}}
+
+    async def do_table_run(self, step: Json) -> None:
+        def attempt(tx: Any) -> object:
+            if isinstance(tx, aio.TableTransaction):
+                return self._operate(step, tx)
+            finish(self._operate(step, tx))
+            return None
+
+        options = {option: step[option] for option in ("serializable", "label", "attempts") if option in step}
+        try:
+            await done(self._named[step["client"]].run(attempt, timeout=seconds(step, "lifetime_ms"), **options))
+        except BaseException as error:
+            self._outcomes[step["id"]] = getattr(error, "outcome", seriatim.Outcome.NOT_COMMITTED)
+            raise
+
+    async def do_table_snapshot(self, step: Json) -> None:
+        snapshot = await done(self._named[step["client"]].snapshot(timeout=seconds(step, "lifetime_ms")))
+        try:
+            await self._operate(step, snapshot)
+        finally:
+            await done(snapshot.close())
+
+    async def do_table_follow(self, step: Json) -> None:
+        follower = self._named[step["client"]].follow(holder=step.get("holder"), after=step.get("after"))
+        await self._operate(step, await done(follower))
+
+    async def do_table_get(self, step: Json) -> Json:
+        return await Operations(self._named[step["client"]]).do({**step, "op": "get_many"})
+
+    async def do_table_settle(self, step: Json) -> Json:
+        return {"committed": await done(self._named[step["client"]].settle(int(step["pointer"])))}
+
+    async def do_table_list(self, step: Json) -> Json:
+        tables = await done(self._named[step["client"]].tables())
+        return {"tables": [{"name": table.name, "counters": table.counters} for table in tables]}
+
+    async def do_table_remove_holder(self, step: Json) -> None:
+        await done(self._named[step["client"]].remove_holder(step["holder"]))
 
     async def do_stop(self, step: Json) -> None:
         self._stops.pop(step["step"])()

@@ -1,4 +1,4 @@
-"""A client of Seriatim, the transaction sequencer. The asyncio client is in `seriatim.aio`."""
+"""A client of Seriatim: `open_tables` for tables, `connect` for the sequencer alone. Those for asyncio are in `seriatim.aio`."""
 
 from .client import Chain, Client, Transaction, connect
 from .errors import (
@@ -6,6 +6,7 @@ from .errors import (
     CommitRefused,
     Conflict,
     Expired,
+    FeedError,
     Forked,
     Held,
     InvalidArgument,
@@ -16,8 +17,10 @@ from .errors import (
     SeriatimError,
     ServerError,
     SnapshotTooOld,
+    StoreFailed,
     StoreRefused,
     TooOld,
+    TransactionLost,
     Unavailable,
     UnknownOutcome,
     Untrusted,
@@ -27,6 +30,8 @@ from .errors import (
 from .messages import Batch, Cause, CleanBound, HotId, ServerState, State, Status
 from .participant import Participant
 from .snapshot import Snapshot
+from .table_messages import Change, Committed, Entry, Message, TableInfo
+from .tables import Follower, Scan, Tables, TableSnapshot, TableTransaction, open_tables
 from .xxh3 import change_id
 
 __all__ = [
@@ -34,20 +39,27 @@ __all__ = [
     "BeginRefused",
     "Cause",
     "Chain",
-    "Client",
+    "Change",
     "CleanBound",
+    "Client",
     "CommitRefused",
+    "Committed",
     "Conflict",
+    "Entry",
     "Expired",
+    "FeedError",
+    "Follower",
     "Forked",
     "Held",
     "HotId",
     "InvalidArgument",
+    "Message",
     "NotInProgress",
     "Outcome",
     "Overloaded",
     "Participant",
     "ProtocolError",
+    "Scan",
     "SeriatimError",
     "ServerError",
     "ServerState",
@@ -55,9 +67,15 @@ __all__ = [
     "SnapshotTooOld",
     "State",
     "Status",
+    "StoreFailed",
     "StoreRefused",
+    "TableInfo",
+    "TableSnapshot",
+    "TableTransaction",
+    "Tables",
     "TooOld",
     "Transaction",
+    "TransactionLost",
     "Unavailable",
     "UnknownOutcome",
     "Untrusted",
@@ -65,4 +83,5 @@ __all__ = [
     "WrongType",
     "change_id",
     "connect",
+    "open_tables",
 ]

@@ -12,6 +12,12 @@ from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
 
 from . import arguments
 from .aio_driver import Driver
+from .aio_tables import Follower as Follower
+from .aio_tables import Scan as Scan
+from .aio_tables import Tables as Tables
+from .aio_tables import TableSnapshot as TableSnapshot
+from .aio_tables import TableTransaction as TableTransaction
+from .aio_tables import open_tables as open_tables
 from .base import log
 from .chain import BaseChain
 from .errors import WrongType

@@ -92,7 +92,7 @@ class _Connection:
             finally:
                 keeper.forget(notify)
         if greeted is not None:
-            link = Link(keeper.session, greeted, keeper.route.reply_timeout)
+            link = Link(keeper.session, greeted, keeper.route.request_timeout)
             keeper.adopted(link)
             try:
                 await link.attach()
@@ -182,6 +182,10 @@ class Driver(BaseClient[_Keeper]):
         link = self._link
         if link is not None:
             link.send_cleanups()
+
+    def _post(self, ask: Ask) -> None:
+        if (link := self._link) is not None:
+            link.post(ask)
 
     async def _run(self, steps: Steps[T], timeout: Optional[float] = None) -> T:
         start = time.monotonic()

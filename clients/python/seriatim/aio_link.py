@@ -238,6 +238,11 @@ class Link(asyncio.BufferedProtocol):
             for data in self._session.cleanup_frames(self._ids, self.cleanups):
                 self._send(data, self._loop.time())
 
+    def post(self, ask: Ask) -> None:
+        """Sends a request whose reply is ignored."""
+        if self.lost is None:
+            self._send(frame(ask.op, next(self._ids), ask.body), self._loop.time())
+
     def _send(self, data: bytes, now: float) -> None:
         """Requests of one turn of the loop leave together. An overdue flush may have been lost to an interrupt."""
         if not self._unsent or now > self._flush_due:

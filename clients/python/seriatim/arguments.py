@@ -94,13 +94,15 @@ def _is_buffer(value: Any) -> bool:
     return view.ndim > 0 and view.format != "O"
 
 
-def key(value: Any) -> bytes:
+def key(value: Any, name: str = "key") -> bytes:
+    """The bytes of a key, or of what is stored under it."""
     if isinstance(value, str):
-        return utf8("a key", value)
+        return utf8(f"a {name}", value)
     if _is_buffer(value) or hasattr(type(value), "__bytes__"):
         return bytes(value)
-    advice = "pass one key in each call" if isinstance(value, Iterable) else "encode it the same way in every program"
-    raise WrongType(f"a key must be str or bytes, not {type(value).__name__}: {advice}")
+    several = name == "key" and isinstance(value, Iterable)
+    advice = "pass one key in each call" if several else "encode it the same way in every program"
+    raise WrongType(f"a {name} must be str or bytes, not {type(value).__name__}: {advice}")
 
 
 def label(value: object) -> str:
@@ -126,7 +128,7 @@ def store_id(value: object) -> Optional[bytes]:
 
 
 def collection(name: str, value: object) -> list[Any]:
-    if isinstance(value, (str, *_BYTES)) or not isinstance(value, Iterable):
+    if not isinstance(value, (list, tuple)) and (isinstance(value, (str, *_BYTES)) or not isinstance(value, Iterable)):
         raise wrong_type(name, "a list or another collection", value)
     return list(value)
 

@@ -19,7 +19,7 @@ from .fork import process
 from .hot_keys import HotKeys
 from .keeper import Keeper
 from .route import Route
-from .session import Session
+from .session import Ask, Session
 from .stores import Stores
 from .tls import Tls, context
 
@@ -33,6 +33,8 @@ MISSING_SERVER_SECONDS = 1.0
 
 class BaseClient(Generic[K]):
     _KEEPER: type[K]
+    _TABLES = False
+    """Whether its servers are table servers."""
 
     def __init__(
         self,
@@ -56,9 +58,9 @@ class BaseClient(Generic[K]):
         self._closed = False
         self._hot_keys: HotKeys = {}
         self._stores = Stores()
-        session = Session(arguments.label(label), arguments.store_id(store), arguments.token(token))
+        session = Session(arguments.label(label), arguments.store_id(store), arguments.token(token), self._TABLES)
         self._first_session = session
-        route = Route(self._addresses, self._silence_timeout, self._reply_timeout)
+        route = Route(self._addresses, self._silence_timeout, self._reply_timeout, self._TABLES)
         # The entries of ancestors stay untouched, so that a child runs none of their finalizers.
         self._processes = {session.process: self._new_keeper(session, route)}
 
@@ -97,6 +99,10 @@ class BaseClient(Generic[K]):
     @property
     def _session(self) -> Session:
         return self._keeper().session
+
+    def _post(self, ask: Ask) -> None:
+        """Sends a request if there is a connection, and does not wait for the reply."""
+        raise NotImplementedError
 
     def _deadline(self, start: float, timeout: Optional[float]) -> float:
         if timeout is not None:

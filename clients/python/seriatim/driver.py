@@ -48,6 +48,10 @@ class Driver(BaseClient[Keeper]):
             raise
         return self
 
+    def _post(self, ask: Ask) -> None:
+        if (link := self._keeper().link) is not None:
+            link.post(ask)
+
     def _run(self, steps: Steps[T], timeout: Optional[float] = None) -> T:
         start = time.monotonic()
         deadline = self._deadline(start, timeout)
@@ -93,7 +97,7 @@ class Driver(BaseClient[Keeper]):
             link, now = self._connected(keeper, start, deadline, timeout), time.monotonic()
         if now >= deadline:
             raise Late(sent=False)
-        until = min(deadline, now + self._reply_timeout)
+        until = min(deadline, now + keeper.route.request_timeout)
         try:
             return link.ask(step, until)
         except Late as late:

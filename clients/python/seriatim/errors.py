@@ -36,7 +36,7 @@ class WrongType(SeriatimError, TypeError):
 
 
 class InvalidArgument(SeriatimError, ValueError):
-    """An argument has an impossible value. Nothing was sent."""
+    """An argument has an impossible value. Nothing was sent, or a table server has ended the transaction."""
 
 
 class Forked(SeriatimError, RuntimeError):
@@ -52,6 +52,10 @@ class Conflict(SeriatimError):
     """
 
     retryable = True
+    table: Optional[str] = None
+    """The key's table, in a conflict from a table server. There `key` is bytes and `change_id` is 0."""
+    is_range = False
+    """Whether `key` is the prefix of a scanned range."""
 
     def __init__(self, change_id: int, csn: int, winner: Optional[int], label: str) -> None:
         super().__init__(change_id, csn, winner, label)
@@ -61,6 +65,8 @@ class Conflict(SeriatimError):
 
     def __str__(self) -> str:
         what = f"change ID {self.change_id:016x}" if self.key is None else repr(self.key)
+        if self.table is not None:
+            what = f"{'the range ' if self.is_range else ''}{what} in table {self.table!r}"
         whose = f" of {self.label!r}" if self.label else ""
         return f"conflict over {what} with {f'commit {self.csn}' if self.csn else 'a reservation'}{whose}"
 
@@ -147,6 +153,27 @@ class SnapshotTooOld(SeriatimError):
     retryable = True
 
 
+class TransactionLost(SeriatimError):
+    """A transaction on tables has ended without a commit: by its timeout, a lost connection, a failover or an operator."""
+
+    retryable = True
+
+
+class StoreFailed(SeriatimError):
+    """A store of the table server has failed, or does not belong to the database."""
+
+
+class FeedError(SeriatimError):
+    """The feed does not go on from the follower's position."""
+
+    def __init__(self, message: str, reason: str, position: Optional[str]) -> None:
+        super().__init__(message)
+        self.reason = reason
+        """`gone`, `restored` or `other`."""
+        self.position = position
+        """Where the feed starts now, or to where it was restored."""
+
+
 class WentBack(SeriatimError):
     """The server lost acknowledged state: its log was truncated or its data replaced. No guarantee holds: stop."""
 
@@ -195,6 +222,15 @@ class ServerError(SeriatimError):
         if self.name == "NotLeader":  # The text is the leader's address.
             text = f"the leader is {text}" if text else "the cluster has no leader"
         super().__init__(f"{self.name}: {text}" if text else self.name)
+
+
+def wrong_server(wants_tables: bool) -> ServerError:
+    """A `WrongStore` for the other kind of server."""
+    if wants_tables:
+        text = "this is a sequencer: use connect(), or give open_tables() a table server (port 7650 by default, not 7600)"
+    else:
+        text = "this is a table server: use open_tables(), or give connect() a sequencer (port 7600 by default, not 7650)"
+    return ServerError(10, True, 0, 0, text)
 
 
 class Lost(Unavailable):

@@ -9,7 +9,8 @@ from collections.abc import Mapping, Sequence
 from types import CodeType
 from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar
 
-from .errors import ServerError
+from .errors import SeriatimError, ServerError
+from .interrupts import from_handler
 from .messages import QUEUED_BEGIN, Priority
 from .session import jitter, pauses
 
@@ -22,6 +23,7 @@ _COMMITS_MIN = 2
 """Consecutive commits of one key after which the next transaction is expected to change it too."""
 _FUNCTIONS_MAX = 1024
 _WRAPPERS_MAX = 16
+"""A chain of decorators or of causes may be a cycle."""
 _RESERVED_MAX = 4096
 _FAILURES_MIN = 3
 """Failed attempts before one may reserve."""
@@ -44,7 +46,7 @@ class Attempts:
 
     def __init__(self, hot_keys: HotKeys, function: object, retries: int) -> None:
         self._hot_keys, self._retries, self._pauses = hot_keys, retries, pauses()
-        self._code = _code(function)
+        self._code = code_of(function)
         hot, commits = hot_keys.get(self._code, (None, 0))
         self._queue = hot if commits >= _COMMITS_MIN else None
 
@@ -77,7 +79,7 @@ class Attempts:
             if len(self._hot_keys) >= _FUNCTIONS_MAX:
                 self._hot_keys.clear()  # Functions that are still hot return with their next conflict.
             self._hot_keys[self._code] = lost, 0
-        if not tx._may_retry(error) or self._failures >= self._retries:
+        if not stems_from(error, tx._may_retry) or self._failures >= self._retries:
             return None
         self._failures += 1
         if lost is not None:
@@ -94,6 +96,17 @@ class Attempts:
         return 0.0 if joins_queue else jitter(longest)
 
 
+def stems_from(error: object, test: Callable[[SeriatimError], bool], depth: int = 0) -> bool:
+    """Looks through the program's wrappers: an explicit cause, or a group all of whose errors pass the test."""
+    if isinstance(error, SeriatimError):
+        return test(error)
+    if not isinstance(error, Exception) or from_handler(error) or depth >= _WRAPPERS_MAX:
+        return False
+    grouped = getattr(error, "exceptions", None)
+    causes = grouped if isinstance(grouped, tuple) and grouped else (error.__cause__,)
+    return all(stems_from(cause, test, depth + 1) for cause in causes)
+
+
 def bind(function: Callable[..., T], args: Sequence[Any], named: Mapping[str, Any]) -> Callable[[Any], T]:
     """Supplies the arguments after the transaction. The result shares the hot key of `function`."""
 
@@ -104,7 +117,7 @@ def bind(function: Callable[..., T], args: Sequence[Any], named: Mapping[str, An
     return call
 
 
-def _code(function: object) -> object:
+def code_of(function: object) -> object:
     """What all closures of one function share, behind any decorators. For a callable object that is its class."""
     for _ in range(_WRAPPERS_MAX):
         inner: Optional[object] = (

@@ -280,7 +280,7 @@ class Keeper:
         link = None
         try:
             connection, cipher = dial(candidate, self._tls, until, lambda: self._closed)
-            link = self._greeting = Link(self.session, candidate, connection, cipher, self.route.reply_timeout)
+            link = self._greeting = Link(self.session, candidate, connection, cipher, self.route.request_timeout)
             if self._closed:
                 link.close()
             link.features = self.session.welcome(link.ask(self.session.hello(), until))

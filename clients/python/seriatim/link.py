@@ -40,6 +40,7 @@ _READ_BYTES = 1 << 16
 _WAIT_SECONDS_MAX = 0.05
 _SECTION_SECONDS_MAX = 1.0
 _WATCH_SECONDS = 0.02
+_WATCH_SECONDS_MAX = 30.0
 _SEND, _RECEIVE = range(2)
 
 
@@ -181,7 +182,7 @@ class Link:
             self._leave(request_id, call)
             if call.reply is not None:
                 self._follow_up(call.reply)
-            if ask.op is Op.BEGIN and self.lost is None:
+            if ask.late is not None and self.lost is None:
                 start_thread(self._watch, request_id)  # Without a thread, later calls clean up.
             raise
         if reply.op == ERROR:
@@ -189,12 +190,23 @@ class Link:
         self.replied.add(ask.op)
         return Reader(reply.body)
 
+    def post(self, ask: Ask) -> None:
+        """Sends a request whose reply is ignored."""
+        call_id, call = next(self._ids), _Call()
+        try:
+            self._calls[call_id] = call
+            self._queue.append(frame(ask.op, next(self._ids), ask.body))
+            if not self._answered:
+                self._send(call)
+        finally:
+            self._leave(call_id, call)
+
     def _watch(self, request_id: int) -> None:
         """Aborts the transaction of an abandoned begin, which may hold up a queue, even if no other call follows.
 
         Each ping receives the replies that have arrived, and carries the cleanups for earlier ones.
         """
-        until, waiting = time.monotonic() + self._reply_timeout, True
+        until, waiting = time.monotonic() + min(self._reply_timeout, _WATCH_SECONDS_MAX), True
         with contextlib.suppress(SeriatimError):
             while waiting:
                 waiting = request_id in self._abandoned

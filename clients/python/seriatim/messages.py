@@ -44,6 +44,9 @@ class Op(IntEnum):
     LEASE_BATCHES = 29
     BATCH_APPLIED = 30
     BATCH_FAILED = 31
+    TRANSACTION = 36
+    FOLLOW = 37
+    TABLES = 38
 
 
 VERSION = 1
@@ -79,6 +82,8 @@ QUEUED_BEGIN = 2
 """The feature bit of a server that accepts queued begins."""
 PRIORITY_BEGIN = 16
 """The feature bit of a server that accepts a priority with them."""
+TABLES = 64
+"""The feature bit of a table server."""
 
 
 def read_features(reader: Reader) -> int:

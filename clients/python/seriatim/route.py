@@ -20,6 +20,8 @@ _PAUSE_SECONDS_MIN = 0.01
 _PAUSE_SECONDS_MAX = 0.5
 _FRESH_ANSWER_SECONDS = 1.0
 """How long a refused call waits for a new lookup: the name may have moved away from the server that refuses."""
+_NEVER_SECONDS = 1e9
+"""Finite, because to a link an infinite deadline means that the server owes no reply."""
 _MISSING = (errno.ECONNREFUSED, errno.ENOENT, errno.EADDRNOTAVAIL, errno.ENETUNREACH, errno.EAFNOSUPPORT)
 
 
@@ -36,7 +38,7 @@ class _Said(NamedTuple):
 _NOTHING = _Said(0.0, "no answer yet")
 
 
-def _said(why: BaseException, greeted: bool) -> _Said:
+def _said(why: BaseException, greeted: bool, tables: bool) -> _Said:
     now = time.monotonic()
     if isinstance(why, ssl.SSLCertVerificationError):
         return _Said(now, why.verify_message, refusal=Untrusted())
@@ -46,7 +48,8 @@ def _said(why: BaseException, greeted: bool) -> _Said:
             now, "no answer in time" if isinstance(why, Late) else str(why), refusal=None if passes else copy.copy(why)
         )
     if isinstance(why, OSError) and why.errno is not None and why.errno in _MISSING and not isinstance(why, ssl.SSLError):
-        return _Said(now, f"{os.strerror(why.errno)} (check the address, or start a server with `seriatim serve`)", True)
+        command = "seriatim tables serve" if tables else "seriatim serve"
+        return _Said(now, f"{os.strerror(why.errno)} (check the address, or start a server with `{command}`)", True)
     return _Said(now, str(why) or type(why).__name__)
 
 
@@ -60,7 +63,10 @@ def _said_of_lookup(name: Name) -> _Said:
 class Route:
     """Only the keeper changes it. Callers read it without a lock, for their errors."""
 
-    def __init__(self, given: list[str], silence_timeout: float, reply_timeout: float) -> None:
+    def __init__(self, given: list[str], silence_timeout: float, reply_timeout: float, tables: bool = False) -> None:
+        self._tables = tables
+        self.request_timeout = _NEVER_SECONDS if tables else reply_timeout
+        """The wait for one reply that ends a connection. A table server may take any time, if it answers pings."""
         self._names = [Name(text) for text in dict.fromkeys(given)]
         self._given = len(self._names)
         self._silence_timeout, self.reply_timeout = silence_timeout, reply_timeout
@@ -90,7 +96,7 @@ class Route:
 
     def for_child(self) -> Route:
         """The same names and answers, without the lookups that run: their threads stay in the parent."""
-        child = Route([name.text for name in self._names], self._silence_timeout, self.reply_timeout)
+        child = Route([name.text for name in self._names], self._silence_timeout, self.reply_timeout, self._tables)
         child._given, child._current = self._given, self._current
         answers = {name.text: name.candidates for name in self._names}
         for name in child._names:
@@ -100,12 +106,17 @@ class Route:
     def _candidates(self) -> list[Candidate]:
         return [candidate for name in self._names for candidate in name.candidates]
 
+    def _has_choice(self) -> bool:
+        return len(self._names) > 1 or len(self._candidates()) > 1
+
     def silence(self) -> Optional[float]:
         """The silence timeout of a new connection. With one candidate there is nowhere else to go."""
-        return self._silence_timeout if len(self._names) > 1 or len(self._candidates()) > 1 else None
+        silence = self._silence_timeout if self._has_choice() else None
+        # The silence and the ping after it together take at most the reply timeout.
+        return min(silence or _NEVER_SECONDS, self.reply_timeout / 2) if self._tables else silence
 
     def turn_seconds(self) -> float:
-        alone = not any(name.looking for name in self._names) and self.silence() is None
+        alone = not any(name.looking for name in self._names) and not self._has_choice()
         return self.reply_timeout if alone else self._turn
 
     def next(self, answered: Callable[[], None]) -> Optional[Candidate]:
@@ -154,7 +165,7 @@ class Route:
                     self._cut = candidate
 
     def failed(self, candidate: Candidate, why: BaseException, greeted: bool = False) -> None:
-        self._current, self._cut, self._said[candidate] = None, None, _said(why, greeted)
+        self._current, self._cut, self._said[candidate] = None, None, _said(why, greeted, self._tables)
         self._tried.add(candidate)
         self._ran_out |= isinstance(why, TimeoutError) and not greeted
         leader = redirect(why.text) if isinstance(why, ServerError) and why.name == "NotLeader" else None

@@ -30,6 +30,7 @@ from .errors import (
     UnknownOutcome,
     Untrusted,
     WentBack,
+    wrong_server,
 )
 from .fork import process
 from .interrupts import reraise_interrupt
@@ -100,12 +101,12 @@ def jitter(longest: float) -> float:
     return secrets.SystemRandom().uniform(0, longest)
 
 
-def _pause(seconds: float, why: SeriatimError) -> Steps[None]:
+def back_off(seconds: float, why: SeriatimError, least: float = 0.0) -> Steps[None]:
     """Waits before a retry. If the deadline leaves no time for one, reports the previous attempt's error."""
     if isinstance(why, Lost) or isinstance(why, ServerError) and why.closes:
         return  # The pauses between connections are the route's.
     try:
-        yield Pause(jitter(seconds))
+        yield Pause(max(jitter(seconds), least))
     except Late as late:
         reraise_interrupt(late)
         if isinstance(why, Unavailable):
@@ -116,7 +117,8 @@ def _pause(seconds: float, why: SeriatimError) -> Steps[None]:
 class Session:
     """One client in one process, over all of its connections."""
 
-    def __init__(self, label: str, store: Optional[bytes], token: str) -> None:
+    def __init__(self, label: str, store: Optional[bytes], token: str, tables: bool = False) -> None:
+        self._tables = tables
         self._id = secrets.randbits(64)
         self._label = label
         self._token = token
@@ -144,7 +146,7 @@ class Session:
 
     def for_child(self) -> Session:
         """A new session that expects the same store, and no older state than this one has seen."""
-        child = Session(self._label, self._store, self._token)
+        child = Session(self._label, self._store, self._token, self._tables)
         child._pointer, child._csn, child.reached_server = self._pointer, self._csn, self.reached_server
         return child
 
@@ -202,8 +204,10 @@ class Session:
         server = messages.read_welcome(reply)
         if server.version != messages.VERSION:
             raise ProtocolError(f"the server chose version {server.version}")
-        self.server, self._store, self.reached_server = server, server.store, True
-        features = self.features = messages.read_features(reply)
+        features = messages.read_features(reply)
+        if bool(features & messages.TABLES) != self._tables:
+            raise wrong_server(self._tables)
+        self.server, self._store, self.reached_server, self.features = server, server.store, True, features
         return features
 
     def known(self) -> tuple[Optional[Snapshot], int, int]:
@@ -261,7 +265,7 @@ class Session:
                 return outcome
             if not isinstance(outcome, Overloaded):
                 raise outcome
-            yield from _pause(pause, outcome)
+            yield from back_off(pause, outcome)
         raise AssertionError("unreachable: pauses() is infinite")
 
     def commit(
@@ -337,7 +341,7 @@ class Session:
                     if not isinstance(outcome, Overloaded):
                         raise outcome
                     why = outcome
-                yield from _pause(pause, why)
+                yield from back_off(pause, why)
         except (Unavailable, ServerError, ProtocolError, Untrusted, InvalidArgument) as failed:
             reraise_interrupt(failed)
             if in_doubt or isinstance(failed, ProtocolError) or isinstance(failed, Late) and failed.sent:
@@ -458,7 +462,7 @@ class Session:
                 if not error.passes:
                     raise
                 why = error
-            yield from _pause(pause, why)
+            yield from back_off(pause, why)
         raise AssertionError("unreachable: pauses() is infinite")
 
     def _request_pointers(self, ask: Ask) -> Steps[Reader]:
@@ -470,7 +474,7 @@ class Session:
                 return reply
             if not isinstance(refusal, Overloaded):
                 raise refusal
-            yield from _pause(pause, refusal)
+            yield from back_off(pause, refusal)
         raise AssertionError("unreachable: pauses() is infinite")
 
     def read_pointers(self, reply: Reader, count: int, before: int) -> int:

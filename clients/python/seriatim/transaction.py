@@ -50,8 +50,6 @@ _TIMEOUT = re.compile("timeout|timed out|deadline", re.IGNORECASE)
 """Drivers have their own types for a timeout, so names and messages count."""
 _TAKEN: contextvars.ContextVar[tuple[int, int]] = contextvars.ContextVar("seriatim_taken")
 """The `id` of the last task that took a pointer, and that pointer. The tasks that it then creates inherit this."""
-_WRAPPERS_MAX = 16
-"""A chain of causes may be a cycle."""
 _DEFERRED_FLUSH = "a deferred transaction must not write in a flush: begin it without deferred, or leave write_pointer unread"
 
 
@@ -492,14 +490,7 @@ class Changes:
         """Whether the end of a block has work to do. In a forked child it raises rather than look like a commit."""
         return not self._ended and not self._committed and (error is None or not self._session.inherited())
 
-    def _may_retry(self, error: BaseException, depth: int = 0) -> bool:
-        """Looks through the program's wrappers: an explicit cause, or a group all of whose errors allow it."""
-        if not isinstance(error, SeriatimError):
-            if not isinstance(error, Exception) or from_handler(error) or depth >= _WRAPPERS_MAX:
-                return False
-            grouped = getattr(error, "exceptions", None)
-            causes = grouped if isinstance(grouped, tuple) and grouped else (error.__cause__,)
-            return all(isinstance(cause, Exception) and self._may_retry(cause, depth + 1) for cause in causes)
+    def _may_retry(self, error: SeriatimError) -> bool:
         if self.outcome is not Outcome.NOT_COMMITTED and not from_handler(error):
             # The function has committed by itself, and a later call failed. The caller must not run it again.
             error.outcome, error.retryable = self.outcome, False

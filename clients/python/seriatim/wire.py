@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from struct import Struct
-from typing import NamedTuple
+from typing import Callable, NamedTuple, TypeVar
 
 from .errors import ProtocolError
+
+T = TypeVar("T")
 
 _HEADER = Struct("<IBBHQ")
 _HEADER_BYTES = _HEADER.size
@@ -35,8 +37,11 @@ def u64(number: int) -> bytes:
 
 
 def text(value: str) -> bytes:
-    encoded = value.encode()
-    return varint(len(encoded)) + encoded
+    return sized(value.encode())
+
+
+def sized(value: bytes) -> bytes:
+    return varint(len(value)) + value
 
 
 class Reader:
@@ -66,6 +71,13 @@ class Reader:
     def end(self) -> None:
         if self.more():
             raise ProtocolError(f"{len(self._body) - self._at} bytes too many in a body")
+
+    def each(self, read: Callable[[Reader], T]) -> list[T]:
+        """The items that fill the rest of the body."""
+        items = []
+        while self._at < len(self._body):
+            items.append(read(self))
+        return items
 
     def peek(self) -> int:
         """The next byte, without consuming it."""
@@ -114,8 +126,14 @@ class Reader:
         number = self.varint()
         return number >> 1 ^ -(number & 1)
 
+    def i64(self) -> int:
+        return int.from_bytes(self.take(8), "little", signed=True)
+
+    def sized(self) -> bytes:
+        return self.take(self.varint())
+
     def text(self) -> str:
-        return self.take(self.varint()).decode(errors="replace")
+        return self.sized().decode(errors="replace")
 
 
 class Frame(NamedTuple):

@@ -1,0 +1,113 @@
+"""A follower of the feed, without I/O."""
+
+from __future__ import annotations
+
+import copy
+import time
+from collections import deque
+from collections.abc import Iterator
+from typing import Any, Callable, Optional
+
+from . import arguments
+from . import table_messages as fields
+from .base import BaseClient
+from .errors import InvalidArgument
+from .messages import Op
+from .session import Ask, Steps
+from .table_messages import Committed, Failure
+from .table_requests import abort, exchange, result
+from .table_transaction import View
+from .wire import Reader, sized, varint
+
+_WAIT_SECONDS_MAX = 10.0
+
+
+def _text(what: str, value: str) -> bytes:
+    if value == "":  # On the wire that means none, and the follower would miss entries.
+        raise InvalidArgument(f"{what} must not be empty")
+    return fields.name(value, what)
+
+
+def _abort_copy(reply: Reader) -> Optional[Ask]:
+    reply.sized()
+    if reply.u8():
+        return None
+    reply.sized()
+    return abort(fields.read_pointer(reply))
+
+
+def remove_holder(client: BaseClient[Any], name: str) -> Steps[None]:
+    _text("holder", name)
+    return Following(client, name)._request(fields.REMOVE, bytes, Reader.end)
+
+
+class Following:
+    def __init__(self, client: BaseClient[Any], holder: Optional[str]) -> None:
+        self._client = client
+        self._holder = b"\0" if holder is None else _text("holder", holder)
+        self._cursor = b""
+        self._fetched = self._delivered = ""
+        self._commits: deque[Committed] = deque()
+        """Those between the two positions."""
+
+    @property
+    def position(self) -> str:
+        """The position up to which it has returned every transaction: the argument of `after` and `acknowledge`."""
+        return self._delivered if self._commits else self._fetched
+
+    def _request(self, action: bytes, rest: Callable[[], bytes], read: Callable[[Reader], None]) -> Steps[None]:
+        def read_failure(reply: Reader, pointer: int) -> Optional[Failure]:
+            cursor, failure = reply.sized(), fields.read_failure(reply, pointer)
+            if failure is None:
+                position = reply.text()
+                read(reply)  # First, so that a malformed reply or an interrupt skips no transaction.
+                self._fetched = position
+            self._cursor = cursor or self._cursor
+            return failure
+
+        def ask() -> Ask:
+            late = _abort_copy if action == fields.FIRST_COPY else None
+            return Ask(Op.FOLLOW, action + self._holder + sized(self._cursor) + rest(), late)
+
+        result((yield from exchange(ask, read_failure)))
+
+    def _open(self, after: Optional[str]) -> Steps[None]:
+        position = b"\0" if after is None else _text("after", after)
+        return self._request(fields.OPEN, lambda: position, Reader.end)
+
+    def _acknowledge(self, position: str) -> Steps[None]:
+        encoded = _text("position", position)
+        # On a copy, so that it need not wait for another caller's poll, and cannot put an older cursor back.
+        return copy.copy(self)._request(fields.ACKNOWLEDGE, lambda: encoded, Reader.end)
+
+    def _first_copy(self, view: View, timeout: Optional[float]) -> Steps[None]:
+        def read(reply: Reader) -> None:
+            view._begun(fields.read_pointer(reply))
+            self._commits.clear()
+
+        return self._request(fields.FIRST_COPY, lambda: fields.lifetime(timeout), read)
+
+    def _polls(self, wait: float) -> Iterator[tuple[Steps[None], float]]:
+        """Calls with their timeouts, until there is a transaction or `wait` is over."""
+        until = time.monotonic() + arguments.seconds("wait", wait)
+        while not self._commits:
+            seconds = min(max(until - time.monotonic(), 0), _WAIT_SECONDS_MAX)
+            yield self._poll(time.monotonic() + seconds), self._client._deadline(seconds, None)
+            if time.monotonic() >= until:
+                return
+
+    def _poll(self, until: float) -> Steps[None]:
+        def read(reply: Reader) -> None:
+            self._delivered, self._commits = self._fetched, deque(reply.each(fields.read_committed))
+
+        return self._request(
+            fields.POLL, lambda: varint(arguments.milliseconds("wait", max(until - time.monotonic(), 0))), read
+        )
+
+    def _take(self) -> Committed:
+        self._delivered = self._commits[0].position
+        return self._commits.popleft()
+
+    def _take_all(self) -> list[Committed]:
+        commits, self._commits = list(self._commits), deque()
+        return commits
