@@ -7,6 +7,7 @@ import contextlib
 import functools
 import importlib
 import json
+import random
 import sys
 import time
 from collections.abc import Iterator
@@ -15,6 +16,8 @@ from typing import Any
 
 import seriatim
 from seriatim import aio
+
+ACCOUNTS = 100_000
 
 
 class Load:
@@ -72,12 +75,94 @@ async def with_tasks(side: str, address: str, callers: int, load: Load) -> None:
         await asyncio.gather(*map(caller, range(callers)))
 
 
+def two_accounts() -> list[str]:
+    payer = random.randrange(ACCOUNTS)
+    return [f"account:{payer}", f"account:{(payer + random.randrange(1, ACCOUNTS)) % ACCOUNTS}"]
+
+
+def moved(keys: list[str], values: list[Any]) -> list[tuple[str, str]]:
+    return [(keys[0], str(int(values[0]) - 1)), (keys[1], str(int(values[1]) + 1))]
+
+
+def watched_read(keys: list[str]) -> list[tuple[str, ...]]:
+    """The pipelines of redis-py send WATCH by itself, so its connections take the commands directly."""
+    return [("WATCH", *keys), ("MGET", *keys)]
+
+
+def watched_write(keys: list[str], values: list[Any]) -> list[tuple[str, ...]]:
+    payer, payee = moved(keys, values)
+    return [("MULTI",), ("MSET", *payer, *payee), ("EXEC",)]
+
+
+def redis_connection(module: str, address: str) -> Any:
+    return importlib.import_module(module).ConnectionPool.from_url(f"redis://{address}").make_connection()
+
+
+def transfer_with_threads(side: str, address: str, callers: int, load: Load) -> None:
+    db = seriatim.Tables(address)  # It connects on first use.
+
+    @db.transactional()
+    def pay(tx: seriatim.TableTransaction, keys: list[str]) -> None:
+        for key, value in moved(keys, tx.get_many("accounts", keys)):
+            tx.put("accounts", key, value)
+
+    def transfer(number: int) -> None:
+        for _ in load.keys(number):
+            pay(two_accounts())
+
+    def watch(number: int) -> None:
+        def ask(commands: list[tuple[str, ...]]) -> Any:
+            connection.send_packed_command(connection.pack_commands(commands))
+            return [connection.read_response() for _ in commands][-1]
+
+        connection = redis_connection("redis", address)
+        for _ in load.keys(number):
+            keys = two_accounts()
+            while ask(watched_write(keys, ask(watched_read(keys)))) is None:
+                pass
+        connection.disconnect()
+
+    with db, ThreadPoolExecutor(callers) as threads:
+        list(threads.map(watch if side == "watch" else transfer, range(callers)))
+
+
+async def transfer_with_tasks(side: str, address: str, callers: int, load: Load) -> None:
+    db = aio.Tables(address)
+
+    @db.transactional()
+    async def pay(tx: aio.TableTransaction, keys: list[str]) -> None:
+        for key, value in moved(keys, await tx.get_many("accounts", keys)):
+            tx.put("accounts", key, value)
+
+    async def transfer(number: int) -> None:
+        for _ in load.keys(number):
+            await pay(two_accounts())
+
+    async def watch(number: int) -> None:
+        async def ask(commands: list[tuple[str, ...]]) -> Any:
+            await connection.send_packed_command(connection.pack_commands(commands))
+            return [await connection.read_response() for _ in commands][-1]
+
+        connection = redis_connection("redis.asyncio", address)
+        for _ in load.keys(number):
+            keys = two_accounts()
+            while await ask(watched_write(keys, await ask(watched_read(keys)))) is None:
+                pass
+        await connection.disconnect()
+
+    await asyncio.gather(*map(watch if side == "watch" else transfer, range(callers)))
+    await db.close()
+
+
 def main(api: str, side: str, address: str, callers: str, warmup: str, seconds: str) -> None:
+    if side == "watch":
+        importlib.import_module("redis.asyncio")  # Before the clock starts.
+    transfers = side in ("transfer", "watch")
     load = Load(float(warmup), float(seconds))
     if api == "asyncio":
-        asyncio.run(with_tasks(side, address, int(callers), load))
+        asyncio.run((transfer_with_tasks if transfers else with_tasks)(side, address, int(callers), load))
     else:
-        with_threads(side, address, int(callers), load)
+        (transfer_with_threads if transfers else with_threads)(side, address, int(callers), load)
     print(json.dumps(load.report()))
 
 
