@@ -36,9 +36,11 @@ def refusing() -> Iterator[str]:
 class Server(kit.Server):
     """A running server with a directory of its own."""
 
+    OPTIONS: tuple[str, ...] = "--admin", "off", "--conflict-index-mb", "4"
+
     def __init__(self, *options: str) -> None:
         self._directory = tempfile.TemporaryDirectory(prefix="seriatim-python-")
-        options = "--admin", "off", "--conflict-index-mb", "4", *options
+        options = *self.OPTIONS, *options
         super().__init__(BINARY, Path(self._directory.name, "data"), *options, address=kit.reserved_address())
         self.start()
 
@@ -51,6 +53,10 @@ class Server(kit.Server):
     def close(self) -> None:
         self.kill()
         self._directory.cleanup()
+
+
+class TableServer(Server, kit.TableServer):
+    OPTIONS = "--admin", "off"
 
 
 class Observer:

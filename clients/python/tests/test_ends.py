@@ -46,7 +46,7 @@ class Ends(WithServer):
 
     def test_first_example_leaves_nothing_after_a_conflict(self) -> None:
         page = (Path(__file__).parents[3] / "docs/python.md").read_text()
-        code = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[0]
+        code = re.findall(r"```python\n(.*?)```", page.partition("## Transactions\n")[2], re.DOTALL)[0]
         example: dict[str, Any] = {"print": lambda *_: None}
         exec(code.replace("127.0.0.1:7600", self.server.address), example)
         self.addCleanup(example["client"].close)

@@ -1,10 +1,7 @@
 """The client against a real server, with threads and with tasks."""
 
 import asyncio
-import contextlib
-import io
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 from unittest import mock
 
@@ -78,17 +75,6 @@ class Transactions(WithServer):
         self.assertTrue(self.client.remove_store("purses"))
         with self.assertRaises(seriatim.StoreRefused):
             self.client.store_cleaned("purses", bound.clean)
-
-    def test_the_examples_of_the_readme_run(self) -> None:
-        readme = (Path(__file__).parents[1] / "README.md").read_text()
-        for example in readme.split("```python\n")[1:]:
-            names: dict[str, Any] = {}
-            with contextlib.redirect_stdout(io.StringIO()):
-                exec(example.partition("```")[0].replace("127.0.0.1:7600", self.server.address), names)
-            if "client" in names:
-                names["client"].close()
-            if "coins" in names:
-                self.assertEqual([*names["coins"]["alice"].values()], [10])
 
     def test_wrong_sequencer_id_is_refused(self) -> None:
         with self.assertRaises(seriatim.ServerError) as caught:

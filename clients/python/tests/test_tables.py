@@ -1,0 +1,250 @@
+"""Tables, as far as the conformance suite cannot see them: arguments, misuse, malformed replies and interrupts."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import os
+import pickle
+import re
+import unittest
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, Callable
+from unittest import mock
+
+import proxy
+from kit import wait_until
+
+import seriatim
+from seriatim import InvalidArgument, ProtocolError, UnknownOutcome, WrongType, aio
+from seriatim.messages import Op
+from seriatim.table_messages import ABORT
+
+from .server import TableServer
+from .test_interrupts import Sweep
+
+REPLY = Op.TRANSACTION + proxy.REPLY
+
+
+def in_a_loop(test: Callable[..., Any]) -> Callable[[Any], None]:
+    async def main(self: Tables) -> None:
+        between = self.server.proxy(self)
+        async with aio.open_tables(between.address) as db:
+            await test(self, db, between)
+
+    return lambda self: asyncio.run(asyncio.wait_for(main(self), 20))
+
+
+class Tables(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.server = TableServer("--dev")
+        cls.addClassCleanup(cls.server.close)
+
+    def setUp(self) -> None:
+        self.db, self.table = self.open(self.server.address), self._testMethodName
+
+    def open(self, address: str, **options: Any) -> seriatim.Tables:
+        db = seriatim.open_tables(address, **options)
+        self.addCleanup(db.close)
+        return db
+
+    def put(self, key: str, value: str = "1", **options: Any) -> None:
+        self.db.run(lambda tx: tx.put(self.table, key, value), **options)
+
+    def test_examples_of_the_pages_print_their_comments(self) -> None:
+        for page in ("clients/python/README.md", "docs/python.md"):
+            examples = re.findall(r"```python\n(.*?)```", (Path(__file__).parents[3] / page).read_text(), re.DOTALL)
+            self.assertIn("open_tables", examples[0])
+            with contextlib.closing(TableServer("--dev")) as server:
+                for code in (code for code in examples if "open_tables" in code):
+                    names: dict[str, Any] = {"print": mock.Mock()}
+                    exec(code.replace("127.0.0.1:7650", server.address), names)
+                    if "db" in names:
+                        names["db"].close()
+                    printed = [" ".join(map(str, call.args)) for call in names["print"].call_args_list]
+                    self.assertEqual(printed, re.findall(r"print\(.*  # (.*)", code))
+
+    def test_refused_arguments_leave_the_transaction_usable(self) -> None:
+        def function(tx: Any) -> None:
+            for error, call, *given in [
+                (WrongType, tx.put, b"t", "k", "v"),
+                (WrongType, tx.put, ["t"], "k", "v"),
+                (WrongType, tx.put, "t", 1, "v"),
+                (WrongType, tx.put, "t", "k", 1),
+                (WrongType, tx.put, "t", "k", None),
+                (WrongType, tx.get_many, "t", "keys"),
+                (WrongType, tx.add, "t", "k", 1.5),
+                (InvalidArgument, tx.add, "t", "k", 2**63),
+                (InvalidArgument, tx.get, "t", "\ud800"),
+                (InvalidArgument, tx.get, "t", bytes(16385)),
+                (InvalidArgument, tx.emit, "é" * 128, ""),
+                (InvalidArgument, tx.put, "t", "k", bytes(16 << 20)),
+                (InvalidArgument, lambda: tx.scan("t", limit=-1)),
+                (WrongType, pickle.dumps, tx),
+            ]:
+                self.assertRaises(error, call, *given)
+            value = bytearray(b"copied")
+            tx.put(self.table, memoryview(b"k"), value)
+            value.clear()
+
+        self.db.run(function)
+        self.assertEqual(self.db.get_text(self.table, "k"), "copied")
+        for options in ({"attempts": 0}, {"timeout": 0}, {"timeout": 86401}):
+            self.assertRaises(InvalidArgument, self.db.run, self.fail, **options)
+        self.assertRaises(InvalidArgument, self.db.settle, 0)
+        self.assertRaises(InvalidArgument, self.db.follow, holder="")
+        self.assertRaises(WrongType, self.db.remove_holder, None)
+
+    def test_use_after_the_end_is_refused(self) -> None:
+        self.put("a"), self.put("b")
+        tx, scan, _ = self.db.run(lambda tx: (tx, scan := tx.scan(self.table), next(scan)))
+        for call in (lambda: tx.get("t", "k"), lambda: tx.put("t", "k", ""), lambda: next(scan)) * 2:
+            self.assertRaisesRegex(RuntimeError, "has ended", call)
+
+    def test_function_that_has_not_run_is_refused(self) -> None:
+        async def coroutine(tx: Any) -> None: ...
+
+        def generator(tx: Any) -> Any:
+            yield
+
+        for function in (coroutine, generator):
+            self.assertRaises(WrongType, self.db.transactional()(function))
+
+    def test_conflict_of_a_nested_run_is_not_retried(self) -> None:
+        def lose(tx: Any) -> None:
+            tx.get(self.table, "k")
+            self.put("k", label="winner")
+            tx.put(self.table, "k", "")
+
+        outer = mock.Mock(side_effect=lambda tx: self.db.run(lose, attempts=1))
+        with self.assertRaises(seriatim.Conflict) as caught:
+            self.db.run(outer)
+        self.assertEqual(outer.call_count, 1)
+        self.assertRegex(str(pickle.loads(pickle.dumps(caught.exception))), f"b'k' in table '{self.table}'.*'winner'")
+
+    def test_threads_share_a_transaction(self) -> None:
+        def write_and_read(tx: Any, key: str) -> Any:
+            tx.put(self.table, key, key)
+            return tx.get_text(self.table, key)
+
+        keys = list(map(str, range(100)))
+        with ThreadPoolExecutor(8) as threads:
+            self.assertEqual(self.db.run(lambda tx: list(threads.map(write_and_read, itertools.repeat(tx), keys))), keys)
+
+    def test_child_has_the_database_but_not_the_transaction(self) -> None:
+        def function(tx: Any) -> None:
+            tx.put(self.table, "parent", tx.get(self.table, "parent") or "1")
+            with warnings.catch_warnings():
+                warnings.simplefilter("ignore", DeprecationWarning)
+                child = os.fork()
+            if child == 0:
+                try:
+                    self.assertRaises(seriatim.Forked, tx.get, "t", "k")
+                    self.assertRaises(seriatim.Forked, tx.put, "t", "k", "")
+                    self.put("child")
+                finally:
+                    os._exit(0)
+            os.waitpid(child, 0)
+
+        self.db.run(function, attempts=1)
+        with pickle.loads(pickle.dumps(self.db)) as copy:
+            self.assertEqual(copy.get_many(self.table, ["parent", "child"]), [b"1", b"1"])
+
+    def test_malformed_replies_are_errors(self) -> None:
+        between = self.server.proxy(self)
+        for call, rest in [
+            (lambda tx: tx.get("t", "k"), b""),
+            (lambda tx: tx.get("t", "k"), b"\0\0"),
+            (lambda tx: tx.get("t", "k"), b"\1\5a"),
+            (lambda tx: next(tx.scan("t")), b"\1"),
+            (lambda tx: next(tx.scan("t", start="b")), b"\1\1a\0"),
+        ]:
+            db = self.open(between.address)
+            between.trap(Op.TRANSACTION, proxy.answer(b"\0" + b"\1" * 8 + rest))
+            self.assertRaises(ProtocolError, db.run, call)
+            db.ping()  # After the abort.
+
+        def function(tx: Any) -> None:
+            tx.put(self.table, "k", tx.get(self.table, "k") or "")
+            between.trap(REPLY, proxy.replace(lambda body: body[:9]))
+
+        with self.assertRaises(UnknownOutcome) as caught:
+            db.run(function)
+        self.assertTrue(db.settle(caught.exception.pointer))
+
+    def test_position_is_that_of_the_last_iterated_commit(self) -> None:
+        follower = self.db.follow()
+        self.put("a"), self.put("b")
+        self.assertEqual(next(follower).position, follower.position)
+        self.assertEqual([commit.changes[0].key for commit in follower.poll(20)], [b"b"])
+
+    def test_interrupt_anywhere_never_hides_or_splits_a_commit(self) -> None:
+        def function(tx: Any, keys: list[str]) -> None:
+            tx.put(self.table, keys[0], "1")
+            with contextlib.suppress(KeyboardInterrupt):
+                tx.get(self.table, keys[0])
+            tx.put(self.table, keys[1], "1")
+
+        def interrupt_each_line() -> None:
+            sweep = Sweep(
+                mock.Mock(side_effect=KeyboardInterrupt), ("tables", "table_transaction", "table_requests", "driver")
+            )
+            sweep.phase = lambda: len(attempts) and (attempts[0]._pointer != 0, attempts[0]._ended)
+            for number, _ in enumerate(sweep):
+                keys, attempts, committed = [f"{number}a", f"{number}b"], [], True
+                try:
+                    with sweep:
+                        self.db.run(lambda tx, keys=keys, attempts=attempts: attempts.append(tx) or function(tx, keys))
+                except (KeyboardInterrupt, seriatim.TransactionLost) as error:
+                    committed = isinstance(error.__cause__, UnknownOutcome) and self.db.settle(error.__cause__.pointer)
+                self.assertEqual(self.db.get_many(self.table, keys), [b"1" if committed else None] * 2, sweep.place)
+
+        with ThreadPoolExecutor(1) as thread:  # A trace function that raises can leave its thread handling that exception.
+            thread.submit(interrupt_each_line).result()
+
+    @in_a_loop
+    async def test_tasks_share_a_transaction(self, db: aio.Tables, _: Any) -> None:
+        async def function(tx: aio.TableTransaction) -> Any:
+            tx.put(self.table, "a", "")
+            return await asyncio.gather(tx.get(self.table, "a"), tx.get(self.table, "b"))
+
+        self.assertEqual(await db.run(function), [b"", None])
+        with self.assertRaisesRegex(RuntimeError, "has not begun"):
+            await db.snapshot().get("t", "k")
+
+    @in_a_loop
+    async def test_unfinished_or_cancelled_read_prevents_the_commit(self, db: aio.Tables, between: Any) -> None:
+        async def function(tx: aio.TableTransaction, cancels: bool) -> None:
+            tx.put(self.table, "k", "")
+            reads.append(asyncio.ensure_future(tx.get(self.table, "k")))
+            await asyncio.to_thread(wait_until, "the reply is held", lambda: held.caught)
+            if cancels:
+                reads[-1].cancel()
+                await asyncio.wait(reads)
+
+        def is_aborted() -> bool:
+            return held.caught[0][1].body[1:9] + ABORT in [frame.body for frame in between.seen(Op.TRANSACTION)]
+
+        reads: list[Any] = []
+        for cancels, error in ((False, RuntimeError), (True, seriatim.TransactionLost)):
+            held = between.trap(REPLY, proxy.hold)
+            with self.assertRaises(error):
+                await db.transactional()(function)(cancels)
+            between.call(held.release)
+            await asyncio.to_thread(wait_until, "the late begin is aborted", is_aborted)
+            self.assertIsNone(await db.get(self.table, "k"))
+
+    @in_a_loop
+    async def test_cancelled_commit_has_its_pointer(self, db: aio.Tables, between: Any) -> None:
+        async def function(tx: aio.TableTransaction) -> None:
+            tx.put(self.table, "k", await tx.get(self.table, "k") or "")
+            loop, task = asyncio.get_running_loop(), asyncio.current_task()
+            between.trap(REPLY, lambda *_: loop.call_soon_threadsafe(task.cancel))
+
+        with self.assertRaises(asyncio.CancelledError) as caught:
+            await db.run(function)
+        self.assertTrue(await db.settle(caught.exception.__cause__.pointer))
