@@ -398,4 +398,6 @@ def connect(
         token=token,
         tls=tls,
     )
-    return client._greeted()
+    if error := client._greet():
+        raise error from None
+    return client

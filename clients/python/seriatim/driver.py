@@ -38,15 +38,16 @@ class Driver(BaseClient[Keeper]):
         """Returns when the server has answered."""
         self._run(self._session.ping(), timeout)
 
-    def _greeted(self: Self) -> Self:
+    def _greet(self) -> Optional[SeriatimError]:
+        """Connects, or else closes the client. The caller raises the error, which keeps its traceback short."""
         try:
             self.ping()
         except BaseException as error:
             self.close()
             if isinstance(error, SeriatimError) and not from_handler(error):
-                raise error.with_traceback(None) from None
+                return error.with_traceback(None)
             raise
-        return self
+        return None
 
     def _post(self, ask: Ask) -> None:
         if (link := self._keeper().link) is not None:

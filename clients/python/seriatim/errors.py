@@ -166,7 +166,7 @@ class StoreFailed(SeriatimError):
 class FeedError(SeriatimError):
     """The feed does not go on from the follower's position."""
 
-    def __init__(self, message: str, reason: str, position: Optional[str]) -> None:
+    def __init__(self, message: str, reason: str = "other", position: Optional[str] = None) -> None:
         super().__init__(message)
         self.reason = reason
         """`gone`, `restored` or `other`."""

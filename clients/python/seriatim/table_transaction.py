@@ -7,6 +7,7 @@ has the writes that it took, so an interrupt at any point cannot lead to a commi
 
 from __future__ import annotations
 
+import asyncio
 import bisect
 import itertools
 import math
@@ -278,6 +279,8 @@ class Run:
         if isinstance(result, CoroutineType):
             result.close()
             raise WrongType("the function returned a coroutine: use seriatim.aio, and await every coroutine in the function")
+        if isinstance(result, asyncio.Future) and not result.done():
+            raise WrongType("the function returned a future that is not done: await it in the function")
         if isinstance(result, AsyncGeneratorType) or isinstance(result, GeneratorType) and result.gi_code is self._code:
             raise WrongType("the function is a generator, which would run after the transaction's end: return a list")
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Callable, Optional, TypeVar, Union
 
 from . import arguments, table_feed, table_requests
 from .driver import Driver
+from .fork import process
 from .hot_keys import bind
 from .session import Steps
 from .table_messages import Committed, Data, Entry, TableInfo, as_text, begin
@@ -107,7 +108,12 @@ class Follower(table_feed.Following):
 
     def __init__(self, client: Tables, holder: Optional[str]) -> None:
         super().__init__(client, holder)
-        self._lock = threading.RLock()
+        self._locks: dict[int, threading.RLock] = {}
+
+    @property
+    def _lock(self) -> threading.RLock:
+        """One for each process, because a fork during a poll leaves the parent's held."""
+        return self._locks.setdefault(process(), threading.RLock())
 
     def __iter__(self) -> Follower:
         return self
@@ -245,7 +251,7 @@ def open_tables(
     tls: Tls = None,
 ) -> Tables:
     """Connects to a table server, or to one of several of the same database. The arguments are those of `connect`."""
-    return Tables(
+    db = Tables(
         address,
         label=label,
         timeout=timeout,
@@ -254,4 +260,7 @@ def open_tables(
         store=store,
         token=token,
         tls=tls,
-    )._greeted()
+    )
+    if error := db._greet():
+        raise error from None
+    return db

@@ -23,7 +23,7 @@ import seriatim
 from seriatim import State, aio, keeper
 from seriatim.errors import Late, Overloaded
 from seriatim.messages import Op
-from seriatim.session import Session, _pause
+from seriatim.session import Session, back_off
 
 from .fixtures import WithServer, commit_blocking, commit_in_a_task
 from .server import refusing
@@ -220,7 +220,7 @@ class Errors(WithServer):
 
     def test_chain_of_causes_ends(self) -> None:
         """Error trackers walk it."""
-        steps = _pause(1, Overloaded())
+        steps = back_off(1, Overloaded())
         next(steps)
         with self.assertRaises(Overloaded) as caught:
             steps.throw(Late(sent=False))

@@ -213,6 +213,8 @@ class Tables(unittest.TestCase):
             return await asyncio.gather(tx.get(self.table, "a"), tx.get(self.table, "b"))
 
         self.assertEqual(await db.run(function), [b"", None])
+        with self.assertRaisesRegex(WrongType, "not done"):
+            await db.run(mock.AsyncMock(return_value=asyncio.Future()))
         with self.assertRaisesRegex(RuntimeError, "has not begun"):
             await db.snapshot().get("t", "k")
 
