@@ -23,7 +23,7 @@ import seriatim
 from seriatim import State, aio, keeper
 from seriatim.errors import Late, Overloaded
 from seriatim.messages import Op
-from seriatim.session import Session, _pause
+from seriatim.session import Session, back_off
 
 from .fixtures import WithServer, commit_blocking, commit_in_a_task
 from .server import refusing
@@ -100,7 +100,7 @@ class Threads(WithName):
             with mock.patch.object(socket.socket, "connect", connect):
                 self.assertIsNotNone(commit(self.server.address))
 
-    @mock.patch("seriatim.client.TICK_SECONDS", 30)
+    @mock.patch("seriatim.driver.TICK_SECONDS", 30)
     def test_close_ends_the_thread_in_a_turn(self) -> None:
         with socket.create_server(("127.0.0.1", 0)) as frozen, ThreadPoolExecutor(1) as thread:
             client = seriatim.Client(f"127.0.0.1:{frozen.getsockname()[1]}", timeout=30, reply_timeout=600)
@@ -220,7 +220,7 @@ class Errors(WithServer):
 
     def test_chain_of_causes_ends(self) -> None:
         """Error trackers walk it."""
-        steps = _pause(1, Overloaded())
+        steps = back_off(1, Overloaded())
         next(steps)
         with self.assertRaises(Overloaded) as caught:
             steps.throw(Late(sent=False))
