@@ -1,4 +1,4 @@
-//! Connections to a sequencer.
+//! Connections to a sequencer or a table server.
 //!
 //! A call goes from a [`handle`] of the [`shared`] connection through [`call_retry`] to the [`link`], which
 //! multiplexes callers on one [`stream`]. The [`keeper`] connects it to the server that [`route`] selects, and
@@ -19,6 +19,7 @@ pub(crate) mod route;
 pub(crate) mod shared;
 pub(crate) mod silence;
 pub(crate) mod stream;
+pub(crate) mod table_calls;
 pub(crate) mod timestamp_cache;
 #[cfg(feature = "tls")]
 pub(crate) mod tls_stream;

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_types::feed::FeedError;
-use seriatim_types::text::{escape, invalid_reason, with_causes};
+use seriatim_types::text::{escape, invalid_reason, quote, with_causes};
 use seriatim_types::{BeginError, CommitError, CommitNumber, Full, InvalidCause, Status, WritePointer};
+use seriatim_wire::tables::{Conflict, Failure, FailureKind};
 use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, MembersRefusal, Role, StoreRefusal};
 
 use crate::config::address::{Addresses, InvalidAddress};
@@ -36,7 +37,7 @@ pub enum Error {
         ended: Status,
     },
     /// The commit is in doubt: no server reported its outcome in time. Do not retry before
-    /// [`Client::settle`](crate::Client::settle) has resolved it.
+    /// [`Client::settle`](crate::Client::settle) or [`Tables::settle`](crate::tables::Tables::settle) has resolved it.
     #[error("it is not known whether transaction {tx} committed: {cause}")]
     Unknown {
         /// The transaction.
@@ -139,6 +140,27 @@ pub enum Error {
         #[source]
         cause: Arc<Error>,
     },
+    /// A table server reported a failure. The transaction did not commit and never will.
+    #[error("{}", escape(&.0.message))]
+    Table(Failure),
+    /// An argument of a call on tables is too large. The call had no effect, and its transaction can go on.
+    #[error("{what} of {bytes} bytes is over the limit of {max}")]
+    TooLarge {
+        /// The argument.
+        what: &'static str,
+        /// Its size.
+        bytes: usize,
+        /// The limit.
+        max: usize,
+    },
+    /// An entry of a table does not have the type that the caller asked for. Its transaction can go on.
+    #[error("cannot read the entry with key {} as {expected}: read its bytes instead", quote(key))]
+    WrongType {
+        /// The entry's key.
+        key: Vec<u8>,
+        /// The type.
+        expected: &'static str,
+    },
 }
 
 impl From<FeedError> for Error {
@@ -192,6 +214,17 @@ pub enum Cause {
     /// The program called [`Client::close`](crate::Client::close).
     #[error("the client is closed: connect a new one")]
     ClientClosed,
+    /// A client of a sequencer has reached a table server.
+    #[error("this is a table server: use Tables::open, or connect to the sequencer, by default on port 7600")]
+    NotSequencer,
+    /// A client of tables has reached a sequencer.
+    #[error(
+        "this is a sequencer: use Client::connect, or open the tables at `seriatim tables serve`, by default on port 7650"
+    )]
+    NotTableServer,
+    /// A table server still had no result at the deadline, for this reason.
+    #[error("{}", escape(.0))]
+    Pending(String),
 }
 
 impl From<io::Error> for Cause {
@@ -205,7 +238,8 @@ impl Cause {
     pub(crate) fn is_transient(&self) -> bool {
         match self {
             Cause::Io(_) => !self.is_untrusted() && !self.is_invalid_address(),
-            Cause::Closed | Cause::Silent => true,
+            Cause::Closed | Cause::Silent | Cause::Pending(_) => true,
+            Cause::NotSequencer | Cause::NotTableServer => false,
             Cause::Server(error) => error.code.is_retryable(),
             Cause::Protocol(_) | Cause::OtherStore | Cause::Forgotten | Cause::Forked | Cause::ClientClosed => false,
         }
@@ -314,7 +348,8 @@ impl Error {
             Error::Unknown { .. } | Error::Service(_) | Error::KeysTooLarge { .. } => false,
             Error::Write(_) | Error::Store(_) | Error::Members(_) => false,
             Error::OtherWrites { .. } | Error::Forked { .. } | Error::InvalidArgument(_) => false,
-            Error::NextBegin { .. } => false,
+            Error::NextBegin { .. } | Error::TooLarge { .. } | Error::WrongType { .. } => false,
+            Error::Table(failure) => failure.is_retryable,
         }
     }
 
@@ -339,8 +374,14 @@ impl Error {
                 Full::from_u8(error.asked as u8).map(Full::retry_after)
             }
             Error::Server(error) if error.code == ErrorCode::DiskFull => Some(Full::Disk.retry_after()),
+            Error::Table(failure) if failure.pause_ms > 0 => Some(Duration::from_millis(failure.pause_ms)),
             _ => None,
         }
+    }
+
+    /// The table, the key and the winner, if a transaction on tables lost a conflict.
+    pub fn table_conflict(&self) -> Option<&Conflict> {
+        if let Error::Table(Failure { kind: FailureKind::Conflict(lost), .. }) = self { Some(lost) } else { None }
     }
 
     /// True if the transaction lost a conflict, or was too old to be checked.
@@ -367,6 +408,7 @@ impl Error {
                 | CommitError::TooOld { .. }
                 | CommitError::Expired { .. },
             )
+            | Error::Table(_)
             | Error::NotCommitted { .. } => Outcome::NotCommitted,
             Error::NextBegin { csn, .. } => Outcome::Committed(*csn),
             Error::Unknown { .. }
@@ -396,6 +438,8 @@ impl Error {
             | Error::Feed(_)
             | Error::Members(_)
             | Error::InvalidArgument(_)
+            | Error::TooLarge { .. }
+            | Error::WrongType { .. }
             | Error::ImageGone { .. } => Outcome::Undecided,
         }
     }

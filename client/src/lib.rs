@@ -1,4 +1,5 @@
-//! The Rust client of a Seriatim sequencer, blocking and async.
+//! The Rust client of Seriatim. [`tables`] has transactions on the tables of a table server. The rest of the crate is the
+//! client of a sequencer, blocking and async, for stores of your own.
 //!
 //! ```text
 //!       Tx ──▶ Client ──▶ Link ──▶ Session ──▶ bytes     many callers, one connection, frames shared
@@ -120,6 +121,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`tables`] | the client of a table server |
 //! | `tasks` | the async client |
 //! | `context` | transactions over participants, retry policies |
 //! | `blocking` | the blocking client, its transactions, pipelines, atomic batches and feeds |
@@ -147,6 +149,7 @@ mod context;
 mod deprecated;
 mod error;
 mod protocol;
+pub mod tables;
 #[cfg(feature = "tokio")]
 mod tasks;
 mod util;

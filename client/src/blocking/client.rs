@@ -21,6 +21,7 @@ use crate::connection::bulk_connection::BulkConnection;
 use crate::connection::call::{Call, Done, Page};
 use crate::connection::call_retry::error_of;
 use crate::connection::handle::Handle;
+use crate::connection::handshake::ServerKind;
 use crate::connection::link::Link;
 use crate::connection::route::Patience;
 use crate::connection::shared::SharedConnection;
@@ -65,7 +66,8 @@ impl Client {
     }
 
     pub(crate) fn open(addresses: Addresses, options: ClientOptions, patience: Patience<'_>) -> Result<Client, Error> {
-        Ok(Client { connection: Handle::new(SharedConnection::connect(addresses, options, patience)?) })
+        let shared = SharedConnection::connect(addresses, ServerKind::Sequencer, options, patience)?;
+        Ok(Client { connection: Handle::new(shared) })
     }
 
     /// A client on the same connection whose calls have this time limit instead of [`ClientOptions::request_timeout`]. So

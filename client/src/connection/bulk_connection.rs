@@ -6,6 +6,7 @@ use seriatim_wire::HelloReply;
 
 use crate::config::address::{Address, Addresses};
 use crate::config::options::ClientOptions;
+use crate::connection::handshake::ServerKind;
 use crate::connection::route::{Patience, Route};
 use crate::connection::stream::{READ_BYTES, Stream, is_timeout};
 use crate::error::{Cause, Error};
@@ -55,7 +56,8 @@ impl BulkConnection {
     /// [`Error::Connect`].
     pub fn connect(addresses: impl Into<Addresses>, options: &ClientOptions) -> Result<BulkConnection, Error> {
         let options = &options.clone().with_finite_times();
-        let (route, (session, stream, hello)) = Route::open(addresses.into(), options, Patience::of(None), true)?;
+        let (route, (session, stream, hello)) =
+            Route::open(addresses.into(), ServerKind::Sequencer, options, Patience::of(None), true)?;
         stream
             .set_write_timeout(route.write_timeout(options))
             .and_then(|()| stream.set_read_timeout(options.connect_timeout.min(options.request_timeout)))

@@ -7,6 +7,8 @@ use seriatim_types::{
     BeginError, BeginOptions, ChangeSet, CommitError, CommitNumber, Full, HotId, Priority, Snapshot, Status,
     Submission, WritePointer,
 };
+use seriatim_wire::tables::replies::{Followed, Reply};
+use seriatim_wire::tables::{self, Follow, FollowAction, TableOp};
 use seriatim_wire::{
     BatchReply, BatchRequest, Block, ErrorCode, Fenced, ImageRequest, ListRequest, Members, MembersChange,
     MembersRefusal, Op, Queue, SequencerId, State, StoreReply, StoreRequest, TransactionInfo, Truncated,
@@ -51,6 +53,7 @@ pub(crate) enum Call<'c> {
     Registry,
     Batch(&'c BatchRequest<'c>),
     Feed(&'c FeedRequest),
+    Table(&'c tables::Call<'c>),
     Ping,
 }
 
@@ -105,6 +108,7 @@ impl Call<'_> {
             Call::Registry => session.registry().unwrap_or_else(|| session.ping(&[])),
             Call::Batch(batch) => session.batch(batch),
             Call::Feed(request) => session.feed(request)?,
+            Call::Table(call) => session.table(call),
             Call::Ping => session.ping(&[]),
         })
     }
@@ -156,6 +160,8 @@ pub(crate) enum Done {
     Feed(FeedReply),
     /// Also for the writes of a commit.
     FeedRefused(FeedError),
+    /// The body of a table server's reply.
+    Table(TableOp, Vec<u8>),
     Pong,
     /// The reply's snapshot was unusable, and the request has to be repeated.
     Mismatch(ProtocolError),
@@ -171,6 +177,25 @@ impl Done {
             Err(FeedError::Commit(refusal)) => Done::Outcome(Err(refusal)),
             Err(FeedError::Overloaded(full)) => Done::Outcome(Err(CommitError::Overloaded(full))),
             Err(refusal) => Done::FeedRefused(refusal),
+        }
+    }
+
+    /// The transaction to abort if the caller has left. A table server ignores the abort of one that has ended.
+    pub fn orphan(&self) -> Option<WritePointer> {
+        match self {
+            Done::Begun { pointer, .. } => Some(*pointer),
+            Done::Table(TableOp::Transaction, body) => {
+                Some(WritePointer(u64::from_le_bytes(*body.strip_prefix(&[0])?.first_chunk()?)))
+            }
+            Done::Table(TableOp::Follow, body) => {
+                // No other result has the layout of a first copy.
+                let copy = Follow { holder: "", cursor: &[], action: FollowAction::FirstCopy(0) };
+                match Reply::decode(&tables::Call::Follow(copy), body) {
+                    Ok(Reply::Follow(_, Ok((_, Followed::Copy(tx))))) => Some(tx),
+                    _ => None,
+                }
+            }
+            _ => None,
         }
     }
 

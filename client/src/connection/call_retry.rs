@@ -68,19 +68,19 @@ pub(crate) fn poll_once<F: Future>(future: F) -> F::Output {
 }
 
 /// Counts the failed attempts of one call.
-struct Attempts<'l> {
+pub(crate) struct Attempts<'l> {
     link: &'l Link,
     failed: u32,
     overloads: u32,
 }
 
 impl Attempts<'_> {
-    fn new(link: &Link) -> Attempts<'_> {
+    pub fn new(link: &Link) -> Attempts<'_> {
         Attempts { link, failed: 0, overloads: 0 }
     }
 
     /// The pause before repeating a request that was refused for an overload, if the client retries those.
-    fn overload_pause(&mut self, done: &Done, deadline: Deadline) -> Option<Duration> {
+    pub fn overload_pause(&mut self, done: &Done, deadline: Deadline) -> Option<Duration> {
         let least = done.overload().filter(|_| self.link.retries_overloads())?.retry_after();
         self.overloads += 1;
         let pause = Backoff::equal_jitter(least, OVERLOAD_PAUSE_MAX).pause(self.overloads, random()).max(least);
@@ -90,7 +90,7 @@ impl Attempts<'_> {
 
     /// Counts a failure and returns whether to retry. Redirects and "no leader" replies (`leader` is `Some`) do not
     /// count: the link pauses between them, and the call's deadline limits them.
-    fn again(&mut self, leader: Option<&str>) -> bool {
+    pub fn again(&mut self, leader: Option<&str>) -> bool {
         self.failed = self.failed.saturating_add(leader.is_none().into());
         leader.is_some() || self.failed < self.link.attempts_max()
     }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use seriatim_wire::{ErrorCode, ErrorReply, HelloReply, SequencerId};
+use seriatim_wire::{ErrorCode, ErrorReply, Features, HelloReply, SequencerId};
 
 use crate::config::address::Candidate;
 use crate::config::options::ClientOptions;
@@ -16,11 +16,19 @@ const WRITE_SLICE: Duration = Duration::from_millis(20);
 /// A connection whose handshake is complete.
 pub(crate) type Opened = (Session, Stream, HelloReply);
 
+/// The kind of server that a client needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ServerKind {
+    Sequencer,
+    Tables,
+}
+
 /// One candidate's chance to answer.
 #[derive(Debug)]
 pub(crate) struct Turn {
     pub candidate: Candidate,
     pub time: Duration,
+    pub kind: ServerKind,
 }
 
 impl Turn {
@@ -37,12 +45,13 @@ impl Turn {
         let stream = Stream::connect(&self.candidate, options, deadline, watch)
             .map_err(|error| if is_timeout(&error) { Cause::Silent } else { error.into() })?;
         stream.set_write_timeout(self.time)?;
-        greet(stream, options, store, wants_leader, deadline)
+        greet(stream, self.kind, options, store, wants_leader, deadline)
     }
 }
 
 fn greet(
     stream: Stream,
+    kind: ServerKind,
     options: &ClientOptions,
     store: Option<SequencerId>,
     wants_leader: bool,
@@ -76,7 +85,11 @@ fn greet(
                 Answer::Hello(hello) if wanted.store.is_some_and(|store| store != hello.store) => {
                     return Err(Cause::OtherStore);
                 }
-                Answer::Hello(hello) => welcome = Some(hello),
+                Answer::Hello(hello) => match (kind, session.features().contains(Features::TABLES)) {
+                    (ServerKind::Sequencer, true) => return Err(Cause::NotSequencer),
+                    (ServerKind::Tables, false) => return Err(Cause::NotTableServer),
+                    _ => welcome = Some(hello),
+                },
                 Answer::Members(members) if members.leader != members.me => {
                     let leader = members.leading().map_or("", |leader| &leader.client);
                     return Err(ServerError::from(ErrorReply::new(ErrorCode::NotLeader, leader)).into());

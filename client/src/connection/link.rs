@@ -32,13 +32,14 @@ use crate::config::address::{Address, Addresses};
 use crate::config::options::ClientOptions;
 use crate::connection::background::{BackgroundQueue, Ending};
 use crate::connection::call::{Call, Done, Failure};
-use crate::connection::handshake::Opened;
+use crate::connection::handshake::{Opened, ServerKind};
 use crate::connection::route::{Patience, Route};
 use crate::connection::silence::{Probe, Silence};
 use crate::connection::stream::{READ_BYTES, Stream, is_timeout};
 use crate::connection::waiters::Waiters;
 use crate::connection::write_buffer::WriteBuffer;
 use crate::error::{Cause, Error};
+use crate::protocol::requests::AnswerPlace;
 use crate::protocol::session::feeds::AnyAnswer;
 use crate::protocol::session::{Answer, Session};
 use crate::util::clock::{Deadline, finite};
@@ -48,6 +49,7 @@ use crate::util::panic::caught;
 /// A connection that many callers share. Its [`Keeper`] replaces it when it is lost.
 #[derive(Debug)]
 pub(crate) struct Link {
+    pub kind: ServerKind,
     options: ClientOptions,
     /// The addresses and the hello that it started with, for a forked process that cannot take the lock.
     origin: (Addresses, HelloReply),
@@ -128,8 +130,13 @@ pub(crate) type Guard<'l> = MutexGuard<'l, State>;
 
 impl Link {
     /// Connects and completes the handshake.
-    pub fn connect(addresses: Addresses, options: ClientOptions, patience: Patience<'_>) -> Result<Link, Error> {
-        let (route, (session, stream, hello)) = Route::open(addresses, &options, patience, false)?;
+    pub fn connect(
+        addresses: Addresses,
+        kind: ServerKind,
+        options: ClientOptions,
+        patience: Patience<'_>,
+    ) -> Result<Link, Error> {
+        let (route, (session, stream, hello)) = Route::open(addresses, kind, &options, patience, false)?;
         Ok(Link::new(route, options, session, Some(stream), hello))
     }
 
@@ -153,11 +160,12 @@ impl Link {
         let session = Session::new(&options.hello(Some(hello.store)));
         let reply_timeout_ns = self.reply_timeout_ns.load(Ordering::Relaxed).into();
         let retries_overloads = self.retries_overloads().into();
-        Link { reply_timeout_ns, retries_overloads, ..Link::new(Route::new(addresses), options, session, None, hello) }
+        let route = Route::new(addresses, self.kind);
+        Link { reply_timeout_ns, retries_overloads, ..Link::new(route, options, session, None, hello) }
     }
 
     fn new(route: Route, options: ClientOptions, session: Session, stream: Option<Stream>, hello: HelloReply) -> Link {
-        let origin = (route.addresses(), hello);
+        let (kind, origin) = (route.kind, (route.addresses(), hello));
         let state = State {
             session,
             stream: stream.map(Arc::new),
@@ -182,6 +190,7 @@ impl Link {
         let [connected, writer_wake, reader_wake] = Default::default();
         let (creator, reply_timeout_ns, state) = (Creator::default(), 0.into(), Mutex::new(state));
         Link {
+            kind,
             options,
             origin,
             creator,
@@ -333,6 +342,27 @@ impl Link {
         done
     }
 
+    /// Sends a call if there is a connection, and leaves its reply to the next reader.
+    pub fn send(&self, call: Call<'_>) {
+        let mut state = self.lock();
+        if state.stream.is_some()
+            && let Ok(place) = self.queue(&mut state, call)
+        {
+            state.waiters.ignore(place);
+            if state.keeper.is_dormant {
+                state.keeper.wake();
+            }
+            self.leave(state);
+        }
+    }
+
+    /// Gives up the connection. The next call makes a new one.
+    pub fn disconnect(&self, cause: Cause) {
+        let mut state = self.lock();
+        state.lose(cause);
+        drop(self.notify(state));
+    }
+
     /// Makes many calls at once and waits for all answers.
     pub fn call_all(&self, calls: &[Call<'_>], deadline: Deadline) -> Vec<Result<Done, Failure>> {
         let mut state = match self.ready(deadline) {
@@ -386,10 +416,14 @@ impl Link {
         if state.waiters.len().max(state.session.in_flight()) >= self.options.calls_max {
             return Err(Failure::QueueFull);
         }
+        self.queue(state, call).map(|place| state.waiters.add(place, call))
+    }
+
+    fn queue(&self, state: &mut State, call: Call<'_>) -> Result<AnswerPlace, Failure> {
         if (state.route.has_others() || self.reply_timeout().is_some()) && !state.waiters.expect_answers() {
             state.silence.restart(Instant::now());
         }
-        Ok(state.waiters.add(call.put(&mut state.session).map_err(Failure::Refused)?, call))
+        call.put(&mut state.session).map_err(Failure::Refused)
     }
 
     pub(crate) fn lock(&self) -> Guard<'_> {
@@ -672,22 +706,33 @@ impl State {
         self.keeper.wake();
     }
 
+    /// The silence after which the server is pinged, and that after which it is given up although it answers pings.
+    fn silence_limits(&self, silence_max: Duration, reply_timeout: Option<Duration>) -> [Option<Duration>; 2] {
+        let silence_max = self.route.has_others().then_some(silence_max);
+        match self.route.kind {
+            ServerKind::Sequencer => [silence_max, reply_timeout],
+            // Its replies may wait for a store or a hot key, and its transactions would end with the connection.
+            ServerKind::Tables => [silence_max.into_iter().chain(reply_timeout.map(|time| time / 2)).min(), None],
+        }
+    }
+
     /// The read timeout for a caller with `time` left. It ends when the silence needs a check.
     fn read_time_max(&self, time: Duration, silence_max: Duration, reply_timeout: Option<Duration>) -> Duration {
-        let silence_max = self.route.has_others().then_some(silence_max);
+        let [silence_max, reply_timeout] = self.silence_limits(silence_max, reply_timeout);
         let check = self.silence.next_check(self.waiters.expect_answers(), silence_max, reply_timeout);
         check.map_or(time, |check| check.min(time))
     }
 
-    /// Handles a read timeout. With several servers, pings a server whose reply is overdue, and disconnects if the ping
+    /// Handles a read timeout. Pings a server whose reply is overdue, and disconnects if the ping
     /// is not answered either. Returns true if it queued a ping.
     fn check_silence(&mut self, silence_max: Duration, reply_timeout: Option<Duration>) -> bool {
         if !self.waiters.expect_answers() {
             return false;
         }
+        let [silence_max, reply_timeout] = self.silence_limits(silence_max, reply_timeout);
         if reply_timeout.is_some_and(|limit| self.silence.outlasts(limit)) {
             self.lose(Cause::Silent);
-        } else if self.route.has_others() {
+        } else if let Some(silence_max) = silence_max {
             match self.silence.probe(silence_max) {
                 Probe::Wait => {}
                 Probe::Disconnect => self.lose(Cause::Silent),

@@ -12,7 +12,7 @@ use seriatim_types::retry::Backoff;
 
 use crate::config::address::{Address, Addresses, Candidate};
 use crate::config::options::ClientOptions;
-use crate::connection::handshake::{Opened, Turn};
+use crate::connection::handshake::{Opened, ServerKind, Turn};
 use crate::error::{Cause, Error};
 use crate::util::clock::deadline_after;
 use crate::util::random::random;
@@ -57,6 +57,7 @@ impl Patience<'_> {
 
 #[derive(Debug)]
 pub(crate) struct Route {
+    pub kind: ServerKind,
     /// The configured addresses, then the learned ones.
     candidates: Candidates<Address, Cause>,
     given: usize,
@@ -90,11 +91,12 @@ struct Round {
 }
 
 impl Route {
-    pub fn new(addresses: Addresses) -> Route {
+    pub fn new(addresses: Addresses, kind: ServerKind) -> Route {
         let addresses = Vec::from_iter(Vec::from(addresses).into_iter().map(Address::or_placeholder));
         let mut candidates = Candidates::default();
         addresses.iter().for_each(|address| candidates.add(address.clone(), address.host_and_port()));
         Route {
+            kind,
             candidates,
             given: addresses.len(),
             current: Candidate { address: addresses[0].clone(), socket: None },
@@ -153,7 +155,7 @@ impl Route {
             self.preferred.take_if(|preferred| preferred.address == candidate.address);
             (self.current, self.round.ends_at) = (candidate.clone(), None);
             (self.round.has_begun, self.round.has_failed) = (true, false);
-            return Step::Connect(Turn { candidate, time: self.turn_time(options) });
+            return Step::Connect(Turn { candidate, time: self.turn_time(options), kind: self.kind });
         }
         let ends_at = self.round.ends_at.unwrap_or_else(|| now + self.pause());
         self.round.ends_at = Some(ends_at);
@@ -286,11 +288,12 @@ impl Route {
     /// Without a `timeout` it starts another round only for a lookup, an election, or a server that may need more time.
     pub fn open(
         addresses: Addresses,
+        kind: ServerKind,
         options: &ClientOptions,
         Patience { timeout, is_wanted }: Patience<'_>,
         wants_leader: bool,
     ) -> Result<(Route, Opened), Error> {
-        let (mut route, start) = (Route::new(addresses), Instant::now());
+        let (mut route, start) = (Route::new(addresses, kind), Instant::now());
         let deadline = deadline_after(start, timeout.unwrap_or(options.request_timeout.max(options.connect_timeout)));
         loop {
             let now = Instant::now();
@@ -357,7 +360,8 @@ mod tests {
 
     impl Walk {
         fn new(ports: &[u16]) -> Walk {
-            Walk(Route::new(ports.iter().map(|port| format!("127.0.0.1:{port}")).collect()), Instant::now())
+            let addresses = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+            Walk(Route::new(addresses, ServerKind::Sequencer), Instant::now())
         }
 
         /// The port and the time limit of the next turn, and the pause before it.
@@ -439,7 +443,7 @@ mod tests {
     #[test]
     fn rounds_use_up_no_attempts_while_a_lookup_is_late() {
         static HAS_ANSWERED: AtomicBool = AtomicBool::new(false);
-        let mut route = Route::new("db:1".into());
+        let mut route = Route::new("db:1".into(), ServerKind::Sequencer);
         route.candidates = Candidates::with_resolver(|_| {
             while HAS_ANSWERED.swap(true, Ordering::SeqCst) {
                 thread::park();

@@ -15,8 +15,10 @@ use crate::config::options::ClientOptions;
 use crate::connection::background::{Ending, Owner, Work};
 use crate::connection::call::{Call, Done};
 use crate::connection::call_retry::{self, poll_once};
+use crate::connection::handshake::ServerKind;
 use crate::connection::link::Link;
 use crate::connection::route::Patience;
+use crate::connection::table_calls;
 use crate::connection::timestamp_cache::{self, TimestampCache};
 use crate::error::Error;
 use crate::util::clock::Deadline;
@@ -40,9 +42,14 @@ pub(crate) struct SharedConnection {
 }
 
 impl SharedConnection {
-    pub fn connect(addresses: Addresses, options: ClientOptions, patience: Patience<'_>) -> Result<Arc<Self>, Error> {
+    pub fn connect(
+        addresses: Addresses,
+        kind: ServerKind,
+        options: ClientOptions,
+        patience: Patience<'_>,
+    ) -> Result<Arc<Self>, Error> {
         let (connection, started) =
-            Self::start(Link::connect(addresses, options.with_finite_times(), patience)?, false);
+            Self::start(Link::connect(addresses, kind, options.with_finite_times(), patience)?, false);
         started.map_err(|error| Error::Connect { addresses: connection.link.addresses(), cause: error.into() })?;
         Ok(connection)
     }
@@ -153,6 +160,9 @@ impl SharedConnection {
 impl Owner for SharedConnection {
     fn send(&self, work: Work) {
         let link = self.link();
+        if link.kind == ServerKind::Tables {
+            return work.aborts.into_iter().for_each(|tx| table_calls::abort(link, tx));
+        }
         let ends = [(Op::Abort, Ending::Abort, work.aborts), (Op::Invalidate, Ending::Invalidate, work.invalidates)];
         for (op, ending, transactions) in ends.into_iter().filter(|(.., transactions)| !transactions.is_empty()) {
             if !call_retry::may_succeed_later(&self.ask_until(Call::Name(op, &transactions), link.deadline())) {

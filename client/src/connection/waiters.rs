@@ -83,6 +83,11 @@ impl Waiters {
         me
     }
 
+    /// Notes a reply that is due and has no waiter.
+    pub fn ignore(&mut self, place: AnswerPlace) {
+        self.by_request.entry(place.request).or_default();
+    }
+
     /// Removes the waiter and returns its result, if it has one.
     pub fn take_done(&mut self, me: u64) -> Option<Result<Done, Failure>> {
         match self.waiters.entry(me) {
@@ -99,8 +104,8 @@ impl Waiters {
     pub fn leave(&mut self, me: u64) -> Option<u64> {
         let waiter = self.waiters.remove(&me)?;
         self.spare.push(waiter.wake);
-        if let Some(Ok(Done::Begun { pointer, .. })) = waiter.done {
-            self.orphans.push(pointer);
+        if let Some(Ok(done)) = waiter.done {
+            self.orphans.extend(done.orphan());
         }
         Some(waiter.request)
     }
@@ -163,6 +168,7 @@ impl Waiters {
             AnyAnswer::CommittedWithWrites(outcomes) => {
                 return self.in_order(waiting, outcomes, Done::of_commit_with_writes);
             }
+            AnyAnswer::Table(op, body) => return self.each(waiting, |_| Done::Table(op, body.to_vec())),
             // It has one caller, so a page needs no copy.
             AnyAnswer::Feed(reply) => {
                 return self.in_order(waiting, once(reply), |reply| reply.map_or_else(Done::FeedRefused, Done::Feed));
@@ -244,8 +250,7 @@ impl Waiters {
                 self.waking += waiter.wake(&mut self.woken, &mut self.woken_threads);
             }
             // The caller timed out or was cancelled.
-            (None, Done::Begun { pointer, .. }) => self.orphans.push(pointer),
-            (None, _) => {}
+            (None, done) => self.orphans.extend(done.orphan()),
         }
     }
 }

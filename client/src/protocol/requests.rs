@@ -6,6 +6,7 @@ use rustc_hash::FxHashMap;
 use seriatim_types::feed::FeedWrites;
 use seriatim_types::{BeginOptions, CommitNumber, Priority, Snapshot, SnapshotId, Submission, WritePointer};
 use seriatim_wire::feed::{self, FeedOp};
+use seriatim_wire::tables::TableOp;
 use seriatim_wire::{
     BODY_BYTES_MAX, BeginRequest, HelloLimits, Op, Queue, commit_item_bytes, put_checkpoint_item, put_commit_item,
     request,
@@ -31,6 +32,7 @@ pub struct AnswerPlace {
 pub(crate) enum AnyOp {
     Plain(Op),
     Feed(FeedOp),
+    Table(TableOp),
 }
 
 impl From<Op> for AnyOp {
@@ -336,6 +338,7 @@ impl Requests {
             AnyOp::Plain(op) if kind.defers_sync => request::patient_with_body(&mut self.out, op, open.id, &open.body),
             AnyOp::Plain(op) => request::with_body(&mut self.out, op, open.id, &open.body),
             AnyOp::Feed(op) => feed::with_body(&mut self.out, op, open.id, &open.body),
+            AnyOp::Table(_) => unreachable!("a request about tables has a frame of its own"),
         }
         self.closed.push(open.id);
         if open.body.capacity() <= KEEP_BYTES && self.spare.len() < 8 {

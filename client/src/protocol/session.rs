@@ -12,11 +12,13 @@ pub(crate) mod feeds;
 
 use std::sync::Arc;
 
+use seriatim_types::feed::FeedPositionError;
 use seriatim_types::{
     BeginError, BeginOptions, ChangeSet, Changes, CommitError, CommitNumber, HotId, Priority, Snapshot, Submission,
     WritePointer,
 };
 use seriatim_wire::feed::FeedOp;
+use seriatim_wire::tables::{self, TableOp};
 use seriatim_wire::{
     BLOCK_MAX_DEFAULT, BODY_BYTES_MAX, BatchReply, BatchRequest, Block, Bools, DecodeError, ErrorReply, FLAG_MORE,
     Features, Fenced, FrameBuffer, Hello, HelloLimits, HelloReply, ImagePage, ImageRequest, ListRequest, Listing,
@@ -63,6 +65,17 @@ pub enum ProtocolError {
         /// Op of the reply.
         op: u8,
     },
+    /// As [`ProtocolError::WrongReply`], for a request about tables.
+    #[error("the server sent a reply with op {op:#04x} to request {id}, which was about tables")]
+    WrongTableReply {
+        /// ID of the request.
+        id: u64,
+        /// Op of the reply.
+        op: u8,
+    },
+    /// A table server sent a malformed position.
+    #[error("the server sent a malformed position: {0}")]
+    Position(#[from] FeedPositionError),
     /// The program took a reply that no [`Answer`] can hold.
     #[error("the reply to request {id} is about feeds: take replies with next_any_answer")]
     NotPlain {
@@ -465,6 +478,15 @@ impl Session {
         self.features.contains(Features::BOOKMARKS).then(|| self.requests.alone(Op::Pruning, request::registry))
     }
 
+    /// Sends a request to a table server.
+    pub(crate) fn table(&mut self, call: &tables::Call<'_>) -> AnswerPlace {
+        self.requests.alone(AnyOp::Table(call.op()), |out, id| {
+            let mut frame = call.op().request(out, id);
+            call.put(frame.body());
+            frame.finish();
+        })
+    }
+
     /// Asks for the same bytes back.
     pub fn ping(&mut self, bytes: &[u8]) -> AnswerPlace {
         self.requests.alone(Op::Ping, |out, id| request::ping(out, id, bytes))
@@ -547,6 +569,10 @@ impl Session {
             let request = requests.answered(id).ok_or(ProtocolError::UnknownRequest { id, op })?;
             check_op(id, request.op, op)?;
             return Ok(Some((id, feeds::decode(id, answered, body, request.items, &mut requests.greatest_commit)?)));
+        }
+        if let Some(answered) = TableOp::from_u8(op ^ Op::REPLY) {
+            check_op(id, requests.answered(id).ok_or(ProtocolError::UnknownRequest { id, op })?.op, op)?;
+            return Ok(Some((id, AnyAnswer::Table(answered, body))));
         }
         let reply = Reply::decode_body(op, body)?;
         let request = match requests.answered(id) {
@@ -661,6 +687,7 @@ fn check_op(id: u64, asked: AnyOp, op: u8) -> Result<(), ProtocolError> {
         _ if op == Op::ERROR => Ok(()),
         AnyOp::Plain(asked) if op != asked as u8 | Op::REPLY => Err(ProtocolError::WrongReply { id, asked, op }),
         AnyOp::Feed(asked) if op != asked as u8 | Op::REPLY => Err(ProtocolError::WrongFeedReply { id, op }),
+        AnyOp::Table(asked) if op != asked as u8 | Op::REPLY => Err(ProtocolError::WrongTableReply { id, op }),
         _ => Ok(()),
     }
 }

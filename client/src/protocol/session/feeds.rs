@@ -5,6 +5,7 @@ use seriatim_types::feed::{
 };
 use seriatim_types::{ChangeSet, Changes, CommitNumber, Submission, WritePointer};
 use seriatim_wire::feed::{self, FeedOp, Outcomes};
+use seriatim_wire::tables::TableOp;
 use seriatim_wire::{BODY_BYTES_MAX, Features, HelloLimits};
 
 use super::{Answer, ProtocolError, Session, check_count};
@@ -21,6 +22,9 @@ pub enum AnyAnswer<'a> {
     CommittedWithWrites(Outcomes<'a>),
     /// The reply to [`Session::feed`].
     Feed(Result<FeedReply, FeedError>),
+    /// The body of a table server's reply. Its layout depends on the request, so the caller decodes it.
+    #[doc(hidden)]
+    Table(TableOp, &'a [u8]),
 }
 
 impl Session {

@@ -1,0 +1,197 @@
+//! A consumer of the change feed. It keeps the cursor, so any table server of the database can answer it.
+
+use std::collections::VecDeque;
+use std::mem::take;
+use std::time::{Duration, Instant};
+
+use seriatim_types::feed::{FeedPosition, FeedPositionError, Timeline};
+use seriatim_types::{CommitNumber, StoreName, WritePointer};
+use seriatim_wire::tables::replies::{Commit, Followed, Reply};
+use seriatim_wire::tables::{Begin, Call, Follow, FollowAction, Write};
+
+use crate::connection::handle::Handle;
+use crate::connection::table_calls::{self, other_reply};
+use crate::error::Error;
+use crate::tables::attempt::{Attempt, timeout_ms};
+use crate::tables::tx::View;
+use crate::util::clock::Deadline;
+
+/// The longest wait of one request.
+const ROUND_MAX: Duration = Duration::from_secs(10);
+
+/// Options of [`Tables::follow`](crate::tables::Tables::follow).
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
+pub struct FollowOptions {
+    /// A name under which the feed keeps the entries until they are [acknowledged](Follower::acknowledge). Without one, the
+    /// follower has to keep up.
+    pub holder: Option<StoreName>,
+    /// The position to resume from. Default: where the holder has acknowledged, or else the end of the feed.
+    pub after: Option<FeedPosition>,
+}
+
+/// A committed transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Committed {
+    /// A follower that resumes from here goes on with the next transaction.
+    pub position: FeedPosition,
+    /// Its write pointer.
+    pub tx: WritePointer,
+    /// The time of its commit, in ms since the Unix epoch.
+    pub at_ms: u64,
+    /// Its label, or empty.
+    pub label: String,
+    /// One change for each key that it wrote.
+    pub changes: Vec<Change>,
+    /// Its messages, in the order in which it emitted them.
+    pub messages: Vec<Message>,
+}
+
+/// A transaction's change of one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// The name of the table.
+    pub table: String,
+    /// The key.
+    pub key: Vec<u8>,
+    /// The change.
+    pub kind: ChangeKind,
+}
+
+/// The kind of a [`Change`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ChangeKind {
+    /// The key has this value. That of a counter is a big-endian `i64`.
+    Put(Vec<u8>),
+    /// The key was deleted. It may have been absent before.
+    Delete,
+    /// This amount was added to the counter.
+    Add(i64),
+}
+
+/// A message of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Message {
+    /// Its topic.
+    pub topic: String,
+    /// Its payload.
+    pub payload: Vec<u8>,
+}
+
+/// A reader of the committed transactions, in commit order. If the feed does not go on from its position, its calls fail
+/// with [`FailureKind::Feed`](crate::tables::FailureKind::Feed).
+#[derive(Debug)]
+pub struct Follower {
+    connection: Handle,
+    holder: Option<StoreName>,
+    cursor: Vec<u8>,
+    /// The position of the cursor.
+    fetched: FeedPosition,
+    /// The commits before it that an iteration has not reached, and the position of the last one that it has.
+    unread: VecDeque<Committed>,
+    read: FeedPosition,
+}
+
+impl Follower {
+    pub(super) fn open(connection: Handle, FollowOptions { holder, after }: FollowOptions) -> Result<Follower, Error> {
+        let read = FeedPosition { timeline: Timeline(0), csn: CommitNumber(0) };
+        let mut new = Follower { connection, holder, cursor: Vec::new(), fetched: read, unread: VecDeque::new(), read };
+        new.ask(FollowAction::Open(&after.map(|position| position.to_string()).unwrap_or_default()))?;
+        Ok(new)
+    }
+
+    /// The next transactions, or none if none commits within `wait`. The request timeout comes on top.
+    pub fn poll(&mut self, wait: Duration) -> Result<Vec<Committed>, Error> {
+        self.fetch(wait).map(|()| take(&mut self.unread).into())
+    }
+
+    /// Each next transaction, for which it waits. It ends only after an error. Dropping it loses no transaction.
+    pub fn commits(&mut self) -> impl Iterator<Item = Result<Committed, Error>> {
+        let mut unless_failed = Some(self);
+        std::iter::from_fn(move || {
+            let follower = unless_failed.take()?;
+            if let Err(error) = follower.fetch(Duration::MAX) {
+                return Some(Err(error));
+            }
+            let commit = follower.unread.pop_front()?;
+            unless_failed.insert(follower).read = commit.position;
+            Some(Ok(commit))
+        })
+    }
+
+    /// The position up to which it has returned every transaction.
+    pub fn position(&self) -> FeedPosition {
+        if self.unread.is_empty() { self.fetched } else { self.read }
+    }
+
+    /// Lets the feed drop the holder's entries up to this position.
+    pub fn acknowledge(&mut self, to: FeedPosition) -> Result<(), Error> {
+        self.ask(FollowAction::Acknowledge(&to.to_string())).map(drop)
+    }
+
+    /// A snapshot that lasts for at most 30 s. The follower goes on with the first transaction that the snapshot lacks.
+    pub fn first_copy(&mut self) -> Result<View, Error> {
+        self.copy(None)
+    }
+
+    /// As [`Follower::first_copy`], with another timeout of at most 24 h.
+    pub fn first_copy_for(&mut self, timeout: Duration) -> Result<View, Error> {
+        self.copy(Some(timeout))
+    }
+
+    fn copy(&mut self, timeout: Option<Duration>) -> Result<View, Error> {
+        let tx = self.ask(FollowAction::FirstCopy(timeout_ms(timeout)))?;
+        self.unread.clear();
+        Ok(View(Attempt::new(&self.connection, Begin::default(), None, tx)))
+    }
+
+    fn fetch(&mut self, wait: Duration) -> Result<(), Error> {
+        let began = Instant::now();
+        while self.unread.is_empty() {
+            let round = wait.saturating_sub(began.elapsed()).min(ROUND_MAX);
+            self.ask(FollowAction::Poll(round.as_micros().div_ceil(1000) as u64))?;
+            if began.elapsed() >= wait {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes one request. Returns the transaction of a first copy.
+    fn ask(&mut self, action: FollowAction<'_>) -> Result<Option<WritePointer>, Error> {
+        let wait = Duration::from_millis(if let FollowAction::Poll(wait_ms) = action { wait_ms } else { 0 });
+        let (holder, cursor) = (self.holder.as_ref().map_or("", StoreName::as_str), &self.cursor.clone());
+        let call = Call::Follow(Follow { holder, cursor, action });
+        table_calls::ask(self.connection.link(), &call, Deadline::after(self.connection.timeout() + wait), |reply| {
+            let Reply::Follow(cursor, result) = reply else { other_reply() };
+            if let Ok((position, followed)) = &result {
+                let position = position.parse()?;
+                if let Followed::Commits(commits) = followed {
+                    self.unread = commits.iter().map(committed).collect::<Result<_, _>>()?;
+                }
+                self.fetched = position;
+            }
+            if !cursor.is_empty() {
+                cursor.clone_into(&mut self.cursor);
+            }
+            Ok(result.map(|(_, followed)| if let Followed::Copy(tx) = followed { Some(tx) } else { None }))
+        })
+    }
+}
+
+fn committed(commit: &Commit<'_>) -> Result<Committed, FeedPositionError> {
+    let (mut changes, mut messages) = (Vec::new(), Vec::new());
+    let mut change =
+        |table: &str, key: &[u8], kind| changes.push(Change { table: table.into(), key: key.into(), kind });
+    for write in &commit.writes {
+        match *write {
+            Write::Put(table, key, value) => change(table, key, ChangeKind::Put(value.into())),
+            Write::Set(table, key, number) => change(table, key, ChangeKind::Put(number.to_be_bytes().into())),
+            Write::Delete(table, key) => change(table, key, ChangeKind::Delete),
+            Write::Add(table, key, amount) => change(table, key, ChangeKind::Add(amount)),
+            Write::Emit(topic, payload) => messages.push(Message { topic: topic.into(), payload: payload.into() }),
+        }
+    }
+    let (position, label) = (commit.position.parse()?, commit.label.to_owned());
+    Ok(Committed { position, tx: commit.tx, at_ms: commit.at_ms, label, changes, messages })
+}
