@@ -23,7 +23,7 @@ const CRATES: [(&str, &str); 25] = [
     ("tables", "core wal net client kv wire kit"),
     ("perf", "core wire wal net client kv kit"),
     ("benches", "core wal wire net"),
-    ("verify/conformance/rust", "core wire client"),
+    ("verify/conformance/rust", "core wire client kv"),
     ("verify/history", "files"),
     ("verify/sim", "core wal quorum wire net client kv history kit"),
     ("verify/compat", "core wal quorum wire net client kv perf history sim"),

@@ -1,6 +1,7 @@
 //! Transactions with one write against Redis' `SET`: `bench run|chain|redis ADDRESS CALLERS WARMUP_SECS SECS`.
+//! The sides `transfer` and `watch` move a coin between two accounts, on a table server and with Redis' `WATCH`.
 //!
-//! Each caller is a thread. They share one `Client`; for Redis, each has a connection of its own.
+//! Each caller is a thread. They share one client; for Redis, each has a connection of its own.
 
 use std::borrow::Cow;
 use std::hash::{BuildHasher, RandomState};
@@ -8,20 +9,23 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use redis::Commands;
+use seriatim_client::tables::Tables;
 use seriatim_client::{
     BoxError, Client, ClientOptions, CommitForm, KeyedChanges, Participant, Rollback, StartOptions, TransactionExecutor,
 };
 use seriatim_core::{BeginOptions, ChangeSet, TransactionView};
 
+const ACCOUNTS: u32 = 100_000;
+
 type Key = [u8; 16];
 
-/// Writes one key, durably.
+/// Makes one durable change. It gets a new key each time.
 type Caller = Box<dyn FnMut(Key) -> Result<(), BoxError> + Send>;
 
 fn main() -> Result<(), BoxError> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [side, address, callers, warmup, secs] = &arguments[..] else {
-        return Err("usage: bench run|chain|redis ADDRESS CALLERS WARMUP_SECS SECS".into());
+        return Err("usage: bench run|chain|redis|transfer|watch ADDRESS CALLERS WARMUP_SECS SECS".into());
     };
     let (warmup, time) = (Duration::try_from_secs_f64(warmup.parse()?)?, Duration::try_from_secs_f64(secs.parse()?)?);
     let (callers, connect) = (0..callers.parse::<usize>()?, || Client::connect(address, ClientOptions::default()));
@@ -29,7 +33,11 @@ fn main() -> Result<(), BoxError> {
         "run" => connect().map(|client| callers.map(|_| run(&client)).collect())?,
         "chain" => connect().map(|client| callers.map(|_| chain(&client)).collect())?,
         "redis" => callers.map(|_| set(address)).collect::<Result<_, _>>()?,
-        _ => return Err(format!("no side {side}: choose run, chain or redis").into()),
+        "transfer" => {
+            Tables::open(address, ClientOptions::default()).map(|db| callers.map(|_| transfer(db.clone())).collect())?
+        }
+        "watch" => callers.map(|_| watch(address)).collect::<Result<_, _>>()?,
+        _ => return Err(format!("no side {side}: choose run, chain, redis, transfer or watch").into()),
     };
     let from = Instant::now() + warmup;
     let spawn = |caller| std::thread::spawn(move || measure(caller, from, from + time));
@@ -86,6 +94,37 @@ fn chain(client: &Client) -> Caller {
 fn set(address: &str) -> Result<Caller, BoxError> {
     let mut connection = redis::Client::open(format!("redis://{address}"))?.get_connection()?;
     Ok(Box::new(move |key| Ok(connection.set(&key, "1")?)))
+}
+
+fn two_accounts() -> [String; 2] {
+    let payer = fastrand::u32(..ACCOUNTS);
+    [payer, (payer + fastrand::u32(1..ACCOUNTS)) % ACCOUNTS].map(|number| format!("account:{number}"))
+}
+
+fn transfer(db: Tables) -> Caller {
+    Box::new(move |_| {
+        let keys = two_accounts();
+        db.run(|tx| {
+            let coins = tx.get_many_as::<i64>("accounts", &keys)?;
+            tx.put("accounts", &keys[0], (coins[0].unwrap_or(0) - 1).to_string())?;
+            Ok(tx.put("accounts", &keys[1], (coins[1].unwrap_or(0) + 1).to_string())?)
+        })
+    })
+}
+
+fn watch(address: &str) -> Result<Caller, BoxError> {
+    let mut connection = redis::Client::open(format!("redis://{address}"))?.get_connection()?;
+    Ok(Box::new(move |_| {
+        let keys = two_accounts();
+        loop {
+            let (coins,): (Vec<Option<i64>>,) =
+                redis::pipe().cmd("WATCH").arg(&keys).ignore().cmd("MGET").arg(&keys).query(&mut connection)?;
+            let moved = [(&keys[0], coins[0].unwrap_or(0) - 1), (&keys[1], coins[1].unwrap_or(0) + 1)];
+            if redis::pipe().atomic().mset(&moved).query::<Option<()>>(&mut connection)?.is_some() {
+                return Ok(());
+            }
+        }
+    }))
 }
 
 /// A participant that reports one key and stores nothing.

@@ -5,11 +5,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use seriatim_client::tables::Tables;
 use seriatim_client::{
     AsyncClient, Client, ClientOptions, CommitForm, Retries, SETTLE_FOR_DEFAULT, StartOptions, Tls, Token,
     TransactionContext, TransactionExecutor,
 };
 use seriatim_core::{BeginOptions, ChangeId, Isolation, Status, StoreName};
+use seriatim_kv::Db;
 use tokio::runtime::Runtime;
 
 use crate::driver::Driver;
@@ -19,11 +21,14 @@ use crate::participants::participants;
 use crate::step::{Step, status_fields};
 use crate::tasks::{Stop, Tasks};
 use crate::transaction::{Form, Next, Transaction};
+use crate::{kv, tables};
 
 pub struct Adapter {
     pub driver: Arc<Driver>,
     runtime: Runtime,
     clients: Named<Connected>,
+    tables: Named<Tables>,
+    databases: Named<Db>,
     chains: Named<(Client, Next)>,
     transactions: Named<Transaction>,
 }
@@ -49,14 +54,14 @@ impl<T> Named<T> {
     }
 
     fn take(&self, name: &str) -> Result<T, Failed> {
-        self.0.lock().unwrap().remove(name).ok_or_else(|| unknown(name))
+        self.0.lock().unwrap().remove(name).ok_or_else(|| Failed::unknown(name))
     }
 
     fn get(&self, name: &str) -> Result<T, Failed>
     where
         T: Clone,
     {
-        self.0.lock().unwrap().get(name).cloned().ok_or_else(|| unknown(name))
+        self.0.lock().unwrap().get(name).cloned().ok_or_else(|| Failed::unknown(name))
     }
 
     /// Lends the object without holding the lock, because `work` may block.
@@ -74,6 +79,8 @@ impl Adapter {
             driver: Arc::default(),
             runtime: tokio::runtime::Builder::new_current_thread().enable_time().build()?,
             clients: Named::new(),
+            tables: Named::new(),
+            databases: Named::new(),
             chains: Named::new(),
             transactions: Named::new(),
         })
@@ -84,6 +91,11 @@ impl Adapter {
         let chain = step.chain.as_deref().unwrap_or_default();
         match step.op.as_str() {
             "connect" => self.clients.put(&step.client, connect(step, tasks)?),
+            "open_tables" => self.tables.put(&step.client, tables::open(step, client_options(step)?)?),
+            "open_kv" => self.databases.put(&step.client, kv::open(step, connect(step, tasks)?.blocking)?),
+            "close" if self.databases.take(&step.client).is_ok() => {}
+            _ if let Ok(db) = self.databases.get(&step.client) => return kv::perform(db, step, &self.driver),
+            _ if let Ok(db) = self.tables.get(&step.client) => return tables::perform(&db, step, &self.driver),
             "chain" => self.chains.put(chain, (self.client(step)?.blocking, Next::default())),
             "end_chain" => drop(self.chains.take(chain)?),
             "begin" if step.chain.is_some() => return self.begin_in(chain, step),
@@ -207,8 +219,7 @@ impl Adapter {
     }
 }
 
-fn connect(step: &Step, tasks: Tasks<'_>) -> Result<Connected, Failed> {
-    let addresses = step.addresses.join(",");
+fn client_options(step: &Step) -> Result<ClientOptions, Failed> {
     let mut options = ClientOptions::default();
     if let Some(timeout) = step.timeout() {
         (options.request_timeout, options.connect_timeout) = (timeout, options.connect_timeout.min(timeout));
@@ -220,6 +231,11 @@ fn connect(step: &Step, tasks: Tasks<'_>) -> Result<Connected, Failed> {
         let certificates = std::fs::read(path).map_err(Failed::invalid_argument)?;
         options.tls = Some(Tls::trusting(&certificates).map_err(Failed::invalid_argument)?);
     }
+    Ok(options)
+}
+
+fn connect(step: &Step, tasks: Tasks<'_>) -> Result<Connected, Failed> {
+    let (addresses, options) = (step.addresses.join(","), client_options(step)?);
     let settle_for = step.timeout().map_or(SETTLE_FOR_DEFAULT, |_| Duration::ZERO);
     let connected = if step.r#async {
         let client = match step.timeout() {
@@ -266,12 +282,12 @@ fn call(connected: &Connected, step: &Step, tasks: Tasks<'_>) -> Result<Value, F
         }
         ("store_cleaned", _) => client.store_cleaned(&store()?, step.bound.0).map(|()| json!({}))?,
         ("fork", _) => commit_in_child(client, &step.key.0)?,
-        (op, _) => return Err(unknown(op)),
+        (op, _) => return Err(Failed::unknown(op)),
     })
 }
 
 fn lease_batches(client: &Client, step: &Step) -> Result<Vec<Value>, Failed> {
-    let stores: Vec<&str> = step.stores.iter().map(String::as_str).collect();
+    let stores: Vec<&str> = step.stores.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let batches = client.lease_batches(&stores, 100, 30_000)?.into_iter().map(|batch| {
         let parts = batch.parts.iter().map(|part| (part.store.as_str(), part.writes.as_deref().map(String::from_utf8_lossy)));
         json!({"pointer": batch.tx.to_string(), "version": batch.version.to_string(), "parts": parts.collect::<Value>()})
@@ -284,8 +300,4 @@ fn start_options(step: &Step) -> StartOptions {
     let BeginOptions { kind, timeout_ms, detached, .. } = step.begin_options();
     let (label, isolation, form) = (step.label.as_deref().map(Arc::from), Isolation::Serializable, CommitForm::OneStep);
     StartOptions { kind, timeout_ms, detached, label, isolation, form, ..StartOptions::default() }
-}
-
-fn unknown(name: &str) -> Failed {
-    Failed::other(format!("{name:?} is not known"))
 }

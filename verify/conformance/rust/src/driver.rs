@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use seriatim_client::BoxError;
 
 use crate::failure::{Failed, Refusal};
+use crate::step::Step;
 
 pub fn report(id: u64, result: Result<Value, Failed>) {
     match result {
@@ -20,22 +21,43 @@ pub fn report(id: u64, result: Result<Value, Failed>) {
 #[derive(Default)]
 pub struct Driver {
     next: AtomicU64,
-    waiting: Mutex<HashMap<u64, mpsc::Sender<Option<Refusal>>>>,
+    waiting: Mutex<HashMap<u64, mpsc::Sender<Value>>>,
 }
 
 impl Driver {
     /// Blocks until the driver answers.
-    pub fn call(&self, mut fields: Value) -> Result<(), BoxError> {
+    pub fn call(&self, fields: Value) -> Result<(), BoxError> {
+        Ok(self.ask(fields).map(drop)?)
+    }
+
+    /// Does the driver's operations for a step, until it has no more.
+    pub fn operate(&self, step: &Step, mut act: impl FnMut(&Step) -> Result<Value, Failed>) -> Result<(), Failed> {
+        let (mut call, mut failure) = (json!({"method": "operate", "step": step.id}), None);
+        loop {
+            let op = self.ask(call.clone())?["do"].take();
+            let Some(op): Option<Step> = serde_json::from_value(op).map_err(Failed::other)? else { return Ok(()) };
+            if op.op == "rethrow" {
+                return Err(failure.unwrap_or_else(|| Failed::other("no operation has failed")));
+            }
+            call["last"] = match act(&op) {
+                Ok(fields) => json!({"ok": fields}),
+                Err(failed) => json!({"error": failure.insert(failed).0}),
+            };
+        }
+    }
+
+    fn ask(&self, mut fields: Value) -> Result<Value, Refusal> {
         let number = self.next.fetch_add(1, Ordering::Relaxed) + 1;
         let (sender, answer) = mpsc::channel();
         self.waiting.lock().unwrap().insert(number, sender);
         fields["call"] = number.into();
         println!("{fields}");
-        answer.recv()?.map_or(Ok(()), |refusal| Err(refusal.into()))
+        let answer = answer.recv().expect("the sender is kept until it has sent");
+        if let Some(text) = answer["fail"].as_str() { Err(Refusal(text.to_owned())) } else { Ok(answer) }
     }
 
-    pub fn answered(&self, call: u64, fail: Option<&str>) {
+    pub fn answered(&self, call: u64, answer: Value) {
         let caller = self.waiting.lock().unwrap().remove(&call).expect("the driver answers each call once");
-        caller.send(fail.map(|text| Refusal(text.to_owned()))).expect("the caller waits");
+        caller.send(answer).expect("the caller waits");
     }
 }

@@ -3,11 +3,13 @@
 use std::fmt::{self, Display};
 
 use serde_json::{Value, json};
+use seriatim_client::tables::{FailureKind, FeedReason};
 use seriatim_client::{Cause, ContextError, Error, Failure, Outcome, ProtocolError, ServerError, TransactionState};
 use seriatim_core::{BeginError, CommitError, CommitNumber, WritePointer};
+use seriatim_kv::Error as KvError;
 use seriatim_wire::ErrorCode;
 
-use crate::step::{key_text, status_fields};
+use crate::step::{bytes_text, key_text, status_fields};
 
 /// The adapter's own error, after an answer with `fail`.
 #[derive(Debug)]
@@ -22,11 +24,24 @@ impl Display for Refusal {
 impl std::error::Error for Refusal {}
 
 /// The fields of a step's error.
+#[derive(Clone, Debug)]
 pub struct Failed(pub Value);
+
+impl Display for Failed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl std::error::Error for Failed {}
 
 impl Failed {
     pub fn other(message: impl Display) -> Failed {
         Failed::new(kind("other"), message, false)
+    }
+
+    pub fn unknown(name: &str) -> Failed {
+        Failed::other(format!("{name:?} is not known"))
     }
 
     pub fn invalid_argument(message: impl Display) -> Failed {
@@ -83,6 +98,64 @@ impl From<ContextError> for Failed {
     }
 }
 
+impl From<Refusal> for Failed {
+    fn from(refusal: Refusal) -> Failed {
+        Failed::new(kind("failed"), refusal, false).with("outcome", "not-committed")
+    }
+}
+
+impl From<KvError> for Failed {
+    fn from(error: KvError) -> Failed {
+        Failed::from(&error)
+    }
+}
+
+impl From<&KvError> for Failed {
+    fn from(error: &KvError) -> Failed {
+        let fields = match error {
+            _ if let Some(own) = error.abort_reason::<Failed>() => return own.clone(),
+            KvError::RetriesExhausted { last, .. } => return Failed::from(&**last),
+            KvError::Conflict { table, key, csn, winner, label, .. }
+            | KvError::RangeConflict { table, prefix: key, csn, winner, label, .. } => {
+                let is_range = matches!(error, KvError::RangeConflict { .. });
+                in_table(conflict(*csn, *winner, label.as_deref()), table, key, is_range)
+            }
+            KvError::Unknown { tx, .. } => unknown(*tx),
+            KvError::Store(_) | KvError::StoreRefused(_) | KvError::Mismatch(_) => kind("store"),
+            _ if matches!(error, KvError::Transport(_)) || error.retry_after().is_some() => kind("unavailable"),
+            _ if error.is_retryable() => kind("lost"),
+            _ => kind("invalid-argument"),
+        };
+        let outcome = if error.outcome() == seriatim_kv::Outcome::Unknown { "unknown" } else { "not-committed" };
+        Failed::new(fields, error, error.is_retryable()).with("outcome", outcome)
+    }
+}
+
+fn of_table_failure(failure: &FailureKind) -> Value {
+    match failure {
+        FailureKind::Conflict(lost) => {
+            in_table(conflict(lost.csn, lost.winner, Some(&lost.label)), &lost.table, &lost.key, lost.is_range)
+        }
+        FailureKind::Lost => kind("lost"),
+        FailureKind::Invalid => kind("invalid-argument"),
+        FailureKind::Again | FailureKind::Unavailable => kind("unavailable"),
+        FailureKind::Store => kind("store"),
+        FailureKind::Feed(reason, position) => {
+            let reason = match reason {
+                FeedReason::Gone => "gone",
+                FeedReason::Restored => "restored",
+                _ => "other",
+            };
+            json!({"kind": "feed", "reason": reason, "position": position})
+        }
+        _ => kind("other"),
+    }
+}
+
+fn in_table(conflict: Value, table: &str, key: &[u8], is_range: bool) -> Value {
+    Failed(conflict).with("table", table).with("key", bytes_text(key)).with("range", is_range).0
+}
+
 fn of_error(error: &Error) -> Value {
     match error {
         _ if error.is_untrusted() => kind("untrusted"),
@@ -105,7 +178,8 @@ fn of_error(error: &Error) -> Value {
         Error::Unknown { tx, .. } => unknown(*tx),
         Error::Server(error) => of_reply(error),
         Error::Connect { cause, .. } | Error::Lost(cause) => of_cause(cause),
-        Error::InvalidArgument(_) => kind("invalid-argument"),
+        Error::InvalidArgument(_) | Error::TooLarge { .. } => kind("invalid-argument"),
+        Error::Table(failure) => of_table_failure(&failure.kind),
         _ => kind("other"),
     }
 }
@@ -113,7 +187,7 @@ fn of_error(error: &Error) -> Value {
 fn of_cause(cause: &Cause) -> Value {
     match cause {
         Cause::Server(error) => of_reply(error),
-        Cause::OtherStore => kind("wrong-store"),
+        Cause::OtherStore | Cause::NotSequencer | Cause::NotTableServer => kind("wrong-store"),
         Cause::Protocol(ProtocolError::PointerWentBack { .. } | ProtocolError::SnapshotWentBack { .. }) => {
             kind("went-back")
         }

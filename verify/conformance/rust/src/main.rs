@@ -6,8 +6,10 @@ mod driver;
 mod failure;
 #[allow(unsafe_code, reason = "a real fork")]
 mod fork;
+mod kv;
 mod participants;
 mod step;
+mod tables;
 mod tasks;
 mod transaction;
 
@@ -28,7 +30,7 @@ fn main() -> std::io::Result<()> {
     for line in std::io::stdin().lines() {
         let message: Value = serde_json::from_str(&line?)?;
         if let Some(call) = message["answer"].as_u64() {
-            adapter.driver.answered(call, message["fail"].as_str());
+            adapter.driver.answered(call, message);
             continue;
         }
         let step: Step = serde_json::from_value(message)?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use seriatim_core::{BeginOptions, Kind, Status, WritePointer};
+use seriatim_core::{BeginOptions, Isolation, Kind, Status, WritePointer};
 
 /// The fields of all operations. An absent one is empty.
 #[derive(Default, Deserialize)]
@@ -49,12 +49,40 @@ pub struct Step {
     pub bound: Pointer,
     pub count: u64,
     pub store: String,
-    pub stores: Vec<String>,
+    /// Names, or the path of a stores file.
+    pub stores: Value,
+
+    pub serializable: bool,
+    pub attempts: Option<u32>,
+    pub table: String,
+    pub keys: Vec<Key>,
+    pub value: Key,
+    pub times: Option<usize>,
+    pub amount: String,
+    pub topic: String,
+    pub payload: Key,
+    pub prefix: Key,
+    pub start: Key,
+    pub end: Option<Key>,
+    pub limit: Option<usize>,
+
+    pub holder: Option<String>,
+    pub after: Option<String>,
+    pub position: String,
+    pub wait_ms: u64,
 }
 
 impl Step {
     pub fn timeout(&self) -> Option<Duration> {
         self.timeout_ms.map(Duration::from_millis)
+    }
+
+    pub fn isolation(&self) -> Isolation {
+        if self.serializable { Isolation::Serializable } else { Isolation::Snapshot }
+    }
+
+    pub fn repeated_value(&self) -> Vec<u8> {
+        self.value.0.repeat(self.times.unwrap_or(1))
     }
 
     pub fn begin_options(&self) -> BeginOptions {
@@ -81,6 +109,12 @@ impl TryFrom<String> for Pointer {
 #[serde(try_from = "String")]
 pub struct Key(pub Vec<u8>);
 
+impl AsRef<[u8]> for Key {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
 impl TryFrom<String> for Key {
     type Error = String;
 
@@ -95,8 +129,23 @@ impl TryFrom<String> for Key {
 pub fn key_text(key: &[u8]) -> String {
     match str::from_utf8(key) {
         Ok(text) if !text.contains(char::is_control) => text.to_owned(),
-        _ => key.iter().fold("hex:".to_owned(), |text, byte| text + &format!("{byte:02x}")),
+        _ => hex(key),
     }
+}
+
+/// A key, value or payload of a table, in a result.
+pub fn bytes_text(bytes: impl AsRef<[u8]>) -> String {
+    let text = str::from_utf8(bytes.as_ref()).ok().filter(|text| !text.starts_with("hex:"));
+    text.map_or_else(|| hex(bytes.as_ref()), str::to_owned)
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold("hex:".to_owned(), |text, byte| text + &format!("{byte:02x}"))
+}
+
+/// The field `values`.
+pub fn values_fields(values: &[Option<Vec<u8>>]) -> Value {
+    json!({"values": Value::from_iter(values.iter().map(|value| value.as_ref().map(bytes_text)))})
 }
 
 /// The fields `status` and `csn`.
