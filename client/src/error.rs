@@ -154,7 +154,7 @@ pub enum Error {
         max: usize,
     },
     /// An entry of a table does not have the type that the caller asked for. Its transaction can go on.
-    #[error("cannot read the entry with key {} as {expected}: read its bytes instead", quote(key))]
+    #[error("cannot read the entry with key {} as {expected}: use another type, or its bytes", quote(key))]
     WrongType {
         /// The entry's key.
         key: Vec<u8>,

@@ -18,5 +18,6 @@ mod outcomes;
 mod runs;
 mod session;
 mod support;
+mod tables;
 mod tasks;
 mod views;

@@ -1,0 +1,170 @@
+//! The client of tables, with replies and calls that the conformance suite cannot make.
+
+use std::io::Write as _;
+use std::net::TcpListener;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc::{self, Receiver};
+use std::time::Duration;
+
+use seriatim_client::tables::{Entry, Failure, FailureKind, FollowOptions, Tables};
+use seriatim_client::{BoxError, Cause, ClientOptions, CommitNumber, Error, WritePointer};
+use seriatim_wire::tables::replies::{Commit, Followed, Found, Reply};
+use seriatim_wire::tables::{Action, Call, Follow, FollowAction, Step, Target};
+use seriatim_wire::{Features, FrameBuffer, HelloLimits, HelloReply, Op, SequencerId, VERSION};
+
+const TX: WritePointer = WritePointer(7);
+const BODY_BYTES: u32 = 64 << 10;
+const START: &str = "0000000000000001:0";
+
+/// A client of a server that takes one connection, and the transactions that it aborts. `script` may replace a reply.
+fn open(
+    mut script: impl FnMut(&Call<'_>) -> Option<Reply<'static>> + Send + 'static,
+) -> (Tables, Receiver<WritePointer>) {
+    let (listener, (aborted, aborts)) = (TcpListener::bind("127.0.0.1:0").unwrap(), mpsc::channel());
+    let (address, limits) =
+        (listener.local_addr().unwrap(), HelloLimits { body_bytes: BODY_BYTES, ..HelloLimits::default() });
+    let hello = HelloReply { version: VERSION, store: SequencerId(1), boot: 1, server_time_ms: 0, limits };
+    std::thread::spawn(move || {
+        let (mut stream, mut frames) = (listener.accept().unwrap().0, FrameBuffer::new(BODY_BYTES));
+        while frames.read_from(&mut stream).is_ok_and(|count| count > 0) {
+            let mut out = Vec::new();
+            while let Some(frame) = frames.next_frame().unwrap() {
+                if frame.op == Op::Hello as u8 {
+                    hello.encode_with(&mut out, frame.id, Features::TABLES);
+                    continue;
+                }
+                let call = Call::decode(&frame).unwrap();
+                let mut reply = call.op().reply(&mut out, frame.id);
+                if let Call::Transaction(Step { target: Target::Open(tx), action: Action::Abort, .. }) = call {
+                    _ = aborted.send(tx);
+                    usual_reply(&call).put(reply.body());
+                } else {
+                    script(&call).unwrap_or_else(|| usual_reply(&call)).put(reply.body());
+                }
+                reply.finish();
+            }
+            _ = stream.write_all(&out);
+        }
+    });
+    let db = Tables::open(address, ClientOptions::default()).unwrap();
+    db.set_reply_timeout(Duration::MAX);
+    (db, aborts)
+}
+
+/// Each key is its own value, and each poll finds three commits.
+fn usual_reply(call: &Call<'_>) -> Reply<'static> {
+    let commit = |csn| Commit { position: format!("{START}{csn}"), tx: TX, at_ms: 0, label: "", writes: Vec::new() };
+    let followed = match call {
+        Call::Transaction(step) => {
+            return found(match &step.action {
+                Action::Get(read) => Found::Values(read.keys.iter().map(|key| Some(key.to_vec())).collect()),
+                Action::Commit => Found::Committed(CommitNumber(1)),
+                _ => Found::Nothing,
+            });
+        }
+        Call::Follow(Follow { action: FollowAction::Poll(_), .. }) => {
+            ("0000000000000001:9", Followed::Commits([1, 2, 3].map(commit).into()))
+        }
+        Call::Follow(Follow { action: FollowAction::FirstCopy(_), .. }) => (START, Followed::Copy(TX)),
+        _ => (START, Followed::Nothing),
+    };
+    Reply::Follow(b"cursor", Ok(followed))
+}
+
+fn found(found: Found) -> Reply<'static> {
+    Reply::Transaction(Ok((TX, found)))
+}
+
+fn lost() -> Failure {
+    Failure::new(FailureKind::Lost, "lost\x1b").retry_after(0)
+}
+
+#[track_caller]
+fn assert_aborted(aborts: &Receiver<WritePointer>) {
+    assert_eq!(aborts.recv_timeout(Duration::from_secs(20)), Ok(TX));
+}
+
+#[test]
+fn wrong_type_leaves_the_transaction_usable() {
+    let (db, _) = open(|_| None);
+    let result = db.run(|tx| {
+        assert!(matches!(tx.get_as::<i64>("t", "many"), Err(Error::WrongType { key, .. }) if key == b"many"));
+        assert!(matches!(tx.get_as::<String>("t", [0xff]), Err(Error::WrongType { .. })));
+        tx.get_many_as::<i64>("t", &["-1", "2"])
+    });
+    assert_eq!(result.unwrap(), [Some(-1), Some(2)]);
+    let entry = |value: &[u8]| Entry { key: b"k".into(), value: value.into() };
+    assert_eq!((entry(&[0xff; 8]).counter().ok(), entry(b"1").counter().ok()), (Some(-1), None));
+}
+
+#[test]
+fn requests_keep_to_a_small_frame_limit() {
+    let (db, keys) = (open(|_| None).0.with_label(&"€".repeat(1000)), [[1; 16 << 10]; 9]);
+    let result = db.run(|tx| {
+        assert!(matches!(tx.put("t", "k", [0; BODY_BYTES as usize]), Err(Error::TooLarge { .. })));
+        [65_000, 30_000, 30_000, 30_000, 1, 65_000].iter().try_for_each(|len| tx.put("t", "k", vec![0; *len]))?;
+        tx.get_many("t", &keys)
+    });
+    assert_eq!(result.unwrap().len(), keys.len());
+}
+
+#[test]
+fn only_a_transactions_own_failure_is_retried() {
+    let mut failures = vec![lost()];
+    let ((db, _), mut attempts) = (open(move |_| failures.pop().map(|it| Reply::Transaction(Err(it)))), 0);
+    let result: Result<(), BoxError> = db.run(|tx| {
+        attempts += 1;
+        tx.get("t", "k").map_err(|_| "wrapped")?;
+        Err(Error::Table(lost()).into()) // as from a nested run
+    });
+    assert_eq!((attempts, result.unwrap_err().to_string().as_str()), (2, r"lost\u{1b}"));
+}
+
+#[test]
+fn panic_aborts_and_leaves_the_client_usable() {
+    let (db, aborts) = open(|_| None);
+    catch_unwind(AssertUnwindSafe(|| db.run(|tx| tx.get("t", "k").inspect(|_| panic!("a bug"))))).unwrap_err();
+    assert_aborted(&aborts);
+    db.get("t", "k").unwrap();
+    assert!(aborts.try_recv().is_err());
+}
+
+#[test]
+fn late_reply_to_a_begin_is_aborted() {
+    let (release, released) = mpsc::channel();
+    let (db, aborts) = open(move |_| released.recv().unwrap());
+    assert!(matches!(db.with_request_timeout(Duration::ZERO).snapshot(), Err(Error::TimedOut { .. })));
+    release.send(None).unwrap();
+    assert_aborted(&aborts);
+}
+
+#[test]
+fn malformed_reply_to_a_read_is_a_protocol_error() {
+    for values in [vec![], vec![None, None]] {
+        let (db, _) = open(move |_| Some(found(Found::Values(values.clone()))));
+        assert!(matches!(db.get("t", "k"), Err(Error::Lost(Cause::Protocol(_)))));
+    }
+}
+
+#[test]
+fn malformed_reply_to_a_commit_leaves_it_in_doubt() {
+    for reply in [found(Found::Nothing), Reply::Transaction(Ok((WritePointer(8), Found::Committed(CommitNumber(1)))))] {
+        let (db, _) = open(move |call| {
+            matches!(call, Call::Transaction(Step { action: Action::Commit, .. })).then(|| reply.clone())
+        });
+        let result = db.run(|tx| tx.put("t", "k", "v"));
+        assert!(matches!(result, Err(Error::Unknown { tx: TX, cause: Cause::Protocol(_) })), "{result:?}");
+    }
+}
+
+#[test]
+fn follower_loses_no_commit_when_an_iteration_stops() {
+    let mut follower = open(|_| None).0.follow(FollowOptions::default()).unwrap();
+    let first = follower.commits().next().unwrap().unwrap();
+    follower.acknowledge(first.position).unwrap();
+    assert_eq!(follower.position(), first.position);
+    assert_eq!(Vec::from_iter(follower.poll(Duration::MAX).unwrap().iter().map(|it| it.position.csn.0)), [2, 3]);
+    follower.commits().next();
+    follower.first_copy().unwrap();
+    assert_eq!(follower.position().to_string(), START);
+}
