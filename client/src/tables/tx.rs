@@ -76,8 +76,8 @@ impl Tx {
         self.write(Write::Delete(table, key.as_ref()))
     }
 
-    /// Adds to a counter, without a conflict with other adds. A table holds counters if the first transaction that writes
-    /// to it uses them.
+    /// Adds to a counter, without a conflict with other adds. A table holds counters if its first write is this or
+    /// [`Tx::set_counter`], and then refuses [`Tx::put`].
     pub fn add(&self, table: &str, key: impl AsRef<[u8]>, amount: i64) -> Result<(), Error> {
         self.write(Write::Add(table, key.as_ref(), amount))
     }
