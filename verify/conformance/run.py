@@ -19,17 +19,18 @@ from typing import Optional
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "clients/python"))  # The driver uses its encoders.
 
 import conformance.scenarios  # noqa: F401
-from conformance.adapter import BOTH_APIS, LANGUAGES, Adapter, build
+from conformance.adapter import BOTH_APIS, BOTH_TABLE_APIS, LANGUAGES, Adapter, build
 from conformance.scenario import SCENARIOS, Scenario, Stage
+from conformance.servers import Shared
 
 SCENARIO_SECONDS = 90
 
 
-async def perform(scenario: Scenario, language: str, shared: Adapter, futures: bool) -> Optional[str]:
+async def perform(scenario: Scenario, language: str, shared: Adapter, futures: bool, servers: Shared) -> Optional[str]:
     """What went wrong, or None."""
     adapter = await Adapter.start(language) if scenario.alone else shared
     with tempfile.TemporaryDirectory(prefix="seriatim-suite-") as directory:
-        stage = Stage(language, adapter, futures, Path(directory))
+        stage = Stage(language, adapter, futures, Path(directory), servers)
         task = asyncio.create_task(scenario.function(stage))
         try:
             done, _ = await asyncio.wait([task], timeout=SCENARIO_SECONDS)
@@ -51,25 +52,29 @@ async def perform(scenario: Scenario, language: str, shared: Adapter, futures: b
                 await adapter.kill()
 
 
-async def run(scenarios: list[Scenario], languages: list[str], jobs: int) -> dict[tuple[str, str], list[Optional[str]]]:
+async def run(
+    scenarios: list[Scenario], languages: list[str], jobs: int, directory: Path
+) -> dict[tuple[str, str], list[Optional[str]]]:
     """For each scenario and language, the result with each API."""
     adapters = {language: await Adapter.start(language) for language in languages}
     results: dict[tuple[str, str], list[Optional[str]]] = {}
-    slots = asyncio.Semaphore(jobs)
+    slots, servers = asyncio.Semaphore(jobs), Shared(directory)
 
     async def one(scenario: Scenario, language: str, futures: bool) -> None:
         async with slots:
-            result = await perform(scenario, language, adapters[language], futures)
+            result = await perform(scenario, language, adapters[language], futures, servers)
         results.setdefault((scenario.name, language), []).append(result)
 
     def apis(scenario: Scenario, language: str) -> list[bool]:
         if language not in scenario.languages:
             return []
-        return [scenario.futures] if scenario.futures is not None else [False, True] if language in BOTH_APIS else [False]
+        both = BOTH_TABLE_APIS if scenario.name.startswith("table ") else BOTH_APIS
+        return [scenario.futures] if scenario.futures is not None else [False, True] if language in both else [False]
 
     try:
         await asyncio.gather(*(one(each, name, api) for each in scenarios for name in languages for api in apis(each, name)))
     finally:
+        await servers.kill()
         for adapter in adapters.values():
             await adapter.kill()
     return results
@@ -88,13 +93,14 @@ def main() -> int:
     for language in [] if arguments.no_build else arguments.clients:
         build(language)
     start = time.monotonic()
-    results = asyncio.run(run(scenarios, arguments.clients, arguments.jobs))
+    with tempfile.TemporaryDirectory(prefix="seriatim-suite-") as directory:
+        results = asyncio.run(run(scenarios, arguments.clients, arguments.jobs, Path(directory)))
 
-    print(f"{'':32}" + "".join(f"{language:>8}" for language in arguments.clients))
+    print(f"{'':36}" + "".join(f"{language:>8}" for language in arguments.clients))
     for scenario in scenarios:
         row = [results.get((scenario.name, language)) for language in arguments.clients]
         print(
-            f"{scenario.name:32}" + "".join(f"{'-' if cell is None else 'FAILED' if any(cell) else 'ok':>8}" for cell in row)
+            f"{scenario.name:36}" + "".join(f"{'-' if cell is None else 'FAILED' if any(cell) else 'ok':>8}" for cell in row)
         )
     failures = [f"{language}, {name}: {why}" for (name, language), cell in sorted(results.items()) for why in cell if why]
     print(*failures, sep="\n", end="\n" * bool(failures))

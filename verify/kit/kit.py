@@ -6,6 +6,7 @@ It does not import our client, because the compatibility tests run with that of 
 from __future__ import annotations
 
 import atexit
+import functools
 import json
 import re
 import signal
@@ -113,6 +114,8 @@ class Server(Process, Listener):
     One that restarts, or whose address is used after its end, needs a `reserved_address` and `--admin`.
     """
 
+    COMMAND: tuple[str, ...] = ("serve",)
+
     def __init__(self, binary: Union[str, Path], data: Path, *options: str, address: str = "127.0.0.1:0") -> None:
         super().__init__(data.with_suffix(".log"))
         self.binary, self.data, self.options, self.address = binary, data, options, address
@@ -123,8 +126,8 @@ class Server(Process, Listener):
     def launch(self, *more: str) -> None:
         """Starts it with further options for this run, and does not wait."""
         self._ports_file.unlink(missing_ok=True)
-        options = [*self.options, *more, *([] if "--dev" in self.options else ["--data", self.data])]
-        self.spawn(self.binary, "serve", "--listen", self.address, "--ports-file", self._ports_file, *options)
+        options = [*self.options, *more, *([] if {"--dev", "--stores"} & set(self.options) else ["--data", self.data])]
+        self.spawn(self.binary, *self.COMMAND, "--listen", self.address, "--ports-file", self._ports_file, *options)
 
     def listens(self) -> bool:
         """Reads the addresses, once it listens. Fails if it has ended."""
@@ -146,8 +149,40 @@ class Server(Process, Listener):
         return self
 
 
-def redis(log: Path, *options: object) -> Process:
+class TableServer(Server):
+    """`seriatim tables serve`."""
+
+    COMMAND = ("tables", "serve")
+
+
+def redis(log: Path, *options: object, program: str = "redis-server") -> Process:
     """A running Redis that takes no snapshots, with its files beside its log."""
-    process = Process(log).spawn("redis-server", "--save", "", "--dir", log.parent, *options)
+    process = Process(log).spawn(program, "--save", "", "--dir", log.parent, *options)
     process.says("(?i)ready to accept")
     return process
+
+
+@functools.cache
+def _recent_redis() -> str:
+    return subprocess.check_output([Path(__file__).resolve().parents[2] / ".ci/redis-server"], text=True).strip()
+
+
+class Store(Process, Listener):
+    """A Redis with an append-only file, recent enough for a logged database. A restart keeps its data and its address."""
+
+    def __init__(self, directory: Path, sync: str = "everysec") -> None:
+        directory.mkdir()
+        super().__init__(directory / "redis.log")
+        self.address, self._sync = reserved_address(), sync
+
+    def start(self) -> Store:
+        options = "--bind", self.host, "--port", self.port, "--appendonly", "yes", "--appendfsync", self._sync
+        self.process = redis(self.log, *options, program=_recent_redis()).process
+        return self
+
+
+def stores_file(directory: Path, stores: list[Store]) -> str:
+    """Writes the file for `--stores`, and returns its path."""
+    file = directory / "stores.toml"
+    file.write_text("".join(f'store-{number} = "redis://{store.address}"\n' for number, store in enumerate(stores)))
+    return str(file)

@@ -10,7 +10,7 @@ import os
 import subprocess
 from collections.abc import Awaitable
 from pathlib import Path
-from typing import Any, Callable, Optional
+from typing import Any, Callable, Union
 
 from .network import name_service
 
@@ -18,10 +18,11 @@ ROOT = Path(__file__).resolve().parents[3]
 LANGUAGES = ("rust", "python", "java", "go", "node")
 BOTH_APIS = ("python", "java")
 """Their adapters have every step both blocking and with futures."""
+BOTH_TABLE_APIS = ("python",)
 
 Json = dict[str, Any]
-Callee = Callable[[Json], Awaitable[Optional[str]]]
-"""Answers an adapter's call: with None, or with the reason why the caller must fail."""
+Callee = Callable[[Json], Awaitable[Union[None, str, Json]]]
+"""Answers an adapter's call: with None, with an operation, or with the reason why the caller must fail."""
 
 
 class Failure(Exception):
@@ -103,8 +104,10 @@ class Adapter:
 
     async def _answer(self, call: Json) -> None:
         callee = self.callees.get(call.get("participant", call.get("step")))
-        why = "nothing waits for this call" if callee is None else await callee(call)
-        self._write({"answer": call["call"], **({} if why is None else {"fail": why})})
+        answer = "nothing waits for this call" if callee is None else await callee(call)
+        self._write(
+            {"answer": call["call"], **({} if answer is None else {"fail" if isinstance(answer, str) else "do": answer})}
+        )
 
     async def kill(self) -> None:
         """Returns once the driver has answered, or given up, every call of this adapter."""

@@ -71,6 +71,9 @@ class Client:
     async def step(self, op: str, **fields: object) -> Json:
         return await self.adapter.step(op, client=self.name, **fields)
 
+    async def close(self) -> None:
+        await self.step("close")
+
     async def begin(self, **options: object) -> Transaction:
         name = f"tx-{self.adapter.number()}"
         step = self.adapter.step if "chain" in options else self.step

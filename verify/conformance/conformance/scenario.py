@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import secrets
 from collections.abc import Awaitable, Coroutine
 from pathlib import Path
 from typing import Any, Callable, NamedTuple, Optional, Union
@@ -13,21 +14,25 @@ from proxy import Proxy
 from .adapter import LANGUAGES, Adapter, AdapterExited, Failure, Json, StepError
 from .handles import PATIENT, Client, patiently
 from .network import Impostor, Manner
-from .servers import Cluster, Server, command, own_host
+from .servers import Cluster, Server, Shared, command, own_host
+from .tables import Tables
 
 
 class Stage:
     """One run of a scenario with one client. Everything that it starts ends with it."""
 
-    def __init__(self, language: str, adapter: Adapter, futures: bool, directory: Path) -> None:
+    def __init__(self, language: str, adapter: Adapter, futures: bool, directory: Path, shared: Shared) -> None:
         self.language, self.adapter, self.directory = language, adapter, directory
+        self.shared = shared
+        self.name = f"{language}-{secrets.token_hex(6)}"
+        """For its table, labels and holders on a shared server."""
         self._futures = futures
         self._numbers = itertools.count()
-        self._clients: list[Client] = []
+        self._clients: list[Union[Client, Tables]] = []
         self._started: list[Union[Server, Cluster, Proxy[Server], Impostor]] = []
 
-    async def server(self, *options: str, host: Optional[str] = None) -> Server:
-        server = Server(self.directory / f"server-{next(self._numbers)}", *options, host=host)
+    async def server(self, *options: str, host: Optional[str] = None, kind: type[Server] = Server) -> Server:
+        server = kind(self.directory / f"server-{next(self._numbers)}", *options, host=host)
         self._started.append(server)
         return await server.start()
 
@@ -53,8 +58,22 @@ class Stage:
         return made
 
     async def connect(self, *addresses: str, **options: object) -> Client:
-        self._clients.append(await Client.connect(self.adapter, addresses, **{"async": self._futures, **options}))
-        return self._clients[-1]
+        client = await Client.connect(self.adapter, addresses, **{"async": self._futures, **options})
+        self._clients.append(client)
+        return client
+
+    async def tables(self, *addresses: str, **options: object) -> Tables:
+        """A client of these table servers, by default of the shared one."""
+        addresses = addresses or ((await self.shared.tables()).address,)
+        options = {"async": self._futures, "timeout_ms": PATIENT, "reply_timeout_ms": PATIENT, **options}
+        db = await patiently(lambda: Tables(self.adapter, self.name).open("open_tables", addresses, **options))
+        self._clients.append(db)
+        return db
+
+    async def proxied_tables(self, **options: object) -> tuple[Proxy[Server], Tables, Tables]:
+        """A proxy for the shared table server, a client behind it, and a direct one."""
+        proxy = await self.proxy(await self.shared.tables())
+        return proxy, await self.tables(proxy.address, **options), await self.tables()
 
     async def direct(self, **options: object) -> tuple[Server, Client]:
         server = await self.server()
@@ -73,7 +92,7 @@ class Stage:
     async def close_clients(self) -> None:
         for client in self._clients:
             with contextlib.suppress(StepError, AdapterExited):  # The scenario may have closed it.
-                await client.step("close")
+                await client.close()
 
     async def stop_servers(self) -> None:
         for started in reversed(self._started):

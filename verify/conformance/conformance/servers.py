@@ -61,12 +61,14 @@ async def command(*arguments: str) -> Optional[Json]:
 class Server(kit.Listener):
     """`seriatim serve`. After a kill it starts again at the same addresses."""
 
+    _KIND = kit.Server
+    _DEFAULTS: tuple[str, ...] = "--admin", "off", "--conflict-index-mb", "4", "--open-max", "16384", "--no-busy-poll"
+
     def __init__(self, directory: Path, *options: str, host: Optional[str] = None) -> None:
         directory.mkdir()
         self.directory, self.data = directory, directory / "data"
         self.address = self.peers = f"{host or own_host()}:0"
-        defaults = "--admin", "off", "--conflict-index-mb", "4", "--open-max", "16384", "--no-busy-poll"
-        self._server = kit.Server(BINARY, self.data, *defaults, *options, address=self.address)
+        self._server = self._KIND(BINARY, self.data, *self._DEFAULTS, *options, address=self.address)
 
     async def start(self, *more: str) -> Server:
         self._server.launch(*more)
@@ -119,6 +121,50 @@ class Server(kit.Listener):
         await until(f"transaction {pointer} is {status}", ended, 15)
         if (found := await self.status(pointer)) != status:
             raise Failure(f"the transaction is {found}, not {status}")
+
+
+class TableServer(Server):
+    """`seriatim tables serve`."""
+
+    _KIND = kit.TableServer
+    _DEFAULTS = ()
+
+
+class Shared:
+    """The servers for all scenarios that harm none. Each starts when it is first needed."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory, self._lock = directory, asyncio.Lock()
+        self._servers: dict[str, Server] = {}
+        self._store: Optional[kit.Store] = None
+
+    async def _server(self, name: str, kind: type[Server], *options: str) -> Server:
+        async with self._lock:
+            if name not in self._servers:
+                self._servers[name] = kind(self._directory / name, *options)
+                await self._servers[name].start()
+        return self._servers[name]
+
+    async def sequencer(self) -> Server:
+        return await self._server("sequencer", Server)
+
+    async def tables(self) -> Server:
+        """A table server with a database of its own."""
+        return await self._server("tables", TableServer, "--dev")
+
+    async def pair(self) -> list[Server]:
+        """Two table servers of one database in Redis."""
+        if self._store is None:
+            self._store = kit.Store(self._directory / "store").start()
+            self._stores_file = kit.stores_file(self._directory, [self._store])
+        options = "--stores", self._stores_file, "--addr", (await self.sequencer()).address
+        return [await self._server(name, TableServer, *options) for name in ("first", "second")]
+
+    async def kill(self) -> None:
+        for server in self._servers.values():
+            await server.kill()
+        if self._store is not None:
+            self._store.kill()
 
 
 class Cluster:

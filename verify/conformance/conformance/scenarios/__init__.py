@@ -1,6 +1,23 @@
 """Importing a module registers its scenarios."""
 
-from . import access, callers, deadlines, ends, failover, finding, hot_keys, lost, stores, transactions, unsound
+from . import (
+    access,
+    callers,
+    deadlines,
+    ends,
+    failover,
+    finding,
+    hot_keys,
+    lost,
+    stores,
+    table_api,
+    table_faults,
+    table_feed,
+    table_isolation,
+    table_requests,
+    transactions,
+    unsound,
+)
 
 __all__ = [
     "access",
@@ -12,6 +29,11 @@ __all__ = [
     "hot_keys",
     "lost",
     "stores",
+    "table_api",
+    "table_faults",
+    "table_feed",
+    "table_isolation",
+    "table_requests",
     "transactions",
     "unsound",
 ]

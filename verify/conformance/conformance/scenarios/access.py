@@ -6,15 +6,17 @@ import asyncio
 import ssl
 
 from ..scenario import Stage, equal, expect, fails, scenario
-from ..servers import CERTIFICATES, Server, tls
+from ..servers import CERTIFICATES, Server, TableServer, tls
 
 CERTIFICATE = CERTIFICATES / "first.pem"
 
 
-async def _with_tokens(stage: Stage) -> tuple[Server, str]:
+async def _with_tokens(stage: Stage, *options: str, kind: type[Server] = Server) -> tuple[Server, str]:
     made = await stage.token()
     (stage.directory / "tokens").write_text(made["line"] + "\n")
-    return await stage.server("--tokens", str(stage.directory / "tokens"), *tls(), host="127.0.0.1"), made["token"]
+    return await stage.server(
+        "--tokens", str(stage.directory / "tokens"), *tls(), *options, host="127.0.0.1", kind=kind
+    ), made["token"]
 
 
 @scenario()
@@ -43,3 +45,13 @@ async def untrusted_certificates(stage: Stage) -> None:
     server, other_host = await stage.server(*tls(), host="127.0.0.1"), await stage.server(*tls())
     await fails(stage.connect(server.address, ca_file=str(CERTIFICATES / "second.pem")), "untrusted", retryable=False)
     await fails(stage.connect(other_host.address, ca_file=str(CERTIFICATE)), "untrusted", retryable=False)
+
+
+@scenario()
+async def table_tls_and_tokens(stage: Stage) -> None:
+    server, token = await _with_tokens(stage, "--dev", kind=TableServer)
+    db = await stage.tables(server.address, ca_file=str(CERTIFICATE), token=token)
+    await db.put(a="x" * 50_000)  # Several TLS records.
+    equal(await db.get("a"), ["x" * 50_000], "the value")
+    await fails(stage.tables(server.address, ca_file=str(CERTIFICATE)), "unauthorized", retryable=False)
+    await fails(stage.tables(server.address, ca_file=str(CERTIFICATES / "second.pem"), token=token), "untrusted")

@@ -1,0 +1,74 @@
+"""Reads a client's requests to a table server, and makes up failures, without the code of any client of tables."""
+
+from __future__ import annotations
+
+from typing import NamedTuple, Optional
+
+from proxy import Action, Proxy, answer
+
+from seriatim.wire import Reader, text, varint
+
+from .servers import Server, until
+
+TRANSACTION, FOLLOW = 36, 37
+ONCE = 2
+AGAIN, LOST, UNAVAILABLE, STORE, UNKNOWN = 1, 3, 5, 6, 7
+RETRYABLE, AT_ONCE = 1, 2
+
+
+class Begin(NamedTuple):
+    flags: int
+    timeout_ms: int
+    run: int
+    site: int
+    label: str
+
+
+class Request(NamedTuple):
+    pointer: int
+    begin: Optional[Begin]
+    action: str
+    asked: int
+    """The number of keys or entries."""
+    writes: int
+
+
+def _request(body: bytes) -> Request:
+    reader, asked, writes = Reader(body), 0, 0
+    pointer = reader.u64()
+    begin = None if pointer else Begin(reader.u8(), reader.varint(), reader.varint(), reader.varint(), reader.text())
+    action = ("write", "get", "count", "scan", "commit", "abort", "settle")[reader.u8()]
+    if action in ("get", "count"):
+        reader.text()
+        for _ in range(asked := reader.varint()):
+            reader.text()
+    elif action == "scan":
+        reader.text(), reader.text(), reader.text(), reader.u8()
+        if reader.u8():
+            reader.text()
+        asked = reader.varint()
+    while reader.more():
+        kind, _, _ = reader.u8(), reader.text(), reader.text()
+        reader.take(reader.varint() if kind == 0 else 8 if kind in (2, 3) else 0)
+        writes += 1
+    return Request(pointer, begin, action, asked, writes)
+
+
+def requests(proxy: Proxy[Server]) -> list[Request]:
+    return [_request(frame.body) for frame in proxy.seen(TRANSACTION)]
+
+
+async def sent(proxy: Proxy[Server], last: str) -> list[Request]:
+    """Waits for a request with this action. Returns all since the last call."""
+
+    async def arrived() -> bool:
+        return any(request.action == last for request in requests(proxy))
+
+    await until(f"the client sends the action {last}", arrived, 15)
+    found = requests(proxy)
+    proxy.frames.clear()
+    return found
+
+
+def failure(kind: int, flags: int = 0, pause_ms: int = 0) -> Action:
+    return answer(bytes((kind, flags)) + varint(pause_ms) + text("a failure from the proxy"))

@@ -1,0 +1,145 @@
+"""A client of tables inside an adapter, and the functions that it runs, as objects of the driver."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Optional, Union
+
+from .adapter import Adapter, Failure, Json, StepError
+
+Answer = Union[None, str, Json]
+
+
+class Scope:
+    """A step that takes operations: a run, a snapshot or a follower."""
+
+    def __init__(self, db: Tables, op: str, options: Json) -> None:
+        self._table, self._id = db.table, db.adapter.number()
+        self._calls: asyncio.Queue[Optional[Json]] = asyncio.Queue()
+        self._answers: asyncio.Queue[Answer] = asyncio.Queue()
+        self._step = asyncio.create_task(db.step(op, id=self._id, **options))
+        db.adapter.callees[self._id] = self._called
+        db.scopes.add(self)
+
+        def ended(step: asyncio.Task[Json]) -> None:
+            del db.adapter.callees[self._id]
+            db.scopes.remove(self)
+            self._calls.put_nowait(None)
+            if not step.cancelled():
+                step.exception()  # Or asyncio prints that of an abandoned scope.
+
+        self._step.add_done_callback(ended)
+
+    async def _called(self, call: Json) -> Answer:
+        self._calls.put_nowait(call)
+        return await self._answers.get()
+
+    async def _next_call(self) -> Optional[Json]:
+        """None if the step has succeeded. Raises its error."""
+        call = await self._calls.get()
+        if call is None:
+            self._step.result()
+        return call
+
+    async def entered(self) -> Scope:
+        if await self._next_call() is None:
+            raise Failure("the step ended without a call")
+        return self
+
+    async def do(self, op: str, **fields: object) -> Json:
+        self._answers.put_nowait({"op": op, "table": self._table, **fields})
+        call = await self._next_call()
+        if call is None or "last" not in call:
+            raise Failure(f"{op} has no result")
+        if "error" in call["last"]:
+            raise StepError(op, call["last"]["error"])
+        return dict(call["last"]["ok"])
+
+    async def is_repeated(self, answer: Answer = None) -> bool:
+        """Leaves the function. True if it is called again, and False if the step succeeds."""
+        self._answers.put_nowait(answer)
+        return await self._next_call() is not None
+
+    async def end(self, answer: Answer = None) -> None:
+        """Leaves the function for the last time. A run then commits, unless the answer makes it fail."""
+        if await self.is_repeated(answer):
+            raise Failure("the function is called again")
+
+    async def retry(self, answer: Answer = None) -> None:
+        """Leaves the function, which must be called again."""
+        if not await self.is_repeated(answer):
+            raise Failure("the run succeeds, and should have made another attempt")
+
+    def abandon(self) -> None:
+        self._answers.put_nowait("the scenario is over")
+        self._step.cancel()
+
+    async def get(self, key: str, **fields: object) -> Optional[str]:
+        value: Optional[str] = (await self.do("get", key=key, **fields))["value"]
+        return value
+
+    async def get_many(self, *keys: str) -> list[Optional[str]]:
+        return list((await self.do("get_many", keys=keys))["values"])
+
+    async def put(self, **values: str) -> Scope:
+        for key, value in values.items():
+            await self.do("put", keys=[key], value=value)
+        return self
+
+    async def add(self, key: str, amount: int, **fields: object) -> Scope:
+        await self.do("add", key=key, amount=str(amount), **fields)
+        return self
+
+    async def counter(self, key: str) -> int:
+        return int((await self.do("counter", key=key))["value"])
+
+    async def next(self, count: int = 1 << 20) -> list[tuple[str, str]]:
+        return [(key, value) for key, value in (await self.do("next", count=count))["entries"]]
+
+    async def scan(self, **fields: object) -> list[tuple[str, str]]:
+        await self.do("scan", **fields)
+        return await self.next()
+
+
+RETHROW: Json = {"op": "rethrow"}
+
+
+class Tables:
+    """Its operations are on `table`, unless they name another."""
+
+    def __init__(self, adapter: Adapter, table: str) -> None:
+        self.adapter, self.table, self.name = adapter, table, f"tables-{adapter.number()}"
+        self.scopes: set[Scope] = set()
+
+    async def step(self, op: str, **fields: object) -> Json:
+        return await self.adapter.step(op, client=self.name, **fields)
+
+    async def open(self, op: str, addresses: Sequence[str], **options: object) -> Tables:
+        await self.step(op, addresses=list(addresses), **options)
+        return self
+
+    async def close(self) -> None:
+        for scope in self.scopes:
+            scope.abandon()
+        await self.step("close")
+
+    async def run(self, **options: object) -> Scope:
+        return await Scope(self, "table_run", options).entered()
+
+    async def snapshot(self, **options: object) -> Scope:
+        return await Scope(self, "table_snapshot", options).entered()
+
+    async def follow(self, **options: object) -> Scope:
+        return await Scope(self, "table_follow", options).entered()
+
+    async def get(self, *keys: str) -> list[Optional[str]]:
+        return list((await self.step("table_get", table=self.table, keys=keys))["values"])
+
+    async def put(self, **values: str) -> None:
+        tx = await self.run()
+        while await (await tx.put(**values)).is_repeated():
+            pass
+
+    async def settle(self, pointer: object) -> bool:
+        return bool((await self.step("table_settle", pointer=str(pointer)))["committed"])
