@@ -12,7 +12,6 @@ import asyncio
 import contextlib
 import itertools
 import random
-import signal
 import sys
 import tempfile
 import time
@@ -23,11 +22,12 @@ from typing import Callable, Optional
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "clients/python"))  # The driver uses its encoders.
 
-from conformance.adapter import BOTH_APIS, LANGUAGES, Adapter, AdapterExited, Failure, Json, StepError, build
+from conformance.adapter import BOTH_APIS, LANGUAGES, Adapter, Failure, Json, StepError, build
 from conformance.bad_network import BadNetwork
 from conformance.handles import PATIENT, Client, Transaction
 from conformance.ledger import OPENING_BALANCE, Ledger, Transfer
-from conformance.servers import Cluster, until
+from conformance.servers import Cluster
+from conformance.workload import Workload, options
 
 from seriatim import messages
 from seriatim.wire import u64
@@ -38,52 +38,28 @@ DEADLINES_MS = (400, 400, 20_000)
 BAD_NETWORK_DEADLINES_MS = (1500, 4000, 20_000)
 """A frozen address alone takes a second."""
 PASSING = ("conflict", "too-old", "expired", "not-in-progress", "unavailable", "unknown-outcome")
-COLUMNS = ("committed", "rolled back", "in doubt", "settled", "killed", "snapshots", "timed out", "late by, ms")
 
 Attempt = Callable[[Transaction], Awaitable[Optional[str]]]
 
 
-class Bank:
+class Bank(Workload):
+    FAULTS = ("leader", "client", "all members", "client", "paused leader", "follower", "client")
+    COLUMNS = ("committed", "rolled back", "in doubt", "settled", "killed", "snapshots", "timed out", "late by, ms")
+
     def __init__(self, cluster: Cluster, network: Optional[BadNetwork], arguments: argparse.Namespace) -> None:
-        self._cluster, self._network, self._addresses = cluster, network, (network or cluster).addresses
-        self._languages: list[str] = arguments.clients
+        super().__init__(cluster, arguments)
+        self._network, self._addresses = network, (network or cluster).addresses
         self._undeclared_write = arguments.inject_bug is not None
         self._lateness_max_ms: float = arguments.lateness_max_ms
         self._ledger = Ledger(ACCOUNTS)
-        self._adapters: dict[str, Adapter] = {}
         self._finished: list[Transfer] = []
-        self._stopping = False
-        self.counts = {language: Counter[str]() for language in self._languages}
-        self.faults = Counter[str]()
 
-    async def run(self, seconds: float, pause: float) -> None:
-        tasks = [asyncio.create_task(self._process(language)) for language in self._languages]
-        tasks.append(asyncio.create_task(self._inject_faults(seconds, pause)))
-        work = asyncio.gather(*tasks)
-        if self._network is not None:
-            tasks.append(asyncio.create_task(self._network.disturb()))
-        try:
-            await asyncio.wait_for(work, seconds + 180)
-            await self._judge()
-            for language, adapter in self._adapters.items():
-                client = await Client.connect(adapter, self._cluster.addresses, timeout_ms=PATIENT)
-                if await self._audit(language, client, PATIENT) != self._ledger.expected:
-                    raise Failure(f"{language}: the final balances differ from the sum of the committed transfers")
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
-            for adapter in self._adapters.values():
-                await adapter.kill()
-
-    async def _process(self, language: str) -> None:
-        """Runs a language's adapter, and a new one whenever it was killed."""
-        while True:
-            adapter = self._adapters[language] = await Adapter.start(language)
-            callers = (self._caller(language, adapter, number) for number in range(len(DEADLINES_MS)))
-            await asyncio.gather(*callers)
-            if self._adapters.get(language) is adapter:
-                return
+    async def _verify(self) -> None:
+        await self._judge()
+        for language, adapter in self._adapters.items():
+            client = await Client.connect(adapter, self._cluster.addresses, timeout_ms=PATIENT)
+            if await self._audit(language, client, PATIENT) != self._ledger.expected:
+                raise Failure(f"{language}: the final balances differ from the sum of the committed transfers")
 
     async def _caller(self, language: str, adapter: Adapter, number: int) -> None:
         deadline_ms = (BAD_NETWORK_DEADLINES_MS if self._network else DEADLINES_MS)[number]
@@ -102,10 +78,6 @@ class Bank:
                 if error.kind not in PASSING:
                     raise Failure(f"{language}: {error}") from None
                 self.counts[language]["timed out"] += error.kind == "unavailable"
-            except AdapterExited as error:
-                if self._adapters.get(language) is adapter:
-                    raise Failure(f"{language}: the adapter exited: {error}") from None
-                return
 
     @contextlib.contextmanager
     def _within(self, language: str, call: str, deadline_ms: int) -> Iterator[None]:
@@ -204,40 +176,9 @@ class Bank:
                     self._ledger.judge(transfer, messages.read_status(reply).state.name.lower())
                 return
 
-    async def _inject_faults(self, seconds: float, pause: float) -> None:
-        cluster, clock = self._cluster, asyncio.get_running_loop().time
-
-        async def all_work() -> bool:
-            return all(counts["committed"] for counts in self.counts.values())
-
-        await until("every client has committed", all_work, 90)  # A busy machine could spend a short run on starting them.
-        for counts in self.counts.values():
-            counts.clear()
-        end, victims = clock() + seconds, itertools.cycle(self._languages)
-        for fault in itertools.cycle(("leader", "client", "all members", "client", "paused leader", "follower", "client")):
-            await asyncio.sleep(random.uniform(0.5, 1.5) * pause)
-            if clock() > end:
-                break
-            await self._judge()
-            leader = await cluster.leader()
-            self.faults[fault] += 1
-            if fault == "client":
-                language = next(victims)
-                if (adapter := self._adapters.pop(language, None)) is not None:
-                    self.counts[language]["killed"] += 1
-                    await adapter.kill()
-            elif fault == "paused leader":
-                leader.send(signal.SIGSTOP)
-                await asyncio.sleep(random.uniform(0.2, 2.5))
-                leader.send(signal.SIGCONT)
-            else:
-                follower = random.choice([member for member in cluster.members if member is not leader])
-                killed = {"leader": [leader], "follower": [follower], "all members": cluster.members}[fault]
-                await asyncio.gather(*(member.kill() for member in killed))
-                await asyncio.sleep(random.uniform(0, 1))
-                await asyncio.gather(*map(cluster.restart, killed))
-            await cluster.leader()
-        self._stopping = True
+    async def _inject(self, fault: str) -> None:
+        await self._judge()
+        await super()._inject(fault)
 
 
 async def check(arguments: argparse.Namespace, directory: Path) -> int:
@@ -248,7 +189,7 @@ async def check(arguments: argparse.Namespace, directory: Path) -> int:
             await network.start(cluster)
         bank = Bank(cluster, network if arguments.bad_network else None, arguments)
         try:
-            await bank.run(arguments.secs, arguments.kill_every)
+            await (bank.run(network.disturb()) if arguments.bad_network else bank.run())
         except Failure as failure:
             print(f"violation: {failure}")
             return 3
@@ -256,26 +197,13 @@ async def check(arguments: argparse.Namespace, directory: Path) -> int:
         await network.kill()
         await cluster.kill()
     bank.faults += Counter({"cut connection": network.cuts})
-    print(f"{'':8}" + "".join(f"{column:>13}" for column in COLUMNS))
-    for language, counts in bank.counts.items():
-        print(f"{language:8}" + "".join(f"{counts[column]:13}" for column in COLUMNS))
-    print("faults:", ", ".join(f"{fault} {count}" for fault, count in bank.faults.items()))
-    if idle := [language for language, counts in bank.counts.items() if not counts["committed"]]:
-        print("no commits by", *idle)
-        return 1
-    print(f"{arguments.secs:g} s: every sum, every outcome and the final balances are right")
-    return 0
+    return bank.report()
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--clients", nargs="+", choices=LANGUAGES, default=list(LANGUAGES))
-    parser.add_argument("--secs", type=float, default=600)
-    parser.add_argument("--kill-every", type=float, default=2, metavar="SECS", help="the mean pause between faults")
+    parser = options(__doc__, LANGUAGES, ["undeclared-write"])
     parser.add_argument("--bad-network", action="store_true", help="slow lookups, frozen first addresses, cut connections")
     parser.add_argument("--lateness-max-ms", type=float, default=1000, help="what a busy machine may add to a deadline")
-    parser.add_argument("--inject-bug", choices=["undeclared-write"], help="to see that the check finds it")
-    parser.add_argument("--no-build", action="store_true", help="use the adapters that are in target/clients")
     arguments = parser.parse_args()
     for language in [] if arguments.no_build else arguments.clients:
         build(language)

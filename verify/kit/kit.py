@@ -8,6 +8,7 @@ from __future__ import annotations
 import atexit
 import functools
 import json
+import os
 import re
 import signal
 import socket
@@ -150,9 +151,12 @@ class Server(Process, Listener):
 
 
 class TableServer(Server):
-    """`seriatim tables serve`."""
+    """`seriatim tables serve`. It has an admin port only with `--admin`."""
 
     COMMAND = ("tables", "serve")
+
+    def spawn(self, *command: object, **options: Any) -> TableServer:
+        return super().spawn(*command, env={**os.environ, "SERIATIM_TABLES_ADMIN": "off"}, **options)
 
 
 def redis(log: Path, *options: object, program: str = "redis-server") -> Process:

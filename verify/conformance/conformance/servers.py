@@ -215,6 +215,38 @@ class Cluster:
             await member.kill()
 
 
+class Deployment:
+    """One database: two table servers, a cluster, and three Redis servers."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory, self.cluster = directory, Cluster(directory)
+        self.stores = [kit.Store(directory / f"store-{number}") for number in range(3)]
+        self.stores_file = kit.stores_file(directory, self.stores)
+        self.tables: list[Server] = []
+        self._starting: list[asyncio.Future[kit.Store]] = []
+
+    async def start(self) -> Deployment:
+        for store in self.stores:
+            store.start()
+        await self.cluster.start()
+        options = "--stores", self.stores_file, "--addr", ",".join(self.cluster.addresses), "--timeout-secs", "30"
+        self.tables = [TableServer(self._directory / f"tables-{number}", *options) for number in range(2)]
+        for server in self.tables:
+            await server.start()
+        return self
+
+    async def restart(self, store: kit.Store) -> None:
+        self._starting.append(asyncio.ensure_future(asyncio.to_thread(store.start)))
+        await asyncio.shield(self._starting[-1])  # A thread cannot be cancelled, so `kill` waits for it.
+
+    async def kill(self) -> None:
+        await asyncio.gather(*self._starting, return_exceptions=True)
+        for server in (*self.tables, *self.cluster.members):
+            await server.kill()
+        for store in self.stores:
+            store.kill()
+
+
 async def _membership(server: Server) -> tuple[int, int]:
     """The member's ID, and the number of voters that it knows."""
     reply = await server.ask(_MEMBERS)

@@ -161,7 +161,7 @@ async def table_refused_arguments(stage: Stage) -> None:
         lambda: tx.do("put", keys=["a"], value="x" * 1024, times=16385),
         lambda: tx.do("emit", topic=name, payload=""),
     ):
-        await fails(refused(), "invalid-argument", retryable=False)  # type: ignore[no-untyped-call]
+        await fails(refused(), "invalid-argument", retryable=False)
     await (await tx.put(b="2")).end()
     tx = await (await db.run()).put(a="3")
     await fails(tx.get(key), "invalid-argument")

@@ -131,11 +131,8 @@ async def table_another_server_settles(stage: Stage) -> None:
 
     tx = await _ready(db)
     near.down = False
-    late = far.trap(TRANSACTION, hold)
-    far.trap(Op.PING, hold, ALWAYS)  # As a machine that has failed, it leaves the connection open.
-    far.trap(Op.HELLO, hold, ALWAYS)
+    far.down = True  # As a machine that has failed, it leaves the connection open.
     await tx.retry()
-    late.release()
     await (await _increment(tx)).end()
     equal(await db.get("n"), ["2"], "two increments")
 

@@ -109,10 +109,10 @@ async def table_swallowed_errors(stage: Stage) -> None:
 
 @scenario()
 async def table_attempts_and_pauses(stage: Stage) -> None:
-    proxy, db, _other = await stage.proxied_tables()
+    proxy, db, _ = await stage.proxied_tables()
     trap = proxy.trap(TRANSACTION, failure(LOST, RETRYABLE | AT_ONCE), ALWAYS)
     for attempts, tx in ((32, await db.run()), (3, await db.run(attempts=3))):
-        for _ in range(attempts - 1):
+        for _attempt in range(attempts - 1):
             await (await tx.put(a="1")).retry()
         await fails((await tx.put(a="1")).end(), "lost")
     trap.times = 0
