@@ -7,6 +7,13 @@ Each caller loops, with a new 16-byte key every time. The sides:
   run    `run` with one write, on a client that all callers share: a begin and a durable commit
   chain  the same in a chain for each caller
   redis  one SET, with `appendfsync always`
+
+With --transfer, each caller moves 1 between two random accounts of 100 000. SERIATIM_REDIS_SERVER names the Redis of both sides:
+
+  transfer  `run` with `get_many` and two puts: a table server, a sequencer, and three Redis servers with `appendfsync everysec`
+  watch     WATCH and MGET, then MULTI, MSET and EXEC: one Redis with `appendfsync always`
+
+Deferred work counts as time, as in "Method" of docs/benchmarks.md; "load only" is the ratio without it. A wrong sum gives exit code 1.
 """
 
 from __future__ import annotations
@@ -14,9 +21,11 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
+import os
 import subprocess
 import sys
 import tempfile
+import time
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
@@ -24,13 +33,15 @@ from statistics import median
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "verify/kit"))
 import kit
+from accounts import ROOT, Accounts, InRedis, InTables
 
-ROOT = Path(__file__).resolve().parents[2]
 CLIENTS = ("rust", "java", "go", "node", "python", "asyncio")
 SIDES = ("run", "redis", "chain")
 WARMUP_SECONDS = defaultdict(lambda: 0.3, java=3.0, node=1.0)
 """Longer where a compiler runs beside the load."""
 GOAL = 0.5
+TRANSFER_GOALS = {1: 0.7, 64: 1.0}
+"""By the number of callers."""
 
 Figures = dict[str, float]
 
@@ -49,29 +60,99 @@ def server(side: str, binary: Path, directory: Path) -> Iterator[str]:
                 yield ours.address
 
 
+def bench(client: str, side: str, address: str, callers: int, seconds: float) -> Figures:
+    command = [ROOT / "target/clients" / client / "bench", side, address, callers, WARMUP_SECONDS[client], seconds]
+    return dict(json.loads(subprocess.run(list(map(str, command)), check=True, stdout=subprocess.PIPE).stdout))
+
+
 def measure(client: str, side: str, callers: int, arguments: argparse.Namespace) -> Figures:
     with server(side, arguments.seriatim, arguments.dir) as address:
-        command = [ROOT / "target/clients" / client / "bench", side, address, callers, WARMUP_SECONDS[client], arguments.secs]
-        return dict(json.loads(subprocess.run(list(map(str, command)), check=True, stdout=subprocess.PIPE).stdout))
+        return bench(client, side, address, callers, arguments.secs)
 
 
-def ratios(rounds: list[Figures], baseline: list[Figures]) -> list[float]:
-    return [ours["per_second"] / theirs["per_second"] for ours, theirs in zip(rounds, baseline)]
+def ratios(rounds: list[Figures], baseline: list[Figures], rate: str = "per_second") -> list[float]:
+    return [ours[rate] / theirs[rate] for ours, theirs in zip(rounds, baseline)]
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seriatim", type=Path, default=ROOT / "target/release/seriatim", help="the server's binary")
-    parser.add_argument("--dir", type=Path, default=ROOT / "target", help="where both servers keep their logs")
-    parser.add_argument("--clients", nargs="+", choices=CLIENTS, default=list(CLIENTS))
-    parser.add_argument("--callers", nargs="+", type=int, default=[1, 64])
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--secs", type=float, default=2)
-    parser.add_argument("--no-build", action="store_true", help="use the programs that are in target/clients")
-    arguments = parser.parse_args()
-    for language in [] if arguments.no_build else sorted({name.replace("asyncio", "python") for name in arguments.clients}):
-        subprocess.run([ROOT / "perf/clients" / language / "build"], check=True)
+def clocks(accounts: Accounts) -> Figures:
+    """The seconds of CPU time of each kind of process, and the ticks of the whole machine."""
+    cpu, ticks = accounts.cpu_seconds(), list(map(int, Path("/proc/stat").read_text().split()[1:9]))
+    cpu |= {"servers": sum(cpu.values()), "client": sum(os.times()[2:4])}
+    return cpu | {"time": time.monotonic(), "ticks": sum(ticks), "stolen": ticks[7]}
 
+
+def since(start: Figures, accounts: Accounts) -> Figures:
+    return {name: value - start[name] for name, value in clocks(accounts).items()}
+
+
+def idle_processors(accounts: Accounts) -> float:
+    accounts.finish()
+    start = clocks(accounts)
+    time.sleep(4)
+    idle = since(start, accounts)
+    return idle["servers"] / idle["time"]
+
+
+def turn(client: str, side: str, accounts: Accounts, idle: float, callers: int, seconds: float) -> Figures:
+    """One load and its deferred work. The CPU time is in microseconds for each transfer, those of the warm-up included."""
+    before, start = accounts.commits(), clocks(accounts)
+    figures = bench(client, side, accounts.address, callers, seconds)
+    load = since(start, accounts)
+    accounts.finish()
+    whole, transfers, rate = since(start, accounts), accounts.commits() - before, figures["per_second"]
+    if transfers < 0.95 * rate * seconds:
+        sys.exit(f"{client} reports {rate * seconds:.0f} transfers on the side {side}, but the server has {transfers}")
+    deferred = max(0, whole["servers"] - load["servers"] - idle * (whole["time"] - load["time"]))
+    busy = max(1, (load["servers"] + load["client"]) / load["time"])
+    figures |= {name: whole[name] / transfers * 1e6 for name in accounts.cpu_seconds()}
+    figures |= {"load_only": rate, "per_second": 1 / (1 / rate + deferred / busy / transfers)}
+    return figures | {"steal": 100 * load["stolen"] / load["ticks"]}
+
+
+def report_transfers(callers: int, client: str, ours: list[Figures], theirs: list[Figures]) -> bool:
+    """Returns True if the goal is missed."""
+
+    def medians(rounds: list[Figures], *names: str) -> str:
+        return "".join(f"{median(each[name] for each in rounds):10.0f}" for name in names)
+
+    each, goal = ratios(ours, theirs), TRANSFER_GOALS.get(callers, 0)
+    line = f"{callers:7}  {client:7} {medians(ours, 'per_second', 'p99_us')}{medians(theirs, 'per_second', 'p99_us')}"
+    line += f"{median(each):7.2f} ({min(each):.2f}-{max(each):.2f}){goal or '-':>6}"
+    line += f"{median(ratios(ours, theirs, 'load_only')):11.2f}       {medians(ours, 'tables', 'sequencer', 'stores')}"
+    print(line + medians(theirs, "stores") + medians(ours + theirs, "steal") + "  MISSED" * (median(each) < goal), flush=True)
+    return median(each) < goal
+
+
+def compare_transfers(arguments: argparse.Namespace) -> int:
+    missed = False
+    with tempfile.TemporaryDirectory(prefix="seriatim-bench-", dir=arguments.dir) as data, contextlib.ExitStack() as stack:
+        sides = {"transfer": InTables(stack, Path(data), arguments.seriatim), "watch": InRedis(stack, Path(data))}
+
+        def check_sums() -> None:
+            for side, accounts in sides.items():
+                if not accounts.has_right_sum():
+                    sys.exit(f"the sum of the accounts is wrong on the side {side}")
+
+        check_sums()  # It also fills the table server's cache.
+        idle = {side: idle_processors(accounts) for side, accounts in sides.items()}
+        for side, accounts in sides.items():  # An unmeasured round.
+            turn(arguments.clients[0], side, accounts, idle[side], max(arguments.callers), arguments.secs)
+        print(
+            "callers  client  transfer/s    p99 us   watch/s    p99 us  ratio (range)      goal  load only"
+            "   CPU us: tables sequencer    stores     watch   steal %"
+        )
+        for callers in arguments.callers:
+            for client in arguments.clients:
+                found: dict[str, list[Figures]] = defaultdict(list)
+                for side in list(sides) * arguments.rounds:
+                    found[side].append(turn(client, side, sides[side], idle[side], callers, arguments.secs))
+                check_sums()
+                missed |= report_transfers(callers, client, found["transfer"], found["watch"])
+    print("the sums of both sides are right")
+    return 3 if missed else 0
+
+
+def compare_commits(arguments: argparse.Namespace) -> int:
     missed = False
     print(
         "callers  client     run/s  p50 us    chain/s  p50 us    redis/s  p50 us   run / Rust's   run / redis (range)   chain / redis"
@@ -95,6 +176,22 @@ def main() -> int:
             print(line + "  MISSED" * (median(to_redis) < GOAL), flush=True)
             missed |= median(to_redis) < GOAL
     return 3 if missed else 0
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seriatim", type=Path, default=ROOT / "target/release/seriatim", help="the server's binary")
+    parser.add_argument("--dir", type=Path, default=ROOT / "target", help="where both servers keep their logs")
+    parser.add_argument("--transfer", action="store_true", help="measure transfers through a table server")
+    parser.add_argument("--clients", nargs="+", choices=CLIENTS, default=list(CLIENTS))
+    parser.add_argument("--callers", nargs="+", type=int, default=[1, 64])
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--secs", type=float, default=2)
+    parser.add_argument("--no-build", action="store_true", help="use the programs that are in target/clients")
+    arguments = parser.parse_args()
+    for language in [] if arguments.no_build else sorted({name.replace("asyncio", "python") for name in arguments.clients}):
+        subprocess.run([ROOT / "perf/clients" / language / "build"], check=True)
+    return compare_transfers(arguments) if arguments.transfer else compare_commits(arguments)
 
 
 if __name__ == "__main__":
