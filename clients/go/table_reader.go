@@ -12,7 +12,7 @@ var errTableTxDone error = errorf(ErrTxDone, "use a transaction only inside its 
 // a string of any bytes, at most 16 KiB. Concurrent calls take turns.
 //
 // After a call has failed, timed out or been cancelled, all further calls and the commit fail with the same error. Only an argument
-// that the client itself refuses, with [ErrInvalidArgument], has no such effect.
+// that the client itself refuses, with [ErrInvalidArgument], has no such effect in a read.
 type TableReader struct {
 	client   *Client
 	writable bool

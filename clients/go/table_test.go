@@ -53,7 +53,6 @@ func TestTablesRefuseBadArgumentsWithoutARequest(t *testing.T) {
 	long, large := strings.Repeat("k", keyBytesMax+1), make([]byte, bodyBytesMax)
 	check(t, db.Run(ctx, func(tx *TableTx) error {
 		for _, err := range []error{
-			tx.Put("\xff", "a", nil), tx.Emit(long[:256], nil), tx.Delete("t", long), tx.Put("t", "a", large),
 			errOf(tx.Get(ctx, "t", long)), tx.Scan("t", Limit(-1)).Err(), tx.Scan("t", nil).Err(), tx.Scan("t", Prefix(long)).Err(),
 			db.Run(ctx, nil), errOf(RunValue[int](ctx, db, nil)), db.Run(ctx, putOne, Long()), errOf(db.Snapshot(ctx, Lifetime(0))),
 			errOf(db.Settle(ctx, 0)), db.RemoveHolder(ctx, ""), errOf(db.Follow(ctx, FollowOptions{After: "\xff"})),
@@ -63,6 +62,12 @@ func TestTablesRefuseBadArgumentsWithoutARequest(t *testing.T) {
 		}
 		return nil
 	}))
+	for _, unchecked := range []func(tx *TableTx){
+		func(tx *TableTx) { tx.Put("\xff", "a", nil) }, func(tx *TableTx) { tx.Emit(long[:256], nil) },
+		func(tx *TableTx) { tx.Delete("t", long) }, func(tx *TableTx) { tx.Put("t", "a", large) },
+	} {
+		is(t, db.Run(ctx, func(tx *TableTx) error { defer unchecked(tx); return putOne(tx) }), ErrInvalidArgument)
+	}
 	is(t, db.Run(ctx, func(tx *TableTx) error { tx.writes.bytes = txBytesMax; return putOne(tx) }), ErrInvalidArgument)
 	is(t, db.Run(cancelled, putOne), context.Canceled)
 	f.quiet(db.client)

@@ -8,7 +8,7 @@ import (
 // A TableTx is one attempt of [DB.Run], and is valid until its function returns. Its writes copy their arguments and do no I/O: they
 // travel with the next read or the commit. One write may have nearly 16 MiB, and all together 64 MiB.
 //
-// Check the error of each write. One that was refused for its arguments is left out, and the others can still commit.
+// A write that is refused fails the transaction, so the others never commit without it, even if its error is not checked.
 type TableTx struct{ TableReader }
 
 // Put sets the value of a key. A nil value is stored as an empty one. The first write creates the table.
@@ -50,7 +50,12 @@ type writeBuffer struct {
 
 func (w *writeBuffer) turnPage() { w.full, w.last, w.count = append(w.full, w.last), nil, 0 }
 
-func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value T) error {
+func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value T) (err error) {
+	defer func() {
+		if err != nil {
+			tx.setFailure(err)
+		}
+	}()
 	if err := checkKeys(table, key); err != nil {
 		return err
 	}

@@ -162,6 +162,10 @@ async def table_refused_arguments(stage: Stage) -> None:
         lambda: tx.do("emit", topic=name, payload=""),
     ):
         await fails(refused(), "invalid-argument", retryable=False)
+    if stage.language == "go":  # Only there can a program overlook the error of a write.
+        await fails(tx.end(), "invalid-argument")
+        equal(await db.get("a"), [None], "the write beside a refused one")
+        tx = await (await db.run()).put(a="1")
     await (await tx.put(b="2")).end()
     tx = await (await db.run()).put(a="3")
     await fails(tx.get(key), "invalid-argument")
