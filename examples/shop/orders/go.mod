@@ -1,0 +1,7 @@
+module shop/orders
+
+go 1.21
+
+require seriatim.example/seriatim v0.1.0
+
+replace seriatim.example/seriatim => ../../../clients/go
