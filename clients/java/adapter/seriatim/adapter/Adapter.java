@@ -20,7 +20,7 @@ public final class Adapter {
     private final Steps steps = new Steps(this);
     private final ExecutorService threads = Executors.newCachedThreadPool();
     private final AtomicInteger callNumbers = new AtomicInteger();
-    private final Map<Integer, CompletableFuture<Void>> calls = new ConcurrentHashMap<>();
+    private final Map<Integer, CompletableFuture<Step>> calls = new ConcurrentHashMap<>();
     private final Map<Integer, Step> running = new ConcurrentHashMap<>();
 
     private Adapter() {}
@@ -40,7 +40,7 @@ public final class Adapter {
             calls.remove(step.number("answer"))
                     .completeExceptionally(new Results.Failed(step.text("fail")));
         } else if (step.has("answer")) {
-            calls.remove(step.number("answer")).complete(null);
+            calls.remove(step.number("answer")).complete(step);
         } else if (step.text("op").equals("stop")) {
             Optional.ofNullable(running.remove(step.number("step"))).ifPresent(Step::stop);
             write(Map.of("id", step.number("id"), "ok", Map.of()));
@@ -67,12 +67,17 @@ public final class Adapter {
 
     /** Calls the driver about a transaction. The future has its answer. */
     CompletableFuture<Void> call(String method, Transaction tx, Map<String, Object> fields) {
+        Map<String, Object> all = new HashMap<>(fields);
+        all.put("pointer", Results.unsigned(tx.id()));
+        return call(method, all).thenApply(answer -> null);
+    }
+
+    CompletableFuture<Step> call(String method, Map<String, Object> fields) {
         int number = callNumbers.incrementAndGet();
-        CompletableFuture<Void> answer = new CompletableFuture<>();
+        CompletableFuture<Step> answer = new CompletableFuture<>();
         calls.put(number, answer);
         Map<String, Object> message = new HashMap<>(fields);
-        message.putAll(
-                Map.of("call", number, "method", method, "pointer", Results.unsigned(tx.id())));
+        message.putAll(Map.of("call", number, "method", method));
         write(message);
         return answer;
     }

@@ -6,7 +6,10 @@ import seriatim.CancelledException;
 import seriatim.CommitRefusedException;
 import seriatim.ConflictException;
 import seriatim.ExpiredException;
+import seriatim.FeedException;
 import seriatim.HeldException;
+import seriatim.InvalidRequestException;
+import seriatim.LostException;
 import seriatim.MalformedReplyException;
 import seriatim.NotInProgressException;
 import seriatim.Outcome;
@@ -14,6 +17,7 @@ import seriatim.SeriatimException;
 import seriatim.ServerException;
 import seriatim.SnapshotTooOldException;
 import seriatim.Status;
+import seriatim.StoreException;
 import seriatim.StoreRefusedException;
 import seriatim.TooOldException;
 import seriatim.UnauthorizedException;
@@ -24,6 +28,7 @@ import seriatim.WentBackException;
 import seriatim.WrongStoreException;
 
 import java.nio.charset.StandardCharsets;
+import java.util.Arrays;
 import java.util.HashMap;
 import java.util.Locale;
 import java.util.Map;
@@ -36,6 +41,11 @@ final class Results {
                     Map.entry(ConflictException.class, "conflict"),
                     Map.entry(TooOldException.class, "too-old"),
                     Map.entry(SnapshotTooOldException.class, "snapshot-too-old"),
+                    Map.entry(LostException.class, "lost"),
+                    Map.entry(StoreException.class, "store"),
+                    Map.entry(FeedException.class, "feed"),
+                    Map.entry(InvalidRequestException.class, "invalid-argument"),
+                    Map.entry(NumberFormatException.class, "invalid-argument"),
                     Map.entry(HeldException.class, "held"),
                     Map.entry(ExpiredException.class, "expired"),
                     Map.entry(NotInProgressException.class, "not-in-progress"),
@@ -69,7 +79,7 @@ final class Results {
         return Long.toUnsignedString(number);
     }
 
-    private static String name(Enum<?> constant) {
+    static String name(Enum<?> constant) {
         return constant.name().toLowerCase(Locale.ROOT).replace('_', '-');
     }
 
@@ -119,6 +129,16 @@ final class Results {
             conflict.winner().ifPresent(winner -> result.put("winner", unsigned(winner)));
             result.put("label", conflict.winnerLabel());
             result.put("csn", unsigned(conflict.csn()));
+            if (conflict.table().isPresent()) {
+                result.put("table", conflict.table().get());
+                result.put("key", text(conflict.binaryKey().orElseThrow()));
+                result.put("range", conflict.isRange());
+            }
+        } else if (error instanceof FeedException) {
+            result.put("reason", name(((FeedException) error).reason()));
+            result.put("position", ((FeedException) error).position().orElse(""));
+        } else if (error instanceof CancelledException) {
+            ((CancelledException) error).id().ifPresent(id -> result.put("pointer", unsigned(id)));
         } else if (error instanceof NotInProgressException) {
             result.put("status", name(((NotInProgressException) error).status().state()));
         } else if (error instanceof UnknownOutcomeException) {
@@ -127,6 +147,13 @@ final class Results {
             result.put("code", ((ServerException) error).code());
         }
         return result;
+    }
+
+    static String text(byte[] bytes) {
+        String text = new String(bytes, StandardCharsets.UTF_8);
+        return text.startsWith("hex:") || !Arrays.equals(bytes, Step.decode(text))
+                ? hex(bytes)
+                : text;
     }
 
     private static String hex(byte[] key) {

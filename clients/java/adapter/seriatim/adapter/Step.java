@@ -19,7 +19,26 @@ final class Step {
     private Outcome outcome;
 
     Step(String line) {
-        fields = (Map<?, ?>) Json.parse(line);
+        this((Map<?, ?>) Json.parse(line));
+    }
+
+    private Step(Map<?, ?> fields) {
+        this.fields = fields;
+    }
+
+    Step inner(String name) {
+        return new Step((Map<?, ?>) fields.get(name));
+    }
+
+    static byte[] decode(String text) {
+        if (!text.startsWith("hex:")) {
+            return text.getBytes(StandardCharsets.UTF_8);
+        }
+        byte[] bytes = new byte[text.length() / 2 - 2];
+        for (int i = 0; i < bytes.length; i++) {
+            bytes[i] = (byte) Integer.parseInt(text, 4 + 2 * i, 6 + 2 * i, 16);
+        }
+        return bytes;
     }
 
     boolean has(String name) {

@@ -9,6 +9,7 @@ import seriatim.Outcome;
 import seriatim.Participant;
 import seriatim.SeriatimException;
 import seriatim.Snapshot;
+import seriatim.Tables;
 import seriatim.Transaction;
 import seriatim.TransactionFunction;
 import seriatim.TransactionOptions;
@@ -77,7 +78,7 @@ final class Steps {
         this.adapter = adapter;
     }
 
-    private static Void await(CompletableFuture<Void> answer) {
+    static <T> T await(CompletableFuture<T> answer) {
         try {
             return answer.join();
         } catch (CompletionException e) {
@@ -95,7 +96,18 @@ final class Steps {
         if (step.text("op").equals("connect")) {
             return connect(step);
         }
+        if (step.text("op").equals("open_tables")) {
+            name(
+                    subject,
+                    Tables.open(String.join(",", step.texts("addresses")), clientOptions(step)),
+                    false);
+            return NOTHING;
+        }
         Object target = named.get(subject);
+        if (target instanceof Tables) {
+            return step.call(
+                    false, () -> new TableSteps(adapter, step).execute((Tables) target), null);
+        }
         boolean async = asynchronous.contains(subject);
         if (target instanceof Client) {
             Client client = (Client) target;
@@ -172,15 +184,8 @@ final class Steps {
                 : options;
     }
 
-    private static <T> T withKey(String key, Function<String, T> text, Function<byte[], T> binary) {
-        if (!key.startsWith("hex:")) {
-            return text.apply(key);
-        }
-        byte[] bytes = new byte[key.length() / 2 - 2];
-        for (int i = 0; i < bytes.length; i++) {
-            bytes[i] = (byte) Integer.parseInt(key, 4 + 2 * i, 6 + 2 * i, 16);
-        }
-        return binary.apply(bytes);
+    static <T> T withKey(String key, Function<String, T> text, Function<byte[], T> binary) {
+        return key.startsWith("hex:") ? binary.apply(Step.decode(key)) : text.apply(key);
     }
 
     private Map<String, Object> ofClient(Step step, Client client, boolean async) {

@@ -8,6 +8,8 @@ import java.util.Objects;
 final class Arguments {
     private static final int NAME_BYTES_MAX = 64;
     private static final int TOKEN_BYTES_MAX = 16_000;
+    private static final int TABLE_BYTES_MAX = 255;
+    private static final int KEY_BYTES_MAX = 16 << 10;
 
     private Arguments() {}
 
@@ -42,9 +44,38 @@ final class Arguments {
     }
 
     static String storeName(String name) {
-        int length = utf8("a store's name", name).length;
-        require(length >= 1 && length <= NAME_BYTES_MAX, "a store's name must have 1 to 64 bytes");
+        return name("a store's name", name);
+    }
+
+    static String holder(String name) {
+        return name("a holder's name", name);
+    }
+
+    private static String name(String what, String name) {
+        int length = utf8(what, name).length;
+        if (length < 1 || length > NAME_BYTES_MAX) {
+            throw new IllegalArgumentException(what + " must have 1 to 64 bytes");
+        }
         return name;
+    }
+
+    static byte[] table(String name) {
+        byte[] bytes = utf8("the name of a table or topic", name);
+        require(
+                bytes.length <= TABLE_BYTES_MAX,
+                "the name of a table or topic may have at most 255 bytes");
+        return bytes;
+    }
+
+    static byte[] key(String key) {
+        return key(utf8("the key", key));
+    }
+
+    static byte[] key(byte[] key) {
+        require(
+                Objects.requireNonNull(key, "the key").length <= KEY_BYTES_MAX,
+                "a key may have at most 16,384 bytes");
+        return key;
     }
 
     static String token(String token) {

@@ -26,6 +26,12 @@ public final class CancelledException extends SeriatimException {
         this.pointer = pointer;
     }
 
+    /** Sets the interrupt flag again, which an {@link InterruptedException} has cleared. */
+    static CancelledException afterInterrupt() {
+        Thread.currentThread().interrupt();
+        return new CancelledException();
+    }
+
     /**
      * The transaction's {@link Transaction#id}, for {@link Client#settle}, if the outcome is
      * unknown.

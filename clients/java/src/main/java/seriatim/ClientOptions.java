@@ -22,6 +22,7 @@ public final class ClientOptions {
         private byte[] sequencerId;
         private Tls tls;
         private Executor executor;
+        private boolean tables;
     }
 
     private final Values values;
@@ -45,6 +46,7 @@ public final class ClientOptions {
         copy.sequencerId = values.sequencerId;
         copy.tls = values.tls;
         copy.executor = values.executor;
+        copy.tables = values.tables;
         change.accept(copy);
         return new ClientOptions(copy);
     }
@@ -73,7 +75,8 @@ public final class ClientOptions {
     }
 
     /**
-     * A connection that leaves a request unanswered for this long is replaced. The default is 5 s.
+     * A connection that leaves a request unanswered for this long is replaced; one to a table
+     * server only if a ping stays unanswered too. The default is 5 s.
      */
     public ClientOptions withReplyTimeout(Duration timeout) {
         return with(
@@ -127,6 +130,15 @@ public final class ClientOptions {
      */
     public ClientOptions withExecutor(Executor executor) {
         return with(copy -> copy.executor = Objects.requireNonNull(executor, "executor"));
+    }
+
+    ClientOptions forTables() {
+        return with(copy -> copy.tables = true);
+    }
+
+    /** Whether the client needs a table server, and not a sequencer. */
+    boolean isForTables() {
+        return values.tables;
     }
 
     String label() {

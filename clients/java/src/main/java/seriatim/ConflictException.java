@@ -13,6 +13,8 @@ public final class ConflictException extends SeriatimException {
     private final long csn;
     private final long winner;
     private final String winnerLabel;
+    private final String table;
+    private final boolean range;
 
     ConflictException(long changeId, Serializable key, long csn, long winner, String winnerLabel) {
         super(
@@ -32,6 +34,20 @@ public final class ConflictException extends SeriatimException {
         this.csn = csn;
         this.winner = winner;
         this.winnerLabel = winnerLabel;
+        table = null;
+        range = false;
+    }
+
+    /** Reads the fields of a table server's failure. */
+    ConflictException(String message, boolean retryable, Decoder in) {
+        super(message, null, retryable, Outcome.NOT_COMMITTED);
+        changeId = 0;
+        table = in.text();
+        key = in.sized();
+        range = in.flag();
+        winner = in.u64();
+        csn = in.varint();
+        winnerLabel = in.text();
     }
 
     static String name(long changeId, Serializable key) {
@@ -43,17 +59,30 @@ public final class ConflictException extends SeriatimException {
                 : "0x" + Text.hex((byte[]) key);
     }
 
-    /** The hash of the key. */
+    /** The key's table, if the transaction was one of {@link Tables}. */
+    public Optional<String> table() {
+        return Optional.ofNullable(table);
+    }
+
+    /** Whether the key is the prefix of a range that the transaction has scanned. */
+    public boolean isRange() {
+        return range;
+    }
+
+    /** The hash of the key, or 0 for a key of a table. */
     public long changeId() {
         return changeId;
     }
 
-    /** The key, if it was given as text. */
+    /** The key, if it was given as text, or is in a table and is UTF-8. */
     public Optional<String> key() {
+        if (table != null) {
+            return Text.decode((byte[]) key);
+        }
         return key instanceof String ? Optional.of((String) key) : Optional.empty();
     }
 
-    /** The key, if it was given as bytes. */
+    /** The key, if it was given as bytes, or is in a table. */
     public Optional<byte[]> binaryKey() {
         return key instanceof byte[] ? Optional.of(((byte[]) key).clone()) : Optional.empty();
     }

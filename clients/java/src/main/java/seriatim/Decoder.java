@@ -2,8 +2,9 @@ package seriatim;
 
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
-import java.nio.charset.CharacterCodingException;
-import java.nio.charset.StandardCharsets;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.function.Function;
 
 /** Reads the protocol's encodings. It checks every length against the bytes that are there. */
 final class Decoder {
@@ -100,14 +101,20 @@ final class Decoder {
         return bytes;
     }
 
+    byte[] sized() {
+        return bytes(varint());
+    }
+
     String text() {
-        try {
-            return StandardCharsets.UTF_8
-                    .newDecoder()
-                    .decode(ByteBuffer.wrap(bytes(varint())))
-                    .toString();
-        } catch (CharacterCodingException e) {
-            throw malformed("text that is not UTF-8");
+        return Text.decode(sized()).orElseThrow(() -> malformed("text that is not UTF-8"));
+    }
+
+    /** Reads items up to the end of the body. */
+    <T> List<T> each(Function<Decoder, T> reader) {
+        List<T> items = new ArrayList<>();
+        while (buffer.hasRemaining()) {
+            items.add(reader.apply(this));
         }
+        return items;
     }
 }

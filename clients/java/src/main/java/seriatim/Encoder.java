@@ -55,8 +55,17 @@ final class Encoder {
     }
 
     Encoder text(String value) {
-        byte[] bytes = value.getBytes(StandardCharsets.UTF_8);
-        return varint(bytes.length).bytes(bytes);
+        return sized(value.getBytes(StandardCharsets.UTF_8));
+    }
+
+    /** Writes the length, and then the bytes. */
+    Encoder sized(byte[] value) {
+        return varint(value.length).bytes(value);
+    }
+
+    Encoder append(Encoder other) {
+        room(other.size()).put(other.buffer.array(), 0, other.size());
+        return this;
     }
 
     /** Writes a frame's header, and returns the argument for {@link #endFrame}. */

@@ -458,7 +458,9 @@ final class Engine {
         waiting.removeIf(Call::isDone);
         if (link != null) {
             try {
-                dueAt(link.checkHealth(now, options.replyTimeout(), silenceTimeout()));
+                // A table server may hold a reply for long, so only its silence counts.
+                long replyTimeout = options.isForTables() ? Time.FOREVER : options.replyTimeout();
+                dueAt(link.checkHealth(now, replyTimeout, silenceTimeout()));
             } catch (IOException e) {
                 lose(e);
             }
@@ -467,7 +469,8 @@ final class Engine {
 
     /** With nowhere else to go, leaving a silent server early gains nothing. */
     private long silenceTimeout() {
-        return route.hasOthers() ? options.silenceTimeout() : Time.FOREVER;
+        long silence = route.hasOthers() ? options.silenceTimeout() : Time.FOREVER;
+        return options.isForTables() ? Math.min(silence, options.replyTimeout() / 2) : silence;
     }
 
     /** The time that a server has to show a sign of life. */

@@ -20,7 +20,10 @@ enum Op {
     RECORD(28),
     LEASE_BATCHES(29),
     BATCH_APPLIED(30),
-    BATCH_FAILED(31);
+    BATCH_FAILED(31),
+    TRANSACTION(36),
+    FOLLOW(37),
+    TABLES(38);
 
     private final int code;
 

@@ -23,6 +23,9 @@ final class Preload {
                         ServerState.class,
                         Status.Cause.class,
                         Status.State.class,
+                        TableOptions.class,
+                        FeedException.Reason.class,
+                        Commit.Kind.class,
                         TransactionOptions.class,
                         View.class,
                         Xxh3.class)) {

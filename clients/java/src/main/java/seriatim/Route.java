@@ -233,8 +233,9 @@ final class Route {
             return null;
         }
         return failure(
-                "cannot connect (check the address, start a server with `seriatim serve`, or set a"
-                        + " timeout to wait for one that is starting)");
+                "cannot connect (check the address, start a server with `seriatim "
+                        + (options.isForTables() ? "tables serve" : "serve")
+                        + "`, or set a timeout to wait for one that is starting)");
     }
 
     private boolean allRefuse() {

@@ -14,6 +14,18 @@ public class ServerException extends SeriatimException {
 
     private static final long serialVersionUID = 1L;
     private static final Set<Integer> TRANSIENT = Set.of(7, 9, NOT_LEADER, 13, 14, 15);
+    private static final Set<Integer> NO_EFFECT =
+            Set.of(
+                    FRAME_TOO_LARGE,
+                    2,
+                    5,
+                    6,
+                    7,
+                    DISK_FULL,
+                    NOT_LEADER,
+                    UNAUTHORIZED,
+                    14,
+                    STILL_QUEUED);
     private static final List<String> NAMES =
             List.of(
                     "FrameTooLarge",
@@ -84,6 +96,10 @@ public class ServerException extends SeriatimException {
     /** Whether the client itself sends the request again. */
     final boolean isTransient() {
         return TRANSIENT.contains(code);
+    }
+
+    final boolean hadNoEffect() {
+        return NO_EFFECT.contains(code);
     }
 
     /** The address that a redirect names, or the empty string. */

@@ -74,6 +74,15 @@ final class Session {
 
     /** Pins the sequencer ID: another sequencer lacks this one's decisions. */
     void welcome(Welcome welcome) {
+        if (welcome.hasTables() != options.isForTables()) {
+            throw new WrongStoreException(
+                    true,
+                    welcome.hasTables()
+                            ? "this is a table server: call Tables.open, or give Client.connect the"
+                                  + " address of a sequencer (port 7600 by default)"
+                            : "this is a sequencer: call Client.connect, or give Tables.open the"
+                                  + " address of `seriatim tables serve` (port 7650 by default)");
+        }
         if (sequencerId != null && !Arrays.equals(sequencerId, welcome.sequencerId())) {
             throw new WrongStoreException(
                     true, "the server has another sequencer ID: check the address");

@@ -1,10 +1,34 @@
 package seriatim;
 
-/** Renders foreign text and bytes for messages. */
+import java.nio.charset.StandardCharsets;
+import java.util.Arrays;
+import java.util.Optional;
+
+/** Decodes text, and renders foreign text and bytes for messages. */
 final class Text {
     private static final int SHOWN_MAX = 512;
 
     private Text() {}
+
+    /** Empty unless the bytes are UTF-8. */
+    static Optional<String> decode(byte[] bytes) {
+        String text = new String(bytes, StandardCharsets.UTF_8);
+        // The constructor is much faster than a strict decoder, and marks what it replaces.
+        return text.indexOf(0xFFFD) < 0
+                        || Arrays.equals(bytes, text.getBytes(StandardCharsets.UTF_8))
+                ? Optional.of(text)
+                : Optional.empty();
+    }
+
+    /** Stored bytes that a caller reads as text. */
+    static String of(byte[] bytes) {
+        return decode(bytes)
+                .orElseThrow(
+                        () ->
+                                new IllegalArgumentException(
+                                        "the stored bytes are not UTF-8: read them with the method"
+                                            + " whose name ends in Bytes"));
+    }
 
     /** Escapes control characters, which could forge lines in a log. */
     static String printable(String text) {
@@ -20,6 +44,10 @@ final class Text {
                             }
                         });
         return out.toString();
+    }
+
+    static String show(byte[] bytes) {
+        return decode(bytes).map(Text::printable).orElseGet(() -> "0x" + hex(bytes));
     }
 
     static String hex(byte[] bytes) {

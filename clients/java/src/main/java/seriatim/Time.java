@@ -26,7 +26,11 @@ final class Time {
 
     /** A random pause, whose limit doubles from 2 to 250 ms with the number of earlier pauses. */
     static long pause(int earlier) {
+        return pause(2, earlier);
+    }
+
+    static long pause(long firstMillis, int earlier) {
         return ThreadLocalRandom.current()
-                .nextLong(Math.min(2L << Math.min(earlier, 7), 250) * MILLISECOND);
+                .nextLong(Math.min(firstMillis << Math.min(earlier, 8), 250) * MILLISECOND);
     }
 }

@@ -8,7 +8,7 @@ public final class UnavailableException extends SeriatimException {
         this(message, cause, true);
     }
 
-    private UnavailableException(String message, Throwable cause, boolean retryable) {
+    UnavailableException(String message, Throwable cause, boolean retryable) {
         super(message, cause, retryable, Outcome.NOT_COMMITTED);
     }
 

@@ -17,7 +17,9 @@ public final class UnknownOutcomeException extends SeriatimException {
                 + " committed: call settle";
     }
 
-    /** The transaction's {@link Transaction#id}, for {@link Client#settle}. */
+    /**
+     * The transaction's {@link Transaction#id}, for {@link Client#settle} or {@link Tables#settle}.
+     */
     public long id() {
         return pointer;
     }

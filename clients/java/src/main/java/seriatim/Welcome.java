@@ -78,6 +78,10 @@ final class Welcome {
         return (features & 2) != 0;
     }
 
+    boolean hasTables() {
+        return (features & 64) != 0;
+    }
+
     boolean hasPriorities() {
         return (features & 16) != 0;
     }

@@ -1,8 +1,8 @@
 package seriatim;
 
 /**
- * The server has another sequencer ID. Check the address; if its data directory was replaced,
- * create a new client.
+ * The server has another sequencer ID, or is the wrong kind of server. Check the address; if its
+ * data directory was replaced, create a new client.
  */
 public final class WrongStoreException extends ServerException {
     private static final long serialVersionUID = 1L;

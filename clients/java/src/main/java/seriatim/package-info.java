@@ -1,5 +1,6 @@
 /**
- * The client of Seriatim, a transaction sequencer. Start at {@link seriatim.Client}.
+ * The client of Seriatim, a transaction sequencer. Start at {@link seriatim.Tables}, or for stores
+ * of your own at {@link seriatim.Client}.
  *
  * <p>Pointers, versions, commit numbers and change IDs are unsigned 64-bit numbers in a {@code
  * long}: use {@link Long#compareUnsigned} and {@link Long#toUnsignedString(long)}.

@@ -1,0 +1,148 @@
+package seriatim;
+
+import java.time.Instant;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.List;
+
+/** A committed transaction in the feed. */
+public final class Commit {
+    /** The kinds of change. */
+    public enum Kind {
+        /** The key has a new value, also by {@code setCounter}. */
+        PUT,
+        /** The key was removed. */
+        DELETE,
+        /** An amount was added to the counter. */
+        ADD
+    }
+
+    /** The change of one key. Only a put has a value. */
+    public static final class Change extends TableEntry {
+        private final Kind kind;
+        private final String table;
+        private final long amount;
+
+        private Change(Kind kind, String table, Decoder in) {
+            super(in.sized(), kind == Kind.PUT ? in.sized() : null);
+            this.kind = kind;
+            this.table = table;
+            amount = kind == Kind.ADD ? in.u64() : 0;
+        }
+
+        /** The kind of change. */
+        public Kind kind() {
+            return kind;
+        }
+
+        /** The key's table. */
+        public String table() {
+            return table;
+        }
+
+        /** The sum of the transaction's adds, or 0 for another kind. */
+        public long amount() {
+            return amount;
+        }
+
+        @Override
+        public String toString() {
+            return kind
+                    + " "
+                    + Text.printable(table)
+                    + " "
+                    + super.toString()
+                    + (kind == Kind.ADD ? " " + amount : "");
+        }
+    }
+
+    /** A message from {@link TableTransaction#emit}. */
+    public static final class Message {
+        private final String topic;
+        private final byte[] payload;
+
+        private Message(Decoder in) {
+            topic = in.text();
+            payload = in.sized();
+        }
+
+        /** The topic. */
+        public String topic() {
+            return topic;
+        }
+
+        /** The payload, as text. */
+        public String payload() {
+            return Text.of(payload);
+        }
+
+        /** The payload. The array is the caller's, and the same at each call. */
+        public byte[] payloadBytes() {
+            return payload;
+        }
+
+        @Override
+        public String toString() {
+            return Text.printable(topic) + ": " + Text.show(payload);
+        }
+    }
+
+    private final String position;
+    private final long id;
+    private final Instant time;
+    private final String label;
+    private final List<Change> changes = new ArrayList<>();
+    private final List<Message> messages = new ArrayList<>();
+
+    Commit(Decoder in) {
+        position = in.text();
+        id = in.u64();
+        time = Instant.ofEpochMilli(in.varint());
+        label = in.text();
+        for (int left = in.count(); left > 0; left--) {
+            int kind = in.u8();
+            if (kind == TableTransaction.EMIT) {
+                messages.add(new Message(in));
+            } else if (kind <= TableTransaction.ADD) {
+                changes.add(new Change(Kind.values()[kind], in.text(), in));
+            } else {
+                throw Decoder.malformed("a write of kind " + kind);
+            }
+        }
+    }
+
+    /** The position to store or acknowledge once this commit is processed. */
+    public String position() {
+        return position;
+    }
+
+    /** The transaction's write pointer. */
+    public long id() {
+        return id;
+    }
+
+    /** The time of the commit. */
+    public Instant time() {
+        return time;
+    }
+
+    /** The transaction's label, or the empty string. */
+    public String label() {
+        return label;
+    }
+
+    /** One change for each key. */
+    public List<Change> changes() {
+        return Collections.unmodifiableList(changes);
+    }
+
+    /** The messages, in the order in which they were emitted. */
+    public List<Message> messages() {
+        return Collections.unmodifiableList(messages);
+    }
+
+    @Override
+    public String toString() {
+        return "Commit[" + position + ", " + changes + ", " + messages + "]";
+    }
+}

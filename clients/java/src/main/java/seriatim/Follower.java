@@ -1,0 +1,213 @@
+package seriatim;
+
+import java.time.Duration;
+import java.util.ArrayDeque;
+import java.util.ArrayList;
+import java.util.Iterator;
+import java.util.List;
+import java.util.Queue;
+import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.Consumer;
+import java.util.function.Function;
+import java.util.function.Supplier;
+
+/**
+ * A consumer of the feed: all commits, in their order. The server keeps nothing for it, so it needs
+ * no closing, and goes on at another table server. Calls from several threads take turns.
+ */
+public final class Follower implements Iterable<Commit> {
+    private static final int OPEN = 0;
+    private static final int POLL = 1;
+    private static final int ACKNOWLEDGE = 2;
+    private static final int FIRST_COPY = 3;
+    private static final int REMOVE = 4;
+    private static final int POSITION_BYTES_MAX = 255;
+    private static final long ITERATOR_WAIT = 10 * Time.SECOND;
+
+    /** Fair, so that a thread that keeps polling lets another acknowledge. */
+    private final ReentrantLock lock = new ReentrantLock(true);
+
+    private final Engine engine;
+    private final long timeout;
+    private final String holder;
+
+    /** The commits that were received, and not handed out yet. */
+    private final Queue<Commit> unread = new ArrayDeque<>();
+
+    /** Guarded by the engine's lock. */
+    private byte[] cursor = new byte[0];
+
+    /** The position after the unread commits. */
+    private String received;
+
+    private volatile String position;
+
+    private final class FollowCall<T> extends TableCall<T> {
+        private final int action;
+        private String reached;
+
+        FollowCall(int action, long wait, Consumer<Encoder> fields, Function<Decoder, T> reader) {
+            super(engine, timeout + wait, Op.FOLLOW, fields, reader);
+            this.action = action;
+        }
+
+        @Override
+        void encode(Encoder out, Exchange exchange) {
+            super.encode(
+                    out.u8(action).text(holder).sized(action == OPEN ? new byte[0] : cursor),
+                    exchange);
+        }
+
+        @Override
+        void reply(Decoder in, Exchange exchange) {
+            byte[] next = in.sized();
+            boolean wanted = !isDone(); // Otherwise the cursor would skip commits.
+            super.reply(in, exchange);
+            if (wanted && next.length > 0) {
+                cursor = next;
+            }
+        }
+
+        @Override
+        T read(Decoder in) {
+            reached = in.text();
+            T result = super.read(in);
+            if (action == FIRST_COPY && isDone()) {
+                StepCall.abort(engine, (Long) result);
+            }
+            return result;
+        }
+    }
+
+    /** {@code holder} is empty for none. */
+    Follower(Engine engine, long timeout, String holder) {
+        this.engine = engine;
+        this.timeout = timeout;
+        this.holder = holder;
+    }
+
+    Follower open(String after) {
+        byte[] from = after == null ? new byte[0] : checked(after);
+        move(new FollowCall<>(OPEN, 0, out -> out.sized(from), in -> null));
+        position = received;
+        return this;
+    }
+
+    void removeHolder() {
+        new FollowCall<>(REMOVE, 0, out -> {}, in -> null).perform();
+    }
+
+    /** The position up to which this follower has handed out all commits. */
+    public String position() {
+        return position;
+    }
+
+    /**
+     * Returns the next commits as soon as there are any, or none after the wait. The client's
+     * timeout comes on top of the wait.
+     */
+    public List<Commit> poll(Duration wait) {
+        long until = Time.now() + (wait.isZero() ? 0 : Arguments.positiveNanos("the wait", wait));
+        List<Commit> commits;
+        do {
+            commits = take(until, Integer.MAX_VALUE);
+        } while (commits.isEmpty() && Time.now() < until);
+        return commits;
+    }
+
+    /** An endless iterator, whose {@code next} waits until a commit, an error or an interrupt. */
+    @Override
+    public Iterator<Commit> iterator() {
+        return new Iterator<>() {
+            @Override
+            public boolean hasNext() {
+                return true;
+            }
+
+            @Override
+            public Commit next() {
+                List<Commit> commits;
+                do {
+                    commits = take(Time.now() + ITERATOR_WAIT, 1);
+                } while (commits.isEmpty());
+                return commits.get(0);
+            }
+        };
+    }
+
+    private List<Commit> take(long until, int most) {
+        Consumer<Encoder> wait =
+                out -> out.varint(Time.now() < until ? Time.millisUntil(until) : 0);
+        return locked(
+                () -> {
+                    if (unread.isEmpty()) {
+                        long left = Math.max(0, until - Time.now());
+                        unread.addAll(
+                                move(
+                                        new FollowCall<>(
+                                                POLL, left, wait, in -> in.each(Commit::new))));
+                    }
+                    List<Commit> taken = new ArrayList<>();
+                    while (taken.size() < most && !unread.isEmpty()) {
+                        taken.add(unread.remove());
+                    }
+                    position = unread.isEmpty() ? received : taken.get(most - 1).position();
+                    return taken;
+                });
+    }
+
+    /** Durably moves the holder to a position. The feed may then drop the commits up to it. */
+    public void acknowledge(String position) {
+        byte[] to = checked(position);
+        locked(new FollowCall<>(ACKNOWLEDGE, 0, out -> out.sized(to), in -> null)::perform);
+    }
+
+    /** As {@link #firstCopy(Duration)}, with a lifetime of 30 s. */
+    public TableSnapshot firstCopy() {
+        return firstCopy(0);
+    }
+
+    /** Returns a snapshot, and moves the follower and its holder to exactly that snapshot. */
+    public TableSnapshot firstCopy(Duration lifetime) {
+        return firstCopy(TableOptions.defaults().withLifetime(lifetime).lifetimeMillis());
+    }
+
+    private TableSnapshot firstCopy(long millis) {
+        FollowCall<Long> call =
+                new FollowCall<>(FIRST_COPY, 0, out -> out.varint(millis), StepCall::readPointer);
+        return locked(
+                () -> {
+                    long pointer = move(call);
+                    unread.clear();
+                    position = received;
+                    return new TableSnapshot(new HostedTransaction(engine, timeout, pointer));
+                });
+    }
+
+    private <T> T move(FollowCall<T> call) {
+        T result = call.perform();
+        received = call.reached;
+        return result;
+    }
+
+    private static byte[] checked(String position) {
+        byte[] bytes = Arguments.utf8("the position", position);
+        Arguments.require(
+                bytes.length > 0 && bytes.length <= POSITION_BYTES_MAX,
+                "the position must be that of a commit or a follower");
+        return bytes;
+    }
+
+    private <T> T locked(Supplier<T> call) {
+        try {
+            lock.lockInterruptibly();
+        } catch (InterruptedException e) {
+            throw CancelledException.afterInterrupt();
+        }
+        try {
+            return call.get();
+        } finally {
+            lock.unlock();
+        }
+    }
+}

@@ -1,0 +1,70 @@
+package seriatim;
+
+import java.util.function.Function;
+
+/** One request of a transaction at a table server. */
+final class StepCall<T> extends TableCall<T> {
+    static final int WRITE = 0;
+    static final int GET = 1;
+    static final int COUNT = 2;
+    static final int SCAN = 3;
+    static final int COMMIT = 4;
+    static final int ABORT = 5;
+    static final int SETTLE = 6;
+
+    private long pointer;
+    private boolean isAbort;
+
+    /** {@code pointer} is 0 if the body starts with a begin. */
+    StepCall(Engine engine, long timeout, long pointer, Encoder body, Function<Decoder, T> reader) {
+        super(engine, timeout, Op.TRANSACTION, out -> out.u64(pointer).append(body), reader);
+        this.pointer = pointer;
+    }
+
+    /** Aborts a transaction without waiting. */
+    static void abort(Engine engine, long pointer) {
+        StepCall<Void> call =
+                new StepCall<>(
+                        engine,
+                        engine.options().timeout(),
+                        pointer,
+                        new Encoder(1).u8(ABORT),
+                        in -> null);
+        call.isAbort = true;
+        engine.submit(call);
+    }
+
+    static long readPointer(Decoder in) {
+        long pointer = in.u64();
+        if (pointer == 0) {
+            throw Decoder.malformed("a transaction without a pointer");
+        }
+        return pointer;
+    }
+
+    /** The transaction's pointer, or 0 if the call ended before a reply had it. */
+    long pointer() {
+        return pointer;
+    }
+
+    @Override
+    T read(Decoder in) {
+        if (pointer != 0) {
+            Refusals.expectPointer(in, pointer);
+        } else if (isDone()) {
+            abort(engine(), readPointer(in)); // Its caller has left.
+        } else {
+            pointer = readPointer(in);
+        }
+        return super.read(in);
+    }
+
+    @Override
+    void lost(Exception why) {
+        if (isAbort) {
+            succeed(null); // The transaction has ended with its connection.
+        } else {
+            super.lost(why);
+        }
+    }
+}
