@@ -21,9 +21,10 @@ import java.util.regex.Pattern;
 
 import javax.tools.ToolProvider;
 
-/** Compiles and runs every Java block of the pages, as the body of a main method. */
+/** Compiles and runs every Java block of the manual, as the body of a main method. */
 public final class PagesTest {
     @ClassRule public static final Server SERVER = new Server();
+    @ClassRule public static final Server TABLES = Server.ofTables();
 
     private static final String WRAPPER =
             "import java.nio.file.*; import java.time.*; import java.util.*; import"
@@ -38,12 +39,19 @@ public final class PagesTest {
         List<String> arguments =
                 new ArrayList<>(List.of("-proc:none", "-Xlint:all,-path", "-Werror"));
         arguments.addAll(List.of("-cp", System.getProperty("java.class.path")));
-        String pages = Checkout.read("docs/java.md") + Checkout.read("clients/java/README.md");
+        String pages = Checkout.read("docs/java.md");
         Matcher block = Pattern.compile("```java\n(.*?)```", Pattern.DOTALL).matcher(pages);
+        String firstOfClient = null;
         while (block.find()) {
             String name = "Example" + names.size();
             names.add(name);
-            String body = block.group(1).replace("127.0.0.1:7600", SERVER.address());
+            String body =
+                    block.group(1)
+                            .replace("127.0.0.1:7600", SERVER.address())
+                            .replace("127.0.0.1:7650", TABLES.address());
+            if (firstOfClient == null && body.contains("Client.connect")) {
+                firstOfClient = name;
+            }
             Path source = folder.resolve(name + ".java");
             Files.writeString(source, String.format(WRAPPER, name, body));
             arguments.add(source.toString());
@@ -61,7 +69,7 @@ public final class PagesTest {
                         .getMethod("main", String[].class)
                         .invoke(null, (Object) new String[0]);
             }
-            refusedCommitLeavesNothingInvalid(loader.loadClass(names.get(0)));
+            refusedCommitLeavesNothingInvalid(loader.loadClass(firstOfClient));
         }
     }
 

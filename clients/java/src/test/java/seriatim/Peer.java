@@ -41,7 +41,9 @@ final class Peer implements AutoCloseable {
 
     private final ServerSocket listener =
             new ServerSocket(0, 8, InetAddress.getByName("127.0.0.1"));
-    private final Client client;
+    private Client client;
+    private Tables tables;
+    private long features = 3;
     private Socket socket;
     private long pointer = 100;
 
@@ -61,6 +63,25 @@ final class Peer implements AutoCloseable {
         registering.join();
     }
 
+    private Peer(long features) throws IOException {
+        this.features = features;
+    }
+
+    static Peer ofTables() throws IOException {
+        Peer peer = new Peer(64);
+        String address = "127.0.0.1:" + peer.listener.getLocalPort();
+        CompletableFuture<Tables> opening =
+                CompletableFuture.supplyAsync(() -> Tables.open(address, PATIENT));
+        peer.accept();
+        peer.reply(peer.expect(Op.PING), new byte[0]);
+        peer.tables = opening.join();
+        return peer;
+    }
+
+    Tables tables() {
+        return tables;
+    }
+
     Client client() {
         return client;
     }
@@ -70,8 +91,8 @@ final class Peer implements AutoCloseable {
         socket = listener.accept();
         socket.setTcpNoDelay(true);
         Request hello = expect(Op.HELLO);
-        // The page's example, with its limit for requests raised to 16 MiB, and both features.
-        byte[] welcome = new Encoder().bytes(Checkout.body("hello reply")).u64(3).toArray();
+        // The page's example, with its limit for requests raised to 16 MiB.
+        byte[] welcome = new Encoder().bytes(Checkout.body("hello reply")).u64(features).toArray();
         ByteBuffer.wrap(welcome).order(ByteOrder.LITTLE_ENDIAN).putInt(34, Frames.BODY_MAX);
         reply(hello, welcome);
         return hello.body;
@@ -166,7 +187,11 @@ final class Peer implements AutoCloseable {
     @Override
     public void close() throws IOException {
         socket.close();
-        client.close();
+        if (tables == null) {
+            client.close();
+        } else {
+            tables.close();
+        }
         listener.close();
     }
 }

@@ -15,16 +15,21 @@ import java.util.regex.Pattern;
 
 /** A real server, for the tests of one class. */
 public final class Server extends TemporaryFolder {
-    private static final String ARGUMENTS =
-            "serve --data data --listen 127.0.0.1:0 --admin off --ports-file ports"
-                    + " --conflict-index-mb 4 --no-busy-poll";
+    private static final String COMMON = " --listen 127.0.0.1:0 --ports-file ports";
 
     private final List<String> options;
+    private String arguments = "serve --data data --admin off --conflict-index-mb 4 --no-busy-poll";
     private Process process;
     private String address;
 
     Server(String... options) {
         this.options = List.of(options);
+    }
+
+    static Server ofTables() {
+        Server server = new Server();
+        server.arguments = "tables serve --dev";
+        return server;
     }
 
     @Override
@@ -36,7 +41,7 @@ public final class Server extends TemporaryFolder {
                                 "SERIATIM_BIN",
                                 Checkout.ROOT.resolve("target/debug/seriatim").toString());
         List<String> command = new ArrayList<>(List.of(binary));
-        command.addAll(List.of(ARGUMENTS.split(" ")));
+        command.addAll(List.of((arguments + COMMON).split(" ")));
         command.addAll(options);
         process =
                 new ProcessBuilder(command)
