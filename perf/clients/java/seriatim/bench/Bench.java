@@ -1,18 +1,25 @@
 package seriatim.bench;
 
+import redis.clients.jedis.BuilderFactory;
+import redis.clients.jedis.Connection;
 import redis.clients.jedis.ConnectionPoolConfig;
 import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
+import redis.clients.jedis.JedisClientConfig;
+import redis.clients.jedis.Protocol.Command;
 import redis.clients.jedis.RedisClient;
 
 import seriatim.Chain;
 import seriatim.Client;
+import seriatim.TableTransaction;
+import seriatim.Tables;
 
 import java.nio.ByteBuffer;
 import java.util.Arrays;
 import java.util.Collections;
 import java.util.List;
 import java.util.Locale;
+import java.util.Optional;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
@@ -28,6 +35,10 @@ import java.util.stream.LongStream;
  * thread.
  */
 public final class Bench {
+    private static final int ACCOUNTS = 100_000;
+    private static final JedisClientConfig REDIS =
+            DefaultJedisClientConfig.builder().timeoutMillis(10_000).build();
+
     private final int callers;
     private final long warmup;
     private final long duration;
@@ -40,13 +51,19 @@ public final class Bench {
 
     /** Prints the rate and the latencies as one line of JSON. */
     public static void main(String[] arguments) throws InterruptedException, ExecutionException {
-        if (arguments.length != 5 || !List.of("run", "chain", "redis").contains(arguments[0])) {
-            System.err.println("usage: bench run|chain|redis ADDRESS CALLERS WARMUP_SECS SECS");
+        if (arguments.length != 5
+                || !List.of("run", "chain", "redis", "transfer", "watch").contains(arguments[0])) {
+            System.err.println(
+                    "usage: bench run|chain|redis|transfer|watch ADDRESS CALLERS WARMUP_SECS SECS");
             System.exit(2);
         }
         Bench bench = new Bench(arguments);
         if (arguments[0].equals("redis")) {
             bench.redis(arguments[1]);
+        } else if (arguments[0].equals("transfer")) {
+            bench.transfer(arguments[1]);
+        } else if (arguments[0].equals("watch")) {
+            bench.watch(arguments[1]);
         } else {
             bench.seriatim(arguments[1], arguments[0].equals("chain"));
         }
@@ -76,11 +93,62 @@ public final class Bench {
                 RedisClient.builder()
                         .hostAndPort(HostAndPort.from(address))
                         .poolConfig(pool)
-                        .clientConfig(
-                                DefaultJedisClientConfig.builder().timeoutMillis(10_000).build())
+                        .clientConfig(REDIS)
                         .build()) {
             measure(start -> loop(start, key -> redis.set(key, value)));
         }
+    }
+
+    private void transfer(String address) throws InterruptedException, ExecutionException {
+        try (Tables db = Tables.open(address)) {
+            measure(
+                    start ->
+                            loop(
+                                    start,
+                                    unused -> {
+                                        String[] keys = twoAccounts();
+                                        db.run(tx -> move(tx, keys));
+                                    }));
+        }
+    }
+
+    private void watch(String address) throws InterruptedException, ExecutionException {
+        measure(
+                start -> {
+                    try (Connection redis = new Connection(HostAndPort.from(address), REDIS)) {
+                        return loop(start, unused -> move(redis, twoAccounts()));
+                    }
+                });
+    }
+
+    private static TableTransaction move(TableTransaction tx, String[] keys) {
+        List<Optional<String>> had = tx.getMany("accounts", keys);
+        tx.put("accounts", keys[0], plus(had.get(0).orElseThrow(), -1));
+        return tx.put("accounts", keys[1], plus(had.get(1).orElseThrow(), 1));
+    }
+
+    /** Pipelined on the connection, so that an attempt takes only two round trips. */
+    private static void move(Connection redis, String[] keys) {
+        do {
+            redis.sendCommand(Command.WATCH, keys);
+            redis.sendCommand(Command.MGET, keys);
+            List<String> had = BuilderFactory.STRING_LIST.build(redis.getMany(2).get(1));
+            redis.sendCommand(Command.MULTI);
+            redis.sendCommand(
+                    Command.MSET, keys[0], plus(had.get(0), -1), keys[1], plus(had.get(1), 1));
+            redis.sendCommand(Command.EXEC);
+            redis.getMany(2);
+        } while (redis.getOne() == null);
+    }
+
+    private static String[] twoAccounts() {
+        int payer = ThreadLocalRandom.current().nextInt(ACCOUNTS);
+        int payee = (payer + ThreadLocalRandom.current().nextInt(1, ACCOUNTS)) % ACCOUNTS;
+        return new String[] {"account:" + payer, "account:" + payee};
+    }
+
+    private static String plus(String balance, long amount) {
+        return Long.toString(Long.parseLong(balance) + amount);
     }
 
     /** Returns the latencies of the operations that ended in the measured time. */
