@@ -1,0 +1,165 @@
+#!/usr/bin/env python3
+"""Runs YCSB's workloads A to F with its unchanged harness, in turn on two sides, and prints the medians as a Markdown table.
+
+  Tables  a table server, a sequencer and one Redis with `appendfsync everysec`: the sequencer's log makes each commit durable
+  Redis   one Redis with `appendfsync always`
+
+A record has ten fields of 100 bytes. YCSB verifies every read, but no scan; the bindings check a scan's first key. Any failed operation
+or verification ends the script with exit code 1. Each measurement includes the warm-up of a new JVM. In F, YCSB itself calls
+read and then update, so the pair is atomic on neither side.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import re
+import subprocess
+import sys
+import tempfile
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import median
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "verify/kit"))
+import kit
+
+ROOT = Path(__file__).resolve().parents[2]
+WORKLOADS = {
+    "A": ("zipfian", {"read": 0.5, "update": 0.5}),
+    "B": ("zipfian", {"read": 0.95, "update": 0.05}),
+    "C": ("zipfian", {"read": 1.0}),
+    "D": ("latest", {"read": 0.95, "insert": 0.05}),
+    "E": ("zipfian", {"scan": 0.95, "insert": 0.05}),
+    "F": ("zipfian", {"read": 0.5, "read-modify-write": 0.5}),
+}
+"""The distribution of keys and the shares of operations, as in YCSB's workload files, which its jar does not contain."""
+COMMON = {
+    "workload": "site.ycsb.workloads.CoreWorkload",
+    "dataintegrity": "true",
+    "operationcount": 0,
+    "maxscanlength": 100,
+    "readproportion": 0,
+    "updateproportion": 0,
+}
+
+Figures = dict[tuple[str, str], float]
+"""YCSB's report, by operation and metric."""
+RATE = ("overall", "Throughput(ops/sec)")
+STEAL = ("host", "steal")
+
+
+def cpu_ticks() -> list[int]:
+    """The last one is the steal."""
+    return [int(word) for word in Path("/proc/stat").read_text().split()[1:9]]
+
+
+@dataclass
+class Side:
+    name: str
+    address: str
+    threads: int
+    records: int = 0
+    """Grows with the inserts, so that those of the next measurement are new keys too."""
+
+    def ycsb(self, phase: str, **properties: object) -> Figures:
+        command = [str(ROOT / "target/clients/java/ycsb"), phase, "-db", f"seriatim.ycsb.{self.name}Binding"]
+        for name, value in {**COMMON, "address": self.address, "threadcount": self.threads, **properties}.items():
+            command += ["-p", f"{name}={value}"]
+        before = cpu_ticks()
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        ticks = [now - then for now, then in zip(cpu_ticks(), before)]
+        lines = re.findall(r"^\[(.+)\], (.+), (.+)$", done.stdout, re.MULTILINE)
+        figures = {(operation.lower(), metric): float(value) for operation, metric, value in lines}
+        # YCSB exits with 0 after most failures.
+        if (
+            done.returncode
+            or not figures.get(RATE)
+            or re.search(r"Return=(?!OK)|-FAILED|Exception", done.stdout + done.stderr)
+            or figures.get(("verify", "Return=OK")) != figures.get(("read", "Return=OK"))
+        ):
+            sys.exit(f"YCSB failed: {' '.join(command)}\n{done.stderr[:4000]}\n{done.stdout[-6000:]}")
+        self.records += int(figures.get(("insert", "Return=OK"), 0))
+        return {**figures, STEAL: 100 * ticks[-1] / sum(ticks)}
+
+    def measure(self, workload: str, seconds: int) -> Figures:
+        keys, mix = WORKLOADS[workload]
+        shares = {f"{operation.replace('-', '')}proportion": share for operation, share in mix.items()}
+        return self.ycsb("-t", recordcount=self.records, maxexecutiontime=seconds, requestdistribution=keys, **shares)
+
+
+@contextlib.contextmanager
+def sides(arguments: argparse.Namespace) -> Iterator[list[Side]]:
+    with contextlib.ExitStack() as stack:
+        data = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="seriatim-ycsb-", dir=arguments.dir)))
+        program = arguments.redis or subprocess.check_output([ROOT / ".ci/redis-server"], text=True).strip()
+
+        def redis(sync: str) -> str:
+            address = kit.reserved_address()
+            (data / sync).mkdir()
+            # A rewrite of the log would run into the other side's turn.
+            options = f"--bind 127.0.0.1 --appendonly yes --appendfsync {sync} --auto-aof-rewrite-percentage 0".split()
+            stack.enter_context(kit.redis(data / sync / "log", "--port", address.split(":")[1], *options, program=program))
+            return address
+
+        stores = data / "stores.toml"
+        stores.write_text(f'store = "redis://{redis("everysec")}"\n')
+        sequencer = stack.enter_context(kit.Server(arguments.seriatim, data / "sequencer", "--admin", "off").start())
+        tables = kit.TableServer(arguments.seriatim, data / "tables", "--stores", str(stores), "--addr", sequencer.address)
+        stack.enter_context(tables.start())
+        yield [Side("Tables", tables.address, arguments.threads), Side("Redis", redis("always"), arguments.threads)]
+
+
+def row(workload: str, ours: list[Figures], theirs: list[Figures]) -> str:
+    mix = WORKLOADS[workload][1]
+    ratios = [a[RATE] / b[RATE] for a, b in zip(ours, theirs)]
+    cells = [f"{workload}: " + ", ".join(f"{100 * share:.0f} % {operation}" for operation, share in mix.items())]
+    cells += [f"{median(each[RATE] for each in side):,.0f}".replace(",", " ") for side in (ours, theirs)]
+    cells.append(f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})")
+    for side in (ours, theirs):
+        p99 = (median(each.get((name, "99thPercentileLatency(us)"), float("nan")) for each in side) for name in mix)
+        cells.append(", ".join(f"{micros / 1000:.1f}" for micros in p99))
+    cells.append(f"{max(each[STEAL] for each in ours + theirs):.1f} %")
+    return f"| {' | '.join(cells)} |"
+
+
+def positive(text: str) -> int:
+    if int(text) < 1:
+        raise argparse.ArgumentTypeError("must be at least 1")
+    return int(text)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seriatim", type=Path, default=ROOT / "target/release/seriatim", help="the server's binary")
+    parser.add_argument("--redis", help="the Redis or Valkey program of both sides (default: that of the tests)")
+    parser.add_argument("--dir", type=Path, default=ROOT / "target", help="where the servers keep their logs")
+    parser.add_argument("--workloads", nargs="+", choices=list(WORKLOADS), default=list(WORKLOADS))
+    parser.add_argument("--records", type=positive, default=100_000)
+    parser.add_argument("--secs", type=positive, default=5, help="of each measurement")
+    parser.add_argument("--threads", type=positive, default=64)
+    parser.add_argument("--rounds", type=positive, default=3)
+    arguments = parser.parse_args()
+    subprocess.run([ROOT / "perf/ycsb/build"], check=True, stdout=sys.stderr)
+
+    verified = 0.0
+    with sides(arguments) as both:
+        for side in both:
+            rate = side.ycsb("-load", recordcount=arguments.records)[RATE]
+            print(f"{side.name}: loaded {side.records} records, {rate:.0f} a second", file=sys.stderr)
+        print("| workload | tables, ops/s | Redis, ops/s | ratio (range) | tables, p99 ms | Redis, p99 ms | highest steal |")
+        print("|---|--:|--:|--:|--:|--:|--:|")
+        for workload in arguments.workloads:
+            found: dict[str, list[Figures]] = defaultdict(list)
+            for side in both * arguments.rounds:
+                found[side.name].append(side.measure(workload, arguments.secs))
+            verified += sum(each.get(("verify", "Return=OK"), 0) for each in found["Tables"])
+            print(row(workload, found["Tables"], found["Redis"]), flush=True)
+    print(f"\n{arguments.records} records, {arguments.threads} threads, {arguments.rounds} x {arguments.secs} s.", end=" ")
+    print(f"No operation failed, and YCSB verified {verified:.0f} reads of the tables.")
+
+
+if __name__ == "__main__":
+    main()
