@@ -6,7 +6,7 @@
 
 A record has ten fields of 100 bytes. YCSB verifies every read, but no scan; the bindings check a scan's first key. Any failed operation
 or verification ends the script with exit code 1. Each measurement includes the warm-up of a new JVM. In F, YCSB itself calls
-read and then update, so the pair is atomic on neither side.
+read and then update, so the pair is atomic on neither side. The rates are YCSB's, and omit the work that is left when it stops.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import re
 import subprocess
 import sys
 import tempfile
+import time
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -39,7 +40,6 @@ WORKLOADS = {
 COMMON = {
     "workload": "site.ycsb.workloads.CoreWorkload",
     "dataintegrity": "true",
-    "operationcount": 0,
     "maxscanlength": 100,
     "readproportion": 0,
     "updateproportion": 0,
@@ -61,6 +61,8 @@ class Side:
     name: str
     address: str
     threads: int
+    pause: float = 0
+    """Seconds after writes, to keep deferred work out of the other side's turn."""
     records: int = 0
     """Grows with the inserts, so that those of the next measurement are new keys too."""
 
@@ -80,13 +82,18 @@ class Side:
             or re.search(r"Return=(?!OK)|-FAILED|Exception", done.stdout + done.stderr)
             or figures.get(("verify", "Return=OK")) != figures.get(("read", "Return=OK"))
         ):
-            sys.exit(f"YCSB failed: {' '.join(command)}\n{done.stderr[:4000]}\n{done.stdout[-6000:]}")
+            log = re.sub(r"DBWrapper: .*\n", "", done.stderr)
+            sys.exit(f"YCSB failed, or finished no operation: {' '.join(command)}\n{log[:4000]}\n{done.stdout[-6000:]}")
         self.records += int(figures.get(("insert", "Return=OK"), 0))
+        if any(operation in ("insert", "update") for operation, _ in figures):
+            time.sleep(self.pause)
         return {**figures, STEAL: 100 * ticks[-1] / sum(ticks)}
 
     def measure(self, workload: str, seconds: int) -> Figures:
         keys, mix = WORKLOADS[workload]
         shares = {f"{operation.replace('-', '')}proportion": share for operation, share in mix.items()}
+        # The time ends a run. In E, YCSB widens the range of keys by this count, so it must be realistic.
+        shares["operationcount"] = 50_000 * seconds if workload == "E" else 2**31 - 1
         return self.ycsb("-t", recordcount=self.records, maxexecutiontime=seconds, requestdistribution=keys, **shares)
 
 
@@ -106,10 +113,11 @@ def sides(arguments: argparse.Namespace) -> Iterator[list[Side]]:
 
         stores = data / "stores.toml"
         stores.write_text(f'store = "redis://{redis("everysec")}"\n')
-        sequencer = stack.enter_context(kit.Server(arguments.seriatim, data / "sequencer", "--admin", "off").start())
+        options = "--admin", "off", "--snapshot-age-secs", "1"  # Old versions are then removed during the load.
+        sequencer = stack.enter_context(kit.Server(arguments.seriatim, data / "sequencer", *options).start())
         tables = kit.TableServer(arguments.seriatim, data / "tables", "--stores", str(stores), "--addr", sequencer.address)
         stack.enter_context(tables.start())
-        yield [Side("Tables", tables.address, arguments.threads), Side("Redis", redis("always"), arguments.threads)]
+        yield [Side("Tables", tables.address, arguments.threads, pause=3), Side("Redis", redis("always"), arguments.threads)]
 
 
 def row(workload: str, ours: list[Figures], theirs: list[Figures]) -> str:
@@ -138,9 +146,9 @@ def main() -> None:
     parser.add_argument("--dir", type=Path, default=ROOT / "target", help="where the servers keep their logs")
     parser.add_argument("--workloads", nargs="+", choices=list(WORKLOADS), default=list(WORKLOADS))
     parser.add_argument("--records", type=positive, default=100_000)
-    parser.add_argument("--secs", type=positive, default=5, help="of each measurement")
+    parser.add_argument("--secs", type=positive, default=6, help="of each measurement")
     parser.add_argument("--threads", type=positive, default=64)
-    parser.add_argument("--rounds", type=positive, default=3)
+    parser.add_argument("--rounds", type=positive, default=2)
     arguments = parser.parse_args()
     subprocess.run([ROOT / "perf/ycsb/build"], check=True, stdout=sys.stderr)
 
