@@ -19,27 +19,18 @@
 //! Against DNS rebinding, `Host` must be an IP address or `localhost`. Beyond loopback the port is read-only, because
 //! tokens would travel unencrypted.
 
+mod http;
 mod internal_client;
 mod metrics;
 mod status;
+pub mod tables;
 
-use std::convert::Infallible;
-use std::future::Future;
 use std::net::{SocketAddr, TcpListener};
-use std::pin::pin;
 use std::sync::Arc;
-use std::thread::JoinHandle;
-use std::time::Duration;
 
-use http_body_util::Full;
-use hyper::body::{Bytes, Incoming};
-use hyper::header::{
-    ACCEPT, ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, HeaderValue,
-};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper::body::Incoming;
+use hyper::header::AUTHORIZATION;
+use hyper::{Method, Request, StatusCode};
 use prometheus_client::registry::Registry;
 use serde_json::json;
 use seriatim_core::{HotId, WritePointer};
@@ -47,30 +38,20 @@ use seriatim_engine::{Clock, Counts, StartError, SystemClock};
 use seriatim_wire::{
     Alarm, AlarmInfo, Alarms, ListKind, ListRequest, Members, Reply as Answer, TransactionInfo, request as ask,
 };
-use tokio::sync::{Mutex, Semaphore, oneshot};
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::pipeline::InternalAccess;
-use crate::server::{Server, retry_while_in_use};
+use crate::server::{Server, ServerOptions, retry_while_in_use};
+pub use http::AdminThread;
+use http::{Page, Reply, Routes, health, only, text, typed};
 use internal_client::{InternalClient, Refused, unavailable, unexpected};
 use status::About;
 
-/// Maximum number of concurrent connections. Further ones wait.
-const CONNECTIONS_MAX: usize = 16;
-/// Time limit from accepting a connection to the end of the reply.
-const REQUEST_MAX: Duration = Duration::from_secs(10);
-/// Time limit for the request headers, so that an idle connection frees its slot.
-const HEAD_MAX: Duration = Duration::from_secs(1);
-/// Maximum size of the request headers; the smallest limit that hyper allows.
-const HEAD_BYTES_MAX: usize = 8 << 10;
-/// The event loop counts as stuck after this time without maintenance, which is due twenty times a second.
-const STUCK_AFTER: Duration = Duration::from_secs(1);
 /// Number of open transactions listed.
 const OLDEST_SHOWN: u32 = 10;
 /// Header required on requests that change state.
 const CSRF_HEADER: &str = "x-seriatim";
-/// Pause after a failed accept, usually for lack of descriptors.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
 
 /// An admin port that is bound but not served yet.
 pub struct Admin {
@@ -122,9 +103,6 @@ impl Admin {
     /// # Errors
     /// If the thread or its runtime cannot be created.
     pub fn serve(self, server: &Server, revision: &'static str) -> Result<AdminThread, StartError> {
-        let thread = |source| StartError::Thread { source };
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build().map_err(thread)?;
         let counts = server.counts();
         let hot_ids = Box::new(server.hot_ids());
         let internal = server.internal();
@@ -137,7 +115,7 @@ impl Admin {
             asks_for_tokens: internal.asks_for_tokens,
         };
         let (registry, started) = (metrics::registry(server, revision, self.dropped_log_lines), Instant::now());
-        let site = Arc::new(Site {
+        let site = Site {
             registry,
             counts,
             hot_ids,
@@ -146,79 +124,21 @@ impl Admin {
             client_lock: Mutex::new(()),
             started,
             on_loopback: self.address.ip().is_loopback(),
-        });
-        let (stop, stopped) = oneshot::channel();
-        let answer = move || runtime.block_on(answer_all(self.listener, site, stopped));
-        let thread = std::thread::Builder::new().name("admin".to_owned()).spawn(answer).map_err(thread)?;
-        Ok(AdminThread { stop: Some(stop), thread: Some(thread) })
+        };
+        AdminThread::start(self.listener, site.on_loopback, site)
     }
-}
 
-/// The thread behind an admin port. It ends when this is dropped.
-pub struct AdminThread {
-    stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl Drop for AdminThread {
-    fn drop(&mut self) {
-        // Dropping the sender signals the thread to stop.
-        self.stop = None;
-        if let Some(thread) = self.thread.take()
-            && thread.join().is_err()
-        {
-            tracing::error!("the thread of the admin port panicked");
-        }
+    /// As [`Admin::serve`], for a table server that was started with these options. Not a stable API.
+    #[doc(hidden)]
+    pub fn serve_tables(
+        self,
+        server: Arc<dyn tables::Observed>,
+        about: tables::About,
+        options: &ServerOptions,
+    ) -> Result<AdminThread, StartError> {
+        let site = tables::Site::new(server, about, options, self.dropped_log_lines);
+        AdminThread::start(self.listener, self.address.ip().is_loopback(), site)
     }
-}
-
-async fn answer_all(listener: TcpListener, site: Arc<Site>, mut stopped: oneshot::Receiver<()>) {
-    let listener = match tokio::net::TcpListener::from_std(listener) {
-        Ok(listener) => listener,
-        Err(error) => return tracing::error!("cannot watch the admin port: {error}"),
-    };
-    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let accept = async {
-        loop {
-            let slot = slots.clone().acquire_owned().await.expect("the semaphore is never closed");
-            match listener.accept().await {
-                Ok((stream, _)) => {
-                    let site = site.clone();
-                    tokio::spawn(async move {
-                        let service = service_fn(|request| {
-                            let site = site.clone();
-                            async move { Ok::<_, Infallible>(site.answer(request).await) }
-                        });
-                        let mut http = http1::Builder::new();
-                        http.keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
-                        http.timer(TokioTimer::new()).header_read_timeout(HEAD_MAX);
-                        let served = http.serve_connection(TokioIo::new(stream), service);
-                        match tokio::time::timeout(REQUEST_MAX, served).await {
-                            Ok(Ok(())) => {}
-                            Ok(Err(error)) => tracing::debug!("a request at the admin port: {error}"),
-                            Err(_) => tracing::debug!("a request at the admin port took longer than {REQUEST_MAX:?}"),
-                        }
-                        drop(slot);
-                    });
-                }
-                Err(error) => {
-                    tracing::warn!("cannot accept at the admin port: {error}");
-                    tokio::time::sleep(ACCEPT_AGAIN).await;
-                }
-            }
-        }
-    };
-    until(accept, &mut stopped).await;
-}
-
-/// Runs both futures until either completes.
-async fn until(first: impl Future<Output = ()>, second: impl Future) {
-    let (mut first, mut second) = (pin!(first), pin!(second));
-    std::future::poll_fn(|context| match second.as_mut().poll(context) {
-        std::task::Poll::Ready(_) => std::task::Poll::Ready(()),
-        std::task::Poll::Pending => first.as_mut().poll(context),
-    })
-    .await;
 }
 
 /// State shared by the HTTP handlers.
@@ -233,24 +153,12 @@ struct Site {
     on_loopback: bool,
 }
 
-type Reply = Response<Full<Bytes>>;
+/// The sequencer's own files of the live page.
+const PAGE: Page = Page { html: include_str!("admin/page/index.html"), script: include_str!("admin/page/page.js") };
+const ROUTES: [&str; 7] = ["/metrics", "/status", "/transactions", "/conflicts", "/healthz", "/readyz", "/caughtupz"];
 
-/// Static files of the live page: path, content type, content.
-const PAGE: [(&str, &str, &str); 6] = [
-    ("/", "text/html; charset=utf-8", include_str!("admin/page/index.html")),
-    ("/page.js", "text/javascript; charset=utf-8", include_str!("admin/page/page.js")),
-    ("/page.css", "text/css; charset=utf-8", include_str!("admin/page/page.css")),
-    ("/icon.svg", "image/svg+xml", include_str!("admin/page/icon.svg")),
-    ("/uplot.js", "text/javascript; charset=utf-8", include_str!("admin/page/uPlot.iife.min.js")),
-    ("/uplot.css", "text/css; charset=utf-8", include_str!("admin/page/uPlot.min.css")),
-];
-
-impl Site {
+impl Routes for Site {
     async fn answer(&self, request: Request<Incoming>) -> Reply {
-        if self.on_loopback && !names_an_address(&request) {
-            let why = "use an IP address or localhost; a proxy has to send `Host: localhost`, not its client's Host\n";
-            return text(StatusCode::MISDIRECTED_REQUEST, why);
-        }
         let path = request.uri().path();
         if let Some(tx) = status::invalidation_target(path) {
             return match (request.method(), tx) {
@@ -259,46 +167,22 @@ impl Site {
                 _ => only("POST"),
             };
         }
-        let page = PAGE.iter().find(|(name, ..)| *name == path);
-        let is_known = page.is_some()
-            || matches!(
-                path,
-                "/metrics" | "/status" | "/transactions" | "/conflicts" | "/healthz" | "/readyz" | "/caughtupz"
-            );
-        // hyper leaves out the body of a reply to HEAD.
-        if is_known && !matches!(*request.method(), Method::GET | Method::HEAD) {
-            return only("GET, HEAD");
-        }
-        if let Some((_, kind, content)) = page {
-            return file(kind, content);
+        if let Some(reply) = PAGE.answer_except(&ROUTES, &request) {
+            return reply;
         }
         match path {
-            "/metrics" => self.metrics(&request),
+            "/metrics" => metrics::reply(&self.registry, &request),
             "/status" => json_or_error(self.status().await),
             "/transactions" => json_or_error(self.transactions().await),
             "/conflicts" => self.conflicts(),
-            "/healthz" => health(&self.counts).await,
+            "/healthz" => health(&self.counts.keeps).await,
             "/readyz" => self.readiness(request.uri().query() == Some("write=1")).await,
-            "/caughtupz" => self.caught_up().await,
-            _ => text(
-                StatusCode::NOT_FOUND,
-                "not found; try /, /metrics, /status, /transactions, /conflicts, /healthz, /readyz and /caughtupz\n",
-            ),
+            _ => self.caught_up().await,
         }
     }
+}
 
-    fn metrics(&self, request: &Request<Incoming>) -> Reply {
-        let mut page = String::new();
-        if prometheus_client::encoding::text::encode(&mut page, &self.registry).is_err() {
-            return text(StatusCode::INTERNAL_SERVER_ERROR, "cannot encode the metrics\n");
-        }
-        let accepted = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-        if !accepted.contains("application/openmetrics-text") {
-            return typed("text/plain; version=0.0.4; charset=utf-8", metrics::plain(&page));
-        }
-        typed("application/openmetrics-text; version=1.0.0; charset=utf-8", page)
-    }
-
+impl Site {
     /// Queries the cluster's members; `None` on a standalone server.
     async fn members(&self) -> Result<Option<Members>, Refused> {
         if self.counts.voters.get() == 0 {
@@ -370,7 +254,7 @@ impl Site {
 
     /// The failure of a probe, if the event loop is stuck, the disk is in trouble, or one of `more` alarms is active.
     async fn failure(&self, more: &[AlarmInfo]) -> Option<Reply> {
-        let health = health(&self.counts).await;
+        let health = health(&self.counts.keeps).await;
         if health.status() != StatusCode::OK {
             return Some(health);
         }
@@ -407,39 +291,6 @@ impl Site {
     }
 }
 
-/// Liveness probe: waits for the event loop's next maintenance run.
-async fn health(counts: &Counts) -> Reply {
-    let (asked, before) = (Instant::now(), counts.keeps.get());
-    while counts.keeps.get() == before {
-        if asked.elapsed() > STUCK_AFTER {
-            return text(StatusCode::SERVICE_UNAVAILABLE, "the event loop has been stuck for a second\n");
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    text(StatusCode::OK, "ok\n")
-}
-
-/// Whether `Host` is absent, an IP address or `localhost`. Any other name could result from DNS rebinding.
-fn names_an_address(request: &Request<Incoming>) -> bool {
-    let Some(host) = request.headers().get(HOST).map(HeaderValue::to_str) else { return true };
-    let host = host.unwrap_or_default();
-    let name = host.rsplit_once(':').map_or(host, |(name, port)| if port.ends_with(']') { host } else { name });
-    name.eq_ignore_ascii_case("localhost") || name.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok()
-}
-
-fn only(method: &'static str) -> Reply {
-    let mut reply = text(StatusCode::METHOD_NOT_ALLOWED, format!("only {method} is allowed here\n"));
-    reply.headers_mut().insert(ALLOW, HeaderValue::from_static(method));
-    reply
-}
-
-fn file(kind: &'static str, content: &'static str) -> Reply {
-    let mut reply = typed(kind, content);
-    let policy = "default-src 'self'; style-src 'self' 'unsafe-inline'; frame-ancestors 'none'";
-    reply.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(policy));
-    reply
-}
-
 fn json_or_error(value: Result<serde_json::Value, Refused>) -> Reply {
     let (status, value) = match value {
         Ok(value) => (StatusCode::OK, value),
@@ -448,41 +299,4 @@ fn json_or_error(value: Result<serde_json::Value, Refused>) -> Reply {
     let mut reply = typed("application/json", format!("{value}\n"));
     *reply.status_mut() = status;
     reply
-}
-
-fn typed(kind: &'static str, body: impl Into<Bytes>) -> Reply {
-    let mut reply = text(StatusCode::OK, body);
-    reply.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    reply.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    reply
-}
-
-fn text(status: StatusCode, body: impl Into<Bytes>) -> Reply {
-    let mut reply = Response::new(Full::new(body.into()));
-    *reply.status_mut() = status;
-    reply.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    reply
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn health_check_fails_only_while_the_event_loop_is_stuck() {
-        let counts = Counts::default();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-        runtime.block_on(async {
-            assert_eq!(health(&counts).await.status(), StatusCode::SERVICE_UNAVAILABLE);
-            let turn = async {
-                tokio::time::sleep(STUCK_AFTER / 2).await;
-                counts.keeps.add(1);
-                std::future::pending::<()>().await;
-            };
-            let mut health = pin!(health(&counts));
-            let mut status = None;
-            until(turn, async { status = Some(health.as_mut().await.status()) }).await;
-            assert_eq!(status, Some(StatusCode::OK));
-        });
-    }
 }

@@ -40,6 +40,9 @@ mod transport;
 mod worker;
 
 #[cfg(feature = "admin")]
+#[doc(hidden)]
+pub use admin::tables as table_admin;
+#[cfg(feature = "admin")]
 pub use admin::{Admin, AdminThread};
 #[cfg(feature = "tls")]
 pub use cluster::peers::PeerTls;

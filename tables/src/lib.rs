@@ -6,12 +6,14 @@
 //! | `dispatcher` | open transactions and limits; turns requests into jobs |
 //! | `job`, `lanes` | a request on its way, and the queues that form batches |
 //! | `steps`, `follow` | the work, which may wait for the sequencer and the stores |
-//! | `failure`, `counts` | the database's errors on the wire; metrics |
+//! | `failure`, `counts`, `admin` | the database's errors on the wire; metrics, and their names on the admin port |
 //!
 //! **Durability.** The server keeps only open transactions. It answers a commit once the sequencer has, and any other server can ask
 //! the sequencer for that outcome.
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "admin")]
+mod admin;
 mod counts;
 mod dispatcher;
 mod failure;

@@ -3,8 +3,11 @@
 use std::fmt;
 use std::sync::{Arc, PoisonError};
 
+use hyper::body::Incoming;
+use hyper::header::ACCEPT;
+use hyper::{Request, StatusCode};
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -17,23 +20,17 @@ use seriatim_engine::{Clock, Count, Counts, Histogram, REFUSALS, SystemClock};
 use seriatim_tephra::Method;
 use seriatim_wire::{AlarmInfo, Alarms};
 
+use super::http::{Reply, text, typed};
 use crate::monitoring::feeds::{FeedReport, SharedFeedReport};
-use crate::monitoring::rejections::{REASONS, RejectionCounts};
+use crate::monitoring::rejections::REASONS;
 use crate::server::Server;
 use crate::tephra::TephraCounts;
 
 /// A registry of all metrics, with the prefix `seriatim`.
 pub(super) fn registry(server: &Server, revision: &str, dropped_log_lines: fn() -> u64) -> Registry {
-    let mut registry = Registry::with_prefix("seriatim");
-    let about = [
-        ("version", env!("CARGO_PKG_VERSION").to_owned()),
-        ("revision", revision.to_owned()),
-        ("storage", server.write_path().to_owned()),
-        ("durable", server.is_durable().to_string()),
-    ];
-    registry.register("server", "Version and storage of this server", Info::new(about.to_vec()));
-    let started_s = SystemClock::default().wall_ms() / 1000;
     let (counts, rejections) = (server.counts(), server.internal().rejections);
+    let process = Process { counts: counts.clone(), rejections, dropped_log_lines };
+    let mut registry = process.registry(revision, server.write_path(), server.is_durable());
     let worker_requests = server.worker_requests();
     registry.register_collector(Box::new(ServerMetrics {
         counts,
@@ -42,11 +39,102 @@ pub(super) fn registry(server: &Server, revision: &str, dropped_log_lines: fn() 
         cleaning: server.internal().cleaning,
         feeds: server.internal().feeds,
         tephra: server.internal().tephra,
-        rejections,
-        dropped_log_lines,
-        started_s,
     }));
     registry
+}
+
+/// The response to `GET /metrics`.
+pub(super) fn reply(registry: &Registry, request: &Request<Incoming>) -> Reply {
+    let mut page = String::new();
+    if prometheus_client::encoding::text::encode(&mut page, registry).is_err() {
+        return text(StatusCode::INTERNAL_SERVER_ERROR, "cannot encode the metrics\n");
+    }
+    let accepted = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
+    if !accepted.contains("application/openmetrics-text") {
+        return typed("text/plain; version=0.0.4; charset=utf-8", plain(&page));
+    }
+    typed("application/openmetrics-text; version=1.0.0; charset=utf-8", page)
+}
+
+/// The metrics that every kind of server has.
+pub(super) struct Process {
+    /// Only alarms, certificate and panic are read.
+    pub counts: Arc<Counts>,
+    pub rejections: Arc<[Count]>,
+    pub dropped_log_lines: fn() -> u64,
+}
+
+impl Process {
+    pub fn registry(self, revision: &str, storage: &str, durable: bool) -> Registry {
+        let mut registry = Registry::with_prefix("seriatim");
+        let about = [
+            ("version", env!("CARGO_PKG_VERSION").to_owned()),
+            ("revision", revision.to_owned()),
+            ("storage", storage.to_owned()),
+            ("durable", durable.to_string()),
+        ];
+        registry.register("server", "Version and storage of this server", Info::new(about.to_vec()));
+        let started = ConstGauge::new((SystemClock::default().wall_ms() / 1000) as f64);
+        registry.register_with_unit("start_time", "Unix time at which this server started", Unit::Seconds, started);
+        registry.register_collector(Box::new(self));
+        registry
+    }
+}
+
+impl fmt::Debug for Process {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Process")
+    }
+}
+
+impl Collector for Process {
+    fn encode(&self, mut out: DescriptorEncoder<'_>) -> fmt::Result {
+        let counts = &*self.counts;
+        let (help, dropped) = ("Log lines not written to stderr since the start", (self.dropped_log_lines)());
+        ConstCounter::new(dropped).encode(out.encode_descriptor(
+            "dropped_log_lines",
+            help,
+            None,
+            MetricType::Counter,
+        )?)?;
+
+        let help = "Client connections refused or closed by the server since the start, by reason";
+        let mut rejected = out.encode_descriptor("rejected_connections", help, None, MetricType::Counter)?;
+        for (reason, count) in REASONS.iter().zip(&*self.rejections) {
+            ConstCounter::new(count.get()).encode(rejected.encode_family(&[("reason", *reason)])?)?;
+        }
+
+        for (name, help, value) in [
+            (
+                "certificate_expiry_timestamp",
+                "Unix time at which the server's certificate expires; 0 without TLS",
+                counts.certificate_until_s.get() as f64,
+            ),
+            (
+                "last_panic_timestamp",
+                "Unix time of the last panic recorded in the data directory; 0 if there is none",
+                counts.panicked_ms.get() as f64 / 1000.0,
+            ),
+        ] {
+            ConstGauge::new(value).encode(out.encode_descriptor(
+                name,
+                help,
+                Some(&Unit::Seconds),
+                MetricType::Gauge,
+            )?)?;
+        }
+        let resident = ConstGauge::new(resident_bytes());
+        let help = "Resident set size of the process";
+        resident.encode(out.encode_descriptor("resident_memory", help, Some(&Unit::Bytes), MetricType::Gauge)?)?;
+
+        let (help, alarms) = ("1 while the alarm is active, else 0", Alarms(counts.alarms.get()));
+        let mut family = out.encode_descriptor("alarm", help, None, MetricType::Gauge)?;
+        for alarm in AlarmInfo::all() {
+            ConstGauge::new(u64::from(alarms.contains(alarm)))
+                .encode(family.encode_family(&[("name", alarm.name())])?)?;
+        }
+        Ok(())
+    }
 }
 
 fn tephra(out: &mut DescriptorEncoder<'_>, counts: &TephraCounts) -> fmt::Result {
@@ -123,9 +211,6 @@ struct ServerMetrics {
     cleaning: SharedCleaning,
     feeds: SharedFeedReport,
     tephra: Option<Arc<TephraCounts>>,
-    rejections: RejectionCounts,
-    dropped_log_lines: fn() -> u64,
-    started_s: u64,
 }
 
 impl fmt::Debug for ServerMetrics {
@@ -157,7 +242,6 @@ impl Collector for ServerMetrics {
                 self.queues.reservations.get(),
             ),
             ("log_images", "Images of the published state saved since the start", counts.images.get()),
-            ("dropped_log_lines", "Log lines not written to stderr since the start", (self.dropped_log_lines)()),
         ] {
             let counter = ConstCounter::new(value);
             counter.encode(out.encode_descriptor(name, help, None, MetricType::Counter)?)?;
@@ -165,12 +249,6 @@ impl Collector for ServerMetrics {
         let written = ConstCounter::new(counts.log_written_bytes.get());
         let help = "Bytes written to the log since the start, padding included";
         written.encode(out.encode_descriptor("log_written", help, Some(&Unit::Bytes), MetricType::Counter)?)?;
-
-        let help = "Client connections refused or closed by the server since the start, by reason";
-        let mut rejected = out.encode_descriptor("rejected_connections", help, None, MetricType::Counter)?;
-        for (reason, count) in REASONS.iter().zip(&*self.rejections) {
-            ConstCounter::new(count.get()).encode(rejected.encode_family(&[("reason", *reason)])?)?;
-        }
 
         let help = "Commits refused since the start, by reason";
         let mut refused = out.encode_descriptor("refused_commits", help, None, MetricType::Counter)?;
@@ -232,17 +310,6 @@ impl Collector for ServerMetrics {
                 "Time for which the visibility bound has stood still below the newest finished transaction",
                 seconds(cleaning.visible_held_ms),
             ),
-            ("start_time", "Unix time at which this server started", self.started_s as f64),
-            (
-                "certificate_expiry_timestamp",
-                "Unix time at which the server's certificate expires; 0 without TLS",
-                counts.certificate_until_s.get() as f64,
-            ),
-            (
-                "last_panic_timestamp",
-                "Unix time of the last panic recorded in the data directory; 0 if there is none",
-                seconds(counts.panicked_ms.get()),
-            ),
         ] {
             let gauge = ConstGauge::new(value);
             gauge.encode(out.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?)?;
@@ -257,16 +324,6 @@ impl Collector for ServerMetrics {
         let mut memory = out.encode_descriptor("memory", help, Some(&Unit::Bytes), MetricType::Gauge)?;
         for (part, bytes) in counts.memory() {
             ConstGauge::new(bytes).encode(memory.encode_family(&[("part", part)])?)?;
-        }
-        let resident = ConstGauge::new(resident_bytes());
-        let help = "Resident set size of the process";
-        resident.encode(out.encode_descriptor("resident_memory", help, Some(&Unit::Bytes), MetricType::Gauge)?)?;
-
-        let (help, alarms) = ("1 while the alarm is active, else 0", Alarms(counts.alarms.get()));
-        let mut family = out.encode_descriptor("alarm", help, None, MetricType::Gauge)?;
-        for alarm in AlarmInfo::all() {
-            ConstGauge::new(u64::from(alarms.contains(alarm)))
-                .encode(family.encode_family(&[("name", alarm.name())])?)?;
         }
 
         let begins = "Begin latency, from reading the request to sending the reply";
@@ -291,7 +348,10 @@ fn histogram(
     counted: &Histogram,
     scale: f64,
 ) -> fmt::Result {
-    let mut metric = out.encode_descriptor(name, help, unit.as_ref(), MetricType::Histogram)?;
+    buckets(out.encode_descriptor(name, help, unit.as_ref(), MetricType::Histogram)?, counted, scale)
+}
+
+pub(super) fn buckets(mut metric: MetricEncoder<'_>, counted: &Histogram, scale: f64) -> fmt::Result {
     let end = |end: Option<u64>| end.map_or(f64::INFINITY, |end| end as f64 * scale);
     let buckets: Vec<_> = counted.buckets().map(|(last, count)| (end(last), count)).collect();
     // Summed from the exported buckets, so that count and buckets agree.
@@ -307,7 +367,7 @@ fn resident_bytes() -> u64 {
 
 /// Converts OpenMetrics to the older text format 0.0.4: counters are declared under their sample names, an info becomes
 /// a gauge, and `UNIT` and `EOF` lines are dropped.
-pub(super) fn plain(page: &str) -> String {
+fn plain(page: &str) -> String {
     let (mut plain, mut help) = (String::with_capacity(page.len()), "");
     for line in page.lines() {
         let mut words = line.splitn(4, ' ');
@@ -352,13 +412,10 @@ mod tests {
         let metrics = ServerMetrics {
             counts,
             worker_requests: Arc::default(),
-            rejections: Arc::default(),
-            dropped_log_lines: || 0,
             tephra: None,
             queues: Arc::default(),
             cleaning: Arc::default(),
             feeds: SharedFeedReport::default(),
-            started_s: 0,
         };
         let mut registry = Registry::with_prefix("seriatim");
         registry.register_collector(Box::new(metrics));

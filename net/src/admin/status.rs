@@ -24,7 +24,6 @@ pub(super) struct About {
 
 /// The body of `/status`. `members` is `None` on a standalone server.
 pub(super) fn status(about: &About, counts: &Counts, uptime_ms: u64, wall_ms: u64, members: Option<&Members>) -> Value {
-    let alarm = |alarm: AlarmInfo| json!({ "name": alarm.name(), "what": alarm.what(), "next": alarm.next_step() });
     let refused: serde_json::Map<_, _> = REFUSALS
         .iter()
         .zip(&counts.refused)
@@ -41,7 +40,7 @@ pub(super) fn status(about: &About, counts: &Counts, uptime_ms: u64, wall_ms: u6
         "storage": about.storage,
         "durable": about.durable,
         "asks_for_tokens": about.asks_for_tokens,
-        "alarms": Alarms(counts.alarms.get()).active().map(alarm).collect::<Vec<_>>(),
+        "alarms": alarms(counts),
         "counters": {
             "begun": counts.begun.get(),
             "refused_begins": counts.begins_refused.get(),
@@ -74,6 +73,12 @@ pub(super) fn status(about: &About, counts: &Counts, uptime_ms: u64, wall_ms: u6
         },
         "cluster": members.map(|members| cluster(members, counts)),
     })
+}
+
+/// The part `alarms` of `/status`.
+pub(super) fn alarms(counts: &Counts) -> Vec<Value> {
+    let alarm = |alarm: AlarmInfo| json!({ "name": alarm.name(), "what": alarm.what(), "next": alarm.next_step() });
+    Alarms(counts.alarms.get()).active().map(alarm).collect()
 }
 
 /// The part `cleaning` of `/status`, with the stores that have been uncleaned longest first.
@@ -123,7 +128,7 @@ pub(super) fn feeds(report: &FeedReport) -> Value {
     report.feeds.iter().map(feed).collect()
 }
 
-fn histogram(counted: &Histogram) -> Value {
+pub(super) fn histogram(counted: &Histogram) -> Value {
     json!({ "sum": counted.sum(), "buckets": counted.buckets().collect::<Vec<_>>() })
 }
 
