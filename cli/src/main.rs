@@ -49,6 +49,7 @@ use seriatim_server::{VERSION, entry, serve, settings};
 
 /// The end of the top-level help.
 const GUIDE: &str = "Examples:
+  seriatim tables serve               serve tables from the directory seriatim-tables
   seriatim serve --dev                run an in-memory server for experiments
   seriatim status                     show its status
   seriatim bench tx                   measure its throughput and latency
@@ -104,10 +105,10 @@ enum Command {
     /// Register stores (the clients' databases) and track their cleanup
     #[command(subcommand, after_help = "Examples:\n  seriatim store ls\n  seriatim store remove old-cache --dry-run")]
     Store(store::StoreCommand),
-    /// Create, clean, import, export, back up, restore and check the tables that seriatim-kv keeps in stores
+    /// Serve, read, write, import, export, back up, restore and check tables
     #[command(
         subcommand,
-        after_help = "Examples:\n  seriatim tables init --stores bank.toml\n  seriatim tables status --stores bank.toml\n  seriatim tables clean --stores bank.toml\n  seriatim tables backup --stores bank.toml --to /backup/monday"
+        after_help = "Examples:\n  seriatim tables serve\n  seriatim tables put accounts alice 100\n  seriatim tables scan accounts\n  seriatim tables init --stores bank.toml\n  seriatim tables status --stores bank.toml\n  seriatim tables clean --stores bank.toml\n  seriatim tables backup --stores bank.toml --to /backup/monday"
     )]
     Tables(tables::TablesCommand),
     /// Follow and manage the feeds of logged databases: their committed writes, in order
@@ -156,7 +157,7 @@ enum Command {
     /// Print and validate server settings
     #[command(
         subcommand,
-        after_help = "Examples:\n  seriatim config default > seriatim.toml\n  seriatim config check seriatim.toml\n  seriatim config show -c seriatim.toml --origin"
+        after_help = "Examples:\n  seriatim config default > seriatim.toml\n  seriatim config check seriatim.toml\n  seriatim config show -c seriatim.toml --origin\n  seriatim config tables check tables.toml"
     )]
     Config(config::ConfigCommand),
     /// Back up and restore a data directory
@@ -189,7 +190,7 @@ enum Command {
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     name_service::use_built_in_services();
-    entry::main(run)
+    entry::main(&[settings::SEQUENCER, tables::serve::SETTINGS], run)
 }
 
 fn run(Arguments { command }: Arguments) -> Outcome {
@@ -197,11 +198,8 @@ fn run(Arguments { command }: Arguments) -> Outcome {
         entry::log_in_background()?;
     }
     // A server logs its activity; other commands log only problems.
-    if !matches!(command, Command::Serve(_)) {
+    if !matches!(command, Command::Serve(_) | Command::Tables(tables::TablesCommand::Serve(_))) {
         logs::start("warn", LogFormat::Text);
-    }
-    if matches!(command, Command::Config(_)) {
-        settings::warn_misspelt_variables();
     }
     match command {
         Command::Serve(args) => entry::run_server(&args),

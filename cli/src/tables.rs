@@ -13,7 +13,7 @@ mod moves;
 mod progress;
 mod restore;
 mod rows;
-mod serve;
+pub mod serve;
 mod status;
 pub mod stores;
 mod verify;
@@ -25,7 +25,8 @@ use seriatim_kv::StoreChange;
 #[derive(Subcommand)]
 pub enum TablesCommand {
     /// Serve tables to programs in Python, Java, Go, Node and Rust
-    Serve(Box<serve::ServeArgs>),
+    #[command(after_help = serve::EXAMPLES)]
+    Serve(Box<serve::TableServerArgs>),
     /// Create a logged database in empty stores: its commits carry their writes. It can be repeated
     #[command(after_help = "Examples:\n  seriatim tables init --stores bank.toml\n  seriatim tables init --data bank")]
     Init(init::InitArgs),

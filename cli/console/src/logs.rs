@@ -86,7 +86,8 @@ pub fn start(level: &str, format: LogFormat) {
     let filter = asked.as_deref().filter(is_clear).and_then(|asked| asked.parse::<Targets>().ok());
     let is_unread = asked.is_some() && filter.is_none();
     // That library logs every failed attempt, without a rate limit. The announcer reports them instead.
-    let default = format!("{level},zookeeper_client=error");
+    // The embedded store would report each of its files.
+    let default = format!("{level},zookeeper_client=error,fjall=warn,lsm_tree=warn");
     let filter = filter.unwrap_or_else(|| default.parse().expect("a valid default level"));
     let is_terminal = io::stderr().is_terminal();
     let as_json = format == LogFormat::Json || (format == LogFormat::Auto && !is_terminal);

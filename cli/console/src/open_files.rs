@@ -13,3 +13,8 @@ pub fn raise_limit() -> u64 {
     }
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
+
+/// Raises the limit, and returns the number of connections that leave `others` descriptors to the log and the stores.
+pub fn connections_beside(others: u64) -> usize {
+    usize::try_from(raise_limit().saturating_sub(others)).unwrap_or(usize::MAX).max(1)
+}

@@ -22,6 +22,9 @@ const TOKEN_VARIABLE: &str = "SERIATIM_TOKEN";
 /// Time that a load generator waits for a cluster to elect a leader.
 const LEADER_WITHIN: Duration = Duration::from_secs(5);
 
+/// Pause between two attempts to reach a server that is starting.
+const CONNECT_AGAIN: Duration = Duration::from_millis(100);
+
 /// A server's address, and the credentials for it.
 #[derive(Args, Debug)]
 pub struct ServerArgs {
@@ -87,6 +90,17 @@ impl TargetArgs {
         self.connect_to(&self.server.addr)
     }
 
+    /// As [`TargetArgs::connect`], but waits up to the timeout for a server that is still starting.
+    pub fn connect_patiently(&self) -> Result<Client, Box<dyn Error>> {
+        let (started, timeout) = (Instant::now(), Duration::from_secs_f64(self.timeout_secs));
+        loop {
+            match Client::connect(&self.server.addr, self.server.lasting_options(timeout)?) {
+                Err(error) if error.is_retryable() && started.elapsed() < timeout => std::thread::sleep(CONNECT_AGAIN),
+                connected => return connected.map_err(|error| self.server.with_advice(error)),
+            }
+        }
+    }
+
     /// Connects to another server in the same way.
     pub fn connect_to(&self, addresses: &str) -> Result<Client, Box<dyn Error>> {
         self.server.connect(addresses, Duration::from_secs_f64(self.timeout_secs))
@@ -104,21 +118,26 @@ impl ServerArgs {
 
     /// Fails as soon as every candidate has failed. Later calls outlast a restart or an election, each for `timeout`.
     fn connect(&self, addresses: &str, timeout: Duration) -> Result<Client, Box<dyn Error>> {
-        let options = ClientOptions { attempts_max: u32::MAX, ..self.options(timeout)? };
-        Client::connect(addresses, options).map_err(|error| {
-            let advice = match &error {
-                seriatim_client::Error::Connect { cause: Cause::Io(io), .. } => self.advice(Some(io)),
-                seriatim_client::Error::Connect { cause: Cause::Closed, .. } => self.advice(None),
-                seriatim_client::Error::Connect { cause: Cause::Silent, .. } => {
-                    self.advice(Some(&ErrorKind::TimedOut.into()))
-                }
-                _ => None,
-            };
-            // The advice fits only one of several candidates, which the error separates with semicolons.
-            let is_list = error.to_string().contains("; ") && !error.is_invalid_address();
-            let advice = advice.map(|advice| if is_list { format!("{advice} ({error})") } else { advice });
-            advice.map_or_else(|| error.into(), Into::into)
-        })
+        Client::connect(addresses, self.lasting_options(timeout)?).map_err(|error| self.with_advice(error))
+    }
+
+    fn lasting_options(&self, timeout: Duration) -> Result<ClientOptions, Box<dyn Error>> {
+        Ok(ClientOptions { attempts_max: u32::MAX, ..self.options(timeout)? })
+    }
+
+    fn with_advice(&self, error: seriatim_client::Error) -> Box<dyn Error> {
+        let advice = match &error {
+            seriatim_client::Error::Connect { cause: Cause::Io(io), .. } => self.advice(Some(io)),
+            seriatim_client::Error::Connect { cause: Cause::Closed, .. } => self.advice(None),
+            seriatim_client::Error::Connect { cause: Cause::Silent, .. } => {
+                self.advice(Some(&ErrorKind::TimedOut.into()))
+            }
+            _ => None,
+        };
+        // The advice fits only one of several candidates, which the error separates with semicolons.
+        let is_list = error.to_string().contains("; ") && !error.is_invalid_address();
+        let advice = advice.map(|advice| if is_list { format!("{advice} ({error})") } else { advice });
+        advice.map_or_else(|| error.into(), Into::into)
     }
 
     /// The servers at `addr`.

@@ -4,19 +4,19 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Parser;
-use seriatim_console::logs;
+use seriatim_console::logs::{self, LogFormat};
 use seriatim_console::output::{self, Outcome};
 
 use crate::serve::{self, ServeArgs};
-use crate::settings::{self, Layers};
+use crate::settings::{self, Layers, SEQUENCER, Settings};
 
-/// Parses the process's arguments, runs `command` and prints its error.
-pub fn main<P: Parser>(command: impl FnOnce(P) -> Outcome) -> ExitCode {
+/// Parses the process's arguments, runs `command` and prints its error. `servers` are those that the binary has.
+pub fn main<P: Parser>(servers: &[Settings], command: impl FnOnce(P) -> Outcome) -> ExitCode {
     let fail = |error: Box<dyn std::error::Error>, code: u8| {
         output::print_error(error.as_ref());
         ExitCode::from(code)
     };
-    let code = match read_arguments(std::env::args_os().collect()) {
+    let code = match read_arguments(servers, std::env::args_os().collect()) {
         Ok(arguments) => command(arguments).unwrap_or_else(|error| fail(error, 1)),
         Err(error) => fail(error, 2),
     };
@@ -26,10 +26,16 @@ pub fn main<P: Parser>(command: impl FnOnce(P) -> Outcome) -> ExitCode {
 
 /// Starts logging, and runs a server until it stops.
 pub fn run_server(args: &ServeArgs) -> Outcome {
-    log_in_background()?;
-    logs::start("info", args.log_format());
-    settings::warn_misspelt_variables();
+    start_server_log(&SEQUENCER, args.log_format())?;
     serve::run(args)
+}
+
+/// Starts the log of a server.
+pub fn start_server_log(settings: &Settings, format: LogFormat) -> Result<(), String> {
+    log_in_background()?;
+    logs::start("info", format);
+    settings::warn_misspelt_variables(settings);
+    Ok(())
 }
 
 /// Keeps a command that clients depend on from blocking on a log collector.
@@ -39,15 +45,12 @@ pub fn log_in_background() -> Result<(), String> {
 
 /// Parses the command line. For a server, settings from the environment and the file are inserted before the flags. A
 /// usage error exits the process.
-fn read_arguments<P: Parser>(mut given: Vec<OsString>) -> Result<P, Box<dyn std::error::Error>> {
+fn read_arguments<P: Parser>(servers: &[Settings], mut given: Vec<OsString>) -> Result<P, Box<dyn std::error::Error>> {
     settings::arguments::refuse_keys(&given)?;
-    let word = |place: usize| given.get(place).and_then(|word| word.to_str());
-    let settings_from = match (word(1), word(2)) {
-        (Some("serve"), _) => 2,
-        (Some("config"), Some("show")) => 3,
-        _ => return Ok(settings::arguments::parse(given).unwrap_or_else(|error| output::exit_with_usage(&error, ""))),
+    let Some((server, settings_from)) = servers.iter().find_map(|it| Some((it, it.first_flag(&given)?))) else {
+        return Ok(settings::arguments::parse(given).unwrap_or_else(|error| output::exit_with_usage(&error, "")));
     };
-    let layers = Layers::load(&settings::without_origin(&given[settings_from..]))?;
+    let layers = Layers::load(server, &settings::without_origin(&given[settings_from..]))?;
     given.splice(settings_from..settings_from, layers.flags());
     settings::arguments::parse(given)
         .or_else(|error| output::exit_with_usage(&error, &layers.origin_notes(&error.render().to_string())))

@@ -10,7 +10,7 @@ use std::process::{Command, ExitCode};
 
 use clap::Parser;
 use seriatim_console::output::note;
-use seriatim_server::{VERSION, entry, serve};
+use seriatim_server::{VERSION, entry, serve, settings};
 
 /// The Seriatim server. All other commands are in the binary `seriatim`.
 #[derive(Parser)]
@@ -29,7 +29,7 @@ fn main() -> ExitCode {
         note!("seriatim: cannot run cargo: {error}; use `cargo run --bin seriatim`");
         return ExitCode::FAILURE;
     }
-    entry::main(|Arguments::Serve(args)| entry::run_server(&args))
+    entry::main(&[settings::SEQUENCER], |Arguments::Serve(args)| entry::run_server(&args))
 }
 
 /// The command that runs `seriatim` with this binary's profile, target and target directory. `None` unless cargo started

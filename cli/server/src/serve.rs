@@ -3,20 +3,20 @@
 mod disk_faults;
 mod injected_bugs;
 mod listen_address;
+pub mod listeners;
 mod membership;
-mod panics;
+pub mod panics;
+pub mod process;
 pub mod reload;
-mod supervisor;
+pub mod supervisor;
 pub mod tephra;
-mod warnings;
+pub mod warnings;
 
 use std::error::Error;
-use std::fs;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::mpsc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -24,20 +24,18 @@ use serde::Serialize;
 use seriatim_core::LabelRetention;
 use seriatim_core::feed::TAIL_BYTES_MAX;
 use seriatim_discovery::Announcer;
-use seriatim_net::{
-    Admin, AdminThread, Authenticator, FeedSettings, Identity, Server, ServerOptions, StartError, Stop, StorageKind,
-};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
+use seriatim_net::{Admin, AdminThread, FeedSettings, Server, ServerOptions, StorageKind};
 
 use disk_faults::DiskFaultArgs;
 use injected_bugs::Bug;
-use listen_address::ListenAddress;
+use listeners::{ListenArgs, not_started};
 use membership::MemberArgs;
+use process::{handle_signals, print_started};
 use reload::Reload;
 use seriatim_console::logs::LogFormat;
-use seriatim_console::open_files::{OTHER_FILES, raise_limit};
-use seriatim_console::output::{Outcome, OutputArgs, chain};
+use seriatim_console::open_files::{OTHER_FILES, connections_beside};
+use seriatim_console::output::{Outcome, OutputArgs};
+use supervisor::Progress;
 use tephra::TephraArgs;
 use warnings::{DISK_ONLY, Given, MEMBER_ONLY};
 
@@ -61,39 +59,14 @@ pub struct ServeArgs {
     /// Data directory for the log and images, created if missing
     #[arg(long, value_name = "DIR", default_value = "seriatim-data")]
     data: PathBuf,
-    /// Address to listen on for clients; port 0 picks a free port
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7600")]
-    listen: ListenAddress,
-    /// Also listen on this Unix socket
-    #[arg(long, value_name = "PATH")]
-    unix: Option<PathBuf>,
-    /// HTTP address for the live page, metrics and health probes, or "off". Default: 127.0.0.1, at the port of --listen
-    /// plus 1
-    #[arg(long, value_name = "ADDR", value_parser = admin_from)]
-    admin: Option<AdminAt>,
-    /// Write the bound addresses to this file as JSON, atomically, once the server listens
-    #[arg(long, value_name = "FILE")]
-    ports_file: Option<PathBuf>,
+    #[command(flatten)]
+    listeners: ListenArgs,
     /// Storage for the log
     #[arg(long, value_enum, default_value_t = Storage::Disk)]
     storage: Storage,
     /// Keep all state in memory, for development (same as --storage memory)
     #[arg(long, conflicts_with = "storage")]
     dev: bool,
-    /// Allow non-loopback addresses without TLS and tokens. Without tokens, every client that reaches the port has full
-    /// access
-    #[arg(long)]
-    trust_network: bool,
-    /// Require a token from every client. The file has lines of `role name sha256` from `seriatim token new`. Reloaded
-    /// on SIGHUP
-    #[arg(long, value_name = "FILE")]
-    tokens: Option<PathBuf>,
-    /// Enable TLS on TCP connections with this certificate chain, PEM or DER. Reloaded on SIGHUP
-    #[arg(long, value_name = "FILE", requires = "tls_key")]
-    tls_cert: Option<PathBuf>,
-    /// The certificate's private key, PEM or DER, without a passphrase
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
-    tls_key: Option<PathBuf>,
     /// Accept the wall clock even if it is more than 7 days ahead of the last time in the log
     #[arg(long)]
     accept_clock: bool,
@@ -162,20 +135,6 @@ pub struct ServeArgs {
     disk_faults: DiskFaultArgs,
 }
 
-/// The value of `--admin`.
-#[derive(Clone)]
-enum AdminAt {
-    Off,
-    Address(ListenAddress),
-}
-
-fn admin_from(text: &str) -> Result<AdminAt, String> {
-    match text {
-        "off" => Ok(AdminAt::Off),
-        address => address.parse().map(AdminAt::Address).map_err(|error| format!("{error}; or use \"off\"")),
-    }
-}
-
 impl ServeArgs {
     pub(crate) fn log_format(&self) -> LogFormat {
         self.log_format
@@ -211,9 +170,6 @@ impl ServeArgs {
         if options.storage == StorageKind::Memory {
             self.given.warn_ignored(&DISK_ONLY, "with --dev or --storage memory nothing is written to disk");
         }
-        options.listen = self.listen.resolve()?;
-        options.unix = self.unix.clone();
-        options.trust_network = self.trust_network;
         options.pipeline.accept_clock = self.accept_clock;
         options.pipeline.on_replay = |commits| tracing::info!(commits, "recovering: commits replayed so far");
         options.pipeline.snapshot_age_ms = self.snapshot_age_secs * 1000;
@@ -232,12 +188,12 @@ impl ServeArgs {
             Labels::Active => LabelRetention::Active,
             Labels::Committed => LabelRetention::Committed,
         };
-        (options.gate, options.identity) = self.load_credentials(reload)?;
+        self.listeners.describe(&mut options, reload)?;
         self.member.describe(&mut options)?;
         self.inject_bug.inspect(|bug| bug.configure(&mut options));
         options.check()?;
-        self.tephra.check(&self.given, self.trust_network, self.tokens.is_some())?;
-        self.admin()?.map_or(Ok(()), |admin| Admin::check(admin, self.trust_network))?;
+        self.tephra.check(&self.given, options.trust_network, options.gate.is_some())?;
+        self.listeners.check_admin()?;
         Ok(options)
     }
 
@@ -249,34 +205,6 @@ impl ServeArgs {
             self.given.warn_ignored(&MEMBER_ONLY, why);
         }
         self.member.check_join_files()
-    }
-
-    /// Loads the tokens and the TLS identity.
-    fn load_credentials(
-        &self,
-        reload: &mut Reload,
-    ) -> Result<(Option<Authenticator>, Option<Identity>), Box<dyn Error>> {
-        let gate = self.tokens.as_deref().map(|file| reload.tokens(file)).transpose()?;
-        let identity = match (&self.tls_cert, &self.tls_key) {
-            (Some(certificate), Some(key)) => Some(reload.identity(certificate, key)?),
-            _ => None,
-        };
-        Ok((gate, identity))
-    }
-
-    /// The address of the admin port, unless it is off.
-    fn admin(&self) -> Result<Option<SocketAddr>, String> {
-        Ok(match &self.admin {
-            Some(AdminAt::Off) => None,
-            Some(AdminAt::Address(address)) => Some(address.resolve()?),
-            None => {
-                let port = match self.listen.port() {
-                    0 => 0,
-                    port => port.checked_add(1).unwrap_or_default(),
-                };
-                Some(SocketAddr::from(([127, 0, 0, 1], port)))
-            }
-        })
     }
 }
 
@@ -302,12 +230,6 @@ enum Labels {
 
 /// The sizes that a tail and a consumer may be given.
 const FEED_MB: std::ops::RangeInclusive<i64> = 1..=(TAIL_BYTES_MAX >> 20) as i64;
-/// Time limit for a shutdown. Acknowledged commits are already on disk, and many supervisors kill a process after 10 s.
-const STOP_WITHIN: Duration = Duration::from_secs(8);
-/// How long a start waits for standard output to take the start message.
-const PRINT_WITHIN: Duration = Duration::from_millis(250);
-/// Exit code if a hung disk prevents a clean shutdown.
-const NOT_STOPPED: i32 = 1;
 
 /// Runs the command.
 pub fn run(args: &ServeArgs) -> Outcome {
@@ -322,20 +244,12 @@ pub fn run(args: &ServeArgs) -> Outcome {
     let tephra = args.tephra.options()?;
     directory.filter(|_| tephra.is_some()).map_or(Ok(()), tephra::check_not_restored)?;
     let joining = args.member.join(&mut options, directory)?;
-    let listen = |address| Admin::listen(address, args.trust_network);
-    let admin = args.admin()?.map(listen).transpose().map_err(|error| {
-        format!(
-            "{}: is another server running? Choose another address with --admin ADDR, or use --admin off. \
-             By default the admin port follows that of --listen",
-            chain(&error)
-        )
-    })?;
+    let admin = args.listeners.bind_admin()?;
     let admin_address = admin.as_ref().map(Admin::address);
-    // Connections must not use up the file descriptors that the log needs.
-    let connections_max = usize::try_from(raise_limit().saturating_sub(OTHER_FILES)).unwrap_or(usize::MAX);
-    options.limits.connections_max = options.limits.connections_max.min(connections_max).max(1);
+    options.limits.connections_max = options.limits.connections_max.min(connections_beside(OTHER_FILES));
     let wrap = |storage| args.disk_faults.wrap(storage);
-    let mut server = Server::start_with(options, tephra.as_ref(), &wrap).map_err(not_started)?;
+    let mut server = Server::start_with(options, tephra.as_ref(), &wrap)
+        .map_err(|error| not_started(error, "--listen, --peers or --tephra"))?;
     let mut alarms = seriatim_net::CleaningAlarms::default();
     (alarms.after, alarms.invalid_max) =
         (std::time::Duration::from_secs(args.cleaning_alarm_secs.into()), args.invalid_alarm);
@@ -377,82 +291,20 @@ pub fn run(args: &ServeArgs) -> Outcome {
             return Err(error);
         }
     };
-    print_started(args.output, Started::of(&server, args, directory, admin_address))?;
+    print_started(args.output, server.address(), Started::of(&server, args, directory, admin_address), write_started)?;
     joining.map_or(Ok(()), |joining| joining.start(&server))?;
-    supervisor::start(server.counts())?;
+    let counts = server.counts();
+    supervisor::start(move || Progress {
+        ticks: counts.keeps.get(),
+        commits: counts.commits.get(),
+        open: counts.open.get(),
+        state: if counts.leads.get() == 1 { "serving" } else { "follower" },
+    })?;
     args.inject_bug.inspect(|bug| bug.after_start(&mut server));
     server.run()?;
     drop(announced);
     tracing::info!("stopped; everything acknowledged is {}", if directory.is_some() { "on disk" } else { "discarded" });
     Ok(ExitCode::SUCCESS)
-}
-
-/// Prints the start message on a separate thread, so that a full, closed or unread standard output cannot stop the server.
-fn print_started(output: OutputArgs, started: Started) -> io::Result<()> {
-    let (done, printed) = mpsc::channel::<()>();
-    std::thread::Builder::new().name("stdout".to_owned()).spawn(move || {
-        if let Err(error) = output.print(&started, write_started) {
-            tracing::warn!(
-                "cannot print the start message to standard output: {error}; listening on {}",
-                started.address
-            );
-        }
-        drop(done);
-    })?;
-    let _ = printed.recv_timeout(PRINT_WITHIN);
-    Ok(())
-}
-
-/// Adds the next step to start errors whose system message lacks one.
-fn not_started(error: StartError) -> Box<dyn Error> {
-    match &error {
-        StartError::Listen { address, source } if source.kind() == io::ErrorKind::AddrInUse => {
-            let flag = if address.starts_with("unix:") { "--unix" } else { "--listen, --peers or --tephra" };
-            format!("listen on {address}: address in use: stop the process that uses it, or choose another with {flag}")
-                .into()
-        }
-        StartError::Listen { address, source } if source.kind() == io::ErrorKind::AddrNotAvailable => {
-            format!("listen on {address}: this machine does not have that address; use 0.0.0.0 for all interfaces")
-                .into()
-        }
-        _ => error.into(),
-    }
-}
-
-fn handle_signals(stop: Stop, reload: Reload) -> io::Result<()> {
-    let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
-    // Reading may block, on a pipe or a network mount, and must not delay SIGTERM. One queued request covers all later ones.
-    let (request_reload, requests) = mpsc::sync_channel(1);
-    let has_files = reload.has_files();
-    if has_files {
-        let run = move || requests.iter().for_each(|()| supervisor::reloading(|| reload.run()));
-        std::thread::Builder::new().name("reload".to_owned()).spawn(run)?;
-    }
-    std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
-        for signal in signals.forever() {
-            match signal {
-                SIGHUP if has_files => _ = request_reload.try_send(()),
-                // SIGHUP from a closing terminal means stop; from a service manager it means reload.
-                SIGHUP if !io::stderr().is_terminal() => {
-                    supervisor::reloading(|| {
-                        tracing::info!("SIGHUP: there are no tokens and no certificate to reload")
-                    });
-                }
-                _ => {
-                    supervisor::stopping();
-                    stop.stop();
-                    // The process exits during this sleep, unless the disk hangs.
-                    std::thread::sleep(STOP_WITHIN);
-                    tracing::error!(
-                        "the server did not stop within {STOP_WITHIN:?} and exits now; acknowledged commits are safe"
-                    );
-                    seriatim_console::logs::drain();
-                    std::process::exit(NOT_STOPPED);
-                }
-            }
-        }
-    })?;
-    Ok(())
 }
 
 /// Starts the announcement in ZooKeeper and the admin port, and writes the ports file.
@@ -463,32 +315,14 @@ fn announce(
 ) -> Result<(Option<Announcer>, Option<AdminThread>), Box<dyn Error>> {
     let announcer = args.tephra.announce(server)?;
     let address = admin.as_ref().map(Admin::address);
-    let admin = admin.map(|admin| admin.with_dropped_log_lines(seriatim_console::logs::dropped_lines));
     let admin = admin.map(|admin| admin.serve(server, crate::REVISION)).transpose()?;
-    if let Some(file) = &args.ports_file {
-        write_ports(file, server, address)
-            .map_err(|error| format!("write the ports file {}: {error}", file.display()))?;
-    }
+    args.listeners.write_ports(&[
+        ("client", Some(server.address())),
+        ("peers", server.member().map(|(_, peers)| peers)),
+        ("tephra", server.tephra_address()),
+        ("admin", address),
+    ])?;
     Ok((announcer, admin))
-}
-
-/// Writes the ports file atomically.
-fn write_ports(file: &Path, server: &Server, admin: Option<SocketAddr>) -> io::Result<()> {
-    let mut ports = serde_json::json!({ "client": server.address().to_string() });
-    if let Some((_, peers)) = server.member() {
-        ports["peers"] = peers.to_string().into();
-    }
-    if let Some(tephra) = server.tephra_address() {
-        ports["tephra"] = tephra.to_string().into();
-    }
-    if let Some(admin) = admin {
-        ports["admin"] = admin.to_string().into();
-    }
-    let mut name = file.file_name().unwrap_or_default().to_owned();
-    name.push(format!(".{}.tmp", std::process::id()));
-    let temporary = file.with_file_name(name);
-    fs::write(&temporary, format!("{ports}\n"))?;
-    fs::rename(&temporary, file)
 }
 
 /// The start message.
@@ -527,7 +361,7 @@ impl Started {
         Started {
             version: env!("CARGO_PKG_VERSION"),
             address: server.address().to_string(),
-            unix: args.unix.clone(),
+            unix: args.listeners.unix.clone(),
             admin: admin.map(|address| address.to_string()),
             data: directory.map(Path::to_owned),
             member: server.member().map(|(id, _)| id),

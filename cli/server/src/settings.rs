@@ -1,6 +1,6 @@
 //! Server settings from four sources, highest priority first: flag, environment, file, default.
 //!
-//! The flags of `seriatim serve` define the settings. Values from the environment and the file are converted to flags
+//! The flags of a server define its settings. Values from the environment and the file are converted to flags
 //! and parsed with the command line, so each setting has one name, one validation and one description:
 //!
 //! | | |
@@ -92,11 +92,44 @@ struct Entry {
     origin: Origin,
 }
 
-/// A parser for the flags of `serve` only.
-pub fn command() -> Command {
-    let mut command = expanding_paths(ServeArgs::augment_args(Command::new("serve")));
-    command.build();
-    command
+/// The start of a table server's variables. They differ from a sequencer's, because both may run in one environment.
+pub const TABLES_PREFIX: &str = "SERIATIM_TABLES_";
+
+/// The settings of one kind of server.
+pub struct Settings {
+    /// The words of the command that runs it.
+    pub serve: &'static str,
+    /// The words before `default`, `check` and `show`.
+    pub config: &'static str,
+    /// The start of its variables.
+    pub prefix: &'static str,
+    /// Adds its flags to a parser.
+    pub flags: fn(Command) -> Command,
+}
+
+/// The settings of `seriatim serve`.
+pub const SEQUENCER: Settings =
+    Settings { serve: "serve", config: "config", prefix: "SERIATIM_", flags: ServeArgs::augment_args };
+
+impl Settings {
+    /// A parser for these flags only.
+    pub fn command(&self) -> Command {
+        let mut command = expanding_paths((self.flags)(Command::new("serve")));
+        command.build();
+        command
+    }
+
+    /// The variable that holds a setting.
+    pub fn variable(&self, setting: &str) -> String {
+        format!("{}{}", self.prefix, setting.to_uppercase().replace('-', "_"))
+    }
+
+    /// The place of the first flag in a command line that takes these settings.
+    pub fn first_flag(&self, given: &[OsString]) -> Option<usize> {
+        let after =
+            |words: &str| words.split(' ').try_fold(1, |place, word| (given.get(place)? == word).then_some(place + 1));
+        after(self.serve).or_else(|| after(&format!("{} show", self.config)))
+    }
 }
 
 /// Hidden flags that existing files and environments may still set.
@@ -115,11 +148,6 @@ pub fn name(arg: &Arg) -> &str {
     arg.get_long().expect("settings have long names")
 }
 
-/// The variable that holds a setting.
-pub fn variable(setting: &str) -> String {
-    format!("SERIATIM_{}", setting.to_uppercase().replace('-', "_"))
-}
-
 /// True if a setting is on or off, and takes no value.
 pub fn is_switch(arg: &Arg) -> bool {
     !arg.get_action().takes_values()
@@ -130,8 +158,8 @@ impl Layers {
     ///
     /// # Errors
     /// If the file cannot be read or has an unknown key.
-    pub fn load(given: &[OsString]) -> Result<Layers, Box<dyn Error>> {
-        let command = command();
+    pub fn load(settings: &Settings, given: &[OsString]) -> Result<Layers, Box<dyn Error>> {
+        let command = settings.command();
         // Errors in the flags are reported later, when all layers are parsed together.
         let flags = std::iter::once(OsString::from("serve")).chain(given.iter().cloned());
         let Ok(given) = command.clone().ignore_errors(true).try_get_matches_from(flags) else {
@@ -139,7 +167,7 @@ impl Layers {
         };
         let file = match given.get_one::<PathBuf>(FILE_FLAG) {
             Some(file) => Some(file.clone()),
-            None => file_from_environment()?,
+            None => file_from_environment(settings)?,
         };
         let mut layers = Layers::default();
         let mut above = Overrides::default();
@@ -150,7 +178,7 @@ impl Layers {
         }
         let mut environment = Vec::new();
         for arg in all(&command) {
-            let variable = variable(name(arg));
+            let variable = settings.variable(name(arg));
             let Some(value) = std::env::var_os(&variable).filter(|value| !value.is_empty()) else { continue };
             let value = value.into_string().map_err(|_| format!("{variable} is not valid UTF-8"))?;
             environment.push((arg, value, Origin::Environment(variable)));
@@ -159,7 +187,7 @@ impl Layers {
         let Some(file) = file else { return Ok(layers) };
         let mut entries = Vec::new();
         for (key, value) in read(&file)? {
-            let arg = setting(&command, &key).map_err(|error| format!("{}: {error}", file.display()))?;
+            let arg = setting(settings, &command, &key).map_err(|error| format!("{}: {error}", file.display()))?;
             let value = text(&value).ok_or_else(|| format!("{}: {key} takes one value", file.display()))?;
             if value.contains(char::REPLACEMENT_CHARACTER) {
                 return Err(format!("{}: the value of {key} is {NOT_UTF8}", file.display()).into());
@@ -230,8 +258,8 @@ impl Layers {
 }
 
 /// The settings file that the environment names.
-fn file_from_environment() -> Result<Option<PathBuf>, String> {
-    let variable = variable(FILE_FLAG);
+fn file_from_environment(settings: &Settings) -> Result<Option<PathBuf>, String> {
+    let variable = settings.variable(FILE_FLAG);
     let Some(file) = std::env::var_os(&variable).filter(|file| !file.is_empty()) else { return Ok(None) };
     refuse_key(&variable, &file.to_string_lossy())?;
     expand_home(file.into()).map(Some).map_err(|why| format!("{variable}: {why}"))
@@ -258,7 +286,7 @@ fn read(file: &Path) -> Result<toml::Table, Box<dyn Error>> {
 }
 
 /// The setting with this name.
-fn setting<'c>(command: &'c Command, key: &str) -> Result<&'c Arg, String> {
+fn setting<'c>(settings: &Settings, command: &'c Command, key: &str) -> Result<&'c Arg, String> {
     if let Some(arg) = all(command).find(|arg| name(arg) == key) {
         return Ok(arg);
     }
@@ -266,7 +294,7 @@ fn setting<'c>(command: &'c Command, key: &str) -> Result<&'c Arg, String> {
     let key = if key.len() > KEY_BYTES_MAX { "with so long a name" } else { key }.escape_debug();
     Err(match nearest {
         Some(nearest) => format!("there is no setting {key}; did you mean {nearest}?"),
-        None => format!("there is no setting {key}: `seriatim config default` lists them all"),
+        None => format!("there is no setting {key}: `seriatim {} default` lists them all", settings.config),
     })
 }
 
@@ -277,10 +305,12 @@ fn nearest<'c>(command: &'c Command, key: &str) -> Option<&'c str> {
 }
 
 /// Warns about variables that resemble a setting. They are not errors, because other software may use the same prefix.
-pub fn warn_misspelt_variables() {
-    let command = command();
+pub fn warn_misspelt_variables(settings: &Settings) {
+    let command = settings.command();
     for (variable, value) in std::env::vars_os() {
-        let Some(suggested) = variable.to_str().and_then(|variable| suggestion(&command, variable)) else { continue };
+        let Some(suggested) = variable.to_str().and_then(|variable| suggestion(settings, &command, variable)) else {
+            continue;
+        };
         if !value.is_empty() {
             tracing::warn!("{} is not a setting and is ignored; did you mean {suggested}?", variable.display());
         }
@@ -288,13 +318,18 @@ pub fn warn_misspelt_variables() {
 }
 
 /// The variable of which `given` may be a misspelling.
-fn suggestion(command: &Command, given: &str) -> Option<String> {
-    let key = given.strip_prefix("SERIATIM_")?.to_lowercase().replace('_', "-");
+fn suggestion(settings: &Settings, command: &Command, given: &str) -> Option<String> {
+    let key = given.strip_prefix(settings.prefix)?.to_lowercase().replace('_', "-");
     // Kubernetes sets variables for each service in every container: SERIATIM_SERVICE_HOST, SERIATIM_PORT_7600_TCP and
     // others.
     let is_of_a_service = key.contains("service-") || format!("-{key}-").contains("-port-");
     let is_known = OTHER_VARIABLES.contains(&key.as_str()) || all(command).any(|arg| name(arg) == key);
-    if is_known || is_of_a_service { None } else { nearest(command, &key).map(variable) }
+    let is_of_another = given.starts_with(TABLES_PREFIX) && settings.prefix != TABLES_PREFIX;
+    if is_known || is_of_a_service || is_of_another {
+        None
+    } else {
+        nearest(command, &key).map(|name| settings.variable(name))
+    }
 }
 
 fn text(value: &toml::Value) -> Option<String> {
@@ -318,7 +353,7 @@ mod tests {
 
     #[test]
     fn only_misspelt_variables_get_a_suggestion() {
-        let command = command();
+        let command = SEQUENCER.command();
         for (given, suggested) in [
             ("SERIATIM_LISETN", Some("SERIATIM_LISTEN")),
             ("SERIATIM_CONFLICT_INDEX", Some("SERIATIM_CONFLICT_INDEX_MB")),
@@ -329,9 +364,10 @@ mod tests {
             ("SERIATIM_PORT", None),
             ("SERIATIM_PORT_7600_TCP_ADDR", None),
             ("SERIATIM_PEERS_PORT_7602_TCP", None),
+            ("SERIATIM_TABLES_DEV", None),
             ("HOME", None),
         ] {
-            assert_eq!(suggestion(&command, given).as_deref(), suggested, "{given}");
+            assert_eq!(suggestion(&SEQUENCER, &command, given).as_deref(), suggested, "{given}");
         }
     }
 }

@@ -5,8 +5,7 @@ use serde::Serialize;
 use seriatim_console::output::{Outcome, OutputArgs, escape};
 use seriatim_kv::logged::PARTITIONS_MAX;
 
-use super::stores::{DatabaseArgs, Place, fail_on_mismatch};
-use crate::directory::check_empty_except;
+use super::stores::{DatabaseArgs, Place, fail_on_mismatch, open_or_create};
 
 #[derive(Args)]
 pub struct InitArgs {
@@ -36,13 +35,10 @@ pub fn run(args: &InitArgs) -> Outcome {
 }
 
 fn init(args: &InitArgs) -> Outcome {
-    let place = args.database.place_to_create()?;
-    if let Place::Embedded(data) = place
-        && !data.join("store").is_dir()
-    {
-        check_empty_except(data, |name| name == "log")?;
-    }
-    let db = place.open()?;
+    let db = match args.database.place_to_create()? {
+        Place::Embedded(data) => open_or_create(data)?,
+        served => served.open()?,
+    };
     let changed = db.feed_report().is_err();
     let identity = args.partitions.map_or_else(|| db.init_logged(), |count| db.init_logged_with(count))?;
     let report = Report {

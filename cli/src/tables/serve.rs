@@ -1,78 +1,267 @@
 //! `seriatim tables serve`: a table server in the foreground.
 
+mod database;
+
+use std::error::Error;
+use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::Args;
-use seriatim_console::open_files::raise_limit;
-use seriatim_console::output::Outcome;
+use clap::{Arg, Args, value_parser};
+use serde::Serialize;
+use seriatim_console::logs::LogFormat;
+use seriatim_console::open_files::{OTHER_FILES, connections_beside, raise_limit};
+use seriatim_console::output::{Outcome, OutputArgs};
 use seriatim_console::target::TargetArgs;
 use seriatim_kv::Db;
-use seriatim_net::{ServerOptions, StorageKind};
+use seriatim_net::port::Port;
+use seriatim_net::table_admin::About;
+use seriatim_net::{Admin, ServerOptions, StorageKind};
+use seriatim_server::serve::listeners::{ListenArgs, not_started};
+use seriatim_server::serve::panics;
+use seriatim_server::serve::process::{handle_signals, print_started};
 use seriatim_server::serve::reload::Reload;
+use seriatim_server::serve::supervisor::{self, Progress};
+use seriatim_server::serve::warnings::{Given, check_directory};
+use seriatim_server::settings::{Settings, TABLES_PREFIX};
+use seriatim_server::{REVISION, entry};
 use seriatim_tables::{TableLimits, TableServer};
+use seriatim_wire::SequencerId;
 
-use super::stores::{DurabilityArgs, Stores};
+use self::database::Database;
+use super::stores::{DurabilityArgs, Stores, check_embedded, fail_on_mismatch, open_or_create};
+
+/// The default address of a table server.
+pub const ADDRESS: &str = "127.0.0.1:7650";
+
+pub const SETTINGS: Settings = Settings {
+    serve: "tables serve",
+    config: "config tables",
+    prefix: TABLES_PREFIX,
+    flags: TableServerArgs::augment_args,
+};
+
+pub const EXAMPLES: &str = "Examples:
+  seriatim tables serve                             serve the tables in the directory seriatim-tables
+  seriatim tables serve --stores bank.toml --addr a:7600,b:7600,c:7600
+  seriatim tables serve -c /etc/seriatim/tables.toml";
+
+/// Descriptors that clients leave to the files of the embedded store, or to the connections to other stores.
+const STORE_FILES: u64 = 1024;
 
 #[derive(Args)]
-pub struct ServeArgs {
+#[command(args_override_self = true, mut_args = adapt)]
+pub struct TableServerArgs {
+    // First, because each later field removes its argument from the matches.
+    #[command(flatten)]
+    given: Given,
+    /// Settings file (TOML); its keys are these flags without the leading dashes. `seriatim config tables default` prints a
+    /// template
+    #[arg(short = 'c', long, value_name = "FILE")]
+    config: Option<PathBuf>,
     /// Directory of the embedded database, created if missing
     #[arg(long, value_name = "DIR", default_value = "seriatim-tables")]
     data: PathBuf,
     /// Keep all tables in memory, for development
     #[arg(long)]
     dev: bool,
-    /// Serve the stores in this TOML file, through the sequencer at --addr
-    #[arg(long, value_name = "FILE")]
+    /// Serve the stores in this TOML file, through the sequencer at --addr. Empty stores become a logged database
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["data", "dev"])]
     stores: Option<PathBuf>,
-    /// Address to listen on for clients; port 0 picks a free port
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7650")]
-    listen: SocketAddr,
-    /// Write the bound addresses to this file as JSON
-    #[arg(long, value_name = "FILE")]
-    ports_file: Option<PathBuf>,
-    /// Require a token from every client
-    #[arg(long, value_name = "FILE")]
-    tokens: Option<PathBuf>,
-    /// Enable TLS with this certificate chain
-    #[arg(long, value_name = "FILE", requires = "tls_key")]
-    tls_cert: Option<PathBuf>,
-    /// The certificate's private key
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
-    tls_key: Option<PathBuf>,
+    #[command(flatten)]
+    sequencer: TargetArgs,
     #[command(flatten)]
     durability: DurabilityArgs,
     #[command(flatten)]
-    target: TargetArgs,
+    listeners: ListenArgs,
+    /// Maximum number of client connections, as far as the limit of open files allows
+    #[arg(long, value_name = "N", default_value_t = 20_000, value_parser = value_parser!(u32).range(1..))]
+    connections_max: u32,
+    /// Maximum number of open transactions; one connection may have half of them. Further begins wait
+    #[arg(long, value_name = "N", default_value_t = TableLimits::default().open_max as u32, value_parser = value_parser!(u32).range(1..))]
+    open_max: u32,
+    /// Megabytes for all open transactions and requests
+    #[arg(long, value_name = "MB", default_value_t = (TableLimits::default().buffer_bytes_max >> 20) as u32, value_parser = value_parser!(u32).range(1..=1 << 20))]
+    buffer_mb: u32,
+    /// Megabytes for the rows that a logged database has read; 0 turns the cache off
+    #[arg(long, value_name = "MB", default_value_t = 64, value_parser = value_parser!(u32).range(..=1 << 20))]
+    cache_mb: u32,
+    /// Format of log messages on stderr. SERIATIM_LOG sets the filter
+    #[arg(long, value_enum, default_value_t)]
+    log_format: LogFormat,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+/// Fits the flags that other commands have too.
+fn adapt(arg: Arg) -> Arg {
+    // Ignoring one of these would serve another database than the operator means.
+    let of_stores =
+        |arg: Arg, help: &'static str| arg.help(help).requires("stores").conflicts_with_all(["data", "dev"]);
+    match arg.get_id().as_str() {
+        "listen" => arg.default_value(ADDRESS),
+        "addr" => {
+            of_stores(arg, "The sequencer of --stores: HOST:PORT or unix:PATH, or a cluster's members with commas")
+        }
+        "token_file" => of_stores(arg, "File with the token for the sequencer. Default: the value of SERIATIM_TOKEN"),
+        "tls_ca" => of_stores(arg, "Connect to the sequencer over TLS, and verify it against this CA file (PEM)"),
+        "timeout_secs" => arg.help("Seconds to wait for the sequencer, at the start and in each call"),
+        _ => arg,
+    }
+}
+
+impl TableServerArgs {
+    /// The directory of the database, if that is embedded and durable.
+    fn directory(&self) -> Option<&Path> {
+        (!self.dev && self.stores.is_none()).then_some(&self.data)
+    }
+
+    /// Reads all files and checks all settings, but starts nothing.
+    fn read(&self, reload: &mut Reload) -> Result<(ServerOptions, Option<Stores>), Box<dyn Error>> {
+        if self.dev {
+            self.given.warn_ignored(&["data"], "with --dev nothing is written to disk");
+        }
+        if self.stores.is_none() {
+            self.given.warn_ignored(&["timeout-secs", "accept-volatile"], "there is no --stores");
+        }
+        let mut options = ServerOptions::new(StorageKind::Memory);
+        self.listeners.describe(&mut options, reload)?;
+        options.check()?;
+        self.listeners.check_admin()?;
+        self.sequencer.server.credentials()?;
+        Ok((options, self.stores.as_deref().map(|file| Stores::in_file(file, self.durability)).transpose()?))
+    }
+
+    /// Checks the settings and the files that they name.
+    pub fn check(&self) -> Result<(), Box<dyn Error>> {
+        self.read(&mut Reload::default()).map(drop)
+    }
+
+    fn connections_max(&self) -> usize {
+        let asked = self.connections_max as usize;
+        let possible = connections_beside(OTHER_FILES + STORE_FILES.min(raise_limit() / 2));
+        if possible < asked {
+            let why = format!("the limit of open files allows {possible} connections; raise it with `ulimit -n`");
+            self.given.warn_ignored(&["connections-max"], &why);
+        }
+        asked.min(possible)
+    }
+
+    fn limits(&self) -> TableLimits {
+        let mut limits = TableLimits::default();
+        (limits.open_max, limits.buffer_bytes_max) = (self.open_max as usize, (self.buffer_mb as usize) << 20);
+        limits
+    }
 }
 
 /// Runs the command.
-pub fn run(args: &ServeArgs) -> Outcome {
-    raise_limit();
-    let db = match &args.stores {
-        Some(file) => Stores::in_file(file, args.durability)?.open(args.target.connect()?)?,
-        None if args.dev => Db::in_memory()?,
-        None => Db::open(&args.data)?,
+pub fn run(args: &TableServerArgs) -> Outcome {
+    entry::start_server_log(&SETTINGS, args.log_format)?;
+    fail_on_mismatch(serve(args))
+}
+
+fn serve(args: &TableServerArgs) -> Outcome {
+    let (directory, mut reload) = (args.directory(), Reload::default());
+    directory.map_or(Ok(()), check_embedded)?;
+    panics::exit_on_panic(directory.map(Path::to_owned));
+    let (mut options, stores) = args.read(&mut reload)?;
+    options.pipeline.panicked_ms = directory.map_or(0, panics::last_panic_ms);
+    options.limits.connections_max = args.connections_max();
+    // A trial, so that an address in use leaves no new database behind. Keeping the port would make clients wait during a recovery.
+    let admin = args.listeners.bind_admin();
+    Port::listen(&options, SequencerId(0)).map_err(|error| not_started(error, "--listen"))?;
+    let admin = admin?;
+
+    let (Database { db, is_logged, is_new }, place) = match (&stores, directory) {
+        (Some(stores), _) => (Database::connect(stores, &args.sequencer)?, "external stores"),
+        (None, Some(directory)) => (Database::prepare(open_or_create(directory)?)?, "an embedded store"),
+        (None, None) => (Database::prepare(Db::in_memory()?)?, "memory"),
     };
-    if !db.is_logged()? && db.examine()?.is_none() {
-        db.init_logged()?;
-    }
-    let (mut options, mut reload) = (ServerOptions::new(StorageKind::Memory), Reload::default());
-    (options.listen, options.limits.connections_max) = (args.listen, 20_000);
-    options.gate = args.tokens.as_deref().map(|file| reload.tokens(file)).transpose()?;
-    options.identity = args
-        .tls_cert
-        .as_ref()
-        .zip(args.tls_key.as_ref())
-        .map(|(chain, key)| reload.identity(chain, key))
-        .transpose()?;
-    let server = TableServer::start(db, &options, TableLimits::default())?;
-    if let Some(file) = &args.ports_file {
-        let temporary = file.with_extension("tmp");
-        std::fs::write(&temporary, format!("{{\"client\":\"{}\"}}\n", server.address()))?;
-        std::fs::rename(temporary, file)?;
-    }
+    directory.into_iter().for_each(check_directory);
+    db.set_cache_bytes((args.cache_mb as usize) << 20);
+    let server = TableServer::start(db, &options, args.limits())?;
+    handle_signals(server.stop_handle(), reload)?;
+
+    let (address, database, counts) = (server.address(), server.database_id(), server.counts());
+    let started = Started {
+        version: env!("CARGO_PKG_VERSION"),
+        address,
+        unix: options.unix.clone(),
+        admin: admin.as_ref().map(Admin::address),
+        data: directory.map(Path::to_owned),
+        stores: stores.iter().flat_map(Stores::names).map(ToString::to_string).collect(),
+        database_id: database.to_string(),
+        kind: if is_logged { "logged" } else { "direct" },
+        created: is_new,
+        connections_max: options.limits.connections_max,
+        tls: options.identity.is_some(),
+        tokens: options.gate.is_some(),
+    };
+    let storage = format!("{} database in {place}", started.kind);
+    let about = About { revision: REVISION, address, database, storage, durable: !args.dev };
+    let _admin = admin.map(|admin| admin.serve_tables(counts.clone(), about, &options)).transpose()?;
+    args.listeners.write_ports(&[("client", Some(address)), ("admin", started.admin)])?;
+    print_started(args.output, address, started, write_started)?;
+    supervisor::start(move || Progress {
+        ticks: counts.ticks.get(),
+        commits: counts.committed.get(),
+        open: counts.open.get(),
+        state: if counts.obstacle().is_none() { "serving" } else { "not ready" },
+    })?;
     server.run()?;
+    tracing::info!("stopped; everything acknowledged is {}", if args.dev { "discarded" } else { "kept" });
     Ok(ExitCode::SUCCESS)
+}
+
+/// The start message.
+#[derive(Serialize)]
+struct Started {
+    version: &'static str,
+    address: SocketAddr,
+    unix: Option<PathBuf>,
+    admin: Option<SocketAddr>,
+    data: Option<PathBuf>,
+    stores: Vec<String>,
+    database_id: String,
+    kind: &'static str,
+    created: bool,
+    connections_max: usize,
+    tls: bool,
+    tokens: bool,
+}
+
+fn write_started(started: &Started, out: &mut dyn Write) -> io::Result<()> {
+    let Started { version, address, kind, connections_max, .. } = started;
+    let place = match (&started.data, &started.stores[..]) {
+        (Some(directory), _) => directory.display().to_string(),
+        (None, []) => "memory: all tables are lost at exit".to_owned(),
+        (None, stores) => stores.join(", "),
+    };
+    writeln!(
+        out,
+        "seriatim {version} serves {} {kind} database in {place}",
+        if started.created { "a new" } else { "the" }
+    )?;
+    writeln!(out, "listening on {address} for up to {connections_max} connections")?;
+    if let Some(path) = &started.unix {
+        writeln!(out, "         and unix:{}", path.display())?;
+    }
+    if let Some(admin) = &started.admin {
+        writeln!(out, "live page at http://{admin}/, metrics at /metrics")?;
+    }
+    let flags = [
+        (address.to_string() != ADDRESS, &*format!(" --addr {address}")),
+        (started.tls, " --tls-ca FILE"),
+        (started.tokens, " --token-file FILE"),
+    ];
+    let flags = flags.map(|(is_needed, flag)| if is_needed { flag } else { "" }).concat();
+    // A suggestion must not overwrite real data.
+    match started.created {
+        true => writeln!(
+            out,
+            "next:  seriatim tables put greetings hello world{flags}\n       seriatim tables scan greetings{flags}"
+        ),
+        false => writeln!(out, "next:  seriatim tables ls{flags}"),
+    }
 }

@@ -15,9 +15,11 @@ use seriatim_console::output::{EXIT_FAILED, Outcome, chain, escape, print_error}
 use seriatim_console::small_file;
 use seriatim_console::target::TargetArgs;
 use seriatim_core::feed::{FeedReply, FeedRequest};
-use seriatim_kv::{AnyStore, Db, Durability, FjallStore, StoreError, StoreName, stores_file};
+use seriatim_kv::{AnyStore, Db, Durability, FjallStore, Mismatch, StoreError, StoreName, stores_file};
 use seriatim_net::{Embedded, Options};
 use signal_hook::consts::{SIGINT, SIGTERM};
+
+use crate::directory::check_empty_except;
 
 /// Exit code of work that a signal ended.
 pub const EXIT_INTERRUPTED: u8 = 130;
@@ -127,6 +129,30 @@ pub fn open_halves(data: &Path, with_log: bool) -> Result<(Db, Sequencer), Box<d
         false => Embedded::in_memory(&Options::default())?,
     });
     Ok((Db::new(store, Arc::clone(&embedded)), Sequencer::Embedded(embedded)))
+}
+
+/// Refuses a directory that holds anything but an embedded database.
+pub fn check_embedded(data: &Path) -> Result<(), Box<dyn Error>> {
+    if data.join("store").is_dir() {
+        Ok(())
+    } else if data.join("identity").is_file() {
+        let next = "choose a new directory, or run `seriatim serve` there and use --stores and --addr";
+        Err(format!("{} is the data directory of a sequencer, and has no tables: {next}", data.display()).into())
+    } else {
+        check_empty_except(data, |name| name == "log")
+    }
+}
+
+/// Opens an embedded database, which may be new. It completes the creation of a logged one that was cut off.
+pub fn open_or_create(data: &Path) -> Result<Db, Box<dyn Error>> {
+    check_embedded(data)?;
+    match Db::open(data) {
+        Err(error) if matches!(error.mismatch(), Some(Mismatch::NoFeed { .. } | Mismatch::Unregistered { .. })) => {
+            open_halves(data, true)?.0.init_logged().map_err(|_| error)?;
+            Ok(Db::open(data)?)
+        }
+        opened => Ok(opened?),
+    }
 }
 
 /// Whether stores and sequencer do not belong together.
@@ -245,8 +271,12 @@ impl Stores {
 
     /// The database. It finds a store that is added later in the file.
     pub fn open(&self, client: Client) -> Result<Db, String> {
-        let db = Db::sharded(self.connect()?, client);
-        Ok(self.file.iter().fold(db, |db, file| db.with_stores_file(file, self.durability)))
+        Ok(self.open_with(self.connect()?, client))
+    }
+
+    /// As [`Stores::open`], with those of the stores that are connected.
+    pub fn open_with(&self, connected: Vec<(StoreName, AnyStore)>, client: Client) -> Db {
+        self.file.iter().fold(Db::sharded(connected, client), |db, file| db.with_stores_file(file, self.durability))
     }
 
     /// Connects to all stores, or fails. That writes nothing.

@@ -70,7 +70,11 @@ impl<'a> Source<'a> {
 
 fn get<T: DeserializeOwned>(agent: &ureq::Agent, address: &str, path: &str) -> Result<T, Box<dyn Error>> {
     let mut reply = agent.get(format!("http://{address}{path}")).call()?;
-    Ok(serde_json::from_str(&reply.body_mut().read_to_string()?)?)
+    let body: serde_json::Value = reply.body_mut().read_to_string()?.parse()?;
+    if body["kind"] == "tables" {
+        return Err("this is a table server's admin port, and `top` shows a sequencer: open it in a browser".into());
+    }
+    Ok(serde_json::from_value(body)?)
 }
 
 fn sample(client: &Client, may_list: &mut bool) -> Result<Sample, seriatim_client::Error> {

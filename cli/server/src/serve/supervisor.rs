@@ -3,19 +3,29 @@
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use sd_notify::NotifyState;
-use seriatim_net::Counts;
 
 /// Interval between status notifications.
 const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
 
+/// A sample of a server's work.
+pub struct Progress {
+    /// A count that rises while the event loop runs.
+    pub ticks: u64,
+    /// The commits so far.
+    pub commits: u64,
+    /// The open transactions.
+    pub open: u64,
+    /// The first word of the status line.
+    pub state: &'static str,
+}
+
 /// Reports readiness and starts periodic notifications. They cease while the event loop is stuck, so that a configured
 /// watchdog restarts the server.
-pub fn start(counts: Arc<Counts>) -> io::Result<()> {
+pub fn start(sample: impl Fn() -> Progress + Send + 'static) -> io::Result<()> {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return Ok(());
     }
@@ -26,16 +36,15 @@ pub fn start(counts: Arc<Counts>) -> io::Result<()> {
     // At least twice per watchdog timeout.
     let pause = sd_notify::watchdog_enabled().map_or(NOTIFY_INTERVAL, |within| NOTIFY_INTERVAL.min(within / 2));
     thread::Builder::new().name("supervisor".to_owned()).spawn(move || {
-        let (mut turned, mut commits, mut looked) = (0, counts.commits.get(), Instant::now());
+        let (mut turned, mut commits, mut looked) = (0, sample().commits, Instant::now());
         loop {
             thread::sleep(pause);
-            let (now_turned, now_commits) = (counts.keeps.get(), counts.commits.get());
+            let Progress { ticks: now_turned, commits: now_commits, open, state } = sample();
             if now_turned == turned {
                 continue;
             }
             let rate = now_commits.saturating_sub(commits) as f64 / looked.elapsed().as_secs_f64();
-            let role = if counts.leads.get() == 1 { "serving" } else { "follower" };
-            let status = format!("{role}, {rate:.0} commits/s, {} open", counts.open.get());
+            let status = format!("{state}, {rate:.0} commits/s, {open} open");
             // The server keeps running if the service manager is gone.
             let _ = notify(&[NotifyState::Watchdog, NotifyState::Status(&status)]);
             (turned, commits, looked) = (now_turned, now_commits, Instant::now());
