@@ -4,6 +4,7 @@ mod attach;
 mod backup;
 mod clean;
 mod convert;
+mod entries;
 mod export;
 mod files;
 mod holder;
@@ -27,6 +28,8 @@ pub enum TablesCommand {
     /// Serve tables to programs in Python, Java, Go, Node and Rust
     #[command(after_help = serve::EXAMPLES)]
     Serve(Box<serve::TableServerArgs>),
+    #[command(flatten)]
+    Entries(entries::EntriesCommand),
     /// Create a logged database in empty stores: its commits carry their writes. It can be repeated
     #[command(after_help = "Examples:\n  seriatim tables init --stores bank.toml\n  seriatim tables init --data bank")]
     Init(init::InitArgs),
@@ -81,6 +84,7 @@ pub enum TablesCommand {
 pub fn run(command: &TablesCommand) -> Outcome {
     match command {
         TablesCommand::Serve(args) => serve::run(args),
+        TablesCommand::Entries(command) => entries::run(command),
         TablesCommand::Init(args) => init::run(args),
         TablesCommand::Convert(args) => convert::run(args),
         TablesCommand::Verify(args) => verify::run(args),

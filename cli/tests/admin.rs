@@ -111,13 +111,16 @@ fn metrics_page_lists_exactly_the_exported_metrics() {
         })
         .collect();
     let (_, told) = get(&Served::start(&["--tephra", "127.0.0.1:0"]), "/metrics");
+    let (_, of_tables) = get(&Served::tables(&mut crate::common::command("tables serve --dev")), "/metrics");
     let mut told: Vec<(String, String)> = told
         .lines()
+        .chain(of_tables.lines())
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '))
         .map(|(name, kind)| (name.to_owned(), kind.to_owned()))
         .collect();
     listed.sort();
     told.sort();
+    told.dedup();
     assert_eq!(listed, told, "docs/metrics.md and /metrics differ");
 }
 

@@ -9,6 +9,7 @@ mod logged;
 mod mismatches;
 mod moves;
 mod restores;
+mod server;
 mod transfers;
 
 use std::collections::BTreeMap;

@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use seriatim_client::tables::Tables;
 use seriatim_client::{Cause, Client, ClientOptions, Tls, TlsError, Token};
 use seriatim_files::secret::printable;
 use seriatim_files::secret::without_passwords;
@@ -21,6 +22,9 @@ const TOKEN_VARIABLE: &str = "SERIATIM_TOKEN";
 
 /// Time that a load generator waits for a cluster to elect a leader.
 const LEADER_WITHIN: Duration = Duration::from_secs(5);
+
+/// The command that starts a sequencer.
+const SERVE: &str = "seriatim serve";
 
 /// Pause between two attempts to reach a server that is starting.
 const CONNECT_AGAIN: Duration = Duration::from_millis(100);
@@ -96,9 +100,16 @@ impl TargetArgs {
         loop {
             match Client::connect(&self.server.addr, self.server.lasting_options(timeout)?) {
                 Err(error) if error.is_retryable() && started.elapsed() < timeout => std::thread::sleep(CONNECT_AGAIN),
-                connected => return connected.map_err(|error| self.server.with_advice(error)),
+                connected => return connected.map_err(|error| self.server.with_advice(error, SERVE)),
             }
         }
+    }
+
+    /// As [`TargetArgs::connect`], to a table server.
+    pub fn open_tables(&self) -> Result<Tables, Box<dyn Error>> {
+        let options = self.server.lasting_options(Duration::from_secs_f64(self.timeout_secs))?;
+        Tables::open(&self.server.addr, options)
+            .map_err(|error| self.server.with_advice(error, "seriatim tables serve"))
     }
 
     /// Connects to another server in the same way.
@@ -118,19 +129,26 @@ impl ServerArgs {
 
     /// Fails as soon as every candidate has failed. Later calls outlast a restart or an election, each for `timeout`.
     fn connect(&self, addresses: &str, timeout: Duration) -> Result<Client, Box<dyn Error>> {
-        Client::connect(addresses, self.lasting_options(timeout)?).map_err(|error| self.with_advice(error))
+        Client::connect(addresses, self.lasting_options(timeout)?).map_err(|error| self.with_advice(error, SERVE))
     }
 
     fn lasting_options(&self, timeout: Duration) -> Result<ClientOptions, Box<dyn Error>> {
         Ok(ClientOptions { attempts_max: u32::MAX, ..self.options(timeout)? })
     }
 
-    fn with_advice(&self, error: seriatim_client::Error) -> Box<dyn Error> {
+    fn with_advice(&self, error: seriatim_client::Error, serve: &str) -> Box<dyn Error> {
+        let addr = without_passwords(&self.addr);
         let advice = match &error {
-            seriatim_client::Error::Connect { cause: Cause::Io(io), .. } => self.advice(Some(io)),
-            seriatim_client::Error::Connect { cause: Cause::Closed, .. } => self.advice(None),
+            seriatim_client::Error::Connect { cause: Cause::NotSequencer, .. } => Some(format!(
+                "{addr} is a table server: give a sequencer's address, by default with port 7600, or use `seriatim tables ls`"
+            )),
+            seriatim_client::Error::Connect { cause: Cause::NotTableServer, .. } => Some(format!(
+                "{addr} is a sequencer: give the address of `seriatim tables serve`, by default with port 7650"
+            )),
+            seriatim_client::Error::Connect { cause: Cause::Io(io), .. } => self.advice_for(serve, Some(io)),
+            seriatim_client::Error::Connect { cause: Cause::Closed, .. } => self.advice_for(serve, None),
             seriatim_client::Error::Connect { cause: Cause::Silent, .. } => {
-                self.advice(Some(&ErrorKind::TimedOut.into()))
+                self.advice_for(serve, Some(&ErrorKind::TimedOut.into()))
             }
             _ => None,
         };
@@ -154,12 +172,16 @@ impl ServerArgs {
     /// A message with the next step for a failed connection. The argument is `None` if the server closed it
     /// immediately.
     pub fn advice(&self, failure: Option<&io::Error>) -> Option<String> {
+        self.advice_for(SERVE, failure)
+    }
+
+    fn advice_for(&self, serve: &str, failure: Option<&io::Error>) -> Option<String> {
         let (addr, tls_ca) = (without_passwords(&self.addr), &self.tls_ca);
         let why = failure.map(|error| chain(error)).unwrap_or_default();
         let is_unix = addr.contains("unix:") || addr.contains('/');
         match (failure.map(io::Error::kind), tls_ca) {
             (Some(ErrorKind::ConnectionRefused), _) => {
-                Some(format!("no server is listening at {addr}: start a server with `seriatim serve`"))
+                Some(format!("no server is listening at {addr}: start a server with `{serve}`"))
             }
             (Some(ErrorKind::InvalidData), Some(_)) => {
                 Some(format!("TLS connection to {addr} failed: {}", failure.and_then(explain_io).unwrap_or(why)))
@@ -174,7 +196,7 @@ impl ServerArgs {
                 Some(format!("{addr} did not answer in time: is that machine up, and does a firewall let you through?"))
             }
             (Some(ErrorKind::NotFound), _) if is_unix => {
-                Some(format!("there is no socket at {addr}: start a server with `seriatim serve --unix PATH`"))
+                Some(format!("there is no socket at {addr}: start a server with `{serve} --unix PATH`"))
             }
             (Some(ErrorKind::PermissionDenied), _) if is_unix => Some(format!(
                 "you may not use the socket at {addr}: join the group that it belongs to, `seriatim` for the packaged service, \

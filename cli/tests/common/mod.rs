@@ -159,6 +159,21 @@ impl Served {
         Served { process, address: client, admin, peers, directory }
     }
 
+    /// Runs a command line of `tables serve` on free ports.
+    pub fn tables(command: &mut Command) -> Served {
+        let directory = tempfile::tempdir().unwrap();
+        command.args(["--listen", ANY_PORT]).stderr(Stdio::inherit());
+        let (process, Ports { client, admin, peers }) =
+            seriatim_kit::serve(command, &directory.path().join("ports")).unwrap();
+        Served { process, address: client, admin, peers, directory }
+    }
+
+    /// Asserts that SIGTERM stops it cleanly.
+    pub fn stop(mut self) {
+        self.signal(Signal::TERM);
+        assert_eq!(self.process.wait().unwrap().code(), Some(0));
+    }
+
     pub fn connect(&self) -> Client {
         Client::connect(self.address.as_str(), ClientOptions::default()).unwrap()
     }

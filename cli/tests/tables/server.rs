@@ -1,0 +1,183 @@
+//! `seriatim tables serve`, and the commands that go through it.
+
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
+use std::{fs, thread};
+
+use serde_json::json;
+use seriatim_kit::{Port, Signal, TIMEOUT, wait_until};
+use seriatim_kv::Db;
+use seriatim_net::{Embedded, Options};
+
+use super::{BANK, STEADY, Site, write};
+use crate::common::{Ended, Served, command, feed, run};
+
+fn serve(directory: impl AsRef<Path>, flags: &str) -> Served {
+    Served::tables(command(&format!("tables serve {flags}")).current_dir(directory))
+}
+
+#[test]
+fn embedded_tables_outlast_a_kill_and_a_stop() {
+    let home = tempfile::tempdir().unwrap();
+    serve(&home, "").run("tables put accounts alice -5").prints(0, "committed");
+    let served = serve(&home, "--unix socket");
+    run(&format!("tables put accounts bob 5 --addr unix:{}/socket", home.path().display())).prints(0, "committed");
+    served.stop();
+    assert!(!home.path().join("socket").exists());
+    assert_eq!(serve(&home, "").run("tables scan accounts").out(), "alice\t-5\nbob\t5\n");
+}
+
+#[test]
+fn embedded_creation_that_was_cut_off_is_completed() {
+    let home = tempfile::tempdir().unwrap();
+    // The registration is its last step.
+    let identity = Db::open(&home).unwrap().init_logged().unwrap();
+    Embedded::open(home.path().join("log"), &Options::default()).unwrap().remove_store(&identity.registration).unwrap();
+    serve(&home, "--data .").run("tables put t k v").prints(0, "committed");
+}
+
+#[test]
+fn mistakes_are_named_and_create_nothing() {
+    let (home, sequencer, served) = (tempfile::tempdir().unwrap(), Served::start(&STEADY), serve(".", "--dev"));
+    let closed = Port::reserve().unwrap();
+    fs::write(home.path().join("s.toml"), format!("a = 'redis://{}'", closed.address())).unwrap();
+    for (flags, code, words) in [
+        (&*format!("--addr {}", sequencer.address), 2, "--stores"),
+        (&format!("--dev --addr {}", sequencer.address), 2, "cannot be used with"),
+        ("--data d --stores s.toml", 2, "cannot be used with"),
+        ("--data .", 1, "is not empty"),
+        (&format!("--data {}", sequencer.data().display()), 1, "data directory of a sequencer"),
+        (&format!("--listen {} --admin off", served.address), 1, "address in use"),
+        ("--listen 0.0.0.0:0", 1, "trust-network"),
+        ("-c s.toml", 2, "there is no setting a"),
+        (&format!("--stores s.toml --addr {} --timeout-secs 0.2", closed.address()), 1, "no server is listening"),
+        (&format!("--stores s.toml --addr {}", served.address), 1, "is a table server: give"),
+        (&format!("--stores s.toml --addr {}", sequencer.address), 1, "store a"),
+    ] {
+        Ended::after(command(&format!("tables serve --listen 127.0.0.1:0 {flags}")).current_dir(&home))
+            .fails(code, words);
+    }
+    assert_eq!(fs::read_dir(&home).unwrap().count(), 1);
+    served.run("status").fails(1, "is a table server: give");
+    sequencer.run("tables ls").fails(1, "is a sequencer: give");
+    run(&format!("tables ls --addr {}", closed.address())).fails(1, "`seriatim tables serve`");
+}
+
+#[test]
+fn settings_are_apart_from_those_of_the_sequencer() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "cache-mb = 1\nbuffer-mb = 1\nopen-max = 1").unwrap();
+    let mut show = command("config tables show --open-max 3");
+    show.envs([("SERIATIM_CONFIG", "absent"), ("SERIATIM_LISTEN", "127.0.0.1:1"), ("SERIATIM_TABLES_BUFFER_MB", "2")]);
+    let shown = Ended::after(show.env("SERIATIM_TABLES_CONFIG", file.path()));
+    shown.prints(0, "open-max = 3\nbuffer-mb = 2\ncache-mb = 1\n");
+    shown.prints(0, "listen = \"127.0.0.1:7650\"");
+    feed("config tables check /dev/stdin", b"stores = 'absent.toml'").fails(3, "absent.toml");
+    feed("config tables check /dev/stdin", &run("config tables default").stdout).prints(0, "valid");
+}
+
+#[test]
+fn tokens_are_reloaded_and_systemd_is_notified() {
+    let home = tempfile::tempdir().unwrap();
+    let (systemd, mut message) = (UnixDatagram::bind(home.path().join("notify")).unwrap(), [0; 256]);
+    systemd.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut expect = |word| {
+        wait_until(word, || {
+            let length = systemd.recv(&mut message).unwrap();
+            message[..length].starts_with(word.as_bytes())
+        })
+    };
+    let issue = || {
+        let new = run("token new --role client --name app -o json").ok();
+        fs::write(home.path().join("tokens"), new["line"].as_str().unwrap()).unwrap();
+        new["token"].as_str().unwrap().to_owned()
+    };
+    let (old, mut start) = (issue(), command("tables serve --dev --tokens tokens"));
+    let served = Served::tables(start.current_dir(&home).env("NOTIFY_SOCKET", home.path().join("notify")));
+    let list = |token| Ended::after(command("tables ls --addr").arg(&served.address).env("SERIATIM_TOKEN", token)).code;
+    expect("READY=1");
+    let new = issue();
+    assert_eq!([&old, &new].map(list), [0, 1]);
+    served.signal(Signal::HUP);
+    expect("READY=1");
+    assert_eq!([&old, &new].map(list), [1, 0]);
+    served.stop();
+    expect("STOPPING=1");
+}
+
+#[test]
+fn bytes_and_counters_come_back_whole_and_escaped() {
+    let (served, all) = (serve(".", "--dev"), Vec::from_iter(0..=255));
+    feed(&format!("tables put files 00ff --hex --value-file - --addr {}", served.address), &all).prints(0, "committed");
+    assert_eq!(served.run("tables get files 00ff --hex --raw").stdout, all);
+    assert_eq!(served.run("tables scan files -o json").ok()["key_hex"], "00ff");
+    served.run("tables get files 0 --hex").fails(2, "hexadecimal");
+    for (key, value) in [("a\n", "ü\x1b[2J"), ("b", ""), ("c", "Zürich")] {
+        served.ask(&["tables", "put", "t\x07", key, value]).prints(0, "committed");
+    }
+    assert_eq!(served.run("tables scan t\x07").out(), "\"a\\n\"\t\"ü\\u{1b}[2J\"\nb\t\"\"\nc\tZürich\n");
+    for range in ["--prefix b", "--start b --end c", "--start b -n 1"] {
+        let entry = served.run(&format!("tables scan t\x07 {range} -o json")).ok();
+        assert_eq!(entry, json!({ "table": "t\x07", "key": "b", "value": "" }));
+    }
+    served.run("tables put visits home 1 --counter").prints(0, "committed");
+    served.run("tables put visits home -7").prints(0, "committed");
+    served.run("tables put visits home many").fails(1, "whole number");
+    assert_eq!(served.run("tables scan visits").out(), "home\t-7\n");
+    assert_eq!(served.run("tables get visits home -o json").ok()["value"], -7);
+    assert_eq!(served.run("tables delete visits home -o json").ok()["changed"], true);
+    assert_eq!(served.run("tables delete visist home -o json").ok()["changed"], false);
+    served.run("tables get visits home -o json").prints(3, "\"value\":null");
+    assert_eq!(served.run("tables ls").prints(0, "\"t\\u{7}\"").lines().count(), 3);
+    assert!(served.http("GET /metrics", &[]).1.contains("\nseriatim_tables_committed_transactions_total 7\n"));
+}
+
+#[test]
+fn servers_share_one_creation_and_outlast_their_sequencer() {
+    let Some(site) = Site::start() else { return };
+    let sequencer = Served::start(&["--conflict-index-mb", "4", "--admin", "off"]);
+    let address = sequencer.address.clone();
+    site.list("bank.toml", "redis", BANK);
+    let start = || serve(&site.directory, &format!("--stores bank.toml --addr {address} --timeout-secs 2"));
+    let [one, other] = thread::scope(|scope| [scope.spawn(start), scope.spawn(start)].map(|it| it.join().unwrap()));
+    one.run("tables put accounts alice 1").prints(0, "committed");
+
+    let (directory, is_ok) = (sequencer.kill(), |request| other.http(request, &[]).1 == "ok\n");
+    wait_until("it is not ready", || !is_ok("GET /readyz"));
+    assert!(is_ok("GET /healthz") && other.http("GET /status", &[]).1.contains("not_ready"));
+    let _sequencer = Served::start_in(directory, &["--conflict-index-mb", "4", "--admin", "off", "--listen", &address]);
+    wait_until("it is ready", || is_ok("GET /readyz"));
+    assert_eq!(other.run("tables get accounts alice").prints(0, ""), "1\n");
+}
+
+#[test]
+fn only_a_logged_database_opens_without_one_store() {
+    let Some(site) = Site::start() else { return };
+    let sequencer = Served::start(&STEADY);
+    let flags = format!("--stores bank.toml --addr {}", sequencer.address);
+    let stores = format!("bern = {:?}\nrome = {:?}", site.address("redis", 0), site.address("proxy", 1));
+    fs::write(site.path("bank.toml"), stores).unwrap();
+    site.run(&format!("serve --listen 127.0.0.1:0 {flags}")).fails(1, "needs all of its stores");
+    let db = site.db(BANK, &sequencer);
+    db.init_logged().unwrap();
+    write(&db, 1);
+    let served = serve(&site.directory, &flags);
+    served.run("tables scan visits").fails(1, "rome");
+    site.proxy(|| ());
+    wait_until("the store is read", || served.run("tables scan visits").out().lines().count() == 12);
+}
+
+#[test]
+fn direct_database_is_served_as_it_is() {
+    let Some(site) = Site::start() else { return };
+    let sequencer = Served::start(&STEADY);
+    site.list("bank.toml", "redis", BANK);
+    write(&site.db(BANK, &sequencer), 1);
+    let served = serve(&site.directory, &format!("--stores bank.toml --addr {}", sequencer.address));
+    served.run("tables get visits 00 --hex").prints(0, "1\n");
+    served.run("tables put accounts alice 1").prints(0, "committed");
+    served.stop();
+    assert!(!site.db(BANK, &sequencer).is_logged().unwrap());
+    let other = Served::start(&STEADY);
+    site.run(&format!("serve --listen 127.0.0.1:0 --stores bank.toml --addr {}", other.address)).fails(3, "sequencer");
+}
