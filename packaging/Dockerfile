@@ -22,14 +22,15 @@ COPY --from=build /usr/bin/seriatim /usr/bin/seriatim
 # and TLS, or SERIATIM_TRUST_NETWORK=true, which gives full access to every client that reaches the port. These settings
 # are in a file because variables would override a mounted settings file.
 RUN install --directory /etc/seriatim \
-    && printf '%s\n' 'data = "/var/lib/seriatim"' 'listen = "0.0.0.0:7600"' >/etc/seriatim/seriatim.toml
-ENV SERIATIM_CONFIG=/etc/seriatim/seriatim.toml
+    && printf '%s\n' 'data = "/var/lib/seriatim"' 'listen = "0.0.0.0:7600"' >/etc/seriatim/seriatim.toml \
+    && printf '%s\n' 'data = "/var/lib/seriatim"' 'listen = "0.0.0.0:7650"' 'admin = "127.0.0.1:7601"' >/etc/seriatim/tables.toml
+ENV SERIATIM_CONFIG=/etc/seriatim/seriatim.toml SERIATIM_TABLES_CONFIG=/etc/seriatim/tables.toml
 
 USER 7600:7600
 WORKDIR /var/lib/seriatim
 VOLUME /var/lib/seriatim
-# Clients, metrics (on loopback unless `admin` says otherwise), other members of a cluster.
-EXPOSE 7600 7601 7602
+# Clients, metrics (on loopback unless `admin` says otherwise), other members of a cluster, clients of `tables serve`.
+EXPOSE 7600 7601 7602 7650
 
 # The server stops within 8 s; a cluster leader transfers leadership first.
 STOPSIGNAL SIGTERM

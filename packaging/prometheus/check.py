@@ -23,7 +23,7 @@ from collections.abc import Iterator
 from typing import Any, Optional, Union
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "verify/kit"))
-from kit import Process, Server
+from kit import Process, Server, TableServer
 
 HERE = pathlib.Path(__file__).resolve().parent
 RULES, RULES_TEST = HERE / "rules.yml", HERE / "rules_test.yml"
@@ -105,11 +105,13 @@ def check_expressions(prometheus: Prometheus) -> list[str]:
 def check(seriatim: str, scratch: pathlib.Path) -> list[str]:
     """Runs all checks and returns the problems."""
     wrong = promtool("check", "rules", RULES) + promtool("test", "rules", RULES_TEST)
-    with Server(seriatim, scratch / "data").start() as server:
+    with Server(seriatim, scratch / "data").start() as server, TableServer(seriatim, scratch / "tables").start() as tables:
         addresses = server.ports
+        jobs = {"seriatim": addresses["admin"], "seriatim-tables": tables.ports["admin"]}
         # Without a header that asks for OpenMetrics it is the older text, which promtool reads.
-        with urllib.request.urlopen(f"http://{addresses['admin']}/metrics", timeout=30) as reply:
-            wrong += promtool("check", "metrics", text=reply.read().decode())
+        for admin in jobs.values():
+            with urllib.request.urlopen(f"http://{admin}/metrics", timeout=30) as reply:
+                wrong += promtool("check", "metrics", text=reply.read().decode())
 
         config = scratch / "prometheus.yml"
         # JSON is YAML.
@@ -118,7 +120,7 @@ def check(seriatim: str, scratch: pathlib.Path) -> list[str]:
                 {
                     "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
                     "rule_files": [str(RULES)],
-                    "scrape_configs": [{"job_name": "seriatim", "static_configs": [{"targets": [addresses["admin"]]}]}],
+                    "scrape_configs": [{"job_name": job, "static_configs": [{"targets": [at]}]} for job, at in jobs.items()],
                 }
             )
         )
@@ -134,13 +136,13 @@ def check(seriatim: str, scratch: pathlib.Path) -> list[str]:
             prometheus = Prometheus(process.says(r'msg="Listening on" address=(\S+)')[1])
             look("Prometheus is ready", prometheus.is_ready)
             # Rates are differences: one scrape before the load, and one after it.
-            look("a first scrape", lambda: prometheus.values("up == 1"))
+            look("a first scrape", lambda: len(prometheus.values("up == 1")) == len(jobs))
             load = [seriatim, "bench", "tx", "--addr", addresses["client"], "--secs", "5", "-o", "json"]
             done = subprocess.run(load, capture_output=True, text=True, timeout=TIMEOUT_SECS)
             if done.returncode != 0:
                 raise RuntimeError(f"{' '.join(load)} ended with {done.returncode}:\n{done.stderr}")
             loaded = time.time()
-            look("a scrape after the load", lambda: prometheus.values(f"timestamp(up) > {loaded}"))
+            look("a scrape after the load", lambda: prometheus.values(f"min(timestamp(up)) > {loaded}"))
             wrong += check_expressions(prometheus)
             # An active alert is not a failure: this machine's disk may be slow.
             for alert in prometheus.get("alerts")["alerts"]:

@@ -30,6 +30,22 @@ groups:
             repair the network between them. If their disks are lost, first read in docs/cluster.md how to recover from the
             loss of a majority.
 
+      - alert: SeriatimTablesNotReady
+        expr: seriatim_tables_ready == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The table server {{ $labels.instance }} cannot reach its sequencer"
+          description: It sends its clients to other table servers. Its /readyz and its log give the reason.
+
+      - alert: SeriatimTablesStoreFails
+        expr: rate(seriatim_tables_failed_requests_total{kind="store"}[1m]) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Requests at the table server {{ $labels.instance }} fail in a store"
+          description: Run `seriatim tables status` with its stores file to find the store.
+
       - alert: SeriatimDiskFull
         expr: seriatim_alarm{name="disk_full"} == 1
         labels: {severity: critical}
