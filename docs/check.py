@@ -26,14 +26,14 @@ from typing import Iterator, NamedTuple, Optional
 import charts
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "verify/kit"))
-from kit import Process, Server
+from kit import Process, Server, TableServer
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
 OTHERS = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "formats/wire/PROTOCOL.md", "wal/FORMAT.md", "verify/history/FORMAT.md",
           "formats/tephra/PROTOCOL.md", "benches/README.md", "clients/python/README.md", "packaging/README.md",
           "clients/java/README.md", "clients/go/README.md", "clients/node/README.md", "verify/conformance/ADAPTER.md",
-          "verify/TESTS.md")  # fmt: skip
+          "verify/TESTS.md", "formats/wire/TABLES.md")  # fmt: skip
 TROUBLESHOOTING = (DOCS / "failures.md", DOCS / "errors.md")
 # A message states its own next step if a clause starts with one of these verbs, or if it says what is expected.
 REMEDIES = """begin call change check choose commit connect correct delete empty end fix free give join keep let list lower name open
@@ -48,8 +48,8 @@ MESSAGES = """engine/src/failure.rs net/src/transport/tokens.rs net/src/transpor
     kv/src/error.rs kv/src/identity/mismatch.rs
     kv/src/store.rs kv/src/store/fjall/error.rs formats/wire/src/members.rs engine/quorum/src/raft/bootstrap.rs engine/quorum/src/raft/persistent_state.rs
     engine/quorum/src/two_phase.rs kv/src/coordinator.rs wal/src/archive.rs cli/src/time_arg.rs
-    formats/tephra/src/snapshot.rs cli/discovery/src/error.rs""".split()
-SETTINGS = "packaging/seriatim.toml"
+    formats/tephra/src/snapshot.rs cli/discovery/src/error.rs tables/src/server.rs""".split()
+SETTINGS = {"packaging/seriatim.toml": ["config"], "packaging/tables.toml": ["config", "tables"]}
 LOGGING = (
     "cli/src",
     "cli/console/src",
@@ -59,9 +59,12 @@ LOGGING = (
     "wal/src",
     "engine/quorum/src",
     "cli/discovery/src",
+    "tables/src",
+    "kv/src/hosted",
 )
-PRODUCT = ("cli", "client", "core", "engine", "formats", "kv", "net", "perf", "wal")
+PRODUCT = ("cli", "client", "core", "engine", "formats", "kv", "net", "perf", "tables", "wal")
 ADDRESS = "127.0.0.1:7600"  # the address in the pages, so that their examples run unchanged
+TABLES_ADDRESS = "127.0.0.1:7650"
 COMMAND_TIMEOUT = 120  # seconds
 
 
@@ -152,7 +155,7 @@ def warnings() -> Iterator[tuple[Path, str]]:
     inner = rf"(?:{text}|[^\"()])*"
     brackets = rf"{inner}(?:\({inner}(?:\({inner}\){inner})*\){inner})*"
     for directory in LOGGING:
-        for file in sorted((ROOT / directory).rglob("*.rs")):
+        for file in sorted([*(ROOT / directory).rglob("*.rs"), *ROOT.glob(f"{directory}.rs")]):
             for call in re.findall(rf"\b(?:warn|error)!\(({brackets})\)", file.read_text(), re.DOTALL):
                 texts = re.findall(text, call, re.DOTALL)
                 yield file.relative_to(ROOT), next((literal for literal in texts if " " in literal), texts[0])[1:-1]
@@ -262,7 +265,7 @@ class Runner:
     def line(self, where: str, line: str) -> Optional[str]:
         """Runs one command line from a page."""
         typed = re.sub(r"\bcargo run --release -- ", "seriatim ", line)
-        if "seriatim serve" in typed:
+        if re.search("seriatim (tables )?serve", typed):
             return None  # The server is already running.
         # Reuse the example binary if `cargo test` has built it.
         example = re.search(r"\bcargo run --release -p [\w-]+ --example (\w+)", typed)
@@ -275,7 +278,7 @@ class Runner:
             return None
         if words[0] == "seriatim":
             words[0] = str(self.binary)
-            words += ["--addr", self.server.address]
+            words += [] if words[1] == "tables" else ["--addr", self.server.address]
         for place, word in enumerate(words):
             if word.endswith(".py"):  # The script hard-codes the default address.
                 copy = self.directory / Path(word).name
@@ -299,7 +302,8 @@ def check_blocks(every: list[Block], runner: Runner) -> Iterator[Optional[str]]:
             # `config check` would require the files named in the settings to exist.
             file = runner.directory / "checked.toml"
             file.write_text(block.text)
-            yield runner.run(block.where(), [str(runner.binary), "config", "show", "-c", str(file)], "the configuration")
+            config = ["config", "tables"] if block.page.name == "table-server.md" else ["config"]
+            yield runner.run(block.where(), [str(runner.binary), *config, "show", "-c", str(file)], "the configuration")
         if block.language == "nginx":
             yield runner.nginx(block)
         if block.text.startswith("$ openssl req"):
@@ -327,8 +331,10 @@ def main() -> int:
         server = Server(binary, directory / "data", address=ADDRESS).start()
         try:
             runner = Runner(binary, server, directory, arguments.cargo)
-            wrong += filter(None, check_blocks(every, runner))
-            wrong += filter(None, [runner.run(SETTINGS, [str(binary), "config", "check", SETTINGS], "config check")])
+            with TableServer(binary, directory / "tables", address=TABLES_ADDRESS).start():
+                wrong += filter(None, check_blocks(every, runner))
+            for file, config in SETTINGS.items():
+                wrong += filter(None, [runner.run(file, [str(binary), *config, "check", file], "config check")])
         finally:
             code = server.stop(signal.SIGINT)
         if code != 0:

@@ -5,6 +5,7 @@
 
 Starts servers with a panic, a full disk, a hung disk, a lost quorum, an expired certificate, an uncleaned store and a store that
 fills a feed, and opens each page in Chromium. The full disk needs root and a loop device; without root it is reported as skipped.
+A table server's page is opened too.
 """
 
 from __future__ import annotations
@@ -190,6 +191,18 @@ def lagging_store(binary: str, directory: Path, stack: ExitStack) -> Server:
     return server
 
 
+def check_table_server(browser: Browser, binary: str, directory: Path) -> None:
+    """Its page shows an alarm, a commit and rates."""
+    path = directory / "socket"
+    tls = f"--tls-cert={CERTIFICATES}/expired.pem", f"--tls-key={CERTIFICATES}/key.pem"
+    with kit.TableServer(binary, directory / "tables", "--dev", f"--unix={path}", *tls).start() as server:
+        subprocess.run([binary, "tables", "put", "t", "k", "v", f"--addr=unix:{path}"], capture_output=True, check=True)
+        browser.call("POST", "/url", {"url": f"http://{server.ports['admin']}/"})
+        wait_for("the commit on the page", lambda: "commit\t0/s\t–\t1" in browser.run("return document.body.innerText"))
+        assert "expired" in browser.run("return document.getElementById('alarms').innerText")
+    print("ok      a table server")
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seriatim", required=True, help="the program")
@@ -210,6 +223,8 @@ def main() -> int:
                 except (AssertionError, RuntimeError, TimeoutError) as error:
                     failed += 1
                     print(f"FAILED  {alarm}: {error}")
+        with tempfile.TemporaryDirectory() as directory:
+            check_table_server(browser, binary, Path(directory))
     return 1 if failed else 0
 
 

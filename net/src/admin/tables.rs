@@ -18,7 +18,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
 use serde_json::{Value, json};
 use seriatim_engine::driver::alarms;
-use seriatim_engine::{Clock, Count, Counts, Histogram, SystemClock};
+use seriatim_engine::{Clock, Count, Counts, Histogram, Now, SystemClock};
 use seriatim_wire::SequencerId;
 
 use super::http::{Page, Reply, Routes, health, text, typed};
@@ -145,7 +145,8 @@ impl Routes for Site {
 
     async fn watch(&self) {
         loop {
-            alarms::update(&self.counts, SystemClock::default().now());
+            let (wall_ms, monotonic) = (SystemClock::default().wall_ms(), self.started.elapsed());
+            alarms::update(&self.counts, Now { wall_ms, monotonic, sequencer: Default::default() });
             tokio::time::sleep(UPDATE_ALARMS_EVERY).await;
         }
     }
