@@ -20,7 +20,7 @@ const CRATES: [(&str, &str); 25] = [
     ("net", "engine core files finding wal quorum wire tephra kit"),
     ("client", "types core files finding wire kit"),
     ("kv", "core files wal engine net client wire kit"),
-    ("tables", "core wal net client kv wire kit"),
+    ("tables", "core net client kv wire kit"),
     ("perf", "core wire wal net client kv kit"),
     ("benches", "core wal wire net"),
     ("verify/conformance/rust", "core wire client"),
@@ -276,7 +276,9 @@ fn files_named_in_pages_exist() {
         let is_folder = |first: &str| CRATES.iter().any(|(krate, _)| krate.split('/').any(|part| part == first));
         let in_a_crate =
             |word: &&str| !is_test(word) && word.split_once('/').is_some_and(|(first, _)| is_folder(first));
-        for name in text.split('`').skip(1).step_by(2).filter(in_a_crate) {
+        // The names under which databases register start like the paths of the table server.
+        let is_path = |word: &&str| !word.starts_with("tables/ID") && !word.starts_with("tables/...");
+        for name in text.split('`').skip(1).step_by(2).filter(in_a_crate).filter(is_path) {
             named += 1;
             assert!(root().join(name).exists(), "{page} names {name}, which is not there");
         }

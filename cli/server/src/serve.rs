@@ -234,6 +234,11 @@ const FEED_MB: std::ops::RangeInclusive<i64> = 1..=(TAIL_BYTES_MAX >> 20) as i64
 /// Runs the command.
 pub fn run(args: &ServeArgs) -> Outcome {
     let directory = (args.storage() != StorageKind::Memory).then_some(args.data.as_path());
+    if directory.is_some_and(|data| {
+        data.join("log/identity").exists() && data.join("store").is_dir() && !data.join("identity").exists()
+    }) {
+        return Err(format!("{} holds an embedded database: use `seriatim tables serve`", args.data.display()).into());
+    }
     panics::exit_on_panic(directory.map(Path::to_owned));
     let mut reload = Reload::default();
     let mut options = args.options(&mut reload)?;

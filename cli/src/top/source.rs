@@ -72,7 +72,7 @@ fn get<T: DeserializeOwned>(agent: &ureq::Agent, address: &str, path: &str) -> R
     let mut reply = agent.get(format!("http://{address}{path}")).call()?;
     let body: serde_json::Value = reply.body_mut().read_to_string()?.parse()?;
     if body["kind"] == "tables" {
-        return Err("this is a table server's admin port, and `top` shows a sequencer: open it in a browser".into());
+        return Err("this is a table server's admin port, and `top` shows a sequencer".into());
     }
     Ok(serde_json::from_value(body)?)
 }

@@ -24,6 +24,8 @@ fn embedded_tables_outlast_a_kill_and_a_stop() {
     run(&format!("tables put accounts bob 5 --addr unix:{}/socket", home.path().display())).prints(0, "committed");
     served.stop();
     assert!(!home.path().join("socket").exists());
+    Ended::after(command("serve --data seriatim-tables --listen 127.0.0.1:0").current_dir(&home))
+        .fails(1, "tables serve");
     assert_eq!(serve(&home, "").run("tables scan accounts").out(), "alice\t-5\nbob\t5\n");
 }
 

@@ -20,8 +20,9 @@ impl Database {
         let found = db.is_logged().and_then(|is_logged| Ok(is_logged || db.examine()?.is_some()));
         let is_new = match found {
             Ok(true) => false,
-            Err(error) if error.mismatch().is_none() => return Err(error.into()),
-            // An unfinished creation is a mismatch too. Only `init_logged` can tell it from the others, which it refuses.
+            Err(error @ seriatim_kv::Error::Transport(_)) => return Err(error.into()),
+            // A creation that is unfinished, or under way in another server, fails these checks in several ways. Only `init_logged` can
+            // tell it from real trouble, which it refuses.
             _ => match db.init_logged() {
                 Err(error) if matches!(error.mismatch(), Some(Mismatch::Direct { .. })) => found.map(|_| false)?,
                 created => created.map(|_| true)?,
