@@ -37,7 +37,7 @@ OTHERS = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "formats/wire/PROTO
 TROUBLESHOOTING = (DOCS / "failures.md", DOCS / "errors.md")
 # A message states its own next step if a clause starts with one of these verbs, or if it says what is expected.
 REMEDIES = """begin call change check choose commit connect correct delete empty end fix free give join keep let list lower name open
-    pass promote put raise remove repeat restore restrict retry run serve start stop take try upgrade use wait write""".split()
+    pass promote put raise read remove repeat restore restrict retry run serve start stop take try upgrade use wait write""".split()
 NEXT_STEP = re.compile(
     rf"[:;,.] (?:{'|'.join(REMEDIES)}) |: `seriatim |\bmust (?:be|have) |^expected |, or write |did you mean", re.IGNORECASE
 )

@@ -105,7 +105,8 @@ def check_expressions(prometheus: Prometheus) -> list[str]:
 def check(seriatim: str, scratch: pathlib.Path) -> list[str]:
     """Runs all checks and returns the problems."""
     wrong = promtool("check", "rules", RULES) + promtool("test", "rules", RULES_TEST)
-    with Server(seriatim, scratch / "data").start() as server, TableServer(seriatim, scratch / "tables").start() as tables:
+    tables = TableServer(seriatim, scratch / "tables", "--admin=127.0.0.1:0")
+    with Server(seriatim, scratch / "data").start() as server, tables.start():
         addresses = server.ports
         jobs = {"seriatim": addresses["admin"], "seriatim-tables": tables.ports["admin"]}
         # Without a header that asks for OpenMetrics it is the older text, which promtool reads.

@@ -195,7 +195,7 @@ def check_table_server(browser: Browser, binary: str, directory: Path) -> None:
     """Its page shows an alarm, a commit and rates."""
     path = directory / "socket"
     tls = f"--tls-cert={CERTIFICATES}/expired.pem", f"--tls-key={CERTIFICATES}/key.pem"
-    with kit.TableServer(binary, directory / "tables", "--dev", f"--unix={path}", *tls).start() as server:
+    with kit.TableServer(binary, directory / "tables", "--dev", f"--unix={path}", *tls).start("--admin=127.0.0.1:0") as server:
         subprocess.run([binary, "tables", "put", "t", "k", "v", f"--addr=unix:{path}"], capture_output=True, check=True)
         browser.call("POST", "/url", {"url": f"http://{server.ports['admin']}/"})
         wait_for("the commit on the page", lambda: "commit\t0/s\t–\t1" in browser.run("return document.body.innerText"))
