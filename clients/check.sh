@@ -11,15 +11,17 @@ show() {
     "$@"
 }
 
-# Sets `address`, and `scratch` to a temporary directory. The server and the directory last until the calling shell exits.
+# start_server [tables]: sets `address`, and `scratch` to a temporary directory. Servers and directory last until the calling shell exits.
+servers=()
 start_server() {
-    scratch=$(mktemp -d)
-    "$SERIATIM_BIN" serve --data "$scratch/data" --listen 127.0.0.1:0 --admin off --ports-file "$scratch/ports" --conflict-index-mb 4 \
-        --no-busy-poll >"$scratch/log" 2>&1 &
-    server=$!
-    trap 'kill "$server" && wait "$server" || cat "$scratch/log"; rm -rf "$scratch"' EXIT
-    until [[ -s $scratch/ports ]]; do kill -0 "$server" && sleep 0.05 || exit 1; done
-    address=$(sed -n 's/.*"client": *"\([^"]*\)".*/\1/p' "$scratch/ports")
+    ((${#servers[@]})) || scratch=$(mktemp -d)
+    local data=$scratch/data-${#servers[@]} command=(serve --conflict-index-mb 4 --no-busy-poll)
+    [[ ${1:-} != tables ]] || command=(tables serve)
+    "$SERIATIM_BIN" "${command[@]}" --data "$data" --listen 127.0.0.1:0 --admin off --ports-file "$data.ports" >>"$scratch/log" 2>&1 &
+    servers+=($!)
+    trap 'kill "${servers[@]}" && wait "${servers[@]}" || cat "$scratch/log"; rm -rf "$scratch"' EXIT
+    until [[ -s $data.ports ]]; do kill -0 $! && sleep 0.05 || exit 1; done
+    address=$(sed -n 's/.*"client": *"\([^"]*\)".*/\1/p' "$data.ports")
 }
 
 # check_parts [lint|test|package]...: by default all three.

@@ -30,7 +30,7 @@ from kit import Process, Server, TableServer
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
-OTHERS = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "formats/wire/PROTOCOL.md", "wal/FORMAT.md", "verify/history/FORMAT.md",
+OTHERS = ("README.md", "ARCHITECTURE.md", "examples/shop/README.md", "CONTRIBUTING.md", "formats/wire/PROTOCOL.md", "wal/FORMAT.md", "verify/history/FORMAT.md",
           "formats/tephra/PROTOCOL.md", "benches/README.md", "clients/python/README.md", "packaging/README.md",
           "clients/java/README.md", "clients/go/README.md", "clients/node/README.md", "verify/conformance/ADAPTER.md",
           "verify/TESTS.md", "formats/wire/TABLES.md")  # fmt: skip
@@ -296,7 +296,7 @@ def check_blocks(every: list[Block], runner: Runner) -> Iterator[Optional[str]]:
             shown = (ROOT / block.file).read_text().split("\n", 2)[2]
             if shown.strip() != block.text.strip():
                 yield f"{block.where()}: the block differs from {block.file}"
-        if block.language == "python" and block.page.parent == DOCS:
+        if block.language == "python" and block.page.parent in (DOCS, ROOT):
             yield runner.python(block)
         if block.language == "toml" and block.page.parent == DOCS and not block.text.startswith("[dependencies]"):
             # `config check` would require the files named in the settings to exist.
