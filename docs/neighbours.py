@@ -18,6 +18,7 @@ NEIGHBOURS = {
     "ARCHITECTURE.md": "Architecture",
     "CONTRIBUTING.md": "Contributing",
     "formats/wire/PROTOCOL.md": "Wire protocol",
+    "formats/wire/TABLES.md": "Table protocol",
     "formats/tephra/PROTOCOL.md": "Tephra's protocol",
     "wal/FORMAT.md": "Log format",
     "verify/history/FORMAT.md": "History format",
