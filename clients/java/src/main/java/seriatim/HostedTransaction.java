@@ -68,7 +68,7 @@ final class HostedTransaction {
             if (ended) {
                 throw new IllegalStateException(
                         "the transaction or snapshot has ended: use it and its scans only in its"
-                            + " function or block");
+                                + " function or block");
             }
             if (failed != null) {
                 throw failed.error().here();

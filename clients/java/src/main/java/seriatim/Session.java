@@ -79,9 +79,9 @@ final class Session {
                     true,
                     welcome.hasTables()
                             ? "this is a table server: call Tables.open, or give Client.connect the"
-                                  + " address of a sequencer (port 7600 by default)"
+                                    + " address of a sequencer (port 7600 by default)"
                             : "this is a sequencer: call Client.connect, or give Tables.open the"
-                                  + " address of `seriatim tables serve` (port 7650 by default)");
+                                    + " address of `seriatim tables serve` (port 7650 by default)");
         }
         if (sequencerId != null && !Arrays.equals(sequencerId, welcome.sequencerId())) {
             throw new WrongStoreException(

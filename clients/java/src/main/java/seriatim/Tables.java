@@ -105,7 +105,7 @@ public final class Tables extends TableReader implements AutoCloseable {
         Arguments.require(
                 !(result instanceof Future || result instanceof CompletionStage),
                 "the function returned a future, so nothing was committed: wait for it in the"
-                    + " function");
+                        + " function");
         tx.commit();
         tx.close();
         return result;

@@ -27,7 +27,7 @@ final class Text {
                         () ->
                                 new IllegalArgumentException(
                                         "the stored bytes are not UTF-8: read them with the method"
-                                            + " whose name ends in Bytes"));
+                                                + " whose name ends in Bytes"));
     }
 
     /** Escapes control characters, which could forge lines in a log. */
