@@ -57,8 +57,15 @@ class _Reads(View):
         return Scan(self, table, prefix, start, end, limit)
 
     async def _read(self, steps: Steps[T]) -> T:
-        async with self._lock:
-            return await self._client._run(steps)
+        try:
+            self._reads.append(None)
+            async with self._lock:
+                found = await self._client._run(steps)
+            self._reads.pop()
+        except BaseException as error:
+            self._fail(error)
+            raise
+        return found
 
 
 class TableTransaction(_Reads, Writes):
@@ -102,10 +109,19 @@ class Scan(Pages):
         return self
 
     async def __anext__(self) -> Entry:
-        async with self._view._lock:
-            while self._needs_page():
-                await self._view._client._run(self._fetch())
-            return self._take(StopAsyncIteration)
+        try:
+            self._view._reads.append(None)
+            async with self._view._lock:
+                while self._needs_page():
+                    await self._view._client._run(self._fetch())
+                entry = self._take()
+            self._view._reads.pop()
+        except BaseException as error:
+            self._view._fail(error)
+            raise
+        if entry is None:
+            raise StopAsyncIteration
+        return entry
 
 
 class Follower(table_feed.Following):

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import copy
 import time
-from collections import deque
-from collections.abc import Iterator
-from typing import Any, Callable, Optional
+from collections.abc import Iterator, Sequence
+from typing import Any, Callable, NamedTuple, Optional
 
 from . import arguments
 from . import table_messages as fields
@@ -41,33 +40,47 @@ def remove_holder(client: BaseClient[Any], name: str) -> Steps[None]:
     return Following(client, name)._request(fields.REMOVE, bytes, Reader.end)
 
 
+class _Place(NamedTuple):
+    """A follower's state. One assignment replaces it, so neither another thread nor an interrupt finds half a change."""
+
+    cursor: bytes = b""
+    fetched: str = ""
+    """The position of the cursor."""
+    delivered: str = ""
+    commits: Sequence[Committed] = ()
+    """Empty once all are taken. The rest lies between the two positions."""
+    taken: int = 0
+
+    def drained(self) -> _Place:
+        return _Place(self.cursor, self.fetched, self.fetched)
+
+
 class Following:
     def __init__(self, client: BaseClient[Any], holder: Optional[str]) -> None:
         self._client = client
         self._holder = b"\0" if holder is None else _text("holder", holder)
-        self._cursor = b""
-        self._fetched = self._delivered = ""
-        self._commits: deque[Committed] = deque()
-        """Those between the two positions."""
+        self._place = _Place()
 
     @property
     def position(self) -> str:
         """The position up to which it has returned every transaction: the argument of `after` and `acknowledge`."""
-        return self._delivered if self._commits else self._fetched
+        return self._place.delivered
 
-    def _request(self, action: bytes, rest: Callable[[], bytes], read: Callable[[Reader], None]) -> Steps[None]:
+    def _request(
+        self, action: bytes, rest: Callable[[], bytes], read: Callable[[Reader], Optional[list[Committed]]]
+    ) -> Steps[None]:
         def read_failure(reply: Reader, pointer: int) -> Optional[Failure]:
-            cursor, failure = reply.sized(), fields.read_failure(reply, pointer)
+            cursor, failure = reply.sized() or self._place.cursor, fields.read_failure(reply, pointer)
             if failure is None:
-                position = reply.text()
-                read(reply)  # First, so that a malformed reply or an interrupt skips no transaction.
-                self._fetched = position
-            self._cursor = cursor or self._cursor
+                fetched, commits = reply.text(), read(reply)
+                self._place = _Place(cursor, fetched, self.position if commits else fetched, commits or ())
+            else:
+                self._place = self._place._replace(cursor=cursor)
             return failure
 
         def ask() -> Ask:
             late = _abort_copy if action == fields.FIRST_COPY else None
-            return Ask(Op.FOLLOW, action + self._holder + sized(self._cursor) + rest(), late)
+            return Ask(Op.FOLLOW, action + self._holder + sized(self._place.cursor) + rest(), late)
 
         result((yield from exchange(ask, read_failure)))
 
@@ -83,31 +96,33 @@ class Following:
     def _first_copy(self, view: View, timeout: Optional[float]) -> Steps[None]:
         def read(reply: Reader) -> None:
             view._begun(fields.read_pointer(reply))
-            self._commits.clear()
 
         return self._request(fields.FIRST_COPY, lambda: fields.lifetime(timeout), read)
 
     def _polls(self, wait: float) -> Iterator[tuple[Steps[None], float]]:
         """Calls with their timeouts, until there is a transaction or `wait` is over."""
         until = time.monotonic() + arguments.seconds("wait", wait)
-        while not self._commits:
+        while not self._place.commits:
             seconds = min(max(until - time.monotonic(), 0), _WAIT_SECONDS_MAX)
             yield self._poll(time.monotonic() + seconds), self._client._deadline(seconds, None)
             if time.monotonic() >= until:
                 return
 
     def _poll(self, until: float) -> Steps[None]:
-        def read(reply: Reader) -> None:
-            self._delivered, self._commits = self._fetched, deque(reply.each(fields.read_committed))
+        def read(reply: Reader) -> list[Committed]:
+            return reply.each(fields.read_committed)
 
         return self._request(
             fields.POLL, lambda: varint(arguments.milliseconds("wait", max(until - time.monotonic(), 0))), read
         )
 
     def _take(self) -> Committed:
-        self._delivered = self._commits[0].position
-        return self._commits.popleft()
+        place = self._place
+        commit, taken = place.commits[place.taken], place.taken + 1
+        self._place = place._replace(delivered=commit.position, taken=taken) if taken < len(place.commits) else place.drained()
+        return commit
 
     def _take_all(self) -> list[Committed]:
-        commits, self._commits = list(self._commits), deque()
+        place = self._place
+        commits, self._place = list(place.commits[place.taken :]), place.drained()
         return commits

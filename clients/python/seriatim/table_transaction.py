@@ -1,8 +1,8 @@
 """Transactions, snapshots and scans of tables, without I/O: "What a client does" in TABLES.md.
 
 The blocking and the asyncio client each add a lock that serialises the reads of a transaction. Its writes and its end take none:
-each side sets its own flag or appends its write first, and then looks at the other's. A call clears `_busy` only once the server
-has the writes that it took, so an interrupt at any point cannot lead to a commit without them.
+each side sets its own flag or appends its write first, and then looks at the other's. A read is in `_reads` from before it
+waits for the lock until it has succeeded, so an interrupt at any point cannot lead to a commit without the writes that it took.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from typing import Any, Callable, NoReturn, Optional, TypeVar
 from . import arguments
 from . import table_messages as fields
 from .base import BaseClient
-from .errors import InvalidArgument, Outcome, ProtocolError, SeriatimError, TransactionLost, UnknownOutcome, WrongType
+from .errors import Forked, InvalidArgument, Outcome, ProtocolError, SeriatimError, TransactionLost, UnknownOutcome, WrongType
 from .hot_keys import code_of, stems_from
 from .interrupts import from_handler, reraise_interrupt
 from .messages import Op
-from .session import Ask, Steps, jitter
+from .session import Ask, Steps, back_off, jitter, pauses
 from .table_messages import Data, Entry, Failure
 from .table_requests import abort, abort_late, exchange
 from .wire import BODY_BYTES_MAX, Reader, sized, u64, varint
@@ -60,6 +60,8 @@ class View:
         self._writes: list[bytes] = []
         self._sent = self._written_bytes = 0
         self._scans: set[weakref.ref[Pages]] = set()
+        self._reads: list[None] = []
+        """A count that threads can change without a lock."""
         self._needs_abort = self._busy = self._ended = False
         self._outcome = Outcome.NOT_COMMITTED
         self._error: Optional[SeriatimError] = None
@@ -86,10 +88,23 @@ class View:
         self._pointer, self._needs_abort = pointer, True
 
     def _open(self) -> Steps[None]:
-        return self._request(fields.WRITE, Reader.end)
+        for attempt, longest in enumerate(pauses(), 1):
+            try:
+                return (yield from self._request(fields.WRITE, Reader.end))
+            except SeriatimError as error:
+                failure = self._failure
+                if failure is None or error is not failure.error or not error.retryable or attempt == ATTEMPTS:
+                    raise
+            yield from back_off(longest, failure.error, failure.pause)
+
+    def _fail(self, error: BaseException) -> None:
+        if isinstance(error, SeriatimError) and not from_handler(error):
+            self._error = error
+        elif self._error is None:
+            self._error = TransactionLost("a call of the transaction was cancelled or interrupted, so it cannot go on")
 
     def _call(self, steps: Steps[T]) -> Steps[T]:
-        """Makes the failure of a read that of the transaction."""
+        """Makes the failure of a read that of the transaction, before the next read gets the lock."""
         if self._busy and self._error is None:
             raise RuntimeError("the transaction is in a call that a signal handler has interrupted")
         try:
@@ -98,10 +113,7 @@ class View:
             found = yield from steps
             self._busy = False
         except BaseException as error:
-            if isinstance(error, SeriatimError) and not from_handler(error):
-                self._error = error
-            elif self._error is None:
-                self._error = TransactionLost("a call of the transaction was cancelled or interrupted, so it cannot go on")
+            self._fail(error)
             raise
         finally:
             if self._ended:  # Its function has not waited for this call, which may have begun it.
@@ -200,7 +212,7 @@ class Writes(View):
     def _commit(self) -> Steps[None]:
         self._check()
         self._ended = True
-        if self._busy:
+        if self._reads:
             raise RuntimeError("the function returned while a call of its transaction was running: wait for every call")
         if self._writes:
             try:
@@ -231,7 +243,8 @@ class Pages:
         return key > self._start or key == self._start and not self._is_past_start
 
     def _note_write(self, table: bytes, key: bytes) -> None:
-        if table == self._table and self._is_ahead(key) and key.startswith(self._prefix):
+        is_before_stop = self._stop is None or key < self._stop
+        if table == self._table and self._is_ahead(key) and is_before_stop and key.startswith(self._prefix):
             self._is_stale = True
 
     def _needs_page(self) -> bool:
@@ -252,13 +265,20 @@ class Pages:
             raise ProtocolError("a page of a scan does not advance")
         self._page, self._has_more, self._size = deque(page), has_more, min(4 * self._size, _ITEMS_MAX)
 
-    def _take(self, end: type[Exception]) -> Entry:
+    def _take(self) -> Optional[Entry]:
         if not self._page or not self._left:
             self._left = 0
-            raise end
+            return None
         entry = self._page.popleft()
         self._start, self._is_past_start, self._left = entry.key, True, self._left - 1
         return entry
+
+
+def _not_committed(other: SeriatimError) -> SeriatimError:
+    """Without this wrapper, the caller of `run` would take another transaction's outcome for that of its own."""
+    error = SeriatimError("the transaction did not commit: its function raised the error of another transaction")
+    error.__cause__ = other
+    return error
 
 
 class Run:
@@ -292,6 +312,11 @@ class Run:
                 unknown = UnknownOutcome(tx._pointer)
                 unknown.__cause__, error.__cause__ = error.__cause__, unknown
             return None
+        if not isinstance(error, Exception) or from_handler(error):
+            if isinstance(error.__cause__, UnknownOutcome):
+                error.__cause__ = _not_committed(error.__cause__)
+        elif isinstance(error, SeriatimError) and error.outcome is not Outcome.NOT_COMMITTED and not isinstance(error, Forked):
+            raise _not_committed(error)
         failure, self._left = tx._failure, self._left - 1
         if failure is None or not self._left or not stems_from(error, lambda it: it is failure.error and it.retryable):
             return None

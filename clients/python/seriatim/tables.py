@@ -63,8 +63,15 @@ class _Reads(View):
 
     def _read(self, steps: Steps[T]) -> T:
         self._session.check_process()  # A fork may have left the lock held.
-        with self._lock:
-            return self._client._run(steps)
+        try:
+            self._reads.append(None)
+            with self._lock:
+                found = self._client._run(steps)
+            self._reads.pop()
+        except BaseException as error:
+            self._fail(error)
+            raise
+        return found
 
 
 class TableTransaction(_Reads, Writes):
@@ -95,10 +102,19 @@ class Scan(Pages):
 
     def __next__(self) -> Entry:
         self._view._session.check_process()  # A fork may have left the lock held.
-        with self._view._lock:
-            while self._needs_page():
-                self._view._client._run(self._fetch())
-            return self._take(StopIteration)
+        try:
+            self._view._reads.append(None)
+            with self._view._lock:
+                while self._needs_page():
+                    self._view._client._run(self._fetch())
+                entry = self._take()
+            self._view._reads.pop()
+        except BaseException as error:
+            self._view._fail(error)
+            raise
+        if entry is None:
+            raise StopIteration
+        return entry
 
 
 class Follower(table_feed.Following):

@@ -250,3 +250,94 @@ class Tables(unittest.TestCase):
         with self.assertRaises(asyncio.CancelledError) as caught:
             await db.run(function)
         self.assertTrue(await db.settle(caught.exception.__cause__.pointer))
+
+    @in_a_loop
+    async def test_task_that_waits_for_the_lock_prevents_the_commit(self, db: aio.Tables, _: Any) -> None:
+        async def function(tx: aio.TableTransaction, read: Any, cancels: bool) -> None:
+            tx.put(self.table, "debit", "")
+            reads.append(asyncio.ensure_future(read(tx)))
+            async with tx._lock:
+                await asyncio.sleep(0)
+                if cancels:
+                    reads[-1].cancel()
+                    await asyncio.wait(reads)
+
+        reads: list[Any] = []
+        for read in (lambda tx: tx.get("t", "k"), lambda tx: tx.scan("t").__anext__()):
+            for cancels, error in ((False, RuntimeError), (True, seriatim.TransactionLost)):
+                with self.subTest(cancels=cancels), self.assertRaises(error):
+                    await db.transactional()(function)(read, cancels)
+                await asyncio.gather(*reads, return_exceptions=True)
+        self.assertIsNone(await db.get(self.table, "debit"))
+
+    def test_thread_that_waits_for_the_lock_prevents_the_commit(self) -> None:
+        def function(tx: Any, read: Any, interrupts: bool) -> None:
+            tx.put(self.table, "debit", "")
+            tx._lock = mock.MagicMock()
+            if interrupts:
+                tx._lock.__enter__.side_effect = KeyboardInterrupt
+                self.assertRaises(KeyboardInterrupt, read, tx)
+            else:
+                tx._lock.__enter__.side_effect = lambda: wait_until("it has ended", lambda: tx._ended)
+                thread.submit(read, tx)
+                wait_until("the read waits", lambda: tx._lock.__enter__.called)
+
+        for read in (lambda tx: tx.get("t", "k"), lambda tx: next(tx.scan("t"))):
+            for interrupts, error in ((False, RuntimeError), (True, seriatim.TransactionLost)):
+                with self.subTest(interrupts=interrupts), ThreadPoolExecutor(1) as thread:
+                    self.assertRaises(error, self.db.transactional()(function), read, interrupts)
+        self.assertIsNone(self.db.get(self.table, "debit"))
+
+    def test_unknown_outcome_of_another_transaction_is_wrapped(self) -> None:
+        inner, interrupt = UnknownOutcome(7), KeyboardInterrupt()
+        interrupt.__cause__ = inner
+        with self.assertRaises(seriatim.SeriatimError) as caught:
+            self.db.run(mock.Mock(side_effect=inner))
+        self.assertRaises(KeyboardInterrupt, self.db.run, mock.Mock(side_effect=interrupt))
+        for error in (caught.exception, interrupt.__cause__):
+            self.assertEqual((error.outcome, error.retryable, error.__cause__), (seriatim.Outcome.NOT_COMMITTED, False, inner))
+
+    def test_snapshot_is_retried_after_a_retryable_failure(self) -> None:
+        between = self.server.proxy(self)
+        db = self.open(between.address)
+        between.trap(Op.TRANSACTION, proxy.answer(b"\3\0\0\4lost"))
+        self.assertRaises(seriatim.TransactionLost, db.snapshot)
+        between.trap(Op.TRANSACTION, proxy.answer(b"\3\1\0\4lost"))
+        with db.snapshot() as view:
+            self.assertIsNone(view.get(self.table, "k"))
+
+    def test_write_past_the_end_of_a_scan_keeps_its_page(self) -> None:
+        def function(tx: Any) -> None:
+            for _ in tx.scan(self.table, end="z"):
+                tx.put(self.table, "z", "")
+            self.assertEqual(len(between.seen(Op.TRANSACTION)), 1)
+
+        self.put("a"), self.put("b")
+        between = self.server.proxy(self)
+        self.open(between.address).run(function)
+
+    def test_interrupted_poll_delivers_no_commit_twice(self) -> None:
+        def interrupt_each_line() -> None:
+            sweep = Sweep(mock.Mock(side_effect=KeyboardInterrupt), ("table_feed",))
+            for _ in sweep:
+                follower, commits = self.db.follow(), []
+                self.put("k")
+                with contextlib.suppress(KeyboardInterrupt), sweep:
+                    commits += follower.poll(20)
+                self.assertLessEqual(len(commits + follower.poll() + follower.poll()), 1, sweep.place)
+
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(interrupt_each_line).result()
+
+    def test_position_stays_behind_another_threads_fetch(self) -> None:
+        def switch_after_read(follower: Any, name: str) -> Any:
+            value = object.__getattribute__(follower, name)
+            if name.startswith("_") and switches:
+                switches.pop()(20, list)  # Fetches, and delivers nothing.
+            return value
+
+        follower = self.db.follow()
+        start, switches = follower.position, [follower._wait]
+        self.put("k")
+        with mock.patch.object(type(follower), "__getattribute__", switch_after_read):
+            self.assertEqual((follower.position, switches), (start, []))
