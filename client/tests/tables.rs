@@ -168,3 +168,22 @@ fn follower_loses_no_commit_when_an_iteration_stops() {
     follower.first_copy().unwrap();
     assert_eq!(follower.position().to_string(), START);
 }
+
+#[test]
+fn resent_poll_has_the_new_cursor_and_the_remaining_wait() {
+    let (mut again, (polled, polls)) = (Some(Failure::new(FailureKind::Again, "").retry_after(5)), mpsc::channel());
+    let (db, _) = open(move |call| {
+        let Call::Follow(Follow { cursor, action: FollowAction::Poll(wait_ms), .. }) = call else { return None };
+        polled.send((cursor.to_vec(), *wait_ms)).unwrap();
+        again.take().map(|again| Reply::Follow(b"newer", Err(again)))
+    });
+    db.follow(FollowOptions::default()).unwrap().poll(Duration::MAX).unwrap();
+    let ((_, first_ms), (cursor, second_ms)) = (polls.recv().unwrap(), polls.recv().unwrap());
+    assert_eq!((cursor.as_slice(), second_ms < first_ms), (b"newer".as_slice(), true));
+}
+
+#[test]
+fn failed_settle_leaves_the_commit_in_doubt() {
+    let result = open(|_| Some(Reply::Transaction(Err(Failure::new(FailureKind::Store, "down"))))).0.settle(TX);
+    assert!(matches!(result, Err(Error::Unknown { tx: TX, .. })), "{result:?}");
+}

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_types::WritePointer;
 use seriatim_wire::tables::replies::{Found, Reply};
-use seriatim_wire::tables::{self, Action, FailureKind, Step, Target, Writes};
+use seriatim_wire::tables::{self, Action, FailureKind, Follow, FollowAction, Step, Target, Writes};
 use seriatim_wire::{DecodeError, ErrorCode};
 
 use crate::connection::call::{Call, Done, Failure};
@@ -30,9 +30,20 @@ pub(crate) fn ask<T>(
         _ => (None, None),
     };
     let mut attempts = Attempts::new(link);
+    let follow = if let tables::Call::Follow(follow) = call { Some((follow, Instant::now())) } else { None };
+    let mut newer_cursor: Option<Vec<u8>> = None;
     loop {
+        let cursor = newer_cursor.clone();
+        let resumed = follow.map(|(follow, began)| resume(follow, cursor.as_deref(), began.elapsed()));
+        let call = resumed.as_ref().unwrap_or(call);
+        let take = |reply: Reply<'_>| {
+            if let Reply::Follow(cursor @ [_, ..], Err(_)) = &reply {
+                newer_cursor = Some(cursor.to_vec());
+            }
+            take(reply)
+        };
         let (error, may_have_acted) = match link.call(Call::Table(call), deadline) {
-            Ok(Done::Table(_, body)) => match Reply::decode(call, &body).map_err(Into::into).and_then(&mut take) {
+            Ok(Done::Table(_, body)) => match Reply::decode(call, &body).map_err(Into::into).and_then(take) {
                 Ok(Ok(value)) => return Ok(value),
                 Ok(Err(failure)) if matches!(failure.kind, FailureKind::Again | FailureKind::Unknown) => {
                     (Error::Table(failure), true)
@@ -75,6 +86,15 @@ pub(crate) fn ask<T>(
             (None, None) => return Err(error),
         }
     }
+}
+
+/// A follower's request with the latest cursor. A poll waits only for the rest of its time, or it would miss its deadline.
+fn resume<'a>(follow: &Follow<'a>, cursor: Option<&'a [u8]>, waited: Duration) -> tables::Call<'a> {
+    let action = match follow.action {
+        FollowAction::Poll(wait_ms) => FollowAction::Poll(wait_ms.saturating_sub(waited.as_millis() as u64)),
+        action => action,
+    };
+    tables::Call::Follow(Follow { holder: follow.holder, cursor: cursor.unwrap_or(follow.cursor), action })
 }
 
 fn has_no_effect(code: ErrorCode) -> bool {

@@ -22,7 +22,7 @@ use crate::connection::handshake::ServerKind;
 use crate::connection::route::Patience;
 use crate::connection::shared::SharedConnection;
 use crate::connection::table_calls::{self, other_reply};
-use crate::error::Error;
+use crate::error::{Cause, Error};
 use crate::tables::attempt::{Attempt, timeout_ms};
 use crate::tables::follower::{FollowOptions, Follower};
 use crate::tables::tx::{Tx, View};
@@ -133,7 +133,8 @@ impl Tables {
     ///
     /// # Errors
     /// The closure's error, or else the failure of the last attempt. Only after [`Error::Unknown`] may the transaction have
-    /// committed.
+    /// committed. An `Unknown` that the closure itself returns, from a nested `run` or `settle`, belongs to another
+    /// transaction: this one has not committed.
     #[track_caller]
     pub fn run<T, E: From<Error>>(&self, closure: impl FnMut(&Tx) -> Result<T, E>) -> Result<T, E> {
         self.run_with(RunOptions::default(), closure).map(|done| done.value)
@@ -255,6 +256,7 @@ impl Tables {
             Ok((_, Found::Committed(csn))) => Ok(Some(csn)),
             Ok(_) => other_reply(),
             Err(Error::Table(failure)) if failure.kind == FailureKind::Lost => Ok(None),
+            Err(Error::Table(failure)) => Err(Error::Unknown { tx, cause: Cause::Pending(failure.message) }),
             Err(error) => Err(error),
         }
     }
