@@ -44,7 +44,7 @@ var (
 	ErrUnauthorized = finalKind("unauthorized")
 	// ErrWrongStore matches the [ServerError] of a server with another sequencer ID than the client expects. It also means a
 	// table server in place of a sequencer, or the reverse.
-	ErrWrongStore = finalKind("wrong server")
+	ErrWrongStore = finalKind("wrong sequencer")
 	// ErrWentBack means that the server has lost acknowledged state. No guarantee holds: stop.
 	ErrWentBack = finalKind("the server has lost acknowledged state")
 	// ErrProtocol means that a reply is malformed.
@@ -203,24 +203,17 @@ type ConflictError struct {
 	CSN      uint64 // the winner's commit number, or 0 if it has reserved the key and not committed yet
 	Winner   uint64 // the winner's ID, or 0 if the server no longer knows it
 	Label    string // the winner's label
-	Table    string // with tables, that of the key
-	Range    bool   // with tables: the key is the prefix of a scanned range
 }
 
-func (e *ConflictError) Error() string {
+func (e *ConflictError) Error() string { return e.message(fmt.Sprintf("%q", e.Key)) }
+
+func (e *ConflictError) message(over string) string {
 	winner := "a reservation"
 	if e.CSN != 0 {
 		winner = fmt.Sprintf("commit %d", e.CSN)
 	}
 	if e.Label != "" {
 		winner += fmt.Sprintf(" of %q", e.Label)
-	}
-	over := fmt.Sprintf("%q", e.Key)
-	if e.Range {
-		over = "the prefix " + over
-	}
-	if e.Table != "" {
-		over += fmt.Sprintf(" in table %q", e.Table)
 	}
 	return fmt.Sprintf("seriatim: conflict over %s with %s: run the transaction again", over, winner)
 }
@@ -229,6 +222,24 @@ func (e *ConflictError) Error() string {
 func (e *ConflictError) Is(target error) bool { return target == ErrConflict }
 func (e *ConflictError) retryable() bool      { return true }
 func (e *ConflictError) outcome() Outcome     { return NotCommitted }
+
+// A TableConflictError is a [ConflictError] in a table.
+type TableConflictError struct {
+	ConflictError
+	Table string
+	Range bool // whether the key is the prefix of a scanned range
+}
+
+func (e *TableConflictError) Error() string {
+	over := fmt.Sprintf("%q in table %q", e.Key, e.Table)
+	if e.Range {
+		over = "the prefix " + over
+	}
+	return e.message(over)
+}
+
+// Unwrap returns the [ConflictError].
+func (e *TableConflictError) Unwrap() error { return &e.ConflictError }
 
 // A NotInProgressError reports that the transaction had already ended. Run it again if it did not commit.
 type NotInProgressError struct {

@@ -34,7 +34,7 @@ func (db *DB) Close() error { return db.client.Close() }
 // otherwise be wrong for this transaction.
 //
 // After a conflict or another passing failure of the transaction, Run calls fn again with a new one, so the side effects of fn may
-// happen several times. Run never retries after [ErrUnknownOutcome], nor for the error of another transaction.
+// happen several times. For that, fn must return nil or an error that wraps the failure. Run never retries after [ErrUnknownOutcome].
 //
 // The options are [Serializable], [Lifetime], [Label] and [Retries].
 func (db *DB) Run(ctx context.Context, fn func(tx *TableTx) error, options ...TxOption) error {
@@ -71,7 +71,8 @@ func (db *DB) run(ctx context.Context, site uintptr, fn func(*TableTx) error, op
 			return c.stopped(ctx, err)
 		}
 		tx := &TableTx{TableReader{client: c, turn: newGate(), begin: begin, writable: true}}
-		if err = tx.runOnce(ctx, fn); err == nil || !tx.advice.retry || attempt >= o.retries {
+		var own bool
+		if own, err = tx.runOnce(ctx, fn); err == nil || !own || !tx.advice.retry || attempt >= o.retries {
 			return err
 		}
 		if !tx.advice.atOnce {

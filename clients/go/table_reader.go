@@ -17,6 +17,7 @@ type TableReader struct {
 	client   *Client
 	writable bool
 	failure  atomic.Pointer[error] // atomic, because a caller that gives up waiting for its turn sets it
+	calls    atomic.Int32          // those that have the turn or wait for it
 
 	turn    gate // guards all that follows, and the scans
 	begin   tableBegin
@@ -68,7 +69,7 @@ func readKeys[T any](ctx context.Context, r *TableReader, action byte, table str
 	if err := r.enter(ctx); err != nil {
 		return nil, err
 	}
-	defer r.turn.unlock()
+	defer r.leave()
 	call, values, fields := r.client.newCall(ctx), make([]T, 0, len(keys)), make([]byte, 0, 128)
 	for len(values) < len(keys) {
 		before := len(values)
@@ -112,15 +113,22 @@ func (r *TableReader) capacity() int {
 
 // enter takes the turn, unless it returns an error.
 func (r *TableReader) enter(ctx context.Context) error {
+	r.calls.Add(1)
 	if !r.turn.lockWithin(ctx) {
 		r.setFailure(r.client.stopped(ctx, nil))
+		r.calls.Add(-1)
 		return r.err()
 	}
 	err := r.err()
 	if err != nil {
-		r.turn.unlock()
+		r.leave()
 	}
 	return err
+}
+
+func (r *TableReader) leave() {
+	r.turn.unlock()
+	r.calls.Add(-1)
 }
 
 func (r *TableReader) err() error {

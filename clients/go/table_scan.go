@@ -93,7 +93,7 @@ func (s *Scan) Next(ctx context.Context) bool {
 	if s.err = s.reader.enter(ctx); s.err != nil {
 		return false
 	}
-	defer s.reader.turn.unlock()
+	defer s.reader.leave()
 	rest := s.rest
 	if rest.limit > 0 && (!rest.current || s.more && len(s.page.rest) == 0) {
 		call := s.reader.client.newCall(ctx)

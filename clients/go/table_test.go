@@ -219,3 +219,47 @@ func TestAnAcknowledgeOvertakesAWaitingPoll(t *testing.T) {
 	check(t, <-polled)
 	equal(t, follower.Position(), "6")
 }
+
+func TestAPendingCallPreventsTheCommit(t *testing.T) {
+	f, db := fakeAndDB(t)
+	is(t, db.Run(ctx, func(tx *TableTx) error {
+		pending := inBackground(func() error { putOne(tx); getOne(tx); return putOne(tx) })
+		request := f.next(opTransaction)
+		is(t, tx.commit(ctx), ErrInvalidArgument) // as if the function had returned here
+		request.reply(tableReply(0)...)
+		is(t, <-pending, ErrInvalidArgument)
+		return nil
+	}), ErrInvalidArgument)
+	f.aborted()
+}
+
+func TestOnlyTheTableTxsOwnFailureIsRetried(t *testing.T) {
+	f, db := fakeAndDB(t)
+	attemptsWith := func(replace func(error) error) (attempts int) {
+		result := inBackground(func() error {
+			return db.Run(ctx, func(tx *TableTx) error {
+				if attempts++; attempts > 1 {
+					return nil
+				}
+				return replace(getOne(tx))
+			})
+		})
+		f.next(opTransaction).reply(failureLost, 3, 0, 0)
+		<-result
+		return attempts
+	}
+	equal(t, attemptsWith(func(error) error { return nil }), 2)
+	equal(t, attemptsWith(func(err error) error { return fmt.Errorf("read: %w", err) }), 2)
+	equal(t, attemptsWith(func(error) error { return &ConflictError{} }), 1)
+	equal(t, attemptsWith(func(err error) error { return errors.Join(err, &UnknownOutcomeError{ID: 9}) }), 1)
+}
+
+func TestATableConflictUnwrapsToAConflict(t *testing.T) {
+	f, db := fakeAndDB(t)
+	result := inBackground(func() error { return db.Run(ctx, getOne, Retries(0)) })
+	f.next(opTransaction).reply(append(appendU64([]byte{failureConflict, 3, 0, 0, 1, 't', 1, 'a', 1}, 8), 9, 0)...)
+	err, plain := <-result, ConflictError{"a", 0, 9, 8, ""} // Programs may rely on exactly these fields.
+	equal[error](t, err, &TableConflictError{plain, "t", true})
+	equal[error](t, errors.Unwrap(err), &plain)
+	equal(t, IsRetryable(err), true)
+}

@@ -2,6 +2,7 @@ package seriatim
 
 import (
 	"context"
+	"errors"
 	"slices"
 )
 
@@ -62,7 +63,7 @@ func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value 
 	if err := tx.enter(context.Background()); err != nil {
 		return err
 	}
-	defer tx.turn.unlock()
+	defer tx.leave()
 	const framing = 10 // at most, for the kind and three lengths
 	w, size, limit := &tx.writes, len(table)+len(key)+len(value), tx.capacity()-framing
 	switch {
@@ -88,19 +89,24 @@ func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value 
 	return nil
 }
 
-func (tx *TableTx) runOnce(ctx context.Context, fn func(*TableTx) error) error {
+// runOnce also reports whether an error is this transaction's own failure, with no doubt about another joined to it.
+func (tx *TableTx) runOnce(ctx context.Context, fn func(*TableTx) error) (own bool, _ error) {
 	defer tx.end()
 	if err := fn(tx); err != nil {
-		return functionFailure(err)
+		return errors.Is(err, tx.err()) && !errors.Is(err, ErrUnknownOutcome), functionFailure(err)
 	}
-	return tx.commit(ctx)
+	return true, tx.commit(ctx)
 }
 
 func (tx *TableTx) commit(ctx context.Context) error {
+	if tx.calls.Load() > 0 { // That goroutine may have more to write, so a commit could be half a transaction.
+		tx.setFailure(errorf(ErrInvalidArgument, "the function returned during another goroutine's call, so nothing was committed: wait for it"))
+		return tx.err()
+	}
 	if err := tx.enter(ctx); err != nil {
 		return err
 	}
-	defer tx.turn.unlock()
+	defer tx.leave()
 	defer tx.failure.Store(&errTableTxDone) // within the turn, or a late goroutine's write would be accepted and lost
 	if !tx.writes.used {
 		return nil

@@ -77,7 +77,8 @@ func (c *call) tableResult(d *decoder, pointer uint64) (err error) {
 	case failureAgain:
 		err = &setback{errors.New(message)}
 	case failureConflict:
-		err = &ConflictError{Table: d.text(), Key: d.text(), Range: d.flag(), Winner: d.u64(), CSN: d.varint(), Label: d.text()}
+		table, key, isRange := d.text(), d.text(), d.flag()
+		err = &TableConflictError{ConflictError{Key: key, Winner: d.u64(), CSN: d.varint(), Label: d.text()}, table, isRange}
 	case failureLost:
 		err = plain(ErrLost)
 	case failureInvalid:

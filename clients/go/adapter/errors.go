@@ -45,6 +45,7 @@ func describe(err error, op string) object {
 	}
 	var (
 		conflict *seriatim.ConflictError
+		inTable  *seriatim.TableConflictError
 		feed     *seriatim.FeedError
 		ended    *seriatim.NotInProgressError
 		unknown  *seriatim.UnknownOutcomeError
@@ -54,8 +55,8 @@ func describe(err error, op string) object {
 	case errors.As(err, &conflict):
 		described["key"], described["label"] = nameOfKey(conflict.Key), conflict.Label
 		described["winner"], described["csn"] = number(conflict.Winner), number(conflict.CSN)
-		if conflict.Table != "" {
-			described["table"], described["key"], described["range"] = conflict.Table, textOf([]byte(conflict.Key)), conflict.Range
+		if errors.As(err, &inTable) {
+			described["table"], described["key"], described["range"] = inTable.Table, textOf([]byte(conflict.Key)), inTable.Range
 		}
 	case errors.As(err, &feed):
 		described["reason"], described["position"] = feed.Reason.String(), feed.Position

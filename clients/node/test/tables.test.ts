@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { promiseHooks } from "node:v8";
 import { DecodeError, InvalidArgumentError, InvalidStateError, openTables, ProtocolError, type TableTransaction } from "../src/index.js";
 import { Action, Op, type Writer } from "../src/wire.js";
 import { type Received, Scripted } from "./scripted.js";
@@ -11,11 +12,18 @@ const POINTER = 77n;
 const ok = (out: Writer) => out.u8(0).u64(POINTER);
 const lost = (out: Writer) => out.u8(3).u8(3).varint(0).text("lost");
 const put = (tx: TableTransaction) => tx.put("t", "a", "1");
+const at = (place: string) => (out: Writer) => out.text(place).u8(0).text(place);
 
 async function expectAction(server: Scripted, action: number): Promise<Received> {
   const request = await server.next(Op.transaction);
   assert.deepEqual([request.body.readBigUInt64LE(), request.body[8]], [POINTER, action]);
   return request;
+}
+
+async function follow(server: Scripted) {
+  const opened = server.db.follow();
+  (await server.next(Op.follow)).reply(at("first"));
+  return await opened;
 }
 
 test("with a table server", { timeout: 240_000 }, async (t) => {
@@ -178,10 +186,7 @@ test("a reply with too few or too many values is refused", async () => {
 
 test("a cancelled poll leaves the follower in its place", async () => {
   await using server = await Scripted.startTables();
-  const at = (place: string) => (out: Writer) => out.text(place).u8(0).text(place);
-  const opened = server.db.follow();
-  (await server.next(Op.follow)).reply(at("first"));
-  const follower = await opened;
+  const follower = await follow(server);
   const controller = new AbortController();
   const poll = follower.poll(Infinity, { signal: controller.signal });
   const request = await server.next(Op.follow);
@@ -195,4 +200,54 @@ test("a cancelled poll leaves the follower in its place", async () => {
   follower.poll().catch(() => {});
   assert.ok((await server.next(Op.follow)).body.includes("first"));
   assert.equal(follower.position, "first");
+});
+
+test("the position never passes an unread commit", async (t) => {
+  await using server = await Scripted.startTables();
+  const follower = await follow(server);
+  const seen = new Set<string>();
+  const stop = promiseHooks.onBefore(() => seen.add(follower.position));
+  t.after(() => stop());
+  const next = follower.commits().next();
+  (await server.next(Op.follow)).reply((out) => {
+    at("third")(out);
+    for (const position of ["second", "third"]) out.text(position).u64(POINTER).varint(0).text("").varint(0);
+  });
+  await next;
+  assert.deepEqual([...seen], ["first", "second"]);
+});
+
+test("an acknowledge runs beside a poll", async () => {
+  await using server = await Scripted.startTables();
+  const follower = await follow(server);
+  const overtake = async () => {
+    const poll = follower.poll();
+    const [acknowledge, polled] = [await server.next(Op.follow), await server.next(Op.follow)];
+    polled.reply(at("second"));
+    await poll;
+    acknowledge.reply(at("first"));
+  };
+  await Promise.all([follower.acknowledge("first"), overtake()]);
+  assert.equal(follower.position, "second");
+  follower.poll().catch(() => {});
+  assert.ok((await server.next(Op.follow)).body.includes("second"));
+});
+
+test("the requests of a call share its deadline", async (t) => {
+  await using server = await Scripted.startTables();
+  let now = performance.now();
+  t.mock.method(performance, "now", () => now);
+  const read = (tx: TableTransaction) => tx.getMany("t", ["a", "b", "c"]);
+  const write = (tx: TableTransaction) => {
+    for (let count = 0; count < 9000; count++) put(tx);
+  };
+  for (const work of [read, write]) {
+    const failed = assert.rejects(server.db.run<unknown>(work, { timeoutMs: 100 }), { name: "UnavailableError" });
+    for (const ms of [60, 60]) {
+      (await server.next(Op.transaction)).reply((out) => (work === read ? ok(out).u8(0) : ok(out)));
+      now += ms;
+    }
+    await expectAction(server, Action.abort);
+    await failed;
+  }
 });

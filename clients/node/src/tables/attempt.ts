@@ -3,6 +3,7 @@
 // Calls take effect in the order in which the program makes them, however it awaits them. So a read notes how many writes there were
 // at its call, and carries only those.
 
+import { performance } from "node:perf_hooks";
 import type { Dispatcher } from "../dispatcher.js";
 import { InvalidArgumentError, InvalidStateError, type SeriatimError } from "../errors.js";
 import { nothing } from "../requests.js";
@@ -69,6 +70,8 @@ export class Attempt {
   /** The latest call, if further reads can join it. */
   #batch: Batch | undefined;
   #call: TableCall<unknown> | undefined;
+  /** All requests of one read or commit have the deadline of the first. */
+  #deadline: number | undefined;
   /** The program may make no further call. */
   #ended = false;
   /** The server has the transaction, so its end takes a request. */
@@ -117,7 +120,10 @@ export class Attempt {
   inTurn<T>(read: (written: number) => Promise<T>): Promise<T> {
     if (this.#ended) return Promise.reject(endedError());
     const written = this.writes.length;
-    const start = () => (this.error === undefined ? read(written) : Promise.reject(this.error));
+    const start = () => {
+      this.#deadline = undefined;
+      return this.error === undefined ? read(written) : Promise.reject(this.error);
+    };
     this.#batch = undefined;
     const result = this.#pending === 0 ? start() : (this.#lastRead as Promise<unknown>).then(start);
     const finished = () => this.#pending--;
@@ -147,6 +153,7 @@ export class Attempt {
     this.#ended = true;
     const written = this.writes.length;
     if (written === 0) return;
+    this.#deadline = undefined;
     while (this.pointer === 0n || this.#pageEnd(written) < written) await this.#writeAhead(written);
     const write = (out: Writer) => this.#putWrites(out.u64(this.pointer).u8(Action.commit), written);
     await this.#submit(new OutcomeCall(this.#dispatcher, this.pointer, false, write));
@@ -247,7 +254,11 @@ export class Attempt {
     if (this.error !== undefined) throw this.error;
     this.#call = call as TableCall<unknown>;
     try {
-      return await this.#dispatcher.submit(call, this.#options);
+      const options =
+        this.#deadline === undefined ? this.#options : { timeoutMs: this.#deadline - performance.now(), signal: this.#options.signal };
+      const result = this.#dispatcher.submit(call, options);
+      this.#deadline ??= call.deadline;
+      return await result;
     } catch (error) {
       this.error = error as SeriatimError;
       this.failure = call.failure;

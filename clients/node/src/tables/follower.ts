@@ -18,7 +18,7 @@ const Follow = { open: 0, poll: 1, acknowledge: 2, firstCopy: 3, remove: 4 } as 
 /** The longest wait of the server. */
 const WAIT_MS_MAX = 10_000;
 
-/** The committed transactions in commit order. It takes one call at a time, keeps its place after an error, and needs no closing. */
+/** The committed transactions in commit order. It keeps its place after an error, and needs no closing. */
 export class Follower {
   readonly #dispatcher: Dispatcher;
   readonly #holder: string;
@@ -62,11 +62,14 @@ export class Follower {
     return this.commits();
   }
 
-  /** Durably releases the holder's commits up to this position. */
+  /** Durably releases the holder's commits up to this position. Only this call may run beside another. */
   async acknowledge(position: string, options: CallOptions = check.NO_OPTIONS): Promise<void> {
     arg.name("position", position);
     check.options(options);
-    await this.#ask(Follow.acknowledge, options, (out) => out.text(position), nothing);
+    await this.#dispatcher.submit(
+      this.#call(Follow.acknowledge, (out) => out.text(position), nothing),
+      options,
+    );
   }
 
   /** A current snapshot. The follower and its holder move on to the first commit that the snapshot lacks. */
@@ -78,7 +81,6 @@ export class Follower {
       return pointer;
     };
     const pointer = await this.#ask(Follow.firstCopy, options, (out) => out.varint(lifetimeMs), read);
-    this.#unread = [];
     return new TableSnapshot(new Attempt(this.#dispatcher, PLAIN, options, pointer));
   }
 
@@ -102,28 +104,36 @@ export class Follower {
       const leftMs = () => Math.max(0, Math.ceil(roundEnd - performance.now()));
       const write = (out: Writer) => out.varint(leftMs());
       const read = (reader: Reader) => readAll(reader, readCommit).reverse();
-      this.#beforeUnread = this.#fetched;
-      this.#unread = await this.#ask(Follow.poll, { timeoutMs: leftMs() + timeoutMs, signal }, write, read);
+      await this.#ask(Follow.poll, { timeoutMs: leftMs() + timeoutMs, signal }, write, read, (commits) => commits);
       if (performance.now() >= until) break;
     }
   }
 
-  async #ask<T>(
-    action: number,
-    options: CallOptions,
-    write: (out: Writer) => void,
-    read: (reader: Reader, late: boolean) => T,
-  ): Promise<T> {
-    if (this.#busy) throw new InvalidStateError("the follower takes one call at a time: await the earlier one");
+  #call<T>(action: number, write: (out: Writer) => void, read: (reader: Reader, late: boolean) => T): FollowCall<[string, T]> {
     const call: FollowCall<[string, T]> = new FollowCall(
       this.#dispatcher,
       this.#cursor,
       (out) => write(out.u8(action).text(this.#holder).blob(call.cursor)),
       (reader) => [reader.text(), read(reader, call.done)],
     );
+    return call;
+  }
+
+  /** Moves the cursor and replaces the unread commits in one step, so that `position` never passes them. */
+  async #ask<T>(
+    action: number,
+    options: CallOptions,
+    write: (out: Writer) => void,
+    read: (reader: Reader, late: boolean) => T,
+    unreadOf: (result: T) => Commit[] = () => [],
+  ): Promise<T> {
+    if (this.#busy) throw new InvalidStateError("the follower takes one call at a time: await the earlier one");
+    const call = this.#call(action, write, read);
     this.#busy = true;
     try {
       const [position, result] = await this.#dispatcher.submit(call, options);
+      this.#beforeUnread = this.#fetched;
+      this.#unread = unreadOf(result);
       this.#fetched = position;
       return result;
     } finally {

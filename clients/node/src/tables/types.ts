@@ -3,7 +3,7 @@ import type { CallOptions, Key } from "../types.js";
 /** A value or a payload. A string counts as its UTF-8. */
 export type Value = string | Uint8Array;
 
-/** `timeoutMs` applies to each request, and `signal` to all of them, also to the later reads. */
+/** `timeoutMs` applies to each call, and `signal` to all of them, also to the later reads. */
 export interface TableSnapshotOptions extends CallOptions {
   /** The time until the server ends the transaction. Default: 30 s. At most 24 h. */
   lifetimeMs?: number | undefined;

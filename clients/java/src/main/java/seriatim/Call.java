@@ -11,6 +11,7 @@ abstract class Call<T> extends Calls.Node {
     private final long timeout;
     private long delay;
     private long deadline;
+    private long latest = Time.NEVER;
     private long notBefore;
     private int pauses;
     private Exception setback;
@@ -122,9 +123,14 @@ abstract class Call<T> extends Calls.Node {
         delay = pause;
     }
 
+    /** Limits the deadline that it gets once it is submitted. */
+    final void endBy(long moment) {
+        latest = moment;
+    }
+
     final void startClock(long now) {
         notBefore = delay == 0 ? 0 : now + delay;
-        deadline = now + delay + timeout;
+        deadline = Math.min(latest, now + delay + timeout);
     }
 
     final long deadline() {

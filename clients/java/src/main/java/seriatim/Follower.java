@@ -13,7 +13,8 @@ import java.util.function.Supplier;
 
 /**
  * A consumer of the feed: all commits, in their order. The server keeps nothing for it, so it needs
- * no closing, and goes on at another table server. Calls from several threads take turns.
+ * no closing, and goes on at another table server. Calls from several threads take turns, except
+ * {@link #acknowledge}.
  */
 public final class Follower implements Iterable<Commit> {
     private static final int OPEN = 0;
@@ -22,9 +23,11 @@ public final class Follower implements Iterable<Commit> {
     private static final int FIRST_COPY = 3;
     private static final int REMOVE = 4;
     private static final int POSITION_BYTES_MAX = 255;
-    private static final long ITERATOR_WAIT = 10 * Time.SECOND;
 
-    /** Fair, so that a thread that keeps polling lets another acknowledge. */
+    /** The longest wait of the server. A request with a longer one would hide an outage. */
+    private static final long WAIT_MAX = 10 * Time.SECOND;
+
+    /** Fair, so that a thread that keeps polling lets another have its turn. */
     private final ReentrantLock lock = new ReentrantLock(true);
 
     private final Engine engine;
@@ -63,7 +66,7 @@ public final class Follower implements Iterable<Commit> {
             byte[] next = in.sized();
             boolean wanted = !isDone(); // Otherwise the cursor would skip commits.
             super.reply(in, exchange);
-            if (wanted && next.length > 0) {
+            if (wanted && action != ACKNOWLEDGE && next.length > 0) {
                 cursor = next;
             }
         }
@@ -128,14 +131,15 @@ public final class Follower implements Iterable<Commit> {
             public Commit next() {
                 List<Commit> commits;
                 do {
-                    commits = take(Time.now() + ITERATOR_WAIT, 1);
+                    commits = take(Time.NEVER, 1);
                 } while (commits.isEmpty());
                 return commits.get(0);
             }
         };
     }
 
-    private List<Commit> take(long until, int most) {
+    private List<Commit> take(long latest, int most) {
+        long until = Math.min(latest, Time.now() + WAIT_MAX);
         Consumer<Encoder> wait =
                 out -> out.varint(Time.now() < until ? Time.millisUntil(until) : 0);
         return locked(
@@ -159,7 +163,7 @@ public final class Follower implements Iterable<Commit> {
     /** Durably moves the holder to a position. The feed may then drop the commits up to it. */
     public void acknowledge(String position) {
         byte[] to = checked(position);
-        locked(new FollowCall<>(ACKNOWLEDGE, 0, out -> out.sized(to), in -> null)::perform);
+        new FollowCall<>(ACKNOWLEDGE, 0, out -> out.sized(to), in -> null).perform();
     }
 
     /** As {@link #firstCopy(Duration)}, with a lifetime of 30 s. */

@@ -4,6 +4,7 @@ import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Queue;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Function;
 import java.util.function.Supplier;
@@ -34,6 +35,12 @@ final class HostedTransaction {
     private long pointer;
     private boolean ended;
 
+    /** The number of the user's calls that hold the lock or wait for it. */
+    private final AtomicInteger calls = new AtomicInteger();
+
+    /** All requests of one such call have the deadline of the first. */
+    private long deadline;
+
     /** The server has ended it, or may be committing it. */
     private boolean needsNoAbort;
 
@@ -63,12 +70,13 @@ final class HostedTransaction {
 
     /** Runs one of the user's calls under the lock, if the transaction can go on. */
     <T> T use(Supplier<T> call) {
+        calls.incrementAndGet();
         lock.lock();
         try {
             if (ended) {
                 throw new IllegalStateException(
                         "the transaction or snapshot has ended: use it and its scans only in its"
-                            + " function or block");
+                                + " function or block");
             }
             if (failed != null) {
                 throw failed.error().here();
@@ -77,9 +85,11 @@ final class HostedTransaction {
                 throw new IllegalStateException(
                         "an Error has struck a call of the transaction: run it again");
             }
+            deadline = Time.NEVER;
             return call.get();
         } finally {
             lock.unlock();
+            calls.decrementAndGet();
         }
     }
 
@@ -216,7 +226,9 @@ final class HostedTransaction {
 
     private <T> T perform(StepCall<T> call) {
         try {
+            call.endBy(deadline);
             T result = call.perform();
+            deadline = call.deadline();
             sending = false;
             return result;
         } catch (SeriatimException e) {
@@ -230,9 +242,16 @@ final class HostedTransaction {
 
     /** Commits if it has writes. {@link #close} must follow. */
     void commit() {
+        // That thread may have more to write, so a commit could be half a transaction.
+        boolean pending = calls.get() > 0;
         use(
                 () -> {
                     ended = true;
+                    if (pending) {
+                        throw new IllegalStateException(
+                                "the function returned during another thread's call, so nothing was"
+                                        + " committed: wait for it in the function");
+                    }
                     if (writtenBytes > 0) {
                         if (pointer == 0) {
                             sendWrites();

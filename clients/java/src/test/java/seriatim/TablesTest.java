@@ -5,6 +5,7 @@ import static org.junit.Assert.assertEquals;
 import static org.junit.Assert.assertFalse;
 import static org.junit.Assert.assertSame;
 import static org.junit.Assert.assertThrows;
+import static org.junit.Assert.assertTrue;
 
 import org.junit.After;
 import org.junit.ClassRule;
@@ -14,12 +15,17 @@ import org.junit.function.ThrowingRunnable;
 import org.junit.rules.Timeout;
 
 import java.io.IOException;
+import java.lang.reflect.Field;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.Iterator;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.FutureTask;
 import java.util.function.Supplier;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
@@ -207,6 +213,66 @@ public final class TablesTest {
                                 .outcome());
             }
             expectAbort(peer);
+        }
+    }
+
+    /** The other thread may have more to write. */
+    @Test
+    public void pendingCallPreventsTheCommit() throws IOException {
+        try (Peer peer = Peer.ofTables()) {
+            CompletableFuture<Peer.Request> read = new CompletableFuture<>();
+            TableFunction<?, IOException> hasty =
+                    tx -> {
+                        start(() -> tx.put("t", "a", "1").get("t", "b"));
+                        return read.complete(peer.expect(Op.TRANSACTION));
+                    };
+            FutureTask<?> run = new FutureTask<>(() -> peer.tables().run(hasty));
+            Thread runner = new Thread(run);
+            runner.start();
+            read.join();
+            while (runner.getState() != Thread.State.WAITING) {
+                Thread.yield();
+            }
+            peer.reply(read.join(), ok().u8(0));
+            expectAbort(peer);
+            Throwable error = assertThrows(ExecutionException.class, run::get).getCause();
+            assertSame(IllegalStateException.class, error.getClass());
+        }
+    }
+
+    /** The poll asks in short rounds, so that it notices an outage. */
+    @Test
+    public void acknowledgeRunsBesideALongPoll() throws IOException {
+        try (Peer peer = Peer.ofTables()) {
+            CompletableFuture<Follower> follower = start(peer.tables()::follow);
+            Encoder place = new Encoder().text("c").u8(0).text("1:1");
+            peer.reply(peer.expect(Op.FOLLOW), place);
+            start(() -> follower.join().poll(Duration.ofDays(1)));
+            byte[] poll = peer.expect(Op.FOLLOW).body();
+            CompletableFuture<?> done = follower.thenAcceptAsync(it -> it.acknowledge("1:1"));
+            peer.reply(peer.expect(Op.FOLLOW), place);
+            done.join();
+            assertTrue(poll.length <= new Encoder().u8(1).text("").text("c").varint(10_000).size());
+        }
+    }
+
+    /** Each reply is prompt, and has only one of a million values. */
+    @Test
+    public void requestsOfACallShareItsDeadline() throws Exception {
+        try (Peer peer = Peer.ofTables()) {
+            Field engine = Tables.class.getDeclaredField("engine");
+            engine.setAccessible(true); // As an option, the timeout would also limit connecting.
+            HostedTransaction tx =
+                    new HostedTransaction((Engine) engine.get(peer.tables()), Time.SECOND / 4, 7);
+            List<byte[]> keys = Collections.nCopies(1_000_000, new byte[1]);
+            Callable<?> answer =
+                    () -> {
+                        while (true) {
+                            peer.reply(peer.expect(Op.TRANSACTION), ok().u8(0));
+                        }
+                    };
+            new Thread(new FutureTask<>(answer)).start();
+            assertThrows(UnavailableException.class, () -> tx.get("t", keys, false));
         }
     }
 
