@@ -41,8 +41,7 @@ impl Lane {
     /// The jobs of a batch, the usual batches at a time, and the most if they are slow.
     fn limits(self) -> [usize; 3] {
         match self {
-            Lane::Commit => [256, 2, 8],
-            Lane::Quick => [256, 1, 8],
+            Lane::Commit | Lane::Quick => [256, 1, 8],
             Lane::Queue => [1, 8, 64],
             Lane::Store => [1, 16, 64],
             Lane::Abort => [1, 16, 16],

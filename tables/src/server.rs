@@ -4,7 +4,7 @@
 //! request stays on one thread, and costs no wake-up beyond that of its socket. A worker that takes a batch leaves another one waiting,
 //! and starts it if necessary; the lanes limit their number.
 //!
-//! **Concurrency.** One mutex guards port and dispatcher, and nothing waits under it. A transaction is in the dispatcher or in one job,
+//! **Concurrency.** One mutex guards port and dispatcher, and nothing blocks under it. A transaction is in the dispatcher or in one job,
 //! and moves only under that mutex. A thread that unlocks it with work left raises an event. The thread that consumes that event looks
 //! for work under the mutex afterwards, so none is forgotten.
 
@@ -30,6 +30,9 @@ use crate::steps;
 const TICK: Duration = Duration::from_millis(25);
 /// The ticks from one look at all transactions to the next.
 const TICKS_PER_LOOK: u64 = 8;
+/// How long a worker polls for the next request of a lone client, and the replies without that after a poll in vain.
+const BUSY_POLL: Duration = Duration::from_micros(200);
+const BUSY_POLL_PAUSE: u32 = 8;
 const PROBE_EVERY: Duration = Duration::from_millis(500);
 const MAINTAIN_EVERY: Duration = Duration::from_secs(2);
 const WARN_EVERY: Duration = Duration::from_secs(60);
@@ -58,6 +61,7 @@ pub struct TableServer {
     address: SocketAddr,
     limits: TableLimits,
     counts: Arc<TableCounts>,
+    may_poll: bool,
 }
 
 impl TableServer {
@@ -69,7 +73,8 @@ impl TableServer {
         let host = Host::new(db)?;
         let (port, readiness, stop) = Port::listen(options, host.id())?;
         let (address, counts) = (port.address()?, Arc::new(TableCounts::new(port.rejections())));
-        Ok(TableServer { host, port, readiness, stop, address, limits, counts })
+        let may_poll = thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
+        Ok(TableServer { host, port, readiness, stop, address, limits, counts, may_poll })
     }
 
     /// Where clients connect.
@@ -92,14 +97,25 @@ impl TableServer {
         self.stop.clone()
     }
 
+    /// Keeps it from busy-polling for the next request of a lone, quick client.
+    pub fn disable_busy_poll(&mut self) {
+        self.may_poll = false;
+    }
+
     /// Serves until it is stopped. The commits that are under way then get their replies, and open transactions are aborted.
     ///
     /// # Errors
     /// See [`ServeError`]. Acknowledged commits are safe; end the process.
     pub fn run(self) -> Result<(), ServeError> {
-        let TableServer { host, port, readiness, stop, limits, counts, .. } = self;
-        let state =
-            State { port, dispatcher: Dispatcher::new(&host, &counts, limits), idle: 0, is_over: false, failure: None };
+        let TableServer { host, port, readiness, stop, limits, counts, may_poll, .. } = self;
+        let state = State {
+            port,
+            dispatcher: Dispatcher::new(&host, &counts, limits),
+            idle: 0,
+            poll_pause: may_poll.then_some(0),
+            is_over: false,
+            failure: None,
+        };
         let shared = Shared { host: &host, counts: &counts, readiness, stop, state: Mutex::new(state) };
         let served = thread::scope(|scope| {
             let served = shared.serve(scope);
@@ -116,6 +132,8 @@ struct State<'h> {
     dispatcher: Dispatcher<'h>,
     /// The workers that wait for the port.
     idle: usize,
+    /// The replies until the next busy poll, if there are any.
+    poll_pause: Option<u32>,
     is_over: bool,
     failure: Option<ServeError>,
 }
@@ -228,11 +246,39 @@ impl<'h> Shared<'h> {
                 steps::run(self.host, batch.lane, &mut jobs);
                 state = self.lock();
                 let State { port, dispatcher, .. } = &mut *state;
+                let was_alone = jobs.len() == 1;
                 dispatcher.finish(batch, jobs, port);
+                if was_alone {
+                    self.busy_poll(&mut state)?;
+                }
             }
             state.idle += 1;
             self.leave(state)?;
         }
+    }
+
+    /// If there is nothing else to do, replies and polls briefly: waking a thread takes longer than a quick client does.
+    fn busy_poll(&self, State { port, dispatcher, poll_pause, is_over, .. }: &mut State<'h>) -> io::Result<()> {
+        let Some(pause) = poll_pause.as_mut().filter(|_| !*is_over && dispatcher.is_idle() && !dispatcher.has_batch())
+        else {
+            return Ok(());
+        };
+        if *pause > 0 {
+            *pause -= 1;
+            return Ok(());
+        }
+        self.readiness.disarm()?;
+        let until = Instant::now() + BUSY_POLL;
+        while dispatcher.is_idle() && Instant::now() < until {
+            port.flush(dispatcher);
+            // The client may be waiting for this processor.
+            thread::yield_now();
+            port.receive(dispatcher)?;
+        }
+        // If another program has had the processor for a time slice, a sleep would have ended sooner.
+        let late = Instant::now().saturating_duration_since(until).as_millis().min(100) as u32;
+        *pause = BUSY_POLL_PAUSE * (u32::from(dispatcher.is_idle()) + 16 * late);
+        self.readiness.rearm()
     }
 
     /// Sends the clients to another server while the sequencer does not answer this one.

@@ -87,6 +87,9 @@ pub struct TableServerArgs {
     /// Megabytes for the rows that a logged database has read; 0 turns the cache off
     #[arg(long, value_name = "MB", default_value_t = 64, value_parser = value_parser!(u32).range(..=1 << 20))]
     cache_mb: u32,
+    /// Do not busy-poll for the next request of a lone, quick client; saves CPU time, and adds a wake-up to each request
+    #[arg(long)]
+    no_busy_poll: bool,
     /// Format of log messages on stderr. SERIATIM_LOG sets the filter
     #[arg(long, value_enum, default_value_t)]
     log_format: LogFormat,
@@ -180,7 +183,10 @@ fn serve(args: &TableServerArgs) -> Outcome {
     };
     directory.into_iter().for_each(check_directory);
     db.set_cache_bytes((args.cache_mb as usize) << 20);
-    let server = TableServer::start(db, &options, args.limits())?;
+    let mut server = TableServer::start(db, &options, args.limits())?;
+    if args.no_busy_poll {
+        server.disable_busy_poll();
+    }
     handle_signals(server.stop_handle(), reload)?;
 
     let (address, database, counts) = (server.address(), server.database_id(), server.counts());

@@ -36,6 +36,11 @@ impl Readiness {
         Ok(epoll::modify(&self.outer, &self.sockets, EventData::new_u64(0), INTEREST)?)
     }
 
+    /// Lets no thread be woken until [`Readiness::rearm`].
+    pub fn disarm(&self) -> io::Result<()> {
+        Ok(epoll::modify(&self.outer, &self.sockets, EventData::new_u64(0), EventFlags::ONESHOT)?)
+    }
+
     /// Raises an event.
     pub fn wake(&self) -> io::Result<()> {
         self.waker.wake()
