@@ -23,7 +23,7 @@ const REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct FollowOptions {
     /// A name under which the sequencer keeps the entries until they are [acknowledged](Follower::acknowledge). Without one, an entry
-    /// is gone as soon as the stores have it, so the follower has to keep up.
+    /// goes about a second after the stores have it, and sooner if a writer is far ahead or ends. So the follower has to keep up.
     pub holder: Option<StoreName>,
     /// The position to resume from. Default: where the holder has acknowledged, or else the end of the feed.
     pub after: Option<FeedPosition>,

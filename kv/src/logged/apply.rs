@@ -165,10 +165,10 @@ impl Logged {
         Ok(self.hooks().confirmation(confirmation, replicas))
     }
 
-    /// Releases the entries that survive any failure of a store.
-    pub(super) async fn release_store(&self, io: &impl Io, store: usize) -> Result<(), Error> {
+    /// Releases the entries that survive any failure of a store, up to `limit`.
+    pub(super) async fn release_store(&self, io: &impl Io, store: usize, limit: CommitNumber) -> Result<(), Error> {
         for _ in 0..ATTEMPTS_MAX {
-            match self.release_by_map(io, store).await {
+            match self.release_by_map(io, store, limit).await {
                 Err(Error::Feed(FeedError::MapChanged | FeedError::UnknownHolder(_))) => {}
                 released => return released,
             }
@@ -176,7 +176,7 @@ impl Logged {
         Err(unsteady())
     }
 
-    async fn release_by_map(&self, io: &impl Io, store: usize) -> Result<(), Error> {
+    async fn release_by_map(&self, io: &impl Io, store: usize, limit: CommitNumber) -> Result<(), Error> {
         let (known, holder) = (self.partitions_in(store), self.name_of(store));
         let (info, map) = self.learn_map(io).await?;
         if !map.stores.contains(&holder) {
@@ -192,7 +192,7 @@ impl Logged {
             true => Confirmation { headers: Vec::new(), replicas: 0, confirmed: recorded },
             false => self.confirm(io, store, &partitions, recorded).await?,
         };
-        let mut csn = info.last;
+        let mut csn = info.last.min(limit);
         for (partition, header) in partitions.into_iter().zip(headers) {
             match header.filter(|header| header.timeline == info.timeline) {
                 Some(header) => csn = csn.min(header.position.csn),

@@ -62,6 +62,8 @@ struct StoreSchedule {
     /// The lowest position at the last look, and when the next look is due although nothing is new.
     seen: Option<CommitNumber>,
     look_due: Duration,
+    /// The end of the feed at the last routine release.
+    releasable: CommitNumber,
 }
 
 #[derive(Default)]
@@ -90,6 +92,15 @@ impl Maintenance {
     pub fn add_backlog(&self, bytes: usize) {
         for backlog in [&self.unapplied, &self.unreleased] {
             backlog.fetch_add((bytes + PIECE_OVERHEAD_BYTES) as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// The limit of a release. A routine one stays a period behind, which is the time that a follower without a holder has.
+    fn releasable(&self, store: usize, cause: Cause) -> CommitNumber {
+        let Schedule { stores, end, .. } = &mut *lock(&self.schedule);
+        match end.filter(|_| cause == Cause::Clock) {
+            Some(end) => std::mem::replace(&mut stores[store].releasable, end.csn),
+            None => CommitNumber(u64::MAX),
         }
     }
 
@@ -228,7 +239,10 @@ impl Logged {
                 (_, Some(end)) => (self.apply_turn(io, store, end, cause).await, Duration::ZERO),
                 (Duty::Release, _) => {
                     self.maintenance.unreleased.store(0, Ordering::Relaxed);
-                    (self.release_store(io, store).await, self.settings.release_every)
+                    (
+                        self.release_store(io, store, self.maintenance.releasable(store, cause)).await,
+                        self.settings.release_every,
+                    )
                 }
                 _ => (self.collect_turn(io, store, &mut cleaned).await, self.settings.collect_every),
             };

@@ -223,3 +223,12 @@ fn restart_after_a_first_copy_repeats_nothing() {
         }
     }
 }
+
+#[test]
+fn routine_release_leaves_followers_a_second() {
+    let db = Bank::new().open();
+    let before = Instant::now();
+    set(&db, 1).unwrap();
+    seriatim_kit::wait_until("the release", || tail_bytes(&db) == 0);
+    assert!(before.elapsed() >= Duration::from_secs(1), "{:?}", before.elapsed());
+}
