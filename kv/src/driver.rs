@@ -207,6 +207,11 @@ impl Driver {
         }
     }
 
+    /// The first failure of a store to apply, release or collect.
+    pub fn store_failure(&self) -> Option<&str> {
+        self.process().io.failures.first_of_store.get().map(String::as_str)
+    }
+
     pub fn collect(&self) -> Result<Cleaned, Error> {
         let Process { core, io, .. } = self.process();
         ready(core.collect(io))

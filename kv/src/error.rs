@@ -132,6 +132,12 @@ pub enum Error {
         /// The limit.
         max: usize,
     },
+    /// A remote client has written to one of the database's own tables.
+    #[error("table {} is reserved, like all that start with `seriatim.`: choose another name", quote(table))]
+    TableReserved {
+        /// Name of the table.
+        table: String,
+    },
     /// The checkpoint belongs to another transaction, or a rollback to an earlier checkpoint discarded it.
     #[error("the transaction has no such checkpoint")]
     NoCheckpoint,

@@ -6,11 +6,14 @@ mod held;
 mod kinds;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use seriatim_core::feed::{FeedPosition, Follow};
 use seriatim_core::retry::{Attempts, Next};
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Isolation, Status, StoreName, WritePointer};
+use seriatim_core::{
+    BeginError, BeginOptions, ChangeId, ChangeSet, CommitNumber, Full, Isolation, Status, StoreName, WritePointer,
+};
 use seriatim_wire::SequencerId;
 
 pub use self::held::Held;
@@ -33,6 +36,8 @@ pub struct Host {
     db: Db,
     id: SequencerId,
     kinds: KnownKinds,
+    /// A request was refused for lack of disk space, and no probe has passed since. Relaxed: it only asks for a check.
+    lacks_space: AtomicBool,
 }
 
 /// The options of a transaction.
@@ -75,7 +80,12 @@ impl Host {
         let sequencer = db.backend().coordinator.registry_access().map(|registry| registry.0.sequencer());
         let sequencer =
             sequencer.ok_or_else(|| Error::Transport(TransportError::new("it does not tell its ID", false)))?;
-        Ok(Host { db, id: SequencerId(sequencer.0 ^ u128::from(identity.database)), kinds: KnownKinds::default() })
+        Ok(Host {
+            db,
+            id: SequencerId(sequencer.0 ^ u128::from(identity.database)),
+            kinds: KnownKinds::default(),
+            lacks_space: false.into(),
+        })
     }
 
     /// The database.
@@ -93,18 +103,29 @@ impl Host {
         self.db.backend().known_mode().is_logged()
     }
 
-    /// Whether the sequencer is in this process, where it does not recover from a failure.
+    /// Whether sequencer and store are in this process, where they do not recover from a failure.
     pub fn is_embedded(&self) -> bool {
         self.db.shards().owns_sequencer
+    }
+
+    /// Why an embedded store takes no more writes. Commits hide that until the tail is full.
+    pub fn embedded_failure(&self) -> Option<&str> {
+        let Mode::Logged(driver) = self.db.backend().known_mode() else { return None };
+        driver.store_failure().filter(|_| self.is_embedded())
     }
 
     fn registry(&self) -> Registry<'_> {
         self.db.backend().coordinator.registry_access().expect("it was checked")
     }
 
-    /// Fails unless the sequencer answers.
-    pub fn probe(&self) -> Result<(), TransportError> {
-        self.db.backend().coordinator.clean_bound().map(drop)
+    /// Fails unless the sequencer answers, and has disk space.
+    pub fn probe(&self) -> Result<(), Error> {
+        self.db.backend().coordinator.clean_bound().map_err(Error::Transport)?;
+        if self.lacks_space.load(Ordering::Relaxed) {
+            self.begin(&Start::default(), &mut self.run(0, "", &[]))?;
+            self.lacks_space.store(false, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Applies, cleans and replays what other clients have left. It is called every few seconds.
@@ -146,6 +167,9 @@ impl Host {
     /// Notes a failed attempt. Returns true if the next one waits in a queue instead of pausing.
     pub fn note_failure(&self, run: &mut Run, error: &Error) -> bool {
         let backend = self.db.backend();
+        if matches!(error, Error::Begin(BeginError::Overloaded(Full::Disk))) {
+            self.lacks_space.store(true, Ordering::Relaxed);
+        }
         run.queue = contended_id(error).filter(|_| backend.coordinator.has_queues());
         run.queue.inspect(|id| backend.hot_keys.lost(run.site, *id));
         let changes = run.changes.take().unwrap_or_default();

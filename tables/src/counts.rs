@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use seriatim_net::{Count, Histogram};
-use seriatim_wire::tables::{Action, Call, FailureKind};
+use seriatim_wire::tables::{Action, Call, Failure, FailureKind};
 
 /// The names of the kinds of requests.
 pub const REQUESTS: [&str; 9] = ["write", "get", "count", "scan", "commit", "abort", "settle", "follow", "tables"];
@@ -41,6 +41,8 @@ pub struct TableCounts {
     /// Rises every 25 ms while the server is alive.
     pub ticks: Count,
     obstacle: Mutex<Option<String>>,
+    /// The last one that a client got, for the log.
+    store_failure: Mutex<Option<String>>,
 }
 
 impl TableCounts {
@@ -73,7 +75,14 @@ impl TableCounts {
         }]
     }
 
-    pub(crate) fn note_failure(&self, kind: &FailureKind) {
+    pub(crate) fn note_failure(&self, Failure { kind, message, .. }: &Failure) {
         self.failures[usize::from(kind.code()) - 1].add(1);
+        if *kind == FailureKind::Store {
+            *self.store_failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(message.clone());
+        }
+    }
+
+    pub(crate) fn take_store_failure(&self) -> Option<String> {
+        self.store_failure.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }

@@ -31,10 +31,7 @@ pub(crate) fn of_error(host: &Host, error: &Error) -> Failure {
         // The client sends its commit again, which settles it.
         Error::Unknown { .. } => return again(error),
         Error::NoAdds { table } => {
-            return invalid(format!(
-                "table {} holds no counters: keep them in a table whose first write is an add",
-                quote(table)
-            ));
+            return invalid(format!("table {} holds no counters: keep them in a table of their own", quote(table)));
         }
         Error::NotACounter { table, .. } => {
             return invalid(format!(

@@ -68,7 +68,7 @@ impl Request<'_> {
     /// Appends its reply.
     pub fn answer(&self, reply: &Reply<'_>, out: &mut Vec<u8>) {
         if let Reply::Transaction(Err(failure)) | Reply::Follow(_, Err(failure)) | Reply::Tables(Err(failure)) = reply {
-            self.counts.note_failure(&failure.kind);
+            self.counts.note_failure(failure);
         }
         self.time.note(self.arrived.elapsed().as_micros() as u64);
         out.reserve(64);

@@ -17,8 +17,8 @@ use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
 use seriatim_core::text::escape;
-use seriatim_kv::Db;
 use seriatim_kv::hosted::Host;
+use seriatim_kv::{Db, Error};
 use seriatim_net::port::{Port, Readiness};
 use seriatim_net::{ServerOptions, StartError, Stop};
 use seriatim_wire::SequencerId;
@@ -35,15 +35,20 @@ const BUSY_POLL: Duration = Duration::from_micros(200);
 const BUSY_POLL_PAUSE: u32 = 8;
 const PROBE_EVERY: Duration = Duration::from_millis(500);
 const MAINTAIN_EVERY: Duration = Duration::from_secs(2);
-const WARN_EVERY: Duration = Duration::from_secs(60);
+const WARN_EVERY: Duration = Duration::from_secs(10);
 
 /// Why a table server did not start, or has ended.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServeError {
-    /// The database does not open, or its embedded log has failed.
+    /// The database does not open.
     #[error(transparent)]
-    Database(#[from] seriatim_kv::Error),
+    Database(#[from] Error),
+    /// The embedded log or store takes no more writes.
+    #[error(
+        "the embedded database has failed: {0}; no acknowledged commit is lost: check its disk for space and errors, and start again"
+    )]
+    Embedded(String),
     /// The server may not or cannot listen.
     #[error(transparent)]
     Listen(#[from] StartError),
@@ -284,7 +289,12 @@ impl<'h> Shared<'h> {
     /// Sends the clients to another server while the sequencer does not answer this one.
     fn probe(&self) {
         let obstacle = match self.host.probe() {
-            Err(error) if self.host.is_embedded() => return self.fail(seriatim_kv::Error::Transport(error).into()),
+            _ if let Some(why) = self.host.embedded_failure() => {
+                return self.fail(ServeError::Embedded(why.to_owned()));
+            }
+            Err(error @ Error::Transport(_)) if self.host.is_embedded() => {
+                return self.fail(ServeError::Embedded(error.to_string()));
+            }
             probed => {
                 probed.err().map(|error| format!("the table server is not ready: {}", escape(&error.to_string())))
             }
@@ -292,23 +302,22 @@ impl<'h> Shared<'h> {
         let mut state = self.lock();
         match (self.counts.obstacle(), &obstacle) {
             _ if self.stop.is_asked() => return,
-            (None, Some(why)) => tracing::warn!("{why}; check the sequencer with `seriatim status`"),
-            (Some(_), None) => tracing::info!("the sequencer answers again"),
+            (None, Some(why)) => tracing::warn!("{why}; check the sequencer and its disk"),
+            (Some(_), None) => tracing::info!("the table server is ready again"),
             _ => {}
         }
         self.counts.set_obstacle(obstacle.clone());
         state.port.set_refusal(obstacle);
     }
 
+    /// `warned` is the time of the last warning.
     fn maintain(&self, warned: &mut Option<Instant>) {
-        if let Err(error) = self.host.maintain()
-            && warned.is_none_or(|at| at.elapsed() >= WARN_EVERY)
+        let failure = self.host.maintain().err().map(|error| error.to_string());
+        if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY)
+            && let Some(why) = self.counts.take_store_failure().or(failure)
         {
             *warned = Some(Instant::now());
-            tracing::warn!(
-                "cannot replay atomic batches: {}; check with `seriatim tables status`",
-                escape(&error.to_string())
-            );
+            tracing::warn!("work on the stores has failed: {}; check them with `seriatim tables status`", escape(&why));
         }
     }
 }

@@ -65,7 +65,7 @@ fn adapt(arg: Arg) -> Arg {
 #[derive(Args)]
 struct TableArgs {
     /// Name of the table
-    #[arg(value_name = "TABLE")]
+    #[arg(value_name = "TABLE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: String,
     /// Take and print keys and values as hexadecimal digits. Counters stay decimal
     #[arg(long)]

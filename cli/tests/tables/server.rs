@@ -30,6 +30,26 @@ fn embedded_tables_outlast_a_kill_and_a_stop() {
 }
 
 #[test]
+fn embedded_store_that_cannot_write_ends_the_server() {
+    let (home, noise) = (tempfile::tempdir().unwrap(), Vec::from_iter((0..3 << 20).map(|_| fastrand::u8(..))));
+    let served = serve(&home, "");
+    feed(&format!("tables put t a --value-file - --addr {}", served.address), &noise).prints(0, "committed");
+    served.stop();
+    // The store's journal is beyond this limit of a file's size, and the log's new segment is not.
+    let shell = |script: &str| {
+        let mut shell = std::process::Command::new("sh");
+        shell.current_dir(&home).args(["-c", script, crate::common::BINARY]);
+        shell
+    };
+    let served = Served::tables(&mut shell("trap '' XFSZ; echo $$ >pid; exec \"$0\" tables serve \"$@\" 2>log"));
+    assert!(shell("prlimit --fsize=2000000 --pid $(cat pid)").status().unwrap().success());
+    served.run("tables put t b kept").prints(0, "committed");
+    wait_until("it has ended", || fs::read_to_string(home.path().join("log")).unwrap().contains("and start again"));
+    drop(served);
+    assert_eq!(serve(&home, "").run("tables get t b").out(), "kept\n");
+}
+
+#[test]
 fn embedded_creation_that_was_cut_off_is_completed() {
     let home = tempfile::tempdir().unwrap();
     // The registration is its last step.

@@ -139,7 +139,7 @@ class UnknownOutcome(SeriatimError):
     outcome = Outcome.UNKNOWN
 
     def __init__(self, pointer: int) -> None:
-        super().__init__(f"it is not known whether transaction {pointer} committed: call client.settle({pointer})")
+        super().__init__(f"it is not known whether transaction {pointer} committed: call settle({pointer})")
         self.pointer = pointer
 
 

@@ -1,13 +1,14 @@
 //! What one process knows of the failures to apply, release and collect.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use seriatim_core::StoreName;
 use seriatim_core::text::{escape, quote};
 
 use crate::error::Error;
+use crate::store::StoreError;
 
 /// The time between two warnings about one store.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -18,12 +19,16 @@ pub(super) struct Failures {
     has_mismatch: AtomicBool,
     /// The warnings within the interval, each with its store.
     warned: Mutex<Vec<(Option<StoreName>, Instant)>>,
+    /// The message of the first one in a store's I/O.
+    pub first_of_store: OnceLock<String>,
 }
 
 impl Failures {
     pub fn note(&self, error: &Error) {
         if error.mismatch().is_some() {
             self.has_mismatch.store(true, Ordering::Relaxed);
+        } else if let Error::Store(error @ StoreError::Doubtful { .. }) = error {
+            self.first_of_store.get_or_init(|| error.to_string());
         }
     }
 

@@ -132,7 +132,9 @@ impl<'h> Held<'h> {
             }
         }
         for name in writes.iter().filter_map(|write| write.table()) {
-            if !self.written.contains_key(name) {
+            if name.starts_with("seriatim.") {
+                return Err(Error::TableReserved { table: name.to_owned() });
+            } else if !self.written.contains_key(name) {
                 let mut known = self.table(name)?;
                 if !known.is_stored && self.counted.contains(name) && !self.has_rows(&known.table)? {
                     known = Known::new(known.table.clone().with_adds(), false);

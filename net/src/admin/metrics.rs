@@ -29,7 +29,7 @@ use crate::tephra::TephraCounts;
 /// A registry of all metrics, with the prefix `seriatim`.
 pub(super) fn registry(server: &Server, revision: &str, dropped_log_lines: fn() -> u64) -> Registry {
     let (counts, rejections) = (server.counts(), server.internal().rejections);
-    let process = Process { counts: counts.clone(), rejections, dropped_log_lines };
+    let process = Process { has_alarm: |_| true, counts: counts.clone(), rejections, dropped_log_lines };
     let mut registry = process.registry(revision, server.write_path(), server.is_durable());
     let worker_requests = server.worker_requests();
     registry.register_collector(Box::new(ServerMetrics {
@@ -60,6 +60,8 @@ pub(super) fn reply(registry: &Registry, request: &Request<Incoming>) -> Reply {
 pub(super) struct Process {
     /// Only alarms, certificate and panic are read.
     pub counts: Arc<Counts>,
+    /// Whether this server watches for an alarm. A 0 for any other would pass for health.
+    pub has_alarm: fn(&str) -> bool,
     pub rejections: Arc<[Count]>,
     pub dropped_log_lines: fn() -> u64,
 }
@@ -129,7 +131,7 @@ impl Collector for Process {
 
         let (help, alarms) = ("1 while the alarm is active, else 0", Alarms(counts.alarms.get()));
         let mut family = out.encode_descriptor("alarm", help, None, MetricType::Gauge)?;
-        for alarm in AlarmInfo::all() {
+        for alarm in AlarmInfo::all().filter(|alarm| (self.has_alarm)(alarm.name())) {
             ConstGauge::new(u64::from(alarms.contains(alarm)))
                 .encode(family.encode_family(&[("name", alarm.name())])?)?;
         }

@@ -92,7 +92,8 @@ impl Site {
             ..Counts::default()
         });
         counts.panicked_ms.set(options.pipeline.panicked_ms);
-        let process = Process { counts: counts.clone(), rejections: server.rejections(), dropped_log_lines };
+        let has_alarm = |name: &str| name.starts_with("certificate") || name == "panicked";
+        let process = Process { has_alarm, counts: counts.clone(), rejections: server.rejections(), dropped_log_lines };
         let mut registry = process.registry(about.revision, &about.storage, about.durable);
         registry.sub_registry_with_prefix("tables").register_collector(Box::new(TableMetrics(server.clone())));
         Site { server, about, counts, registry, started: Instant::now() }

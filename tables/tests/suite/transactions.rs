@@ -41,6 +41,7 @@ fn refused_write_ends_the_transaction() {
         Set("plain", b"a", 1),
         Put("views", b"a", b"1"),
         Delete(&long, b""),
+        Delete("seriatim.batches", b""),
         Delete("plain", long.as_bytes()),
         Emit(&long, b""),
     ] {
