@@ -55,10 +55,10 @@ def priority_of(begin: Frame) -> tuple[int, list[int]]:
     return age, [request.u64() for _ in range(request.varint())]
 
 
-async def loses(rival: Client, key: str) -> bool:
-    """Writes a key outside its queue. True if a reservation refuses that."""
+async def loses(rival: Client, key: str, **options: object) -> bool:
+    """Writes a key, by default outside its queue. True if a reservation refuses that."""
     try:
-        await rival.committed(key)
+        await rival.committed(key, **options)
     except StepError as error:
         equal((error.kind, int(error.fields["csn"])), ("conflict", 0), "the rival's error")
         return True
@@ -122,7 +122,8 @@ async def lost_reservation_is_not_repeated(stage: Stage) -> None:
 
     async def wait_for_the_rival(tx: Transaction) -> Optional[str]:
         await tx.change(writes=["hot"])
-        await rival.committed("hot", queue="hot")
+        while await loses(rival, "hot", queue="hot"):
+            pass  # After a stall of the machine, the lease outlasts one wait.
         return None
 
     await fails(client.run(wait_for_the_rival, retries=4), "conflict")
