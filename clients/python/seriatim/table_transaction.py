@@ -191,7 +191,7 @@ class Writes(View):
 
     def _write(self, kind: bytes, table: str, key: Data, rest: bytes) -> None:
         name, key = fields.name(table), fields.key(key)
-        self._buffer(b"".join((kind, name, varint(len(key)), key, rest)))
+        self._buffer(b"".join((kind, name, sized(key), rest)))
         if self._scans:
             for reference in self._scans.copy():
                 if (scan := reference()) is not None:

@@ -18,6 +18,7 @@ QUEUED = 4
 PRIORITY = 32
 _MORE = 1
 _u16, _u32, _u64 = Struct("<H"), Struct("<I"), Struct("<Q")
+_BYTES = [bytes((number,)) for number in range(0x80)]
 
 
 def varint(number: int) -> bytes:
@@ -41,7 +42,8 @@ def text(value: str) -> bytes:
 
 
 def sized(value: bytes) -> bytes:
-    return varint(len(value)) + value
+    size = len(value)
+    return (_BYTES[size] if size < 0x80 else varint(size)) + value
 
 
 class Reader:
