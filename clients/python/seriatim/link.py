@@ -47,19 +47,23 @@ _SEND, _RECEIVE = range(2)
 class _Call:
     """One user of the socket."""
 
-    reply: Optional[Frame] = None
-    alarm: Optional[threading.Lock] = None
-    """Released to wake the call while another one polls."""
-    left = False
+    __slots__ = ("active_at", "alarm", "left", "reply", "thread")
 
     def __init__(self) -> None:
+        self.reply: Optional[Frame] = None
+        self.alarm: Optional[threading.Lock] = None
+        """Released to wake the call while another one polls."""
+        self.left = False
         self.thread = threading.get_ident()
         self.active_at = time.monotonic()
 
     def wake(self) -> None:
-        alarm = self.__dict__.pop("alarm", None)  # Atomic: only one waker releases it.
-        if alarm is not None:
-            alarm.release()
+        if (alarm := self.alarm) is not None:
+            self.alarm = None
+            try:
+                alarm.release()
+            except RuntimeError as error:  # Another waker was quicker.
+                reraise_interrupt(error)
 
     def stalled(self, seconds: float) -> bool:
         """Whether waiting for this call is futile. A call of the current thread has been interrupted."""
@@ -169,7 +173,7 @@ class Link:
             if self._session.cleanups and ask.op is not Op.HELLO:
                 self._queue.extend(self._session.cleanup_frames(self._ids, self.cleanups))
             data = ask.own_frame(self.features, request_id, until - call.active_at)
-            self._queue.append(data + ask.chained_frame(self.features, self._ids, self._abandoned))
+            self._queue.append(data + ask.chained_frame(self.features, self._ids, self._abandoned) if ask.then else data)
             reply = self._wait(call, until)
             if self._answered:
                 self._answered.discard(request_id)
@@ -239,7 +243,7 @@ class Link:
                     break
 
     def _wait(self, call: _Call, until: float) -> Frame:
-        others_send = bool(self._answered)
+        stale_at = call.active_at + _WAIT_SECONDS_MAX
         while call.reply is None:
             now = call.active_at = time.monotonic()
             if not self.usable() and call.reply is None:
@@ -248,10 +252,11 @@ class Link:
                 raise Late(sent=True)
             if self.silence is not None and now - self._silent_since >= self.silence:
                 self._ping_or_close()
-            if not others_send:
+            if now >= stale_at:
+                stale_at = now + _WAIT_SECONDS_MAX
                 self._answered.clear()  # Its entries may be stale, and this call sends for all.
+            if not self._answered or self._unsent:
                 self._send(call)
-            others_send = False
             seconds = min(until - now, _WAIT_SECONDS_MAX)
             if self._unsent or self._may_poll(call):
                 self._poller = call
@@ -262,7 +267,7 @@ class Link:
                 alarm.acquire()
                 call.alarm = alarm
                 if call.reply is None and self.lost is None and not self._may_poll(call):
-                    alarm.acquire(timeout=seconds)
+                    alarm.acquire(True, seconds)
                 call.alarm = None
         return call.reply
 

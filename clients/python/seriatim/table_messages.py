@@ -33,11 +33,13 @@ def _name(value: str, what: str) -> bytes:
     return sized(encoded)
 
 
-_known_name = functools.lru_cache(256)(_name)
+_known_name, _site = functools.lru_cache(256)(_name), functools.lru_cache(256)(varint)
 
 
 def key(value: Data) -> bytes:
-    encoded = value if type(value) is bytes else arguments.key(value)
+    encoded = (
+        value if type(value) is bytes else value.encode() if type(value) is str and value.isascii() else arguments.key(value)
+    )
     if len(encoded) > _KEY_BYTES_MAX:
         raise InvalidArgument(f"a key must have at most {_KEY_BYTES_MAX} bytes, not {len(encoded)}")
     return encoded
@@ -63,7 +65,7 @@ def begin(
 ) -> bytes:
     flags = b"\1" if arguments.flag("serializable", serializable) else b"\0"
     named = b"\0" if label is None else sized(arguments.label(label).encode())
-    return flags + lifetime(timeout) + varint(run) + varint(site) + named
+    return flags + lifetime(timeout) + varint(run) + _site(site) + named
 
 
 def once(begin: bytes) -> bytes:

@@ -296,6 +296,8 @@ class Run:
 
     def check_finished(self, result: object) -> None:
         """Refuses the result of a function whose work has yet to run."""
+        if result is None:
+            return
         if isinstance(result, CoroutineType):
             result.close()
             raise WrongType("the function returned a coroutine: use seriatim.aio, and await every coroutine in the function")

@@ -153,10 +153,17 @@ class Follower(table_feed.Following):
         return snapshot
 
     def _wait(self, wait: float, take: Callable[[], T]) -> T:
-        with self._lock:
-            for steps, timeout in self._polls(wait):
-                self._client._run(steps, timeout)
-            return take()
+        untaken = None
+        try:
+            with self._lock:
+                for steps, timeout in self._polls(wait):
+                    self._client._run(steps, timeout)
+                untaken = self._place
+                return take()
+        except BaseException:
+            if untaken is not None:  # An interrupt has kept the commits from the caller.
+                self._place = untaken
+            raise
 
 
 class Tables(Driver):

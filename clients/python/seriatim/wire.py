@@ -18,23 +18,20 @@ QUEUED = 4
 PRIORITY = 32
 _MORE = 1
 _u16, _u32, _u64 = Struct("<H"), Struct("<I"), Struct("<Q")
+u64: Callable[[int], bytes] = _u64.pack
 _BYTES = [bytes((number,)) for number in range(0x80)]
 
 
 def varint(number: int) -> bytes:
     """Seven bits a byte, lowest first."""
-    if number < 0x80:
-        return bytes((number,))
+    if 0 <= number < 0x80:
+        return _BYTES[number]
     out = bytearray()
     while number >= 0x80:
         out.append(number & 0x7F | 0x80)
         number >>= 7
     out.append(number)
     return bytes(out)
-
-
-def u64(number: int) -> bytes:
-    return _u64.pack(number)
 
 
 def text(value: str) -> bytes:
@@ -101,7 +98,7 @@ class Reader:
         return int(_u32.unpack(self.take(4))[0])
 
     def u64(self) -> int:
-        return int(_u64.unpack(self.take(8))[0])
+        return int.from_bytes(self.take(8), "little")
 
     def varint(self) -> int:
         body, at = self._body, self._at
@@ -132,6 +129,10 @@ class Reader:
         return int.from_bytes(self.take(8), "little", signed=True)
 
     def sized(self) -> bytes:
+        body, start = self._body, self._at + 1
+        if start <= len(body) and (size := body[start - 1]) < 0x80 and (end := start + size) <= len(body):
+            self._at = end
+            return body[start:end]
         return self.take(self.varint())
 
     def text(self) -> str:

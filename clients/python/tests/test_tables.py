@@ -316,15 +316,15 @@ class Tables(unittest.TestCase):
         between = self.server.proxy(self)
         self.open(between.address).run(function)
 
-    def test_interrupted_poll_delivers_no_commit_twice(self) -> None:
+    def test_interrupted_poll_delivers_each_commit_once(self) -> None:
         def interrupt_each_line() -> None:
-            sweep = Sweep(mock.Mock(side_effect=KeyboardInterrupt), ("table_feed",))
+            sweep = Sweep(mock.Mock(side_effect=KeyboardInterrupt), ("table_feed", "tables"))
             for _ in sweep:
                 follower, commits = self.db.follow(), []
                 self.put("k")
                 with contextlib.suppress(KeyboardInterrupt), sweep:
                     commits += follower.poll(20)
-                self.assertLessEqual(len(commits + follower.poll() + follower.poll()), 1, sweep.place)
+                self.assertEqual(len(commits + follower.poll() + follower.poll()), 1, sweep.place)
 
         with ThreadPoolExecutor(1) as thread:
             thread.submit(interrupt_each_line).result()
