@@ -168,10 +168,17 @@ abstract class Call<T> extends Calls.Node {
         listener = whenDone;
     }
 
-    /** Blocks until it ends, or the thread is interrupted. */
+    final boolean hasListener() {
+        return listener != null;
+    }
+
+    /** Submits it, and blocks until it ends or the thread is interrupted. */
     final void await() {
         Thread caller = Thread.currentThread();
         blocked = caller;
+        if (!done) {
+            engine.submitAndRead(this);
+        }
         while (!done && !caller.isInterrupted()) {
             LockSupport.park(this);
             if (!done && Time.now() >= deadline) {
@@ -179,6 +186,11 @@ abstract class Call<T> extends Calls.Node {
             }
         }
         blocked = null;
+    }
+
+    /** The thread that waits for it, or null. */
+    final Thread caller() {
+        return blocked;
     }
 
     final void wakeCaller() {

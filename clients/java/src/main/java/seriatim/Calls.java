@@ -37,8 +37,10 @@ final class Calls {
         last = call;
     }
 
-    /** Moves a call to those whose callers are to be told. It need not have been added. */
-    void end(Call<?> call) {
+    /**
+     * Removes a call, which need not have been added. With {@code tells}, its caller is to be told.
+     */
+    void end(Call<?> call, boolean tells) {
         Node node = call;
         if (call == first) {
             first = node.next;
@@ -52,6 +54,9 @@ final class Calls {
         }
         node.previous = null;
         node.next = null;
+        if (!tells) {
+            return;
+        }
         if (firstEnded == null) {
             firstEnded = call;
         } else {
@@ -84,6 +89,14 @@ final class Calls {
         untold = firstEnded;
         firstEnded = null;
         lastEnded = null;
+    }
+
+    /** Whether the only call has just ended, and a thread waits for it that could take a loan. */
+    boolean hasLoneCaller() {
+        return first == null
+                && firstEnded != null
+                && firstEnded == lastEnded
+                && Loan.suits(firstEnded.caller());
     }
 
     /** Needs no lock. After an error, it goes on with the same call. */

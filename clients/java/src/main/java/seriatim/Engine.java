@@ -23,11 +23,11 @@ import java.util.concurrent.locks.LockSupport;
  * <p>One lock guards all state, and nothing blocks while it is held. The I/O thread does the work.
  * Only when few requests are in flight does a caller write its own, which saves a thread switch.
  * Otherwise it leaves the call in the inbox, and the I/O thread sends all that have gathered with
- * one write.
+ * one write. A lone caller also reads its own replies, by a {@link Loan}.
  *
  * <p>An {@link Error} can strike any thread at any point. So the lock is a monitor, which is always
- * released, and only the I/O thread tells callers. After an error, nothing more is sent until that
- * thread has replaced the connection and the queues, from the list of {@link Calls}.
+ * released, and only the I/O thread tells other threads. After an error, nothing more is sent until
+ * that thread has replaced the connection and the queues, from the list of {@link Calls}.
  */
 final class Engine {
     private static final int DIRECT_BELOW = 4;
@@ -56,7 +56,11 @@ final class Engine {
                 admit();
                 send();
             };
+    private final Runnable receiveLent = this::receiveLent;
     private volatile Selector selector;
+
+    /** The latest one, or null. */
+    private volatile Loan loan;
 
     /** The lock is free, and few requests are in flight. */
     private volatile boolean quiet;
@@ -76,6 +80,9 @@ final class Engine {
 
     /** By then every transaction has passed its deadline, even one that was never closed. */
     private long openUntil;
+
+    /** Until then it has had several callers, for which a loan would cost more than it saves. */
+    private long sharedUntil;
 
     private long lingerEnd;
     private long nextWarning;
@@ -150,6 +157,44 @@ final class Engine {
     }
 
     void submit(Call<?> call) {
+        if (enqueue(call) != null) {
+            wakeNow();
+        }
+    }
+
+    /** For a caller that will block. If it can take a loan, it reads until its reply is there. */
+    void submitAndRead(Call<?> call) {
+        Loan lent = enqueue(call);
+        if (lent == null) {
+            return;
+        }
+        if (lent.take(call)) {
+            while (!call.isDone()
+                    && lent.isWith(call)
+                    && damage == null
+                    && !Thread.currentThread().isInterrupted()) {
+                if (lent.awaitInput()) {
+                    locked(receiveLent);
+                }
+            }
+            lent.giveBack(call);
+        }
+        if (!call.isDone()) {
+            wakeNow();
+        }
+    }
+
+    private void receiveLent() {
+        if (link != null && damage == null) {
+            receive(Time.now());
+        }
+        mustWake |= link == null || !link.awaited().isEmpty() || !waiting.isEmpty();
+    }
+
+    /**
+     * Returns the running loan, if there is one: the I/O thread would then not notice the reply.
+     */
+    private Loan enqueue(Call<?> call) {
         call.startClock(Time.now());
         inbox.add(call);
         if (closed) {
@@ -160,6 +205,8 @@ final class Engine {
         } else {
             wake();
         }
+        Loan latest = loan;
+        return latest != null && latest.isRunning() ? latest : null;
     }
 
     /** Aborts a transaction that no caller has seen, without waiting. */
@@ -215,8 +262,9 @@ final class Engine {
     /** Once the I/O thread has stopped, a call ends before its submit returns. */
     void ended(Call<?> call) {
         if (!stopped) {
-            mustWake = true;
-            calls.end(call);
+            boolean tells = call.caller() != Thread.currentThread() || call.hasListener();
+            mustWake |= tells || closed;
+            calls.end(call, tells);
         }
     }
 
@@ -313,6 +361,10 @@ final class Engine {
     }
 
     private long work(boolean readable, long now) {
+        // The selector has not watched a lent socket, so timers must wait for another turn.
+        if (link != null && link.takeBack()) {
+            return 0;
+        }
         if (readable && link != null) {
             receive(now);
         }
@@ -331,6 +383,11 @@ final class Engine {
         long until = Math.min(now + SLEEP_MAX, closed ? lingerEnd : Time.NEVER);
         if (link == null) {
             until = Math.min(until, connect(now));
+        } else if (calls.hasLoneCaller() && link.awaited().isEmpty() && now >= sharedUntil) {
+            loan = link.lend();
+            until = Math.min(until, now + Loan.DURATION);
+        } else if (link.awaited().size() > 1) {
+            sharedUntil = now + Loan.DURATION;
         }
         until = Math.min(until, nextTimer);
         return paused.isEmpty() ? until : Math.min(until, paused.peek().notBefore());

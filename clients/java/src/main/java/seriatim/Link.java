@@ -27,6 +27,8 @@ final class Link {
     private int written;
     private boolean blocked;
     private SelectionKey key;
+    private Loan loan;
+    private boolean lent;
     private long lastId = 1; // the Hello's
     private long silentSince;
     private boolean pinged;
@@ -39,6 +41,34 @@ final class Link {
 
     void register(Selector selector) throws IOException {
         key = transport.channel().register(selector, SelectionKey.OP_READ);
+    }
+
+    /** Leaves the waiting for input to callers. Returns null if there is no descriptor for that. */
+    Loan lend() {
+        try {
+            loan = loan == null ? new Loan(transport.channel()) : loan;
+        } catch (IOException e) {
+            return null;
+        }
+        lent = true;
+        loan.start();
+        watch();
+        return loan;
+    }
+
+    /** Returns false if it was not lent. */
+    boolean takeBack() {
+        if (!lent) {
+            return false;
+        }
+        lent = false;
+        loan.end();
+        watch();
+        return true;
+    }
+
+    private void watch() {
+        key.interestOps((lent ? 0 : SelectionKey.OP_READ) | (blocked ? SelectionKey.OP_WRITE : 0));
     }
 
     Welcome server() {
@@ -95,8 +125,7 @@ final class Link {
         }
         if (blocked == all) {
             blocked = !all;
-            key.interestOps(
-                    all ? SelectionKey.OP_READ : SelectionKey.OP_READ | SelectionKey.OP_WRITE);
+            watch();
         }
         return all;
     }
@@ -180,6 +209,9 @@ final class Link {
 
     void close() {
         closeQuietly(transport.channel());
+        if (loan != null) {
+            loan.close();
+        }
     }
 
     static void closeQuietly(Closeable resource) {

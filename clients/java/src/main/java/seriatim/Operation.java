@@ -57,7 +57,6 @@ final class Operation<T> {
             leave();
         }
         try {
-            submit();
             call.await();
         } finally {
             leave();

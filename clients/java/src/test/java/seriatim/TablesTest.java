@@ -176,6 +176,35 @@ public final class TablesTest {
         }
     }
 
+    /** A caller's second call is on a {@link Loan}, unless the machine stalls. */
+    @Test
+    public void callerThatReadsForItselfSharesTheConnectionAndCanBeStopped() throws IOException {
+        for (boolean closes : List.of(false, true)) {
+            try (Peer peer = Peer.ofTables()) {
+                CompletableFuture<?> lone =
+                        start(() -> Stream.generate(peer.tables()::tables).count());
+                Thread reader = caller;
+                for (int round = 0; round < 200; round++) {
+                    Peer.Request own = peer.expect(Op.TABLES);
+                    if (round == 100 && closes) {
+                        CompletableFuture<?> other = start(peer.tables()::tables);
+                        peer.reply(peer.expect(Op.TABLES), new byte[1]);
+                        assertEquals(List.of(), other.join());
+                    }
+                    peer.reply(own, new byte[1]);
+                }
+                peer.expect(Op.TABLES);
+                if (closes) {
+                    peer.tables().close();
+                    Peer.failure(UnavailableException.class, lone);
+                } else {
+                    reader.interrupt();
+                    Peer.failure(CancelledException.class, lone);
+                }
+            }
+        }
+    }
+
     /** It would hold its snapshot and its place in a queue. */
     @Test
     public void interruptedBeginIsAbortedOnItsReply() throws IOException {
