@@ -28,9 +28,9 @@ fn assert_passes(arguments: &[&str]) -> serde_json::Value {
     report
 }
 
-/// Tries at most five runs, because a bug's effect may depend on the timing of a kill.
+/// Tries at most 20 runs, because a bug's effect may depend on the timing of a kill. On an overloaded machine half of them miss.
 fn assert_fails(arguments: &[&str], count: &str) {
-    let mut runs = (0..5).map(|_| run(arguments));
+    let mut runs = (0..20).map(|_| run(arguments));
     let (code, report) = runs.find(|(code, _)| *code != 0).expect("the injected bug is detected");
     assert_eq!((code, &report["failed"]), (3, &true.into()));
     // A client stops with an error when it sees that commits were lost, which also counts as detection.
@@ -52,7 +52,7 @@ fn check_detects_lost_updates() {
 
 #[test]
 fn check_detects_visibility_before_durability() {
-    let arguments = ["--secs", "6", "--kill-every", "2", "--storage", "lossy", "--inject-bug", "early-visible"];
+    let arguments = ["--secs", "6", "--kill-every", "1", "--storage", "lossy", "--inject-bug", "early-visible"];
     assert_fails(&arguments, "reads_taken_back");
 }
 

@@ -1,7 +1,7 @@
 //! The schedule of server and client kills.
 
 use std::io::IsTerminal;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use seriatim_console::output::{note, write_stderr};
@@ -18,25 +18,34 @@ const CLIENT_KILL_EVERY: Duration = Duration::from_secs(1);
 /// How long a requested server kill waits for an auditor to see a fresh commit. After that the schedule kills the
 /// server itself.
 const KILL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum age of a fresh commit. It is less than a sync of lossy storage takes, so such a commit survives a kill only
+/// if it was durable before it became visible.
+const FRESH: Duration = Duration::from_millis(1);
 
 /// Decides when the server is killed, and lets an auditor choose the exact moment.
 pub struct FaultSchedule<'a> {
     server: &'a Server,
-    kill_requested: AtomicBool,
+    /// When the kill that is still to be sent was requested.
+    kill_requested: Mutex<Option<Instant>>,
 }
 
 impl<'a> FaultSchedule<'a> {
     pub fn new(server: &'a Server) -> FaultSchedule<'a> {
-        FaultSchedule { server, kill_requested: AtomicBool::new(false) }
+        FaultSchedule { server, kill_requested: Mutex::new(None) }
     }
 
     pub fn is_kill_requested(&self) -> bool {
-        self.kill_requested.load(Ordering::SeqCst)
+        lock(&self.kill_requested).is_some()
     }
 
-    /// Sends SIGKILL if a kill is requested, and clears the request.
-    pub fn kill_if_requested(&self) {
-        if self.kill_requested.swap(false, Ordering::SeqCst) {
+    /// Sends a requested kill if the commit is fresh. A busy machine shows none that is, so the limit grows with the wait.
+    pub fn saw_commit(&self, age: Duration) {
+        self.kill_if(|waited| age <= FRESH.max(waited / 40));
+    }
+
+    /// Sends SIGKILL if a kill is requested and due after its wait, and clears the request.
+    fn kill_if(&self, is_due: impl FnOnce(Duration) -> bool) {
+        if lock(&self.kill_requested).take_if(|since| is_due(since.elapsed())).is_some() {
             self.server.send_kill();
         }
     }
@@ -58,9 +67,10 @@ impl<'a> FaultSchedule<'a> {
             if kill_requested_at.is_none() && now >= end {
                 break;
             }
-            if !kill_every.is_zero() && (next_server_kill..end).contains(&now) {
+            // A second request would outlive the restart, and its kill would look like a crash.
+            if !kill_every.is_zero() && kill_requested_at.is_none() && (next_server_kill..end).contains(&now) {
                 (next_server_kill, kill_requested_at) = (next_server_kill + kill_every, Some(now));
-                self.kill_requested.store(true, Ordering::SeqCst);
+                *lock(&self.kill_requested) = Some(now);
             }
             if now >= next_client_kill {
                 next_client_kill += CLIENT_KILL_EVERY;
@@ -71,8 +81,8 @@ impl<'a> FaultSchedule<'a> {
                 kill_requested_at.take().ok_or(CheckError::ServerGone)?;
                 self.server.restart()?;
                 lock(&findings.report).restarts += 1;
-            } else if kill_requested_at.is_some_and(|since| now >= since + KILL_TIMEOUT) {
-                self.kill_if_requested();
+            } else {
+                self.kill_if(|waited| waited >= KILL_TIMEOUT);
             }
             let second = (now - started).as_secs();
             if shown.replace(second) != Some(second) {

@@ -21,9 +21,6 @@ use crate::harness::server::{Server, ServerSetup, connect};
 use crate::harness::store_host::{self, HostedStore};
 use crate::harness::threads::{alongside, lock};
 
-/// Maximum age of a fresh commit. It is less than a sync of lossy storage takes, so such a commit survives a kill only
-/// if it was durable before it became visible.
-const FRESH: Duration = Duration::from_millis(1);
 /// Pause of a full auditor between two audits, so that it leaves the machine to the clients.
 const AUDIT_PAUSE: Duration = Duration::from_millis(20);
 /// Pause between quick audits while no kill is requested.
@@ -114,11 +111,7 @@ fn full_audit(auditor: &mut Auditor<'_>, _: &HostedStore, _: &FaultSchedule<'_>)
 /// Runs a quick audit. If a kill is requested, kills the server at the worst moment: right after a fresh commit was
 /// seen.
 fn quick_audit(auditor: &mut Auditor<'_>, store: &HostedStore, schedule: &FaultSchedule<'_>) -> Result<(), Error> {
-    auditor.quick_audit(store, |age| {
-        if age <= FRESH {
-            schedule.kill_if_requested();
-        }
-    })?;
+    auditor.quick_audit(store, |age| schedule.saw_commit(age))?;
     if !schedule.is_kill_requested() {
         thread::sleep(QUICK_AUDIT_PAUSE);
     }
