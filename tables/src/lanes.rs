@@ -1,5 +1,5 @@
 //! The queues of jobs. Each kind of wait has its own, with its own threads, so a hot key or a slow read takes no thread from a
-//! commit. Any lane may wait for a store to confirm a table's kind, once a second.
+//! commit. Any lane may wait for a store if a table's kind has left the cache.
 //!
 //! Batching needs no timer: while a lane has its usual batches under way, the jobs that arrive form the next one.
 

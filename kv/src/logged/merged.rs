@@ -67,9 +67,14 @@ impl Logged {
         Reader { source: self.view(io, snapshot), snapshot }
     }
 
-    /// The table of this name with its stored kind, if it has one.
+    /// The table of this name with its stored kind, if it has one. The row is cached, so that a store that hangs does not stop
+    /// the transactions that need none.
     pub async fn kind(&self, io: &impl Io, snapshot: &Snapshot, table: &Table) -> Result<Option<Table>, Error> {
-        let newest = self.reader(io, snapshot).newest_version(&kinds::row_of(table), snapshot.read_pointer).await?;
+        let (reader, row, mut newest) = (self.reader(io, snapshot), kinds::row_of(table), None);
+        if !reader.source.take_cached(&[&row], std::slice::from_mut(&mut newest)).await?.is_empty() {
+            newest = reader.newest_version(&row, snapshot.read_pointer).await?;
+            self.mirror().keep(&row, snapshot, newest.as_ref());
+        }
         Ok(newest.and_then(|version| version.value).map(|kind| table.with_stored_kind(&kind)).transpose()?)
     }
 

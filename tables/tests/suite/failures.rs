@@ -1,6 +1,7 @@
 //! Commits in doubt, and stores and sequencers that do not answer.
 
 use std::sync::{Arc, RwLock};
+use std::time::{Duration, Instant};
 
 use seriatim_client::{Client, ClientOptions};
 use seriatim_kit::{Fault, Proxy, until, wait_until};
@@ -65,7 +66,7 @@ fn server_without_its_sequencer_sends_clients_away() {
     until("it is ready again", || served.greet(Hello::new(1)).ok()).write(&[Put("t", b"a", b"1")]).unwrap();
 }
 
-/// Direct puts, and logged reads of the table `t`, wait while the lock is held.
+/// Direct puts, and logged reads of a row, wait while the lock is held.
 struct Gate(Arc<RwLock<()>>);
 
 impl Interceptor for Gate {
@@ -81,8 +82,7 @@ impl Interceptor for Gate {
         call: PartitionCall<'_>,
         forward: impl FnOnce() -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        if matches!(call, PartitionCall::Read([read]) if matches!(&read.query, Query::Row { row, .. } if row[0] == b't'))
-        {
+        if matches!(call, PartitionCall::Read([read]) if matches!(&read.query, Query::Row { .. })) {
             drop(self.0.read());
         }
         forward()
@@ -100,8 +100,14 @@ fn store_that_hangs_delays_no_cached_read_or_commit() {
     let hanging = lock.write();
     (0..200).for_each(|_| stuck.send_step(new(), &[], Get(keys("t", &["b"]))));
     wait_until("all threads for stores wait", || served.counts.threads.get() > 64);
-    other.write(&[Put("t", b"a", b"2")]).unwrap();
-    assert_eq!(other.read(cached.clone()), values(&[Some("2")]));
+    // The table's kind is checked again each second.
+    let hung_at = Instant::now();
+    wait_until("a check was due", || {
+        let was_due = hung_at.elapsed() > Duration::from_secs(1);
+        other.write(&[Put("t", b"a", b"2")]).unwrap();
+        assert_eq!(other.read(cached.clone()), values(&[Some("2")]));
+        was_due
+    });
     drop(hanging);
     (0..200).for_each(|_| assert_eq!(stuck.answer(cached.clone()).unwrap().1, values(&[None])));
 }
