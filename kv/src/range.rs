@@ -34,6 +34,12 @@ impl<'a, S: Source> Entries<'a, S> {
         }))
     }
 
+    pub(crate) fn expect(&mut self, rows: usize) {
+        if let Kind::Plain(scan) = &mut self.0 {
+            scan.expect(rows);
+        }
+    }
+
     /// The next entry. Do not call it again after an error.
     pub async fn advance(&mut self) -> Result<Option<Entry>, Error> {
         match &mut self.0 {

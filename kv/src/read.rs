@@ -145,6 +145,8 @@ pub struct Had {
     pub rows: usize,
     /// The bytes of those rows and their values.
     pub bytes: usize,
+    /// The rows that its caller expects to take in all, or 0.
+    pub expected: usize,
 }
 
 /// The result of a future whose I/O blocks.
@@ -296,6 +298,10 @@ impl<'a, S: Source> RowScan<'a, S> {
             had: Had::default(),
             own: own.peekable(),
         }
+    }
+
+    pub fn expect(&mut self, rows: usize) {
+        self.had.expected = rows;
     }
 
     pub async fn advance(&mut self) -> Result<Option<Entry>, Error> {

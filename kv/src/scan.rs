@@ -19,6 +19,12 @@ impl<'a> Scan<'a> {
     ) -> Result<Scan<'a>, Error> {
         Ok(Scan(Some(Entries::new(reader, table, own, rows)?)))
     }
+
+    /// Sizes its pages for a caller that will take so many entries.
+    pub(crate) fn expecting(mut self, entries: usize) -> Scan<'a> {
+        self.0.iter_mut().for_each(|scan| scan.expect(entries));
+        self
+    }
 }
 
 impl Iterator for Scan<'_> {

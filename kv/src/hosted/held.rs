@@ -215,12 +215,12 @@ impl<'h> Held<'h> {
             if !known.is_stored {
                 tx.note_scan(&known.table.clone().with_adds(), &bounds)?;
             }
-            let (mut entries, mut bytes) = (Vec::new(), 0);
-            for entry in tx.scan(&known.table, bounds)? {
+            let (mut entries, mut bytes, limit) = (Vec::new(), 0, range.limit.min(ITEMS_MAX as u64) as usize);
+            for entry in tx.scan(&known.table, bounds)?.expecting(limit) {
                 let entry = entry?;
                 bytes += entry.key.len() + entry.value.len();
                 entries.push((entry.key, entry.value));
-                if bytes >= PAGE_BYTES || entries.len() as u64 >= range.limit.min(ITEMS_MAX as u64) {
+                if bytes >= PAGE_BYTES || entries.len() >= limit {
                     return Ok(Found::Page(entries, true));
                 }
             }

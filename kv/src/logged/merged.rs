@@ -23,7 +23,7 @@ use crate::store::partitions::{Answer, Partition, Query, Read};
 use crate::store::{Page, PageLimits, Row, VERSIONS_FIRST, Version, Versions, is_reserved};
 
 /// The first page of a scan, from all partitions together. Later ones grow with what the caller has taken.
-const SCAN_FIRST: Had = Had { rows: 32, bytes: 1 << 20 };
+const SCAN_FIRST: Had = Had { rows: 32, bytes: 1 << 20, expected: 0 };
 /// The most that a page takes from all partitions together, besides one larger value.
 const SCAN_BYTES_MAX: usize = 16 << 20;
 /// The single rows that one call reads.
@@ -337,7 +337,8 @@ impl<I: Io> Source for Merged<'_, I> {
 
     async fn read_ahead(&self, start: &[u8], end: &[u8], at_most: WritePointer, had: Had) -> Result<Page, Error> {
         let whole = PageLimits::default();
-        let limits = PageLimits { rows: whole.rows.min(SCAN_FIRST.rows + 4 * had.rows), ..whole };
+        let rows = if had.rows < had.expected { had.expected - had.rows } else { SCAN_FIRST.rows + 4 * had.rows };
+        let limits = PageLimits { rows: whole.rows.min(rows), ..whole };
         self.page(start, end, at_most, limits, SCAN_BYTES_MAX.min(SCAN_FIRST.bytes + 2 * had.bytes)).await
     }
 
