@@ -37,7 +37,7 @@ from accounts import ROOT, Accounts, InRedis, InTables
 
 CLIENTS = ("rust", "java", "go", "node", "python", "asyncio")
 SIDES = ("run", "redis", "chain")
-WARMUP_SECONDS = defaultdict(lambda: 0.3, java=3.0, node=1.0)
+WARMUP_SECONDS = defaultdict(lambda: 0.3, java=10.0, node=5.0)
 """Longer where a compiler runs beside the load."""
 GOAL = 0.5
 TRANSFER_GOALS = {1: 0.7, 64: 1.0}
