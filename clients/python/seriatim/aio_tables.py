@@ -14,6 +14,7 @@ from .aio_driver import Driver
 from .errors import WrongType
 from .hot_keys import bind
 from .session import Steps
+from .table_feed import Place
 from .table_messages import Committed, Data, Entry, TableInfo, as_text, begin
 from .table_transaction import ATTEMPTS, Pages, Run, View, Writes
 from .tls import Tls
@@ -137,10 +138,10 @@ class Follower(table_feed.Following):
         return self
 
     async def __anext__(self) -> Committed:
-        return await self._wait(math.inf, self._take)
+        return await self._wait(math.inf, Place.take)
 
     async def poll(self, wait: float = 0.0) -> list[Committed]:
-        return await self._wait(wait, self._take_all)
+        return await self._wait(wait, Place.take_all)
 
     async def acknowledge(self, position: str) -> None:
         await self._client._run(self._acknowledge(position))
@@ -152,11 +153,12 @@ class Follower(table_feed.Following):
 
         return TableSnapshot(self._client, timeout, start)
 
-    async def _wait(self, wait: float, take: Callable[[], T]) -> T:
+    async def _wait(self, wait: float, take: Callable[[Place], tuple[T, Place]]) -> T:
         async with self._lock:
             for steps, timeout in self._polls(wait):
                 await self._client._run(steps, timeout)
-            return take()
+            taken, self._place = take(self._place)
+            return taken
 
 
 class Tables(Driver):

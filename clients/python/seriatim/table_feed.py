@@ -40,7 +40,7 @@ def remove_holder(client: BaseClient[Any], name: str) -> Steps[None]:
     return Following(client, name)._request(fields.REMOVE, bytes, Reader.end)
 
 
-class _Place(NamedTuple):
+class Place(NamedTuple):
     """A follower's state. One assignment replaces it, so neither another thread nor an interrupt finds half a change."""
 
     cursor: bytes = b""
@@ -51,15 +51,22 @@ class _Place(NamedTuple):
     """Empty once all are taken. The rest lies between the two positions."""
     taken: int = 0
 
-    def drained(self) -> _Place:
-        return _Place(self.cursor, self.fetched, self.fetched)
+    def drained(self) -> Place:
+        return Place(self.cursor, self.fetched, self.fetched)
+
+    def take(self) -> tuple[Committed, Place]:
+        commit, taken = self.commits[self.taken], self.taken + 1
+        return commit, self._replace(delivered=commit.position, taken=taken) if taken < len(self.commits) else self.drained()
+
+    def take_all(self) -> tuple[list[Committed], Place]:
+        return list(self.commits[self.taken :]), self.drained()
 
 
 class Following:
     def __init__(self, client: BaseClient[Any], holder: Optional[str]) -> None:
         self._client = client
         self._holder = b"\0" if holder is None else _text("holder", holder)
-        self._place = _Place()
+        self._place = Place()
 
     @property
     def position(self) -> str:
@@ -73,7 +80,7 @@ class Following:
             cursor, failure = reply.sized() or self._place.cursor, fields.read_failure(reply, pointer)
             if failure is None:
                 fetched, commits = reply.text(), read(reply)
-                self._place = _Place(cursor, fetched, self.position if commits else fetched, commits or ())
+                self._place = Place(cursor, fetched, self.position if commits else fetched, commits or ())
             else:
                 self._place = self._place._replace(cursor=cursor)
             return failure
@@ -115,14 +122,3 @@ class Following:
         return self._request(
             fields.POLL, lambda: varint(arguments.milliseconds("wait", max(until - time.monotonic(), 0))), read
         )
-
-    def _take(self) -> Committed:
-        place = self._place
-        commit, taken = place.commits[place.taken], place.taken + 1
-        self._place = place._replace(delivered=commit.position, taken=taken) if taken < len(place.commits) else place.drained()
-        return commit
-
-    def _take_all(self) -> list[Committed]:
-        place = self._place
-        commits, self._place = list(place.commits[place.taken :]), place.drained()
-        return commits

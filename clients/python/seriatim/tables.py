@@ -14,6 +14,7 @@ from .driver import Driver
 from .fork import process
 from .hot_keys import bind
 from .session import Steps
+from .table_feed import Place
 from .table_messages import Committed, Data, Entry, TableInfo, as_text, begin
 from .table_transaction import ATTEMPTS, Pages, Run, View, Writes
 from .tls import Tls
@@ -135,11 +136,11 @@ class Follower(table_feed.Following):
         return self
 
     def __next__(self) -> Committed:
-        return self._wait(math.inf, self._take)
+        return self._wait(math.inf, Place.take)
 
     def poll(self, wait: float = 0.0) -> list[Committed]:
         """The next transactions, as soon as there is one. The list is empty after `wait` seconds."""
-        return self._wait(wait, self._take_all)
+        return self._wait(wait, Place.take_all)
 
     def acknowledge(self, position: str) -> None:
         """Lets the feed drop the holder's entries up to this position. The holder's next follower starts there."""
@@ -152,17 +153,19 @@ class Follower(table_feed.Following):
             self._client._run(self._first_copy(snapshot, timeout))
         return snapshot
 
-    def _wait(self, wait: float, take: Callable[[], T]) -> T:
-        untaken = None
+    def _wait(self, wait: float, take: Callable[[Place], tuple[T, Place]]) -> T:
+        after = None
         try:
             with self._lock:
                 for steps, timeout in self._polls(wait):
                     self._client._run(steps, timeout)
-                untaken = self._place
-                return take()
+                before = self._place
+                taken, after = take(before)
+                self._place = after
+                return taken
         except BaseException:
-            if untaken is not None:  # An interrupt has kept the commits from the caller.
-                self._place = untaken
+            if self._place is after:  # An interrupt has kept the commits from the caller, and no other has gone on.
+                self._place = before
             raise
 
 

@@ -329,11 +329,25 @@ class Tables(unittest.TestCase):
         with ThreadPoolExecutor(1) as thread:
             thread.submit(interrupt_each_line).result()
 
+    def test_interrupted_poll_does_not_put_back_another_threads_commit(self) -> None:
+        def switch_and_interrupt(*_: object) -> None:
+            lock.__exit__.side_effect = None
+            self.put("second")
+            self.assertEqual(len(follower.poll(20)), 1)  # As a thread that has waited for the lock.
+            raise KeyboardInterrupt
+
+        follower, lock = self.db.follow(), mock.MagicMock()
+        lock.__exit__.side_effect = switch_and_interrupt
+        self.put("first")
+        with mock.patch.object(type(follower), "_lock", lock), self.assertRaises(KeyboardInterrupt):
+            follower.poll(20)
+        self.assertEqual(follower.poll() + follower.poll(), [])
+
     def test_position_stays_behind_another_threads_fetch(self) -> None:
         def switch_after_read(follower: Any, name: str) -> Any:
             value = object.__getattribute__(follower, name)
             if name.startswith("_") and switches:
-                switches.pop()(20, list)  # Fetches, and delivers nothing.
+                switches.pop()(20, lambda place: (None, place))  # Fetches, and delivers nothing.
             return value
 
         follower = self.db.follow()
