@@ -181,7 +181,7 @@ abstract class Call<T> extends Calls.Node {
         }
         while (!done && !caller.isInterrupted()) {
             LockSupport.park(this);
-            if (!done && Time.now() >= deadline) {
+            if (!done && engine.isDamaged() && Time.now() >= deadline) {
                 engine.locked(this::expire); // The I/O thread may lack the memory to do it.
             }
         }

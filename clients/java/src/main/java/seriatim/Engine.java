@@ -127,6 +127,10 @@ final class Engine {
         return closed;
     }
 
+    boolean isDamaged() {
+        return damage != null;
+    }
+
     ClientOptions options() {
         return options;
     }

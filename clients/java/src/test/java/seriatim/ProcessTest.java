@@ -190,6 +190,39 @@ public final class ProcessTest {
         }
     }
 
+    /** A caller that comes from a {@link Loan} may hold an unused permit of an earlier call. */
+    @Test
+    public void callerThatWakesFirstAfterStallGetsItsReply() throws Exception {
+        try (Peer peer = new Peer()) {
+            Engine engine = peer.client().engine();
+            CompletableFuture<Void> stalled = new CompletableFuture<>();
+            CompletableFuture<Void> release = new CompletableFuture<>();
+            Call<?> stall = new SimpleCall<>(engine, Time.FOREVER, Op.PING, new Encoder(), in -> 0);
+            stall.listen(
+                    () -> {
+                        stalled.complete(null);
+                        release.join();
+                    });
+            engine.submit(stall);
+            peer.reply(peer.expect(Op.PING), new byte[0]);
+            stalled.join();
+            Call<Integer> overdue = new SimpleCall<>(engine, 0, Op.PING, new Encoder(), in -> 1);
+            Thread caller =
+                    start(
+                            () -> {
+                                LockSupport.unpark(Thread.currentThread());
+                                overdue.await();
+                            });
+            peer.reply(peer.expect(Op.PING), new byte[0]);
+            while (caller.isAlive() && caller.getState() != Thread.State.WAITING) {
+                Thread.yield();
+            }
+            release.complete(null);
+            caller.join();
+            assertEquals(1, (int) overdue.result());
+        }
+    }
+
     /** Makes the first attempt lose a conflict. */
     private static Transaction loseOnce(Client client, Transaction tx, AtomicInteger attempts) {
         if (attempts.getAndIncrement() == 0) {
