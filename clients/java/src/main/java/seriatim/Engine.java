@@ -177,8 +177,12 @@ final class Engine {
                     && lent.isWith(call)
                     && damage == null
                     && !Thread.currentThread().isInterrupted()) {
-                if (lent.awaitInput()) {
-                    locked(receiveLent);
+                try {
+                    if (lent.awaitInput()) {
+                        locked(receiveLent);
+                    }
+                } catch (RuntimeException | Error e) {
+                    break; // The I/O thread repairs any damage, and finds the call's outcome.
                 }
             }
             lent.giveBack(call);

@@ -223,6 +223,32 @@ public final class ProcessTest {
         }
     }
 
+    /** A commit must get its outcome, whichever thread has failed to read it. */
+    @Test
+    public void errorOfCallerThatReadsForItselfOnlyRepeatsTheCall() {
+        try (Client client = Client.connect(SERVER.address())) {
+            Thread caller = Thread.currentThread();
+            AtomicInteger ownReads = new AtomicInteger();
+            while (ownReads.get() == 0) {
+                Call<Integer> call =
+                        new SimpleCall<>(
+                                client.engine(),
+                                Time.FOREVER,
+                                Op.PING,
+                                new Encoder(),
+                                in -> {
+                                    if (Thread.currentThread() == caller
+                                            && ownReads.getAndIncrement() == 0) {
+                                        throw new OutOfMemoryError();
+                                    }
+                                    return 1;
+                                });
+                call.await();
+                assertEquals(1, (int) call.result());
+            }
+        }
+    }
+
     /** Makes the first attempt lose a conflict. */
     private static Transaction loseOnce(Client client, Transaction tx, AtomicInteger attempts) {
         if (attempts.getAndIncrement() == 0) {
