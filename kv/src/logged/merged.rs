@@ -67,8 +67,8 @@ impl Logged {
         Reader { source: self.view(io, snapshot), snapshot }
     }
 
-    /// The table of this name with its stored kind, if it has one. The row is cached, so that a store that hangs does not stop
-    /// the transactions that need none.
+    /// The table of this name with its stored kind, if it has one. While its row is cached, a store that hangs does not stop
+    /// the transactions that need no store.
     pub async fn kind(&self, io: &impl Io, snapshot: &Snapshot, table: &Table) -> Result<Option<Table>, Error> {
         let (reader, row, mut newest) = (self.reader(io, snapshot), kinds::row_of(table), None);
         if !reader.source.take_cached(&[&row], std::slice::from_mut(&mut newest)).await?.is_empty() {
