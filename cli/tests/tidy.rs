@@ -20,7 +20,7 @@ const CRATES: [(&str, &str); 25] = [
     ("net", "engine core files finding wal quorum wire tephra kit"),
     ("client", "types core files finding wire kit"),
     ("kv", "core files wal engine net client wire kit"),
-    ("tables", "core net client kv wire kit"),
+    ("tables", "core net client kv wal wire kit"),
     ("perf", "core wire wal net client kv kit"),
     ("benches", "core wal wire net"),
     ("verify/conformance/rust", "core wire client kv"),

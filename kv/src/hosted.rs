@@ -9,10 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use seriatim_core::feed::FeedError;
 use seriatim_core::feed::{FeedPosition, Follow};
 use seriatim_core::retry::{Attempts, Next};
 use seriatim_core::{
-    BeginError, BeginOptions, ChangeId, ChangeSet, CommitNumber, Full, Isolation, Status, StoreName, WritePointer,
+    BeginError, BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Full, Isolation, Status, StoreName,
+    WritePointer,
 };
 use seriatim_wire::SequencerId;
 
@@ -36,7 +38,7 @@ pub struct Host {
     db: Db,
     id: SequencerId,
     kinds: KnownKinds,
-    /// A request was refused for lack of disk space, and no probe has passed since. Relaxed: it only asks for a check.
+    /// A request may have failed for lack of disk space, and no probe has passed since. Relaxed: it only asks for a check.
     lacks_space: AtomicBool,
 }
 
@@ -128,6 +130,17 @@ impl Host {
         Ok(())
     }
 
+    /// Has the next probe look for disk space, if its lack may have caused this error. A server reports it as a failed request.
+    pub fn note_error(&self, error: &Error) {
+        if let Error::Transport(_)
+        | Error::Begin(BeginError::Overloaded(Full::Disk))
+        | Error::Refused(CommitError::Overloaded(Full::Disk))
+        | Error::Feed(FeedError::Overloaded(Full::Disk)) = error
+        {
+            self.lacks_space.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Applies, cleans and replays what other clients have left. It is called every few seconds.
     pub fn maintain(&self) -> Result<(), Error> {
         self.kinds.age();
@@ -167,9 +180,6 @@ impl Host {
     /// Notes a failed attempt. Returns true if the next one waits in a queue instead of pausing.
     pub fn note_failure(&self, run: &mut Run, error: &Error) -> bool {
         let backend = self.db.backend();
-        if matches!(error, Error::Begin(BeginError::Overloaded(Full::Disk))) {
-            self.lacks_space.store(true, Ordering::Relaxed);
-        }
         run.queue = contended_id(error).filter(|_| backend.coordinator.has_queues());
         run.queue.inspect(|id| backend.hot_keys.lost(run.site, *id));
         let changes = run.changes.take().unwrap_or_default();

@@ -113,6 +113,7 @@ fn commit(host: &Host, mut jobs: Vec<&mut Job<'_>>) {
 fn fail(host: &Host, request: &Request<'_>, work: &mut Work<'_>, error: &Error) {
     let mut failure = failure::of_error(host, error);
     work.run.take_if(|_| !failure.is_retryable);
+    host.note_error(error);
     failure.is_at_once = work.run.as_mut().is_some_and(|run| host.note_failure(&mut run.1, error));
     request.fail(failure, &mut work.reply);
 }

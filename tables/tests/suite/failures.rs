@@ -8,7 +8,8 @@ use seriatim_kit::{Fault, Proxy, until, wait_until};
 use seriatim_kv::store::partitions::Query;
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
 use seriatim_kv::{MemoryStore, StoreError};
-use seriatim_net::{Authenticator, Server, ServerOptions, Tokens};
+use seriatim_net::{Authenticator, Embedded, Server, ServerOptions, Tokens};
+use seriatim_wal::MemoryStorage;
 use seriatim_wire::tables::Action::{Abort, Commit, Count, Get, Settle};
 use seriatim_wire::tables::Write::{Add, Put};
 use seriatim_wire::tables::replies::Found;
@@ -64,6 +65,29 @@ fn server_without_its_sequencer_sends_clients_away() {
     assert!(served.counts.obstacle().unwrap().contains("sequencer"));
     proxy.fault(Fault::None);
     until("it is ready again", || served.greet(Hello::new(1)).ok()).write(&[Put("t", b"a", b"1")]).unwrap();
+}
+
+#[test]
+fn server_is_not_ready_while_the_sequencers_disk_is_full() {
+    let check = |disk: &MemoryStorage, served: Served| {
+        let mut peer = served.connect();
+        disk.set_capacity_bytes(disk.used_bytes());
+        while let Ok((tx, _)) = peer.step(new(), &[], Get(keys("t", &["b"])))
+            && peer.commit(tx, &[Put("t", b"a", &[1; 50_000])]).is_ok()
+        {}
+        assert_eq!(until("a refusal", || served.greet(Hello::new(1)).err()), ErrorCode::ShuttingDown);
+        disk.set_capacity_bytes(u64::MAX);
+        until("it is ready again", || served.greet(Hello::new(1)).ok()).write(&[Put("t", b"a", b"1")]).unwrap();
+    };
+    let (mut options, [own, remote]) = (options(), [1, 2].map(MemoryStorage::with_seed));
+    (options.pipeline.log.segment_bytes, options.pipeline.log.group_bytes_max) = (1 << 20, 256 << 10);
+    let (embedded, _) = Embedded::over(Box::new(own.clone()), &options.pipeline).unwrap();
+    check(&own, Served::of(logged(MemoryStore::new(), embedded)));
+    let sequencer = Server::start_over(Box::new(remote.clone()), options).unwrap();
+    let address = sequencer.address();
+    let _running = Running::new(sequencer.stop_handle(), move || sequencer.run().unwrap());
+    let client = Client::connect(address, ClientOptions { attempts_max: 1, ..ClientOptions::default() }).unwrap();
+    check(&remote, Served::of(logged(MemoryStore::new(), client)));
 }
 
 /// Direct puts, and logged reads of a row, wait while the lock is held.
