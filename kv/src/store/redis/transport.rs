@@ -198,7 +198,9 @@ impl Transport {
         match failure.source.downcast_ref::<io::Error>().filter(|_| !self.has_replied) {
             Some(error) if tls.is_some() => handshake_failure(error),
             Some(error) if is_tcp() => {
-                let why = format!("the server closed the new connection ({error}): if it needs TLS, use rediss://");
+                let why = format!(
+                    "the server closed the new connection ({error}): if it still runs, it may need TLS: use rediss://"
+                );
                 Failure::new(failure.fault, why)
             }
             _ => failure,
