@@ -20,7 +20,7 @@ impl<'a> Scan<'a> {
         Ok(Scan(Some(Entries::new(reader, table, own, rows)?)))
     }
 
-    /// Sizes its pages for a caller that will take so many entries.
+    /// Sizes the pages by the number of entries that the caller expects to take.
     pub(crate) fn expecting(mut self, entries: usize) -> Scan<'a> {
         self.0.iter_mut().for_each(|scan| scan.expect(entries));
         self

@@ -9,14 +9,14 @@ import java.util.concurrent.atomic.AtomicReference;
 
 /**
  * Lets a lone caller wait for the socket in place of the I/O thread, which saves a thread switch
- * for each reply. All reads are under the engine's lock, so it only decides who is woken.
+ * for each reply. All reads are under the engine's lock, so it only picks the thread to wake.
  *
  * <p>The I/O thread starts a loan only while no reply is due, and ends it with its next turn. So
  * the sender of a request sees the loan, and either takes it or wakes that thread. Whatever else
  * ends a call causes such a turn, which wakes the caller.
  */
 final class Loan {
-    /** For so long the end of an idle connection may go unnoticed. */
+    /** The longest time for which the end of an idle connection goes unnoticed. */
     static final long DURATION = 25 * Time.MILLISECOND;
 
     /** A selector would block the carrier of a virtual thread. Java 11 has no {@code isVirtual}. */
