@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
-import os
 import re
 import socket
 import subprocess
@@ -48,18 +47,12 @@ def _info(store: kit.Store, name: str) -> int:
     return int(re.findall(rf"\n{name}[:=](\d+)", _ask(store, "INFO", "persistence", "commandstats"))[0])
 
 
-def _cpu_seconds(process: kit.Process) -> float:
-    """With its children that have ended, such as a rewrite of Redis' file."""
-    fields = Path(f"/proc/{process.process.pid}/stat").read_text().rpartition(")")[2].split()
-    return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
-
-
 class Accounts(ABC):
     address: str
     _processes: dict[str, list[kit.Process]]
 
     def cpu_seconds(self) -> dict[str, float]:
-        return {name: sum(map(_cpu_seconds, processes)) for name, processes in self._processes.items()}
+        return {name: sum(map(kit.Process.cpu_seconds, processes)) for name, processes in self._processes.items()}
 
     def has_right_sum(self) -> bool:
         """Reads every account."""

@@ -76,9 +76,9 @@ def ratios(rounds: list[Figures], baseline: list[Figures], rate: str = "per_seco
 
 def clocks(accounts: Accounts) -> Figures:
     """The seconds of CPU time of each kind of process, and the ticks of the whole machine."""
-    cpu, ticks = accounts.cpu_seconds(), list(map(int, Path("/proc/stat").read_text().split()[1:9]))
+    cpu, (ticks, stolen) = accounts.cpu_seconds(), kit.machine_ticks()
     cpu |= {"servers": sum(cpu.values()), "client": sum(os.times()[2:4])}
-    return cpu | {"time": time.monotonic(), "ticks": sum(ticks), "stolen": ticks[7]}
+    return cpu | {"time": time.monotonic(), "ticks": ticks, "stolen": stolen}
 
 
 def since(start: Figures, accounts: Accounts) -> Figures:

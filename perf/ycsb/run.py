@@ -51,11 +51,6 @@ RATE = ("overall", "Throughput(ops/sec)")
 STEAL = ("host", "steal")
 
 
-def cpu_ticks() -> list[int]:
-    """The last one is the steal."""
-    return [int(word) for word in Path("/proc/stat").read_text().split()[1:9]]
-
-
 @dataclass
 class Side:
     name: str
@@ -70,9 +65,9 @@ class Side:
         command = [str(ROOT / "target/clients/java/ycsb"), phase, "-db", f"seriatim.ycsb.{self.name}Binding"]
         for name, value in {**COMMON, "address": self.address, "threadcount": self.threads, **properties}.items():
             command += ["-p", f"{name}={value}"]
-        before = cpu_ticks()
+        before = kit.machine_ticks()
         done = subprocess.run(command, capture_output=True, text=True, check=False)
-        ticks = [now - then for now, then in zip(cpu_ticks(), before)]
+        ticks, stolen = (now - then for now, then in zip(kit.machine_ticks(), before))
         lines = re.findall(r"^\[(.+)\], (.+), (.+)$", done.stdout, re.MULTILINE)
         figures = {(operation.lower(), metric): float(value) for operation, metric, value in lines}
         # YCSB exits with 0 after most failures.
@@ -87,7 +82,7 @@ class Side:
         self.records += int(figures.get(("insert", "Return=OK"), 0))
         if any(operation in ("insert", "update") for operation, _ in figures):
             time.sleep(self.pause)
-        return {**figures, STEAL: 100 * ticks[-1] / sum(ticks)}
+        return {**figures, STEAL: 100 * stolen / ticks}
 
     def measure(self, workload: str, seconds: int) -> Figures:
         keys, mix = WORKLOADS[workload]

@@ -43,6 +43,12 @@ def reserved_address() -> str:
     return f"127.0.0.1:{reserved.getsockname()[1]}"
 
 
+def machine_ticks() -> tuple[int, int]:
+    """All ticks of the processors so far, and those that the host took away."""
+    ticks = list(map(int, Path("/proc/stat").read_text().split()[1:9]))
+    return sum(ticks), ticks[7]
+
+
 class Listener:
     address: str
 
@@ -93,6 +99,11 @@ class Process:
         except BaseException:
             self.kill()
             raise
+
+    def cpu_seconds(self) -> float:
+        """With its children that have ended, such as a rewrite of Redis' file."""
+        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
+        return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
         """Returns the exit code. A process that ignores the signal for 30 s is killed."""
