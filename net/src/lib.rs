@@ -49,6 +49,8 @@ pub use cluster::peers::PeerTls;
 pub use cluster::peers::{MemberId, PeerFault, PeerOptions, PeerRefusal, PeerSecret, PeerSockets, Peers};
 #[doc(hidden)]
 pub use deprecated::*;
+#[doc(hidden)]
+pub use pipeline::waiting::{Wait, Waiting};
 pub use pipeline::{Pipeline, ServerLimits, Started};
 pub use seriatim_engine::{
     BATCH_GRACE_MS, BatchBug, BugHooks, CleaningAlarms, Clock, Count, Counts, Embedded, EmbeddedError,

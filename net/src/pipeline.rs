@@ -29,7 +29,7 @@ mod lifecycle;
 mod maintenance;
 mod sessions;
 pub(crate) mod sliced;
-mod waiting;
+pub(crate) mod waiting;
 mod workers;
 
 use std::marker::PhantomData;

@@ -1,7 +1,7 @@
-//! How much processor time a thread, or another process of this machine, has used.
+//! How much processor time a thread, or another process of this machine, has used, and how much the host took away.
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
@@ -16,10 +16,14 @@ pub(crate) fn of_this_thread() -> Option<Duration> {
 
 /// The share of a processor that this process uses while the caller sleeps for `time`.
 pub(crate) fn share_while_asleep(time: Duration) -> f64 {
+    share_during(|| std::thread::sleep(time)).1
+}
+
+/// The result of `work`, and the processors that this process kept busy meanwhile.
+pub(crate) fn share_during<T>(work: impl FnOnce() -> T) -> (T, f64) {
     let used = || Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
-    let before = used();
-    std::thread::sleep(time);
-    used().saturating_sub(before).as_secs_f64() / time.as_secs_f64()
+    let (before, started) = (used(), Instant::now());
+    (work(), used().saturating_sub(before).div_duration_f64(started.elapsed()))
 }
 
 /// Processor time that a process has used so far, all its threads together, in steps of 10 ms. `None` if it is gone.
@@ -34,6 +38,29 @@ fn ticks_in(stat: &str) -> Option<u64> {
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
     let mut next = || fields.next()?.parse::<u64>().ok();
     Some(next()? + next()?)
+}
+
+/// The machine's ticks so far: those that the hypervisor gave to other guests, and all.
+#[derive(Clone, Copy)]
+pub struct Steal {
+    stolen: u64,
+    all: u64,
+}
+
+impl Steal {
+    /// Zero where the kernel does not report them.
+    pub fn now() -> Steal {
+        let text = fs::read_to_string("/proc/stat").unwrap_or_default();
+        // User, nice, system, idle, iowait, irq, softirq and steal.
+        let ticks: Vec<u64> = text.split_ascii_whitespace().skip(1).take(8).filter_map(|it| it.parse().ok()).collect();
+        Steal { stolen: ticks.get(7).copied().unwrap_or(0), all: ticks.iter().sum() }
+    }
+
+    /// The share that the host has taken since.
+    pub fn percent_since(self) -> f64 {
+        let now = Steal::now();
+        100.0 * now.stolen.saturating_sub(self.stolen) as f64 / now.all.saturating_sub(self.all).max(1) as f64
+    }
 }
 
 #[cfg(test)]

@@ -45,6 +45,8 @@ mod target;
 mod timer;
 mod watch;
 
+#[doc(hidden)]
+pub use cpu::Steal;
 pub use embedded_driver::{EmbeddedTarget, drive_embedded};
 pub use error::{Error, Failed};
 pub use load::{Arrival, Commits, Kind, Load, LoadError};

@@ -35,21 +35,24 @@ const NAPS_END: Duration = Duration::from_millis(5);
 
 /// A way to wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Wait {
+pub enum Wait {
+    /// Until the next event.
     Sleep,
+    /// Yield, and look again.
     Poll,
+    /// Ignore requests for a moment.
     Nap,
 }
 
 /// The recent history of the loop's waits.
 #[derive(Default)]
-pub(super) struct Waiting {
+pub struct Waiting {
     /// Whether it may poll, and whether it may nap. Neither in a simulation, where no time would pass.
-    pub may_poll: bool,
-    pub may_nap: bool,
+    pub(super) may_poll: bool,
+    pub(super) may_nap: bool,
     /// Workers have connections, and need the processors.
-    pub has_workers: bool,
-    pub meter: LoadMeter,
+    pub(super) has_workers: bool,
+    pub(super) meter: LoadMeter,
     /// About the lower quartile of recent syncs.
     usual_sync: Duration,
     /// The end of the last turn that had work; `None` during such a turn.
@@ -66,6 +69,11 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
+    /// For the baseline of a benchmark, which must poll when a server would.
+    pub fn polling() -> Waiting {
+        Waiting { may_poll: true, ..Waiting::default() }
+    }
+
     /// Chooses how to wait. `write` is the start of the write in flight.
     pub fn choose(&mut self, now: Duration, write: Option<Duration>) -> Wait {
         let idle_since = *self.idle_since.get_or_insert(now);

@@ -1,7 +1,8 @@
 //! The network baseline: an echo server with configurable request and reply sizes, and its load generator.
 //!
 //! Both are structured like the real ones: one thread and one poll, which reads all input of a socket and sends all
-//! replies in one write. A frame carries only its own length and that of the reply it wants.
+//! replies in one write. The server busy-polls by the same rules.
+//! A frame carries only its own length and that of the reply it wants.
 
 mod client;
 
@@ -11,12 +12,13 @@ pub(crate) use client::echo_open;
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use mio::event::Source;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
+use seriatim_net::{Wait, Waiting};
 
 use super::sync_write::SyncFile;
 
@@ -108,12 +110,19 @@ impl Drop for EchoServer {
 fn serve(mut poll: Poll, listener: &TcpListener, mut log: Option<SyncFile>) -> io::Result<()> {
     let mut events = Events::with_capacity(1024);
     let (mut ends, mut waiting): (Vec<Option<End>>, _) = (Vec::new(), Vec::new());
+    let (started, mut waits) = (Instant::now(), Waiting::polling());
     loop {
-        match poll.poll(&mut events, None) {
+        let polls = waits.choose(started.elapsed(), None) == Wait::Poll;
+        if polls {
+            std::thread::yield_now();
+        }
+        match poll.poll(&mut events, polls.then_some(Duration::ZERO)) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             polled => polled?,
         }
-        let mut received = 0;
+        let (now, mut received) = (started.elapsed(), 0);
+        waits.woke(now, !events.is_empty(), false);
+        waits.sample(now);
         for event in &events {
             match event.token() {
                 STOP => return Ok(()),

@@ -81,6 +81,12 @@ impl SyncFile {
         Ok(SyncFile { file, blocks, next: 0, path, ring, bytes })
     }
 
+    /// Busy-polls for the end of each write, which only io_uring can.
+    pub(crate) fn polled(mut self, polls: bool) -> SyncFile {
+        self.ring.iter_mut().for_each(|ring| ring.polls = polls);
+        self
+    }
+
     /// Makes `writes` sequential synced writes of `bytes` each, rounded up to whole blocks and at most
     /// [`WRITE_BYTES_MAX`].
     ///

@@ -215,21 +215,30 @@ fn against_usual(
     })
 }
 
-/// P12: two threads against one, on one sequencer, with `TURN` transactions in a turn.
+/// P12: two threads on one sequencer, against two with one each.
+pub(super) fn shared(pass: &mut Pass<'_>) -> Result<(), Error> {
+    against_separate(pass, 2, 16)
+}
+
+/// Two threads on one sequencer against one thread, with `TURN` transactions in a turn.
 pub(super) fn two_threads<const TURN: usize>(pass: &mut Pass<'_>) -> Result<(), Error> {
+    against_separate(pass, 1, TURN)
+}
+
+/// The baseline has so many threads, each with a sequencer of its own.
+fn against_separate(pass: &mut Pass<'_>, separate: u64, turn: usize) -> Result<(), Error> {
     let Sizes { side, mut seed, .. } = pass.sizes;
-    let sequencer = half_full(seed)?;
-    let turns = |seed, time| {
-        let mut driver = Driver::new(&sequencer, seed, WRITES);
-        rate(time, TURN, || driver.turn(TURN))
+    let sequencers = (0..separate).map(|_| half_full(seed)).collect::<Result<Vec<_>, _>>()?;
+    let mut on = |threads, used, time| {
+        seed += threads;
+        sum_on(threads, |thread| {
+            let mut driver = Driver::new(&sequencers[(thread % used) as usize], seed_of(seed, 10 + thread), WRITES);
+            rate(time, turn, || driver.turn(turn))
+        })
     };
     // Until the log in memory reuses its segments, the log writer spends half of its time in page faults.
-    turns(seed_of(seed, 9), 8 * side)?;
-    let mut on = |threads| {
-        seed += threads;
-        sum_on(threads, |thread| turns(seed_of(seed, 10 + thread), side))
-    };
-    pass.rounds(|| Ok(Round { baseline: on(1)?, product: on(2)? }))
+    on(separate, separate, 8 * side)?;
+    pass.rounds(|| Ok(Round { baseline: on(separate, separate, side)?, product: on(2, 1, side)? }))
 }
 
 /// P7: bytes of the log for each transaction, without the padding of its groups.

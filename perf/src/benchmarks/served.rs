@@ -139,18 +139,23 @@ pub(super) fn two_threads(pass: &mut Pass<'_>) -> Result<(), Error> {
 /// P6: one commit at a time against one synced write and one round trip.
 pub(super) fn one_commit(pass: &mut Pass<'_>) -> Result<(), Error> {
     let (server, echo_server) = (LocalServer::start()?, EchoServer::start().map_err(io)?);
-    let (mut file, way) = quickest(&server.directory)?;
+    let (mut file, way) = quickest_with(&server.directory, true)?;
     let mut load = Load { connections: 1, depth: 1, ..pass.load() };
     let mut same = EchoLoad { time: load.measured / 2, ..echo_load(&load, &server.drive(&load)?, 2) };
     // The begin's round trip is no part of a commit's latency.
     same.steps.truncate(1);
     let writes = (same.time.as_micros() / 150).max(100) as u64;
-    let (mut synced, mut echoed) = (0.0, 0.0);
+    let (mut synced, mut echoed, mut busy) = (0.0, 0.0, [0.0; 3]);
     pass.rounds(|| {
-        synced = file.write(BLOCK_BYTES, writes).map_err(io)?.latency_ns.value_at_quantile(0.5) as f64 / 1e3;
-        echoed = echo(echo_server.address(), &same).map_err(io)?.latency_ns.value_at_quantile(0.5) as f64 / 1e3;
+        let (written, answered);
+        (written, busy[0]) = cpu::share_during(|| file.write(BLOCK_BYTES, writes));
+        (answered, busy[1]) = cpu::share_during(|| echo(echo_server.address(), &same));
+        synced = written.map_err(io)?.latency_ns.value_at_quantile(0.5) as f64 / 1e3;
+        echoed = answered.map_err(io)?.latency_ns.value_at_quantile(0.5) as f64 / 1e3;
         for _ in 0..ATTEMPTS {
-            if let Some(latency) = server.drive(load.reseeded())?.commit_us {
+            let report;
+            (report, busy[2]) = cpu::share_during(|| server.drive(load.reseeded()));
+            if let Some(latency) = report?.commit_us {
                 return Ok(Round { baseline: synced + echoed, product: latency.p50 });
             }
         }
@@ -159,18 +164,24 @@ pub(super) fn one_commit(pass: &mut Pass<'_>) -> Result<(), Error> {
     // Right after the load, when the server is most inclined to poll.
     let idle = 100.0 * cpu::share_while_asleep(3 * load.measured);
     let last = format!("last baseline round: write {synced:.0} us ({way}), echo {echoed:.0} us");
-    pass.note(format!("{last}; idle, the server takes {idle:.2} % of a processor"));
+    let busy = format!("busy processors: write {:.2}, echo {:.2}, commits {:.2}", busy[0], busy[1], busy[2]);
+    pass.note(format!("{last}; {busy}; idle, the server takes {idle:.2} % of a processor"));
     Ok(())
 }
 
 /// Finds the fastest write method as a server does, in three interleaved rounds.
 pub(super) fn quickest(directory: &TempDir) -> Result<(SyncFile, String), Error> {
+    quickest_with(directory, false)
+}
+
+/// A server polls for its writes only while it has time to spare.
+fn quickest_with(directory: &TempDir, polls: bool) -> Result<(SyncFile, String), Error> {
     let mut ways = Vec::new();
     for (engine, path) in WAYS {
         let file = directory.path().join(format!("baseline-{engine:?}-{path:?}"));
         // Direct I/O or io_uring may be unavailable; only the first method is required.
         match SyncFile::create(&file, SYNC_FILE_BYTES, path, engine) {
-            Ok(file) => ways.push((file, Vec::new(), (engine, path))),
+            Ok(file) => ways.push((file.polled(polls), Vec::new(), (engine, path))),
             Err(source) if ways.is_empty() => return Err(io(source)),
             Err(_) => {}
         }

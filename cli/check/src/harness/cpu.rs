@@ -1,4 +1,4 @@
-//! The CPU time of local processes, in seconds, and the time that a hypervisor takes away.
+//! The CPU time of local processes, in seconds.
 
 use std::{fs, io};
 
@@ -43,25 +43,4 @@ fn stat(pid: u32, field: usize) -> Option<u64> {
     // The name, in brackets, may hold anything.
     let line = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     line.rsplit_once(')')?.1.split_ascii_whitespace().nth(field)?.parse().ok()
-}
-
-/// The machine's ticks so far: those that the hypervisor gave to other guests, and all.
-#[derive(Clone, Copy)]
-pub struct Steal {
-    stolen: u64,
-    all: u64,
-}
-
-impl Steal {
-    pub fn now() -> Steal {
-        let text = fs::read_to_string("/proc/stat").unwrap_or_default();
-        // User, nice, system, idle, iowait, irq, softirq and steal.
-        let ticks: Vec<u64> = text.split_ascii_whitespace().skip(1).take(8).filter_map(|it| it.parse().ok()).collect();
-        Steal { stolen: ticks.get(7).copied().unwrap_or(0), all: ticks.iter().sum() }
-    }
-
-    pub fn percent_since(self) -> f64 {
-        let now = Steal::now();
-        100.0 * now.stolen.saturating_sub(self.stolen) as f64 / now.all.saturating_sub(self.all).max(1) as f64
-    }
 }

@@ -13,10 +13,10 @@ use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::note;
 use seriatim_kv::Error;
+use seriatim_perf::Steal;
 
 use super::{Step, microseconds, repeat};
 use crate::error::{CheckError, running};
-use crate::harness::cpu::Steal;
 use crate::harness::run::Run;
 
 /// A side is idle if it uses less than [`IDLE_SHARE`] of a processor for this long.

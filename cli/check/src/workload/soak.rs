@@ -11,13 +11,13 @@ use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{Outcome, OutputArgs, note};
 use seriatim_kv::{Db, Error, SNAPSHOT_AGE_MAX, Table, Tx};
+use seriatim_perf::Steal;
 
 use super::database::{Database, DatabaseArgs};
 use super::rows::{key, read, value};
 use super::{audit, microseconds};
 use crate::error::{CheckError, running};
 use crate::harness::args::{CommonArgs, SeedArgs};
-use crate::harness::cpu::Steal;
 use crate::harness::report::{median, usage_error, verdict};
 use crate::harness::run::{Run, run_and_print};
 use crate::harness::threads::alongside;

@@ -17,13 +17,15 @@ pub(super) struct Ring {
     ring: IoUring,
     /// Never freed: the kernel may still read it after a failed wait for the completion.
     bytes: &'static [u8],
+    /// Whether it busy-polls for completions.
+    pub polls: bool,
 }
 
 impl Ring {
     /// # Errors
     /// If the kernel or a filter denies io_uring.
     pub fn new(bytes: &'static [u8]) -> io::Result<Ring> {
-        Ok(Ring { ring: IoUring::new(REQUESTS)?, bytes })
+        Ok(Ring { ring: IoUring::new(REQUESTS)?, bytes, polls: false })
     }
 
     /// Writes the first `length` bytes, syncs them, and waits for both.
@@ -49,9 +51,12 @@ impl Ring {
         }
         let mut answers = Vec::new();
         while answers.len() < requests.len() {
-            match self.ring.submit_and_wait(requests.len() - answers.len()) {
+            match self.ring.submit_and_wait(if self.polls { 0 } else { requests.len() - answers.len() }) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 submitted => drop(submitted?),
+            }
+            while self.polls && self.ring.submission().is_empty() && self.ring.completion().is_empty() {
+                std::thread::yield_now();
             }
             answers.extend(self.ring.completion().map(|answer| answer.result()));
         }
