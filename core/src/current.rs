@@ -4,37 +4,34 @@
 //! and unpins. So by the time a replaced snapshot is reclaimed, every begin that used it has a slot in the ring. Until
 //! those events are published too, the snapshot holds back the visibility bound ([`Replacer::settled_floor`]).
 //!
+//! Replaced snapshots go to the collector in batches, since a flush costs more than a commit. Until then the publisher keeps
+//! them: in the collector's bag of a thread that goes idle they would hold the bound for ever.
+//!
 //! | field | written by | read by | pair |
 //! |---|---|---|---|
 //! | `cell` | the publisher only | every begin | A: Release/Acquire; the reader sees all that preceded the snapshot |
-//! | `reclaimed` | the epoch's destructor | the publisher | B: Release/Acquire; its begins are in the ring |
+//! | `reclaimed` | a batch's destructor | the publisher | B: Release/Acquire; its begins are in the ring |
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crossbeam_epoch::{Atomic, Guard, Owned, pin};
+use crossbeam_epoch::{Atomic, Guard, Owned, pin, unprotected};
 
-use crate::pointer::WritePointer;
+use crate::pointer::{CommitNumber, WritePointer};
 use crate::ring::Ticket;
 use crate::snapshot::Snapshot;
 use crate::sync::{AtomicBool, Ordering};
 
-/// Maximum number of replaced snapshots that are tracked separately. Beyond it, the oldest are merged.
+/// Maximum number of batches that are tracked separately. Beyond it, the oldest are merged.
 const REPLACED_MAX: usize = 1024;
+/// The snapshots of a full batch, and its commits: large groups replace many pages, which are best reused at once.
+const BATCH_MAX: usize = 16;
 
-/// A published snapshot with its reclamation flag.
+/// A published snapshot.
 pub(crate) struct Entry {
     pub(crate) snapshot: Arc<Snapshot>,
     /// The greatest version settled for it.
     pub(crate) settled: WritePointer,
-    reclaimed: Arc<AtomicBool>,
-}
-
-impl Drop for Entry {
-    fn drop(&mut self) {
-        // Release, pair B: every thread that could load this entry has unpinned, and its work happened before.
-        self.reclaimed.store(true, Ordering::Release);
-    }
 }
 
 /// The readers' side.
@@ -45,28 +42,31 @@ pub(crate) struct Current {
 /// The publisher's side. Only [`current`] creates it, so there is exactly one.
 pub(crate) struct Replacer {
     settled: WritePointer,
-    reclaimed: Arc<AtomicBool>,
-    /// Replaced snapshots that an unpublished begin may still use, oldest first.
+    /// Replaced entries, which begins may still be reading. Only the collector may drop them.
+    batch: Vec<Atomic<Entry>>,
+    /// The settled version and the last commit of the first of them.
+    batch_from: (WritePointer, CommitNumber),
+    /// Earlier batches that an unpublished begin may still use, oldest first.
     replaced: VecDeque<Replaced>,
 }
 
 struct Replaced {
     settled: WritePointer,
     reclaimed: Arc<AtomicBool>,
-    /// Set after reclamation: begins that used the snapshot have tickets below this one.
+    /// Set after reclamation: begins that used its snapshots have tickets below this one.
     begins_below: Option<Ticket>,
 }
 
 pub(crate) fn current(snapshot: Arc<Snapshot>) -> (Current, Replacer) {
     let entry = Entry::new(snapshot);
-    let replacer = Replacer { settled: entry.settled, reclaimed: entry.reclaimed.clone(), replaced: VecDeque::new() };
+    let (settled, batch_from) = (entry.settled, (entry.settled, entry.snapshot.csn));
+    let replacer = Replacer { settled, batch: Vec::with_capacity(BATCH_MAX), batch_from, replaced: VecDeque::new() };
     (Current { cell: Atomic::new(entry) }, replacer)
 }
 
 impl Entry {
     fn new(snapshot: Arc<Snapshot>) -> Entry {
-        let settled = snapshot.settled();
-        Entry { snapshot, settled, reclaimed: Arc::new(AtomicBool::new(false)) }
+        Entry { settled: snapshot.settled(), snapshot }
     }
 }
 
@@ -84,19 +84,42 @@ impl Current {
     pub(crate) fn replace(&self, replacer: &mut Replacer, snapshot: Arc<Snapshot>) {
         let entry = Entry::new(snapshot);
         assert!(entry.settled >= replacer.settled, "settled versions went back");
-        let old_reclaimed = std::mem::replace(&mut replacer.reclaimed, entry.reclaimed.clone());
-        let old_settled = std::mem::replace(&mut replacer.settled, entry.settled);
-        replacer.remember(Replaced { settled: old_settled, reclaimed: old_reclaimed, begins_below: None });
-        let guard = pin();
+        replacer.settled = entry.settled;
+        // SAFETY: only the one replacer retires entries, and it has not retired the current one.
+        let guard = unsafe { unprotected() };
+        let old = self.load(guard);
+        if replacer.batch.is_empty() {
+            replacer.batch_from = (old.settled, old.snapshot.csn);
+        }
+        // An invalid set can be large, and should not be kept in many versions.
+        let is_large = entry.snapshot.csn.0.saturating_sub(replacer.batch_from.1.0) >= BATCH_MAX as u64
+            || !Arc::ptr_eq(&entry.snapshot.invalid, &old.snapshot.invalid);
         // AcqRel, pair A: a thread that sees this snapshot also sees the allocation of its finished pointers.
-        let old = self.cell.swap(Owned::new(entry), Ordering::AcqRel, &guard);
-        // SAFETY: this swap removed `old` from the cell, so it is retired once and no later load can return it.
-        unsafe { guard.defer_destroy(old) };
-        guard.flush();
+        replacer.batch.push(self.cell.swap(Owned::new(entry), Ordering::AcqRel, guard).into());
+        if is_large || replacer.batch.len() == BATCH_MAX {
+            replacer.retire();
+        }
     }
 }
 
 impl Replacer {
+    /// Hands the batch to the collector.
+    fn retire(&mut self) {
+        if self.batch.is_empty() {
+            return;
+        }
+        let (batch, reclaimed) = (self.batch.split_off(0), Arc::new(AtomicBool::new(false)));
+        self.remember(Replaced { settled: self.batch_from.0, reclaimed: reclaimed.clone(), begins_below: None });
+        let guard = pin();
+        guard.defer(move || {
+            // SAFETY: each was swapped out of the cell once, before this was deferred, so no thread can still read it.
+            batch.into_iter().for_each(|entry| drop(unsafe { entry.into_owned() }));
+            // Release, pair B: every thread that could load these entries has unpinned, and its work happened before.
+            reclaimed.store(true, Ordering::Release);
+        });
+        guard.flush();
+    }
+
     fn remember(&mut self, replaced: Replaced) {
         self.replaced.push_back(replaced);
         if self.replaced.len() > REPLACED_MAX {
@@ -113,6 +136,7 @@ impl Replacer {
         published: Option<Ticket>,
         next_ticket: impl FnOnce() -> Ticket,
     ) -> WritePointer {
+        self.retire();
         // Reclamation advances only when threads pin, and this may be the only active thread.
         pin().flush();
         // Read the flags before the ring, so that the ticket is above every begin on a reclaimed snapshot.
@@ -133,6 +157,12 @@ impl Replacer {
         }
         // Settled versions only grow from snapshot to snapshot, so the oldest has the smallest.
         self.replaced.front().map_or(self.settled, |oldest| oldest.settled)
+    }
+}
+
+impl Drop for Replacer {
+    fn drop(&mut self) {
+        self.retire();
     }
 }
 
