@@ -338,11 +338,13 @@ impl Cells<'_> {
         Probe { slot: lightest as usize % SLOTS, is_there: lightest < 0, csn }
     }
 
+    #[inline]
     fn word(&self, index: usize) -> u64 {
         // Relaxed, here and below: covered by the claim.
         self.0[index].load(Ordering::Relaxed)
     }
 
+    #[inline]
     fn set_word(&self, index: usize, value: u64) {
         self.0[index].store(value, Ordering::Relaxed);
     }
@@ -352,6 +354,7 @@ impl Cells<'_> {
         CommitNumber(self.word(0) >> 1)
     }
 
+    #[inline]
     fn raise_mark(&self, csn: CommitNumber) {
         let word = self.word(0);
         self.set_word(0, word.max(csn.0 << 1 | word & 1));
@@ -368,11 +371,13 @@ impl Cells<'_> {
         }
     }
 
+    #[inline]
     fn distances(&self) -> [u32; SLOTS] {
         let (low, high) = (self.word(DISTANCES), self.word(DISTANCES + 1));
         [low as u32, (low >> 32) as u32, high as u32, (high >> 32) as u32]
     }
 
+    #[inline]
     fn set_distance(&self, slot: usize, distance: u32) {
         let (word, shift) = (DISTANCES + slot / 2, 32 * (slot % 2));
         self.set_word(word, self.word(word) & !(u64::from(u32::MAX) << shift) | u64::from(distance) << shift);

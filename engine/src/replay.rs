@@ -9,6 +9,9 @@ use seriatim_wal::{Group, Lsn, Records};
 
 use crate::failure::{ReplayError, StartError};
 
+/// Prefetch distance in the conflict index. A processor drops the prefetches that it has no room for.
+const IDS_AHEAD: usize = 16;
+
 /// Takes a group's time into the published state, and returns the records to apply.
 pub(crate) fn enter_group<'g>(published: &mut Published, group: &Group<'g>) -> Records<'g> {
     // Its events were decided at this time or before.
@@ -63,21 +66,24 @@ pub(crate) fn apply_event(
 
 /// Adds the commits of a group to the conflict index.
 pub(crate) fn index_commits(conflicts: &mut RecoveredConflicts, group: &Group<'_>) -> Result<(), (Lsn, ReplayError)> {
-    let mut commits = 0;
-    for_each_stored(group, |stored| {
-        commits += stored.commits();
-        if let Stored::Whole(_, ids) = stored {
-            conflicts.prefetch(ids.iter());
+    let all = stored_in(group)?;
+    let mut csn = CommitNumber(group.stamp().commits - all.iter().map(Stored::commits).sum::<u64>());
+    let (mut ahead, mut prefetched_ids, mut due_ids) = (all.iter(), 0, IDS_AHEAD);
+    for stored in &all {
+        due_ids += stored.ids().iter().len();
+        while prefetched_ids < due_ids
+            && let Some(later) = ahead.next()
+        {
+            conflicts.prefetch(later.ids().iter());
+            prefetched_ids += later.ids().iter().len();
         }
-    })?;
-    let mut csn = CommitNumber(group.stamp().commits - commits);
-    for_each_stored(group, |stored| {
         csn.0 += stored.commits();
-        match stored {
+        match *stored {
             Stored::Whole(tx, ids) => conflicts.remember(csn, tx, ids.iter()),
             Stored::Sliced(record) => conflicts.remember_sliced(csn, record),
         }
-    })
+    }
+    Ok(())
 }
 
 /// Adds only the slices of a group, for a commit in a later group.
@@ -96,26 +102,31 @@ enum Stored<'g> {
 }
 
 impl Stored<'_> {
+    /// The IDs that enter the index at once.
+    fn ids(&self) -> IdBytes<'_> {
+        if let Stored::Whole(_, ids) = self { *ids } else { IdBytes::new(&[]) }
+    }
+
     fn commits(&self) -> u64 {
         u64::from(!matches!(self, Stored::Sliced(SliceRecord::Slice { .. })))
     }
 }
 
-fn for_each_stored(group: &Group<'_>, mut each: impl FnMut(Stored<'_>)) -> Result<(), (Lsn, ReplayError)> {
-    let mut context = PointerContext::default();
+fn stored_in<'g>(group: &Group<'g>) -> Result<Vec<Stored<'g>>, (Lsn, ReplayError)> {
+    let (mut context, mut all) = (PointerContext::default(), Vec::with_capacity(group.header().records as usize));
     // A standalone log can hold Raft votes from an unfinished conversion to a cluster member.
     let may_store = |kind| kind != EventKind::RaftVote as u8 && !FeedRecord::has_kind(kind);
     for record in group.records().filter(|record| may_store(record.kind)) {
         let unreadable = |error: EventError| (record.lsn, error.into());
         if SliceRecord::has_kind(record.kind) {
-            each(Stored::Sliced(SliceRecord::decode(record.kind, record.payload).map_err(unreadable)?));
+            all.push(Stored::Sliced(SliceRecord::decode(record.kind, record.payload).map_err(unreadable)?));
         } else if let Event::Commit { tx, stored } =
             Event::decode(record.kind, record.payload, &mut context).map_err(unreadable)?
         {
-            each(Stored::Whole(tx, stored));
+            all.push(Stored::Whole(tx, stored));
         }
     }
-    Ok(())
+    Ok(all)
 }
 
 pub(crate) fn replay_error((lsn, source): (Lsn, ReplayError)) -> StartError {
