@@ -24,8 +24,10 @@ pub(crate) const WORD_POINTERS: u64 = u64::BITS as u64;
 /// Open transactions, indexed by pointer and by deadline.
 #[derive(Clone, Debug, Default)]
 pub struct OpenSet {
-    /// The words that have an open transaction, by number.
+    /// The words that have an open transaction, by number, and `kept`.
     words: FxHashMap<u64, Word>,
+    /// The word that became empty last. With one transaction at a time, the next begin needs it again.
+    kept: u64,
     /// Each word's `due` and number.
     timers: BTreeSet<(u64, u64)>,
     len: usize,
@@ -147,16 +149,22 @@ impl OpenSet {
         word.open &= !ended;
         self.len -= count as usize;
         if word.open == 0 {
-            self.remove_word(number);
+            word.blocks.clear();
+            if number != self.kept {
+                self.keep(number);
+            }
         } else if word.blocks.len() > 2 {
             word.shrink();
         }
         true
     }
 
-    fn remove_word(&mut self, number: u64) {
-        if let Some(word) = self.words.remove(&number) {
-            self.timers.remove(&(word.due, number));
+    fn keep(&mut self, number: u64) {
+        let before = std::mem::replace(&mut self.kept, number);
+        if let Entry::Occupied(word) = self.words.entry(before)
+            && word.get().open == 0
+        {
+            self.timers.remove(&(word.remove().due, before));
         }
     }
 
@@ -360,6 +368,7 @@ mod tests {
             }
             assert!(set.iter().all(|open| model.contains_key(&open.tx.0)));
             model.keys().for_each(|tx| assert!(set.remove(WritePointer(*tx)).is_some()));
+            set.keep(u64::MAX);
             assert!(set.timers.is_empty() && set.words.is_empty(), "seed {seed}: a timer or a word leaked");
         }
     }

@@ -248,6 +248,7 @@ impl Consumer {
     }
 
     /// Removes the next event, if its slot is filled.
+    #[inline]
     fn pop(&mut self) -> Option<(Ticket, Option<Decided>)> {
         let slot = self.ring.slot(self.next);
         // Acquire, pair C: the stamp publishes the event.

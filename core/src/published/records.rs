@@ -86,11 +86,13 @@ impl Published {
     }
 
     /// Applies ends whose records precede the record `next`.
+    #[inline]
     fn apply_ends(&mut self, ends: Ends, next: u64, each: &mut dyn FnMut(Effect)) -> Result<(), (u64, ApplyError)> {
+        if ends.first == ends.end { Ok(()) } else { self.apply_range(ends, next, each) }
+    }
+
+    fn apply_range(&mut self, ends: Ends, next: u64, each: &mut dyn FnMut(Effect)) -> Result<(), (u64, ApplyError)> {
         let Ends { kind, first, end } = ends;
-        if first == end {
-            return Ok(());
-        }
         let has_checkpoints = !self.checkpoints.is_empty() && (first..end).any(|tx| self.checkpoints.contains_key(&tx));
         if has_checkpoints || !self.open.remove_range(first..end) {
             return self.apply_singly(ends, next, each);
