@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::field::{
     BLOCK_BYTES, is_sealed, put_u16, put_u32, put_u64, put_u128, seal, u16_at, u32_at, u64_at, u128_at,
@@ -218,7 +218,7 @@ pub(crate) const fn padded_group_bytes(payload_bytes: usize) -> usize {
 }
 
 pub(crate) fn digest(header: &[u8], payload: &[u8]) -> Digest {
-    let mut hasher = Xxh3::new();
+    let mut hasher = Xxh3Default::new();
     hasher.update(&header[..DIGESTED_BYTES]);
     hasher.update(payload);
     Digest(hasher.digest128())
@@ -294,6 +294,7 @@ pub struct Group<'a> {
 }
 
 impl<'a> Group<'a> {
+    #[inline]
     pub(crate) fn new(header: GroupHeader, payload: &'a [u8], after: Lsn) -> Group<'a> {
         assert_eq!(header.payload_bytes as usize, payload.len(), "payload of {:?}", header.first);
         Group { header, payload, after }
@@ -310,6 +311,7 @@ impl<'a> Group<'a> {
     }
 
     /// Its records in order; in recovery without those that the image covers.
+    #[inline]
     pub fn records(&self) -> Records<'a> {
         Records::new(self.header.first, self.payload).after(self.after)
     }

@@ -485,7 +485,9 @@ impl<S: Storage> Log<S> {
             if in_flight && written.is_none() {
                 written = self.storage.written(Wait::No);
             }
-            self.maintain(Wait::No);
+            if self.take_finished(Wait::No) {
+                self.maintain(Wait::No);
+            }
         }
         written
     }

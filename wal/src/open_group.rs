@@ -50,11 +50,13 @@ impl OpenGroup {
     }
 
     /// Its record bytes after appending `payload`.
+    #[inline]
     pub(crate) fn bytes_with(&self, payload: &[u8]) -> usize {
         self.payload_bytes + record_bytes(payload.len())
     }
 
     /// Appends a record. The caller has checked that it fits.
+    #[inline]
     pub(crate) fn push(&mut self, kind: u8, payload: &[u8]) {
         put_record(&mut self.buffer[PAYLOAD_AT + self.payload_bytes..], kind, payload);
         self.payload_bytes = self.bytes_with(payload);
@@ -116,14 +118,17 @@ impl OpenGroup {
         (header, 0..end)
     }
 
-    /// Starts the next group in `buffer`, which last held `before`, and returns this group's buffer.
+    /// Starts the next group in `buffer`, which last held `before`, and returns this sealed group's buffer.
+    #[inline]
     pub(crate) fn hand_over(&mut self, buffer: Buffer, before: Option<GroupHeader>) -> Buffer {
+        self.buffer.zeros_from = PAYLOAD_AT + self.payload_bytes;
         let next = OpenGroup::new(buffer, before, self.last().plus(1));
         std::mem::replace(self, next).buffer
     }
 }
 
 /// The records of a group that was sealed in `buffer`.
+#[inline]
 pub(crate) fn payload_in<'a>(buffer: &'a Buffer, header: &GroupHeader) -> &'a [u8] {
     &buffer[PAYLOAD_AT..][..header.payload_bytes as usize]
 }

@@ -17,6 +17,7 @@ pub struct Record<'a> {
 pub(crate) const RECORD_OVERHEAD_MAX: usize = 6;
 
 /// The encoded size of a record.
+#[inline]
 pub(crate) fn record_bytes(payload_bytes: usize) -> usize {
     let length_bytes = match payload_bytes {
         0..0x80 => 1,
@@ -29,6 +30,7 @@ pub(crate) fn record_bytes(payload_bytes: usize) -> usize {
 }
 
 /// Writes a record at the front of `out`, which holds [`record_bytes`] at least.
+#[inline]
 pub(crate) fn put_record(out: &mut [u8], kind: u8, payload: &[u8]) {
     out[0] = kind;
     let mut at = 1;

@@ -12,6 +12,8 @@ use memmap2::MmapMut;
 pub struct Buffer {
     memory: MmapMut,
     index: usize,
+    /// Only zeros follow from here, until the buffer is changed.
+    pub(crate) zeros_from: usize,
 }
 
 impl Buffer {
@@ -20,7 +22,7 @@ impl Buffer {
     /// # Errors
     /// If there is no memory.
     pub fn new(index: usize, bytes: usize) -> io::Result<Buffer> {
-        Ok(Buffer { memory: MmapMut::map_anon(bytes)?, index })
+        Ok(Buffer { memory: MmapMut::map_anon(bytes)?, index, zeros_from: 0 })
     }
 
     /// Which of the writer's buffers this is, from 0.
@@ -39,6 +41,7 @@ impl Deref for Buffer {
 
 impl DerefMut for Buffer {
     fn deref_mut(&mut self) -> &mut [u8] {
+        self.zeros_from = usize::MAX;
         &mut self.memory
     }
 }

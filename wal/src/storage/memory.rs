@@ -161,7 +161,8 @@ impl Directory {
 
     fn write(&mut self, write: &SegmentWrite) -> io::Result<()> {
         let file = self.files.get_mut(&FileName::Segment(write.segment)).ok_or(io::ErrorKind::NotFound)?;
-        file.write(write.offset as usize, &write.buffer[write.range.clone()])
+        let zeros_from = write.buffer.zeros_from.saturating_sub(write.range.start);
+        file.write_padded(write.offset as usize, &write.buffer[write.range.clone()], zeros_from)
     }
 }
 

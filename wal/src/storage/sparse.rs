@@ -7,6 +7,8 @@ use std::io;
 
 use crate::field::BLOCK_BYTES;
 
+const LINE_BYTES: usize = 64;
+
 #[derive(Clone)]
 pub(crate) struct SparseFile {
     blocks: Vec<Place>,
@@ -49,6 +51,12 @@ impl SparseFile {
     /// # Errors
     /// If the file is too short.
     pub(crate) fn write(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()> {
+        self.write_padded(offset, bytes, bytes.len())
+    }
+
+    /// The same, without reading the padding of zeros from `zeros_from` on.
+    pub(crate) fn write_padded(&mut self, offset: usize, bytes: &[u8], zeros_from: usize) -> io::Result<()> {
+        debug_assert!(bytes.get(zeros_from..).is_none_or(|padding| without_zeros(padding).is_empty()));
         let end = offset + bytes.len();
         assert!(offset.is_multiple_of(BLOCK_BYTES), "a write at {offset}, inside a block");
         assert!(end.is_multiple_of(BLOCK_BYTES) || end >= self.len, "a write up to {end}, inside a block");
@@ -56,7 +64,8 @@ impl SparseFile {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         for (index, block) in bytes.chunks(BLOCK_BYTES).enumerate() {
-            self.put(offset / BLOCK_BYTES + index, without_zeros(block));
+            let used = zeros_from.saturating_sub(index * BLOCK_BYTES).min(BLOCK_BYTES).next_multiple_of(LINE_BYTES);
+            self.put(offset / BLOCK_BYTES + index, without_zeros(&block[..used.min(block.len())]));
         }
         Ok(())
     }
@@ -107,7 +116,6 @@ impl From<&[u8]> for SparseFile {
 
 /// A block without its trailing all-zero cache lines.
 fn without_zeros(block: &[u8]) -> &[u8] {
-    const LINE_BYTES: usize = 64;
     let (lines, rest) = block.as_chunks::<LINE_BYTES>();
     if rest.iter().any(|byte| *byte != 0) {
         return block;
