@@ -142,6 +142,11 @@ impl Times {
         Anchor { now, read: self.read_at_look, clock_us: self.clock_us, is_slewing: self.slewing }
     }
 
+    /// The time without a new reading of the wall clock, if the last one is younger than `within`.
+    pub(crate) fn recent(&mut self, clock: &impl Clock, within: Duration) -> Option<Now> {
+        (self.monotonic(clock) < self.looked + within).then(|| self.now())
+    }
+
     /// Reads the clocks.
     pub fn look(&mut self, clock: &impl Clock) -> Now {
         let monotonic = self.monotonic(clock);
@@ -169,10 +174,14 @@ impl Times {
             self.slewing = false;
             info!("pointers have reached the wall clock again");
         }
+        self.now()
+    }
+
+    fn now(&self) -> Now {
         Now {
             wall_ms: self.wall_us / 1_000,
-            sequencer: self.sequencer_at_start.plus_ms((monotonic - self.started).as_millis() as u64),
-            monotonic,
+            sequencer: self.sequencer_at_start.plus_ms((self.monotonic - self.started).as_millis() as u64),
+            monotonic: self.monotonic,
         }
     }
 }

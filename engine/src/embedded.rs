@@ -268,9 +268,7 @@ impl Embedded {
         tx: WritePointer,
         submission: impl Into<Submission<'c>>,
     ) -> Result<CommitNumber, EmbeddedError<CommitError>> {
-        let shared = self.inner.shared.check_process()?;
-        let mut outcome = shared.commit_plain(&[(tx, submission.into())], &mut Scratch::default())?;
-        outcome.pop().expect("one outcome for one commit").map_err(EmbeddedError::Refused)
+        self.inner.shared.check_process()?.commit_one(tx, submission.into())?.map_err(EmbeddedError::Refused)
     }
 
     /// Decides many transactions, then waits once until all decisions are durable. Outcomes come in the same order.
@@ -283,7 +281,10 @@ impl Embedded {
         scratch: &mut Scratch,
     ) -> Result<Vec<Result<CommitNumber, CommitError>>, Failure> {
         let commits: Vec<_> = commits.into_iter().map(|(tx, submission)| (tx, submission.into())).collect();
-        self.inner.shared.check_process()?.commit_plain(&commits, scratch)
+        self.inner
+            .shared
+            .check_process()?
+            .commit_all(&commits, &[], scratch, |_| unreachable!("only writes are refused by a feed"))
     }
 
     /// Checks whether these changes would commit now, and keeps the set for a commit that names it by its digest

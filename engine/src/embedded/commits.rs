@@ -1,23 +1,38 @@
 //! Decides the commits of one call.
 
+use std::cell::Cell;
+
 use seriatim_core::feed::{FeedError, FeedWrites};
 use seriatim_core::{
-    Changes, CommitError, CommitNumber, Decision, Scratch, SequencerTime, Status, Submission, WritePointer,
+    Changes, CommitError, CommitNumber, Decision, Full, Scratch, SequencerTime, Status, Submission, WritePointer,
 };
 
 use super::Shared;
 use super::log_writer::Step;
-use crate::decide::{Answer, CommitAnswers, Commits, committed, not_in_progress};
+use crate::decide::{Answer, CommitAnswers, Commits, Progress, committed, not_in_progress};
 use crate::failure::Failure;
 
+const PREFETCHED_IDS_MAX: usize = 64;
+
+thread_local! {
+    /// For the calls that bring none.
+    static SCRATCH: Cell<Option<Box<Scratch>>> = const { Cell::new(None) };
+}
+
 impl Shared {
-    /// As [`Shared::commit_all`], without writes.
-    pub(super) fn commit_plain(
+    /// Decides one commit without writes, and waits until that is durable.
+    pub(super) fn commit_one(
         &self,
-        commits: &[(WritePointer, Submission<'_>)],
-        scratch: &mut Scratch,
-    ) -> Result<Vec<Result<CommitNumber, CommitError>>, Failure> {
-        self.commit_all(commits, &[], scratch, |_| unreachable!("only writes are refused by a feed"))
+        tx: WritePointer,
+        submission: Submission<'_>,
+    ) -> Result<Result<CommitNumber, CommitError>, Failure> {
+        if self.has_run_out_of_space() {
+            return Ok(Err(CommitError::Overloaded(Full::Disk)));
+        }
+        let mut scratch = SCRATCH.try_with(Cell::take).ok().flatten().unwrap_or_default();
+        let decision = self.commit_singly(self.now(), tx, submission, None, &mut scratch);
+        _ = SCRATCH.try_with(|kept| kept.set(Some(scratch)));
+        self.block_on(committed(self, tx, decision?.expect("only writes are refused by a feed")), not_in_progress)
     }
 
     /// Decides the commits in order, each with the writes at its index, and waits until all decisions are durable.
@@ -91,6 +106,7 @@ impl Shared {
     }
 
     /// Decides one commit. If the event ring is full, writes a group and tries again.
+    #[inline]
     fn commit_singly(
         &self,
         now: SequencerTime,
@@ -100,6 +116,10 @@ impl Shared {
         scratch: &mut Scratch,
     ) -> Result<Result<Decision, FeedError>, Failure> {
         if let Changes::Given(changes) = submission.changes {
+            // Claims are atomic operations, which would wait for one bucket after the other.
+            if changes.len() <= PREFETCHED_IDS_MAX {
+                self.core.prefetch(tx, submission.changes);
+            }
             self.note_large(tx, changes);
         }
         let decision = self.commit(now, tx, submission, writes, scratch)?;

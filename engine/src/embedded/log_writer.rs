@@ -14,6 +14,9 @@ use crate::failure::Failure;
 use crate::group_commit::GroupCommit;
 use crate::monitoring::counts::Histogram;
 
+/// Pointers follow the wall clock only to the millisecond.
+const WALL_CLOCK_EVERY: Duration = Duration::from_micros(500);
+
 /// The state behind the log writer's lock.
 pub(super) struct LogWriter {
     pub(super) group_commit: Box<GroupCommit<Box<dyn Storage>>>,
@@ -50,14 +53,15 @@ impl LogWriter {
     pub(super) fn step(&mut self, step: Step) -> Result<(), Failure> {
         let LogWriter { group_commit, times, clock, tracked, submitted_at, sync_time, .. } = self;
         let block = step == Step::Sync;
-        let now = times.look(clock);
+        let now = times.recent(clock, WALL_CLOCK_EVERY).unwrap_or_else(|| times.look(clock));
         // A log in memory has no sync to time, and reading the clock would slow it measurably.
         let is_timed = group_commit.log().is_durable();
         let note_sync = |group_commit: &mut GroupCommit<_>, took: Duration| {
             group_commit.note_synced(took);
             sync_time.note(took.as_micros() as u64);
         };
-        if group_commit.publish(now)? && is_timed {
+        // The log is polled below in any case. Only the append needs to know sooner that there is space again.
+        if (group_commit.is_in_flight() || group_commit.is_out_of_space()) && group_commit.publish(now)? && is_timed {
             note_sync(group_commit, now.monotonic.saturating_sub(*submitted_at));
         }
         group_commit.tick_after_use(now);

@@ -96,7 +96,9 @@ impl Appender {
     /// Queues events without a ticket, ahead of those that are still in the ring.
     #[inline]
     pub fn log_ahead(&mut self, events: Vec<Event>) {
-        self.queued.extend(events.into_iter().map(|event| (None, Decided::One(event))));
+        if !events.is_empty() {
+            self.queued.extend(events.into_iter().map(|event| (None, Decided::One(event))));
+        }
     }
 
     /// Appends events in order. False if some have to wait for the next group or for disk space.
@@ -111,7 +113,7 @@ impl Appender {
             self.start_group();
         }
         // Other threads may fill the ring as fast as it is drained.
-        let end = publisher.next_ticket();
+        let (end, mut is_first) = (publisher.next_ticket(), true);
         loop {
             while let Some((ticket, decided)) = self.queued.pop_front() {
                 match &decided {
@@ -137,11 +139,17 @@ impl Appender {
                 }
             }
             let queued = &mut self.queued;
-            if publisher.drained_to() < end {
+            let has_more = publisher.drained_to() < end;
+            if has_more {
                 publisher.drain_decided(DRAIN_EVENTS, |ticket, decided| enqueue(queued, ticket, decided));
             }
             // The drained events may name pointers beyond a worker's tick.
-            publisher.take_ticks().into_iter().rev().for_each(|tick| queued.push_front((None, Decided::One(tick))));
+            if std::mem::take(&mut is_first) || has_more {
+                let mut ticks = publisher.take_ticks();
+                while let Some(tick) = ticks.pop() {
+                    queued.push_front((None, Decided::One(tick)));
+                }
+            }
             if queued.is_empty() {
                 // Skips tickets that have no event, such as that of a begin that was refused late.
                 self.appended_to = publisher.drained_to().0;
