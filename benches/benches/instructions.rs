@@ -1,4 +1,4 @@
-//! Instruction counts of the hot paths under valgrind, most for a turn of 64 transactions. Counts do not depend on
+//! Instruction counts of the hot paths under valgrind, most for a turn of 64 transactions. Counts hardly depend on
 //! machine load, and a benchmark fails if it exceeds its limit.
 //!
 //! The baselines were measured with Rust 1.95 and glibc 2.36 on x86-64. If a change makes a path more expensive, raise
@@ -149,7 +149,7 @@ fn run_each(sequencer: &Embedded, sets: &[ChangeSet]) {
 
 // P19. It includes the work of each millisecond, so the count varies by a few percent with the machine's speed.
 #[library_benchmark]
-#[bench::of_4_ids(args = (10_000), setup = embedded, config = counted(102_000_000))]
+#[bench::of_4_ids(args = (10_000), setup = embedded, config = counted(104_000_000))]
 fn one_at_a_time(run: (Embedded, Vec<ChangeSet>)) -> (Embedded, Vec<ChangeSet>) {
     run_each(&run.0, &run.1);
     run

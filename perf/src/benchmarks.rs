@@ -207,7 +207,8 @@ pub fn benchmarks() -> Vec<Benchmark> {
         new("P10/busy", "the same at 100 000 tx/s, 1 000 open", "bytes", AtMost(1.0), replies::busy).of(BYTES),
         new("P11", "share of TooOld at an age of 500 000 commits", "share", AtMost(1.0), in_process::too_old),
         new("P12", "P1 on two threads, 16 at a time, sum", "tx/s", AtLeast(0.85), in_process::shared).of(BOTH_CORES),
-        new("P12/one", "the same, one at a time", "tx/s", AtLeast(1.3), in_process::two_threads::<1>).of(BOTH_CORES),
+        new("P12/one", "two threads against one, one at a time", "tx/s", AtLeast(1.3), in_process::two_threads::<1>)
+            .of(BOTH_CORES),
         new("P12/64", "the same, 64 at a time", "tx/s", AtLeast(1.6), in_process::two_threads::<64>).of(BOTH_CORES),
         new("P12/served", "P5 with two deciding threads", "tx/s", AtLeast(1.0), served::two_threads).of(BOTH_CORES),
         new("P13", "p99 of a begin while a sync stalls", "us", AtMost(2.0), stall::stall).of(BOTH_CORES),

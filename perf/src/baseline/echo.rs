@@ -1,7 +1,7 @@
 //! The network baseline: an echo server with configurable request and reply sizes, and its load generator.
 //!
 //! Both are structured like the real ones: one thread and one poll, which reads all input of a socket and sends all
-//! replies in one write. The server busy-polls by the same rules.
+//! replies in one write. Without a log, the server busy-polls by the same rules.
 //! A frame carries only its own length and that of the reply it wants.
 
 mod client;
@@ -112,7 +112,7 @@ fn serve(mut poll: Poll, listener: &TcpListener, mut log: Option<SyncFile>) -> i
     let (mut ends, mut waiting): (Vec<Option<End>>, _) = (Vec::new(), Vec::new());
     let (started, mut waits) = (Instant::now(), Waiting::polling());
     loop {
-        let polls = waits.choose(started.elapsed(), None) == Wait::Poll;
+        let polls = log.is_none() && waits.choose(started.elapsed(), None) == Wait::Poll;
         if polls {
             std::thread::yield_now();
         }
