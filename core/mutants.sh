@@ -49,6 +49,9 @@ mutant() { # mutant NAME MODEL FILE FROM TO
 
 mutant "an unpublished begin does not hold the visibility bound" floor_stays_below_unpublished_begins current.rs \
     'old.begins_below.is_some() || old.reclaimed.load(Ordering::Acquire)' 'true'
+mutant "an unretired batch does not hold the visibility bound" floor_stays_below_unpublished_begins current.rs \
+    'self.retire();
+        // Reclamation' '// Reclamation'
 mutant "buckets are not claimed" commits_with_a_common_id_have_one_winner conflict.rs \
     'head.compare_exchange(mark, mark | 1,' 'head.compare_exchange(mark, mark,'
 mutant "another thread's bucket counts as claimed" commits_with_a_common_id_have_one_winner conflict.rs \

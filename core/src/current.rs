@@ -4,7 +4,7 @@
 //! and unpins. So by the time a replaced snapshot is reclaimed, every begin that used it has a slot in the ring. Until
 //! those events are published too, the snapshot holds back the visibility bound ([`Replacer::settled_floor`]).
 //!
-//! Replaced snapshots go to the collector in batches, since a flush costs more than a commit. Until then the publisher keeps
+//! Replaced snapshots can go to the collector in batches, since a flush costs more than a commit. Until then the publisher keeps
 //! them: in the collector's bag of a thread that goes idle they would hold the bound for ever.
 //!
 //! | field | written by | read by | pair |
@@ -15,7 +15,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crossbeam_epoch::{Atomic, Guard, Owned, pin, unprotected};
+use crossbeam_epoch::{Atomic, Guard, Owned, pin};
 
 use crate::pointer::{CommitNumber, WritePointer};
 use crate::ring::Ticket;
@@ -24,7 +24,7 @@ use crate::sync::{AtomicBool, Ordering};
 
 /// Maximum number of batches that are tracked separately. Beyond it, the oldest are merged.
 const REPLACED_MAX: usize = 1024;
-/// The snapshots of a full batch, and its commits: large groups replace many pages, which are best reused at once.
+/// A batch is full at so many snapshots, or commits: large groups replace many pages, which are best reused at once.
 const BATCH_MAX: usize = 16;
 
 /// A published snapshot.
@@ -42,6 +42,8 @@ pub(crate) struct Current {
 /// The publisher's side. Only [`current`] creates it, so there is exactly one.
 pub(crate) struct Replacer {
     settled: WritePointer,
+    /// Whether a batch may have more than one entry.
+    pub(crate) is_batching: bool,
     /// Replaced entries, which begins may still be reading. Only the collector may drop them.
     batch: Vec<Atomic<Entry>>,
     /// The settled version and the last commit of the first of them.
@@ -60,7 +62,13 @@ struct Replaced {
 pub(crate) fn current(snapshot: Arc<Snapshot>) -> (Current, Replacer) {
     let entry = Entry::new(snapshot);
     let (settled, batch_from) = (entry.settled, (entry.settled, entry.snapshot.csn));
-    let replacer = Replacer { settled, batch: Vec::with_capacity(BATCH_MAX), batch_from, replaced: VecDeque::new() };
+    let replacer = Replacer {
+        settled,
+        is_batching: false,
+        batch: Vec::with_capacity(BATCH_MAX),
+        batch_from,
+        replaced: VecDeque::new(),
+    };
     (Current { cell: Atomic::new(entry) }, replacer)
 }
 
@@ -85,18 +93,19 @@ impl Current {
         let entry = Entry::new(snapshot);
         assert!(entry.settled >= replacer.settled, "settled versions went back");
         replacer.settled = entry.settled;
-        // SAFETY: only the one replacer retires entries, and it has not retired the current one.
-        let guard = unsafe { unprotected() };
-        let old = self.load(guard);
+        let (csn, invalid, guard) = (entry.snapshot.csn, Arc::as_ptr(&entry.snapshot.invalid), pin());
+        // AcqRel, pair A: a thread that sees this snapshot also sees the allocation of its finished pointers.
+        let replaced = self.cell.swap(Owned::new(entry), Ordering::AcqRel, &guard);
+        // SAFETY: the cell always holds an entry, and this one is not retired yet.
+        let old = unsafe { replaced.deref() };
         if replacer.batch.is_empty() {
             replacer.batch_from = (old.settled, old.snapshot.csn);
         }
+        replacer.batch.push(replaced.into());
         // An invalid set can be large, and should not be kept in many versions.
-        let is_large = entry.snapshot.csn.0.saturating_sub(replacer.batch_from.1.0) >= BATCH_MAX as u64
-            || !Arc::ptr_eq(&entry.snapshot.invalid, &old.snapshot.invalid);
-        // AcqRel, pair A: a thread that sees this snapshot also sees the allocation of its finished pointers.
-        replacer.batch.push(self.cell.swap(Owned::new(entry), Ordering::AcqRel, guard).into());
-        if is_large || replacer.batch.len() == BATCH_MAX {
+        let is_large = csn.0.saturating_sub(replacer.batch_from.1.0) >= BATCH_MAX as u64
+            || invalid != Arc::as_ptr(&old.snapshot.invalid);
+        if !replacer.is_batching || is_large || replacer.batch.len() == BATCH_MAX {
             replacer.retire();
         }
     }
@@ -104,7 +113,7 @@ impl Current {
 
 impl Replacer {
     /// Hands the batch to the collector.
-    fn retire(&mut self) {
+    pub(crate) fn retire(&mut self) {
         if self.batch.is_empty() {
             return;
         }

@@ -425,6 +425,24 @@ fn the_floor_waits_for_begins_that_are_not_published() {
     }
 }
 
+#[test]
+fn batched_snapshots_hold_the_floor_at_their_oldest_and_are_freed() {
+    for groups in [3, 16, 40] {
+        let (sequencer, mut harness) = started(small());
+        harness.publisher.batch_snapshots();
+        let first = Arc::downgrade(&sequencer.snapshot());
+        let (last, ticket) = (0..groups).map(|_| sequencer.timestamps(1).unwrap()).reduce(|_, later| later).unwrap();
+        let straggler = begin(&sequencer).ticket;
+        (0..groups).for_each(|_| _ = harness.publish_some(1));
+        (0..10).for_each(|_| assert_eq!(harness.publisher.settled_floor(Some(ticket)), WritePointer(0)));
+        harness.publish();
+        while harness.publisher.settled_floor(Some(straggler)) < last {
+            thread::yield_now();
+        }
+        assert_eq!(first.strong_count(), 0);
+    }
+}
+
 /// Prefetching does not drop, repeat or reorder commits.
 #[test]
 fn prefetching_preserves_the_commits() {

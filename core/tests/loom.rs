@@ -604,6 +604,7 @@ fn floor_stays_below_unpublished_begins() {
     ];
     model(2, &outcomes, || {
         let (sequencer, mut harness) = harness(limits());
+        harness.publisher.batch_snapshots();
         let beginner = spawn(&sequencer, begin);
         sequencer.timestamps(1).unwrap();
         let published = harness.publish().last().map(|(ticket, _)| *ticket);

@@ -157,8 +157,9 @@ impl Embedded {
         let mut ready = recover_if(storage, options, &clock, SHADOW_REPLAY, check)?;
         let (report, mut times) = ready.take_report_and_times();
         let started = (Instant::now(), times.look(&clock).sequencer);
-        // No deltas are sent, so one snapshot is enough, and its memory can be reused at once for the next.
+        // No deltas are sent, so one snapshot is enough.
         let mut group_commit = GroupCommit::new(ready, options, 1);
+        group_commit.batch_snapshots();
         group_commit.inject_at_start(&BugFlags::default(), options.batch_plant);
         let spins = if group_commit.log().wake_fd().is_none() { SPINS } else { 0 };
         let feeds = SharedFeeds::default();
@@ -578,6 +579,7 @@ impl Shared {
             {
                 // Relaxed: a thread that misses this hint takes a pointer a few milliseconds behind the clock.
                 self.is_idle.store(writer.group_commit.is_idle(), Ordering::Relaxed);
+                writer.group_commit.retire_snapshots();
                 if let Err(failure) = self.write_group_as(&mut writer, Step::Start) {
                     error!("{}", with_causes(&failure));
                 }

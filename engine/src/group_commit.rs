@@ -327,6 +327,15 @@ impl<S: Storage> GroupCommit<S> {
         self.run.snapshots.get(id)
     }
 
+    /// See [`Publisher::batch_snapshots`].
+    pub(crate) fn batch_snapshots(&mut self) {
+        self.run.publisher.batch_snapshots();
+    }
+
+    pub(crate) fn retire_snapshots(&mut self) {
+        self.run.publisher.retire_snapshots();
+    }
+
     /// The snapshots that are kept, newest first.
     pub fn recent_snapshots(&self) -> impl Iterator<Item = &Arc<Snapshot>> {
         self.run.snapshots.newest_first()

@@ -82,6 +82,17 @@ impl Publisher {
         self.sequencer.current.replace(&mut self.replacer, snapshot);
     }
 
+    /// Makes small groups cheaper from now on: replaced snapshots are kept until there are several, or until
+    /// [`Publisher::retire_snapshots`], which should be called regularly.
+    pub fn batch_snapshots(&mut self) {
+        self.replacer.is_batching = true;
+    }
+
+    /// Starts the reclamation of all replaced snapshots.
+    pub fn retire_snapshots(&mut self) {
+        self.replacer.retire();
+    }
+
     /// The greatest version that is settled for every unpublished begin, where `published` is the last published event.
     /// Together with the open transactions of the published state, it limits garbage collection.
     pub fn settled_floor(&mut self, published: Option<Ticket>) -> WritePointer {
