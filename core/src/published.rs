@@ -170,6 +170,11 @@ impl Published {
     /// If the event cannot follow the ones before it. The state is then of no further use.
     #[inline]
     pub fn apply(&mut self, event: &Event<IdBytes<'_>>) -> Result<Applied, ApplyError> {
+        self.apply_event(event)
+    }
+
+    #[inline]
+    fn apply_event<Ids>(&mut self, event: &Event<Ids>) -> Result<Applied, ApplyError> {
         match event {
             Event::Begin(begin) => self.begin(begin),
             Event::Commit { tx, .. } => {

@@ -266,6 +266,18 @@ impl Consumer {
         Some((ticket, event))
     }
 
+    /// As [`Consumer::drain_decided`] of one event.
+    #[inline]
+    pub(crate) fn take(&mut self) -> Option<Decided> {
+        loop {
+            let (_, decided) = self.pop()?;
+            self.store_position();
+            if decided.is_some() {
+                return decided;
+            }
+        }
+    }
+
     /// As [`Consumer::drain_decided`], event by event.
     pub(crate) fn drain(&mut self, max: usize, mut visit: impl FnMut(Ticket, Event)) -> usize {
         self.drain_decided(max, |ticket, decided| decided.for_each(|event| visit(ticket, event)))
@@ -291,6 +303,7 @@ impl Consumer {
         visited
     }
 
+    #[inline]
     fn store_position(&self) {
         // Release, pair B: slots below were stamped free before.
         self.ring.consumed.commits.store(self.commits, Ordering::Release);

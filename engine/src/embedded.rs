@@ -91,6 +91,7 @@ struct Shared {
     /// A write is in flight. Relaxed: the maintenance thread only times it, and cannot take the lock while a caller
     /// waits for the disk.
     is_writing: AtomicBool,
+    has_log: bool,
     writer: Mutex<LogWriter>,
     large_sets: Mutex<LargeSets>,
     /// Held by the one thread that commits a large set.
@@ -127,17 +128,15 @@ impl Embedded {
         check: &Check<'_>,
     ) -> Result<Embedded, StartError> {
         let storage = Box::new(DiskStorage::growing(directory.into(), DiskOptions::default()));
-        Embedded::start(storage, options, check).map(|(embedded, _)| embedded)
+        Embedded::start(Some(storage), options, check).map(|(embedded, _)| embedded)
     }
 
-    /// A sequencer without persistence, for tests and development.
+    /// A sequencer without persistence, for tests and development. It writes no log.
     ///
     /// # Errors
     /// If the limits contradict each other.
     pub fn in_memory(options: &Options) -> Result<Embedded, StartError> {
-        // A random seed gives each its own sequencer ID, by which stores tell sequencers apart.
-        let storage = MemoryStorage::with_seed(u64::from_le_bytes(crate::random::random()));
-        Embedded::over(Box::new(storage), options).map(|(embedded, _)| embedded)
+        Embedded::start(None, options, &|_, _| Ok(())).map(|(embedded, _)| embedded)
     }
 
     /// Opens a sequencer over any storage, and also returns the recovery report.
@@ -145,21 +144,25 @@ impl Embedded {
     /// # Errors
     /// See [`StartError`].
     pub fn over(storage: Box<dyn Storage>, options: &Options) -> Result<(Embedded, RecoveryReport), StartError> {
-        Embedded::start(storage, options, &|_, _| Ok(()))
+        Embedded::start(Some(storage), options, &|_, _| Ok(()))
     }
 
     fn start(
-        storage: Box<dyn Storage>,
+        storage: Option<Box<dyn Storage>>,
         options: &Options,
         check: &Check<'_>,
     ) -> Result<(Embedded, RecoveryReport), StartError> {
-        let clock = SystemClock::default();
+        let (clock, has_log) = (SystemClock::default(), storage.is_some());
+        // It gets only the start mark. A random seed gives each its own sequencer ID, by which stores tell sequencers apart.
+        let storage =
+            storage.unwrap_or_else(|| Box::new(MemoryStorage::with_seed(u64::from_le_bytes(crate::random::random()))));
         let mut ready = recover_if(storage, options, &clock, SHADOW_REPLAY, check)?;
         let (report, mut times) = ready.take_report_and_times();
         let started = (Instant::now(), times.look(&clock).sequencer);
         // No deltas are sent, so one snapshot is enough.
         let mut group_commit = GroupCommit::new(ready, options, 1);
         group_commit.batch_snapshots();
+        group_commit.has_log = has_log;
         group_commit.inject_at_start(&BugFlags::default(), options.batch_plant);
         let spins = if group_commit.log().wake_fd().is_none() { SPINS } else { 0 };
         let feeds = SharedFeeds::default();
@@ -174,6 +177,7 @@ impl Embedded {
             is_out_of_space: AtomicBool::new(false),
             is_idle: AtomicBool::new(true),
             is_writing: AtomicBool::new(false),
+            has_log,
             writer: Mutex::new(LogWriter::new(group_commit, times, clock)),
             large_sets: Mutex::default(),
             large_commit: Mutex::default(),
@@ -488,20 +492,44 @@ impl Shared {
     }
 
     fn write_group_as(&self, writer: &mut LogWriter, step: Step) -> Result<(), Failure> {
+        if !self.has_log {
+            let stepped = writer.step_unlogged(None);
+            return self.release(writer, stepped);
+        }
         if step == Step::Sync {
             self.is_writing.store(true, Ordering::Relaxed);
         }
         let stepped = writer.step(step);
-        let LogWriter { group_commit, failure, .. } = writer;
+        let group_commit = &writer.group_commit;
         self.is_writing.store(stepped.is_ok() && Activity::of_log(group_commit.log()).is_pending, Ordering::Relaxed);
+        // Relaxed: a hint that may be one step late, which the log's reserve covers.
+        self.is_out_of_space.store(group_commit.is_out_of_space(), Ordering::Relaxed);
+        self.release(writer, stepped)
+    }
+
+    /// Without a log, publishes what was decided by `now`, unless another thread is at it.
+    #[inline]
+    fn try_publish(&self, now: SequencerTime) {
+        if !self.has_log
+            && let Some(mut writer) = self.try_lock_writer()
+            && writer.failure.is_none()
+        {
+            let stepped = writer.step_unlogged(Some(now));
+            // A failure is kept, and the wait that follows reports it.
+            _ = self.release(&mut writer, stepped);
+        }
+    }
+
+    /// Shows the result of a step to other threads.
+    #[inline]
+    fn release(&self, writer: &mut LogWriter, stepped: Result<(), Failure>) -> Result<(), Failure> {
+        let LogWriter { group_commit, failure, .. } = writer;
         if group_commit.released_to() != self.released_to.load(Ordering::Relaxed) {
             self.feeds.update(group_commit.published());
         }
         // Release, paired with the acquire in `released_to`: a thread that sees its ticket released also sees the outcome,
         // and the snapshot with its commit.
         self.released_to.store(group_commit.released_to(), Ordering::Release);
-        // Relaxed: a hint that may be one step late, which the log's reserve covers.
-        self.is_out_of_space.store(group_commit.is_out_of_space(), Ordering::Relaxed);
         if let Err(error) = &stepped {
             *failure = Some(error.clone());
         }
@@ -510,8 +538,12 @@ impl Shared {
     }
 
     /// Waits until a ticket is published, as the log writer if there is none.
+    #[inline]
     fn wait_for(&self, ticket: Option<Ticket>) -> Result<(), Failure> {
-        let Some(ticket) = ticket else { return Ok(()) };
+        ticket.filter(|ticket| !self.is_released(*ticket)).map_or(Ok(()), |ticket| self.wait_for_unreleased(ticket))
+    }
+
+    fn wait_for_unreleased(&self, ticket: Ticket) -> Result<(), Failure> {
         let is_waiting = || !self.is_released(ticket);
         let (mut spins, mut stuck_since) = (0u32, None);
         while is_waiting() {
@@ -587,7 +619,9 @@ impl Shared {
             stopping = self.stopping.lock().unwrap_or_else(PoisonError::into_inner);
         }
         // This thread stops the log, because it may have a write in flight.
-        if let Ok(mut writer) = self.lock_writer() {
+        if self.has_log
+            && let Ok(mut writer) = self.lock_writer()
+        {
             let LogWriter { group_commit, times, clock, .. } = &mut *writer;
             match group_commit.stop(|| times.look(clock)) {
                 Ok(()) => group_commit.finish_image(),
@@ -613,7 +647,7 @@ impl Progress for Shared {
         }
     }
 
-    /// Acquire, paired with the release in `write_group_as`.
+    /// Acquire, paired with the store in `release`.
     fn released_to(&self) -> u64 {
         self.released_to.load(Ordering::Acquire)
     }

@@ -27,6 +27,7 @@ mod maintenance;
 mod reporter;
 mod slices;
 mod snapshots;
+mod unlogged;
 mod window;
 mod writer;
 
@@ -71,6 +72,8 @@ const IMAGE_EVERY_BYTES: u64 = 256 << 20;
 /// The log, the published state, and the events on their way from the ring to both.
 pub struct GroupCommit<S: Storage> {
     log: Quorum<S>,
+    /// False if [`GroupCommit::publish_unlogged`] does all the work.
+    pub(crate) has_log: bool,
     published: Published,
     run: RunState,
     sequencer_id: SequencerId,
@@ -145,6 +148,14 @@ impl RunState {
         run
     }
 
+    #[inline]
+    fn take_effect(&mut self, effect: Effect) {
+        match effect {
+            Effect::Ended(pointers) => self.publisher.forget_range(pointers),
+            Effect::Applied(applied) => self.propagate(applied),
+        }
+    }
+
     /// Passes the effect of a published event on to the decided state, the fences and the appliers.
     #[inline]
     fn propagate(&mut self, applied: Applied) {
@@ -177,6 +188,7 @@ impl<S: Storage> GroupCommit<S> {
             may_create_feeds: matches!(log, Quorum::Solo(_)),
             run: RunState::new(run, &published, &settings),
             log,
+            has_log: true,
             published,
             sequencer_id: store,
             settings,
@@ -457,7 +469,10 @@ impl<S: Storage> GroupCommit<S> {
         let needs_slices = self.may_slice && commit.stored().len() > self.slicing.large_ids && !commit.has_lost();
         let decision = if self.is_out_of_space() {
             Ok(Decision::Denied(CommitError::Overloaded(Full::Disk)))
-        } else if !needs_slices || self.run.appender.append_slice(&mut self.log, tx, commit.stored(), ids_max) {
+        } else if !needs_slices
+            || !self.has_log
+            || self.run.appender.append_slice(&mut self.log, tx, commit.stored(), ids_max)
+        {
             decide(commit, needs_slices)
         } else {
             return None;
@@ -547,8 +562,14 @@ impl<S: Storage> GroupCommit<S> {
 
     /// Advances the published state from the bytes that were written.
     fn apply_durable(&mut self) -> Result<(), Failure> {
+        self.advance_by(GroupCommit::apply_last_group)
+    }
+
+    /// Advances the published state, and passes on what that did to the feeds.
+    #[inline]
+    fn advance_by(&mut self, apply: impl FnOnce(&mut Self) -> Result<(), Failure>) -> Result<(), Failure> {
         self.run.feeds.expect_answers(&mut self.published);
-        self.apply_last_group()?;
+        apply(self)?;
         self.run.feeds.deliver_answers(&mut self.published, &self.settings.feeds);
         self.run.publisher.free_feed_space(&self.published, Ticket(self.run.writer.submitted_to()));
         Ok(())
@@ -559,10 +580,7 @@ impl<S: Storage> GroupCommit<S> {
         let run = &mut self.run;
         run.appender.slices().note_published(&group);
         if run.fences.is_empty() {
-            let applied = apply_group(&mut self.published, &group, |effect| match effect {
-                Effect::Ended(pointers) => run.publisher.forget_range(pointers),
-                Effect::Applied(applied) => run.propagate(applied),
-            });
+            let applied = apply_group(&mut self.published, &group, |effect| run.take_effect(effect));
             return applied.map_err(|(_, error)| Failure::Replay(error));
         }
         // A fence needs the snapshot of each transaction that ends.

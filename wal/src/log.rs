@@ -273,6 +273,11 @@ impl<S: Storage> Log<S> {
         Box::new(move |out, content| header.write(out, |out| out.write_all(content)))
     }
 
+    /// Dates later images at least at this time, for an owner whose state advances without groups.
+    pub fn note_time(&mut self, time_ms: u64) {
+        self.latest_time_ms = self.latest_time_ms.max(time_ms);
+    }
+
     fn image_header(&self, covers: Lsn) -> ImageHeader {
         let stamp = self.stamp.unwrap_or_default();
         ImageHeader { store: self.store, covers, token: stamp.token, created_ms: self.latest_time_ms }

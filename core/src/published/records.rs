@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use super::{Applied, ApplyError, Published};
+use crate::bulk::Decided;
 use crate::event::{Event, EventError, EventKind, IdBytes, PointerContext};
 use crate::feed_record::FeedRecord;
 use crate::open_set::WORD_POINTERS;
@@ -30,6 +31,18 @@ struct Ends {
     end: u64,
 }
 
+impl Ends {
+    #[inline]
+    fn of(kind: u8, tx: u64) -> Ends {
+        Ends { kind, first: tx, end: tx + 1 }
+    }
+
+    #[inline]
+    fn is_continued_by(self, kind: u8, tx: u64) -> bool {
+        kind == self.kind && tx == self.end && !tx.is_multiple_of(WORD_POINTERS)
+    }
+}
+
 impl Published {
     /// Applies all records of a group, given as kinds and payloads, and passes their effects to `each`.
     ///
@@ -46,10 +59,10 @@ impl Published {
         let widen = |(index, error): (u64, ApplyError)| (index, error.into());
         for (kind, payload) in records {
             match context.take_end(kind, payload) {
-                Some(tx) if kind == ends.kind && tx == ends.end && tx % WORD_POINTERS != 0 => ends.end += 1,
+                Some(tx) if ends.is_continued_by(kind, tx) => ends.end += 1,
                 Some(tx) => {
                     self.apply_ends(ends, index, each).map_err(widen)?;
-                    ends = Ends { kind, first: tx, end: tx + 1 };
+                    ends = Ends::of(kind, tx);
                 }
                 None => {
                     self.apply_ends(std::mem::take(&mut ends), index, each).map_err(widen)?;
@@ -62,6 +75,42 @@ impl Published {
             index += 1;
         }
         self.apply_ends(ends, index, each).map_err(widen)
+    }
+
+    /// Leaves the same state as the records of these events would. Without `in_ranges`, each end has an effect of its own.
+    ///
+    /// # Errors
+    /// As [`Published::apply_records`].
+    #[inline]
+    pub fn apply_decided<E: From<EventError> + From<ApplyError>>(
+        &mut self,
+        decided: &Decided,
+        in_ranges: bool,
+        each: &mut dyn FnMut(Effect),
+    ) -> Result<(), E> {
+        let apply = |state: &mut Published, ends: Ends, each: &mut dyn FnMut(Effect)| {
+            let apply = if in_ranges { Published::apply_ends } else { Published::apply_singly };
+            apply(state, ends, ends.end, each).map_err(|(_, error)| error)
+        };
+        match decided {
+            Decided::One(Event::Begin(begin)) => drop(self.begin(begin)?),
+            Decided::One(Event::Commit { tx, .. }) => apply(self, Ends::of(EventKind::Commit as u8, tx.0), each)?,
+            Decided::One(event) => each(Effect::Applied(self.apply_event(event)?)),
+            Decided::Bulk(bulk) => {
+                if let Some(record) = bulk.feed_record() {
+                    self.apply_record::<E>(record.kind, &record.payload, &mut PointerContext::default())?;
+                }
+                let (kind, mut ends) = (bulk.kind() as u8, Ends::default());
+                for (tx, _) in bulk.iter() {
+                    match ends.is_continued_by(kind, tx.0) {
+                        true => ends.end += 1,
+                        false => apply(self, std::mem::replace(&mut ends, Ends::of(kind, tx.0)), each)?,
+                    }
+                }
+                apply(self, ends, each)?;
+            }
+        }
+        Ok(())
     }
 
     /// Decodes one record and applies it.

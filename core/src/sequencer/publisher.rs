@@ -66,6 +66,12 @@ impl Publisher {
         self.consumer.drain_decided(max, visit)
     }
 
+    /// Removes the next event, if its slot is filled.
+    #[inline]
+    pub fn take_decided(&mut self) -> Option<Decided> {
+        self.consumer.take()
+    }
+
     /// The ticket below which all events were drained. Abandoned slots have tickets but no events, so this may be ahead
     /// of the last event seen.
     pub fn drained_to(&self) -> Ticket {

@@ -30,8 +30,10 @@ impl Shared {
             return Ok(Err(CommitError::Overloaded(Full::Disk)));
         }
         let mut scratch = SCRATCH.try_with(Cell::take).ok().flatten().unwrap_or_default();
-        let decision = self.commit_singly(self.now(), tx, submission, None, &mut scratch);
+        let now = self.now();
+        let decision = self.commit_singly(now, tx, submission, None, &mut scratch);
         _ = SCRATCH.try_with(|kept| kept.set(Some(scratch)));
+        self.try_publish(now);
         self.block_on(committed(self, tx, decision?.expect("only writes are refused by a feed")), not_in_progress)
     }
 
@@ -93,6 +95,7 @@ impl Shared {
                     .map_err(E::from);
             }
         }
+        self.try_publish(now);
         self.wait_for(due.ticket)?;
         // If the log has failed since, these outcomes stay unknown. The others are durable, and must not be lost with them.
         if !lookups.is_empty()

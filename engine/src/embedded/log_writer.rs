@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{LockResult, MutexGuard};
 use std::time::Duration;
 
+use seriatim_core::SequencerTime;
 use seriatim_wal::Storage;
 
 use super::Shared;
@@ -25,6 +26,8 @@ pub(super) struct LogWriter {
     pub(super) failure: Option<Failure>,
     pub(super) tracked: Vec<Tracked>,
     submitted_at: Duration,
+    /// Without a log: the time of the last maintenance.
+    maintained: Option<Now>,
     /// In microseconds.
     pub(super) sync_time: Histogram,
 }
@@ -46,7 +49,40 @@ pub(super) enum Step {
 impl LogWriter {
     pub(super) fn new(group_commit: GroupCommit<Box<dyn Storage>>, times: Times, clock: SystemClock) -> LogWriter {
         let (group_commit, submitted_at, sync_time) = (Box::new(group_commit), Duration::ZERO, Histogram::default());
-        LogWriter { group_commit, times, clock, failure: None, tracked: Vec::new(), submitted_at, sync_time }
+        LogWriter {
+            group_commit,
+            times,
+            clock,
+            failure: None,
+            tracked: Vec::new(),
+            submitted_at,
+            maintained: None,
+            sync_time,
+        }
+    }
+
+    /// Publishes all decisions without a log. A caller that passes its own reading of the time spares this one, and the
+    /// maintenance, if that has run in the same millisecond.
+    #[inline]
+    pub(super) fn step_unlogged(&mut self, time: Option<SequencerTime>) -> Result<(), Failure> {
+        let now = match self.maintained {
+            Some(now) if time.is_some_and(|time| time <= now.sequencer) => now,
+            _ => self.maintain(),
+        };
+        loop {
+            self.group_commit.publish_unlogged(now)?;
+            if !self.tracked.iter_mut().any(|tracked| tracked.catch_up(&mut self.group_commit, now) == Ok(true)) {
+                return Ok(());
+            }
+        }
+    }
+
+    #[inline(never)]
+    fn maintain(&mut self) -> Now {
+        let now = *self.maintained.insert(self.times.look(&self.clock));
+        self.group_commit.tick_after_use(now);
+        self.group_commit.maintain(now);
+        now
     }
 
     /// Advances the group commit by one group.

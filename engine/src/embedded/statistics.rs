@@ -44,7 +44,7 @@ pub struct EmbeddedStatistics {
     /// Ended transactions whose outcome is known.
     pub outcomes: u64,
 
-    /// Groups of records that were written and synced together.
+    /// Groups of records that were written and synced together. [In memory](super::Embedded::in_memory), only the start has any.
     pub groups: u64,
     /// Their records.
     pub group_records: u64,

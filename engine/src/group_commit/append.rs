@@ -101,6 +101,12 @@ impl Appender {
         }
     }
 
+    /// Removes the first event that waits for the open group.
+    #[inline]
+    pub fn take_queued(&mut self) -> Option<Decided> {
+        self.queued.pop_front().map(|(_, decided)| decided)
+    }
+
     /// Appends events in order. False if some have to wait for the next group or for disk space.
     pub fn append<S: Storage>(
         &mut self,
