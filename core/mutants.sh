@@ -102,8 +102,8 @@ mutant "a bulk releases a bucket before its stores are seen" bulk_and_single_com
 mutant "a bulk passes over a claimed bucket" bulk_and_single_commit_have_one_winner conflict/bulk.rs \
     'if is_among(covered(at), id) {' 'if is_among(covered(at), id) || true {'
 mutant "a turn takes its pointers before its snapshot" turns_side_by_side_begin_apart sequencer/begins.rs \
-    'Ok((entry, self.pointers.take(slot, count)?))' \
-    'let (_, block) = (entry, self.pointers.take(slot, count)?); Ok((self.current.load(&guard), block))'
+    'Ok((snapshot, self.pointers.take(slot, count)?))' \
+    'let (_, block) = (snapshot, self.pointers.take(slot, count)?); Ok((self.current.load(&guard), block))'
 mutant "a turn takes its pointers in two steps" turns_side_by_side_begin_apart pointers.rs \
     'self.next.update().fetch_add(u64::from(count), Ordering::Release);' \
     'self.next().0; self.next.update().store(first + u64::from(count), Ordering::Relaxed);'

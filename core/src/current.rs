@@ -15,39 +15,31 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crossbeam_epoch::{Atomic, Guard, Owned, pin};
+use crossbeam_epoch::{Guard, pin};
 
-use crate::pointer::{CommitNumber, WritePointer};
+use crate::pointer::WritePointer;
 use crate::ring::Ticket;
 use crate::snapshot::Snapshot;
-use crate::sync::{AtomicBool, Ordering};
+use crate::sync::{AtomicBool, AtomicPtr, Ordering};
 
 /// Maximum number of batches that are tracked separately. Beyond it, the oldest are merged.
 const REPLACED_MAX: usize = 1024;
-/// A batch is full at so many snapshots, or commits: large groups replace many pages, which are best reused at once.
-const BATCH_MAX: usize = 16;
-
-/// A published snapshot.
-pub(crate) struct Entry {
-    pub(crate) snapshot: Arc<Snapshot>,
-    /// The greatest version settled for it.
-    pub(crate) settled: WritePointer,
-}
+/// The snapshots, or commits, that fill a batch. Large groups replace many pages, which are best reused at once.
+const BATCH_MAX: usize = 32;
 
 /// The readers' side.
 pub(crate) struct Current {
-    cell: Atomic<Entry>,
+    /// Owns one reference, from [`Arc::into_raw`].
+    cell: AtomicPtr<Snapshot>,
 }
 
 /// The publisher's side. Only [`current`] creates it, so there is exactly one.
 pub(crate) struct Replacer {
     settled: WritePointer,
-    /// Whether a batch may have more than one entry.
+    /// Whether a batch may have more than one snapshot.
     pub(crate) is_batching: bool,
-    /// Replaced entries, which begins may still be reading. Only the collector may drop them.
-    batch: Vec<Atomic<Entry>>,
-    /// The settled version and the last commit of the first of them.
-    batch_from: (WritePointer, CommitNumber),
+    /// Replaced snapshots, which begins may still be loading. Only the collector may drop them.
+    batch: Vec<Arc<Snapshot>>,
     /// Earlier batches that an unpublished begin may still use, oldest first.
     replaced: VecDeque<Replaced>,
 }
@@ -60,51 +52,36 @@ struct Replaced {
 }
 
 pub(crate) fn current(snapshot: Arc<Snapshot>) -> (Current, Replacer) {
-    let entry = Entry::new(snapshot);
-    let (settled, batch_from) = (entry.settled, (entry.settled, entry.snapshot.csn));
-    let replacer = Replacer {
-        settled,
-        is_batching: false,
-        batch: Vec::with_capacity(BATCH_MAX),
-        batch_from,
-        replaced: VecDeque::new(),
-    };
-    (Current { cell: Atomic::new(entry) }, replacer)
-}
-
-impl Entry {
-    fn new(snapshot: Arc<Snapshot>) -> Entry {
-        Entry { settled: snapshot.settled(), snapshot }
-    }
+    let replacer =
+        Replacer { settled: snapshot.settled(), is_batching: false, batch: Vec::new(), replaced: VecDeque::new() };
+    (Current { cell: AtomicPtr::new(Arc::into_raw(snapshot).cast_mut()) }, replacer)
 }
 
 impl Current {
-    /// The current snapshot, valid while the guard is held.
-    pub(crate) fn load<'g>(&self, guard: &'g Guard) -> &'g Entry {
+    /// The current snapshot.
+    #[inline]
+    pub(crate) fn load(&self, _pinned: &Guard) -> Arc<Snapshot> {
         // Acquire, pair A.
-        let shared = self.cell.load(Ordering::Acquire, guard);
-        // SAFETY: the cell always holds an entry that was made by `Owned`; it is reclaimed only when every guard that
-        // was held when it was replaced is gone, and the reference lives no longer than this guard.
-        unsafe { shared.deref() }
+        let snapshot = self.cell.load(Ordering::Acquire);
+        // SAFETY: the cell's reference is dropped only when every guard that was held at its replacement is gone.
+        unsafe {
+            Arc::increment_strong_count(snapshot);
+            Arc::from_raw(snapshot)
+        }
     }
 
     /// Replaces the snapshot.
     pub(crate) fn replace(&self, replacer: &mut Replacer, snapshot: Arc<Snapshot>) {
-        let entry = Entry::new(snapshot);
-        assert!(entry.settled >= replacer.settled, "settled versions went back");
-        replacer.settled = entry.settled;
-        let (csn, invalid, guard) = (entry.snapshot.csn, Arc::as_ptr(&entry.snapshot.invalid), pin());
+        let (settled, csn, invalid) = (snapshot.settled(), snapshot.csn, Arc::as_ptr(&snapshot.invalid));
+        assert!(settled >= replacer.settled, "settled versions went back");
+        replacer.settled = settled;
         // AcqRel, pair A: a thread that sees this snapshot also sees the allocation of its finished pointers.
-        let replaced = self.cell.swap(Owned::new(entry), Ordering::AcqRel, &guard);
-        // SAFETY: the cell always holds an entry, and this one is not retired yet.
-        let old = unsafe { replaced.deref() };
-        if replacer.batch.is_empty() {
-            replacer.batch_from = (old.settled, old.snapshot.csn);
-        }
-        replacer.batch.push(replaced.into());
+        let replaced = self.cell.swap(Arc::into_raw(snapshot).cast_mut(), Ordering::AcqRel);
+        // SAFETY: the swap took over the cell's reference.
+        replacer.batch.push(unsafe { Arc::from_raw(replaced) });
+        let first = &replacer.batch[0];
         // An invalid set can be large, and should not be kept in many versions.
-        let is_large = csn.0.saturating_sub(replacer.batch_from.1.0) >= BATCH_MAX as u64
-            || invalid != Arc::as_ptr(&old.snapshot.invalid);
+        let is_large = csn.0.saturating_sub(first.csn.0) >= BATCH_MAX as u64 || invalid != Arc::as_ptr(&first.invalid);
         if !replacer.is_batching || is_large || replacer.batch.len() == BATCH_MAX {
             replacer.retire();
         }
@@ -118,12 +95,11 @@ impl Replacer {
             return;
         }
         let (batch, reclaimed) = (self.batch.split_off(0), Arc::new(AtomicBool::new(false)));
-        self.remember(Replaced { settled: self.batch_from.0, reclaimed: reclaimed.clone(), begins_below: None });
+        self.remember(Replaced { settled: batch[0].settled(), reclaimed: reclaimed.clone(), begins_below: None });
         let guard = pin();
         guard.defer(move || {
-            // SAFETY: each was swapped out of the cell once, before this was deferred, so no thread can still read it.
-            batch.into_iter().for_each(|entry| drop(unsafe { entry.into_owned() }));
-            // Release, pair B: every thread that could load these entries has unpinned, and its work happened before.
+            drop(batch);
+            // Release, pair B: every thread that could load these snapshots has unpinned, and its work happened before.
             reclaimed.store(true, Ordering::Release);
         });
         guard.flush();
@@ -177,7 +153,7 @@ impl Drop for Replacer {
 
 impl Drop for Current {
     fn drop(&mut self) {
-        // SAFETY: the cell is being dropped, so no thread can load from it, and it always holds an entry.
-        drop(unsafe { std::mem::take(&mut self.cell).into_owned() });
+        // SAFETY: the cell is being dropped, so no thread can load from it, and it owns a reference.
+        drop(unsafe { Arc::from_raw(self.cell.load(Ordering::Acquire)) });
     }
 }

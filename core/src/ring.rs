@@ -189,6 +189,7 @@ impl Ring {
         &self.slots[ticket as usize & (self.slots.len() - 1)]
     }
 
+    #[inline(always)]
     fn write(&self, ticket: u64, event: Option<Decided>) {
         let slot = self.slot(ticket);
         let mut wait = Backoff::default();
@@ -199,8 +200,8 @@ impl Ring {
         }
         slot.event.with_mut(|content| {
             // SAFETY: one compare-and-swap took this ticket, so it has one owner. The stamp shows that the slot is free
-            // for it, and no other thread accesses the slot until the stamp below.
-            unsafe { *content = event }
+            // for it, and no other thread accesses the slot until the stamp below. The consumer left it empty.
+            unsafe { content.write(event) }
         });
         // Release, pair C: the stamp publishes the event.
         slot.stamp.store(ticket + 1, Ordering::Release);

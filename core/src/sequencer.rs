@@ -355,7 +355,7 @@ impl Sequencer {
 
     /// The newest snapshot.
     pub fn snapshot(&self) -> Arc<Snapshot> {
-        self.current.load(&pin()).snapshot.clone()
+        self.current.load(&pin())
     }
 
     /// Interns a label and returns its ID, for an [`Owner`].

@@ -432,7 +432,7 @@ impl Shared {
         Owner { session: 0, label: label.map_or(LabelId::NONE, |label| self.core.label_id(label)) }
     }
 
-    #[inline]
+    #[inline(always)]
     fn await_begin(&self, Admitted { begun, awaited }: Admitted) -> Result<Begun, Failure> {
         if awaited.is_some() {
             // The caller never learns the pointers, so it writes nothing.

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use super::{BASE, Bucket, Cells, ConflictIndex, IDS, SLOTS, Scratch};
-use crate::change_set::ChangeId;
+use crate::change_set::{ChangeId, ChangeSet};
 use crate::commit_list::BULK_IDS_MAX;
 use crate::pointer::CommitNumber;
 use crate::sync::{Ordering, select_unpredictable};
@@ -30,6 +30,7 @@ pub(crate) struct BulkClaims<'i> {
 }
 
 impl<'i> BulkClaims<'i> {
+    #[inline]
     pub(crate) fn new(index: &'i ConflictIndex, scratch: &'i mut Scratch) -> BulkClaims<'i> {
         // Nothing is allocated under a claim.
         scratch.claims.reserve(BULK_IDS_MAX);
@@ -46,6 +47,16 @@ impl<'i> BulkClaims<'i> {
             && (writes.len() == ids.len()
                 || self.add_list::<true>(commit, u64::MAX, &ids[marks.clone()], |at| &ids[..marks.start + at])
                     && self.add_list::<false>(commit, snapshot.0, &ids[marks.end..], |_| writes))
+    }
+
+    /// As [`BulkClaims::add`], for the only commit.
+    #[inline(always)]
+    pub(crate) fn add_set(&mut self, snapshot: CommitNumber, ChangeSet { writes, reads, marks }: &ChangeSet) -> bool {
+        let writes = &writes[..];
+        self.index.floor <= snapshot
+            && self.add_list::<true>(0, snapshot.0, writes, |at| &writes[..at])
+            && self.add_list::<true>(0, u64::MAX, marks, |_| writes)
+            && self.add_list::<false>(0, snapshot.0, reads, |_| writes)
     }
 
     /// An ID needs no claim of its own if it is among `covered` of its index.
@@ -78,6 +89,7 @@ impl<'i> BulkClaims<'i> {
     }
 
     /// Releases the buckets of this commit and later ones, unchanged.
+    #[inline]
     pub(crate) fn release_from(&mut self, commit: usize) {
         while let Some(claim) = self.claims.pop_if(|claim| claim.commit as usize >= commit) {
             self.index.release(&[self.index.place(claim.id)]);
@@ -85,6 +97,7 @@ impl<'i> BulkClaims<'i> {
     }
 
     /// Stores the IDs and releases their buckets. The commits have the numbers from `first` on, taken under the claims.
+    #[inline(always)]
     pub(crate) fn store(self, first: CommitNumber) {
         let buckets = &*self.index.buckets;
         for Claim { id, mut mark, commit, slot } in self.claims.drain(..) {

@@ -3,14 +3,16 @@
 //! A block costs three updates of shared words, however many transactions and owners it has: table capacity, the ring's
 //! head and the pointer counter.
 
+use std::sync::Arc;
+
 use crossbeam_epoch::pin;
 
 use super::{Begun, Owner, Sequencer, Writer};
-use crate::current::Entry;
 use crate::event::{Begin, Event};
 use crate::pointer::{SequencerTime, WritePointer};
 use crate::pointers::Block;
 use crate::ring::{Reserved, Ticket};
+use crate::snapshot::Snapshot;
 use crate::sync::Ordering;
 use crate::table::NewEntry;
 use crate::transaction::{BeginError, BeginOptions, Full, Kind};
@@ -56,8 +58,8 @@ impl Sequencer {
         let guard = pin();
         self.begin_by(now, options, writer, shares, |slot, count| {
             // The snapshot must be loaded before the pointers are taken; see [`crate::pointers`].
-            let entry = self.current.load(&guard);
-            Ok((entry, self.pointers.take(slot, count)?))
+            let snapshot = self.current.load(&guard);
+            Ok((snapshot, self.pointers.take(slot, count)?))
         })
     }
 
@@ -86,7 +88,7 @@ impl Sequencer {
         options: &BeginOptions,
         writer: Writer,
         shares: &[(u32, Owner)],
-        load_and_take: impl FnOnce(Reserved<'s>, u32) -> Result<(&'s Entry, Block<'s>), Full>,
+        load_and_take: impl FnOnce(Reserved<'s>, u32) -> Result<(Arc<Snapshot>, Block<'s>), Full>,
     ) -> Result<Begun, BeginError> {
         let counts = shares.iter().map(|(count, _)| u64::from(*count));
         let count = self.check_block(if counts.clone().all(|count| count > 0) { counts.sum() } else { 0 })?;
@@ -97,8 +99,8 @@ impl Sequencer {
         }
         let mut reservation = self.table.reserve(count).map_err(BeginError::Overloaded)?;
         let slot = self.ring.reserve().map_err(BeginError::Overloaded)?;
-        let (entry, block) = load_and_take(slot, count).map_err(BeginError::Overloaded)?;
-        let (first, snapshot) = (block.first(), &entry.snapshot);
+        let (snapshot, block) = load_and_take(slot, count).map_err(BeginError::Overloaded)?;
+        let first = block.first();
         let BeginOptions { kind, deferred, detached, .. } = *options;
         let mut next = block.pointers().start;
         for &(count, Owner { session: owner, label }) in shares {
@@ -124,9 +126,9 @@ impl Sequencer {
             detached,
             deadline,
             snapshot: snapshot.csn,
-            settled: entry.settled,
+            settled: snapshot.settled(),
         }));
-        Ok(Begun { first, count, snapshot: snapshot.clone(), deadline, ticket })
+        Ok(Begun { first, count, snapshot, deadline, ticket })
     }
 
     fn check_block(&self, asked: u64) -> Result<u32, BeginError> {

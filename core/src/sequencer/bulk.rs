@@ -14,8 +14,9 @@ use smallvec::SmallVec;
 
 use super::Sequencer;
 use crate::bulk::{BULK_ENDS_MAX, Decided};
+use crate::change_set::ChangeSet;
 use crate::commit_list::{BULK_IDS_MAX, CommitList};
-use crate::conflict::{BulkClaims, Scratch};
+use crate::conflict::{AT_ONCE_MAX, BulkClaims, Scratch};
 use crate::feed::FeedId;
 use crate::feed_record::{EncodedRecord, FeedRecord, LoggedEntry};
 use crate::feeds::piece_size;
@@ -69,6 +70,37 @@ impl Sequencer {
         Some(committed)
     }
 
+    /// As [`Sequencer::commit_bulk`] for one transaction without checkpoints or writes, which then needs no list.
+    pub fn commit_plain(
+        &self,
+        now: SequencerTime,
+        tx: WritePointer,
+        changes: &ChangeSet,
+        scratch: &mut Scratch,
+    ) -> Option<(Ticket, CommitNumber)> {
+        if changes.len() > self.bulk_len_max().min(AT_ONCE_MAX) {
+            return None;
+        }
+        // Claims are atomic operations, which would wait for one bucket after the other.
+        for ids in [&changes.writes, &changes.reads, &changes.marks] {
+            self.index.prefetch(ids.iter().copied());
+        }
+        let mut stored = changes.stored();
+        let held = self.table.hold_plain(tx).filter(|held| now < held.deadline())?;
+        let (label, mut claims) = (self.labels.of_committed(held.label()), BulkClaims::new(&self.index, scratch));
+        if !claims.add_set(held.snapshot(), changes) || self.check_taken(tx, changes).is_err() || self.large.is_taken()
+        {
+            return None;
+        }
+        self.push_commit(tx, held, label, &mut stored, None).ok().inspect(|(_, csn)| claims.store(*csn))
+    }
+
+    /// The caller warns of a larger set when it decides it singly.
+    #[inline]
+    fn bulk_len_max(&self) -> usize {
+        self.limits.change_ids_max.min(self.limits.change_ids_warn.saturating_sub(1))
+    }
+
     #[inline(never)]
     fn commit_bulk_with_writes(
         &self,
@@ -115,8 +147,7 @@ impl Sequencer {
         mut note: impl FnMut(LabelId),
     ) -> Option<(Reserved<'_>, BulkCommitted)> {
         let commits = list.commits.get(from..).filter(|commits| !commits.is_empty() && !self.large.is_taken())?;
-        // The caller warns of a large set when it decides it singly.
-        let len_max = self.limits.change_ids_max.min(self.limits.change_ids_warn.saturating_sub(1));
+        let len_max = self.bulk_len_max();
         let mut holds = SmallVec::<[Held<'_>; BULK_ENDS_MAX]>::new();
         let mut claims = BulkClaims::new(&self.index, scratch);
         let mut ids_left = BULK_IDS_MAX;

@@ -96,6 +96,16 @@ impl Page {
         }
     }
 
+    pub fn first_pointer(&self) -> Option<u64> {
+        match &self.content {
+            Content::Dense(chunks) => {
+                let (at, word) = chunks.first()?.words.iter().enumerate().find(|(_, word)| **word != 0)?;
+                Some(chunk_start(self.first) + 64 * at as u64 + u64::from(word.trailing_zeros()))
+            }
+            Content::Sparse(pointers) => pointers.first().copied(),
+        }
+    }
+
     /// Number of the last chunk.
     pub fn last(&self) -> u64 {
         match &self.content {

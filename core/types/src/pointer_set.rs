@@ -190,8 +190,9 @@ impl PointerSet {
     }
 
     /// The smallest member.
+    #[inline]
     pub fn first(&self) -> Option<WritePointer> {
-        self.iter().next()
+        self.pages.first().and_then(Page::first_pointer).map(WritePointer)
     }
 
     /// The greatest member.

@@ -31,10 +31,33 @@ impl Shared {
         }
         let mut scratch = SCRATCH.try_with(Cell::take).ok().flatten().unwrap_or_default();
         let now = self.now();
-        let decision = self.commit_singly(now, tx, submission, None, &mut scratch);
+        let plain = match submission {
+            Submission { changes: Changes::Given(changes), checkpoints: 0 } => {
+                self.core.commit_plain(now, tx, changes, &mut scratch)
+            }
+            _ => None,
+        };
+        let outcome = match plain {
+            Some((ticket, csn)) => {
+                self.try_publish(now);
+                self.wait_for(Some(ticket)).map(|()| Ok(csn))
+            }
+            None => self.commit_unusual(now, tx, submission, &mut scratch),
+        };
         _ = SCRATCH.try_with(|kept| kept.set(Some(scratch)));
-        self.try_publish(now);
-        self.block_on(committed(self, tx, decision?.expect("only writes are refused by a feed")), not_in_progress)
+        outcome
+    }
+
+    #[inline(never)]
+    fn commit_unusual(
+        &self,
+        now: SequencerTime,
+        tx: WritePointer,
+        submission: Submission<'_>,
+        scratch: &mut Scratch,
+    ) -> Result<Result<CommitNumber, CommitError>, Failure> {
+        let decision = self.commit_singly(now, tx, submission, None, scratch)?;
+        self.block_on(committed(self, tx, decision.expect("only writes are refused by a feed")), not_in_progress)
     }
 
     /// Decides the commits in order, each with the writes at its index, and waits until all decisions are durable.
