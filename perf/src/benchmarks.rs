@@ -200,6 +200,7 @@ pub fn benchmarks() -> Vec<Benchmark> {
         new("P5", "durable begin+commit over loopback, 16 x 64", "tx/s", AtLeast(0.5), served::transactions),
         new("P5/chained", "the same with chained begins", "tx/s", AtLeast(0.5), served::chained),
         new("P6", "durable commit, one client, one at a time: p50", "us", AtMost(1.15), served::one_commit).of(TAIL),
+        new("P6/busy", "the same beside a busy thread", "us", AtMost(1.5), served::one_commit_busy).of(TAIL),
         new("P7", "log bytes of a transaction of 4 ids", "bytes", AtMost(1.0), in_process::log_bytes).of(BYTES),
         new("P8", "recovery from cold files", "s", AtMost(2.0), recovery::recovery),
         new("P9", "resident memory under full load", "MiB", AtMost(1.05), memory::resident).of(ONCE),

@@ -1,6 +1,7 @@
 //! How much processor time a thread, or another process of this machine, has used, and how much the host took away.
 
 use std::fs;
+use std::sync::mpsc::{self, TryRecvError};
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
@@ -24,6 +25,16 @@ pub(crate) fn share_during<T>(work: impl FnOnce() -> T) -> (T, f64) {
     let used = || Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
     let (before, started) = (used(), Instant::now());
     (work(), used().saturating_sub(before).div_duration_f64(started.elapsed()))
+}
+
+/// The result of `work`, during which another thread keeps one processor busy.
+pub(crate) fn beside_busy_thread<T>(work: impl FnOnce() -> T) -> T {
+    std::thread::scope(|scope| {
+        // A panic drops the sender too. The loop has no pause instruction, at which a hypervisor may take the processor.
+        let (_working, ended) = mpsc::channel::<()>();
+        scope.spawn(move || while ended.try_recv() == Err(TryRecvError::Empty) {});
+        work()
+    })
 }
 
 /// Processor time that a process has used so far, all its threads together, in steps of 10 ms. `None` if it is gone.
@@ -72,6 +83,12 @@ mod tests {
         let line = "77 (a) b (c) S 1 77 77 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 1 0 1234 0 0";
         assert_eq!(ticks_in(line), Some(300));
         assert_eq!(ticks_in("77 (a) S 1"), None);
+    }
+
+    #[test]
+    fn busy_thread_ends_with_the_work_or_its_panic() {
+        assert_eq!(beside_busy_thread(|| 7), 7);
+        assert!(std::panic::catch_unwind(|| beside_busy_thread(|| panic!("the work fails"))).is_err());
     }
 
     #[test]

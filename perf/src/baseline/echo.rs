@@ -81,12 +81,18 @@ impl EchoServer {
 
     /// With a `log`, the server writes and syncs all waiting requests together before it answers them.
     pub(crate) fn start_with(log: Option<SyncFile>) -> io::Result<EchoServer> {
+        EchoServer::spawn(log.is_none(), log)
+    }
+
+    /// Unless it `may_poll`, the server sleeps whenever it waits.
+    pub(crate) fn spawn(may_poll: bool, log: Option<SyncFile>) -> io::Result<EchoServer> {
         let poll = Poll::new()?;
         let mut listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0)))?;
         let address = listener.local_addr()?;
         listener.register(poll.registry(), LISTENER, Interest::READABLE)?;
         let stop = Waker::new(poll.registry(), STOP)?;
-        let thread = std::thread::Builder::new().name("echo".to_owned()).spawn(move || serve(poll, &listener, log))?;
+        let thread =
+            std::thread::Builder::new().name("echo".to_owned()).spawn(move || serve(poll, &listener, may_poll, log))?;
         Ok(EchoServer { address, stop, thread: Some(thread) })
     }
 
@@ -107,12 +113,12 @@ impl Drop for EchoServer {
     }
 }
 
-fn serve(mut poll: Poll, listener: &TcpListener, mut log: Option<SyncFile>) -> io::Result<()> {
+fn serve(mut poll: Poll, listener: &TcpListener, may_poll: bool, mut log: Option<SyncFile>) -> io::Result<()> {
     let mut events = Events::with_capacity(1024);
     let (mut ends, mut waiting): (Vec<Option<End>>, _) = (Vec::new(), Vec::new());
     let (started, mut waits) = (Instant::now(), Waiting::polling());
     loop {
-        let polls = log.is_none() && waits.choose(started.elapsed(), None) == Wait::Poll;
+        let polls = may_poll && waits.choose(started.elapsed(), None) == Wait::Poll;
         if polls {
             std::thread::yield_now();
         }

@@ -138,35 +138,57 @@ pub(super) fn two_threads(pass: &mut Pass<'_>) -> Result<(), Error> {
 
 /// P6: one commit at a time against one synced write and one round trip.
 pub(super) fn one_commit(pass: &mut Pass<'_>) -> Result<(), Error> {
-    let (server, echo_server) = (LocalServer::start()?, EchoServer::start().map_err(io)?);
-    let (mut file, way) = quickest_with(&server.directory, true)?;
+    let server = LocalServer::start()?;
+    let note = against_write_and_echo(pass, &server, &[true])?;
+    // Right after the load, when the server is most inclined to poll.
+    let idle = 100.0 * cpu::share_while_asleep(3 * pass.sizes.side);
+    pass.note(format!("{note}; idle, the server takes {idle:.2} % of a processor"));
+    Ok(())
+}
+
+/// P6/busy. Polling can be slower than sleeping beside a busy thread, so the baseline tries both.
+pub(super) fn one_commit_busy(pass: &mut Pass<'_>) -> Result<(), Error> {
+    let note = cpu::beside_busy_thread(|| against_write_and_echo(pass, &LocalServer::start()?, &[true, false]))?;
+    pass.note(format!("{note}, each with the busy thread"));
+    Ok(())
+}
+
+/// The rounds of P6. Each counts the quickest write and the quickest echo among the choices in `polling`. Returns a
+/// description of the last round.
+fn against_write_and_echo(pass: &mut Pass<'_>, server: &LocalServer, polling: &[bool]) -> Result<String, Error> {
+    let mut baselines = Vec::new();
+    for &polls in polling {
+        baselines.push((polls, quickest_with(&server.directory, polls)?, EchoServer::spawn(polls, None).map_err(io)?));
+    }
     let mut load = Load { connections: 1, depth: 1, ..pass.load() };
     let mut same = EchoLoad { time: load.measured / 2, ..echo_load(&load, &server.drive(&load)?, 2) };
     // The begin's round trip is no part of a commit's latency.
     same.steps.truncate(1);
     let writes = (same.time.as_micros() / 150).max(100) as u64;
-    let (mut synced, mut echoed, mut busy) = (0.0, 0.0, [0.0; 3]);
+    let mut note = String::new();
     pass.rounds(|| {
-        let (written, answered);
-        (written, busy[0]) = cpu::share_during(|| file.write(BLOCK_BYTES, writes));
-        (answered, busy[1]) = cpu::share_during(|| echo(echo_server.address(), &same));
-        synced = written.map_err(io)?.latency_ns.value_at_quantile(0.5) as f64 / 1e3;
-        echoed = answered.map_err(io)?.latency_ns.value_at_quantile(0.5) as f64 / 1e3;
+        let (mut synced, mut echoed) = (f64::INFINITY, f64::INFINITY);
+        note = "last round".to_owned();
+        for (polls, (file, way), echo_server) in &mut baselines {
+            let (written, write_cpu) = cpu::share_during(|| file.write(BLOCK_BYTES, writes));
+            let (answered, echo_cpu) = cpu::share_during(|| echo(echo_server.address(), &same));
+            let write_us = written.map_err(io)?.latency_ns.value_at_quantile(0.5) as f64 / 1e3;
+            let echo_us = answered.map_err(io)?.latency_ns.value_at_quantile(0.5) as f64 / 1e3;
+            (synced, echoed) = (synced.min(write_us), echoed.min(echo_us));
+            let waiting = if *polls { "polling" } else { "sleeping" };
+            note += &format!(", {waiting}: write {write_us:.0} us ({way}) on {write_cpu:.2} processors");
+            note += &format!(", echo {echo_us:.0} us on {echo_cpu:.2}");
+        }
         for _ in 0..ATTEMPTS {
-            let report;
-            (report, busy[2]) = cpu::share_during(|| server.drive(load.reseeded()));
+            let (report, commit_cpu) = cpu::share_during(|| server.drive(load.reseeded()));
             if let Some(latency) = report?.commit_us {
+                note += &format!("; commits on {commit_cpu:.2}");
                 return Ok(Round { baseline: synced + echoed, product: latency.p50 });
             }
         }
         Err(Error::Refused("no commit".to_owned()))
     })?;
-    // Right after the load, when the server is most inclined to poll.
-    let idle = 100.0 * cpu::share_while_asleep(3 * load.measured);
-    let last = format!("last baseline round: write {synced:.0} us ({way}), echo {echoed:.0} us");
-    let busy = format!("busy processors: write {:.2}, echo {:.2}, commits {:.2}", busy[0], busy[1], busy[2]);
-    pass.note(format!("{last}; {busy}; idle, the server takes {idle:.2} % of a processor"));
-    Ok(())
+    Ok(note)
 }
 
 /// Finds the fastest write method as a server does, in three interleaved rounds.
@@ -178,7 +200,7 @@ pub(super) fn quickest(directory: &TempDir) -> Result<(SyncFile, String), Error>
 fn quickest_with(directory: &TempDir, polls: bool) -> Result<(SyncFile, String), Error> {
     let mut ways = Vec::new();
     for (engine, path) in WAYS {
-        let file = directory.path().join(format!("baseline-{engine:?}-{path:?}"));
+        let file = directory.path().join(format!("baseline-{engine:?}-{path:?}-{polls}"));
         // Direct I/O or io_uring may be unavailable; only the first method is required.
         match SyncFile::create(&file, SYNC_FILE_BYTES, path, engine) {
             Ok(file) => ways.push((file.polled(polls), Vec::new(), (engine, path))),
