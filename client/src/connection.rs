@@ -17,6 +17,7 @@ pub(crate) mod link;
 pub(crate) mod open_transactions;
 pub(crate) mod route;
 pub(crate) mod shared;
+pub(crate) mod signal;
 pub(crate) mod silence;
 pub(crate) mod stream;
 pub(crate) mod table_calls;

@@ -85,7 +85,7 @@ pub use seriatim_types::{
     ViewGuard, Visibility, WritePointer, chunk_start, feed, text,
 };
 #[doc(hidden)]
-pub use seriatim_types::{Contender, retry};
+pub use seriatim_types::{Contender, retry, yielding};
 pub use slice_record::{SliceAssembler, SliceRecord};
 pub use stores::Stores;
 pub use table::{OpenView, Writer};

@@ -34,9 +34,10 @@ use crate::connection::background::{BackgroundQueue, Ending};
 use crate::connection::call::{Call, Done, Failure};
 use crate::connection::handshake::{Opened, ServerKind};
 use crate::connection::route::{Patience, Route};
+use crate::connection::signal::Yields;
 use crate::connection::silence::{Probe, Silence};
 use crate::connection::stream::{READ_BYTES, Stream, is_timeout};
-use crate::connection::waiters::Waiters;
+use crate::connection::waiters::{Sleep, Waiters};
 use crate::connection::write_buffer::WriteBuffer;
 use crate::error::{Cause, Error};
 use crate::protocol::requests::AnswerPlace;
@@ -86,6 +87,7 @@ pub(crate) struct State {
     pub connect_failures: u64,
     pub connect_failure: Option<Cause>,
     pub waiters: Waiters,
+    yields: Yields,
     pub io_threads: IoThreads,
     /// Selects the server for the next connect.
     pub route: Route,
@@ -179,6 +181,7 @@ impl Link {
             connect_failures: 0,
             connect_failure: None,
             waiters: Waiters::default(),
+            yields: Yields::default(),
             io_threads: IoThreads::default(),
             route,
             silence: Silence::new(Instant::now()),
@@ -392,6 +395,7 @@ impl Link {
         asked: Instant,
         deadline: Deadline,
     ) -> (Guard<'l>, Result<Done, Failure>) {
+        let mut may_yield = true;
         loop {
             if let Some(done) = state.waiters.take_done(me) {
                 return (state, done);
@@ -404,11 +408,30 @@ impl Link {
                 state = self.write(state);
             } else if !state.reading {
                 state = self.read(state, deadline.at - now);
-            } else if let Some(wake) = state.waiters.fall_asleep(me) {
-                state = wake.wait_timeout(state, deadline.at - now).unwrap_or_else(PoisonError::into_inner).0;
+            } else if take(&mut may_yield) {
+                state = self.yield_to_callers(state, me, now);
+            } else if let Some(signal) = state.waiters.rest(me, Sleep::Asleep) {
+                state = signal.asleep.wait_timeout(state, deadline.at - now).unwrap_or_else(PoisonError::into_inner).0;
                 state.waiters.wake_up(me);
             }
         }
+    }
+
+    /// Lets the other callers run without going to sleep, if that pays.
+    fn yield_to_callers<'l>(&'l self, mut state: Guard<'l>, me: u64, now: Instant) -> Guard<'l> {
+        let State { yields, waiters, .. } = &mut *state;
+        if yields.try_start(waiters.resting, now)
+            && let Some(signal) = waiters.rest(me, Sleep::Yielding)
+        {
+            drop(state);
+            let was_quick = signal.yield_until_set(now);
+            state = self.lock();
+            state.waiters.wake_up(me);
+            if !was_quick {
+                state.yields.note_preempted(now);
+            }
+        }
+        state
     }
 
     /// Queues a call in the session and returns its waiter ID.
@@ -559,7 +582,7 @@ impl Link {
         let (woken, orphans) = (take(&mut state.waiters.woken), take(&mut state.waiters.orphans));
         let threads = take(&mut state.waiters.woken_threads);
         drop(state);
-        threads.iter().for_each(|thread| thread.notify_one());
+        threads.iter().for_each(|thread| thread.asleep.notify_one());
         // A waker is foreign code: its panic must not end the thread that reads for all other tasks.
         woken.into_iter().for_each(|task| drop(caught(|| task.wake())));
         // No caller has seen an orphan's pointer, so nothing was written under it.

@@ -3,7 +3,7 @@
 use std::collections::hash_map::Entry;
 use std::iter::once;
 use std::mem::replace;
-use std::sync::{Arc, Condvar};
+use std::sync::Arc;
 use std::task::Waker;
 
 use rustc_hash::FxHashMap;
@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 
 use crate::connection::call::{Call, Done, Failure, Page};
 use crate::connection::open_transactions::{Effect, OpenTransactions};
+use crate::connection::signal::Signal;
 use crate::error::Cause;
 use crate::protocol::requests::AnswerPlace;
 use crate::protocol::session::feeds::AnyAnswer;
@@ -22,9 +23,10 @@ use crate::protocol::session::{Answer, Begun, Mismatch, ProtocolError};
 const WAKING_FEW: usize = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Sleep {
+pub(crate) enum Sleep {
     /// A task, or a thread that does socket I/O.
     Awake,
+    Yielding,
     Asleep,
     /// Notified, but it has not run yet.
     Waking,
@@ -36,7 +38,7 @@ struct Waiter {
     effect: Effect,
     done: Option<Result<Done, Failure>>,
     sleep: Sleep,
-    wake: Arc<Condvar>,
+    wake: Arc<Signal>,
     /// The waker of an async caller.
     task: Option<Waker>,
 }
@@ -50,12 +52,14 @@ pub(crate) struct Waiters {
     next: u64,
     /// The number of waiters that are [`Sleep::Waking`].
     waking: usize,
-    /// Condition variables for reuse.
-    spare: Vec<Arc<Condvar>>,
+    /// The number of those that are not [`Sleep::Awake`].
+    pub resting: usize,
+    /// For reuse.
+    spare: Vec<Arc<Signal>>,
     /// Tasks to be woken when the lock is free.
     pub woken: Vec<Waker>,
     /// The same for threads, which would otherwise wake only to wait for the lock.
-    pub woken_threads: Vec<Arc<Condvar>>,
+    pub woken_threads: Vec<Arc<Signal>>,
     /// Transactions that began after their caller left. They must be aborted.
     pub orphans: Vec<WritePointer>,
     pub open: OpenTransactions,
@@ -124,14 +128,17 @@ impl Waiters {
         }
     }
 
-    /// Marks the waiter as sleeping and returns its condition variable.
-    pub fn fall_asleep(&mut self, me: u64) -> Option<Arc<Condvar>> {
+    /// Marks the waiter as yielding or asleep, until [`Waiters::wake_up`].
+    pub fn rest(&mut self, me: u64, how: Sleep) -> Option<Arc<Signal>> {
         let waiter = self.waiters.get_mut(&me)?;
-        waiter.sleep = Sleep::Asleep;
+        waiter.sleep = how;
+        waiter.wake.set(false);
+        self.resting += 1;
         Some(Arc::clone(&waiter.wake))
     }
 
     pub fn wake_up(&mut self, me: u64) {
+        self.resting -= 1;
         if let Some(waiter) = self.waiters.get_mut(&me) {
             self.waking -= usize::from(replace(&mut waiter.sleep, Sleep::Awake) == Sleep::Waking);
         }
@@ -144,10 +151,8 @@ impl Waiters {
 
     /// Wakes one unanswered caller to do socket I/O. Returns false if none sleeps.
     pub fn wake_one(&mut self) -> bool {
-        let Some(waiter) = self.waiters.values_mut().find(|waiter| waiter.sleep == Sleep::Asleep) else { return false };
-        waiter.sleep = Sleep::Waking;
-        self.waking += 1;
-        waiter.wake.notify_one();
+        let Some(waiter) = self.waiters.values_mut().find(|waiter| waiter.needs_waking()) else { return false };
+        self.waking += waiter.wake_thread(|signal| signal.asleep.notify_one());
         true
     }
 
@@ -257,13 +262,22 @@ impl Waiters {
 
 impl Waiter {
     /// Queues its task or sleeping thread, to be woken when the lock is free. Returns the number of threads.
-    fn wake(&mut self, tasks: &mut Vec<Waker>, threads: &mut Vec<Arc<Condvar>>) -> usize {
+    fn wake(&mut self, tasks: &mut Vec<Waker>, threads: &mut Vec<Arc<Signal>>) -> usize {
         tasks.extend(self.task.take());
-        if self.sleep != Sleep::Asleep {
-            return 0;
+        self.wake_thread(|signal| threads.push(Arc::clone(signal)))
+    }
+
+    fn needs_waking(&self) -> bool {
+        matches!(self.sleep, Sleep::Yielding | Sleep::Asleep)
+    }
+
+    fn wake_thread(&mut self, notify: impl FnOnce(&Arc<Signal>)) -> usize {
+        match self.sleep {
+            Sleep::Yielding => self.wake.set(true),
+            Sleep::Asleep => notify(&self.wake),
+            Sleep::Awake | Sleep::Waking => return 0,
         }
         self.sleep = Sleep::Waking;
-        threads.push(Arc::clone(&self.wake));
         1
     }
 }

@@ -31,6 +31,8 @@ pub mod text;
 pub mod transaction;
 mod unregistered;
 mod view;
+#[doc(hidden)]
+pub mod yielding;
 
 pub use change_set::{CHANGE_IDS_MAX, CHANGE_IDS_WARN, ChangeId, ChangeIds, ChangeSet, Changes, HotId, Submission};
 pub use commit_list::CommitList;

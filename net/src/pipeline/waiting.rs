@@ -9,6 +9,8 @@
 
 use std::time::Duration;
 
+use seriatim_core::yielding::Yielding;
+
 use crate::worker::balance::LoadMeter;
 
 /// A slower sync is not polled for: the wake-up would be less than a tenth of it.
@@ -21,11 +23,6 @@ const QUICK_MAX: u32 = 7;
 const LOAD_MAX: u32 = 80;
 /// A poll that takes this long has lost the processor, and polling pauses.
 const PREEMPTED: Duration = Duration::from_micros(500);
-/// The shortest and the longest pause.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_secs(1));
-/// After fewer polls since the last pause, the next one is four times as long: a thread wants this processor. After more,
-/// it is a quarter as long: a virtual machine's host interrupts now and then, whether the loop polls or not.
-const CALM_POLLS: u32 = 1_000;
 /// Length of a nap.
 pub(super) const NAP: Duration = Duration::from_micros(50);
 /// Load from which the loop naps, in percent. It is low, because time in a run queue counts as idle.
@@ -60,10 +57,7 @@ pub struct Waiting {
     /// The last wait brought requests.
     had_requests: bool,
     quick: u32,
-    paused_until: Duration,
-    pause: Duration,
-    /// Polls since the last pause.
-    polls: u32,
+    yielding: Yielding,
     /// When the last wait began, if it was a poll.
     polled_at: Option<Duration>,
 }
@@ -83,11 +77,10 @@ impl Waiting {
             None => self.quick > QUICK_MAX / 2 && now - idle_since < REQUEST_POLL,
         };
         let polls =
-            pays && self.may_poll && !self.has_workers && self.meter.load < LOAD_MAX && now >= self.paused_until;
+            pays && self.may_poll && !self.has_workers && self.meter.load < LOAD_MAX && self.yielding.try_start(now);
         self.polled_at = polls.then_some(now);
         let is_overdue = writing.is_some_and(|writing| (2 * usual..2 * usual + NAPS_END).contains(&writing));
         if polls {
-            self.polls = self.polls.saturating_add(1);
             return Wait::Poll;
         }
         if is_overdue && self.had_requests && self.may_nap && self.meter.load >= NAP_LOAD_MIN {
@@ -101,10 +94,8 @@ impl Waiting {
     /// Notes the end of a wait. `is_writing`: a write was in flight.
     pub fn woke(&mut self, now: Duration, has_requests: bool, is_writing: bool) {
         self.had_requests = has_requests;
-        if self.polled_at.take().is_some_and(|at| now.saturating_sub(at) >= PREEMPTED) {
-            let pause = if std::mem::take(&mut self.polls) < CALM_POLLS { 4 * self.pause } else { self.pause / 4 };
-            self.pause = pause.clamp(PAUSES.0, PAUSES.1);
-            self.paused_until = now + self.pause;
+        if let Some(at) = self.polled_at.take().filter(|at| now.saturating_sub(*at) >= PREEMPTED) {
+            self.yielding.note_preempted(at, now);
         }
         if has_requests
             && let Some(idle) = self.end_idle(now)
@@ -139,6 +130,8 @@ impl Waiting {
 
 #[cfg(test)]
 mod tests {
+    use seriatim_core::yielding::CALM_YIELDS;
+
     use super::*;
 
     const US: fn(u64) -> Duration = Duration::from_micros;
@@ -195,9 +188,9 @@ mod tests {
     #[test]
     fn rare_interruptions_keep_the_pause_short() {
         let (mut waiting, mut now) = (with_syncs_of(120), 0);
-        for poll in 1..=100 * CALM_POLLS {
+        for poll in 1..=100 * CALM_YIELDS {
             assert_eq!(waiting.choose(US(now), Some(US(now))), Wait::Poll);
-            let is_interrupted = poll % (2 * CALM_POLLS) == 0;
+            let is_interrupted = poll % (2 * CALM_YIELDS) == 0;
             now += if is_interrupted { 3_000 } else { 3 };
             waiting.woke(US(now), false, true);
             now += if is_interrupted { 1_000 } else { 0 };
