@@ -88,6 +88,14 @@ impl GroupHeader {
 }
 
 impl<'a> Group<'a> {
+    /// A detached group that this process has sealed, or has verified before.
+    ///
+    /// # Panics
+    /// If the header gives another length.
+    pub fn of_verified(header: GroupHeader, bytes: &'a [u8]) -> Group<'a> {
+        Group::new(header, &bytes[GROUP_HEADER_BYTES..], Lsn::ZERO)
+    }
+
     /// Reads a detached group and verifies every byte.
     ///
     /// # Errors
@@ -104,7 +112,7 @@ impl<'a> Group<'a> {
         if !are_records(payload, header.records) {
             return Err(Fault::Records);
         }
-        Ok(Group::new(header, payload, Lsn::ZERO))
+        Ok(Group::of_verified(header, bytes))
     }
 }
 

@@ -48,6 +48,7 @@ use seriatim_wal::{DetachedGroup, GroupHeader, Log, Poisoned, SequencerId, Stamp
 pub use bootstrap::FoundError;
 pub use catch_up::NotCaughtUp;
 pub use changes::{ChangeRefusal, MemberStatus};
+pub use deliveries::SharedGroup;
 pub use injected_bugs::RaftBug;
 // Its former name.
 #[doc(hidden)]

@@ -18,9 +18,16 @@ impl Encoder {
     }
 
     pub fn bytes(&mut self, bytes: &[u8]) {
-        let length = u32::try_from(bytes.len()).expect("a field within its limit");
-        self.0.extend_from_slice(&length.to_le_bytes());
-        self.0.extend_from_slice(bytes);
+        self.nested(|out| out.0.extend_from_slice(bytes));
+    }
+
+    /// A byte string that `write` appends in place.
+    pub fn nested(&mut self, write: impl FnOnce(&mut Encoder)) {
+        self.0.extend_from_slice(&[0; 4]);
+        let start = self.0.len();
+        write(self);
+        let length = u32::try_from(self.0.len() - start).expect("a field within its limit");
+        self.0[start - 4..start].copy_from_slice(&length.to_le_bytes());
     }
 }
 

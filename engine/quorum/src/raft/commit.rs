@@ -6,7 +6,7 @@ use seriatim_wal::{
     AppendError, GROUP_HEADER_BYTES, Group, ImageFailed, Lsn, RecordBuffer, SaveError, Stamp, Storage, SubmitError,
 };
 
-use super::deliveries::Delivery;
+use super::deliveries::{Delivery, SharedGroup};
 use super::persistent_state::ENTRY_OVERHEAD;
 use super::{Raft, Standing, is_group};
 use crate::two_phase::{
@@ -23,6 +23,11 @@ impl<S: Storage> Raft<S> {
         let undelivered = (self.deliveries.applied().0 + 1..=entries.last()).filter_map(|index| entries.get(index));
         let mut groups = undelivered.filter_map(|entry| Group::of_loose(&entry.data, self.store).ok());
         groups.any(|group| group.records().any(|record| is_wanted(record.kind)))
+    }
+
+    /// As [`ReplicatedLog::group`], for a caller that keeps it.
+    pub fn shared_group(&self) -> Option<SharedGroup> {
+        self.deliveries.group().cloned()
     }
 
     /// Delivers the next group or image. Applies membership changes and empty entries that come before it.
@@ -90,8 +95,7 @@ impl<S: Storage> ReplicatedLog for Raft<S> {
     }
 
     fn group(&self) -> Option<Group<'_>> {
-        let group = Group::of_loose(self.deliveries.group()?, self.store);
-        Some(group.expect("the group was validated on receipt"))
+        self.deliveries.group().map(SharedGroup::group)
     }
 
     fn committed(&self) -> Lsn {

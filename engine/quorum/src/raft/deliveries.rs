@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use raft::eraftpb::Entry;
-use seriatim_wal::{GroupHeader, Lsn, SequencerId};
+use seriatim_wal::{Group, GroupHeader, Lsn, SequencerId};
 
 use super::persistent_state::Section;
 use crate::two_phase::{Divergence, Tail};
@@ -14,6 +14,17 @@ pub(super) enum Delivery {
     Entry(Entry),
     /// The leader's image, which replaces the local log up to this LSN.
     State(Section, Bytes, Lsn),
+}
+
+/// A committed group, which shares its bytes with the Raft log.
+#[derive(Clone)]
+pub struct SharedGroup(GroupHeader, Bytes);
+
+impl SharedGroup {
+    /// Its records. They were verified on receipt, or with the local log.
+    pub fn group(&self) -> Group<'_> {
+        Group::of_verified(self.0, &self.1)
+    }
 }
 
 /// The items that wait for delivery, and the end of those that were delivered.
@@ -26,7 +37,7 @@ pub(super) struct Deliveries {
     /// The end of the delivered groups.
     tail: Tail,
     /// The group that was delivered last.
-    group: Option<Bytes>,
+    group: Option<SharedGroup>,
     /// A received image that the caller has yet to load.
     state: Option<Bytes>,
 }
@@ -56,7 +67,7 @@ impl Deliveries {
     pub fn apply_group(&mut self, group: Bytes, store: SequencerId) -> Result<(), Divergence> {
         let header = GroupHeader::of_loose(&group, store).map_err(|fault| Divergence(fault.into()))?;
         self.tail.check(&header)?;
-        (self.tail, self.group) = (Tail::after(&header), Some(group));
+        (self.tail, self.group) = (Tail::after(&header), Some(SharedGroup(header, group)));
         Ok(())
     }
 
@@ -78,7 +89,7 @@ impl Deliveries {
         self.tail
     }
 
-    pub fn group(&self) -> Option<&Bytes> {
+    pub fn group(&self) -> Option<&SharedGroup> {
         self.group.as_ref()
     }
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
 
 use super::codec::{Decoder, Encoder};
-use super::persistent_state::{put_entry, take_entry};
+use super::persistent_state::{append_entry, entry_bytes_max, take_entry};
 
 /// First byte of every message: a version that is not known is refused.
 const VERSION: u8 = 1;
@@ -98,6 +98,8 @@ impl PeerMessage {
 
 fn put_core(out: &mut Encoder, message: &Message) {
     let Message { to, from, term, log_term, index, commit, commit_term, reject_hint, request_snapshot, .. } = message;
+    // With room for the fixed fields and the lengths, so that no entry is copied twice.
+    out.0.reserve(128 + message.entries.iter().map(|entry| 4 + entry_bytes_max(entry)).sum::<usize>());
     for number in [to, from, term, log_term, index, commit, commit_term, reject_hint, request_snapshot] {
         out.u64(*number);
     }
@@ -105,7 +107,7 @@ fn put_core(out: &mut Encoder, message: &Message) {
     out.bytes(&message.context);
     out.u64(message.entries.len() as u64);
     for entry in message.entries.iter() {
-        out.bytes(&put_entry(entry));
+        out.nested(|out| append_entry(out, entry));
     }
     let snapshot = message.get_snapshot();
     let metadata = snapshot.get_metadata();

@@ -55,13 +55,21 @@ impl Ballot {
 }
 
 pub(super) fn put_entry(entry: &Entry) -> Vec<u8> {
-    let mut out = Encoder(Vec::with_capacity(ENTRY_OVERHEAD + entry.context.len() + entry.data.len()));
+    let mut out = Encoder(Vec::with_capacity(entry_bytes_max(entry)));
+    append_entry(&mut out, entry);
+    out.0
+}
+
+pub(super) fn entry_bytes_max(entry: &Entry) -> usize {
+    ENTRY_OVERHEAD + entry.context.len() + entry.data.len()
+}
+
+pub(super) fn append_entry(out: &mut Encoder, entry: &Entry) {
     out.u64(entry.index);
     out.u64(entry.term);
     out.u8(entry.entry_type as u8);
     out.bytes(&entry.context);
     out.0.extend_from_slice(&entry.data);
-    out.0
 }
 
 pub(super) fn take_entry(bytes: &[u8]) -> Option<Entry> {
