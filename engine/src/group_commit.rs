@@ -27,6 +27,8 @@ mod maintenance;
 mod reporter;
 mod slices;
 mod snapshots;
+#[cfg(feature = "cluster")]
+mod unindexed;
 mod unlogged;
 mod window;
 mod writer;
@@ -107,6 +109,8 @@ struct RunState {
     first: WritePointer,
     /// On a follower, the conflict index that it will use as leader. `None` while this server decides.
     following: Option<RecoveredConflicts>,
+    #[cfg(feature = "cluster")]
+    unindexed: unindexed::Unindexed,
     /// This follower has more to apply than it did in the last turn.
     has_backlog: bool,
     /// The ticket of the last reset, and the pointer below which it dropped everything.
@@ -130,6 +134,8 @@ impl RunState {
             first: publisher.next_pointer(),
             publisher,
             following,
+            #[cfg(feature = "cluster")]
+            unindexed: Default::default(),
             has_backlog: false,
             reset: None,
             appender: Appender::new(guard, published.csn()),

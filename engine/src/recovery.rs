@@ -16,7 +16,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use seriatim_core::event::Event;
-use seriatim_core::{CommitNumber, Kind, Published, RecoveredConflicts, SliceRecord};
+use seriatim_core::{CommitNumber, Published, RecoveredConflicts, SliceRecord};
 use seriatim_quorum::{Quorum, Solo};
 use seriatim_wal::{Log, Recovered, SequencerId, Storage};
 
@@ -24,7 +24,7 @@ use crate::append_guard::AppendGuard;
 use crate::clock::{Clock, Now, START_AHEAD_MS_MAX, STEP_MS_MAX, Times};
 use crate::failure::{Failure, StartError};
 use crate::options::Options;
-use crate::replay::{apply_group, index_commits, index_slices, replay_error};
+use crate::replay::{apply_group, index_commits, index_slices, oldest_checked_snapshot, replay_error};
 use crate::run::{Run, StartMark, stamp};
 
 /// Interval between progress reports of a long replay.
@@ -271,9 +271,7 @@ pub(crate) fn from_image(recovered: &Recovered, outcomes_max: usize) -> Result<P
 /// need more: LONG transactions are not checked, and new ones get a new snapshot. The change IDs of commits up to
 /// `image` are lost, so a transaction that needs them is refused as too old.
 fn conflict_floor(published: &Published, image: CommitNumber) -> CommitNumber {
-    let survivors = published.iter_open().filter(|open| open.kind == Kind::Short && !open.refused);
-    let oldest = survivors.map(|open| open.snapshot).min().unwrap_or(published.csn());
-    oldest.max(image)
+    oldest_checked_snapshot(published).unwrap_or(published.csn()).max(image)
 }
 
 /// Adds the commits after `floor` to the conflict index, in a second pass over the log.

@@ -3,7 +3,8 @@
 
 use seriatim_core::event::{Event, EventError, EventKind, IdBytes, PointerContext};
 use seriatim_core::{
-    Applied, CommitNumber, Effect, FeedRecord, Published, RecoveredConflicts, SequencerTime, SliceRecord, WritePointer,
+    Applied, CommitNumber, Effect, FeedRecord, Kind, Published, RecoveredConflicts, SequencerTime, SliceRecord,
+    WritePointer,
 };
 use seriatim_wal::{Group, Lsn, Records};
 
@@ -62,6 +63,11 @@ pub(crate) fn apply_event(
     context: &mut PointerContext,
 ) -> Result<Applied, ReplayError> {
     published.apply_record(kind, payload, context)
+}
+
+/// The oldest snapshot of the open transactions whose commits may still be checked for conflicts.
+pub(crate) fn oldest_checked_snapshot(published: &Published) -> Option<CommitNumber> {
+    published.iter_open().filter(|open| open.kind == Kind::Short && !open.refused).map(|open| open.snapshot).min()
 }
 
 /// Adds the commits of a group to the conflict index.

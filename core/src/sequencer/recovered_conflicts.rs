@@ -48,8 +48,13 @@ impl RecoveredConflicts {
 
     /// Marks the commits up to `floor` as missing, for example because an image from another member covers them.
     pub fn raise_floor(&mut self, floor: CommitNumber) {
-        self.index.raise_floor(floor);
+        self.skip_to(floor);
         self.slices = SliceAssembler::default();
+    }
+
+    /// The same for commits that have no slices, so that a sliced commit under way stays whole.
+    pub fn skip_to(&mut self, floor: CommitNumber) {
+        self.index.raise_floor(floor);
     }
 
     /// Reuses the memory of a stopped sequencer, if this is the last reference to it. Its decisions may never have

@@ -1,7 +1,7 @@
 //! The group commit of a cluster member: following the leader, becoming the leader and stepping down.
 //!
-//! A follower applies committed groups to its published state and keeps its conflict index current, so that it can lead
-//! at any moment. It decides nothing: its decided state is an idle sequencer without capacity or pointers. Once elected,
+//! A follower applies committed groups to its published state and keeps its conflict index nearly current, so that it can
+//! lead at any moment. It decides nothing: its decided state is an idle sequencer without capacity or pointers. Once elected,
 //! it logs a start mark like any server that starts, and serves only after that mark is committed.
 
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::append_guard::AppendGuard;
 use crate::clock::Now;
 use crate::failure::Failure;
 use crate::options::Options;
-use crate::replay::{apply_group, index_commits};
+use crate::replay::apply_group;
 use crate::run::{Run, StartMark, idle, idle_limits, stamp};
 
 /// Bytes of groups after which a follower stops applying for this turn: 1 MiB.
@@ -55,11 +55,12 @@ impl<S: Storage> GroupCommit<S> {
                 self.take_state(&image, options)?;
                 continue;
             }
-            let group = self.log.group().expect("a group was just committed");
+            let shared = self.member().shared_group().expect("a group was just committed");
+            let group = shared.group();
             bytes += group.header().payload_bytes as usize;
             apply_group(&mut self.published, &group, |_| ()).map_err(|(_, error)| Failure::Replay(error))?;
             if let Some(conflicts) = &mut self.run.following {
-                index_commits(conflicts, &group).map_err(|(_, error)| Failure::Replay(error))?;
+                self.run.unindexed.push(shared, &self.published, conflicts).map_err(Failure::Replay)?;
             }
         }
         let has_caught_up = self.run.following.as_mut().is_none_or(|conflicts| conflicts.catch_up(CATCH_UP_IDS));
@@ -91,6 +92,7 @@ impl<S: Storage> GroupCommit<S> {
         let state = seriatim_quorum::raft::state_of(image).map_err(|_| Failure::Image)?;
         self.published = Published::load_image(state, options.outcomes_max).map_err(|_| Failure::Image)?;
         if let Some(conflicts) = &mut self.run.following {
+            self.run.unindexed = Default::default();
             conflicts.raise_floor(self.published.csn());
         }
         info!("installed an image from another member, up to commit {}", self.published.csn());
@@ -139,8 +141,12 @@ impl<S: Storage> GroupCommit<S> {
 
     /// Starts deciding. The start mark must be committed.
     pub fn start_leading(&mut self, mark: &StartMark, options: &Options) {
-        let conflicts =
+        let mut conflicts =
             self.run.following.take().unwrap_or_else(|| RecoveredConflicts::new(&options.limits, self.published.csn()));
+        if let Err(error) = self.run.unindexed.index_all(&mut conflicts) {
+            error!("open transactions will be refused as too old: {error}");
+            conflicts.raise_floor(self.published.csn());
+        }
         let run = mark.serve(&mut self.published, options.limits.clone(), conflicts);
         self.begin_run(run);
     }
