@@ -19,6 +19,7 @@ const SOURCES: &[(&str, &str)] = sources![
     "src/org/apache/omid/tso/OmidServer.java",
     "src/seriatim/peers/OmidLoad.java",
     "src/seriatim/peers/Round.java",
+    "src/seriatim/peers/TephraEmbedded.java",
     "src/seriatim/peers/TephraLoad.java",
     "src/seriatim/peers/TephraPreload.java",
     "src/seriatim/peers/TephraServer.java",

@@ -41,6 +41,11 @@ final class Round {
         }
     }
 
+    /** Answers one input line. */
+    interface Requests {
+        String answer(String[] words) throws Exception;
+    }
+
     private Round(long warmUpNs, long measuredNs, int writes, long keys) {
         this.from = System.nanoTime() + warmUpNs;
         this.until = from + measuredNs;
@@ -56,12 +61,19 @@ final class Round {
      * with a letter goes to {@link Client#answer}.
      */
     static void serve(Client client) {
+        answerLines(
+                words ->
+                        Character.isDigit(words[0].charAt(0))
+                                ? run(client, words)
+                                : client.answer(words));
+    }
+
+    /** Prints the answer to each input line, and then ends the process. */
+    static void answerLines(Requests requests) {
         var input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         try {
             for (String line = input.readLine(); line != null; line = input.readLine()) {
-                String[] words = line.split(" ");
-                boolean isRound = Character.isDigit(line.charAt(0));
-                System.out.println(isRound ? run(client, words) : client.answer(words));
+                System.out.println(requests.answer(line.split(" ")));
             }
         } catch (Exception | LinkageError error) {
             error.printStackTrace();
