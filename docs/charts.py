@@ -4,17 +4,21 @@
 With `--tables` it first copies the tables of a benchmark's output into the page, each over the one with the same header:
 
     seriatim bench workloads | docs/charts.py --tables
+
+`measure.py` does that for every section.
 """
 
 import argparse
 import math
 import re
 import sys
+from datetime import date
 from html import escape
 from pathlib import Path
 from typing import Iterator, NamedTuple, Optional
 
 DOCS = Path(__file__).resolve().parent
+PAGE = DOCS / "benchmarks.md"
 # In pixels: the picture's width, the ends of the axis, the top of the first row, and the height of each.
 WIDTH, LEFT, RIGHT, TOP, ROW = 900, 400, 860, 64, 19
 BLUE, ORANGE, GREY = "#1f6fb5", "#c8500a", "#555"
@@ -32,35 +36,42 @@ class Point(NamedTuple):
 
 def table(header: str) -> list[list[str]]:
     """The cells of the table whose header starts with this text."""
-    page = (DOCS / "benchmarks.md").read_text()
+    page = PAGE.read_text()
     lines = page[page.index(header) :].split("\n\n")[0].splitlines()[2:]
     return [[cell.strip(" *").replace("`", "") for cell in line.split("|")[1:-1]] for line in lines]
 
 
-def copy_tables(output: str) -> None:
-    """Replaces tables of the page, and prints the output, whose other lines describe the run."""
-    print(output, end="")
-    file, tables = DOCS / "benchmarks.md", re.findall(r"(?:^\|.*\n)+", output, re.MULTILINE)
-    page = file.read_text()
+def with_tables(page: str, output: str, day: Optional[date] = None) -> str:
+    r"""The page with the output's tables, and the date below each. Tables with the same header are joined.
+
+    >>> page = "|a|\n|-|\n|0|\n\nMeasured on 2001-01-01.\n\nText\n"
+    >>> with_tables(page, "|a|\n|-|\n|1|\nremark\n|a|\n|-|\n|2|\n", date(2002, 2, 2))
+    '|a|\n|-|\n|1|\n|2|\n\nMeasured on 2002-02-02.\n\nText\n'
+    >>> with_tables(page, "|b|\n|-|\n|1|\n")
+    Traceback (most recent call last):
+    ValueError: the page has no table with this header, and is unchanged: |b|
+    """
+    tables: dict[str, str] = {}
+    for header, rule, rows in re.findall(r"^(\|.*)\n(\|.*\n)((?:\|.*\n)+)", output, re.MULTILINE):
+        tables[header] = tables.get(header, rule) + rows
     if not tables or "FAILED" in output:
-        sys.exit("the input has no table of a run that passed: the page is unchanged")
-    for new in tables:
-        header = new.splitlines()[0]
-        old = re.search(rf"^{re.escape(header)}\n(?:\|.*\n)+", page, re.MULTILINE)
+        raise ValueError("the input has no table of a run that passed: the page is unchanged")
+    for header, rows in tables.items():
+        old = re.search(rf"^{re.escape(header)}\n(?:\|.*\n)+(?:\nMeasured on .*\n)?", page, re.MULTILINE)
         if not old:
-            sys.exit(f"{file.name} has no table with this header, and is unchanged: {header}")
-        page = page.replace(old[0], new)
-    file.write_text(page)
+            raise ValueError(f"the page has no table with this header, and is unchanged: {header}")
+        page = page.replace(old[0], f"{header}\n{rows}\nMeasured on {day or date.today()}.\n")
+    return page
 
 
 def targets() -> Iterator[Point]:
-    for name, what, _, _, ratio, target, verdict in table("| | benchmark |"):
+    for name, what, _, _, ratio, target, verdict, _ in table("| | benchmark |"):
         median, low, high = map(float, re.findall(r"[\d.]+", ratio))
         yield Point(f"{name}: {what} ({target})", median, (low, high), verdict == "met", float(target.split()[1]))
 
 
 def other_systems() -> Iterator[Point]:
-    for other, ours, load, _, _, ratio, _ in table("| other system | Seriatim |"):
+    for other, ours, load, _, _, ratio, *_ in table("| other system | Seriatim |"):
         yield Point(f"{other} / {ours}, {load}", float(ratio), (1, float(ratio)), float(ratio) >= 1)
 
 
@@ -73,11 +84,12 @@ def workloads() -> Iterator[Point]:
 
 def chart(title: str, legend: str, ticks: list[float], points: list[Point]) -> str:
     """An SVG with a row for each point. The axis spans the ticks and all lines."""
-    ends = [*ticks, *(end for point in points for end in point.line)]
+    # A figure that was rounded to zero has no logarithm, and is drawn at the left end.
+    ends = [*ticks, *(end for point in points for end in point.line if end)]
     low, high, bottom = min(ends), max(ends), TOP + ROW * len(points)
 
     def x(value: float) -> int:
-        return round(LEFT + (RIGHT - LEFT) * math.log(value / low) / math.log(high / low))
+        return round(LEFT + (RIGHT - LEFT) * math.log(max(value, low) / low) / math.log(high / low))
 
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {bottom}" font-family="sans-serif" font-size="11">',
@@ -111,10 +123,20 @@ def drawn() -> Iterator[tuple[Path, str]]:
     yield DOCS / "images/workloads.svg", chart(title, legend, [300, 1_000, 3_000, 10_000, 30_000], list(workloads()))
 
 
+def write(page: str) -> None:
+    """Writes the page and its charts."""
+    PAGE.write_text(page)
+    for file, text in drawn():
+        file.write_text(text)
+
+
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--tables", action="store_true", help="first copy the tables on standard input into the page")
-    if parser.parse_args().tables:
-        copy_tables(sys.stdin.read())
-    for file, text in drawn():
-        file.write_text(text)
+    copies = parser.parse_args().tables
+    output = sys.stdin.read() if copies else ""
+    print(output, end="")  # Its other lines describe the run.
+    try:
+        write(with_tables(PAGE.read_text(), output) if copies else PAGE.read_text())
+    except ValueError as error:
+        sys.exit(str(error))
