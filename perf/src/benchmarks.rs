@@ -25,13 +25,13 @@ use serde::Serialize;
 use crate::cpu::Steal;
 use crate::error::Error;
 use crate::load::Load;
+use crate::markdown::{Disturbance, STEAL};
+pub use crate::spread::Spread;
 use open_loop::HALF;
-pub use table::write_table;
+pub use table::{write_markdown, write_table};
 
 /// Warm-up of a load on a server.
 pub(crate) const WARM_UP: Duration = Duration::from_millis(200);
-/// A round counts as disturbed if the host takes more of the processors than this, in percent.
-const STEAL_MAX: f64 = 5.0;
 
 /// Parameters of a benchmark run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -133,29 +133,6 @@ pub struct Benchmark {
     pub bound: Bound,
     rounds: Rounds,
     run: Run,
-}
-
-/// Summary statistics over rounds.
-#[derive(Clone, Copy, PartialEq, Debug, Serialize)]
-pub struct Spread {
-    /// The minimum.
-    pub min: f64,
-    /// The median.
-    pub median: f64,
-    /// The maximum.
-    pub max: f64,
-}
-
-impl Spread {
-    /// `None` if there are no rounds.
-    pub(crate) fn of(rounds: impl IntoIterator<Item = f64>) -> Option<Spread> {
-        let mut rounds: Vec<f64> = rounds.into_iter().collect();
-        rounds.sort_by(f64::total_cmp);
-        let (min, max) = (*rounds.first()?, *rounds.last()?);
-        let middle = rounds.len() / 2;
-        let median = if rounds.len() % 2 == 1 { rounds[middle] } else { (rounds[middle - 1] + rounds[middle]) / 2.0 };
-        Some(Spread { min, median, max })
-    }
 }
 
 /// The result of a benchmark. Field names are stable JSON keys.
@@ -314,11 +291,8 @@ impl Benchmark {
     }
 
     fn outcome(&self, Measured { rounds, steal, note }: Measured) -> Outcome {
-        let disturbed = steal.iter().filter(|steal| **steal > STEAL_MAX).count();
-        let host = Spread::of(steal).map(|steal| {
-            format!("steal {:.1} %, over {STEAL_MAX} % in {disturbed} of {} rounds", steal.median, rounds.len())
-        });
-        let note = host.into_iter().chain(note).reduce(|host, note| format!("{host}; {note}"));
+        let host = format!("{STEAL}: {}", Disturbance::of(&steal));
+        let note = Some(note.into_iter().fold(host, |host, note| format!("{host}; {note}")));
         let ratio = Spread::of(rounds.iter().map(|round| round.product / round.baseline));
         Outcome {
             id: self.id,
@@ -365,7 +339,7 @@ mod tests {
         let rounds = (0..3).map(|_| Round { baseline: 1.0, product: 1.0 }).collect();
         let measured = Measured { rounds, steal: vec![9.0, 0.0, 5.0], note: Some("more".into()) };
         let note = slow(Bound::AtMost(1.0)).outcome(measured).note;
-        assert_eq!(note.unwrap(), "steal 5.0 %, over 5 % in 1 of 3 rounds; more");
+        assert_eq!(note.unwrap(), "steal, % (rounds over 5): 5.0 (1 of 3); more");
     }
 
     #[test]

@@ -28,6 +28,7 @@ mod keys;
 mod load;
 mod local_server;
 mod machine;
+mod markdown;
 #[cfg(feature = "page")]
 pub mod page;
 #[cfg(feature = "peers")]
@@ -40,6 +41,7 @@ mod schedule;
 mod server_driver;
 mod server_process;
 mod socket;
+mod spread;
 mod tally;
 mod target;
 mod timer;

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use clap::builder::PossibleValuesParser;
 use clap::{Parser, Subcommand, ValueEnum};
 use serde::Serialize;
+use seriatim_client::Address;
 use seriatim_core::text::{escape, with_causes};
 use seriatim_perf::Error;
-use seriatim_perf::benchmarks::{Benchmark, Outcome, Sizes, benchmarks, measure, write_table};
-use seriatim_perf::peers::{PeerSizes, Shape, System, compare_system, tephra, write_comparisons};
-use seriatim_perf::scenarios::{Measured, measure_scenarios};
+use seriatim_perf::benchmarks::{Benchmark, Outcome, Sizes, benchmarks, measure, write_markdown, write_table};
+use seriatim_perf::peers::{self, PeerSizes, Shape, System, compare_at, scenarios, tephra, write_comparisons};
 
 /// Exit code if a target is missed under `--strict`.
 const EXIT_MISSED: u8 = 3;
@@ -79,6 +79,9 @@ struct PeersArgs {
     /// The system to compare with
     #[arg(value_enum)]
     peer: PeerName,
+    /// Address of a running Seriatim server, or of a cluster's leader [default: a new standalone server]
+    #[arg(long, value_name = "ADDR", required_if_eq("peer", "etcd-cluster"))]
+    addr: Option<Address>,
     /// Rounds of each comparison
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
@@ -94,6 +97,15 @@ struct PeersArgs {
 
 #[derive(clap::Args)]
 struct ScenariosArgs {
+    /// Run only these scenarios
+    #[arg(long, value_name = "ID,...", value_delimiter = ',', value_parser = PossibleValuesParser::new(scenarios::ids()))]
+    only: Vec<String>,
+    /// Take turns with Tephra's transaction manager; the first run downloads it with Maven
+    #[arg(long)]
+    tephra: bool,
+    /// Rounds of each scenario
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    rounds: u32,
     /// Milliseconds for each measurement
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=600_000))]
     side_ms: u64,
@@ -135,6 +147,8 @@ enum PeerName {
     Redis,
     /// etcd: puts
     Etcd,
+    /// Three members of etcd: puts at the leader
+    EtcdCluster,
     /// Apache Tephra: transactions; the first run downloads it with Maven
     Tephra,
     /// Apache Omid's TSO: transactions; the first run downloads it with Maven
@@ -147,6 +161,8 @@ enum Format {
     Table,
     /// JSON
     Json,
+    /// A table as in the handbook
+    Markdown,
 }
 
 #[derive(Serialize)]
@@ -197,7 +213,12 @@ fn run_benchmarks(args: &BenchmarksArgs) -> io::Result<ExitCode> {
     let outcomes = measured.map_err(failure)?;
     let (seed, seconds) = (args.common.seed, started.elapsed().as_secs_f64());
     let report = Report { benchmarks: &outcomes, seed, seed_str: seed.to_string(), full: args.full, seconds };
-    print(&report, args.common.output, |report, out| write_table(report.benchmarks, out))?;
+    print(
+        &report,
+        args.common.output,
+        |it, out| write_table(it.benchmarks, out),
+        |it, out| write_markdown(it.benchmarks, out),
+    )?;
     let is_missed = outcomes.iter().any(|outcome| outcome.met == Some(false));
     Ok(if args.strict && is_missed { ExitCode::from(EXIT_MISSED) } else { ExitCode::SUCCESS })
 }
@@ -206,15 +227,16 @@ fn run_peers(args: &PeersArgs) -> io::Result<ExitCode> {
     let system = match args.peer {
         PeerName::Redis => System::Redis,
         PeerName::Etcd => System::Etcd,
+        PeerName::EtcdCluster => System::EtcdCluster,
         PeerName::Tephra => System::Tephra,
         PeerName::Omid => System::Omid,
     };
     let (rounds, side, shapes) = (args.rounds, Duration::from_millis(args.side_ms), args.shapes.clone());
     let sizes = PeerSizes { rounds, side, shapes, seed: args.common.seed };
-    let compared = compare_system(system, &sizes, &mut |what, round, ratio| {
+    let compared = compare_at(system, args.addr.as_ref(), &sizes, &mut |what, round, ratio| {
         show_progress(format_args!("{what} round {round} of {rounds}: {ratio:.3}"));
     });
-    print_comparison(compared, args.common.output, write_comparisons)
+    print_comparison(compared, args.common.output, |it, out| write_comparisons(&it.report, out), peers::write_markdown)
 }
 
 fn run_tephra(args: TephraArgs) -> io::Result<ExitCode> {
@@ -223,35 +245,37 @@ fn run_tephra(args: TephraArgs) -> io::Result<ExitCode> {
     (options.side, options.old) = (Duration::from_millis(args.side_ms), Duration::from_millis(args.old_ms));
     (options.tmpfs, options.server_flags) = (args.tmpfs, args.server_flags);
     let compared = tephra::compare(&options, &mut |step| show_progress(step));
-    print_comparison(compared, args.output, tephra::write_table)
+    print_comparison(compared, args.output, tephra::write_table, tephra::write_markdown)
 }
 
 fn run_scenarios(args: &ScenariosArgs) -> io::Result<ExitCode> {
-    let measured = measure_scenarios(Duration::from_millis(args.side_ms), args.common.seed).map_err(failure)?;
-    print(&measured, args.common.output, |measured, out| {
-        let title = "transactions per second, ten change IDs each";
-        writeln!(out, "{title:<44} {:>14} {:>14}", "one by one", "64 at a time")?;
-        for Measured { situation, one_by_one, turns_of_64 } in measured {
-            writeln!(out, "{situation:<44} {one_by_one:>14.0} {turns_of_64:>14.0}")?;
-        }
-        Ok(())
-    })?;
-    Ok(ExitCode::SUCCESS)
+    let side = Duration::from_millis(args.side_ms);
+    let sizes = Sizes { rounds: args.rounds, side, seed: args.common.seed, ..Sizes::default() };
+    let compared = scenarios::compare(&args.only, args.tephra, &sizes);
+    print_comparison(
+        compared,
+        args.common.output,
+        |it, out| scenarios::write_table(it, out),
+        |it, out| scenarios::write_markdown(it, out),
+    )
 }
 
-/// Writes a report as a text table.
+/// Writes a report as a table.
 type WriteTable<R> = fn(&R, &mut dyn Write) -> io::Result<()>;
 
 /// Clears the progress line, and prints a comparison or the reason why it was skipped.
 fn print_comparison<R: Serialize>(
     compared: Result<R, Error>,
     format: Format,
-    write_table: WriteTable<R>,
+    text: WriteTable<R>,
+    markdown: WriteTable<R>,
 ) -> io::Result<ExitCode> {
     show_progress("");
     match (compared, format) {
-        (Ok(report), _) => print(&report, format, write_table)?,
-        (Err(error @ Error::NotInstalled { .. }), Format::Table) => writeln!(io::stdout(), "skipped: {error}")?,
+        (Ok(report), _) => print(&report, format, text, markdown)?,
+        (Err(error @ Error::NotInstalled { .. }), Format::Table | Format::Markdown) => {
+            writeln!(io::stdout(), "skipped: {error}")?
+        }
         (Err(error @ Error::NotInstalled { .. }), Format::Json) => {
             writeln!(io::stdout(), "{}", serde_json::json!({ "skipped": error.to_string() }))?;
         }
@@ -260,10 +284,11 @@ fn print_comparison<R: Serialize>(
     Ok(ExitCode::SUCCESS)
 }
 
-fn print<R: Serialize>(report: &R, format: Format, write_table: WriteTable<R>) -> io::Result<()> {
+fn print<R: Serialize>(report: &R, format: Format, text: WriteTable<R>, markdown: WriteTable<R>) -> io::Result<()> {
     let mut out = io::stdout().lock();
     match format {
-        Format::Table => write_table(report, &mut out)?,
+        Format::Table => text(report, &mut out)?,
+        Format::Markdown => markdown(report, &mut out)?,
         Format::Json => writeln!(out, "{}", serde_json::to_string_pretty(report)?)?,
     }
     out.flush()

@@ -12,6 +12,7 @@ mod generator;
 mod java;
 mod maven;
 mod redis;
+pub mod scenarios;
 mod tasks;
 pub mod tephra;
 
@@ -21,13 +22,17 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use serde::Serialize;
+use seriatim_client::Address;
 
 use crate::benchmarks::{Spread, WARM_UP};
+use crate::cpu::Steal;
 use crate::error::Error;
 use crate::load::{Commits, Kind, Load};
 use crate::local_server::LocalServer;
 use crate::machine::RunInfo;
+use crate::markdown::{Disturbance, rounded, write_header};
 use crate::report::Report;
+use crate::server_driver::drive_server_with;
 
 /// Keys per transaction where the other system detects conflicts too.
 const WRITES: u32 = 10;
@@ -47,6 +52,8 @@ pub enum System {
     Tephra,
     /// Apache Omid's TSO server. Needs Java and Maven.
     Omid,
+    /// Three members of `etcd`: puts at the leader.
+    EtcdCluster,
 }
 
 impl From<Peer> for System {
@@ -140,6 +147,8 @@ trait Running {
 
 /// An operation of the other system and its Seriatim counterparts, which share its rounds.
 struct Pair {
+    /// Its name in the handbook.
+    title: &'static str,
     theirs: &'static str,
     ours: &'static [Counterpart],
     start: fn() -> Result<Box<dyn Running>, Error>,
@@ -164,7 +173,16 @@ const TEN_IDS_CHAINED: Counterpart =
     Counterpart { name: "chained begin + durable commit, 10 IDs", writes: WRITES, ..ONE_ID_CHAINED };
 
 impl Counterpart {
-    fn measure(&self, server: &LocalServer, shape: Shape, side: Duration, seed: u64) -> Result<Measured, Error> {
+    /// Its name in the handbook.
+    fn title(&self) -> &'static str {
+        match (self.kind, self.chains) {
+            (Kind::Tso, _) => "timestamp",
+            (_, true) => "transaction, chained",
+            (_, false) => "transaction, two round trips",
+        }
+    }
+
+    fn measure(&self, server: &Address, shape: Shape, side: Duration, seed: u64) -> Result<Measured, Error> {
         let load = Load {
             kind: self.kind,
             connections: shape.connections,
@@ -176,7 +194,8 @@ impl Counterpart {
             seed,
             ..Load::default()
         };
-        Measured::of(&server.drive_with(&load, Commits::new(self.chains, 0))?)
+        let report = drive_server_with(&load, server, Commits::new(self.chains, 0), &mut |_| {});
+        Measured::of(&report.map_err(|failed| failed.error)?)
     }
 }
 
@@ -232,6 +251,19 @@ pub struct PeerReport {
     pub run: RunInfo,
 }
 
+/// A [`PeerReport`] with the host's steal during each comparison.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct Compared {
+    /// The comparisons.
+    #[serde(flatten)]
+    pub report: PeerReport,
+    steal: Vec<Disturbance>,
+    #[serde(skip)]
+    titles: Vec<String>,
+    #[serde(skip)]
+    system: System,
+}
+
 /// As [`compare_system`].
 ///
 /// # Errors
@@ -252,49 +284,71 @@ pub fn compare_system(
     sizes: &PeerSizes,
     progress: &mut dyn FnMut(&str, u32, f64),
 ) -> Result<PeerReport, Error> {
+    Ok(compare_at(system, None, sizes, progress)?.report)
+}
+
+/// As [`compare_system`]. With an `address`, Seriatim's side is that server or leader instead of a new standalone server.
+///
+/// # Errors
+/// As [`compare_system`].
+pub fn compare_at(
+    system: System,
+    address: Option<&Address>,
+    sizes: &PeerSizes,
+    progress: &mut dyn FnMut(&str, u32, f64),
+) -> Result<Compared, Error> {
     let (version, pairs) = match system {
         System::Redis => (redis::version()?, redis::pairs()),
         System::Etcd => (etcd::version()?, etcd::pairs()),
+        System::EtcdCluster => (etcd::version()?, etcd::cluster_pairs()),
         System::Tephra => (java::TEPHRA.version()?, java::tephra_pairs()),
         System::Omid => (java::OMID.version()?, java::omid_pairs()),
     };
-    let mut comparisons = Vec::new();
+    let mut rows = Vec::new();
     for pair in pairs {
-        comparisons.extend(compare_pair(&pair, sizes, progress)?);
+        rows.extend(match address {
+            Some(address) => compare_pair(&pair, address, sizes, progress)?,
+            None => compare_pair(&pair, &LocalServer::start()?.address, sizes, progress)?,
+        });
     }
-    Ok(PeerReport { version, comparisons, rounds: sizes.rounds.max(1), run: RunInfo::here() })
+    let (comparisons, steal, titles) = rows.into_iter().collect();
+    let report = PeerReport { version, comparisons, rounds: sizes.rounds.max(1), run: RunInfo::here() };
+    Ok(Compared { report, steal, titles, system })
 }
 
-/// The comparisons of one pair, by counterpart and then by shape.
+/// The comparisons of one pair with their titles, by counterpart and then by shape.
 fn compare_pair(
     pair: &Pair,
+    server: &Address,
     sizes: &PeerSizes,
     progress: &mut dyn FnMut(&str, u32, f64),
-) -> Result<Vec<Comparison>, Error> {
-    let (mut running, server) = ((pair.start)()?, LocalServer::start()?);
+) -> Result<Vec<(Comparison, Disturbance, String)>, Error> {
+    let mut running = (pair.start)()?;
     let mut rows = vec![Vec::new(); pair.ours.len()];
     for &shape in &sizes.shapes {
-        let (mut theirs, mut ours) = (Vec::new(), vec![Vec::new(); pair.ours.len()]);
+        let (mut steal, mut theirs, mut ours) = (Vec::new(), Vec::new(), vec![Vec::new(); pair.ours.len()]);
         for round in 1..=sizes.rounds.max(1) {
+            let before = Steal::now();
             let other = running.measure(shape, sizes.side)?;
             theirs.push(other);
             for (counterpart, rounds) in pair.ours.iter().zip(&mut ours) {
-                let measured =
-                    counterpart.measure(&server, shape, sizes.side, sizes.seed.wrapping_add(round.into()))?;
+                let measured = counterpart.measure(server, shape, sizes.side, sizes.seed.wrapping_add(round.into()))?;
                 rounds.push(measured);
                 progress(&format!("{} {shape}", pair.theirs), round, measured.per_s / other.per_s);
             }
+            steal.push(before.percent_since());
         }
         for ((counterpart, ours), rows) in pair.ours.iter().zip(&ours).zip(&mut rows) {
             let ratios = ours.iter().zip(&theirs).map(|(ours, theirs)| ours.per_s / theirs.per_s);
-            rows.push(Comparison {
+            let comparison = Comparison {
                 theirs: pair.theirs,
                 ours: counterpart.name,
                 shape,
                 ratio: Spread::of(ratios).expect("at least one round"),
                 peer: Side::of(&theirs),
                 seriatim: Side::of(ours),
-            });
+            };
+            rows.push((comparison, Disturbance::of(&steal), format!("{} | {}", pair.title, counterpart.title())));
         }
     }
     Ok(rows.concat())
@@ -332,6 +386,25 @@ pub fn write_comparisons(report: &PeerReport, out: &mut dyn Write) -> io::Result
             seriatim.p50_us.median,
             seriatim.p99_us.median,
         )?;
+    }
+    Ok(())
+}
+
+/// Writes the comparisons in the form of the handbook.
+///
+/// # Errors
+/// If writing fails.
+pub fn write_markdown(compared: &Compared, out: &mut dyn Write) -> io::Result<()> {
+    let Compared { report, steal, titles, system } = compared;
+    writeln!(out, "{}\n", report.version)?;
+    let other = if *system == System::EtcdCluster { "cluster" } else { "system" };
+    let figures = "other, per second | Seriatim, per second | ratio | p99 in ms: other, Seriatim";
+    write_header(&format!("| other {other} | Seriatim | load | {figures} |"), out)?;
+    for ((row, steal), title) in report.comparisons.iter().zip(steal).zip(titles) {
+        let (Shape { connections, depth }, ratio) = (row.shape, row.ratio.median);
+        let rates = [row.peer, row.seriatim].map(|side| rounded(side.per_s.median)).join(" | ");
+        let p99 = [row.peer, row.seriatim].map(|side| format!("{:.1}", side.p99_us.median / 1e3)).join(", ");
+        writeln!(out, "| {title} | {connections} x {depth} | {rates} | **{ratio:.2}** | {p99} | {steal} |")?;
     }
     Ok(())
 }

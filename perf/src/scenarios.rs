@@ -16,30 +16,32 @@ use crate::preload::BEGIN;
 use crate::rng::seed_of;
 
 /// Change IDs of a transaction.
-const WRITES: u32 = 10;
+pub(crate) const WRITES: u32 = 10;
 
 /// The conditions under which throughput is measured.
 #[derive(Clone, Copy)]
-struct Scenario {
-    name: &'static str,
-    threads: u64,
+pub(crate) struct Scenario {
+    #[cfg_attr(not(feature = "peers"), expect(dead_code, reason = "only the comparison selects scenarios"))]
+    pub id: &'static str,
+    pub name: &'static str,
+    pub threads: u64,
     /// LONG transactions that are open and idle.
-    idle_long: u32,
+    pub idle_long: u32,
     /// SHORT transactions that are open; the oldest commits, a new one begins.
-    queued: u32,
+    pub queued: u32,
     /// If not 0, one SHORT transaction stays open, and this many commit after it before the measurement.
-    behind_old: u64,
+    pub behind_old: u64,
 }
 
-const ALONE: Scenario = Scenario { name: "one thread", threads: 1, idle_long: 0, queued: 0, behind_old: 0 };
+const ALONE: Scenario = Scenario { id: "one", name: "one thread", threads: 1, idle_long: 0, queued: 0, behind_old: 0 };
 
-const SCENARIOS: [Scenario; 6] = [
+pub(crate) const SCENARIOS: [Scenario; 6] = [
     ALONE,
-    Scenario { name: "eight threads", threads: 8, ..ALONE },
-    Scenario { name: "10 000 idle LONG open", idle_long: 10_000, ..ALONE },
-    Scenario { name: "1 000 SHORT open, first in first out", queued: 1_000, ..ALONE },
-    Scenario { name: "10 000 SHORT open, first in first out", queued: 10_000, ..ALONE },
-    Scenario { name: "behind one old SHORT, after 20 000 commits", behind_old: 20_000, ..ALONE },
+    Scenario { id: "eight", name: "eight threads", threads: 8, ..ALONE },
+    Scenario { id: "idle", name: "10 000 idle LONG open", idle_long: 10_000, ..ALONE },
+    Scenario { id: "queue", name: "1 000 SHORT open, first in first out", queued: 1_000, ..ALONE },
+    Scenario { id: "long-queue", name: "10 000 SHORT open, first in first out", queued: 10_000, ..ALONE },
+    Scenario { id: "old", name: "behind one old SHORT, after 20 000 commits", behind_old: 20_000, ..ALONE },
 ];
 
 /// The throughput in one scenario, in transactions per second.
@@ -75,7 +77,7 @@ pub fn measure_situations(side: Duration, seed: u64) -> Result<Vec<Measured>, Er
 }
 
 impl Scenario {
-    fn measure(&self, turn: usize, side: Duration, seed: u64) -> Result<f64, Error> {
+    pub fn measure(&self, turn: usize, side: Duration, seed: u64) -> Result<f64, Error> {
         let sequencer = Embedded::in_memory(&server_options())?;
         if self.idle_long > 0 {
             let long = BeginOptions { kind: Kind::Long, ..BEGIN };

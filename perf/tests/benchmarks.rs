@@ -27,6 +27,18 @@ fn table_shows_whether_the_target_is_met() {
 }
 
 #[test]
+fn markdown_has_the_handbooks_header_and_the_steal() {
+    for (subcommand, row) in [("benchmarks", "P7"), ("scenarios", "one")] {
+        let (code, output) = run(subcommand, &["--only", row, "--rounds", "2", "--side-ms", "1", "-o", "markdown"]);
+        let text = String::from_utf8_lossy(&output.stdout);
+        let table: Vec<_> = text.lines().filter(|line| line.starts_with('|')).collect();
+        assert!(code == 0 && table.len() == 3 && table[2].ends_with(" of 2) |"), "{text}");
+        assert!(table.iter().all(|line| line.matches('|').count() == table[0].matches('|').count()), "{text}");
+        assert!(std::fs::read_to_string("../docs/benchmarks.md").expect("the page").contains(table[0]), "{text}");
+    }
+}
+
+#[test]
 fn invalid_arguments_are_usage_errors() {
     for wrong in [&["--only", "P99"][..], &["--rounds", "0"], &["--only", "P1,x"], &["--what"]] {
         assert_eq!(run("benchmarks", wrong).0, 2, "{wrong:?}");

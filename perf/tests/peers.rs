@@ -87,6 +87,12 @@ fn failed_java_build_is_reported_and_not_cached() {
 }
 
 #[test]
+fn etcd_cluster_needs_the_address_of_ours() {
+    let (code, _, error) = run("etcd-cluster", &[], None);
+    assert!(code == 2 && error.contains("--addr"), "{code}: {error}");
+}
+
+#[test]
 fn invalid_shape_is_a_usage_error() {
     let (code, _, error) = run("redis", &["--shapes", "16"], None);
     assert!(code == 2 && error.contains("16x64"), "{code}: {error}");

@@ -19,7 +19,7 @@ use crate::preload::BEGIN;
 use crate::rng::seed_of;
 
 /// Size of the key space: large enough that conflicts are negligible.
-const KEYS: u64 = 1 << 48;
+pub(crate) const KEYS: u64 = 1 << 48;
 /// Change IDs per transaction.
 pub(super) const WRITES: u32 = 4;
 /// Transactions of a turn.

@@ -1,8 +1,9 @@
-//! Benchmark results as a text table.
+//! Benchmark results as a table, in text or Markdown.
 
 use std::io::{self, Write};
 
 use super::{Outcome, Spread};
+use crate::markdown::{STEAL, ratios, rounded, write_header};
 
 /// Writes the outcomes as a table, followed by their notes.
 ///
@@ -37,6 +38,58 @@ pub fn write_table(outcomes: &[Outcome], out: &mut dyn Write) -> io::Result<()> 
             outcome.bar,
         )?;
     }
+    write_notes(outcomes, out)
+}
+
+/// As [`write_table`], in the form of the handbook.
+///
+/// # Errors
+/// If writing fails.
+pub fn write_markdown(outcomes: &[Outcome], out: &mut dyn Write) -> io::Result<()> {
+    write_header("| | benchmark | Seriatim | baseline | ratio | target | |", out)?;
+    for Outcome { id, what, unit, product, yardstick, ratio, bar, bound, met, note, .. } in outcomes {
+        let (Some(product), Some(baseline), Some(ratio)) = (product, yardstick, ratio.map(ratios)) else { continue };
+        let unit = match *unit {
+            "tx/s" | "begins/s" => "/s",
+            "us" => " µs",
+            "share" => "",
+            other => &format!(" {other}"),
+        };
+        let [product, baseline] = [product, baseline].map(|side| rounded(side.median) + unit);
+        write!(out, "| {id} | {what} | {product} | {}: {baseline} ", baseline_of(id).unwrap_or("baseline"))?;
+        let bound = if *bound == ">=" { '≥' } else { '≤' };
+        let verdict = if *met == Some(true) { "met" } else { "missed" };
+        // `Outcome` is exhaustive, so it has the steal only at the start of its note.
+        let steal = note.as_ref().and_then(|note| note.strip_prefix(STEAL)?.strip_prefix(": ")?.split(';').next());
+        writeln!(out, "| {ratio} | {bound} {bar} | {verdict} | {} |", steal.unwrap_or("-"))?;
+    }
+    writeln!(out)?;
+    write_notes(outcomes, out)
+}
+
+/// The name of a benchmark's baseline.
+fn baseline_of(id: &str) -> Option<&'static str> {
+    Some(match id.split_once('/').unwrap_or((id, "")) {
+        ("P1", _) => "a bare hash table",
+        ("P2" | "P3", _) => "P1",
+        ("P5", "chained") => "the echo of P5",
+        ("P4" | "P5", _) => "an echo server",
+        ("P6", _) => "a synced write and a round trip",
+        ("P7" | "P10" | "P11", _) | ("P23", "syncs") => "a budget",
+        ("P8", _) => "reading the log",
+        ("P9", _) => "memory at the start",
+        ("P12", "") => "two sequencers",
+        ("P12", _) => "one thread",
+        ("P13", _) => "no stall",
+        ("P14" | "P23", _) => "P5",
+        ("P15", _) => "no batches",
+        ("P16", _) => "fjall alone",
+        ("P17" | "P18", _) => "an echo that syncs",
+        _ => return None,
+    })
+}
+
+fn write_notes(outcomes: &[Outcome], out: &mut dyn Write) -> io::Result<()> {
     for outcome in outcomes {
         if let Some(note) = &outcome.note {
             writeln!(out, "{}: {note}", outcome.id)?;
@@ -59,6 +112,13 @@ fn number(value: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_baseline_has_a_name() {
+        for benchmark in crate::benchmarks::benchmarks() {
+            assert!(baseline_of(benchmark.id).is_some(), "{}", benchmark.id);
+        }
+    }
 
     #[test]
     fn numbers_keep_about_four_digits() {

@@ -1,9 +1,10 @@
-//! etcd: puts of small values through its gRPC interface, one member, every put synced.
+//! etcd: puts of small values through its gRPC interface, at the leader of one or three members, every put synced.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use prost::Message;
+use seriatim_kit::Port;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
@@ -12,11 +13,11 @@ use tonic_prost::ProstCodec;
 
 use super::child::{self, Running as Child};
 use super::tasks::{self, Round};
-use super::{Measured, ONE_ID_CHAINED, Pair, Running, Shape};
+use super::{Measured, ONE_ID, ONE_ID_CHAINED, Pair, Running, Shape};
 use crate::error::Error;
 
 const SERVER: &str = "etcd";
-/// Timeout for the first put: the member must first elect itself.
+/// Timeout for the first put: the members must first elect a leader.
 const READY_MAX: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Keys that puts are spread over.
@@ -27,7 +28,12 @@ pub(super) fn version() -> Result<String, Error> {
 }
 
 pub(super) fn pairs() -> Vec<Pair> {
-    vec![Pair { theirs: "put, synced", ours: &[ONE_ID_CHAINED], start: Etcd::start }]
+    vec![Pair { title: "etcd put, synced", theirs: "put, synced", ours: &[ONE_ID_CHAINED], start: || Etcd::start(1) }]
+}
+
+pub(super) fn cluster_pairs() -> Vec<Pair> {
+    let (title, theirs) = ("etcd put, synced", "put, synced, three members");
+    vec![Pair { title, theirs, ours: &[ONE_ID, ONE_ID_CHAINED], start: || Etcd::start(3) }]
 }
 
 /// `etcdserverpb.PutRequest`, as far as it is used.
@@ -43,43 +49,74 @@ struct PutRequest {
 #[derive(Clone, PartialEq, Message)]
 struct PutResponse {}
 
+/// `etcdserverpb.StatusResponse`, as far as it is used.
+#[derive(Clone, PartialEq, Message)]
+struct StatusResponse {
+    #[prost(message, required, tag = "1")]
+    header: ResponseHeader,
+    #[prost(uint64, tag = "4")]
+    leader: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ResponseHeader {
+    #[prost(uint64, tag = "2")]
+    member_id: u64,
+}
+
 struct Etcd {
-    child: Child,
+    members: Vec<Child>,
     runtime: tokio::runtime::Runtime,
 }
 
 impl Etcd {
-    fn start() -> Result<Box<dyn Running>, Error> {
-        let child = Child::start(SERVER, |directory: &Path, [client, peer]: [u16; 2]| {
-            let (client, peer) = (format!("http://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
+    fn start(members: usize) -> Result<Box<dyn Running>, Error> {
+        let peers = (0..members).map(|_| Ok(format!("http://{}", Port::reserve().map_err(failed)?.keep())));
+        let peers = peers.collect::<Result<Vec<_>, Error>>()?;
+        let members = (0..members).map(|member| Etcd::start_member(member, &peers)).collect::<Result<_, _>>()?;
+        let etcd = Etcd { members, runtime: tasks::runtime(SERVER)? };
+        etcd.members.iter().try_for_each(|member| etcd.wait_until_it_takes_puts(member))?;
+        Ok(Box::new(etcd))
+    }
+
+    fn start_member(member: usize, peers: &[String]) -> Result<Child, Error> {
+        Child::start(SERVER, |directory: &Path, [client]: [u16; 1]| {
+            let (client, peer) = (format!("http://127.0.0.1:{client}"), peers[member].clone());
             let data = directory.join("data").to_string_lossy().into_owned();
-            let cluster = format!("default={peer}");
+            let cluster: Vec<_> = peers.iter().enumerate().map(|(name, peer)| format!("{name}={peer}")).collect();
             let settings = [
+                ("--name", &member.to_string()),
                 ("--data-dir", &data),
                 ("--listen-client-urls", &client),
                 ("--advertise-client-urls", &client),
                 ("--listen-peer-urls", &peer),
                 ("--initial-advertise-peer-urls", &peer),
-                ("--initial-cluster", &cluster),
+                ("--initial-cluster", &cluster.join(",")),
                 ("--log-level", &"error".to_owned()),
                 // Enough for every version of a run, since nothing is compacted.
                 ("--quota-backend-bytes", &(8u64 << 30).to_string()),
             ];
             settings.iter().flat_map(|(name, value)| [(*name).to_owned(), (*value).clone()]).collect()
-        })?;
-        let etcd = Etcd { child, runtime: tasks::runtime(SERVER)? };
-        etcd.wait_until_it_takes_puts()?;
-        Ok(Box::new(etcd))
+        })
     }
 
-    fn endpoint(&self) -> Endpoint {
-        Endpoint::from_shared(format!("http://127.0.0.1:{}", self.child.port)).expect("an address is a URI")
+    /// A follower would forward each put, which costs a further round trip.
+    async fn leader(&self) -> Result<Endpoint, Error> {
+        for member in self.members.iter().map(endpoint) {
+            let mut grpc = Grpc::new(member.connect_lazy());
+            let status: StatusResponse =
+                call(&mut grpc, "/etcdserverpb.Maintenance/Status", ()).await.map_err(failed)?;
+            if status.leader == status.header.member_id {
+                return Ok(member);
+            }
+        }
+        Err(failed("no member is the leader; repeat the run on a quieter machine"))
     }
 
-    fn wait_until_it_takes_puts(&self) -> Result<(), Error> {
+    fn wait_until_it_takes_puts(&self, member: &Child) -> Result<(), Error> {
         self.runtime.block_on(async {
             let started = Instant::now();
-            let mut grpc = Grpc::new(self.endpoint().connect_lazy());
+            let mut grpc = Grpc::new(endpoint(member).connect_lazy());
             loop {
                 match put(&mut grpc, 0).await {
                     Ok(()) => return Ok(()),
@@ -91,25 +128,35 @@ impl Etcd {
     }
 }
 
+fn endpoint(member: &Child) -> Endpoint {
+    Endpoint::from_shared(format!("http://127.0.0.1:{}", member.port)).expect("an address is a URI")
+}
+
 fn failed(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
     child::failed(SERVER, error)
 }
 
 /// One put, and its answer.
 async fn put(grpc: &mut Grpc<Channel>, key: u64) -> Result<(), Status> {
-    grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
     let put = PutRequest { key: format!("key-{key:012}").into_bytes(), value: key.to_le_bytes().to_vec() };
-    let path = PathAndQuery::from_static("/etcdserverpb.KV/Put");
-    let codec = ProstCodec::<PutRequest, PutResponse>::default();
-    grpc.unary(Request::new(put), path, codec).await.map(|_| ())
+    call(grpc, "/etcdserverpb.KV/Put", put).await.map(|PutResponse {}| ())
+}
+
+async fn call<R: Message + Default + 'static>(
+    grpc: &mut Grpc<Channel>,
+    path: &'static str,
+    request: impl Message + 'static,
+) -> Result<R, Status> {
+    grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    Ok(grpc.unary(Request::new(request), PathAndQuery::from_static(path), ProstCodec::default()).await?.into_inner())
 }
 
 impl Running for Etcd {
     fn measure(&mut self, shape: Shape, side: Duration) -> Result<Measured, Error> {
         self.runtime.block_on(async {
-            let mut callers = Vec::new();
+            let (leader, mut callers) = (self.leader().await?, Vec::new());
             for connection in 0..u64::from(shape.connections) {
-                let channel = self.endpoint().connect().await.map_err(failed)?;
+                let channel = leader.connect().await.map_err(failed)?;
                 for caller in 0..u64::from(shape.depth) {
                     callers.push((Grpc::new(channel.clone()), connection << 32 | caller));
                 }

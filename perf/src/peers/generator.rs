@@ -1,11 +1,12 @@
 //! A load generator in a JVM, and the server that it drives. `Round.java` describes the lines that it reads and writes.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use seriatim_kit::Process;
+use tempfile::NamedTempFile;
 
 use super::child::{Running as Child, failed};
 use super::{EMPTY_ROUND, KEYS, Measured, Shape, WRITES};
@@ -14,13 +15,12 @@ use crate::error::Error;
 
 pub(super) const JAVA: &str = "java";
 
-/// Where the generator's standard error goes, in the server's directory.
-const STDERR: &str = "load-stderr";
-
 /// Both processes end when this is dropped.
 pub(super) struct Generator {
     process: Process,
-    server: Child,
+    /// `None` if the system runs in the generator's process.
+    server: Option<Child>,
+    stderr: NamedTempFile,
     requests: ChildStdin,
     replies: BufReader<ChildStdout>,
 }
@@ -52,14 +52,17 @@ impl Window {
 
 impl Generator {
     /// Runs `command` with the server's port as its last argument.
-    pub fn start(mut command: Command, server: Child) -> Result<Generator, Error> {
-        let stderr = File::create(server.directory.path().join(STDERR)).map_err(|error| failed(JAVA, error))?;
-        command.arg(server.port.to_string()).current_dir(server.directory.path());
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(stderr);
+    pub fn start(mut command: Command, server: Option<Child>) -> Result<Generator, Error> {
+        if let Some(server) = &server {
+            command.arg(server.port.to_string()).current_dir(server.directory.path());
+        }
+        let stderr = NamedTempFile::with_prefix_in("seriatim-perf-", ".").map_err(|error| failed(JAVA, error))?;
+        command.stderr(stderr.reopen().map_err(|error| failed(JAVA, error))?);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = Process::spawn(&mut command).map_err(|error| failed(JAVA, error))?;
         let requests = process.stdin.take().expect("it is piped");
         let replies = BufReader::new(process.stdout.take().expect("it is piped"));
-        Ok(Generator { process, server, requests, replies })
+        Ok(Generator { process, server, stderr, requests, replies })
     }
 
     /// Runs the load for `warm_up`, and without a pause for the measured `length`.
@@ -82,7 +85,8 @@ impl Generator {
     /// Waits for the line `mark`, and returns the CPU time that the server and the generator have used so far.
     fn cpu_at(&mut self, mark: &str) -> Result<(Duration, Duration), Error> {
         self.receive(|line| (line.trim_end() == mark).then_some(()))?;
-        let times = cpu::of_process(self.server.pid()).zip(cpu::of_process(self.process.id()));
+        let server = self.server.as_ref().and_then(|server| cpu::of_process(server.pid()));
+        let times = server.zip(cpu::of_process(self.process.id()));
         times.ok_or_else(|| failed(JAVA, "cannot read CPU times from /proc"))
     }
 
@@ -96,7 +100,7 @@ impl Generator {
     }
 
     fn failure(&self, reply: &str) -> Error {
-        let said = fs::read_to_string(self.server.directory.path().join(STDERR)).unwrap_or_default();
+        let said = fs::read_to_string(&self.stderr).unwrap_or_default();
         // The frames of a stack trace would bury its messages.
         let said: Vec<&str> = reply.lines().chain(said.lines()).filter(|line| !line.starts_with('\t')).collect();
         failed(JAVA, format!("the load generator failed: {}", said[said.len().saturating_sub(5)..].join("; ")))

@@ -23,7 +23,7 @@ const OPTIONS: [&str; 5] = [
     "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
 ];
 /// The JIT compilers' time before the first round, in rounds, so that a trial with short rounds stays short.
-const JIT_ROUNDS: u32 = 24;
+pub(super) const JIT_ROUNDS: u32 = 24;
 pub(super) const JIT_MAX: Duration = Duration::from_secs(30);
 
 /// A system in `perf/peers`.
@@ -54,14 +54,14 @@ pub(super) const OMID: Project = Project {
 
 pub(super) fn tephra_pairs() -> Vec<Pair> {
     let theirs = "begin + commit, 10 keys, log not synced, at most 256x1";
-    vec![Pair { theirs, ours: &[TEN_IDS_CHAINED], start: || TEPHRA.start("log") }]
+    vec![Pair { title: "Tephra, not synced", theirs, ours: &[TEN_IDS_CHAINED], start: || TEPHRA.start("log") }]
 }
 
 pub(super) fn omid_pairs() -> Vec<Pair> {
-    let pair = |theirs, start| Pair { theirs, ours: &[TEN_IDS_CHAINED], start };
+    let pair = |title, theirs, start| Pair { title, theirs, ours: &[TEN_IDS_CHAINED], start };
     vec![
-        pair("begin + commit, 10 keys, batched, nothing stored", || OMID.start("default")),
-        pair("begin + commit, 10 keys, low latency, nothing stored", || OMID.start("low-latency")),
+        pair("Omid, batched", "begin + commit, 10 keys, batched, nothing stored", || OMID.start("default")),
+        pair("Omid, low latency", "begin + commit, 10 keys, low latency, nothing stored", || OMID.start("low-latency")),
     ]
 }
 
@@ -91,7 +91,7 @@ impl Project {
 
     /// Starts the load generator for a server that speaks this system's protocol.
     pub fn start_generator(&self, server: Child) -> Result<Generator, Error> {
-        Generator::start(self.command(self.load_class)?, server)
+        Generator::start(self.command(self.load_class)?, Some(server))
     }
 
     fn start(&self, argument: &str) -> Result<Box<dyn Running>, Error> {

@@ -24,13 +24,20 @@ pub(super) fn version() -> Result<String, Error> {
 
 pub(super) fn pairs() -> Vec<Pair> {
     vec![
-        Pair { theirs: "INCR, in memory", ours: &[TIMESTAMP], start: || Redis::start(false) },
         Pair {
+            title: "Redis INCR, in memory",
+            theirs: "INCR, in memory",
+            ours: &[TIMESTAMP],
+            start: || Redis::start(false),
+        },
+        Pair {
+            title: "Redis INCR, synced",
             theirs: "INCR, synced each time",
             ours: &[TIMESTAMP, ONE_ID, ONE_ID_CHAINED],
             start: || Redis::start(true),
         },
         Pair {
+            title: "Redis Lua, synced",
             theirs: "Lua chained begin + commit, 10 keys, synced",
             ours: &[TEN_IDS_CHAINED],
             start: || Ok(Box::new(Lua::load(serve(true)?)?)),

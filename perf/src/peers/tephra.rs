@@ -11,11 +11,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use self::report::Sample;
-pub use self::report::{Figures, Goal, Outcome, Ratios, Report, SideResult, write_table};
+pub use self::report::{Figures, Goal, Outcome, Ratios, Report, SideResult, write_markdown, write_table};
 use self::servers::Server;
 use super::generator::Generator;
 use super::java::{JIT_MAX, TEPHRA};
 use super::{Shape, WARM_UP};
+use crate::cpu::Steal;
 use crate::error::Error;
 use crate::machine::RunInfo;
 
@@ -169,13 +170,14 @@ impl Scenario {
             // Another scenario takes other branches, which the JVMs then recompile.
             generator.run(self.shape(), WARM_UP, options.side)
         })?;
-        let mut rounds = Vec::new();
+        let (mut rounds, mut steal) = (Vec::new(), Vec::new());
         for round in 1..=options.rounds.max(1) {
-            let name = format!("scenario {}, round {round}", self.id);
+            let (name, before) = (format!("scenario {}, round {round}", self.id), Steal::now());
             rounds.push(each_side(sides, &name, progress, |generator| self.measure(generator, options))?);
+            steal.push(before.percent_since());
         }
         let labels: Vec<&str> = sides.iter().map(|(server, _)| server.label()).collect();
-        Ok(Outcome::of(self.id, self.describe(options), self.rate_goal, &labels, &rounds))
+        Ok(Outcome::of(self.id, self.describe(options), self.rate_goal, &labels, &rounds, &steal))
     }
 
     /// One side of one round. The preload is checked before and after it.

@@ -8,6 +8,7 @@ use serde::Serialize;
 use crate::benchmarks::Spread;
 use crate::error::Error;
 use crate::machine::RunInfo;
+use crate::markdown::{Disturbance, rounded, write_header};
 use crate::peers::generator::Window;
 use crate::peers::{Measured, WRITES};
 
@@ -42,6 +43,7 @@ pub struct Outcome {
     pub what: String,
     /// The sides. Tephra is the first.
     pub sides: Vec<SideResult>,
+    steal: Disturbance,
 }
 
 /// The rounds of one side in one scenario.
@@ -131,6 +133,7 @@ impl Outcome {
         rate_goal: Option<f64>,
         labels: &[&'static str],
         rounds: &[Vec<Sample>],
+        steal: &[f64],
     ) -> Outcome {
         let versus_tephra = |index: usize| {
             let ratios = Figures::of(rounds.iter().map(|round| round[index].divided_by(round[0])));
@@ -145,7 +148,7 @@ impl Outcome {
             figures: Figures::of(rounds.iter().map(|round| round[index])),
             versus_tephra: (index > 0).then(|| versus_tephra(index)),
         });
-        Outcome { id, what, sides: sides.collect() }
+        Outcome { id, what, sides: sides.collect(), steal: Disturbance::of(steal) }
     }
 }
 
@@ -162,6 +165,24 @@ pub fn write_table(report: &Report, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "further flags of seriatim serve: {}", server_flags.join(" "))?;
     }
     scenarios.iter().try_for_each(|outcome| write_outcome(outcome, out))
+}
+
+/// Writes Tephra and Seriatim on disk in the form of the handbook, followed by the tables of [`write_table`].
+///
+/// # Errors
+/// If writing fails.
+pub fn write_markdown(report: &Report, out: &mut dyn Write) -> io::Result<()> {
+    write_header("| load | transactions a second | ratio | p50, ms | p99, ms | server CPU, µs each | ratio |", out)?;
+    for Outcome { what, sides, steal, .. } in &report.scenarios {
+        let [ref tephra, SideResult { figures, versus_tephra: Some(versus), .. }, ..] = sides[..] else { continue };
+        let [rates, p50, p99, cpu] = [(0, 1.0), (1, 1e3), (2, 1e3), (3, 1.0)].map(|(column, unit)| {
+            [tephra.figures, figures].map(|side| rounded(side.columns()[column].median / unit)).join(", ")
+        });
+        let (ratio, cpu_ratio) = (versus.ratios.per_s.median, versus.ratios.server_cpu_us.median);
+        writeln!(out, "| {what} | {rates} | {ratio:.2} | {p50} | {p99} | {cpu} | {cpu_ratio:.2} | {steal} |")?;
+    }
+    writeln!(out)?;
+    write_table(report, out)
 }
 
 fn write_outcome(outcome: &Outcome, out: &mut dyn Write) -> io::Result<()> {
@@ -199,7 +220,7 @@ mod tests {
     fn outcome(rate_goal: f64) -> Outcome {
         let round = |commits: [u64; 2]| commits.map(|commits| Sample::of(&window(commits, 1000)).unwrap()).to_vec();
         let rounds = [[1000, 4000], [5000, 5000], [4000, 8000]].map(round);
-        Outcome::of("id", "what".to_owned(), Some(rate_goal), &["theirs", "ours"], &rounds)
+        Outcome::of("id", "what".to_owned(), Some(rate_goal), &["theirs", "ours"], &rounds, &[0.0; 3])
     }
 
     #[test]
