@@ -31,11 +31,19 @@ from collections.abc import Iterator
 from pathlib import Path
 from statistics import median
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "verify/kit"))
+sys.path.extend(str(Path(__file__).resolve().parents[2] / folder) for folder in ("", "verify/kit"))
 import kit
 from accounts import ROOT, Accounts, InRedis, InTables
+from perf.handbook import disturbance, header, rounded, row, steal_since, with_range
 
-CLIENTS = ("rust", "java", "go", "node", "python", "asyncio")
+CLIENTS = {
+    "rust": "Rust",
+    "java": "Java",
+    "go": "Go",
+    "node": "Node",
+    "python": "Python, threads",
+    "asyncio": "Python, asyncio",
+}
 SIDES = ("run", "redis", "chain")
 WARMUP_SECONDS = defaultdict(lambda: 0.3, java=10.0, node=5.0)
 """Longer where a compiler runs beside the load."""
@@ -62,7 +70,8 @@ def server(side: str, binary: Path, directory: Path) -> Iterator[str]:
 
 def bench(client: str, side: str, address: str, callers: int, seconds: float) -> Figures:
     command = [ROOT / "target/clients" / client / "bench", side, address, callers, WARMUP_SECONDS[client], seconds]
-    return dict(json.loads(subprocess.run(list(map(str, command)), check=True, stdout=subprocess.PIPE).stdout))
+    before = kit.machine_ticks()
+    return dict(json.loads(subprocess.check_output(list(map(str, command)))), steal=steal_since(before))
 
 
 def measure(client: str, side: str, callers: int, arguments: argparse.Namespace) -> Figures:
@@ -74,11 +83,19 @@ def ratios(rounds: list[Figures], baseline: list[Figures], rate: str = "per_seco
     return [ours[rate] / theirs[rate] for ours, theirs in zip(rounds, baseline)]
 
 
+def medians(rounds: list[Figures], *names: str) -> str:
+    return ", ".join(rounded(median(each[name] for each in rounds)) for name in names)
+
+
+def steal(*sides: list[Figures]) -> str:
+    return disturbance(*([each["steal"] for each in side] for side in sides))
+
+
 def clocks(accounts: Accounts) -> Figures:
-    """The seconds of CPU time of each kind of process, and the ticks of the whole machine."""
-    cpu, (ticks, stolen) = accounts.cpu_seconds(), kit.machine_ticks()
+    """The seconds of CPU time of each kind of process, and the time."""
+    cpu = accounts.cpu_seconds()
     cpu |= {"servers": sum(cpu.values()), "client": sum(os.times()[2:4])}
-    return cpu | {"time": time.monotonic(), "ticks": ticks, "stolen": stolen}
+    return cpu | {"time": time.monotonic()}
 
 
 def since(start: Figures, accounts: Accounts) -> Figures:
@@ -105,21 +122,18 @@ def turn(client: str, side: str, accounts: Accounts, idle: float, callers: int, 
     deferred = max(0, whole["servers"] - load["servers"] - idle * (whole["time"] - load["time"]))
     busy = max(1, (load["servers"] + load["client"]) / load["time"])
     figures |= {name: whole[name] / transfers * 1e6 for name in accounts.cpu_seconds()}
-    figures |= {"load_only": rate, "per_second": 1 / (1 / rate + deferred / busy / transfers)}
-    return figures | {"steal": 100 * load["stolen"] / load["ticks"]}
+    return figures | {"load_only": rate, "per_second": 1 / (1 / rate + deferred / busy / transfers)}
 
 
 def report_transfers(callers: int, client: str, ours: list[Figures], theirs: list[Figures]) -> bool:
     """Returns True if the goal is missed."""
-
-    def medians(rounds: list[Figures], *names: str) -> str:
-        return "".join(f"{median(each[name] for each in rounds):10.0f}" for name in names)
-
     each, goal = ratios(ours, theirs), TRANSFER_GOALS.get(callers, 0)
-    line = f"{callers:7}  {client:7} {medians(ours, 'per_second', 'p99_us')}{medians(theirs, 'per_second', 'p99_us')}"
-    line += f"{median(each):7.2f} ({min(each):.2f}-{max(each):.2f}){goal or '-':>6}"
-    line += f"{median(ratios(ours, theirs, 'load_only')):11.2f}       {medians(ours, 'tables', 'sequencer', 'stores')}"
-    print(line + medians(theirs, "stores") + medians(ours + theirs, "steal") + "  MISSED" * (median(each) < goal), flush=True)
+    rates = medians(ours, "per_second"), medians(theirs, "per_second"), with_range(each)
+    target = f"≥ {goal}: {'missed' if median(each) < goal else 'met'}" if goal else "-"
+    p99 = f"{medians(ours, 'p99_us')}, {medians(theirs, 'p99_us')}"
+    cpu = f"{medians(ours, 'tables', 'sequencer', 'stores')}; {medians(theirs, 'stores')}"
+    load_only = f"{median(ratios(ours, theirs, 'load_only')):.2f}"
+    print(row(callers, CLIENTS[client], *rates, target, p99, cpu, load_only, steal(ours, theirs)), flush=True)
     return median(each) < goal
 
 
@@ -137,10 +151,8 @@ def compare_transfers(arguments: argparse.Namespace) -> int:
         idle = {side: idle_processors(accounts) for side, accounts in sides.items()}
         for side, accounts in sides.items():  # An unmeasured round.
             turn(arguments.clients[0], side, accounts, idle[side], max(arguments.callers), arguments.secs)
-        print(
-            "callers  client  transfer/s    p99 us   watch/s    p99 us  ratio (range)      goal  load only"
-            "   CPU us: tables sequencer    stores     watch   steal %"
-        )
+        rates = "callers | client | tables, per second | Redis | ratio (range) | target"
+        print(header(f"{rates} | p99 of both, µs | CPU, µs: table server, sequencer, stores; Redis | ratio, load only"))
         for callers in arguments.callers:
             for client in arguments.clients:
                 found: dict[str, list[Figures]] = defaultdict(list)
@@ -148,14 +160,14 @@ def compare_transfers(arguments: argparse.Namespace) -> int:
                     found[side].append(turn(client, side, sides[side], idle[side], callers, arguments.secs))
                 check_sums()
                 missed |= report_transfers(callers, client, found["transfer"], found["watch"])
-    print("the sums of both sides are right")
+    print("\nthe sums of both sides are right")
     return 3 if missed else 0
 
 
 def compare_commits(arguments: argparse.Namespace) -> int:
     missed = False
     print(
-        "callers  client     run/s  p50 us    chain/s  p50 us    redis/s  p50 us   run / Rust's   run / redis (range)   chain / redis"
+        header("callers | client | `run` a second | p50, ms | ratio to Rust | ratio to Redis (range) | in a chain, to Redis")
     )
     for callers in arguments.callers:
         found: dict[tuple[str, str], list[Figures]] = defaultdict(list)
@@ -165,15 +177,16 @@ def compare_commits(arguments: argparse.Namespace) -> int:
                     found[client, side].append(measure(client, side, callers, arguments))
         for client in arguments.clients:
             run, chain, redis = (found[client, side] for side in ("run", "chain", "redis"))
-            line = f"{callers:7}  {client:7}"
-            for rounds in (run, chain, redis):
-                line += (
-                    f"{median(each['per_second'] for each in rounds):9.0f}{median(each['p50_us'] for each in rounds):8.0f}  "
-                )
             to_rust, to_redis = ratios(run, found["rust", "run"]), ratios(run, redis)
-            line += f"{median(to_rust):13.2f}" if to_rust else f"{'-':>13}"
-            line += f"{median(to_redis):11.2f} ({min(to_redis):.2f}-{max(to_redis):.2f}){median(ratios(chain, redis)):15.2f}"
-            print(line + "  MISSED" * (median(to_redis) < GOAL), flush=True)
+            cells = [medians(run, "per_second"), rounded(median(each["p50_us"] for each in run) / 1e3)]
+            cells += [
+                f"{median(to_rust):.2f}" if to_rust else "-",
+                with_range(to_redis) + ": missed" * (median(to_redis) < GOAL),
+            ]
+            print(
+                row(callers, CLIENTS[client], *cells, f"{median(ratios(chain, redis)):.2f}", steal(run, chain, redis)),
+                flush=True,
+            )
             missed |= median(to_redis) < GOAL
     return 3 if missed else 0
 
@@ -190,7 +203,7 @@ def main() -> int:
     parser.add_argument("--no-build", action="store_true", help="use the programs that are in target/clients")
     arguments = parser.parse_args()
     for language in [] if arguments.no_build else sorted({name.replace("asyncio", "python") for name in arguments.clients}):
-        subprocess.run([ROOT / "perf/clients" / language / "build"], check=True)
+        subprocess.run([ROOT / "perf/clients" / language / "build"], check=True, stdout=sys.stderr)
     return compare_transfers(arguments) if arguments.transfer else compare_commits(arguments)
 
 

@@ -24,8 +24,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "verify/kit"))
+sys.path.extend(str(Path(__file__).resolve().parents[2] / folder) for folder in ("", "verify/kit"))
 import kit
+from perf import handbook
 
 ROOT = Path(__file__).resolve().parents[2]
 WORKLOADS = {
@@ -67,7 +68,7 @@ class Side:
             command += ["-p", f"{name}={value}"]
         before = kit.machine_ticks()
         done = subprocess.run(command, capture_output=True, text=True, check=False)
-        ticks, stolen = (now - then for now, then in zip(kit.machine_ticks(), before))
+        steal = handbook.steal_since(before)
         lines = re.findall(r"^\[(.+)\], (.+), (.+)$", done.stdout, re.MULTILINE)
         figures = {(operation.lower(), metric): float(value) for operation, metric, value in lines}
         # YCSB exits with 0 after most failures.
@@ -82,7 +83,7 @@ class Side:
         self.records += int(figures.get(("insert", "Return=OK"), 0))
         if any(operation in ("insert", "update") for operation, _ in figures):
             time.sleep(self.pause)
-        return {**figures, STEAL: 100 * stolen / ticks}
+        return {**figures, STEAL: steal}
 
     def measure(self, workload: str, seconds: int) -> Figures:
         keys, mix = WORKLOADS[workload]
@@ -119,13 +120,12 @@ def row(workload: str, ours: list[Figures], theirs: list[Figures]) -> str:
     mix = WORKLOADS[workload][1]
     ratios = [a[RATE] / b[RATE] for a, b in zip(ours, theirs)]
     cells = [f"{workload}: " + ", ".join(f"{100 * share:.0f} % {operation}" for operation, share in mix.items())]
-    cells += [f"{median(each[RATE] for each in side):,.0f}".replace(",", " ") for side in (ours, theirs)]
-    cells.append(f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})")
+    cells += [handbook.rounded(median(each[RATE] for each in side)) for side in (ours, theirs)]
+    cells.append(handbook.with_range(ratios))
     for side in (ours, theirs):
         p99 = (median(each.get((name, "99thPercentileLatency(us)"), float("nan")) for each in side) for name in mix)
         cells.append(", ".join(f"{micros / 1000:.1f}" for micros in p99))
-    cells.append(f"{max(each[STEAL] for each in ours + theirs):.1f} %")
-    return f"| {' | '.join(cells)} |"
+    return handbook.row(*cells, handbook.disturbance(*([each[STEAL] for each in side] for side in (ours, theirs))))
 
 
 def positive(text: str) -> int:
@@ -152,8 +152,7 @@ def main() -> None:
         for side in both:
             rate = side.ycsb("-load", recordcount=arguments.records)[RATE]
             print(f"{side.name}: loaded {side.records} records, {rate:.0f} a second", file=sys.stderr)
-        print("| workload | tables, ops/s | Redis, ops/s | ratio (range) | tables, p99 ms | Redis, p99 ms | highest steal |")
-        print("|---|--:|--:|--:|--:|--:|--:|")
+        print(handbook.header("workload | tables, ops/s | Redis, ops/s | ratio (range) | tables, p99 ms | Redis, p99 ms"))
         for workload in arguments.workloads:
             found: dict[str, list[Figures]] = defaultdict(list)
             for side in both * arguments.rounds:
