@@ -1,0 +1,346 @@
+#!/usr/bin/env python3
+"""Measures the sections of `benchmarks.md`, and writes the tables, date and charts of each as soon as it has ended.
+
+A section that fails keeps its tables, the others still run, and the exit code is 1. A missed target is no failure. The page's text is
+never changed: compare it with the output, which has the tools' remarks.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import json
+import os
+import random
+import re
+import subprocess
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import median
+from typing import Any, Callable, TypeVar
+
+import charts
+
+sys.path.extend(str(Path(__file__).resolve().parents[1] / folder) for folder in ("", "verify/kit"))
+import kit
+from perf import cluster
+from perf.handbook import disturbance, header, rounded, row, steal_since
+
+ROOT = charts.DOCS.parent
+BINARIES = {
+    "seriatim": ("-p seriatim-cli", "seriatim"),
+    "perf": ("-p seriatim-perf", "seriatim-perf"),
+    "footprint": ("-p seriatim-kv --example footprint", "examples/footprint"),
+}
+"""By flag: what Cargo builds, and its file."""
+EXIT_MISSED = 3
+T = TypeVar("T")
+Report = dict[str, Any]
+
+
+@dataclass
+class Run:
+    """The programs, and the directory of one section."""
+
+    arguments: argparse.Namespace
+    directory: Path
+
+    def size(self, full: T, trial: T) -> T:
+        return trial if self.arguments.trial else full
+
+    def binary(self, name: str) -> Path:
+        """The one that was named, or else a release build."""
+        if not getattr(self.arguments, name):
+            selection, file = BINARIES[name]
+            subprocess.run(["cargo", "build", "--release", *selection.split()], cwd=ROOT, check=True)
+            setattr(self.arguments, name, ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "release" / file)
+        return Path(getattr(self.arguments, name)).resolve()
+
+    def output(self, *command: str | Path, allowed: int = 0) -> str:
+        """Runs a command, whose strings are split at spaces. It must exit with 0 or `allowed`."""
+        words = [word for part in command for word in (part.split() if isinstance(part, str) else [str(part)])]
+        environment = {**os.environ, "TMPDIR": str(self.directory)}
+        done = subprocess.run(words, cwd=self.directory, env=environment, stdout=subprocess.PIPE, text=True, check=False)
+        if done.returncode not in (0, allowed) or re.search("^skipped: ", done.stdout, re.MULTILINE):
+            raise RuntimeError(f"{' '.join(words)} gave no result (exit code {done.returncode}):\n{done.stdout}")
+        return done.stdout
+
+    def seriatim(self, *command: str | Path) -> str:
+        return self.output(self.binary("seriatim"), *command)
+
+    def report(self, command: str, allowed: int = 0) -> Report:
+        """The JSON of a `seriatim` command, and the steal while it ran."""
+        before, output = kit.machine_ticks(), self.output(self.binary("seriatim"), command, "-o json", allowed=allowed)
+        return {**json.loads(output), "steal": steal_since(before)}
+
+    def open_loop(self, command: str) -> Report:
+        """A load at a fixed rate. If the generator falls behind, the report is not valid, and the table says so."""
+        return self.report(command, EXIT_MISSED)
+
+    def perf(self, *command: str | Path) -> str:
+        return self.output(self.binary("perf"), *command, "-o markdown")
+
+    def script(self, name: str, *options: str | Path) -> str:
+        places = "--seriatim", self.binary("seriatim"), "--dir", self.directory
+        return self.output(Path(sys.executable), ROOT / "perf" / name, *places, *options, allowed=EXIT_MISSED)
+
+    @contextlib.contextmanager
+    def server(self, members: int = 1, *options: str) -> Iterator[str]:
+        """Starts a server or a cluster, and yields the flag that addresses it."""
+        with contextlib.ExitStack() as stack:
+            yield f"--addr {cluster.start(stack, self.binary('seriatim'), self.directory, members, *options)[0].address}"
+
+
+def use_recent_redis() -> None:
+    os.environ["SERIATIM_REDIS_SERVER"] = subprocess.check_output([ROOT / ".ci/redis-server"], text=True).strip()
+
+
+def steal(*sides: list[Report]) -> str:
+    invalid = sum(not all(each.get("valid", True) for each in turns) for turns in zip(*sides))
+    return disturbance(*([each["steal"] for each in side] for side in sides)) + f"; {invalid} not valid" * bool(invalid)
+
+
+def milliseconds(rounds: list[Report], latency: str, quantile: str) -> str:
+    return f"{rounded(median(each[latency][quantile] for each in rounds) / 1e3)} ms"
+
+
+def results(run: Run) -> Iterator[str]:
+    usual = run.perf("benchmarks", run.size("", "--only P5,P7,P8 --rounds 1 --side-ms 100"))
+    full = run.perf("benchmarks --only P8", run.size("--full", "--rounds 1"))
+    p8 = re.compile(r"^\| P8 \|.*?\|(.*\n)", re.MULTILINE)
+    yield p8.sub(lambda old: f"{old[0]}| P8, `--full` | the same for ten million |{p8.findall(full)[0]}", usual)
+
+
+def other_systems(run: Run) -> Iterator[str]:
+    for system in "redis", "etcd", "tephra", "omid":
+        yield run.perf("peers", system, run.size("--rounds 11", "--rounds 1 --shapes 16x1"))
+
+
+def clusters(run: Run) -> Iterator[str]:
+    yield run.script("cluster.py", "--etcd", run.binary("perf"), run.size("", "--rounds 1 --secs 0.3"))
+
+
+def transfers(run: Run) -> Iterator[str]:
+    use_recent_redis()
+    yield run.seriatim(
+        "bench transfer --table", run.size("", "redis postgres --callers 1 --accounts 1000 --rounds 1 --round-ms 300")
+    )
+
+
+def workloads(run: Run) -> Iterator[str]:
+    use_recent_redis()
+    yield run.seriatim("bench workloads", run.size("--rounds 5", "smallbank --rows 1000 --rounds 1 --round-ms 300"))
+
+
+def long_runs(run: Run) -> Iterator[str]:
+    use_recent_redis()
+    stores = {"redis": "Valkey", "postgres": "PostgreSQL", "fjall": "fjall"}
+    command = (
+        run.binary("seriatim"),
+        "bench soak -o json",
+        run.size("", "--secs 30 --rows 1000 --rate 500 --snapshot-age-secs 1"),
+    )
+    yield header("store | greatest size, MB | median read, µs")
+    with ThreadPoolExecutor() as pool:
+        # A trial is too short for the size to level off.
+        outputs = pool.map(lambda store: run.output(*command, "--store", store, allowed=run.size(0, EXIT_MISSED)), stores)
+        for title, report in zip(stores.values(), map(json.loads, outputs)):
+            sizes = ", ".join(f"{third['bytes'] / 1e6:.0f}" for third in report["thirds"][1:])
+            reads = ", ".join(f"{third['read_p50_us']:.0f}" for third in report["thirds"][1:])
+            yield row(title, sizes, reads, disturbance(each["steal_percent"] for each in report["samples"]))
+
+
+def imports(run: Run) -> Iterator[str]:
+    yield header("rows | seconds | peak memory of the command, MiB | CPU seconds: command, store")
+    file = run.directory / "rows.csv"
+    for number, (millions, flags) in enumerate([(1, ""), (10, ""), (1, "--snapshot-age-secs 2")]):
+        rows = millions * run.size(1_000_000, 1_000)
+        with file.open("w") as out:
+            out.write("key,value\n")
+            # Steps of a prime visit each key once. A shuffled list would count as the peak memory of this process's children.
+            out.writelines(f"{step * 2_654_435_761 % rows:012},{random.randbytes(50).hex()}\n" for step in range(rows))
+        with run.server(1, *flags.split()) as address, kit.Store(run.directory / str(number)).start() as store:
+            database = f"{address} --store one=redis://{store.address}"
+            run.seriatim("tables init", database)
+            options = f"{database} --table rows --key key --value value".split()
+            before, started = kit.machine_ticks(), time.monotonic()
+            with kit.Process(run.directory / "log").spawn(
+                run.binary("seriatim"), "tables", "import", file, *options
+            ) as command:
+                _, status, used = os.wait4(command.process.pid, 0)
+            if status:
+                raise RuntimeError(f"the import has failed:\n{command.log.read_text()}")
+            title = f"{millions} million" + f", with `serve {flags}`" * bool(flags)
+            cpu = f"{used.ru_utime + used.ru_stime:.0f}, {store.cpu_seconds():.0f}"
+            yield row(title, round(time.monotonic() - started), used.ru_maxrss >> 10, cpu, disturbance([steal_since(before)]))
+
+
+def clients(run: Run, *options: str) -> Iterator[str]:
+    sizes = run.size("--rounds 5 --secs 1.5", "--rounds 1 --secs 0.3 --clients rust go")
+    yield run.script("clients/run.py", sizes, *options, "--no-build" * run.arguments.no_client_build)
+
+
+def ycsb(run: Run) -> Iterator[str]:
+    yield run.script("ycsb/run.py", run.size("--rounds 3 --secs 5", "--rounds 1 --secs 3 --records 1000 --workloads C"))
+
+
+def tephra_clients(run: Run) -> Iterator[str]:
+    yield run.perf(
+        "tephra --seriatim", run.binary("seriatim"), run.size("--old-ms 10000", "--only 1 --rounds 1 --side-ms 300")
+    )
+
+
+def many_open(run: Run) -> Iterator[str]:
+    for rows in "one,eight --rounds 21", "idle,queue,long-queue,old --rounds 5":
+        yield run.perf("scenarios --tephra --only", run.size(rows, "one --side-ms 100"))
+
+
+def hot_keys(run: Run) -> Iterator[str]:
+    yield header(
+        "`--op` | callers | keys | commits a second | ratio | attempts for each commit | p99, ms | mean wait: slowest caller / median"
+    )
+    counters = [("add", 64, 64), ("add", 64, 1), ("take --shares 255", 64, 1)]
+    updates = [("update", 1, 1), ("update", 64, 1), ("update --no-queue", 64, 1)]
+    with run.server() as address:
+        command = f"bench hot {address} --secs {run.size(2, 1)}"
+        for group in counters, updates:
+            loads = [f"{command} --op {op} --callers {callers} --keys {keys}" for op, callers, keys in group]
+            rounds = [list(map(run.report, loads)) for _ in range(run.size(3, 1))]
+            for (op, callers, keys), own in zip(group, zip(*rounds)):
+                ratio = median(each["per_s"] / first["per_s"] for each, (first, *_) in zip(own, rounds))
+                yield row(
+                    f"`{op}` | {callers} | {keys}",
+                    rounded(median(each["per_s"] for each in own)),
+                    f"{ratio:.2f} | {median(each['attempts'] / each['commits'] for each in own):.2f}",
+                    rounded(median(each["p99_us"] for each in own) / 1e3),
+                    f"{median(each['slowest_caller_wait_us'] / each['median_caller_wait_us'] for each in own):.2f}",
+                    steal(list(own)),
+                )
+
+
+def sliced_requests(run: Run) -> Iterator[str]:
+    yield header("servers | p99 without sliced commits | p50 | p99 | a sliced commit takes")
+    for title, members in ("one server", 1), ("three members", 3):
+        alone, beside, sliced = [], [], []
+        with run.server(members) as address, ThreadPoolExecutor() as pool:
+            command = f"bench tx {address} --keys {10**18}"
+            small = f"{command} --connections 2 --rate 1000 --secs {run.size(10, 1)}"
+            for _ in range(run.size(3, 1)):
+                alone.append(run.open_loop(small))
+                load = pool.submit(run.open_loop, small)
+                while not load.done():
+                    due = time.monotonic() + 1
+                    sliced.append(run.report(f"{command} --connections 1 --depth 1 --writes 1048576 --count 1"))
+                    time.sleep(max(0, due - time.monotonic()))
+                beside.append(load.result())
+        cells = (alone, "tx_us", "p99"), (beside, "tx_us", "p50"), (beside, "tx_us", "p99"), (sliced, "commit_us", "p50")
+        yield row(title, *(milliseconds(*cell) for cell in cells), steal(alone, beside))
+
+
+def background_work(run: Run) -> Iterator[str]:
+    invalid = 1_000_000
+    events = {
+        "nothing": [],
+        "`dd` writes to the same disk": ["dd if=/dev/zero of=zeros bs=1M count=256 conv=fsync status=none"],
+        "`image dump`": ["image dump image"],
+        "a store registers and asks for its bounds": ["store register one", "store clean-bound"],
+        "`invalid truncate --before`, all of them": ["invalid truncate --before now-1s --yes"],
+    }
+
+    def beside(commands: list[str]) -> Report:
+        with run.server() as address, ThreadPoolExecutor() as pool:
+            load = pool.submit(
+                run.open_loop, f"bench tx {address} --invalidated {invalid} --rate 10000 --warmup-secs 1 --secs 2"
+            )
+            kit.wait_until("the load starts", lambda: load.done() or run.report(f"status {address}")["invalid"] >= invalid)
+            time.sleep(1.2)  # Past the warm-up.
+            for command in commands:
+                if command.startswith("dd "):
+                    run.output(command)
+                else:
+                    run.seriatim(command, address)
+            return load.result()
+
+    yield header("meanwhile | p50 | p99.9")
+    rounds = [list(map(beside, events.values())) for _ in range(run.size(3, 1))]
+    for place, title in enumerate(events):
+        own = [each[place] for each in rounds]
+        yield row(title, milliseconds(own, "commit_us", "p50"), milliseconds(own, "commit_us", "p999"), steal(own))
+
+
+def startup(run: Run) -> Iterator[str]:
+    binary, rounds = run.binary("footprint"), []
+    for number in range(run.size(15, 1)):
+        before, output = kit.machine_ticks(), run.output(binary, f"create {number}")
+        took, unit, disk, kib = re.findall(r"= ([\d.]+)(\w+)\n.* (\d+) bytes allocated, RSS (\d+)", output)[0]
+        took_ms = float(took) * {"µs": 1e-3, "ms": 1, "s": 1e3}[unit]
+        rounds.append((took_ms, int(disk) / 1e6, int(kib) * 1024 / 1e6, steal_since(before)))
+    *figures, stolen = zip(*rounds)
+    yield header("open and first commit, ms | disk, MB | memory, MB")
+    yield row(*(rounded(median(each)) for each in figures), disturbance(stolen))
+
+
+SECTIONS: dict[str, Callable[[Run], Iterator[str]]] = {
+    "results": results,
+    "other-systems": other_systems,
+    "clusters": clusters,
+    "many-open": many_open,
+    "clients": clients,
+    "transfers": transfers,
+    "workloads": workloads,
+    "table-server": lambda run: clients(run, "--transfer"),
+    "ycsb": ycsb,
+    "tephra-clients": tephra_clients,
+    "hot-keys": hot_keys,
+    "sliced-requests": sliced_requests,
+    "background-work": background_work,
+    "startup": startup,
+    "imports": imports,
+    "long-runs": long_runs,
+}
+
+
+def measure(name: str, arguments: argparse.Namespace) -> bool:
+    """Returns whether the section has succeeded."""
+    print(f"== {name}", flush=True)
+    started, output = time.monotonic(), ""
+    try:
+        with tempfile.TemporaryDirectory(prefix="seriatim-bench-", dir=arguments.dir.resolve()) as directory:
+            os.chmod(directory, 0o755)  # Under root, PostgreSQL runs as another user.
+            for text in SECTIONS[name](Run(arguments, Path(directory))):
+                print(text, flush=True)
+                output += text + "\n"
+        page = charts.with_tables(charts.PAGE.read_text(), output)
+        if not arguments.trial:
+            charts.write(page)
+    except Exception:
+        traceback.print_exc(limit=-1)
+        return False
+    print(f"== {name} took {time.monotonic() - started:.0f} s\n", flush=True)
+    return True
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"default: {', '.join(SECTIONS)}")
+    for name, (_, file) in BINARIES.items():
+        parser.add_argument(f"--{name}", type=Path, metavar="FILE", help=f"use this binary instead of building {file}")
+    parser.add_argument("--no-client-build", action="store_true", help="use the programs that are in target/clients")
+    parser.add_argument("--dir", type=Path, default=ROOT / "target", help="where the servers keep their files, on a disk")
+    parser.add_argument("--trial", action="store_true", help="run a few short rounds, and leave the page unchanged")
+    arguments = parser.parse_args()
+    if unknown := [name for name in arguments.sections if name not in SECTIONS]:
+        parser.error(f"unknown section {unknown[0]}; choose from {', '.join(SECTIONS)}")
+    arguments.dir.mkdir(parents=True, exist_ok=True)
+    if failed := [name for name in arguments.sections or SECTIONS if not measure(name, arguments)]:
+        sys.exit(f"these sections have failed: {' '.join(failed)}")
+
+
+if __name__ == "__main__":
+    main()
