@@ -1,4 +1,4 @@
-//! Instruction counts of the hot paths under valgrind, most for a turn of 64 transactions. Counts hardly depend on
+//! Instruction counts of the hot paths under valgrind, each for a turn of 64 transactions. Counts do not depend on
 //! machine load, and a benchmark fails if it exceeds its limit.
 //!
 //! The baselines were measured with Rust 1.95 and glibc 2.36 on x86-64. If a change makes a path more expensive, raise
@@ -11,7 +11,6 @@ use gungraun::prelude::*;
 use gungraun::{Callgrind, EventKind};
 use seriatim_benches::{Harness, TURN, change_sets, options};
 use seriatim_core::{ChangeSet, CommitList, CommitNumber, Decision, WritePointer};
-use seriatim_net::Embedded;
 use seriatim_wal::{Log, MemoryStorage, Options, Stamp};
 use seriatim_wire::{BODY_BYTES_MAX, BeginRequest, Block, Frames, Reply, Request, reply, request};
 
@@ -133,28 +132,6 @@ fn publish(mut turn: Turn) -> Turn {
     turn
 }
 
-/// A warmed-up sequencer in memory, and the change sets of its next transactions.
-fn embedded(count: usize) -> (Embedded, Vec<ChangeSet>) {
-    let sequencer = Embedded::in_memory(&seriatim_net::Options::default()).expect("the default limits agree");
-    run_each(&sequencer, &change_sets(1_000, count, 4));
-    (sequencer, change_sets(2_000, count, 4))
-}
-
-fn run_each(sequencer: &Embedded, sets: &[ChangeSet]) {
-    for set in sets {
-        let begun = sequencer.begin(&Default::default()).expect("no limit is reached");
-        sequencer.commit(begun.first, set).expect("nothing conflicts");
-    }
-}
-
-// P19. It includes the work of each millisecond, so the count varies by a few percent with the machine's speed.
-#[library_benchmark]
-#[bench::of_4_ids(args = (10_000), setup = embedded, config = counted(104_000_000))]
-fn one_at_a_time(run: (Embedded, Vec<ChangeSet>)) -> (Embedded, Vec<ChangeSet>) {
-    run_each(&run.0, &run.1);
-    run
-}
-
 fn log(records: usize) -> (Log<MemoryStorage>, usize) {
     let (mut log, _) = Log::open(MemoryStorage::new(), Options::default()).expect("an in-memory log opens");
     append_and_submit(&mut log, records);
@@ -271,7 +248,6 @@ library_benchmark_group!(
         commit,
         commit_in_bulk,
         publish,
-        one_at_a_time,
         group,
         write_request,
         read_request,
