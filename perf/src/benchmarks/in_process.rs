@@ -8,7 +8,7 @@ use std::iter::zip;
 use std::time::{Duration, Instant};
 
 use seriatim_core::{BeginOptions, ChangeSet, CommitError, Scratch, WritePointer};
-use seriatim_net::{Embedded, Options};
+use seriatim_net::{Embedded, EmbeddedError, Options};
 use seriatim_wal::{GROUP_HEADER_BYTES, Log, MemoryStorage};
 
 use super::{Pass, Round, Sizes};
@@ -80,6 +80,15 @@ impl<'s> Driver<'s> {
         let changes = &mut self.changes[..self.transactions.len()];
         changes.iter_mut().for_each(|changes| self.keys.fill(changes));
         let (sequencer, changes) = (self.sequencer, &*changes);
+        if let ([tx], [own]) = (&self.transactions[..], changes) {
+            let tx = *tx;
+            self.transactions.clear();
+            return match sequencer.commit(tx, own) {
+                Ok(_) => Ok(Vec::new()),
+                Err(EmbeddedError::Refused(error)) => sequencer.abort(tx).map(|_| vec![error]).map_err(refused),
+                Err(EmbeddedError::Failed(failure)) => Err(failure.into()),
+            };
+        }
         let commits = zip(&self.transactions, changes).map(|(tx, own)| (*tx, own));
         let outcomes = sequencer.commit_many(commits, &mut self.scratch)?;
         let mut errors = Vec::new();
@@ -225,7 +234,7 @@ pub(super) fn two_threads<const TURN: usize>(pass: &mut Pass<'_>) -> Result<(), 
     against_separate(pass, 1, TURN)
 }
 
-/// The baseline has so many threads, each with a sequencer of its own.
+/// The baseline has `separate` threads, each with a sequencer of its own.
 fn against_separate(pass: &mut Pass<'_>, separate: u64, turn: usize) -> Result<(), Error> {
     let Sizes { side, mut seed, .. } = pass.sizes;
     let sequencers = (0..separate).map(|_| half_full(seed)).collect::<Result<Vec<_>, _>>()?;
