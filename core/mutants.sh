@@ -99,6 +99,8 @@ mutant "a sliced commit leaves before it has stored" sliced_and_small_commit_hav
     'self.store(usize::MAX);' 'self.sequencer.large.release(); self.store(usize::MAX);'
 mutant "a bulk releases a bucket before its stores are seen" bulk_and_single_commit_have_one_winner conflict/bulk.rs \
     'store(mark << 1, Ordering::Release);' 'store(mark << 1, Ordering::Relaxed);'
+mutant "a plain commit overlooks a sliced one" plain_commit_and_a_rival_have_one_winner sequencer/bulk.rs \
+    'changes).is_err() || self.large.is_taken()' 'changes).is_err()'
 mutant "a bulk passes over a claimed bucket" bulk_and_single_commit_have_one_winner conflict/bulk.rs \
     'if is_among(covered(at), id) {' 'if is_among(covered(at), id) || true {'
 mutant "a turn takes its pointers before its snapshot" turns_side_by_side_begin_apart sequencer/begins.rs \

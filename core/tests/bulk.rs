@@ -27,7 +27,7 @@ fn outcome(decision: Decision) -> Result<CommitNumber, String> {
     }
 }
 
-/// Decides commits as a server does. Adds the number of those decided in bulk to `in_bulk`.
+/// Decides commits as a server does, and some as a lone embedded caller does. Adds the number of those decided in bulk to `in_bulk`.
 fn commit_in_bulk(
     sequencer: &Sequencer,
     now: SequencerTime,
@@ -37,7 +37,15 @@ fn commit_in_bulk(
     let (mut list, mut scratch, mut outcomes) = (CommitList::default(), Scratch::new(), Vec::new());
     commits.iter().for_each(|(tx, changes)| list.push(*tx, changes.into()));
     while let Some((tx, changes)) = commits.get(outcomes.len()) {
-        match sequencer.commit_bulk(now, &mut list, outcomes.len(), &mut scratch) {
+        let bulk = match now.0.is_multiple_of(3) {
+            true => sequencer.commit_plain(now, *tx, changes, &mut scratch).map(|(ticket, first)| BulkCommitted {
+                first,
+                count: 1,
+                ticket,
+            }),
+            false => sequencer.commit_bulk(now, &mut list, outcomes.len(), &mut scratch),
+        };
+        match bulk {
             Some(bulk) => {
                 *in_bulk += bulk.count;
                 outcomes.extend(bulk.numbers().map(Ok));
@@ -60,11 +68,23 @@ fn events_of(harness: &mut Harness) -> Vec<Event> {
     harness.publish().into_iter().map(|(_, event)| event).collect()
 }
 
-/// The same random transactions on two sequencers. Returns the commits decided in bulk, and the refusals.
+fn publish_unlogged(Harness { publisher, published, .. }: &mut Harness, in_ranges: bool) {
+    while let Some(decided) = publisher.take_decided() {
+        let mut forget = |effect| match effect {
+            Effect::Ended(pointers) if in_ranges => publisher.forget_range(pointers),
+            Effect::Applied(Applied::Ended { tx, .. }) => publisher.forget(tx),
+            other => assert_eq!(other, Effect::Applied(Applied::Nothing)),
+        };
+        published.apply_decided::<Box<dyn std::error::Error>>(&decided, in_ranges, &mut forget).unwrap();
+    }
+    publisher.publish(published.next_snapshot());
+}
+
+/// The same random transactions on three sequencers, of which one has no log. Returns the commits decided in bulk, and the refusals.
 fn compare(seed: u64, index_bytes: usize, keys: u64) -> (usize, usize) {
-    let [(bulk, mut bulk_log), (single, mut single_log)] =
-        [(); 2].map(|()| harness(limits(index_bytes), FIRST, 1 << 40));
-    let both: [&Arc<Sequencer>; 2] = [&bulk, &single];
+    let [(bulk, mut bulk_log), (single, mut single_log), (unlogged, mut direct)] =
+        [(); 3].map(|()| harness(limits(index_bytes), FIRST, 1 << 40));
+    let all: [&Arc<Sequencer>; 3] = [&bulk, &single, &unlogged];
     let (mut random, mut stepwise) = (Random::new(seed), bulk_log.published.clone());
     let (mut open, mut in_bulk, mut refusals) = (Vec::new(), 0, 0);
     for round in 0..40 {
@@ -72,7 +92,7 @@ fn compare(seed: u64, index_bytes: usize, keys: u64) -> (usize, usize) {
         let kind = if random.one_in(12) { Kind::Long } else { Kind::Short };
         let options = BeginOptions { kind, timeout_ms: Some(15 + random.below(400)), ..BeginOptions::default() };
         let count = 1 + random.below(100);
-        let [first, _] = both.map(|sequencer| sequencer.begin(now, &options, count as u32, 0).unwrap().first);
+        let [first, ..] = all.map(|sequencer| sequencer.begin(now, &options, count as u32, 0).unwrap().first);
         open.extend((first.0..first.0 + count).map(WritePointer));
 
         let (mut commits, mut aborts) = (Vec::new(), Vec::new());
@@ -85,12 +105,12 @@ fn compare(seed: u64, index_bytes: usize, keys: u64) -> (usize, usize) {
                 0..4 => open.push(tx),
                 4..10 => aborts.push(tx),
                 10 => {
-                    let _ = both.map(|sequencer| sequencer.checkpoint(now, tx, 1));
+                    let _ = all.map(|sequencer| sequencer.checkpoint(now, tx, 1));
                     aborts.push(tx);
                     commits.push((tx, changes));
                 }
                 11 => {
-                    let _ = both.map(|sequencer| sequencer.can_commit(now, tx, &changes, &mut Scratch::new()));
+                    let _ = all.map(|sequencer| sequencer.can_commit(now, tx, &changes, &mut Scratch::new()));
                     commits.push((tx, changes));
                 }
                 12 => commits.extend([(tx, changes.clone()), (tx, changes)]),
@@ -102,7 +122,8 @@ fn compare(seed: u64, index_bytes: usize, keys: u64) -> (usize, usize) {
         assert_eq!(commit_in_bulk(&bulk, now, &commits, &mut in_bulk), expected, "seed {seed}, round {round}");
         let refused = commits.iter().zip(&expected).filter(|(_, outcome)| outcome.is_err());
         aborts.extend(refused.map(|((tx, _), _)| *tx).inspect(|_| refusals += 1));
-        abort_in_bulk(&bulk, &aborts);
+        assert_eq!(commit_in_bulk(&unlogged, now, &commits, &mut 0), expected, "seed {seed}, round {round}");
+        [&bulk, &unlogged].iter().for_each(|sequencer| abort_in_bulk(sequencer, &aborts));
         aborts.iter().for_each(|tx| drop(single.abort(*tx)));
 
         let events = events_of(&mut bulk_log);
@@ -112,6 +133,9 @@ fn compare(seed: u64, index_bytes: usize, keys: u64) -> (usize, usize) {
         }
         assert_eq!(stepwise.next_snapshot().in_progress, bulk.snapshot().in_progress, "seed {seed}, round {round}");
         assert!(stepwise.save_image() == bulk_log.published.save_image(), "seed {seed}, round {round}");
+        publish_unlogged(&mut direct, round % 2 == 0);
+        assert!(stepwise.save_image() == direct.published.save_image(), "seed {seed}, round {round}");
+        assert_eq!(unlogged.open_len(), single.open_len());
         assert_eq!((bulk.open_len(), bulk.pending_len()), (single.open_len(), single.pending_len()));
     }
     (in_bulk, refusals)

@@ -426,7 +426,7 @@ fn the_floor_waits_for_begins_that_are_not_published() {
 }
 
 #[test]
-fn batched_snapshots_hold_the_floor_at_their_oldest_and_are_freed() {
+fn batched_snapshots_hold_the_floor_and_are_freed() {
     for groups in [3, 32, 40] {
         let (sequencer, mut harness) = started(small());
         harness.publisher.batch_snapshots();

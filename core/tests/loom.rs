@@ -413,6 +413,29 @@ fn bulk_and_single_commit_have_one_winner() {
     });
 }
 
+/// Never: a plain commit and a small or a sliced one of its ID on one snapshot.
+#[test]
+fn plain_commit_and_a_rival_have_one_winner() {
+    for is_sliced in [false, true] {
+        model(3, &["the plain commit", "the rival"], move || {
+            let (sequencer, _harness) = harness(limits());
+            let [plain, rival] = [(); 2].map(|()| begin(&sequencer).first);
+            let other = spawn(&sequencer, move |sequencer| {
+                sequencer.commit_plain(NOW, plain, &writes(&[7]), &mut Scratch::new())
+            });
+            let decision = match is_sliced {
+                true => sequencer.start_large(NOW, rival, 0, writes(&[7]), 0).map(|mut large| large.commit(NOW)),
+                false => Ok(commit(&sequencer, rival, &[7])),
+            };
+            match (other.join().unwrap(), decision) {
+                (Some(_), Ok(Decision::Refused { .. })) => Ok("the plain commit"),
+                (None, Ok(Decision::Committed { .. })) => Ok("the rival"),
+                both => Err(format!("two winners or none: {both:?}")),
+            }
+        });
+    }
+}
+
 /// Begins for two owners with one reservation, and returns the first pointer.
 fn begin_turn(sequencer: &Sequencer, owners: [u64; 2]) -> Result<Begun, String> {
     let begun = sequencer.begin_bulk(NOW, &BeginOptions::default(), &owners.map(|owner| (1, owner.into()))).unwrap();

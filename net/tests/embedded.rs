@@ -120,6 +120,25 @@ fn concurrent_commits_survive_reopening() {
 }
 
 #[test]
+fn memory_needs_no_log_for_threads_large_commits_or_images() {
+    let embedded = Embedded::in_memory(&small()).unwrap();
+    let written = embedded.statistics().unwrap().log_written_bytes;
+    let commit = |keys| {
+        let tx = embedded.begin(&BeginOptions::default()).unwrap().first;
+        embedded.commit(tx, &many_keys(tx, keys)).unwrap();
+        assert!(embedded.snapshot().is_visible(tx));
+        tx
+    };
+    thread::scope(|scope| (0..4).for_each(|_| _ = scope.spawn(|| (0..500).for_each(|_| _ = commit(0)))));
+    commit(20_000);
+    let (last, mut image) = (commit(1), Vec::new());
+    embedded.dump_image(&mut image).unwrap();
+    let (saved, stats) = (SavedState::read(&image).unwrap(), embedded.statistics().unwrap());
+    assert_eq!((saved.published.csn().0, stats.begun, stats.open, stats.log_written_bytes), (2_002, 2_002, 0, written));
+    assert!(saved.written_ms + 1 >= last.ms_since_epoch(), "{} and {last}", saved.written_ms);
+}
+
+#[test]
 fn open_transactions_survive_reopening() {
     let disk = MemoryStorage::new();
     let (embedded, _) = Embedded::over(Box::new(disk.clone()), &small()).unwrap();

@@ -24,6 +24,32 @@ fn returning_leader_keeps_its_conflict_index() {
     assert_eq!(cluster.commit(untouched, &change_set(&["c"])), Ok(CommitNumber(3)));
 }
 
+/// A follower skips the commits before the oldest open snapshot, and indexes the last ones only at its election.
+#[test]
+fn next_leader_knows_every_commit_after_an_open_snapshot() {
+    for later in [1, 8, 9, 30] {
+        let mut cluster = Cluster::of_three();
+        let mut next = cluster.begin();
+        // One transaction is always open.
+        let mut write = |cluster: &mut Cluster, key: &str| {
+            let tx = std::mem::replace(&mut next, cluster.begin());
+            cluster.commit(tx, &change_set(&[key])).map(|_| tx).unwrap()
+        };
+        (0..30).for_each(|key| _ = write(&mut cluster, &format!("earlier {key}")));
+        let (untouched, losers) = (cluster.begin(), (0..later).map(|_| cluster.begin()).collect::<Vec<_>>());
+        let winners: Vec<_> = losers.iter().map(|loser| write(&mut cluster, &loser.to_string())).collect();
+        cluster.transfer_to(1);
+        for (loser, expected) in losers.into_iter().zip(winners) {
+            let outcome = cluster.commit(loser, &change_set(&[&loser.to_string()]));
+            assert!(
+                matches!(outcome, Err(CommitError::Conflict { winner, .. }) if winner == Some(expected)),
+                "{later}: {outcome:?}"
+            );
+        }
+        assert_eq!(cluster.commit(untouched, &change_set(&["earlier 0", "earlier 29"])), Ok(CommitNumber(31 + later)));
+    }
+}
+
 #[test]
 fn returning_leader_forgets_its_unreplicated_commits() {
     let mut cluster = Cluster::of_three();
