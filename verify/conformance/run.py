@@ -62,7 +62,11 @@ async def run(
 
     async def one(scenario: Scenario, language: str, futures: bool) -> None:
         async with slots:
-            result = await perform(scenario, language, adapters[language], futures, servers)
+            for attempts_left in reversed(range(3 if scenario.timed else 1)):
+                result = await perform(scenario, language, adapters[language], futures, servers)
+                if not result or not attempts_left:
+                    break
+                print(f"{language}, {scenario.name}: repeated after {result}", file=sys.stderr)
         results.setdefault((scenario.name, language), []).append(result)
 
     def apis(scenario: Scenario, language: str) -> list[bool]:

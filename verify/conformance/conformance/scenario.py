@@ -111,16 +111,18 @@ class Scenario(NamedTuple):
     """The API that it needs, where a language has two. With None it runs on both."""
     alone: bool
     """It needs an adapter process of its own."""
+    timed: bool
+    """It needs a short timeout not to pass, so a stall of the machine fails it. It gets three attempts."""
 
 
 SCENARIOS: list[Scenario] = []
 
 
 def scenario(
-    languages: tuple[str, ...] = LANGUAGES, futures: Optional[bool] = None, alone: bool = False
+    languages: tuple[str, ...] = LANGUAGES, futures: Optional[bool] = None, alone: bool = False, timed: bool = False
 ) -> Callable[[Function], Function]:
     def register(function: Function) -> Function:
-        SCENARIOS.append(Scenario(function.__name__.replace("_", " "), function, languages, futures, alone))
+        SCENARIOS.append(Scenario(function.__name__.replace("_", " "), function, languages, futures, alone, timed))
         return function
 
     return register

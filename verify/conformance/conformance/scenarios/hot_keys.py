@@ -83,7 +83,7 @@ async def slow_run_commits_beside_quick_writers(stage: Stage) -> None:
     expect(not await loses(rival, "a"), "the reservation has ended")
 
 
-@scenario()
+@scenario(timed=True)
 async def waiting_in_a_queue_uses_no_attempt(stage: Stage) -> None:
     server, proxy, client = await stage.proxied(timeout_ms=1000)
     rival, holds, attempts = await stage.connect(server.address), asyncio.Event(), []

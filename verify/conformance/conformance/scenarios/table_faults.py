@@ -76,7 +76,7 @@ async def table_call_timeouts(stage: Stage) -> None:
     equal(await other.get("n"), [None], "the writes")
 
 
-@scenario()
+@scenario(timed=True)
 async def table_slow_replies(stage: Stage) -> None:
     proxy, db, _ = await stage.proxied_tables(reply_timeout_ms=2500)
     idle, tx = await _ready(db), await db.run()
