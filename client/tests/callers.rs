@@ -148,10 +148,11 @@ fn concurrent_callers_each_get_their_own_outcome() {
 }
 
 /// With few callers there is often no sleeper to take over a role; with more, the woken ones leave their work to each
-/// other. A missed handover would show as a timeout.
+/// other; and many yield before they sleep. A missed handover would show as a timeout.
 #[test]
 fn callers_never_miss_a_role_handover() {
-    for callers in [2, 3, 4, 8] {
+    let many = 16 * std::thread::available_parallelism().unwrap().get().min(32);
+    for callers in [2, 3, 4, 8, many] {
         let server = ScriptedServer::unix();
         let options = ClientOptions { request_timeout: Duration::from_secs(10), ..ClientOptions::default() };
         let client = connect_with(&server, options);
@@ -159,7 +160,7 @@ fn callers_never_miss_a_role_handover() {
             for caller in 0..callers {
                 let client = &client;
                 scope.spawn(move || {
-                    for round in 0..1_500 {
+                    for round in 0..(12_000 / callers).min(1_500) {
                         match (round + caller) % 4 {
                             0 => drop(client.begin(SHORT).unwrap()),
                             1 => client.ping().unwrap(),
