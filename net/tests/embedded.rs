@@ -135,7 +135,7 @@ fn memory_needs_no_log_for_threads_large_commits_or_images() {
     embedded.dump_image(&mut image).unwrap();
     let (saved, stats) = (SavedState::read(&image).unwrap(), embedded.statistics().unwrap());
     assert_eq!((saved.published.csn().0, stats.begun, stats.open, stats.log_written_bytes), (2_002, 2_002, 0, written));
-    assert!(saved.written_ms + 1 >= last.ms_since_epoch(), "{} and {last}", saved.written_ms);
+    assert!(saved.written_ms >= last.ms_since_epoch(), "{} and {last}", saved.written_ms);
 }
 
 #[test]

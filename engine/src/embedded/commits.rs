@@ -118,7 +118,9 @@ impl Shared {
                     .map_err(E::from);
             }
         }
-        self.try_publish(now);
+        if due.ticket.is_some_and(|ticket| !self.is_released(ticket)) {
+            self.try_publish(now);
+        }
         self.wait_for(due.ticket)?;
         // If the log has failed since, these outcomes stay unknown. The others are durable, and must not be lost with them.
         if !lookups.is_empty()

@@ -61,6 +61,12 @@ impl LogWriter {
         }
     }
 
+    /// Reads the clocks. No later step takes an earlier time.
+    pub(super) fn now(&mut self) -> Now {
+        self.maintained = None;
+        self.times.look(&self.clock)
+    }
+
     /// Publishes all decisions without a log. A caller that passes its own reading of the time spares this one, and the
     /// maintenance, if that has run in the same millisecond.
     #[inline]
@@ -147,11 +153,6 @@ impl<'s> LogWriterGuard<'s> {
         #[cfg(test)]
         LOCKS.set(LOCKS.get() + 1);
         LogWriterGuard { shared, writer: Some(writer) }
-    }
-
-    pub(super) fn now(&mut self) -> Now {
-        let LogWriter { times, clock, .. } = &mut **self;
-        times.look(clock)
     }
 
     /// Returns the earlier failure, if any. Failures are permanent.

@@ -124,7 +124,8 @@ impl Shared {
     #[inline]
     pub(super) fn advance_queues(&self, writer: &mut LogWriter) {
         if self.queues.is_used.load(Ordering::Relaxed) {
-            writer.group_commit.tick(writer.times.look(&writer.clock));
+            let now = writer.now();
+            writer.group_commit.tick(now);
             let (mut queues, status) = (self.queues.lock(), |tx| writer.group_commit.status(tx));
             queues.advance(self.queue_context(), status, |waiter, exit| self.answer_waiter(waiter, exit));
             self.queues.is_used.store(!queues.is_empty(), Ordering::Relaxed);
