@@ -16,6 +16,8 @@ use crate::replay::{index_commits, oldest_checked_snapshot};
 /// An election indexes at most these groups and bytes, which takes a few milliseconds.
 const GROUPS_MAX: usize = 8;
 const BYTES_MAX: usize = 1 << 20;
+/// With several deciding threads, a begin that is not applied yet may have an older snapshot than all open transactions.
+const BEGIN_LAG_GROUPS: usize = 3;
 /// A scan of more open transactions would delay an acknowledgement.
 const SCANNED_MAX: usize = 1 << 16;
 
@@ -48,8 +50,13 @@ impl Unindexed {
         {
             let group = oldest.group();
             self.bytes -= group.header().payload_bytes as usize;
-            let last = CommitNumber(group.stamp().commits);
-            if self.needed.includes(last, published) { index(conflicts, &group)? } else { conflicts.skip_to(last) }
+            let last = last_commit(&group);
+            let aged = self.groups.iter().nth_back(BEGIN_LAG_GROUPS).map_or(last, |aged| last_commit(&aged.group()));
+            if self.needed.includes(last, aged, published) {
+                index(conflicts, &group)?
+            } else {
+                conflicts.skip_to(last)
+            }
         }
         Ok(())
     }
@@ -60,6 +67,10 @@ impl Unindexed {
     }
 }
 
+fn last_commit(group: &Group<'_>) -> CommitNumber {
+    CommitNumber(group.stamp().commits)
+}
+
 fn index(conflicts: &mut RecoveredConflicts, group: &Group<'_>) -> Result<(), ReplayError> {
     index_commits(conflicts, group).map_err(|(_, error)| error)
 }
@@ -67,17 +78,18 @@ fn index(conflicts: &mut RecoveredConflicts, group: &Group<'_>) -> Result<(), Re
 /// The commits that an open transaction may conflict with.
 #[derive(Default)]
 struct Needed {
-    /// The oldest snapshot at the last scan that found one. Begins that are logged later have newer ones.
+    /// At most the oldest snapshot at the last scan that found one.
     after: CommitNumber,
     scanned_at: CommitNumber,
 }
 
 impl Needed {
-    /// Scans at most two open transactions for each commit, and otherwise answers by an earlier scan.
-    fn includes(&mut self, commit: CommitNumber, published: &Published) -> bool {
+    /// Scans at most two open transactions for each commit, and otherwise answers by an earlier scan. A scan says
+    /// nothing of commits after `aged`.
+    fn includes(&mut self, commit: CommitNumber, aged: CommitNumber, published: &Published) -> bool {
         let affordable = 2 * (published.csn().0 - self.scanned_at.0) as usize;
         if commit > self.after && published.open_len() <= affordable.min(SCANNED_MAX) {
-            self.after = oldest_checked_snapshot(published).unwrap_or(self.after);
+            self.after = oldest_checked_snapshot(published).map_or(self.after, |oldest| oldest.min(aged));
             self.scanned_at = published.csn();
         }
         commit > self.after
