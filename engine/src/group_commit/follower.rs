@@ -144,7 +144,7 @@ impl<S: Storage> GroupCommit<S> {
         let mut conflicts =
             self.run.following.take().unwrap_or_else(|| RecoveredConflicts::new(&options.limits, self.published.csn()));
         if let Err(error) = self.run.unindexed.index_all(&mut conflicts) {
-            error!("open transactions will be refused as too old: {error}");
+            error!("open transactions will be refused as too old: {error}; run them again, and report this bug");
             conflicts.raise_floor(self.published.csn());
         }
         let run = mark.serve(&mut self.published, options.limits.clone(), conflicts);
