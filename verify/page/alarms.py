@@ -51,9 +51,9 @@ class Server(kit.Server):
 
 def expect(browser: Browser, server: Server, alarm: str) -> None:
     wait_for(f"the alarm {alarm} in the metrics", lambda: f'seriatim_alarm{{name="{alarm}"}} 1' in server.metrics())
+    wait_for(f"the alarm {alarm} in the log", lambda: f'"alarm":"{alarm}"' in server.log.read_text())
     lines = [json.loads(line) for line in server.log.read_text().splitlines() if line.startswith("{")]
     said = [line["message"] for line in lines if line.get("alarm") == alarm]
-    assert said, f"the log says nothing of {alarm}:\n{server.log.read_text()}"
     what = said[0].split(";")[0]
     status = subprocess.run(
         [server.binary, "status", "--addr", f"unix:{server.socket}"], capture_output=True, text=True, check=True

@@ -68,7 +68,6 @@ pub fn set(counts: &Counts, alarm: AlarmInfo, is_active: bool) {
         (true, false) => info!(alarm = alarm.name(), "cleared: {alarm}"),
         _ => return,
     }
-    // Set after logging, so that an alarm seen in the metrics is already in the log.
     counts.alarms.set(alarms.set(alarm, is_active).0);
 }
 
