@@ -55,7 +55,7 @@ fn full_disk_refuses_new_work_and_recovers() {
 /// Any periodic write of an idle sequencer would go on for ever.
 #[test]
 fn idle_sequencer_tracks_the_clock_and_rarely_writes() {
-    let embedded = Embedded::in_memory(&small()).unwrap();
+    let (embedded, _) = Embedded::over(Box::new(MemoryStorage::new()), &small()).unwrap();
     let first = embedded.begin(&BeginOptions::default()).unwrap().first;
     embedded.commit(first, &change_set(&["k"])).unwrap();
     let records = |embedded: &Embedded| {
