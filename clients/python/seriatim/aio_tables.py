@@ -6,7 +6,7 @@ import asyncio
 import functools
 import inspect
 import math
-from collections.abc import Awaitable, Coroutine, Generator, Iterable, Sequence
+from collections.abc import Awaitable, Coroutine, Generator, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
 
 from . import arguments, table_feed, table_requests
@@ -14,7 +14,6 @@ from .aio_driver import Driver
 from .errors import WrongType
 from .hot_keys import bind
 from .session import Steps
-from .table_feed import Place
 from .table_messages import Committed, Data, Entry, TableInfo, as_text, begin
 from .table_transaction import ATTEMPTS, Pages, Run, View, Writes
 from .tls import Tls
@@ -138,10 +137,12 @@ class Follower(table_feed.Following):
         return self
 
     async def __anext__(self) -> Committed:
-        return await self._wait(math.inf, Place.take)
+        while True:
+            for commit in await self._wait(math.inf):
+                return commit
 
     async def poll(self, wait: float = 0.0) -> list[Committed]:
-        return await self._wait(wait, Place.take_all)
+        return [*await self._wait(wait)]
 
     async def acknowledge(self, position: str) -> None:
         await self._client._run(self._acknowledge(position))
@@ -153,12 +154,11 @@ class Follower(table_feed.Following):
 
         return TableSnapshot(self._client, timeout, start)
 
-    async def _wait(self, wait: float, take: Callable[[Place], tuple[T, Place]]) -> T:
+    async def _wait(self, wait: float) -> Iterator[Committed]:
         async with self._lock:
             for steps, timeout in self._polls(wait):
                 await self._client._run(steps, timeout)
-            taken, self._place = take(self._place)
-            return taken
+            return self._place.unread
 
 
 class Tables(Driver):

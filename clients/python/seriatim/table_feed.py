@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import copy
 import time
+from collections import deque
 from collections.abc import Iterator, Sequence
+from operator import length_hint
 from typing import Any, Callable, NamedTuple, Optional
 
 from . import arguments
@@ -40,38 +42,27 @@ def remove_holder(client: BaseClient[Any], name: str) -> Steps[None]:
     return Following(client, name)._request(fields.REMOVE, bytes, Reader.end)
 
 
-class Place(NamedTuple):
+class _Place(NamedTuple):
     """A follower's state. One assignment replaces it, so neither another thread nor an interrupt finds half a change."""
 
     cursor: bytes = b""
-    fetched: str = ""
-    """The position of the cursor."""
-    delivered: str = ""
-    commits: Sequence[Committed] = ()
-    """Empty once all are taken. The rest lies between the two positions."""
-    taken: int = 0
-
-    def drained(self) -> Place:
-        return Place(self.cursor, self.fetched, self.fetched)
-
-    def take(self) -> tuple[Committed, Place]:
-        commit, taken = self.commits[self.taken], self.taken + 1
-        return commit, self._replace(delivered=commit.position, taken=taken) if taken < len(self.commits) else self.drained()
-
-    def take_all(self) -> tuple[list[Committed], Place]:
-        return list(self.commits[self.taken :]), self.drained()
+    unread: Iterator[Committed] = iter(())
+    """The rest of the last batch. Its iterator is written in C, so callers take from it atomically, without a lock."""
+    positions: Sequence[str] = ("",)
+    """The position before each commit of that batch, and then that of the cursor."""
 
 
 class Following:
     def __init__(self, client: BaseClient[Any], holder: Optional[str]) -> None:
         self._client = client
         self._holder = b"\0" if holder is None else _text("holder", holder)
-        self._place = Place()
+        self._place = _Place()
 
     @property
     def position(self) -> str:
         """The position up to which it has returned every transaction: the argument of `after` and `acknowledge`."""
-        return self._place.delivered
+        place = self._place
+        return place.positions[-1 - length_hint(place.unread)]
 
     def _request(
         self, action: bytes, rest: Callable[[], bytes], read: Callable[[Reader], Optional[list[Committed]]]
@@ -79,8 +70,9 @@ class Following:
         def read_failure(reply: Reader, pointer: int) -> Optional[Failure]:
             cursor, failure = reply.sized() or self._place.cursor, fields.read_failure(reply, pointer)
             if failure is None:
-                fetched, commits = reply.text(), read(reply)
-                self._place = Place(cursor, fetched, self.position if commits else fetched, commits or ())
+                fetched, commits = reply.text(), read(reply) or []
+                positions = self.position, *(commit.position for commit in commits[:-1]), fetched
+                self._place = _Place(cursor, iter(deque(commits)), positions)
             else:
                 self._place = self._place._replace(cursor=cursor)
             return failure
@@ -109,7 +101,7 @@ class Following:
     def _polls(self, wait: float) -> Iterator[tuple[Steps[None], float]]:
         """Calls with their timeouts, until there is a transaction or `wait` is over."""
         until = time.monotonic() + arguments.seconds("wait", wait)
-        while not self._place.commits:
+        while not length_hint(self._place.unread):
             seconds = min(max(until - time.monotonic(), 0), _WAIT_SECONDS_MAX)
             yield self._poll(time.monotonic() + seconds), self._client._deadline(seconds, None)
             if time.monotonic() >= until:

@@ -6,7 +6,7 @@ import functools
 import math
 import threading
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Callable, Optional, TypeVar, Union
 
 from . import arguments, table_feed, table_requests
@@ -14,7 +14,6 @@ from .driver import Driver
 from .fork import process
 from .hot_keys import bind
 from .session import Steps
-from .table_feed import Place
 from .table_messages import Committed, Data, Entry, TableInfo, as_text, begin
 from .table_transaction import ATTEMPTS, Pages, Run, View, Writes
 from .tls import Tls
@@ -136,11 +135,15 @@ class Follower(table_feed.Following):
         return self
 
     def __next__(self) -> Committed:
-        return self._wait(math.inf, Place.take)
+        while True:
+            for commit in self._wait(math.inf):
+                return commit
 
     def poll(self, wait: float = 0.0) -> list[Committed]:
         """The next transactions, as soon as there is one. The list is empty after `wait` seconds."""
-        return self._wait(wait, Place.take_all)
+        until = time.monotonic() + arguments.seconds("wait", wait)
+        # If time is left, another thread has taken the commits.
+        return [*self._wait(wait)] or (self.poll(left) if (left := until - time.monotonic()) > 0 else [])
 
     def acknowledge(self, position: str) -> None:
         """Lets the feed drop the holder's entries up to this position. The holder's next follower starts there."""
@@ -153,20 +156,15 @@ class Follower(table_feed.Following):
             self._client._run(self._first_copy(snapshot, timeout))
         return snapshot
 
-    def _wait(self, wait: float, take: Callable[[Place], tuple[T, Place]]) -> T:
-        after = None
-        try:
-            with self._lock:
-                for steps, timeout in self._polls(wait):
-                    self._client._run(steps, timeout)
-                before = self._place
-                taken, after = take(before)
-                self._place = after
-                return taken
-        except BaseException:
-            if self._place is after:  # An interrupt has kept the commits from the caller, and no other has gone on.
-                self._place = before
-            raise
+    def _wait(self, wait: float) -> Iterator[Committed]:
+        """The unread commits. Taking them must be the caller's last step, so that an interrupt leaves them in the follower.
+
+        That step must not be a call such as `next` or `list`, because Python runs signal handlers after a call.
+        """
+        with self._lock:
+            for steps, timeout in self._polls(wait):
+                self._client._run(steps, timeout)
+            return self._place.unread
 
 
 class Tables(Driver):

@@ -329,25 +329,53 @@ class Tables(unittest.TestCase):
         with ThreadPoolExecutor(1) as thread:
             thread.submit(interrupt_each_line).result()
 
-    def test_interrupted_poll_does_not_put_back_another_threads_commit(self) -> None:
+    def test_interrupted_caller_leaves_commits_to_other_threads(self) -> None:
         def switch_and_interrupt(*_: object) -> None:
             lock.__exit__.side_effect = None
+            positions.append(follower.position)
             self.put("second")
-            self.assertEqual(len(follower.poll(20)), 1)  # As a thread that has waited for the lock.
+            while b"second" not in keys:  # As a thread that has waited for the lock.
+                keys.append(next(follower).changes[0].key)
             raise KeyboardInterrupt
 
-        follower, lock = self.db.follow(), mock.MagicMock()
-        lock.__exit__.side_effect = switch_and_interrupt
-        self.put("first")
-        with mock.patch.object(type(follower), "_lock", lock), self.assertRaises(KeyboardInterrupt):
-            follower.poll(20)
-        self.assertEqual(follower.poll() + follower.poll(), [])
+        for call in (next, lambda follower: follower.poll(20)):
+            follower, lock, keys = self.db.follow(), mock.MagicMock(), []
+            positions, lock.__exit__.side_effect = [follower.position], switch_and_interrupt
+            self.put("first")
+            with self.subTest(call), mock.patch.object(type(follower), "_lock", lock):
+                self.assertRaises(KeyboardInterrupt, call, follower)
+                self.assertEqual((keys, follower.poll()), ([b"first", b"second"], []))
+                self.assertEqual(*positions)
+
+    def test_caller_waits_on_if_another_thread_takes_its_commit(self) -> None:
+        def switch(*_: object) -> None:
+            lock.__exit__.side_effect = None
+            commits.extend(follower.poll())
+            self.put("second")
+
+        for call in (lambda follower: [next(follower)], lambda follower: follower.poll(20)):
+            follower, lock, commits = self.db.follow(), mock.MagicMock(), []
+            lock.__exit__.side_effect = switch
+            self.put("first")
+            with mock.patch.object(type(follower), "_lock", lock):
+                commits.extend(call(follower))
+            self.assertEqual([commit.changes[0].key for commit in commits], [b"first", b"second"])
+
+    @in_a_loop
+    async def test_interrupted_task_leaves_its_commit(self, db: aio.Tables, _: Any) -> None:
+        for call in (aio.Follower.__anext__, lambda follower: follower.poll(20)):
+            follower, lock = await db.follow(), mock.MagicMock()
+            lock.__aexit__.side_effect = KeyboardInterrupt
+            self.put("k")
+            with mock.patch.object(follower, "_lock", lock), self.assertRaises(KeyboardInterrupt):
+                await call(follower)
+            self.assertEqual([commit.changes[0].key for commit in await follower.poll()], [b"k"])
 
     def test_position_stays_behind_another_threads_fetch(self) -> None:
         def switch_after_read(follower: Any, name: str) -> Any:
             value = object.__getattribute__(follower, name)
             if name.startswith("_") and switches:
-                switches.pop()(20, lambda place: (None, place))  # Fetches, and delivers nothing.
+                switches.pop()(20)  # Fetches, and delivers nothing.
             return value
 
         follower = self.db.follow()
