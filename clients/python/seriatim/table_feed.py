@@ -65,21 +65,30 @@ class Following:
         return place.positions[-1 - length_hint(place.unread)]
 
     def _request(
-        self, action: bytes, rest: Callable[[], bytes], read: Callable[[Reader], Optional[list[Committed]]]
+        self,
+        action: bytes,
+        rest: Callable[[], bytes],
+        read: Callable[[Reader], Optional[list[Committed]]],
+        start: Optional[_Place] = None,
     ) -> Steps[None]:
+        """The reply to a request with a `start` is dropped if a signal handler has moved the follower from there."""
+        place = start or self._place
+
         def read_failure(reply: Reader, pointer: int) -> Optional[Failure]:
-            cursor, failure = reply.sized() or self._place.cursor, fields.read_failure(reply, pointer)
+            nonlocal place
+            old, cursor, failure = place, reply.sized() or place.cursor, fields.read_failure(reply, pointer)
             if failure is None:
                 fetched, commits = reply.text(), read(reply) or []
                 positions = self.position, *(commit.position for commit in commits[:-1]), fetched
-                self._place = _Place(cursor, iter(deque(commits)), positions)
+                place = _Place(cursor, iter(deque(commits)), positions)
             else:
-                self._place = self._place._replace(cursor=cursor)
+                place = place._replace(cursor=cursor)
+            self._place = place if self._place is old or start is None and failure is None else self._place
             return failure
 
         def ask() -> Ask:
             late = _abort_copy if action == fields.FIRST_COPY else None
-            return Ask(Op.FOLLOW, action + self._holder + sized(self._place.cursor) + rest(), late)
+            return Ask(Op.FOLLOW, action + self._holder + sized(place.cursor) + rest(), late)
 
         result((yield from exchange(ask, read_failure)))
 
@@ -101,16 +110,16 @@ class Following:
     def _polls(self, wait: float) -> Iterator[tuple[Steps[None], float]]:
         """Calls with their timeouts, until there is a transaction or `wait` is over."""
         until = time.monotonic() + arguments.seconds("wait", wait)
-        while not length_hint(self._place.unread):
+        while not length_hint((place := self._place).unread):
             seconds = min(max(until - time.monotonic(), 0), _WAIT_SECONDS_MAX)
-            yield self._poll(time.monotonic() + seconds), self._client._deadline(seconds, None)
+            yield self._poll(place, time.monotonic() + seconds), self._client._deadline(seconds, None)
             if time.monotonic() >= until:
                 return
 
-    def _poll(self, until: float) -> Steps[None]:
+    def _poll(self, start: _Place, until: float) -> Steps[None]:
         def read(reply: Reader) -> list[Committed]:
             return reply.each(fields.read_committed)
 
         return self._request(
-            fields.POLL, lambda: varint(arguments.milliseconds("wait", max(until - time.monotonic(), 0))), read
+            fields.POLL, lambda: varint(arguments.milliseconds("wait", max(until - time.monotonic(), 0))), read, start
         )

@@ -329,6 +329,19 @@ class Tables(unittest.TestCase):
         with ThreadPoolExecutor(1) as thread:
             thread.submit(interrupt_each_line).result()
 
+    def test_handler_that_polls_repeats_and_skips_no_commit(self) -> None:
+        sweep = Sweep(lambda: commits.append(next(follower)), ("table_feed",))
+        for _ in sweep:
+            follower, commits = self.db.follow(), []
+            self.put("a"), self.put("b"), self.put("c")
+            with sweep:
+                polled = follower.poll(20)
+            self.put("end")
+            keys = [commit.changes[0].key for commit in commits + polled]
+            while b"end" not in keys:
+                keys.append(next(follower).changes[0].key)
+            self.assertEqual(keys, [b"a", b"b", b"c", b"end"], sweep.place)
+
     def test_interrupted_caller_leaves_commits_to_other_threads(self) -> None:
         def switch_and_interrupt(*_: object) -> None:
             lock.__exit__.side_effect = None
