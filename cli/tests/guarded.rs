@@ -4,7 +4,11 @@ mod inputs;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::os::unix::thread::JoinHandleExt;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use crate::common::{Ended, Served, command, run};
 use seriatim_client::{Answer, BulkConnection, Cause, Client, ClientOptions, Error, Tls};
@@ -136,6 +140,27 @@ fn is_refused_for(connected: Result<Client, Error>, reason: &str) {
     }
     let error = format!("{error:?}");
     assert!(error.contains(reason), "{error}");
+}
+
+/// A profiler's timer sends such signals, and a stopped process that continues sees the same.
+#[test]
+fn tls_handshake_survives_signals() {
+    let served = Served::start(&["--dev", "--tls-cert", &certificate("first"), "--tls-key", &certificate("key")]);
+    let handled = Arc::new(AtomicBool::new(false));
+    signal_hook::flag::register(libc::SIGURG, handled.clone()).unwrap();
+    let tls = Some(Tls::trusting(&std::fs::read(certificate("first")).unwrap()).unwrap());
+    let connect_timeout = Duration::from_secs(60);
+    let options = ClientOptions { tls, attempts_max: 1, connect_timeout, ..ClientOptions::default() };
+    served.signal(Signal::STOP);
+    let address = served.address.clone();
+    let connecting = std::thread::spawn(move || Client::connect(address.as_str(), options).map(drop));
+    for _ in 0..100 {
+        // SAFETY: the thread has not been joined, so its ID is valid.
+        unsafe { libc::pthread_kill(connecting.as_pthread_t(), libc::SIGURG) };
+        until("it is handled", || (handled.swap(false, Ordering::Relaxed) || connecting.is_finished()).then_some(()));
+    }
+    served.signal(Signal::CONT);
+    connecting.join().unwrap().unwrap();
 }
 
 #[test]

@@ -31,18 +31,17 @@ impl TlsStream {
         let mut session = tls.session(address)?;
         socket.set_write_timeout(Some(timeout))?;
         while session.is_handshaking() || session.wants_write() {
-            if session.wants_write() {
-                session.write_tls(&mut socket)?;
-                continue;
-            }
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             socket.set_read_timeout(Some(left))?;
-            if session.read_tls(&mut socket)? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
+            match if session.wants_write() { session.write_tls(&mut socket) } else { session.read_tls(&mut socket) } {
+                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                // The kernel does not restart a call on a socket with a timeout.
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                moved => moved?,
+            };
             if let Err(error) = session.process_new_packets() {
                 // Try to send the alert. The caller gets the error either way.
                 let _ = session.write_tls(&mut socket);
