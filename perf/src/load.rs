@@ -93,7 +93,8 @@ pub struct Load {
     pub seed: u64,
     /// Time before the measurement starts.
     pub warmup: Duration,
-    /// Time that is measured; at most 7 days with the warm-up.
+    /// Time that is measured; at most 7 days with the warm-up. A closed loop on a server adds up to 10 s if it needs them to
+    /// complete one operation.
     pub measured: Duration,
     /// Ends the run after this many transactions in total, including the warm-up. The time limit still applies.
     pub count: Option<u64>,

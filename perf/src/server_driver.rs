@@ -26,6 +26,8 @@ use crate::watch::{MOMENT_EVERY, Moment, Phase};
 
 /// How long the last transactions may take to end.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a closed loop without a result may outlast its measured time.
+const EXTENSION_MAX: Duration = Duration::from_secs(10);
 /// Events taken from the poll at once.
 const EVENTS: usize = 1024;
 /// Minimum timer interval of an open loop. Arrivals within it are sent together, delayed by at most this much.
@@ -168,7 +170,8 @@ impl Run {
         let mut show_at = self.started + MOMENT_EVERY;
         let mut drain_until = None;
         loop {
-            while self.schedule.advance(now, self.tally.in_flight()) {
+            let is_extended = self.is_extended(now);
+            while !is_extended && self.schedule.advance(now, self.tally.in_flight()) {
                 match self.schedule.phase() {
                     Phase::Measured => self.start_measuring(now),
                     _ => self.stop_beginning(now)?,
@@ -187,12 +190,22 @@ impl Run {
                 watch(&self.moment(now));
                 show_at = now + MOMENT_EVERY;
             }
-            let bounds = [self.schedule.phase_ends(), drain_until, self.wakes.peek().map(|Reverse((at, _))| *at)];
+            let phase_ends = self.schedule.phase_ends().filter(|_| !is_extended);
+            let bounds = [phase_ends, drain_until, self.wakes.peek().map(|Reverse((at, _))| *at)];
             let wake = bounds.into_iter().flatten().fold(show_at, Instant::min);
             self.turn(now, wake)?;
             now = Instant::now();
             self.send_due(now)?;
         }
+    }
+
+    /// A pause of the host or the disk can cover all the measured time. A closed loop then goes on until it has a result.
+    fn is_extended(&self, now: Instant) -> bool {
+        self.schedule.phase() == Phase::Measured
+            && self.schedule.phase_ends().is_some_and(|end| (end..end + EXTENSION_MAX).contains(&now))
+            && self.arrivals.is_none()
+            && self.tally.in_flight() > 0
+            && !self.tally.has_result()
     }
 
     /// Polls until `wake` at the latest, then gives each ready connection one turn.

@@ -135,6 +135,11 @@ impl Tally {
         self.begun - self.whole.commits - self.whole.conflicts - self.whole.begins - self.whole.errors_len()
     }
 
+    /// Whether the measured time holds a whole operation or an error.
+    pub fn has_result(&self) -> bool {
+        !self.service_ns.is_empty() || !self.measured.errors.is_empty()
+    }
+
     /// Records the generator's lag for transactions that it has just found due.
     pub fn found_due(&mut self, count: u32, due: Instant, now: Instant) {
         if self.counts(due) {

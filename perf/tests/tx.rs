@@ -269,6 +269,23 @@ fn timed_load_excludes_its_warm_up() {
 }
 
 #[test]
+fn closed_loop_measures_past_a_pause_that_covers_its_time() {
+    let server = Running::in_memory();
+    let proxy = Proxy::to(server.address).expect("a free port");
+    // The pause starts at the first progress report, after a second.
+    let (warmup, measured) = (Duration::from_millis(1200), Duration::from_millis(10));
+    let mut pause = Some(Duration::from_millis(500));
+    let load = Load { connections: 1, depth: 1, warmup, measured, ..Load::default() };
+    let report = drive_server(&load, Address::from(proxy.address()), &mut |_| {
+        if let Some(pause) = pause.take() {
+            proxy.fault(Fault::PauseUntil(Instant::now() + pause));
+        }
+    });
+    let report = report.expect("runs");
+    assert!(report.commits > 0 && report.tx_us.is_some(), "{report:?}");
+}
+
+#[test]
 fn a_unix_socket_takes_the_same_load() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("socket");

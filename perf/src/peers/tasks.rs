@@ -8,8 +8,8 @@ use hdrhistogram::Histogram;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::LocalSet;
 
+use super::Measured;
 use super::child::failed;
-use super::{EMPTY_ROUND, Measured};
 use crate::error::Error;
 use crate::tally::histogram;
 
@@ -28,8 +28,9 @@ pub(super) struct Round {
 }
 
 impl Round {
+    /// A round lasts until it has a result, even if a pause covers all its time.
     pub fn is_over(&self) -> bool {
-        Instant::now() >= self.until
+        Instant::now() >= self.until && !self.latency.borrow().is_empty()
     }
 
     /// Counts one completed operation.
@@ -61,9 +62,6 @@ where
     });
     tokio::time::timeout(side + DRAIN_MAX, all).await.map_err(|_| failed(program, "it stopped replying"))??;
     let (elapsed, latency) = (started.elapsed(), round.latency.borrow());
-    if latency.is_empty() {
-        return Err(failed(program, EMPTY_ROUND));
-    }
     let us = |quantile| latency.value_at_quantile(quantile) as f64 / 1e3;
     Ok(Measured { per_s: latency.len() as f64 / elapsed.as_secs_f64(), p50_us: us(0.5), p99_us: us(0.99) })
 }

@@ -37,7 +37,7 @@ pub fn echo(address: SocketAddr, load: &EchoLoad) -> io::Result<Echoed> {
         run.ask(index, 0, load.depth.max(1), started);
         run.send(index)?;
     }
-    while run.echoed.elapsed < load.time {
+    while run.echoed.elapsed < load.time || run.echoed.operations == 0 {
         run.turn(Some(Duration::from_millis(100)))?;
         run.echoed.elapsed = started.elapsed();
     }
