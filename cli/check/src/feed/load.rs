@@ -106,7 +106,8 @@ impl<'a> Load<'a> {
             ..RunOptions::default()
         };
         let message = vec![client as u8; pace.message_bytes];
-        for sequence in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+        // At least one, since a pause of the host can cover a short phase.
+        for sequence in (0..).take_while(|sequence| *sequence == 0 || !is_over.load(Ordering::Relaxed)) {
             thread::sleep(due.saturating_duration_since(Instant::now()));
             due += pause;
             let is_large = pace.has_large && Instant::now() >= large_due;

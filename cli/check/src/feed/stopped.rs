@@ -25,6 +25,8 @@ const SLACK_MIB: u64 = 32;
 /// The log grows to this size before it recycles its segments, whatever it holds, and then varies by two segments.
 const LOG_MIB: u64 = 1024;
 const LOG_SLACK_MIB: u64 = 128;
+/// How long an untimed run goes on committing until the stopped consumer is dropped.
+const DROPPED_WITHIN: Duration = Duration::from_secs(30);
 const SAMPLE_EVERY: Duration = Duration::from_millis(250);
 
 /// Results of the phase. The pairs are the leader's peaks in its two halves. Field names are stable JSON keys.
@@ -86,8 +88,16 @@ pub fn check(
         }
     }
 
-    let held = feeds(&client)?.into_iter().flat_map(|feed| feed.holders).find(|held| held.name == holder);
-    if held.as_ref().is_none_or(|held| (held.kind, held.bytes) != (HolderKind::Dropped, 0)) {
+    let held = || {
+        Ok::<_, CheckError>(feeds(&client)?.into_iter().flat_map(|feed| feed.holders).find(|held| held.name == holder))
+    };
+    let is_dropped = || Ok(held()?.is_some_and(|held| (held.kind, held.bytes) == (HolderKind::Dropped, 0)));
+    if !is_timed && !is_dropped()? {
+        // A slow disk may have kept the commits below the holder's limit.
+        load.run(PACE, || harness.holds_within(DROPPED_WITHIN, SAMPLE_EVERY, is_dropped).map(drop))?;
+    }
+    if !is_dropped()? {
+        let held = held()?;
         violations.add(format!("after {} MiB the stopped consumer's holder is {held:?}", stopped.committed_mib));
         return Ok(stopped);
     }

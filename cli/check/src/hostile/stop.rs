@@ -65,8 +65,9 @@ fn under_load(context: &Context<'_>, findings: &mut Findings) -> Result<(), Chec
     let server = Server::start(ServerSetup::within(&context.directory))?;
     let mut stopped = (0.0, None);
     let (mut notified, mut left_hanging) = (0, 0);
-    let seen = load::run(server.address(), WORKERS, |_| {
+    let seen = load::run(server.address(), WORKERS, |progress| {
         let mut listeners = connect(server.address(), LISTENERS).map_err(doing("connect listeners"))?;
+        context.wait_until("no commit was acknowledged", || progress.acknowledged() > 0)?;
         thread::sleep(Duration::from_millis(context.args.side_ms));
         stopped = stop(&server)?;
         for listener in &mut listeners {

@@ -91,9 +91,6 @@ impl<'a> WellBehaved<'a> {
         let mut took = Vec::new();
         loop {
             let started = Instant::now();
-            if started >= until {
-                return took;
-            }
             let keys: [[u8; 8]; 4] = std::array::from_fn(|_| fastrand::u64(..).to_le_bytes());
             let changes = ChangeSet::of_writes(keys.iter().map(|key| &key[..]));
             match client.begin(BeginOptions::default()).and_then(|tx| tx.commit(&changes)) {
@@ -102,6 +99,10 @@ impl<'a> WellBehaved<'a> {
                     self.committed.fetch_add(1, Ordering::Relaxed);
                 }
                 Err(error) => self.fail(&error),
+            }
+            // After a transaction, since a pause of the host can cover all the time.
+            if Instant::now() >= until {
+                return took;
             }
         }
     }
