@@ -114,7 +114,7 @@ def results(run: Run) -> Iterator[str]:
     usual = run.perf("benchmarks", run.size("", "--only P5,P7,P8 --rounds 1 --side-ms 100"))
     full = run.perf("benchmarks --only P8", run.size("--full", "--rounds 1"))
     p8 = re.compile(r"^\| P8 \|.*?\|(.*\n)", re.MULTILINE)
-    yield p8.sub(lambda old: f"{old[0]}| P8, `--full` | the same for ten million |{p8.findall(full)[0]}", usual)
+    yield p8.sub(lambda old: f"{old[0]}| P8, `--full` | the same for ten million commits |{p8.findall(full)[0]}", usual)
 
 
 def other_systems(run: Run) -> Iterator[str]:
@@ -148,9 +148,11 @@ def long_runs(run: Run) -> Iterator[str]:
     )
     yield header("store | greatest size, MB | median read, µs")
     with ThreadPoolExecutor() as pool:
-        # A trial is too short for the size to level off.
-        outputs = pool.map(lambda store: run.output(*command, "--store", store, allowed=run.size(0, EXIT_MISSED)), stores)
+        outputs = pool.map(lambda store: run.output(*command, "--store", store, allowed=EXIT_MISSED), stores)
         for title, report in zip(stores.values(), map(json.loads, outputs)):
+            # The table shows growth, but not a wrong value.
+            if wrong := [problem for problem in report["problems"] if " grew " not in problem]:
+                raise RuntimeError(f"{title}: {wrong[0]}")
             sizes = ", ".join(f"{third['bytes'] / 1e6:.0f}" for third in report["thirds"][1:])
             reads = ", ".join(f"{third['read_p50_us']:.0f}" for third in report["thirds"][1:])
             yield row(title, sizes, reads, disturbance(each["steal_percent"] for each in report["samples"]))

@@ -110,7 +110,7 @@ def main() -> int:
                 turn(servers, FULL_LOAD, 30 * arguments.secs)
         print(
             header(
-                "load | cluster, per second | standalone | ratio | p99 of both, µs | standalone's CPU, µs | leader | follower"
+                "load | cluster, per second | standalone | ratio | p99 of a commit in both, µs | standalone's CPU, µs | leader | follower"
             )
         )
         for shape in arguments.shapes:

@@ -1,7 +1,7 @@
 //! The network baseline: an echo server with configurable request and reply sizes, and its load generator.
 //!
 //! Both are structured like the real ones: one thread and one poll, which reads all input of a socket and sends all
-//! replies in one write. Without a log, the server busy-polls by the same rules.
+//! replies in one write. The server busy-polls by the same rules.
 //! A frame carries only its own length and that of the reply it wants.
 
 mod client;
@@ -76,15 +76,11 @@ impl EchoServer {
     /// # Errors
     /// If the socket, the poll or the thread cannot be created.
     pub fn start() -> io::Result<EchoServer> {
-        EchoServer::start_with(None)
+        EchoServer::spawn(true, None)
     }
 
-    /// With a `log`, the server writes and syncs all waiting requests together before it answers them.
-    pub(crate) fn start_with(log: Option<SyncFile>) -> io::Result<EchoServer> {
-        EchoServer::spawn(log.is_none(), log)
-    }
-
-    /// Unless it `may_poll`, the server sleeps whenever it waits.
+    /// Unless it `may_poll`, the server sleeps whenever it waits. With a `log`, it writes and syncs all waiting requests
+    /// together before it answers them.
     pub(crate) fn spawn(may_poll: bool, log: Option<SyncFile>) -> io::Result<EchoServer> {
         let poll = Poll::new()?;
         let mut listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0)))?;

@@ -28,14 +28,19 @@ pub(super) fn tail<const RATE: u32>(pass: &mut Pass<'_>) -> Result<(), Error> {
 
 fn against_echo(pass: &mut Pass<'_>, rate: u32, is_tail: bool) -> Result<(), Error> {
     let server = LocalServer::start()?;
-    let echo = EchoServer::start_with(Some(quickest(&server.directory)?.0)).map_err(io)?;
+    // The server polls if it has time to spare, so each round counts the quicker of two echoes.
+    let start = |polls| EchoServer::spawn(polls, Some(quickest(&server.directory, polls)?.0)).map_err(io);
+    let echoes = [start(true)?, start(false)?];
     let rate = if rate == HALF { server.drive(&pass.load())?.tx_per_s / 2.0 } else { f64::from(rate) };
     let mut load = Load { rate: Some(rate), depth: DEPTH, ..pass.load() };
     let same = echo_load(&load, &server.drive(&load)?, 2);
     pass.note(format!("{rate:.0} tx/s over {} connections", load.connections));
     pass.rounds(|| {
-        let echoed = echo_open(echo.address(), &same, &load).map_err(io)?;
-        let baseline = echoed.latency_ns.value_at_quantile(if is_tail { 0.999 } else { 0.5 }) as f64 / 1e3;
+        let mut baseline = f64::INFINITY;
+        for echo in &echoes {
+            let latency_ns = echo_open(echo.address(), &same, &load).map_err(io)?.latency_ns;
+            baseline = baseline.min(latency_ns.value_at_quantile(if is_tail { 0.999 } else { 0.5 }) as f64 / 1e3);
+        }
         let report = server.drive(load.reseeded())?;
         // A server that refused requests would look fast.
         let latency = report.commit_us.filter(|_| report.errors.is_empty());

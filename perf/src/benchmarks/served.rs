@@ -66,8 +66,9 @@ fn against_echo(pass: &mut Pass<'_>, mut load: Load, exchange: Exchange) -> Resu
     let Exchange { chains, round_trips, syncs } = exchange;
     let server = LocalServer::start()?;
     let drive = |load: &Load| server.drive_with(load, Commits::new(chains, 0));
-    let log = syncs.then(|| quickest(&server.directory)).transpose()?;
-    let echo_server = EchoServer::start_with(log.map(|(file, _)| file)).map_err(io)?;
+    // Under the load of P18 a server has no time to poll.
+    let log = syncs.then(|| quickest(&server.directory, false)).transpose()?;
+    let echo_server = EchoServer::spawn(!syncs, log.map(|(file, _)| file)).map_err(io)?;
     // Measure the sizes at full speed, since they depend on how many operations share a frame.
     let same = echo_load(&load, &drive(&load)?, round_trips);
     let (sent, received) = same.steps[0];
@@ -139,26 +140,26 @@ pub(super) fn two_threads(pass: &mut Pass<'_>) -> Result<(), Error> {
 /// P6: one commit at a time against one synced write and one round trip.
 pub(super) fn one_commit(pass: &mut Pass<'_>) -> Result<(), Error> {
     let server = LocalServer::start()?;
-    let note = against_write_and_echo(pass, &server, &[true])?;
+    let note = against_write_and_echo(pass, &server)?;
     // Right after the load, when the server is most inclined to poll.
     let idle = 100.0 * cpu::share_while_asleep(3 * pass.sizes.side);
     pass.note(format!("{note}; idle, the server takes {idle:.2} % of a processor"));
     Ok(())
 }
 
-/// P6/busy. Polling can be slower than sleeping beside a busy thread, so the baseline tries both.
+/// P6/busy.
 pub(super) fn one_commit_busy(pass: &mut Pass<'_>) -> Result<(), Error> {
-    let note = cpu::beside_busy_thread(|| against_write_and_echo(pass, &LocalServer::start()?, &[true, false]))?;
+    let note = cpu::beside_busy_thread(|| against_write_and_echo(pass, &LocalServer::start()?))?;
     pass.note(format!("{note}, each with the busy thread"));
     Ok(())
 }
 
-/// The rounds of P6. Each counts the quickest write and the quickest echo among the choices in `polling`. Returns a
+/// The rounds of P6. Polling can be slower than sleeping, so each counts the quicker write and the quicker echo. Returns a
 /// description of the last round.
-fn against_write_and_echo(pass: &mut Pass<'_>, server: &LocalServer, polling: &[bool]) -> Result<String, Error> {
+fn against_write_and_echo(pass: &mut Pass<'_>, server: &LocalServer) -> Result<String, Error> {
     let mut baselines = Vec::new();
-    for &polls in polling {
-        baselines.push((polls, quickest_with(&server.directory, polls)?, EchoServer::spawn(polls, None).map_err(io)?));
+    for polls in [true, false] {
+        baselines.push((polls, quickest(&server.directory, polls)?, EchoServer::spawn(polls, None).map_err(io)?));
     }
     let mut load = Load { connections: 1, depth: 1, ..pass.load() };
     let mut same = EchoLoad { time: load.measured / 2, ..echo_load(&load, &server.drive(&load)?, 2) };
@@ -192,12 +193,7 @@ fn against_write_and_echo(pass: &mut Pass<'_>, server: &LocalServer, polling: &[
 }
 
 /// Finds the fastest write method as a server does, in three interleaved rounds.
-pub(super) fn quickest(directory: &TempDir) -> Result<(SyncFile, String), Error> {
-    quickest_with(directory, false)
-}
-
-/// A server polls for its writes only while it has time to spare.
-fn quickest_with(directory: &TempDir, polls: bool) -> Result<(SyncFile, String), Error> {
+pub(super) fn quickest(directory: &TempDir, polls: bool) -> Result<(SyncFile, String), Error> {
     let mut ways = Vec::new();
     for (engine, path) in WAYS {
         let file = directory.path().join(format!("baseline-{engine:?}-{path:?}-{polls}"));
