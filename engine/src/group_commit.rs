@@ -21,6 +21,7 @@ pub(crate) mod feeds;
 pub(crate) mod fences;
 #[cfg(feature = "cluster")]
 mod follower;
+mod gathering;
 mod holds;
 mod injected_bugs;
 mod maintenance;
@@ -514,7 +515,7 @@ impl<S: Storage> GroupCommit<S> {
         self.run.writer.await_ticket(ticket);
     }
 
-    /// Time until a group that no client waits for is due: the open group, or an empty closing group.
+    /// Time until a delayed group is due: the open group, or an empty closing group.
     pub fn next_write_due_in(&self, now: Now) -> Option<Duration> {
         self.run.writer.due_in(&self.log, now)
     }

@@ -13,6 +13,8 @@ mod embedded;
 mod feeds;
 #[cfg(feature = "cluster")]
 mod founder;
+#[cfg(feature = "cluster")]
+mod gathering;
 mod holds;
 mod interleavings;
 mod interleavings_manager;

@@ -16,6 +16,7 @@ use seriatim_quorum::{Outcome, Prepared, Quorum, QuorumCommit, ReplicatedLog};
 use seriatim_wal::{Storage, SubmitError};
 
 use super::append::Appender;
+use super::gathering::Gathering;
 use crate::clock::Now;
 use crate::failure::Failure;
 use crate::run::stamp;
@@ -44,6 +45,7 @@ pub(super) struct Writer {
     waited: Option<Duration>,
     /// When a group last became durable, or a closing group was last attempted.
     durable_at: Duration,
+    gathering: Gathering,
 }
 
 impl Writer {
@@ -104,7 +106,8 @@ impl Writer {
         core: &Sequencer,
         now: Now,
     ) -> Result<bool, Failure> {
-        let stamp = stamp(self.submitted_csn, appender.appended_csn().0 - self.submitted_csn.0, now);
+        let commits = appender.appended_csn().0 - self.submitted_csn.0;
+        let stamp = stamp(self.submitted_csn, commits, now);
         let submitted = if log.open_len() > 0 {
             let opened_at = *self.opened_at.get_or_insert(now.monotonic);
             // Ended transactions occupy the table until they are published.
@@ -112,8 +115,9 @@ impl Writer {
             let may_wait = has_free_slots
                 && now.monotonic.saturating_sub(opened_at) < UNAWAITED_WRITE_DELAY
                 && log.open_bytes() < UNAWAITED_BYTES_MAX
-                && !appender.has_queued();
-            if may_wait && !appender.is_sync_requested() && !self.is_awaited() {
+                && !appender.has_queued()
+                && !appender.is_sync_requested();
+            if (may_wait && !self.is_awaited()) || self.gathering.waits(commits, !may_wait, now.monotonic) {
                 return Ok(false);
             }
             // Phase one starts the write, here and on the other members.
@@ -132,13 +136,19 @@ impl Writer {
             self.submitted_csn = appender.appended_csn();
             self.waited = self.opened_at.take().map(|at| now.monotonic.saturating_sub(at));
             appender.note_submitted();
+            if log.member().is_some() {
+                self.gathering.note_submitted(commits);
+            }
         }
         Ok(submitted.is_some())
     }
 
-    /// Time until [`Self::submit`] writes a group that no client waits for.
+    /// Time until [`Self::submit`] writes a group that it has delayed.
     pub fn due_in<S: Storage>(&self, log: &Quorum<S>, now: Now) -> Option<Duration> {
         if log.open_len() > 0 && !log.is_prepared() {
+            if let Some(left) = self.gathering.due_in(now.monotonic).filter(|_| self.is_awaited()) {
+                return Some(left);
+            }
             let open_for = self.opened_at.map_or(Duration::ZERO, |at| now.monotonic.saturating_sub(at));
             // An overdue group found no disk space at the last attempt, so the retry pauses.
             return Some(
@@ -168,6 +178,7 @@ impl Writer {
     pub fn release(&mut self, now: Now) {
         self.released_to = self.submitted_to;
         self.durable_at = now.monotonic;
+        self.gathering.note_published(now.monotonic);
     }
 
     /// Releases tickets that have no event. No group may be open or in flight.
