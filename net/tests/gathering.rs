@@ -7,7 +7,7 @@ use seriatim_core::ChangeSet;
 use crate::common::cluster::Cluster;
 
 #[test]
-fn commit_after_a_large_group_waits_for_a_timer_of_one_millisecond() {
+fn commit_after_a_large_group_waits_one_millisecond() {
     let mut cluster = Cluster::of_three();
     let (client, changes) = (cluster.leader().connect(1), ChangeSet::default());
     let transactions: Vec<_> = (0..200).map(|_| cluster.leader().begin(client).0).collect();

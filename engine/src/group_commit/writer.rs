@@ -136,7 +136,7 @@ impl Writer {
             self.submitted_csn = appender.appended_csn();
             self.waited = self.opened_at.take().map(|at| now.monotonic.saturating_sub(at));
             appender.note_submitted();
-            if log.member().is_some() {
+            if !matches!(log, Quorum::Solo(_)) {
                 self.gathering.note_submitted(commits);
             }
         }
