@@ -35,11 +35,13 @@ const CRATES: [(&str, &str); 25] = [
 ];
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.
-const UNSAFE: [&str; 12] = [
+const UNSAFE: [&str; 13] = [
     // A function of glibc that no crate wraps, in the static binary only.
     "cli/src/name_service.rs",
     // A real fork.
     "cli/tests/fork.rs",
+    // A signal to one thread.
+    "cli/tests/guarded.rs",
     // A snapshot read while it is being replaced.
     "core/src/current.rs",
     // Zeroed memory that is touched when it is used, and prefetching.
