@@ -42,7 +42,7 @@ async def visibility(stage: Stage) -> None:
     equal(await (await client.begin()).sees(*versions), [True, False, True, False, True, False], "later")
 
 
-@scenario(timed=True)  # A stalled disk makes the server refuse a begin, which is then repeated too.
+@scenario(timed=True)  # A stall can add a begin. A wrong digest fails every attempt.
 async def snapshots_as_differences(stage: Stage) -> None:
     server, proxy, client = await stage.proxied()
     reply = await server.ask(Op.BEGIN, messages.begin(messages.Begin(detached=True, timeout=120), None, 1000))
