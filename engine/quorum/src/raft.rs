@@ -14,7 +14,8 @@
 //! Invariants:
 //! - A member sends an acknowledgement or a vote only when it is durable. A leader's messages promise nothing, so they
 //!   need not wait for its disk.
-//! - Entries are delivered to the caller once each, in order, when a majority *and* this member have them on disk.
+//! - Entries are delivered to the caller once each, in order, when a majority *and* this member have them on disk. A received
+//!   image replaces those that still wait.
 //! - A leader serves only after an entry of its own term is committed. By then it has published every earlier commit.
 //! - One group is in flight at a time, while the next one fills.
 
@@ -301,13 +302,18 @@ impl<S: Storage> Raft<S> {
         }
         // Missed ticks are skipped: no messages could be received during the pause either.
         self.ticked = (self.ticked + TICK).max(self.now.saturating_sub(TICK / 2));
-        let is_bound = self.now < self.promised_until || self.disk.pending_readies() > 0;
+        let is_bound = self.now < self.promised_until || self.disk.pending_readies() > 0 || self.awaits_image();
         let is_sole_voter = self.membership.is_sole_voter(self.id);
         if self.election.defers_campaign(&mut self.core, self.disk.stalls(), is_bound, is_sole_voter, self.now) {
             return;
         }
         self.core.tick();
         self.observe_role();
+    }
+
+    /// Whether a received image is not delivered yet. A campaign would read the entries that it has replaced.
+    fn awaits_image(&self) -> bool {
+        self.deliveries.applied().0 < self.core.store().base.0
     }
 
     /// Handles a change of the core's term or role.

@@ -1,5 +1,6 @@
 //! Replication, elections, leases and membership changes under crashes and partitions.
 
+mod backlog;
 mod catch_up;
 mod members;
 mod stalls;

@@ -105,8 +105,8 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Transfers leadership to `to`, or with `None` to the voter with the longest log among those that are not slow.
-    /// The lease ends even if the transfer fails. A named member whose disk is stalled is refused or declines, unless
-    /// this member's disk is stalled too.
+    /// The lease ends even if the transfer fails. A named member whose disk is stalled or full is refused or declines,
+    /// unless this member's disk is stalled.
     ///
     /// # Errors
     /// See [`ChangeRefusal`]; nothing was done then.

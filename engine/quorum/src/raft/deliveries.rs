@@ -53,6 +53,11 @@ impl Deliveries {
         self.waiting.extend(items);
     }
 
+    /// Drops the waiting items, which a received image covers.
+    pub fn clear(&mut self) {
+        self.waiting.clear();
+    }
+
     pub fn pop(&mut self) -> Option<Delivery> {
         self.waiting.pop_front()
     }

@@ -63,7 +63,7 @@ impl Election {
         }
     }
 
-    /// True if the next tick would start a campaign that has to wait. `is_bound`: a promise or a write is outstanding.
+    /// True if the next tick would start a campaign that has to wait. `is_bound`: a promise, a write or an image is outstanding.
     pub fn defers_campaign(
         &mut self,
         core: &mut RawNode<Entries>,

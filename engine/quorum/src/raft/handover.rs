@@ -28,7 +28,7 @@ use crate::stall::{Activity, STALLED_AFTER};
 const QUICKER_BY: u32 = 4;
 /// Minimum time between two probes.
 const PROBE_EVERY: Duration = Duration::from_millis(500);
-/// Context of a `MsgTimeoutNow` that its receiver declines if its own disk is stalled.
+/// Context of a `MsgTimeoutNow` that its receiver declines if its own disk is stalled or full.
 pub(super) const UNLESS_STALLED: &[u8] = b"unless stalled";
 
 /// The leader's state for choosing a successor. Reset with each change of term or role.

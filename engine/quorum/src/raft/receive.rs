@@ -69,9 +69,10 @@ impl<S: Storage> Raft<S> {
         if self.follows(from, message.term) {
             self.catch_up.observe(&message, self.now);
         }
-        let is_offer = message.msg_type == MessageType::MsgTimeoutNow && message.context == UNLESS_STALLED;
-        if is_offer && self.disk.stalls().is_stalled() {
-            tracing::warn!("declined a leadership transfer from member {from}: this member's disk is stalled");
+        if message.msg_type == MessageType::MsgTimeoutNow
+            && let Some(reason) = self.reason_to_decline(message.context == UNLESS_STALLED)
+        {
+            tracing::warn!("declined a leadership transfer from member {from}: this member's {reason}");
             return;
         }
         if self.disk.pending_readies() >= PENDING_READIES_MAX && self.follows(from, message.term) {
@@ -95,10 +96,24 @@ impl<S: Storage> Raft<S> {
         let (term, is_heartbeat) = (message.term, message.msg_type == MessageType::MsgHeartbeat);
         // An error only means that the core ignored a stale message, or one from an unknown member.
         let _ = self.core.step(message);
+        if self.core.snap().is_some() {
+            // The core has taken the image's voters, and an older membership change would undo them.
+            self.deliveries.clear();
+        }
         self.observe_role();
         if is_heartbeat && round != 0 && self.follows(from, term) {
             self.promised_until = self.promised_until.max(self.now + PROMISE);
             self.peers.push(from, PeerMessage::RoundAck { term, round });
+        }
+    }
+
+    /// `is_optional`: the leader could go on.
+    fn reason_to_decline(&self, is_optional: bool) -> Option<&'static str> {
+        match is_optional {
+            _ if self.awaits_image() => Some("new image is not loaded yet"),
+            true if self.disk.stalls().is_stalled() => Some("disk is stalled"),
+            true if self.log().shortage().is_some() => Some("disk is full or failing"),
+            _ => None,
         }
     }
 

@@ -58,6 +58,8 @@ pub struct Cluster {
     pub options: RaftOptions,
     /// The test itself offers the state to members that need an image.
     pub offers_by_hand: bool,
+    /// A member that stores entries and images, but takes none.
+    pub not_applying: Option<MemberId>,
 }
 
 impl Cluster {
@@ -169,7 +171,7 @@ impl Cluster {
             raft.drive(now).unwrap();
             raft.hand_over_if_stalled();
             // The test itself commits a leader's prepared group.
-            while !raft.is_prepared() && raft.on_commit().unwrap() {
+            while self.not_applying != Some(*id) && !raft.is_prepared() && raft.on_commit().unwrap() {
                 match raft.take_state() {
                     Some(image) => node.state = Memory::of_image(&image).unwrap().1.to_vec(),
                     None => {

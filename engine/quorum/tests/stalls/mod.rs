@@ -121,3 +121,17 @@ fn slow_member_is_not_handed_the_lead() {
     cluster.run(10_000);
     assert_eq!(cluster.raft(1).hand_over(None), Ok(2));
 }
+
+#[test]
+fn member_with_a_full_disk_declines_the_lead() {
+    let mut cluster = Cluster::of(3);
+    let disk = cluster.nodes[&3].disk.clone();
+    disk.set_capacity_bytes(disk.used_bytes());
+    while cluster.raft(3).log().shortage().is_none() {
+        cluster.commit(&[0; 100_000]);
+    }
+    cluster.run(200);
+    cluster.raft(1).hand_over(Some(3)).unwrap();
+    cluster.run(3_000);
+    assert_eq!(cluster.leader(), Some(1));
+}
