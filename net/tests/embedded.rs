@@ -139,6 +139,24 @@ fn memory_needs_no_log_for_threads_large_commits_or_images() {
 }
 
 #[test]
+fn memory_counts_groups_and_orders_its_images() {
+    let embedded = Embedded::in_memory(&small()).unwrap();
+    let progress = || {
+        let (stats, mut image) = (embedded.statistics().unwrap(), Vec::new());
+        embedded.dump_image(&mut image).unwrap();
+        [stats.groups, stats.group_records, SavedState::read(&image).unwrap().lsn]
+    };
+    let before = progress();
+    for _ in 0..100 {
+        embedded.commit(embedded.begin(&BeginOptions::default()).unwrap().first, &change_set(&["k"])).unwrap();
+    }
+    let after = progress();
+    // Maintenance may add some of its own.
+    let [groups, records, lsn] = std::array::from_fn(|place| after[place] - before[place]);
+    assert!(groups >= 100 && records >= 200 && lsn >= 200, "{before:?}, then {after:?}");
+}
+
+#[test]
 fn open_transactions_survive_reopening() {
     let disk = MemoryStorage::new();
     let (embedded, _) = Embedded::over(Box::new(disk.clone()), &small()).unwrap();

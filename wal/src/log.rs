@@ -47,6 +47,8 @@ pub struct Log<S: Storage> {
     open: OpenGroup,
     other: SecondBuffer,
     durable: Lsn,
+    /// The records of [`Log::note_unlogged`].
+    unlogged: u64,
     /// Digest of the last group written.
     chain_digest: Digest,
     /// Digest of the last durable group. Copying that group at a start does not change it.
@@ -273,13 +275,18 @@ impl<S: Storage> Log<S> {
         Box::new(move |out, content| header.write(out, |out| out.write_all(content)))
     }
 
-    /// Dates later images at least at this time, for an owner whose state advances without groups.
-    pub fn note_time(&mut self, time_ms: u64) {
+    /// For an owner whose state advances without writes: counts records as one group, and has later images cover them and
+    /// be dated at least at this time. Nothing may be appended afterwards.
+    #[inline]
+    pub fn note_unlogged(&mut self, records: u64, time_ms: u64) {
         self.latest_time_ms = self.latest_time_ms.max(time_ms);
+        self.unlogged += records;
+        self.stats.records += records;
+        self.stats.groups += u64::from(records > 0);
     }
 
-    fn image_header(&self, covers: Lsn) -> ImageHeader {
-        let stamp = self.stamp.unwrap_or_default();
+    fn image_header(&self, durable: Lsn) -> ImageHeader {
+        let (stamp, covers) = (self.stamp.unwrap_or_default(), durable.plus(self.unlogged));
         ImageHeader { store: self.store, covers, token: stamp.token, created_ms: self.latest_time_ms }
     }
 

@@ -44,11 +44,11 @@ pub struct EmbeddedStatistics {
     /// Ended transactions whose outcome is known.
     pub outcomes: u64,
 
-    /// Groups of records that were written and synced together. [In memory](super::Embedded::in_memory), only the start has any.
+    /// Groups of records that were written and synced together, or [in memory](super::Embedded::in_memory) published together.
     pub groups: u64,
     /// Their records.
     pub group_records: u64,
-    /// Their bytes, without headers and padding.
+    /// Their bytes, without headers and padding. In memory, only the start encodes and writes any.
     pub group_bytes: u64,
     /// Bytes written to the log, including headers and padding.
     pub log_written_bytes: u64,

@@ -12,35 +12,44 @@ impl<S: Storage> GroupCommit<S> {
     pub(crate) fn publish_unlogged(&mut self, now: Now) -> Result<(), Failure> {
         self.published.set_time(now.sequencer);
         self.published.set_commit_time(now.wall_ms);
-        self.log.log_mut().note_time(now.wall_ms);
-        self.advance_by(|this| this.apply_all().map_err(Failure::Replay))?;
+        self.advance_by(|this| this.apply_all(now.wall_ms).map_err(Failure::Replay))?;
         self.run.snapshots.advance(&mut self.published, &mut self.run.publisher);
         Ok(())
     }
 
     #[inline]
-    fn apply_all(&mut self) -> Result<(), ReplayError> {
+    fn apply_all(&mut self, time_ms: u64) -> Result<(), ReplayError> {
+        let mut records = 0;
         while let Some(tick) = self.run.appender.take_queued() {
-            self.apply_decided(&tick)?;
+            records += self.apply_decided(&tick)?;
         }
         // Other threads may fill the ring as fast as it is drained.
         let end = self.run.publisher.next_ticket();
         while self.run.publisher.drained_to() < end
             && let Some(decided) = &self.run.publisher.take_decided()
         {
-            self.apply_decided(decided)?;
+            records += self.apply_decided(decided)?;
         }
+        self.log.log_mut().note_unlogged(records, time_ms);
         self.run.writer.skip_to(self.run.publisher.drained_to().0);
         Ok(())
     }
 
+    /// Returns the number of records that a log would have taken.
     #[inline]
-    fn apply_decided(&mut self, decided: &Decided) -> Result<(), ReplayError> {
-        match decided {
-            Decided::One(event) => self.tally.note(event),
-            Decided::Bulk(bulk) => self.tally.note_bulk(bulk),
-        }
+    fn apply_decided(&mut self, decided: &Decided) -> Result<u64, ReplayError> {
+        let records = match decided {
+            Decided::One(event) => {
+                self.tally.note(event);
+                1
+            }
+            Decided::Bulk(bulk) => {
+                self.tally.note_bulk(bulk);
+                bulk.iter().len() as u64 + u64::from(bulk.feed_record().is_some())
+            }
+        };
         // A fence needs the snapshot of each transaction that ends.
-        self.published.apply_decided(decided, self.run.fences.is_empty(), &mut |effect| self.run.take_effect(effect))
+        let in_ranges = self.run.fences.is_empty();
+        self.published.apply_decided(decided, in_ranges, &mut |effect| self.run.take_effect(effect)).map(|()| records)
     }
 }

@@ -108,6 +108,7 @@ impl<S: Storage> Log<S> {
             open: OpenGroup::new(open, None, durable.plus(1)),
             other: SecondBuffer::Durable(other, None),
             durable,
+            unlogged: 0,
             chain_digest: tail.digest,
             durable_digest: tail.original_digest,
             stamp: tail.stamp,
