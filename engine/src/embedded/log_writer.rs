@@ -72,7 +72,7 @@ impl LogWriter {
     #[inline]
     pub(super) fn step_unlogged(&mut self, time: Option<SequencerTime>) -> Result<(), Failure> {
         let now = match self.maintained {
-            Some(now) if time.is_some_and(|time| time <= now.sequencer) => now,
+            Some(now) if time.is_some_and(|time| time <= now.sequencer) && !self.dates_commits() => now,
             _ => self.maintain(),
         };
         loop {
@@ -81,6 +81,11 @@ impl LogWriter {
                 return Ok(());
             }
         }
+    }
+
+    /// A feed shows the time of a commit, which a reading from before its call would put too early.
+    fn dates_commits(&self) -> bool {
+        self.group_commit.published().has_used_feeds()
     }
 
     #[inline(never)]
@@ -93,9 +98,10 @@ impl LogWriter {
 
     /// Advances the group commit by one group.
     pub(super) fn step(&mut self, step: Step) -> Result<(), Failure> {
+        let reading_lasts = if self.dates_commits() { Duration::ZERO } else { WALL_CLOCK_EVERY };
         let LogWriter { group_commit, times, clock, tracked, submitted_at, sync_time, .. } = self;
         let block = step == Step::Sync;
-        let now = times.recent(clock, WALL_CLOCK_EVERY).unwrap_or_else(|| times.look(clock));
+        let now = times.recent(clock, reading_lasts).unwrap_or_else(|| times.look(clock));
         // A log in memory has no sync to time, and reading the clock would slow it measurably.
         let is_timed = group_commit.log().is_durable();
         let note_sync = |group_commit: &mut GroupCommit<_>, took: Duration| {

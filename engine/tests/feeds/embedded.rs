@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::{scope, yield_now};
 
-use seriatim_engine::{Embedded, EmbeddedError};
+use seriatim_engine::{Embedded, EmbeddedError, SystemClock};
 use seriatim_wal::{Stall, Stallable, Wait};
 
 use super::*;
@@ -52,6 +52,22 @@ fn threads_fill_the_tail_exactly_to_its_limit() {
     assert!(page.pieces.iter().map(|piece| piece.csn).eq(committed));
     assert!(page.pieces.iter().all(|piece| piece.bytes == piece.tx.0.to_le_bytes()));
     assert_eq!(page.pieces.len(), 1_000);
+}
+
+#[test]
+fn entry_of_a_lone_caller_is_not_dated_before_its_call() {
+    let logged = Embedded::over(Box::new(MemoryStorage::new()), &options()).unwrap().0;
+    for embedded in [Embedded::in_memory(&options()).unwrap(), logged].map(with_feed) {
+        let (clock, mut called) = (SystemClock::default(), Vec::new());
+        for _ in 0..2_000 {
+            let tx = begin(&embedded);
+            called.push(clock.wall_ms());
+            embedded.commit_with_writes(tx, &keys([]), &writes(0, b"x")).unwrap();
+        }
+        let pieces = follow(&embedded, after(at(0))).pieces;
+        let early = pieces.iter().zip(called).filter(|(piece, called)| piece.at_ms < *called).count();
+        assert_eq!((pieces.len(), early), (2_000, 0));
+    }
 }
 
 #[test]
