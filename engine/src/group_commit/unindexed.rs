@@ -38,6 +38,7 @@ impl Unindexed {
         conflicts: &mut RecoveredConflicts,
     ) -> Result<(), ReplayError> {
         let group = shared.group();
+        self.needed.note_applied(last_commit(&group));
         // A sliced commit takes too long to leave it for an election.
         if group.records().any(|record| SliceRecord::has_kind(record.kind)) {
             self.index_all(conflicts)?;
@@ -51,12 +52,7 @@ impl Unindexed {
             let group = oldest.group();
             self.bytes -= group.header().payload_bytes as usize;
             let last = last_commit(&group);
-            let aged = self.groups.iter().nth_back(BEGIN_LAG_GROUPS).map_or(last, |aged| last_commit(&aged.group()));
-            if self.needed.includes(last, aged, published) {
-                index(conflicts, &group)?
-            } else {
-                conflicts.skip_to(last)
-            }
+            if self.needed.includes(last, published) { index(conflicts, &group)? } else { conflicts.skip_to(last) }
         }
         Ok(())
     }
@@ -81,17 +77,43 @@ struct Needed {
     /// At most the oldest snapshot at the last scan that found one.
     after: CommitNumber,
     scanned_at: CommitNumber,
+    /// The last commit of each of the last groups, oldest first. A scan says nothing of commits after the first.
+    recent: [CommitNumber; BEGIN_LAG_GROUPS + 1],
 }
 
 impl Needed {
-    /// Scans at most two open transactions for each commit, and otherwise answers by an earlier scan. A scan says
-    /// nothing of commits after `aged`.
-    fn includes(&mut self, commit: CommitNumber, aged: CommitNumber, published: &Published) -> bool {
+    fn note_applied(&mut self, last: CommitNumber) {
+        self.recent.rotate_left(1);
+        self.recent[BEGIN_LAG_GROUPS] = last;
+    }
+
+    fn note_scan(&mut self, oldest: Option<CommitNumber>) {
+        self.after = oldest.map_or(self.after, |oldest| oldest.min(self.recent[0]));
+    }
+
+    /// Scans at most two open transactions for each commit, and otherwise answers by an earlier scan.
+    fn includes(&mut self, commit: CommitNumber, published: &Published) -> bool {
         let affordable = 2 * (published.csn().0 - self.scanned_at.0) as usize;
         if commit > self.after && published.open_len() <= affordable.min(SCANNED_MAX) {
-            self.after = oldest_checked_snapshot(published).map_or(self.after, |oldest| oldest.min(aged));
+            self.note_scan(oldest_checked_snapshot(published));
             self.scanned_at = published.csn();
         }
         commit > self.after
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scan_vouches_only_for_groups_that_no_begin_lags_behind() {
+        let mut needed = Needed::default();
+        let vouched = [10, 20, 30, 40, 50].map(|last| {
+            needed.note_applied(CommitNumber(last));
+            needed.note_scan(Some(CommitNumber(last)));
+            needed.after.0
+        });
+        assert_eq!(vouched, [0, 0, 0, 10, 20]);
     }
 }
