@@ -5,6 +5,7 @@ mod harness;
 
 use std::sync::Arc;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use harness::{Harness, NOW, Random, begin, change_set, commit, harness, open_transaction, writes};
 use seriatim_core::event::Event;
@@ -419,10 +420,7 @@ fn the_floor_waits_for_begins_that_are_not_published() {
         assert_eq!(harness.publisher.settled_floor(Some(ticket)), WritePointer(0), "its begin is on its way");
     }
     harness.publish();
-    // Reclaiming takes some pins, and other tests of this process may hold one.
-    while harness.publisher.settled_floor(Some(straggler.ticket)) < WritePointer(FIRST) {
-        thread::yield_now();
-    }
+    reclaim_until(|| harness.publisher.settled_floor(Some(straggler.ticket)) >= WritePointer(FIRST));
 }
 
 #[test]
@@ -436,10 +434,50 @@ fn batched_snapshots_hold_the_floor_and_are_freed() {
         (0..groups).for_each(|_| _ = harness.publish_some(1));
         (0..10).for_each(|_| assert_eq!(harness.publisher.settled_floor(Some(ticket)), WritePointer(0)));
         harness.publish();
-        while harness.publisher.settled_floor(Some(straggler)) < last {
-            thread::yield_now();
-        }
+        reclaim_until(|| harness.publisher.settled_floor(Some(straggler)) >= last);
         assert_eq!(first.strong_count(), 0);
+    }
+}
+
+/// Nothing asks for the floor here, which would retire every batch.
+#[test]
+fn batch_of_snapshots_is_freed_when_full_large_or_retired() {
+    type Fill = fn(&Sequencer, &mut Harness);
+    let groups: Fill = |sequencer, harness| {
+        (0..32).for_each(|_| _ = sequencer.timestamps(1).unwrap());
+        (0..32).for_each(|_| _ = harness.publish_some(1));
+    };
+    let commits: Fill = |sequencer, harness| {
+        for _ in 0..8 {
+            (0..4).for_each(|_| _ = csn(commit(sequencer, begin(sequencer).first, &[])));
+            harness.publish();
+        }
+    };
+    let invalid: Fill = |sequencer, harness| {
+        _ = sequencer.invalidate(begin(sequencer).first, InvalidCause::Asked);
+        harness.publish();
+    };
+    let retired: Fill = |sequencer, harness| {
+        sequencer.timestamps(1).unwrap();
+        harness.publish();
+        harness.publisher.retire_snapshots();
+    };
+    for fill in [groups, commits, invalid, retired] {
+        let (sequencer, mut harness) = started(small());
+        harness.publisher.batch_snapshots();
+        let first = Arc::downgrade(&sequencer.snapshot());
+        fill(&sequencer, &mut harness);
+        reclaim_until(|| first.strong_count() == 0);
+    }
+}
+
+/// Reclaiming takes some pins, and other tests of this process may hold one.
+fn reclaim_until(mut is_done: impl FnMut() -> bool) {
+    let started = Instant::now();
+    while !is_done() {
+        assert!(started.elapsed() < Duration::from_secs(60), "a snapshot is never freed");
+        crossbeam_epoch::pin().flush();
+        thread::yield_now();
     }
 }
 
