@@ -10,7 +10,7 @@ use std::time::Duration;
 const BUSY_COMMITS: u64 = 128;
 /// The commits that end a wait.
 const FULL_COMMITS: u64 = 768;
-/// The longest wait, from the publication of the last group.
+/// The end of a wait, from the publication of the last group. A sleeping loop notices it up to a millisecond later: epoll rounds up.
 const WAIT_MAX: Duration = Duration::from_millis(1);
 /// The longest pause, which keeps the commits that wait in vain under a thousandth.
 const PAUSE_MAX: Duration = Duration::from_secs(2);

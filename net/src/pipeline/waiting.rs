@@ -49,6 +49,8 @@ pub struct Waiting {
     pub(super) may_nap: bool,
     /// Workers have connections, and need the processors.
     pub(super) has_workers: bool,
+    /// A leader's group waits for other members. That outlasts its own sync, and polling for either gains little.
+    pub(super) awaits_members: bool,
     pub(super) meter: LoadMeter,
     /// About the lower quartile of recent syncs.
     usual_sync: Duration,
@@ -76,8 +78,8 @@ impl Waiting {
             Some(writing) => usual <= POLLED_SYNC_MAX && writing < 2 * usual,
             None => self.quick > QUICK_MAX / 2 && now - idle_since < REQUEST_POLL,
         };
-        let polls =
-            pays && self.may_poll && !self.has_workers && self.meter.load < LOAD_MAX && self.yielding.try_start(now);
+        let may_poll = self.may_poll && !self.has_workers && !self.awaits_members && self.meter.load < LOAD_MAX;
+        let polls = pays && may_poll && self.yielding.try_start(now);
         self.polled_at = polls.then_some(now);
         let is_overdue = writing.is_some_and(|writing| (2 * usual..2 * usual + NAPS_END).contains(&writing));
         if polls {
@@ -172,6 +174,16 @@ mod tests {
         );
         let now = requests(&mut waiting, now + 120, 1, 5_000);
         assert_eq!(waiting.choose(US(now), None), Wait::Sleep);
+    }
+
+    #[test]
+    fn leader_sleeps_while_its_group_waits_for_members() {
+        let mut waiting = with_syncs_of(120);
+        let now = US(requests(&mut waiting, 0, 10, 40));
+        for (awaits_members, wait) in [(true, Wait::Sleep), (false, Wait::Poll)] {
+            waiting.awaits_members = awaits_members;
+            assert_eq!([Some(now), None].map(|write| waiting.choose(now, write)), [wait; 2]);
+        }
     }
 
     #[test]
