@@ -152,7 +152,14 @@ pub fn run(command: &ClusterCommand) -> Outcome {
             if let Some(outcome) = confirm.unless_confirmed(&what, common.output) {
                 return outcome;
             }
-            change(common, MembersChange::Remove { id: *id }, "removed", "stop its server if it is running")
+            // The server accepts an unknown ID, since a removal may be repeated.
+            let view = fetch_status(&common.target, &common.target.connect_timed()?)?;
+            let may_be_stale = view.leader != Some(view.told_by);
+            let (done, next) = match may_be_stale || view.members.iter().any(|member| member.id == *id) {
+                true => ("removed", "stop its server if it is running"),
+                false => ("absent", "nothing has changed: `seriatim cluster status` lists the members"),
+            };
+            change(common, MembersChange::Remove { id: *id }, done, next)
         }
         ClusterCommand::Transfer(MemberArgs { id, common }) => {
             change(common, MembersChange::Transfer { id: *id }, "made leader", "clients switch automatically")

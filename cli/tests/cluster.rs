@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketType};
 use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_core::{BeginOptions, CommitError, Status};
-use seriatim_kit::{Signal, until};
+use seriatim_kit::{Port, Signal, until};
 use seriatim_wire::{MemberInfo, MemberRole, Members, MembersChange};
 
 struct Member {
@@ -71,6 +71,16 @@ fn killed_member_keeps_its_ports_from_other_tests() {
         assert_eq!(rustix::net::bind(socket, &address.parse::<SocketAddr>().unwrap()), Err(Errno::ADDRINUSE));
     }
     member.start_again(&[]);
+}
+
+#[test]
+fn removal_says_whether_there_was_such_a_member() {
+    let member = Member::start(&["--cluster-init"]);
+    let run = |line: &str| member.served.as_ref().unwrap().run(line);
+    let nowhere = Port::reserve().unwrap().keep();
+    run(&format!("cluster add 123 --peer {nowhere} --client {nowhere}")).prints(0, "was added");
+    run("cluster remove 123 --yes").prints(0, "member 123 was removed");
+    run("cluster remove 123 --yes").prints(0, "member 123 was absent; nothing has changed");
 }
 
 #[test]

@@ -284,6 +284,10 @@ pub fn run(args: &ServeArgs) -> Outcome {
     }
     if server.member().is_none() {
         args.given.warn_ignored(&MEMBER_ONLY, "this is a standalone server; add --cluster-init or --join");
+    } else if args.storage() == StorageKind::Memory {
+        tracing::warn!(
+            "this member has no disk, but counts towards a majority: its cluster can lose acknowledged commits"
+        );
     }
     handle_signals(server.stop_handle(), reload)?;
     joining.iter().for_each(membership::Joining::release_signals);
@@ -392,6 +396,8 @@ fn write_started(started: &Started, out: &mut dyn Write) -> io::Result<()> {
             writeln!(out, "seriatim {version} serves {}, {storage}", directory.display())?;
             match started.new_store {
                 true => writeln!(out, "initialized a new data directory")?,
+                // It replays its entries afterwards, and its own stop leaves no record.
+                false if started.member.is_some() => writeln!(out, "recovered this member's log")?,
                 false => writeln!(
                     out,
                     "recovered after a {}: {} commits replayed, {} transactions open",

@@ -478,7 +478,9 @@ pub enum FeedError {
         max: u64,
     },
     /// The sequencer, or a member of its cluster, is of a release without feeds.
-    #[error("the sequencer or a member of its cluster does not support feeds: upgrade all members")]
+    #[error(
+        "the sequencer or a member of its cluster does not support feeds: upgrade all members, and start any that is down"
+    )]
     Unsupported,
     /// The sequencer is at another limit. The request may be repeated.
     #[error("the sequencer is overloaded: {0}")]
