@@ -3,9 +3,9 @@
 //! Both sides get the same arrivals, bytes and two round trips. The echo is timed on the first, which like a commit
 //! comes at any moment: its second ones come just after a sync, and none come during a stall.
 
-use super::served::{echo_load, io, quickest};
+use super::served::{echo_load, echoes, io};
 use super::{Pass, Round};
-use crate::baseline::echo::{EchoServer, echo_open};
+use crate::baseline::echo::echo_open;
 use crate::error::Error;
 use crate::load::Load;
 use crate::local_server::LocalServer;
@@ -28,9 +28,7 @@ pub(super) fn tail<const RATE: u32>(pass: &mut Pass<'_>) -> Result<(), Error> {
 
 fn against_echo(pass: &mut Pass<'_>, rate: u32, is_tail: bool) -> Result<(), Error> {
     let server = LocalServer::start()?;
-    // The server polls if it has time to spare, so each round counts the quicker of two echoes.
-    let start = |polls| EchoServer::spawn(polls, Some(quickest(&server.directory, polls)?.0)).map_err(io);
-    let echoes = [start(true)?, start(false)?];
+    let echoes = echoes(Some(&server.directory))?;
     let rate = if rate == HALF { server.drive(&pass.load())?.tx_per_s / 2.0 } else { f64::from(rate) };
     let mut load = Load { rate: Some(rate), depth: DEPTH, ..pass.load() };
     let same = echo_load(&load, &server.drive(&load)?, 2);

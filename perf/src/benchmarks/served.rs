@@ -61,21 +61,32 @@ pub(super) fn echo_load(load: &Load, report: &Report, round_trips: usize) -> Ech
     EchoLoad { connections: load.connections as usize, depth: load.depth, steps, draw, time: load.measured }
 }
 
+/// An echo that polls when a server would, and one that sleeps. Either can be the quicker, which a round counts. With a
+/// directory, they sync their requests there.
+pub(super) fn echoes(directory: Option<&TempDir>) -> Result<[EchoServer; 2], Error> {
+    let start = |polls| {
+        let log = directory.map(|directory| quickest(directory, polls)).transpose()?;
+        EchoServer::spawn(polls, log.map(|(file, _)| file)).map_err(io)
+    };
+    Ok([start(true)?, start(false)?])
+}
+
 /// P4, P5 and P18: throughput against an echo of the same bytes.
 fn against_echo(pass: &mut Pass<'_>, mut load: Load, exchange: Exchange) -> Result<(), Error> {
     let Exchange { chains, round_trips, syncs } = exchange;
     let server = LocalServer::start()?;
     let drive = |load: &Load| server.drive_with(load, Commits::new(chains, 0));
-    // Under the load of P18 a server has no time to poll.
-    let log = syncs.then(|| quickest(&server.directory, false)).transpose()?;
-    let echo_server = EchoServer::spawn(!syncs, log.map(|(file, _)| file)).map_err(io)?;
+    let echoes = echoes(syncs.then_some(&server.directory))?;
     // Measure the sizes at full speed, since they depend on how many operations share a frame.
     let same = echo_load(&load, &drive(&load)?, round_trips);
     let (sent, received) = same.steps[0];
     pass.note(format!("the echo: {sent:.1} bytes to the server and {received:.1} back, {round_trips} round trips"));
     pass.rounds(|| {
-        let echoed = echo(echo_server.address(), &same).map_err(io)?;
-        let baseline = echoed.operations as f64 / echoed.elapsed.as_secs_f64();
+        let mut baseline = 0.0;
+        for echo_server in &echoes {
+            let echoed = echo(echo_server.address(), &same).map_err(io)?;
+            baseline = f64::max(baseline, echoed.operations as f64 / echoed.elapsed.as_secs_f64());
+        }
         Ok(Round { baseline, product: drive(load.reseeded())?.tx_per_s })
     })
 }
@@ -193,7 +204,7 @@ fn against_write_and_echo(pass: &mut Pass<'_>, server: &LocalServer) -> Result<S
 }
 
 /// Finds the fastest write method as a server does, in three interleaved rounds.
-pub(super) fn quickest(directory: &TempDir, polls: bool) -> Result<(SyncFile, String), Error> {
+fn quickest(directory: &TempDir, polls: bool) -> Result<(SyncFile, String), Error> {
     let mut ways = Vec::new();
     for (engine, path) in WAYS {
         let file = directory.path().join(format!("baseline-{engine:?}-{path:?}-{polls}"));

@@ -10,6 +10,7 @@ use tokio::task::LocalSet;
 
 use super::Measured;
 use super::child::failed;
+use crate::benchmarks::WARM_UP;
 use crate::error::Error;
 use crate::tally::histogram;
 
@@ -23,6 +24,8 @@ pub(super) fn runtime(program: &'static str) -> Result<Runtime, Error> {
 /// The deadline and the latencies, which all callers share.
 #[derive(Clone)]
 pub(super) struct Round {
+    /// The end of the warm-up.
+    from: Instant,
     until: Instant,
     latency: Rc<RefCell<Histogram<u64>>>,
 }
@@ -33,9 +36,11 @@ impl Round {
         Instant::now() >= self.until && !self.latency.borrow().is_empty()
     }
 
-    /// Counts one completed operation.
+    /// Counts one completed operation, unless it belongs to the warm-up.
     pub fn record(&self, latency: Duration) {
-        self.latency.borrow_mut().saturating_record(latency.as_nanos() as u64);
+        if Instant::now() >= self.from {
+            self.latency.borrow_mut().saturating_record(latency.as_nanos() as u64);
+        }
     }
 }
 
@@ -50,8 +55,8 @@ where
     F: Future<Output = Result<(), Error>> + 'static,
 {
     let latency = histogram();
-    let started = Instant::now();
-    let round = Round { until: started + side, latency: Rc::new(RefCell::new(latency)) };
+    let from = Instant::now() + WARM_UP;
+    let round = Round { from, until: from + side, latency: Rc::new(RefCell::new(latency)) };
     let tasks = LocalSet::new();
     let calls: Vec<_> = callers.into_iter().map(|caller| tasks.spawn_local(repeat(caller, round.clone()))).collect();
     let all = tasks.run_until(async {
@@ -61,7 +66,7 @@ where
         Ok::<(), Error>(())
     });
     tokio::time::timeout(side + DRAIN_MAX, all).await.map_err(|_| failed(program, "it stopped replying"))??;
-    let (elapsed, latency) = (started.elapsed(), round.latency.borrow());
+    let (elapsed, latency) = (from.elapsed(), round.latency.borrow());
     let us = |quantile| latency.value_at_quantile(quantile) as f64 / 1e3;
     Ok(Measured { per_s: latency.len() as f64 / elapsed.as_secs_f64(), p50_us: us(0.5), p99_us: us(0.99) })
 }
