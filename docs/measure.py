@@ -113,6 +113,7 @@ def milliseconds(rounds: list[Report], latency: str, quantile: str) -> str:
 def results(run: Run) -> Iterator[str]:
     usual = run.perf("benchmarks", run.size("", "--only P5,P7,P8 --rounds 1 --side-ms 100"))
     full = run.perf("benchmarks --only P8", run.size("--full", "--rounds 1"))
+    usual = usual.replace("| recovery from cold files |", "| recovery of a million commits from cold files |")
     p8 = re.compile(r"^\| P8 \|.*?\|(.*\n)", re.MULTILINE)
     yield p8.sub(lambda old: f"{old[0]}| P8, `--full` | the same for ten million commits |{p8.findall(full)[0]}", usual)
 
@@ -146,7 +147,7 @@ def long_runs(run: Run) -> Iterator[str]:
         "bench soak -o json",
         run.size("", "--secs 30 --rows 1000 --rate 500 --snapshot-age-secs 1"),
     )
-    yield header("store | greatest size, MB | median read, µs")
+    yield header("store | greatest size, MB | median read, µs | growth")
     with ThreadPoolExecutor() as pool:
         outputs = pool.map(lambda store: run.output(*command, "--store", store, allowed=EXIT_MISSED), stores)
         for title, report in zip(stores.values(), map(json.loads, outputs)):
@@ -155,7 +156,8 @@ def long_runs(run: Run) -> Iterator[str]:
                 raise RuntimeError(f"{title}: {wrong[0]}")
             sizes = ", ".join(f"{third['bytes'] / 1e6:.0f}" for third in report["thirds"][1:])
             reads = ", ".join(f"{third['read_p50_us']:.0f}" for third in report["thirds"][1:])
-            yield row(title, sizes, reads, disturbance(each["steal_percent"] for each in report["samples"]))
+            growth = "; ".join(report["problems"]) or "within the limits"
+            yield row(title, sizes, reads, growth, disturbance(each["steal_percent"] for each in report["samples"]))
 
 
 def imports(run: Run) -> Iterator[str]:

@@ -53,6 +53,8 @@ pub use embedded_driver::{EmbeddedTarget, drive_embedded};
 pub use error::{Error, Failed};
 pub use load::{Arrival, Commits, Kind, Load, LoadError};
 pub use machine::{Machine, RunInfo};
+#[doc(hidden)]
+pub use markdown::{Disturbance, STEAL};
 pub use report::{Latency, Report, ServerInfo, Sweep, Transport, WholeRun};
 pub use server_driver::{drive_server, drive_server_chained, drive_server_with};
 #[doc(hidden)]

@@ -10,11 +10,11 @@ use crate::spread::Spread;
 /// A round counts as disturbed if the host takes more of the processors than this, in percent.
 const STEAL_MAX: f64 = 5.0;
 /// The title of a [`Disturbance`].
-pub(crate) const STEAL: &str = "steal, % (rounds over 5)";
+pub const STEAL: &str = "steal, % (rounds over 5)";
 
 /// The share of the processors that the host took during some rounds.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
-pub(crate) struct Disturbance {
+pub struct Disturbance {
     median_percent: f64,
     disturbed_rounds: usize,
     rounds: usize,

@@ -5,6 +5,7 @@ use std::{fmt, fs};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use seriatim_console::output::{Outcome, OutputArgs, note};
+use seriatim_perf::STEAL;
 
 use super::Workload;
 use super::database::{Database, DatabaseArgs, Loaded};
@@ -159,12 +160,12 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "| workload | direct, per second | logged, per second | ratio | p99 in ms: direct, logged | retries, % | steal, % |"
+            "| workload | direct, per second | logged, per second | ratio | p99 in ms: direct, logged | retries, % | {STEAL} |"
         )?;
         writeln!(f, "|---|---|---|---|---|---|---|")?;
         for Row { workload, direct, logged, ratio, .. } in &self.workloads {
             let both = |figure: fn(&Measured) -> f64| format!("{:.1}, {:.1}", figure(direct), figure(logged));
-            let (p99, steal) = (both(|side| side.p99_us.median / 1e3), both(|side| side.steal_percent.median));
+            let (p99, steal) = (both(|side| side.p99_us.median / 1e3), direct.disturbance(logged));
             let retries = both(|side| 100.0 * side.conflicts as f64 / side.transactions as f64);
             let (title, direct, logged) = (workload.title(), direct.per_s, logged.per_s);
             writeln!(f, "| {title} | {direct} | {logged} | **{:.2}** | {p99} | {retries} | {steal} |", ratio.median)?;

@@ -13,7 +13,7 @@ use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::note;
 use seriatim_kv::Error;
-use seriatim_perf::Steal;
+use seriatim_perf::{Disturbance, Steal};
 
 use super::{Step, microseconds, repeat};
 use crate::error::{CheckError, running};
@@ -141,6 +141,12 @@ pub struct Measured {
 }
 
 impl Measured {
+    /// The steal of the rounds of two sides. Each counts with its worse turn.
+    pub fn disturbance(&self, other: &Measured) -> Disturbance {
+        let rounds = self.turns.iter().zip(&other.turns);
+        Disturbance::of(&rounds.map(|(one, other)| one.steal_percent.max(other.steal_percent)).collect::<Vec<_>>())
+    }
+
     fn of(turns: Vec<Turn>, differences: Vec<String>) -> Measured {
         let known = |figure: fn(&Turn) -> Option<f64>| Quartiles::of(turns.iter().filter_map(figure));
         let all = |figure: fn(&Turn) -> f64| Quartiles::of(turns.iter().map(figure)).expect("at least one round");

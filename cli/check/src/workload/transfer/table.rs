@@ -5,6 +5,7 @@ use std::{fmt, fs};
 use clap::ValueEnum;
 use serde::Serialize;
 use seriatim_console::output::note;
+use seriatim_perf::STEAL;
 
 use super::accounts::Op;
 use super::{CALLERS_DEFAULT, Report, TransferArgs};
@@ -92,7 +93,7 @@ fn verdict(is_met: bool) -> &'static str {
 
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "| setup | callers | Seriatim, per second | baseline | ratio (quartiles) | target | | steal, % |")?;
+        writeln!(f, "| setup | callers | Seriatim, per second | baseline | ratio (quartiles) | target | | {STEAL} |")?;
         writeln!(f, "|---|---|---|---|---|---|---|---|")?;
         for Row { name, target, report } in &self.rows {
             let (ours, Some(baseline), Some(ratio)) = (&report.seriatim.measured, &report.baseline, report.ratio)
@@ -101,8 +102,8 @@ impl fmt::Display for Table {
             };
             let rates = format!("{:.0} | {:.0}", ours.per_s.median, baseline.measured.per_s.median);
             let target = target.map_or(" | ".into(), |least| format!("≥ {least} | {}", verdict(ratio.median >= least)));
-            let (title, callers, steal) = (name.definition().0, report.callers, ours.steal_percent.median);
-            writeln!(f, "| {title} | {callers} | {rates} | {ratio:.2} | {target} | {steal:.1} |")?;
+            let (title, callers, steal) = (name.definition().0, report.callers, ours.disturbance(&baseline.measured));
+            writeln!(f, "| {title} | {callers} | {rates} | {ratio:.2} | {target} | {steal} |")?;
         }
         writeln!(
             f,
