@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft::Ready;
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::{EntryType, Message, MessageType};
 use seriatim_wal::{AppendError, ImageFailed, Log, Lsn, Poisoned, SaveError, Stamp, Storage, SubmitError};
 
 use super::deliveries::Delivery;
@@ -15,6 +15,8 @@ use crate::stall::{Activity, StallDetector};
 
 /// Idle time after which a closing group is written, as on a standalone server: 10 ms.
 const CLOSE_AFTER: Duration = Duration::from_millis(10);
+/// The pause after a received image could not be saved.
+const SAVE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 fn any_poison<T>(submitted: Result<T, SubmitError>) -> Result<T, Poisoned> {
     submitted.map_err(|error| match error {
@@ -50,6 +52,8 @@ enum Saving {
     Own,
     /// The leader's, up to this entry.
     State(u64),
+    /// Nothing until this time, since the leader's could not be saved.
+    Paused(Duration),
 }
 
 /// A `Ready` of the core whose writes have become durable.
@@ -128,6 +132,11 @@ impl<S: Storage> Disk<S> {
         self.pending_readies.len()
     }
 
+    /// Whether a received image waits for the disk.
+    pub fn has_unsaved_state(&self) -> bool {
+        self.writes.iter().any(|write| matches!(write, Write::State(..)))
+    }
+
     /// Queues the writes of a `Ready` and puts its entries into `store`. Returns those of its persisted messages that
     /// need not wait for the disk.
     pub fn queue_ready(&mut self, ready: &mut Ready, ballot: Ballot, store: &mut Entries) -> Vec<Message> {
@@ -150,6 +159,12 @@ impl<S: Storage> Disk<S> {
         }
         let entries = ready.take_entries();
         for entry in &entries {
+            if entry.entry_type == EntryType::EntryConfChange {
+                // A crash may keep this change without the last vote record. The change before it must then count as committed,
+                // or this member would campaign with voters that are two changes old.
+                self.written_commit = self.written_commit.max(ballot.commit.min(entry.index - 1));
+                self.write_later(KIND_VOTE, Ballot { commit: self.written_commit, ..ballot }.encode());
+            }
             let lsn = self.write_later(KIND_ENTRY, put_entry(entry));
             let follows = store.put(entry.clone(), lsn);
             assert!(follows, "entry {} does not follow {}", entry.index, store.last());
@@ -226,7 +241,7 @@ impl<S: Storage> Disk<S> {
         covers: Lsn,
         image: impl FnOnce() -> Vec<u8> + Send + 'static,
     ) -> Result<(), SaveError> {
-        if self.saving != Saving::Nothing || self.writes.iter().any(|write| matches!(write, Write::State(..))) {
+        if self.saving != Saving::Nothing || self.has_unsaved_state() {
             return Err(SaveError::Busy);
         }
         self.log.save_image(covers, Box::new(move |out| out.write_all(&image())))?;
@@ -260,11 +275,17 @@ impl<S: Storage> Disk<S> {
             self.durable_at = now;
             any = true;
         }
+        if matches!(self.saving, Saving::Paused(until) if now >= until) {
+            (self.saving, any) = (Saving::Nothing, true);
+        }
         if let Some(result) = self.log.image_saved() {
             any = true;
             match (std::mem::replace(&mut self.saving, Saving::Nothing), result) {
                 (Saving::State(index), Ok(covers)) => self.install(index, covers),
-                (Saving::State(_), Err(error)) => tracing::warn!("{error}: {}", error.source),
+                (Saving::State(_), Err(error)) => {
+                    tracing::warn!("{error}: {}", error.source);
+                    self.saving = Saving::Paused(now + SAVE_AGAIN_AFTER);
+                }
                 (_, result) => self.saved = Some(result),
             }
         }

@@ -83,6 +83,10 @@ impl<S: Storage> Raft<S> {
         if message.msg_type == MessageType::MsgAppend && !(has_capacity && self.accepts_groups(&message)) {
             return;
         }
+        // The leader sends a new image every few seconds, and they would pile up before a disk that hangs.
+        if message.msg_type == MessageType::MsgSnapshot && self.disk.has_unsaved_state() {
+            return;
+        }
         let state = message.get_snapshot();
         let stands_at = (state.get_metadata().index, state.get_metadata().term);
         let reads = |image| match Memory::of_image(image) {
