@@ -237,9 +237,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         if !self.waiting.may_nap {
             return due;
         }
-        let group_commit = &self.handler.group_commit;
-        self.waiting.awaits_members =
-            group_commit.is_in_flight() && group_commit.raft().is_some_and(|raft| raft.members().voters().count() > 1);
+        self.waiting.awaits_members = self.awaits_members();
         match self.waiting.choose(self.clock.monotonic(), is_writing.then_some(self.syncs.submitted_at())) {
             Wait::Sleep => return due,
             // The kernel's thread that completes the sync may be waiting for this processor.

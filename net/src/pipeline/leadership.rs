@@ -46,6 +46,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         Some((group_commit.raft()?, group_commit.published(), self.cluster.as_ref()?.term()))
     }
 
+    /// Whether a group is in flight that other voters have to store.
+    pub(super) fn awaits_members(&self) -> bool {
+        let group_commit = &self.handler.group_commit;
+        group_commit.is_in_flight() && group_commit.raft().is_some_and(|raft| raft.members().voters().count() > 1)
+    }
+
     /// Processes the messages of other members, and takes over or steps down as Raft requires.
     pub(super) fn step_cluster(&mut self) -> Result<(), Failure> {
         let Some(cluster) = &mut self.cluster else { return Ok(()) };

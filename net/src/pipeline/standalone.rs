@@ -18,6 +18,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     pub(super) fn send_to_members(&mut self) {}
 
+    pub(super) fn awaits_members(&self) -> bool {
+        false
+    }
+
     pub(super) fn needs_confirmation(&mut self, _: &mut Connection, _: u8) -> bool {
         false
     }
