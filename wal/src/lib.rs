@@ -62,6 +62,7 @@ mod file_name;
 #[doc(hidden)]
 pub mod fuzzing;
 mod group;
+mod history;
 mod identity;
 mod image;
 mod inspection;
@@ -88,6 +89,7 @@ pub use error::{AppendError, ForeignReason, ImageFailed, OpenError, Poisoned, Sa
 pub use field::BLOCK_BYTES;
 pub use file_name::FileName;
 pub use group::{Digest, Fault, GROUP_HEADER_BYTES, Group, GroupHeader, Stamp};
+pub use history::{DiskSpace, HISTORY_DIRECTORY, HistoryFiles, MemoryHistory};
 pub use identity::{FORMAT_VERSION, SequencerId};
 pub use image::{ImageFile, ImageFileError};
 pub use inspection::{FoundImage, Inspection, SegmentFile, SegmentGroups, SegmentState};

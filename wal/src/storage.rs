@@ -43,6 +43,7 @@ use std::sync::Arc;
 pub use buffer::Buffer;
 
 use crate::file_name::FileName;
+use crate::history::HistoryFiles;
 use crate::lsn::Lsn;
 
 /// Read access to a directory of segments and images.
@@ -162,6 +163,11 @@ pub trait Storage: Files + Send {
         false
     }
 
+    /// The folder for the history of feeds, which may be used while the storage is locked. Default: none, so no history is kept.
+    fn history(&self) -> Option<Arc<dyn HistoryFiles>> {
+        None
+    }
+
     /// Starts a job in the background. Jobs of a kind end in the order in which they were started.
     fn start(&mut self, job: Job);
 
@@ -257,6 +263,10 @@ impl<S: Storage + ?Sized> Storage for Box<S> {
 
     fn written(&mut self, wait: Wait) -> Option<io::Result<Buffer>> {
         (**self).written(wait)
+    }
+
+    fn history(&self) -> Option<Arc<dyn HistoryFiles>> {
+        (**self).history()
     }
 
     fn start(&mut self, job: Job) {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{OFlags, fcntl_setfl};
 
 use crate::file_name::FileName;
+use crate::history::{HistoryDirectory, HistoryFiles};
 use crate::storage::background::{BackgroundThread, Done, RETRY};
 use crate::storage::chooser::Chooser;
 use crate::storage::directory::Directory;
@@ -292,6 +293,10 @@ impl Storage for DiskStorage {
 
     fn create(&mut self, file: FileName, content: &[u8]) -> io::Result<()> {
         self.directory.create(file, content)
+    }
+
+    fn history(&self) -> Option<Arc<dyn HistoryFiles>> {
+        Some(Arc::new(HistoryDirectory::of(self.directory.path())))
     }
 
     fn random(&mut self) -> u64 {

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
+use crate::history::{HistoryFiles, MemoryHistory};
 use crate::storage::sparse::SparseFile;
 use crate::storage::{
     Buffer, FileBytes, Files, Finished, Job, Listing, LockError, SegmentWrite, Source, Storage, Wait,
@@ -35,6 +36,7 @@ struct Directory {
     has_page_cache: bool,
     initial_segment_bytes: Option<u64>,
     random: u64,
+    history: Option<MemoryHistory>,
 }
 
 impl Default for MemoryStorage {
@@ -85,6 +87,17 @@ impl MemoryStorage {
         self.shared().prepare_error = code;
     }
 
+    /// From now on a sequencer that is opened here keeps the history of its feeds in these files. They do not count against the
+    /// capacity.
+    pub fn set_history(&self, history: MemoryHistory) {
+        self.shared().history = Some(history);
+    }
+
+    /// The files that [`MemoryStorage::set_history`] has given it.
+    pub fn memory_history(&self) -> Option<MemoryHistory> {
+        self.shared().history.clone()
+    }
+
     /// Bytes of all files.
     pub fn used_bytes(&self) -> u64 {
         self.shared().used_bytes()
@@ -108,7 +121,8 @@ impl MemoryStorage {
     pub fn fork(&self) -> MemoryStorage {
         let now = self.shared();
         let random = now.random ^ 0x5851_f42d_4c95_7f2d;
-        let copy = Directory { files: now.files.clone(), locked: false, prepare_error: None, random, ..*now };
+        let history = now.history.as_ref().map(|history| history.after_power_cut(|_| 0));
+        let copy = Directory { files: now.files.clone(), locked: false, prepare_error: None, random, history, ..*now };
         MemoryStorage::of(Arc::new(Mutex::new(copy)))
     }
 
@@ -210,6 +224,10 @@ impl Storage for MemoryStorage {
 
     fn create(&mut self, file: FileName, content: &[u8]) -> io::Result<()> {
         self.shared().put(file, content)
+    }
+
+    fn history(&self) -> Option<Arc<dyn HistoryFiles>> {
+        Some(Arc::new(self.memory_history()?))
     }
 
     fn random(&mut self) -> u64 {

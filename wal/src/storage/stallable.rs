@@ -2,8 +2,10 @@
 
 use std::io;
 use std::os::fd::BorrowedFd;
+use std::sync::Arc;
 
 use crate::file_name::FileName;
+use crate::history::HistoryFiles;
 use crate::storage::{Buffer, FileBytes, Files, Finished, Job, Listing, LockError, SegmentWrite, Storage, Wait};
 
 /// The part of a storage that hangs.
@@ -115,6 +117,10 @@ impl<S: Storage> Storage for Stallable<S> {
 
     fn has_page_cache(&self) -> bool {
         self.inner.has_page_cache()
+    }
+
+    fn history(&self) -> Option<Arc<dyn HistoryFiles>> {
+        self.inner.history()
     }
 
     fn retry_write(&mut self) -> bool {

@@ -1,0 +1,121 @@
+//! The history's folder on disk.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, chown};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Advice, fadvise, statvfs};
+
+use super::{DiskSpace, HISTORY_DIRECTORY, HistoryFiles};
+use crate::storage::directory::sync_directory;
+use crate::storage::permissions::{create_private_directory, create_private_file};
+
+/// A write of this size starts its way to the disk at once. Otherwise the kernel would collect many megabytes, and a sync of the
+/// log would wait behind them.
+const WRITE_BACK_BYTES: usize = 64 << 10;
+
+pub(crate) struct HistoryDirectory {
+    data: PathBuf,
+    path: PathBuf,
+}
+
+impl HistoryDirectory {
+    /// The folder of this data directory. It is created with its first file.
+    pub(crate) fn of(data: &Path) -> HistoryDirectory {
+        // The program may change its working directory while the history's threads run.
+        let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
+        HistoryDirectory { path: data.join(HISTORY_DIRECTORY), data }
+    }
+
+    fn create_folder(&self) -> io::Result<()> {
+        if self.path.is_dir() {
+            return Ok(());
+        }
+        // Creating the parents would bring back a data directory that its owner has deleted.
+        let owner = self.data.metadata()?;
+        create_private_directory(&self.path)?;
+        // After one `sudo seriatim …` the server's own user must still be able to write here.
+        if self.path.metadata()?.uid() == 0 && owner.uid() != 0 {
+            let _ = chown(&self.path, Some(owner.uid()), Some(owner.gid()));
+        }
+        sync_directory(&self.data)
+    }
+
+    fn open_to_write(&self, name: &str) -> io::Result<File> {
+        File::options().write(true).custom_flags(libc::O_NOFOLLOW).open(self.path.join(name))
+    }
+}
+
+impl HistoryFiles for HistoryDirectory {
+    fn display(&self, name: &str) -> String {
+        self.path.join(name).display().to_string()
+    }
+
+    fn list(&self) -> io::Result<Vec<(String, u64)>> {
+        let entries = match fs::read_dir(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut files = Vec::new();
+        for entry in entries {
+            let entry = entry?;
+            files.push((entry.file_name().to_string_lossy().into_owned(), entry.metadata()?.len()));
+        }
+        Ok(files)
+    }
+
+    fn read(&self, name: &str, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        let mut file = File::open(self.path.join(name))?;
+        file.seek(SeekFrom::Start(offset))?;
+        let mut bytes = Vec::with_capacity(len);
+        file.take(len as u64).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn write(&self, name: &str, offset: u64, parts: &[&[u8]]) -> io::Result<()> {
+        let mut file = if offset == 0 {
+            self.create_folder()?;
+            create_private_file(&self.path.join(name))?
+        } else {
+            self.open_to_write(name)?
+        };
+        if file.metadata()?.len() > offset {
+            file.set_len(offset)?;
+        }
+        file.seek(SeekFrom::Start(offset))?;
+        for part in parts {
+            file.write_all(part)?;
+        }
+        if parts.iter().map(|part| part.len()).sum::<usize>() >= WRITE_BACK_BYTES {
+            // This starts writing the dirty pages, and evicts those that were written before, which are rarely read again.
+            let _ = fadvise(&file, 0, None, Advice::DontNeed);
+        }
+        Ok(())
+    }
+
+    fn sync(&self, name: &str) -> io::Result<()> {
+        self.open_to_write(name)?.sync_data()
+    }
+
+    fn sync_names(&self) -> io::Result<()> {
+        sync_directory(&self.path)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        match fs::remove_file(self.path.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
+    fn space(&self) -> io::Result<DiskSpace> {
+        // The folder may be a mount point, or a link to another disk.
+        let found = statvfs(&self.path).or_else(|_| statvfs(&self.data))?;
+        Ok(DiskSpace { free_bytes: found.f_bavail * found.f_frsize, total_bytes: found.f_blocks * found.f_frsize })
+    }
+
+    fn blocks(&self) -> bool {
+        true
+    }
+}
