@@ -5,6 +5,7 @@ use std::fmt::{self, Write};
 use serde_json::{Map, Value, json};
 use seriatim_core::event::{Event, IdBytes, PointerContext};
 use seriatim_core::{FeedChange, FeedRecord, HolderChange, Kind, LoggedEntry, SequencerTime, SliceRecord};
+use seriatim_core::{HistoryChange, HistoryRecord};
 use seriatim_quorum::raft::MemberRecord;
 use seriatim_wal::{Group, GroupHeader, SequencerId};
 
@@ -36,6 +37,9 @@ impl Row {
             let described = match record.kind {
                 kind if SliceRecord::has_kind(kind) => SliceRecord::decode(kind, record.payload).map(describe_sliced),
                 kind if FeedRecord::has_kind(kind) => FeedRecord::decode(kind, record.payload).map(describe_feed),
+                kind if HistoryRecord::has_kind(kind) => {
+                    HistoryRecord::decode(kind, record.payload).map(describe_history)
+                }
                 kind => Event::decode(kind, record.payload, &mut context).map(|event| describe(&event)),
             };
             let (what, fields) = match described {
@@ -142,6 +146,21 @@ fn describe_feed(record: FeedRecord<'_>) -> (&'static str, Fields) {
     };
     fields.insert(0, ("feed", feed.to_string().into()));
     (what, fields)
+}
+
+fn describe_history(record: HistoryRecord) -> (&'static str, Fields) {
+    let feed = ("feed", record.feed.to_string().into());
+    match record.change {
+        HistoryChange::Mode(mode) => ("feed-history", vec![feed, ("mode", mode.name().into())]),
+        HistoryChange::DropConsumer { holder, released } => {
+            ("feed-drop-consumer", vec![feed, ("holder", holder.as_str().into()), ("released", released.0.into())])
+        }
+        HistoryChange::GiveUpReplicas { holder, replicated, replicas } => {
+            let (holder, replicated) = (("holder", holder.as_str().into()), ("replicated", replicated.0.into()));
+            ("feed-give-up-replicas", vec![feed, holder, replicated, ("replicas", replicas.into())])
+        }
+        _ => ("feed-history", vec![feed]),
+    }
 }
 
 fn describe_feed_change(change: FeedChange) -> (&'static str, Fields) {

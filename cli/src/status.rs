@@ -75,7 +75,8 @@ pub fn run(args: &CommonArgs) -> Outcome {
     let cluster = cluster::fetch_status(&args.target, &client)?;
     let oldest = if cluster.has_leader() { oldest(&client, state.server_time_ms) } else { None };
     let pruning = if cluster.has_leader() { client.pruning().ok() } else { None };
-    let feeds = if cluster.has_leader() { list::feeds(&|request| Ok(client.feed(&request)?), None).ok() } else { None };
+    let ask = |request| Ok(client.feed(&request)?);
+    let feeds = if cluster.has_leader() { list::feeds(&ask, None).ok() } else { None };
     let report = Report {
         address,
         version: state.version,
@@ -105,7 +106,7 @@ pub fn run(args: &CommonArgs) -> Outcome {
         cluster: Some(cluster).filter(cluster::Report::is_cluster),
         oldest,
         stores: pruning.as_ref().map(StoreRow::all),
-        feeds: feeds.map(|feeds| feeds.iter().map(Feed::of).collect()),
+        feeds: feeds.map(|feeds| feeds.iter().map(|info| Feed::with_history(info, &ask)).collect()),
         server_time_ms: state.server_time_ms,
     };
     args.output.finish(&report, text)

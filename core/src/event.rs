@@ -17,7 +17,8 @@ use crate::store::StoreName;
 use crate::transaction::{InvalidCause, Kind};
 
 /// The record kinds of log version 1. The numbers never change; 18 and 19 belong to
-/// [`SliceRecord`](crate::SliceRecord), and 20 to 28 to [`FeedRecord`](crate::FeedRecord).
+/// [`SliceRecord`](crate::SliceRecord), 20 to 28 to [`FeedRecord`](crate::FeedRecord), and 29 to 31 to
+/// [`HistoryRecord`](crate::HistoryRecord).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[repr(u8)]
 pub enum EventKind {

@@ -3,6 +3,7 @@
 //! They change only by records, so every member and every replay has the same ones. A clone takes one reference,
 //! and the next change copies the list of feeds and that of one tail's pages.
 
+mod history;
 mod holders;
 mod image;
 mod space;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 
 use crate::feed::{
     FEEDS_MAX, FeedError, FeedId, FeedInfo, FeedLimit, FeedMap, FeedPage, FeedPosition, FeedReply, Follow, HOLDERS_MAX,
-    HolderKind, MAP_BYTES_MAX, Remap, Timeline,
+    HistoryMode, HolderKind, MAP_BYTES_MAX, Remap, Timeline,
 };
 use crate::feed_record::FeedChange;
 use crate::pointer::{CommitNumber, WritePointer};
@@ -41,6 +42,7 @@ pub(crate) struct Feed {
     tail: Tail,
     holders: BTreeMap<StoreName, Holder>,
     map: Arc<FeedMap>,
+    history: HistoryMode,
     /// The size of the pieces that open transactions have staged for it.
     pub(crate) staged_size: u64,
 }
@@ -121,12 +123,15 @@ impl Feeds {
     fn find(&self, follow: &Follow, csn: CommitNumber) -> Result<(&Feed, Option<CommitNumber>), FeedError> {
         let feed = self.get(follow.feed)?;
         let Some(position) = follow.after else { return Ok((feed, None)) };
-        let after = feed.resolve_in_tail(position, csn)?;
+        let after = feed.resolve(position, csn)?;
+        // With a skip the caller has a part of the next entry, which must be the same one here.
+        if follow.skip > 0
+            && let Some(fork) = feed.fork_of(position.timeline).filter(|fork| after >= fork.last)
+        {
+            return Err(feed.forked(fork));
+        }
+        feed.check_in_tail(after)?;
         if follow.skip > 0 {
-            // The caller has a part of the next entry, which must be the same one here.
-            if let Some(fork) = feed.fork_of(position.timeline).filter(|fork| after >= fork.last) {
-                return Err(feed.forked(fork));
-            }
             let next = feed.tail.pieces_after(after).next().ok_or(FeedError::Ahead { end: feed.position(csn) })?;
             if follow.skip >= next.head.count {
                 return Err(FeedError::Pieces { tx: next.head.tx, staged: next.head.count, named: follow.skip });
@@ -223,11 +228,11 @@ impl Feeds {
 
 impl Feed {
     fn new(id: FeedId, stores: &[StoreName]) -> Feed {
-        let kind = HolderKind::Store { replicas: 0 };
-        let store = Holder { kind, released: CommitNumber(0), offset: 0, oldest_ms: 0, is_restored: false };
+        let (kind, start) = (HolderKind::Store { replicas: 0 }, CommitNumber(0));
+        let store = Holder { kind, released: start, replicated: start, offset: 0, oldest_ms: 0, is_restored: false };
         let holders = stores.iter().map(|name| (name.clone(), store)).collect();
         let (forks, tail, map) = Default::default();
-        Feed { timeline: Timeline(id.0), forks, tail, holders, map, staged_size: 0 }
+        Feed { timeline: Timeline(id.0), forks, tail, holders, map, history: HistoryMode::Off, staged_size: 0 }
     }
 
     fn info(&self, feed: FeedId, bytes_max: u64) -> FeedInfo {
@@ -244,6 +249,19 @@ impl Feed {
 
     pub(crate) fn last(&self) -> CommitNumber {
         self.tail.last
+    }
+
+    /// The last entry that the tail has dropped.
+    pub(crate) fn tail_start(&self) -> CommitNumber {
+        self.tail.start
+    }
+
+    /// The pieces of the tail, in order.
+    pub(crate) fn tail_pieces(&self) -> impl Iterator<Item = (Head<&str>, &[u8])> {
+        self.tail.pieces_after(self.tail.start).map(|piece| {
+            let Head { csn, tx, at_ms, ref label, index, count } = *piece.head;
+            (Head { csn, tx, at_ms, label: label.as_deref(), index, count }, piece.bytes)
+        })
     }
 
     /// Adds a piece. [`Feed::note_entries`] must follow the last one of a record.
@@ -276,10 +294,13 @@ impl Feed {
 
     /// The same, if the tail has every entry after it.
     fn resolve_in_tail(&self, position: FeedPosition, csn: CommitNumber) -> Result<CommitNumber, FeedError> {
-        match self.resolve(position, csn)? {
-            after if after < self.tail.start => Err(FeedError::BeforeTail { start: self.position(self.tail.start) }),
-            after => Ok(after),
-        }
+        let after = self.resolve(position, csn)?;
+        self.check_in_tail(after).map(|()| after)
+    }
+
+    fn check_in_tail(&self, after: CommitNumber) -> Result<(), FeedError> {
+        let start = self.position(self.tail.start);
+        if after < start.csn { Err(FeedError::BeforeTail { start }) } else { Ok(()) }
     }
 }
 

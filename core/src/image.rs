@@ -1,7 +1,7 @@
 //! Images: the serialized published state. Recovery loads an image and replays the log after it.
 //!
-//! Writes version 4, which ends with the feeds (`feeds/image.rs`), or version 3 while there is none, so that older releases
-//! can read it. Also reads version 2, which has no batches, and version 1, which also lacks checkpoints, stores
+//! Writes the lowest version that can hold the state, so that older releases can read it: 3; 4, which ends with the feeds
+//! (`feeds/image.rs`); or 5, which adds how they rely on their histories. Also reads version 2, which has no batches, and version 1, which also lacks checkpoints, stores
 //! and the write deadlines of invalid transactions. Varints are as in [`crate::event`]; a list is its length followed
 //! by its items. Invalid transactions are sorted and delta-encoded, about 4 bytes each; the pointers that snapshots
 //! exclude are derived from them.
@@ -21,7 +21,8 @@ use crate::store::RegisteredStore;
 use crate::transaction::{Kind, OpenTransaction};
 
 /// First byte of an image.
-const VERSION: u8 = 4;
+const VERSION: u8 = 5;
+const VERSION_WITHOUT_HISTORY: u8 = 4;
 const VERSION_WITHOUT_FEEDS: u8 = 3;
 
 const FLAG_LONG: u8 = 1;
@@ -48,7 +49,12 @@ impl Published {
     pub fn save_image(&self) -> Vec<u8> {
         let mut out =
             Vec::with_capacity(4096 + 12 * self.outcomes.len() + 24 * self.open.len() + self.feeds().size() as usize);
-        out.push(if self.feeds().is_empty() { VERSION_WITHOUT_FEEDS } else { VERSION });
+        let version = match self.feeds() {
+            feeds if feeds.is_empty() => VERSION_WITHOUT_FEEDS,
+            feeds if feeds.relies_on_history() => VERSION,
+            _ => VERSION_WITHOUT_HISTORY,
+        };
+        out.push(version);
         for number in [
             self.boot,
             self.read_pointer.0,
@@ -105,6 +111,9 @@ impl Published {
         self.batches.encode(&mut out);
         if !self.feeds().is_empty() {
             self.feeds.encode(&mut out);
+        }
+        if version == VERSION {
+            self.feeds().encode_history(&mut out);
         }
         out
     }
@@ -183,6 +192,9 @@ impl Published {
         }
         if version >= 4 {
             state.feeds = FeedState::decode(rest)?;
+        }
+        if version >= 5 {
+            state.feeds.decode_history(rest)?;
         }
         if rest.is_empty() { Ok(state) } else { Err(ImageError::TooLong(rest.len())) }
     }

@@ -10,6 +10,7 @@ mod batches;
 mod feeds;
 pub(crate) mod holds;
 mod in_progress;
+mod recorder;
 mod records;
 mod stray_ticks;
 mod terms;
@@ -20,6 +21,7 @@ pub use feeds::FeedCounts;
 pub(crate) use feeds::FeedState;
 pub use holds::Unregistered;
 pub(crate) use in_progress::InProgress;
+pub use recorder::Recorded;
 pub use records::Effect;
 pub use terms::Terms;
 

@@ -165,7 +165,7 @@ impl Embedded {
         group_commit.has_log = has_log;
         group_commit.inject_at_start(&BugFlags::default(), options.batch_plant);
         let spins = if group_commit.log().wake_fd().is_none() { SPINS } else { 0 };
-        let feeds = SharedFeeds::default();
+        let feeds = SharedFeeds::new(group_commit.history.shared().cloned());
         feeds.update(group_commit.published());
         let shared = Arc::new(Shared {
             core: group_commit.core().clone(),

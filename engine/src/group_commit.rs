@@ -12,6 +12,8 @@
 //! | [`Snapshots`] | the recent snapshots | one run |
 //! | [`Bounds`], [`Fences`], [`Appliers`] | garbage collection, fences and atomic batches | one run |
 //! | [`FeedRequests`] | the answers to changes of feeds | one run |
+//! | [`HistoryWatch`] | the holders that need the history of a feed | one run |
+//! | [`History`] | the entries of feeds on disk | the process |
 //! | [`Demand`], [`Holds`], [`Pacer`], [`Reporter`] | timers and rate limits, which an election must not restart | the process |
 
 mod append;
@@ -22,6 +24,7 @@ pub(crate) mod fences;
 #[cfg(feature = "cluster")]
 mod follower;
 mod gathering;
+mod history;
 mod holds;
 mod injected_bugs;
 mod maintenance;
@@ -52,6 +55,7 @@ use crate::append_guard::AppendGuard;
 use crate::clock::Now;
 use crate::decide::{Answer, Due, Progress, not_open};
 use crate::failure::Failure;
+use crate::history::History;
 use crate::monitoring::tally::Tally;
 use crate::options::{FeedSettings, Options};
 use crate::recovery::Ready;
@@ -63,6 +67,7 @@ use batches::{Appliers, Pacer};
 use bounds::{Bounds, Delays};
 use feeds::FeedRequests;
 use fences::Fences;
+use history::HistoryWatch;
 use holds::Holds;
 use reporter::Reporter;
 use snapshots::Snapshots;
@@ -74,6 +79,10 @@ const IMAGE_EVERY_BYTES: u64 = 256 << 20;
 
 /// The log, the published state, and the events on their way from the ring to both.
 pub struct GroupCommit<S: Storage> {
+    /// Before the log, so that its thread ends while the directory is still locked.
+    pub(crate) history: History,
+    #[cfg(feature = "cluster")]
+    transfers: crate::history::Transfers,
     log: Quorum<S>,
     /// False if [`GroupCommit::publish_unlogged`] does all the work.
     pub(crate) has_log: bool,
@@ -86,6 +95,8 @@ pub struct GroupCommit<S: Storage> {
     may_slice: bool,
     /// Every member can replay the records of feeds.
     may_create_feeds: bool,
+    /// Every member can replay the records about their histories.
+    may_use_history: bool,
     demand: Demand,
     holds: Holds,
     pacer: Pacer,
@@ -124,6 +135,7 @@ struct RunState {
     fences: Fences,
     appliers: Appliers,
     feeds: FeedRequests,
+    history: HistoryWatch,
 }
 
 impl RunState {
@@ -147,6 +159,7 @@ impl RunState {
             fences: Fences::default(),
             appliers: Appliers::default(),
             feeds: FeedRequests::default(),
+            history: HistoryWatch::default(),
         };
         if run.following.is_none() {
             run.start_holds(published);
@@ -188,11 +201,15 @@ impl RunState {
 impl<S: Storage> GroupCommit<S> {
     /// Keeps `snapshots_max` snapshots, at least 1, as bases for deltas.
     pub fn new(ready: Ready<S>, options: &Options, snapshots_max: usize) -> GroupCommit<S> {
-        let Ready { run, published, log, store, shadow_replay, .. } = ready;
+        let Ready { history, run, published, log, store, shadow_replay, .. } = ready;
         let (invalid_max, delays, feeds) = (options.invalid_max, Delays::new(options), FeedSettings::default());
         let settings = Settings { shadow_replay, snapshots_max, invalid_max, delays, feeds };
         let mut group_commit = GroupCommit {
+            history,
+            #[cfg(feature = "cluster")]
+            transfers: Default::default(),
             may_create_feeds: matches!(log, Quorum::Solo(_)),
+            may_use_history: matches!(log, Quorum::Solo(_)),
             run: RunState::new(run, &published, &settings),
             log,
             has_log: true,
@@ -577,6 +594,7 @@ impl<S: Storage> GroupCommit<S> {
     fn advance_by(&mut self, apply: impl FnOnce(&mut Self) -> Result<(), Failure>) -> Result<(), Failure> {
         self.run.feeds.expect_answers(&mut self.published);
         apply(self)?;
+        self.history.take_from(&mut self.published);
         self.run.feeds.deliver_answers(&mut self.published, &self.settings.feeds);
         self.run.publisher.free_feed_space(&self.published, Ticket(self.run.writer.submitted_to()));
         Ok(())
@@ -614,15 +632,25 @@ impl<S: Storage> GroupCommit<S> {
 
     /// Starts writing an image of the published state in the background.
     pub fn start_image(&mut self) {
-        let state = self.published.clone();
-        match self.log.save_image(Box::new(move || state.save_image())) {
+        self.history.take_all_from(&mut self.published);
+        let (state, history) = (self.published.clone(), self.history.shared().cloned());
+        let encode = move || {
+            // No replay goes back behind this image, so the history must keep its entries through a crash by itself.
+            if let Some(history) = history {
+                history.sync();
+            }
+            state.save_image()
+        };
+        match self.log.save_image(Box::new(encode)) {
             Ok(()) | Err(SaveError::Busy | SaveError::NotNewer { .. }) => {}
             Err(error) => warn!("cannot save an image: {error}"),
         }
     }
 
-    /// Waits for an image under way, so that a server that is often restarted still gets one.
+    /// Waits for an image under way, so that a server that is often restarted still gets one. Also syncs the history, which the
+    /// next start then need not check or record again.
     pub fn finish_image(&mut self) {
+        self.history.sync(&mut self.published);
         if let Err(error) = self.log.log_mut().wait_for_image() {
             warn!("{error}: {}", error.source);
         }

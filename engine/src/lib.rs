@@ -7,6 +7,7 @@
 //! | `embedded`, `options` | the embedded sequencer; the settings of every sequencer |
 //! | `recovery`, `run` | rebuild the state from the log, and begin a run |
 //! | `append_guard`, `replay` | check records before they are written, and apply them afterwards |
+//! | `history` | the entries of feeds on disk, for follows that start before the tail |
 //! | `queues` | begins that wait for the transaction before them on a hot key |
 //! | `monitoring`, `logs` | counters, alarms and log lines |
 //! | `clock`, `failure`, `random`, `slicing`, `transaction_info` | time, errors and small shared definitions |
@@ -23,6 +24,7 @@ mod decide;
 mod embedded;
 mod failure;
 mod group_commit;
+mod history;
 mod monitoring;
 mod options;
 mod queues;
@@ -41,6 +43,7 @@ pub use embedded::statistics::EmbeddedStatistics;
 pub use embedded::{Embedded, EmbeddedError};
 pub use failure::{Failure, ReplayError, StartError};
 pub use group_commit::batches::BATCH_GRACE_MS;
+pub use history::HistorySettings;
 pub use monitoring::cleaning::CleaningAlarms;
 pub use monitoring::counts::{Count, Counts, Histogram, REFUSALS};
 #[cfg(feature = "cluster")]
@@ -65,6 +68,7 @@ pub mod driver {
     pub use crate::group_commit::batches::{BatchAnswer, name};
     pub use crate::group_commit::feeds::{AbsentReplicas, FeedAnswer, FeedStatus};
     pub use crate::group_commit::fences::FenceId;
+    pub use crate::history::HistoryRead;
     pub use crate::monitoring::alarms;
     pub use crate::monitoring::alarms::StallAlarm;
     pub use crate::monitoring::cleaning::{CleaningMonitor, CleaningReport, SharedCleaning};

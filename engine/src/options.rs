@@ -8,6 +8,7 @@ use seriatim_core::{Limits, LimitsError, OUTCOMES_MAX_DEFAULT};
 use seriatim_quorum::raft::RaftBug;
 use seriatim_wal::Options as LogOptions;
 
+use crate::history::HistorySettings;
 use crate::monitoring::counts::Count;
 use crate::testing::BatchBug;
 
@@ -68,20 +69,24 @@ impl Default for Options {
     }
 }
 
-/// Limits of feeds. Neither size may exceed [`TAIL_BYTES_MAX`].
+/// Limits of feeds. Neither the size of the tail nor that of a consumer may exceed [`TAIL_BYTES_MAX`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct FeedSettings {
     /// The size that the stores of a feed may hold, with staged pieces. Beyond it, commits with writes are refused. Default 256 MiB.
     pub tail_bytes_max: u64,
-    /// The default limits of a consumer, which are also the greatest. Default 1 h and 64 MiB.
+    /// The default limits of a consumer, which are also the greatest. Default [`HolderLimits::NONE`]: a consumer may lag for as
+    /// long as the history lasts, or without a history by 1 h and 64 MiB.
     pub consumer: HolderLimits,
+    /// The history on disk. These settings are stored, and hold for later runs that set none.
+    pub history: HistorySettings,
 }
 
 impl FeedSettings {
     pub(crate) fn check(&self) -> Result<(), LimitsError> {
         let (min, max) = (1, TAIL_BYTES_MAX);
-        let sizes = [("tail_bytes_max", self.tail_bytes_max), ("consumer.bytes", self.consumer.bytes)];
+        let sizes =
+            [("tail_bytes_max", self.tail_bytes_max), ("consumer.bytes", self.consumer.without_history().bytes)];
         let outside = sizes.into_iter().find(|(_, value)| !(min..=max).contains(value));
         outside.map_or(Ok(()), |(name, value)| Err(LimitsError::OutOfRange { name, value, min, max }))
     }
@@ -89,7 +94,7 @@ impl FeedSettings {
 
 impl Default for FeedSettings {
     fn default() -> FeedSettings {
-        FeedSettings { tail_bytes_max: 256 << 20, consumer: HolderLimits { age_ms: 3_600_000, bytes: 64 << 20 } }
+        FeedSettings { tail_bytes_max: 256 << 20, consumer: HolderLimits::NONE, history: HistorySettings::default() }
     }
 }
 

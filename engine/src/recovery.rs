@@ -23,6 +23,7 @@ use seriatim_wal::{Log, Recovered, SequencerId, Storage};
 use crate::append_guard::AppendGuard;
 use crate::clock::{Clock, Now, START_AHEAD_MS_MAX, STEP_MS_MAX, Times};
 use crate::failure::{Failure, StartError};
+use crate::history::History;
 use crate::options::Options;
 use crate::replay::{apply_group, index_commits, index_slices, oldest_checked_snapshot, replay_error};
 use crate::run::{Run, StartMark, stamp};
@@ -32,6 +33,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 /// The result of recovery.
 pub struct Ready<S: Storage> {
+    pub(crate) history: History,
     pub(crate) run: Run,
     pub(crate) published: Published,
     pub(crate) log: Quorum<S>,
@@ -67,6 +69,7 @@ pub struct RecoveryReport {
 
 /// A log that is open and replayed. This run has written no record yet.
 struct Opened<S: Storage> {
+    history: History,
     log: Log<S>,
     replayed: Replayed,
     store: SequencerId,
@@ -96,8 +99,8 @@ pub(crate) fn recover_if<S: Storage>(
     shadow_replay: bool,
     check: &Check<'_>,
 ) -> Result<Ready<S>, StartError> {
-    let mut opened = open(storage, options, clock, shadow_replay, &|log| {
-        let replayed = replay(log, options, clock, |_| ())?;
+    let mut opened = open(storage, options, clock, shadow_replay, &|log, history| {
+        let replayed = replay(log, history, options, clock, |_| ())?;
         check(&replayed.published, &replayed.report).map_err(StartError::Rejected)?;
         Ok(replayed)
     })?;
@@ -109,20 +112,28 @@ pub(crate) fn recover_if<S: Storage>(
     opened.into_ready(mark, times, options)
 }
 
+/// Rebuilds the state from a log, and records the entries that the history lacks.
+type Replay<'r> = dyn Fn(&Recovered, &History) -> Result<Replayed, StartError> + 'r;
+
 /// Opens the log and replays it, after checking the limits and the memory. Then checks the clock against the log.
 fn open<S: Storage>(
     mut storage: S,
     options: &Options,
     clock: &impl Clock,
     shadow_replay: bool,
-    replay: &dyn Fn(&Recovered) -> Result<Replayed, StartError>,
+    replay: &Replay<'_>,
 ) -> Result<Opened<S>, StartError> {
     options.limits.check()?;
     memory_check::check_all(&options.limits, memory_check::log_bytes(&storage, &options.log))?;
     let boot = storage.random().max(1);
     let mut log_options = options.log.clone();
     log_options.created_ms = clock.wall_ms();
-    let (log, recovered, mut replayed) = Log::try_open_with(storage, log_options, replay)?;
+    let history_files = storage.history();
+    let (log, recovered, (mut replayed, mut history)) = Log::try_open_with(storage, log_options, |recovered| {
+        let history = History::open(history_files);
+        replay(recovered, &history).map(|replayed| (replayed, history))
+    })?;
+    history.fit_to(&mut replayed.published);
     if options.limits.large_pages {
         // Before reading the clock, because this can take as long as the first pointer window lasts.
         replayed.conflicts.take_memory();
@@ -141,7 +152,7 @@ fn open<S: Storage>(
     if ahead_ms > START_AHEAD_MS_MAX && !options.accept_clock {
         return Err(StartError::ClockAhead { ahead_days: ahead_ms / (24 * 3_600_000) });
     }
-    Ok(Opened { log, replayed, store: recovered.store, boot, shadow_replay })
+    Ok(Opened { history, log, replayed, store: recovered.store, boot, shadow_replay })
 }
 
 impl<S: Storage> Opened<S> {
@@ -182,12 +193,12 @@ impl<S: Storage> Opened<S> {
 
     /// Builds the decided state of a standalone server whose start mark is durable.
     fn into_ready(self, mark: StartMark, times: Times, options: &Options) -> Result<Ready<S>, StartError> {
-        let Opened { log, replayed: Replayed { mut published, conflicts, report, .. }, store, shadow_replay, .. } =
-            self;
+        let Opened { history, log, replayed, store, shadow_replay, .. } = self;
+        let Replayed { mut published, conflicts, report, .. } = replayed;
         memory_check::check_tables(&options.limits)?;
         let run = mark.serve(&mut published, options.limits.clone(), conflicts);
         let log = Quorum::Solo(Solo::new(log));
-        Ok(Ready { run, published, log, times: Some(times), store, shadow_replay, report })
+        Ok(Ready { history, run, published, log, times: Some(times), store, shadow_replay, report })
     }
 }
 
@@ -204,6 +215,7 @@ pub(crate) struct Replayed {
 /// Replays image and groups; `each` gets the number of commits after every group.
 pub(crate) fn replay(
     recovered: &Recovered,
+    history: &History,
     options: &Options,
     clock: &impl Clock,
     mut each: impl FnMut(u64),
@@ -213,6 +225,7 @@ pub(crate) fn replay(
     report.notes.extend(recovered.cut.iter().map(ToString::to_string));
 
     let mut published = from_image(recovered, options.outcomes_max)?;
+    history.attach(&mut published);
     #[cfg(feature = "cluster")]
     let mut raft_state = member::raft_state_of_image(recovered)?;
     report.image = recovered.image.as_ref().map(|_| published.csn().0);

@@ -108,6 +108,14 @@ bugs! {
     history_forgotten,
     /// Conflict checks miss the commits that only an image covers, and refuse no transaction as too old.
     image_without_floor,
+    /// Entries that the tail drops never reach the feed's history.
+    history_block_lost,
+    /// A feed's history goes on across entries that it lacks.
+    history_gap_hidden,
+    /// Damage to a feed's history passes its checksum.
+    history_damage_served,
+    /// A feed's history ages by a clock that runs ahead.
+    history_expires_early,
     /// The queue of a hot key is never passed on, so each waiter begins only after its whole waiting time.
     lease_outlives_holder,
     /// A stop waits forever, as on a hung disk.

@@ -54,9 +54,9 @@ pub use pipeline::waiting::{Wait, Waiting};
 pub use pipeline::{Pipeline, ServerLimits, Started};
 pub use seriatim_engine::{
     BATCH_GRACE_MS, BatchBug, BugHooks, CleaningAlarms, Clock, Count, Counts, Embedded, EmbeddedError,
-    EmbeddedStatistics, Failure, FeedSettings, Histogram, InjectedBug, NoBugs, Now, Options, REFUSALS, RecoveryReport,
-    ReplayError, START_AHEAD_MS_MAX, STEP_MS_MAX, SavedState, SavedStateError, StartError, StoreReportError,
-    SystemClock, Times, Until, WINDOW_IDLE_MS, WINDOW_MS,
+    EmbeddedStatistics, Failure, FeedSettings, Histogram, HistorySettings, InjectedBug, NoBugs, Now, Options, REFUSALS,
+    RecoveryReport, ReplayError, START_AHEAD_MS_MAX, STEP_MS_MAX, SavedState, SavedStateError, StartError,
+    StoreReportError, SystemClock, Times, Until, WINDOW_IDLE_MS, WINDOW_MS,
 };
 #[cfg(feature = "cluster")]
 pub use seriatim_engine::{ClusterOptions, ClusterStart, RecoveredMember, force_new};

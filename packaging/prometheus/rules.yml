@@ -216,8 +216,36 @@ groups:
         annotations:
           summary: "{{ $value }} replicas of the stores of {{ $labels.instance }} are absent"
           description: >-
-            The tail of their feed grows until all confirm. The server's log and its live page name the store. Start the
-            replicas; if one is gone for good, use `seriatim feed set-replicas`.
+            The feed's history will pass them, or under the strict rule its tail grows. The server's log and its live page name the
+            store. Start the replicas; if one is gone for good, use `seriatim feed set-replicas`.
+
+      - alert: SeriatimReplicaGivenUp
+        expr: seriatim_alarm{name="replica_given_up"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The history at {{ $labels.instance }} has passed a replica of a store"
+          description: >-
+            If that replica is promoted as it is, it is refused. `seriatim feed ls` names the store. If the replica still exists, let
+            it catch up or rebuild it.
+
+      - alert: SeriatimHistoryDamaged
+        expr: seriatim_alarm{name="history_damaged"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The history of a feed at {{ $labels.instance }} is damaged or cannot be written"
+          description: >-
+            Commits go on, but stores can be repaired from less far back. The server's log names the file. Check its disk, and take a
+            new backup of the tables.
+
+      - alert: SeriatimHistoryIncomplete
+        expr: seriatim_alarm{name="history_incomplete"} == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The history at {{ $labels.instance }} is shorter than a consumer or a replica needs"
+          description: >-
+            Free disk space if it is short. A member of a cluster fetches what it lacks from the others, so remove no other member
+            meanwhile.
 
       - alert: SeriatimConsumerDropped
         expr: seriatim_alarm{name="consumer_dropped"} == 1

@@ -239,6 +239,9 @@ tests:
       - {series: 'seriatim_feed_absent_replicas{instance="absent"}', values: 2x10}
       - {series: 'seriatim_alarm{instance="absent", name="replicas_absent"}', values: 1x10}
       - {series: 'seriatim_alarm{instance="late", name="consumer_dropped"}', values: 1x10}
+      - {series: 'seriatim_alarm{instance="passed", name="replica_given_up"}', values: 1x10}
+      - {series: 'seriatim_alarm{instance="damaged", name="history_damaged"}', values: 1x10}
+      - {series: 'seriatim_alarm{instance="new", name="history_incomplete"}', values: 1x30}
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 1m
@@ -247,3 +250,9 @@ tests:
           - {labels: '{alertname="SeriatimTailHalfFull", instance="full"}', value: 1}
           - {labels: '{alertname="SeriatimReplicasAbsent", instance="absent"}', value: 1}
           - {labels: '{alertname="SeriatimConsumerDropped", instance="late"}', value: 1}
+          - {labels: '{alertname="SeriatimReplicaGivenUp", instance="passed"}', value: 1}
+          - {labels: '{alertname="SeriatimHistoryDamaged", instance="damaged"}', value: 1}
+      - expr: count by (instance) (ALERTS{alertstate="firing", alertname="SeriatimHistoryIncomplete"})
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{instance="new"}', value: 1}

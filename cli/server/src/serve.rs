@@ -1,6 +1,7 @@
 //! `seriatim serve`: a server in the foreground.
 
 mod disk_faults;
+pub mod feeds;
 mod injected_bugs;
 mod listen_address;
 pub mod listeners;
@@ -22,11 +23,11 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use seriatim_core::LabelRetention;
-use seriatim_core::feed::TAIL_BYTES_MAX;
 use seriatim_discovery::Announcer;
-use seriatim_net::{Admin, AdminThread, FeedSettings, Server, ServerOptions, StorageKind};
+use seriatim_net::{Admin, AdminThread, Server, ServerOptions, StorageKind};
 
 use disk_faults::DiskFaultArgs;
+use feeds::FeedArgs;
 use injected_bugs::Bug;
 use listeners::{ListenArgs, not_started};
 use membership::MemberArgs;
@@ -91,15 +92,8 @@ pub struct ServeArgs {
     /// Invalid transactions that raise no alarm while no store is registered
     #[arg(long, value_name = "N", default_value_t = 1000)]
     invalid_alarm: u64,
-    /// Megabytes of a feed's entries that a store may hold back, up to 512. Beyond that, commits with writes to the feed are refused
-    #[arg(long, value_name = "MB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(FEED_MB))]
-    feed_tail_mb: u32,
-    /// Seconds by which a consumer of a feed may lag before it is dropped
-    #[arg(long, value_name = "S", default_value_t = 3600, value_parser = clap::value_parser!(u32).range(1..))]
-    feed_consumer_secs: u32,
-    /// Megabytes by which a consumer of a feed may lag before it is dropped, up to 512
-    #[arg(long, value_name = "MB", default_value_t = 64, value_parser = clap::value_parser!(u32).range(FEED_MB))]
-    feed_consumer_mb: u32,
+    #[command(flatten)]
+    feeds: FeedArgs,
     /// Threads that decide requests, up to 64. Those beyond the first work only while it is short of time. 0 means half of the
     /// cores, at most 8
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=64))]
@@ -151,14 +145,6 @@ impl ServeArgs {
             (_, Storage::Disk) => StorageKind::Disk(self.data.clone()),
             (_, Storage::Lossy) => StorageKind::Lossy(self.data.clone()),
         }
-    }
-
-    fn feed_settings(&self) -> FeedSettings {
-        let mut settings = FeedSettings::default();
-        settings.tail_bytes_max = u64::from(self.feed_tail_mb) << 20;
-        settings.consumer.age_ms = u64::from(self.feed_consumer_secs) * 1000;
-        settings.consumer.bytes = u64::from(self.feed_consumer_mb) << 20;
-        settings
     }
 
     /// Builds the server options: reads all files and checks all limits, but starts nothing.
@@ -228,9 +214,6 @@ enum Labels {
     Committed,
 }
 
-/// The sizes that a tail and a consumer may be given.
-const FEED_MB: std::ops::RangeInclusive<i64> = 1..=(TAIL_BYTES_MAX >> 20) as i64;
-
 /// Runs the command.
 pub fn run(args: &ServeArgs) -> Outcome {
     let directory = (args.storage() != StorageKind::Memory).then_some(args.data.as_path());
@@ -259,7 +242,7 @@ pub fn run(args: &ServeArgs) -> Outcome {
     (alarms.after, alarms.invalid_max) =
         (std::time::Duration::from_secs(args.cleaning_alarm_secs.into()), args.invalid_alarm);
     server.set_cleaning_alarms(alarms);
-    server.set_feed_settings(args.feed_settings())?;
+    server.set_feed_settings(args.feeds.settings())?;
     if args.threads > 0 {
         server.set_threads(args.threads.into());
     }

@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 
 use super::{Feed, check_remap};
-use crate::feed::{FeedError, FeedLimit, FeedPosition, FeedReply, HOLDERS_MAX, HolderInfo, HolderKind, Remap};
+use crate::feed::{
+    FeedError, FeedLimit, FeedPosition, FeedReply, HOLDERS_MAX, HistoryMode, HolderInfo, HolderKind, Remap,
+};
 use crate::feed_record::HolderChange;
 use crate::pointer::CommitNumber;
 use crate::store::StoreName;
@@ -16,7 +18,9 @@ use crate::store::StoreName;
 pub(super) struct Holder {
     pub(super) kind: HolderKind,
     pub(super) released: CommitNumber,
-    /// The offset of the first entry that it holds, or the end of the tail.
+    /// For a store, the number up to which all its replicas have confirmed. It is at most `released`.
+    pub(super) replicated: CommitNumber,
+    /// The offset of the first entry that it holds, or the end of the tail. It means nothing for a holder behind the tail.
     pub(super) offset: u64,
     /// The time of that entry; 0 if there is none.
     pub(super) oldest_ms: u64,
@@ -28,6 +32,16 @@ impl Holder {
     pub(super) fn holds(&self) -> bool {
         self.kind != HolderKind::Dropped
     }
+
+    pub(super) fn is_store(&self) -> bool {
+        matches!(self.kind, HolderKind::Store { .. })
+    }
+
+    /// Sets the number of a store's replicas, and stops waiting for any that are behind.
+    pub(super) fn set_replicas(&mut self, replicas: u32) {
+        self.kind = HolderKind::Store { replicas };
+        self.replicated = self.released;
+    }
 }
 
 /// Refuses a count or a size that is over its limit.
@@ -38,14 +52,16 @@ pub(crate) fn check_limit(what: FeedLimit, value: u64, max: u64) -> Result<(), F
 impl Feed {
     /// A holder of the entries after `released`.
     pub(super) fn holder_at(&self, kind: HolderKind, released: CommitNumber) -> Holder {
-        let first = self.tail.pieces_after(released).next();
+        let first = self.tail.pieces_after(released.max(self.tail.start)).next();
         let (offset, oldest_ms) = first.map_or((self.tail.end_offset, 0), |first| (first.offset, first.head.at_ms));
-        Holder { kind, released, offset, oldest_ms, is_restored: false }
+        Holder { kind, released, replicated: released, offset, oldest_ms, is_restored: false }
     }
 
     pub(super) fn holder_info(&self, name: &StoreName, holder: &Holder) -> HolderInfo {
+        // For a consumer behind the tail, this counts the whole tail. The engine adds what the history has.
+        let held = if self.is_behind_tail(holder) { self.holder_at(holder.kind, holder.released) } else { *holder };
         let (bytes, oldest_ms) =
-            if holder.holds() { (self.tail.end_offset - holder.offset, holder.oldest_ms) } else { (0, 0) };
+            if holder.holds() { (self.tail.end_offset - held.offset, held.oldest_ms) } else { (0, 0) };
         HolderInfo {
             name: name.clone(),
             kind: holder.kind,
@@ -86,7 +102,12 @@ impl Feed {
             (HolderChange::Hold { from, limits }, before) => {
                 let count = self.holders.len() + usize::from(before.is_none());
                 check_limit(FeedLimit::Holders, count as u64, HOLDERS_MAX as u64)?;
-                let released = from.map_or(Ok(self.tail.last), |from| self.resolve_in_tail(from, csn))?;
+                let released = match from {
+                    None => self.tail.last,
+                    // The leader has checked the position against its history.
+                    Some(from) if self.relies_on_history() => self.resolve(from, csn)?,
+                    Some(from) => self.resolve_in_tail(from, csn)?,
+                };
                 let is_restored = from.is_none() && !self.forks.is_empty();
                 held(
                     holder.insert(Holder { is_restored, ..self.holder_at(HolderKind::Consumer(limits), released) }),
@@ -95,7 +116,7 @@ impl Feed {
             }
             (_, None) => Err(FeedError::UnknownHolder(name.clone())),
             (HolderChange::SetReplicas(replicas), Some(store)) if is_store == Some(true) => {
-                store.kind = HolderKind::Store { replicas };
+                store.set_replicas(replicas);
                 Ok(FeedReply::Done)
             }
             (HolderChange::SetReplicas(_), Some(_)) => Err(FeedError::WrongKind(name.clone())),
@@ -104,12 +125,16 @@ impl Feed {
                 Err(FeedError::MapChanged)
             }
             (HolderChange::Release { to, replicas: seen, confirmed, .. }, Some(holder)) => {
+                // With a release of nothing, a move asks whether its copy is safe. The history lacks the rows that it drops then.
+                let needs_replicas = self.history != HistoryMode::On || to.csn == CommitNumber(0);
                 let (is_current, to) = (to.timeline == self.timeline, self.resolve(to, csn)?);
                 match &mut holder.kind {
                     HolderKind::Dropped => return Err(dropped()),
                     HolderKind::Store { replicas } => {
                         *replicas = seen.max(*replicas);
-                        if confirmed < *replicas {
+                        if confirmed >= *replicas {
+                            holder.replicated = holder.replicated.max(to);
+                        } else if needs_replicas {
                             let (holder, replicas) = (name.clone(), *replicas);
                             return Err(FeedError::ReplicasAbsent { holder, confirmed, replicas });
                         }
@@ -117,7 +142,8 @@ impl Feed {
                     HolderKind::Consumer(_) => holder.is_restored &= !is_current,
                 }
                 if to > holder.released {
-                    *holder = Holder { is_restored: holder.is_restored, ..self.holder_at(holder.kind, to) };
+                    let Holder { kind, replicated, is_restored, .. } = *holder;
+                    *holder = Holder { replicated, is_restored, ..self.holder_at(kind, to) };
                 }
                 Ok(FeedReply::Done)
             }
@@ -134,7 +160,7 @@ impl Feed {
         if remap.replaces != self.map.id || remap.map.id == self.map.id {
             return Err(FeedError::MapChanged);
         }
-        let is_store = |holder: &Holder| matches!(holder.kind, HolderKind::Store { .. });
+        let is_store = Holder::is_store;
         // A fork relies on a store never to have released more than was published.
         let furthest = self.holders.values().filter(|holder| is_store(holder)).map(|store| store.released).max();
         let new = self.holder_at(HolderKind::Store { replicas: 0 }, furthest.unwrap_or(self.tail.start));
@@ -148,17 +174,18 @@ impl Feed {
         if let Some((name, position)) = &remap.gains {
             let store = holders.get_mut(name).filter(|holder| is_store(holder));
             let store = store.ok_or_else(|| FeedError::UnknownHolder(name.clone()))?;
-            *store = self.holder_at(store.kind, self.resolve_in_tail(*position, csn)?.min(store.released));
+            let released = self.resolve_in_tail(*position, csn)?.min(store.released);
+            *store = Holder { replicated: store.replicated.min(released), ..self.holder_at(store.kind, released) };
         }
         check_limit(FeedLimit::Holders, holders.len() as u64, HOLDERS_MAX as u64).map(|()| holders)
     }
 
     /// Notes the entries from this offset on, which were added at `at_ms`. Drops the consumers that are now beyond their limits,
     /// and returns their number. The largest entry that one holds does not count: one transaction must not drop a consumer
-    /// that keeps up.
+    /// that keeps up. The limits of a consumer behind the tail are the leader's business.
     pub(crate) fn note_entries(&mut self, offset: u64, at_ms: u64) -> u64 {
         let mut dropped = 0;
-        for holder in self.holders.values_mut() {
+        for holder in self.holders.values_mut().filter(|holder| holder.released >= self.tail.start) {
             if holder.offset == offset && offset < self.tail.end_offset {
                 holder.oldest_ms = at_ms;
             }
@@ -175,8 +202,13 @@ impl Feed {
         dropped
     }
 
-    /// Drops the holders of the first entry, which no store may hold, and returns their number.
+    /// Frees the first entry, which no store may hold, and returns the number of consumers that are dropped for that. With a
+    /// history none is: all fall behind the tail.
     pub(super) fn drop_slowest_consumers(&mut self) -> u64 {
+        if self.relies_on_history() {
+            self.tail.drop_before(self.slowest_store().map_or(self.tail.end_offset, |(_, offset)| offset));
+            return 0;
+        }
         let (first, mut dropped) = (self.held_from(), 0);
         for holder in self.holders.values_mut().filter(|holder| holder.holds() && holder.offset == first) {
             holder.kind = HolderKind::Dropped;
@@ -192,7 +224,7 @@ impl Feed {
     }
 
     fn held_from(&self) -> u64 {
-        let offsets = self.holders.values().filter(|holder| holder.holds()).map(|holder| holder.offset);
+        let offsets = self.holders.values().filter(|holder| self.keeps_for(holder)).map(|holder| holder.offset);
         offsets.min().unwrap_or(self.tail.end_offset)
     }
 

@@ -6,6 +6,9 @@
 //! | fork | the earlier timeline and the last shared commit, as a position; the last shared entry; the settled pointer |
 //! | entry | commit number and time, each less that of the entry before; transaction; label; list of pieces |
 //! | holder | name; released number; 0 and replicas for a store, 1 and limits for a consumer, 2 for a dropped one, or 3 and limits for one that is to be told of a restore |
+//!
+//! Version 5 of an image ends with more about each feed, in the same order: its history's mode, one byte; and for each store, the number
+//! that all its replicas have confirmed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,6 +23,7 @@ use crate::feed_record::{
     put_bytes, put_label, put_map, put_position, put_varints, take_bytes, take_label, take_limits, take_map,
     take_position, take_u32, take_word,
 };
+use crate::history_record::take_mode;
 use crate::pointer::CommitNumber;
 
 const STORE: u8 = 0;
@@ -83,6 +87,25 @@ impl Feeds {
             }
         }
         Ok(Feeds(Arc::new(feeds)))
+    }
+
+    pub(crate) fn encode_history(&self, out: &mut Vec<u8>) {
+        for (_, feed) in self.iter() {
+            out.push(feed.history as u8);
+            for store in feed.holders.values().filter(|holder| holder.is_store()) {
+                put_varint(out, store.replicated.0);
+            }
+        }
+    }
+
+    pub(crate) fn decode_history(&mut self, rest: &mut &[u8]) -> Result<(), EventError> {
+        for feed in Arc::make_mut(&mut self.0).values_mut().map(Arc::make_mut) {
+            feed.history = take_mode(rest)?;
+            for store in feed.holders.values_mut().filter(|holder| holder.is_store()) {
+                store.replicated = CommitNumber(take_varint(rest)?);
+            }
+        }
+        Ok(())
     }
 }
 

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
+use super::recorder::Recorder;
 use super::{ApplyError, Published};
 use crate::encoding::{EventError, put_varint, take_varint};
 use crate::event::take_pointer;
 use crate::feed::{FeedError, FeedId, FeedReply, PIECES_MAX};
 use crate::feed_record::{FeedChange, FeedRecord, HolderChange, LoggedEntry, put_bytes, take_bytes, take_word};
 use crate::feeds::{Feeds, ForkPoint, Head, piece_size};
+use crate::history_record::HistoryRecord;
 use crate::pointer::{CommitNumber, WritePointer};
 
 /// Counters of the records that a state has applied since it was loaded.
@@ -24,7 +26,7 @@ pub struct FeedCounts {
     pub releases: u64,
     /// Consumers that were dropped.
     pub dropped_consumers: u64,
-    /// Releases that were refused because replicas were absent. Most are never logged, so the leader counts them.
+    /// Releases that not all replicas had confirmed. Those that are refused are never logged, so the leader counts them.
     pub unconfirmed_releases: u64,
 }
 
@@ -36,6 +38,8 @@ pub(crate) struct FeedState {
     /// The commit time of the group that is being applied.
     at_ms: u64,
     was_used: bool,
+    was_history_used: bool,
+    pub(super) recorder: Recorder,
     counts: FeedCounts,
     answers: Option<Vec<Result<FeedReply, FeedError>>>,
     /// The state before a member's doubtful records.
@@ -98,9 +102,13 @@ impl FeedState {
             }
             feed.staged_size -= earlier.size();
             let head = Head { csn: CommitNumber(csn), tx, at_ms: self.at_ms, label, index: staged, count: staged + 1 };
+            let after = feed.last();
             for (piece, index) in earlier.pieces.into_iter().zip(0..) {
-                feed.push(Head { index, ..head }, Arc::unwrap_or_clone(piece).into());
+                let head = Head { index, ..head };
+                self.recorder.push(id, after, &head, &piece);
+                feed.push(head, Arc::unwrap_or_clone(piece).into());
             }
+            self.recorder.push(id, after, &head, bytes);
             feed.push(head, bytes.into());
         }
         self.counts.entries += entries.len() as u64;
@@ -112,13 +120,22 @@ impl FeedState {
     fn change(&mut self, feed: FeedId, change: &FeedChange, csn: CommitNumber) {
         let answer = self.feeds.apply(feed, change, csn);
         match change {
-            FeedChange::Remove => self.staged.retain(|_, staged| staged.feed != feed),
+            FeedChange::Remove => {
+                self.staged.retain(|_, staged| staged.feed != feed);
+                self.recorder.remove(feed);
+            }
             FeedChange::Holder(_, HolderChange::Release { .. }) => self.counts.releases += u64::from(answer.is_ok()),
             _ => {}
         }
         if let Some(answers) = &mut self.answers {
             answers.push(answer);
         }
+    }
+
+    /// Reads the end of an image whose feeds rely on their histories.
+    pub(crate) fn decode_history(&mut self, rest: &mut &[u8]) -> Result<(), EventError> {
+        self.was_history_used = true;
+        self.feeds.decode_history(rest)
     }
 
     /// The feeds, and then a list of the transactions with staged pieces: pointer, feed and list of pieces.
@@ -154,6 +171,18 @@ impl Published {
     /// Whether its image, or a record that it has applied since, needs a release that knows feeds.
     pub fn has_used_feeds(&self) -> bool {
         self.feeds.was_used
+    }
+
+    /// Whether its image, or a record that it has applied since, needs a release that knows the histories of feeds.
+    pub fn has_used_history(&self) -> bool {
+        self.feeds.was_history_used
+    }
+
+    /// Applies a record about the history of a feed.
+    pub fn apply_history_record(&mut self, record: &HistoryRecord) {
+        self.feeds.was_used = true;
+        self.feeds.was_history_used = true;
+        self.feeds.counts.dropped_consumers += self.feeds.feeds.apply_history(record);
     }
 
     /// Counters of feeds.

@@ -9,6 +9,7 @@ use super::{Applied, ApplyError, Published};
 use crate::bulk::Decided;
 use crate::event::{Event, EventError, EventKind, IdBytes, PointerContext};
 use crate::feed_record::FeedRecord;
+use crate::history_record::HistoryRecord;
 use crate::open_set::WORD_POINTERS;
 use crate::outcomes::ABORTED;
 use crate::pointer::WritePointer;
@@ -126,6 +127,10 @@ impl Published {
     ) -> Result<Applied, E> {
         if FeedRecord::has_kind(kind) {
             return self.apply_feed_record(&FeedRecord::decode(kind, payload)?).map(|()| Applied::Nothing);
+        }
+        if HistoryRecord::has_kind(kind) {
+            self.apply_history_record(&HistoryRecord::decode(kind, payload)?);
+            return Ok(Applied::Nothing);
         }
         let event = match SliceRecord::has_kind(kind) {
             true => SliceRecord::decode(kind, payload)?.published_event(),

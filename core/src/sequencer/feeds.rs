@@ -21,6 +21,7 @@ use crate::conflict::Scratch;
 use crate::feed::{FeedError, FeedId, FeedLimit, FeedWrites, PIECE_BYTES_MAX, PIECES_MAX};
 use crate::feed_record::{ENTRY_FIELDS_BYTES_MAX, EncodedRecord, FeedChange, FeedRecord, LoggedEntry};
 use crate::feeds::{Feed, Usage, check_limit, check_new_feed, check_remap, piece_size};
+use crate::history_record::HistoryRecord;
 use crate::pointer::{SequencerTime, WritePointer};
 use crate::published::Published;
 use crate::ring::Ticket;
@@ -345,6 +346,16 @@ impl Publisher {
             _ => {}
         }
         Ok(slot.fill_with(Decided::of_feed(Box::new(FeedRecord::Change { feed, change }.encode()))))
+    }
+
+    /// Logs a decision about the history of a feed. Nothing answers it.
+    ///
+    /// # Errors
+    /// If the ring is full.
+    pub fn change_history(&mut self, record: &HistoryRecord) -> Result<Ticket, Full> {
+        let sequencer = self.sequencer();
+        let _in_order = sequencer.ledger();
+        Ok(sequencer.ring.reserve()?.fill_with(Decided::of_feed(Box::new(record.encode()))))
     }
 
     /// Gives back the space that the events below the ticket `published_to` have freed. Their ends must be forgotten.

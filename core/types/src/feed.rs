@@ -1,12 +1,15 @@
 //! Feeds: the writes that commits carry, kept in commit order until every holder has released them.
 //!
-//! A feed has an *entry* for each commit that names it. Its *tail* is the entries that are still kept. The sequencer does not
-//! decode an entry's bytes.
+//! A feed has an *entry* for each commit that names it. Its *tail* is the recent entries, which are in memory on every member. Its
+//! *history* is the older ones on disk. The sequencer does not decode an entry's bytes.
+
+mod history;
 
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+pub use self::history::{HistoryInfo, HistoryMode, StoreHistory};
 use crate::pointer::{CommitNumber, WritePointer};
 use crate::store::StoreName;
 use crate::transaction::{CommitError, Full};
@@ -158,7 +161,7 @@ pub struct Follow {
 pub struct FeedPage {
     /// The current timeline, to which the numbers belong.
     pub timeline: Timeline,
-    /// The tail has every entry after this one. 0 if none was dropped.
+    /// History and tail together have every entry after this one. 0 if none was dropped.
     pub start: CommitNumber,
     /// The feed's newest entry; 0 if it never had one.
     pub last: CommitNumber,
@@ -182,12 +185,13 @@ pub struct HolderLimits {
 pub enum HolderKind {
     /// A store, which is never dropped. When the tail is full, commits with writes wait for it.
     Store {
-        /// The number of its replicas, all of which must confirm a release. Only an operator lowers it.
+        /// The number of its replicas. It falls only when an operator lowers it, or when the history passes the absent ones. All
+        /// must confirm a release, unless the feed's [mode](HistoryMode) is `On`.
         replicas: u32,
     },
     /// A consumer, which never delays a commit.
     Consumer(HolderLimits),
-    /// A consumer that has exceeded its limits, or whose space other writes needed. It holds nothing.
+    /// A consumer that has exceeded its limits, or whose entries neither tail nor history keeps. It holds nothing.
     Dropped,
 }
 
@@ -200,7 +204,7 @@ pub struct HolderInfo {
     pub kind: HolderKind,
     /// It has released the entries up to this number.
     pub released: CommitNumber,
-    /// The size of the entries that it holds.
+    /// The size of the entries that it holds. For those in the history it is an estimate, and so is their time.
     pub bytes: u64,
     /// The time of the oldest one, in ms since the Unix epoch; 0 if it holds none.
     pub oldest_ms: u64,
@@ -215,7 +219,7 @@ pub struct FeedInfo {
     pub feed: FeedId,
     /// Its current timeline.
     pub timeline: Timeline,
-    /// As [`FeedPage::start`].
+    /// The tail has every entry after this one. The [history](HistoryInfo::start) may reach further back.
     pub start: CommitNumber,
     /// As [`FeedPage::last`].
     pub last: CommitNumber,
@@ -351,6 +355,18 @@ pub enum FeedRequest {
     },
     /// Replaces a feed's map and its stores. Needs the admin role.
     Remap(FeedId, Box<Remap>),
+    /// Describes a feed's history. Answered with [`FeedReply::History`].
+    History(FeedId),
+    /// Reports that a store has fallen back behind what it had released, and how far its repair has come. For the next minute the
+    /// history then keeps the entries after that position beyond its limits. Answered with [`FeedReply::Held`], and not logged.
+    Repair {
+        /// The feed.
+        feed: FeedId,
+        /// The store.
+        holder: StoreName,
+        /// The lowest position of its partitions.
+        at: FeedPosition,
+    },
 }
 
 /// The reply to a [`FeedRequest`].
@@ -365,6 +381,8 @@ pub enum FeedReply {
     Page(FeedPage),
     /// The position that the holder has released.
     Held(FeedPosition),
+    /// The history of a feed.
+    History(HistoryInfo),
 }
 
 /// Why a request about a feed was refused. It changed nothing, except that a release records more replicas, and
@@ -383,18 +401,18 @@ pub enum FeedError {
     WrongKind(StoreName),
     /// The consumer exceeded its limits.
     #[error(
-        "holder {holder} was dropped, so it neither keeps entries nor tells of a restore; the tail now starts after {start}"
+        "holder {holder} was dropped, so it neither keeps entries nor tells of a restore; the feed now starts after {start}"
     )]
     Dropped {
         /// The consumer.
         holder: StoreName,
-        /// The start of the tail.
+        /// The start of the history, or of the tail if there is no history.
         start: FeedPosition,
     },
     /// Entries after the position are gone.
-    #[error("the position is before the tail of the feed, which starts after {start}")]
+    #[error("the position is before the tail and the history of the feed, which start after {start}")]
     BeforeTail {
-        /// The start of the tail.
+        /// The start of the history, or of the tail if there is no history.
         start: FeedPosition,
     },
     /// The position is beyond the last commit.
@@ -468,7 +486,7 @@ pub enum FeedError {
         index: u32,
     },
     /// A size or a count is over its limit.
-    #[error("{what} is {value}, over the limit of {max}")]
+    #[error("{what} is {value}, over the limit of {max}{}", what.remedy())]
     OverLimit {
         /// What was counted.
         what: FeedLimit,
@@ -521,4 +539,16 @@ pub enum FeedLimit {
     /// [`MAP_BYTES_MAX`].
     #[error("the size of the map")]
     MapBytes = 9,
+}
+
+impl FeedLimit {
+    /// The end of the error message, for a limit whose way out is not obvious.
+    fn remedy(self) -> &'static str {
+        match self {
+            FeedLimit::Holders => {
+                ": remove the consumers that are no longer used. Dropped ones count too, and `seriatim feed ls` lists them all"
+            }
+            _ => "",
+        }
+    }
 }

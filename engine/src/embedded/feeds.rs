@@ -2,9 +2,10 @@
 //!
 //! The log writer keeps its lock while it waits for the disk, so follows do not take it. They read a [`View`], a clone of the
 //! published feeds that the writer replaces after each group, before it releases that group's tickets. A follow checks and sleeps
-//! under the view's mutex, so it misses no wake-up, and copies its entries outside it.
+//! under the view's mutex, so it misses no wake-up, and copies its entries outside it. The history has got all entries before a
+//! view's tails by the time that view is shared.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use seriatim_core::feed::{FeedError, FeedReply, FeedRequest, FeedWrites, Follow};
@@ -13,6 +14,7 @@ use seriatim_core::{CommitNumber, Feeds, LimitsError, Published, Scratch, Submis
 use super::{Embedded, EmbeddedError, SLEEP_MAX, Shared};
 use crate::decide::not_in_progress;
 use crate::failure::Failure;
+use crate::history::{SharedHistory, locate};
 use crate::options::FeedSettings;
 
 /// The feeds as of a commit.
@@ -23,14 +25,18 @@ struct View {
 }
 
 /// The newest view, and the follows that wait for the next.
-#[derive(Default)]
 pub(super) struct SharedFeeds {
     /// With the number of sleeping follows.
     newest: Mutex<(View, usize)>,
     replaced: Condvar,
+    history: Option<Arc<SharedHistory>>,
 }
 
 impl SharedFeeds {
+    pub(super) fn new(history: Option<Arc<SharedHistory>>) -> SharedFeeds {
+        SharedFeeds { newest: Mutex::default(), replaced: Condvar::new(), history }
+    }
+
     /// Takes a new view, unless there has never been a feed. That copies nothing.
     #[inline]
     pub(super) fn update(&self, published: &Published) {
@@ -76,7 +82,8 @@ impl Shared {
                 }
             };
             if let Some(view) = view {
-                return view.feeds.follow(follow, view.csn).map(FeedReply::Page).map_err(EmbeddedError::Refused);
+                let located = locate(self.feeds.history.as_ref(), &view.feeds, follow, view.csn);
+                return located.answer().map(FeedReply::Page).map_err(EmbeddedError::Refused);
             }
             // After a failure of the log no view will come.
             self.try_lock_writer().map_or(Ok(()), |writer| writer.check())?;
@@ -130,7 +137,7 @@ impl Embedded {
         .map_err(EmbeddedError::Refused)
     }
 
-    /// Sets the limits of feeds. They are not stored; a consumer keeps those that it was registered with.
+    /// Sets the limits of feeds. Only those of the history are stored; a consumer keeps those that it was registered with.
     ///
     /// # Errors
     /// If a size is out of range, or the log failed.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use seriatim_core::feed::{FeedError, FeedId, FeedInfo, FeedLimit, FeedReply, FeedRequest, FeedWrites, Follow};
-use seriatim_core::feed::{HolderKind, HolderLimits, Release, TailCause};
+use seriatim_core::feed::{FeedPosition, HistoryInfo, HistoryMode, HolderKind, HolderLimits, Release, TailCause};
 use seriatim_core::{
     FeedChange, FeedCounts, Feeds, Full, HolderChange, LimitsError, Published, StoreName, WritePointer,
 };
@@ -17,6 +17,7 @@ use seriatim_wal::Storage;
 use super::GroupCommit;
 use crate::clock::Now;
 use crate::decide::{Answer, Due, committed, not_in_progress, refusal_of_feed};
+use crate::history::{HistoryRead, Located, locate};
 use crate::options::FeedSettings;
 
 /// The part of the largest record that is left for the framing of a replicated group.
@@ -61,11 +62,15 @@ pub struct FeedStatus {
     pub used_bytes: u64,
     /// What mainly fills it.
     pub cause: Option<TailCause>,
-    /// The stores whose last release was refused.
+    /// The stores whose last release not all replicas have confirmed.
     pub absent: Vec<AbsentReplicas>,
+    /// Its history.
+    pub history: HistoryInfo,
+    /// The stores that have a replica which is behind by half of the history, or more.
+    pub replicas_at_risk: Vec<StoreName>,
 }
 
-/// A store whose releases are refused, because too few replicas confirm them.
+/// A store whose releases too few replicas confirm.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AbsentReplicas {
     /// The store.
@@ -74,7 +79,7 @@ pub struct AbsentReplicas {
     pub confirmed: u32,
     /// The recorded number.
     pub replicas: u32,
-    /// The first refusal since a release passed, in ms since the Unix epoch.
+    /// The first such release since a confirmed one, in ms since the Unix epoch.
     pub since_ms: u64,
 }
 
@@ -105,6 +110,12 @@ impl FeedRequests {
                 place.get_or_init(|| with_limit(answer, published.feeds(), settings));
             }
         }
+    }
+
+    /// The replicas that confirmed a store's last release, if some did not. Otherwise 0, from which the next release raises the
+    /// recorded number.
+    pub fn confirming_replicas(&self, feed: FeedId, store: &StoreName) -> u32 {
+        self.absent.get(&(feed, store.clone())).map_or(0, |absent| absent.confirmed)
     }
 
     /// Adds the absent replicas, which the published state does not know.
@@ -174,6 +185,7 @@ impl<S: Storage> GroupCommit<S> {
     pub fn set_feed_settings(&mut self, settings: FeedSettings) -> Result<(), LimitsError> {
         settings.check()?;
         self.settings.feeds = settings;
+        self.history.set_settings(settings.history, &mut self.published);
         self.pass_feed_limits();
         Ok(())
     }
@@ -199,7 +211,22 @@ impl<S: Storage> GroupCommit<S> {
         self.published.feeds().is_due(follow, self.published.csn())
     }
 
-    /// Decides a request about feeds. A follow is answered at once, whether it is [due](Self::is_follow_due) or not.
+    /// The answer to a follow, whether it is [due](Self::is_follow_due) or not.
+    ///
+    /// # Errors
+    /// The read that gives the answer, if that is in the history.
+    pub fn follow_from_memory(&self, follow: &Follow) -> Result<Reply, Box<HistoryRead>> {
+        match self.locate(follow) {
+            Located::Answered(answer) => Ok(answer.map(FeedReply::Page)),
+            Located::InHistory(read) => Err(Box::new(read)),
+        }
+    }
+
+    fn locate(&self, follow: &Follow) -> Located {
+        locate(self.history.shared(), self.published.feeds(), follow, self.published.csn())
+    }
+
+    /// Decides a request about feeds. A follow is answered at once, even if that means waiting for the disk.
     pub fn feed(&mut self, request: FeedRequest, now: Now) -> Due<FeedAnswer> {
         self.decide_feed(request, now).unwrap_or_else(|error| refusal_of_feed(self, error).map(known_error))
     }
@@ -214,16 +241,27 @@ impl<S: Storage> GroupCommit<S> {
             }
             FeedRequest::List(feed) => {
                 let list = feeds.list(feed, self.settings.feeds.tail_bytes_max).into_iter();
-                return known(Ok(FeedReply::Feeds(list.map(|info| self.run.feeds.with_absent(info)).collect())));
+                return known(Ok(FeedReply::Feeds(list.map(|info| self.with_local_state(info)).collect())));
             }
-            FeedRequest::Follow(follow) => return known(feeds.follow(&follow, csn).map(FeedReply::Page)),
+            FeedRequest::Follow(follow) => return known(self.locate(&follow).answer().map(FeedReply::Page)),
+            FeedRequest::History(feed) => {
+                let info = feeds.list(Some(feed), 0).pop().ok_or(FeedError::UnknownFeed(feed));
+                return known(info.map(|info| FeedReply::History(self.history_info(&info))));
+            }
+            FeedRequest::Repair { feed, holder, at } => return known(self.note_repair(feed, holder, at, now)),
             FeedRequest::Stage { tx, feed, index, bytes } => {
                 return self.stage(tx, &FeedWrites { feed, staged: index, bytes: &bytes }, now);
             }
             FeedRequest::Create { feed, stores } => (feed, FeedChange::Create(stores)),
             FeedRequest::Remove(feed) => (feed, FeedChange::Remove),
             FeedRequest::Hold { feed, holder, from, limits } => {
-                let limits = consumer_limits(limits, self.settings.feeds.consumer)?;
+                let limits = match self.history_mode() {
+                    HistoryMode::Off => consumer_limits(limits, self.settings.feeds.consumer.without_history())?,
+                    _ => consumer_limits(limits, self.settings.feeds.consumer)?,
+                };
+                if let Some(start) = from.and_then(|from| self.start_beyond_new_holder(feed, &holder, from)) {
+                    return known(Err(FeedError::BeforeTail { start }));
+                }
                 (feed, FeedChange::Holder(holder, HolderChange::Hold { from, limits }))
             }
             FeedRequest::Release(Release { feed, holder, to, replicas, confirmed, map }) => {
@@ -237,12 +275,41 @@ impl<S: Storage> GroupCommit<S> {
             _ => return Err(FeedError::Unsupported),
         };
         self.run.feeds.note(&self.published, feed, &change, now);
+        // The change is judged by the feed's mode at its place in the log.
+        let is_mode_published = self.published.feeds().history_mode(feed).is_none() || self.log_history_mode(feed);
+        let feeds = self.published.feeds();
         if self.run.feeds.unpublished.is_empty()
+            && is_mode_published
             && let Some(reply) = feeds.answer_if_unchanged(feed, &change, csn)
         {
-            return known(with_limit(reply, feeds, &self.settings.feeds));
+            return known(match with_limit(reply, feeds, &self.settings.feeds) {
+                Err(FeedError::Dropped { holder, start }) => {
+                    Err(FeedError::Dropped { holder, start: self.earliest_position(feed, start) })
+                }
+                reply => reply,
+            });
         }
-        self.log_change(feed, change)
+        let is_creation = matches!(change, FeedChange::Create(_));
+        let due = self.log_change(feed, change)?;
+        if is_creation {
+            self.log_history_mode(feed);
+        }
+        Ok(due)
+    }
+
+    /// The start of a feed, if a consumer that has no live holder asks for a position before it. Replay knows only the tail, and
+    /// accepts any position in a feed that relies on its history.
+    fn start_beyond_new_holder(&self, feed: FeedId, name: &StoreName, from: FeedPosition) -> Option<FeedPosition> {
+        let feeds = self.published.feeds();
+        let (after, info) = (feeds.resolve(feed, from, self.published.csn()).ok()?, feeds.list(Some(feed), 0).pop()?);
+        let is_live = info.holders.iter().any(|holder| holder.name == *name && holder.kind != HolderKind::Dropped);
+        let start = self.earliest_position(feed, FeedPosition { timeline: info.timeline, csn: info.start });
+        (!is_live && after < start.csn && self.history_mode() != HistoryMode::Off).then_some(start)
+    }
+
+    /// Adds what only this sequencer knows to the published description of a feed.
+    fn with_local_state(&self, info: FeedInfo) -> FeedInfo {
+        self.with_history(self.run.feeds.with_absent(info))
     }
 
     fn log_change(&mut self, feed: FeedId, change: FeedChange) -> Result<Due<FeedAnswer>, FeedError> {
@@ -282,7 +349,8 @@ impl<S: Storage> GroupCommit<S> {
         let status = |(info, (used_bytes, cause)): (FeedInfo, _)| {
             let absent = self.run.feeds.absent.iter().filter(|((feed, _), _)| *feed == info.feed);
             let absent = absent.map(|(_, absent)| absent.clone()).collect();
-            FeedStatus { info: self.run.feeds.with_absent(info), used_bytes, cause, absent }
+            let (history, replicas_at_risk) = (self.history_info(&info), self.stores_with_replicas_at_risk(&info));
+            FeedStatus { info: self.with_local_state(info), used_bytes, cause, absent, history, replicas_at_risk }
         };
         feeds.list(None, bytes_max).into_iter().zip(feeds.fills(bytes_max)).map(status).collect()
     }

@@ -5,10 +5,11 @@
 //! it logs a start mark like any server that starts, and serves only after that mark is committed.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use seriatim_core::event::Event;
 use seriatim_core::{Limits, Published, RecoveredConflicts, Sequencer};
-use seriatim_quorum::raft::{LARGE_STATE_BYTES, Raft};
+use seriatim_quorum::raft::{LARGE_STATE_BYTES, MemberId, Raft};
 use seriatim_quorum::{Outcome, QuorumCommit, ReplicatedLog};
 use seriatim_wal::Storage;
 
@@ -17,6 +18,7 @@ use super::{GroupCommit, RunState};
 use crate::append_guard::AppendGuard;
 use crate::clock::Now;
 use crate::failure::Failure;
+use crate::history::Transfers;
 use crate::options::Options;
 use crate::replay::apply_group;
 use crate::run::{Run, StartMark, idle, idle_limits, stamp};
@@ -59,6 +61,7 @@ impl<S: Storage> GroupCommit<S> {
             let group = shared.group();
             bytes += group.header().payload_bytes as usize;
             apply_group(&mut self.published, &group, |_| ()).map_err(|(_, error)| Failure::Replay(error))?;
+            self.history.take_from(&mut self.published);
             if let Some(conflicts) = &mut self.run.following {
                 self.run.unindexed.push(shared, &self.published, conflicts).map_err(Failure::Replay)?;
             }
@@ -90,7 +93,11 @@ impl<S: Storage> GroupCommit<S> {
     /// Installs an image from another member, which replaces a committed prefix of the log.
     fn take_state(&mut self, image: &[u8], options: &Options) -> Result<(), Failure> {
         let state = seriatim_quorum::raft::state_of(image).map_err(|_| Failure::Image)?;
+        // The history stays whole if the tails of the image reach back to its end.
+        self.history.take_all_from(&mut self.published);
         self.published = Published::load_image(state, options.outcomes_max).map_err(|_| Failure::Image)?;
+        self.history.attach(&mut self.published);
+        self.history.take_all_from(&mut self.published);
         if let Some(conflicts) = &mut self.run.following {
             self.run.unindexed = Default::default();
             conflicts.raise_floor(self.published.csn());
@@ -111,6 +118,29 @@ impl<S: Storage> GroupCommit<S> {
             let state = self.published.save_image();
             self.member_mut().offer_state(&state);
         }
+    }
+
+    /// Takes a message of another member, for the history or else for Raft.
+    pub fn receive(&mut self, from: MemberId, message: &[u8], now: Duration) {
+        if !Transfers::takes(message) {
+            self.member_mut().receive(from, message, now);
+        } else if let Some(history) = self.history.shared() {
+            self.transfers.receive(history, from, message, now);
+        }
+    }
+
+    /// The messages with which members fill each other's histories. `knows_them` tells which members may get any.
+    #[inline]
+    pub fn history_messages(
+        &mut self,
+        knows_them: impl Fn(MemberId) -> bool,
+        now: Duration,
+    ) -> Vec<(MemberId, Vec<u8>)> {
+        let Some(history) = self.history.shared().filter(|_| self.transfers.is_due(now)) else { return Vec::new() };
+        let member = self.member();
+        let others = member.members().iter().map(|other| other.id).filter(|id| *id != member.id());
+        let sources: Vec<_> = others.filter(|id| knows_them(*id)).collect();
+        self.transfers.advance(history, self.published.feeds(), &sources, now)
     }
 
     /// Proposes the start mark of this newly elected member. `None` if the quorum accepts no group now.

@@ -44,6 +44,7 @@ impl<S: Storage> GroupCommit<S> {
         if self.is_following() || self.has_stopped() {
             return;
         }
+        self.history.inject(on, &mut self.published);
         if on.window_fixed {
             self.tally.note_sync(Duration::ZERO);
         }

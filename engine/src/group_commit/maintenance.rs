@@ -19,6 +19,7 @@ pub(super) const EXPIRIES_PER_TURN: usize = 2_048;
 impl<S: Storage> GroupCommit<S> {
     /// Renews the pointer window and expires transactions. Cheap; called in every turn.
     pub fn maintain(&mut self, now: Now) {
+        self.maintain_history(now);
         if self.is_following() || self.has_stopped() {
             return;
         }

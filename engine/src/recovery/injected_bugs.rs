@@ -7,6 +7,7 @@ use seriatim_wal::{Recovered, Storage};
 use super::{Ready, Replayed, conflict_floor, index_commits_after, open, recover, replay};
 use crate::clock::{Clock, Times};
 use crate::failure::StartError;
+use crate::history::History;
 use crate::options::Options;
 use crate::run::StartMark;
 use crate::testing::{BugFlags, Bugs};
@@ -22,8 +23,9 @@ pub fn recover_with_bugs<S: Storage>(
     if !(on.history_forgotten || on.image_without_floor || on.unaccounted_visible || on.window_reused) {
         return recover(storage, options, clock, bugs.shadow_replay);
     }
-    let mut opened =
-        open(storage, options, clock, bugs.shadow_replay, &|log| replay_with_bugs(log, options, clock, on))?;
+    let mut opened = open(storage, options, clock, bugs.shadow_replay, &|log, history| {
+        replay_with_bugs(log, history, options, clock, on)
+    })?;
     #[cfg(feature = "cluster")]
     if super::member::is_member(&opened.replayed, options)? {
         return super::member::start_as_follower(opened, options, clock);
@@ -45,11 +47,12 @@ pub fn recover_with_bugs<S: Storage>(
 /// Replays the log, then replaces the conflict index with one that lacks its floor or its commits.
 fn replay_with_bugs(
     log: &Recovered,
+    history: &History,
     options: &Options,
     clock: &impl Clock,
     on: &BugFlags,
 ) -> Result<Replayed, StartError> {
-    let mut replayed = replay(log, options, clock, |_| ())?;
+    let mut replayed = replay(log, history, options, clock, |_| ())?;
     let floor = conflict_floor(&replayed.published, CommitNumber(replayed.report.image.unwrap_or(0)));
     replayed.conflicts =
         RecoveredConflicts::new(&options.limits, if on.image_without_floor { CommitNumber(0) } else { floor });

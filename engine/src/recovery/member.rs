@@ -9,6 +9,7 @@ use super::exclusion::{abandon_future, start_timelines};
 use super::{Opened, Ready, Replayed, memory_check};
 use crate::clock::{Clock, SystemClock, Times};
 use crate::failure::{Failure, StartError};
+use crate::history::History;
 use crate::options::{ClusterStart, Options};
 use crate::replay::{apply_group, replay_error};
 use crate::run::idle;
@@ -72,7 +73,7 @@ pub(super) fn start_as_follower<S: Storage>(
     clock: &impl Clock,
 ) -> Result<Ready<S>, StartError> {
     memory_check::check_tables(&options.limits)?;
-    let Opened { mut log, replayed, store, shadow_replay, .. } = opened;
+    let Opened { mut history, mut log, replayed, store, shadow_replay, .. } = opened;
     let Replayed { mut published, conflicts, report, raft_state } = replayed;
     let cluster = options.cluster.as_ref().ok_or(StartError::IsMember)?;
     let raft_state = match raft_state.member()? {
@@ -86,6 +87,7 @@ pub(super) fn start_as_follower<S: Storage>(
                 ClusterStart::Joiner | ClusterStart::None => Members::default(),
                 ClusterStart::Founder => Members::founder(Member { id, peers, clients, rack, votes: true }),
             };
+            history.sync(&mut published);
             Raft::found(&mut log, id, members, &published.save_image())?
         }
     };
@@ -99,7 +101,7 @@ pub(super) fn start_as_follower<S: Storage>(
     )?;
     let run = idle(&mut published, conflicts);
     let log = Quorum::Raft(Box::new(raft));
-    Ok(Ready { run, published, log, times: Some(times), store, shadow_replay, report })
+    Ok(Ready { history, run, published, log, times: Some(times), store, shadow_replay, report })
 }
 
 /// The state with which [`force_new`] lets a member continue alone.
@@ -138,6 +140,11 @@ pub fn force_new<S: Storage>(
     let member = raft_state.member()?.ok_or(StartError::NoMember)?;
     let store = recovered.store;
     drop(recovered);
+    let mut history = History::open(log.storage().history());
+    history.attach(&mut published);
+    // The history is cut back to the image only once the operator has confirmed.
+    let of_image = published.clone();
+    published.record_all_from_now();
     let mut committed = published.csn().0;
     raft_state.replay::<StartError>(store, Reach::Committed, |group| {
         committed = group.stamp().commits;
@@ -163,6 +170,8 @@ pub fn force_new<S: Storage>(
     for event in events {
         published.apply(&event).map_err(|error| Failure::Replay(error.into()))?;
     }
+    history.cut_to(&of_image);
+    history.sync(&mut published);
     Raft::force_new(&mut log, &replayed, &published.save_image())?;
     Ok(Some(survivor))
 }

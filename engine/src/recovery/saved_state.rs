@@ -9,6 +9,7 @@ use seriatim_wire::SequencerId;
 use super::replay;
 use crate::clock::SystemClock;
 use crate::failure::StartError;
+use crate::history::History;
 use crate::options::Options;
 
 /// A published state.
@@ -63,7 +64,7 @@ impl SavedState {
         // No commit is decided here, so the smallest conflict index will do.
         let limits = Limits { conflict_index_bytes: 64, winners: 1, ..Limits::default() };
         let options = Options { limits, ..Options::default() };
-        let replayed = replay(recovered, &options, &SystemClock::default(), &mut each)?;
+        let replayed = replay(recovered, &History::default(), &options, &SystemClock::default(), &mut each)?;
         let published = replayed.published;
         #[cfg(feature = "cluster")]
         let published = super::member::replay_entries(published, &replayed.raft_state, recovered.store, each)?;

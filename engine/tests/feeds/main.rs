@@ -1,6 +1,7 @@
 //! Feeds through the group commit, whose groups the tests publish by hand, and through the embedded sequencer.
 
 mod embedded;
+mod history;
 mod model;
 mod recovery;
 mod requests;

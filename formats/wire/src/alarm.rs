@@ -174,11 +174,12 @@ impl AlarmInfo {
         next_step: AlarmInfo::TAIL_FULL.next_step,
     };
 
-    /// The releases of a store have been refused for more than 10 s, because too few of its replicas confirm them.
+    /// A replica of a store is behind by half of the feed's history. Where replicas may not rely on a history: the store's releases
+    /// have been refused for more than 10 s.
     pub const REPLICAS_ABSENT: AlarmInfo = AlarmInfo {
         bit: 16,
         name: "replicas_absent",
-        what: "replicas of a store are absent: the tail of its feed grows until all confirm",
+        what: "replicas of a store are absent or far behind",
         next_step: "start them; if one is gone for good, use `seriatim feed set-replicas`",
     };
 
@@ -190,12 +191,37 @@ impl AlarmInfo {
         next_step: "`seriatim feed ls` names it: start it from a new copy, or use `seriatim feed remove-consumer`",
     };
 
+    /// The history of a feed has passed a replica within the last hour.
+    pub const REPLICA_GIVEN_UP: AlarmInfo = AlarmInfo {
+        bit: 20,
+        name: "replica_given_up",
+        what: "the history of a feed has passed a replica of a store: if it is promoted before it has caught up, it is refused",
+        next_step: "if the replica still exists, let it catch up or rebuild it; `seriatim feed ls` names the store",
+    };
+
+    /// A file of the history was found damaged within the last hour, or the files cannot be written.
+    pub const HISTORY_DAMAGED: AlarmInfo = AlarmInfo {
+        bit: 21,
+        name: "history_damaged",
+        what: "the history of a feed is damaged or cannot be written: it reaches back less far",
+        next_step: "the server's log names the file: check its disk, and take a new backup of the tables",
+    };
+
+    /// This server's history lacks entries that a holder may need, or has given way to a full disk within the last hour.
+    pub const HISTORY_INCOMPLETE: AlarmInfo = AlarmInfo {
+        bit: 22,
+        name: "history_incomplete",
+        what: "this server's history of a feed is shorter than a consumer or a replica needs, or than its disk allows",
+        next_step: "free disk space; a member fetches what it lacks by itself, so remove no other member meanwhile",
+    };
+
     /// Every alarm, the most urgent first.
     pub fn all() -> impl Iterator<Item = AlarmInfo> {
         [AlarmInfo::DISK_FAILING, AlarmInfo::DISK_STALLED, AlarmInfo::REPLICATION_STALLED]
             .into_iter()
             .chain(Alarm::ALL.map(AlarmInfo::from))
             .chain([AlarmInfo::TAIL_FULL, AlarmInfo::TAIL_HALF_FULL, AlarmInfo::REPLICAS_ABSENT])
+            .chain([AlarmInfo::REPLICA_GIVEN_UP, AlarmInfo::HISTORY_DAMAGED, AlarmInfo::HISTORY_INCOMPLETE])
             .chain([AlarmInfo::CONSUMER_DROPPED, AlarmInfo::TEPHRA_INVALID_LIST])
             .chain([AlarmInfo::STORE_NOT_CLEANED, AlarmInfo::CLEANING_HELD_BACK, AlarmInfo::INVALID_PILE_UP])
     }

@@ -153,6 +153,8 @@ impl Features {
     pub const FEEDS: Features = Features(32);
     /// The server is a table server: it answers the operations of [`tables`](crate::tables), and not those of a sequencer.
     pub const TABLES: Features = Features(64);
+    /// The server answers the requests about the history of a feed.
+    pub const HISTORY: Features = Features(128);
     /// All that a sequencer has.
     pub const ALL: Features = Features(
         Features::CHAINED_BEGIN.0
@@ -160,7 +162,8 @@ impl Features {
             | Features::BOOKMARKS.0
             | Features::REGISTERED_BEGIN.0
             | Features::PRIORITY.0
-            | Features::FEEDS.0,
+            | Features::FEEDS.0
+            | Features::HISTORY.0,
     );
 
     /// Whether all of `others` are supported.

@@ -161,12 +161,18 @@ fn feeds(out: &mut DescriptorEncoder<'_>, report: &FeedReport) -> fmt::Result {
         ("feed_entries", "Entries added to feeds", None, counts.entries),
         ("feed_written", "Bytes of those entries", Some(&Unit::Bytes), counts.bytes),
         ("feed_releases", "Releases by the holders of feeds", None, counts.releases),
-        ("feed_unconfirmed_releases", "Releases refused for absent replicas", None, counts.unconfirmed_releases),
+        (
+            "feed_unconfirmed_releases",
+            "Releases that not all replicas had confirmed",
+            None,
+            counts.unconfirmed_releases,
+        ),
         ("feed_dropped_consumers", "Consumers dropped for lagging beyond their limits", None, counts.dropped_consumers),
     ] {
         ConstCounter::new(value).encode(out.encode_descriptor(name, help, unit, MetricType::Counter)?)?;
     }
     let absent = feeds.iter().flat_map(|feed| &feed.absent).map(|store| store.replicas.saturating_sub(store.confirmed));
+    let in_repair = feeds.iter().flat_map(|feed| &feed.history.stores).filter(|store| store.repaired_to.is_some());
     for (name, help, unit, value) in [
         ("feeds", "Feeds", None, feeds.len() as u64),
         (
@@ -181,11 +187,24 @@ fn feeds(out: &mut DescriptorEncoder<'_>, report: &FeedReport) -> fmt::Result {
             None,
             absent.map(u64::from).sum(),
         ),
+        (
+            "feed_history",
+            "Size of the histories of all feeds on this server's disk",
+            Some(&Unit::Bytes),
+            feeds.iter().map(|feed| feed.history.bytes).sum(),
+        ),
+        (
+            "feed_stores_in_repair",
+            "Stores that have fallen back and are being repaired",
+            None,
+            in_repair.count() as u64,
+        ),
         ("feed_waiting_follows", "Follows that wait for an entry", None, report.waiting_follows as u64),
     ] {
         ConstGauge::new(value).encode(out.encode_descriptor(name, help, unit, MetricType::Gauge)?)?;
     }
     let fullest = feeds.iter().map(|feed| feed.used_bytes as f64 / feed.info.bytes_max as f64).fold(0.0, f64::max);
+    let shortest_ms = feeds.iter().map(|feed| feed.history.age_ms).min().unwrap_or(0);
     let lag = |of_stores: bool| {
         let holders = feeds.iter().flat_map(|feed| &feed.info.holders);
         let holders = holders.filter(|holder| matches!(holder.kind, HolderKind::Store { .. }) == of_stores);
@@ -198,6 +217,7 @@ fn feeds(out: &mut DescriptorEncoder<'_>, report: &FeedReport) -> fmt::Result {
             Unit::Other("ratio".into()),
             fullest,
         ),
+        ("feed_history_age", "How far the shortest history reaches back", Unit::Seconds, shortest_ms as f64 / 1000.0),
         ("feed_store_lag", "Age of the oldest entry that a store has not released", Unit::Seconds, lag(true)),
         ("feed_consumer_lag", "Age of the oldest entry that a consumer has not released", Unit::Seconds, lag(false)),
     ] {

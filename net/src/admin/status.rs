@@ -103,6 +103,7 @@ pub(super) fn feeds(report: &FeedReport) -> Value {
             HolderKind::Dropped => ("dropped", None),
         };
         let absent = feed.absent.iter().find(|absent| absent.holder == holder.name);
+        let store = feed.history.stores.iter().find(|store| store.name == holder.name);
         let this = Cause::Holder(holder.name.clone());
         let causes = report.causes.iter().filter(|(_, id, cause)| (*id, cause) == (feed.info.feed, &this));
         json!({
@@ -112,6 +113,8 @@ pub(super) fn feeds(report: &FeedReport) -> Value {
             "lag_ms": report.lag_ms(holder),
             "replicas": replicas,
             "absent_replicas": absent.map_or(0, |absent| absent.replicas.saturating_sub(absent.confirmed)),
+            "repaired_to": store.and_then(|store| store.repaired_to).map(|csn| csn.0),
+            "released": holder.released.0,
             "alarms": causes.map(|(alarm, ..)| alarm.name()).collect::<Vec<_>>(),
         })
     };
@@ -122,6 +125,8 @@ pub(super) fn feeds(report: &FeedReport) -> Value {
             "used_bytes": feed.used_bytes,
             "staged_bytes": feed.info.staged_bytes(),
             "bytes_max": feed.info.bytes_max,
+            "history_bytes": feed.history.bytes,
+            "history_age_ms": feed.history.age_ms,
             "holders": feed.info.holders.iter().map(|one| holder(feed, one)).collect::<Vec<_>>(),
         })
     };

@@ -247,7 +247,7 @@ impl Leadership {
 
     /// Resumes the requests that waited for Raft.
     pub fn resume<S: Storage>(&mut self, member: &mut Raft<S>, connections: &mut ConnectionTable, now: Duration) {
-        self.changes.admit_candidates(member, |id| self.messenger.replays_feeds(id));
+        self.changes.admit_candidates(member, |id| self.messenger.replays_log(id));
         self.changes.answer(member, connections, now);
         if !self.unconfirmed.is_empty() && !matches!(member.standing(), Standing::Elected) {
             connections.schedule(self.unconfirmed.drain(..));

@@ -1,6 +1,6 @@
 //! Passes messages between Raft and the transport, and keeps the transport's list of members up to date.
 
-use seriatim_core::FeedRecord;
+use seriatim_core::{FeedRecord, HistoryRecord};
 use seriatim_engine::driver::GroupCommit;
 use seriatim_engine::{Clock, Failure};
 use seriatim_quorum::Term;
@@ -18,11 +18,41 @@ pub(crate) struct Messenger {
     unknown_leader: Option<(MemberId, String)>,
     /// Servers that are not members yet, and are dialled to learn their release.
     candidates: Vec<(MemberId, String)>,
-    requires_feeds: bool,
-    /// The last term whose inherited entries were searched for records of feeds.
-    searched: Option<Term>,
+    feeds: Requirement,
+    history: Requirement,
     /// This server would found a second cluster if its directory were lost, and has not warned of that yet.
     would_found: bool,
+}
+
+/// Kinds of records that members of earlier releases cannot replay.
+#[derive(Default)]
+struct Requirement {
+    /// The log has such records, so only members that replay them are connected.
+    is_in_force: bool,
+    /// The last term whose inherited entries were searched for them.
+    searched: Option<Term>,
+}
+
+impl Requirement {
+    /// Whether it comes into force now: the state `is_using` such records, or this new leader would send one, which it has not
+    /// applied yet, to a member that cannot replay it.
+    fn begins<S: Storage>(
+        &mut self,
+        is_using: bool,
+        member: &Raft<S>,
+        replays: impl Fn(MemberId) -> Option<bool>,
+        has_kind: fn(u8) -> bool,
+    ) -> bool {
+        if self.is_in_force {
+            return false;
+        }
+        self.is_in_force = is_using
+            || (member.standing() == Standing::Elected
+                && member.members().iter().any(|other| replays(other.id) == Some(false))
+                && self.searched.replace(member.term()) != Some(member.term())
+                && member.has_undelivered(has_kind));
+        self.is_in_force
+    }
 }
 
 impl Messenger {
@@ -33,8 +63,8 @@ impl Messenger {
             known: Membership::default(),
             unknown_leader: None,
             candidates: Vec::new(),
-            requires_feeds: false,
-            searched: None,
+            feeds: Requirement::default(),
+            history: Requirement::default(),
             would_found,
         }
     }
@@ -42,6 +72,16 @@ impl Messenger {
     /// See [`Peers::replays_feeds`].
     pub fn replays_feeds(&self, member: MemberId) -> Option<bool> {
         self.peers.replays_feeds(member)
+    }
+
+    /// See [`Peers::replays_history`].
+    pub fn replays_history(&self, member: MemberId) -> Option<bool> {
+        self.peers.replays_history(member)
+    }
+
+    /// Whether a server that is to become a member can replay this cluster's feeds.
+    pub fn replays_log(&self, member: MemberId) -> Option<bool> {
+        if self.history.is_in_force { self.replays_history(member) } else { self.replays_feeds(member) }
     }
 
     /// Gives Raft the messages that have arrived, and the time.
@@ -59,26 +99,29 @@ impl Messenger {
             member.doubt_clock();
         }
         for (from, message) in inbox.drain(..) {
-            member.receive(from, &message, now);
+            group_commit.receive(from, &message, now);
         }
-        member.drive(now)?;
+        for (to, message) in group_commit.history_messages(|id| peers.replays_history(id) == Some(true), now) {
+            peers.send(to, message);
+        }
+        group_commit.member_mut().drive(now)?;
         Ok(())
-    }
-
-    /// Whether this new leader would send a feed's record, which it has not applied yet, to a member that cannot replay it.
-    fn inherits_feeds<S: Storage>(&mut self, member: &Raft<S>) -> bool {
-        member.standing() == Standing::Elected
-            && member.members().iter().any(|other| self.peers.replays_feeds(other.id) == Some(false))
-            && self.searched.replace(member.term()) != Some(member.term())
-            && member.has_undelivered(FeedRecord::has_kind)
     }
 
     /// Passes Raft's outgoing messages to the transport.
     pub fn send<S: Storage>(&mut self, group_commit: &mut GroupCommit<S>, candidates: Vec<(MemberId, String)>) {
         // Before the messages, which may hold a feed's first record.
-        if !self.requires_feeds && (group_commit.has_feeds() || self.inherits_feeds(group_commit.member())) {
-            self.requires_feeds = true;
-            self.peers.require_feeds();
+        let (member, peers) = (group_commit.member(), &mut self.peers);
+        if self.feeds.begins(group_commit.has_feeds(), member, |id| peers.replays_feeds(id), FeedRecord::has_kind) {
+            peers.require_feeds();
+        }
+        if self.history.begins(
+            group_commit.has_history(),
+            member,
+            |id| peers.replays_history(id),
+            HistoryRecord::has_kind,
+        ) {
+            peers.require_history();
         }
         let member = group_commit.member_mut();
         let has_other_candidates = self.candidates != candidates;

@@ -83,6 +83,14 @@ pub trait Peers: Send {
 
     /// From now on, sends nothing to a member that cannot replay feeds.
     fn require_feeds(&mut self) {}
+
+    /// As [`Peers::replays_feeds`], for the records about the histories of feeds. Feeds rely on their histories only if all can.
+    fn replays_history(&self, _member: MemberId) -> Option<bool> {
+        None
+    }
+
+    /// From now on, sends nothing to a member that cannot replay those records.
+    fn require_history(&mut self) {}
 }
 
 /// [`Peers`] over TCP. No connection is established before [`introduce`](PeerSockets::introduce).
@@ -328,13 +336,31 @@ impl Peers for PeerSockets {
     }
 
     fn replays_feeds(&self, member: MemberId) -> Option<bool> {
-        let link = self.outgoing.iter().find(|link| link.member == member && link.version > 0)?;
-        Some(link.version >= handshake::VERSION_WITH_FEEDS).filter(|replays| !replays || link.is_connected())
+        self.has_version(member, handshake::VERSION_WITH_FEEDS)
     }
 
     fn require_feeds(&mut self) {
-        if self.oldest < handshake::VERSION_WITH_FEEDS {
-            self.oldest = handshake::VERSION_WITH_FEEDS;
+        self.require_version(handshake::VERSION_WITH_FEEDS);
+    }
+
+    fn replays_history(&self, member: MemberId) -> Option<bool> {
+        self.has_version(member, handshake::VERSION_WITH_HISTORY)
+    }
+
+    fn require_history(&mut self) {
+        self.require_version(handshake::VERSION_WITH_HISTORY);
+    }
+}
+
+impl PeerSockets {
+    fn has_version(&self, member: MemberId, version: u16) -> Option<bool> {
+        let link = self.outgoing.iter().find(|link| link.member == member && link.version > 0)?;
+        Some(link.version >= version).filter(|has| !has || link.is_connected())
+    }
+
+    fn require_version(&mut self, version: u16) {
+        if self.oldest < version {
+            self.oldest = version;
             // Also those in a handshake, which may have passed the check of versions already.
             for link in self.outgoing.iter_mut().filter(|link| link.version < self.oldest || !link.is_connected()) {
                 let version = link.version;

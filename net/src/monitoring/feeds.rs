@@ -1,11 +1,12 @@
-//! Samples the feeds once a second, for metrics and alarms. Every member has the figures; only a leader raises alarms.
+//! Samples the feeds once a second, for metrics and alarms. Every member has the figures, and raises the alarms about its own
+//! history. Only a leader raises those about holders.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use seriatim_core::StoreName;
-use seriatim_core::feed::{FeedId, HolderKind, PIECE_BYTES_MAX, TAILS_BYTES_MAX, TailCause};
+use seriatim_core::feed::{FeedId, HistoryMode, HolderKind, PIECE_BYTES_MAX, TAILS_BYTES_MAX, TailCause};
 use seriatim_engine::driver::{FeedCounts, FeedStatus, GroupCommit, alarms, memory_check};
 use seriatim_engine::{Counts, Now};
 use seriatim_wal::Storage;
@@ -15,8 +16,13 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// Replicas may be absent for this long without an alarm, as during their restart: 10 s.
 const ABSENT_MS_MAX: u64 = 10_000;
 
-const ALARMS: [AlarmInfo; 4] =
-    [AlarmInfo::TAIL_FULL, AlarmInfo::TAIL_HALF_FULL, AlarmInfo::REPLICAS_ABSENT, AlarmInfo::CONSUMER_DROPPED];
+const ALARMS: [AlarmInfo; 5] = [
+    AlarmInfo::TAIL_FULL,
+    AlarmInfo::TAIL_HALF_FULL,
+    AlarmInfo::REPLICAS_ABSENT,
+    AlarmInfo::REPLICA_GIVEN_UP,
+    AlarmInfo::CONSUMER_DROPPED,
+];
 
 /// The cause of an alarm about a feed.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -99,6 +105,8 @@ impl FeedMonitor {
         for alarm in ALARMS {
             alarms::set(counts, alarm, report.causes.iter().any(|(active, ..)| *active == alarm));
         }
+        alarms::set(counts, AlarmInfo::HISTORY_DAMAGED, report.feeds.iter().any(|feed| feed.history.is_damaged));
+        alarms::set(counts, AlarmInfo::HISTORY_INCOMPLETE, report.feeds.iter().any(|feed| feed.history.is_incomplete));
     }
 }
 
@@ -111,10 +119,18 @@ fn causes_in(feed: &FeedStatus, wall_ms: u64) -> impl Iterator<Item = (AlarmInfo
         TailCause::Store(store) => Some((alarm, Cause::Holder(store))),
         other => Some((alarm, Cause::Tail(other))),
     });
-    let absent = feed.absent.iter().filter(move |absent| wall_ms.saturating_sub(absent.since_ms) > ABSENT_MS_MAX);
+    // A replica that may rely on the history harms nothing by being away, as during each replacement, until that runs out.
+    let absent: Vec<_> = if feed.history.mode == HistoryMode::On {
+        feed.replicas_at_risk.iter().collect()
+    } else {
+        let long_absent = feed.absent.iter().filter(|absent| wall_ms.saturating_sub(absent.since_ms) > ABSENT_MS_MAX);
+        long_absent.map(|absent| &absent.holder).collect()
+    };
+    let given_up = feed.history.stores.iter().filter(|store| store.has_given_up_replicas);
     let dropped = feed.info.holders.iter().filter(|holder| holder.kind == HolderKind::Dropped);
     filling
-        .chain(absent.map(|absent| (AlarmInfo::REPLICAS_ABSENT, Cause::Holder(absent.holder.clone()))))
+        .chain(absent.into_iter().map(|store| (AlarmInfo::REPLICAS_ABSENT, Cause::Holder(store.clone()))))
+        .chain(given_up.map(|store| (AlarmInfo::REPLICA_GIVEN_UP, Cause::Holder(store.name.clone()))))
         .chain(dropped.map(|holder| (AlarmInfo::CONSUMER_DROPPED, Cause::Holder(holder.name.clone()))))
         .map(|(alarm, cause)| (alarm, feed.info.feed, cause))
 }

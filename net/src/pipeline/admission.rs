@@ -370,6 +370,8 @@ fn role_of(request: &AnyRequest<'_>) -> Role {
             | FeedRequest::Stage { .. }
             | FeedRequest::Hold { .. }
             | FeedRequest::Release(_)
+            | FeedRequest::History(_)
+            | FeedRequest::Repair { .. }
             | FeedRequest::RemoveHolder { .. },
         ) => return Role::Client,
         AnyRequest::Feed(_) => return Role::Admin,

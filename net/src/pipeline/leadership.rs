@@ -214,6 +214,17 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             );
         }
         log.allow_feeds(doubtful.is_empty());
+        self.check_members_for_history();
+    }
+
+    /// Lets the feeds rely on their histories once every member is known to replay that. From then on no other can connect.
+    pub(super) fn check_members_for_history(&mut self) {
+        let Some(cluster) = &self.cluster else { return };
+        let (log, messenger) = (&mut self.handler.group_commit, &cluster.messenger);
+        let members = log.member().members().iter().map(|member| member.id).chain(cluster.changes.additions());
+        let do_all =
+            members.filter(|id| *id != log.member().id()).all(|id| messenger.replays_history(id) == Some(true));
+        log.allow_history(do_all);
     }
 
     /// Before a stop: runs turns until this member has left.

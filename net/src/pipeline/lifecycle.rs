@@ -150,7 +150,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.handler.cleaning.thresholds = thresholds;
     }
 
-    /// Sets the limits of each feed's tail and of its consumers.
+    /// Sets the limits of each feed's tail, of its consumers and of the history.
     ///
     /// # Errors
     /// If a size is out of range.

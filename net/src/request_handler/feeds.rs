@@ -6,13 +6,17 @@
 //!
 //! One entry can wake thousands of follows. So a page is built only while there is space for it: in its connection's output, in
 //! the total of unread replies, and in the share of this pass. The others stay in the list, oldest first.
+//!
+//! A follow from before the tail stays in the list too, while a thread reads its page from the history and encodes the reply.
 
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use seriatim_core::Full;
-use seriatim_core::feed::{FeedError, FeedLimit, FeedRequest, Follow};
+use seriatim_core::feed::{FeedError, FeedLimit, FeedReply, FeedRequest, Follow};
 use seriatim_engine::Now;
-use seriatim_engine::driver::GroupCommit;
+use seriatim_engine::driver::{GroupCommit, HistoryRead};
 use seriatim_wal::Storage;
 use seriatim_wire::feed::{self, FOLLOW_WAIT_MS_MAX, PAGE_BYTES_MAX};
 
@@ -26,6 +30,10 @@ const CONNECTION_FOLLOWS_MAX: usize = 64;
 const FOLLOWS_MAX: usize = 4096;
 /// Bytes of pages after which the other clients get a turn: 4 MiB, about 2 ms.
 const SHARE_BYTES: usize = 4 << 20;
+/// Pages that are read from the history at once.
+const READS_MAX: usize = 4;
+/// The pause between two looks at them.
+const READ_CHECK_EVERY: Duration = Duration::from_millis(1);
 
 /// The follows that wait.
 #[derive(Default)]
@@ -37,6 +45,8 @@ pub(super) struct Follows {
     next_at: Option<Duration>,
     /// Bytes of the pages since the last pass began.
     sent_bytes: usize,
+    /// Each read of the history holds a clone while it runs, also after its connection has ended.
+    reads: Arc<()>,
 }
 
 struct Waiter {
@@ -44,6 +54,8 @@ struct Waiter {
     id: u64,
     follow: Follow,
     until: Duration,
+    /// The thread that builds its reply from the history.
+    reading: Option<JoinHandle<Vec<u8>>>,
 }
 
 impl Waiter {
@@ -51,12 +63,38 @@ impl Waiter {
         self.until <= now.monotonic || log.is_follow_due(&self.follow)
     }
 
-    /// Writes the reply, and returns its size.
-    fn answer<S: Storage>(&self, log: &mut GroupCommit<S>, output: &mut Vec<u8>, now: Now) -> usize {
-        let (before, answer) = (output.len(), log.feed(FeedRequest::Follow(self.follow), now).answer);
-        feed::reply(output, self.id, &answer.resolve(log.published()));
-        output.len() - before
+    /// Writes the reply, and returns its size. `None` while the reply waits for a read of the history.
+    fn answer<S: Storage>(&mut self, log: &GroupCommit<S>, output: &mut Vec<u8>, reads: &Arc<()>) -> Option<usize> {
+        let before = output.len();
+        if self.reading.is_some() {
+            let thread = self.reading.take_if(|thread| thread.is_finished())?;
+            output.extend(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+            return Some(output.len() - before);
+        }
+        let reply = match log.follow_from_memory(&self.follow) {
+            Ok(reply) => reply,
+            Err(read) if !read.blocks() => read.run().map(FeedReply::Page),
+            Err(_) if Arc::strong_count(reads) > READS_MAX => return None,
+            Err(read) => match start_reading(read, self.id, Arc::clone(reads)) {
+                Ok(thread) => {
+                    self.reading = Some(thread);
+                    return None;
+                }
+                Err(_) => Err(Full::EventRing.into()),
+            },
+        };
+        feed::reply(output, self.id, &reply);
+        Some(output.len() - before)
     }
+}
+
+fn start_reading(read: Box<HistoryRead>, id: u64, counted: Arc<()>) -> std::io::Result<JoinHandle<Vec<u8>>> {
+    thread::Builder::new().name("history".to_owned()).spawn(move || {
+        let mut reply = Vec::new();
+        feed::reply(&mut reply, id, &read.run().map(FeedReply::Page));
+        drop(counted);
+        reply
+    })
 }
 
 impl Follows {
@@ -75,12 +113,15 @@ impl Follows {
         let Origin { connection, id, .. } = origin;
         let until = now.monotonic + Duration::from_millis(follow.wait_ms.min(FOLLOW_WAIT_MS_MAX).into());
         let follow = Follow { bytes_max: follow.bytes_max.min(PAGE_BYTES_MAX), ..follow };
-        let waiter = Waiter { connection: connection.id, id, follow, until };
+        let mut waiter = Waiter { connection: connection.id, id, follow, until, reading: None };
         let counts = [(connection.follows, CONNECTION_FOLLOWS_MAX), (self.len(), FOLLOWS_MAX)];
         let reached = counts.into_iter().find(|(count, max)| count >= max).map(|(_, max)| max as u64);
         let is_due = waiter.is_due(log, now);
-        if is_due && (self.sent_bytes < SHARE_BYTES || reached.is_some()) {
-            self.sent_bytes += waiter.answer(log, &mut connection.output, now);
+        if is_due
+            && (self.sent_bytes < SHARE_BYTES || reached.is_some())
+            && let Some(bytes) = waiter.answer(log, &mut connection.output, &self.reads)
+        {
+            self.sent_bytes += bytes;
         } else if let Some(max) = reached {
             let error = FeedError::OverLimit { what: FeedLimit::Follows, value: max + 1, max };
             feed::reply(&mut connection.output, id, &Err(error));
@@ -99,7 +140,7 @@ impl Follows {
     fn pass<S: Storage>(&mut self, log: &mut GroupCommit<S>, all: &mut ConnectionTable, has_space: bool, now: Now) {
         (self.checked_to, self.next_at) = (Some(log.released_to()), None);
         let mut waiting = std::mem::take(&mut self.waiting);
-        waiting.retain(|waiter| {
+        waiting.retain_mut(|waiter| {
             if !waiter.is_due(log, now) {
                 self.check_at(waiter.until);
                 return true;
@@ -114,9 +155,13 @@ impl Follows {
                 self.check_at(now.monotonic);
                 return true;
             }
+            let Some(bytes) = waiter.answer(log, &mut connection.output, &self.reads) else {
+                self.check_at(now.monotonic + READ_CHECK_EVERY);
+                return true;
+            };
             connection.waiting -= 1;
             connection.follows -= 1;
-            self.sent_bytes += waiter.answer(log, &mut connection.output, now);
+            self.sent_bytes += bytes;
             all.touch(waiter.connection);
             false
         });

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use seriatim_core::{ChangeSet, CommitError, CommitNumber, WritePointer};
 use seriatim_net::{BugHooks, ClusterOptions, ClusterStart, MemberId, Peers};
-use seriatim_wal::SequencerId;
+use seriatim_wal::{MemoryHistory, SequencerId};
 use seriatim_wire::{MembersChange, request};
 
 use super::harness::{Harness, Machine};
@@ -25,6 +25,9 @@ pub struct Links {
     pub replays_feeds: BTreeMap<MemberId, Option<bool>>,
     /// The members that accept no other release.
     pub requiring_feeds: BTreeSet<MemberId>,
+    /// The members of a release without histories, and those that accept no such release.
+    pub without_history: BTreeSet<MemberId>,
+    pub requiring_history: BTreeSet<MemberId>,
     pub longest_message: usize,
 }
 
@@ -73,6 +76,14 @@ impl Peers for MemoryPeers {
     fn require_feeds(&mut self) {
         self.1.lock().unwrap().requiring_feeds.insert(self.0);
     }
+
+    fn replays_history(&self, member: MemberId) -> Option<bool> {
+        Some(!self.1.lock().unwrap().without_history.contains(&member))
+    }
+
+    fn require_history(&mut self) {
+        self.1.lock().unwrap().requiring_history.insert(self.0);
+    }
 }
 
 impl Machine {
@@ -110,14 +121,24 @@ impl Cluster {
     }
 
     pub fn with_strict_begins(strict: bool) -> Cluster {
+        Cluster::start(strict, &[])
+    }
+
+    /// Members whose feeds keep their histories in these folders.
+    pub fn with_histories(folders: &[MemoryHistory; 3]) -> Cluster {
+        Cluster::start(false, folders)
+    }
+
+    fn start(strict: bool, histories: &[MemoryHistory]) -> Cluster {
         let links = Arc::default();
-        let start = |(place, birth)| {
+        let start = |(place, birth): (usize, _)| {
             let mut machine = Machine::of_member(birth);
             machine.options.cluster.as_mut().unwrap().strict = strict;
             machine.options.log.store = Some(SequencerId(7));
             machine.options.limits.conflict_index_bytes = 16 << 20;
             // Member IDs come from the storage's random number generator, which must differ between members.
             (0..100 * place).for_each(|_| _ = seriatim_wal::Storage::random(&mut machine.disk));
+            histories.get(place).into_iter().for_each(|history| machine.disk.set_history(history.clone()));
             machine.start_member(&links)
         };
         let members = [ClusterStart::Founder, ClusterStart::Joiner, ClusterStart::Joiner]

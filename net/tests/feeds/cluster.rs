@@ -1,6 +1,7 @@
 //! Feeds in a cluster: leader changes, state transfer, and members of a release without feeds.
 
 use seriatim_core::FeedRecord;
+use seriatim_wal::{HistoryFiles, MemoryHistory};
 use seriatim_wire::MembersChange;
 
 use super::*;
@@ -190,4 +191,98 @@ fn strict_leader_commits_writes_and_confirms_a_chained_begin() {
     cluster.pass_ms(200);
     assert!(cluster.members[0].leads());
     assert_eq!([commit, chained].map(|id| cluster.members[0].has_reply(client, id)), [false; 2]);
+}
+
+impl Cluster {
+    /// Commits an entry of several pieces, and releases it.
+    fn write_released(&mut self, pieces: &[&[u8]]) -> u64 {
+        let (tx, (last, staged)) = (self.begin(), pieces.split_last().unwrap());
+        for (piece, index) in staged.iter().zip(0..) {
+            self.feed(stage(tx, index, piece)).unwrap();
+        }
+        let csn = self.write(tx, FeedWrites { staged: staged.len() as u32, ..writes(last) }).unwrap().0;
+        self.feed(release(csn, 0, 0)).unwrap();
+        csn
+    }
+
+    fn history(&mut self) -> HistoryInfo {
+        let Ok(FeedReply::History(history)) = self.feed(FeedRequest::History(FEED)) else { panic!("no history") };
+        history
+    }
+
+    /// The length and the first byte of every piece.
+    fn whole_history(&mut self) -> Vec<(usize, u8)> {
+        let (mut all, mut follow) = (Vec::new(), after(0));
+        loop {
+            let Ok(FeedReply::Page(page)) = self.feed(FeedRequest::Follow(follow)) else { panic!("no page") };
+            all.extend(page.pieces.iter().map(|piece| (piece.bytes.len(), piece.bytes[0])));
+            let Some(last) = page.pieces.last() else { return all };
+            follow = Follow { skip: (last.index + 1) % last.count, ..after(page.complete_to.0) };
+        }
+    }
+}
+
+#[test]
+fn member_that_got_an_image_fetches_the_history() {
+    let mut cluster = Cluster::with_histories(&Default::default());
+    cluster.feed(create()).unwrap();
+    cluster.write_released(&[b"first"]);
+    let absent = cluster.id(2);
+    cluster.links.lock().unwrap().cut(absent);
+    // More than the leader keeps of its log for a member, and entries that take several replies.
+    for round in 0..12 {
+        let piece = vec![round; 1 << 20];
+        cluster.write_released(&[&piece[..]; 6]);
+        cluster.write_released(&[b"small"]);
+    }
+    let expected = cluster.whole_history();
+    assert_eq!(expected.len(), 85);
+
+    cluster.links.lock().unwrap().cut_off = None;
+    cluster.pass_ms(600);
+    cluster.transfer_to(2);
+    assert!(cluster.history().start > CommitNumber(0), "the member knows that it lacks entries");
+    cluster.pass_ms(5_000);
+    assert_eq!(cluster.whole_history(), expected);
+}
+
+#[test]
+fn member_replaces_a_damaged_file_from_the_others() {
+    let folders: [MemoryHistory; 3] = Default::default();
+    let mut cluster = Cluster::with_histories(&folders);
+    cluster.feed(create()).unwrap();
+    [b"a", b"b", b"c"].into_iter().for_each(|bytes| _ = cluster.write_released(&[bytes]));
+    cluster.pass_ms(600);
+    let (damaged, _) = folders[0].list().unwrap().remove(0);
+    folders[0].damage(&damaged, 50);
+    assert_eq!(cluster.feed(FeedRequest::Follow(after(0))), Err(FeedError::BeforeTail { start: at(1) }));
+
+    cluster.pass_ms(1_500);
+    cluster.write_released(&[b"d"]);
+    assert_eq!(cluster.whole_history(), [(1, b'a'), (1, b'b'), (1, b'c'), (1, b'd')]);
+    assert!(folders[0].list().unwrap().iter().all(|(name, _)| *name != damaged));
+}
+
+#[test]
+fn feed_relies_on_its_history_after_the_last_upgrade() {
+    let mut cluster = Cluster::with_histories(&Default::default());
+    let old = cluster.id(2);
+    cluster.links.lock().unwrap().without_history.insert(old);
+    cluster.feed(create()).unwrap();
+    cluster.pass_ms(600);
+    assert_eq!(cluster.history().mode, HistoryMode::Off);
+    assert!(matches!(cluster.feed(release(0, 1, 0)), Err(FeedError::ReplicasAbsent { .. })));
+    assert!(cluster.links.lock().unwrap().requiring_history.is_empty());
+
+    cluster.links.lock().unwrap().without_history.clear();
+    cluster.pass_ms(600);
+    assert_eq!((cluster.history().mode, cluster.feed(release(0, 1, 0))), (HistoryMode::On, Ok(FeedReply::Done)));
+    assert_eq!(cluster.links.lock().unwrap().requiring_history.len(), 3);
+
+    let operator = cluster.leader().connect(0);
+    cluster.links.lock().unwrap().without_history.insert(55);
+    let add = MembersChange::Add { id: 55, peer: "new:1", client: "new:2", rack: "" };
+    let id = cluster.leader().send(operator, |out, id| request::change_members(out, id, &add));
+    cluster.pass_ms(600);
+    assert_eq!(cluster.leader().error(operator, id), Some(ErrorCode::BadVersion));
 }

@@ -7,7 +7,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 /// Settings that only a server with a data directory uses.
-pub const DISK_ONLY: [&str; 2] = ["data", "accept-clock"];
+pub const DISK_ONLY: [&str; 4] = ["data", "accept-clock", "feed-history-secs", "feed-history-mb"];
 /// Settings that only a cluster member uses.
 pub const MEMBER_ONLY: [&str; 7] =
     ["peers", "advertise", "rack", "two-racks", "strict-begins", "cluster-secret", "cluster-ca"];

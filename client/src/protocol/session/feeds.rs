@@ -61,6 +61,9 @@ impl Session {
                 let max = piece_bytes_max(&self.limits, (&ChangeSet::default()).into());
                 check_limit(FeedLimit::PieceBytes, bytes.len(), max)?;
             }
+            FeedRequest::History(_) | FeedRequest::Repair { .. } if !self.features.contains(Features::HISTORY) => {
+                return Err(FeedError::Unsupported);
+            }
             _ => {}
         }
         Ok(self.requests.alone(AnyOp::Feed(FeedOp::Request), |out, id| feed::request(out, id, request)))

@@ -1,14 +1,18 @@
 //! The replies to the requests about feeds other than commits. A reply names its own kind.
 
 use seriatim_types::feed::{FeedError, FeedInfo, FeedPage, FeedPiece, FeedReply, HolderInfo, HolderKind, Timeline};
+use seriatim_types::feed::{HistoryInfo, HistoryMode, StoreHistory};
 use seriatim_types::{CommitNumber, WritePointer};
 
 use super::errors::{put_error, take_result};
-use super::{FeedOp, put_limits, put_map, put_position, take_csn, take_feed, take_limits, take_map, take_position};
+use super::{
+    FeedOp, put_limits, put_map, put_option, put_position, take_csn, take_feed, take_limits, take_map, take_option,
+    take_position,
+};
 use crate::bytes::{Reader, put_blob, put_distance, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
 use crate::frame::FrameWriter;
-use crate::stores::take_store_name;
+use crate::stores::{take_bool, take_store_name};
 
 /// Appends the reply to a request.
 pub fn reply(out: &mut Vec<u8>, id: u64, reply: &Result<FeedReply, FeedError>) {
@@ -27,6 +31,10 @@ pub fn reply(out: &mut Vec<u8>, id: u64, reply: &Result<FeedReply, FeedError>) {
         Ok(FeedReply::Held(position)) => {
             body.extend_from_slice(&[0, 3]);
             put_position(body, *position);
+        }
+        Ok(FeedReply::History(history)) => {
+            body.extend_from_slice(&[0, 4]);
+            put_history(body, history);
         }
         Ok(other) => unreachable!("{other:?} has no encoding"),
         Err(error) => put_error(body, error),
@@ -48,6 +56,7 @@ pub fn decode_reply(body: &[u8]) -> Result<Result<FeedReply, FeedError>, DecodeE
         }
         2 => take_page(reader).map(FeedReply::Page),
         3 => take_position(reader).map(FeedReply::Held),
+        4 => take_history(reader).map(FeedReply::History),
         code => Err(DecodeError::UnknownNumber { what: "reply about a feed", code: code.into() }),
     })?;
     reader.finish().map(|()| reply)
@@ -146,4 +155,40 @@ fn take_holder(reader: &mut Reader<'_>) -> Result<HolderInfo, DecodeError> {
     };
     let (released, bytes, oldest_ms) = (take_csn(reader)?, reader.varint()?, reader.varint()?);
     Ok(HolderInfo { name, kind, released, bytes, oldest_ms, absent_replicas: reader.varint_u32("absent replicas")? })
+}
+
+fn put_history(body: &mut Vec<u8>, history: &HistoryInfo) {
+    body.push(history.mode as u8);
+    for number in [history.start.0, history.bytes, history.bytes_max, history.age_ms, history.age_ms_max] {
+        put_varint(body, number);
+    }
+    body.push(history.is_damaged.into());
+    body.push(history.is_incomplete.into());
+    put_varint(body, history.stores.len() as u64);
+    for store in &history.stores {
+        put_text(body, store.name.as_str());
+        put_varint(body, store.replicated.0);
+        put_option(body, store.repaired_to.map(|csn| csn.0), put_varint);
+        body.push(store.has_given_up_replicas.into());
+    }
+}
+
+fn take_history(reader: &mut Reader<'_>) -> Result<HistoryInfo, DecodeError> {
+    let (code, mut history) = (reader.u8()?, HistoryInfo::default());
+    let unknown = DecodeError::UnknownNumber { what: "mode of a history", code: code.into() };
+    history.mode = HistoryMode::from_u8(code).ok_or(unknown)?;
+    history.start = take_csn(reader)?;
+    history.bytes = reader.varint()?;
+    history.bytes_max = reader.varint()?;
+    history.age_ms = reader.varint()?;
+    history.age_ms_max = reader.varint()?;
+    history.is_damaged = take_bool(reader)?;
+    history.is_incomplete = take_bool(reader)?;
+    for _ in 0..reader.varint()? {
+        let mut store = StoreHistory::new(take_store_name(reader)?, take_csn(reader)?);
+        store.repaired_to = take_option(reader, take_csn)?;
+        store.has_given_up_replicas = take_bool(reader)?;
+        history.stores.push(store);
+    }
+    Ok(history)
 }

@@ -75,6 +75,11 @@ pub fn put_request(body: &mut Vec<u8>, request: &FeedRequest) {
                 put_position(body, *position);
             });
         }
+        FeedRequest::History(feed) => put_head(body, 11, *feed),
+        FeedRequest::Repair { feed, holder, at } => {
+            put_holder(body, 12, *feed, holder);
+            put_position(body, *at);
+        }
         other => unreachable!("{other:?} has no encoding"),
     }
 }
@@ -140,6 +145,12 @@ pub(super) fn decode(body: &[u8]) -> Result<FeedRequest, DecodeError> {
             let gains = take_option(reader, |reader| Ok((take_store_name(reader)?, take_position(reader)?)))?;
             FeedRequest::Remap(feed, Box::new(Remap { replaces, map, stores, gains }))
         }
+        11 => FeedRequest::History(take_feed(reader)?),
+        12 => FeedRequest::Repair {
+            feed: take_feed(reader)?,
+            holder: take_store_name(reader)?,
+            at: take_position(reader)?,
+        },
         code => return Err(DecodeError::UnknownNumber { what: "request about a feed", code: code.into() }),
     };
     reader.finish().map(|()| request)

@@ -19,6 +19,20 @@ fn map() -> FeedMap {
     FeedMap { id: u64::MAX, bytes: b"a map".to_vec() }
 }
 
+fn history() -> HistoryInfo {
+    let mut repaired = StoreHistory::new(name("bern"), CommitNumber(280));
+    repaired.repaired_to = Some(CommitNumber(200));
+    repaired.has_given_up_replicas = true;
+    let mut history = HistoryInfo::default();
+    history.mode = HistoryMode::StrictReplicas;
+    history.start = CommitNumber(100);
+    (history.bytes, history.bytes_max) = (700, 4 << 30);
+    (history.age_ms, history.age_ms_max) = (5_000, 259_200_000);
+    history.is_damaged = true;
+    history.stores = vec![repaired, StoreHistory::new(name("rome"), AT.csn)];
+    history
+}
+
 fn framed(build: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut out = Vec::new();
     build(&mut out);
@@ -44,6 +58,8 @@ pub fn requests(tx: WritePointer) -> Vec<FeedRequest> {
         FeedRequest::SetReplicas { feed, holder: name("bern"), replicas: 300 },
         FeedRequest::Remap(feed, Box::new(remap.clone())),
         FeedRequest::Remap(feed, Box::new(Remap { gains: Some((name("rome"), AT)), ..remap })),
+        FeedRequest::History(feed),
+        FeedRequest::Repair { feed, holder: name("bern"), at: AT },
         FeedRequest::Remove(feed),
     ]
 }
@@ -117,6 +133,8 @@ pub fn replies() -> Vec<Result<FeedReply, FeedError>> {
         FeedReply::Page(FeedPage { pieces: Vec::new(), ..page.clone() }),
         FeedReply::Page(page),
         FeedReply::Held(AT),
+        FeedReply::History(HistoryInfo::default()),
+        FeedReply::History(history()),
     ];
     replies.into_iter().map(Ok).chain(errors().into_iter().map(Err)).collect()
 }

@@ -83,7 +83,8 @@ const HOLDERS = {
   texts: ({ name, feed, bytes, lag_ms, ...rest }) => [name, feed, holderState(rest), bytesText(bytes), lag_ms > 0 ? span(lag_ms) : "–"],
 };
 
-function holderState({ kind, replicas, absent_replicas, alarms }) {
+function holderState({ kind, replicas, absent_replicas, repaired_to, released, alarms }) {
+  if (repaired_to !== null) return `in repair, at commit ${repaired_to} of ${released}`;
   if (absent_replicas > 0) return `${absent_replicas} of ${replicas} replicas absent`;
   return alarms.includes("tail_half_full") ? "store, fills the tail" : kind;
 }
@@ -163,7 +164,9 @@ function showFeeds(feeds) {
   const kept = bytesText(sum(feeds.map(({ tail_bytes }) => tail_bytes)));
   const staged = sum(feeds.map(({ staged_bytes }) => staged_bytes));
   const share = staged > 0 ? ` (${bytesText(staged)} for open transactions)` : "";
-  setText(byId("tails"), `${kept} kept${share}, fullest tail at ${Math.floor(fullest * 100)} %`);
+  const onDisk = sum(feeds.map(({ history_bytes }) => history_bytes));
+  const history = onDisk > 0 ? `, history ${bytesText(onDisk)}` : "";
+  setText(byId("tails"), `${kept} kept${share}, fullest tail at ${Math.floor(fullest * 100)} %${history}`);
   const holders = feeds.flatMap(({ id, holders }) => holders.map((holder) => ({ ...holder, feed: id })));
   holders.sort((one, other) => other.alarms.length - one.alarms.length || other.bytes - one.bytes);
   showList(byId("feeds"), holders, HOLDERS, "No feed has a holder.");

@@ -31,7 +31,9 @@ pub(super) const VERSION_FIRST: u16 = 1;
 pub(super) const VERSION_WITH_SLICES: u16 = 2;
 /// From this version on a member replays feeds. One that has a feed accepts no older version.
 pub(super) const VERSION_WITH_FEEDS: u16 = 3;
-const VERSION_NEWEST: u16 = VERSION_WITH_FEEDS;
+/// From this version on a member replays the records about histories. One whose feeds rely on theirs accepts no older version.
+pub(super) const VERSION_WITH_HISTORY: u16 = 4;
+const VERSION_NEWEST: u16 = VERSION_WITH_HISTORY;
 const RANDOM_BYTES: usize = 32;
 
 /// Size of a hello. No more is read from a new connection before the challenge is sent.

@@ -232,7 +232,7 @@ impl Outgoing {
             is_secret_refused |= *fault == PeerFault::Refused(PeerRefusal::Secret);
             lines.push(match candidate.socket {
                 None => self.fault.insert(PeerFault::Unresolved).to_string(),
-                Some(_) if matches!(fault, PeerFault::Version { last, .. } if *last < handshake::VERSION_WITH_FEEDS) => {
+                Some(_) if matches!(fault, PeerFault::Version { last, .. } if *last < handshake::VERSION_WITH_HISTORY) => {
                     "this cluster has feeds, which its release cannot replay: upgrade it".to_owned()
                 }
                 Some(socket) if socket.to_string() == self.address => fault.to_string(),

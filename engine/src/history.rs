@@ -1,0 +1,257 @@
+//! The history of feeds: their entries on disk, from which follows are served once the tail in memory has dropped them.
+//!
+//! ```text
+//!  published state ─▶ blocks ─▶ queue ─▶ writer thread ─▶ files ─▶ expiry
+//!                                 └──────────▶ reads ◀──────┘
+//! ```
+//!
+//! | file | job |
+//! |---|---|
+//! | `settings.rs` | the limits, which are stored beside the files |
+//! | `file.rs` | the names and the bytes of the files |
+//! | `catalog.rs` | which entries the files and the queue have |
+//! | `opening.rs` | the catalog of a folder, and its fit to the recovered state |
+//! | `writer.rs`, `expiry.rs` | appending and syncing; removing |
+//! | `read.rs` | pages for follows, and the detection of damage |
+//! | `transfer.rs`, `front.rs` | older entries from the other members of a cluster |
+//!
+//! The history is derived from the log, and no commit waits for it. Every member writes its own. What the leader concludes from its
+//! history is in `group_commit/history.rs`.
+//!
+//! **Concurrency.** The owner of the group commit appends blocks, the writer moves them to files, and any thread may read. All three
+//! meet only in the catalog, whose mutex is never held during I/O. A block leaves the queue under the same lock under which its file
+//! grows, so a reader finds it in one of the two. Files only grow while a reader may use them. A reader that misses a removed file asks
+//! the catalog again. The writer's own mutex is taken first, and lets an image's thread sync between two passes of the writer.
+//!
+//! **Durability.** Files are synced when they are full, at a stop, and before each image. So whatever a crash takes from the history
+//! is still in the log after the newest image, and replay records it again. After a failed write the block stays in the queue. After a
+//! failed sync, or damage, a checksum fails at the next read. The history then starts after that block, and is never served across a gap.
+//!
+//! **Time.** Ages are in sequencer time, which passes only while a sequencer runs. So neither a wrong clock nor a pause of a week
+//! expires the entries that a store needs at the next start.
+
+mod catalog;
+mod expiry;
+mod file;
+mod front;
+mod injected_bugs;
+mod opening;
+mod read;
+mod settings;
+#[cfg(feature = "cluster")]
+mod transfer;
+mod writer;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use seriatim_core::feed::FeedId;
+use seriatim_core::{CommitNumber, Published, Recorded, SequencerTime};
+use seriatim_wal::HistoryFiles;
+
+pub(crate) use self::catalog::{Catalog, REPORTED_FOR_MS};
+pub use self::read::HistoryRead;
+pub(crate) use self::read::{Located, earliest, locate};
+pub use self::settings::HistorySettings;
+#[cfg(feature = "cluster")]
+pub(crate) use self::transfer::Transfers;
+use self::writer::Writer;
+
+/// The longest pause of the writer, which also watches the age of the files and the space on the disk.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// What the threads of a history share.
+pub(crate) struct SharedHistory {
+    files: Arc<dyn HistoryFiles>,
+    catalog: Mutex<Catalog>,
+    /// Wakes the writer's thread, which waits with the catalog's mutex.
+    has_work: Condvar,
+    writer: Mutex<Writer>,
+}
+
+impl SharedHistory {
+    pub(crate) fn catalog(&self) -> MutexGuard<'_, Catalog> {
+        self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Writes the queue, and makes all files durable. A failure is reported and leaves the history shorter after a crash.
+    pub(crate) fn sync(&self) {
+        let mut writer = self.writer();
+        writer.pass(self);
+        writer.seal_all(self);
+    }
+
+    fn writer(&self) -> MutexGuard<'_, Writer> {
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn run_writer(&self) {
+        loop {
+            self.writer().pass(self);
+            let is_idle = |catalog: &mut Catalog| !catalog.is_stopping && !catalog.has_work();
+            let waited = self.has_work.wait_timeout_while(self.catalog(), PAUSE_MAX, is_idle);
+            if waited.unwrap_or_else(PoisonError::into_inner).0.is_stopping {
+                return;
+            }
+        }
+    }
+}
+
+/// The owner's side of a history. Drop it before the storage, whose lock protects the files.
+#[derive(Default)]
+pub(crate) struct History {
+    /// `None` if the storage has no folder for a history.
+    shared: Option<Arc<SharedHistory>>,
+    /// Started with the first file, so a sequencer without feeds has no such thread.
+    thread: Option<JoinHandle<()>>,
+    settings: HistorySettings,
+}
+
+impl History {
+    /// Reads the folder, and changes nothing. The storage must be locked. No content of the folder makes this fail.
+    pub fn open(files: Option<Arc<dyn HistoryFiles>>) -> History {
+        let Some(files) = files else { return History::default() };
+        let (catalog, next_serial) = opening::read_catalog(&*files);
+        let settings = catalog.settings;
+        let writer = Mutex::new(Writer::new(next_serial, settings));
+        let shared = SharedHistory { files, catalog: Mutex::new(catalog), has_work: Condvar::new(), writer };
+        History { shared: Some(Arc::new(shared)), thread: None, settings }
+    }
+
+    /// The side for other threads; `None` if the storage has no folder for a history.
+    pub fn shared(&self) -> Option<&Arc<SharedHistory>> {
+        self.shared.as_ref()
+    }
+
+    pub fn settings(&self) -> HistorySettings {
+        self.settings
+    }
+
+    pub fn is_on(&self) -> bool {
+        self.shared.is_some() && self.settings.bytes_max > 0
+    }
+
+    /// Lets a state that was just loaded record the entries that the history lacks.
+    pub fn attach(&self, published: &mut Published) {
+        if let Some(shared) = self.shared.as_ref().filter(|_| self.is_on()) {
+            published.start_recording(shared.catalog().last_entries());
+        }
+    }
+
+    /// Ends a recovery: removes what does not belong to the recovered state, and takes what the replay has recorded.
+    pub fn fit_to(&mut self, published: &mut Published) {
+        let Some(shared) = self.shared.clone() else { return };
+        self.cut_to(published);
+        let ends = shared.catalog().last_entries();
+        published.record_all_from_now();
+        self.take_all_from(published);
+        opening::report_gaps(&shared, published, &ends);
+    }
+
+    /// Removes what does not belong to this state. No block may have been taken yet.
+    pub fn cut_to(&self, published: &Published) {
+        if let Some(shared) = &self.shared {
+            opening::fit(shared, published);
+        }
+    }
+
+    /// Takes the blocks that are due. Call it after groups are applied, and before a follow is answered.
+    #[inline]
+    pub fn take_from(&mut self, published: &mut Published) {
+        let recorded = published.take_recorded();
+        if !recorded.is_empty() {
+            self.append(recorded, published);
+        }
+    }
+
+    /// Takes all that the state has recorded.
+    pub fn take_all_from(&mut self, published: &mut Published) {
+        self.append(published.take_all_recorded(), published);
+    }
+
+    fn append(&mut self, recorded: Vec<Recorded>, published: &Published) {
+        let Some(shared) = self.shared.as_ref().filter(|_| !recorded.is_empty()) else { return };
+        let mut catalog = shared.catalog();
+        catalog.advance_time(published.time());
+        for one in recorded {
+            match one {
+                Recorded::Block(feed, block) => {
+                    // Without a timeline the feed has been removed since.
+                    if let Some(timeline) = published.feeds().timeline(feed) {
+                        catalog.append(feed, timeline, block);
+                    }
+                }
+                Recorded::Removed(feed) => catalog.remove_feed(feed),
+                _ => {}
+            }
+        }
+        drop(catalog);
+        self.wake_writer();
+    }
+
+    /// Changes the settings, also for later runs. Turning the history off removes its files.
+    pub fn set_settings(&mut self, settings: HistorySettings, published: &mut Published) {
+        if settings == self.settings {
+            return;
+        }
+        let was_on = self.is_on();
+        self.settings = settings;
+        let Some(shared) = &self.shared else { return };
+        shared.catalog().set_settings(settings);
+        if !self.is_on() {
+            published.stop_recording();
+        } else if !was_on {
+            self.attach(published);
+        }
+        self.wake_writer();
+    }
+
+    /// Tells the time, and the positions after which feeds must keep their entries for a repair.
+    pub fn maintain(&mut self, now: SequencerTime, pins: BTreeMap<FeedId, CommitNumber>) {
+        let Some(shared) = &self.shared else { return };
+        let mut catalog = shared.catalog();
+        catalog.advance_time(now);
+        catalog.pins = pins;
+        let is_empty = catalog.is_empty();
+        drop(catalog);
+        if !shared.files.blocks() {
+            shared.writer().pass(shared);
+        } else if !is_empty && self.thread.is_none() {
+            self.wake_writer();
+        }
+    }
+
+    /// Takes all that the state has recorded, and waits until it is durable.
+    pub fn sync(&mut self, published: &mut Published) {
+        self.take_all_from(published);
+        if let Some(shared) = &self.shared {
+            shared.sync();
+        }
+    }
+
+    fn wake_writer(&mut self) {
+        let Some(shared) = self.shared.as_ref().filter(|shared| shared.files.blocks()) else { return };
+        if self.thread.is_some() {
+            return shared.has_work.notify_one();
+        }
+        let for_thread = Arc::clone(shared);
+        match std::thread::Builder::new().name("seriatim-history".to_owned()).spawn(move || for_thread.run_writer()) {
+            Ok(thread) => self.thread = Some(thread),
+            // The next maintenance tries again.
+            Err(error) => shared.catalog().note_write_failure(&format!("cannot start its thread: {error}")),
+        }
+    }
+}
+
+impl Drop for History {
+    fn drop(&mut self) {
+        if let (Some(shared), Some(thread)) = (&self.shared, self.thread.take()) {
+            shared.catalog().is_stopping = true;
+            shared.has_work.notify_one();
+            // A panic of the thread has been reported.
+            drop(thread.join());
+        }
+    }
+}

@@ -1,0 +1,433 @@
+//! The history of a feed: what it serves, what it survives, and what the leader concludes from it.
+
+use seriatim_wal::{HistoryFiles, MemoryHistory};
+
+use super::*;
+
+const DAY_MS: u64 = 24 * 3_600_000;
+
+fn limited(bytes_max: u64) -> FeedSettings {
+    let mut settings = FeedSettings::default();
+    settings.history.bytes_max = bytes_max;
+    settings
+}
+
+fn release_of_store(to: u64, replicas: u32, confirmed: u32) -> FeedRequest {
+    FeedRequest::Release(Release { feed: FEED, holder: name("store"), to: at(to), replicas, confirmed, map: 0 })
+}
+
+/// The bytes of the entry with this number.
+fn entry(csn: u64, len: usize) -> Vec<u8> {
+    (0..len).map(|at| (csn as usize * 31 + at) as u8).collect()
+}
+
+impl Node {
+    fn with_history(settings: FeedSettings) -> Node {
+        let disk = MemoryStorage::new();
+        disk.set_history(MemoryHistory::default());
+        let mut node = Node::start(disk, options(), settings, FakeClock::default());
+        node.ask(create()).unwrap();
+        node
+    }
+
+    fn files(&self) -> MemoryHistory {
+        self.disk.memory_history().unwrap()
+    }
+
+    fn file_names(&self) -> Vec<String> {
+        self.files().list().unwrap().into_iter().map(|(name, _)| name).filter(|name| name != "settings").collect()
+    }
+
+    fn stored_bytes(&self) -> u64 {
+        self.files().list().unwrap().iter().map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Commits entries, each of which the store releases and the writer then stores. Returns the last one.
+    fn write_released(&mut self, count: u64, len: usize) -> u64 {
+        for _ in 0..count {
+            let csn = self.write(&entry(self.log.published().csn().0 + 1, len)).unwrap();
+            self.ask(release("store", at(csn))).unwrap();
+            self.pass_ms(250);
+        }
+        self.log.published().csn().0
+    }
+
+    /// The numbers of all entries after a position, whose bytes are checked.
+    fn read_after(&mut self, mut csn: u64) -> Result<Vec<u64>, FeedError> {
+        let mut numbers = Vec::new();
+        loop {
+            let page = self.follow(Follow { bytes_max: 3_000, ..after(at(csn)) })?;
+            for piece in &page.pieces {
+                assert_eq!(piece.bytes, entry(piece.csn.0, piece.bytes.len()));
+                numbers.push(piece.csn.0);
+            }
+            csn = page.complete_to.0;
+            if csn >= page.last.0 {
+                return Ok(numbers);
+            }
+        }
+    }
+
+    fn history(&mut self) -> HistoryInfo {
+        let Ok(FeedReply::History(history)) = self.ask(FeedRequest::History(FEED)) else { panic!("no history") };
+        history
+    }
+
+    fn kind_of(&self, holder: &str) -> HolderKind {
+        self.info().holders.iter().find(|it| it.name == name(holder)).unwrap().kind
+    }
+}
+
+fn before(start: u64) -> FeedError {
+    FeedError::BeforeTail { start: at(start) }
+}
+
+#[test]
+fn follow_gets_the_entries_that_the_tail_has_dropped() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.write_released(20, 500);
+    // One entry is released but not written yet, and one is only in the tail.
+    node.write(&entry(21, 500)).unwrap();
+    node.ask(release("store", at(21))).unwrap();
+    node.write(&entry(22, 500)).unwrap();
+
+    assert_eq!((node.history().start.0, node.info().start.0, node.info().bytes), (0, 21, size(500)));
+    for from in 0..22 {
+        assert_eq!(node.read_after(from), Ok(Vec::from_iter(from + 1..=22)));
+    }
+    assert_eq!(node.follow(after(at(22))).unwrap().start.0, 0);
+}
+
+#[test]
+fn history_keeps_time_label_and_pieces_of_an_entry() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.write(b"before").unwrap();
+    let tx = node.begin_as("import");
+    node.ask(stage(tx, 0, b"one")).unwrap();
+    node.ask(stage(tx, 1, b"two")).unwrap();
+    node.commit(tx, &keys([]), writes(2, b"three")).unwrap();
+    node.write(b"after").unwrap();
+    let follows =
+        [(0, 0, 1), (0, 0, u32::MAX), (1, 0, 1), (1, 1, 1), (1, 2, 1), (1, 2, u32::MAX), (1, 3, 1), (0, 1, 1)];
+    let follows = follows.map(|(csn, skip, bytes_max)| Follow { skip, bytes_max, ..after(at(csn)) });
+    let from_tail = follows.map(|follow| node.follow(follow));
+
+    node.ask(release("store", at(3))).unwrap();
+    assert_eq!(follows.map(|follow| node.follow(follow)), from_tail, "from the queue");
+    node.pass_ms(250);
+    assert_eq!(follows.map(|follow| node.follow(follow)), from_tail, "from a file");
+}
+
+#[test]
+fn history_is_whole_after_a_power_cut_at_any_point() {
+    let mut node = Node::with_history(limited(1 << 20));
+    let mut random = fastrand::Rng::with_seed(1);
+    for round in 0..30 {
+        let last = node.write_released(random.u64(1..6), 5_000);
+        if round % 3 == 0 {
+            node.save_image();
+        }
+        let files = node.files().after_power_cut(|most| random.usize(..=most));
+        node.disk.set_history(files.clone());
+        let disk = node.disk.fork();
+        disk.set_history(files);
+        node = Node::start(disk, node.options, node.settings, node.clock);
+        assert_eq!(node.read_after(0), Ok(Vec::from_iter(1..=last)), "round {round}");
+        assert!(!node.history().is_damaged);
+    }
+}
+
+#[test]
+fn history_stays_within_its_size() {
+    let mut node = Node::with_history(limited(50_000));
+    let last = node.write_released(200, 1_000);
+    let start = node.history().start.0;
+    assert!((45_000..=50_100).contains(&node.stored_bytes()), "{}", node.stored_bytes());
+    assert_eq!(node.read_after(start), Ok(Vec::from_iter(start + 1..=last)));
+    assert_eq!(node.read_after(start - 1), Err(before(start)));
+}
+
+#[test]
+fn entries_expire_by_running_time_and_not_in_a_pause() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.write_released(3, 100);
+    node.save_image();
+    node.options.accept_clock = true;
+    node.clock.0.set(node.clock.0.get() + 8 * DAY_MS);
+    let mut node = node.crash();
+    node.pass_ms(250);
+    assert_eq!(node.read_after(0), Ok(vec![1, 2, 3]));
+
+    (0..70).for_each(|_| node.pass_ms(DAY_MS / 24));
+    assert_eq!(node.read_after(0), Ok(vec![1, 2, 3]));
+    (0..3).for_each(|_| node.pass_ms(DAY_MS / 24));
+    assert_eq!((node.read_after(0), node.file_names()), (Err(before(3)), vec![]));
+    node.write_released(1, 100);
+    assert_eq!(node.read_after(3), Ok(vec![4]));
+}
+
+#[test]
+fn history_gives_way_before_the_disk_is_full() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.files().set_capacity_bytes(Some(40_000));
+    let last = node.write_released(100, 1_000);
+    assert!(node.stored_bytes() <= 30_000 && node.history().is_incomplete);
+
+    node.files().set_capacity_bytes(None);
+    let (start, last) = (node.history().start.0, node.write_released(5, 1_000).max(last));
+    assert_eq!(node.read_after(start), Ok(Vec::from_iter(start + 1..=last)));
+}
+
+#[test]
+fn damage_to_any_byte_is_reported_or_harmless() {
+    let mut whole = Node::with_history(limited(24 * 300));
+    let last = whole.write_released(6, 100);
+    whole.save_image();
+    let files = whole.files().list().unwrap();
+    for (file, offset) in files.iter().flat_map(|(name, bytes)| (0..*bytes).step_by(11).map(move |at| (name, at))) {
+        let disk = whole.disk.fork();
+        disk.memory_history().unwrap().damage(file, offset);
+        let clock = FakeClock(whole.clock.0.clone());
+        let mut node = Node::start(disk, options(), whole.settings, clock);
+        // `read_after` checks the bytes that are served.
+        match node.read_after(0) {
+            Ok(numbers) => assert_eq!(numbers, Vec::from_iter(1..=last)),
+            Err(error) => {
+                let history = node.history();
+                assert_eq!((error, history.is_damaged), (before(history.start.0), true), "{file} at {offset}");
+                assert_eq!(node.read_after(history.start.0), Ok(Vec::from_iter(history.start.0 + 1..=last)));
+            }
+        }
+    }
+}
+
+#[test]
+fn missing_file_shortens_the_history_and_is_reported() {
+    let mut node = Node::with_history(limited(24 * 100));
+    node.write_released(5, 100);
+    node.save_image();
+    node.files().remove(&node.file_names()[2]).unwrap();
+    node.files().sync_names().unwrap();
+    let mut node = node.crash();
+    assert_eq!((node.read_after(0), node.read_after(3)), (Err(before(3)), Ok(vec![4, 5])));
+    assert!(node.history().is_damaged);
+}
+
+#[test]
+fn failed_writes_are_repeated_and_stop_no_commit() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.write_released(2, 100);
+    node.files().set_write_error(Some(5));
+    node.write_released(2, 100);
+    assert_eq!((node.read_after(0), node.history().is_damaged), (Ok(vec![1, 2, 3, 4]), true));
+
+    node.files().set_write_error(None);
+    node.save_image();
+    let mut node = node.crash();
+    assert_eq!((node.read_after(0), node.history().is_damaged), (Ok(vec![1, 2, 3, 4]), false));
+}
+
+#[test]
+fn newer_history_beside_an_older_log_serves_no_undone_entry() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.write(&entry(1, 100)).unwrap();
+    let older = node.disk.fork();
+    node.write(b"undone").unwrap();
+    node.save_image();
+    older.set_history(node.files());
+
+    let mut node = Node::start(older, node.options, node.settings, node.clock);
+    node.write_released(2, 100);
+    node.save_image();
+    assert_eq!(node.crash().read_after(0), Ok(vec![1, 2, 3]));
+}
+
+#[test]
+fn turning_the_history_off_deletes_it_and_lasts() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.write_released(2, 100);
+    node.ask(hold("far", Some(at(0)), None)).unwrap();
+    node.log.set_feed_settings(limited(0)).unwrap();
+    node.pass_ms(250);
+    assert_eq!((node.file_names(), node.read_after(0)), (vec![], Err(before(2))));
+    assert_eq!((node.history().mode, node.kind_of("far")), (HistoryMode::Off, HolderKind::Dropped));
+    node.ask(hold("near", None, None)).unwrap();
+    assert_eq!(node.kind_of("near"), HolderKind::Consumer(HolderLimits::WITHOUT_HISTORY));
+
+    // A command that opens the directory names no settings.
+    let disk = node.disk.fork();
+    let mut ready = recover(disk.clone(), &node.options, &node.clock, true).unwrap();
+    let times = ready.take_report_and_times().1;
+    let mut node = Node { log: GroupCommit::new(ready, &node.options, 1), disk, times, ..node };
+    node.ask(FeedRequest::RemoveHolder { feed: FEED, holder: name("near") }).unwrap();
+    node.write_released(1, 100);
+    assert_eq!((node.file_names(), node.history().bytes_max), (vec![], 0));
+}
+
+#[test]
+fn feed_that_gains_a_history_lifts_the_default_limits() {
+    let mut node = Node::with_history(limited(0));
+    let own = HolderLimits { age_ms: 5_000, bytes: 1_000 };
+    node.ask(hold("plain", None, None)).unwrap();
+    node.ask(hold("own", None, Some(own))).unwrap();
+    node.write(&entry(1, 100)).unwrap();
+    node.log.set_feed_settings(FeedSettings::default()).unwrap();
+    node.pass_ms(250);
+    assert_eq!(["plain", "own"].map(|it| node.kind_of(it)), [HolderLimits::NONE, own].map(HolderKind::Consumer));
+
+    ["plain", "own", "store"].into_iter().for_each(|holder| drop(node.ask(release(holder, at(1)))));
+    assert_eq!((node.info().bytes, node.read_after(0)), (0, Ok(vec![1])), "the history began with the tail");
+}
+
+#[test]
+fn consumer_far_behind_leaves_memory_and_is_not_dropped() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.ask(hold("away", None, None)).unwrap();
+    node.write_released(1, 100);
+    node.pass_ms(DAY_MS / 12);
+    let last = node.write_released(70, 1_000_000);
+    let info = node.info();
+    assert_eq!((info.bytes, node.kind_of("away")), (0, HolderKind::Consumer(HolderLimits::NONE)));
+    assert!((70_000_000..70_100_000).contains(&info.holders[0].bytes), "{info:?}");
+
+    node.save_image();
+    let mut node = node.crash();
+    assert_eq!(node.ask(hold("away", None, None)), Ok(FeedReply::Held(at(0))));
+    assert_eq!(node.follow(Follow { bytes_max: 1, ..after(at(0)) }).unwrap().pieces[0].bytes, entry(1, 100));
+    node.ask(release("away", at(5))).unwrap();
+    assert_eq!(node.ask(hold("away", None, None)), Ok(FeedReply::Held(at(5))));
+    node.ask(release("away", at(last))).unwrap();
+    node.write_released(1, 100);
+    assert_eq!(node.info().bytes, size(100), "once it has caught up, the tail keeps its entries again");
+}
+
+#[test]
+fn consumer_is_dropped_when_the_history_passes_it() {
+    let mut node = Node::with_history(limited(50_000));
+    node.write_released(10, 1_000);
+    assert_eq!(node.ask(hold("away", Some(at(2)), None)), Ok(FeedReply::Held(at(2))));
+    node.write_released(20, 1_000);
+    assert_eq!(node.kind_of("away"), HolderKind::Consumer(HolderLimits::NONE));
+
+    node.write_released(30, 1_000);
+    let start = at(node.history().start.0);
+    assert_eq!(node.ask(hold("away", None, None)), Err(FeedError::Dropped { holder: name("away"), start }));
+    assert_eq!(node.ask(hold("away", Some(at(2)), None)), Err(FeedError::BeforeTail { start }));
+    assert_eq!(node.ask(hold("away", Some(start), None)), Ok(FeedReply::Held(start)));
+}
+
+#[test]
+fn consumer_behind_the_tail_keeps_its_own_limits() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.write_released(2, 100);
+    node.ask(hold("brief", Some(at(0)), Some(HolderLimits { age_ms: 10_000, ..HolderLimits::NONE }))).unwrap();
+    node.pass_ms(9_000);
+    assert_ne!(node.kind_of("brief"), HolderKind::Dropped);
+    node.pass_ms(2_000);
+    assert_eq!(node.kind_of("brief"), HolderKind::Dropped);
+}
+
+#[test]
+fn damage_drops_no_consumer() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.write_released(3, 100);
+    node.ask(hold("away", Some(at(0)), None)).unwrap();
+    node.files().damage(&node.file_names()[0], 60);
+    assert_eq!(node.read_after(0), Err(before(1)));
+    node.pass_ms(1_000);
+    assert_eq!((node.kind_of("away"), node.history().is_incomplete), (HolderKind::Consumer(HolderLimits::NONE), true));
+}
+
+#[test]
+fn absent_replica_holds_no_tail_and_is_given_up_at_last() {
+    let mut node = Node::with_history(limited(50_000));
+    node.write(&entry(1, 1_000)).unwrap();
+    node.ask(release_of_store(1, 2, 2)).unwrap();
+    let write = |node: &mut Node, count| {
+        for _ in 0..count {
+            let csn = node.write(&[0; 1_000]).unwrap();
+            assert_eq!(node.ask(release_of_store(csn, 1, 1)), Ok(FeedReply::Done));
+            node.pass_ms(250);
+        }
+    };
+    write(&mut node, 10);
+    node.save_image();
+    let mut node = node.crash();
+    let status = node.log.feed_statuses().remove(0);
+    assert_eq!((status.info.bytes, status.history.stores[0].replicated.0, status.replicas_at_risk), (0, 1, vec![]));
+
+    write(&mut node, 20);
+    let status = node.log.feed_statuses().remove(0);
+    assert_eq!((status.replicas_at_risk, status.history.stores[0].has_given_up_replicas), (vec![name("store")], false));
+
+    write(&mut node, 30);
+    let status = node.log.feed_statuses().remove(0);
+    assert_eq!((status.replicas_at_risk, status.history.stores[0].has_given_up_replicas), (vec![], true));
+    assert_eq!(node.kind_of("store"), HolderKind::Store { replicas: 1 });
+}
+
+#[test]
+fn strict_rule_refuses_a_release_without_all_replicas() {
+    let mut settings = FeedSettings::default();
+    settings.history.strict_replicas = true;
+    let mut node = Node::with_history(settings);
+    node.write(b"entry").unwrap();
+    let refusal = FeedError::ReplicasAbsent { holder: name("store"), confirmed: 0, replicas: 1 };
+    assert_eq!(node.ask(release_of_store(1, 1, 0)), Err(refusal));
+
+    node.log.set_feed_settings(FeedSettings::default()).unwrap();
+    assert_eq!(node.ask(release_of_store(1, 1, 0)), Ok(FeedReply::Done));
+}
+
+#[test]
+fn move_still_learns_that_replicas_are_absent() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.write(b"entry").unwrap();
+    let refusal = FeedError::ReplicasAbsent { holder: name("store"), confirmed: 0, replicas: 1 };
+    assert_eq!(node.ask(release_of_store(0, 1, 0)), Err(refusal));
+}
+
+#[test]
+fn feed_relies_on_no_history_until_every_member_replays_that() {
+    let disk = MemoryStorage::new();
+    disk.set_history(MemoryHistory::default());
+    let mut node = Node::start(disk, options(), FeedSettings::default(), FakeClock::default());
+    node.log.allow_history(false);
+    node.ask(create()).unwrap();
+    node.write_released(2, 100);
+    assert!(matches!(node.ask(release_of_store(2, 1, 0)), Err(FeedError::ReplicasAbsent { .. })));
+    assert_eq!((node.log.has_history(), node.log.published().save_image()[0]), (false, 4));
+    assert_eq!(node.read_after(0), Ok(vec![1, 2]), "it is kept and served all the same");
+
+    node.log.allow_history(true);
+    node.pass_ms(250);
+    assert_eq!((node.log.has_history(), node.log.published().save_image()[0]), (true, 5));
+}
+
+#[test]
+fn store_in_repair_keeps_its_entries_from_expiring() {
+    let mut node = Node::with_history(limited(50_000));
+    let released = node.write_released(30, 1_000);
+    let repair = |to| FeedRequest::Repair { feed: FEED, holder: name("store"), at: at(to) };
+    assert_eq!(node.ask(repair(3)), Ok(FeedReply::Held(at(released))));
+    let last = node.write_released(60, 1_000);
+    assert_eq!(node.read_after(3), Ok(Vec::from_iter(4..=last)));
+    assert_eq!(node.history().stores[0].repaired_to, Some(CommitNumber(3)));
+
+    node.ask(repair(last)).unwrap();
+    node.pass_ms(250);
+    assert!(node.stored_bytes() <= 50_100 && node.history().stores[0].repaired_to.is_none());
+}
+
+#[test]
+fn removed_feed_leaves_no_file_and_no_entry_to_its_successor() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.write_released(2, 100);
+    node.ask(FeedRequest::Remove(FEED)).unwrap();
+    node.pass_ms(250);
+    assert_eq!(node.file_names(), Vec::<String>::new());
+
+    node.ask(create()).unwrap();
+    node.write_released(1, 100);
+    assert_eq!(node.crash().read_after(0), Ok(vec![3]));
+}
