@@ -31,7 +31,7 @@ pub enum FeedCommand {
     Ack(AckArgs),
     /// Remove a consumer, and release the entries that it holds
     RemoveConsumer(RemoveConsumerArgs),
-    /// Set the number of replicas that must have a store's writes before the feed releases them
+    /// Set the number of replicas that a store has, after one is gone for good
     SetReplicas(SetReplicasArgs),
     /// Remove the feed of a database that is no longer used
     Remove(RemoveArgs),
@@ -50,7 +50,7 @@ pub struct SequencerArgs {
 }
 
 /// Makes a request about feeds.
-type Ask<'a> = dyn Fn(FeedRequest) -> Result<FeedReply, Box<dyn Error>> + 'a;
+pub type Ask<'a> = dyn Fn(FeedRequest) -> Result<FeedReply, Box<dyn Error>> + 'a;
 
 impl SequencerArgs {
     fn open(&self) -> Result<Box<Ask<'static>>, Box<dyn Error>> {
@@ -178,8 +178,8 @@ fn set_replicas(SetReplicasArgs { holder, replicas, confirm }: &SetReplicasArgs)
     let ask = holder.common.open()?;
     let (feed, HolderInfo { name, .. }) = holder.find(&ask, true)?;
     let what = format!(
-        "feed {feed} would release entries once {replicas} replicas of store {} have them, and not before; promoting any \
-         other replica could then lose commits",
+        "feed {feed} would count on {replicas} replicas of store {}; any other replica that is promoted is refused once the \
+         history has passed it",
         quoted(name.as_str())
     );
     if let Some(outcome) = confirm.unless_confirmed(&what, holder.common.output) {

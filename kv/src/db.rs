@@ -134,6 +134,19 @@ impl Db {
         Ok(Db::new(crate::store::memory::MemoryStore::new(), sequencer))
     }
 
+    /// Sets the limits of the feed, for a database whose sequencer runs in this process. Those of the history are stored with it.
+    ///
+    /// # Errors
+    /// [`Error::Transport`] if the sequencer is a server, which has flags for these settings, or if a size is out of range.
+    #[cfg(feature = "embedded")]
+    pub fn set_feed_settings(&self, settings: crate::FeedSettings) -> Result<(), Error> {
+        let refused = |why: crate::BoxError| Error::Transport(crate::coordinator::TransportError::new(why, false));
+        match self.shards().sequencer().registry_access().and_then(|registry| registry.0.embedded()) {
+            Some(sequencer) => sequencer.set_feed_settings(settings).map_err(|error| refused(error.into())),
+            None => Err(refused("a server has the feed's settings as flags: pass them to `seriatim serve`".into())),
+        }
+    }
+
     /// Makes empty stores a logged database, with 16 partitions and at least one for each store. If they are one already, it only
     /// checks them, and completes a creation that was cut off. So a program may call it at every start, and many may at once.
     ///

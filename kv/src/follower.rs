@@ -1,10 +1,11 @@
 //! A consumer of a logged database's feed.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use seriatim_core::feed::{
-    FeedError, FeedId, FeedPage, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow, HolderLimits, Release,
+    FeedError, FeedId, FeedPage, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow, HolderInfo, HolderKind,
+    HolderLimits, Release,
 };
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
 
@@ -22,12 +23,14 @@ const REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Options of [`Db::follow`].
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct FollowOptions {
-    /// A name under which the sequencer keeps the entries until they are [acknowledged](Follower::acknowledge). Without one, an entry
-    /// goes about a second after the stores have it, and sooner if a writer is far ahead or ends. So the follower has to keep up.
+    /// A name under which the sequencer remembers what is [acknowledged](Follower::acknowledge), and keeps the recent entries after
+    /// that in memory. Without one, a follower depends on the history alone. A sequencer that has no history drops an entry about a
+    /// second after the stores have it, and sooner if a writer is far ahead or ends.
     pub holder: Option<StoreName>,
     /// The position to resume from. Default: where the holder has acknowledged, or else the end of the feed.
     pub after: Option<FeedPosition>,
-    /// How far the holder may lag before it is dropped. Default: the sequencer's limits, which are also the greatest.
+    /// How far the holder may lag before it is dropped. Default: the sequencer's limits, which are also the greatest; unless an
+    /// operator has set some, that is as far as the history reaches.
     pub limits: Option<HolderLimits>,
 }
 
@@ -47,6 +50,13 @@ pub struct Committed {
     pub changes: Vec<Change>,
     /// Its messages, in the order in which it [emitted](crate::Tx::emit) them.
     pub messages: Vec<Message>,
+}
+
+impl Committed {
+    /// Folds and kinds of tables are the database's own business.
+    fn is_hidden(&self) -> bool {
+        self.changes.is_empty() && self.messages.is_empty()
+    }
 }
 
 /// A transaction's change of one key.
@@ -193,16 +203,47 @@ impl Follower {
             let mut all = Vec::new();
             let taken: Result<(), Error> = pieces.into_iter().try_for_each(|piece| {
                 let whole = self.pieces.push(piece)?.map(|entry| decode(at(entry.csn), entry)).transpose()?;
-                // Folds and kinds of tables are the database's own business.
-                all.extend(whole.filter(|it| !(it.changes.is_empty() && it.messages.is_empty())));
+                all.extend(whole.filter(|it| !it.is_hidden()));
                 Ok(())
             });
             taken.inspect_err(|_| self.pieces = Pieces::default())?;
             self.position = at(complete_to.max(self.position.csn));
-            if !all.is_empty() || (self.position.csn >= last && began.elapsed() >= wait) {
+            if !all.is_empty() {
                 return Ok(all);
             }
+            if self.position.csn >= last {
+                // This is housekeeping, which the next poll tries again. An error must not hide that the position has advanced.
+                drop(self.release_hidden_entries());
+                if began.elapsed() >= wait {
+                    return Ok(all);
+                }
+            }
         }
+    }
+
+    /// A consumer acknowledges only the transactions that it gets. If hidden entries follow the last of them, these would reach the
+    /// holder's age limit in an idle database. So they are released on its behalf, once they have half that age.
+    fn release_hidden_entries(&self) -> Result<(), Error> {
+        let Some(name) = self.options.holder.as_ref().filter(|_| self.origin != Origin::Told) else { return Ok(()) };
+        let sequencer = self.db.shards().sequencer();
+        let FeedReply::Feeds(feeds) = sequencer.feed(FeedRequest::List(Some(self.feed)))? else { return Ok(()) };
+        let mut holders = feeds.iter().flat_map(|feed| &feed.holders);
+        let Some(holder) = holders.find(|holder| holder.name == *name && is_half_expired(holder)) else {
+            return Ok(());
+        };
+        let held = FeedPosition { csn: holder.released, ..self.position };
+        let follow =
+            Follow { feed: self.feed, after: Some(held), skip: 0, needs: None, wait_ms: 0, bytes_max: PAGE_BYTES };
+        let mut to = held;
+        for piece in page(sequencer, follow)?.pieces {
+            let position = FeedPosition { csn: piece.csn, ..held };
+            // A hidden entry always fits one piece.
+            if piece.count > 1 || piece.csn > self.position.csn || !decode(position, piece)?.is_hidden() {
+                break;
+            }
+            to = position;
+        }
+        if to == held { Ok(()) } else { self.release(to) }
     }
 
     /// The position up to which [`Follower::poll`] has returned every transaction.
@@ -257,6 +298,14 @@ impl Follower {
         (self.position, self.pieces, self.origin) = (position, Pieces::default(), Origin::Consumer);
         Ok(view)
     }
+}
+
+/// Whether a consumer holds an entry that has half the age at which the consumer is dropped.
+fn is_half_expired(holder: &HolderInfo) -> bool {
+    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
+    let HolderKind::Consumer(limits) = holder.kind else { return false };
+    // The two clocks may differ either way.
+    holder.bytes > 0 && now_ms.abs_diff(holder.oldest_ms) > limits.age_ms / 2
 }
 
 /// Registers the holder, if there is one, and returns the position that it has released.

@@ -144,6 +144,8 @@ pub use view::View;
 pub use seriatim_core as core;
 pub use seriatim_core::feed::FeedPosition;
 pub use seriatim_core::{Isolation, StoreName};
+#[cfg(feature = "embedded")]
+pub use seriatim_engine::{FeedSettings, HistorySettings};
 
 /// Compiles the examples of the READMEs and of the handbook. `pages/` holds symbolic links, which `cargo package` resolves.
 #[cfg(doctest)]

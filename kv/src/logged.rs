@@ -15,6 +15,7 @@
 //! | `merged.rs`, `totals.rs` | the merged view |
 //! | `standing.rs` | partitions that look wrong, and their way onto a new timeline |
 //! | `apply.rs` | steps and releases |
+//! | `repair.rs` | stores that have fallen back |
 //! | `garbage.rs`, `collect.rs`, `sweep.rs` | the removal of old versions |
 //! | `maintenance.rs` | the schedule of applying, releasing and collecting |
 //! | `moves.rs`, `mover.rs`, `copy.rs`, `compare.rs` | adding and removing stores |
@@ -23,7 +24,8 @@
 //! schedule each have a mutex, which is never held across an `await` or together with another. The atomics are hints, and relaxed.
 //!
 //! **Durability.** A crash or a failover takes a partition back to its state after an earlier step. The tail is released only up to
-//! positions that all replicas have, so it covers the difference.
+//! positions that the primary has, and the sequencer's history covers what a replica lacks or a sync has not kept. Where the feed does not
+//! rely on a history for that, the tail is released only up to positions that all replicas have.
 
 mod apply;
 mod cache;
@@ -44,6 +46,7 @@ mod mirror;
 mod mover;
 mod moves;
 mod recent;
+mod repair;
 mod restore;
 mod routes;
 mod setup;
@@ -63,6 +66,7 @@ pub use self::entry::{Change, Pieces, add_row, changes, encode, kind_write, row}
 use self::injected_bugs::Hooks;
 pub use self::injected_bugs::LoggedBug;
 pub use self::io::Io;
+pub(crate) use self::io::history_info;
 use self::maintenance::Maintenance;
 pub use self::manifest::{Manifest, PARTITIONS_DEFAULT, PARTITIONS_MAX};
 pub use self::map::Map;
@@ -70,6 +74,7 @@ pub use self::merged::Merged;
 use self::mirror::Mirror;
 pub use self::mover::MOVE_HOLDER;
 pub use self::moves::CheckedChange;
+use self::repair::Repairs;
 pub(crate) use self::restore::Restore;
 use self::routes::Routes;
 pub use self::setup::{Report, StoreReport, create, verify};
@@ -141,6 +146,7 @@ pub struct Logged {
     mirror: Mutex<Mirror>,
     totals: Mutex<Totals>,
     maintenance: Maintenance,
+    repairs: Repairs,
     /// The partition that last answered for reserved rows.
     answering: AtomicUsize,
 }
@@ -167,6 +173,7 @@ impl Logged {
             mirror,
             totals: Mutex::default(),
             maintenance,
+            repairs: Repairs::default(),
             answering: AtomicUsize::new(0),
         }
     }

@@ -18,6 +18,7 @@ use seriatim_kv::Db;
 use seriatim_net::port::Port;
 use seriatim_net::table_admin::About;
 use seriatim_net::{Admin, ServerOptions, StorageKind};
+use seriatim_server::serve::feeds::FeedArgs;
 use seriatim_server::serve::listeners::{ListenArgs, not_started};
 use seriatim_server::serve::panics;
 use seriatim_server::serve::process::{handle_signals, print_started};
@@ -87,6 +88,8 @@ pub struct TableServerArgs {
     /// Megabytes for the rows that a logged database has read; 0 turns the cache off
     #[arg(long, value_name = "MB", default_value_t = 64, value_parser = value_parser!(u32).range(..=1 << 20))]
     cache_mb: u32,
+    #[command(flatten)]
+    feeds: FeedArgs,
     /// Do not busy-poll for the next request of a lone, quick client; saves CPU time, and adds a wake-up to each request
     #[arg(long)]
     no_busy_poll: bool,
@@ -123,10 +126,15 @@ impl TableServerArgs {
     /// Reads all files and checks all settings, but starts nothing.
     fn read(&self, reload: &mut Reload) -> Result<(ServerOptions, Option<Stores>), Box<dyn Error>> {
         if self.dev {
-            self.given.warn_ignored(&["data"], "with --dev nothing is written to disk");
+            self.given.warn_ignored(
+                &["data", "feed-history-secs", "feed-history-mb"],
+                "with --dev nothing is written to disk",
+            );
         }
         if self.stores.is_none() {
             self.given.warn_ignored(&["timeout-secs", "accept-volatile"], "there is no --stores");
+        } else {
+            self.given.warn_ignored(&FeedArgs::NAMES, "the sequencer at --addr keeps the feed; set it there");
         }
         let mut options = ServerOptions::new(StorageKind::Memory);
         self.listeners.describe(&mut options, reload)?;
@@ -182,6 +190,9 @@ fn serve(args: &TableServerArgs) -> Outcome {
         (None, None) => (Database::prepare(Db::in_memory()?)?, "memory"),
     };
     directory.into_iter().for_each(check_directory);
+    if stores.is_none() {
+        db.set_feed_settings(args.feeds.settings())?;
+    }
     db.set_cache_bytes((args.cache_mb as usize) << 20);
     let mut server = TableServer::start(db, &options, args.limits())?;
     if args.no_busy_poll {

@@ -60,9 +60,9 @@ pub fn run(args: &VerifyArgs) -> Outcome {
         Ok(found) => Report {
             ok: found.is_sound(),
             mismatch: None,
-            warning: Feed::of(&found.feed).warning(),
+            warning: Feed::of(&found.feed, found.history.as_ref()).warning(),
             unfinished: found.change.as_ref().map(ToString::to_string),
-            feed: Some(Feed::of(&found.feed)),
+            feed: Some(Feed::of(&found.feed, found.history.as_ref())),
             stores: found.stores.iter().map(|store| Store::of(store, unreachable.remove(&store.name))).collect(),
         },
         // The stores that are left cannot tell which database this is.

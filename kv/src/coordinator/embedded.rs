@@ -136,6 +136,10 @@ impl Coordinator for Embedded {
 }
 
 impl registry::RegistryCalls for Embedded {
+    fn embedded(&self) -> Option<&Embedded> {
+        Some(self)
+    }
+
     fn sequencer(&self) -> SequencerId {
         self.sequencer_id()
     }

@@ -53,6 +53,12 @@ pub(crate) trait RegistryCalls {
     ) -> Vec<Result<CommitNumber, WritesFailure>>;
 
     fn ask_feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure>;
+
+    /// The sequencer itself, if it runs in this process.
+    #[cfg(feature = "embedded")]
+    fn embedded(&self) -> Option<&seriatim_engine::Embedded> {
+        None
+    }
 }
 
 /// The time that a server gets for a call that closing a database waits for.

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, Timeline};
+use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, HistoryInfo, Timeline};
 use seriatim_core::{CommitNumber, StoreName};
 
 use super::io::Blocking;
@@ -22,6 +22,8 @@ use crate::store_change::StoreChange;
 pub struct FeedReport {
     /// The feed, as it was after the stores were read.
     pub feed: FeedInfo,
+    /// Its history; `None` from a sequencer of a release without histories.
+    pub history: Option<HistoryInfo>,
     /// The stores, by name.
     pub stores: Vec<StoreReport>,
     /// The change of the stores that has begun and not ended.
@@ -57,7 +59,7 @@ pub struct PartitionReport {
 pub enum PartitionState {
     /// It has every entry.
     Current,
-    /// The feed's tail has what it lacks, so reads are right.
+    /// The feed's tail or history has what it lacks, so reads are right.
     Behind,
     /// The store has lost it.
     Missing,
@@ -102,11 +104,11 @@ fn compare(io: &Blocking) -> Result<Option<Report>, Error> {
 
 /// `None` if no store is logged.
 pub(crate) fn of(shards: &Shards, sequencer: &Arc<dyn Coordinator>) -> Result<Option<FeedReport>, Error> {
-    let report = compare(&Blocking::of(shards, sequencer))?;
-    Ok(report.map(|Report { map, feed, stores, .. }| {
-        let stores = stores.into_iter().map(|store| of_store(store, &feed)).collect();
-        FeedReport { stores, feed, change: map.change.clone() }
-    }))
+    let io = Blocking::of(shards, sequencer);
+    let Some(Report { map, feed, stores, .. }) = compare(&io)? else { return Ok(None) };
+    let history = ready(logged::history_info(&io, feed.feed))?;
+    let stores = stores.into_iter().map(|store| of_store(store, &feed)).collect();
+    Ok(Some(FeedReport { stores, feed, history, change: map.change.clone() }))
 }
 
 /// The core reports the partitions in their order, each with either a position or a problem.

@@ -246,8 +246,9 @@ pub enum Mismatch {
     },
     /// A partition lacks entries that its store has released.
     #[error(
-        "partition {partition} of store {} is at commit {position}, but the feed's tail starts after {start}: the store is an \
-         older copy or a deposed primary. Use the current one, or restore it",
+        "partition {partition} of store {} is at commit {position}, but the feed's tail starts after {start}, and its history no \
+         earlier: the store is an older copy or a deposed primary. Use the current one, or restore it. If `seriatim status` shows \
+         the alarm history_incomplete, first wait until the leader has fetched its history",
         name(store)
     )]
     PartitionBehind {
@@ -257,7 +258,7 @@ pub enum Mismatch {
         partition: u16,
         /// Its position.
         position: CommitNumber,
-        /// The start of the tail.
+        /// The start of the history, or of the tail if there is none.
         start: CommitNumber,
     },
     /// A partition has entries that the feed lacks.

@@ -5,16 +5,31 @@
 //! garbage record for all.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, FeedRequest, HolderKind, Release};
+use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, FeedRequest, HistoryMode, HolderKind, Release};
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
 
 use super::entry::{Decoded, Kind};
 use super::garbage::{Encoded, Garbage};
-use super::io::Io;
+use super::io::{Io, history_info};
 use super::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::error::Error;
 use crate::store::partitions::{Confirmation, Header, Partition, Position, Put, Query, Read, Step};
+
+/// How long a caller that cannot wait gives the replicas of a store, if the history covers what they lack.
+const BRIEF_WAIT: Duration = Duration::from_millis(20);
+
+/// The terms of a release.
+#[derive(Clone, Copy)]
+pub(super) struct ReleaseTerms {
+    /// Nothing after this entry is released.
+    pub limit: CommitNumber,
+    /// A commit or the end of the process waits for this release.
+    pub is_awaited: bool,
+    /// Count the replicas even if the store has released everything.
+    pub counts_when_idle: bool,
+}
 
 /// The result of applying to a store.
 pub(super) struct Applied {
@@ -55,6 +70,8 @@ impl Logged {
         end: FeedPosition,
         mut seen: Option<CommitNumber>,
     ) -> Result<Applied, Error> {
+        // A copy that a move is making is behind without having lost anything.
+        let released = self.released_by(store).filter(|_| partitions.iter().all(|it| self.store_of(*it) == store));
         let reads: Vec<_> = partitions.iter().map(|&partition| Read { partition, query: Query::Header }).collect();
         let mut answered: Vec<_> = io.read(store, &reads).await?.into_iter().map(|answer| answer.header).collect();
         // The entries after a number. They are kept between steps, since a large one takes many.
@@ -73,7 +90,9 @@ impl Logged {
             let lowest = headers.iter().map(|header| header.position.csn).min().expect("a store has a partition");
             if headers.iter().any(|header| header.timeline != end.timeline) {
                 break;
-            } else if lowest >= end.csn || seen.take().is_some_and(|seen| lowest > seen) {
+            }
+            self.watch_repair(io, store, released, FeedPosition { csn: lowest, ..end }).await;
+            if lowest >= end.csn || seen.take().is_some_and(|seen| lowest > seen) {
                 return Ok(Applied { lowest, undone });
             }
             if lowest < after || entries.last().is_none_or(|last| last.csn <= lowest) {
@@ -165,10 +184,10 @@ impl Logged {
         Ok(self.hooks().confirmation(confirmation, replicas))
     }
 
-    /// Releases the entries that survive any failure of a store, up to `limit`.
-    pub(super) async fn release_store(&self, io: &impl Io, store: usize, limit: CommitNumber) -> Result<(), Error> {
+    /// Releases the entries that a store has durably, and tells the sequencer whether all its replicas have them too.
+    pub(super) async fn release_store(&self, io: &impl Io, store: usize, terms: ReleaseTerms) -> Result<(), Error> {
         for _ in 0..ATTEMPTS_MAX {
-            match self.release_by_map(io, store, limit).await {
+            match self.release_by_map(io, store, terms).await {
                 Err(Error::Feed(FeedError::MapChanged | FeedError::UnknownHolder(_))) => {}
                 released => return released,
             }
@@ -176,23 +195,40 @@ impl Logged {
         Err(unsteady())
     }
 
-    async fn release_by_map(&self, io: &impl Io, store: usize, limit: CommitNumber) -> Result<(), Error> {
+    async fn release_by_map(&self, io: &impl Io, store: usize, terms: ReleaseTerms) -> Result<(), Error> {
         let (known, holder) = (self.partitions_in(store), self.name_of(store));
         let (info, map) = self.learn_map(io).await?;
         if !map.stores.contains(&holder) {
             return Ok(());
         }
         let (recorded, released) = self.holder(&info, &holder)?;
-        if released >= info.last {
+        self.note_releases(&info);
+        let is_idle = released >= info.last;
+        // The history makes no difference to the releases of a store without replicas.
+        let needs_mode = recorded > 0 || (is_idle && terms.counts_when_idle);
+        let history = if needs_mode { history_info(io, info.feed).await? } else { None };
+        let history = history.filter(|history| history.mode == HistoryMode::On);
+        let has_work_when_idle = match &history {
+            Some(history) => history.stores.iter().any(|it| it.name == holder && it.replicated < released),
+            // Only a replica that is counted keeps its entries in the tail, and one may come while nobody commits.
+            None => terms.counts_when_idle,
+        };
+        if is_idle && !has_work_when_idle {
             return Ok(());
         }
         let partitions = self.hooks().released(known, map.partitions_in(&holder));
         let Confirmation { headers, replicas, confirmed } = match partitions.is_empty() {
             // It is joining or leaving, has nothing to lose, and may be out of this program's reach.
             true => Confirmation { headers: Vec::new(), replicas: 0, confirmed: recorded },
+            // The release passes without the replicas, so those that are not connected are not waited for.
+            false if history.is_some() => {
+                let wait = self.settings.confirm_wait;
+                let wait = if terms.is_awaited { wait.min(BRIEF_WAIT) } else { wait };
+                self.hooks().confirmation(io.confirm(store, &partitions, 0, wait).await?, recorded)
+            }
             false => self.confirm(io, store, &partitions, recorded).await?,
         };
-        let mut csn = info.last.min(limit);
+        let mut csn = info.last.min(terms.limit);
         for (partition, header) in partitions.into_iter().zip(headers) {
             match header.filter(|header| header.timeline == info.timeline) {
                 Some(header) => csn = csn.min(header.position.csn),
@@ -200,6 +236,10 @@ impl Logged {
             }
         }
         let (feed, to) = (info.feed, FeedPosition { timeline: info.timeline, csn });
-        io.feed(FeedRequest::Release(Release { feed, holder, to, replicas, confirmed, map: map.id })).await.map(drop)
+        match io.feed(FeedRequest::Release(Release { feed, holder, to, replicas, confirmed, map: map.id })).await {
+            // Only a release of nothing is refused with a history.
+            Err(Error::Feed(FeedError::ReplicasAbsent { .. })) if history.is_some() && csn == CommitNumber(0) => Ok(()),
+            released => released.map(drop),
+        }
     }
 }

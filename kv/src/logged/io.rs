@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_core::feed::{FeedError, FeedId, FeedInfo, FeedPage, FeedReply, FeedRequest, FeedWrites, Follow};
+use seriatim_core::feed::{
+    FeedError, FeedId, FeedInfo, FeedPage, FeedReply, FeedRequest, FeedWrites, Follow, HistoryInfo,
+};
 use seriatim_core::{CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
 
 use crate::coordinator::{Begun, TransportError};
@@ -111,6 +113,16 @@ pub(super) async fn feed_info(io: &impl Io, feed: FeedId) -> Result<Option<FeedI
         Ok(FeedReply::Feeds(mut feeds)) => Ok(feeds.pop()),
         Ok(_) => Err(unexpected()),
         Err(Error::Feed(FeedError::UnknownFeed(_))) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// `None` from a sequencer of a release without histories.
+pub(crate) async fn history_info(io: &impl Io, feed: FeedId) -> Result<Option<HistoryInfo>, Error> {
+    match io.feed(FeedRequest::History(feed)).await {
+        Ok(FeedReply::History(history)) => Ok(Some(history)),
+        Ok(_) => Err(unexpected()),
+        Err(Error::Feed(FeedError::Unsupported)) => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -3,7 +3,8 @@
 //! A background thread does it by the clock, and a committer when its backlog shows that no thread keeps up. Each store has its own
 //! schedule, so one that is down costs the others little.
 //!
-//! A release waits for replicas. If one is absent, the thread goes on asking, and committers leave that store to it.
+//! A release waits for replicas: that of the thread for seconds, and that of a committer only briefly. Where the feed needs all
+//! replicas and one is absent, the thread goes on asking, and committers leave that store to it.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,6 +13,7 @@ use std::time::Duration;
 use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, HolderKind, PIECE_OVERHEAD_BYTES};
 use seriatim_core::{CommitNumber, WritePointer};
 
+use super::apply::ReleaseTerms;
 use super::io::Io;
 use super::{Logged, lock};
 use crate::cleaned::Cleaned;
@@ -26,6 +28,8 @@ const REST_MIN: Duration = Duration::from_millis(500);
 const REST_MAX: Duration = Duration::from_secs(30);
 /// The time for which other threads leave a duty to the one that has begun it.
 const CLAIM: Duration = Duration::from_secs(30);
+/// The pause between two counts of the replicas of a store that has released everything.
+const IDLE_COUNT_EVERY: Duration = Duration::from_secs(5);
 /// The collections for each routine report.
 const COLLECTIONS_PER_REPORT: u32 = 5;
 
@@ -64,6 +68,8 @@ struct StoreSchedule {
     look_due: Duration,
     /// The end of the feed at the last routine release.
     releasable: CommitNumber,
+    /// When the replicas are next counted although there is nothing to release.
+    idle_count_due: Option<Duration>,
 }
 
 #[derive(Default)]
@@ -95,13 +101,20 @@ impl Maintenance {
         }
     }
 
-    /// The limit of a release. A routine one stays a period behind, which is the time that a follower without a holder has.
-    fn releasable(&self, store: usize, cause: Cause) -> CommitNumber {
+    /// A routine release stays a period behind, so that a follower without a holder finds its entries in the tail.
+    fn release_terms(&self, store: usize, cause: Cause, now: Duration) -> ReleaseTerms {
         let Schedule { stores, end, .. } = &mut *lock(&self.schedule);
-        match end.filter(|_| cause == Cause::Clock) {
-            Some(end) => std::mem::replace(&mut stores[store].releasable, end.csn),
+        let schedule = &mut stores[store];
+        let limit = match end.filter(|_| cause == Cause::Clock) {
+            Some(end) => std::mem::replace(&mut schedule.releasable, end.csn),
             None => CommitNumber(u64::MAX),
+        };
+        let count_due = schedule.idle_count_due.get_or_insert(now + IDLE_COUNT_EVERY);
+        let counts_when_idle = cause == Cause::Clock && *count_due <= now;
+        if counts_when_idle {
+            *count_due = now + IDLE_COUNT_EVERY;
         }
+        ReleaseTerms { limit, is_awaited: matches!(cause, Cause::Urgency | Cause::Backlog), counts_when_idle }
     }
 
     /// Whether the caller is to do a duty for a store now.
@@ -131,6 +144,7 @@ impl Logged {
     /// Takes over what earlier processes have left, each of which may have committed once and ended. If that is over the limit, one
     /// of them has failed to release. Then only the commit that takes the tail past the next step tries again.
     pub(super) fn inherit(&self, info: &FeedInfo) {
+        self.note_releases(info);
         let stores = info.holders.iter().filter(|holder| matches!(holder.kind, HolderKind::Store { .. }));
         self.maintenance.tail_bytes_max.store(info.bytes_max, Ordering::Relaxed);
         let (held, limit) = (stores.map(|holder| holder.bytes).max().unwrap_or(0), self.unreleased_max());
@@ -156,7 +170,7 @@ impl Logged {
         self.apply_for(io, Cause::Request).await.map(drop)
     }
 
-    /// Releases the entries that all replicas of each store have.
+    /// Releases the entries that each store has durably.
     pub async fn release(&self, io: &impl Io) -> Result<(), Error> {
         self.each_store(io, Duty::Release, Cause::Request, None).await.map(drop)
     }
@@ -239,10 +253,8 @@ impl Logged {
                 (_, Some(end)) => (self.apply_turn(io, store, end, cause).await, Duration::ZERO),
                 (Duty::Release, _) => {
                     self.maintenance.unreleased.store(0, Ordering::Relaxed);
-                    (
-                        self.release_store(io, store, self.maintenance.releasable(store, cause)).await,
-                        self.settings.release_every,
-                    )
+                    let terms = self.maintenance.release_terms(store, cause, began);
+                    (self.release_store(io, store, terms).await, self.settings.release_every)
                 }
                 _ => (self.collect_turn(io, store, &mut cleaned).await, self.settings.collect_every),
             };

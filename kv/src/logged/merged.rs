@@ -184,6 +184,8 @@ impl<I: Io> Merged<'_, I> {
                         logged.examine(io, partition, &mut 0).await?;
                     }
                 }
+                // The mirror could cover the loss for now, but only as long as the history does.
+                Obstacle::Lagging(partition, position) if self.repair(partition, position).await => {}
                 Obstacle::Lagging(partition, position) => match io.in_turn(logged.extend(io, position)).await? {
                     Extension::Done => answers = Some((start, current)),
                     Extension::Refused => drop(logged.examine(io, partition, &mut 0).await?),
@@ -195,6 +197,18 @@ impl<I: Io> Merged<'_, I> {
             }
         }
         Err(unsteady())
+    }
+
+    /// Brings a partition's store up to date if the partition is behind what that store has released. Returns whether it has.
+    /// After a failure the caller goes on through the mirror, which needs no right to write.
+    async fn repair(&self, partition: Partition, position: FeedPosition) -> bool {
+        let (Merged { logged, io, .. }, store) = (*self, self.logged.store_of(partition));
+        let is_ahead = |released: FeedPosition| released.timeline == position.timeline && released.csn > position.csn;
+        if !logged.released_by(store).is_some_and(is_ahead) {
+            return false;
+        }
+        let Ok(end) = logged.refresh(io).await else { return false };
+        logged.apply_store(io, store, end, None).await.is_ok()
     }
 
     fn obstacle(

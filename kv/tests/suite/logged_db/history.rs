@@ -1,0 +1,166 @@
+//! What the sequencer's history does for stores and consumers.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use seriatim_core::feed::{HolderKind, HolderLimits};
+use seriatim_kit::wait_until;
+use seriatim_kv::{Db, FeedSettings, FollowOptions, Mismatch, PartitionState};
+use seriatim_net::Embedded;
+use tempfile::TempDir;
+
+use super::{Bank, accounts, assert_mismatch, set, sharded, sum, tail_bytes};
+use crate::support::serving::{Serving, small};
+use crate::support::{name, once};
+
+fn on_disk(change: impl FnOnce(&mut FeedSettings)) -> (Bank, TempDir) {
+    let (directory, mut settings) = (tempfile::tempdir().unwrap(), FeedSettings::default());
+    let sequencer = Embedded::open(directory.path(), &small()).unwrap();
+    change(&mut settings);
+    sequencer.set_feed_settings(settings).unwrap();
+    (Bank::on(sequencer), directory)
+}
+
+fn put_large(db: &Db, key: u8) {
+    db.run_with(once(), |tx| tx.put(&db.table("files"), &[key], &vec![key; 30_000])).unwrap();
+}
+
+fn are_all_current(db: &Db) -> bool {
+    let stores = db.feed_report().unwrap().stores;
+    stores.iter().flat_map(|store| &store.partitions).all(|partition| partition.state == PartitionState::Current)
+}
+
+#[test]
+fn old_copy_of_a_store_is_repaired_by_the_next_read() {
+    let (bank, _directory) = on_disk(|_| {});
+    let db = bank.open();
+    set(&db, 1).unwrap();
+    db.catch_up().unwrap();
+    let copy = bank.b.replica();
+    (0..100).for_each(|key| put_large(&db, key));
+    set(&db, 2).unwrap();
+    db.catch_up().unwrap();
+    let expected = sum(&db).unwrap();
+    assert_eq!(tail_bytes(&db), 0);
+    drop(db);
+
+    bank.b.replace(copy);
+    let db = bank.open();
+    assert!(!are_all_current(&db) && db.feed_report().unwrap().is_sound());
+    assert_eq!(sum(&db).unwrap(), expected);
+    assert!(are_all_current(&db), "a program that only reads repairs too");
+    let view = db.snapshot().unwrap();
+    assert!((0..100).all(|key| view.get(&db.table("files"), &[key]).unwrap() == Some(vec![key; 30_000])));
+}
+
+#[test]
+fn server_repairs_an_old_copy_from_its_files() {
+    let (mut server, directory) = (Serving::start(), tempfile::tempdir().unwrap());
+    server.replace(directory.path());
+    let store = super::Node::default();
+    let open = |server: &Serving| Db::sharded([(name("only"), store.clone())], server.client());
+    let db = open(&server);
+    db.init_logged().unwrap();
+    let copy = store.replica();
+    (0..100).for_each(|key| put_large(&db, key));
+    db.catch_up().unwrap();
+    drop(db);
+
+    server.replace(directory.path());
+    store.replace(copy);
+    let db = open(&server);
+    db.catch_up().unwrap();
+    assert!(are_all_current(&db));
+    assert_eq!(db.snapshot().unwrap().scan(&db.table("files"), ..).unwrap().count(), 100);
+}
+
+#[test]
+fn copy_from_before_the_history_is_refused() {
+    let (bank, _directory) = on_disk(|settings| settings.history.bytes_max = 200_000);
+    let (db, copy) = (bank.open(), bank.b.replica());
+    for key in 0..20 {
+        put_large(&db, key);
+        db.catch_up().unwrap();
+    }
+    wait_until("the first entries have expired", || db.feed_report().unwrap().history.unwrap().start.0 > 0);
+    drop(db);
+    bank.b.replace(copy);
+    let db = sharded(&bank.sequencer, &[("a", &bank.a), ("b", &bank.b)]);
+    assert_mismatch!(sum(&db), Mismatch::PartitionBehind { .. });
+}
+
+#[test]
+fn absent_replica_neither_stops_nor_delays_commits() {
+    let (bank, _directory) = on_disk(|settings| settings.tail_bytes_max = 200_000);
+    let db = bank.open();
+    set(&db, 1).unwrap();
+    db.catch_up().unwrap();
+    let replica = bank.b.replica();
+    bank.stop_appliers();
+    bank.b.set_unconfirmed(true);
+    bank.b.0.waits_for_replica.store(true, Ordering::SeqCst);
+    for key in 0..30 {
+        let began = Instant::now();
+        put_large(&db, key);
+        assert!(began.elapsed() < Duration::from_millis(2_500), "a commit has waited for the replica");
+    }
+    set(&db, 2).unwrap();
+    let expected = sum(&db).unwrap();
+    drop(db);
+
+    bank.b.replace(replica);
+    assert_eq!(sum(&bank.open()).unwrap(), expected, "after the promotion of that replica");
+}
+
+#[test]
+fn replica_that_comes_back_to_an_idle_store_is_noted() {
+    let (bank, _directory) = on_disk(|_| {});
+    let db = bank.open();
+    let replicated = || db.feed_report().unwrap().history.unwrap().stores[1].replicated;
+    set(&db, 1).unwrap();
+    db.catch_up().unwrap();
+    let before = replicated();
+    bank.b.set_unconfirmed(true);
+    set(&db, 2).unwrap();
+    db.catch_up().unwrap();
+    assert_eq!((tail_bytes(&db), replicated()), (0, before));
+
+    bank.b.set_unconfirmed(false);
+    db.catch_up().unwrap();
+    assert_eq!(replicated(), db.feed_report().unwrap().feed.last);
+}
+
+#[test]
+fn follower_without_a_holder_gets_released_entries() {
+    let (bank, _directory) = on_disk(|_| {});
+    let db = bank.open();
+    let mut follower = db.follow(FollowOptions::default()).unwrap();
+    db.run(|tx| tx.emit("orders", b"first")).unwrap();
+    db.catch_up().unwrap();
+    assert_eq!(tail_bytes(&db), 0);
+    assert_eq!(follower.poll(Duration::ZERO).unwrap()[0].messages[0].payload, b"first");
+}
+
+#[test]
+fn hidden_entry_does_not_age_an_idle_consumer_out() {
+    let db = Bank::new().open();
+    let limits = Some(HolderLimits { age_ms: 200, bytes: 1 << 20 });
+    let mut follower = db.follow(FollowOptions { holder: Some(name("mailer")), limits, after: None }).unwrap();
+    let holder = || db.feed_report().unwrap().feed.holders.into_iter().find(|it| it.name == name("mailer")).unwrap();
+    // A change of a table's kind is hidden, as a fold is.
+    db.alter_table(&accounts().with_time_to_live(Duration::from_secs(1_000))).unwrap();
+    let began = Instant::now();
+    wait_until("the limit has passed", || {
+        assert_eq!(follower.poll(Duration::from_millis(50)).unwrap(), []);
+        began.elapsed() > Duration::from_millis(400)
+    });
+    assert_eq!(holder().bytes, 0);
+
+    db.run(|tx| tx.emit("orders", b"first of the morning")).unwrap();
+    assert!(matches!(holder().kind, HolderKind::Consumer(_)));
+    assert_eq!(follower.poll(Duration::ZERO).unwrap().len(), 1);
+    wait_until("the limit has passed again", || {
+        follower.poll(Duration::from_millis(50)).unwrap().is_empty() && began.elapsed() > Duration::from_millis(800)
+    });
+    assert!(holder().bytes > 0, "a transaction that the consumer has not acknowledged stays");
+}
