@@ -8,6 +8,7 @@
 //! are atomic, with one exception: the start of a recycled segment is zeroed before the rename.
 
 mod cache;
+mod history;
 mod stalls;
 mod storage;
 
@@ -15,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use seriatim_wal::{BLOCK_BYTES, FileName, Finished, Job, SegmentWrite, Source};
+use seriatim_wal::{BLOCK_BYTES, FileName, Finished, Job, MemoryHistory, SegmentWrite, Source};
 
 pub(crate) use stalls::{NodeStorage, Stalls};
 
@@ -50,6 +51,8 @@ pub(crate) struct Disk {
     /// Some runs use growing segments, as an embedded sequencer does. Cluster members never do.
     pub may_grow: bool,
     files: BTreeMap<FileName, Vec<u8>>,
+    /// The folder of the feed's history, in the runs that have one. It has its own space and failures.
+    pub history: Option<MemoryHistory>,
     is_locked: bool,
     writing: Option<PendingWrite>,
     jobs: VecDeque<(u64, Job)>,
@@ -133,6 +136,7 @@ impl Disk {
             behavior,
             may_grow: false,
             files: BTreeMap::new(),
+            history: None,
             is_locked: false,
             writing: None,
             jobs: VecDeque::new(),
@@ -285,6 +289,7 @@ impl Disk {
         self.lose_cache();
         let torn = self.tear();
         self.drop_jobs();
+        self.history = self.history.take().map(|history| history.after_power_cut(|most| self.rng.usize(..=most)));
         torn
     }
 

@@ -11,6 +11,7 @@ use seriatim_net::{BatchBug, BugHooks, Slicing};
 use seriatim_quorum::raft::RaftBug;
 
 use crate::hot_keys::HotKeyBug;
+use crate::logged::bugs::LoggedBug;
 
 /// Declares each bug as `Variant, "command-line-name", options: "description"`. The options, in this order:
 ///
@@ -223,6 +224,22 @@ impl BugHooks for SimHooks {
 
     fn lease_outlives_holder() -> bool {
         HotKeyBug::LeaseOutlivesHolder.is_injected()
+    }
+
+    fn history_block_lost() -> bool {
+        LoggedBug::HistoryBlockLost.is_injected()
+    }
+
+    fn history_gap_hidden() -> bool {
+        LoggedBug::HistoryGapHidden.is_injected()
+    }
+
+    fn history_damage_served() -> bool {
+        LoggedBug::HistoryDamageServed.is_injected()
+    }
+
+    fn history_expires_early() -> bool {
+        LoggedBug::HistoryExpiresEarly.is_injected()
     }
 
     fn extra_pointers() -> u32 {

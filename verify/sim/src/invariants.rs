@@ -33,7 +33,8 @@ pub(crate) const FEED: &str = "the feed matches the requests and the log";
 pub(crate) const FOLLOW: &str = "a follower gets every entry once, whole and in order";
 pub(crate) const TAIL: &str = "the tail stays within its limit";
 pub(crate) const RELEASED: &str = "no node of a store can lose what the store has released";
-pub(crate) const UNREFUSED: &str = "only a restore makes a Db refuse its stores";
+pub(crate) const UNREFUSED: &str = "a Db refuses only the stores that nothing can repair";
+pub(crate) const FEED_HISTORY: &str = "the history keeps every entry until it expires, and only expiry passes a holder";
 pub(crate) const DRAINED: &str = "at rest, the tail is empty and the stores equal the model";
 
 pub(crate) const ONE_LEADER: &str = "each term has at most one leader";

@@ -81,6 +81,10 @@ impl Peers for PeerNetwork {
         Some(true)
     }
 
+    fn replays_history(&self, _: MemberId) -> Option<bool> {
+        Some(true)
+    }
+
     fn wake_fd(&self) -> Option<std::os::fd::RawFd> {
         None
     }

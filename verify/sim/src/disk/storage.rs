@@ -5,11 +5,14 @@ use std::os::fd::BorrowedFd;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use seriatim_wal::{
-    BLOCK_BYTES, Buffer, FileBytes, FileName, Files, Finished, Job, Listing, LockError, SegmentWrite, Storage, Wait,
+    BLOCK_BYTES, Buffer, FileBytes, FileName, Files, Finished, HistoryFiles, Job, Listing, LockError, SegmentWrite,
+    Storage, Wait,
 };
 
+use super::history::NeverSynced;
 use super::{Disk, DiskBehavior, PendingWrite, lock};
 use crate::injected_bugs::{Bug, is_injected};
+use crate::logged::bugs::LoggedBug;
 
 /// Pause before a write or a job is tried again.
 const RETRY_US: u64 = 100_000;
@@ -105,6 +108,11 @@ impl Storage for SimStorage {
     fn initial_segment_bytes(&self) -> Option<u64> {
         let disk = self.disk();
         (disk.may_grow && disk.rng.get_seed().is_multiple_of(4)).then_some(8 << 10)
+    }
+
+    fn history(&self) -> Option<Arc<dyn HistoryFiles>> {
+        let files = self.disk().history.clone()?;
+        Some(if LoggedBug::HistoryUnsynced.is_injected() { Arc::new(NeverSynced(files)) } else { Arc::new(files) })
     }
 
     fn write_path(&self) -> String {

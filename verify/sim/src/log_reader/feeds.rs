@@ -1,4 +1,5 @@
-//! An independent decoder of the records of feeds. It follows the table in `core/src/feed_record.rs`.
+//! An independent decoder of the records of feeds. It follows the tables in `core/src/feed_record.rs` and
+//! `core/src/history_record.rs`.
 
 use seriatim_core::feed::{FeedId, FeedPosition, HolderLimits, Timeline};
 use seriatim_core::{CommitNumber, WritePointer};
@@ -21,6 +22,9 @@ pub(crate) enum FeedRecord<'a> {
     RemoveHolder(&'a str),
     SetReplicas(&'a str, u64),
     Remap { replaces: u64, id: u64, bytes: &'a [u8], gains: Option<(&'a str, FeedPosition)>, stores: Vec<&'a str> },
+    HistoryMode(u64),
+    DropConsumer { holder: &'a str, released: u64 },
+    GiveUpReplicas { holder: &'a str, replicated: u64, replicas: u64 },
 }
 
 /// `None` if the record is invalid, or of another kind.
@@ -56,6 +60,9 @@ pub(super) fn decode(kind: u8, payload: &[u8]) -> Option<(FeedId, FeedRecord<'_>
             gains: if rest.number()? == 1 { Some((rest.text()?, rest.position()?)) } else { None },
             stores: rest.all(Fields::text)?,
         },
+        29 => FeedRecord::HistoryMode(rest.number()?),
+        30 => FeedRecord::DropConsumer { holder: rest.text()?, released: rest.number()? },
+        31 => FeedRecord::GiveUpReplicas { holder: rest.text()?, replicated: rest.number()?, replicas: rest.number()? },
         _ => return None,
     };
     rest.0.is_empty().then_some((feed, record))

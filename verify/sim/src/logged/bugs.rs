@@ -65,6 +65,13 @@ logged_bugs! {
         "a copy takes pages from a source that is behind the entries which it gets",
     DropKeepsHeader, "drop-keeps-header", core = DropKeepsHeader:
         "a copy can be read while it is emptied",
+    HistoryBlockLost, "history-block-lost": "entries that the tail drops never reach the history",
+    HistoryGapHidden, "history-gap-hidden": "the history goes on across entries that it lacks",
+    HistoryDamageServed, "history-damage-served": "damage to the history passes its checksum",
+    HistoryExpiresEarly, "history-expires-early": "the history ages by a clock that runs ahead",
+    HistoryUnsynced, "history-unsynced": "an image is saved before the history is durable",
+    HistoryNotOffered, "history-not-offered": "a page names the start of the tail, so a store before it is refused",
+    ReplicaStopsReleases, "replica-stops-releases": "an absent replica holds the tail although there is a history",
 }
 
 thread_local! {
@@ -92,6 +99,12 @@ impl LoggedBug {
 
     pub(crate) fn needs_cache(self) -> bool {
         matches!(self, LoggedBug::CacheIgnoresMirror | LoggedBug::CacheFromOld)
+    }
+
+    pub(crate) fn needs_history(self) -> bool {
+        use LoggedBug::*;
+        let is_of_files = matches!(self, HistoryBlockLost | HistoryGapHidden | HistoryDamageServed | HistoryUnsynced);
+        is_of_files || matches!(self, HistoryExpiresEarly | HistoryNotOffered | ReplicaStopsReleases)
     }
 
     /// Whether only a change of the stores exposes it.

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use seriatim_core::feed::HolderLimits;
 use seriatim_kv::logged::Settings;
+use seriatim_net::FeedSettings;
 
 use super::bugs::{self, LoggedBug};
+use super::history_knobs::HistoryKnobs;
 use crate::hot_keys::HotKeyBug;
 use crate::knobs::{Fault, JobKind, Knobs, weigh};
 use crate::run_options::RunOptions;
@@ -27,6 +29,7 @@ pub(crate) struct LoggedKnobs {
     pub settings: Settings,
     pub tail_bytes_max: u64,
     pub consumer_limits: HolderLimits,
+    pub history: Option<HistoryKnobs>,
     /// The most rows, and versions of each, that a store puts into a page.
     pub page_max: usize,
     /// The longest delay between two steps of a task.
@@ -106,6 +109,7 @@ impl LoggedKnobs {
             settings: draw_settings(rng, think_us, bug),
             tail_bytes_max: if rng.u8(..3) == 0 { rng.u64(2_500..8_000) } else { 1 << 20 },
             consumer_limits: HolderLimits { age_ms: 200 << rng.u32(..6), bytes: 1_000 << rng.u32(..6) },
+            history: None,
             page_max: [1, 3, usize::MAX][rng.usize(..3)],
             think_us,
             unlucky_one_in: [15, 40, 200][rng.usize(..3)],
@@ -129,7 +133,23 @@ impl LoggedKnobs {
             // A move takes a hundred calls.
             logged.unlucky_one_in *= 4;
         }
+        logged.history = HistoryKnobs::draw(seed, logged.movers > 0);
+        if logged.history.as_ref().is_some_and(|history| history.consumers_are_unlimited) {
+            logged.consumer_limits = HolderLimits::NONE;
+        }
         Some(logged)
+    }
+
+    /// The settings of every sequencer.
+    pub fn feed_settings(&self) -> FeedSettings {
+        let mut settings = FeedSettings::default();
+        settings.tail_bytes_max = self.tail_bytes_max;
+        settings.consumer = self.consumer_limits;
+        if let Some(history) = &self.history {
+            settings.history = history.settings;
+            settings.history.strict_replicas |= LoggedBug::ReplicaStopsReleases.is_injected();
+        }
+        settings
     }
 
     /// A fold can go wrong only if nodes that are far apart answer in turn, which few runs of mixed work would reach.
@@ -164,6 +184,7 @@ impl LoggedKnobs {
             // Faults of the sequencer and the work of others would only make it take longer to find.
             (work.clients, work.workers, work.jobs) = (1, 1, vec![(JobKind::Read, 1)]);
             faults.weights = vec![(Fault::Image, 1)];
+            faults.weights.extend(LoggedBug::HistoryUnsynced.is_injected().then_some((Fault::Crash, 1)));
         }
         // In the other runs the sequencer fails as often as ever, and its open transactions hold the bound back.
         if LoggedBug::injected().is_some() || rng.u8(..3) > 0 {

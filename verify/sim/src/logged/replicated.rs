@@ -46,9 +46,16 @@ pub(crate) struct StoreNode {
     pub lags_to_us: u64,
     /// Changes whenever its clients lose their connections.
     pub incarnation: u64,
+    /// Another node has replaced it, and it never comes back.
+    pub is_retired: bool,
 }
 
 impl StoreNode {
+    fn new(standing: Standing, state: State) -> StoreNode {
+        let (states, incoming) = ([state].into(), VecDeque::new());
+        StoreNode { standing, states, incoming, lags_to_us: 0, incarnation: 0, is_retired: false }
+    }
+
     pub fn state(&self) -> &State {
         self.states.back().expect("there is a synced state")
     }
@@ -77,18 +84,42 @@ pub(crate) struct Replicated {
     /// The node that a client finds when it looks the primary up.
     pub primary: usize,
     writes: u64,
+    /// An operator's copy of an earlier state.
+    copy: Option<State>,
 }
+
+/// The most nodes that a store ever has, with the retired ones.
+const NODES_MAX: usize = 6;
 
 impl Replicated {
     pub fn new(replicas: usize) -> Replicated {
-        let node = |index| StoreNode {
-            standing: if index == 0 { Standing::Primary } else { Standing::Follows(0) },
-            states: [State::default()].into(),
-            incoming: VecDeque::new(),
-            lags_to_us: 0,
-            incarnation: 0,
+        let standing = |index| if index == 0 { Standing::Primary } else { Standing::Follows(0) };
+        let nodes = (0..=replicas).map(|index| StoreNode::new(standing(index), State::default())).collect();
+        Replicated { nodes, primary: 0, writes: 0, copy: None }
+    }
+
+    /// Starts a new replica and retires an old one, as providers do in their maintenance. Returns false if there is none.
+    pub fn replace_replica(&mut self, rng: &mut fastrand::Rng) -> bool {
+        let old = rng.usize(..self.nodes.len());
+        if old == self.primary || self.nodes[old].is_retired || self.nodes.len() == NODES_MAX {
+            return false;
+        }
+        let copy = self.nodes[self.primary].state().clone();
+        self.nodes.push(StoreNode::new(Standing::Follows(self.primary), copy));
+        self.change_standing(old, Standing::Absent);
+        self.nodes[old].is_retired = true;
+        true
+    }
+
+    /// Puts the copy in the place of the primary, and returns true. If there is no copy, makes one.
+    pub fn copy_or_put_back(&mut self) -> bool {
+        let Some(copy) = self.copy.take() else {
+            self.copy = Some(self.nodes[self.primary].state().clone());
+            return false;
         };
-        Replicated { nodes: (0..=replicas).map(node).collect(), primary: 0, writes: 0 }
+        self.nodes[self.primary].states = [copy].into();
+        self.change_standing(self.primary, Standing::Primary);
+        true
     }
 
     pub fn replicas_of(&mut self, node: usize) -> impl Iterator<Item = &mut StoreNode> {

@@ -24,6 +24,14 @@ pub(crate) struct Feed {
     pub pieces: Vec<FeedPiece>,
     /// The last entry that was dropped.
     pub start: CommitNumber,
+    /// The same at the last restore, whose directory has no history.
+    pub start_at_restore: CommitNumber,
+    /// The number of the last record that has set the history's mode.
+    history_mode: u64,
+    /// Consumers that are behind the tail may be dropped, and replicas given up.
+    pub may_pass_consumers: bool,
+    pub may_pass_replicas: bool,
+    pub has_given_up_replicas: bool,
     pub holders: BTreeMap<String, Holder>,
     pub were_dropped: BTreeSet<String>,
     /// Each state that a holder has had on the current timeline: its name, its position, and whether it was to be told of a restore.
@@ -43,9 +51,21 @@ pub(crate) struct Feed {
 pub(crate) struct Holder {
     pub kind: HolderKind,
     pub released: CommitNumber,
+    /// All replicas of its store have confirmed this entry.
+    pub replicated: CommitNumber,
     /// Its consumer has released nothing since a restore, which it may be unaware of.
     pub is_restored: bool,
 }
+
+impl Holder {
+    fn new(kind: HolderKind, released: CommitNumber) -> Holder {
+        Holder { kind, released, replicated: released, is_restored: false }
+    }
+}
+
+/// The history's modes in the log: none, and the one in which releases pass without replicas.
+const HISTORY_OFF: u64 = 0;
+const HISTORY_ON: u64 = 1;
 
 /// What a piece counts in every limit.
 fn piece_size(bytes: &[u8]) -> u64 {
@@ -105,6 +125,7 @@ impl Feed {
     /// Starts a timeline after the commit `csn`.
     pub(super) fn fork(&mut self, timeline: Timeline, csn: CommitNumber) {
         self.awaited.clear();
+        self.start_at_restore = self.start;
         self.forks.extend(self.timeline.replace(timeline).map(|timeline| FeedPosition { timeline, csn }));
         self.holders.values_mut().for_each(|holder| holder.is_restored = true);
         self.holder_states.clear();
@@ -117,7 +138,7 @@ impl Feed {
     }
 
     fn trim(&mut self) {
-        let held = self.holders.values().filter(|holder| holder.kind != HolderKind::Dropped);
+        let held = self.holders.values().filter(|it| it.kind != HolderKind::Dropped && it.released >= self.start);
         self.start = held.map(|holder| self.last_up_to(holder.released)).min().unwrap_or_default();
     }
 
@@ -125,7 +146,9 @@ impl Feed {
         let mut holders = std::mem::take(&mut self.holders);
         for (name, holder) in &mut holders {
             if let (HolderKind::Consumer(limits), Some(oldest)) = (holder.kind, self.after(holder.released).first())
-                && (self.lag_after(holder.released) > limits.bytes || at_ms > oldest.at_ms + limits.age_ms)
+                && holder.released >= self.start
+                && (self.lag_after(holder.released) > limits.bytes
+                    || at_ms > oldest.at_ms.saturating_add(limits.age_ms))
             {
                 holder.kind = HolderKind::Dropped;
                 self.were_dropped.insert(name.clone());
@@ -152,14 +175,17 @@ impl Feed {
     fn change_holder(&mut self, record: &FeedRecord<'_>, csn: CommitNumber) {
         match *record {
             FeedRecord::Hold { holder: name, from, limits } => {
-                let from_in_tail = from.filter(|from| self.has(*from) && (self.start..=csn).contains(&from.csn));
+                let start = if self.history_mode == HISTORY_OFF { self.start } else { CommitNumber(0) };
+                let kept_from = from.filter(|from| self.has(*from) && (start..=csn).contains(&from.csn));
                 let state = match self.holders.get(name) {
                     Some(live) if live.kind != HolderKind::Dropped => Some((live.released, live.is_restored)),
                     None if from.is_none() => Some((self.last(), !self.forks.is_empty())),
-                    _ => from_in_tail.map(|from| (from.csn, false)),
+                    _ => kept_from.map(|from| (from.csn, false)),
                 };
-                let holder =
-                    |(released, is_restored)| Holder { kind: HolderKind::Consumer(limits), released, is_restored };
+                let holder = |(released, is_restored)| Holder {
+                    is_restored,
+                    ..Holder::new(HolderKind::Consumer(limits), released)
+                };
                 self.holders.extend(state.map(|state| (name.to_owned(), holder(state))));
             }
             FeedRecord::Release { holder, to, replicas: seen, confirmed, map } if self.has(to) && to.csn <= csn => {
@@ -168,7 +194,10 @@ impl Feed {
                     HolderKind::Store { .. } if map != self.map.id => false,
                     HolderKind::Store { replicas } => {
                         *replicas = (*replicas).max(seen as u32);
-                        confirmed >= u64::from(*replicas)
+                        if confirmed >= u64::from(*replicas) {
+                            holder.replicated = holder.replicated.max(to.csn);
+                        }
+                        confirmed >= u64::from(*replicas) || self.history_mode == HISTORY_ON
                     }
                     kind => *kind != HolderKind::Dropped,
                 };
@@ -177,8 +206,23 @@ impl Feed {
             }
             FeedRecord::RemoveHolder(holder) => drop(self.holders.remove(holder)),
             FeedRecord::SetReplicas(holder, replicas) => {
-                let kind = HolderKind::Store { replicas: replicas as u32 };
-                self.holders.get_mut(holder).into_iter().for_each(|holder| holder.kind = kind);
+                if let Some(store) = self.holders.get_mut(holder) {
+                    *store = Holder::new(HolderKind::Store { replicas: replicas as u32 }, store.released);
+                }
+            }
+            // The runs have the same settings throughout, so no mode takes a history away, and no consumer has the default limits.
+            FeedRecord::HistoryMode(mode) => self.history_mode = mode,
+            FeedRecord::DropConsumer { holder: name, released } => {
+                if let Some(holder) = self.holders.get_mut(name).filter(|holder| holder.released.0 == released) {
+                    holder.kind = HolderKind::Dropped;
+                    self.were_dropped.insert(name.to_owned());
+                }
+            }
+            FeedRecord::GiveUpReplicas { holder, replicated, replicas } => {
+                if let Some(store) = self.holders.get_mut(holder).filter(|store| store.replicated.0 == replicated) {
+                    *store = Holder::new(HolderKind::Store { replicas: replicas as u32 }, store.released);
+                    self.has_given_up_replicas = true;
+                }
             }
             FeedRecord::Remap { replaces, id, bytes, gains, ref stores }
                 if replaces == self.map.id
@@ -189,10 +233,11 @@ impl Feed {
                 let released = furthest.expect("a feed has a store");
                 self.holders.retain(|name, holder| !is_store(holder) || stores.contains(&&name[..]));
                 for &name in stores {
-                    let new = Holder { kind: HolderKind::Store { replicas: 0 }, released, is_restored: false };
+                    let new = Holder::new(HolderKind::Store { replicas: 0 }, released);
                     let store = self.holders.entry(name.to_owned()).or_insert(new);
                     if let Some((_, from)) = gains.filter(|(gains, from)| *gains == name && from.csn < store.released) {
                         (self.taken_back, store.released) = (self.taken_back.max(store.released), from.csn);
+                        store.replicated = store.replicated.min(from.csn);
                     }
                 }
                 self.map = FeedMap { id, bytes: bytes.to_vec() };
@@ -211,8 +256,7 @@ impl Reference {
         match record {
             _ if id != FEED => return violation(invariants::FEED, format!("feed {id} is in the log")),
             FeedRecord::Create(stores) if feed.timeline.is_none() => {
-                let store =
-                    Holder { kind: HolderKind::Store { replicas: 0 }, released: CommitNumber(0), is_restored: false };
+                let store = Holder::new(HolderKind::Store { replicas: 0 }, CommitNumber(0));
                 feed.holders = stores.iter().map(|name| (name.to_string(), store)).collect();
                 feed.timeline = Some(Timeline(id.0));
             }
@@ -230,6 +274,12 @@ impl Reference {
                 }
                 ensure(staged[*index as usize] == *bytes, invariants::FEED, || format!("{tx} changes piece {index}"))?;
                 return self.check_tail();
+            }
+            FeedRecord::DropConsumer { holder, released } if !feed.may_pass_consumers || *released >= feed.start.0 => {
+                return violation(invariants::FEED_HISTORY, format!("{holder} is dropped at {released}"));
+            }
+            FeedRecord::GiveUpReplicas { holder, .. } if !feed.may_pass_replicas => {
+                return violation(invariants::FEED_HISTORY, format!("the replicas of {holder} are given up"));
             }
             _ => feed.change_holder(record, CommitNumber(csn)),
         }

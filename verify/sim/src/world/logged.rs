@@ -3,10 +3,12 @@
 //! Each `Db` is a client whose tasks share one mirror. Its callers run transactions, views and consumers (`callers.rs`), and
 //! its background tasks apply, release and collect. All reach the sequencer and the stores through `io.rs`, where any await
 //! may stall. The stores fail by themselves (`stores.rs`), and a standalone sequencer is restored (`restore.rs`).
-//! In half of the runs, operators add and remove stores (`moves.rs`).
+//! In half of the runs, operators add and remove stores (`moves.rs`). In half, the feed has a history, and the stores also
+//! lose what they have confirmed (`history.rs`).
 
 mod callers;
 mod consumer;
+mod history;
 mod io;
 mod moves;
 mod restore;
@@ -54,6 +56,8 @@ pub(crate) struct LoggedWorld {
     pub settled: FxHashMap<Timeline, WritePointer>,
     /// A partition is rightly refused for good, and so the database needs a restore of its stores.
     pub is_refused: bool,
+    /// A store has lost some of its writes.
+    has_fallen_back: bool,
     /// A restore has taken the map back, so a partition may be in another store than it says.
     pub is_map_undone: bool,
 }
@@ -73,6 +77,7 @@ impl LoggedWorld {
             bounds: FxHashMap::default(),
             settled: FxHashMap::default(),
             is_refused: false,
+            has_fallen_back: false,
             is_map_undone: false,
         }
     }
@@ -117,6 +122,10 @@ impl World {
     pub fn start_logged(&mut self) {
         let Some(logged) = &self.logged else { return };
         self.reference.feed.bytes_max = logged.knobs.tail_bytes_max;
+        if let Some(history) = &logged.knobs.history {
+            self.reference.feed.may_pass_replicas = !history.is_ample;
+            self.reference.feed.may_pass_consumers = !history.is_ample || !history.consumers_are_unlimited;
+        }
         for _ in 0..logged.knobs.dbs {
             self.add_client(Role::Db);
         }
@@ -144,6 +153,9 @@ impl World {
         let logged = self.logged.as_ref().expect("the run has a logged database");
         if place < logged.knobs.movers {
             self.tasks.spawn(Owner::Callers(client), |world| moves::operate(world, client));
+        }
+        if logged.knobs.history.is_some() && place == 0 {
+            self.tasks.spawn(Owner::Callers(client), |world| history::read_old_entries(world, client));
         }
         if logged.knobs.watches_folds && place + 1 == logged.knobs.dbs {
             return self

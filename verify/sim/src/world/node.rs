@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use seriatim_core::{Published, Snapshot, WritePointer};
-use seriatim_net::{ClusterStart, FeedSettings, MemberId, Pipeline, StartError};
+use seriatim_net::{ClusterStart, MemberId, Pipeline, StartError};
 use seriatim_quorum::Term;
 use seriatim_quorum::raft::{PROMISE, Raft};
 use seriatim_wal::OpenError;
@@ -154,6 +154,9 @@ impl World {
             cluster.birth = node.start_as;
             (cluster.clients, cluster.peers) = addresses(index);
         }
+        if self.logged.as_ref().is_some_and(|logged| logged.knobs.history.is_some()) {
+            lock(&node.disk).history.get_or_insert_default();
+        }
         let storage = node.stalls.storage(node.disk.clone(), process_time.clone());
         let started = Pipeline::start(network, node.clock.clone(), storage, &options, self.knobs.limits.clone());
         self.take_persisted(index)?;
@@ -168,9 +171,7 @@ impl World {
         let node = &mut self.nodes[index];
         pipeline.add_workers(node.workers.count);
         if let Some(logged) = &self.logged {
-            let mut settings = FeedSettings::default();
-            (settings.tail_bytes_max, settings.consumer) = (logged.knobs.tail_bytes_max, logged.knobs.consumer_limits);
-            pipeline.set_feed_settings(settings).expect("the knobs are in range");
+            pipeline.set_feed_settings(logged.knobs.feed_settings()).expect("the knobs are in range");
         }
         if HotKeyBug::ReservationIgnored.is_injected() {
             pipeline.set_reservation_max(std::time::Duration::ZERO);

@@ -107,7 +107,8 @@ impl World {
         Ok(Some(observed))
     }
 
-    /// Only a restore may make a `Db` refuse its stores or a snapshot, and only one that went behind a removal does so for good.
+    /// A `Db` may refuse a store that has fallen back to before the history. Otherwise only a restore may make it refuse its stores
+    /// or a snapshot, and only one that went behind a removal does so for good.
     /// `forks` is the number of restores before the first snapshot of the work that failed, if it has one.
     pub fn check_error(&mut self, error: &Error, forks: Option<usize>) -> CheckResult {
         let is_healed = self.phase != Phase::Safety;
@@ -133,13 +134,24 @@ impl World {
                 self.probes.hit_logged(LoggedProbe::RefusedAfterRestore, is_justified);
                 is_justified
             }
-            Error::Mismatch(mismatch) => {
-                matches!(**mismatch, Mismatch::PartitionMissing { .. }) && self.logged().is_map_undone
-            }
+            Error::Mismatch(mismatch) => match **mismatch {
+                Mismatch::PartitionMissing { .. } => self.logged().is_map_undone,
+                Mismatch::PartitionBehind { position, .. } => {
+                    let is_justified = self.may_lose_released() && position < self.latest_start();
+                    self.probes.hit_logged(LoggedProbe::RefusedBeforeHistory, is_justified);
+                    is_justified
+                }
+                _ => false,
+            },
             Error::Move(refusal) => !matches!(**refusal, MoveError::Differs { .. }),
             _ => false,
         };
         ensure(is_justified, invariants::UNREFUSED, || format!("a Db failed with {error:?}"))
+    }
+
+    /// Whether a node of a store may lack what that store has released.
+    fn may_lose_released(&self) -> bool {
+        self.may_leave_replicas() || self.history_knobs().is_some_and(|history| history.confirmations_lie)
     }
 
     /// Checks the reply to a request about the feed, or with `None` the refusal of a commit's writes.
@@ -149,12 +161,24 @@ impl World {
         reply: &Result<FeedReply, FeedError>,
         context: &CallContext,
     ) -> CheckResult {
+        let start = match reply {
+            Ok(FeedReply::Page(page)) => Some(page.start),
+            Err(FeedError::BeforeTail { start }) if !matches!(request, Some(FeedRequest::Remap(..))) => Some(start.csn),
+            _ => None,
+        };
+        if let Some(start) = start.filter(|_| self.history_knobs().is_some()) {
+            ensure(start <= self.latest_start(), invariants::FEED_HISTORY, || {
+                format!("{request:?} was told that the feed starts after {start}")
+            })?;
+            self.note_feed_start(start);
+        }
         let feed = &self.reference.feed;
         let position = match request {
             Some(FeedRequest::Follow(Follow { after: position, .. }) | FeedRequest::Hold { from: position, .. }) => {
                 *position
             }
             Some(FeedRequest::Release(release)) => Some(release.to),
+            Some(FeedRequest::Repair { at, .. }) => Some(*at),
             Some(FeedRequest::Remap(_, remap)) => remap.gains.as_ref().map(|(_, from)| *from),
             _ => None,
         };
@@ -177,7 +201,21 @@ impl World {
                 // A consumer may have been dropped, removed or registered again since, and a store may have gained a partition.
                 let is_store = holder.is_some_and(|holder| matches!(holder.kind, HolderKind::Store { .. }))
                     && release.map == feed.map.id;
-                (!is_store || holder.is_some_and(|holder| holder.released >= release.to.csn), None)
+                let probe = (release.confirmed < release.replicas).then_some(LoggedProbe::ReplicasLeftBehind);
+                (!is_store || holder.is_some_and(|holder| holder.released >= release.to.csn), probe)
+            }
+            (Some(FeedRequest::Repair { at, .. }), Ok(FeedReply::Held(goal))) => {
+                (true, (at.csn >= goal.csn).then_some(LoggedProbe::RepairReported))
+            }
+            (Some(FeedRequest::Repair { holder, .. }), Err(FeedError::UnknownHolder(_))) => {
+                (feed.map.id != 0 && STORE_NAMES.contains(&holder.as_str()), None)
+            }
+            (_, Ok(FeedReply::History(history))) if history.is_damaged => {
+                (self.history_knobs().is_some_and(|history| !history.is_ample), Some(LoggedProbe::HistoryDamaged))
+            }
+            (_, Ok(FeedReply::History(history))) => {
+                let has_given_up = history.stores.iter().any(|store| store.has_given_up_replicas);
+                (true, has_given_up.then_some(LoggedProbe::ReplicasGivenUp))
             }
             (Some(FeedRequest::List(_)), Ok(FeedReply::Feeds(feeds)))
                 if self.phase == Phase::Done && feed.start == feed.last() =>
@@ -199,7 +237,9 @@ impl World {
                 (feed.were_dropped.contains(holder.as_str()), Some(LoggedProbe::ConsumerDropped))
             }
             (_, Err(FeedError::ReplicasAbsent { confirmed, replicas, .. })) => {
-                (confirmed < replicas, Some(LoggedProbe::ReplicasAbsent))
+                let releases_nothing = position.is_some_and(|to| to.csn == CommitNumber(0));
+                let needs_replicas = releases_nothing || !self.may_leave_replicas();
+                (confirmed < replicas && needs_replicas, Some(LoggedProbe::ReplicasAbsent))
             }
             (_, Err(FeedError::TailFull { bytes_max, .. })) => {
                 (*bytes_max == feed.bytes_max && *bytes_max < 1 << 20, Some(LoggedProbe::TailFull))
@@ -244,6 +284,8 @@ impl World {
             }
             None => page.pieces.is_empty(),
         };
+        let is_old = page.pieces.first().is_some_and(|first| first.csn <= feed.start);
+        self.probes.hit_logged(LoggedProbe::ReadFromHistory, is_old && self.history_knobs().is_some());
         self.probes.hit_logged(LoggedProbe::PageWithinEntry, follow.skip > 0);
         ensure(has_right_numbers && has_right_pieces, invariants::FOLLOW, || {
             format!(
@@ -254,10 +296,14 @@ impl World {
         })
     }
 
-    /// No state that a crash or a promotion can bring back may lack an entry that its store has released. Once a restore has taken
-    /// the map back, it is enough if the tail reaches back to another store's copy.
+    /// No state that a crash or a promotion can bring back may lack an entry that all replicas of its store have confirmed. Once a
+    /// restore has taken the map back, it is enough if the tail reaches back to another store's copy.
     pub fn check_released(&self) -> CheckResult {
         let (feed, Some(logged)) = (&self.reference.feed, &self.logged) else { return Ok(()) };
+        let are_stores_unreliable = self.history_knobs().is_some_and(|history| history.confirmations_lie);
+        if are_stores_unreliable || !self.needs_count_of_replicas() || feed.has_given_up_replicas {
+            return Ok(());
+        }
         // A node whose copy may fall back before a commit, and the header that it would have.
         let lacking = |store: usize, partition: Partition, csn| {
             let nodes = logged.stores[store].nodes.iter().enumerate();
@@ -268,7 +314,7 @@ impl World {
         };
         for (partition, name) in (0..).zip(&self.logged_map().places) {
             let Some(holder) = feed.holders.get(name.as_str()) else { continue };
-            let released = feed.last_up_to(holder.released);
+            let released = feed.last_up_to(holder.replicated);
             let Some((node, header)) = lacking(store_named(name), partition, released) else { continue };
             let is_elsewhere = (0..logged.stores.len()).any(|other| lacking(other, partition, feed.start).is_none());
             ensure(logged.is_map_undone && is_elsewhere, invariants::RELEASED, || {

@@ -16,6 +16,7 @@ use crate::call::{Call, CallResult};
 use crate::clock::SimClock;
 use crate::job::Job;
 use crate::knobs::JobKind;
+use crate::logged::bugs::LoggedBug;
 use crate::logged::partition::SentStep;
 use crate::logged::tables::STORE_NAMES;
 use crate::probes::LoggedProbe;
@@ -182,6 +183,10 @@ impl Io for SimIo {
         let result = self.send(Job::new(JobKind::Task, Call::Feed), Payload::Request(request)).await;
         self.stall().await;
         match result {
+            Some(CallResult::Feed(Ok(FeedReply::Page(mut page)))) if LoggedBug::HistoryNotOffered.is_injected() => {
+                page.start = self.world.with(|world| world.reference.feed.start).await.min(page.last);
+                Ok(FeedReply::Page(page))
+            }
             Some(CallResult::Feed(reply)) => Ok(reply?),
             other => Err(unanswered(other)),
         }

@@ -44,13 +44,15 @@ impl World {
 
     /// Asks for the next backup or makes the next restore, if it is due.
     pub fn advance_restores(&mut self) -> CheckResult {
+        let needs_count = self.needs_count_of_replicas();
         let Some(logged) = &mut self.logged else { return Ok(()) };
         // A sequencer from before it knew the replicas would not wait for them.
         let mut replicas = STORE_NAMES.iter().zip(&logged.knobs.replicas);
         if (logged.knobs.restores == 0 || self.events < logged.restore_due)
             || !(logged.is_created
-                && replicas
-                    .all(|(name, count)| self.reference.feed.replicas(name).is_none_or(|it| it == *count as u32)))
+                && replicas.all(|(name, count)| {
+                    self.reference.feed.replicas(name).is_none_or(|it| it == *count as u32 || !needs_count)
+                }))
         {
             return Ok(());
         }

@@ -219,14 +219,24 @@ impl World {
     /// Returns the replicas that a primary has, and those that have the write durably. `None` if the connection has broken.
     fn await_replicas(&mut self, target: Target, write: u64) -> Option<(u32, u32)> {
         let (now, recorded) = (self.now(), self.reference.feed.replicas(STORE_NAMES[target.store]));
+        let lies = self.history_knobs().is_some_and(|history| history.confirmations_lie);
+        let needs_count = self.needs_count_of_replicas();
         let store = &mut self.logged().stores[target.store];
         if store.nodes[target.node].incarnation != target.incarnation {
             return None;
         }
         // An operator adds only a store whose primary sees all its replicas. Nothing else could tell their number.
         let (seen, all) = (store.replicas_of(target.node).count() as u32, store.nodes.len() as u32 - 1);
-        let replicas = if recorded == Some(all) { seen } else { all };
+        let replicas = if recorded == Some(all) || !needs_count { seen } else { all };
+        if lies {
+            return Some((replicas, seen));
+        }
         Some((replicas, store.make_durable(target.node, write, |replica| replica.lags_to_us <= now)))
+    }
+
+    /// Whether safety rests on the recorded number of replicas. With a history only that of a move does.
+    pub fn needs_count_of_replicas(&self) -> bool {
+        !self.may_leave_replicas() || self.logged.as_ref().is_some_and(|logged| logged.knobs.movers > 0)
     }
 
     /// Injects one fault into a store whose replicas the sequencer knows. Until then, nothing could wait for them.
@@ -234,11 +244,14 @@ impl World {
         let (mut rng, until_us) = (self.rng.fork(), self.now() + self.stall_us());
         let index = rng.usize(..self.logged().stores.len());
         let recorded = self.reference.feed.replicas(STORE_NAMES[index]);
+        let needs_count = self.needs_count_of_replicas();
         let logged = self.logged();
         let (fault, store) = (crate::knobs::pick(&mut rng, &logged.knobs.faults), &mut logged.stores[index]);
         let (count, primary) = (store.nodes.len(), store.primary);
         let node = (primary + rng.usize(usize::from(fault != StoreFault::Crash)..count.max(2))) % count;
-        if recorded != Some(count as u32 - 1) {
+        // A store that falls back to before its creation is not repaired by any history.
+        let is_covered = if needs_count { recorded == Some(count as u32 - 1) } else { logged.is_created };
+        if !is_covered || store.nodes[node].is_retired {
             return;
         }
         let positions =
@@ -256,6 +269,7 @@ impl World {
             StoreFault::Leave => store.change_standing(node, Standing::Absent),
         }
         let fell_back = positions(store.nodes[store.primary].state()) < before;
+        logged.has_fallen_back |= fell_back;
         let is_crash = fault == StoreFault::Crash;
         self.probes
             .hit_logged(if is_crash { LoggedProbe::CrashFellBack } else { LoggedProbe::FailoverFellBack }, fell_back);
@@ -270,7 +284,10 @@ impl World {
             store.advance(&mut rng, now);
             for node in 0..store.nodes.len() {
                 let is_away = node != store.primary && store.nodes[node].standing != Standing::Follows(store.primary);
-                if is_away && (!has_faults || rng.u32(..logged.knobs.rejoin_one_in) == 0) {
+                if is_away
+                    && !store.nodes[node].is_retired
+                    && (!has_faults || rng.u32(..logged.knobs.rejoin_one_in) == 0)
+                {
                     store.join(node);
                 }
             }
@@ -285,6 +302,9 @@ pub(super) async fn run_stores(world: Handle) -> CheckResult {
         let (one_in, has_faults) = (world.logged().knobs.fault_one_in, world.phase == Phase::Safety);
         if has_faults && world.once_in(one_in) {
             world.fail_store();
+        }
+        if has_faults && world.history_knobs().is_some() && world.once_in(20) {
+            if world.rng.bool() { world.fail_history() } else { world.replace_in_store() }
         }
         if has_faults && world.once_in(30 * one_in) {
             let dbs: Vec<usize> = world.logged().dbs.keys().copied().collect();
