@@ -4,9 +4,10 @@
 //!  committers ──▶ sequencer ──▶ a consumer process ── a line for each transaction ──▶ a replica of the tables
 //!      └── acknowledgements, with their times ───────────────────────────────────────▶ compared at the end
 //! ```
-//! The phases: full load, to measure it; half of that, for the consumer's lag; the same while the consumer is killed; and
-//! commits with large messages while another consumer is stopped.
+//! The phases: full load, to measure it; half of that, for the consumer's lag; the same while the consumer is killed;
+//! commits with large messages while another consumer is stopped; and a third consumer that catches up from the history.
 
+mod catch_up;
 pub mod consumer;
 mod load;
 mod replica;
@@ -22,6 +23,7 @@ use seriatim_console::output::{Outcome, note};
 use seriatim_core::StoreName;
 use seriatim_kv::FollowOptions;
 
+use self::catch_up::CatchUp;
 use self::consumer::{Consumer, HOLDER_BYTES};
 use self::load::{Load, Pace};
 use self::replica::Replica;
@@ -50,6 +52,9 @@ pub struct FeedArgs {
     /// Seconds of load, at 4 MiB a second, for which a consumer is stopped
     #[arg(long, value_name = "SECS", default_value_t = 20, value_parser = clap::value_parser!(u64).range(2..=86_400))]
     stopped_secs: u64,
+    /// Megabytes that are committed while a consumer is away, and which it then reads from the history
+    #[arg(long, value_name = "MB", default_value_t = 256, value_parser = clap::value_parser!(u64).range(1..=3_500))]
+    behind_mb: u64,
     /// Number of threads that commit
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=256))]
     callers: u32,
@@ -77,6 +82,7 @@ struct Results {
     /// Rows of the tables that were compared with the replayed ones.
     rows: u64,
     stopped: Stopped,
+    catch_up: CatchUp,
 }
 
 /// Runs the check and prints its report.
@@ -139,7 +145,9 @@ fn check(args: &FeedArgs, harness: &Harness) -> Result<Results, CheckError> {
 
     let (received, large) = (acknowledged.len() as u64, acknowledged.iter().filter(|ack| ack.is_large).count() as u64);
     let stopped = stopped::check(harness, &shard, &load, args.stopped_secs, !args.untimed)?;
-    Ok(Results { full_per_s, half_per_s, lag_ms, consumers_killed: args.kills.into(), received, large, rows, stopped })
+    let catch_up = catch_up::check(harness, &shard, &load, args.behind_mb, !args.untimed)?;
+    let consumers_killed = args.kills.into();
+    Ok(Results { full_per_s, half_per_s, lag_ms, consumers_killed, received, large, rows, stopped, catch_up })
 }
 
 impl fmt::Display for Results {
@@ -153,6 +161,6 @@ impl fmt::Display for Results {
             ("rows compared", self.rows),
         ];
         write_counts(f, counts)?;
-        write!(f, "{}", self.stopped)
+        write!(f, "{}{}", self.stopped, self.catch_up)
     }
 }

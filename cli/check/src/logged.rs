@@ -14,6 +14,7 @@ mod counts;
 mod failover;
 mod group;
 mod growth;
+mod maintenance;
 
 use std::fmt;
 use std::sync::Arc;
@@ -33,6 +34,7 @@ use self::client::is_outage;
 use self::counts::Failovers;
 use self::failover::{PARTITIONS, StoreArgs, StoreKind, Stores};
 use self::growth::Growth;
+use self::maintenance::Maintenance;
 use crate::bank::accounts::{ACCOUNTS_MIN, Bank};
 use crate::bank::audit::{Auditor, Findings};
 use crate::bank::coupons::Coupons;
@@ -48,6 +50,8 @@ use crate::harness::{self, Harness, HarnessArgs, Requirements};
 
 /// Old versions are removed, and adds folded, within seconds.
 const SERVER_FLAGS: &[&str] = &["--snapshot-age-secs", "3", "--conflict-index-mb", "16"];
+/// With a tail that the clients fill in two minutes.
+const MAINTENANCE_FLAGS: &[&str] = &["--snapshot-age-secs", "3", "--conflict-index-mb", "16", "--feed-tail-mb", "16"];
 /// Nothing is removed for one snapshot age after an election, so leaders live for several.
 const LEADER_LIFE: Duration = Duration::from_secs(9);
 /// The promotions that a run may take for each one that has to lose rows. On a busy machine a short lag may see no write.
@@ -106,11 +110,14 @@ struct Results {
     partitions_moved: u64,
     leaders_killed: u64,
     clients_killed: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    maintenance: Option<Maintenance>,
 }
 
 /// Runs the check and prints its report.
 pub fn run(args: &LoggedArgs) -> Outcome {
-    let requirements = Requirements { nodes: 3, arguments: SERVER_FLAGS, ..Requirements::SERVER };
+    let arguments = if args.stores.maintenance { MAINTENANCE_FLAGS } else { SERVER_FLAGS };
+    let requirements = Requirements { nodes: 3, arguments, ..Requirements::SERVER };
     harness::run("logged", &args.harness, requirements, |harness| match check(args, harness) {
         Err(error @ CheckError::Client { .. }) if args.direct => {
             note!("{error}");
@@ -170,6 +177,10 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
         auditor
     };
     let faults = || {
+        if args.stores.maintenance {
+            results.maintenance = Some(maintenance::run(args, harness, &watched, &db, &mut stores, &mut pool)?);
+            return pool.end();
+        }
         let add =
             |growth: &Growth, is_over: &AtomicBool| growth.add(&db, is_over).unwrap_or_else(|why| violations.add(why));
         alongside(&growth, add, || inject_faults(args, harness, &watched, &mut stores, &mut pool, &mut results))?;
@@ -198,7 +209,7 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
     history.anomalies.iter().for_each(|anomaly| violations.add(anomaly));
     (results.acknowledged, results.audits) = (reported.acknowledged.len() as u64, watched.audits.into_inner());
     (results.transactions, results.clients_killed) = (history.transactions, pool.kills);
-    if violations.count() == 0 && results.failovers.with_loss < args.promotions {
+    if violations.count() == 0 && !args.stores.maintenance && results.failovers.with_loss < args.promotions {
         return Err(CheckError::Inconclusive("too few failovers lost a row"));
     }
     if violations.count() == 0 && args.stores.store == StoreKind::Cluster && results.failovers.slots_migrated == 0 {
@@ -229,10 +240,17 @@ struct Watched<'a> {
     growth: Option<&'a Growth>,
 }
 
+impl Watched<'_> {
+    /// The audits and the transfers that have succeeded.
+    fn progress(&self) -> (u64, usize) {
+        (self.audits.load(Ordering::Relaxed), lock(&self.findings.expected_state).acknowledged.len())
+    }
+}
+
 fn inject_faults(
     args: &LoggedArgs,
     harness: &Harness,
-    Watched { findings, audits, growth }: &Watched<'_>,
+    watched: &Watched<'_>,
     stores: &mut Stores,
     pool: &mut ClientPool,
     results: &mut Results,
@@ -243,7 +261,7 @@ fn inject_faults(
     let needs_more = |so_far: Failovers| {
         so_far.with_loss < args.promotions && so_far.promotions < args.promotions * PROMOTIONS_FOR_A_LOSS
     };
-    let progress = || (audits.load(Ordering::Relaxed), lock(&findings.expected_state).acknowledged.len());
+    let (growth, progress) = (watched.growth, || watched.progress());
     // The last failover comes after the move, so that clients are seen to go on.
     let mut is_growing = growth.is_some();
     while due < end || needs_more(results.failovers) || is_growing && due < end + 3 * TIMEOUT {
@@ -323,6 +341,11 @@ impl fmt::Display for Results {
             ("leaders killed", self.leaders_killed),
             ("clients killed", self.clients_killed),
         ];
-        write_counts(f, counts)
+        match &self.maintenance {
+            Some(maintenance) => {
+                write_counts::<4>(f, std::array::from_fn(|line| counts[line])).and_then(|()| maintenance.fmt(f))
+            }
+            None => write_counts(f, counts),
+        }
     }
 }

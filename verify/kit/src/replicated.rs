@@ -155,12 +155,45 @@ impl Replicated {
         // No replica may return to the old primary meanwhile.
         self.routes.change(|state| state.socket = PathBuf::new());
         self.end_streams();
+        self.detach(replica)?;
+        self.make_primary(replica);
+        Ok(())
+    }
+
+    /// Makes a replica stop following. It keeps what it has, as a backup would.
+    pub fn detach(&self, replica: usize) -> io::Result<()> {
         match self.nodes[replica] {
-            Node::Redis(_) => self.ask(replica, "REPLICAOF NO ONE")?,
-            Node::Postgres(_) => self.ask(replica, "SELECT pg_promote()")?,
-        };
-        self.primary = replica;
-        self.routes.change(|state| state.socket = self.nodes[replica].socket());
+            Node::Redis(_) => self.ask(replica, "REPLICAOF NO ONE").map(drop),
+            Node::Postgres(_) => self.ask(replica, "SELECT pg_promote()").map(drop),
+        }
+    }
+
+    /// Leads new connections and the replicas to a [detached](Replicated::detach) node.
+    pub fn make_primary(&mut self, node: usize) {
+        self.primary = node;
+        self.routes.change(|state| state.socket = self.nodes[node].socket());
+    }
+
+    /// Restarts the primary as after a power cut. PostgreSQL loses the log that it had not written, and Redis up to `lost_bytes`
+    /// of its append-only file, synced or not.
+    pub fn cut_power(&mut self, lost_bytes: u64) -> io::Result<()> {
+        match &mut self.nodes[self.primary] {
+            Node::Redis(server) => {
+                server.kill();
+                shorten_append_only_file(
+                    server.socket().parent().expect("the socket is in its directory"),
+                    lost_bytes,
+                )?;
+                server.restart().map_err(io::Error::other)?;
+            }
+            Node::Postgres(server) => {
+                running(server)?.restart("QUIT")?;
+                wait_for("PostgreSQL to start", || {
+                    running(server).and_then(|it| postgres::query(it, "SELECT 1")).is_ok()
+                })?;
+            }
+        }
+        self.end_streams();
         Ok(())
     }
 
@@ -241,6 +274,15 @@ impl Routes {
         let is_current = state.unwrap_or_else(PoisonError::into_inner).epoch == epoch;
         if is_current { Ok(()) } else { Err(io::ErrorKind::ConnectionReset.into()) }
     }
+}
+
+/// Cuts the end off the newest part of the append-only file, which the last line of its manifest names.
+fn shorten_append_only_file(directory: &Path, bytes: u64) -> io::Result<()> {
+    let directory = directory.join("appendonlydir");
+    let manifest = fs::read_to_string(directory.join("appendonly.aof.manifest"))?;
+    let name = manifest.lines().last().and_then(|line| line.split(' ').nth(1));
+    let file = fs::File::options().write(true).open(directory.join(name.unwrap_or_default()))?;
+    file.set_len(file.metadata()?.len().saturating_sub(bytes))
 }
 
 fn running(server: &Option<Supervised>) -> io::Result<&Supervised> {

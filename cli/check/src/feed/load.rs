@@ -42,6 +42,8 @@ pub struct Acknowledged {
     pub tx: u64,
     /// The time by [`record::now`].
     pub at: u64,
+    /// The time of its whole transaction.
+    pub took: Duration,
     /// The number of its changes and messages.
     pub parts: usize,
     pub is_large: bool,
@@ -117,12 +119,13 @@ impl<'a> Load<'a> {
                 to: (from + random.u32(1..ACCOUNTS.end)) % ACCOUNTS.end,
                 amount: random.u64(1..=AMOUNT_MAX),
             };
+            let began = Instant::now();
             let done = self.db.run_with(options, |tx| {
                 tx.emit("transfers", &message)?;
                 Ok(1 + self.write(tx, TransferId { client, sequence }, plan, is_large)?)
             })?;
             let (csn, at) = (done.csn.expect("a transfer writes").0, record::now());
-            all.push(Acknowledged { csn, tx: done.tx.0, at, parts: done.value, is_large });
+            all.push(Acknowledged { csn, tx: done.tx.0, at, took: began.elapsed(), parts: done.value, is_large });
             if is_large {
                 large_due = Instant::now() + LARGE_EVERY;
             }

@@ -147,7 +147,14 @@ mod tests {
         for &(csn, messages) in arrivals {
             replica.apply(Received { csn, tx: 10 * csn, at: 0, changes: Vec::new(), messages });
         }
-        let all = [2, 4, 5].map(|csn| Acknowledged { csn, tx: 10 * csn, at: 0, parts: 2, is_large: false });
+        let all = [2, 4, 5].map(|csn| Acknowledged {
+            csn,
+            tx: 10 * csn,
+            at: 0,
+            took: Duration::ZERO,
+            parts: 2,
+            is_large: false,
+        });
         let violations = Violations::default();
         replica.verify_order(1, &all, &violations);
         violations.examples()

@@ -22,7 +22,7 @@ use crate::harness::stores::redis_command;
 pub const PARTITIONS: u16 = 16;
 /// How long a replica lags before it is promoted, in ms.
 const LAG_MS: Range<u64> = 200..1_500;
-/// Every this many failovers, the lag outlasts a release's wait for the replica. That release must not happen.
+/// Every this many failovers, the lag outlasts a release's wait for the replica, so that the repair needs the history.
 const LONG_LAG_ONE_IN: u64 = 7;
 const LONG_LAG_MS: Range<u64> = 4_000..7_000;
 /// Every this many failovers, the old primary runs on for a while, and its clients do not notice.
@@ -64,6 +64,10 @@ pub struct StoreArgs {
     /// Add one more such store after half of the run. Clients and faults go on until that is done
     #[arg(long, conflicts_with = "direct")]
     pub add_store: bool,
+    /// In place of failovers: replace, reschedule and delay replicas, cut a primary's power, and put an early copy of each store
+    /// back near the end. For --store redis and --store postgres
+    #[arg(long, conflicts_with_all = ["direct", "add_store", "replicas", "promotions"])]
+    pub maintenance: bool,
 }
 
 enum Servers {
@@ -84,7 +88,8 @@ pub struct Stores {
 
 impl Stores {
     pub fn start(run: &Run, args: StoreArgs, is_direct: bool) -> Result<Stores, CheckError> {
-        let StoreArgs { store: kind, shards, replicas, tls, add_store } = args;
+        let StoreArgs { store: kind, shards, replicas, tls, add_store, maintenance } = args;
+        let replicas = if maintenance { super::maintenance::REPLICAS } else { replicas };
         let (redis, settings) = match kind {
             StoreKind::Postgres => ("", "max_connections=300"),
             _ if Redis::has_waitaof() => ("Redis", Redis::EVERY_SECOND),
@@ -98,6 +103,9 @@ impl Stores {
                 return Err(CheckError::Impossible(
                     "a cluster and Sentinels need a logged database: leave out --direct",
                 ));
+            }
+            StoreKind::Cluster | StoreKind::Sentinel if maintenance => {
+                return Err(CheckError::Impossible("--maintenance needs --store redis or --store postgres"));
             }
             StoreKind::Redis => (shards.unwrap_or(3), None, redis.into()),
             StoreKind::Postgres => (shards.unwrap_or(1), None, "PostgreSQL".into()),
@@ -134,6 +142,15 @@ impl Stores {
 
     pub fn count(&self) -> usize {
         self.all.len()
+    }
+
+    /// The stores whose replicas the check promotes.
+    pub fn replicated(&mut self) -> Vec<&mut Replicated> {
+        let replicated = self.all.iter_mut().filter_map(|store| match store {
+            Servers::Replicated(store) => Some(&mut **store),
+            Servers::Group(..) => None,
+        });
+        replicated.collect()
     }
 
     /// Each store as `NAME=URL`.
