@@ -32,3 +32,4 @@ build() { # build COMMIT CARGO_OPTIONS...
 build 8ad96bf9f5526ce22ecd238f69bb0efc1ffa9db2 -p seriatim-cli -p seriatim-compat --no-default-features
 # With an example, the dependencies have the features that they have in the tests.
 build fbb9ef880ee7ff3f214eea29994d3f7486f866d6 --workspace --bin seriatim --bin old-program --bin old-tables --example first
+build d59a238831083d0234f5ab44aafa340853ce1a75 --workspace --bin seriatim --example first

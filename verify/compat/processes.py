@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import tempfile
 import unittest
@@ -21,6 +22,8 @@ IS_FIRST = RELEASE.name == "8ad96bf"
 OLD = RELEASE / "target/debug/seriatim"
 NEW = Path(os.environ.get("SERIATIM_BIN", ROOT / "target/debug/seriatim"))
 STORED = ROOT / f"verify/compat/stored-{RELEASE.name}.tar.gz"
+# PostgreSQL refuses to run as root.
+UNPRIVILEGED: dict[str, Any] = {"user": 65534, "group": 65534} if os.geteuid() == 0 else {}
 
 
 def run(*command: object) -> str:
@@ -82,3 +85,16 @@ class Case(unittest.TestCase):
         socket = self.directory / name
         self.addCleanup(kit.redis(socket.with_suffix(".log"), "--port", 0, "--unixsocket", socket).kill)
         return socket
+
+    def start_postgres(self) -> str:
+        programs = max(Path("/usr/lib/postgresql").glob("*/bin/postgres")).parent
+        home = Path(tempfile.mkdtemp())
+        self.addCleanup(shutil.rmtree, home)
+        os.chown(home, UNPRIVILEGED.get("user", -1), -1)
+        options = {"cwd": home, **UNPRIVILEGED}
+        initdb = [str(programs / "initdb"), "-D", "data", "-U", "tester", "-A", "trust", "--no-sync"]
+        subprocess.run(initdb, check=True, capture_output=True, **options)
+        postgres = kit.Process(home / "log").spawn(programs / "postgres", "-D", "data", "-k", home, "-h", "", "-F", **options)
+        self.addCleanup(postgres.stop)
+        wait_until("PostgreSQL answers", lambda: bool(run(programs / "pg_isready", "-h", home)))
+        return f"postgres://tester@{str(home).replace('/', '%2F')}/postgres"

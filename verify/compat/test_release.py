@@ -110,7 +110,9 @@ with seriatim.connect(sys.argv[2]) as client, client.chain() as chain:
             self.assertEqual(run_json(client, "status", "--addr", address)["commit_number"], 20)
 
 
-class MixedCluster(Case):
+class ClusterCase(Case):
+    """A test with a cluster whose members run either release."""
+
     def form(self, founder: Path, *joiners: Path) -> None:
         self.members = [self.serve(founder, "0", "--cluster-init")]
         self.committed: list[int] = []
@@ -141,6 +143,8 @@ class MixedCluster(Case):
             self.assertEqual({client.status(tx).state for tx in self.committed}, {State.COMMITTED})
         self.assertEqual(self.committed, sorted(set(self.committed)))
 
+
+class MixedCluster(ClusterCase):
     def test_rolling_upgrade_keeps_every_commit(self) -> None:
         self.form(OLD, OLD, NEW)
         for member in self.members[:2]:

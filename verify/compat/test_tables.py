@@ -6,19 +6,15 @@ import fcntl
 import os
 import shutil
 import subprocess
-import tempfile
 import unittest
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any, Callable
+from typing import Callable
 
-import kit
 from processes import IS_FIRST, NEW, OLD, Case, run, run_json, wait_until
 
 import seriatim
 
-# PostgreSQL refuses to run as root.
-UNPRIVILEGED: dict[str, Any] = {"user": 65534, "group": 65534} if os.geteuid() == 0 else {}
 QUICK = ("--snapshot-age-secs", "1", "--write-delay-secs", "1")
 OLD_PROGRAM, NEW_PROGRAM = (binary.with_name("old-tables") for binary in (OLD, NEW))
 # For each total of a counter in Redis, the words that list its stragglers. They follow 9 bytes of the member, and 24 of the total.
@@ -157,19 +153,6 @@ class Tables(Case):
             return redis(socket, b"ZLEXCOUNT", b"rows", b"[" + beside(1), b"(" + beside(3)) == ["0"]
 
         wait_until("the adds and totals are folded", is_folded)
-
-    def start_postgres(self) -> str:
-        programs = max(Path("/usr/lib/postgresql").glob("*/bin/postgres")).parent
-        home = Path(tempfile.mkdtemp())
-        self.addCleanup(shutil.rmtree, home)
-        os.chown(home, UNPRIVILEGED.get("user", -1), -1)
-        options = {"cwd": home, **UNPRIVILEGED}
-        initdb = [str(programs / "initdb"), "-D", "data", "-U", "tester", "-A", "trust", "--no-sync"]
-        subprocess.run(initdb, check=True, capture_output=True, **options)
-        postgres = kit.Process(home / "log").spawn(programs / "postgres", "-D", "data", "-k", home, "-h", "", "-F", **options)
-        self.addCleanup(postgres.stop)
-        wait_until("PostgreSQL answers", lambda: bool(run(programs / "pg_isready", "-h", home)))
-        return f"postgres://tester@{str(home).replace('/', '%2F')}/postgres"
 
     def test_old_postgres_store_opens_whole(self) -> None:
         self.upgrade([f"bank={self.start_postgres()}"])
