@@ -82,6 +82,27 @@ fn tokens_grant_roles_and_are_revoked_on_reload() {
 }
 
 #[test]
+fn last_token_is_revoked_by_both_kinds_of_server() {
+    let directory = tempfile::tempdir().unwrap();
+    let (file, secret) = (directory.path().join("tokens"), directory.path().join("token"));
+    let (client, line) = token("client");
+    std::fs::write(&secret, client).unwrap();
+    std::fs::write(&file, &line).unwrap();
+    let sequencer = Served::start(&["--dev", "--tokens", text(&file)]);
+    let tables = Served::tables(command("tables serve --dev --tokens").arg(&file));
+    for (served, request, emptied) in [(sequencer, "status", "# revoked\n"), (tables, "tables ls", "")] {
+        let ask = || served.run(&format!("{request} --token-file {}", text(&secret)));
+        ask().prints(0, "");
+        std::fs::write(&file, emptied).unwrap();
+        served.signal(Signal::HUP);
+        until("it is refused", || ask().errors.contains("Unauthorized").then_some(()));
+        std::fs::write(&file, &line).unwrap();
+        served.signal(Signal::HUP);
+        until("it is admitted again", || (!ask().errors.contains("Unauthorized")).then_some(()));
+    }
+}
+
+#[test]
 fn invalid_tokens_file_is_refused_with_the_line_number() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("tokens");

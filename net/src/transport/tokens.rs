@@ -88,6 +88,11 @@ pub enum TokenFault {
 }
 
 impl Tokens {
+    /// No token, so every client is refused. Replacing a server's tokens with it revokes the last one.
+    pub fn none() -> Tokens {
+        Tokens(Vec::new())
+    }
+
     /// Parses lines of `role name hash`, ignoring empty lines and `#` comments.
     ///
     /// # Errors
@@ -121,9 +126,13 @@ impl Tokens {
     }
 
     /// The number of tokens.
-    #[expect(clippy::len_without_is_empty, reason = "there is always one")]
     pub fn len(&self) -> usize {
         self.0.len()
+    }
+
+    /// True only for [`Tokens::none`].
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// The role of a token. Compares every entry, each in constant time.

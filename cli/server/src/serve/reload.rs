@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use seriatim_files::secret::printable;
 use seriatim_files::tls::{explain, explain_pem};
-use seriatim_net::{Authenticator, Identity, IdentityError, Tokens};
+use seriatim_net::{Authenticator, Identity, IdentityError, TokenFault, Tokens, TokensError};
 
 use seriatim_console::output::chain;
 use seriatim_console::small_file;
@@ -20,7 +20,7 @@ pub struct Reload {
 impl Reload {
     /// Loads the tokens and registers their file for reloading.
     pub fn tokens(&mut self, file: &Path) -> Result<Authenticator, Box<dyn Error>> {
-        let authenticator = Authenticator::new(read_tokens(file)?);
+        let authenticator = Authenticator::new(read_tokens(file, false)?);
         self.tokens = Some((file.to_owned(), authenticator.clone()));
         Ok(authenticator)
     }
@@ -40,7 +40,16 @@ impl Reload {
     /// Reloads all files.
     pub fn run(&self) {
         if let Some((file, authenticator)) = &self.tokens {
-            match read_tokens(file) {
+            // A pipe is empty whenever it is read again, which does not mean that its tokens are revoked.
+            match read_tokens(file, file.is_file()) {
+                Ok(tokens) if tokens.is_empty() => {
+                    authenticator.replace(tokens);
+                    tracing::warn!(
+                        "{} lists no token, so every client is refused: put a line from `seriatim token new` there, and \
+                         send SIGHUP",
+                        file.display()
+                    );
+                }
                 Ok(tokens) => {
                     tracing::info!("{}: reloaded {} tokens", file.display(), tokens.len());
                     authenticator.replace(tokens);
@@ -65,8 +74,11 @@ pub fn describe_identity(error: IdentityError) -> String {
     }
 }
 
-fn read_tokens(file: &Path) -> Result<Tokens, Box<dyn Error>> {
+fn read_tokens(file: &Path, may_be_empty: bool) -> Result<Tokens, Box<dyn Error>> {
     let text = small_file::read_text_lossy(file)
         .map_err(|error| format!("read the tokens in {}: {error}", printable(file).display()))?;
-    Tokens::parse(&text).map_err(|error| format!("the tokens in {}: {error}", file.display()).into())
+    match Tokens::parse(&text) {
+        Err(TokensError { fault: TokenFault::Empty, .. }) if may_be_empty => Ok(Tokens::none()),
+        parsed => parsed.map_err(|error| format!("the tokens in {}: {error}", file.display()).into()),
+    }
 }
