@@ -190,6 +190,20 @@ fn published_sources_include_nothing_outside_their_crate() {
     assert!(includes > 10, "only {includes} includes were found");
 }
 
+/// Scanners for secrets report every private key in a binary, even one that protects nothing.
+#[test]
+fn no_file_that_a_crate_can_include_is_a_private_key() {
+    let mut paths: Vec<PathBuf> = CRATES.iter().map(|(krate, _)| root().join(krate).join("src")).collect();
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+        } else {
+            let text = fs::read_to_string(&path).unwrap_or_default();
+            assert!(!text.contains("PRIVATE KEY-----\n"), "{}: generate the key when it is needed", path.display());
+        }
+    }
+}
+
 #[test]
 fn unsafe_code_is_only_in_the_listed_files() {
     let words = ["{", "impl", "fn", "trait"].map(|what| ["unsafe", what].join(" "));

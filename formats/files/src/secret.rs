@@ -59,9 +59,11 @@ fn without_quoted_passwords(text: &str) -> String {
 
 fn without_login(word: &str) -> String {
     let start = word.find("://").map_or(usize::from(word.starts_with(QUOTES)), |at| at + "://".len());
+    // In an address of Redis, a single word is the password.
+    let scheme = word[..start].to_ascii_lowercase();
+    let is_redis = ["redis", "valkey", "sentinel"].iter().any(|name| scheme.contains(name));
     match word[start..].rsplit_once('@') {
-        // After a scheme with a hyphen, as in redis-sentinel, a single word is the password.
-        Some((login, place)) if login.contains([':', '…']) || word[..start].contains('-') => {
+        Some((login, place)) if login.contains([':', '…']) || is_redis => {
             format!("{}…@{place}", &word[..start])
         }
         _ => word.to_owned(),
@@ -100,6 +102,7 @@ mod tests {
             ("'redis+unix:///socket?pass=secret' for", "'redis+unix:///socket?pass=…' for"),
             ("redis-sentinel://a?sentinelPassword=secret", "redis-sentinel://a?sentinelPassword=…"),
             ("redis-sentinel://secret@a/0#m PASSWORD=secret", "redis-sentinel://…@a/0#m PASSWORD=…"),
+            ("'rediss://secret@a' postgres://me@db", "'rediss://…@a' postgres://me@db"),
             ("host=db password=secret user=me", "host=db password=… user=me"),
             (r"host=db password='a \' b' user=me", "host=db password=… user=me"),
         ] {

@@ -3,6 +3,11 @@
 //! A configuration names its own cryptography, so it does not matter which provider the program has enabled or installed. It resumes
 //! no sessions: their cache has a lock, which a `fork()` could leave held.
 
+mod chain;
+mod host;
+mod p521;
+mod revocation;
+
 use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,6 +24,8 @@ use seriatim_files::tls as files;
 use x509_cert::Certificate;
 use x509_cert::der::{Decode, Encode};
 
+use self::chain::Chain;
+use self::revocation::RevocationList;
 use crate::box_error::BoxError;
 
 /// What a client checks in the server's certificate.
@@ -38,6 +45,8 @@ pub(super) struct Tls {
     pub verify: Verify,
     /// The file of trusted certificates. `None` for those of the system.
     pub roots: Option<PathBuf>,
+    /// The files of revocation lists. `None` if revocation is not checked.
+    pub revocations: Option<Vec<PathBuf>>,
     /// The files of the client's certificate and of its key.
     pub identity: Option<(PathBuf, PathBuf)>,
 }
@@ -45,11 +54,10 @@ pub(super) struct Tls {
 impl Tls {
     /// Reads the files. A store calls it for each new connection, and so uses renewed certificates.
     pub fn config(&self) -> Result<ClientConfig, BoxError> {
-        let provider = files::provider();
+        let provider = p521::provider();
         let verifier = Verifier {
-            chain: (self.verify != Verify::Nothing).then(|| self.chain_verifier()).transpose()?,
+            trust: (self.verify != Verify::Nothing).then(|| self.trust(&provider)).transpose()?,
             checks_host: self.verify == Verify::Host,
-            accepts_common_name: self.roots.is_some(),
             algorithms: provider.signature_verification_algorithms,
         };
         let identity = self.identity.as_ref().map(|(certificate, key)| identity(certificate, key, &provider));
@@ -63,17 +71,38 @@ impl Tls {
         Ok(config)
     }
 
-    fn chain_verifier(&self) -> Result<Arc<dyn ServerCertVerifier>, BoxError> {
-        let Some(file) = &self.roots else {
-            let mut trusted = rustls_native_certs::load_native_certs().certs;
-            // One odd certificate of the system must not stop all connections.
-            trusted.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
-            let why = "the system has no trusted certificates for TLS: install them, or name a CA file in the address";
-            return files::verifier(trusted).map_err(|_| why.into());
+    fn trust(&self, provider: &Arc<CryptoProvider>) -> Result<Trust, BoxError> {
+        let trusted = match &self.roots {
+            Some(file) => read("CA file", file, files::certificates)?,
+            None => {
+                let mut trusted = rustls_native_certs::load_native_certs().certs;
+                // One odd certificate of the system must not stop all connections.
+                trusted.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
+                trusted
+            }
         };
-        let trusted = read("CA file", file, files::certificates)?;
-        files::verifier(trusted).map_err(|error| unusable("CA file", file, &files::explain(&error)))
+        let web_pki =
+            files::verifier_with(trusted.clone(), Arc::clone(provider)).map_err(|error| match &self.roots {
+                Some(file) => unusable("CA file", file, &files::explain(&error)),
+                None => {
+                    "the system has no trusted certificates for TLS: install them, or name a CA file in the address"
+                        .into()
+                }
+            })?;
+        let revocations = self.revocations.as_deref().map(revocation_lists).transpose()?;
+        Ok(Trust { web_pki, trusted, has_ca_file: self.roots.is_some(), revocations })
     }
+}
+
+fn revocation_lists(paths: &[PathBuf]) -> Result<Vec<RevocationList>, BoxError> {
+    let mut lists = Vec::new();
+    for file in paths {
+        for der in read("revocation list", file, files::revocation_lists)? {
+            let damaged = || unusable("revocation list", file, "it is damaged, or something else: replace it");
+            lists.push(RevocationList::parse(der).ok_or_else(damaged)?);
+        }
+    }
+    Ok(lists)
 }
 
 fn unusable(what: &str, file: &Path, why: &str) -> BoxError {
@@ -138,11 +167,19 @@ pub(super) fn explain(error: &(dyn Error + 'static)) -> Option<String> {
 /// relies on; that works with X.509 version 1 too.
 #[derive(Debug)]
 struct Verifier {
-    chain: Option<Arc<dyn ServerCertVerifier>>,
+    trust: Option<Trust>,
     checks_host: bool,
-    /// As libpq and `redis-cli` do, if a certificate has no other name. Public authorities issue no such certificate.
-    accepts_common_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
+}
+
+/// The authorities whose certificates are accepted.
+#[derive(Debug)]
+struct Trust {
+    web_pki: Arc<dyn ServerCertVerifier>,
+    trusted: Vec<CertificateDer<'static>>,
+    /// With a CA file, what libpq and `redis-cli` accept is accepted too. Public authorities keep to the rules of the web PKI.
+    has_ca_file: bool,
+    revocations: Option<Vec<RevocationList>>,
 }
 
 impl ServerCertVerifier for Verifier {
@@ -154,20 +191,31 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let Some(chain) = &self.chain else { return Ok(ServerCertVerified::assertion()) };
-        let Err(error) = chain.verify_server_cert(certificate, intermediates, host, ocsp, now) else {
-            return Ok(ServerCertVerified::assertion());
-        };
-        // The name is checked last, so all else is right.
-        let is_name =
-            matches!(error, rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }));
-        match is_name {
-            true if !self.checks_host => Ok(ServerCertVerified::assertion()),
-            true if self.accepts_common_name => {
-                files::verify_host(certificate, host).map(|()| ServerCertVerified::assertion())
+        let Some(trust) = &self.trust else { return Ok(ServerCertVerified::assertion()) };
+        let find_chain = || Chain::find(certificate, intermediates, &trust.trusted, &self.algorithms, now);
+        if let Err(error) = trust.web_pki.verify_server_cert(certificate, intermediates, host, ocsp, now) {
+            let rustls::Error::InvalidCertificate(fault) = &error else { return Err(error) };
+            let of_webpki = if let CertificateError::Other(other) = fault { other.0.downcast_ref() } else { None };
+            match (fault, of_webpki) {
+                // The name is checked last, so all else is right.
+                (CertificateError::NotValidForNameContext { .. }, _) if trust.has_ca_file || !self.checks_host => {}
+                (_, Some(webpki::Error::UnsupportedCertVersion)) if trust.has_ca_file => {
+                    find_chain().ok_or(CertificateError::UnknownIssuer)?.verify(now)?;
+                }
+                (_, Some(webpki::Error::CaUsedAsEndEntity)) if trust.has_ca_file => {
+                    find_chain().ok_or(error)?.verify(now)?
+                }
+                _ => return Err(error),
             }
-            _ => Err(error),
+            if self.checks_host {
+                host::verify(certificate, host)?;
+            }
         }
+        if let Some(lists) = &trust.revocations {
+            let chain = find_chain().ok_or(CertificateError::UnknownRevocationStatus)?;
+            revocation::check(&chain, lists, &self.algorithms, now)?;
+        }
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

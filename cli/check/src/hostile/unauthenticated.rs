@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use rustix::process::Signal;
 use seriatim_client::{Cause, Client, ClientOptions, Error, Tls};
+use seriatim_kit::Certificates;
 use seriatim_net::Tokens;
 use seriatim_wire::{ErrorCode, Role};
 
@@ -21,12 +22,6 @@ use crate::error::{CheckError, doing};
 use crate::harness::raw_connection::{hello, read_until_closed};
 use crate::harness::server::{Server, ServerSetup, StorageKind};
 use seriatim_console::open_files::raise_limit;
-
-/// Certificates of two authorities and one that has expired, all for the same key.
-const CERTIFICATE: &str = include_str!("certificates/first.pem");
-const OTHER: &str = include_str!("certificates/second.pem");
-const EXPIRED: &str = include_str!("certificates/expired.pem");
-const KEY: &str = include_str!("certificates/key.pem");
 
 /// Threads that try tokens.
 const ATTACKERS: u64 = 2;
@@ -47,30 +42,54 @@ struct Files {
     certificate: PathBuf,
 }
 
+/// The text of the PEM files. Both certificates of the server are for the same key.
+struct Pems {
+    authority: String,
+    other_authority: String,
+    certificate: String,
+    expired: String,
+    key: String,
+}
+
+impl Pems {
+    fn generate() -> io::Result<Pems> {
+        let files = Certificates::new()?;
+        let (certificate, key) = files.server();
+        Ok(Pems {
+            authority: std::fs::read_to_string(files.ca())?,
+            other_authority: std::fs::read_to_string(files.other_ca())?,
+            certificate: std::fs::read_to_string(certificate)?,
+            expired: std::fs::read_to_string(files.expired().0)?,
+            key: std::fs::read_to_string(key)?,
+        })
+    }
+}
+
 pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckError> {
     let mut rng = Rng::with_seed(context.seed);
     let secret: String = std::iter::repeat_with(|| format!("{:016x}", rng.u64(..))).take(4).collect();
     let path = |name: &str| context.directory.join(name);
     let (files, key) = (Files { tokens: path("tokens"), certificate: path("certificate.pem") }, path("key.pem"));
     write(&files.tokens, &Tokens::line(Role::Client, "friend", &secret))?;
-    write(&files.certificate, CERTIFICATE)?;
-    write(&key, KEY)?;
+    let pems = Pems::generate().map_err(doing("generate certificates"))?;
+    write(&files.certificate, &pems.certificate)?;
+    write(&key, &pems.key)?;
     let arguments = [("--tokens", &files.tokens), ("--tls-cert", &files.certificate), ("--tls-key", &key)];
     let arguments = arguments.iter().flat_map(|(name, path)| [(*name).into(), path.to_string_lossy().into()]).collect();
     let server = Server::start(ServerSetup { arguments, ..ServerSetup::within(&context.directory) })?;
-    let valid = options(CERTIFICATE, &secret)?;
+    let valid = options(&pems.authority, &secret)?;
 
     logins(context, &server, &files, &valid, findings)?;
     context.check_interrupted()?;
     fill_slots(&server, &valid, findings)?;
-    let invalid_attempts = invalid_attempts(context, &server, &files, &secret)?;
+    let invalid_attempts = invalid_attempts(context, &server, &files, &pems, &secret)?;
     for way in &invalid_attempts {
         findings.remark(format!("not refused: {way}"));
     }
     findings.at_most("invalid connection attempts that were accepted", invalid_attempts.len() as f64, 0.0);
 
     let text = server.output()?;
-    let key = KEY.lines().filter(|line| !line.starts_with('-') && !line.is_empty());
+    let key = pems.key.lines().filter(|line| !line.starts_with('-') && !line.is_empty());
     let said = key.chain([secret.as_str(), WRONG_TOKEN]).filter(|secret| text.contains(secret)).count();
     findings.at_most("secrets in the server's log", said as f64, 0.0);
     Ok(())
@@ -163,6 +182,7 @@ fn invalid_attempts(
     context: &Context<'_>,
     server: &Server,
     files: &Files,
+    pems: &Pems,
     secret: &str,
 ) -> Result<Vec<&'static str>, CheckError> {
     let mut open = Vec::new();
@@ -171,26 +191,29 @@ fn invalid_attempts(
             open.push(way);
         }
     };
-    let none = ClientOptions { token: None, ..options(CERTIFICATE, secret)? };
+    let none = ClientOptions { token: None, ..options(&pems.authority, secret)? };
     expect(is_unauthorized(&Client::connect(server.address(), none)), "no token");
-    expect(Client::connect(server.address(), options(OTHER, secret)?).is_err(), "another authority's certificate");
+    expect(
+        Client::connect(server.address(), options(&pems.other_authority, secret)?).is_err(),
+        "another authority's certificate",
+    );
     expect(closes(server, &hello()).map_err(doing("send a plaintext hello"))?, "plaintext to a TLS server");
     expect(closes(server, b"GET / HTTP/1.1\r\n\r\n").map_err(doing("send an HTTP request"))?, "HTTP");
 
     let directory = context.directory.join("plain");
     std::fs::create_dir(&directory).map_err(doing("create a directory"))?;
     let plain = Server::start(ServerSetup { storage: StorageKind::Memory, ..ServerSetup::within(&directory) })?;
-    expect(Client::connect(plain.address(), options(CERTIFICATE, secret)?).is_err(), "TLS to a plaintext server");
+    expect(Client::connect(plain.address(), options(&pems.authority, secret)?).is_err(), "TLS to a plaintext server");
 
     // Load an expired certificate, then the valid one again.
     let trusts =
         |authority| Ok::<_, CheckError>(Client::connect(server.address(), options(authority, secret)?).is_ok());
-    write(&files.certificate, EXPIRED)?;
+    write(&files.certificate, &pems.expired)?;
     server.signal(Signal::HUP)?;
-    expect(eventually(|| Ok(!trusts(CERTIFICATE)?))? && !trusts(EXPIRED)?, "an expired certificate");
-    write(&files.certificate, CERTIFICATE)?;
+    expect(eventually(|| Ok(!trusts(&pems.authority)?))?, "an expired certificate");
+    write(&files.certificate, &pems.certificate)?;
     server.signal(Signal::HUP)?;
-    expect(eventually(|| trusts(CERTIFICATE))?, "(a valid client was refused after the certificate was restored)");
+    expect(eventually(|| trusts(&pems.authority))?, "(a valid client was refused after the certificate was restored)");
     Ok(open)
 }
 

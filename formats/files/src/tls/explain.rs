@@ -74,6 +74,13 @@ fn explain_certificate(error: &CertificateError) -> String {
              sign with SHA-256"
                 .to_owned()
         }
+        Revoked => "the certificate, or that of an authority above it, is revoked: give the server a new one".to_owned(),
+        UnknownRevocationStatus => {
+            "no revocation list is from the certificate's issuer: add the list of each authority in its chain".to_owned()
+        }
+        ExpiredRevocationListContext { next_update, .. } => {
+            format!("the revocation list expired at {}: replace it with a current one", date(*next_update))
+        }
         BadEncoding => "the certificate is damaged: it is not valid X.509".to_owned(),
         other => format!("the certificate is invalid: {other}"),
     }

@@ -3,7 +3,7 @@
 //! The PEM parser's errors quote the input, so none is passed on: causes are returned as [`Error::Io`] with a fixed text.
 
 use rustls::pki_types::pem::{Error, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
@@ -53,6 +53,21 @@ pub fn private_key(content: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
             false => diagnose(content, &text, "a TLS private key", error),
         }
     })
+}
+
+/// The certificate revocation lists in a file's content: at least one. Their fields are not checked.
+///
+/// # Errors
+/// If there is none, or the PEM text is damaged.
+pub fn revocation_lists(content: &[u8]) -> Result<Vec<CertificateRevocationListDer<'static>>, Error> {
+    if matches!(content, [0x30, 0x80..=0x84, ..]) {
+        return Ok(vec![content.to_vec().into()]);
+    }
+    let text = normalize(content);
+    match CertificateRevocationListDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
+        Ok(found) if found.is_empty() => Err(cause("the file holds no revocation list: replace or remove it")),
+        found => found.map_err(|error| diagnose(content, &text, "a revocation list", error)),
+    }
 }
 
 fn der_key(content: &[u8]) -> Option<PrivateKeyDer<'_>> {

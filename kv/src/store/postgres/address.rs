@@ -29,7 +29,7 @@ const USED: &str = "host hostaddr port dbname=database user=username password op
     fallback_application_name connect_timeout keepalives keepalives_idle keepalives_interval load_balance_hosts
     target_session_attrs unix_sock schema search_path=currentSchema pgbouncer connection_limit=pool_max_conns
     sslmode ssl requiressl sslaccept sslfactory sslrootcert sslcert sslkey sslcertmode sslsni sslnegotiation channel_binding
-    ssl_min_protocol_version ssl_max_protocol_version gssencmode";
+    sslcrl sslcrldir ssl_min_protocol_version ssl_max_protocol_version gssencmode";
 /// `docs/stores.md` lists them.
 const IGNORED: &str = "client_encoding gssdelegation gsslib keepalives_count keepalives_retries krbsrvname sslcompression
     sslpassword tcp_user_timeout
@@ -41,9 +41,8 @@ const IGNORED: &str = "client_encoding gssdelegation gsslib keepalives_count kee
     charset encoding idle_in_transaction_session_timeout pool pool_mode pool_size prepared_statement_cache_size
     prepared_statements serverVersion statement_timeout supa TimeZone uselibpqcompat workaround";
 /// Options that cannot be ignored, and what to do without them.
-const UNSUPPORTED: [(&str, &str); 5] = [
+const UNSUPPORTED: [(&str, &str); 4] = [
     ("passfile service", "put its settings into the address"),
-    ("sslcrl sslcrldir", "remove it if you can do without revocation lists"),
     ("sslidentity", "use sslcert and sslkey, with PEM files"),
     ("require_auth requirepeer", "use sslmode=verify-full or channel_binding=require"),
     ("cloudSqlInstance socketFactory", "use the Cloud SQL Auth Proxy, and its socket or port"),
@@ -346,6 +345,8 @@ impl<'a> Options<'a> {
         let ssl = Ssl {
             mode,
             roots,
+            revocation_file: self.path("sslcrl"),
+            revocation_directory: self.path("sslcrldir"),
             certificate,
             key,
             sends_certificate: self.choice("sslcertmode", &[("disable", false), ("allow", true)])?.unwrap_or(true),

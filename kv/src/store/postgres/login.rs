@@ -55,7 +55,8 @@ pub(super) fn log_in(address: &Address, server: &Server, at: &SockAddr) -> Resul
     };
     let (second, why) = (attempt(!tls_first, &mut false), with_causes(first.source.as_ref()));
     match second {
-        Ok(_) if tls_first && ssl.names_files() => {
+        // A server that refuses logins with TLS has chosen that. Any other failure of TLS is news to the operator.
+        Ok(_) if tls_first && (ssl.names_files() || !first.source.is::<DbError>()) => {
             tracing::warn!(
                 "the connection to PostgreSQL is not encrypted: use sslmode=verify-full to forbid that ({why})"
             );

@@ -15,8 +15,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_rustls::TlsConnector;
 use x509_cert::Certificate;
-use x509_cert::der::Decode;
+use x509_cert::der::asn1::{Any, AnyRef, ObjectIdentifier};
 use x509_cert::der::oid::db::rfc5912 as oid;
+use x509_cert::der::{Decode, TagNumber, Tagged};
+use x509_cert::spki::AlgorithmIdentifierRef;
 
 use crate::box_error::BoxError;
 use crate::store::tls::{self, Tls, Verify};
@@ -50,6 +52,8 @@ pub(super) enum Roots {
 pub(super) struct Ssl {
     pub mode: Mode,
     pub roots: Roots,
+    pub revocation_file: Option<PathBuf>,
+    pub revocation_directory: Option<PathBuf>,
     pub certificate: Option<PathBuf>,
     pub key: Option<PathBuf>,
     pub sends_certificate: bool,
@@ -110,9 +114,28 @@ impl Ssl {
             None if self.key.is_some() => return Err("the TLS key has no certificate: name it with sslcert".into()),
             None => None,
         };
-        let mut config = Tls { verify, roots, identity }.config()?;
+        let revocations = if verify == Verify::Nothing { None } else { self.revocations()? };
+        let mut config = Tls { verify, roots, revocations, identity }.config()?;
         (config.enable_sni, config.alpn_protocols) = (self.sends_name, vec![PROTOCOL.into()]);
         Ok(config)
+    }
+
+    /// The files of revocation lists. `None` if the address names none, and the default file does not exist.
+    fn revocations(&self) -> Result<Option<Vec<PathBuf>>, BoxError> {
+        let Some(directory) = &self.revocation_directory else {
+            return Ok(self.revocation_file.clone().or_else(|| default_file("root.crl")).map(|file| vec![file]));
+        };
+        let unreadable = |error| format!("cannot read the TLS revocation lists in {}: {error}", directory.display());
+        let mut files = Vec::from_iter(self.revocation_file.clone());
+        for entry in directory.read_dir().map_err(unreadable)? {
+            let file = entry.map_err(unreadable)?.path();
+            // `openssl rehash` names them HASH.r0, HASH.r1 and so on.
+            let number = file.extension().and_then(|extension| extension.to_str()?.strip_prefix('r'));
+            if number.is_some_and(|number| number.parse::<u32>().is_ok()) {
+                files.push(file);
+            }
+        }
+        Ok(Some(files))
     }
 
     /// Starts TLS. The stream stays plain if the server has no TLS and the mode permits that.
@@ -153,13 +176,30 @@ impl Ssl {
 
 /// The hash that binds a login to the server's certificate, by RFC 5929.
 fn end_point(certificate: &[u8]) -> Option<Vec<u8>> {
-    let hash = match Certificate::from_der(certificate).ok()?.signature_algorithm().oid {
-        oid::SHA_1_WITH_RSA_ENCRYPTION | oid::SHA_256_WITH_RSA_ENCRYPTION | oid::ECDSA_WITH_SHA_256 => &digest::SHA256,
-        oid::SHA_384_WITH_RSA_ENCRYPTION | oid::ECDSA_WITH_SHA_384 => &digest::SHA384,
-        oid::SHA_512_WITH_RSA_ENCRYPTION | oid::ECDSA_WITH_SHA_512 => &digest::SHA512,
+    let parsed = Certificate::from_der(certificate).ok()?;
+    let signature = parsed.signature_algorithm();
+    let algorithm = match signature.oid {
+        oid::ID_RSASSA_PSS => pss_hash(signature.parameters.as_ref()?)?,
+        other => other,
+    };
+    let hash = match algorithm {
+        // The RFC replaces the weak hashes.
+        oid::ID_SHA_1 | oid::SHA_1_WITH_RSA_ENCRYPTION | oid::MD_5_WITH_RSA_ENCRYPTION => &digest::SHA256,
+        oid::ID_SHA_256 | oid::SHA_256_WITH_RSA_ENCRYPTION | oid::ECDSA_WITH_SHA_256 => &digest::SHA256,
+        oid::ID_SHA_384 | oid::SHA_384_WITH_RSA_ENCRYPTION | oid::ECDSA_WITH_SHA_384 => &digest::SHA384,
+        oid::ID_SHA_512 | oid::SHA_512_WITH_RSA_ENCRYPTION | oid::ECDSA_WITH_SHA_512 => &digest::SHA512,
         _ => return None,
     };
     Some(digest::digest(hash, certificate).as_ref().to_vec())
+}
+
+/// The hash of an RSASSA-PSS signature. It is the parameter with the tag 0, which is left out for SHA-1 (RFC 4055).
+fn pss_hash(parameters: &Any) -> Option<ObjectIdentifier> {
+    let fields = parameters.decode_as::<Vec<AnyRef<'_>>>().ok()?;
+    match fields.first().filter(|field| field.tag().number() == TagNumber(0)) {
+        Some(field) => Some(AlgorithmIdentifierRef::from_der(field.value()).ok()?.oid),
+        None => Some(oid::ID_SHA_1),
+    }
 }
 
 pub(super) trait Duplex: AsyncRead + AsyncWrite + Unpin + Send {}

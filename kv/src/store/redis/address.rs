@@ -13,6 +13,7 @@ use crate::store::unquoted;
 
 const INVALID: &str = "invalid address: use redis://USER:PASSWORD@HOST:PORT/DB, rediss:// for TLS, \
                        redis+sentinel://HOST:PORT,HOST:PORT/NAME or redis+unix:///PATH, and percent-encode the password";
+const DEFAULT_USER: &str = "default";
 const SENTINEL_PORT: u16 = 26379;
 /// Options that tune other clients, and mean nothing for what is stored or how it is protected.
 const TUNING: &str = "clientname connectiontimeout connecttimeout decoderesponses dialtimeout encoding family healthcheckinterval \
@@ -82,7 +83,7 @@ impl Address {
         let earlier = text.parse::<ConnectionInfo>().ok();
         let earlier = earlier.filter(|info| kind == "unix" || !info.addr().to_string().contains(','));
         let mut address = Address {
-            tls: has_tls.then_some(Tls { verify: Verify::Host, roots: None, identity: None }),
+            tls: has_tls.then_some(Tls { verify: Verify::Host, roots: None, revocations: None, identity: None }),
             service: (kind == "sentinel").then(Service::default),
             ..Address::default()
         };
@@ -98,6 +99,12 @@ impl Address {
             None => rest.split(&format!(";{scheme}:")).try_for_each(|one| address.add_hosts(one, scheme))?,
         }
         address.set_options(query, earlier.is_some())?;
+        let has_single_word = rest.rsplit_once('@').is_some_and(|(login, _)| !login.contains(':'));
+        if has_single_word && kind != "unix" && address.login.password.is_none() {
+            // redis-cli takes the word for the password. Earlier releases sent nothing, which suits a server without a password.
+            // Such a server still admits the client, because it takes any password that comes with the name of its default user.
+            address.login = Login { password: address.login.user.take(), user: Some(DEFAULT_USER.into()) };
+        }
         match (fragment, &mut address.tls, &mut address.service) {
             ("", ..) => {}
             ("insecure", Some(tls), _) => tls.verify = Verify::Nothing,
@@ -297,7 +304,7 @@ mod tests {
         let hosts: Vec<_> = hosts.iter().map(Endpoint::to_string).collect();
         let mut parts = vec![format!("{}@{}/{database}", show(login), hosts.join(","))];
         parts.extend(service.map(|service| format!("{} {}", service.name, show(service.login))));
-        if let Some(Tls { verify, roots, identity }) = tls {
+        if let Some(Tls { verify, roots, identity, .. }) = tls {
             let files = roots.into_iter().chain(identity.into_iter().flat_map(<[_; 2]>::from));
             parts.push(format!("{verify:?}"));
             parts.extend(files.map(|file| file.display().to_string()));
@@ -312,6 +319,10 @@ mod tests {
             ("redis+unix:///run/r?db=2&user=u&pass=p", "u:p@/run/r/2"),
             ("redis://a/1?db=2&ssl=true&prefix=p", ":@a:6379/1 warns warns warns"),
             ("redis://u:p%40,@a:1,[::1],b:3?addr=c:4", "u:p@,@a:1,::1:6379,b:3,c:4/0"),
+            ("redis://p%3A@a/1", "default:p:@a:6379/1"),
+            ("redis+sentinel://p@a,b/m", "default:p@a:26379,b:26379/0 m :"),
+            ("redis://u:@a", "u:@a:6379/0"),
+            ("redis://u@a,b?password=p", "u:p@a:6379,b:6379/0"),
             ("redis://a,b", ":@a:6379,b:6379/0"),
             ("rediss://default:p@a:6380?ssl_cert_reqs=CERT_REQUIRED&socket_timeout=5", "default:p@a:6380/0 Host"),
             ("'rediss://a?skip_verify='", ":@a:6379/0 Host"),

@@ -117,6 +117,17 @@ fn newest_versions_take_one_command_for_each_partition() {
 }
 
 #[test]
+fn single_word_before_the_host_is_the_password() {
+    let port = Port::reserve().unwrap();
+    let Some(server) = RedisServer::with(&format!("--port {}", port.address().port())) else { return };
+    let with = |word: &str| connect(&format!("redis://{word}@{}", port.address()), Process);
+    with("anybody").unwrap();
+    server.run("CONFIG SET requirepass hunter2");
+    with("hunter2").unwrap();
+    assert_refused(with("anybody"), "authentication failed");
+}
+
+#[test]
 fn tls_refuses_a_wrong_authority_name_or_client() {
     let (certificates, port) = (Certificates::new().unwrap(), Port::reserve().unwrap());
     let Some(server) = RedisServer::with(&Redis::tls_settings(&certificates, port.address().port())) else { return };

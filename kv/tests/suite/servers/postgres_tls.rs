@@ -18,6 +18,8 @@ use crate::support::warnings_of;
 const RULES: &str = "host all either all trust\nhostssl all secure all trust\nhostnossl all plain all trust
 hostssl all scram all scram-sha-256\nhostssl all tester all cert";
 
+const FURTHER_FILES: &str = include_str!("postgres_tls.sh");
+
 struct Harness {
     server: Server,
     port: Port,
@@ -27,6 +29,8 @@ struct Harness {
 impl Harness {
     fn start() -> Option<Harness> {
         let (port, files) = (Port::reserve().unwrap(), Certificates::new().unwrap());
+        let made = Command::new("sh").args(["-c", FURTHER_FILES]).current_dir(files.directory()).output().unwrap();
+        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
         let server = Server::with_tls(port.address().port(), &files, RULES)?;
         let roles = ["either", "secure", "plain", "scram"];
         server.run(&roles.map(|role| format!("CREATE ROLE {role} SUPERUSER LOGIN PASSWORD 'hunter2';")).concat());
@@ -40,6 +44,12 @@ impl Harness {
             "postgres://{role}:hunter2@localhost:{}/postgres?hostaddr=127.0.0.1&{options}",
             self.port.address().port()
         )
+    }
+
+    /// Gives the server the certificate `NAME.pem`, with this key.
+    fn present(&self, name: &str, key: &str) {
+        self.server.set("ssl_key_file", key);
+        self.server.set("ssl_cert_file", &format!("{name}.pem"));
     }
 
     #[track_caller]
@@ -111,8 +121,78 @@ fn wrong_certificate_or_host_name_is_refused() {
     assert!(it.has_tls("either", "sslmode=verify-full&sslrootcert=~/self-signed.pem"));
     it.server.set("ssl_cert_file", "version-1.pem");
     it.server.set("ssl_key_file", "client.key");
-    it.refuses("either", authority, "not X.509 version 3");
+    assert!(it.has_tls("either", authority));
+    it.refuses("either", full, "it names CN=tester");
     assert!(it.has_tls("scram", "sslmode=require&channel_binding=require"));
+}
+
+#[test]
+fn certificates_that_libpq_accepts_are_accepted() {
+    let Some(it) = Harness::start() else { return };
+    let connect_to = |host: &str, ca: &str| {
+        let options = format!("sslmode=verify-full&sslrootcert=~/{ca}.pem&channel_binding=require");
+        connect(&it.address("scram", &options).replace("localhost", host), Process)
+    };
+    for (name, ca, host) in [
+        ("wildcard", "ca", "one.db.test"),
+        ("address", "ca", "127.0.0.1"),
+        ("old", "ca", "localhost"),
+        ("old-below-middle", "ca", "localhost"),
+        ("old-self-signed", "old-self-signed", "localhost"),
+        ("marked", "ca", "localhost"),
+        ("below-p521", "p521", "localhost"),
+        ("pss", "rsa", "localhost"),
+    ] {
+        it.present(name, "server.key");
+        connect_to(host, ca).unwrap_or_else(|error| panic!("{name}: {error:?}"));
+        assert_refused(connect_to("two.one.db.test", ca), "not valid for the name");
+    }
+    it.present("p521", "p521.key");
+    connect_to("localhost", "p521").unwrap();
+    it.server.set("ssl_max_protocol_version", "TLSv1.2");
+    connect_to("localhost", "p521").unwrap();
+    it.server.set("ssl_ecdh_curve", "secp521r1");
+    connect_to("localhost", "p521").unwrap();
+    it.server.set("ssl_ecdh_curve", "secp256k1");
+    it.present("server", "server.key");
+    it.server.set("ssl_max_protocol_version", "TLSv1.3");
+    let warnings = warnings_of(|| assert!(!it.has_tls("either", "")));
+    assert!(warnings.contains("not encrypted"), "{warnings}");
+}
+
+#[test]
+fn old_style_certificate_needs_a_sound_chain() {
+    let Some(it) = Harness::start() else { return };
+    for (name, why) in [
+        ("old-self-signed", "unknown issuer"),
+        ("old-below-namesake", "unknown issuer"),
+        ("old-below-client", "unknown issuer"),
+        ("old-below-constrained", "UnhandledCriticalExtension"),
+        ("old-expired", "expired at"),
+        ("marked-for-clients", "not for servers"),
+    ] {
+        it.present(name, "server.key");
+        it.refuses("either", "sslmode=verify-ca&sslrootcert=~/ca.pem", why);
+    }
+}
+
+#[test]
+fn revoked_certificate_is_refused() {
+    let Some(it) = Harness::start() else { return };
+    let with = |lists: &str| format!("sslmode=require&sslrootcert=~/ca.pem&{lists}");
+    assert!(it.has_tls("either", &with("sslcrl=~/empty.crl")));
+    for lists in ["sslcrl=~/revoked.crl", "sslcrl=~/revoked.der", "sslcrl=~/empty.crl&sslcrldir=~"] {
+        it.refuses("either", &with(lists), "is revoked");
+    }
+    it.refuses("either", &with("sslcrl=~/stale.crl"), "the revocation list expired at 2021");
+    it.refuses("either", &with("sslcrl=~/namesake.crl"), "no revocation list is from");
+    it.refuses("either", &with("sslcrl=~/ca.pem"), "holds no revocation list");
+    it.present("old", "server.key");
+    assert!(it.has_tls("either", &with("sslcrl=~/revoked.crl")));
+    it.present("old-below-middle", "server.key");
+    it.refuses("either", &with("sslcrl=~/empty.crl"), "no revocation list is from");
+    assert!(it.has_tls("either", &with("sslcrl=~/middle-and-empty.crl")));
+    it.refuses("either", &with("sslcrl=~/middle-and-revoked.crl"), "is revoked");
 }
 
 #[test]
@@ -174,6 +254,8 @@ fn default_files_and_system_roots_are_used() {
     install("client.pem", "postgresql.crt");
     install("client.key", "postgresql.key");
     run("tester", "sslmode=verify-ca", "other-ca.pem", "Ok(())");
+    install("revoked.crl", "root.crl");
+    run("tester", "sslmode=verify-ca", "other-ca.pem", "is revoked");
 }
 
 /// Proxies route by the first message of the handshake, which is not encrypted.

@@ -108,7 +108,7 @@ fn errors_name_the_option_but_never_a_password() {
         ("postgres://h/d?connection_limit=-1", "`connection_limit` must be a whole number"),
         ("postgres://h/d?sslmode=", "`sslmode` is empty"),
         ("host=h channel_binding=''", "`channel_binding` is empty"),
-        ("postgres://h/d?sslcrl=x", "`sslcrl` is not supported"),
+        ("postgres://h/d?passfile=x", "`passfile` is not supported"),
         ("postgres://h/d?gssencmode=require", "`gssencmode` must be one of"),
         ("postgres://h/d?sslnegotiation=direct", "cannot do without TLS"),
         ("postgres://h/d?sslrootcert=system&sslmode=require", "use sslmode=verify-full"),

@@ -1,0 +1,121 @@
+//! The chain from a server's certificate to a trusted one, for what OpenSSL accepts and the web PKI does not.
+//!
+//! The recipes in the manuals of PostgreSQL and Redis issue certificates of X.509 version 1, and `openssl req` marks a server's
+//! certificate as an authority's. webpki reads neither, so their chains are checked here. It still verifies the signatures.
+
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::{CertificateError, Error};
+use x509_cert::der::asn1::{AnyRef, BitStringRef};
+use x509_cert::der::oid::AssociatedOid;
+use x509_cert::der::oid::db::rfc5280::ID_KP_SERVER_AUTH;
+use x509_cert::der::{Decode, Encode};
+use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage, NameConstraints, SubjectAltName};
+use x509_cert::{Certificate, TbsCertificate};
+
+/// The most certificates in a chain, as in webpki.
+const LENGTH_MAX: usize = 8;
+
+/// A certificate of a chain.
+#[derive(Clone)]
+pub(super) struct Link<'a> {
+    der: &'a [u8],
+    pub fields: TbsCertificate,
+    is_trusted: bool,
+}
+
+impl<'a> Link<'a> {
+    fn new(der: &'a CertificateDer<'_>, trusted: &[CertificateDer<'_>]) -> Option<Link<'a>> {
+        let fields = Certificate::from_der(der).ok()?.tbs_certificate().clone();
+        Some(Link { der, fields, is_trusted: trusted.iter().any(|it| it[..] == der[..]) })
+    }
+
+    /// Whether its key has signed a certificate or a revocation list.
+    pub fn has_signed(&self, signed: &[u8], algorithms: &WebPkiSupportedAlgorithms) -> bool {
+        let verify = || {
+            let [content, algorithm, signature] = Vec::<AnyRef<'_>>::from_der(signed).ok()?.try_into().ok()?;
+            let content = content.to_der().ok()?;
+            let signature = signature.decode_as::<BitStringRef<'_>>().ok()?.as_bytes()?;
+            let key = SubjectPublicKeyInfoDer::from(self.fields.subject_public_key_info().to_der().ok()?);
+            let key = webpki::RawPublicKeyEntity::try_from(&key).ok()?;
+            let mut named = algorithms.all.iter().filter(|it| *it.signature_alg_id() == *algorithm.value());
+            Some(named.any(|it| key.verify_signature(*it, &content, signature).is_ok()))
+        };
+        verify() == Some(true)
+    }
+
+    /// Whether it may issue a certificate, with this many authorities between itself and the server.
+    fn is_authority(&self, authorities_below: usize) -> bool {
+        let Ok(Some((_, constraints))) = self.fields.get_extension::<BasicConstraints>() else { return false };
+        let usage = self.fields.get_extension::<KeyUsage>();
+        let may_sign = usage.is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.key_cert_sign()));
+        let is_near = constraints.path_len_constraint.is_none_or(|most| authorities_below <= most.into());
+        constraints.ca && may_sign && is_near
+    }
+
+    fn check_time(&self, time: UnixTime) -> Result<(), CertificateError> {
+        let not_before = UnixTime::since_unix_epoch(self.fields.validity().not_before.to_unix_duration());
+        let not_after = UnixTime::since_unix_epoch(self.fields.validity().not_after.to_unix_duration());
+        if time < not_before {
+            return Err(CertificateError::NotValidYetContext { time, not_before });
+        }
+        if time > not_after {
+            return Err(CertificateError::ExpiredContext { time, not_after });
+        }
+        Ok(())
+    }
+
+    /// Name constraints are not evaluated here, so they refuse the chain whether or not they are critical.
+    fn check_extensions(&self) -> Result<(), CertificateError> {
+        let understood = [BasicConstraints::OID, ExtendedKeyUsage::OID, KeyUsage::OID, SubjectAltName::OID];
+        for extension in self.fields.extensions().into_iter().flatten() {
+            let is_binding = extension.critical || extension.extn_id == NameConstraints::OID;
+            if is_binding && !understood.contains(&extension.extn_id) {
+                return Err(CertificateError::UnhandledCriticalExtension);
+            }
+        }
+        match self.fields.get_extension::<ExtendedKeyUsage>().map_err(|_| CertificateError::BadEncoding)? {
+            Some((_, purposes)) if !purposes.0.contains(&ID_KP_SERVER_AUTH) => Err(CertificateError::InvalidPurpose),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The server's certificate, and then the issuer of each. At least one of them is trusted.
+pub(super) struct Chain<'a>(pub Vec<Link<'a>>);
+
+impl<'a> Chain<'a> {
+    /// Follows the signatures as far as they lead, also past a trusted intermediate authority, which may have been revoked.
+    pub fn find(
+        certificate: &'a CertificateDer<'_>,
+        intermediates: &'a [CertificateDer<'_>],
+        trusted: &'a [CertificateDer<'_>],
+        algorithms: &WebPkiSupportedAlgorithms,
+        now: UnixTime,
+    ) -> Option<Chain<'a>> {
+        let mut issuers: Vec<_> = trusted.iter().filter_map(|der| Link::new(der, trusted)).collect();
+        issuers.extend(intermediates.iter().filter_map(|der| Link::new(der, trusted)));
+        // A bundle may still have the expired certificate of an authority that was renewed.
+        issuers.sort_by_key(|issuer| issuer.check_time(now).is_err());
+        let mut links = vec![Link::new(certificate, trusted)?];
+        while links.len() < LENGTH_MAX {
+            let last = &links[links.len() - 1];
+            if last.is_trusted && last.fields.subject() == last.fields.issuer() {
+                break;
+            }
+            let is_issuer = |issuer: &Link<'_>| {
+                issuer.fields.subject() == last.fields.issuer()
+                    && (issuer.is_trusted || issuer.is_authority(links.len() - 1))
+                    && issuer.has_signed(last.der, algorithms)
+            };
+            let Some(at) = issuers.iter().position(is_issuer) else { break };
+            links.push(issuers.remove(at));
+        }
+        links.iter().any(|link| link.is_trusted).then_some(Chain(links))
+    }
+
+    /// Checks the dates and the purposes of all its certificates. The host's name is left to the caller.
+    pub fn verify(&self, now: UnixTime) -> Result<(), Error> {
+        Ok(self.0.iter().try_for_each(|link| link.check_time(now).and_then(|()| link.check_extensions()))?)
+    }
+}

@@ -1,0 +1,125 @@
+//! The curve P-521, for a server's signatures and for the key exchange. OpenSSL's clients have it, and ring does not.
+//!
+//! In TLS 1.2 a server uses a certificate only if the client offers its curve for the key exchange too.
+
+use std::sync::{Arc, LazyLock};
+
+use p521::ecdsa::signature::hazmat::PrehashVerifier;
+use p521::ecdsa::{Signature, VerifyingKey};
+use p521::{PublicKey, SecretKey};
+use rustls::crypto::{ActiveKeyExchange, CryptoProvider, SharedSecret, SupportedKxGroup, WebPkiSupportedAlgorithms};
+use rustls::pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, alg_id};
+use rustls::{Error, NamedGroup, PeerMisbehaved, SignatureScheme};
+use seriatim_files::tls as files;
+use sha2::{Digest, Sha256, Sha384, Sha512};
+
+/// The length of a private key. Its first byte has one bit.
+const SECRET_BYTES: usize = 66;
+
+static WITH_SHA256: &dyn SignatureVerificationAlgorithm = &Ecdsa::Sha256;
+static WITH_SHA384: &dyn SignatureVerificationAlgorithm = &Ecdsa::Sha384;
+static WITH_SHA512: &dyn SignatureVerificationAlgorithm = &Ecdsa::Sha512;
+
+/// The algorithms of ring, followed by those of this file.
+static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
+    let of_ring = files::provider().signature_verification_algorithms;
+    let mut mapping = of_ring.mapping.to_vec();
+    mapping.push((SignatureScheme::ECDSA_NISTP521_SHA512, std::slice::from_ref(&WITH_SHA512)));
+    // In TLS 1.2 a scheme names only the hash.
+    for (scheme, algorithms) in &mut mapping {
+        let further = match scheme {
+            SignatureScheme::ECDSA_NISTP256_SHA256 => WITH_SHA256,
+            SignatureScheme::ECDSA_NISTP384_SHA384 => WITH_SHA384,
+            _ => continue,
+        };
+        *algorithms = [algorithms, &[further][..]].concat().leak();
+    }
+    let all = [of_ring.all, &[WITH_SHA256, WITH_SHA384, WITH_SHA512]].concat();
+    WebPkiSupportedAlgorithms { all: all.leak(), mapping: mapping.leak() }
+});
+
+/// The cryptography of other clients, with this curve as the last choice.
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    let mut provider = Arc::unwrap_or_clone(files::provider());
+    provider.signature_verification_algorithms = *ALGORITHMS;
+    provider.kx_groups.push(&Group);
+    Arc::new(provider)
+}
+
+/// Signatures by such a key, with one of these hashes.
+#[derive(Debug)]
+enum Ecdsa {
+    Sha256,
+    Sha384,
+    Sha512,
+}
+
+impl SignatureVerificationAlgorithm for Ecdsa {
+    fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+        let hash = match self {
+            Ecdsa::Sha256 => Sha256::digest(message).to_vec(),
+            Ecdsa::Sha384 => Sha384::digest(message).to_vec(),
+            Ecdsa::Sha512 => Sha512::digest(message).to_vec(),
+        };
+        // The library may refuse a hash that is much shorter than the key. Leading zeros keep its value as a number.
+        let mut padded = [0; SECRET_BYTES - 1];
+        padded[SECRET_BYTES - 1 - hash.len()..].copy_from_slice(&hash);
+        let key = VerifyingKey::from_sec1_bytes(public_key).map_err(|_| InvalidSignature)?;
+        let signature = Signature::from_der(signature).map_err(|_| InvalidSignature)?;
+        key.verify_prehash(&padded, &signature).map_err(|_| InvalidSignature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        alg_id::ECDSA_P521
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        match self {
+            Ecdsa::Sha256 => alg_id::ECDSA_SHA256,
+            Ecdsa::Sha384 => alg_id::ECDSA_SHA384,
+            Ecdsa::Sha512 => alg_id::ECDSA_SHA512,
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Group;
+
+impl SupportedKxGroup for Group {
+    fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
+        let mut random = [0; SECRET_BYTES];
+        files::provider().secure_random.fill(&mut random)?;
+        random[0] &= 1;
+        // Only one number in 2^260 is no key.
+        let secret = SecretKey::from_slice(&random).map_err(|_| Error::FailedToGetRandomBytes)?;
+        let public = VerifyingKey::from(secret.public_key()).to_sec1_point(false).as_bytes().to_vec();
+        Ok(Box::new(Exchange { secret, public }))
+    }
+
+    fn name(&self) -> NamedGroup {
+        NamedGroup::secp521r1
+    }
+}
+
+/// The client's half of one key exchange.
+struct Exchange {
+    secret: SecretKey,
+    /// The point without compression, as TLS sends it.
+    public: Vec<u8>,
+}
+
+impl ActiveKeyExchange for Exchange {
+    fn complete(self: Box<Self>, peer: &[u8]) -> Result<SharedSecret, Error> {
+        let peer = PublicKey::from_sec1_bytes(peer).map_err(|_| PeerMisbehaved::InvalidKeyShare)?;
+        let shared = p521::ecdh::diffie_hellman(self.secret.to_nonzero_scalar(), peer.as_affine());
+        Ok(SharedSecret::from(&shared.raw_secret_bytes()[..]))
+    }
+
+    fn pub_key(&self) -> &[u8] {
+        &self.public
+    }
+
+    fn group(&self) -> NamedGroup {
+        NamedGroup::secp521r1
+    }
+}
