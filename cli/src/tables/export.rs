@@ -23,10 +23,10 @@ use super::rows::columns::ColumnArgs;
 use super::rows::kind::{Kind, TableRows};
 use super::rows::{FileArgs, FileFormat, csv};
 use super::stores::{DatabaseArgs, Place, fail_on_mismatch, require_database};
-use crate::bytes::{Bytes, as_text, hex};
+use crate::bytes::{Bytes, hex};
 
-/// The columns of CSV. The last is there only if a table needs it.
-const COLUMNS: [&str; 7] = ["table", "kind", "key", "key_hex", "value", "value_hex", "table_hex"];
+/// The columns of CSV. The last two are there only if a table needs them.
+const COLUMNS: [&str; 8] = ["table", "kind", "key", "key_hex", "value", "value_hex", "table_hex", "empty"];
 /// The first row's key starts within this many bytes.
 const START_BYTES: u64 = 2_048;
 
@@ -87,7 +87,8 @@ fn export(args: &ExportArgs) -> Outcome {
     require_database(&db)?;
     let holder = client.map(|client| Holder::begin(&client, args.deadline, "export")).transpose()?;
     let view = transfer::lasting_view(&db)?;
-    let tables = Tables { view, all: choose(transfer::all_tables(&db)?, &args.tables)?, holder };
+    let all = choose(transfer::all_tables(&db)?, &args.tables)?;
+    let tables = Tables { empty: empty_with_kind(&view, &all)?, view, all, holder };
     let stored = db.tables()?;
     for table in tables.all.iter().filter(|table| !table.is_counters() && !stored.contains(table)) {
         tracing::warn!(
@@ -169,10 +170,23 @@ fn choose(all: Vec<Table>, names: &[String]) -> Result<Vec<Table>, String> {
     Ok(all.into_iter().filter(|table| names.is_empty() || names.iter().any(|name| name == table.name())).collect())
 }
 
+/// The indices of the tables that have no row to carry their kind. A plain one needs none: its first write creates it again.
+fn empty_with_kind(view: &View, all: &[Table]) -> Result<Vec<usize>, seriatim_kv::Error> {
+    let mut empty = Vec::new();
+    for (at, table) in all.iter().enumerate().filter(|(_, table)| Kind::of(table) != Kind::Plain) {
+        if view.scan(table, ..)?.next().transpose()?.is_none() {
+            empty.push(at);
+        }
+    }
+    Ok(empty)
+}
+
 /// The chosen tables at the snapshot.
 struct Tables {
     view: View,
     all: Vec<Table>,
+    /// As [`empty_with_kind`] gives them.
+    empty: Vec<usize>,
     holder: Option<Holder>,
 }
 
@@ -183,10 +197,11 @@ struct Line<'a> {
     kind: &'a [u8],
     key: &'a [u8],
     value: &'a [u8],
+    is_empty_table: bool,
 }
 
 impl Tables {
-    /// Passes each row to `each`, with the index of its table.
+    /// Passes each row to `each`, with the index of its table, and then a line for each table without rows.
     fn each(
         &self,
         step: &str,
@@ -204,13 +219,18 @@ impl Tables {
                 if let (Kind::Counters, Ok(number)) = (kind, value[..].try_into()) {
                     value = i64::from_be_bytes(number).to_string().into();
                 }
-                each(at, &Line { table: name.as_bytes(), kind: kind_text.as_bytes(), key: &key, value: &value })?;
+                let (table, kind) = (name.as_bytes(), kind_text.as_bytes());
+                each(at, &Line { table, kind, key: &key, value: &value, is_empty_table: false })?;
                 rows += 1;
                 if progress.is_due() {
                     progress.draw(&progress::bar(step, rows, total.map(|total| (rows, total))));
                     self.holder.iter().try_for_each(Holder::check_early)?;
                 }
             }
+        }
+        for &at in &self.empty {
+            let (table, kind) = (self.all[at].name().as_bytes(), Kind::of(&self.all[at]).to_string());
+            each(at, &Line { table, kind: kind.as_bytes(), key: &[], value: &[], is_empty_table: true })?;
         }
         Ok(())
     }
@@ -237,9 +257,20 @@ struct JsonLine<'a> {
     #[serde(flatten)]
     kind: Option<Bytes<'a>>,
     #[serde(flatten)]
-    key: Bytes<'a>,
+    key: Option<Bytes<'a>>,
     #[serde(flatten)]
-    value: Bytes<'a>,
+    value: Option<Bytes<'a>>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    empty: bool,
+}
+
+/// The cells `NAME` and `NAME_hex` of a field. An apostrophe before a formula would do for a spreadsheet, but an import could not
+/// tell it from one that belongs to the text.
+fn csv_cells<'a>(field: &Bytes<'a>) -> (&'a str, String) {
+    match field.text().filter(|text| csv::is_inert(text)) {
+        Some(text) => (text, String::new()),
+        None => ("", hex(field.bytes)),
+    }
 }
 
 /// Errors of `out` are an [`io::Error`].
@@ -251,7 +282,8 @@ fn write(
 ) -> Result<(Report, Digest), Box<dyn Error>> {
     let (mut out, mut digest, mut text, mut bytes) = (BufWriter::new(out), Digest::default(), Vec::new(), 0);
     let mut reports: Vec<_> = tables.all.iter().map(|table| TableRows::of(table, 0)).collect();
-    let width = COLUMNS.len() - usize::from(tables.all.iter().all(|table| as_text(table.name().as_bytes()).is_some()));
+    let has_hex_name = tables.all.iter().any(|table| !csv::is_inert(table.name()));
+    let width = if tables.empty.is_empty() { 6 + usize::from(has_hex_name) } else { COLUMNS.len() };
     let mut send = |text: &mut Vec<u8>| {
         bytes += text.len() as u64;
         out.write_all(text).map(|()| text.clear())
@@ -267,19 +299,16 @@ fn write(
             (field("key", line.key, args.hex), field("value", line.value, args.hex && line.kind != b"counters"));
         if format == FileFormat::Jsonl {
             let kind = Some(kind).filter(|kind| !kind.bytes.is_empty());
-            json::write_line(&mut text, &JsonLine { table, kind, key, value }, &[])?;
+            let [key, value] = [key, value].map(|field| (!line.is_empty_table).then_some(field));
+            json::write_line(&mut text, &JsonLine { table, kind, key, value, empty: line.is_empty_table }, &[])?;
         } else {
-            let [table, kind, key, value] = [table, kind, key, value].map(|field| match field.text() {
-                Some(text) => (text, String::new()),
-                None => ("", hex(field.bytes)),
-            });
-            csv::write(
-                &mut text,
-                [table.0, kind.0, key.0, &key.1, value.0, &value.1, &table.1].into_iter().take(width),
-            )?;
+            let [table, kind, key, value] = [&table, &kind, &key, &value].map(csv_cells);
+            let empty = if line.is_empty_table { "true" } else { "" };
+            let cells = [table.0, kind.0, key.0, &key.1, value.0, &value.1, &table.1, empty];
+            csv::write(&mut text, cells.into_iter().take(width))?;
         }
         digest.add(line);
-        reports[at].rows += 1;
+        reports[at].rows += u64::from(!line.is_empty_table);
         send(&mut text)
     })?;
     out.flush()?;
@@ -307,8 +336,10 @@ fn destination(to: &Path) -> Result<PathBuf, String> {
 /// Whether a file starts as either format does. JSON without rows is empty.
 fn is_export(start: &str) -> bool {
     let Some(line) = start.lines().next() else { return true };
-    let is_json =
-        |table| line.starts_with(table) && [r#"","key":""#, r#"","key_hex":""#].iter().any(|it| line.contains(it));
+    let is_json = |table| {
+        line.starts_with(table)
+            && [r#"","key":""#, r#"","key_hex":""#, r#"","empty":true}"#].iter().any(|it| line.contains(it))
+    };
     [r#"{"table":""#, r#"{"table_hex":""#].into_iter().any(is_json) || line.starts_with(&COLUMNS[..6].join(","))
 }
 
@@ -342,10 +373,16 @@ impl Partial {
     fn read_back(&self, format: FileFormat, total: u64) -> Result<Digest, Box<dyn Error>> {
         let file = self.file.sync_all().and_then(|()| File::open(&self.path)).map_err(|error| self.failed(error))?;
         let (mut digest, mut progress, mut rows) = (Digest::default(), Progress::new(), 0);
-        FileArgs::of(format).read(&self.path, file, &ColumnArgs::default(), &mut |row| {
+        FileArgs::of(format).read(&self.path, file, &std::env::temp_dir(), &ColumnArgs::default(), &mut |row| {
             let table = row.table.as_deref().unwrap_or_default();
-            digest.add(&Line { table, kind: &row.kind, key: &row.key, value: &row.value });
-            rows += 1;
+            digest.add(&Line {
+                table,
+                kind: &row.kind,
+                key: &row.key,
+                value: &row.value,
+                is_empty_table: row.is_empty_table,
+            });
+            rows += u64::from(!row.is_empty_table);
             progress.bar("reading the file", rows, || Some((rows, total)));
             Ok(())
         })?;

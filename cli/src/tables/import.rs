@@ -32,7 +32,7 @@ use self::source::{Source, SourceArgs};
 use self::spool::Spool;
 use self::targets::{TableArgs, Targets};
 use super::progress::Progress;
-use super::rows::columns::Part;
+use super::rows::columns::{Each, Part};
 use super::rows::kind::TableRows;
 use super::stores::{DatabaseArgs, Place, fail_on_mismatch, is_mismatch};
 
@@ -104,6 +104,7 @@ fn import(args: &ImportArgs) -> Outcome {
         return Err(format!("{}. Nothing was written", load::refusal(&found.different)).into());
     }
     if !args.dry_run {
+        targets.create_empty()?;
         let started = Instant::now();
         found = load.run(Step::Write).map_err(|error| match is_mismatch(&*error) {
             true => error,
@@ -150,11 +151,17 @@ fn read(
 ) -> Result<Spool, Box<dyn Error>> {
     let mut rows = Spool::new(&args.temp_dir())?;
     rows.rereads = source.is_redis();
-    report.skipped = source.read(step, &args.temp_dir(), &mut |row| {
+    let mut first_row = None;
+    let each: Each = &mut |row| {
+        if row.is_empty_table {
+            return targets.add_empty(&row);
+        }
         let (table, value) = targets.check(&row)?;
-        report.first_row.get_or_insert_with(|| format!("key {}, value {}", quote(&row.key), quote(&row.value)));
+        first_row.get_or_insert_with(|| format!("key {}, value {}", quote(&row.key), quote(&row.value)));
         rows.push(table, &row.key, &value, row.origin).map_err(|why| (Part::None, why))
-    })?;
+    };
+    source.read(step, &args.temp_dir(), each, report)?;
+    report.first_row = first_row;
     rows.finish()?;
     Ok(rows)
 }

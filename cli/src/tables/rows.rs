@@ -2,16 +2,24 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `unpack.rs` | compressed files and archives |
 //! | `text.rs` | encodings, lines and columns |
-//! | `csv.rs`, `json.rs` | the records of a file |
+//! | `csv.rs`, `json.rs`, `workbook.rs` | the records of a file |
+//! | `cells.rs`, `grid.rs`, `footer.rs` | what CSV and sheets share: cells, the header, titles and totals |
 //! | `columns.rs` | which fields of a record are its table, its key and its value |
-//! | `kind.rs` | the kinds of tables, and counters as text |
+//! | `kind.rs`, `counter.rs` | the kinds of tables, and counters, as text |
 
+mod cells;
 pub mod columns;
+pub mod counter;
 pub mod csv;
+mod footer;
+mod grid;
 mod json;
 pub mod kind;
 mod text;
+mod unpack;
+mod workbook;
 
 use std::error::Error;
 use std::io::Read;
@@ -22,7 +30,9 @@ use encoding_rs::Encoding;
 
 use self::columns::{ColumnArgs, Each};
 use self::csv::CsvArgs;
+use self::grid::GridArgs;
 use self::text::Text;
+use self::unpack::{Content, Unpacker};
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum FileFormat {
@@ -42,11 +52,16 @@ pub struct FileArgs {
     /// Encoding of a file that is neither UTF-8 nor UTF-16, such as windows-1252 or shift_jis
     #[arg(long, value_name = "NAME", value_parser = text::encoding)]
     encoding: Option<&'static Encoding>,
-    /// Lines to skip at the start, such as a title
+    /// Lines to skip at the start. A title above a header is usually found without it
     #[arg(long, value_name = "N", default_value_t = 0)]
     skip_lines: u64,
     #[command(flatten)]
     csv: CsvArgs,
+    #[command(flatten)]
+    grid: GridArgs,
+    /// Sheet of a workbook [default: the only one with the columns]
+    #[arg(long, value_name = "NAME")]
+    sheet: Option<String>,
 }
 
 impl FileFormat {
@@ -66,23 +81,55 @@ impl FileArgs {
         FileArgs { format: Some(format), ..FileArgs::default() }
     }
 
-    /// Passes each row of a file to `each`. Errors name `path`.
-    pub fn read(&self, path: &Path, input: impl Read, columns: &ColumnArgs, each: Each) -> Result<(), Box<dyn Error>> {
-        let read = || {
-            let mut text = Text::new(input, self.encoding)?;
-            for _ in 0..self.skip_lines {
-                text.skip_line()?;
+    /// Passes each row of a file to `each`, and returns the notes for the report. Errors name `path`.
+    pub fn read(
+        &self,
+        path: &Path,
+        mut input: impl Read,
+        temp_dir: &Path,
+        wanted: &ColumnArgs,
+        each: Each,
+    ) -> Result<Vec<String>, Box<dyn Error>> {
+        let mut notes = Vec::new();
+        let mut consume = |content: Content<'_>| match content {
+            Content::Text { name, input } => self.read_text(name, input, wanted, each, &mut notes),
+            Content::Workbook(_) if self.csv != CsvArgs::default() || self.encoding.is_some() => {
+                Err("the file is a workbook: remove --delimiter, --quoting and --encoding".to_owned())
             }
-            let is_json = matches!(text.first_visible()?, Some(b'{' | b'['));
-            match self.format.or(FileFormat::of(path)).map_or(is_json, |format| format == FileFormat::Jsonl) {
-                true if self.csv != CsvArgs::default() => {
-                    Err("the file is JSON: remove --delimiter, --columns and --spaces, or add --format csv".to_owned())
-                }
-                true => json::read(text, columns, each),
-                false => csv::read(text, &self.csv, columns, each),
+            Content::Workbook(bytes) => {
+                let (sheet, skip_lines, grid) = (self.sheet.as_deref(), self.skip_lines, &self.grid);
+                workbook::Choice { sheet, skip_lines, grid, wanted }.read(bytes, each, &mut notes)
             }
         };
-        read().map_err(|why| format!("{}: {why}", path.display()).into())
+        let read = Unpacker { temp_dir, consume: &mut consume }.unpack(path, &mut input, 0);
+        read.map_err(|why| format!("{}: {why}", path.display()))?;
+        Ok(notes)
+    }
+
+    fn read_text(
+        &self,
+        name: &Path,
+        input: &mut dyn Read,
+        wanted: &ColumnArgs,
+        each: Each,
+        notes: &mut Vec<String>,
+    ) -> Result<(), String> {
+        if self.sheet.is_some() {
+            return Err("the file is no workbook: remove --sheet".to_owned());
+        }
+        let mut text = Text::new(input, self.encoding)?;
+        for _ in 0..self.skip_lines {
+            text.skip_line()?;
+        }
+        let is_json = matches!(text.first_visible()?, Some(b'{' | b'['));
+        match self.format.or(FileFormat::of(name)).map_or(is_json, |format| format == FileFormat::Jsonl) {
+            true if self.csv != CsvArgs::default() || self.grid != GridArgs::default() => Err(
+                "the file is JSON: remove --delimiter, --quoting, --columns, --spaces and --skip-footer, or add --format csv"
+                    .to_owned(),
+            ),
+            true => json::read(text, wanted, each, notes),
+            false => csv::read(text, &self.csv, &self.grid, wanted, each, notes),
+        }
     }
 }
 

@@ -93,6 +93,79 @@ fn export_then_import_gives_equal_tables_for_any_bytes() {
     Ended::of(cut.unwrap()).fails(1, "the export is incomplete");
 }
 
+/// Runs `seriatim tables` in a directory.
+fn run_in(directory: &tempfile::TempDir, line: &str) -> Ended {
+    Ended::after(command(&format!("tables {line}")).current_dir(directory))
+}
+
+#[test]
+fn csv_export_has_no_formula_and_no_control_character() {
+    let home = tempfile::tempdir().unwrap();
+    let active =
+        ["=1+1", "@SUM(1)", "-2+3", "+1", " =1", "a;=1", "a\n=1", "\tx", "\u{1b}[31m", "a\rb", "\u{9b}", "\u{202e}"];
+    let db = Db::open(home.path().join("old")).unwrap();
+    let filled = db.run(|tx| {
+        active.iter().try_for_each(|text| tx.put(&Table::new(text), text.as_bytes(), text.as_bytes()))?;
+        tx.put(&Table::new("t"), b"a=b", b"-1.5")
+    });
+    filled.unwrap();
+    let all = everything(&db);
+    drop(db);
+    run_in(&home, "export --data old --to all.csv").prints(0, "13 rows");
+    let text = fs::read_to_string(home.path().join("all.csv")).unwrap();
+    let is_hex = |line: &&str| line.bytes().all(|byte| byte == b',' || byte.is_ascii_hexdigit());
+    assert_eq!(Vec::from_iter(text.lines().skip(1).filter(|line| !is_hex(line))), ["t,,a=b,,-1.5,,"]);
+    run_in(&home, "init --data new").prints(0, "");
+    run_in(&home, "import all.csv --data new").prints(0, "13 new");
+    assert_eq!(everything(&Db::open(home.path().join("new")).unwrap()), all);
+
+    // Earlier releases wrote such cells as they are.
+    let earlier = "table,kind,key,key_hex,value,value_hex\ne,,'=1,,=1+1,\ne,,Total,,\"a\r\",\n";
+    fs::write(home.path().join("earlier.csv"), earlier).unwrap();
+    assert_eq!(run_in(&home, "import earlier.csv --data new -o json").ok()["notes"], json!([]));
+    assert_eq!(rows(&Db::open(home.path().join("new")).unwrap(), "e"), [r"\'=1==1+1", r"Total=a\r"]);
+}
+
+#[test]
+fn table_without_rows_keeps_its_kind_in_a_move() {
+    let home = tempfile::tempdir().unwrap();
+    let db = Db::open(home.path().join("old")).unwrap();
+    db.run(|tx| tx.put(&tables()[0], b"", b"")).unwrap();
+    tables()[1..].iter().for_each(|table| db.alter_table(table).unwrap());
+    let (all, kinds) = (everything(&db), db.tables().unwrap());
+    drop(db);
+    for format in ["csv", "jsonl"] {
+        run_in(&home, &format!("export --data old --to all.{format}")).prints(0, "exported 1 rows");
+        run_in(&home, &format!("init --data {format}")).prints(0, "");
+        let import = |flags: &str| run_in(&home, &format!("import all.{format} --data {format} {flags}"));
+        let open = || Db::open(home.path().join(format)).unwrap();
+        import("--dry-run").prints(0, "table \"sessions\" (ttl=24h): 0 rows");
+        assert_eq!(open().tables().unwrap(), []);
+        import("").prints(0, "1 new");
+        assert_eq!(everything(&open()), all);
+        assert_eq!(open().tables().unwrap(), kinds);
+        import("--table copy").prints(0, "1 new");
+    }
+    for _ in 0..2 {
+        run_in(&home, "export --data old --table sessions --to one.jsonl").prints(0, "exported 0 rows");
+    }
+    run_in(&home, "import one.jsonl --data csv --table accounts").fails(1, "is of kind plain, not ttl=24h");
+}
+
+#[test]
+fn import_reports_a_total_and_takes_the_flags_it_names() {
+    let home = tempfile::tempdir().unwrap();
+    fs::write(home.path().join("in.csv"), "Visits\n\npage;visits\nhome;1.200\nabout; 7,00\nTotal;1.207\n").unwrap();
+    run_in(&home, "init --data db").prints(0, "");
+    let import = |flags: &str| {
+        run_in(&home, &format!("import in.csv --data db --table t --key page --value visits --kind counters {flags}"))
+    };
+    import("").fails(1, "--decimal-mark comma");
+    import("--decimal-mark comma --dry-run").prints(0, "note: line 6 (\"Total\") looks like a total");
+    import("--decimal-mark comma --skip-footer 1").prints(0, "imported 2 rows");
+    run_in(&home, "export --data db --format csv").prints(0, "t,counters,about,,7,\nt,counters,home,,1200,\n");
+}
+
 #[test]
 fn import_resolves_nothing_silently_and_checks_first() {
     let Some(site) = Site::start() else { return };
@@ -106,6 +179,7 @@ fn import_resolves_nothing_silently_and_checks_first() {
     let (db, _) = logged::bank(&site, &served);
     import("a,1\nb,2\na,3\n", "t").fails(1, r#"in.csv repeats 1 key, "a" in table "t" (lines 2 and 4)"#);
     import(&format!("a,1\n{},2\n", "k".repeat(20_000)), "t").fails(1, "in.csv: line 3, column 1 (\"key\"): a key of");
+    import("a, 1\n", "t").fails(1, "line 2, column 2 (\"value\"): \" 1\" has spaces around it");
     import("a,1\nb,1.5\n", "n --kind counters").fails(1, "line 3, column 2 (\"value\"): \"1.5\" is no counter");
     assert_eq!(counts(&import("a,1\n", "t --dry-run").ok()), [1, 0, 0, 0]);
     assert_eq!(everything(&db), []);

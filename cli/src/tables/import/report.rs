@@ -117,6 +117,8 @@ pub struct Report {
     pub kept: u64,
     pub duplicates: Named,
     pub skipped: Skipped,
+    /// What a file has besides rows, and how its doubtful parts were read.
+    pub notes: Vec<String>,
     pub tables: Vec<TableRows>,
     pub compared: Option<Compared>,
     #[serde(skip)]
@@ -141,6 +143,7 @@ impl Report {
         if self.duplicates.count > 0 {
             writeln!(out, "note: the source repeats {}", self.duplicates)?;
         }
+        self.notes.iter().try_for_each(|note| writeln!(out, "note: {note}"))?;
         self.skipped.iter().try_for_each(|(reason, keys)| writeln!(out, "note: left out ({reason}): {keys}"))?;
         let Some(Compared { found, differs, changed_in_source, only_in_tables }) = &self.compared else {
             return Ok(());

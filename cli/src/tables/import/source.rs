@@ -12,7 +12,7 @@ use seriatim_files::secret::printable;
 
 use super::postgres;
 use super::redis::{EXPIRES, RedisArgs};
-use super::report::Skipped;
+use super::report::{Report, Skipped};
 use crate::tables::progress::Progress;
 use crate::tables::rows::FileArgs;
 use crate::tables::rows::columns::{ColumnArgs, Each};
@@ -139,12 +139,16 @@ impl Source<'_> {
         self.args.redis.refuse(skipped)
     }
 
-    pub fn read(&self, step: &str, temp_dir: &Path, each: Each) -> Result<Skipped, Box<dyn Error>> {
+    /// Passes each row to `each`, and tells the report what was left out.
+    pub fn read(&self, step: &str, temp_dir: &Path, each: Each, report: &mut Report) -> Result<(), Box<dyn Error>> {
         let SourceArgs { columns, file: format, redis, .. } = self.args;
         let (mut progress, mut rows) = (Progress::new(), 0);
         let file = match self.from {
             From::File(path) => Some(File::open(path).map_err(|error| format!("read {}: {error}", path.display()))?),
-            From::Redis { ref address } => return redis.read(address, columns.value.as_deref(), step, temp_dir, each),
+            From::Redis { ref address } => {
+                report.skipped = redis.read(address, columns.value.as_deref(), step, temp_dir, each)?;
+                return Ok(());
+            }
             _ => None,
         };
         let share =
@@ -156,9 +160,9 @@ impl Source<'_> {
         };
         match (&self.from, &file) {
             (From::Postgres { address, query }, _) => postgres::read(address, query, columns, each)?,
-            (From::File(path), Some(file)) => format.read(path, file, columns, each)?,
-            _ => format.read(Path::new(&self.name()), io::stdin().lock(), columns, each)?,
+            (From::File(path), Some(file)) => report.notes = format.read(path, file, temp_dir, columns, each)?,
+            _ => report.notes = format.read(Path::new(&self.name()), io::stdin().lock(), temp_dir, columns, each)?,
         }
-        Ok(Skipped::new())
+        Ok(())
     }
 }

@@ -9,7 +9,8 @@ use seriatim_kv::{Db, Error, Table, VALUE_BYTES_MAX, transfer};
 
 use super::spool::Item;
 use crate::tables::rows::columns::{Part, Refusal, Row};
-use crate::tables::rows::kind::{Kind, counter, table_name};
+use crate::tables::rows::counter::{self, DecimalMark};
+use crate::tables::rows::kind::{Kind, table_name};
 
 #[derive(Args)]
 pub struct TableArgs {
@@ -19,6 +20,9 @@ pub struct TableArgs {
     /// Kind of the table, if there is only one: plain, counters, or a time to live such as ttl=30m [default: as in the export, or plain]
     #[arg(long)]
     kind: Option<Kind>,
+    /// Decimal mark of counters, for numbers such as 1.000 that can be read in two ways [default: refuse those]
+    #[arg(long, value_name = "MARK", value_enum)]
+    decimal_mark: Option<DecimalMark>,
 }
 
 impl TableArgs {
@@ -33,6 +37,8 @@ pub struct Targets<'a> {
     /// The kind of each table of the database; `None` if only an earlier release has written to it.
     existing: HashMap<String, Option<Kind>>,
     tables: Vec<Table>,
+    /// The indices of those that the source gives as empty.
+    empty: Vec<usize>,
     /// By the name in the source: the index of the table, and the text of a kind that fits it.
     places: HashMap<Vec<u8>, (usize, Vec<u8>)>,
 }
@@ -46,7 +52,7 @@ impl<'a> Targets<'a> {
         let (all, stored) = (transfer::all_tables(db)?, db.tables()?);
         let kind = |table: &Table| Some(Kind::of(table)).filter(|it| *it == Kind::Counters || stored.contains(table));
         let existing = all.iter().map(|table| (table.name().to_owned(), kind(table))).collect();
-        Ok(Targets { db, args, existing, tables: Vec::new(), places: HashMap::new() })
+        Ok(Targets { db, args, existing, tables: Vec::new(), empty: Vec::new(), places: HashMap::new() })
     }
 
     pub fn tables(&self) -> &[Table] {
@@ -72,14 +78,37 @@ impl<'a> Targets<'a> {
         transfer::check_key(self.db, table, &row.key)
             .map_err(|error| (Part::Key, format!("{error}: use a shorter key")))?;
         let value = match table.is_counters() {
-            true if !row.is_binary => counter(&row.value).map(|number| number.to_vec().into()),
+            true if !row.is_binary => {
+                counter::parse(&row.value, self.args.decimal_mark).map(|number| number.to_vec().into())
+            }
             true if len != size_of::<i64>() => Err(format!("a counter has 8 bytes, not {len}: write it as a number")),
+            false if let Some(why) = &row.refusal_as_text => Err(why.clone()),
             _ if len > VALUE_BYTES_MAX => {
                 Err(format!("{}: split it", Error::ValueTooLong { len, max: VALUE_BYTES_MAX }))
             }
             _ => Ok(row.value[..].into()),
         };
         Ok((at, value.map_err(|why| (Part::Value, why))?))
+    }
+
+    /// Takes a table without rows. An export has them last; flags for one table mean the one with rows, if there is one.
+    pub fn add_empty(&mut self, row: &Row<'_>) -> Result<(), Refusal> {
+        let is_for_one = self.args.has_table() || self.args.kind.is_some();
+        if !is_for_one || self.tables.len() == self.empty.len() {
+            let at = self.add(row)?;
+            if !self.empty.contains(&at) {
+                self.empty.push(at);
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores the kinds of the tables without rows. For the others, the first write does that.
+    pub fn create_empty(&self) -> Result<(), Error> {
+        // A program may have created one since the import began, and its kind must not be replaced.
+        let stored = if self.empty.is_empty() { Vec::new() } else { self.db.tables()? };
+        let is_new = |table: &&Table| stored.iter().all(|it| it.name() != table.name());
+        self.empty.iter().map(|at| &self.tables[*at]).filter(is_new).try_for_each(|table| self.db.alter_table(table))
     }
 
     /// Finds the table of a row whose name or kind is not that of the rows before.

@@ -7,6 +7,8 @@ use seriatim_core::text::quote;
 
 use crate::bytes::from_hex;
 
+pub const NULL: &str = "a key or a value cannot be null: fill it in, or remove the row";
+
 #[derive(Args, Default, PartialEq)]
 #[command(next_help_heading = "Columns of a file or query")]
 pub struct ColumnArgs {
@@ -32,6 +34,10 @@ pub struct Row<'a> {
     pub value: Cow<'a, [u8]>,
     /// Whether the source has the value as bytes. Otherwise a counter is a decimal number.
     pub is_binary: bool,
+    /// Why the value is refused, unless it is a counter. Spaces around a number mean nothing, but those around a text may.
+    pub refusal_as_text: Option<String>,
+    /// Whether it has no key and no value, and only gives the kind of a table without rows.
+    pub is_empty_table: bool,
     /// Where the source has it, such as its line.
     pub origin: u64,
 }
@@ -59,6 +65,11 @@ pub struct Problem(pub Option<usize>, pub String);
 pub trait Record {
     fn field(&self, at: usize) -> Result<Cow<'_, [u8]>, String>;
 
+    /// A field that [`Record::field`] refuses only for the spaces around it.
+    fn padded(&self, _at: usize) -> Option<&[u8]> {
+        None
+    }
+
     /// All fields, as a JSON object.
     fn object(&self) -> Result<Vec<u8>, Problem>;
 
@@ -77,6 +88,8 @@ struct Field {
 pub struct Columns<'a> {
     table: Field,
     kind: Field,
+    /// The mark of a table without rows.
+    empty: Field,
     keys: Vec<Field>,
     separator: &'a str,
     value: Option<Field>,
@@ -84,6 +97,16 @@ pub struct Columns<'a> {
 }
 
 impl ColumnArgs {
+    /// Whether no wanted column is missing. The names may have other mistakes.
+    pub fn are_among(&self, names: &[String]) -> bool {
+        let has = |name: &str| Field::find(names, name).map_or(true, |field| field.place().is_some());
+        match (&self.keys[..], &self.value) {
+            ([], None) => has("key") && has("value") || has("kind") && has("empty"),
+            ([], Some(value)) => has("key") && has(value),
+            (keys, value) => keys.iter().chain(value).all(|name| has(name)),
+        }
+    }
+
     /// Finds the columns among the names of a record's fields. An empty name is no column.
     pub fn find(&self, names: &[String]) -> Result<Columns<'_>, Problem> {
         let required = |name: &str, flag: &str| match Field::find(names, name)? {
@@ -95,16 +118,21 @@ impl ColumnArgs {
             field => Ok(field),
         };
         let is_export = self.keys.is_empty() && self.value.is_none();
+        let optional = |name| if is_export { Field::find(names, name) } else { Ok(Field::default()) };
+        let (table, kind) = (optional("table")?, optional("kind")?);
+        let empty =
+            if table.place().is_some() && kind.place().is_some() { optional("empty")? } else { Field::default() };
+        // In JSON, the line of a table without rows has neither.
+        let of_row = |name, flag| if empty.place().is_some() { optional(name) } else { required(name, flag) };
         let keys = match &self.keys[..] {
-            [] => vec![required("key", "--key")?],
+            [] => vec![of_row("key", "--key")?],
             keys => keys.iter().map(|name| required(name, "--key")).collect::<Result<_, _>>()?,
         };
         let value = self.value.as_deref().or(is_export.then_some("value"));
-        let value = value.map(|name| required(name, "--value")).transpose()?;
-        let optional = |name| if is_export { Field::find(names, name) } else { Ok(Field::default()) };
+        let value = value.map(|name| of_row(name, "--value")).transpose()?;
         let separator = self.key_separator.as_deref().unwrap_or(":");
-        let columns = Columns { table: optional("table")?, kind: optional("kind")?, keys, separator, value, is_export };
-        let used = [columns.table, columns.kind, columns.keys[0], value.unwrap_or_default()];
+        let columns = Columns { table, kind, empty, keys, separator, value, is_export };
+        let used = [table, kind, empty, columns.keys[0], value.unwrap_or_default()];
         let is_unused = |at: &usize| !used.iter().any(|field| field.text == Some(*at) || field.hex == Some(*at));
         match (0..names.len()).filter(|at| is_export && !names[*at].is_empty()).find(is_unused) {
             Some(at) => {
@@ -142,6 +170,11 @@ impl Columns<'_> {
         self.value?.text
     }
 
+    /// Whether the records name their tables, as those of an export do.
+    pub fn has_table(&self) -> bool {
+        self.table.place().is_some()
+    }
+
     /// Passes the row of a record to `each`.
     pub fn pass(&self, record: &dyn Record, each: Each) -> Result<(), Problem> {
         let (table, kind) = (self.read(self.table, record)?.0, self.read(self.kind, record)?.0);
@@ -155,20 +188,38 @@ impl Columns<'_> {
         if key.len() == self.separator.len() * (self.keys.len() - 1) && table.is_none() {
             return Err(Problem(self.keys[0].place(), "the key is empty: fill it in, or remove the row".to_owned()));
         }
-        let (value, is_binary) = match self.value {
-            Some(field) => self.read(field, record)?,
+        let mut refusal_as_text = None;
+        let (value, is_binary) = match self.value.map(|field| self.read(field, record)) {
+            Some(Err(Problem(Some(at), why)))
+                if self.value() == Some(at)
+                    && let Some(padded) = record.padded(at) =>
+            {
+                refusal_as_text = Some(why);
+                (padded.into(), false)
+            }
+            Some(read) => read?,
             None => (record.object()?.into(), false),
         };
-        each(Row { table, kind, key, value, is_binary, origin: record.origin() }).map_err(|(part, why)| {
-            let field = match part {
-                Part::Table => Some(self.table),
-                Part::Kind => Some(self.kind),
-                Part::Key => Some(self.keys[0]),
-                Part::Value => self.value,
-                Part::None => None,
-            };
-            Problem(field.and_then(Field::place), why)
-        })
+        let has_fields = self.keys[0].place().is_some() && self.value.is_none_or(|field| field.place().is_some());
+        let is_empty_table = match &self.read(self.empty, record)?.0[..] {
+            [] if has_fields => false,
+            mark if mark.eq_ignore_ascii_case(b"true") && key.is_empty() && value.is_empty() => true,
+            _ => {
+                let why = "this must be true for a table without a key and a value, and left out for a row";
+                return Err(Problem(self.empty.place(), why.to_owned()));
+            }
+        };
+        each(Row { table, kind, key, value, is_binary, refusal_as_text, is_empty_table, origin: record.origin() })
+            .map_err(|(part, why)| {
+                let field = match part {
+                    Part::Table => Some(self.table),
+                    Part::Kind => Some(self.kind),
+                    Part::Key => Some(self.keys[0]),
+                    Part::Value => self.value,
+                    Part::None => None,
+                };
+                Problem(field.and_then(Field::place), why)
+            })
     }
 
     /// The bytes of a field, and whether they were hexadecimal.

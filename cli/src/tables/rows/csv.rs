@@ -1,37 +1,43 @@
-//! CSV as RFC 4180 has it, and as spreadsheets save it.
+//! CSV as RFC 4180 has it and as spreadsheets save it, and the tab-separated text of SQL databases.
 //!
 //! The `csv` crate is not used, because it refuses nothing: after an unclosed quote it would take the rest of a file as one value.
 
-use std::borrow::Cow;
 use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
-use seriatim_core::text::quote;
+use seriatim_core::text::needs_escape;
 
-use super::columns::{ColumnArgs, Each, Problem, Record};
-use super::text::{NOT_UTF8, RECORD_BYTES_MAX, Text, is_line_end};
+use super::cells::{Cell, Cells, Form, Records};
+use super::columns::{ColumnArgs, Each};
+use super::grid::{self, GridArgs, Header};
+use super::text::{RECORD_BYTES_MAX, Text, is_line_end};
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
 /// Sixty-four times as many as a spreadsheet has.
 const CELLS_MAX: usize = 1 << 20;
+/// The bytes that are read ahead to find out how the file is written.
+const SAMPLE_BYTES: usize = 64 << 10;
+/// A spreadsheet takes a cell that starts with one of these for a formula. Those for East Asia also take the wide forms.
+const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
 
 #[derive(Args, Default, PartialEq)]
 pub struct CsvArgs {
     /// Character between the cells of CSV, or "tab" [default: by a line sep=, or else by the header]
     #[arg(long, value_name = "CHAR", value_parser = delimiter)]
     delimiter: Option<u8>,
-    /// Names of the columns, for CSV without a header
-    #[arg(long, value_name = "A,B,...", value_delimiter = ',')]
-    columns: Vec<String>,
-    /// What to do with spaces around a cell that has no quotes [default: refuse the file]
-    #[arg(long, value_name = "WHAT", value_enum)]
-    spaces: Option<Spaces>,
+    /// How a cell of CSV holds delimiters and line ends [default: quotes; tab-separated text may also have none]
+    #[arg(long, value_name = "HOW", value_enum)]
+    quoting: Option<Quoting>,
 }
 
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
-enum Spaces {
-    Keep,
-    Trim,
+enum Quoting {
+    /// In quotes, as spreadsheets write it
+    Quotes,
+    /// Not at all: a quote is an ordinary character
+    None,
+    /// As \t, \n and \\, as PostgreSQL's COPY TO and mysql --batch write it
+    Backslash,
 }
 
 fn delimiter(text: &str) -> Result<u8, String> {
@@ -42,199 +48,253 @@ fn delimiter(text: &str) -> Result<u8, String> {
     }
 }
 
-/// The cells of one record.
-#[derive(Default)]
-struct Cells {
-    bytes: Vec<u8>,
-    all: Vec<Cell>,
+/// Something in the file that another `--quoting` would read differently.
+#[derive(Clone, Copy, PartialEq)]
+enum Doubt {
+    QuotesKept,
+    QuotesRemoved,
+    BackslashesKept,
+    LinesJoined,
 }
 
-struct Cell {
-    start: usize,
-    end: usize,
-    line: u64,
-    is_quoted: bool,
+impl Doubt {
+    fn note(self, line: u64) -> String {
+        let what = match self {
+            Doubt::QuotesKept => "has text after a closing quote, so all quotes of the file are taken as text",
+            Doubt::QuotesRemoved => {
+                "has a cell in quotes, which are removed: if they belong to the text, use --quoting none"
+            }
+            Doubt::BackslashesKept => {
+                "has a backslash, which is kept: if it starts an escape, as from COPY TO or mysql, use --quoting backslash"
+            }
+            Doubt::LinesJoined => {
+                "opens a quote that joins lines which look like rows: if the file does not quote its cells, use --quoting none"
+            }
+        };
+        format!("line {line} {what}")
+    }
 }
 
-impl Cells {
-    /// Reads the next record that is not blank. False at the end of the file.
-    fn read(&mut self, text: &mut Text<'_>, delimiter: u8) -> Result<bool, String> {
+struct Reader<'a> {
+    text: Text<'a>,
+    delimiter: u8,
+    quoting: Quoting,
+    /// Whether no flag has chosen the quoting.
+    is_guess: bool,
+    has_read_quotes: bool,
+    /// Each with the first line that has raised it.
+    doubts: Vec<(Doubt, u64)>,
+}
+
+impl Records for Reader<'_> {
+    fn read(&mut self, cells: &mut Cells) -> Result<bool, String> {
+        cells.follows_blank = false;
         loop {
-            self.bytes.clear();
-            self.all.clear();
-            text.skip_marks()?;
-            if text.peek()?.is_none() {
+            cells.clear();
+            self.text.skip_marks()?;
+            if self.text.peek()?.is_none() {
                 return Ok(false);
             }
-            while self.read_cell(text, delimiter)? {}
-            text.skip_line()?;
-            if !self.bytes.trim_ascii().is_empty() {
+            while self.read_cell(cells)? {}
+            self.text.skip_line()?;
+            if !cells.is_blank() {
                 return Ok(true);
             }
+            cells.follows_blank = true;
+        }
+    }
+}
+
+/// The start of a cell, for its errors.
+#[derive(Clone, Copy)]
+struct Place {
+    line: u64,
+    column: usize,
+}
+
+impl Place {
+    fn failed(self, why: &str) -> String {
+        format!("line {}, column {}: {why}", self.line, self.column)
+    }
+
+    #[inline]
+    fn push(self, bytes: &mut Vec<u8>, byte: u8) -> Result<(), String> {
+        bytes.push(byte);
+        let why = "the row is too long for a value: look for a quote that is not closed";
+        if bytes.len() > RECORD_BYTES_MAX { Err(self.failed(why)) } else { Ok(()) }
+    }
+}
+
+impl<'a> Reader<'a> {
+    fn new(text: Text<'a>, delimiter: u8, args: &CsvArgs) -> Reader<'a> {
+        let (quoting, is_guess) = (args.quoting.unwrap_or(Quoting::Quotes), args.quoting.is_none());
+        Reader { text, delimiter, quoting, is_guess, has_read_quotes: false, doubts: Vec::new() }
+    }
+
+    /// Spreadsheets quote the cells of tab-separated text, and databases do not.
+    fn may_lack_quoting(&self) -> bool {
+        self.is_guess && self.delimiter == b'\t'
+    }
+
+    fn doubt(&mut self, doubt: Doubt, place: Place) {
+        if self.is_guess && self.doubts.iter().all(|(earlier, _)| *earlier != doubt) {
+            self.doubts.push((doubt, place.line));
         }
     }
 
     /// True if another cell follows.
-    fn read_cell(&mut self, text: &mut Text<'_>, delimiter: u8) -> Result<bool, String> {
-        let (start, line, column) = (self.bytes.len(), text.position.line, self.all.len() + 1);
-        let failed = |why: &str| format!("line {line}, column {column}: {why}");
-        let push = |bytes: &mut Vec<u8>, byte| {
-            bytes.push(byte);
-            let why = "the row is too long for a value: look for a quote that is not closed";
-            if bytes.len() > RECORD_BYTES_MAX { Err(failed(why)) } else { Ok(()) }
-        };
-        let is_space = |byte| matches!(byte, b' ' | b'\t') && byte != delimiter;
-        let is_content = |byte| byte != delimiter && !is_line_end(byte);
-        while let Some(space) = text.take_if(is_space)? {
-            push(&mut self.bytes, space)?;
+    fn read_cell(&mut self, cells: &mut Cells) -> Result<bool, String> {
+        let (start, delimiter) = (cells.bytes.len(), self.delimiter);
+        let place = Place { line: self.text.position.line, column: cells.all.len() + 1 };
+        while let Some(space) = self.text.take_if(|byte| is_space(byte, delimiter))? {
+            place.push(&mut cells.bytes, space)?;
         }
-        let is_quoted = text.take_if(|byte| byte == b'"')?.is_some();
-        if is_quoted {
-            self.bytes.truncate(start);
-            loop {
-                let unclosed = || failed("the quote is not closed: close it, or check that the file is complete");
-                match text.take()?.ok_or_else(unclosed)? {
-                    b'"' if text.take_if(|byte| byte == b'"')?.is_none() => break,
-                    byte => push(&mut self.bytes, byte)?,
-                }
+        let is_padded = cells.bytes.len() > start;
+        let form = if self.quoting == Quoting::Backslash {
+            self.read_escaped(&mut cells.bytes, start, place)?
+        } else if self.opens_quote(place)? {
+            cells.bytes.truncate(start);
+            self.read_quoted(&mut cells.bytes, place)?;
+            self.check_quoted(&cells.bytes[start..], place)?;
+            Form::Exact
+        } else {
+            while let Some(byte) = self.text.take_if(|byte| is_content(byte, delimiter))? {
+                place.push(&mut cells.bytes, byte)?;
             }
-            while text.take_if(is_space)?.is_some() {}
-            if text.peek()?.is_some_and(is_content) {
-                let end = text.position.line;
-                return Err(failed(&format!(
-                    "text follows the closing quote in line {end}: write a quote in a cell as \"\""
+            if self.may_lack_quoting() && has_escape(&cells.bytes[start..]) {
+                self.doubt(Doubt::BackslashesKept, place);
+            }
+            Form::Bare
+        };
+        if place.column > CELLS_MAX {
+            return Err(place.failed("the row has too many cells: check that the file has line ends"));
+        }
+        cells.all.push(Cell { start, end: cells.bytes.len(), line: place.line, form, is_padded });
+        Ok(self.text.take_if(|byte| byte == delimiter)?.is_some())
+    }
+
+    /// Takes the quote that opens a cell. If the first such cell of tab-separated text is like `"Blue" (live)`, the file has no quoting.
+    fn opens_quote(&mut self, place: Place) -> Result<bool, String> {
+        if self.quoting != Quoting::Quotes || self.text.peek()? != Some(b'"') {
+            return Ok(false);
+        }
+        if self.may_lack_quoting() && !self.has_read_quotes {
+            let ahead = self.text.ahead(SAMPLE_BYTES)?;
+            let cell = ahead.split(|byte| !is_content(*byte, b'\t')).next().unwrap_or_default().trim_ascii_end();
+            // Between an opening and a closing quote, quotes come in pairs.
+            let mut parts = cell[1..].split(|byte| *byte == b'"').skip(1).step_by(2);
+            if parts.any(|after_odd_quote| !after_odd_quote.is_empty()) {
+                self.quoting = Quoting::None;
+                self.doubt(Doubt::QuotesKept, place);
+                return Ok(false);
+            }
+        }
+        self.has_read_quotes = true;
+        self.text.take().map(|_| true)
+    }
+
+    fn read_quoted(&mut self, bytes: &mut Vec<u8>, place: Place) -> Result<(), String> {
+        let (text, delimiter) = (&mut self.text, self.delimiter);
+        let failed =
+            |why: &str| place.failed(&format!("{why}. If the file does not quote its cells, use --quoting none"));
+        loop {
+            let unclosed = || failed("the quote is not closed: close it, or check that the file is complete");
+            match text.take()?.ok_or_else(unclosed)? {
+                b'"' if text.take_if(|byte| byte == b'"')?.is_none() => break,
+                byte => place.push(bytes, byte)?,
+            }
+        }
+        while text.take_if(|byte| is_space(byte, delimiter))?.is_some() {}
+        if text.peek()?.is_some_and(|byte| is_content(byte, delimiter)) {
+            let end = text.position.line;
+            return Err(failed(&format!(
+                "text follows the closing quote in line {end}: write a quote in a cell as \"\""
+            )));
+        }
+        Ok(())
+    }
+
+    /// In a file without quoting, two stray quotes would make one cell of all rows between them.
+    fn check_quoted(&mut self, cell: &[u8], place: Place) -> Result<(), String> {
+        let (last_line, delimiter) = (self.text.position.line, self.delimiter);
+        if last_line > place.line && cell.contains(&delimiter) {
+            if self.may_lack_quoting() {
+                return Err(place.failed(&format!(
+                    "the quote joins the lines up to {last_line}, which may be rows: say which with --quoting none or \
+                     --quoting quotes"
                 )));
             }
-        }
-        while let Some(byte) = text.take_if(is_content)? {
-            push(&mut self.bytes, byte)?;
-        }
-        if column > CELLS_MAX {
-            return Err(failed("the row has too many cells: check that the file has line ends"));
-        }
-        self.all.push(Cell { start, end: self.bytes.len(), line, is_quoted });
-        Ok(text.take_if(|byte| byte == delimiter)?.is_some())
-    }
-
-    fn bytes(&self, at: usize) -> &[u8] {
-        &self.bytes[self.all[at].start..self.all[at].end]
-    }
-
-    fn text(&self, at: usize) -> Result<&str, String> {
-        str::from_utf8(self.bytes(at)).map_err(|_| NOT_UTF8.to_owned())
-    }
-
-    /// The cells as the names of columns.
-    fn names(&self) -> Result<Vec<String>, Problem> {
-        let name = |at| self.text(at).map(|name| name.trim().to_owned()).map_err(|why| Problem(Some(at), why));
-        (0..self.all.len()).map(name).collect()
-    }
-
-    fn locate(&self, names: &[String], Problem(at, why): Problem) -> String {
-        let line = self.all.get(at.unwrap_or(0)).or(self.all.last()).map_or(1, |cell| cell.line);
-        match at.map(|at| (at + 1, names.get(at).filter(|name| !name.is_empty()))) {
-            Some((column, Some(name))) => format!("line {line}, column {column} ({}): {why}", quote(name)),
-            Some((column, None)) => format!("line {line}, column {column}: {why}"),
-            None => format!("line {line}: {why}"),
-        }
-    }
-}
-
-struct Line<'a> {
-    cells: &'a Cells,
-    names: &'a [String],
-    spaces: Option<Spaces>,
-}
-
-impl Line<'_> {
-    fn cell(&self, at: usize) -> Result<&str, String> {
-        let text = self.cells.text(at)?;
-        match self.spaces {
-            _ if self.cells.all[at].is_quoted || text.trim().len() == text.len() => Ok(text),
-            Some(Spaces::Keep) => Ok(text),
-            Some(Spaces::Trim) => Ok(text.trim()),
-            None => Err(format!("{} has spaces around it: use --spaces trim or --spaces keep", quote(text))),
-        }
-    }
-
-    /// Checks the record against the header. Spreadsheets add empty cells at the end of either.
-    fn check(&self, uses_all: bool) -> Result<(), Problem> {
-        let (count, width) =
-            (self.cells.all.len(), self.names.iter().rposition(|name| !name.is_empty()).map_or(0, |at| at + 1));
-        let is_filled = |at: &usize| !self.cells.bytes(*at).trim_ascii().is_empty();
-        let (at, why) = if count < width {
-            (
-                Some(count),
-                format!("the row has {count} of {width} cells: add the others, or check that the file is complete"),
-            )
-        } else if let Some(at) = (width..count).find(is_filled) {
-            (
-                Some(at),
-                format!("the header has only {width} columns: put quotes around a cell that has a delimiter in it"),
-            )
-        } else if let Some(at) = (0..width).filter(|at| uses_all && self.names[*at].is_empty()).find(is_filled) {
-            (Some(at), "the column has no name: name it in the header, or use --skip-lines 1 and --columns".to_owned())
-        } else if (0..width).all(|at| self.cells.bytes(at).trim_ascii().eq_ignore_ascii_case(self.names[at].as_bytes()))
-        {
-            (None, "the row repeats the header: remove it. With --columns, use --skip-lines for a header".to_owned())
-        } else {
-            return Ok(());
-        };
-        Err(Problem(at, why))
-    }
-}
-
-impl Record for Line<'_> {
-    fn field(&self, at: usize) -> Result<Cow<'_, [u8]>, String> {
-        Ok(self.cell(at)?.as_bytes().into())
-    }
-
-    /// Every cell is a string: `007` and `1e5` may be names.
-    fn object(&self) -> Result<Vec<u8>, Problem> {
-        let mut object = Vec::with_capacity(2 * self.cells.bytes.len());
-        for (at, name) in self.names.iter().enumerate().filter(|(_, name)| !name.is_empty()) {
-            let cell = self.cell(at).map_err(|why| Problem(Some(at), why))?;
-            for (before, text) in [(if object.is_empty() { b'{' } else { b',' }, name.as_str()), (b':', cell)] {
-                object.push(before);
-                serde_json::to_writer(&mut object, text).expect("a vector takes every string");
+            let end = cell.rsplit(|byte| is_line_end(*byte)).next().unwrap_or_default();
+            if end.iter().filter(|byte| **byte == delimiter).count() == place.column - 1 {
+                self.doubt(Doubt::LinesJoined, place);
             }
         }
-        object.push(b'}');
-        Ok(object)
+        let is_needless = || !cell.iter().any(|byte| b"\",\t\r\n".contains(byte));
+        if self.may_lack_quoting() && is_needless() {
+            self.doubt(Doubt::QuotesRemoved, place);
+        }
+        Ok(())
     }
 
-    fn origin(&self) -> u64 {
-        self.cells.all[0].line
+    /// Reads the rest of the cell that starts at `bytes[start]`.
+    fn read_escaped(&mut self, bytes: &mut Vec<u8>, start: usize, place: Place) -> Result<Form, String> {
+        let (text, delimiter) = (&mut self.text, self.delimiter);
+        while let Some(byte) = text.take_if(|byte| is_content(byte, delimiter))? {
+            if byte != b'\\' {
+                place.push(bytes, byte)?;
+                continue;
+            }
+            let byte = match text.take()? {
+                Some(b'N') if bytes.len() == start && !text.peek()?.is_some_and(|byte| is_content(byte, delimiter)) => {
+                    // With these bytes, a record of nulls is not blank.
+                    bytes.extend(b"\\N");
+                    return Ok(Form::Null);
+                }
+                Some(b'0') => 0,
+                Some(b'b') => 0x08,
+                Some(b'f') => 0x0c,
+                Some(b'n') => b'\n',
+                Some(b'r') => b'\r',
+                Some(b't') => b'\t',
+                Some(b'v') => 0x0b,
+                Some(byte) if !byte.is_ascii_alphanumeric() => byte,
+                _ => {
+                    return Err(
+                        place.failed("the backslash starts no known escape: write it as \\\\, or use --quoting none")
+                    );
+                }
+            };
+            place.push(bytes, byte)?;
+        }
+        Ok(Form::Exact)
     }
 }
 
-pub fn read(mut text: Text<'_>, args: &CsvArgs, wanted: &ColumnArgs, each: Each) -> Result<(), String> {
+fn is_space(byte: u8, delimiter: u8) -> bool {
+    matches!(byte, b' ' | b'\t') && byte != delimiter
+}
+
+fn is_content(byte: u8, delimiter: u8) -> bool {
+    byte != delimiter && !is_line_end(byte)
+}
+
+fn has_escape(cell: &[u8]) -> bool {
+    cell == b"\\N" || cell.windows(2).any(|pair| matches!(pair, [b'\\', b'\\' | b'n' | b'r' | b't']))
+}
+
+pub fn read(
+    mut text: Text<'_>,
+    args: &CsvArgs,
+    grid: &GridArgs,
+    wanted: &ColumnArgs,
+    each: Each,
+    notes: &mut Vec<String>,
+) -> Result<(), String> {
     let declared = declared_delimiter(&mut text)?;
-    let delimiter = args.delimiter.or(declared).map_or_else(|| find_delimiter(&mut text, args, wanted), Ok)?;
-    let (mut cells, mut names) = (Cells::default(), args.columns.clone());
-    if names.is_empty() {
-        if !cells.read(&mut text, delimiter)? {
-            return Ok(());
-        }
-        names = cells.names().map_err(|problem| cells.locate(&[], problem))?;
-    }
-    let columns = wanted.find(&names).map_err(|problem| {
-        let is_missing = problem.0.is_none() && args.columns.is_empty();
-        let hint = if is_missing { ". If this line is no header, use --skip-lines or --columns" } else { "" };
-        cells.locate(&names, problem) + hint
-    })?;
-    let uses_all = wanted.value.is_none();
-    let is_repeated = |at: &usize| uses_all && !names[*at].is_empty() && names[..*at].contains(&names[*at]);
-    if let Some(at) = (0..names.len()).find(is_repeated) {
-        let why = "an earlier column has the same name: rename one, or use --skip-lines 1 and --columns";
-        return Err(cells.locate(&names, Problem(Some(at), why.to_owned())));
-    }
-    while cells.read(&mut text, delimiter)? {
-        let line = Line { cells: &cells, names: &names, spaces: args.spaces };
-        line.check(uses_all)
-            .and_then(|()| columns.pass(&line, each))
-            .map_err(|problem| cells.locate(&names, problem))?;
-    }
+    let delimiter = args.delimiter.or(declared).map_or_else(|| find_delimiter(&mut text, args, grid, wanted), Ok)?;
+    let mut reader = Reader::new(text, delimiter, args);
+    grid::read(&mut reader, grid, wanted, each, notes)?;
+    notes.extend(reader.doubts.iter().map(|(doubt, line)| doubt.note(*line)));
     Ok(())
 }
 
@@ -250,24 +310,56 @@ fn declared_delimiter(text: &mut Text<'_>) -> Result<Option<u8>, String> {
     text.skip_line().map(|()| Some(delimiter))
 }
 
-/// The delimiter with which the first line has the wanted columns.
-fn find_delimiter(text: &mut Text<'_>, args: &CsvArgs, wanted: &ColumnArgs) -> Result<u8, String> {
-    let (line, start) = (text.position.line, text.ahead(64 << 10)?);
-    let first_record = |delimiter| {
-        let mut cells = Cells::default();
-        cells.read(&mut Text::new(start, None).ok()?, delimiter).ok().map(|_| (delimiter, cells))
-    };
-    let fits = |cells: &Cells| match args.columns.len() {
-        0 => cells.names().is_ok_and(|names| wanted.find(&names).is_ok()),
-        count => cells.all.len() >= count && (count..cells.all.len()).all(|at| cells.bytes(at).trim_ascii().is_empty()),
-    };
-    let split: Vec<_> = DELIMITERS.into_iter().filter_map(first_record).filter(|(_, it)| it.all.len() > 1).collect();
-    match split.iter().filter(|(_, cells)| fits(cells)).collect::<Vec<_>>()[..] {
-        [(delimiter, _)] => Ok(*delimiter),
-        // The caller says what is missing.
-        [] => Ok(split.iter().rev().max_by_key(|(_, cells)| cells.all.len()).map_or(b',', |(delimiter, _)| *delimiter)),
-        _ => Err(format!("line {line}: more than one character could separate the cells: choose one with --delimiter")),
+/// The delimiter with which the earliest line has the wanted columns.
+fn find_delimiter(text: &mut Text<'_>, args: &CsvArgs, grid: &GridArgs, wanted: &ColumnArgs) -> Result<u8, String> {
+    let (first_line, sample) = (text.position.line, text.ahead(SAMPLE_BYTES)?);
+    // Each has the line of the header, and whether that has a mistake such as a repeated name.
+    let mut fitting = Vec::new();
+    // Without one, the caller says what is missing among the most cells.
+    let (mut fallback, mut cells_max) = (b',', 1);
+    for delimiter in DELIMITERS {
+        let (mut reader, count) = (Reader::new(Text::new(sample, None)?, delimiter, args), grid.columns.len());
+        let (cells, fits) = if count == 0 {
+            match Header::find(&mut reader, wanted) {
+                Ok(Ok(header)) => (header.cells, true),
+                Ok(Err(Some(first))) => (first, false),
+                _ => continue,
+            }
+        } else {
+            let mut cells = Cells::default();
+            let Ok(true) = reader.read(&mut cells) else { continue };
+            let is_rest_blank = (count..cells.all.len()).all(|at| cells.bytes(at).trim_ascii().is_empty());
+            let fits = cells.all.len() >= count && is_rest_blank;
+            (cells, fits)
+        };
+        if fits && cells.all.len() > 1 {
+            let has_mistake = count == 0 && !cells.names().is_ok_and(|names| wanted.find(&names).is_ok());
+            fitting.push(((cells.line(), has_mistake), delimiter));
+        } else if cells.all.len() > cells_max {
+            (fallback, cells_max) = (delimiter, cells.all.len());
+        }
     }
+    fitting.sort();
+    match fitting[..] {
+        [] => Ok(fallback),
+        [(best @ (line, _), _), (second, _), ..] if best == second => Err(format!(
+            "line {}: more than one character could separate the cells: choose one with --delimiter",
+            first_line + line - 1
+        )),
+        [(_, delimiter), ..] => Ok(delimiter),
+    }
+}
+
+/// Whether a cell with this text is only text: a spreadsheet finds no formula in it, and a terminal no control character.
+pub fn is_inert(text: &str) -> bool {
+    let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let is_negative_number =
+        |text: &str| text.strip_prefix('-').is_some_and(|number| number.splitn(2, '.').all(is_digits));
+    // A spreadsheet that expects semicolons or tabs starts a cell after each of them, and after each line end.
+    let mut cells =
+        text.split([';', '\t', '\n']).map(|cell| cell.trim_start_matches(|c: char| c.is_whitespace() || c == '"'));
+    let has_formula = !is_negative_number(text) && cells.any(|cell| cell.starts_with(FORMULA_STARTS));
+    !has_formula && !text.starts_with('\t') && !text.contains(|c| needs_escape(c) && !matches!(c, '\t' | '\n'))
 }
 
 /// Writes a record that reads back exactly.

@@ -1,4 +1,4 @@
-//! JSON objects: one per line, spread over lines, or in an array.
+//! JSON objects: one per line, spread over lines, or in an array, which may be wrapped in an object.
 //!
 //! This file finds the bounds of an object and of its members, and `serde_json` checks them. Numbers are never converted, so they
 //! keep every digit.
@@ -8,8 +8,11 @@ use std::ops::Range;
 
 use serde::de::IgnoredAny;
 
-use super::columns::{ColumnArgs, Each, Problem, Record};
+use super::columns::{ColumnArgs, Columns, Each, NULL, Problem, Record};
 use super::text::{NOT_UTF8, Position, RECORD_BYTES_MAX, Text, is_line_end};
+
+/// The most objects around an array of rows.
+const WRAPPERS_MAX: usize = 4;
 
 /// Tells the bytes of strings from the others.
 #[derive(Default)]
@@ -36,6 +39,10 @@ struct Object {
 }
 
 impl Object {
+    fn new(start: Position) -> Object {
+        Object { start, bytes: Vec::new(), members: Vec::new() }
+    }
+
     /// Reads the object that starts at the next byte.
     fn read(&mut self, text: &mut Text<'_>) -> Result<(), String> {
         self.start = text.position;
@@ -102,12 +109,59 @@ impl Object {
         string(self.bytes[self.members[at].0.clone()].trim_ascii()).map_err(|why| Problem(Some(at), why))
     }
 
+    fn names(&self) -> Result<Vec<String>, Problem> {
+        (0..self.members.len()).map(|at| Ok(String::from_utf8_lossy(&self.name(at)?).into_owned())).collect()
+    }
+
+    fn has_columns(&self, wanted: &ColumnArgs) -> bool {
+        self.names().is_ok_and(|names| wanted.are_among(&names))
+    }
+
+    /// A part of its bytes, with the positions that they have in the file.
+    fn part(&self, range: Range<usize>) -> Result<Text<'_>, String> {
+        let mut text = Text::new(&self.bytes[range.clone()], None)?;
+        text.position = self.position(range.start);
+        Ok(text)
+    }
+
+    /// The arrays in it whose first element has the wanted columns.
+    fn arrays_of_rows(&self, wanted: &ColumnArgs, depth: usize) -> Result<Vec<Array>, String> {
+        let mut arrays = Vec::new();
+        for (name, value) in &self.members {
+            let written = self.bytes[value.clone()].trim_ascii_start();
+            let elements = written.strip_prefix(b"[").map(<[u8]>::trim_ascii_start);
+            let first = elements.unwrap_or(written);
+            if !first.starts_with(b"{") {
+                continue;
+            }
+            let (start, mut inner) = (value.end - first.len(), Object::new(self.start));
+            inner.read(&mut self.part(start..value.end)?)?;
+            let name = String::from_utf8_lossy(self.bytes[name.clone()].trim_ascii()).into_owned();
+            if elements.is_some() && inner.has_columns(wanted) {
+                arrays.push(Array { path: name, range: value.clone() });
+            } else if elements.is_none() && depth < WRAPPERS_MAX {
+                arrays.extend(inner.arrays_of_rows(wanted, depth + 1)?.into_iter().map(|Array { path, range }| {
+                    Array { path: format!("{name}.{path}"), range: start + range.start..start + range.end }
+                }));
+            }
+        }
+        Ok(arrays)
+    }
+
     fn locate(&self, Problem(at, why): Problem) -> String {
         let Some((name, _)) = at.map(|at| &self.members[at]) else { return format!("{}: {why}", self.start) };
         let written = self.bytes[name.clone()].trim_ascii_start();
         let position = self.position(name.end - written.len());
         format!("{position} ({}): {why}", String::from_utf8_lossy(written.trim_ascii_end()))
     }
+}
+
+/// An array of rows in a wrapping object.
+struct Array {
+    /// The names that lead to it.
+    path: String,
+    /// Its place among the bytes of the object.
+    range: Range<usize>,
 }
 
 /// The message of an error, without its position.
@@ -133,7 +187,7 @@ fn compact(written: &[u8]) -> Vec<u8> {
 impl Record for Object {
     fn field(&self, at: usize) -> Result<Cow<'_, [u8]>, String> {
         match self.bytes[self.members[at].1.clone()].trim_ascii() {
-            b"null" => Err("a key or a value cannot be null: fill it in, or remove the row".to_owned()),
+            b"null" => Err(NULL.to_owned()),
             written @ [b'"', ..] => string(written),
             written => Ok(compact(written).into()),
         }
@@ -148,29 +202,68 @@ impl Record for Object {
     }
 }
 
-pub fn read(mut text: Text<'_>, wanted: &ColumnArgs, each: Each) -> Result<(), String> {
-    let mut object = Object { start: text.position, bytes: Vec::new(), members: Vec::new() };
-    // Most objects have the names of the one before.
-    let (mut names, mut columns, mut array) = (Vec::<String>::new(), None, None);
-    let mut pass = |object: &Object| {
+/// Turns objects into rows.
+struct Rows<'a> {
+    wanted: &'a ColumnArgs,
+    /// Most objects have the names of the one before, and so its columns.
+    names: Vec<String>,
+    columns: Option<Columns<'a>>,
+}
+
+impl Rows<'_> {
+    fn pass(&mut self, object: &Object, each: Each) -> Result<(), Problem> {
         let count = object.members.len();
-        let is_same = |at: usize| object.name(at).is_ok_and(|name| *name == *names[at].as_bytes());
-        let columns = match &mut columns {
-            Some(columns) if names.len() == count && (0..count).all(is_same) => columns,
+        let is_same = |at: usize| object.name(at).is_ok_and(|name| *name == *self.names[at].as_bytes());
+        let has_same_names = self.names.len() == count && (0..count).all(is_same);
+        let columns = match &mut self.columns {
+            Some(columns) if has_same_names => columns,
             columns => {
-                let name = |at| Ok(String::from_utf8_lossy(&object.name(at)?).into_owned());
-                names = (0..count).map(name).collect::<Result<_, _>>()?;
-                columns.insert(wanted.find(&names)?)
+                self.names = object.names()?;
+                columns.insert(self.wanted.find(&self.names)?)
             }
         };
         columns.pass(object, each)
-    };
+    }
+}
+
+pub fn read(text: Text<'_>, wanted: &ColumnArgs, each: Each, notes: &mut Vec<String>) -> Result<(), String> {
+    let mut rows = Rows { wanted, names: Vec::new(), columns: None };
+    let mut pass = |object: &Object| rows.pass(object, each).map_err(|problem| object.locate(problem));
+    // Among plain rows, an object without the columns is a mistake, whatever it holds.
+    let (mut has_plain_rows, mut note) = (false, None);
+    each_object(text, &mut |object| {
+        let may_wrap = !has_plain_rows && !object.has_columns(wanted);
+        let arrays = if may_wrap { object.arrays_of_rows(wanted, 1)? } else { Vec::new() };
+        match &arrays[..] {
+            [] => {
+                has_plain_rows = true;
+                pass(object)
+            }
+            [Array { path, range }] => {
+                note.get_or_insert_with(|| {
+                    format!("the rows are those of the array {path}; all around it is left out")
+                });
+                each_object(object.part(range.clone())?, &mut pass)
+            }
+            [first, second, ..] => Err(format!(
+                "{}: both {} and {} are arrays of rows: import one at a time, as from jq '.{}'",
+                object.start, first.path, second.path, first.path
+            )),
+        }
+    })?;
+    notes.extend(note);
+    Ok(())
+}
+
+/// Passes on the objects of the text, and those of its arrays.
+fn each_object(mut text: Text<'_>, pass: &mut dyn FnMut(&Object) -> Result<(), String>) -> Result<(), String> {
+    let (mut object, mut array) = (Object::new(text.position), None);
     loop {
         text.skip_marks()?;
         match (text.peek()?, array) {
             (Some(b'{'), _) => {
                 object.read(&mut text)?;
-                pass(&object).map_err(|problem| object.locate(problem))?;
+                pass(&object)?;
                 continue;
             }
             (Some(b'['), None) => array = Some(text.position),

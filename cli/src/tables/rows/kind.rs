@@ -1,4 +1,4 @@
-//! The kind of a table as text, and the values of counters.
+//! The kind of a table as text.
 
 use std::fmt;
 use std::str::FromStr;
@@ -95,12 +95,4 @@ pub fn table_name(name: &str) -> Result<String, String> {
         ..=TABLE_BYTES_MAX => Ok(name.to_owned()),
         len => Err(format!("a table name of {len} bytes is over the limit of {TABLE_BYTES_MAX}: use a shorter one")),
     }
-}
-
-/// The stored form of a counter that is written in decimal.
-pub fn counter(text: &[u8]) -> Result<[u8; 8], String> {
-    let number = str::from_utf8(text).ok().and_then(|text| text.parse().ok());
-    number.map(i64::to_be_bytes).ok_or_else(|| {
-        format!("{} is no counter: write a whole number from -2^63 to 2^63-1, without separators", quote(text))
-    })
 }

@@ -1,8 +1,13 @@
 //! Files as people save them.
 
-use clap::Parser;
+use std::io::{Cursor, Write};
 
+use clap::Parser;
+use zip::write::{SimpleFileOptions, ZipWriter};
+
+use super::counter::DecimalMark;
 use super::*;
+use crate::bytes::from_hex;
 
 #[derive(Parser)]
 struct Flags {
@@ -14,13 +19,34 @@ struct Flags {
 
 /// The rows as `key=value`, separated by `|`, or the error.
 fn read(flags: &str, input: impl AsRef<[u8]>) -> String {
+    read_with_notes(flags, input).0
+}
+
+/// As [`read`], and the notes in one text.
+fn read_with_notes(flags: &str, input: impl AsRef<[u8]>) -> (String, String) {
     let (Flags { file, columns }, mut rows) = (Flags::parse_from(format!("import {flags}").split_whitespace()), vec![]);
     let show = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap_or_else(|_| bytes.escape_ascii().to_string());
-    let read = file.read(Path::new("in"), input.as_ref(), &columns, &mut |row| {
+    let read = file.read(Path::new("in"), input.as_ref(), &std::env::temp_dir(), &columns, &mut |row| {
+        row.refusal_as_text.map_or(Ok(()), |why| Err((columns::Part::Value, why)))?;
         rows.push(format!("{}={}", show(&row.key), show(&row.value)));
         Ok(())
     });
-    read.map_or_else(|error| error.to_string(), |()| rows.join("|"))
+    read.map_or_else(|error| (error.to_string(), String::new()), |notes| (rows.join("|"), notes.join("; ")))
+}
+
+/// Each case has further flags, a file, its rows or a part of its error, and a part of its notes, which is empty if it has none.
+#[track_caller]
+fn assert_reads<T: AsRef<[u8]>>(cases: &[(&str, T, &str, &str)]) {
+    for (flags, input, expected, note) in cases {
+        let (found, notes) = read_with_notes(&format!("{ID_NAME} {flags}"), input);
+        let is_right = if found.starts_with("in: ") {
+            !expected.contains('=') && found.contains(expected)
+        } else {
+            found == *expected
+        };
+        let has_note = notes.contains(note) && notes.is_empty() == note.is_empty();
+        assert!(is_right && has_note, "{flags} {}: {found} ({notes})", input.as_ref().escape_ascii());
+    }
 }
 
 const ID_NAME: &str = "--key id --value name";
@@ -93,7 +119,7 @@ fn bad_input_is_refused_with_its_place() {
         ("--key id", b"a;b\n", "line 1: there is no column \"id\", only \"a\", \"b\""),
         ("", b"key,value_hex\na,abc\n", "line 2, column 2 (\"value_hex\"): \"abc\" is not hexadecimal"),
         ("", b"key,value\na,\0\n", "line 2, column 3: a zero byte"),
-        ("", b"\x1f\x8b\x08", "the file is compressed"),
+        ("", b"\x1f\x8b\x08", "cannot unpack the file"),
         ("--encoding latin1", b"\xef\xbb\xbfkey", "the file starts with the byte-order mark of UTF-8"),
         ("--encoding shift_jis", b"key,value\na,\x82", "line 2, column 3: the text is not Shift_JIS"),
         ("", b"\n{\"key\":\"\xc3\xa9\",\"value\":\"\xe9\"}", "line 2, column 21: the text is not UTF-8"),
@@ -109,4 +135,183 @@ fn bad_input_is_refused_with_its_place() {
         let error = read(flags, input);
         assert!(error.starts_with(&format!("in: {expected}")), "{}: {error}", input.escape_ascii());
     }
+}
+
+#[test]
+fn titles_and_layout_are_left_out_with_a_note() {
+    assert_reads(&[
+        ("", "People, 2026\n\nid;name\n1;a\n", "1=a", "the header is in line 3"),
+        ("", "People,\nas of May,\nid,name\n1,a\n", "1=a", "the title from line 1"),
+        (
+            "",
+            "1,a\nid,name\n2,b\n",
+            "line 2: the header is below lines that may be rows: move it up, or use --skip-lines 1",
+            "",
+        ),
+        ("--skip-lines 1", "1,a\nid,name\n2,b\n", "2=b", ""),
+        ("", "id, name\n1, a b\n", "1=a b", "--spaces keep"),
+        ("--spaces keep", "id, name\n1, a\n", "1= a", ""),
+        ("", " id | name\n----+-----\n  1 | a\n(1 row)\n\n", "1=a", "line 2 (\"----+-----\") underlines"),
+        ("", "| id | name |\n|----|:--|\n| 1  | a    |\n", "1=a", "underlines"),
+        ("", "id,name\n-,-\n", "-=-", ""),
+    ]);
+}
+
+#[test]
+fn footers_are_named_and_can_be_left_out() {
+    assert_reads(&[
+        ("", "id,name\na,1\nb,2\nc,3\n", "a=1|b=2|c=3", ""),
+        ("", "id,name\na,1\nb,2\nTotal:,3\n", "a=1|b=2|Total:=3", "line 4 (\"Total:\") looks like a total"),
+        ("", "id,name\na,12\nb,7\nYhteensä,19\n", "a=12|b=7|Yhteensä=19", "--skip-footer 1"),
+        ("", "id,name\na,1\nEast total,1\nb,2\n", "a=1|East total=1|b=2", "line 3"),
+        ("", "id,name\n1,a\n2,b\n\nSource,ERP\n", "1=a|2=b|Source=ERP", "--skip-footer 1"),
+        ("", "id,name\n1,a\nMade in May,\nBy Bo,\n", "1=a|Made in May=|By Bo=", "--skip-footer 2"),
+        ("", "id,name\r\r\n1,a\r\r\n2,b\r\r\n3,c\r\r\n", "1=a|2=b|3=c", ""),
+        ("", "id,name\n1,a\n2,b\n(2 rows)\n", "1=a|2=b", "line 4 (\"(2 rows)\") counts the rows"),
+        ("", "id,name\n1,a\n(2 rows)\n", "use --skip-footer 1", ""),
+        ("", "id,name\n1,a\n,5\n\nEnd\n", "use --skip-footer 2", ""),
+        ("--skip-footer 2", "id,name\n1,a\n,5\n\nEnd\n\n", "1=a", "the footer from line 3"),
+    ]);
+}
+
+#[test]
+fn quotes_in_tab_separated_text_lose_no_row() {
+    let stray = "id\tname\n1\t\"a\n2\tb\n3\t12\"\n";
+    assert_reads(&[
+        ("", stray, "line 2, column 2: the quote joins the lines up to 4", ""),
+        ("--quoting none", stray, "1=\"a|2=b|3=12\"", ""),
+        ("--quoting quotes", stray, "1=a\n2\tb\n3\t12", ""),
+        ("", &stray.replace('\t', ","), "1=a\n2,b\n3,12", "line 2 opens a quote that joins lines"),
+        ("", "id\tname\n1\t\"a\" (live)\n2\t\"b\n", "1=\"a\" (live)|2=\"b", "taken as text"),
+        ("", "id\tname\n1\t\"a\"\n2\t\"b\" c\n", "use --quoting none", ""),
+        ("", "id\tname\n1\t\"a\"\n", "1=a", "--quoting none"),
+        ("", "id\tname\n1\t\"a\n\"\"b\"\"\"\n", "1=a\n\"b\"", ""),
+        ("", "id\tname\n1\tC:\\new\n", "1=C:\\new", "--quoting backslash"),
+        ("--quoting backslash --columns id,name", "1\t \"a\\tb\\n\\\\N\n", "1= \"a\tb\n\\N", ""),
+        ("--quoting backslash", "id\tname\n1\t\\N\n", "cannot be null", ""),
+        ("--quoting backslash", "id\tname\n1\tC:\\Users\n", "no known escape", ""),
+    ]);
+    assert_eq!(read("--key id --quoting backslash", "id\tname\n1\t\\N\n"), r#"1={"id":"1","name":null}"#);
+}
+
+#[test]
+fn wrapped_array_of_json_gives_its_rows() {
+    let rows = r#"[{"id":1,"name":"a"}, {"id":2,"name":"b"}]"#;
+    assert_reads(&[
+        ("", format!(r#"{{"data": {rows}}}"#), "1=a|2=b", "the array \"data\""),
+        ("", format!(r#"{{"id":7,"links":[{{"to":1}}],"a": {{"b":{rows}}}}}"#), "1=a|2=b", "the array \"a\".\"b\""),
+        ("", format!("{{\"p\":{rows}}}\n{{\"p\":{rows}}}"), "1=a|2=b|1=a|2=b", "the array"),
+        ("", format!(r#"{{"old":{rows},"new":{rows}}}"#), "both \"old\" and \"new\" are arrays of rows", ""),
+        ("", format!("{{\"id\":0,\"name\":0}}\n{{\"parts\":{rows}}}"), "line 2, column 1: there is no column", ""),
+        ("", "{\"data\":[\n{\"id\":1,\"name\":1},\n {\"id\":2}]}".into(), "line 3, column 2: there is no column", ""),
+    ]);
+}
+
+fn zipped(files: &[(&str, &str)]) -> Vec<u8> {
+    let mut archive = ZipWriter::new(Cursor::new(Vec::new()));
+    for (name, text) in files {
+        archive.start_file(*name, SimpleFileOptions::default()).unwrap();
+        archive.write_all(text.as_bytes()).unwrap();
+    }
+    archive.finish().unwrap().into_inner()
+}
+
+#[test]
+fn compressed_files_are_read_whole_or_refused() {
+    let parts = ["id,name\n1,a\n", "2,b\n"];
+    let joined = |encode: &dyn Fn(&'static [u8]) -> Box<dyn Read>| {
+        let mut packed = Vec::new();
+        for part in parts {
+            encode(part.as_bytes()).read_to_end(&mut packed).unwrap();
+        }
+        packed
+    };
+    let xz = b"fd377a585a000004e6d6b446020021010c0000008f98419c01000f69642c6e616d650a312c610a322c620a00e4eaf422d1e36f5900012810e50b6c601fb6f37d010000000004595a";
+    let zstandard = b"28b52ffd045861000069642c6e616d650a312c610adec99c2428b52ffd0458210000322c620a1b891819";
+    for mut packed in [
+        joined(&|part| Box::new(flate2::read::GzEncoder::new(part, Default::default()))),
+        joined(&|part| Box::new(bzip2::read::BzEncoder::new(part, Default::default()))),
+        from_hex(xz).unwrap(),
+        from_hex(zstandard).unwrap(),
+    ] {
+        assert_eq!(read(ID_NAME, &packed), "1=a|2=b");
+        let last = packed.len() - 1;
+        assert_reads(&[("", &packed[..last - 1], "cannot unpack", "")]);
+        packed[last - 1] ^= 1;
+        assert_reads(&[("", &packed, "cannot unpack", "")]);
+    }
+    assert_reads(&[
+        ("", zipped(&[("a.csv", &parts.concat()), ("__MACOSX/._a.csv", "")]), "1=a|2=b", ""),
+        ("", zipped(&[("a.csv", parts[0]), ("b.csv", parts[0])]), "has 2 files", ""),
+    ]);
+}
+
+/// A workbook with the sheets `s0`, `s1` and so on. A row is a line, and its cells are separated by commas. A cell is text, or XML.
+fn workbook(sheets: &[&str]) -> Vec<u8> {
+    let (mut parts, mut listed, mut links) = (Vec::new(), String::new(), String::new());
+    let kinds = "http://schemas.openxmlformats.org/officeDocument/2006/relationships";
+    for (at, sheet) in sheets.iter().enumerate() {
+        let mut rows = String::new();
+        for (line, cells) in (1..).zip(sheet.lines()) {
+            rows += &format!("<row r='{line}'>");
+            for (column, cell) in ('A'..).zip(cells.split(',')).filter(|(_, cell)| !cell.is_empty()) {
+                let content =
+                    if cell.ends_with('>') { cell.into() } else { format!("t='inlineStr'><is><t>{cell}</t></is>") };
+                rows += &format!("<c r='{column}{line}' {content}</c>");
+            }
+            rows += "</row>";
+        }
+        parts
+            .push((format!("xl/worksheets/{at}.xml"), format!("<worksheet><sheetData>{rows}</sheetData></worksheet>")));
+        listed += &format!("<sheet name='s{at}' sheetId='{at}' r:id='r{at}'/>");
+        links += &format!("<Relationship Id='r{at}' Type='{kinds}/worksheet' Target='worksheets/{at}.xml'/>");
+    }
+    let root = format!("<Relationship Id='r' Type='{kinds}/officeDocument' Target='xl/workbook.xml'/>");
+    let styles = "<styleSheet><cellXfs><xf numFmtId='0'/><xf numFmtId='14'/></cellXfs></styleSheet>";
+    parts.extend([
+        ("_rels/.rels".into(), format!("<Relationships>{root}</Relationships>")),
+        ("xl/workbook.xml".into(), format!("<workbook xmlns:r='{kinds}'><sheets>{listed}</sheets></workbook>")),
+        ("xl/_rels/workbook.xml.rels".into(), format!("<Relationships>{links}</Relationships>")),
+        ("xl/styles.xml".into(), styles.into()),
+    ]);
+    zipped(&Vec::from_iter(parts.iter().map(|(name, text)| (name.as_str(), text.as_str()))))
+}
+
+#[test]
+fn workbooks_give_the_stored_values_of_one_sheet() {
+    let values = "id,name\n007,><v>12.0</v>\nb,s='1'><v>46027</v>\nc,><f>1+1</f><v>2</v>\nd";
+    assert_reads(&[
+        ("", workbook(&["", values]), "007=12|b=2026-01-05|c=2|d=", ""),
+        ("--skip-footer 1", workbook(&["People\n\n,id,name\n,1,a\n,Total"]), "1=a", "the header is in line 3"),
+        ("", workbook(&["Read me", "id,name\n1,a"]), "1=a", "only \"s1\" is read"),
+        ("", workbook(&["id,name\n1,a", "id,name\n2,b"]), "choose one with --sheet", ""),
+        ("--sheet s1", workbook(&["id,name\n1,a", "id,name\n2,b"]), "2=b", ""),
+        (
+            "",
+            workbook(&["id,name\n1,><f>1+1</f>"]),
+            "line 2, column 2 (\"name\"): the formula has no stored result",
+            "",
+        ),
+        ("", workbook(&["id,name\n1,t='e'><v>#N/A</v>"]), "the cell shows an error", ""),
+        ("", workbook(&["id,name\n><v>9007199254740993</v>,a"]), "may be rounded", ""),
+    ]);
+}
+
+#[test]
+fn counter_is_read_if_it_can_be_only_one_whole_number() {
+    let parse = |text: &str, mark| counter::parse(text.as_bytes(), mark).map(i64::from_be_bytes);
+    for text in ["12.0", "12,00", "+12", " 12 ", "012", "12.0000", "1.20E+01"] {
+        assert_eq!(parse(text, None), Ok(12), "{text}");
+    }
+    for text in ["-1,234,567", "-1.234.567,00", "\u{2212}1\u{a0}234\u{a0}567", "-1'234'567.0", "-12,34,567"] {
+        assert_eq!(parse(text, None), Ok(-1_234_567), "{text}");
+    }
+    for text in ["", "1.5", "0,125", "1,23", "1 2", "1.2.3", "1.23457E+11", "12.", "--1", "9223372036854775808.0"] {
+        assert!(parse(text, None).unwrap_err().contains("is no counter"), "{text}");
+    }
+    for text in ["1.000", "12,000", "1,234"] {
+        assert!(parse(text, None).unwrap_err().contains("--decimal-mark"), "{text}");
+    }
+    assert_eq!(parse("1.000", Some(DecimalMark::Point)), Ok(1));
+    assert_eq!(parse("1.000", Some(DecimalMark::Comma)), Ok(1_000));
 }

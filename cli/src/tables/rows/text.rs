@@ -13,14 +13,6 @@ pub const NOT_UTF8: &str =
     "the text is not UTF-8: save the file as UTF-8, or name its encoding, as in --encoding windows-1252";
 const BOM: &[u8] = "\u{feff}".as_bytes();
 const CHUNK_BYTES: usize = 64 << 10;
-/// The first bytes of files that are often taken for text, and what to do with them.
-const NOT_TEXT: [(&[u8], &str); 5] = [
-    (b"\x1f\x8b", "compressed: pipe it through zcat"),
-    (b"\x28\xb5\x2f\xfd", "compressed: pipe it through zstdcat"),
-    (b"PK\x03\x04", "a workbook or a ZIP archive: save or unpack it as CSV"),
-    (b"\xd0\xcf\x11\xe0", "a workbook: save it as CSV"),
-    (b"REDIS00", "a dump of Redis: start a server on it, and import from that"),
-];
 
 /// A line, and a character in it. Both count from 1.
 #[derive(Clone, Copy)]
@@ -70,9 +62,6 @@ impl<'a> Text<'a> {
     pub fn new(mut input: impl Read + 'a, encoding: Option<&'static Encoding>) -> Result<Text<'a>, String> {
         let mut head = Vec::new();
         input.by_ref().take(8).read_to_end(&mut head).map_err(|error| error.to_string())?;
-        if let Some((_, what)) = NOT_TEXT.iter().find(|(start, _)| head.starts_with(start)) {
-            return Err(format!("the file is {what}"));
-        }
         if let Some((asked, (marked, _))) = encoding.zip(Encoding::for_bom(&head))
             && asked != marked
         {
