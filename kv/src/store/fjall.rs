@@ -23,7 +23,9 @@ mod partitions;
 mod preview;
 mod recovery;
 mod shared_sync;
+mod writes;
 
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError, RwLock};
 use std::time::Duration;
@@ -38,6 +40,7 @@ pub use self::error::OpenError;
 use self::partitions::{Cleared, Kind, LOCKS};
 use self::recovery::Verified;
 use self::shared_sync::{SharedSync, SyncError};
+use self::writes::KEY_BYTES_MAX;
 use super::partitions::{Partitions, StoreIsLogged};
 use super::{Budget, Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions};
 use crate::box_error::BoxError;
@@ -73,6 +76,8 @@ pub struct FjallStore {
     locks: [RwLock<Cleared>; LOCKS],
     /// Held throughout a change of a partition that exists, and taken before its lock.
     writers: [Mutex<()>; LOCKS],
+    /// Held by the writer that seals a full memtable.
+    sealing: Mutex<()>,
 }
 
 impl FjallStore {
@@ -118,6 +123,7 @@ impl FjallStore {
             kind,
             writers: Default::default(),
             locks: Default::default(),
+            sealing: Mutex::default(),
         })
     }
 
@@ -133,6 +139,9 @@ impl FjallStore {
         mut budget: Budget,
     ) -> Result<Versions, StoreError> {
         let mut versions = Versions::default();
+        if row.len() > Self::ROW_BYTES_MAX {
+            return Ok(versions);
+        }
         for entry in self.rows.range(key(row, at_most)..=key(row, at_least)) {
             let (key, value) = entry.into_inner().map_err(doubtful("read the versions of a row"))?;
             if versions.newest.len() == limit || !budget.take(row, value.len()) {
@@ -160,7 +169,7 @@ impl FjallStore {
             let mut current: Vec<u8> = Vec::new();
             let mut taken = 0;
             let mut steps = 0;
-            for entry in self.rows.range(from.as_slice()..end) {
+            for entry in self.rows.range::<&[u8], _>(key_bounds(&from, end)) {
                 let (key, value) = entry.into_inner().map_err(doubtful("scan rows"))?;
                 if *key == ANCHOR {
                     continue;
@@ -239,11 +248,12 @@ impl Drop for FjallStore {
 
 impl Store for FjallStore {
     const VERSIONED: bool = true;
+    const ROW_BYTES_MAX: usize = KEY_BYTES_MAX - POINTER_BYTES;
 
     fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
         self.check_process("put a version")?;
         self.kind.claim_direct("put a version")?;
-        self.rows.insert(key(row, version), encode(value)).map_err(doubtful("put a version"))
+        self.write_version("put a version", row, version, value)
     }
 
     fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
@@ -254,9 +264,10 @@ impl Store for FjallStore {
         self.check_direct("remove a version")?;
         versions.chunks(REMOVALS_PER_RECORD).try_for_each(|versions| {
             let mut batch = self.database.batch();
-            versions.iter().for_each(|(row, version)| batch.remove(&self.rows, key(row, *version)));
+            let storable = versions.iter().filter(|(row, _)| row.len() <= Self::ROW_BYTES_MAX);
+            storable.for_each(|(row, version)| batch.remove(&self.rows, key(row, *version)));
             batch.insert(&self.rows, ANCHOR, encode(None));
-            batch.commit().map_err(doubtful("remove a version"))
+            self.write_batch("remove a version", batch)
         })
     }
 
@@ -316,6 +327,12 @@ fn doubtful<E: Into<BoxError>>(action: &'static str) -> impl FnOnce(E) -> StoreE
 
 fn key(row: &[u8], pointer: WritePointer) -> Vec<u8> {
     [row, &(!pointer.0).to_be_bytes()].concat()
+}
+
+/// The keys in `start..end`. A bound that is too long for fjall is cut, and no key lies between it and what remains.
+fn key_bounds<'k>(start: &'k [u8], end: &'k [u8]) -> (Bound<&'k [u8]>, Bound<&'k [u8]>) {
+    let cut = |bound: &'k [u8]| (bound.len() > KEY_BYTES_MAX).then(|| &bound[..KEY_BYTES_MAX]);
+    (cut(start).map_or(Bound::Included(start), Bound::Excluded), cut(end).map_or(Bound::Excluded(end), Bound::Included))
 }
 
 fn split(key: &[u8]) -> Result<(&[u8], WritePointer), StoreError> {
@@ -390,6 +407,19 @@ mod tests {
         drop(store);
         let store = FjallStore::open(&directory, Durability::Sync).unwrap();
         assert_eq!(store.versions(b"row", WritePointer::MAX, usize::MAX).unwrap().newest.len() as u64, version);
+    }
+
+    #[test]
+    fn journal_may_end_with_a_record_of_65_536_removals() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallStore::open(&directory, Durability::Sync).unwrap();
+        let mut batch = store.database.batch();
+        (0..1 << 16).for_each(|version| batch.remove(&store.rows, key(b"row", WritePointer(version))));
+        batch.commit().unwrap();
+        let journal = journal::Journal::read(0, directory.path().join("0.jnl"), None).unwrap();
+        let sealed = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&sealed, &std::fs::read(&journal.path).unwrap()[..journal.end as usize]).unwrap();
+        assert_eq!(journal::sealed_position(sealed.as_file()).unwrap(), journal.position());
     }
 
     #[test]

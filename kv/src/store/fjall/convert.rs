@@ -9,7 +9,7 @@ use std::sync::PoisonError;
 use seriatim_core::WritePointer;
 
 use super::partitions::{PARTITION_ROWS, header_key, manifest_key};
-use super::{ANCHOR, FjallStore, REMOVALS_PER_RECORD, doubtful, encode, fence, key};
+use super::{ANCHOR, FjallStore, REMOVALS_PER_RECORD, doubtful, encode, fence};
 use crate::store::partitions::convertible::action::{DROP_ASIDE, PUT_ASIDE, PUT_BACK, SCAN_ASIDE, SET_ASIDE};
 use crate::store::partitions::convertible::{Convertible, Room, Size};
 use crate::store::partitions::{Header, Partition};
@@ -37,7 +37,7 @@ impl FjallStore {
                 return Ok(());
             }
             batch.insert(&self.rows, ANCHOR, encode(None));
-            batch.commit().map_err(doubtful(action))?;
+            self.write_batch(action, batch)?;
             progress(count);
         }
     }
@@ -72,7 +72,7 @@ impl Convertible for FjallStore {
         let keys = partitions.iter().map(|partition| header_key(*partition)).chain([manifest_key()]);
         keys.for_each(|key| batch.remove(&self.rows, key));
         batch.insert(&self.rows, ANCHOR, encode(None));
-        batch.commit().map_err(doubtful(PUT_BACK))?;
+        self.write_batch(PUT_BACK, batch)?;
         self.kind.set(false);
         self.sync().map_err(doubtful(PUT_BACK))?;
         fence::lower(&self.directory).map_err(doubtful(PUT_BACK))
@@ -95,8 +95,7 @@ impl Convertible for FjallStore {
 
     fn put_aside(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
         self.check_process(PUT_ASIDE)?;
-        let put = |(row, value): &Write<'_>| self.rows.insert(key(row, version), encode(*value));
-        writes.iter().try_for_each(put).map_err(doubtful(PUT_ASIDE))
+        writes.iter().try_for_each(|(row, value)| self.write_version(PUT_ASIDE, row, version, *value))
     }
 
     fn drop_aside(&self, progress: &mut dyn FnMut(u64)) -> Result<(), StoreError> {

@@ -109,7 +109,8 @@ pub(super) fn holds_record(bytes: &[u8]) -> bool {
 /// The sequence number and the end of each valid record that starts anywhere in these bytes, also within a value.
 fn records_in(bytes: &[u8]) -> impl DoubleEndedIterator<Item = (u64, usize)> {
     let mut record = Record::default();
-    let may_start = |at: &usize| matches!(bytes[*at..], [START, _, _, 0, 0, _, _, _, _, _, _, 0, 0, ITEM, ..]);
+    // A record may have any number of items, and its sequence number is below 2^48.
+    let may_start = |at: &usize| matches!(bytes[*at..], [START, _, _, _, _, _, _, _, _, _, _, 0, 0, ITEM, ..]);
     let read = move |at| Some((record.read(&mut &bytes[at..]).ok()??, at + record.bytes.len()));
     (0..bytes.len()).filter(may_start).filter_map(read)
 }

@@ -33,7 +33,7 @@ pub(super) const LOCKS: usize = 16;
 /// The first byte of their rows. No row of a direct store has it, so the two can lie side by side.
 pub(super) const PARTITION_ROWS: u8 = 0xfd;
 const PREFIX_BYTES: usize = 3;
-const ROW_BYTES_MAX: usize = u16::MAX as usize - PREFIX_BYTES - super::POINTER_BYTES;
+const ROW_BYTES_MAX: usize = FjallStore::ROW_BYTES_MAX - PREFIX_BYTES;
 
 /// The maximum number of rows in a [`Cleared`], which then starts again.
 const HOT_ROWS_MAX: usize = 256;
@@ -130,7 +130,7 @@ impl FjallStore {
         for partition in partitions {
             batch.insert(&self.rows, header_key(*partition), encode(Some(&header.encode())));
         }
-        batch.commit().map_err(doubtful(action))
+        self.write_batch(action, batch)
     }
 
     fn answer(&self, action: &'static str, partition: Partition, query: &Query) -> Result<Answer, StoreError> {
@@ -179,7 +179,7 @@ impl FjallStore {
             }
             // Also if it is the same: it does the work of the anchor.
             batch.insert(&self.rows, header_key(partition), encode(Some(&new.encode())));
-            batch.commit().map_err(doubtful(action))?;
+            self.write_batch(action, batch)?;
         }
         *hot = changes.hot;
         Ok(Some(new))
