@@ -8,6 +8,7 @@ mod feeds;
 mod logged;
 mod mismatches;
 mod moves;
+mod pauses;
 mod restores;
 mod server;
 mod transfers;

@@ -52,8 +52,13 @@ struct Fork {
     at: FeedPosition,
     /// The last shared entry.
     last: CommitNumber,
+    /// [`SETTLED_OF_COPY`] if the timeline began with a copy of the data directory.
     settled: WritePointer,
 }
+
+/// Marks a fork at which a copy of the data directory was started. That may be a mistake, so a store that has later entries must not
+/// undo them, as it does at [`FeedError::Forked`].
+pub(crate) const SETTLED_OF_COPY: WritePointer = WritePointer::MAX;
 
 /// The last state that a new timeline is known to share with the one before it.
 #[derive(Clone, Debug)]
@@ -211,6 +216,11 @@ impl Feeds {
             let stores = feed.holders.values().filter(|holder| matches!(holder.kind, HolderKind::Store { .. }));
             let last = stores.map(|store| store.released).chain(shared.feeds.get(*id).map(Feed::last)).max();
             let last = last.unwrap_or(CommitNumber(0)).min(feed.tail.last);
+            if shared.settled != SETTLED_OF_COPY {
+                // A restore is deliberate. It lets a store undo what an earlier copy lacked, unless the store has removed versions.
+                let of_copies = feed.forks.iter_mut().filter(|fork| fork.settled == SETTLED_OF_COPY);
+                of_copies.for_each(|fork| fork.settled = WritePointer(0));
+            }
             feed.forks.push(Fork { at: feed.position(shared.csn.max(last)), last, settled: shared.settled });
             feed.forks.drain(..feed.forks.len().saturating_sub(FORKS_MAX));
             feed.timeline = Timeline(xxhash_rust::xxh3::xxh3_64_with_seed(&feed.timeline.0.to_le_bytes(), random));
@@ -260,7 +270,10 @@ impl Feed {
     }
 
     fn forked(&self, fork: &Fork) -> FeedError {
-        FeedError::Forked { at: self.position(fork.last), settled: fork.settled }
+        match fork.settled {
+            SETTLED_OF_COPY => FeedError::Ahead { end: self.position(fork.last) },
+            settled => FeedError::Forked { at: self.position(fork.last), settled },
+        }
     }
 
     /// The number of a position, if it means the same in the current timeline.

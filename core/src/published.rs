@@ -7,6 +7,7 @@
 //! [`in_progress`] explains how the pointers in progress are tracked.
 
 mod batches;
+mod copies;
 mod feeds;
 pub(crate) mod holds;
 mod in_progress;
@@ -231,6 +232,7 @@ impl Published {
             }
             Event::StoreRemoved { name } => {
                 self.stores.remove(name);
+                self.fork_feeds_if_copied(name);
                 self.prune();
                 Ok(Applied::Nothing)
             }

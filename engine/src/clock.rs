@@ -11,7 +11,7 @@ use seriatim_core::SequencerTime;
 
 /// Largest step of the wall clock that is followed without slewing: 10 s.
 pub const STEP_MS_MAX: u64 = 10_000;
-/// Maximum lead of the wall clock over the last durable time at startup: 7 days.
+/// The lead of the wall clock over the last durable time beyond which a start warns: 7 days.
 pub const START_AHEAD_MS_MAX: u64 = 7 * 24 * 3_600_000;
 
 /// If wall time gains more than this on monotonic time between two readings, it is no ordinary clock adjustment: 50 ms.
@@ -116,6 +116,11 @@ impl Times {
             slewing: false,
             leapt: false,
         }
+    }
+
+    /// Takes wall time back to `wall_ms`, from where it approaches the clock as after a step. Call it before the first reading.
+    pub(crate) fn slewing_from(self, wall_ms: u64) -> Times {
+        Times { wall_us: wall_ms * 1_000, slewing: true, ..self }
     }
 
     /// Whether the wall clock outran the monotonic clock before the last reading: the machine may have been suspended.

@@ -30,11 +30,8 @@ pub enum StartError {
         /// The cause.
         source: ImageError,
     },
-    /// The wall clock is so far ahead of the last durable time that it is more likely wrong than right.
-    #[error(
-        "the clock is {ahead_days} days ahead of the last durable time: correct the clock, or accept it permanently with \
-         --accept-clock"
-    )]
+    /// The wall clock is far ahead of the last durable time. Only earlier releases refuse to start for that.
+    #[error("the clock is {ahead_days} days ahead of the last durable time: correct the clock")]
     ClockAhead {
         /// How far, in whole days.
         ahead_days: u64,
@@ -67,8 +64,8 @@ pub enum StartError {
     Limits(#[from] LimitsError),
     /// The configured limits need more memory than the process may use.
     #[error(
-        "not enough memory for a conflict index of {index_mib} MiB and {tables_mib} MiB of transaction tables: lower \
-         conflict-index-mb or open-max, or allow the process more memory"
+        "not enough memory for a conflict index of {index_mib} MiB and {tables_mib} MiB of transaction tables: allow \
+         the process more memory, or, for `seriatim serve`, lower conflict-index-mb or open-max"
     )]
     Memory {
         /// Size of the conflict index.

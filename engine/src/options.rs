@@ -34,7 +34,8 @@ pub struct Options {
     pub batch_plant: Option<BatchBug>,
     /// Settings of the log.
     pub log: LogOptions,
-    /// Follow the wall clock at start however far it is ahead of the last durable time.
+    /// Follow the wall clock at start however far it is ahead of the last durable time. Without it, time goes on from the
+    /// log if the lead is more than 300 days.
     pub accept_clock: bool,
     /// Cluster settings. Default: a standalone server.
     #[cfg(feature = "cluster")]

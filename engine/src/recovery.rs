@@ -3,6 +3,9 @@
 //! Recovery loads the newest image and applies the groups after it in order; it decides nothing. The new run then logs
 //! its start mark: an [`Event::Start`], which excludes the pointers that the previous run left unaccounted, and the
 //! first pointer window. Clients are served only after that group is durable.
+//!
+//! The original of a copied directory may have logged more commits, whose numbers the copy uses again. So the first start mark of a copy
+//! also starts a timeline in each feed. The directory is marked as an original only after that, so a crash in between repeats it.
 
 mod exclusion;
 pub(crate) mod injected_bugs;
@@ -11,6 +14,7 @@ pub(crate) mod member;
 pub mod memory_check;
 pub(crate) mod restoration;
 pub(crate) mod saved_state;
+mod start_time;
 
 use std::error::Error;
 use std::time::Duration;
@@ -18,10 +22,11 @@ use std::time::Duration;
 use seriatim_core::event::Event;
 use seriatim_core::{CommitNumber, Published, RecoveredConflicts, SliceRecord};
 use seriatim_quorum::{Quorum, Solo};
-use seriatim_wal::{Log, Recovered, SequencerId, Storage};
+use seriatim_wal::{Log, OpenError, Recovered, SequencerId, Storage};
 
+use self::start_time::StartTime;
 use crate::append_guard::AppendGuard;
-use crate::clock::{Clock, Now, START_AHEAD_MS_MAX, STEP_MS_MAX, Times};
+use crate::clock::{Clock, Now, Times};
 use crate::failure::{Failure, StartError};
 use crate::options::Options;
 use crate::replay::{apply_group, index_commits, index_slices, oldest_checked_snapshot, replay_error};
@@ -71,6 +76,9 @@ struct Opened<S: Storage> {
     replayed: Replayed,
     store: SequencerId,
     boot: u64,
+    start_time: StartTime,
+    /// Whether the directory is a copy whose feeds have yet to start new timelines.
+    must_fork: bool,
     /// Whether the append guard also replays each record on a second state.
     shadow_replay: bool,
 }
@@ -109,7 +117,7 @@ pub(crate) fn recover_if<S: Storage>(
     opened.into_ready(mark, times, options)
 }
 
-/// Opens the log and replays it, after checking the limits and the memory. Then checks the clock against the log.
+/// Opens the log and replays it, after checking the limits and the memory. Then compares the clock with the log.
 fn open<S: Storage>(
     mut storage: S,
     options: &Options,
@@ -127,30 +135,44 @@ fn open<S: Storage>(
         // Before reading the clock, because this can take as long as the first pointer window lasts.
         replayed.conflicts.take_memory();
     }
-    // A member that has joined but received nothing yet has no durable time.
-    let last_ms = Some(recovered.latest_time_ms()).filter(|last_ms| *last_ms > 0);
-    let behind_ms = last_ms.map_or(0, |last_ms| last_ms.saturating_sub(clock.wall_ms()));
-    if behind_ms > STEP_MS_MAX {
-        let seconds = behind_ms / 1_000;
-        replayed
-            .report
-            .notes
-            .push(format!("the clock is {seconds} s behind the last durable time; pointers wait for it there"));
+    #[cfg(feature = "cluster")]
+    let is_member = replayed.raft_state.member()?.is_some();
+    #[cfg(not(feature = "cluster"))]
+    let is_member = false;
+    // A member's clock is judged at its election, and it gets what a copy lacks from the others.
+    let start_time = match is_member {
+        true => StartTime::Clock,
+        false => StartTime::choose(recovered.latest_time_ms(), clock.wall_ms(), options, &mut replayed.report.notes),
+    };
+    let must_fork = !is_member && is_copy_with_feeds(&log, &replayed)?;
+    if must_fork {
+        warn!("the data directory is a copy: its feeds start new timelines, and their consumers are told of a restore");
     }
-    let ahead_ms = last_ms.map_or(0, |last_ms| clock.wall_ms().saturating_sub(last_ms));
-    if ahead_ms > START_AHEAD_MS_MAX && !options.accept_clock {
-        return Err(StartError::ClockAhead { ahead_days: ahead_ms / (24 * 3_600_000) });
-    }
-    Ok(Opened { log, replayed, store: recovered.store, boot, shadow_replay })
+    Ok(Opened { log, replayed, store: recovered.store, boot, start_time, must_fork, shadow_replay })
+}
+
+fn is_copy_with_feeds(log: &Log<impl Storage>, replayed: &Replayed) -> Result<bool, StartError> {
+    let unreadable =
+        |source| OpenError::Io { action: "read the file `origin` in", file: log.storage().directory(), source };
+    Ok(!replayed.published.feeds().is_empty() && log.storage().is_copy().map_err(unreadable)?)
 }
 
 impl<S: Storage> Opened<S> {
     /// Makes the start mark durable, and a longer pointer window too if that write used up the first one.
     fn write_mark(&mut self, options: &Options, clock: &impl Clock) -> Result<(StartMark, Times), StartError> {
-        let mut times = Times::start(clock, self.replayed.published.time());
+        let mut times = self.start_time.times(clock, self.replayed.published.time());
         let now = times.look(clock);
         let mut mark = StartMark::new(&self.replayed.published, self.boot, now);
-        self.write_group(&mark.events(&self.replayed.published, options, now), now, options)?;
+        if self.must_fork {
+            mark = mark.on_new_timelines(self.boot);
+        }
+        let mut events = mark.events(&self.replayed.published, options, now);
+        events.extend(self.must_fork.then(Published::copy_event));
+        self.write_group(&events, now, options)?;
+        // A full disk must not prevent the start. With the earlier mark, a copy only forks once more.
+        if let Err(error) = self.log.storage().mark_as_original() {
+            warn!("cannot write the file `origin` in {}: {error}", self.log.storage().directory());
+        }
         let now = times.look(clock);
         if mark.is_short(now) {
             mark = mark.with_longer_window(now);

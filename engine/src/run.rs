@@ -51,6 +51,11 @@ impl StartMark {
         StartMark { boot, first, window_end, made_at: now.monotonic }
     }
 
+    /// The same mark for a run that starts new timelines. It keeps no bit of the boot token before it.
+    pub(crate) fn on_new_timelines(self, random: u64) -> StartMark {
+        StartMark { boot: random, ..self }
+    }
+
     /// The events to log, as one group.
     pub(crate) fn events(&self, published: &Published, options: &Options, now: Now) -> Vec<Event> {
         let terms = Terms {

@@ -108,6 +108,16 @@ impl Db {
         Db::open_with(directory.as_ref(), &seriatim_engine::Options::default())
     }
 
+    /// As [`Db::open`], and follows the clock even if it is more than 300 days ahead of the last time in the log. `open` takes such a
+    /// clock for wrong, and dates commits from that last time on. Following it is permanent, and values expire accordingly.
+    ///
+    /// # Errors
+    /// As [`Db::open`].
+    #[cfg(all(feature = "fjall", feature = "embedded"))]
+    pub fn open_accepting_clock(directory: impl AsRef<Path>) -> Result<Db, Error> {
+        Db::open_with(directory.as_ref(), &seriatim_engine::Options { accept_clock: true, ..Default::default() })
+    }
+
     /// As [`Db::open`], for benchmarks. Not a stable API.
     #[cfg(all(feature = "fjall", feature = "embedded"))]
     #[doc(hidden)]

@@ -129,7 +129,8 @@ impl Follower {
         let (position, origin) = match (hold(sequencer, feed, &options, options.after), options.after) {
             // The error waits for `poll`, so that the consumer gets a follower to make a first copy with.
             (Err(Error::Feed(FeedError::Restored { at, .. })), _) => (at, Origin::Untold),
-            (Err(error), _) => return Err(error),
+            (Err(error), Some(after)) => return Err(undone_by_copy(error, after)),
+            (Err(error), None) => return Err(error),
             (Ok(_), Some(after)) => (after, Origin::Consumer),
             (Ok(Some(held)), None) => (held, Origin::Holder),
             (Ok(None), None) => (end(sequencer, feed)?, Origin::Consumer),
@@ -184,7 +185,8 @@ impl Follower {
                 wait_ms: left.as_nanos().div_ceil(1_000_000) as u32,
                 bytes_max: PAGE_BYTES,
             };
-            let FeedPage { timeline, last, complete_to, pieces, .. } = page(self.db.shards().sequencer(), follow)?;
+            let next = page(self.db.shards().sequencer(), follow).map_err(|error| undone_by_copy(error, self.position));
+            let FeedPage { timeline, last, complete_to, pieces, .. } = next?;
             let at = |csn| FeedPosition { timeline, csn };
             if self.origin == Origin::Holder && timeline != self.position.timeline {
                 (self.position, self.origin) = (at(self.position.csn), Origin::Untold);
@@ -226,7 +228,8 @@ impl Follower {
     fn release(&self, to: FeedPosition) -> Result<(), Error> {
         let Some(holder) = self.options.holder.clone() else { return Ok(()) };
         let release = Release { feed: self.feed, holder, to, replicas: 0, confirmed: 0, map: 0 };
-        Ok(self.db.shards().sequencer().feed(FeedRequest::Release(release)).map(drop)?)
+        let released = self.db.shards().sequencer().feed(FeedRequest::Release(release));
+        released.map(drop).map_err(|error| undone_by_copy(error.into(), to))
     }
 
     /// A view of everything committed so far. The follower goes on with the first transaction that the view lacks. This also starts
@@ -282,6 +285,17 @@ pub(crate) fn page(sequencer: &dyn Coordinator, follow: Follow) -> Result<FeedPa
     match sequencer.feed(FeedRequest::Follow(follow))? {
         FeedReply::Page(page) => Ok(page),
         _ => Err(unexpected_reply()),
+    }
+}
+
+/// The feed refuses a position that a copy of its directory lacked as "ahead", so that stores undo nothing. For a consumer that is a
+/// restore like any other.
+fn undone_by_copy(error: Error, position: FeedPosition) -> Error {
+    match error {
+        Error::Feed(FeedError::Ahead { end }) if end.timeline != position.timeline => {
+            Error::Feed(FeedError::Forked { at: end, settled: WritePointer(0) })
+        }
+        error => error,
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::common::expecting;
 use crate::common::harness::{FakeClock, Harness, Machine};
 use seriatim_core::WritePointer;
-use seriatim_net::{Clock, STEP_MS_MAX, StartError};
+use seriatim_net::{Clock, STEP_MS_MAX};
 use seriatim_wire::{Reply, request};
 
 const MS: Duration = Duration::from_millis(1);
@@ -55,18 +55,6 @@ fn serve(harness: &mut Harness, greatest: &mut WritePointer) {
     }
 }
 
-/// Starts the server. If it refuses a clock that is years ahead, corrects the clock and starts it again.
-fn start(machine: &Machine, wall: Wall) -> Harness {
-    match (machine.try_start(), wall) {
-        (Ok(harness), _) => harness,
-        (Err(StartError::ClockAhead { ahead_days: 3_652 }), Wall::Steps(YEARS_10_MS)) => {
-            machine.clock.step_wall_ms(-YEARS_10_MS);
-            machine.start()
-        }
-        (Err(error), _) => panic!("{error}"),
-    }
-}
-
 #[test]
 fn pointers_follow_no_backward_or_large_forward_step() {
     for wall in WALLS {
@@ -97,7 +85,7 @@ fn clock_step_at_stop_reuses_no_pointer() {
         harness.pipeline.stop().expect("stops");
         assert!(harness.now() - asked < WAIT_MAX);
         drop(harness);
-        serve(&mut start(&machine, wall), &mut greatest);
+        serve(&mut machine.start(), &mut greatest);
     }
 }
 
@@ -113,25 +101,52 @@ fn clock_step_before_start_reuses_no_pointer() {
             }
             drop(harness);
             wall.happen(&machine.clock);
-            serve(&mut start(&machine, wall), &mut greatest);
+            serve(&mut machine.start(), &mut greatest);
         }
     }
 }
 
-#[test]
-fn start_with_clock_far_ahead_needs_accept_clock() {
-    let mut machine = Machine::new();
-    let mut harness = machine.start();
-    harness.pipeline.stop().unwrap();
-    drop(harness);
-    machine.clock.step_wall_ms(8 * 24 * HOUR_MS);
-    match machine.try_start::<seriatim_net::NoBugs>().map(|_| ()) {
-        Err(StartError::ClockAhead { ahead_days: 8 }) => {}
-        other => panic!("{other:?}"),
-    }
-    machine.options.accept_clock = true;
+/// Starts the server, and stops it after one begin. Returns how far that pointer was behind the clock, in ms.
+fn lag_of_a_run(machine: &Machine) -> i64 {
     let (mut harness, client) = machine.start_connected();
-    assert!(harness.begin(client).0.ms_since_epoch() >= machine.clock.wall_ms());
+    let lag_ms = machine.clock.wall_ms() as i64 - harness.begin(client).0.ms_since_epoch() as i64;
+    harness.pipeline.stop().expect("stops");
+    lag_ms
+}
+
+#[test]
+fn start_after_a_pause_follows_the_clock() {
+    let machine = Machine::new();
+    for days in [0, 8, 60, 299] {
+        machine.clock.step_wall_ms(days * 24 * HOUR_MS);
+        assert!(lag_of_a_run(&machine).abs() < 5_000, "{days} days");
+    }
+}
+
+#[test]
+fn start_with_a_clock_years_ahead_leaves_no_trace() {
+    for ahead_ms in [365 * 24 * HOUR_MS, YEARS_10_MS] {
+        let machine = Machine::new();
+        lag_of_a_run(&machine);
+        machine.clock.step_wall_ms(ahead_ms);
+        for _ in 0..2 {
+            assert!(lag_of_a_run(&machine) > ahead_ms - 5_000);
+        }
+        machine.clock.step_wall_ms(-ahead_ms);
+        assert!(lag_of_a_run(&machine).abs() < 5_000);
+    }
+}
+
+#[test]
+fn clock_years_ahead_is_followed_once_it_is_accepted() {
+    let mut machine = Machine::new();
+    lag_of_a_run(&machine);
+    machine.clock.step_wall_ms(YEARS_10_MS);
+    lag_of_a_run(&machine);
+    for accepts in [true, false] {
+        machine.options.accept_clock = accepts;
+        assert!(lag_of_a_run(&machine).abs() < 5_000);
+    }
 }
 
 #[test]

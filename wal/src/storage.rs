@@ -19,6 +19,7 @@ mod file_lock;
 pub(crate) mod file_system;
 mod log_thread;
 pub(crate) mod memory;
+pub(crate) mod origin;
 pub(crate) mod permissions;
 mod probe;
 mod read_ahead;
@@ -129,6 +130,23 @@ pub trait Storage: Files + Send {
     /// when it is opened. Default: every durable storage.
     fn has_page_cache(&self) -> bool {
         self.is_durable()
+    }
+
+    /// Whether the files are a copy of those that were last [marked](Storage::mark_as_original). The original may have gone on since.
+    /// Default: false.
+    ///
+    /// # Errors
+    /// If the mark cannot be read.
+    fn is_copy(&self) -> io::Result<bool> {
+        Ok(false)
+    }
+
+    /// Marks the files durably, so that [`Storage::is_copy`] is true only for copies of them. Default: nothing.
+    ///
+    /// # Errors
+    /// If the mark cannot be written. The earlier one may then remain.
+    fn mark_as_original(&self) -> io::Result<()> {
+        Ok(())
     }
 
     /// The length of a run's first segments, if segments are to grow with use up to [`crate::Options::segment_bytes`].
@@ -243,6 +261,14 @@ impl<S: Storage + ?Sized> Storage for Box<S> {
         (**self).lacks_reserve()
     }
 
+    fn is_copy(&self) -> io::Result<bool> {
+        (**self).is_copy()
+    }
+
+    fn mark_as_original(&self) -> io::Result<()> {
+        (**self).mark_as_original()
+    }
+
     fn initial_segment_bytes(&self) -> Option<u64> {
         (**self).initial_segment_bytes()
     }
@@ -290,7 +316,7 @@ pub enum Wait {
 pub struct Listing {
     /// The log's files in order, with their lengths in bytes.
     pub files: Vec<(FileName, u64)>,
-    /// Names of all other entries.
+    /// Names of the entries that are not the log's.
     pub others: Vec<String>,
 }
 

@@ -67,7 +67,7 @@ pub struct ServeArgs {
     /// Keep all state in memory, for development (same as --storage memory)
     #[arg(long, conflicts_with = "storage")]
     dev: bool,
-    /// Accept the wall clock even if it is more than 7 days ahead of the last time in the log
+    /// Accept the wall clock even if it is more than 300 days ahead of the last time in the log
     #[arg(long)]
     accept_clock: bool,
     /// Maximum number of open transactions

@@ -4,6 +4,7 @@ use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{Outcome, OutputArgs, escape};
 use seriatim_kv::logged::PARTITIONS_MAX;
+use seriatim_net::Options;
 
 use super::stores::{DatabaseArgs, Place, fail_on_mismatch, open_or_create};
 
@@ -36,7 +37,7 @@ pub fn run(args: &InitArgs) -> Outcome {
 
 fn init(args: &InitArgs) -> Outcome {
     let db = match args.database.place_to_create()? {
-        Place::Embedded(data) => open_or_create(data)?,
+        Place::Embedded(data) => open_or_create(data, &Options::default())?,
         served => served.open()?,
     };
     let changed = db.feed_report().is_err();

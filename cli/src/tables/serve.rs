@@ -17,7 +17,7 @@ use seriatim_console::target::TargetArgs;
 use seriatim_kv::Db;
 use seriatim_net::port::Port;
 use seriatim_net::table_admin::About;
-use seriatim_net::{Admin, ServerOptions, StorageKind};
+use seriatim_net::{Admin, Options, ServerOptions, StorageKind};
 use seriatim_server::serve::listeners::{ListenArgs, not_started};
 use seriatim_server::serve::panics;
 use seriatim_server::serve::process::{handle_signals, print_started};
@@ -66,6 +66,9 @@ pub struct TableServerArgs {
     /// Keep all tables in memory, for development
     #[arg(long)]
     dev: bool,
+    /// Accept the wall clock even if it is more than 300 days ahead of the last time in the embedded database
+    #[arg(long)]
+    accept_clock: bool,
     /// Serve the stores in this TOML file, through the sequencer at --addr. Empty stores become a logged database
     #[arg(long, value_name = "FILE", conflicts_with_all = ["data", "dev"])]
     stores: Option<PathBuf>,
@@ -125,6 +128,9 @@ impl TableServerArgs {
         if self.dev {
             self.given.warn_ignored(&["data"], "with --dev nothing is written to disk");
         }
+        if self.directory().is_none() {
+            self.given.warn_ignored(&["accept-clock"], "with --dev or --stores there is no embedded log");
+        }
         if self.stores.is_none() {
             self.given.warn_ignored(&["timeout-secs", "accept-volatile"], "there is no --stores");
         }
@@ -149,6 +155,11 @@ impl TableServerArgs {
             self.given.warn_ignored(&["connections-max"], &why);
         }
         asked.min(possible)
+    }
+
+    /// The settings of an embedded database's sequencer.
+    fn embedded_options(&self) -> Options {
+        Options { accept_clock: self.accept_clock, ..Options::default() }
     }
 
     fn limits(&self) -> TableLimits {
@@ -178,7 +189,9 @@ fn serve(args: &TableServerArgs) -> Outcome {
 
     let (Database { db, is_logged, is_new }, place) = match (&stores, directory) {
         (Some(stores), _) => (Database::connect(stores, &args.sequencer)?, "external stores"),
-        (None, Some(directory)) => (Database::prepare(open_or_create(directory)?)?, "an embedded store"),
+        (None, Some(directory)) => {
+            (Database::prepare(open_or_create(directory, &args.embedded_options())?)?, "an embedded store")
+        }
         (None, None) => (Database::prepare(Db::in_memory()?)?, "memory"),
     };
     directory.into_iter().for_each(check_directory);

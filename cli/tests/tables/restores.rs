@@ -1,6 +1,7 @@
 //! Logged databases whose cluster goes back to an earlier point, or whose store is wiped.
 
 use seriatim_client::{Client, ClientOptions};
+use seriatim_core::feed::{FeedId, FeedRequest};
 use seriatim_kv::FeedPosition;
 use seriatim_wire::MemberRole;
 
@@ -123,4 +124,27 @@ fn wiped_store_gives_errors_and_no_empty_rows() {
         assert!(!refused.is_empty() && refused.iter().all(|(_, read)| read.as_ref().unwrap_err().mismatch().is_some()));
         assert!(right.into_iter().all(|(key, read)| read.unwrap() == before[usize::from(key)]));
     }
+}
+
+#[test]
+fn server_or_founder_on_a_copy_starts_a_new_timeline() {
+    let start_of_tail =
+        |served: &Served| served.run("feed ls -o json").ok()["feeds"][0]["start"].as_str().unwrap().to_owned();
+    let original = Served::start(&STEADY);
+    original
+        .connect()
+        .feed(&FeedRequest::Create { feed: FeedId(7), stores: vec![StoreName::new("bern").unwrap()] })
+        .unwrap();
+    let (before, directory) = (start_of_tail(&original), original.kill());
+    for flags in [&[][..], &["--cluster-init", "--peers", "127.0.0.1:0"]] {
+        let (copy, flags) = (tempfile::tempdir().unwrap(), [flags, &STEADY].concat());
+        let copied = Command::new("cp").arg("-aT").args([directory.path(), copy.path()]).status();
+        assert!(copied.unwrap().success());
+        let served = Served::start_in(copy, &flags);
+        let forked = start_of_tail(&served);
+        assert_ne!(forked, before);
+        crate::common::commit(&served.connect(), "key");
+        assert_eq!(start_of_tail(&Served::start_in(served.kill(), &flags)), forked);
+    }
+    assert_eq!(start_of_tail(&Served::start_in(directory, &STEADY)), before);
 }

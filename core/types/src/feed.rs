@@ -33,8 +33,8 @@ pub const TAIL_BYTES_MAX: u64 = TAILS_BYTES_MAX / 2;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct FeedId(pub u64);
 
-/// One history of a feed, within which a commit number has one meaning. The first has the number of its feed. A restore or a
-/// forced recovery reuses commit numbers, and so starts another, with a random number.
+/// One history of a feed, within which a commit number has one meaning. The first has the number of its feed. A restore, a
+/// forced recovery or a copy of the data directory reuses commit numbers, and so starts another, with a random number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub struct Timeline(pub u64);
 
@@ -397,10 +397,10 @@ pub enum FeedError {
         /// The start of the tail.
         start: FeedPosition,
     },
-    /// The position is beyond the last commit.
-    #[error("the position is ahead of the feed, which ends at {end}")]
+    /// The position is beyond the last commit, or beyond what a copy of the data directory had when it was first started.
+    #[error("the position is ahead of the feed, whose entries of that timeline end at {end}")]
     Ahead {
-        /// The last commit.
+        /// The last commit, or else the last entry of that copy, in the current timeline.
         end: FeedPosition,
     },
     /// The position is in a part of an earlier timeline that a restore or a forced recovery has undone.

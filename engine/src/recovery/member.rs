@@ -67,11 +67,15 @@ pub(crate) fn is_member(replayed: &Replayed, options: &Options) -> Result<bool, 
 
 /// Starts as a follower, after initialising the Raft state if the directory has none.
 pub(super) fn start_as_follower<S: Storage>(
-    opened: Opened<S>,
+    mut opened: Opened<S>,
     options: &Options,
     clock: &impl Clock,
 ) -> Result<Ready<S>, StartError> {
     memory_check::check_tables(&options.limits)?;
+    if opened.must_fork && options.cluster.as_ref().is_some_and(|cluster| cluster.birth == ClusterStart::Founder) {
+        // The cluster inherits the state after this mark.
+        opened.write_mark(options, clock)?;
+    }
     let Opened { mut log, replayed, store, shadow_replay, .. } = opened;
     let Replayed { mut published, conflicts, report, raft_state } = replayed;
     let cluster = options.cluster.as_ref().ok_or(StartError::IsMember)?;

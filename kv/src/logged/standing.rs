@@ -77,7 +77,12 @@ impl Logged {
         if stored.timeline != before.timeline {
             let after = Some(FeedPosition { timeline, csn: stored.position.csn });
             let csn = match io::follow(io, Follow { after, bytes_max: 1, ..self.follow_request() }).await {
-                Ok(_) | Err(Error::Feed(FeedError::BeforeTail { .. } | FeedError::Ahead { .. })) => stored.position.csn,
+                Ok(_) | Err(Error::Feed(FeedError::BeforeTail { .. })) => stored.position.csn,
+                // The sequencer runs on an older copy of its directory, whose own commits may have these numbers by now.
+                Err(Error::Feed(FeedError::Ahead { end })) => {
+                    let (position, last) = (stored.position.csn, end.csn);
+                    return Err(Mismatch::PartitionAhead { store, partition, position, last }.into());
+                }
                 Err(Error::Feed(FeedError::Forked { settled, .. })) if self.hooks().bound(&stored) > settled => {
                     let mismatch = Mismatch::CleanedBeyondRestore { store, collected: stored.bound, restored: settled };
                     return Err(mismatch.into());

@@ -79,7 +79,6 @@ probes! { OF_A_SERVER {
     SerializableRefused: "a serializable transaction had a read conflict",
     ClockSlewed: "the wall clock stepped and was slewed",
     ClockBehind: "a start with a clock behind the log",
-    ClockAheadRefused: "a start was refused for a clock far ahead",
     SlowReader: "a client did not read and the server had to wait",
     PartialRead: "a request arrived in pieces",
     GarbageCollected: "garbage was collected",

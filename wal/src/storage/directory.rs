@@ -1,6 +1,7 @@
 //! Directory operations: locking, listing, reading, and atomic file creation.
 #![allow(unsafe_code)] // a mapping is only as constant as its file
 
+use std::fmt::Display;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::ops::Range;
@@ -101,7 +102,9 @@ impl Directory {
             let name = entry?.file_name();
             let is_ours = |name: &str| {
                 let made = name.strip_suffix(TEMPORARY_SUFFIX);
-                made.is_some_and(|made| made == super::probe::NAME || FileName::parse(made).is_some())
+                made.is_some_and(|made| {
+                    [super::probe::NAME, super::origin::NAME].contains(&made) || FileName::parse(made).is_some()
+                })
             };
             if name.to_str().is_some_and(is_ours) {
                 std::fs::remove_file(self.path.join(name))?;
@@ -123,6 +126,7 @@ impl Directory {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     Err(error) => return Err(error),
                 },
+                None if name == super::origin::NAME => {}
                 None => listing.others.push(name.to_string_lossy().into_owned()),
             }
         }
@@ -247,7 +251,7 @@ pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
 /// failure, tries to remove the temporary file.
 pub(crate) fn make_file(
     directory: &Path,
-    name: FileName,
+    name: impl Display,
     fill: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<File> {
     let temporary = directory.join(format!("{name}{TEMPORARY_SUFFIX}"));

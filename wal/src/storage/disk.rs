@@ -318,6 +318,14 @@ impl Storage for DiskStorage {
         matches!(self.kind, Kind::Lasting(_))
     }
 
+    fn is_copy(&self) -> io::Result<bool> {
+        super::origin::is_copy(self.directory.path())
+    }
+
+    fn mark_as_original(&self) -> io::Result<()> {
+        super::origin::mark_as_original(self.directory.path())
+    }
+
     fn initial_segment_bytes(&self) -> Option<u64> {
         self.is_growing.then_some(INITIAL_SEGMENT_BYTES)
     }

@@ -121,6 +121,14 @@ impl<S: Storage> Storage for Stallable<S> {
         self.inner.retry_write()
     }
 
+    fn is_copy(&self) -> io::Result<bool> {
+        self.inner.is_copy()
+    }
+
+    fn mark_as_original(&self) -> io::Result<()> {
+        self.inner.mark_as_original()
+    }
+
     fn lacks_reserve(&self) -> bool {
         self.inner.lacks_reserve()
     }

@@ -1,6 +1,7 @@
 //! What only logged databases do, through `Db`. The cases that both kinds share run as `logged::` and `also_logged::`.
 
 mod collections;
+mod copies;
 mod failures;
 mod feed;
 mod forks;

@@ -201,7 +201,6 @@ impl World {
         let values = [("node", index as u64), ("id", node.id), ("commits", report.commits), ("open", report.open)];
         self.note("started", &values);
         self.disturbances.stepped_us = self.now();
-        self.knobs.options.accept_clock = false;
         self.local_log.forget_damage();
         self.wake_server(index, (0, 10));
         Ok(())

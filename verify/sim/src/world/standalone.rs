@@ -140,10 +140,6 @@ impl World {
             {
                 self.repair();
             }
-            StartError::ClockAhead { .. } => {
-                self.probes.hit(Probe::ClockAheadRefused);
-                self.knobs.options.accept_clock = true;
-            }
             StartError::FirstGroup { .. } => {
                 self.probes.hit(Probe::FirstGroupRefused);
             }
