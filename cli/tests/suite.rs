@@ -22,6 +22,7 @@ mod outcomes;
 mod pictures;
 mod process;
 mod records;
+mod remedies;
 mod tables;
 mod tephra;
 mod tidy;

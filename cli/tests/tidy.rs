@@ -83,7 +83,7 @@ fn split_at_part<'a>(path: &'a str, part: &str) -> Option<(&'a str, &'a str)> {
 }
 
 /// Every Rust file of every crate, by its path from the root.
-fn sources() -> Vec<(String, String)> {
+pub fn sources() -> Vec<(String, String)> {
     let mut folders: Vec<PathBuf> = CRATES
         .iter()
         .flat_map(|(krate, _)| ["src", "tests", "benches"].map(|part| root().join(krate).join(part)))

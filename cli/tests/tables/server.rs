@@ -5,7 +5,7 @@ use std::path::Path;
 use std::{fs, thread};
 
 use serde_json::json;
-use seriatim_kit::{Port, Signal, TIMEOUT, wait_until};
+use seriatim_kit::{Port, Redis, Signal, TIMEOUT, installed, wait_until};
 use seriatim_kv::Db;
 use seriatim_net::{Embedded, Options};
 
@@ -202,4 +202,17 @@ fn direct_database_is_served_as_it_is() {
     assert!(!site.db(BANK, &sequencer).is_logged().unwrap());
     let other = Served::start(&STEADY);
     site.run(&format!("serve --listen 127.0.0.1:0 --stores bank.toml --addr {}", other.address)).fails(3, "sequencer");
+}
+
+#[test]
+fn volatile_store_is_served_with_the_flag_of_its_refusal() {
+    let Some(program) = installed(Redis::PROGRAM, Redis::PROGRAM) else { return };
+    let (home, sequencer) = (tempfile::tempdir().unwrap(), Served::start(&STEADY));
+    let settings = "--appendonly yes --appendfsync no --maxmemory-policy allkeys-lru --rename-command CONFIG hidden";
+    let redis = Redis::start(std::process::Command::new(program), home.path(), settings).unwrap();
+    fs::write(home.path().join("s.toml"), format!("a = {:?}", redis.address())).unwrap();
+    let flags = format!("--stores s.toml --addr {}", sequencer.address);
+    let refused = Ended::after(command(&format!("tables serve --listen 127.0.0.1:0 {flags}")).current_dir(&home));
+    assert!(!refused.fails(1, "--accept-volatile").contains("tables init"));
+    serve(&home, &format!("{flags} --accept-volatile")).run("tables put t k v").prints(0, "committed");
 }

@@ -329,7 +329,8 @@ impl Session {
         let why = if state.try_get(0)? {
             "the server is a standby, whose rows may be stale: use the address of the primary"
         } else if state.try_get(2)? {
-            "the server's fsync is off, so it may lose acknowledged writes: set it to on, or choose a lower durability"
+            "the server's fsync is off, so it may lose acknowledged writes: set it to on, or accept that with --accept-volatile \
+             (in a program, Durability::Process)"
         } else if !*self.read_only.get_or_insert(is_read_only) && is_read_only {
             // A switchover may fence the old primary that way.
             "the server has become read-only"
@@ -362,7 +363,8 @@ impl Session {
         self.has_full_page_writes = found.try_get(2)?;
         if is_logged == Some(false) && self.durability == Durability::Sync {
             return Err(Failure::unavailable(
-                "the table seriatim_versions is UNLOGGED, so a crash empties it: set it to LOGGED, or choose a lower durability",
+                "the table seriatim_versions is UNLOGGED, so a crash empties it: set it to LOGGED, or accept that with \
+                 --accept-volatile (in a program, Durability::Process)",
             ));
         }
         Ok(found.try_get(1)?)

@@ -158,7 +158,10 @@ impl Session {
             if session.has_waitaof()? && !settings::has_config(&mut session.transport)? {
                 session.settings = settings::queries_without_config();
             }
-            session.logged_only = Some(failure.source.to_string());
+            session.logged_only = Some(format!(
+                "{}. This server suits a logged database: create one with `seriatim tables init`",
+                failure.source
+            ));
             session.ping()?;
         }
         Ok(session)

@@ -73,14 +73,18 @@ pub(super) fn verify(replies: &[Value], demands: Demands) -> Result<bool, Failur
             None if has_waitaof => format!("the server's {setting} cannot be read: allow INFO or CONFIG GET"),
             None => format!("the server's {setting} cannot be read: allow CONFIG GET"),
         };
-        let logged = match !has_waitaof && (found.is_none() || suits_logged(true)) {
-            true => {
-                ". From Redis 7.2 on, a logged database accepts it, if WAITAOF is allowed: create one with `seriatim tables init`, \
-                     or run `seriatim tables convert` before you change the setting"
+        let logged = match demands {
+            _ if has_waitaof || (found.is_some() && !suits_logged(true)) => "",
+            Demands::Direct if found.is_some() => {
+                ". From Redis 7.2 on, a logged database accepts it, if WAITAOF is allowed: run `seriatim tables convert` before you \
+                 change the setting"
             }
-            false => "",
+            _ => {
+                ". From Redis 7.2 on, a logged database accepts it, if the server has an append-only file and allows WAITAOF"
+            }
         };
-        return Err(Failure::unavailable(format!("{why}, or choose a lower durability{logged}")));
+        let accept = "accept the risk with --accept-volatile (in a program, Durability::Process)";
+        return Err(Failure::unavailable(format!("{why}, or {accept}{logged}")));
     }
     Ok(value("appendfsync") == Some("always"))
 }
