@@ -171,7 +171,7 @@ impl<S: Storage> Opened<S> {
         self.write_group(&events, now, options)?;
         // A full disk must not prevent the start. With the earlier mark, a copy only forks once more.
         if let Err(error) = self.log.storage().mark_as_original() {
-            warn!("cannot write the file `origin` in {}: {error}", self.log.storage().directory());
+            warn!("cannot mark {} as the original directory: {error}", self.log.storage().directory());
         }
         let now = times.look(clock);
         if mark.is_short(now) {
