@@ -207,7 +207,7 @@ impl LoggedRestore {
     /// # Errors
     /// As for [`LoggedRestore::load`], or if the sequencer fails.
     pub fn finish(self) -> Result<(), Error> {
-        ready(self.0.finish(&self.1))
+        ready(self.0.finish(&self.1)).map_err(|error| self.1.explain(error))
     }
 }
 

@@ -212,7 +212,19 @@ pub fn plan(db: &Db, options: &Options, progress: Progress<'_>) -> Result<Plan, 
 /// # Errors
 /// Whatever the error, call it again, or [`cancel`].
 pub fn convert(db: &Db, options: &Options, progress: Progress<'_>) -> Result<Converted, ConvertError> {
-    let conversion @ Conversion { shards, io, .. } = &Conversion::of(db);
+    let conversion = Conversion::of(db);
+    take_steps(&conversion, options, progress).map_err(|error| match error {
+        ConvertError::Database(error) => conversion.io.explain(error).into(),
+        error => error,
+    })
+}
+
+fn take_steps(
+    conversion: &Conversion<'_>,
+    options: &Options,
+    progress: Progress<'_>,
+) -> Result<Converted, ConvertError> {
+    let Conversion { db, shards, io } = conversion;
     let (mut parts, mut total, mut rows) = (conversion.parts()?, None, 0);
     let from = parts.stage();
     if from == Stage::Direct {
@@ -264,7 +276,7 @@ pub fn cancel(db: &Db) -> Result<bool, ConvertError> {
         return Err(ConvertError::Sealed);
     }
     for (store, shard) in shards.all().iter().enumerate() {
-        let claimed = ready(parts.claim_store(io, store)).map_err(|error| interrupted(error.into()))?;
+        let claimed = ready(parts.claim_store(io, store)).map_err(|error| interrupted(io.explain(error).into()))?;
         let Some((partitions, header)) = claimed else { continue };
         shard.convertible()?.put_back(&partitions, header).map_err(|error| shard.named(error))?;
         if shard.manifest()?.is_some() {

@@ -280,6 +280,16 @@ impl Db {
         self.snapshot().and_then(|_| driver.catch_up())
     }
 
+    /// Logs a warning for each store that may lose more than its confirmations show. Not a stable API.
+    #[doc(hidden)]
+    pub fn warn_of_risks(&self) {
+        for store in self.shards().all() {
+            if let Some(risk) = store.unguarded().partitions().and_then(|partitions| partitions.risk()) {
+                tracing::warn!("store {} may lose writes: {risk}", seriatim_core::text::quote(store.name.as_str()));
+            }
+        }
+    }
+
     /// One of the collections that a logged database makes in the background, for benchmarks. Not a stable API.
     #[doc(hidden)]
     pub fn collect_due(&self) -> Result<Cleaned, Error> {

@@ -85,7 +85,8 @@ impl Driver {
     /// Creates the database, or completes its creation.
     pub fn create(shards: &Shards, sequencer: &Arc<dyn Coordinator>, partitions: usize) -> Result<(), Error> {
         let proposal = Manifest::of(shards.new_identity(), partitions)?;
-        ready(logged::create(&Blocking::of(shards, sequencer), &proposal)).map(drop)
+        let io = Blocking::of(shards, sequencer);
+        ready(logged::create(&io, &proposal)).map(drop).map_err(|error| io.explain(error))
     }
 
     /// `None` if no store is logged.
@@ -203,7 +204,7 @@ impl Driver {
         let Process { core, io, .. } = self.process();
         match ready(core.apply(io)).inspect_err(|error| io.failures.note(error)) {
             unanswered @ Err(Error::Transport(_)) => unanswered,
-            applied => applied.and(ready(core.release(io))),
+            applied => applied.and(ready(core.release(io)).map_err(|error| io.explain(error))),
         }
     }
 

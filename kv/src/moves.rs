@@ -67,7 +67,7 @@ impl Db {
         for bookmark in others.into_iter().chain(is_added.then_some(own)).filter_map(bookmark) {
             io.sequencer.register_store(&bookmark)?;
         }
-        let moved = ready(checked.run(&io, progress))?;
+        let moved = ready(checked.run(&io, progress)).map_err(|error| io.explain(error))?;
         if let Some((registry, bookmark)) = io.sequencer.registry_access().zip(bookmark(own))
             && moved.is_done
             && !is_added

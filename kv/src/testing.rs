@@ -187,6 +187,25 @@ impl<S: Store, I: Interceptor> Partitions for Intercepted<S, I> {
         self.intercept_partitions(PartitionCall::Confirm(partitions), forward)
     }
 
+    fn confirm_routinely(
+        &self,
+        partitions: &[Partition],
+        replicas: u32,
+        wait: Wait<'_>,
+        is_closing: &dyn Fn() -> bool,
+    ) -> Result<Confirmation, StoreError> {
+        let forward = || partitions_of(&self.store)?.confirm_routinely(partitions, replicas, wait, is_closing);
+        self.intercept_partitions(PartitionCall::Confirm(partitions), forward)
+    }
+
+    fn why_unconfirmed(&self) -> Option<String> {
+        self.store.partitions()?.why_unconfirmed()
+    }
+
+    fn risk(&self) -> Option<String> {
+        self.store.partitions()?.risk()
+    }
+
     fn syncs_slowly(&self) -> bool {
         self.store.partitions().is_some_and(Partitions::syncs_slowly)
     }

@@ -41,6 +41,7 @@ fn init(args: &InitArgs) -> Outcome {
     };
     let changed = db.feed_report().is_err();
     let identity = args.partitions.map_or_else(|| db.init_logged(), |count| db.init_logged_with(count))?;
+    db.warn_of_risks();
     let report = Report {
         changed,
         feed: identity.feed.map(|feed| feed.to_string()),

@@ -113,7 +113,10 @@ impl DynStore for Direct {
         let Some(partition) = self.partition else { return Ok(()) };
         let wait = crate::logged::Settings::default().confirm_wait;
         let found = self.store.call_logged(|store| store.confirm(&[partition], 0, &|| wait))?;
-        let absent = || Unconfirmable("a replica has not confirmed it".into()).into();
+        let absent = || {
+            let why = self.store.unguarded().partitions().and_then(|store| store.why_unconfirmed());
+            Unconfirmable(why.unwrap_or_else(|| "a replica has not confirmed it: repeat the conversion".into())).into()
+        };
         (found.confirmed >= found.replicas)
             .then_some(())
             .ok_or_else(|| StoreError::Doubtful { action: "sync", source: absent() })

@@ -17,8 +17,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct Failures {
     /// Whether one was a mismatch, since the last check. Relaxed: it only asks for a check, and each further round sets it again.
     has_mismatch: AtomicBool,
-    /// The warnings within the interval, each with its store.
-    warned: Mutex<Vec<(Option<StoreName>, Instant)>>,
+    warned: Warnings,
+    warned_of_replicas: Warnings,
     /// The message of the first one in a store's I/O.
     pub first_of_store: OnceLock<String>,
 }
@@ -43,14 +43,32 @@ impl Failures {
 
     /// Logs a warning, unless there is a recent one about this store. Without a store any counts, since it may be of the same error.
     pub fn warn(&self, store: Option<&StoreName>, error: &Error) {
-        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
-        warned.retain(|(_, at)| at.elapsed() < WARNING_INTERVAL);
-        if warned.iter().any(|(about, _)| store.is_none() || about.as_ref() == store) {
-            return;
+        if self.warned.is_due(store) {
+            let stores =
+                store.map_or_else(|| "the stores".to_owned(), |name| format!("store {}", quote(name.as_str())));
+            tracing::warn!("cannot bring {stores} up to date: {}", escape(&error.to_string()));
         }
-        warned.push((store.cloned(), Instant::now()));
-        drop(warned);
-        let stores = store.map_or_else(|| "the stores".to_owned(), |name| format!("store {}", quote(name.as_str())));
-        tracing::warn!("cannot bring {stores} up to date: {}", escape(&error.to_string()));
+    }
+
+    /// Logs why a replica has not confirmed, unless there is a recent warning about the replicas of this store.
+    pub fn warn_of_replica(&self, store: &StoreName, why: &str) {
+        if self.warned_of_replicas.is_due(Some(store)) {
+            tracing::warn!("a replica of store {} does not confirm: {}", quote(store.as_str()), escape(why));
+        }
+    }
+}
+
+/// The warnings of one kind within the interval, each with its store.
+#[derive(Default)]
+struct Warnings(Mutex<Vec<(Option<StoreName>, Instant)>>);
+
+impl Warnings {
+    /// Whether the caller is to log one now.
+    fn is_due(&self, store: Option<&StoreName>) -> bool {
+        let mut warned = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        warned.retain(|(_, at)| at.elapsed() < WARNING_INTERVAL);
+        let is_due = !warned.iter().any(|(about, _)| store.is_none() || about.as_ref() == store);
+        warned.extend(is_due.then(|| (store.cloned(), Instant::now())));
+        is_due
     }
 }

@@ -24,7 +24,7 @@ use crate::identity::records;
 use crate::logged::Io;
 use crate::shards::{Connector, Shards};
 use crate::store::StoreError;
-use crate::store::partitions::{Answer, Confirmation, Header, Partition, Read, Step};
+use crate::store::partitions::{Answer, CONFIRM, Confirmation, Header, Partition, Read, Step, Unconfirmable};
 
 /// A reader that has waited so long for its turn lets the next ones go on beside it. Otherwise, while the sequencer is silent, each
 /// would wait for the timeouts of all before it.
@@ -50,6 +50,8 @@ pub(crate) struct Blocking {
     origin: Instant,
     /// Set when the database closes. Only the I/O of background threads sees that.
     is_stopping: Arc<AtomicBool>,
+    /// Whether it belongs to a background thread, whose confirmations are routine.
+    is_background: bool,
     /// The end of all waits for replicas.
     waits_until: Option<Instant>,
     pub(super) failures: Arc<Failures>,
@@ -69,6 +71,7 @@ impl Blocking {
             own_commits: Arc::default(),
             origin: Instant::now(),
             is_stopping,
+            is_background: false,
             waits_until,
             failures,
         }
@@ -118,7 +121,7 @@ impl Blocking {
     pub fn in_background(&self, is_stopping: &Arc<AtomicBool>) -> Blocking {
         let limited = self.sequencer.registry_access().and_then(|registry| registry.0.limited_to(BRIEFLY));
         let sequencer = limited.map_or_else(|| Arc::clone(&self.sequencer), Arc::from);
-        Blocking { sequencer, is_stopping: Arc::clone(is_stopping), ..self.clone() }
+        Blocking { sequencer, is_stopping: Arc::clone(is_stopping), is_background: true, ..self.clone() }
     }
 
     pub fn is_stopping(&self) -> bool {
@@ -159,8 +162,26 @@ impl Blocking {
     pub fn report(&self, store: Option<usize>, error: &Error) {
         self.failures.note(error);
         if !self.is_stopping() {
-            self.failures.warn(store.map(|store| self.name(store)), error);
+            self.failures.warn(store.map(|store| self.name(store)), self.explained(error).as_ref().unwrap_or(error));
         }
+    }
+
+    /// In place of a refusal for absent replicas, the store's own account, if it has one. The sequencer knows only their number, and
+    /// lowering that does not help while the primary still knows of the replica.
+    fn explained(&self, error: &Error) -> Option<Error> {
+        let Error::Feed(FeedError::ReplicasAbsent { holder, .. }) = error else { return None };
+        let named = self.stores.iter().find(|store| store.name == *holder).or_else(|| self.unlisted.connected(holder));
+        // A founder may be listed under another name than its holder's.
+        let candidates = named.map_or(&self.stores[..], std::slice::from_ref);
+        candidates.iter().find_map(|store| {
+            let why = store.unguarded().partitions()?.why_unconfirmed()?;
+            Some(store.named(StoreError::Refused { action: CONFIRM, source: Unconfirmable(why).into() }).into())
+        })
+    }
+
+    /// The error, or a better one if it is about replicas.
+    pub fn explain(&self, error: Error) -> Error {
+        self.explained(&error).unwrap_or(error)
     }
 }
 
@@ -259,12 +280,26 @@ impl Io for Blocking {
         replicas: u32,
         wait: Duration,
     ) -> Result<Confirmation, StoreError> {
-        let wait = self.waits_until.map_or(wait, |end| wait.min(end.saturating_duration_since(Instant::now())));
-        let wait = || if self.is_stopping() { wait.min(CLOSING_WAIT_MAX) } else { wait };
-        self.store(store)?.call_logged(|store| match self.is_stopping() && store.syncs_slowly() {
-            // Each short process would take a second longer to end. The next one that runs for longer releases instead.
-            true => Err(StoreError::Refused { action: "sync", source: "the database is closing".into() }),
-            false => store.confirm(partitions, replicas, &wait),
+        let time = self.waits_until.map_or(wait, |end| wait.min(end.saturating_duration_since(Instant::now())));
+        let wait = || if self.is_stopping() { time.min(CLOSING_WAIT_MAX) } else { time };
+        let name = self.name(store);
+        self.store(store)?.call_logged(|store| {
+            let confirmation = if self.is_stopping() && store.syncs_slowly() {
+                // Each short process would take a second longer to end. The next one that runs for longer releases instead.
+                return Err(StoreError::Refused { action: "sync", source: "the database is closing".into() });
+            } else if self.is_background {
+                store.confirm_routinely(partitions, replicas, &wait, &|| self.is_stopping())?
+            } else {
+                store.confirm(partitions, replicas, &wait)?
+            };
+            // The sequencer may accept the release all the same. A replica that had no time to answer is not at fault.
+            if confirmation.confirmed < confirmation.replicas
+                && wait() > CLOSING_WAIT_MAX
+                && let Some(why) = store.why_unconfirmed()
+            {
+                self.failures.warn_of_replica(name, &why);
+            }
+            Ok(confirmation)
         })
     }
 

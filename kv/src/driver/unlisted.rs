@@ -42,6 +42,12 @@ impl Unlisted {
         all.position(|entry| entry.name == *name).expect("the list ends with it")
     }
 
+    /// The store of this name, if it is connected.
+    pub fn connected(&self, name: &StoreName) -> Option<&Arc<Guarded>> {
+        let mut all = std::iter::successors(self.0.get(), |entry| entry.next.0.get());
+        all.find(|entry| entry.name == *name)?.store.get()
+    }
+
     pub fn get(&self, place: usize) -> &Entry {
         std::iter::successors(self.0.get(), |entry| entry.next.0.get()).nth(place).expect("a place from `place_of`")
     }

@@ -336,13 +336,21 @@ impl<I: Io> Mover<'_, I> {
         }
     }
 
-    /// Confirms a header. A release of nothing has the sequencer record the replicas, and refuse too few.
+    /// Confirms a header on all replicas. A release of nothing has the sequencer record them. It may accept too few, since its history
+    /// repairs what they lack of the feed. But no history has the rows of a copy.
     async fn confirm(&self, info: &FeedInfo, store: usize, partition: Partition) -> Result<Confirmation, Halt> {
         let (db, holder) = (self.db, self.db.name_of(store));
         let confirmation = db.confirm(self.io, store, &[partition], db.holder(info, &holder)?.0).await?;
         let (Confirmation { replicas, confirmed, .. }, feed) = (confirmation.clone(), info.feed);
         let (to, map) = (FeedPosition { timeline: info.timeline, csn: CommitNumber(0) }, info.map.id);
-        self.io.feed(FeedRequest::Release(Release { feed, holder, to, replicas, confirmed, map })).await?;
+        self.io
+            .feed(FeedRequest::Release(Release { feed, holder: holder.clone(), to, replicas, confirmed, map }))
+            .await?;
+        // The recorded number may have risen since `info`, which can be from before the copy.
+        let replicas = replicas.max(db.holder(&db.learn_map(self.io).await?.0, &holder)?.0);
+        if confirmed < replicas {
+            return Err(Error::from(FeedError::ReplicasAbsent { holder, confirmed, replicas }).into());
+        }
         Ok(confirmation)
     }
 

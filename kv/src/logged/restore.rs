@@ -1,8 +1,12 @@
 //! Fills the partitions of a new database from a backup, before it is registered.
 //!
-//! The rows keep their versions, and come before the first entry. Meanwhile a partition counts its steps in `position.writes`, so a
-//! failover that loses one makes the next fail. No client opens an unregistered database, and [`create`] registers it only when
-//! every header is durably back at the start. So a restore that is cut off leaves stores that are refused, and starts over.
+//! The rows keep their versions, and come before the first entry. Meanwhile a partition is a draft that counts its steps in
+//! `position.writes`, so a failover that loses one makes the next fail. No client opens an unregistered database, and [`create`]
+//! registers it only when every partition durably has its first header. So a restore that is cut off leaves stores that are refused,
+//! and starts over.
+//!
+//! That header is the last change of a partition. A replica that has left during the restore has a draft, and is refused if it is
+//! ever promoted: no feed has the rows that it lacks.
 //!
 //! The feed may exist already, empty and forked so that it tells consumers of the restore. The partitions then start on its
 //! current timeline, because they have nothing to undo.
@@ -10,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use seriatim_core::WritePointer;
-use seriatim_core::feed::FeedError;
+use seriatim_core::feed::{FeedError, Timeline};
 
 use super::Settings;
 use super::entry::{Kind, Write};
@@ -52,17 +56,17 @@ pub(super) async fn confirm_store(io: &impl Io, manifest: &Manifest, store: usiz
 impl Restore {
     /// Makes empty stores the parts of this database, and removes the rows of an earlier attempt.
     pub async fn start(io: &impl Io, manifest: Manifest) -> Result<Restore, Error> {
+        let draft = Header::draft(Timeline(io.random()));
         for store in 0..manifest.stores().len() {
-            create_store(io, &manifest, manifest.stores(), store).await?;
+            create_store(io, &manifest, manifest.stores(), store, draft).await?;
         }
-        let mut restore = Restore::over(manifest.clone(), manifest.first_header());
+        let mut restore = Restore::over(manifest.clone(), draft);
         for partition in 0..restore.steps.len() as Partition {
             let store = manifest.first_store_of(partition);
             let Some(header) = io.read(store, &[Read { partition, query: Query::Header }]).await?[0].header else {
                 continue;
             };
-            restore.steps[usize::from(partition)] = header.position.writes;
-            // An attempt that got to its end has left the timeline of its own feed.
+            // An earlier attempt has left its own draft or, if it got to its end, a first header.
             let own = restore.header(partition);
             if header != own {
                 restore.check(partition, io.replace_header(store, partition, header, own).await?, own)?;
@@ -143,7 +147,7 @@ impl Restore {
 
     /// Makes the rows durable, and completes the database.
     pub async fn finish(self, io: &impl Io) -> Result<(), Error> {
-        // A replica that has none of the steps has the first header too, so it must not take over once the headers are reset.
+        // No partition becomes whole before all are durable.
         self.confirm(io, |partition| self.header(partition)).await?;
         let mut first = self.manifest.first_header();
         first.timeline = feed_info(io, self.manifest.feed()).await?.map_or(first.timeline, |info| info.timeline);

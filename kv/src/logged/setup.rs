@@ -142,9 +142,9 @@ pub(super) async fn create_store(
     manifest: &Manifest,
     listed: &[StoreName],
     store: usize,
+    header: Header,
 ) -> Result<(), Error> {
-    let bytes =
-        io.create(store, &manifest.encode(store), &manifest.partitions_in(store), manifest.first_header()).await?;
+    let bytes = io.create(store, &manifest.encode(store), &manifest.partitions_in(store), header).await?;
     check_store(manifest, listed, store, Some(&Manifest::decode(&listed[store], &bytes)?))
 }
 
@@ -182,7 +182,7 @@ pub async fn create(io: &impl Io, proposal: &Manifest) -> Result<Manifest, Error
     for (store, holder) in manifest.stores().iter().enumerate() {
         let partitions = manifest.partitions_in(store);
         if all[store].is_none() {
-            create_store(io, &manifest, listed, store).await?;
+            create_store(io, &manifest, listed, store, manifest.first_header()).await?;
         }
         let Confirmation { headers, replicas, confirmed } =
             io.confirm(store, &partitions, 0, Settings::default().confirm_wait).await?;

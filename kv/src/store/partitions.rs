@@ -33,8 +33,7 @@ pub(super) const READ: &str = "read a partition";
 pub(super) const ADD: &str = "add a partition";
 #[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
 pub(super) const REPLACE: &str = "replace a header";
-#[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
-pub(super) const CONFIRM: &str = "confirm its positions";
+pub(crate) const CONFIRM: &str = "confirm its positions";
 
 /// The number of a partition.
 pub type Partition = u16;
@@ -243,9 +242,37 @@ pub trait Partitions: Send + Sync {
     /// Reads headers within a real write, and waits on the same connection until that write is durable on the primary, and for
     /// at most `wait` until it is durable on all its replicas, which are at least `replicas`.
     ///
+    /// No replica makes it fail. If one is absent, lags, or cannot be seen or proved, fewer have confirmed than the store has, or than
+    /// `replicas`. A store that [syncs slowly](Partitions::syncs_slowly) takes a second, whatever `wait` is.
+    ///
     /// # Errors
-    /// If the store cannot answer, or cannot tell whether the write is durable.
+    /// If the store cannot answer, or cannot tell whether the write is durable on the primary.
     fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError>;
+
+    /// As [`Partitions::confirm`], for a caller that repeats it every second or so. A store that syncs slowly may return the headers
+    /// that the previous call has read, which saves the wait for its clock.
+    ///
+    /// # Errors
+    /// Also if `is_closing` becomes true during such a wait.
+    fn confirm_routinely(
+        &self,
+        partitions: &[Partition],
+        replicas: u32,
+        wait: Wait<'_>,
+        _is_closing: &dyn Fn() -> bool,
+    ) -> Result<Confirmation, StoreError> {
+        self.confirm(partitions, replicas, wait)
+    }
+
+    /// Why the last confirmation lacked a replica, and the remedy. `None` if it lacked none that the primary knows of.
+    fn why_unconfirmed(&self) -> Option<String> {
+        None
+    }
+
+    /// What the store may lose, beyond what its confirmations show. `None` also if it does not answer.
+    fn risk(&self) -> Option<String> {
+        None
+    }
 
     /// Whether a call takes a round trip, so that callers gain by sharing one.
     fn is_remote(&self) -> bool {
@@ -285,7 +312,7 @@ impl StoreIsDirect {
     }
 }
 
-/// The cause of a failed [`Partitions::confirm`] that only an operator can remove. The text says how.
+/// The cause of a missing confirmation that an operator can remove. The text says how.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Unconfirmable(pub String);
@@ -307,17 +334,17 @@ pub(super) fn without_prefix(mut page: Page, len: usize) -> Page {
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(super) fn confirm_creation(store: &impl Partitions, partitions: &[Partition]) -> Result<(), StoreError> {
     let Confirmation { replicas, confirmed, .. } = store.confirm(partitions, 0, &|| super::socket::TIMEOUT)?;
-    require_replicas(replicas, confirmed)
+    require_replicas(replicas::Counts { replicas, confirmed, why: store.why_unconfirmed() })
 }
 
 /// Fails a creation that some replicas have not confirmed.
 #[cfg(any(feature = "redis", feature = "postgres"))]
-pub(super) fn require_replicas(replicas: u32, confirmed: u32) -> Result<(), StoreError> {
-    if confirmed < replicas {
-        let why = format!(
-            "only {confirmed} of its {replicas} replicas confirmed it: check that they follow and sync, and repeat"
-        );
-        return Err(StoreError::Doubtful { action: CREATE, source: why.into() });
+pub(super) fn require_replicas(counts: replicas::Counts) -> Result<(), StoreError> {
+    if counts.has_all(0) {
+        return Ok(());
     }
-    Ok(())
+    let replicas::Counts { replicas, confirmed, why } = counts;
+    let why = why.unwrap_or_else(|| "check that they follow and sync".into());
+    let why = format!("only {confirmed} of its {replicas} replicas confirmed it: {why}; then repeat");
+    Err(StoreError::Doubtful { action: CREATE, source: why.into() })
 }

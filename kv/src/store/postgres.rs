@@ -101,6 +101,7 @@ pub struct PostgresStore {
     logged_scan: String,
     /// The table was missing at the connection, and nothing was written since. Relaxed: creating it again does no harm.
     lacks_table: AtomicBool,
+    why_unconfirmed: ArcSwapOption<String>,
 }
 
 impl PostgresStore {
@@ -132,6 +133,7 @@ impl PostgresStore {
             location,
             required: ArcSwapOption::empty(),
             logged_scan: partitions::scan_statement(),
+            why_unconfirmed: ArcSwapOption::empty(),
         })
     }
 

@@ -17,7 +17,9 @@ mod partitions;
 #[doc(hidden)]
 pub mod plain;
 mod read;
+mod replication;
 mod reply;
+mod rounds;
 mod scan;
 mod sentinel;
 mod servers;
@@ -37,11 +39,12 @@ use seriatim_core::WritePointer;
 use self::address::Address;
 pub(super) use self::address::is_scheme;
 use self::keys::Keys;
+use self::rounds::Round;
 use self::servers::Servers;
 #[doc(hidden)]
 pub use self::source::{Content, Field, PlainKey, plain_keys};
 use super::connections::{Request, put_in_chunks, remove_in_chunks};
-use super::partitions::{Partitions, StoreIsLogged};
+use super::partitions::{Partition, Partitions, StoreIsLogged};
 use super::{
     Durability, Location, Page, PageLimits, RequiredVersionMissing, RowVersion, Store, StoreError, Version, Versions,
     Write, scan_row,
@@ -73,6 +76,9 @@ pub struct RedisStore {
     required: ArcSwapOption<Cmd>,
     /// Set once the server has denied a script to a scan. Relaxed: it guards no other memory.
     denies_scripts: AtomicBool,
+    /// The write of the last routine confirmation, which the next one proves, and its partitions.
+    unproved: ArcSwapOption<(Vec<Partition>, Arc<Round>)>,
+    why_unconfirmed: ArcSwapOption<String>,
 }
 
 impl RedisStore {
@@ -96,7 +102,14 @@ impl RedisStore {
         let names = service.iter().map(|service| &*service.name).chain([servers.terms.keys.own_prefix()]);
         let names: String = names.filter(|name| !name.is_empty()).flat_map(|name| ["/", name]).collect();
         let location = Location::of(&format!("{}/{database}{names}", hosts[0]));
-        Ok(RedisStore { servers, location, required: ArcSwapOption::empty(), denies_scripts: AtomicBool::new(false) })
+        Ok(RedisStore {
+            servers,
+            location,
+            required: ArcSwapOption::empty(),
+            denies_scripts: AtomicBool::new(false),
+            unproved: ArcSwapOption::empty(),
+            why_unconfirmed: ArcSwapOption::empty(),
+        })
     }
 
     fn keys(&self) -> &Keys {

@@ -28,7 +28,11 @@ impl Database {
                 created => created.map(|_| true)?,
             },
         };
-        Ok(Database { is_logged: db.is_logged()?, db, is_new })
+        let is_logged = db.is_logged()?;
+        if is_logged {
+            db.warn_of_risks();
+        }
+        Ok(Database { db, is_logged, is_new })
     }
 
     /// Connects to sequencer and stores. A logged database opens while some of its stores are down.
@@ -51,6 +55,7 @@ impl Database {
         for why in failures {
             tracing::warn!("{why}; reads of its rows fail meanwhile: start it, or correct the stores file");
         }
+        db.warn_of_risks();
         Ok(Database { db, is_logged: true, is_new: false })
     }
 }

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use seriatim_core::text::quote;
+
 /// The longest time between two checks of the replicas, and of the caller's [`Wait`](super::Wait).
 pub(in crate::store) const PAUSE_MAX: Duration = Duration::from_millis(100);
 
@@ -15,6 +17,43 @@ pub(in crate::store) struct Links {
     pub open: u32,
     /// The different names or addresses among them.
     pub names: u32,
+}
+
+/// The replicas that a primary has, and those that have confirmed a write.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::store) struct Counts {
+    pub replicas: u32,
+    pub confirmed: u32,
+    /// The cause and the remedy, if the primary knows of a replica that has not confirmed.
+    pub why: Option<String>,
+}
+
+impl Counts {
+    pub fn new(replicas: u32, confirmed: u32) -> Counts {
+        Counts { replicas, confirmed, why: None }
+    }
+
+    /// Whether all replicas have confirmed, and at least `expected`.
+    pub fn has_all(&self, expected: u32) -> bool {
+        self.confirmed >= self.replicas.max(expected)
+    }
+
+    /// These counts, changed if need be so that they show a replica that has not confirmed.
+    pub fn lacking(self, why: Option<String>) -> Counts {
+        let replicas = self.replicas.max(1);
+        Counts { replicas, confirmed: self.confirmed.min(replicas - 1), why }
+    }
+
+    /// These counts with a cause, if they need one.
+    pub fn explained_by(self, why: impl FnOnce() -> Option<String>) -> Counts {
+        if self.has_all(0) { self } else { Counts { why: why(), ..self } }
+    }
+}
+
+/// The cause for connected replicas of these names that lack a write, if there are any.
+pub(in crate::store) fn lagging(names: &[&str]) -> Option<String> {
+    let name = quote(names.first()?);
+    Some(format!("replica {name} is connected, but has not received the write in time: let it catch up, or stop it"))
 }
 
 /// What the looks at a primary have shown since a write.
@@ -41,11 +80,10 @@ impl Tally {
         Some(self.most.open.max(expected)).filter(|all| self.acknowledged < *all)
     }
 
-    /// The number of replicas, and of those that have confirmed.
-    pub fn counts(&self) -> (u32, u32) {
+    pub fn counts(&self) -> Counts {
         let certain = self.acknowledged.min(self.open_before.max(1));
         let replicas = self.most.names.max(certain);
-        (replicas, if certain < self.most.open { certain.min(replicas.saturating_sub(1)) } else { certain })
+        Counts::new(replicas, if certain < self.most.open { certain.min(replicas.saturating_sub(1)) } else { certain })
     }
 }
 
@@ -66,7 +104,7 @@ mod tests {
         ] {
             let mut tally = Tally::new(open_before);
             tally.note(Links { open, names }, acknowledged);
-            assert_eq!(tally.counts(), expected, "{case}");
+            assert_eq!(tally.counts(), Counts::new(expected.0, expected.1), "{case}");
         }
     }
 }

@@ -453,8 +453,13 @@ impl Partitions for PostgresStore {
         let read: (&str, &Parameters<'_>) = (HEADERS, &[(&heads, Type::BYTEA_ARRAY)]);
         let confirmed =
             self.ask_logged(CONFIRM, Request::Remove, |session| confirm::run(session, read, replicas, wait))?;
-        let (lines, replicas, confirmed) = confirmed.unwrap_or_default();
-        Ok(Confirmation { headers: headers(&heads, &lines)?, replicas, confirmed })
+        let (lines, counts) = confirmed.unwrap_or_default();
+        self.why_unconfirmed.store(counts.why.map(Into::into));
+        Ok(Confirmation { headers: headers(&heads, &lines)?, replicas: counts.replicas, confirmed: counts.confirmed })
+    }
+
+    fn why_unconfirmed(&self) -> Option<String> {
+        self.why_unconfirmed.load().as_deref().cloned()
     }
 
     fn convertible(&self) -> Option<&dyn Convertible> {

@@ -10,6 +10,7 @@
 use redis::{Cmd, cmd};
 
 use super::RedisStore;
+use super::rounds::{Plan, Proof};
 use super::session::Call;
 use crate::store::StoreError;
 use crate::store::connections::Request;
@@ -145,6 +146,6 @@ fn create_in_cluster(
 }
 
 fn confirmed<T: redis::FromRedisValue>(store: &RedisStore, calls: &[Call]) -> Result<Vec<T>, StoreError> {
-    let (replies, counts) = store.servers.confirm(CREATE, calls, 0, &|| TIMEOUT)?;
-    require_replicas(counts.replicas, counts.confirmed).map(|()| replies)
+    let Proof { replies, counts, .. } = store.servers.confirm(CREATE, calls, Plan::fresh(0, &|| TIMEOUT))?;
+    require_replicas(counts).map(|()| replies)
 }

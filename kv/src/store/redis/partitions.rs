@@ -16,12 +16,14 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
+use std::sync::Arc;
 use std::time::Instant;
 
 use redis::{Cmd, RedisWrite, Value, cmd};
 
 use super::create::{self, MANIFEST};
 use super::read::{self, header};
+use super::rounds::{Plan, Proof, Round};
 use super::session::{Call, Session, is_fenced, probe};
 use super::{RedisStore, TOMBSTONE, VALUE, place};
 use crate::store::connections::Request;
@@ -36,6 +38,18 @@ use crate::store::{Store, StoreError};
 const END: [u8; 9] = [0xff; 9];
 
 impl RedisStore {
+    /// A confirmation, and its [`Proof::next`].
+    fn confirm_by(
+        &self,
+        partitions: &[Partition],
+        plan: Plan<'_>,
+    ) -> Result<(Confirmation, Option<Arc<Round>>), StoreError> {
+        let calls: Vec<_> = partitions.iter().map(|partition| self.replacement(*partition, &[], &[])).collect();
+        let Proof { replies, counts, next } = self.servers.confirm(CONFIRM, &calls, plan)?;
+        self.why_unconfirmed.store(counts.why.map(Arc::new));
+        Ok((Confirmation { headers: headers(&replies)?, replicas: counts.replicas, confirmed: counts.confirmed }, next))
+    }
+
     /// A run of `partitions.lua`. `arguments` adds those of the operation.
     pub(super) fn script(&self, partition: Partition, operation: &str, arguments: impl FnOnce(&mut Cmd)) -> Call {
         let mut command = Cmd::with_capacity(16, 256);
@@ -137,9 +151,28 @@ impl Partitions for RedisStore {
     }
 
     fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError> {
-        let calls: Vec<_> = partitions.iter().map(|partition| self.replacement(*partition, &[], &[])).collect();
-        let (replies, counts) = self.servers.confirm(CONFIRM, &calls, replicas, wait)?;
-        Ok(Confirmation { headers: headers(&replies)?, replicas: counts.replicas, confirmed: counts.confirmed })
+        self.confirm_by(partitions, Plan::fresh(replicas, wait)).map(|(confirmation, _)| confirmation)
+    }
+
+    fn confirm_routinely(
+        &self,
+        partitions: &[Partition],
+        replicas: u32,
+        wait: Wait<'_>,
+        is_closing: &dyn Fn() -> bool,
+    ) -> Result<Confirmation, StoreError> {
+        let earlier = self.unproved.swap(None).filter(|last| last.0 == partitions).map(|last| Arc::clone(&last.1));
+        let (confirmation, next) = self.confirm_by(partitions, Plan { replicas, wait, earlier, is_closing })?;
+        self.unproved.store(next.map(|round| Arc::new((partitions.to_vec(), round))));
+        Ok(confirmation)
+    }
+
+    fn why_unconfirmed(&self) -> Option<String> {
+        self.why_unconfirmed.load().as_deref().cloned()
+    }
+
+    fn risk(&self) -> Option<String> {
+        self.servers.risk()
     }
 
     fn syncs_slowly(&self) -> bool {

@@ -1,13 +1,15 @@
 //! The servers of a store: one primary, perhaps found by Sentinels, or a cluster. The calls of a logged store need not know which.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use redis::{FromRedisValue, Value};
 
 use super::address::Address;
 use super::cluster::Cluster;
-use super::confirm::{self, Counts};
+use super::confirm::{self, Before};
 use super::keys::Keys;
+use super::rounds::{Plan, Proof, Round, prove};
 use super::sentinel::Sentinels;
 use super::session::{Batch, Call, IsCluster, SPARE_MAX, Session, Terms};
 use super::transport::{Dialer, first_of};
@@ -98,34 +100,51 @@ impl Servers {
     }
 
     /// Runs calls that always write, and waits for them as [`Partitions::confirm`](crate::store::partitions::Partitions::confirm).
+    /// They may run more than once.
     pub fn confirm<T: FromRedisValue>(
         &self,
         action: &'static str,
         calls: &[Call],
-        replicas: u32,
-        wait: Wait<'_>,
-    ) -> Result<(Vec<T>, Counts), StoreError> {
-        let (replies, counts) = match &self.route {
-            Route::Primary(connections, sentinels) => {
-                let (replies, counts) = connections.ask(action, Request::Remove, |session| {
-                    let before = confirm::check(session)?;
-                    let replies = Session::answers(Request::Remove, session.call(&Batch::of(Request::Remove, calls))?)?;
-                    Ok((replies, confirm::wait(session, &before, replicas, wait, &mut None)?))
-                })?;
-                sentinels.iter().filter(|_| counts.confirmed < replicas).for_each(|sentinels| sentinels.doubt());
-                (replies, counts)
-            }
-            Route::Cluster(cluster) => cluster.confirm(action, calls, replicas, wait)?,
-        };
-        Ok((decode(replies)?, counts))
+        plan: Plan<'_>,
+    ) -> Result<Proof<T>, StoreError> {
+        let replicas = plan.replicas;
+        let Proof { replies, counts, next } = prove(action, plan, |wait| self.round(action, calls, replicas, wait))?;
+        Ok(Proof { replies: decode(replies)?, counts, next })
     }
 
-    /// Fails unless every primary can confirm. Returns a text that no other server or cluster has.
-    pub fn check(&self, action: &'static str) -> Result<String, StoreError> {
-        let check = |session: &mut Session| Ok(confirm::check(session)?.server().to_owned());
+    fn round(&self, action: &'static str, calls: &[Call], replicas: u32, wait: Wait<'_>) -> Result<Round, StoreError> {
         match &self.route {
-            Route::Primary(connections, _) => connections.ask(action, Request::Read, check),
-            Route::Cluster(cluster) => cluster.check(action),
+            Route::Primary(connections, sentinels) => {
+                let round = connections.ask(action, Request::Remove, |session| {
+                    let before = Before::of(session)?;
+                    let replies = Session::answers(Request::Remove, session.call(&Batch::of(Request::Remove, calls))?)?;
+                    let (counts, unproved) = confirm::wait(session, &before, replicas, wait, &mut None)?;
+                    Ok(Round { replies, counts, unproved: Vec::from_iter(unproved), ended: Instant::now() })
+                })?;
+                sentinels.iter().filter(|_| round.counts.confirmed < replicas).for_each(|sentinels| sentinels.doubt());
+                Ok(round)
+            }
+            Route::Cluster(cluster) => cluster.confirm(action, calls, replicas, wait),
+        }
+    }
+
+    /// Fails unless the replicas of every primary can confirm. Returns a text that no other server or cluster has.
+    pub fn check(&self, action: &'static str) -> Result<String, StoreError> {
+        let id = match &self.route {
+            Route::Primary(connections, _) => connections.ask(action, Request::Read, confirm::check)?,
+            Route::Cluster(cluster) => cluster.check(action)?,
+        };
+        // A service that hides its replication ID is known only by its address.
+        Ok(id.unwrap_or_else(|| self.terms.dialer.address.hosts[0].to_string()))
+    }
+
+    /// As [`Partitions::risk`](crate::store::partitions::Partitions::risk).
+    pub fn risk(&self) -> Option<String> {
+        match &self.route {
+            Route::Primary(connections, _) => {
+                connections.ask("show its settings", Request::Read, confirm::risk).ok()?
+            }
+            Route::Cluster(cluster) => cluster.on_any_primary(confirm::risk).ok()?,
         }
     }
 

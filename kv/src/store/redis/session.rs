@@ -418,7 +418,7 @@ fn has_code(replies: &[Value], wanted: &str) -> bool {
 }
 
 /// `None` if the command is unknown or forbidden. An error such as `BUSY` must not switch a check off.
-fn if_enabled(reply: Value) -> Result<Option<Value>, Failure> {
+pub(super) fn if_enabled(reply: Value) -> Result<Option<Value>, Failure> {
     match code(&reply) {
         None => Ok(Some(reply)),
         Some(code) if code == "NOPERM" || !REJECTED.contains(&code) => Ok(None),

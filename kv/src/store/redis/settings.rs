@@ -1,7 +1,7 @@
 //! The settings of a server that [`Durability::Sync`](crate::Durability::Sync) relies on.
 //!
-//! A direct database needs a sync before each reply, which only `CONFIG` shows. For a logged one `WAITAOF` proves each sync that
-//! matters, and `INFO` shows the rest. Its keys never expire, so only the policies `allkeys-*` evict them.
+//! A direct database needs a sync before each reply, which only `CONFIG` shows. For a logged one a confirmation proves each sync
+//! that matters, and `INFO` shows the rest. Its keys never expire, so only the policies `allkeys-*` evict them.
 
 use redis::{Cmd, Value, cmd};
 
@@ -46,12 +46,11 @@ pub(super) fn queries_without_config() -> Vec<Cmd> {
 
 /// Checks the replies to the queries. Returns whether the server is known to sync each write.
 pub(super) fn verify(replies: &[Value], demands: Demands) -> Result<bool, Failure> {
-    let in_info =
-        |name: &str| replies.iter().filter_map(text).flat_map(str::lines).find_map(|line| line.strip_prefix(name));
+    let in_info = |name: &str| replies.iter().filter_map(text).find_map(|info| info_field(info, name));
     let value = |setting: &str| {
         replies.iter().find_map(|reply| field(reply, setting)).or_else(|| match setting {
-            "appendonly" => in_info("aof_enabled:").map(|flag| if flag == "1" { "yes" } else { "no" }),
-            "maxmemory-policy" => in_info("maxmemory_policy:"),
+            "appendonly" => in_info("aof_enabled").map(|flag| if flag == "1" { "yes" } else { "no" }),
+            "maxmemory-policy" => in_info("maxmemory_policy"),
             _ => None,
         })
     };
@@ -83,6 +82,11 @@ pub(super) fn verify(replies: &[Value], demands: Demands) -> Result<bool, Failur
         return Err(Failure::unavailable(format!("{why}, or choose a lower durability{logged}")));
     }
     Ok(value("appendfsync") == Some("always"))
+}
+
+/// A value in a reply to `INFO`.
+pub(super) fn info_field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 
 /// A text in a reply of names and values.

@@ -64,9 +64,8 @@ fn store_may_pass_a_restored_log_only_on_the_old_timeline() {
     assert_eq!(sum(&Db::open(&directory).unwrap()).unwrap(), 180);
 }
 
-/// The headers of such a replica are those of a finished restore.
-#[test]
-fn restore_notices_a_failover_to_a_replica_without_any_row() {
+/// A bank with one coin in each account, and the rows of its backup.
+fn bank_and_rows() -> (Bank, Vec<(Vec<u8>, Version)>) {
     let bank = Bank::new();
     let (original, mut rows) = (bank.open(), Vec::new());
     set(&original, 1).unwrap();
@@ -75,9 +74,36 @@ fn restore_notices_a_failover_to_a_replica_without_any_row() {
         Ok::<_, Error>(())
     };
     backup::copy(&original, original.snapshot().unwrap().snapshot(), keep).unwrap();
+    (bank, rows)
+}
+
+/// The primary does not know of such a replica, and no feed has the rows that it lacks.
+#[test]
+fn replica_that_left_during_a_restore_is_refused() {
+    let (bank, rows) = bank_and_rows();
+    let node = Node::default();
+    let open = || Db::new(node.clone(), bank.sequencer.clone());
+    let identity = backup::new_identity(&open(), bank.open().verify().unwrap().sequencer.unwrap());
+    let mut restore = LoggedRestore::start(&open(), identity, 1).unwrap();
+    let mut replicas = Vec::new();
+    for half in rows.chunks(rows.len().div_ceil(2)) {
+        replicas.push(node.replica());
+        restore.load(half).unwrap();
+    }
+    restore.finish().unwrap();
+    assert_eq!(sum(&open()).unwrap(), 60);
+    for replica in replicas {
+        node.replace(replica);
+        assert_mismatch!(sum(&open()), Mismatch::PartitionMissing { .. });
+    }
+}
+
+#[test]
+fn restore_notices_a_failover_to_a_replica_without_any_row() {
+    let (bank, rows) = bank_and_rows();
     let (node, sequencer) = (Node::default(), bank.sequencer.clone());
     let db = Db::new(node.clone(), sequencer.clone());
-    let identity = backup::new_identity(&db, original.verify().unwrap().sequencer.unwrap());
+    let identity = backup::new_identity(&db, bank.open().verify().unwrap().sequencer.unwrap());
     let loaded = || {
         let mut restore = LoggedRestore::start(&db, identity.clone(), 1).unwrap();
         restore.load(&rows).map(|()| restore).unwrap()

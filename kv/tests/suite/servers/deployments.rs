@@ -270,7 +270,10 @@ fn each_shard_needs_its_own_replicas(cluster: &mut RedisGroup) {
     store.apply(&entry(2)).unwrap();
     assert_eq!(counts(&store, 1, BRIEFLY).unwrap().1, 0);
     wait_until("the primary misses its replica", || cluster.ask(old, "INFO").unwrap().contains("connected_slaves:0"));
-    assert!(counts(&store, 0, BRIEFLY).unwrap_err().to_string().contains("CLUSTER FORGET"));
+    for recorded in [0, 1] {
+        assert_eq!(counts(&store, recorded, BRIEFLY).unwrap(), (1, 0));
+        assert!(store.why_unconfirmed().unwrap().contains("CLUSTER FORGET"));
+    }
 
     cluster.kill(old);
     assert!(store.replace_header(0, header(2), header(9)).unwrap_err().is_definite());
@@ -278,7 +281,7 @@ fn each_shard_needs_its_own_replicas(cluster: &mut RedisGroup) {
     cluster.await_successor(&[new]).unwrap();
     assert_eq!(until("the store finds the new primary", || store.apply(&entry(3)).ok()), [Some(header(1))]);
     store.apply(&[entry(2), entry(3)].concat()).unwrap();
-    assert_eq!(until("the primaries agree", || counts(&store, 1, BRIEFLY).ok()), (0, 0));
+    assert_eq!(until("the primaries agree", || counts(&store, 1, BRIEFLY).ok()).1, 0);
     cluster.rejoin(old, new).unwrap();
     assert_eq!((counts(&store, 1, PATIENTLY).unwrap(), pointers(&store)), ((1, 1), vec![3, 2, 1]));
 }

@@ -1,5 +1,6 @@
 //! Stores on real servers that fill up, fail over, restart, hang, or are badly configured.
 
+mod confirmations;
 mod conformance;
 mod deployments;
 mod partitions;

@@ -15,12 +15,12 @@ use crate::support::documented;
 use crate::support::postgres::Server;
 use crate::support::redis::{RedisServer, command};
 
-const BRIEFLY: Duration = Duration::from_millis(20);
-const PATIENTLY: Duration = Duration::from_secs(30);
+pub(super) const BRIEFLY: Duration = Duration::from_millis(20);
+pub(super) const PATIENTLY: Duration = Duration::from_secs(30);
 const HEADER: [Read; 1] = [Read { partition: 0, query: Query::Header }];
 
 /// The replicas of the primary, and those that confirm.
-fn counts(partitions: &dyn Partitions, replicas: u32, wait: Duration) -> (u32, u32) {
+pub(super) fn counts(partitions: &dyn Partitions, replicas: u32, wait: Duration) -> (u32, u32) {
     let confirmation = partitions.confirm(&[0], replicas, &|| wait).unwrap();
     assert_eq!(confirmation.headers, [header_of(partitions, 0)]);
     (confirmation.replicas, confirmation.confirmed)
@@ -46,7 +46,7 @@ fn fail_over<S: Store>(mut nodes: Replicated, connect: impl Fn(&str) -> S) {
     assert_eq!((counts(promoted, 1, BRIEFLY), pointers(promoted)), ((0, 0), vec![3, 2, 1]));
 }
 
-fn replicated_redis(directory: &tempfile::TempDir, settings: &str) -> Option<Replicated> {
+pub(super) fn replicated_redis(directory: &tempfile::TempDir, settings: &str) -> Option<Replicated> {
     installed(&Redis::program(), Redis::PROGRAM)?;
     Some(Replicated::redis(|| Ok(Command::new(Redis::program())), directory.path(), 1, settings).unwrap())
 }
@@ -133,10 +133,15 @@ fn redis_replica_that_may_not_sync_confirms_nothing() {
         assert_eq!(strict.manifest().unwrap(), None);
     }
     assert_eq!(counts(create(&lenient), 0, PATIENTLY), (1, 1));
-    match Redis::has_waitaof() {
-        true => assert_eq!(counts(&strict, 0, BRIEFLY), (1, 0)),
-        false => assert_refused(strict.confirm(&[0], 0, &|| BRIEFLY), "upgrade to Redis 7.2"),
-    }
+    let remedy = if Redis::has_waitaof() { "set appendonly yes" } else { "upgrade to Redis 7.2" };
+    wait_until("the cause is named", || {
+        assert_eq!(counts(&strict, 0, BRIEFLY), (1, 0));
+        strict.why_unconfirmed().is_some_and(|why| why.contains(remedy))
+    });
+    nodes.ask(1, "CONFIG SET appendonly yes").unwrap();
+    let option = if Redis::has_waitaof() { "" } else { "?replica-appendfsync=always" };
+    let mended = RedisStore::connect(&format!("{}{option}", nodes.address()), Sync).unwrap();
+    assert_eq!((counts(&mended, 0, PATIENTLY), mended.why_unconfirmed()), ((1, 1), None));
 }
 
 #[test]
@@ -387,12 +392,16 @@ fn postgres_confirms_with_the_right_and_only_if_writable() {
     let _standby = server.standby();
     wait_until("the standby streams", || server.run("SELECT count(replay_lsn) FROM pg_stat_replication") == "1");
     let grant = format!("GRANT pg_read_all_stats TO {role}");
-    assert_refused(store.confirm(&[0], 0, &|| BRIEFLY), &grant);
+    assert_refused(store.check_creation(), &grant);
+    assert_eq!(counts(&store, 0, PATIENTLY), (1, 0));
+    assert!(store.why_unconfirmed().unwrap().contains(&grant));
     server.run(&grant);
-    // Neither a step nor a confirmation waits for a synchronous standby.
+    assert_eq!(counts(&store, 0, PATIENTLY), (1, 1));
+    // An absent synchronous standby makes neither a step nor a confirmation fail.
     server.set("synchronous_standby_names", "absent");
     store.apply(&entry(2)).unwrap();
-    assert_eq!(counts(&store, 0, PATIENTLY), (1, 1));
+    assert_eq!(counts(&store, 0, BRIEFLY), (1, 0));
+    assert!(store.why_unconfirmed().unwrap().contains("synchronous_standby_names"));
     server.set("default_transaction_read_only", "on");
     assert!(store.confirm(&[0], 0, &|| BRIEFLY).unwrap_err().to_string().contains("read-only"));
     assert_refused(store.apply(&entry(3)), "read-only");

@@ -2,7 +2,8 @@
 //!
 //! **Replicas.** The sequencer records one number for a store. Here it is the lowest that any shard has, and every shard must reach
 //! it. A shard must also have the answers of all replicas that the cluster lists for it, connected or not, because any of them may be
-//! promoted. A deposed primary still lists its successor, which never answers.
+//! promoted. A deposed primary still lists its successor, which never answers. If a shard lacks an answer, the store counts at least one
+//! replica, and fewer that have confirmed.
 //!
 //! **Migrations.** A key moves with all its writes, so a later move takes no position back. But until a move is over, a failover of the
 //! source can bring the old copy back, which lacks what the target has confirmed. So a confirmation follows no `ASK`, and counts only
@@ -12,15 +13,18 @@
 //! and the partition is refused as missing.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use redis::{FromRedisValue, Value, cmd};
 
 use super::map::Node;
 use super::{Attempts, Cluster, unsettled, without_errors};
 use crate::store::StoreError;
-use crate::store::connections::{Failure, Fault, Request};
+use crate::store::connections::{Failure, Request};
+use crate::store::partitions::replicas::Counts;
 use crate::store::partitions::{Unconfirmable, Wait};
-use crate::store::redis::confirm::{self, Before, Counts};
+use crate::store::redis::confirm::{self, Before};
+use crate::store::redis::rounds::Round;
 use crate::store::redis::session::{Batch, Call, Session};
 
 /// A node's reply to `CLUSTER NODES`.
@@ -53,6 +57,22 @@ impl View {
 
     fn replicas(&self) -> u32 {
         self.replicas_of(self.own_id())
+    }
+
+    /// The IDs of the viewer's replicas that it takes for failed.
+    fn failed_replicas(&self) -> Vec<&str> {
+        let has_failed =
+            |fields: &Vec<&str>| fields[2].split(',').any(|flag| matches!(flag, "fail" | "fail?" | "noaddr"));
+        let own = self.lines().filter(|fields| Some(fields[3]) == self.own_id());
+        own.filter(has_failed).map(|fields| fields[0]).collect()
+    }
+
+    /// Whether some shards have replicas and others have none, although no primary has lost its slots in a failover.
+    fn is_uneven(&self) -> bool {
+        let is_former_primary = |fields: Vec<&str>| fields[3] == "-" && fields.len() == 8;
+        self.fewest_replicas() == 0
+            && self.lines().any(|fields| fields[3] != "-")
+            && !self.lines().any(is_former_primary)
     }
 
     /// The replicas of the shard that has fewest. Any shard may get a partition.
@@ -95,8 +115,8 @@ enum Setback {
 }
 
 impl Cluster {
-    /// Fails unless every primary can confirm. Returns the replication ID of the first.
-    pub fn check(&self, action: &'static str) -> Result<String, StoreError> {
+    /// Fails unless the replicas of every primary can confirm. Returns the replication ID of the first.
+    pub fn check(&self, action: &'static str) -> Result<Option<String>, StoreError> {
         let check = |session: &mut Session| View::of(session).and_then(|_| confirm::check(session));
         let mut attempts = Attempts::new(action, Request::Read);
         // Two addresses of one cluster must give the same answer.
@@ -105,14 +125,14 @@ impl Cluster {
             let (mut ids, mut failures) = (Vec::new(), Vec::new());
             for node in self.map.load().primaries() {
                 let checked = node.take(Request::Read).and_then(|mut session| {
-                    ids.push(check(&mut session)?.server().to_owned());
+                    ids.push(check(&mut session)?);
                     node.sessions.keep(session);
                     Ok(())
                 });
                 failures.extend(checked.err().map(|failure| (Arc::clone(node), failure)));
             }
             if failures.is_empty() {
-                return Ok(ids.into_iter().next().unwrap_or_default());
+                return Ok(ids.into_iter().next().flatten());
             }
             self.recover(&mut attempts, failures)?;
         }
@@ -124,12 +144,12 @@ impl Cluster {
         calls: &[Call],
         replicas: u32,
         wait: Wait<'_>,
-    ) -> Result<(Vec<Value>, Counts), StoreError> {
+    ) -> Result<Round, StoreError> {
         let mut attempts = Attempts::new(action, Request::Remove);
         loop {
             let mut shards = Vec::new();
             let written = self.write(calls, &mut shards, &mut attempts);
-            let done = written.and_then(|replies| Ok((replies, wait_for(&mut shards, replicas, wait, &attempts)?)));
+            let done = written.and_then(|replies| wait_for(&mut shards, replies, replicas, wait));
             for Shard { node, session, .. } in shards {
                 if !matches!(&done, Err(Setback::Failed(failed, _)) if Arc::ptr_eq(failed, &node)) {
                     node.sessions.keep(session);
@@ -159,7 +179,7 @@ impl Cluster {
                 Batch { calls: places.iter().map(|at| &calls[*at]).collect(), ..Batch::of(Request::Remove, &[]) };
             let write = || {
                 let mut session = node.take(Request::Remove)?;
-                let before = confirm::check(&mut session)?;
+                let before = Before::of(&mut session)?;
                 Ok((without_errors(Request::Remove, session.call(&batch)?)?, before, session))
             };
             let (answers, before, session) = write().map_err(|failure| Setback::Failed(Arc::clone(node), failure))?;
@@ -178,12 +198,14 @@ impl Cluster {
     }
 }
 
-fn wait_for(shards: &mut [Shard], recorded: u32, wait: Wait<'_>, attempts: &Attempts) -> Result<Counts, Setback> {
-    let (mut began, mut counts, mut views) = (None, Vec::new(), Vec::new());
-    for Shard { node, session, before, .. } in shards.iter_mut() {
-        let listed = View::of(session).map(|view| view.replicas());
-        let found = listed.and_then(|listed| confirm::wait(session, before, recorded.max(listed), wait, &mut began));
-        counts.push(found.map_err(|failure| Setback::Failed(Arc::clone(node), failure))?);
+fn wait_for(shards: &mut [Shard], replies: Vec<Value>, recorded: u32, wait: Wait<'_>) -> Result<Round, Setback> {
+    let (mut began, mut counts, mut unproved, mut views) = (None, Vec::new(), Vec::new(), Vec::new());
+    for Shard { node, session, before, slots } in shards.iter_mut() {
+        let running = View::of(session).map(|view| view.replicas() - view.failed_replicas().len() as u32);
+        let found = running.and_then(|running| confirm::wait(session, before, recorded.max(running), wait, &mut began));
+        let (own, file) = found.map_err(|failure| Setback::Failed(Arc::clone(node), failure))?;
+        counts.push(own);
+        unproved.extend(file.map(|file| file.with_slots(slots)));
     }
     for Shard { node, session, .. } in shards.iter_mut() {
         views.push(View::of(session).map_err(|failure| Setback::Failed(Arc::clone(node), failure))?);
@@ -193,27 +215,46 @@ fn wait_for(shards: &mut [Shard], recorded: u32, wait: Wait<'_>, attempts: &Atte
             return Err(Setback::Unsettled(slot));
         }
     }
-    let all: Vec<_> = counts.into_iter().zip(views.iter().map(View::replicas)).collect();
-    // Without a write, there is nothing to lose.
-    let Some(view) = views.first() else { return Ok(Counts { replicas: recorded, confirmed: recorded }) };
-    combine(&all, view.fewest_replicas(), recorded).map_err(|at| {
-        let (Counts { replicas, confirmed }, listed) = all[at];
-        let why = format!(
-            "only {confirmed} of its {} replicas confirmed: start the others, or remove them with CLUSTER FORGET",
-            replicas.max(listed)
-        );
-        Setback::Final(attempts.error(shards[at].node.named(Failure::new(Fault::Refused, Unconfirmable(why))).source))
-    })
+    let each = counts.into_iter().zip(&views).zip(&*shards);
+    let all: Vec<_> = each.map(|((counts, view), shard)| ShardCounts::of(counts, view, &shard.node)).collect();
+    let counts = match views.first() {
+        Some(view) => combine(&all, view.fewest_replicas(), view.is_uneven()),
+        // Without a write, there is nothing to lose.
+        None => Counts::new(recorded, recorded),
+    };
+    Ok(Round { replies, counts, unproved, ended: Instant::now() })
 }
 
-/// The counts of the store, from those of each shard and the replicas listed for it. Fails with the place of a shard that lacks an
-/// answer if the store's number is 0, below which no count can fall.
-fn combine(shards: &[(Counts, u32)], fewest: u32, recorded: u32) -> Result<Counts, usize> {
-    let replicas = shards.iter().map(|(counts, _)| counts.replicas).fold(fewest, u32::min);
-    let confirmed = shards.iter().map(|(counts, _)| counts.confirmed).min().unwrap_or(0);
-    match shards.iter().position(|(counts, listed)| counts.confirmed < counts.replicas.max(*listed)) {
-        None => Ok(Counts { replicas, confirmed }),
-        Some(at) => Ok(Counts { replicas, confirmed: confirmed.min(replicas.max(recorded).checked_sub(1).ok_or(at)?) }),
+/// The replicas of one primary.
+struct ShardCounts {
+    connected: Counts,
+    /// The number that the cluster lists for it.
+    listed: u32,
+}
+
+impl ShardCounts {
+    fn of(connected: Counts, view: &View, node: &Node) -> ShardCounts {
+        let (listed, failed) = (view.replicas(), view.failed_replicas());
+        let absent = (listed > connected.replicas).then(|| {
+            format!(
+                "the cluster lists a replica that is not connected, and could promote it: start it, or if it is gone for good, \
+                 run CLUSTER FORGET {} on every node",
+                failed.first().unwrap_or(&"with its ID")
+            )
+        });
+        let why = connected.why.or(absent).map(|why| format!("node {}: {why}", node.endpoint));
+        ShardCounts { connected: Counts { why, ..connected }, listed }
+    }
+}
+
+/// The counts of the store. `fewest` is the lowest number of replicas that any shard has.
+fn combine(shards: &[ShardCounts], fewest: u32, is_uneven: bool) -> Counts {
+    let replicas = shards.iter().map(|shard| shard.connected.replicas).fold(fewest, u32::min);
+    let confirmed = shards.iter().map(|shard| shard.connected.confirmed).min().unwrap_or(0);
+    match shards.iter().find(|shard| !shard.connected.has_all(shard.listed)) {
+        Some(shard) => Counts::new(replicas, confirmed).lacking(shard.connected.why.clone()),
+        // A missing answer has the sequencer record one replica, which a shard that never had any could not reach.
+        None => Counts::new(replicas, confirmed.max(is_uneven.into())),
     }
 }
 
@@ -224,17 +265,21 @@ mod tests {
     #[test]
     fn no_shard_makes_up_for_the_replicas_of_another() {
         // For each shard: connected, confirmed and listed.
-        for (shards, recorded, expected, case) in [
-            ([(1, 1, 1), (2, 2, 2)], 1, Ok((1, 1)), "all confirm"),
-            ([(2, 2, 2), (2, 2, 2)], 1, Ok((1, 2)), "a third shard has only one"),
-            ([(1, 1, 1), (2, 1, 2)], 1, Ok((1, 0)), "a second replica lags"),
-            ([(1, 1, 1), (1, 1, 2)], 1, Ok((1, 0)), "a second replica is cut off"),
-            ([(0, 0, 1), (2, 2, 2)], 1, Ok((0, 0)), "a primary is deposed"),
-            ([(0, 0, 0), (1, 1, 1)], 0, Ok((0, 0)), "a shard has no replica"),
-            ([(0, 0, 0), (0, 0, 1)], 0, Err(1), "and the other's is cut off"),
+        for (shards, is_uneven, expected, case) in [
+            ([(1, 1, 1), (2, 2, 2)], false, (1, 1), "all confirm"),
+            ([(2, 2, 2), (2, 2, 2)], false, (1, 2), "a third shard has only one"),
+            ([(1, 1, 1), (2, 1, 2)], false, (1, 0), "a second replica lags"),
+            ([(1, 1, 1), (1, 1, 2)], false, (1, 0), "a second replica is cut off"),
+            ([(0, 0, 1), (2, 2, 2)], false, (1, 0), "a primary is deposed"),
+            ([(0, 0, 0), (1, 1, 1)], false, (0, 0), "a failover has left a shard without a replica"),
+            ([(0, 0, 0), (1, 1, 1)], true, (0, 1), "a shard never had one"),
+            ([(0, 0, 0), (0, 0, 1)], true, (1, 0), "and the other's is cut off"),
         ] {
-            let shards = shards.map(|(replicas, confirmed, listed)| (Counts { replicas, confirmed }, listed));
-            assert_eq!(combine(&shards, 1, recorded).map(|it| (it.replicas, it.confirmed)), expected, "{case}");
+            let shards = shards.map(|(replicas, confirmed, listed)| ShardCounts {
+                connected: Counts::new(replicas, confirmed),
+                listed,
+            });
+            assert_eq!(combine(&shards, 1, is_uneven), Counts::new(expected.0, expected.1), "{case}");
         }
     }
 
@@ -246,6 +291,9 @@ mod tests {
                 .into(),
         );
         assert_eq!((view.own_id(), view.replicas(), view.fewest_replicas()), (Some("a"), 1, 1));
+        assert_eq!((view.failed_replicas(), view.is_uneven()), (vec!["c"], false));
+        assert!(View(view.0.replace("slave b", "slave a")).is_uneven());
+        assert!(!View(view.0.replace("slave b", "master,fail -")).is_uneven());
         assert_eq!(
             [[0, 12], [9, 7], [9, 10]].map(|slots| view.unsettled(Some("a"), &slots)),
             [None, Some(7), Some(10)]
