@@ -249,7 +249,7 @@ impl ServerArgs {
                 format!("read the token in {}: it has several lines; keep only the token", file.display()).into()
             );
         }
-        Ok(Some(token.as_str().into()))
+        Ok(Some(Token::from(token.as_str()).renewed_from(file)))
     }
 
     fn tls(&self) -> Result<Option<Tls>, Box<dyn Error>> {

@@ -6,6 +6,7 @@ use seriatim_wire::{ErrorCode, ErrorReply, Features, HelloReply, SequencerId};
 
 use crate::config::address::Candidate;
 use crate::config::options::ClientOptions;
+use crate::config::token::Token;
 use crate::connection::stream::{READ_BYTES, Stream, is_timeout};
 use crate::error::{Cause, ServerError};
 use crate::protocol::session::{Answer, Session};
@@ -57,7 +58,9 @@ fn greet(
     wants_leader: bool,
     deadline: Instant,
 ) -> Result<Opened, Cause> {
-    let wanted = options.hello(store);
+    let renewed = options.token.as_ref().and_then(Token::renewed);
+    let mut wanted = options.hello(store);
+    wanted.credentials = renewed.as_ref().map_or(wanted.credentials, Token::bytes);
     let mut session = Session::new(&wanted);
     let (mut welcome, mut may_lead) = (None, !wants_leader);
     if wants_leader {
