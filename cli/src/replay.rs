@@ -104,7 +104,7 @@ fn connect_stores(stores: &Stores, client: &Client) -> Result<(Db, usize), Box<d
         Some(why) if reached.is_empty() => Err(why.into()),
         _ => {
             let count = reached.len();
-            Ok((Db::sharded(reached, client.clone()), count))
+            Ok((stores.open_with(reached, client.clone()), count))
         }
     }
 }

@@ -10,6 +10,7 @@
 //! | `driver/applier.rs` | the background threads |
 //! | `driver/failures.rs` | warnings, and the check after a mismatch |
 //! | `driver/unlisted.rs` | the stores that were added after the program started |
+//! | `driver/probe.rs` | which stores answer |
 //! | `driver/report.rs` | the comparison of the stores with the feed |
 //!
 //! The core and the threads belong to one process. A forked child may inherit their locks held, so it never touches them, and
@@ -21,6 +22,7 @@ mod commit;
 mod failures;
 pub(crate) mod io;
 mod own_commits;
+pub(crate) mod probe;
 pub(crate) mod report;
 mod shared_reads;
 mod unlisted;

@@ -4,6 +4,7 @@
 
 mod held;
 mod kinds;
+mod watch;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,6 +21,7 @@ use seriatim_wire::SequencerId;
 
 pub use self::held::Held;
 use self::kinds::KnownKinds;
+pub use self::watch::{Reach, StoreWatch};
 use crate::attempt::Beginning;
 use crate::backend::Mode;
 use crate::coordinator::TransportError;
@@ -61,6 +63,24 @@ pub struct Run {
     queue: Option<ChangeId>,
     /// Those of the last commit, if it was queued.
     changes: Option<Box<ChangeSet>>,
+}
+
+/// Whether the sequencer is behind what it has told this process, as a restored one is. The client refuses such a sequencer, so only
+/// a new process can go on.
+pub fn has_gone_back(error: &Error) -> bool {
+    match error {
+        #[cfg(feature = "client")]
+        Error::Transport(transport) => {
+            use seriatim_client::{Cause, Error, ProtocolError};
+            let Some(Error::Lost(Cause::Protocol(broken)) | Error::Connect { cause: Cause::Protocol(broken), .. }) =
+                transport.source.downcast_ref()
+            else {
+                return false;
+            };
+            matches!(broken, ProtocolError::SnapshotWentBack { .. } | ProtocolError::PointerWentBack { .. })
+        }
+        _ => false,
+    }
 }
 
 impl Run {

@@ -13,13 +13,14 @@
 //! | `mirror.rs`, `recent.rs`, `follow.rs` | the mirror, its entries, and the requests that fill it |
 //! | `cache.rs` | rows that were read, which the mirror keeps up to date |
 //! | `merged.rs`, `totals.rs` | the merged view |
+//! | `overflow.rs`, `room.rs` | a full store: reads past what it has refused, and the removal of deleted rows |
 //! | `standing.rs` | partitions that look wrong, and their way onto a new timeline |
 //! | `apply.rs` | steps and releases |
 //! | `garbage.rs`, `collect.rs`, `sweep.rs` | the removal of old versions |
 //! | `maintenance.rs` | the schedule of applying, releasing and collecting |
 //! | `moves.rs`, `mover.rs`, `copy.rs`, `compare.rs` | adding and removing stores |
 //!
-//! **Concurrency.** Any number of tasks and processes may run any call, stall at any `await`, or be dropped there. Mirror, totals, routes and
+//! **Concurrency.** Any number of tasks and processes may run any call, stall at any `await`, or be dropped there. Mirror, totals, summaries, routes and
 //! schedule each have a mutex, which is never held across an `await` or together with another. The atomics are hints, and relaxed.
 //!
 //! **Durability.** A crash or a failover takes a partition back to its state after an earlier step. The tail is released only up to
@@ -43,8 +44,10 @@ mod merged;
 mod mirror;
 mod mover;
 mod moves;
+mod overflow;
 mod recent;
 mod restore;
+mod room;
 mod routes;
 mod setup;
 mod standing;
@@ -70,6 +73,7 @@ pub use self::merged::Merged;
 use self::mirror::Mirror;
 pub use self::mover::MOVE_HOLDER;
 pub use self::moves::CheckedChange;
+use self::overflow::Summaries;
 pub(crate) use self::restore::Restore;
 use self::routes::Routes;
 pub use self::setup::{Report, StoreReport, create, verify};
@@ -140,6 +144,7 @@ pub struct Logged {
     routes: Routes,
     mirror: Mutex<Mirror>,
     totals: Mutex<Totals>,
+    summaries: Mutex<Summaries>,
     maintenance: Maintenance,
     /// The partition that last answered for reserved rows.
     answering: AtomicUsize,
@@ -166,6 +171,7 @@ impl Logged {
             routes,
             mirror,
             totals: Mutex::default(),
+            summaries: Mutex::default(),
             maintenance,
             answering: AtomicUsize::new(0),
         }

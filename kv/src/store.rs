@@ -5,6 +5,8 @@ mod any;
 mod connections;
 #[cfg(feature = "fjall")]
 pub mod fjall;
+#[cfg(any(feature = "redis", feature = "postgres"))]
+mod logins;
 pub mod memory;
 #[doc(hidden)]
 pub mod partitions;

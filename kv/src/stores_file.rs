@@ -8,6 +8,7 @@ use seriatim_core::text::escape;
 use crate::coordinator::Coordinator;
 use crate::db::Db;
 use crate::error::Error;
+use crate::store::partitions::Partitions;
 use crate::store::{AnyStore, Durability, StoreError};
 
 /// The stores in `text`, which was read from `file`.
@@ -37,6 +38,17 @@ fn read(file: &Path) -> Result<Vec<(StoreName, String)>, StoreError> {
         .map_err(|why| StoreError::Refused { action: "connect", source: why.into() })
 }
 
+fn address_of(file: &Path, name: &StoreName) -> Result<Option<String>, StoreError> {
+    Ok(read(file)?.into_iter().find(|(listed, _)| listed == name).map(|(_, address)| address))
+}
+
+fn follow_login(store: Option<&dyn Partitions>, file: &Path, name: &StoreName) {
+    let (file, name) = (file.to_owned(), name.clone());
+    if let Some(store) = store {
+        store.follow_login(Box::new(move || address_of(&file, &name).ok()?));
+    }
+}
+
 impl Db {
     /// A database over the stores in a file of `seriatim tables --stores`. It [follows](Db::with_stores_file) that file.
     ///
@@ -55,14 +67,20 @@ impl Db {
         Ok(Db::sharded(stores, coordinator).with_stores_file(file, durability))
     }
 
-    /// A [connector](Db::with_connector) that reads this stores file again whenever it needs an address.
+    /// A [connector](Db::with_connector) that reads this stores file again whenever it needs an address. Each new connection
+    /// to a store also takes its user and password from the file, so rotating them needs no restart.
     #[must_use]
     pub fn with_stores_file(self, file: impl AsRef<Path>, durability: Durability) -> Db {
         // The program may change its directory.
         let file = std::path::absolute(&file).unwrap_or_else(|_| PathBuf::from(file.as_ref()));
+        for store in self.shards().all() {
+            follow_login(store.unguarded().partitions(), &file, &store.name);
+        }
         self.with_connector(move |name| {
-            let address = read(&file)?.into_iter().find(|(listed, _)| listed == name);
-            address.map(|(_, address)| AnyStore::connect_lazily(&address, durability)).transpose()
+            let Some(address) = address_of(&file, name)? else { return Ok(None) };
+            let store = AnyStore::connect_lazily(&address, durability)?;
+            follow_login(store.0.partitions(), &file, name);
+            Ok(Some(store))
         })
     }
 }

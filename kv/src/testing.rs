@@ -6,7 +6,7 @@ use seriatim_core::WritePointer;
 
 pub use crate::identity::mismatch::OVERLOOKED;
 use crate::store::partitions::convertible::{Convertible, Markers, Room, Size};
-use crate::store::partitions::{Answer, Confirmation, Header, Partition, Partitions, Read, Step, Wait};
+use crate::store::partitions::{AddressSource, Answer, Confirmation, Header, Partition, Partitions, Read, Step, Wait};
 use crate::store::{Location, Page, PageLimits, Store, StoreError, Versions, Write, is_reserved};
 
 /// A call to a [`Store`].
@@ -185,6 +185,18 @@ impl<S: Store, I: Interceptor> Partitions for Intercepted<S, I> {
     fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError> {
         let forward = || partitions_of(&self.store)?.confirm(partitions, replicas, wait);
         self.intercept_partitions(PartitionCall::Confirm(partitions), forward)
+    }
+
+    fn follow_login(&self, source: AddressSource) {
+        if let Some(partitions) = self.store.partitions() {
+            partitions.follow_login(source);
+        }
+    }
+
+    fn reconnect(&self) {
+        if let Some(partitions) = self.store.partitions() {
+            partitions.reconnect();
+        }
     }
 
     fn syncs_slowly(&self) -> bool {

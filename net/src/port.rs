@@ -173,6 +173,15 @@ impl Port {
         }
     }
 
+    /// Answers a pending request with `ShuttingDown`, which ends the connection and has its client try another server.
+    pub fn send_away(&mut self, id: ConnectionId, request: u64, why: &str, service: &mut dyn Service) {
+        let Some(mut connection) = self.connections.remove(id) else { return };
+        connection.waiting -= 1;
+        let reply = ErrorReply::new(ErrorCode::ShuttingDown, why);
+        self.deny(&mut connection, request, reply, service, self.started.elapsed());
+        self.connections.put_back(connection);
+    }
+
     /// Sends as much as each connection accepts.
     pub fn flush(&mut self, service: &mut dyn Service) {
         let (now, max) = (self.started.elapsed(), self.limits.waiting_bytes_max);

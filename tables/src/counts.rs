@@ -1,5 +1,6 @@
 //! The table server's metrics.
 
+use std::mem;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use seriatim_net::{Count, Histogram};
@@ -40,7 +41,10 @@ pub struct TableCounts {
     pub threads: Count,
     /// Rises every 25 ms while the server is alive.
     pub ticks: Count,
-    obstacle: Mutex<Option<String>>,
+    /// Why the server refuses every request.
+    refusal: Mutex<Option<String>>,
+    /// Why it is not ready for lack of its stores. It then still serves the clients that have no better server.
+    lost_stores: Mutex<Option<String>>,
     /// The last one that a client got, for the log.
     store_failure: Mutex<Option<String>>,
 }
@@ -52,11 +56,18 @@ impl TableCounts {
 
     /// The reason why the server sends its clients to another, unless it is ready.
     pub fn obstacle(&self) -> Option<String> {
-        self.obstacle.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        let current = |why: &Mutex<Option<String>>| why.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        current(&self.refusal).or_else(|| current(&self.lost_stores))
     }
 
-    pub(crate) fn set_obstacle(&self, obstacle: Option<String>) {
-        *self.obstacle.lock().unwrap_or_else(PoisonError::into_inner) = obstacle;
+    /// Returns the previous one.
+    pub(crate) fn replace_refusal(&self, why: Option<String>) -> Option<String> {
+        mem::replace(&mut self.refusal.lock().unwrap_or_else(PoisonError::into_inner), why)
+    }
+
+    /// Returns the previous one.
+    pub(crate) fn replace_lost_stores(&self, why: Option<String>) -> Option<String> {
+        mem::replace(&mut self.lost_stores.lock().unwrap_or_else(PoisonError::into_inner), why)
     }
 
     pub(crate) fn time_of(&self, call: &Call<'_>) -> &Histogram {

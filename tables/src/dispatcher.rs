@@ -13,6 +13,7 @@ use seriatim_wire::tables::{Action, Begin, Call, Failure, Follow, FollowAction, 
 use seriatim_wire::{DecodeError, Frame, Hello, Role};
 
 use crate::counts::TableCounts;
+use crate::detours::Detours;
 use crate::failure::{again, invalid, lost, unavailable};
 use crate::job::{Job, Request, Work, memory_for};
 use crate::lanes::{Lane, Lanes, Running};
@@ -80,6 +81,7 @@ pub(crate) struct Dispatcher<'h> {
     runs: HashMap<(ConnectionId, u64), (Run, Instant)>,
     /// Transactions whose aborts are not urgent.
     ended: Vec<Held<'h>>,
+    detours: Detours,
     open: usize,
     pending: usize,
     bytes: usize,
@@ -148,8 +150,9 @@ impl Service for Dispatcher<'_> {
 
 impl<'h> Dispatcher<'h> {
     pub fn new(host: &'h Host, counts: &'h TableCounts, limits: TableLimits) -> Dispatcher<'h> {
-        let (clients, deferred, runs, ended, open, pending, bytes) = Default::default();
-        Dispatcher { host, counts, limits, clients, lanes: Lanes::new(), deferred, runs, ended, open, pending, bytes }
+        let (clients, deferred, runs, ended, detours, open, pending, bytes) = Default::default();
+        let lanes = Lanes::new();
+        Dispatcher { host, counts, limits, clients, lanes, deferred, runs, ended, detours, open, pending, bytes }
     }
 
     fn client(&mut self, id: ConnectionId) -> &mut Client<'h> {
@@ -336,8 +339,15 @@ impl<'h> Dispatcher<'h> {
     }
 
     fn reply(&mut self, Job { request, work }: Job<'h>, port: &mut Port) {
-        let (Work { mut held, mut run, stays_open, reply, .. }, connection) = (work, request.connection);
-        port.reply(connection, reply);
+        let (Work { mut held, mut run, stays_open, reply, store_failure, .. }, connection) = (work, request.connection);
+        // A connection that has ended may have been sent away for an earlier request. Its other requests must follow that one.
+        let is_sent_away = |_: &String| {
+            self.clients.get(&connection).is_none_or(|client| self.detours.begin(client.session, Instant::now()))
+        };
+        match store_failure.filter(is_sent_away) {
+            Some(why) => port.send_away(connection, request.id, &why, self),
+            None => port.reply(connection, reply),
+        }
         self.pending -= 1;
         self.recount(connection, request.bytes, 0);
         let is_wanted = request.taken.is_none_or(|tx| self.remove(connection, tx));
@@ -374,6 +384,7 @@ impl<'h> Dispatcher<'h> {
             self.fail(job, "the request has waited too long in the table server, for a store or a hot key", port);
         }
         if looks_at_all {
+            self.detours.forget_old(now);
             self.runs.retain(|_, (_, failed)| now < *failed + RUN_KEPT);
             let is_over = |_: &_, slot: &mut Slot<'_>| slot.held.is_some() && slot.deadline <= now;
             let expired = self

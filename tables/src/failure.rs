@@ -4,7 +4,7 @@ use seriatim_core::feed::FeedError;
 use seriatim_core::text::quote;
 use seriatim_core::{BeginError, CommitError};
 use seriatim_kv::hosted::Host;
-use seriatim_kv::{Error, Mismatch};
+use seriatim_kv::{Error, Mismatch, StoreError};
 use seriatim_wire::tables::{Conflict, Failure, FailureKind, FeedReason};
 
 /// The pause before a client repeats a request, or a transaction for which the server had no room.
@@ -24,6 +24,13 @@ pub(crate) fn unavailable(why: impl ToString) -> Failure {
 
 pub(crate) fn invalid(why: impl ToString) -> Failure {
     Failure::new(FailureKind::Invalid, why)
+}
+
+/// The message of an error that may be this server's alone: it cannot reach a store, or the store's address leads it to another one.
+pub(crate) fn for_another_server(host: &Host, error: &Error) -> Option<String> {
+    let may_be_own = matches!(error, Error::Store(StoreError::Refused { .. } | StoreError::Doubtful { .. }))
+        || matches!(error.mismatch(), Some(Mismatch::PartitionMissing { .. } | Mismatch::Unlisted { .. }));
+    (may_be_own && !host.is_embedded() && !host.is_retryable(error)).then(|| error.to_string())
 }
 
 pub(crate) fn of_error(host: &Host, error: &Error) -> Failure {

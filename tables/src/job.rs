@@ -52,6 +52,8 @@ pub(crate) struct Work<'h> {
     /// Its lane, until it has a reply.
     pub lane: Lane,
     pub reply: Vec<u8>,
+    /// The message of a reply that another server might not have given, because it may reach the store.
+    pub store_failure: Option<String>,
 }
 
 /// The memory of a request, and what it may add to its transaction.

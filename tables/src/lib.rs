@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `server` | the threads. Start reading there |
 //! | `dispatcher` | open transactions and limits; turns requests into jobs |
+//! | `detours` | which clients are sent to another server after the failure of a store |
 //! | `job`, `lanes` | a request on its way, and the queues that form batches |
 //! | `steps`, `follow` | the work, which may wait for the sequencer and the stores |
 //! | `failure`, `counts`, `admin` | the database's errors on the wire; metrics, and their names on the admin port |
@@ -15,6 +16,7 @@
 #[cfg(feature = "admin")]
 mod admin;
 mod counts;
+mod detours;
 mod dispatcher;
 mod failure;
 mod follow;

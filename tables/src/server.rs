@@ -17,7 +17,7 @@ use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
 use seriatim_core::text::escape;
-use seriatim_kv::hosted::Host;
+use seriatim_kv::hosted::{Host, Reach, StoreWatch, has_gone_back};
 use seriatim_kv::{Db, Error};
 use seriatim_net::port::{Port, Readiness};
 use seriatim_net::{ServerOptions, StartError, Stop};
@@ -34,6 +34,7 @@ const TICKS_PER_LOOK: u64 = 8;
 const BUSY_POLL: Duration = Duration::from_micros(200);
 const BUSY_POLL_PAUSE: u32 = 8;
 const PROBE_EVERY: Duration = Duration::from_millis(500);
+const WATCH_STORES_EVERY: Duration = Duration::from_secs(1);
 const MAINTAIN_EVERY: Duration = Duration::from_secs(2);
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
@@ -49,6 +50,9 @@ pub enum ServeError {
         "the embedded database has failed: {0}; no acknowledged commit is lost: check its disk for space and errors, and start again"
     )]
     Embedded(String),
+    /// The sequencer is behind what it has told this server, which only a new process accepts.
+    #[error("the sequencer has gone back, as it does in a restore ({0}): start the table server again")]
+    SequencerWentBack(String),
     /// The server may not or cannot listen.
     #[error(transparent)]
     Listen(#[from] StartError),
@@ -159,6 +163,10 @@ fn repeat(every: Duration, closed: &Receiver<()>, mut act: impl FnMut()) {
     }
 }
 
+fn not_ready(error: &Error) -> String {
+    format!("the table server is not ready: {}", escape(&error.to_string()))
+}
+
 impl<'h> Shared<'h> {
     fn lock(&self) -> MutexGuard<'_, State<'h>> {
         // After a panic the server only stops.
@@ -179,9 +187,15 @@ impl<'h> Shared<'h> {
 
     /// Starts the other threads, and keeps the time limits.
     fn serve<'s>(&'s self, scope: &'s Scope<'s, '_>) -> io::Result<()> {
-        let [(_probing, probed), (_maintaining, maintained)] = [mpsc::channel(), mpsc::channel()];
+        let [(_probing, probed), (_watching, watched), (_maintaining, maintained)] = [(); 3].map(|()| mpsc::channel());
         let named = |name: &str| thread::Builder::new().name(name.to_owned());
         named("tables-probe").spawn_scoped(scope, move || repeat(PROBE_EVERY, &probed, || self.probe()))?;
+        if !self.host.is_embedded() {
+            // A thread of its own, because a store that hangs must not delay the probe of the sequencer.
+            let mut watch = StoreWatch::default();
+            let look = move || repeat(WATCH_STORES_EVERY, &watched, || self.watch_stores(&mut watch));
+            named("tables-watch").spawn_scoped(scope, look)?;
+        }
         let mut warned = None;
         named("tables-maintain")
             .spawn_scoped(scope, move || repeat(MAINTAIN_EVERY, &maintained, || self.maintain(&mut warned)))?;
@@ -190,7 +204,7 @@ impl<'h> Shared<'h> {
             let (mut state, is_stopping) = (self.lock(), self.stop.is_asked());
             let State { port, dispatcher, failure, .. } = &mut *state;
             if is_stopping {
-                self.counts.set_obstacle(Some("the table server is stopping".to_owned()));
+                self.counts.replace_refusal(Some("the table server is stopping".to_owned()));
                 port.set_refusal(self.counts.obstacle());
                 dispatcher.end_all();
             }
@@ -295,19 +309,35 @@ impl<'h> Shared<'h> {
             Err(error @ Error::Transport(_)) if self.host.is_embedded() => {
                 return self.fail(ServeError::Embedded(error.to_string()));
             }
-            probed => {
-                probed.err().map(|error| format!("the table server is not ready: {}", escape(&error.to_string())))
-            }
+            Err(error) if has_gone_back(&error) => return self.fail(ServeError::SequencerWentBack(error.to_string())),
+            probed => probed.err().as_ref().map(not_ready),
         };
         let mut state = self.lock();
-        match (self.counts.obstacle(), &obstacle) {
-            _ if self.stop.is_asked() => return,
+        if self.stop.is_asked() {
+            return;
+        }
+        match (self.counts.replace_refusal(obstacle.clone()), &obstacle) {
             (None, Some(why)) => tracing::warn!("{why}; check the sequencer and its disk"),
-            (Some(_), None) => tracing::info!("the table server is ready again"),
+            (Some(_), None) if self.counts.obstacle().is_none() => tracing::info!("the table server is ready again"),
             _ => {}
         }
-        self.counts.set_obstacle(obstacle.clone());
         state.port.set_refusal(obstacle);
+    }
+
+    /// Fails the readiness probe while this server lacks its stores.
+    fn watch_stores(&self, watch: &mut StoreWatch) {
+        let obstacle = match watch.look(self.host) {
+            Ok(Reach::Lost(error)) => Some(not_ready(&error)),
+            Ok(Reach::Enough) => None,
+            Err(error) if has_gone_back(&error) => return self.fail(ServeError::SequencerWentBack(error.to_string())),
+            // The probe of the sequencer reports that.
+            Err(_) => return,
+        };
+        match (self.counts.replace_lost_stores(obstacle.clone()), obstacle) {
+            (None, Some(why)) => tracing::warn!("{why}; check the store, and the network from here to it"),
+            (Some(_), None) if self.counts.obstacle().is_none() => tracing::info!("the table server is ready again"),
+            _ => {}
+        }
     }
 
     /// `warned` is the time of the last warning.

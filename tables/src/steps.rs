@@ -114,6 +114,7 @@ fn fail(host: &Host, request: &Request<'_>, work: &mut Work<'_>, error: &Error) 
     let mut failure = failure::of_error(host, error);
     work.run.take_if(|_| !failure.is_retryable);
     host.note_error(error);
+    work.store_failure = failure::for_another_server(host, error);
     failure.is_at_once = work.run.as_mut().is_some_and(|run| host.note_failure(&mut run.1, error));
     request.fail(failure, &mut work.reply);
 }
@@ -129,7 +130,10 @@ fn other<'h>(host: &'h Host, Job { request, work }: &mut Job<'h>) {
                 is_counters: table.is_counters(),
                 time_to_live_ms: table.time_to_live().map(|time| time.as_millis().try_into().unwrap_or(u64::MAX)),
             };
-            let tables = seriatim_kv::transfer::all_tables(host.db()).map_err(|error| failure::of_error(host, &error));
+            let tables = seriatim_kv::transfer::all_tables(host.db()).map_err(|error| {
+                work.store_failure = failure::for_another_server(host, &error);
+                failure::of_error(host, &error)
+            });
             Reply::Tables(tables.map(|tables| tables.iter().map(info).collect()))
         }
     };

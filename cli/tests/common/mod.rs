@@ -168,6 +168,11 @@ impl Served {
         Served { process, address: client, admin, peers, directory }
     }
 
+    /// Waits until it has ended by itself.
+    pub fn exit_code(mut self) -> Option<i32> {
+        seriatim_kit::until("the server has ended", || self.process.try_wait().unwrap()).code()
+    }
+
     /// Asserts that SIGTERM stops it cleanly.
     pub fn stop(mut self) {
         self.signal(Signal::TERM);

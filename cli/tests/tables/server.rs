@@ -7,7 +7,8 @@ use std::{fs, thread};
 use serde_json::json;
 use seriatim_kit::{Port, Signal, TIMEOUT, wait_until};
 use seriatim_kv::Db;
-use seriatim_net::{Embedded, Options};
+use seriatim_net::{Embedded, Options, Tokens};
+use seriatim_wire::Role;
 
 use super::{BANK, STEADY, Site, write};
 use crate::common::{Ended, Served, command, feed, run};
@@ -170,6 +171,43 @@ fn servers_share_one_creation_and_outlast_their_sequencer() {
     let _sequencer = Served::start_in(directory, &["--conflict-index-mb", "4", "--admin", "off", "--listen", &address]);
     wait_until("it is ready", || is_ok("GET /readyz"));
     assert_eq!(other.run("tables get accounts alice").prints(0, ""), "1\n");
+}
+
+#[test]
+fn server_ends_for_a_restart_when_its_sequencer_is_restored() {
+    let Some(site) = Site::start() else { return };
+    let sequencer = Served::start(&["--conflict-index-mb", "4", "--admin", "off"]);
+    let (address, archive, restored) = (sequencer.address.clone(), site.path("archive"), tempfile::tempdir().unwrap());
+    site.list("bank.toml", "redis", BANK);
+    let start = || serve(&site.directory, &format!("--stores bank.toml --addr {address}"));
+    let served = start();
+    served.run("tables put accounts alice kept").prints(0, "committed");
+    run(&format!("backup create --data {} --to {} -o json", sequencer.data().display(), archive.display())).ok();
+    (0..3).for_each(|_| drop(served.run("tables put accounts alice undone").prints(0, "committed")));
+    sequencer.kill();
+    run(&format!("backup restore {} --to {}/data -o json", archive.display(), restored.path().display())).ok();
+    let _sequencer = Served::start_in(restored, &["--conflict-index-mb", "4", "--admin", "off", "--listen", &address]);
+    assert_eq!(served.exit_code(), Some(1));
+    assert_eq!(start().run("tables get accounts alice").prints(0, ""), "kept\n");
+}
+
+#[test]
+fn server_takes_a_new_token_for_its_sequencer() {
+    let Some(site) = Site::start() else { return };
+    let tokens = site.path("tokens");
+    let allow = |secret| fs::write(&tokens, Tokens::line(Role::Admin, "tables", secret)).unwrap();
+    allow("first");
+    fs::write(site.path("token"), "first").unwrap();
+    let sequencer = Served::start(&["--conflict-index-mb", "4", "--tokens", tokens.to_str().unwrap()]);
+    site.list("bank.toml", "redis", BANK);
+    let served = serve(&site.directory, &format!("--stores bank.toml --addr {} --token-file token", sequencer.address));
+    let is_ready = || served.http("GET /readyz", &[]).1 == "ok\n";
+    allow("second");
+    sequencer.signal(Signal::HUP);
+    wait_until("its token is revoked", || !is_ready());
+    fs::write(site.path("token"), "second\n").unwrap();
+    wait_until("it has the new token", is_ready);
+    served.run("tables put accounts alice 1").prints(0, "committed");
 }
 
 #[test]

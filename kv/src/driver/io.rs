@@ -155,10 +155,20 @@ impl Blocking {
         })
     }
 
+    /// As [`Partitions::reconnect`](crate::store::partitions::Partitions::reconnect).
+    pub fn reconnect(&self, store: usize) {
+        if let Ok(store) = self.store(store) {
+            store.reconnect();
+        }
+    }
+
     /// Notes a failure to apply, release or collect, and warns of it.
     pub fn report(&self, store: Option<usize>, error: &Error) {
         self.failures.note(error);
         if !self.is_stopping() {
+            if let Some(store) = store.filter(|_| error.mismatch().is_some()) {
+                self.reconnect(store);
+            }
             self.failures.warn(store.map(|store| self.name(store)), error);
         }
     }

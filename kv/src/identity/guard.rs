@@ -196,6 +196,13 @@ impl Guarded {
         self.unguarded().partitions().map_or(Ok(None), |_| self.call_logged(|store| store.manifest()))
     }
 
+    /// As [`Partitions::reconnect`].
+    pub fn reconnect(&self) {
+        if let Some(partitions) = self.unguarded().partitions() {
+            partitions.reconnect();
+        }
+    }
+
     /// Makes a call of a logged database.
     pub fn call_logged<T>(&self, call: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>) -> Result<T, StoreError> {
         let refused = || StoreError::Refused { action: "keep partitions", source: "it has none".into() };

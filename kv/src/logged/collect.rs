@@ -219,7 +219,7 @@ impl Logged {
         Ok(jobs)
     }
 
-    fn removals_max(&self) -> usize {
+    pub(super) fn removals_max(&self) -> usize {
         self.settings.step_rows.div_ceil(STEP_DIVISOR)
     }
 

@@ -13,6 +13,8 @@ use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, HolderKind, PIECE_O
 use seriatim_core::{CommitNumber, WritePointer};
 
 use super::io::Io;
+use super::overflow::Summaries;
+use super::room::Pass;
 use super::{Logged, lock};
 use crate::cleaned::Cleaned;
 use crate::error::Error;
@@ -64,6 +66,9 @@ struct StoreSchedule {
     look_due: Duration,
     /// The end of the feed at the last routine release.
     releasable: CommitNumber,
+    /// Whether the store has failed the last attempt to apply, and how far the search for deleted rows has come since.
+    is_stuck: bool,
+    pass: Option<Pass>,
 }
 
 #[derive(Default)]
@@ -279,13 +284,26 @@ impl Logged {
             // Another applier that has advanced the store since the last check will go on, so one process does nearly all the work.
             (seen, schedule.look_due) = (schedule.seen, now + self.settings.release_every);
         }
-        let lowest = self.apply_store(io, store, end, seen).await?.lowest;
-        lock(&self.maintenance.schedule).stores[store].seen = Some(lowest);
+        let applied = self.apply_store(io, store, end, seen).await;
+        let schedule = &mut lock(&self.maintenance.schedule).stores[store];
+        schedule.is_stuck = matches!(applied, Err(Error::Store(_)));
+        schedule.seen = Some(applied?.lowest);
         Ok(())
     }
 
     async fn collect_turn(&self, io: &impl Io, store: usize, sum: &mut Cleaned) -> Result<(), Error> {
-        let one = self.collect_store(io, store, &self.basis(io).await?, false).await?;
+        let basis = self.basis(io).await?;
+        let (is_stuck, last, is_any_stuck) = {
+            let stores = &mut lock(&self.maintenance.schedule).stores;
+            (stores[store].is_stuck, stores[store].pass.take(), stores.iter().any(|store| store.is_stuck))
+        };
+        if is_stuck {
+            let pass = self.make_room(io, store, &basis, last).await?;
+            lock(&self.maintenance.schedule).stores[store].pass = Some(pass);
+        } else if !is_any_stuck {
+            *lock(&self.summaries) = Summaries::default();
+        }
+        let one = self.collect_store(io, store, &basis, false).await?;
         *sum = Cleaned { rows: sum.rows + one.rows, outdated: sum.outdated + one.outdated, ..one };
         Ok(())
     }

@@ -12,6 +12,7 @@ use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 use super::follow::Extension;
 use super::io::Io;
 use super::mirror::Mirror;
+use super::overflow::Found;
 use super::{ATTEMPTS_MAX, Logged, lock, unsteady};
 use crate::counter::rows::{all_of, key_row};
 use crate::error::Error;
@@ -189,7 +190,14 @@ impl<I: Io> Merged<'_, I> {
                     Extension::Refused => drop(logged.examine(io, partition, &mut 0).await?),
                     Extension::TooLarge => {
                         let end = logged.refresh(io).await?;
-                        logged.apply_store(io, logged.store_of(partition), end, None).await?;
+                        match logged.apply_store(io, logged.store_of(partition), end, None).await {
+                            // The store has just answered the read, so it may only be full.
+                            Err(Error::Store(_)) => match self.join_with_feed(position, reads, current).await? {
+                                Some(pages) => return Ok(pages),
+                                None => continue,
+                            },
+                            applied => drop(applied?),
+                        }
                     }
                 },
             }
@@ -235,10 +243,7 @@ impl<I: Io> Merged<'_, I> {
             if let Query::Row { row, at_most, .. } = &read.query
                 && let Some(version) = mirror.version(row, *at_most, self.snapshot)
             {
-                if page.rows.is_empty() {
-                    page.rows.push(Row { row: Vec::new(), versions: Versions::default() });
-                }
-                insert(&mut page.rows[0].versions, version);
+                insert_in_page(page, version);
             }
         }
         if let Some(Query::Range { start, end, at_most, limits, .. }) = reads.first().map(|read| &read.query) {
@@ -247,6 +252,29 @@ impl<I: Io> Merged<'_, I> {
             pages.push(mirror.page(start, end.max(start), *at_most, limits.rows * reads.len(), self.snapshot));
         }
         pages
+    }
+
+    /// As [`Merged::join`], with the entries after `lowest` from the feed. `None` if that does not go on from there.
+    async fn join_with_feed(
+        &self,
+        lowest: FeedPosition,
+        reads: &[Read],
+        answers: Vec<Answer>,
+    ) -> Result<Option<Vec<Page>>, Error> {
+        let mut pages: Vec<_> = answers.into_iter().map(|answer| answer.page).collect();
+        let mut found = Found::new(reads, pages.iter().filter_map(|page| page.next.as_deref()).min(), self.snapshot);
+        if !self.logged.search_feed(self.io, lowest, &mut found).await? {
+            return Ok(None);
+        }
+        for (read, page) in reads.iter().zip(&mut pages) {
+            if let Query::Row { row, .. } = &read.query
+                && let Some(version) = found.version(row)
+            {
+                insert_in_page(page, version);
+            }
+        }
+        pages.extend(found.into_page());
+        Ok(Some(pages))
     }
 
     /// A page of a range, for which the partitions together send at most `bytes`.
@@ -370,6 +398,14 @@ pub(super) async fn stored_tables(reader: Reader<'_, impl Source>) -> Result<Vec
 
 fn only_row(page: Option<Page>) -> Versions {
     page.and_then(|mut page| page.rows.pop()).map(|found| found.versions).unwrap_or_default()
+}
+
+/// As [`insert`], for the answer to a read of one row.
+fn insert_in_page(page: &mut Page, version: Version) {
+    if page.rows.is_empty() {
+        page.rows.push(Row { row: Vec::new(), versions: Versions::default() });
+    }
+    insert(&mut page.rows[0].versions, version);
 }
 
 /// Adds the mirror's version to a partition's, unless it belongs to a later page of them.

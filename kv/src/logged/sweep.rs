@@ -34,14 +34,7 @@ impl Logged {
         let (stores, from) = (self.members().into_iter(), Position { csn: end.csn, writes: 0 });
         let mut cleaned = Cleaned { bounds: basis.bounds, ..Cleaned::default() };
         for store in stores.clone() {
-            match self.apply_store(io, store, end, None).await {
-                Ok(applied) => cleaned.invalid += applied.undone,
-                Err(error) => {
-                    // The store may be full, and take removals only.
-                    drop(self.collect_store(io, store, &basis, false).await);
-                    return Err(error);
-                }
-            }
+            cleaned.invalid += self.apply_with_room(io, store, end, &basis).await?.undone;
         }
         let last = self.manifest.places.len() as Partition - 1;
         for partition in 0..=last {

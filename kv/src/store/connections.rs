@@ -3,6 +3,9 @@
 //! A put whose reply is lost is never repeated. The first copy may still wait in a proxy or for a lock; if the second succeeded,
 //! the transaction could be rolled back and aborted, and the first would then appear as committed. So stale connections are
 //! found before a write is sent. A late copy of a read or a removal does no harm.
+//!
+//! A pooled connection that stays silent may have been dropped on the way to a healthy server. So a read gets one more attempt
+//! after a timeout, on a new connection.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -51,7 +54,7 @@ pub(super) enum Fault {
     Unavailable,
     /// The server may have executed the request, or may still.
     Lost,
-    /// As `Lost`, and another attempt is pointless.
+    /// As `Lost`, and another attempt is pointless, except for a read on a pooled connection.
     TimedOut,
 }
 
@@ -88,6 +91,11 @@ impl Failure {
         }
     }
 
+    /// The failure of a caller that has waited in vain for a connection of the pool.
+    pub fn no_turn() -> Failure {
+        Failure::unavailable(format!("the server answered on none of the store's connections within {TIMEOUT:?}"))
+    }
+
     pub fn timed_out() -> Failure {
         Failure::new(Fault::TimedOut, format!("the server did not answer within {TIMEOUT:?}"))
     }
@@ -121,7 +129,6 @@ impl<C: Connection> Connections<C> {
 
     /// Opens at most `limit` connections, and keeps them while they are needed. Further callers wait in order, so a request must not
     /// make another. Only [`Connections::ask`] keeps to the limit.
-    #[cfg_attr(not(feature = "postgres"), allow(dead_code))]
     pub fn limited(mut self, limit: usize) -> Connections<C> {
         self.pool.limit = Some(limit);
         self
@@ -150,10 +157,7 @@ impl<C: Connection> Connections<C> {
             false => StoreError::Refused { action, source },
         };
         let is_put = matches!(request, Request::Put(_));
-        let wait = |in_doubt| {
-            let why = || format!("the server answered on none of the store's connections within {TIMEOUT:?}");
-            self.pool.lease(TIMEOUT).ok_or_else(|| failed(in_doubt, Failure::unavailable(why())))
-        };
+        let wait = |in_doubt| self.pool.lease(TIMEOUT).ok_or_else(|| failed(in_doubt, Failure::no_turn()));
         let mut lease = wait(false)?;
         let (mut pooled, mut in_doubt) = (self.take_usable(request), false);
         loop {
@@ -184,7 +188,8 @@ impl<C: Connection> Connections<C> {
             // The other connections lead to the same server.
             self.clear();
             in_doubt |= failure.fault != Fault::Unavailable;
-            if is_new || failure.fault == Fault::TimedOut || (is_put && in_doubt) {
+            let is_pointless = failure.fault == Fault::TimedOut && request != Request::Read;
+            if is_new || is_pointless || (is_put && in_doubt) {
                 return Err(failed(in_doubt, failure));
             }
         }
@@ -297,7 +302,8 @@ mod tests {
             (put, &[Fault::Unavailable, Fault::Lost], false),
             (Request::Put(Instant::now() - SEND_WITHIN), &[], true),
             (Request::Remove, &[Fault::Lost, Fault::Refused], false),
-            (Request::Read, &[Fault::TimedOut], false),
+            (Request::Remove, &[Fault::TimedOut], false),
+            (Request::Read, &[Fault::TimedOut, Fault::TimedOut], false),
         ] {
             let sent = Cell::new(0);
             let fail = |_: &mut Fake| Err::<(), _>(Failure::new(faults[sent.replace(sent.get() + 1)], "injected"));

@@ -193,6 +193,9 @@ pub struct Confirmation {
 /// How long a confirmation waits for replicas in all. The store asks again every 100 ms, so the caller can end the wait.
 pub type Wait<'a> = &'a dyn Fn() -> Duration;
 
+/// Returns the address that a store has now, if that can be read.
+pub type AddressSource = Box<dyn Fn() -> Option<String> + Send + Sync>;
+
 /// The partitions in one store. Results come in the order of the requests, and a call takes one round trip where it can. After an
 /// error, any of its requests may have taken effect, or may still.
 pub trait Partitions: Send + Sync {
@@ -251,6 +254,13 @@ pub trait Partitions: Send + Sync {
     fn is_remote(&self) -> bool {
         false
     }
+
+    /// Has each new connection take its user and password from `source`, in a direct database too.
+    fn follow_login(&self, _source: AddressSource) {}
+
+    /// Closes the idle connections, and finds the servers anew from the address. It is called when the store looks like another one:
+    /// its name may have led to a foreign server for a while, and that server causes no error.
+    fn reconnect(&self) {}
 
     /// Whether [`Partitions::confirm`] has to wait for a sync that the store makes by its own clock.
     fn syncs_slowly(&self) -> bool {

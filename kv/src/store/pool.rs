@@ -42,6 +42,8 @@ struct State<C> {
     waiting: VecDeque<SyncSender<()>>,
     /// The connections that a full server has left to this pool, and when.
     lowered: Option<(usize, Instant)>,
+    /// Set when the server gave the pool no connection at all. It was then rather down than full, so `lowered` ends once it answers.
+    is_shut_out: bool,
     /// The number of connections that came back in order.
     returns: u64,
 }
@@ -54,7 +56,14 @@ pub(super) struct Lease<'a, C> {
 
 impl<C> OfProcess<C> {
     fn new() -> Arc<OfProcess<C>> {
-        let state = State { idle: VecDeque::new(), leases: 0, waiting: VecDeque::new(), lowered: None, returns: 0 };
+        let state = State {
+            idle: VecDeque::new(),
+            leases: 0,
+            waiting: VecDeque::new(),
+            lowered: None,
+            is_shut_out: false,
+            returns: 0,
+        };
         Arc::new(OfProcess { pid: process_id(), state: Mutex::new(state) })
     }
 
@@ -68,6 +77,13 @@ impl<C> State<C> {
     fn has_room(&mut self, limit: Option<usize>) -> bool {
         self.lowered.take_if(|(_, since)| since.elapsed() > HOLD);
         self.lowered.map(|(lowered, _)| lowered).or(limit).is_none_or(|limit| self.leases < limit)
+    }
+
+    fn note_return(&mut self) {
+        self.returns += 1;
+        if mem::take(&mut self.is_shut_out) {
+            self.lowered = None;
+        }
     }
 }
 
@@ -120,10 +136,12 @@ impl<C> Pool<C> {
     pub fn keep(&self, connection: C) {
         let (since, own) = (Instant::now(), self.own());
         let mut state = own.lock();
-        state.returns += 1;
+        state.note_return();
         state.idle.push_back(Idle { connection, since });
-        let is_surplus = |oldest: &mut Idle<C>| self.limit.is_none() || since - oldest.since > HOLD;
-        let surplus = (state.idle.len() > self.spare_max).then(|| state.idle.pop_front_if(is_surplus));
+        let beyond_spare = state.idle.iter().take(state.idle.len().saturating_sub(self.spare_max));
+        let unneeded = beyond_spare.take_while(|idle| self.limit.is_none() || since - idle.since > HOLD).count();
+        let over_limit = state.lowered.map_or(0, |(lowered, _)| state.idle.len().saturating_sub(lowered));
+        let surplus: Vec<_> = state.idle.drain(..unneeded.max(over_limit)).collect();
         // Closing takes a system call.
         drop(state);
         drop(surplus);
@@ -149,14 +167,22 @@ impl<C> Drop for Pool<C> {
 }
 
 impl<C> Lease<'_, C> {
-    /// Lowers the limit to the connections that the pool has without this lease. False if it has none.
+    /// Lowers the limit to three quarters of the connections that the pool has without this lease, which leaves the server's
+    /// other clients some room. False if it has none.
     pub fn make_do(&self) -> bool {
         let mut state = self.own.lock();
         let others = (state.leases - 1 + state.idle.len()).min(self.pool.limit.unwrap_or(usize::MAX));
+        state.is_shut_out = others == 0;
         if others > 0 {
-            state.lowered = Some((others, Instant::now()));
+            state.lowered = Some((others - others / 4, Instant::now()));
         }
         others > 0
+    }
+
+    /// Tells the waiting callers that the queue moves, if the connections themselves are kept in other pools.
+    #[cfg(feature = "redis")]
+    pub fn note_answer(&self) {
+        self.own.lock().note_return();
     }
 }
 
@@ -223,6 +249,26 @@ mod tests {
         pool.own().lock().lowered.as_mut().unwrap().1 -= 2 * HOLD;
         drop(first);
         assert!([(); 3].map(|()| pool.lease(Duration::ZERO)).iter().all(Option::is_some));
+    }
+
+    #[test]
+    fn full_server_gets_a_quarter_of_the_connections_back() {
+        let pool = limited(100, 0);
+        (1..8).for_each(|connection| pool.keep(connection));
+        assert!(pool.lease(LONG).unwrap().make_do());
+        pool.keep(pool.take().unwrap().connection);
+        assert_eq!(std::iter::from_fn(|| pool.take()).count(), 6);
+    }
+
+    #[test]
+    fn limit_is_restored_when_an_outage_ends() {
+        let pool = limited(3, ());
+        pool.take().unwrap();
+        let last = pool.lease(LONG).unwrap();
+        assert!(pool.lease(LONG).unwrap().make_do());
+        assert!(!last.make_do());
+        pool.keep(());
+        assert!(pool.lease(Duration::ZERO).is_some());
     }
 
     #[test]

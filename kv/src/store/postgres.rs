@@ -43,6 +43,7 @@ use self::session::{Parameters, Session};
 pub use self::syntax::is_address;
 use self::table::Need;
 use super::connections::{Connections, Failure, Request, put_in_chunks, remove_in_chunks};
+use super::logins::Logins;
 use super::partitions::{Partitions, StoreIsLogged};
 use super::{
     Budget, Durability, Location, PAGE_BYTES_MAX, Page, PageLimits, Row, RowVersion, Store, StoreError, Version,
@@ -94,6 +95,7 @@ const SCAN: &str = "WITH RECURSIVE steps (keys) AS (
 /// A store in a PostgreSQL database. The [module documentation](self) shows the schema.
 pub struct PostgresStore {
     connections: Connections<Session>,
+    logins: Arc<Logins<Address>>,
     location: Location,
     /// The row and the version of [`Store::require_version`].
     required: ArcSwapOption<(Vec<u8>, i64)>,
@@ -122,13 +124,18 @@ impl PostgresStore {
         let refused = |Failure { source, .. }| StoreError::Refused { action: "connect", source };
         let address = Address::parse(address).map_err(refused)?;
         let (hosts, limit) = (address.place.clone(), address.connections_max);
-        let open = move || hosts::open(&address, durability);
+        let logins = Arc::new(Logins::new(Arc::new(address)));
+        let open = {
+            let logins = Arc::clone(&logins);
+            move || logins.attempt(|address| hosts::open(address, durability))
+        };
         let mut first = open().map_err(refused)?;
         first.warn();
         let location = Location::of(&format!("{hosts}/{}", first.place().map_err(refused)?));
         Ok(PostgresStore {
             lacks_table: AtomicBool::new(!first.has_table),
             connections: Connections::new(SPARE_MAX, first, open).limited(limit),
+            logins,
             location,
             required: ArcSwapOption::empty(),
             logged_scan: partitions::scan_statement(),

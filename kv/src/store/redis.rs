@@ -92,7 +92,7 @@ impl RedisStore {
         let address = Address::parse(address).map_err(|why| refused(why.into()))?;
         address.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let servers = Servers::connect(address, durability).map_err(refused)?;
-        let Address { hosts, database, service, .. } = &servers.terms.dialer.address;
+        let Address { hosts, database, service, .. } = &*servers.terms.dialer.address;
         let names = service.iter().map(|service| &*service.name).chain([servers.terms.keys.own_prefix()]);
         let names: String = names.filter(|name| !name.is_empty()).flat_map(|name| ["/", name]).collect();
         let location = Location::of(&format!("{}/{database}{names}", hosts[0]));

@@ -3,16 +3,20 @@
 //! By default Linux retransmits the data of a closed TCP connection for over 100 s. With `SO_LINGER` at zero it discards the data
 //! at the close, also when the process is killed. `TCP_USER_TIMEOUT` covers sockets that stay open: in a stopped process, or in a
 //! forked child.
+//!
+//! A NAT or a load balancer forgets a connection that stays idle, and tells neither end. Keepalives prevent that.
 
 use std::io;
 use std::mem::MaybeUninit;
 use std::net::ToSocketAddrs;
 use std::time::Duration;
 
-use socket2::{SockAddr, Socket, Type};
+use socket2::{SockAddr, Socket, TcpKeepalive, Type};
 
 /// Time limit for connecting to one address, and for one request.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
+/// The idle time before the first keepalive. The shortest idle limits of common load balancers are about a minute.
+pub(super) const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 
 /// Looks a host up. Every new connection does so, because a failover may move the name.
 pub(super) fn resolve(host: &str, port: u16) -> io::Result<Vec<SockAddr>> {
@@ -30,6 +34,7 @@ pub(super) fn connect(address: &SockAddr, timeout: Duration) -> io::Result<Socke
         socket.connect_timeout(address, timeout)?;
         socket.set_tcp_nodelay(true)?;
         socket.set_linger(Some(Duration::ZERO))?;
+        socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_AFTER).with_interval(TIMEOUT))?;
         #[cfg(target_os = "linux")]
         socket.set_tcp_user_timeout(Some(TIMEOUT))?;
     }
@@ -47,6 +52,14 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
+
+    #[test]
+    fn idle_socket_sends_keepalives() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let socket = connect(&listener.local_addr().unwrap().into(), TIMEOUT).unwrap();
+        assert!(socket.keepalive().unwrap());
+        assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(30));
+    }
 
     #[test]
     fn closed_socket_discards_unsent_data() {

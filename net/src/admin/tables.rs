@@ -100,7 +100,7 @@ impl Site {
     }
 
     fn status(&self) -> Value {
-        let next = "check the sequencer with `seriatim status`";
+        let next = "check the sequencer with `seriatim status`, and the stores with `seriatim tables status`";
         let not_ready = self.server.obstacle().map(|why| json!({ "name": "not_ready", "what": why, "next": next }));
         let mut all = json!({
             "kind": "tables",

@@ -1,9 +1,11 @@
 //! Commits in doubt, and stores and sequencers that do not answer.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
 
-use seriatim_client::{Client, ClientOptions};
+use seriatim_client::tables::Tables;
+use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_kit::{Fault, Proxy, until, wait_until};
 use seriatim_kv::store::partitions::Query;
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
@@ -149,4 +151,53 @@ fn commit_under_way_is_not_reported_as_ended() {
     }
     drop(hanging);
     peer.answer(Commit).unwrap();
+}
+
+/// Every call fails while the flag is set.
+struct Cable(Arc<AtomicBool>);
+
+impl Cable {
+    fn check(&self) -> Result<(), StoreError> {
+        match self.0.load(Ordering::SeqCst) {
+            true => Err(StoreError::Refused { action: "answer", source: "the cable is cut".into() }),
+            false => Ok(()),
+        }
+    }
+}
+
+impl Interceptor for Cable {
+    fn intercept<T>(&self, _: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        self.check().and_then(|()| forward())
+    }
+
+    fn intercept_partitions<T>(
+        &self,
+        _: PartitionCall<'_>,
+        forward: impl FnOnce() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        self.check().and_then(|()| forward())
+    }
+}
+
+#[test]
+fn server_without_its_store_is_left_for_one_that_has_it() {
+    let (store, sequencer, is_cut) = (Arc::new(MemoryStore::new()), sequencer(), Arc::<AtomicBool>::default());
+    let behind_cable = Intercepted::<_, Cable>::new(Arc::clone(&store), Cable(Arc::clone(&is_cut)));
+    let (cut_off, healthy) =
+        (Served::of(logged(behind_cable, sequencer.clone())), Served::of(logged(store, sequencer)));
+    let open = |addresses: String| Tables::open(&addresses, ClientOptions::default()).unwrap();
+    let (both, lone) = (open(format!("{},{}", cut_off.address, healthy.address)), open(cut_off.address.to_string()));
+    // The second commit finds the table's kind, and caches it.
+    (0..2).for_each(|_| lone.run(|tx| tx.put("t", "a", "1")).unwrap());
+    is_cut.store(true, Ordering::SeqCst);
+    assert_eq!(both.get("t", "a").unwrap().unwrap(), b"1");
+    assert_eq!((cut_off.counts.begun.get(), healthy.counts.begun.get()), (3, 1));
+    assert!(until("it is not ready", || cut_off.counts.obstacle()).contains("the cable is cut"));
+
+    // A client that has no other server learns the cause, and still commits.
+    let failed = lone.get("t", "a");
+    assert!(matches!(&failed, Err(Error::Table(failure)) if failure.kind == FailureKind::Store), "{failed:?}");
+    lone.run(|tx| tx.put("t", "b", "2")).unwrap();
+    is_cut.store(false, Ordering::SeqCst);
+    wait_until("it is ready again", || cut_off.counts.obstacle().is_none());
 }

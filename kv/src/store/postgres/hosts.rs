@@ -12,10 +12,26 @@ use super::address::{Address, Server};
 use super::login::{Login, is_crowded, log_in};
 use super::session::Session;
 use crate::store::connections::{Failure, Fault};
+use crate::store::logins::HasLogin;
 use crate::store::{Durability, socket};
 
 /// How long a connection to a single read-only host is used before the host is looked up again.
 const READ_ONLY_REUSE: Duration = Duration::from_secs(1);
+
+impl HasLogin for Address {
+    fn of_same_store(&self, text: &str) -> Option<Address> {
+        let other = Address::parse(text).ok()?;
+        let is_same = other.servers == self.servers
+            && other.config.get_dbname() == self.config.get_dbname()
+            && other.config.get_options() == self.config.get_options()
+            && other.schemas == self.schemas;
+        is_same.then_some(other)
+    }
+
+    fn has_same_login(&self, other: &Address) -> bool {
+        self.config.get_user() == other.config.get_user() && self.config.get_password() == other.config.get_password()
+    }
+}
 
 /// Logs in to one server after the other, as far as the iterator is advanced.
 pub(super) fn logins(address: &Address) -> impl Iterator<Item = Result<Login, Failure>> {

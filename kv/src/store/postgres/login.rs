@@ -80,11 +80,15 @@ pub(super) fn is_crowded(failure: &Failure) -> bool {
 fn connect(config: &Config, address: &SockAddr) -> io::Result<Socket> {
     let socket = socket::connect(address, config.get_connect_timeout().map_or(TIMEOUT, |given| TIMEOUT.min(*given)))?;
     if config.get_keepalives() && !address.is_unix() {
-        let mut keepalive = TcpKeepalive::new().with_time(config.get_keepalives_idle());
+        // The client's own default is two hours, long after a load balancer has dropped the connection.
+        let given = Some(config.get_keepalives_idle()).filter(|idle| *idle != Config::new().get_keepalives_idle());
+        let mut keepalive = TcpKeepalive::new().with_time(given.unwrap_or(socket::KEEPALIVE_AFTER));
         if let Some(interval) = config.get_keepalives_interval() {
             keepalive = keepalive.with_interval(interval);
         }
         socket.set_tcp_keepalive(&keepalive)?;
+    } else {
+        socket.set_keepalive(false)?;
     }
     socket.set_nonblocking(true)?;
     Ok(socket)

@@ -30,8 +30,8 @@ use super::{PostgresStore, SCAN, Scan, confirm, has_code, number, one_more, vers
 use crate::store::connections::{Failure, Fault, Request, chunks};
 use crate::store::partitions::convertible::Convertible;
 use crate::store::partitions::{
-    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ, REPLACE, Reach,
-    Read, Step, StoreIsDirect, Wait, check_steps, confirm_creation, row_page, without_prefix,
+    ADD, APPLY, AddressSource, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ,
+    REPLACE, Reach, Read, Step, StoreIsDirect, Wait, check_steps, confirm_creation, row_page, without_prefix,
 };
 use crate::store::{Budget, PAGE_BYTES_MAX, Store, StoreError, Versions};
 
@@ -429,6 +429,14 @@ impl Partitions for PostgresStore {
         // A request that cannot end within its time limit would fail at every attempt, and hold up the feed for good.
         let requests = chunks(steps, usize::MAX, |budget, step| budget.take(&[], size(step)));
         Ok(requests.map(|steps| self.apply_at_once(steps)).collect::<Result<Vec<_>, _>>()?.concat())
+    }
+
+    fn follow_login(&self, source: AddressSource) {
+        self.logins.follow(source);
+    }
+
+    fn reconnect(&self) {
+        self.connections.clear();
     }
 
     fn is_remote(&self) -> bool {

@@ -16,7 +16,7 @@ const INVALID: &str = "invalid address: use redis://USER:PASSWORD@HOST:PORT/DB, 
 const SENTINEL_PORT: u16 = 26379;
 /// Options that tune other clients, and mean nothing for what is stored or how it is protected.
 const TUNING: &str = "clientname connectiontimeout connecttimeout decoderesponses dialtimeout encoding family healthcheckinterval \
-                      maxconnections maxretries minidleconns poolsize pooltimeout protocol readtimeout retryontimeout \
+                      maxretries minidleconns pooltimeout protocol readtimeout retryontimeout \
                       socketconnecttimeout socketkeepalive sockettimeout timeout writetimeout";
 
 /// Where a server listens.
@@ -50,6 +50,8 @@ pub(super) struct Address {
     pub service: Option<Service>,
     /// Whether the operator declares that all replicas sync each write.
     pub replicas_sync: bool,
+    /// The most connections to one server, if the address limits them.
+    pub pool_size: Option<usize>,
     pub warnings: Vec<String>,
 }
 
@@ -196,6 +198,8 @@ impl Address {
             }
             _ if name == "key-prefix" => self.prefix = Some(value.into()),
             _ if is_unix && ["db", "user", "pass"].contains(&name) => {}
+            // For other clients, 0 and negative numbers mean no limit.
+            ("poolsize" | "maxconnections", _) => self.pool_size = value.parse().ok().filter(|size| *size > 0),
             ("replicaappendfsync", _) if value == "always" => self.replicas_sync = true,
             ("replicaappendfsync", _) => return Err("only always"),
             ("db" | "database", _) if !is_earlier => self.database = value.parse().map_err(|_| "a number")?,

@@ -9,20 +9,22 @@
 mod confirm;
 mod map;
 
+use std::cell::OnceCell;
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{mem, thread};
 
 use arc_swap::ArcSwap;
-use redis::{Value, cmd};
-use seriatim_core::text::with_causes;
+use redis::Value;
 
-use self::map::{Map, Node};
+use self::map::{Listing, Map, Node, foreign};
 use super::address::Endpoint;
 use super::session::{Batch, Call, Session, Terms, code};
-use super::transport::first_of;
+use super::transport::{Crowded, first_of};
 use crate::store::StoreError;
 use crate::store::connections::{Failure, Fault, Request};
+use crate::store::partitions::Unconfirmable;
+use crate::store::pool::Pool;
 use crate::store::socket::TIMEOUT;
 
 /// The redirections that are followed at once. After them the pauses grow, up to `PAUSE_MAX`.
@@ -32,6 +34,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 pub(super) struct Cluster {
     terms: Arc<Terms>,
     map: ArcSwap<Map>,
+    /// Limits the requests under way, and so the connections to each node. A request needs several nodes at once, and with a queue
+    /// for each node it would hold some connections while it waits for others.
+    turns: Pool<()>,
 }
 
 /// Why a node has not run a call.
@@ -87,36 +92,92 @@ fn unsettled(slot: u16) -> String {
 
 impl Cluster {
     pub fn discover(terms: &Arc<Terms>) -> Result<Cluster, Failure> {
-        let cluster = Cluster { terms: Arc::clone(terms), map: ArcSwap::from_pointee(Map::empty()) };
-        cluster.refresh(&[]).map(|()| cluster)
+        let mut turns = Pool::new(0);
+        turns.limit = Some(terms.dialer.connections_max());
+        let cluster = Cluster { terms: Arc::clone(terms), map: ArcSwap::from_pointee(Map::empty()), turns };
+        cluster.adopt(first_of(&terms.dialer.address.hosts, |host| cluster.listing_of(host))?);
+        Ok(cluster)
     }
 
-    /// Asks a node for the map: a primary if it can, and one that has failed only after all others.
+    /// Takes the cluster that a host of the address belongs to. The host is a random one, since another may be foreign too.
+    pub fn rediscover(&self) {
+        self.map.load().close_idle();
+        let mut hosts = Vec::from_iter(&self.terms.dialer.address.hosts);
+        fastrand::shuffle(&mut hosts);
+        if let Ok(listing) = first_of(hosts, |host| self.listing_of(host)) {
+            self.adopt(listing);
+        }
+    }
+
+    /// Asks for the map: first a primary, then the hosts of the address, then the other nodes, and last those that have failed. The
+    /// hosts come early because all nodes may have moved, and each old address may cost a timeout.
+    ///
+    /// If no node of the known cluster answers, it may have been replaced. Only the address can lead to its successor.
     fn refresh(&self, failed: &[Endpoint]) -> Result<(), Failure> {
-        let (old, address) = (self.map.load_full(), &self.terms.dialer.address);
-        let mut nodes = old.primaries();
-        fastrand::shuffle(&mut nodes);
+        let (old, hosts) = (self.map.load_full(), &self.terms.dialer.address.hosts);
+        let mut primaries = Vec::from_iter(old.primaries().into_iter().map(|node| &node.endpoint));
+        fastrand::shuffle(&mut primaries);
+        let first = primaries.iter().copied().find(|primary| !failed.contains(primary));
+        let all = first.into_iter().chain(hosts).chain(primaries).chain(old.nodes.iter().map(|node| &node.endpoint));
         let mut endpoints: Vec<&Endpoint> = Vec::new();
-        for endpoint in nodes.into_iter().chain(&old.nodes).map(|node| &node.endpoint).chain(&address.hosts) {
+        for endpoint in all {
             endpoints.extend(Some(endpoint).filter(|new| !endpoints.contains(new)));
         }
         endpoints.sort_by_key(|endpoint| failed.contains(endpoint));
-        let slots = cmd("CLUSTER").arg("SLOTS").clone();
-        let new = first_of(endpoints, |endpoint| {
-            let pooled = old.node(endpoint).and_then(|node| {
-                let mut session = node.sessions.take_usable(Request::Read)?;
-                let reply = session.exchange(Request::Read, false, std::slice::from_ref(&slots)).ok()?.pop();
-                node.sessions.keep(session);
-                reply
-            });
-            // A replica answers too, so this connection is no session.
-            let ask = || {
-                self.terms.dialer.dial(endpoint, |mut to| to.log_in(&address.login, 0).and_then(|()| to.call(&slots)))
-            };
-            old.with_slots(&self.terms, endpoint, pooled.map_or_else(ask, Ok)?)
-        })?;
-        self.map.store(Arc::new(new));
+        let successor = OnceCell::new();
+        let known = first_of(endpoints, |endpoint| {
+            let listing = self.listing_of(endpoint)?;
+            if old.recognises(&listing) {
+                return Ok(listing);
+            }
+            if hosts.contains(endpoint) {
+                successor.get_or_init(|| listing);
+            }
+            Err(foreign())
+        });
+        self.adopt(known.or_else(|failure| successor.into_inner().ok_or(failure))?);
         Ok(())
+    }
+
+    fn listing_of(&self, endpoint: &Endpoint) -> Result<Listing, Failure> {
+        let pooled = self.map.load_full().node(endpoint).and_then(|node| {
+            let mut session = node.sessions.take_usable(Request::Read)?;
+            let listing = Listing::ask(&mut session, endpoint).ok()?;
+            node.sessions.keep(session);
+            Some(listing)
+        });
+        // A replica answers too, so this connection is no session.
+        let ask = |mut transport| {
+            self.terms.dialer.log_in(&mut transport, 0)?;
+            Listing::parse(endpoint, transport.call(&Listing::command())?)
+        };
+        pooled.map_or_else(|| self.terms.dialer.dial(endpoint, ask), Ok)
+    }
+
+    fn adopt(&self, listing: Listing) {
+        self.map.store(Arc::new(self.map.load().adopt(&self.terms, listing)));
+    }
+
+    /// Makes a request once the nodes have connections to spare. If one turns out to be full, the request waits and starts again.
+    /// A put is a single call, so it was not sent then.
+    pub fn in_turn<T>(
+        &self,
+        action: &'static str,
+        request: impl Fn() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let mut was_alone = false;
+        loop {
+            let Some(turn) = self.turns.lease(TIMEOUT) else {
+                return Err(StoreError::Refused { action, source: Failure::no_turn().source });
+            };
+            match request() {
+                // The last other request may have returned its connections a moment too late, so a lone one tries twice.
+                Err(error)
+                    if error.cause_as::<Crowded>().is_some()
+                        && (turn.make_do() || !mem::replace(&mut was_alone, true)) => {}
+                done => return done.inspect(|_| turn.note_answer()),
+            }
+        }
     }
 
     /// Makes a call to the first primary that answers.
@@ -160,17 +221,28 @@ impl Cluster {
     /// Takes note of failed nodes, and returns the error unless the request may be sent again.
     fn recover(&self, attempts: &mut Attempts, failures: Vec<(Arc<Node>, Failure)>) -> Result<(), StoreError> {
         let (mut last, mut is_stale) = (None, false);
+        if failures.iter().any(|(_, failure)| failure.fault == Fault::TimedOut) {
+            // Whatever has dropped one connection may have dropped all, and each would cost a timeout.
+            self.map.load().close_idle();
+        }
         for (node, failure) in failures {
             let is_lost = matches!(failure.fault, Fault::Lost | Fault::TimedOut);
             let is_repeated = attempts.failed.contains(&node.endpoint);
+            let is_crowded = failure.source.is::<Crowded>();
             attempts.in_doubt |= is_lost;
             if failure.fault != Fault::Refused {
-                node.sessions.clear();
+                if !is_crowded {
+                    node.sessions.clear();
+                }
                 attempts.failed.push(node.endpoint.clone());
                 is_stale |= !is_repeated;
             }
-            let is_put = matches!(attempts.request, Request::Put(_));
-            if is_repeated || matches!(failure.fault, Fault::Refused | Fault::TimedOut) || (is_put && is_lost) {
+            let is_final = match attempts.request {
+                Request::Read => failure.fault == Fault::Refused,
+                Request::Remove => matches!(failure.fault, Fault::Refused | Fault::TimedOut),
+                Request::Put(_) => failure.fault != Fault::Unavailable,
+            };
+            if is_repeated || is_final {
                 last = Some(node.named(failure));
             }
         }
@@ -204,9 +276,15 @@ impl Cluster {
                 session.send(batch).map(|()| session)
             };
             let (sent, mut failures): (Vec<_>, _) = (parts.iter().map(send).collect(), Vec::new());
+            let mut is_overdue = false;
             for ((node, batch, places), session) in parts.into_iter().zip(sent) {
                 let received = session.and_then(|mut session| {
-                    let answers = session.receive(&batch)?;
+                    // All nodes have had the same time, so they share one timeout.
+                    if is_overdue && session.is_silent() {
+                        return Err(Failure::timed_out());
+                    }
+                    let answers =
+                        session.receive(&batch).inspect_err(|it| is_overdue |= it.fault == Fault::TimedOut)?;
                     node.sessions.keep(session);
                     without_errors(request, answers)
                 });
@@ -234,7 +312,11 @@ impl Cluster {
                     }
                 }
             }
-            self.recover(&mut attempts, failures)?;
+            if !failures.is_empty() {
+                self.recover(&mut attempts, failures)?;
+                // The time for redirections starts anew, since a timeout has used it up. Each node fails at most once.
+                attempts.began = Instant::now();
+            }
             match left.first() {
                 None => return Ok(replies),
                 Some((at, _)) if !attempts.pause(TIMEOUT) => return Err(attempts.error(unsettled(calls[*at].slot))),
@@ -263,11 +345,9 @@ impl Node {
         self.sessions.take(request).map_err(|failure| Failure::unavailable(failure.source))
     }
 
-    fn named(&self, Failure { fault, source }: Failure) -> Failure {
-        let text = format!("node {}: {}", self.endpoint, with_causes(&*source));
-        match source.is::<crate::store::partitions::Unconfirmable>() {
-            true => Failure::new(fault, crate::store::partitions::Unconfirmable(text)),
-            false => Failure::new(fault, text),
-        }
+    fn named(&self, failure: Failure) -> Failure {
+        let is_unconfirmable = failure.source.is::<Unconfirmable>();
+        let named = failure.within(format_args!("node {}", self.endpoint));
+        if is_unconfirmable { Failure::new(named.fault, Unconfirmable(named.source.to_string())) } else { named }
     }
 }

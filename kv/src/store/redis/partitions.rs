@@ -27,8 +27,8 @@ use super::{RedisStore, TOMBSTONE, VALUE, place};
 use crate::store::connections::Request;
 use crate::store::partitions::convertible::Convertible;
 use crate::store::partitions::{
-    APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ, REPLACE, Reach, Read,
-    Step, Wait, check_steps,
+    APPLY, AddressSource, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ, REPLACE,
+    Reach, Read, Step, Wait, check_steps,
 };
 use crate::store::{Store, StoreError};
 
@@ -125,6 +125,14 @@ impl Partitions for RedisStore {
         check_steps(steps, Self::ROW_BYTES_MAX)?;
         let calls: Vec<_> = steps.iter().map(|step| self.step(step)).collect();
         headers(&self.servers.run(APPLY, Request::Remove, &calls)?)
+    }
+
+    fn follow_login(&self, source: AddressSource) {
+        self.servers.terms.dialer.logins.follow(source);
+    }
+
+    fn reconnect(&self) {
+        self.servers.reconnect();
     }
 
     fn is_remote(&self) -> bool {

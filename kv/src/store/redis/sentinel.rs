@@ -11,11 +11,10 @@ use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
 use redis::{FromRedisValue, cmd};
-use seriatim_core::text::with_causes;
 
-use super::address::{Endpoint, Service};
+use super::address::{Address, Endpoint, Service};
 use super::session::{Session, Terms, code};
-use super::transport::{Transport, first_of};
+use super::transport::{Dialer, Transport, first_of};
 use crate::store::connections::{Connections, Failure, Request};
 
 /// The atomics are hints, and relaxed.
@@ -37,14 +36,21 @@ fn service(terms: &Terms) -> &Service {
 }
 
 /// Sentinels without a password of their own in the address have none, or that of the servers.
-fn log_in(terms: &Terms, mut transport: Transport) -> Result<Transport, Failure> {
-    let own = &service(terms).login;
-    if own.password.is_some() {
-        transport.log_in(own, 0)?;
-    } else if code(&transport.call(&cmd("PING"))?) == Some("NOAUTH") {
-        transport.log_in(&terms.dialer.address.login, 0).map_err(|_| needs_password())?;
+fn log_in(address: &Address, transport: &mut Transport) -> Result<(), Failure> {
+    match address.service.as_ref().map(|service| &service.login).filter(|own| own.password.is_some()) {
+        Some(own) => transport.log_in(own, 0),
+        None if code(&transport.call(&cmd("PING"))?) == Some("NOAUTH") => {
+            transport.log_in(&address.login, 0).map_err(|_| needs_password())
+        }
+        None => Ok(()),
     }
-    Ok(transport)
+}
+
+fn connect(dialer: &Dialer, host: &Endpoint) -> Result<Transport, Failure> {
+    dialer.dial(host, |mut transport| {
+        dialer.logins.attempt(|address| log_in(address, &mut transport))?;
+        Ok(transport)
+    })
 }
 
 fn needs_password() -> Failure {
@@ -55,7 +61,7 @@ impl Sentinels {
     pub fn new(terms: &Arc<Terms>) -> Sentinels {
         let pool = |host: &Endpoint| {
             let (terms, host) = (Arc::clone(terms), host.clone());
-            Connections::unopened(1, move || terms.dialer.dial(&host, |transport| log_in(&terms, transport)))
+            Connections::unopened(1, move || connect(&terms.dialer, &host))
         };
         let (pools, (first, primary, asked)) =
             (terms.dialer.address.hosts.iter().map(pool).collect(), Default::default());
@@ -64,10 +70,11 @@ impl Sentinels {
 
     /// Connects to the first server that a Sentinel names, and that is a primary.
     pub fn open(&self) -> Result<Session, Failure> {
+        // Whatever has dropped the connections to the primary may have dropped these too, and each would cost a timeout.
+        self.pools.iter().for_each(Connections::clear);
         self.first_answer(|primary| {
-            let mut session = Session::open(&self.terms, &primary).map_err(|Failure { fault, source }| {
-                Failure::new(fault, format!("the Sentinels name {primary} as the primary: {}", with_causes(&*source)))
-            })?;
+            let mut session = Session::open(&self.terms, &primary)
+                .map_err(|failure| failure.within(format_args!("the Sentinels name {primary} as the primary")))?;
             session.is_retired = Some(self.note(primary));
             Ok(session)
         })
@@ -92,9 +99,9 @@ impl Sentinels {
     fn first_answer<T>(&self, take: impl Fn(Endpoint) -> Result<T, Failure>) -> Result<T, Failure> {
         let first = self.first.load(Relaxed) % self.pools.len();
         first_of((first..self.pools.len()).chain(0..first), |at| {
-            let primary = self.ask(at).map_err(|Failure { fault, source }| {
-                Failure::new(fault, format!("Sentinel {} of the address failed: {}", at + 1, with_causes(&*source)))
-            })?;
+            let primary = self
+                .ask(at)
+                .map_err(|failure| failure.within(format_args!("Sentinel {} of the address failed", at + 1)))?;
             take(primary).inspect(|_| self.first.store(at, Relaxed))
         })
     }

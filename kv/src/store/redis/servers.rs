@@ -44,11 +44,8 @@ impl Servers {
             Err(failure) if failure.source.is::<IsCluster>() => Servers::of_cluster(&terms),
             opened => opened.and_then(|mut first| {
                 let syncs_slowly = first.warn().map(|()| first.syncs_slowly)?;
-                Ok(Servers {
-                    terms,
-                    route: Route::Primary(Connections::new(SPARE_MAX, first, open), sentinels),
-                    syncs_slowly,
-                })
+                let connections = Connections::new(SPARE_MAX, first, open).limited(terms.dialer.connections_max());
+                Ok(Servers { terms, route: Route::Primary(connections, sentinels), syncs_slowly })
             }),
         };
         servers.map_err(|failure| failure.source)
@@ -92,7 +89,7 @@ impl Servers {
                 let batch = Batch::of(request, calls);
                 connections.ask(action, request, |session| Session::answers(request, session.call(&batch)?))?
             }
-            Route::Cluster(cluster) => cluster.run(action, request, calls)?,
+            Route::Cluster(cluster) => cluster.in_turn(action, || cluster.run(action, request, calls))?,
         };
         decode(replies)
     }
@@ -115,7 +112,7 @@ impl Servers {
                 sentinels.iter().filter(|_| counts.confirmed < replicas).for_each(|sentinels| sentinels.doubt());
                 (replies, counts)
             }
-            Route::Cluster(cluster) => cluster.confirm(action, calls, replicas, wait)?,
+            Route::Cluster(cluster) => cluster.in_turn(action, || cluster.confirm(action, calls, replicas, wait))?,
         };
         Ok((decode(replies)?, counts))
     }
@@ -134,6 +131,14 @@ impl Servers {
         match &self.route {
             Route::Primary(connections, _) => Ok(vec![connections.take(Request::Read)?]),
             Route::Cluster(cluster) => cluster.take_sessions(),
+        }
+    }
+
+    /// As [`Partitions::reconnect`](crate::store::partitions::Partitions::reconnect).
+    pub fn reconnect(&self) {
+        match &self.route {
+            Route::Primary(connections, _) => connections.clear(),
+            Route::Cluster(cluster) => cluster.rediscover(),
         }
     }
 

@@ -12,14 +12,14 @@ use redis::{Cmd, FromRedisValue, Pipeline, RedisError, Value, cmd};
 use super::address::Endpoint;
 use super::keys::Keys;
 use super::settings::{self, Demands, field, text};
-use super::transport::{Dialer, Transport};
+use super::transport::{Crowded, Dialer, Transport};
 use super::{ROWS, key_of};
 use crate::store::Durability;
 use crate::store::connections::{Connection, Failure, Fault, Request};
 use crate::store::partitions::StoreIsLogged;
 
-/// The maximum number of idle connections to one server. By default it accepts 10 000.
-pub(super) const SPARE_MAX: usize = 64;
+/// The idle connections to one server that a store keeps for good. Small plans of providers allow 20 in all.
+pub(super) const SPARE_MAX: usize = 8;
 const SCRIPT: &str = include_str!("partitions.lua");
 /// Error codes that only a cluster sends.
 const CLUSTER: [&str; 5] = ["CROSSSLOT", "MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN"];
@@ -108,12 +108,17 @@ impl Session {
         terms.dialer.dial(endpoint, |transport| Session::check(transport, terms))
     }
 
+    /// Whether nothing has arrived since the last reply. It does not wait.
+    pub fn is_silent(&mut self) -> bool {
+        self.transport.is_open(Request::Read)
+    }
+
     pub fn into_transport(self) -> Transport {
         self.transport
     }
 
     fn check(mut transport: Transport, Terms { dialer, keys, durability }: &Terms) -> Result<Session, Failure> {
-        transport.log_in(&dialer.address.login, dialer.address.database)?;
+        dialer.log_in(&mut transport, dialer.address.database)?;
         if !keys.is_cluster && is_cluster(&mut transport, keys)? {
             return Err(Failure::new(Fault::Refused, IsCluster));
         }
@@ -374,6 +379,10 @@ impl Connection for Session {
             pong.extract_error()?;
         }
         self.verify(replies, self.logged_only.is_some())
+    }
+
+    fn is_crowded(failure: &Failure) -> bool {
+        failure.source.is::<Crowded>()
     }
 }
 

@@ -3,6 +3,7 @@
 //! The `redis` crate's connection hides the socket, which is needed to see that an idle connection was closed, and cannot check a
 //! certificate without its host name.
 
+use std::fmt;
 use std::io::{self, BufReader, Read, Write};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,11 +11,13 @@ use std::time::{Duration, Instant};
 
 use redis::{Cmd, RedisError, Value, cmd};
 use rustls::{ClientConfig, ClientConnection};
+use seriatim_core::text::with_causes;
 use socket2::{SockAddr, Socket};
 
 use super::address::{Address, Endpoint, Login};
 use crate::box_error::BoxError;
 use crate::store::connections::{Connection, Failure, Fault, Request};
+use crate::store::logins::{HasLogin, Logins};
 use crate::store::socket::{self, TIMEOUT};
 use crate::store::tls;
 
@@ -23,16 +26,61 @@ const SEND_MAX: Duration = Duration::from_secs(20);
 /// The most memory that an idle connection keeps for its next request.
 const BUFFER_BYTES: usize = 16 << 10;
 
+/// A wait for replicas occupies a connection for seconds, and must not hold up reads.
+const CONNECTIONS_MIN: usize = 2;
+
+/// The cause of a failed connection to a server that may have too many. With TLS, such a server closes it without a word.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Crowded(String);
+
+impl Failure {
+    /// The same failure, with `context` before its text.
+    pub(super) fn within(self, context: impl fmt::Display) -> Failure {
+        let described = Failure::new(self.fault, format!("{context}: {}", with_causes(&*self.source)));
+        described.crowded_if(self.source.is::<Crowded>())
+    }
+
+    fn crowded_if(self, is_crowded: bool) -> Failure {
+        if is_crowded { Failure::new(self.fault, Crowded(with_causes(&*self.source))) } else { self }
+    }
+}
+
+impl HasLogin for Address {
+    fn of_same_store(&self, text: &str) -> Option<Address> {
+        Address::parse(text).ok().filter(|other| other.hosts == self.hosts && other.tls.is_some() == self.tls.is_some())
+    }
+
+    fn has_same_login(&self, other: &Address) -> bool {
+        let [at_sentinels, other_at_sentinels] =
+            [self, other].map(|it| it.service.as_ref().map(|service| &service.login));
+        self.login == other.login && at_sentinels == other_at_sentinels
+    }
+}
+
 /// Opens connections on the terms of an address.
 pub(super) struct Dialer {
-    pub address: Address,
+    pub address: Arc<Address>,
+    /// They replace the logins in `address`.
+    pub logins: Logins<Address>,
     /// The settings of TLS at the first connection.
     config: Option<Arc<ClientConfig>>,
 }
 
 impl Dialer {
     pub fn new(address: Address) -> Result<Dialer, BoxError> {
-        Ok(Dialer { config: config_of(&address)?, address })
+        let address = Arc::new(address);
+        Ok(Dialer { config: config_of(&address)?, logins: Logins::new(Arc::clone(&address)), address })
+    }
+
+    /// The most connections to one server.
+    pub fn connections_max(&self) -> usize {
+        self.address.pool_size.map_or(usize::MAX, |size| size.max(CONNECTIONS_MIN))
+    }
+
+    /// Authenticates at a server, and selects the database.
+    pub fn log_in(&self, transport: &mut Transport, database: i64) -> Result<(), Failure> {
+        self.logins.attempt(|address| transport.log_in(&address.login, database))
     }
 
     /// Returns what `check` makes of the first of a host's addresses that passes it.
@@ -84,14 +132,16 @@ pub(super) fn first_of<C, T>(
     attempt: impl Fn(C) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let (mut unsuitable, mut unreachable) = (None, None);
+    // The pool has to learn of a full server, whatever the other candidates say.
+    let mut is_crowded = false;
     for candidate in candidates {
-        match attempt(candidate) {
+        match attempt(candidate).inspect_err(|failure| is_crowded |= failure.source.is::<Crowded>()) {
             Err(failure) if failure.fault == Fault::Unavailable => unsuitable = Some(failure),
             Err(failure) if failure.fault != Fault::Refused => unreachable = Some(failure),
             done => return done,
         }
     }
-    Err(Failure::of_addresses(unsuitable, unreachable))
+    Err(Failure::of_addresses(unsuitable, unreachable).crowded_if(is_crowded))
 }
 
 fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
@@ -103,11 +153,17 @@ fn handshake_failure(error: &io::Error) -> Failure {
         io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => Failure::timed_out().source.to_string(),
         _ => error.to_string(),
     };
-    Failure::unavailable(tls::explain(error).unwrap_or_else(|| {
+    let why = tls::explain(error).unwrap_or_else(|| {
         format!(
-            "TLS failed: {cause}: check that the port speaks TLS, and whether the server requires a client certificate"
+            "TLS failed: {cause}: check that the port speaks TLS, whether the server requires a client certificate, and \
+             whether it has reached maxclients"
         )
-    }))
+    });
+    Failure::unavailable(why).crowded_if(is_closed(error))
+}
+
+fn is_closed(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
 }
 
 /// A connection.
@@ -146,11 +202,11 @@ impl Transport {
     /// Sends one command. Fails with the server's reason if it rejects the connection itself, which it then closes.
     pub fn call(&mut self, command: &Cmd) -> Result<Value, Failure> {
         match self.exchange([command])?.remove(0) {
+            Value::ServerError(error) if error.code() == "DENIED" => Err(Failure::unavailable(RedisError::from(error))),
             Value::ServerError(error)
-                if error.code() == "DENIED"
-                    || error.details().is_some_and(|why| why.starts_with("max number of clients")) =>
+                if error.details().is_some_and(|why| why.starts_with("max number of clients")) =>
             {
-                Err(Failure::unavailable(RedisError::from(error)))
+                Err(Failure::unavailable(Crowded(RedisError::from(error).to_string())))
             }
             reply => Ok(reply),
         }
@@ -201,8 +257,9 @@ impl Transport {
                 let why = format!(
                     "the server closed the new connection ({error}): if it still runs, it may need TLS: use rediss://"
                 );
-                Failure::new(failure.fault, why)
+                Failure::new(failure.fault, why).crowded_if(is_closed(error))
             }
+            Some(error) if is_closed(error) => failure.crowded_if(true),
             _ => failure,
         }
     }

@@ -4,6 +4,7 @@ mod collections;
 mod failures;
 mod feed;
 mod forks;
+mod full;
 mod moves;
 mod programs;
 mod recognition;

@@ -6,6 +6,7 @@ mod partitions;
 mod postgres;
 mod postgres_access;
 mod postgres_tls;
+mod reconnects;
 mod redis;
 mod traffic;
 

@@ -138,6 +138,19 @@ async def table_another_server_settles(stage: Stage) -> None:
 
 
 @scenario()
+async def table_server_without_its_store(stage: Stage) -> None:
+    """Such a server sends a session away once, and has to recognise it when it comes back."""
+    near, far, db = await _behind_two(stage, *await stage.shared.pair())
+    await db.put(a="1")
+    for proxy, other in (near, far), (far, near):
+        before = len(requests(other))
+        proxy.trap(TRANSACTION + REPLY, refuse(SHUTTING_DOWN, closes=True))
+        equal(await db.get("a"), ["1"], "the row")
+        expect(len(requests(other)) > before, "the other server has answered")
+    equal(len({frame.body[8:16] for frame in near.seen(Op.HELLO)}), 1, "sessions")
+
+
+@scenario()
 async def table_kill_during_a_commit(stage: Stage) -> None:
     proxy = await stage.proxy(await stage.server(kind=TableServer))
     db = await stage.tables(proxy.address)

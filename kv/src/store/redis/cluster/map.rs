@@ -1,16 +1,72 @@
 //! The nodes of a cluster, and the primary of each hash slot.
+//!
+//! An address says nothing about the node behind it: Kubernetes gives that of a pod to any other, also to a node of another cluster. So
+//! a cluster is recognised by the IDs of its nodes. Two replies to `CLUSTER SLOTS` are of one cluster if they share an ID.
 
+use std::collections::HashSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use redis::{FromRedisValue, Value};
+use arc_swap::ArcSwap;
+use redis::{Cmd, FromRedisValue, Value, cmd};
 
-use crate::store::connections::{Connections, Failure};
+use crate::store::connections::{Connections, Failure, Request};
 use crate::store::redis::address::Endpoint;
 use crate::store::redis::keys::SLOTS;
 use crate::store::redis::session::{SPARE_MAX, Session, Terms};
 
 const UNSERVED: u16 = u16::MAX;
+
+/// The nodes that a reply to `CLUSTER SLOTS` lists.
+pub(super) struct Listing(Vec<Listed>);
+
+struct Listed {
+    endpoint: Endpoint,
+    /// Empty if a proxy leaves it out.
+    id: String,
+    /// `None` for a replica.
+    slots: Option<RangeInclusive<u16>>,
+}
+
+impl Listing {
+    pub fn command() -> Cmd {
+        cmd("CLUSTER").arg("SLOTS").clone()
+    }
+
+    pub fn ask(session: &mut Session, from: &Endpoint) -> Result<Listing, Failure> {
+        Listing::parse(from, session.exchange(Request::Read, false, &[Listing::command()])?.remove(0))
+    }
+
+    pub fn parse(from: &Endpoint, reply: Value) -> Result<Listing, Failure> {
+        let reply = reply.extract_error().map_err(|error| {
+            Failure::unavailable(format!("the cluster does not list its slots ({error}): allow CLUSTER SLOTS"))
+        })?;
+        let number = |value: &Value| u16::from_redis_value_ref(value).ok();
+        let text = |value: &Value| String::from_redis_value_ref(value).unwrap_or_default();
+        let mut listed = Vec::new();
+        for range in reply.as_sequence().unwrap_or_default() {
+            let Some([first, last, nodes @ ..]) = range.as_sequence() else { continue };
+            let mut slots = number(first).zip(number(last)).map(|(first, last)| first..=last);
+            for node in nodes {
+                let (slots, Some([host, port, rest @ ..])) = (slots.take(), node.as_sequence()) else { continue };
+                let endpoint = from.peer(&text(host), number(port).unwrap_or_default());
+                listed.push(Listed { endpoint, id: rest.first().map(text).unwrap_or_default(), slots });
+            }
+        }
+        if listed.is_empty() {
+            return Err(Failure::unavailable("the Redis Cluster serves no slots: see redis-cli --cluster check"));
+        }
+        Ok(Listing(listed))
+    }
+
+    fn shares_node(&self, ids: &HashSet<String>) -> bool {
+        self.0.iter().any(|node| ids.contains(&node.id))
+    }
+}
+
+pub(super) fn foreign() -> Failure {
+    Failure::unavailable("the address now belongs to a node of another cluster")
+}
 
 pub(super) struct Node {
     pub endpoint: Endpoint,
@@ -23,11 +79,18 @@ pub(super) struct Map {
     pub nodes: Vec<Arc<Node>>,
     /// For each slot, the place of its primary.
     owners: Vec<u16>,
+    /// The IDs in the newest listing. All maps of a store share them, and so do the pools, which outlive a map.
+    ids: Arc<ArcSwap<HashSet<String>>>,
 }
 
 impl Map {
     pub fn empty() -> Map {
-        Map { nodes: Vec::new(), owners: vec![UNSERVED; SLOTS] }
+        Map { nodes: Vec::new(), owners: vec![UNSERVED; SLOTS], ids: Arc::default() }
+    }
+
+    /// Whether a listing is of this cluster.
+    pub fn recognises(&self, listing: &Listing) -> bool {
+        listing.shares_node(&self.ids.load())
     }
 
     pub fn owner(&self, slot: u16) -> Option<&Arc<Node>> {
@@ -50,8 +113,13 @@ impl Map {
     /// Adds a node unless it is known, and gives it slots.
     pub fn add(&mut self, terms: &Arc<Terms>, endpoint: &Endpoint, slots: Option<RangeInclusive<u16>>) -> Arc<Node> {
         let place = self.nodes.iter().position(|node| node.endpoint == *endpoint).unwrap_or_else(|| {
-            let (terms, to) = (Arc::clone(terms), endpoint.clone());
-            let sessions = Connections::unopened(SPARE_MAX, move || Session::open(&terms, &to));
+            let limit = terms.dialer.connections_max();
+            let (terms, to, ids) = (Arc::clone(terms), endpoint.clone(), Arc::clone(&self.ids));
+            let open = move || {
+                let mut session = Session::open(&terms, &to)?;
+                if Listing::ask(&mut session, &to)?.shares_node(&ids.load()) { Ok(session) } else { Err(foreign()) }
+            };
+            let sessions = Connections::unopened(SPARE_MAX, open).limited(limit);
             self.nodes.push(Arc::new(Node { endpoint: endpoint.clone(), sessions }));
             self.nodes.len() - 1
         });
@@ -60,26 +128,19 @@ impl Map {
         Arc::clone(&self.nodes[place])
     }
 
-    /// The map in a node's reply to `CLUSTER SLOTS`. Nodes that stay keep their connections.
-    pub fn with_slots(&self, terms: &Arc<Terms>, from: &Endpoint, reply: Value) -> Result<Map, Failure> {
-        let reply = reply.extract_error().map_err(|error| {
-            Failure::unavailable(format!("the cluster does not list its slots ({error}): allow CLUSTER SLOTS"))
-        })?;
-        let (number, mut map) = (|value: &Value| u16::from_redis_value_ref(value).ok(), Map::empty());
-        for range in reply.as_sequence().unwrap_or_default() {
-            let Some([first, last, nodes @ ..]) = range.as_sequence() else { continue };
-            let mut slots = number(first).zip(number(last)).map(|(first, last)| first..=last);
-            for node in nodes {
-                let (slots, Some([host, port, ..])) = (slots.take(), node.as_sequence()) else { continue };
-                let host = String::from_redis_value_ref(host).unwrap_or_default();
-                let endpoint = from.peer(&host, number(port).unwrap_or_default());
-                map.nodes.extend(self.node(&endpoint).filter(|_| map.node(&endpoint).is_none()).cloned());
-                map.add(terms, &endpoint, slots);
-            }
+    /// The map of a listing, whose cluster is the store's from now on. Nodes that stay keep their connections.
+    pub fn adopt(&self, terms: &Arc<Terms>, Listing(listed): Listing) -> Map {
+        self.ids.store(Arc::new(listed.iter().map(|node| node.id.clone()).collect()));
+        let mut map = Map { ids: Arc::clone(&self.ids), ..Map::empty() };
+        for Listed { endpoint, slots, .. } in listed {
+            map.nodes.extend(self.node(&endpoint).filter(|_| map.node(&endpoint).is_none()).cloned());
+            map.add(terms, &endpoint, slots);
         }
-        if map.nodes.is_empty() {
-            return Err(Failure::unavailable("the Redis Cluster serves no slots: see redis-cli --cluster check"));
-        }
-        Ok(map)
+        map
+    }
+
+    /// Closes the idle connections to all nodes.
+    pub fn close_idle(&self) {
+        self.nodes.iter().for_each(|node| node.sessions.clear());
     }
 }

@@ -1,0 +1,134 @@
+//! Makes room in a store that is full.
+//!
+//! A store takes entries in their order, so a delete waits behind the puts that the store has refused. But once every snapshot sees
+//! the delete, nobody reads the versions below it: a reader gets the tombstone from the feed, as it gets all that a partition lacks.
+//! So those versions can go before the store has the delete. The step raises the partition's bound to the delete, which keeps a
+//! restore from undoing it.
+//!
+//! A refused put may be of a row that is deleted later. It takes room again when it is applied, and goes in the next pass.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use seriatim_core::CommitNumber;
+use seriatim_core::feed::{FeedPosition, Timeline};
+
+use super::Logged;
+use super::apply::Applied;
+use super::collect::Basis;
+use super::entry::Decoded;
+use super::io::Io;
+use crate::error::Error;
+use crate::store::partitions::{Partition, Position, Query, Reach, Read, Removal};
+
+/// A routine turn ends after this time, because the other duties and the end of the process wait for it.
+const TURN_MAX: Duration = Duration::from_secs(1);
+/// A complete pass is repeated after this time although no position has changed, because a failover may have undone its removals.
+const REPEAT_AFTER: Duration = Duration::from_secs(60);
+
+/// One walk through the entries that a store lacks.
+#[derive(Clone)]
+pub(super) struct Pass {
+    timeline: Timeline,
+    /// Where the partitions were when it began.
+    positions: Vec<(Partition, Position)>,
+    began: Duration,
+    /// The last entry that it has dealt with.
+    reached: CommitNumber,
+    /// No further entry was due.
+    is_complete: bool,
+}
+
+impl Logged {
+    /// Applies to a store, and makes room for as long as that lets it take more entries.
+    pub(super) async fn apply_with_room(
+        &self,
+        io: &impl Io,
+        store: usize,
+        end: FeedPosition,
+        basis: &Basis,
+    ) -> Result<Applied, Error> {
+        let mut stuck_at = None;
+        loop {
+            let error = match self.apply_store(io, store, end, None).await {
+                Err(error) => error,
+                applied => return applied,
+            };
+            // The store may be full, and take removals only. If these fail too, the first error says why.
+            drop(self.collect_store(io, store, basis, false).await);
+            let Ok(mut pass) = self.begin_pass(io, store, basis).await else { return Err(error) };
+            if stuck_at.as_ref() == Some(&pass.positions) {
+                return Err(error);
+            }
+            while !pass.is_complete {
+                if self.remove_deleted(io, store, basis, &mut pass).await.is_err() {
+                    return Err(error);
+                }
+            }
+            stuck_at = Some(pass.positions);
+        }
+    }
+
+    /// One routine turn for a store that has refused a step. It goes on with the `last` pass, or begins the next.
+    pub(super) async fn make_room(
+        &self,
+        io: &impl Io,
+        store: usize,
+        basis: &Basis,
+        last: Option<Pass>,
+    ) -> Result<Pass, Error> {
+        let new = self.begin_pass(io, store, basis).await?;
+        let turn_ends = new.began + TURN_MAX;
+        let lowest = new.reached;
+        let goes_on = |last: &Pass| {
+            let is_current = last.positions == new.positions && new.began < last.began + REPEAT_AFTER;
+            last.timeline == new.timeline && (is_current || !last.is_complete)
+        };
+        let mut pass = last.filter(goes_on).unwrap_or(new);
+        pass.reached = pass.reached.max(lowest);
+        loop {
+            self.remove_deleted(io, store, basis, &mut pass).await?;
+            if pass.is_complete || io.now() >= turn_ends {
+                return Ok(pass);
+            }
+        }
+    }
+
+    async fn begin_pass(&self, io: &impl Io, store: usize, basis: &Basis) -> Result<Pass, Error> {
+        let header_of = |partition| Read { partition, query: Query::Header };
+        let reads = Vec::from_iter(self.partitions_in(store).into_iter().map(header_of));
+        let mut positions = Vec::new();
+        for (read, answer) in reads.iter().zip(io.read(store, &reads).await?) {
+            // An applier sees to a partition that is not ready.
+            let header = answer.header.filter(|header| header.timeline == basis.timeline);
+            positions.extend(header.map(|header| (read.partition, header.position)));
+        }
+        let reached = positions.iter().map(|(_, position)| position.csn).min().unwrap_or_default();
+        Ok(Pass { timeline: basis.timeline, positions, began: io.now(), reached, is_complete: false })
+    }
+
+    /// Takes the next entries of a pass, and removes the versions that their deletes hide from every snapshot.
+    async fn remove_deleted(&self, io: &impl Io, store: usize, basis: &Basis, pass: &mut Pass) -> Result<(), Error> {
+        let entries = match pass.positions.is_empty() {
+            true => Vec::new(),
+            false => self.entries_after(io, FeedPosition { timeline: pass.timeline, csn: pass.reached }).await?,
+        };
+        let due = &entries[..entries.iter().take_while(|entry| entry.tx <= basis.bounds.visible).count()];
+        for &(partition, Position { csn, .. }) in &pass.positions {
+            for some in deletes(due, partition, csn).chunks(self.removals_max()) {
+                let bound = some.iter().map(|removal| removal.version).max().expect("a chunk is not empty");
+                io.apply(store, &[basis.step(partition, Position { csn, writes: 0 }, some.to_vec(), bound)]).await?;
+            }
+        }
+        pass.reached = due.last().map_or(pass.reached, |entry| entry.csn);
+        pass.is_complete = entries.is_empty() || due.len() < entries.len();
+        Ok(())
+    }
+}
+
+/// A removal for each row of a partition that the entries after `position` delete.
+fn deletes(entries: &[Arc<Decoded>], partition: Partition, position: CommitNumber) -> Vec<Removal<'_>> {
+    let writes = entries.iter().filter(|entry| entry.csn > position).flat_map(|entry| &entry.writes);
+    let tombstones = writes.filter(|write| write.partition == Some(partition) && write.value.is_none());
+    tombstones.map(|write| Removal { row: &write.row, version: write.version, reach: Reach::UpTo }).collect()
+}

@@ -1,0 +1,257 @@
+//! Connections that are dropped on the way, refused by a full server, locked out by a new password, or led to a foreign server.
+
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::{fs, thread};
+
+use seriatim_kit::{Certificates, GroupPlan, Link, Port, Proxy, Redis, RedisGroup, Unit, installed, wait_until};
+use seriatim_kv::Durability::Process;
+use seriatim_kv::store::partitions::{Partitions, Query, Read};
+use seriatim_kv::{Db, PostgresStore, RedisStore, Store, StoreError};
+
+use crate::partitions::header;
+use crate::support::accounts::{set, sum};
+use crate::support::postgres::Server;
+use crate::support::redis::RedisServer;
+use crate::support::serving::embedded;
+
+const PARTITIONS: u16 = 8;
+
+/// A load balancer in front of a port or a Unix socket.
+struct Balancer {
+    proxy: Proxy,
+    target: Arc<Mutex<String>>,
+    /// It passes nothing on the connections that were opened under a lower number.
+    epoch: Arc<AtomicUsize>,
+}
+
+impl Balancer {
+    fn to(target: impl ToString) -> Balancer {
+        let (target, epoch) = (Arc::new(Mutex::new(target.to_string())), Arc::<AtomicUsize>::default());
+        let (current, now) = (Arc::clone(&target), Arc::clone(&epoch));
+        let route = move || {
+            let (target, opened_in, now) = (current.lock().unwrap().clone(), now.load(SeqCst), Arc::clone(&now));
+            let server: OwnedFd = match target.starts_with('/') {
+                true => UnixStream::connect(target)?.into(),
+                false => std::net::TcpStream::connect(target)?.into(),
+            };
+            let pass = move |link: &Link, way, bytes: &[u8]| match now.load(SeqCst) == opened_in {
+                true => link.send(way, bytes),
+                false => Ok(()),
+            };
+            Ok((server, pass))
+        };
+        Balancer { proxy: Proxy::routing(Unit::Bytes, route).unwrap(), target, epoch }
+    }
+
+    fn forget_connections(&self) {
+        self.epoch.fetch_add(1, SeqCst);
+    }
+
+    fn lead_to(&self, target: impl ToString) {
+        *self.target.lock().unwrap() = target.to_string();
+    }
+
+    fn cut_connections(&self) {
+        self.proxy.links().iter().for_each(|link| _ = link.cut());
+    }
+}
+
+fn group(directory: &tempfile::TempDir, shards: Option<usize>) -> Option<RedisGroup> {
+    let program = installed(&Redis::program(), Redis::PROGRAM)?;
+    let plan = GroupPlan { shards, replicas: 0, settings: "--hz 100", down_after_ms: 2_000, tls: None };
+    Some(RedisGroup::start(|| Ok(Command::new(&program)), directory.path(), plan).unwrap())
+}
+
+fn socket_of(group: &RedisGroup, node: usize) -> String {
+    group.server(node).address().replace("redis+unix://", "")
+}
+
+/// Has the nodes of a cluster announce these ports; 0 is the node's own.
+fn announce(cluster: &RedisGroup, ports: [u16; 2]) {
+    for (node, port) in ports.into_iter().enumerate() {
+        cluster.ask(node, &format!("CONFIG SET cluster-announce-port {port}")).unwrap();
+    }
+    let view = |node| cluster.ask(node, "CLUSTER SLOTS").unwrap();
+    wait_until("the nodes know each other's ports", || view(0) == view(1));
+}
+
+fn behind_balancers(cluster: &RedisGroup) -> [Balancer; 2] {
+    let balancers = [0, 1].map(|node| Balancer::to(socket_of(cluster, node)));
+    announce(cluster, balancers.each_ref().map(|balancer| balancer.proxy.address().port()));
+    balancers
+}
+
+fn filled<S: Store>(store: S) -> S {
+    store.partitions().unwrap().create(b"manifest", &Vec::from_iter(0..PARTITIONS), header(1)).unwrap();
+    store
+}
+
+fn redis(address: &str) -> RedisStore {
+    filled(RedisStore::connect(address, Process).unwrap())
+}
+
+/// The partitions that a store has.
+fn count(store: &impl Partitions) -> Result<u16, StoreError> {
+    let reads = Vec::from_iter((0..PARTITIONS).map(|partition| Read { partition, query: Query::Header }));
+    Ok(store.read(&reads)?.iter().map(|answer| u16::from(answer.header.is_some())).sum())
+}
+
+/// One test for all stores, so that their timeouts run at the same time.
+#[test]
+fn reads_outlast_connections_that_are_dropped_silently() {
+    fn check(store: impl Partitions, balancers: &[Balancer]) {
+        assert_eq!(count(&store).unwrap(), PARTITIONS);
+        balancers.iter().for_each(Balancer::forget_connections);
+        assert_eq!(count(&store).unwrap(), PARTITIONS);
+    }
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            let Some(server) = RedisServer::start() else { return };
+            let balancer = Balancer::to(server.path("redis").display());
+            check(redis(&format!("redis://{}", balancer.proxy.address())), &[balancer]);
+        });
+        scope.spawn(|| {
+            let Some(server) = Server::shared() else { return };
+            let balancer = Balancer::to(server.directory().join(".s.PGSQL.5432").display());
+            let address = format!("postgres://{}@{}/postgres", server.new_role(), balancer.proxy.address());
+            check(filled(PostgresStore::connect(&address, Process).unwrap()), &[balancer]);
+        });
+        let directory = tempfile::tempdir().unwrap();
+        let Some(cluster) = group(&directory, Some(2)) else { return };
+        let balancers = behind_balancers(&cluster);
+        check(redis(&cluster.address()), &balancers);
+    });
+}
+
+/// Forty callers read at once from servers that allow twelve clients. `run` sends a command to each of these servers.
+fn callers_wait_for_a_full_server(address: &str, run: impl Fn(&str)) {
+    let store = redis(address);
+    run("CONFIG SET maxclients 12");
+    // No call ends during the pause, so each needs a connection of its own.
+    run("CLIENT PAUSE 300");
+    thread::scope(|scope| (0..40).for_each(|_| drop(scope.spawn(|| assert_eq!(count(&store).unwrap(), PARTITIONS)))));
+}
+
+#[test]
+fn callers_wait_for_a_full_redis_also_with_tls() {
+    let Some(server) = RedisServer::start() else { return };
+    callers_wait_for_a_full_server(&format!("redis://localhost:{}", server.listen()), |line| server.run(line));
+    let (certificates, port) = (Certificates::new().unwrap(), Port::reserve().unwrap());
+    let Some(server) = RedisServer::with(&Redis::tls_settings(&certificates, port.address().port())) else { return };
+    let address = format!("rediss://{}?{}", port.address(), Redis::tls_options(&certificates));
+    callers_wait_for_a_full_server(&address, |line| server.run(line));
+}
+
+#[test]
+fn pool_size_limits_the_connections_to_redis() {
+    let Some(server) = RedisServer::start() else { return };
+    let balancer = Balancer::to(server.path("redis").display());
+    let store = redis(&format!("redis://{}?pool_size=3", balancer.proxy.address()));
+    server.run("CLIENT PAUSE 100");
+    thread::scope(|scope| (0..20).for_each(|_| drop(scope.spawn(|| count(&store).unwrap()))));
+    assert!(balancer.proxy.connections() <= 3, "{}", balancer.proxy.connections());
+}
+
+/// The file changes before the server, and then after it. `address` has the password `first`, which `rotate` replaces. `cut` ends
+/// the connections.
+fn password_follows_the_stores_file(address: &str, rotate: impl Fn(&str), cut: impl Fn()) {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let list = |password| fs::write(&file, format!("main = {:?}", address.replace("first", password))).unwrap();
+    rotate("first");
+    list("first");
+    let db = Db::from_stores_file(&file, Process, embedded()).unwrap();
+    db.init_logged().and_then(|_| set(&db, 1)).unwrap();
+    let reconnects = || {
+        cut();
+        wait_until("the store is read", || sum(&db).is_ok_and(|sum| sum == 60));
+    };
+    list("second");
+    reconnects();
+    rotate("second");
+    reconnects();
+    rotate("third");
+    cut();
+    wait_until("the old password fails", || sum(&db).is_err_and(|error| error.to_string().contains("authentication")));
+    list("third");
+    reconnects();
+}
+
+/// `run` sends a command to each server.
+fn redis_password_follows(address: &str, run: impl Fn(&str)) {
+    let rotate = |password: &str| run(&format!("ACL SETUSER app on resetpass >{password} ~* +@all"));
+    let address = address.replacen("://", "://app:first@", 1);
+    password_follows_the_stores_file(&address, rotate, || run("CLIENT KILL USER app"));
+}
+
+#[test]
+fn new_password_of_a_server_needs_no_restart() {
+    let Some(server) = RedisServer::start() else { return };
+    redis_password_follows(&format!("redis://127.0.0.1:{}", server.listen()), |line| server.run(line));
+    let (port, certificates) = (Port::reserve().unwrap(), Certificates::new().unwrap());
+    let rules = "host all all all scram-sha-256";
+    let Some(server) = Server::with_tls(port.address().port(), &certificates, rules) else { return };
+    let role = server.new_role();
+    let cut = format!("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{role}'");
+    password_follows_the_stores_file(
+        &format!("postgres://{role}:first@{}/postgres?sslmode=disable", port.address()),
+        |password| drop(server.run(&format!("ALTER ROLE {role} PASSWORD '{password}'"))),
+        || drop(server.run(&cut)),
+    );
+}
+
+#[test]
+fn groups_take_new_passwords_and_a_limit_of_clients() {
+    let check = |shards: Option<usize>| {
+        let directory = tempfile::tempdir().unwrap();
+        let Some(group) = group(&directory, shards) else { return };
+        let run = |line: &str| (0..shards.unwrap_or(1)).for_each(|node| drop(group.ask(node, line).unwrap()));
+        redis_password_follows(&group.address(), run);
+        callers_wait_for_a_full_server(&format!("{}key-prefix=full", group.address()), run);
+    };
+    thread::scope(|scope| {
+        scope.spawn(|| check(None));
+        check(Some(2));
+    });
+}
+
+#[test]
+fn cluster_is_found_again_behind_a_foreign_node() {
+    let [home, abroad] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (own, foreign) = thread::scope(|scope| {
+        let foreign = scope.spawn(|| group(&abroad, Some(1)));
+        (group(&home, Some(2)), foreign.join().unwrap())
+    });
+    let (Some(own), Some(foreign)) = (own, foreign) else { return };
+    let (old_addresses, service) = (behind_balancers(&own), Balancer::to(socket_of(&own, 0)));
+    let store = redis(&format!("redis://{}", service.proxy.address()));
+    announce(&own, [0, 0]);
+    for balancer in &old_addresses {
+        balancer.lead_to(socket_of(&foreign, 0));
+        balancer.cut_connections();
+    }
+    assert_eq!(count(&store).unwrap(), PARTITIONS);
+
+    // The address itself has the last word.
+    for (cluster, partitions) in [(&foreign, 0), (&own, PARTITIONS)] {
+        service.lead_to(socket_of(cluster, 0));
+        store.reconnect();
+        assert_eq!(count(&store).unwrap(), partitions);
+    }
+}
+
+#[test]
+fn database_leaves_a_foreign_server_that_its_name_led_to() {
+    let (Some(own), Some(foreign)) = (RedisServer::start(), RedisServer::start()) else { return };
+    let name = Balancer::to(own.path("redis").display());
+    let db = Db::new(RedisStore::connect(&format!("redis://{}", name.proxy.address()), Process).unwrap(), embedded());
+    db.init_logged().and_then(|_| set(&db, 1)).unwrap();
+    name.lead_to(foreign.path("redis").display());
+    name.cut_connections();
+    wait_until("the foreign server is refused", || sum(&db).is_err_and(|error| error.mismatch().is_some()));
+    name.lead_to(own.path("redis").display());
+    wait_until("the own server is read", || sum(&db).is_ok_and(|sum| sum == 60));
+}
