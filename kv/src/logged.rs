@@ -13,6 +13,7 @@
 //! | `mirror.rs`, `recent.rs`, `follow.rs` | the mirror, its entries, and the requests that fill it |
 //! | `cache.rs` | rows that were read, which the mirror keeps up to date |
 //! | `merged.rs`, `totals.rs` | the merged view |
+//! | `overflow.rs`, `room.rs` | a full store: reads past what it has refused, and the removal of deleted rows |
 //! | `standing.rs` | partitions that look wrong, and their way onto a new timeline |
 //! | `apply.rs` | steps and releases |
 //! | `repair.rs` | stores that have fallen back |
@@ -20,7 +21,7 @@
 //! | `maintenance.rs` | the schedule of applying, releasing and collecting |
 //! | `moves.rs`, `mover.rs`, `copy.rs`, `compare.rs` | adding and removing stores |
 //!
-//! **Concurrency.** Any number of tasks and processes may run any call, stall at any `await`, or be dropped there. Mirror, totals, routes and
+//! **Concurrency.** Any number of tasks and processes may run any call, stall at any `await`, or be dropped there. Mirror, totals, summaries, routes and
 //! schedule each have a mutex, which is never held across an `await` or together with another. The atomics are hints, and relaxed.
 //!
 //! **Durability.** A crash or a failover takes a partition back to its state after an earlier step. The tail is released only up to
@@ -45,9 +46,11 @@ mod merged;
 mod mirror;
 mod mover;
 mod moves;
+mod overflow;
 mod recent;
 mod repair;
 mod restore;
+mod room;
 mod routes;
 mod setup;
 mod standing;
@@ -74,6 +77,7 @@ pub use self::merged::Merged;
 use self::mirror::Mirror;
 pub use self::mover::MOVE_HOLDER;
 pub use self::moves::CheckedChange;
+use self::overflow::Summaries;
 use self::repair::Repairs;
 pub(crate) use self::restore::Restore;
 use self::routes::Routes;
@@ -145,6 +149,7 @@ pub struct Logged {
     routes: Routes,
     mirror: Mutex<Mirror>,
     totals: Mutex<Totals>,
+    summaries: Mutex<Summaries>,
     maintenance: Maintenance,
     repairs: Repairs,
     /// The partition that last answered for reserved rows.
@@ -172,6 +177,7 @@ impl Logged {
             routes,
             mirror,
             totals: Mutex::default(),
+            summaries: Mutex::default(),
             maintenance,
             repairs: Repairs::default(),
             answering: AtomicUsize::new(0),

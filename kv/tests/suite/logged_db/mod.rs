@@ -5,6 +5,7 @@ mod copies;
 mod failures;
 mod feed;
 mod forks;
+mod full;
 mod history;
 mod moves;
 mod programs;
