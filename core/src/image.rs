@@ -169,6 +169,7 @@ impl Published {
             state.outcomes.push(in_range(tx)?, word);
             Ok(())
         })?;
+        state.outcomes.find_intervals();
         if version >= 2 {
             state.take_checkpoints(rest)?;
             for _ in 0..take_varint(rest)? {

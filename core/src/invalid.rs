@@ -177,6 +177,14 @@ impl Invalids {
         self.take_below(end, |_| true);
     }
 
+    /// The transactions whose pointers are all at or below `bound`, ascending.
+    pub(crate) fn within(&self, bound: WritePointer) -> impl Iterator<Item = WritePointer> + '_ {
+        let begun = self.words().map(|(tx, _)| WritePointer(tx)).take_while(move |tx| *tx <= bound);
+        begun.filter(move |tx| {
+            self.checkpoints(*tx).and_then(|pointers| pointers.last()).is_none_or(|last| *last <= bound)
+        })
+    }
+
     /// Removes every transaction whose pointers are all at or below `bound`, and trims intervals to start above it.
     pub(crate) fn prune_to(&mut self, bound: WritePointer) {
         self.take_below(WritePointer(bound.0.saturating_add(1)), |last| last <= bound);

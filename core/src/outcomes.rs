@@ -4,6 +4,10 @@
 //! clone. Each chunk records its pointer range. Transactions end nearly in pointer order, so a lookup scans one or two
 //! chunks. Lookups are rare (after a lost reply) and appends are frequent: an append writes 16 bytes, for
 //! one transaction or for up to 64 neighbours that ended alike.
+//!
+//! An invalid transaction gets its outcome, aborted, when it is pruned: until then the invalid set answers for it. A pruned
+//! interval, whose begins a crash has lost, is too long to list. It is three aborted outcomes instead: its first pointer, its
+//! last, and its first again. No other pointer occurs twice, and a release that does not know this form reads nothing wrong.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -65,13 +69,34 @@ pub struct Outcomes {
     max: usize,
     /// Outcomes in one chunk.
     chunk: usize,
+    /// The number of outcomes that were dropped.
+    dropped: usize,
+    /// The intervals among the outcomes, oldest first.
+    intervals: VecDeque<Interval>,
+}
+
+/// Pointers of which none has committed.
+#[derive(Clone, Debug)]
+struct Interval {
+    pointers: Range<u64>,
+    /// The number of outcomes before it, the dropped ones included.
+    place: usize,
 }
 
 impl Outcomes {
     /// Keeps at least `max` outcomes and less than 1024 more.
     pub fn new(max: usize) -> Outcomes {
         // A small limit gets small chunks, so that eviction stays proportionate.
-        Outcomes { chunks: VecDeque::new(), newest: Vec::new(), newest_len: 0, max, chunk: (max / 4).clamp(16, CHUNK) }
+        let chunk = (max / 4).clamp(16, CHUNK);
+        Outcomes {
+            chunks: VecDeque::new(),
+            newest: Vec::new(),
+            newest_len: 0,
+            max,
+            chunk,
+            dropped: 0,
+            intervals: VecDeque::new(),
+        }
     }
 
     /// Notes that a transaction committed.
@@ -85,11 +110,36 @@ impl Outcomes {
         self.push(tx.0, ABORTED);
     }
 
+    /// Notes that no transaction with one of these pointers has committed, or left any writes. There is at least one pointer.
+    pub(crate) fn aborted_interval(&mut self, pointers: Range<u64>) {
+        let (first, last) = (pointers.start, pointers.end - 1);
+        self.intervals.push_back(Interval { pointers, place: self.dropped + self.len() });
+        [first, last, first].into_iter().for_each(|tx| self.push(tx, ABORTED));
+    }
+
+    /// Finds the intervals among outcomes that were loaded from an image.
+    pub(crate) fn find_intervals(&mut self) {
+        let (mut intervals, mut before) = (VecDeque::new(), [None; 2]);
+        for ((tx, word), place) in self.words().zip(self.dropped..) {
+            let aborted = (word == ABORTED).then_some(tx);
+            if let [Some(first), Some(last)] = before
+                && aborted == Some(first)
+            {
+                intervals.push_back(Interval { pointers: first..last + 1, place: place - 2 });
+            }
+            before = [before[1], aborted];
+        }
+        self.intervals = intervals;
+    }
+
     /// A transaction's latest outcome: [`Status::Committed`] or [`Status::Aborted`].
     pub fn get(&self, tx: WritePointer) -> Option<Status> {
         let chunks = self.chunks.iter().filter(|chunk| chunk.pointers.contains(&tx.0));
         let mut spans = chunks.flat_map(|chunk| chunk.spans.iter()).chain(&self.newest);
-        let word = spans.rfind(|span| span.pointers().contains(&tx.0))?.word_of(tx.0);
+        let Some(span) = spans.rfind(|span| span.pointers().contains(&tx.0)) else {
+            return self.intervals.iter().any(|interval| interval.pointers.contains(&tx.0)).then_some(Status::Aborted);
+        };
+        let word = span.word_of(tx.0);
         Some(if word == ABORTED { Status::Aborted } else { Status::Committed(CommitNumber(word)) })
     }
 
@@ -143,6 +193,8 @@ impl Outcomes {
         self.newest_len = 0;
         if self.chunks.len() * self.chunk >= self.max + self.chunk {
             self.chunks.pop_front();
+            self.dropped += self.chunk;
+            self.intervals.retain(|interval| interval.place >= self.dropped);
         }
     }
 }
@@ -166,6 +218,18 @@ mod tests {
         }
         assert_eq!(outcomes.get(WritePointer(17)), None);
         assert_eq!(outcomes.get(WritePointer(30_000)), None);
+    }
+
+    #[test]
+    fn interval_is_dropped_in_its_turn() {
+        let mut outcomes = Outcomes::new(64);
+        outcomes.aborted_interval(1_000..2_000);
+        let mut commit = |txs: Range<u64>| {
+            txs.for_each(|tx| outcomes.committed(WritePointer(tx), CommitNumber(tx)));
+            [999, 1_500, 2_000].map(|tx| outcomes.get(WritePointer(tx)))
+        };
+        assert_eq!(commit(1..62), [None, Some(Status::Aborted), None]);
+        assert_eq!(commit(62..100), [None; 3]);
     }
 
     #[test]

@@ -287,7 +287,7 @@ fn invalid_set_is_pruned_to_the_lowest_store_bound(system: &impl AdminOperations
     assert_eq!(system.invalid(), first, "the other one has not cleaned");
     system.cleaned("b", first[3]).unwrap();
     assert_eq!(system.invalid(), first[3..]);
-    assert_eq!(system.status(first[0]), Status::Forgotten);
+    assert_eq!(system.status(first[0]), Status::Aborted);
     assert_eq!(system.status(first[3]), Status::Invalid(InvalidCause::Expired));
     let second: Vec<WritePointer> = (0..3).map(|_| system.one_invalid()).collect();
     let bounds = system.may_clean(second[2]);

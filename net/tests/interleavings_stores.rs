@@ -239,7 +239,7 @@ fn pruning_and_stores_recover_from_log_or_image() {
         assert_eq!(harness.report.image.is_some(), image_after.is_some());
         assert_eq!(single_invalid(&mut harness, client), [kept], "image {image_after:?}");
         assert_eq!(harness.status_by(client, Op::Status, kept), Status::Invalid(InvalidCause::Expired));
-        assert_eq!(harness.status_by(client, Op::Status, gone), Status::Forgotten);
+        assert_eq!(harness.status_by(client, Op::Status, gone), Status::Aborted);
         let after = harness.pruning(client);
         assert_eq!(after.stores, before.stores);
         // After a restart, any store may acknowledge a bound that one store has acknowledged, but not one that was only

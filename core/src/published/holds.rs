@@ -94,10 +94,55 @@ impl Published {
         self.stores.own(writers.until()).map(|_| Event::StoreRemoved { name: own_bookmark(writers.until()) })
     }
 
-    /// Removes invalid transactions that every store has cleaned, up to the first that is held.
+    /// Removes invalid transactions that every store has cleaned, up to the first that is held. Nothing is left of them,
+    /// so from now on they count as aborted.
     pub(super) fn prune(&mut self) {
         let Some(cleaned) = self.stores.cleaned_to() else { return };
         let held = Unregistered::ALL.into_iter().filter_map(|writers| self.first_held(writers, |_| false));
-        self.invalid.prune_to(held.map(|first| WritePointer(first.0.saturating_sub(1))).fold(cleaned, Ord::min));
+        let bound = held.map(|first| WritePointer(first.0.saturating_sub(1))).fold(cleaned, Ord::min);
+        for (first, end, _) in self.invalid.intervals().take_while(|(first, ..)| *first <= bound.0) {
+            self.outcomes.aborted_interval(first..end.min(bound.0.saturating_add(1)));
+        }
+        self.invalid.within(bound).for_each(|tx| self.outcomes.aborted(tx));
+        self.invalid.prune_to(bound);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::harness::{apply, begin_record, started};
+    use crate::pointer::SequencerTime;
+    use crate::transaction::Status;
+
+    /// Transaction 100 has expired, and a crash has lost the begins from 101 to 999.
+    fn state_with_invalid_transactions() -> Published {
+        let mut state = started(1024, SequencerTime(0), 100, 1_000);
+        apply(&mut state, Event::Begin(begin_record(100, 1)));
+        apply(&mut state, Event::Invalidated { tx: WritePointer(100), cause: InvalidCause::Expired });
+        apply(&mut state, Event::Start { boot: 2, first: WritePointer(1_000), time: SequencerTime(0) });
+        state
+    }
+
+    fn clean_to(state: &mut Published, bound: u64) {
+        let name = StoreName::new("store").unwrap();
+        apply(state, Event::StoreRegistered { name: name.clone(), at_ms: 0 });
+        apply(state, Event::StoreCleaned { name, bound: WritePointer(bound), at_ms: 0 });
+    }
+
+    #[test]
+    fn pruned_transactions_are_aborted_also_in_an_image() {
+        let mut state = state_with_invalid_transactions();
+        let statuses = |state: &Published| [99, 100, 300, 501, 999, 1_000].map(|tx| state.status(WritePointer(tx)));
+        let (aborted, lost, unknown) = (Status::Aborted, Status::Invalid(InvalidCause::Unaccounted), Status::Forgotten);
+        for (bound, expected) in [
+            (500, [unknown, aborted, aborted, lost, lost, unknown]),
+            (2_000, [unknown, aborted, aborted, aborted, aborted, unknown]),
+        ] {
+            clean_to(&mut state, bound);
+            assert_eq!(statuses(&state), expected);
+            state = Published::load_image(&state.save_image(), 1024).unwrap();
+            assert_eq!(statuses(&state), expected);
+        }
     }
 }

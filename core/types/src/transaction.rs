@@ -79,7 +79,7 @@ pub enum Status {
     Committed(CommitNumber),
     /// A commit was refused; the transaction is still excluded and may only abort or be invalidated.
     Refused,
-    /// Aborted: its writes were rolled back, or there were none.
+    /// Aborted: its writes were rolled back or cleaned from every store, or there were none.
     Aborted,
     /// Ended without a clean rollback: excluded from every snapshot.
     Invalid(InvalidCause),

@@ -56,7 +56,7 @@ fn invalid_versions_are_removed_then_forgotten(store: impl Store) {
     assert!(bounds.clean > dead, "cleaning must advance the bound by itself");
     assert_eq!((rows, invalid, outdated), (1, 1, 0));
     assert_eq!((harness.versions(), harness.sequencer.invalid()), (1, Vec::new()));
-    assert_eq!(harness.sequencer.status(dead), Status::Forgotten);
+    assert_eq!(harness.sequencer.status(dead), Status::Aborted);
     assert_eq!(harness.now(&table(), b"a").as_deref(), Some(&b"1"[..]));
     let again = harness.db.clean(&name()).unwrap();
     assert_eq!((again.invalid, again.outdated), (0, 0));

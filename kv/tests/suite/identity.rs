@@ -187,7 +187,7 @@ fn copy_from_before_a_cleaning_is_refused() {
     let dead = die_halfway(&store, &sequencer);
     let old = Db::new(copy(&store, ALL), sequencer.clone());
     clean_past(&db, dead);
-    assert_eq!(sequencer.status(dead), Status::Forgotten);
+    assert_eq!(sequencer.status(dead), Status::Aborted);
     assert_refused!(old, Mismatch::StoreBehind { .. });
     assert_eq!(sum(&Db::new(copy(&store, ALL), sequencer)).unwrap(), 60, "a current copy is a move");
     old.attach().unwrap();

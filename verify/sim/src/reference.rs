@@ -95,6 +95,8 @@ pub(crate) struct TxRecord {
     pub boots: usize,
     /// The value of [`Reference::outcomes`] when it ended.
     pub outcomes_at_end: u64,
+    /// Whether it was pruned, and so has an outcome. `None` if its client learned of it too late to tell.
+    pub is_pruned: Option<bool>,
 }
 
 impl TxRecord {
@@ -120,6 +122,7 @@ impl TxRecord {
             label: None,
             boots,
             outcomes_at_end: 0,
+            is_pruned: Some(false),
         }
     }
 }
@@ -142,7 +145,7 @@ pub(crate) struct Reference {
     /// The committed writes of each key, in commit order.
     pub history: Vec<Vec<Committed>>,
     last_writer: FxHashMap<ChangeId, u64>,
-    /// Number of outcomes that the server had to store: commits and aborts.
+    /// Number of outcomes that the server may have had to store: commits, aborts and what was pruned.
     pub outcomes: u64,
     next_lsn: u64,
     greatest_named: u64,
@@ -248,7 +251,9 @@ impl Reference {
         let known = match is_lost {
             false => known,
             // The unaccounted range may already be pruned.
-            true if tx.0 < self.maintenance.forgotten_below => TxRecord { tx_state: TxState::Truncated, ..known },
+            true if tx.0 < self.maintenance.forgotten_below => {
+                TxRecord { tx_state: TxState::Truncated, is_pruned: None, ..known }
+            }
             true => TxRecord { tx_state: TxState::Invalid(InvalidCause::Unaccounted), kind: Kind::Long, ..known },
         };
         self.insert(tx, known);
@@ -625,6 +630,7 @@ impl Reference {
         })?;
         self.boots.push(boot);
         self.run_first = first.0;
+        self.maintenance.starts.push(first);
         ensure(first.0 > self.greatest_named, invariants::POINTERS, || {
             format!("a server run starts at {first}, but {} was handed out", self.greatest_named)
         })?;

@@ -25,6 +25,8 @@ pub(crate) struct Maintenance {
     asked_to_reset: u64,
     /// The highest bound below which invalid transactions have been pruned.
     pub forgotten_below: u64,
+    /// The first pointer of each run.
+    pub starts: Vec<WritePointer>,
 }
 
 impl Maintenance {
@@ -74,7 +76,7 @@ impl Reference {
                     format!("transactions below {bound} were truncated without a request")
                 })?;
                 let before = effects.forgotten.len();
-                self.forget(bound.0, |_| true, effects);
+                self.forget(bound.0, |_| true, false, effects);
                 effects.truncated_before += (effects.forgotten.len() - before) as u64;
             }
             Event::StoreRegistered { name, .. } => {
@@ -132,11 +134,16 @@ impl Reference {
         let Some(bound) = self.maintenance.cleaned.iter().map(|(_, bound)| *bound).min() else { return };
         let before = effects.forgotten.len();
         let is_within = |known: &TxRecord| known.checkpoints.iter().all(|pointer| *pointer <= bound);
-        self.forget(bound.0 + 1, is_within, effects);
-        effects.pruned += (effects.forgotten.len() - before) as u64;
+        // Each start may have ended an interval of lost pointers, which takes three outcomes.
+        let Maintenance { starts, forgotten_below, .. } = &self.maintenance;
+        let intervals = starts.iter().filter(|first| first.0 > *forgotten_below && bound.0 >= *forgotten_below).count();
+        self.forget(bound.0 + 1, is_within, true, effects);
+        let pruned = (effects.forgotten.len() - before) as u64;
+        effects.pruned += pruned;
+        self.outcomes += pruned + 3 * intervals as u64;
     }
 
-    fn forget(&mut self, below: u64, goes: impl Fn(&TxRecord) -> bool, effects: &mut GroupEffects) {
+    fn forget(&mut self, below: u64, goes: impl Fn(&TxRecord) -> bool, is_pruned: bool, effects: &mut GroupEffects) {
         for (tx, known) in self.transactions.range_mut(..WritePointer(below)) {
             if let TxState::Invalid(cause) = known.tx_state
                 && goes(known)
@@ -145,6 +152,7 @@ impl Reference {
                 effects.forgotten.extend(known.checkpoints.iter().chain([tx]));
                 known.tx_state = TxState::Truncated;
                 known.outcomes_at_end = self.outcomes;
+                known.is_pruned = Some(is_pruned);
             }
         }
         self.maintenance.forgotten_below = self.maintenance.forgotten_below.max(below);

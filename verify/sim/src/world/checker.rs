@@ -475,8 +475,10 @@ impl World {
             Status::Committed(csn) => tx_state == TxState::Committed(csn.0),
             // It may have ended since.
             Status::Refused => tx_state == TxState::Refused || (tx_state.has_ended() && !is_committed),
-            // Its client rolled it back, and meanwhile every store cleaned it: both statuses are correct.
-            Status::Aborted if known.requested.abort && tx_state == TxState::Truncated => true,
+            // Every store has cleaned it, or its client has rolled it back.
+            Status::Aborted if tx_state == TxState::Truncated => {
+                known.is_pruned != Some(false) || known.requested.abort
+            }
             Status::Aborted => tx_state == TxState::Aborted,
             Status::Invalid(cause) => match tx_state {
                 TxState::Invalid(durable) => durable == cause,
@@ -505,10 +507,10 @@ impl World {
         let known = &self.reference.transactions[&tx];
         match known.tx_state {
             _ if tx < self.reference.maintenance.floor => true,
-            TxState::Committed(_) | TxState::Aborted => {
+            TxState::Truncated if known.is_pruned != Some(true) => true,
+            TxState::Committed(_) | TxState::Aborted | TxState::Truncated => {
                 self.reference.outcomes - known.outcomes_at_end >= self.knobs.options.outcomes_max as u64
             }
-            TxState::Truncated => true,
             // Its begin is not durable yet, or was lost in a crash whose recovery is still to come.
             TxState::Issued => true,
             TxState::Open | TxState::Refused | TxState::Recorded | TxState::Invalid(_) => false,

@@ -129,6 +129,7 @@ impl World {
                 (Status::Open | Status::Refused, TxState::Committed(csn)) => csn > published.csn().0,
                 (Status::Invalid(cause), TxState::Invalid(known)) => cause == known,
                 (Status::Invalid(_), tx_state) => matches!(tx_state, TxState::Aborted | TxState::Truncated),
+                (Status::Aborted, TxState::Truncated) => known.is_pruned != Some(false),
                 (Status::Aborted, tx_state) => tx_state == TxState::Aborted,
                 _ => true,
             };
