@@ -3,6 +3,7 @@
 //! Under load a follower always lacks the newest entries, so lag is measured in time. The follower takes the leader's
 //! commit index as a *target*, and times how long it is until a heartbeat's `commit` covers it. The leader limits that
 //! field to what the follower has acknowledged, so the time includes the follower's disk and both directions of the network.
+//! The follower must also have applied the target: after a restart it has entries on its disk that it has yet to replay.
 //!
 //! A first target may come from a message that waited in a buffer during a pause. The next one is taken a round trip
 //! later and is current, so it takes two targets in a row to catch up.
@@ -36,7 +37,7 @@ pub enum NotCaughtUp {
     /// An election is under way, or it is cut off from the majority.
     #[error("this member has no leader")]
     NoLeader,
-    /// It lacks committed entries, or has not shown yet that it keeps up.
+    /// It lacks committed entries, has yet to replay them, or has not shown yet that it keeps up.
     #[error("this member is behind the leader")]
     Behind,
 }
@@ -55,16 +56,18 @@ pub(super) struct CatchUp {
 }
 
 impl CatchUp {
-    /// Takes note of a message, before the core sees it. It is from the leader of this member's term.
-    pub fn observe(&mut self, message: &Message, now: Duration) {
+    /// Takes note of a message, before the core sees it. It is from the leader of this member's term. This member has
+    /// applied the entries up to `applied`.
+    pub fn observe(&mut self, message: &Message, applied: u64, now: Duration) {
         match message.msg_type {
             MessageType::MsgAppend => self.committed = self.committed.max(message.commit),
             MessageType::MsgHeartbeat if message.reject => *self = CatchUp::default(),
             MessageType::MsgHeartbeat => {
                 self.committed = self.committed.max(message.index);
                 self.is_in_heartbeats = message.index != 0;
+                let done = message.commit.min(applied);
                 // Heartbeats that arrive in a burst have waited in a buffer, and show no round trip.
-                let reached = self.target.take_if(|(index, since)| *index <= message.commit && now >= *since + TICK);
+                let reached = self.target.take_if(|(index, since)| *index <= done && now >= *since + TICK);
                 if let Some((_, since)) = reached {
                     self.timely = if now <= since + LAG_MAX { self.timely.saturating_add(1) } else { 0 };
                 }
@@ -89,7 +92,7 @@ impl CatchUp {
 }
 
 impl<S: Storage> Raft<S> {
-    /// Checks that this member votes, has a leader, and has on its disk what was committed a moment ago.
+    /// Checks that this member votes, has a leader, and has stored and applied what was committed a moment ago.
     ///
     /// # Errors
     /// With the first of these that does not hold.
@@ -121,9 +124,9 @@ mod tests {
     #[test]
     fn heartbeats_from_a_buffer_prove_nothing() {
         let (mut lag, resumed) = (CatchUp::default(), Duration::from_secs(60));
-        (0..20).for_each(|_| lag.observe(&heartbeat(5, 5), resumed));
+        (0..20).for_each(|_| lag.observe(&heartbeat(5, 5), 5, resumed));
         for beat in 0..10 {
-            lag.observe(&heartbeat(5, 900), resumed + beat * HEARTBEAT);
+            lag.observe(&heartbeat(5, 900), 5, resumed + beat * HEARTBEAT);
             assert!(!lag.keeps_up(resumed + beat * HEARTBEAT));
         }
     }
@@ -135,12 +138,12 @@ mod tests {
         let mut beats = |lag: &mut CatchUp, acknowledged| {
             for _ in 0..5 {
                 now += HEARTBEAT;
-                lag.observe(&heartbeat(acknowledged, 0), now);
+                lag.observe(&heartbeat(acknowledged, 0), acknowledged, now);
             }
             lag.keeps_up(now)
         };
         assert!(!beats(&mut lag, 5));
-        lag.observe(&append(900), Duration::ZERO);
+        lag.observe(&append(900), 5, Duration::ZERO);
         assert!(!beats(&mut lag, 899));
         assert!(beats(&mut lag, 900));
         lag.doubt_appends();

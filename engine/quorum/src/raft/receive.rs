@@ -67,7 +67,7 @@ impl<S: Storage> Raft<S> {
             return;
         }
         if self.follows(from, message.term) {
-            self.catch_up.observe(&message, self.now);
+            self.catch_up.observe(&message, self.deliveries.applied().0, self.now);
         }
         if message.msg_type == MessageType::MsgTimeoutNow
             && let Some(reason) = self.reason_to_decline(message.context == UNLESS_STALLED)

@@ -53,6 +53,23 @@ fn restarted_member_is_behind_until_it_has_the_log() {
     cluster.commit(b"y");
 }
 
+#[test]
+fn restarted_member_is_behind_until_it_has_replayed_its_log() {
+    let mut cluster = caught_up_cluster();
+    (0..20).for_each(|_| cluster.commit(b"x"));
+    cluster.until_all_have(&[b'x'; 20]);
+    cluster.kill(3);
+    cluster.restart(3);
+    cluster.not_applying = Some(3);
+    for _ in 0..1000 {
+        cluster.step();
+        assert_ne!(cluster.raft(3).check_caught_up(), Ok(()));
+    }
+    cluster.not_applying = None;
+    cluster.until("it has caught up", |cluster| cluster.raft(3).check_caught_up().is_ok());
+    assert_eq!(cluster.nodes[&3].state.len(), 20);
+}
+
 /// It gets no append that could tell it the commit index.
 #[test]
 fn restarted_member_of_an_idle_cluster_catches_up_soon() {
