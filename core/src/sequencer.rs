@@ -379,6 +379,11 @@ impl Sequencer {
         self.hot_ids.list(now_ms, |label| self.labels.text(label))
     }
 
+    /// As [`Sequencer::hot_ids`] at the time of the next write pointer, which may be far from this machine's wall clock.
+    pub fn current_hot_ids(&self) -> Vec<HotId> {
+        self.hot_ids(self.pointers.next().ms_since_epoch())
+    }
+
     /// Number of checked change sets that wait for their commit.
     pub fn pending_len(&self) -> usize {
         self.pending.len()

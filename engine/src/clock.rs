@@ -1,12 +1,16 @@
 //! Clocks, and steady time derived from them.
 //!
 //! Write pointers follow the wall clock and deadlines follow sequencer time. [`Times`] keeps both steady. If the wall
-//! clock steps by more than [`STEP_MS_MAX`] against the monotonic clock, the step is slewed at between half and double
-//! speed, and never backwards. If the monotonic clock steps back, as it does when some virtual machines migrate, time
-//! continues from its last value.
+//! clock steps by more than [`STEP_MS_MAX`] against the monotonic clock, the step is slewed: time goes on with the monotonic
+//! clock, 1 % faster or slower. Values and consumers age by this time, so a wrong clock must not hurry it. A suspension of the
+//! machine is no step, since that time has passed. If the monotonic clock steps back, as it does when some virtual machines
+//! migrate, time continues from its last value.
 
+use std::cmp::Ordering;
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use rustix::time::{ClockId, clock_gettime};
 use seriatim_core::SequencerTime;
 
 /// Largest step of the wall clock that is followed without slewing: 10 s.
@@ -16,6 +20,10 @@ pub const START_AHEAD_MS_MAX: u64 = 7 * 24 * 3_600_000;
 
 /// If wall time gains more than this on monotonic time between two readings, it is no ordinary clock adjustment: 50 ms.
 const LEAP_US: u64 = 50_000;
+/// Slewing gains or loses one part in this many of the time that passes.
+const SLEW_DIVISOR: u64 = 100;
+/// Slewing ends this close to the wall clock: 1 s.
+const SLEWED_US: u64 = 1_000_000;
 
 /// A wall clock and a monotonic clock.
 pub trait Clock: Send {
@@ -23,6 +31,10 @@ pub trait Clock: Send {
     fn wall_ms(&self) -> u64;
     /// Time since some fixed point. It should never step; [`Times::monotonic`] does not, whatever this one does.
     fn monotonic(&self) -> Duration;
+    /// For how long the machine has been suspended since some fixed point, as far as `monotonic` leaves that out.
+    fn suspended(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// The clocks of this machine.
@@ -43,6 +55,13 @@ impl Clock for SystemClock {
     fn monotonic(&self) -> Duration {
         self.0.elapsed()
     }
+
+    fn suspended(&self) -> Duration {
+        let read = |id| Duration::try_from(clock_gettime(id)).unwrap_or_default();
+        // In this order, a pause between the two readings cannot pass for a suspension.
+        let since_boot = read(ClockId::Boottime);
+        since_boot.saturating_sub(read(ClockId::Monotonic))
+    }
 }
 
 /// One reading of the clocks.
@@ -56,7 +75,7 @@ pub struct Now {
     pub monotonic: Duration,
 }
 
-/// Steady wall, sequencer and monotonic time from a clock that may step. None of them goes back.
+/// Steady wall, sequencer and monotonic time from a clock that may step. Within a run, none of them goes back.
 #[derive(Debug)]
 pub struct Times {
     started: Duration,
@@ -71,7 +90,11 @@ pub struct Times {
     looked: Duration,
     /// `read` at the last look.
     read_at_look: Duration,
+    /// The last reading of [`Clock::suspended`].
+    suspended: Duration,
     slewing: bool,
+    /// How the time that slewing approaches compares with ours, if that time is not this machine's wall clock.
+    goal: Option<Ordering>,
     leapt: bool,
 }
 
@@ -92,11 +115,14 @@ impl Anchor {
         let passed = read.saturating_sub(self.read);
         let is_steady = read >= self.read && clock_ms * 1_000 <= self.clock_us + passed.as_micros() as u64 + LEAP_US;
         let Now { wall_ms, sequencer, monotonic } = self.now;
-        let wall_ms = if is_steady && !self.is_slewing { wall_ms.max(clock_ms) } else { wall_ms };
-        (
-            Now { wall_ms, sequencer: sequencer.plus_ms(passed.as_millis() as u64), monotonic: monotonic + passed },
-            is_steady,
-        )
+        let passed_ms = passed.as_millis() as u64;
+        let wall_ms = match (is_steady, self.is_slewing) {
+            (true, false) => wall_ms.max(clock_ms),
+            // At the lower speed, so that it is not ahead of the next reading.
+            (true, true) => wall_ms + passed_ms - passed_ms.div_ceil(SLEW_DIVISOR),
+            (false, _) => wall_ms,
+        };
+        (Now { wall_ms, sequencer: sequencer.plus_ms(passed_ms), monotonic: monotonic + passed }, is_steady)
     }
 }
 
@@ -113,7 +139,9 @@ impl Times {
             clock_us: wall_us,
             looked: monotonic,
             read_at_look: monotonic,
+            suspended: clock.suspended(),
             slewing: false,
+            goal: None,
             leapt: false,
         }
     }
@@ -126,6 +154,40 @@ impl Times {
     /// Continues sequencer time from the given value.
     pub fn go_on_from(&mut self, sequencer: SequencerTime) {
         (self.started, self.sequencer_at_start) = (self.monotonic, sequencer);
+    }
+
+    /// Continues wall time from this value, as of the last [`Times::look`]. It may go back, so call this only between runs.
+    #[doc(hidden)]
+    pub fn continue_wall_at(&mut self, wall_ms: u64) {
+        self.wall_us = wall_ms.saturating_mul(1_000);
+        self.slewing = self.wall_us.abs_diff(self.clock_us) > STEP_MS_MAX * 1_000;
+        // Until it is steered, this machine's clock has no say.
+        self.goal = Some(Ordering::Equal);
+    }
+
+    /// Makes slewing approach these times, or with `None` this machine's wall clock. Call it again as time passes.
+    #[doc(hidden)]
+    pub fn steer(&mut self, goal_ms: Option<RangeInclusive<u64>>) {
+        let wall_ms = self.wall_us / 1_000;
+        self.goal = goal_ms.map(|goal| wall_ms.clamp(*goal.start(), *goal.end()).cmp(&wall_ms));
+    }
+
+    /// Whether wall time is too far from this machine's wall clock to follow it.
+    #[doc(hidden)]
+    pub fn is_slewing(&self) -> bool {
+        self.slewing
+    }
+
+    /// This machine's wall clock at the last [`Times::look`], steps included.
+    #[doc(hidden)]
+    pub fn clock_ms(&self) -> u64 {
+        self.clock_us / 1_000
+    }
+
+    /// [`Clock::suspended`] at the last [`Times::look`].
+    #[doc(hidden)]
+    pub fn suspended(&self) -> Duration {
+        self.suspended
     }
 
     /// Time since some fixed point, which never goes back whatever the clock does.
@@ -150,31 +212,63 @@ impl Times {
     /// Reads the clocks.
     pub fn look(&mut self, clock: &impl Clock) -> Now {
         let monotonic = self.monotonic(clock);
-        let passed = (monotonic - self.looked).as_micros() as u64;
+        // Rounded before the subtraction, so that frequent readings lose nothing.
+        let (before_us, now_us) = (self.looked.as_micros() as u64, monotonic.as_micros() as u64);
+        let mut passed = now_us - before_us;
         (self.looked, self.read_at_look) = (monotonic, self.read);
-        let expected = self.wall_us + passed;
         let wall = clock.wall_ms() * 1_000;
-        let unstepped = self.clock_us + passed;
-        self.leapt = wall > unstepped + LEAP_US;
+        self.leapt = wall > self.clock_us + passed + LEAP_US;
+        if self.leapt {
+            passed += self.take_suspension_us(clock);
+        }
+        let (expected, unstepped) = (self.wall_us + passed, self.clock_us + passed);
         self.clock_us = wall;
         if wall.abs_diff(unstepped) > STEP_MS_MAX * 1_000 {
-            self.slewing = true;
-            warn!(
-                "the wall clock stepped by {:+.1} s; pointers approach it at {} speed",
-                (wall as f64 - unstepped as f64) / 1e6,
-                if wall > expected { "double" } else { "half" }
-            );
+            self.note_step(unstepped, expected);
         }
-        self.wall_us = match self.slewing {
-            false => self.wall_us.max(wall),
-            true if wall >= expected => wall.min(expected + passed),
-            true => wall.max(expected - passed / 2).max(self.wall_us),
-        };
-        if self.slewing && self.wall_us.abs_diff(wall) < 1_000 {
-            self.slewing = false;
-            info!("pointers have reached the wall clock again");
+        if self.slewing {
+            self.wall_us = self.slewed(expected, now_us / SLEW_DIVISOR - before_us / SLEW_DIVISOR);
+            if self.wall_us.abs_diff(wall) < SLEWED_US {
+                self.slewing = false;
+                info!("logged time has reached the wall clock again");
+            }
+        } else {
+            self.wall_us = self.wall_us.max(wall);
         }
         self.now()
+    }
+
+    /// The time for which the machine was suspended since the last call.
+    #[cold]
+    fn take_suspension_us(&mut self, clock: &impl Clock) -> u64 {
+        let suspension = clock.suspended().saturating_sub(self.suspended);
+        self.suspended += suspension;
+        suspension.as_micros() as u64
+    }
+
+    /// Handles a large step of the wall clock, which would have read `unstepped_us` without it. `expected_us` is our time.
+    #[cold]
+    fn note_step(&mut self, unstepped_us: u64, expected_us: u64) {
+        let step_s = (self.clock_us as f64 - unstepped_us as f64) / 1e6;
+        self.slewing = self.clock_us.abs_diff(expected_us) > STEP_MS_MAX * 1_000;
+        if self.slewing {
+            warn!(
+                "the wall clock stepped by {step_s:+.1} s; logged time does not jump, and changes its speed by at most 1 %"
+            );
+        } else {
+            info!("the wall clock stepped by {step_s:+.1} s, and agrees with logged time again");
+        }
+    }
+
+    /// The time that is `slew_us` closer to the goal than `expected_us`.
+    fn slewed(&self, expected_us: u64, slew_us: u64) -> u64 {
+        // After a long wait between two readings, it must not pass the wall clock.
+        let slew_us = slew_us.min(self.clock_us.abs_diff(expected_us));
+        match self.goal.unwrap_or(self.clock_us.cmp(&expected_us)) {
+            Ordering::Greater => expected_us + slew_us,
+            Ordering::Equal => expected_us,
+            Ordering::Less => expected_us - slew_us,
+        }
     }
 
     fn now(&self) -> Now {
@@ -196,6 +290,7 @@ mod tests {
     struct FakeClock {
         wall_ms: Cell<u64>,
         monotonic_ms: Cell<u64>,
+        suspended_ms: Cell<u64>,
     }
 
     impl FakeClock {
@@ -212,10 +307,13 @@ mod tests {
         fn monotonic(&self) -> Duration {
             Duration::from_millis(self.monotonic_ms.get())
         }
+        fn suspended(&self) -> Duration {
+            Duration::from_millis(self.suspended_ms.get())
+        }
     }
 
     fn clock() -> FakeClock {
-        FakeClock { wall_ms: Cell::new(1_000_000_000), monotonic_ms: Cell::new(5) }
+        FakeClock { wall_ms: Cell::new(1_000_000_000), monotonic_ms: Cell::new(5), suspended_ms: Cell::new(77) }
     }
 
     #[test]
@@ -230,34 +328,70 @@ mod tests {
         assert_eq!(times.look(&clock).wall_ms, 1_000_009_100);
     }
 
+    /// The wall time that passes in each of the next seconds.
+    fn speed(times: &mut Times, clock: &FakeClock) -> u64 {
+        let before = times.look(clock).wall_ms;
+        (0..1_000).for_each(|_| {
+            clock.pass(1);
+            times.look(clock);
+        });
+        times.look(clock).wall_ms - before
+    }
+
     #[test]
-    fn a_large_step_forward_is_approached_at_double_speed() {
+    fn large_step_is_approached_at_one_percent() {
+        for (step_ms, expected) in [(60_000, 1_010), (-60_000, 990)] {
+            let clock = clock();
+            let mut times = Times::start(&clock, SequencerTime(0));
+            clock.wall_ms.set(clock.wall_ms.get().saturating_add_signed(step_ms));
+            assert_eq!(times.look(&clock).wall_ms, 1_000_000_000);
+            assert_eq!(speed(&mut times, &clock), expected);
+            clock.pass(7_000_000);
+            assert_eq!(times.look(&clock).wall_ms, clock.wall_ms.get());
+            assert_eq!(speed(&mut times, &clock), 1_000);
+        }
+    }
+
+    #[test]
+    fn corrected_clock_is_followed_again() {
         let clock = clock();
         let mut times = Times::start(&clock, SequencerTime(0));
+        clock.wall_ms.set(clock.wall_ms.get() - 3_600_000);
+        times.look(&clock);
+        clock.pass(500_000);
         clock.wall_ms.set(clock.wall_ms.get() + 3_600_000);
-        let mut last = times.look(&clock).wall_ms;
-        for _ in 0..3_599 {
-            clock.pass(1_000);
-            let wall = times.look(&clock).wall_ms;
-            assert_eq!(wall - last, 2_000);
-            last = wall;
-        }
-        clock.pass(5_000);
         assert_eq!(times.look(&clock).wall_ms, clock.wall_ms.get());
     }
 
     #[test]
-    fn a_large_step_back_is_approached_at_half_speed() {
+    fn suspension_counts_at_once_and_a_step_beside_it_does_not() {
         let clock = clock();
         let mut times = Times::start(&clock, SequencerTime(0));
-        clock.wall_ms.set(clock.wall_ms.get() - 3_600_000);
-        let mut last = times.look(&clock).wall_ms;
-        for _ in 0..1_000 {
-            clock.pass(1_000);
-            let wall = times.look(&clock).wall_ms;
-            assert_eq!(wall - last, 500);
-            last = wall;
+        clock.suspended_ms.set(clock.suspended_ms.get() + 3_600_000);
+        clock.wall_ms.set(clock.wall_ms.get() + 2 * 3_600_000);
+        assert_eq!(times.look(&clock).wall_ms, 1_003_600_000);
+    }
+
+    #[test]
+    fn steered_time_ignores_the_wall_clock() {
+        let clock = clock();
+        let mut times = Times::start(&clock, SequencerTime(0));
+        times.continue_wall_at(500_000);
+        for (goal_ms, expected) in [(0..=u64::MAX, 1_000), (0..=1, 990), (900_000..=900_000, 1_010)] {
+            times.steer(Some(goal_ms));
+            assert_eq!(speed(&mut times, &clock), expected);
         }
+    }
+
+    #[test]
+    fn anchor_advances_while_a_step_is_slewed() {
+        let clock = clock();
+        let mut times = Times::start(&clock, SequencerTime(0));
+        clock.wall_ms.set(1);
+        let now = times.look(&clock);
+        let anchor = times.anchor(now);
+        clock.pass(1_000);
+        assert_eq!(anchor.look(&clock), (times.look(&clock), true));
     }
 
     #[test]

@@ -127,8 +127,12 @@ fn open<S: Storage>(
         // Before reading the clock, because this can take as long as the first pointer window lasts.
         replayed.conflicts.take_memory();
     }
-    // A member that has joined but received nothing yet has no durable time.
-    let last_ms = Some(recovered.latest_time_ms()).filter(|last_ms| *last_ms > 0);
+    #[cfg(feature = "cluster")]
+    let is_member = member::is_member(&replayed, options)?;
+    #[cfg(not(feature = "cluster"))]
+    let is_member = false;
+    // A new log has no durable time. A member's clock may show anything, since it does not decide the time that is logged.
+    let last_ms = Some(recovered.latest_time_ms()).filter(|last_ms| *last_ms > 0 && !is_member);
     let behind_ms = last_ms.map_or(0, |last_ms| last_ms.saturating_sub(clock.wall_ms()));
     if behind_ms > STEP_MS_MAX {
         let seconds = behind_ms / 1_000;

@@ -124,6 +124,8 @@ bugs! {
     follower_answers,
     /// An elected member publishes its start mark to its idle sequencer, and logs that sequencer's ticks.
     follower_publishes,
+    /// An elected member continues the log at the time of its own wall clock.
+    own_clock_believed,
 }
 
 impl BugFlags {

@@ -210,7 +210,12 @@ impl Site {
     async fn transactions(&self) -> Result<serde_json::Value, Refused> {
         let mut client = InternalClient::connect(&self.internal, &self.client_lock, None).await?;
         let list = ListRequest { kind: ListKind::Open, after: WritePointer(0), max: OLDEST_SHOWN };
-        let wall_ms = SystemClock::default().wall_ms();
+        // Ages are measured in logged time, which may be far from this machine's wall clock.
+        let time = client.ask(ask::state, |reply| match reply {
+            Answer::State(state) => Ok(state.server_time_ms),
+            other => Err(unexpected(&other)),
+        });
+        let wall_ms = time.await?.map_err(unavailable)?;
         let asked = client.ask(
             |out, id| ask::list(out, id, &list),
             |reply| match reply {

@@ -3,6 +3,8 @@
 #[cfg(feature = "cluster")]
 mod changes;
 #[cfg(feature = "cluster")]
+mod first_time;
+#[cfg(feature = "cluster")]
 pub(crate) mod leadership;
 #[cfg(feature = "cluster")]
 mod messenger;

@@ -59,6 +59,12 @@ impl<C: Clock> LoopClock<C> {
         self.times.leapt()
     }
 
+    /// The steady times, to compare with those of other members and to steer by them.
+    #[cfg(feature = "cluster")]
+    pub fn times(&mut self) -> &mut Times {
+        &mut self.times
+    }
+
     /// Advances, with sequencer time continuing from the given value.
     #[cfg(feature = "cluster")]
     pub fn go_on_from(&mut self, sequencer: seriatim_core::SequencerTime) -> Now {

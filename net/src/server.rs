@@ -8,9 +8,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::HotId;
 use seriatim_engine::driver::{Injector, memory_check, random};
-use seriatim_engine::{
-    Clock, Count, Counts, Failure, InjectedBug, NoBugs, Options, RecoveryReport, StartError, SystemClock,
-};
+use seriatim_engine::{Count, Counts, Failure, InjectedBug, NoBugs, Options, RecoveryReport, StartError, SystemClock};
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, OpenError, Storage};
 
 #[cfg(feature = "cluster")]
@@ -358,7 +356,7 @@ impl Server {
     /// [`HotId`].
     pub fn hot_ids(&self) -> impl Fn() -> Vec<HotId> + Send + Sync + 'static {
         let core = self.pipeline.reports().core.clone();
-        move || core.read(|core| core.hot_ids(SystemClock::default().wall_ms()))
+        move || core.read(|core| core.current_hot_ids())
     }
 
     /// A handle that stops this server from any thread.

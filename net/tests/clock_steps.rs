@@ -79,7 +79,9 @@ fn pointers_follow_no_backward_or_large_forward_step() {
         let went_ms = greatest.ms_since_epoch() - before.ms_since_epoch();
         let passed_ms = (harness.now() - since).as_millis() as u64;
         match wall {
-            Wall::Steps(ms) if ms > STEP_MS_MAX as i64 => assert!(went_ms <= 2 * passed_ms, "{went_ms} ms"),
+            Wall::Steps(ms) if ms > STEP_MS_MAX as i64 => {
+                assert!(went_ms <= passed_ms + passed_ms / 100 + 1, "{went_ms} ms")
+            }
             Wall::Steps(ms) if ms > 0 => assert!(went_ms >= ms as u64 && went_ms <= ms as u64 + passed_ms),
             _ => assert!(went_ms <= passed_ms, "{went_ms} ms"),
         }

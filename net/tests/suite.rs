@@ -32,3 +32,5 @@ mod terms;
 mod tokens;
 mod upgrade;
 mod workers;
+#[cfg(feature = "cluster")]
+mod wrong_clocks;

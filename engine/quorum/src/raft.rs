@@ -22,6 +22,7 @@
 mod bootstrap;
 mod catch_up;
 mod changes;
+mod clocks;
 mod codec;
 mod commit;
 mod deliveries;
@@ -63,6 +64,7 @@ pub use persistent_state::{
 
 use crate::two_phase::{Prepared, Term};
 use catch_up::CatchUp;
+use clocks::Clocks;
 use deliveries::{Deliveries, Delivery};
 use disk::Disk;
 use election::{ELECTION_TICKS, ELECTION_TICKS_MAX, Election};
@@ -131,6 +133,7 @@ pub struct Raft<S: Storage> {
     election: Election,
     handover: Handover,
     catch_up: CatchUp,
+    clocks: Clocks,
     encoding: Option<offers::Encoding>,
     bug: Option<RaftBug>,
 }
@@ -186,6 +189,7 @@ impl<S: Storage> Raft<S> {
             lease: Lease::default(),
             handover: Handover::default(),
             catch_up: CatchUp::default(),
+            clocks: Clocks::default(),
             bug: options.plant,
         };
         member.membership.assign_racks(&mut member.core);
@@ -456,6 +460,7 @@ impl<S: Storage> Raft<S> {
                 // For the follower's measurement of its lag: see `catch_up`.
                 (message.index, message.reject) = (self.core.raft.raft_log.committed, !self.is_heard(message.to));
             }
+            self.clocks.stamp(&mut message, now);
             let round = if is_heartbeat { round } else { 0 };
             let (to, term) = (message.to, message.term);
             self.peers.push(to, PeerMessage::Core { message: Box::new(message), round });

@@ -14,7 +14,7 @@ use super::log_writer::Step;
 use super::statistics::{EmbeddedStatistics, statistics};
 use super::tracked::Tracked;
 use super::{Embedded, EmbeddedError, MAINTENANCE_EVERY};
-use crate::clock::{Clock, Now, SystemClock};
+use crate::clock::Now;
 use crate::decide::{Due, Progress};
 use crate::failure::Failure;
 use crate::group_commit::GroupCommit;
@@ -227,7 +227,7 @@ impl Embedded {
 
     /// The change IDs with the most conflicts, the most certain first; see [`HotId`]. Does not block.
     pub fn hot_ids(&self) -> Vec<HotId> {
-        self.inner.shared.core.hot_ids(SystemClock::default().wall_ms())
+        self.inner.shared.core.current_hot_ids()
     }
 
     /// A description of the I/O method that writes the log.

@@ -14,7 +14,7 @@ mod injected_bugs;
 use std::time::Duration;
 
 use seriatim_engine::driver::{GroupCommit, StartMark};
-use seriatim_engine::{Clock, ClusterStart, Failure, Now, Options, START_AHEAD_MS_MAX};
+use seriatim_engine::{Clock, ClusterStart, Failure, Now, Options};
 use seriatim_quorum::Term;
 use seriatim_quorum::raft::{MemberId, Raft, Standing};
 use seriatim_wal::Storage;
@@ -22,6 +22,7 @@ use seriatim_wire::Op;
 use seriatim_wire::feed::FeedOp;
 
 use super::changes::Changes;
+use super::first_time;
 use super::messenger::Messenger;
 use super::monitor::Monitor;
 use super::peers::Peers;
@@ -49,6 +50,8 @@ pub(crate) struct Leadership {
     unconfirmed: Vec<ConnectionId>,
     /// When a leader without disk space next tries to transfer leadership.
     next_handover_at: Duration,
+    /// The last term in which this member was ready to log its start mark, and since when.
+    ready: Option<(Term, Duration)>,
 }
 
 enum Role {
@@ -98,6 +101,7 @@ impl Leadership {
             leaving: None,
             unconfirmed: Vec::new(),
             next_handover_at: Duration::ZERO,
+            ready: None,
         }
     }
 
@@ -132,11 +136,13 @@ impl Leadership {
     ) -> Result<Option<RoleChange>, Failure> {
         match (&self.role, group_commit.member().standing()) {
             (Role::Leader(term), Standing::Leads(same)) if *term == same => {
+                share_time(group_commit.member_mut(), clock);
                 self.hand_over_if_full(group_commit, clock.now().monotonic);
                 Ok(None)
             }
             (Role::Leader(_), _) => {
                 self.role = Role::Follower;
+                clock.times().steer(None);
                 Ok(Some(RoleChange::Deposed))
             }
             (Role::Follower | Role::TakingOver(..), _) => {
@@ -186,20 +192,12 @@ impl Leadership {
                     .map_err(|error| Failure::Memory(error.to_string()))?;
                 group_commit.start_leading(mark, &self.options);
                 tracing::info!("serving as leader, term {term}");
+                warn_of_wrong_clock(clock);
                 self.role = Role::Leader(term);
                 return Ok(Some(RoleChange::TookOver));
             }
             _ => {
-                // Deadlines continue from the last committed sequencer time.
-                clock.go_on_from(group_commit.published().time());
-                let committed_ms = group_commit.member().last_commit_time_ms();
-                let is_ahead =
-                    committed_ms != 0 && clock.now().wall_ms.saturating_sub(committed_ms) > START_AHEAD_MS_MAX;
-                if is_ahead && !self.options.accept_clock {
-                    tracing::error!(
-                        "this member's clock is more than 7 days ahead of the last committed time: handing over leadership"
-                    );
-                    let _ = group_commit.member_mut().hand_over(None);
+                if !self.continue_times(group_commit, clock, term) {
                     return Ok(None);
                 }
                 match group_commit.propose_mark(&self.options, clock.now())? {
@@ -210,6 +208,28 @@ impl Leadership {
             }
         }
         Ok(None)
+    }
+
+    /// Continues both times of the log in this member's clock. Returns false while that has to wait for other members.
+    fn continue_times<S: Storage>(
+        &mut self,
+        group_commit: &mut GroupCommit<S>,
+        clock: &mut LoopClock<impl Clock>,
+        term: Term,
+    ) -> bool {
+        // Deadlines continue from the last committed sequencer time.
+        let now = clock.go_on_from(group_commit.published().time()).monotonic;
+        let earlier = self.ready.filter(|(ready_in, _)| *ready_in == term);
+        let (_, since) = *self.ready.insert(earlier.unwrap_or((term, now)));
+        let member = group_commit.member_mut();
+        member.note_clock(clock.times().clock_ms(), clock.times().suspended());
+        let Some(first_ms) = first_time::choose(member, self.options.accept_clock, now - since, now) else {
+            return false;
+        };
+        clock.times().continue_wall_at(first_ms);
+        clock.advance();
+        share_time(member, clock);
+        true
     }
 
     /// Whether a request must wait until a majority confirms that this member is still the leader.
@@ -279,6 +299,24 @@ impl Leadership {
         };
         self.leaving = Some((next, at));
         Departure::NextStep
+    }
+}
+
+/// Passes this leader's time on to its followers. If its own clock is far from that time, it approaches the majority's instead.
+fn share_time<S: Storage>(member: &mut Raft<S>, clock: &mut LoopClock<impl Clock>) {
+    let Now { wall_ms, monotonic, .. } = clock.now();
+    member.announce_time(wall_ms, monotonic);
+    if clock.times().is_slewing() {
+        clock.times().steer(Some(member.majority_clock_ms(monotonic)));
+    }
+}
+
+fn warn_of_wrong_clock(clock: &mut LoopClock<impl Clock>) {
+    if clock.times().is_slewing() {
+        let difference_s = (clock.times().clock_ms() as f64 - clock.now().wall_ms as f64) / 1e3;
+        tracing::warn!(
+            "this member's clock differs from logged time by {difference_s:+.0} s: check the clocks of all members"
+        );
     }
 }
 

@@ -58,6 +58,8 @@ impl Messenger {
         if clock.leapt() {
             member.doubt_clock();
         }
+        let times = clock.times();
+        member.note_clock(times.clock_ms(), times.suspended());
         for (from, message) in inbox.drain(..) {
             member.receive(from, &message, now);
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use seriatim_net::Clock;
 
 /// The wall clock at virtual time 0.
-const EPOCH_MS: i64 = 1_800_000_000_000;
+pub(crate) const EPOCH_MS: i64 = 1_800_000_000_000;
 
 /// A virtual clock, shared by its clones.
 #[derive(Clone)]
@@ -45,7 +45,8 @@ impl SimClock {
         self.stepped_ms() != 0
     }
 
-    fn stepped_ms(&self) -> i64 {
+    /// The offset of the wall clock from true time.
+    pub fn stepped_ms(&self) -> i64 {
         self.0.stepped_ms.load(Ordering::Relaxed)
     }
 }

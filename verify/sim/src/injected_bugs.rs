@@ -169,6 +169,8 @@ bugs! {
             "a follower serves requests instead of redirecting them",
         FollowerPublishes, "follower-publishes", hook = follower_publishes:
             "a member that is taking over publishes its mark as if it served, and ticks",
+        OwnClockBelieved, "own-clock-believed", hook = own_clock_believed:
+            "a new leader continues the log at the time of its own wall clock",
         HungLeaderStays, "hung-leader-stays":
             "a leader whose disk hangs never hands over",
         SlowLeaderStays, "slow-leader-stays":

@@ -41,6 +41,7 @@ pub(crate) const SAME_LOG: &str = "all members agree on one log";
 pub(crate) const SAME_STATE: &str = "members at the same log index have the same state";
 pub(crate) const LOST: &str = "acknowledged commits are never lost";
 pub(crate) const TIMES: &str = "commit times do not go back";
+pub(crate) const STEADY_TIME: &str = "a wrong clock does not make logged time jump";
 pub(crate) const NUMBERS: &str = "commit numbers have no gaps";
 pub(crate) const FAILS_WITH_DISK: &str = "a server fails only if its disk fails";
 pub(crate) const NO_BUSY_LOOP: &str = "an idle server does not busy-loop";

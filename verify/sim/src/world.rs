@@ -9,6 +9,7 @@ mod logged;
 mod node;
 mod standalone;
 mod tasks;
+mod time_ceiling;
 mod worker;
 
 use self::checker::Received;
@@ -20,6 +21,7 @@ use self::logged::LoggedWorld;
 use self::node::Node;
 use self::standalone::LocalLog;
 use self::tasks::Tasks;
+use self::time_ceiling::TimeCeiling;
 use crate::call::Call;
 use crate::clock::SimClock;
 use crate::disk::lock;
@@ -61,6 +63,7 @@ pub(crate) struct World {
     pub cluster: Cluster,
     pub local_log: LocalLog,
     pub disturbances: Disturbances,
+    pub time_ceiling: TimeCeiling,
     pub connections: Connections,
     pub clients: Vec<Client>,
     /// The last ID given to a step of a worker.
@@ -120,6 +123,7 @@ impl World {
             events: 0,
             local_log: LocalLog::default(),
             disturbances: Disturbances::default(),
+            time_ceiling: TimeCeiling::default(),
             connections: Connections::default(),
             clients: Vec::new(),
             last_step: 0,

@@ -43,6 +43,14 @@ fn injected_founder_and_disk_stall_bugs_are_found() {
 }
 
 #[test]
+fn leader_that_believes_its_own_clock_is_found() {
+    let mut campaign = campaign(1, 100, 3);
+    campaign.run.plant = Some(Bug::OwnClockBelieved);
+    let found = campaign.run().failure.and_then(|failure| failure.violation);
+    assert!(found.as_ref().is_some_and(|found| found.text.contains("logged time has jumped")), "{found:?}");
+}
+
+#[test]
 fn same_seed_gives_the_same_run() {
     assert_passes(Campaign { twice: true, ..campaign(1_000, 1, 3) }.run());
 }

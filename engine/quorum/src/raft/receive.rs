@@ -66,6 +66,7 @@ impl<S: Storage> Raft<S> {
             );
             return;
         }
+        self.clocks.observe(&message, self.core.raft.term, self.now);
         if self.follows(from, message.term) {
             self.catch_up.observe(&message, self.deliveries.applied().0, self.now);
         }

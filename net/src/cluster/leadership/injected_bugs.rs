@@ -19,7 +19,11 @@ impl Leadership {
         group_commit: &mut GroupCommit<S>,
         clock: &mut LoopClock<impl Clock>,
     ) -> Result<Option<RoleChange>, Failure> {
-        let is_on = on.history_forgotten || on.unaccounted_visible || on.window_reused || on.mark_not_awaited;
+        let is_on = on.history_forgotten
+            || on.unaccounted_visible
+            || on.window_reused
+            || on.mark_not_awaited
+            || on.own_clock_believed;
         if !is_on || self.term().is_some() {
             return Ok(None);
         }
@@ -36,10 +40,14 @@ impl Leadership {
                 }
             }
             _ if on.unaccounted_visible && !group_commit.published().stopped_cleanly() => {
-                clock.go_on_from(group_commit.published().time());
-                if let Some(mark) = group_commit.propose_mark_after_stop(&self.options, clock.now())? {
+                if self.continue_times(group_commit, clock, term)
+                    && let Some(mark) = group_commit.propose_mark_after_stop(&self.options, clock.now())?
+                {
                     self.role = Role::TakingOver(mark, term);
                 }
+            }
+            _ if on.own_clock_believed => {
+                group_commit.member_mut().announce_time(clock.times().clock_ms(), clock.now().monotonic);
             }
             _ => {}
         }

@@ -74,6 +74,7 @@ impl World {
         let bound = self.knobs.options.log.group_bytes_max;
         self.probes.hit_if(group.end() - group.header_at > bound / 4 * 3, Probe::GroupFull);
         let seen = self.reference.group(&group)?;
+        self.check_logged_time(group.commit_time_ms)?;
         let values = [("first", group.first_lsn), ("records", group.records.into()), ("csn", self.reference.csn())];
         self.trace.mix_bytes(bytes);
         self.note("durable", &values);

@@ -155,16 +155,17 @@ impl World {
     }
 
     fn step_clock(&mut self, node: usize) {
-        // A member that is days ahead refuses to lead, and nobody here would correct its clock.
-        let ms = match self.rng.u8(..if self.knobs.is_cluster() { 3 } else { 4 }) {
+        let ms = match self.rng.u8(..4) {
             0 => self.rng.i64(-50..50),
             1 => self.rng.i64(-9_000..9_000),
             2 => self.rng.i64(-600_000..600_000),
             _ => self.rng.i64(-3 * DAY_MS..9 * DAY_MS),
         };
-        let node = &self.nodes[node];
+        let node = &mut self.nodes[node];
         self.probes.hit_if(node.server.is_some() && ms.unsigned_abs() > seriatim_net::STEP_MS_MAX, Probe::ClockSlewed);
         node.clock.process_time().step_wall_ms(ms);
+        node.greatest_offset_ms = node.greatest_offset_ms.max(node.clock.process_time().stepped_ms());
+        self.time_ceiling.allow_small_step();
         self.disturbances.stepped_us = self.now();
     }
 

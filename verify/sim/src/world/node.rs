@@ -38,6 +38,10 @@ pub(crate) struct Node {
     pub disk: Arc<Mutex<Disk>>,
     pub stalls: Stalls,
     pub clock: NodeClock,
+    /// The furthest that its wall clock has been ahead of true time.
+    pub greatest_offset_ms: i64,
+    /// This process has led, or has followed a leader that had logged its mark.
+    pub has_logged_time: bool,
     pub server: Option<Server>,
     workers: Workers,
     pub queues: QueueChecker,
@@ -79,12 +83,18 @@ pub(crate) struct Server {
     reclaimed_us: u64,
 }
 
+/// The offset of a wrong wall clock: up to an hour either way, and one time in three up to three years.
+fn wrong_clock_ms(rng: &mut fastrand::Rng) -> i64 {
+    let ms = rng.i64(-3_600_000..3_600_000);
+    if ms % 3 == 0 { ms * 3 * 365 * 24 } else { ms }
+}
+
 impl Node {
     /// A member has its own time, so that the others go on while it blocks. A standalone server has that of the world.
     pub fn new(index: usize, rng: &mut fastrand::Rng, knobs: &Knobs, world: &SimClock, workers: Workers) -> Node {
         let clock = if knobs.is_cluster() {
             let own = SimClock::new();
-            own.step_wall_ms(if rng.u8(..4) == 0 { rng.i64(-3_600_000..3_600_000) } else { rng.i64(-200..200) });
+            own.step_wall_ms(if rng.u8(..4) == 0 { wrong_clock_ms(rng) } else { rng.i64(-200..200) });
             NodeClock::new(own, rng.u64(CLOCK_RATES.0..=CLOCK_RATES.1), rng.u64(..1 << 40))
         } else {
             NodeClock::new(world.clone(), 1_000, 0)
@@ -94,6 +104,8 @@ impl Node {
         Node {
             index,
             disk: Arc::new(Mutex::new(disk)),
+            greatest_offset_ms: clock.process_time().stepped_ms(),
+            has_logged_time: false,
             clock,
             stalls: Stalls::default(),
             server: None,
@@ -156,6 +168,7 @@ impl World {
         }
         let storage = node.stalls.storage(node.disk.clone(), process_time.clone());
         let started = Pipeline::start(network, node.clock.clone(), storage, &options, self.knobs.limits.clone());
+        node.has_logged_time = false;
         self.take_persisted(index)?;
         let (mut pipeline, report) = match started {
             Ok(started) => started,

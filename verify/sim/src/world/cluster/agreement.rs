@@ -93,6 +93,8 @@ impl World {
         if applied > self.cluster.members.0 {
             self.cluster.members = (applied, raft.members().clone());
         }
+        let has_mark = agreement.marks.get(&raft.term().0) == Some(&boot);
+        self.watch_time_of(node, has_mark);
         for (term, group) in groups {
             let runs = self.reference.boots.len();
             self.check_group(&group)?;
