@@ -150,7 +150,7 @@ fn open<S: Storage>(
     let is_member = replayed.raft_state.member()?.is_some();
     #[cfg(not(feature = "cluster"))]
     let is_member = false;
-    // A member's clock is judged at its election, and it gets what a copy lacks from the others.
+    // A member's clock does not decide the time that is logged, and a member gets what a copy lacks from the others.
     let start_time = match is_member {
         true => StartTime::Clock,
         false => StartTime::choose(recovered.latest_time_ms(), clock.wall_ms(), options, &mut replayed.report.notes),
