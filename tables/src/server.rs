@@ -347,7 +347,11 @@ impl<'h> Shared<'h> {
             && let Some(why) = self.counts.take_store_failure().or(failure)
         {
             *warned = Some(Instant::now());
-            tracing::warn!("work on the stores has failed: {}; check them with `seriatim tables status`", escape(&why));
+            tracing::warn!(
+                "work on the stores has failed: {}; check the disk of an embedded database, or external stores with \
+                 `seriatim tables status`",
+                escape(&why)
+            );
         }
     }
 }

@@ -100,7 +100,8 @@ impl Site {
     }
 
     fn status(&self) -> Value {
-        let next = "check the sequencer with `seriatim status`, and the stores with `seriatim tables status`";
+        let next = "check the disk of an embedded database; otherwise check the sequencer with `seriatim status`, and \
+                    the stores with `seriatim tables status`";
         let not_ready = self.server.obstacle().map(|why| json!({ "name": "not_ready", "what": why, "next": next }));
         let mut all = json!({
             "kind": "tables",
