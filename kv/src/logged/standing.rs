@@ -13,8 +13,8 @@
 
 use std::time::Duration;
 
-use seriatim_core::WritePointer;
 use seriatim_core::feed::{FeedError, FeedPosition, Follow, Timeline};
+use seriatim_core::{CommitNumber, WritePointer};
 
 use super::garbage::{self, Encoded, Listed};
 use super::io::{self, Io};
@@ -75,19 +75,32 @@ impl Logged {
         };
         let (timeline, mut header) = (stored.undoing.unwrap_or(stored.timeline), stored);
         if stored.timeline != before.timeline {
-            let after = Some(FeedPosition { timeline, csn: stored.position.csn });
-            let csn = match io::follow(io, Follow { after, bytes_max: 1, ..self.follow_request() }).await {
-                Ok(_) | Err(Error::Feed(FeedError::BeforeTail { .. })) => stored.position.csn,
+            let follow = async |csn| {
+                let after = Some(FeedPosition { timeline, csn });
+                io::follow(io, Follow { after, bytes_max: 1, ..self.follow_request() }).await
+            };
+            let check_bound = |restored| -> Result<(), Error> {
+                if self.hooks().bound(&stored) <= restored {
+                    return Ok(());
+                }
+                Err(Mismatch::CleanedBeyondRestore { store: store.clone(), collected: stored.bound, restored }.into())
+            };
+            let csn = match follow(stored.position.csn).await {
+                // The partition has no undone entry. But a full store removes rows for deletes that it has not applied yet.
+                Ok(_) | Err(Error::Feed(FeedError::BeforeTail { .. })) => {
+                    match follow(CommitNumber(u64::MAX)).await {
+                        Err(Error::Feed(FeedError::Forked { settled, .. })) => check_bound(settled)?,
+                        Ok(_) | Err(Error::Feed(FeedError::Ahead { .. })) => {}
+                        Err(error) => return Err(error),
+                    }
+                    stored.position.csn
+                }
                 // The sequencer runs on an older copy of its directory, whose own commits may have these numbers by now.
                 Err(Error::Feed(FeedError::Ahead { end })) => {
                     let (position, last) = (stored.position.csn, end.csn);
                     return Err(Mismatch::PartitionAhead { store, partition, position, last }.into());
                 }
-                Err(Error::Feed(FeedError::Forked { settled, .. })) if self.hooks().bound(&stored) > settled => {
-                    let mismatch = Mismatch::CleanedBeyondRestore { store, collected: stored.bound, restored: settled };
-                    return Err(mismatch.into());
-                }
-                Err(Error::Feed(FeedError::Forked { at, .. })) => at.csn,
+                Err(Error::Feed(FeedError::Forked { at, settled })) => check_bound(settled).map(|()| at.csn)?,
                 Err(Error::Feed(FeedError::UnknownTimeline(_))) => {
                     return Err(Mismatch::PartitionTimeline { store, partition, timeline }.into());
                 }
