@@ -17,6 +17,8 @@ use seriatim_core::SequencerTime;
 pub const STEP_MS_MAX: u64 = 10_000;
 /// The lead of the wall clock over the last durable time beyond which a start warns: 7 days.
 pub const START_AHEAD_MS_MAX: u64 = 7 * 24 * 3_600_000;
+/// The longest such lead that counts as a pause: 300 days. A clock that is set to the wrong year is further ahead.
+pub const PAUSE_MS_MAX: u64 = 300 * 24 * 3_600_000;
 
 /// If wall time gains more than this on monotonic time between two readings, it is no ordinary clock adjustment: 50 ms.
 const LEAP_US: u64 = 50_000;

@@ -37,7 +37,7 @@ mod slicing;
 pub mod testing;
 mod transaction_info;
 
-pub use clock::{Clock, Now, START_AHEAD_MS_MAX, STEP_MS_MAX, SystemClock, Times};
+pub use clock::{Clock, Now, PAUSE_MS_MAX, START_AHEAD_MS_MAX, STEP_MS_MAX, SystemClock, Times};
 pub use embedded::admin::StoreReportError;
 pub use embedded::statistics::EmbeddedStatistics;
 pub use embedded::{Embedded, EmbeddedError};

@@ -7,12 +7,10 @@
 
 use seriatim_core::SequencerTime;
 
-use crate::clock::{Clock, START_AHEAD_MS_MAX, STEP_MS_MAX, Times};
+use crate::clock::{Clock, PAUSE_MS_MAX, START_AHEAD_MS_MAX, STEP_MS_MAX, Times};
 use crate::options::Options;
 
 const DAY_MS: u64 = 24 * 3_600_000;
-/// The longest gap that counts as a pause: 300 days. A clock that is set to the wrong year is further ahead.
-const PAUSE_MS_MAX: u64 = 300 * DAY_MS;
 
 /// Where the wall time of a run starts.
 #[derive(Clone, Copy)]

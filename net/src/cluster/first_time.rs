@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use seriatim_engine::STEP_MS_MAX;
+use seriatim_engine::{PAUSE_MS_MAX, STEP_MS_MAX};
 use seriatim_quorum::raft::Raft;
 use seriatim_wal::Storage;
 
@@ -13,8 +13,6 @@ use seriatim_wal::Storage;
 const WAIT_IF_CLOCKS_AGREE: Duration = Duration::from_secs(1);
 /// Wait for the remaining voters while their clocks would decide between different ones: 10 s.
 const WAIT_IF_CLOCKS_DIFFER: Duration = Duration::from_secs(10);
-/// The longest downtime that is believed without `--accept-clock`: 366 days.
-const DOWNTIME_MS_MAX: u64 = 366 * DAY_MS;
 const DAY_MS: u64 = 24 * 3_600_000;
 
 /// The time, in ms since the Unix epoch, of a member that has been ready to lead for `waited`. `None` while it waits for voters.
@@ -43,7 +41,7 @@ pub(super) fn choose<S: Storage>(
         return None;
     }
     let downtime_ms = first_ms - committed_ms;
-    if committed_ms != 0 && downtime_ms > DOWNTIME_MS_MAX && !accepts_clock {
+    if committed_ms != 0 && downtime_ms > PAUSE_MS_MAX && !accepts_clock {
         tracing::error!(
             "the members' clocks are {} days ahead of the log, whose time continues without them: correct them, or if they are \
              right, stop all members and start them once with --accept-clock",
