@@ -343,14 +343,7 @@ impl<I: Io> Mover<'_, I> {
         let confirmation = db.confirm(self.io, store, &[partition], db.holder(info, &holder)?.0).await?;
         let (Confirmation { replicas, confirmed, .. }, feed) = (confirmation.clone(), info.feed);
         let (to, map) = (FeedPosition { timeline: info.timeline, csn: CommitNumber(0) }, info.map.id);
-        self.io
-            .feed(FeedRequest::Release(Release { feed, holder: holder.clone(), to, replicas, confirmed, map }))
-            .await?;
-        // The recorded number may have risen since `info`, which can be from before the copy.
-        let replicas = replicas.max(db.holder(&db.learn_map(self.io).await?.0, &holder)?.0);
-        if confirmed < replicas {
-            return Err(Error::from(FeedError::ReplicasAbsent { holder, confirmed, replicas }).into());
-        }
+        self.io.feed(FeedRequest::Release(Release { feed, holder, to, replicas, confirmed, map })).await?;
         Ok(confirmation)
     }
 

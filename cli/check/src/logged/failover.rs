@@ -92,7 +92,8 @@ impl Stores {
         let replicas = if maintenance { super::maintenance::REPLICAS } else { replicas };
         let (redis, settings) = match kind {
             StoreKind::Postgres => ("", "max_connections=300"),
-            _ if Redis::has_waitaof() => ("Redis", Redis::EVERY_SECOND),
+            // With a sync every second, each confirmation of a move would take a second.
+            _ if Redis::has_waitaof() => ("Redis", if add_store { Redis::SYNCED } else { Redis::EVERY_SECOND }),
             _ => ("Redis before 7.2", Redis::SYNCED),
         };
         let (count, shards, what) = match kind {
