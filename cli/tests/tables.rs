@@ -30,6 +30,7 @@ const QUICK: [&str; 6] = ["--snapshot-age-secs", "1", "--write-delay-secs", "1",
 
 /// Settings under which no add is folded during a test, which would be an entry of the feed.
 const STEADY: [&str; 2] = ["--conflict-index-mb", "4"];
+const WITHOUT_HISTORY: [&str; 4] = ["--conflict-index-mb", "4", "--feed-history-mb", "0"];
 
 /// A Redis server that syncs, and a directory for the test's files. Each of its numbered databases is a store.
 struct Site {

@@ -470,6 +470,6 @@ mod tests {
         bytes.push(0);
         assert!(matches!(Published::load_image(&bytes, 4096), Err(ImageError::TooLong(1))));
         bytes[0] = VERSION + 1;
-        assert!(matches!(Published::load_image(&bytes, 4096), Err(ImageError::Version(5))));
+        assert!(matches!(Published::load_image(&bytes, 4096), Err(ImageError::Version(6))));
     }
 }

@@ -136,7 +136,7 @@ fn member_with_feeds_refuses_a_release_without_them() {
     caller.set_nonblocking(true).unwrap();
     let mut challenge = Vec::new();
     until([&mut one], "closed", |_| caller.read_to_end(&mut challenge).is_ok());
-    assert_eq!(challenge[..8], *b"SRTC\x03\0\x03\0");
+    assert_eq!(challenge[..8], *b"SRTC\x03\0\x04\0");
     exchange(&mut one, &mut two, b"a record");
 }
 

@@ -99,7 +99,7 @@ fn closed_pipe_and_kill_lose_nothing() {
 #[test]
 fn consumer_resumes_at_its_position_or_is_too_late() {
     let Some(site) = Site::start() else { return };
-    let served = Served::start(&STEADY);
+    let served = Served::start(&WITHOUT_HISTORY);
     let (db, at) = bank(&site, &served);
     let held = format!("{at} --holder audit --manual-ack");
     to_end(&site, &held);
@@ -134,7 +134,7 @@ fn holders_and_feeds_are_changed_only_with_yes() {
     served.run("feed ls").prints(0, "no feed");
     let (db, at) = bank(&site, &served);
     to_end(&site, &format!("{at} --holder audit"));
-    served.run("feed ls").prints(0, "consumer \"audit\" (at most 1 h");
+    served.run("feed ls").prints(0, "consumer \"audit\" (at most 3 d");
     let feed = served.json(&["feed", "ls"]).1["feeds"][0]["feed"].as_str().unwrap().to_owned();
     served.run("status").prints(0, &format!("feed           {feed}: "));
     for line in ["remove-consumer audit", "set-replicas bern 2", &format!("remove {feed}")] {

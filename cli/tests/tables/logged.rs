@@ -156,7 +156,7 @@ fn wiped_postgres_table_is_named_and_restored() {
 #[test]
 fn replica_that_does_not_confirm_is_shown_with_the_remedy() {
     let Some(site) = Site::start() else { return };
-    let served = Served::start(&STEADY);
+    let served = Served::start(&[&STEADY[..], &["--feed-strict-replicas"]].concat());
     let (db, at) = bank(&site, &served);
     served.run("feed set-replicas rome 1 --yes").prints(0, "");
     write(&db, 1);
@@ -224,8 +224,10 @@ fn verify_tells_an_older_store_from_an_older_sequencer() {
     let ahead = verify(&Served::start_in(older, &STEADY));
     ahead.prints(3, "the sequencer is an older copy");
     assert_eq!(states(&ahead.json()), ["ahead", "ahead"]);
+    drop(db);
     site.redis.run(&["SWAPDB", "0", "4"]).unwrap();
-    let late = verify(&served);
+    assert_eq!(states(&verify(&served).ok()), ["behind", "current"], "the history has what the store lacks");
+    let late = verify(&Served::start_in(served.kill(), &WITHOUT_HISTORY));
     late.prints(3, "promote a newer replica");
     assert_eq!(states(&late.json()), ["before the tail", "current"]);
 }
@@ -271,7 +273,7 @@ fn verify_finds_partitions_that_are_behind_missing_or_foreign() {
 #[test]
 fn verify_warns_of_a_filling_tail_and_clean_releases_it() {
     let Some(site) = Site::start() else { return };
-    let served = Served::start(&["--conflict-index-mb", "4", "--feed-tail-mb", "2"]);
+    let served = Served::start(&["--conflict-index-mb", "4", "--feed-tail-mb", "2", "--feed-strict-replicas"]);
     let (db, at) = bank(&site, &served);
     // The store has no replica, so it can release nothing.
     served.run("feed set-replicas bern 1 --yes").prints(0, "has 1 replica\n");

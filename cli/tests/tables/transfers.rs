@@ -207,7 +207,7 @@ fn import_resolves_nothing_silently_and_checks_first() {
 #[test]
 fn import_waits_for_a_full_tail_and_survives_a_kill() {
     let Some(site) = Site::start() else { return };
-    let served = Served::start(&["--conflict-index-mb", "4", "--feed-tail-mb", "2"]);
+    let served = Served::start(&["--conflict-index-mb", "4", "--feed-tail-mb", "2", "--feed-strict-replicas"]);
     let (db, at) = logged::bank(&site, &served);
     // The store has no replica, so it can release nothing.
     served.run("feed set-replicas bern 1 --yes").prints(0, "has 1 replica\n");

@@ -84,6 +84,13 @@ enum Unread {
     Unavailable(io::Error),
 }
 
+/// The start of the history, and the first files and queued blocks after a position, all from one moment.
+struct Sources {
+    start: CommitNumber,
+    files: Vec<HistoryFile>,
+    queued: Vec<Arc<Queued>>,
+}
+
 impl HistoryRead {
     /// Whether [`HistoryRead::run`] may wait for a disk.
     pub fn blocks(&self) -> bool {
@@ -95,7 +102,7 @@ impl HistoryRead {
     /// # Errors
     /// [`FeedError::BeforeTail`] if the entries have expired meanwhile, or are damaged.
     pub fn run(&self) -> Result<FeedPage, FeedError> {
-        let (start, files, queued) = self.sources()?;
+        let Sources { start, files, queued } = self.sources()?;
         let mut page = PageBuilder::new(self, start);
         for file in files {
             match page.read_file(&file) {
@@ -121,8 +128,7 @@ impl HistoryRead {
         page.finish()
     }
 
-    /// The start of the history, and the first files and queued blocks after the position, all from one moment.
-    fn sources(&self) -> Result<(CommitNumber, Vec<HistoryFile>, Vec<Arc<Queued>>), FeedError> {
+    fn sources(&self) -> Result<Sources, FeedError> {
         let (catalog, feed) = (self.history.catalog(), self.follow.feed);
         let start = catalog.start(feed, self.end.start);
         if self.after < start {
@@ -131,7 +137,7 @@ impl HistoryRead {
         let files: Vec<_> = catalog.files_after(feed, self.after).take(FILES_MAX).copied().collect();
         let queued = catalog.queue.iter().filter(|queued| queued.feed == feed && self.wants(&queued.block.range));
         let queued = queued.take(if files.len() < FILES_MAX { QUEUED_MAX } else { 0 });
-        Ok((start, files, queued.cloned().collect()))
+        Ok(Sources { start, files, queued: queued.cloned().collect() })
     }
 
     /// Whether the caller lacks a piece of a block. An entry's last piece always counts, so that a wrong skip is noticed.

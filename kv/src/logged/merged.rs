@@ -198,7 +198,7 @@ impl<I: Io> Merged<'_, I> {
                                 Some(pages) => return Ok(pages),
                                 None => continue,
                             },
-                            applied => drop(applied?),
+                            applied => _ = applied?,
                         }
                     }
                 },

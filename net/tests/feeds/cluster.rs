@@ -231,7 +231,7 @@ fn member_that_got_an_image_fetches_the_history() {
     cluster.links.lock().unwrap().cut(absent);
     // More than the leader keeps of its log for a member, and entries that take several replies.
     for round in 0..12 {
-        let piece = vec![round; 1 << 20];
+        let piece = vec![round; 1_000_000];
         cluster.write_released(&[&piece[..]; 6]);
         cluster.write_released(&[b"small"]);
     }
@@ -269,14 +269,15 @@ fn feed_relies_on_its_history_after_the_last_upgrade() {
     let old = cluster.id(2);
     cluster.links.lock().unwrap().without_history.insert(old);
     cluster.feed(create()).unwrap();
+    cluster.write_released(&[b"entry"]);
     cluster.pass_ms(600);
     assert_eq!(cluster.history().mode, HistoryMode::Off);
-    assert!(matches!(cluster.feed(release(0, 1, 0)), Err(FeedError::ReplicasAbsent { .. })));
+    assert!(matches!(cluster.feed(release(1, 1, 0)), Err(FeedError::ReplicasAbsent { .. })));
     assert!(cluster.links.lock().unwrap().requiring_history.is_empty());
 
     cluster.links.lock().unwrap().without_history.clear();
     cluster.pass_ms(600);
-    assert_eq!((cluster.history().mode, cluster.feed(release(0, 1, 0))), (HistoryMode::On, Ok(FeedReply::Done)));
+    assert_eq!((cluster.history().mode, cluster.feed(release(1, 1, 0))), (HistoryMode::On, Ok(FeedReply::Done)));
     assert_eq!(cluster.links.lock().unwrap().requiring_history.len(), 3);
 
     let operator = cluster.leader().connect(0);

@@ -149,7 +149,7 @@ fn syncing_each_second_needs_waitaof_and_a_logged_store() {
     let Some(server) = RedisServer::with(Redis::EVERY_SECOND) else { return };
     let in_database = |number: u8| format!("{}?db={number}", server.address());
     super::put(&RedisStore::connect(&in_database(1), Process).unwrap(), 1).unwrap();
-    assert_refused(connect(&in_database(1), Sync), "seriatim tables init");
+    assert_refused(connect(&in_database(1), Sync), "seriatim tables convert");
     if !Redis::has_waitaof() {
         create(&server.store());
         return assert_refused(connect(&in_database(0), Sync), "appendfsync");

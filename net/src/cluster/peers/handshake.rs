@@ -201,11 +201,11 @@ mod tests {
         let bytes = hello.encode(1);
         assert_eq!((bytes.len(), Hello::decode(&bytes, 1)), (HELLO_BYTES, Ok(hello)));
         let challenge = challenge(1);
-        assert_eq!((challenge.len(), check_challenge(&challenge, 3)), (CHALLENGE_BYTES, Ok(3)));
+        assert_eq!((challenge.len(), check_challenge(&challenge, 3)), (CHALLENGE_BYTES, Ok(4)));
         let of = |first, last| [&ANSWERS[..], &[first, 0, last, 0]].concat();
         assert_eq!(check_challenge(&of(1, 1), 1), Ok(1), "the first release");
         assert_eq!(check_challenge(&bytes, 1), Err(PeerFault::Foreign), "a socket that has reached itself");
-        assert_eq!(check_challenge(&of(4, 9), 1), Err(PeerFault::Version { first: 4, last: 9 }));
+        assert_eq!(check_challenge(&of(5, 9), 1), Err(PeerFault::Version { first: 5, last: 9 }));
         assert_eq!(check_challenge(&of(1, 2), VERSION_WITH_FEEDS), Err(PeerFault::Version { first: 1, last: 2 }));
     }
 

@@ -70,7 +70,7 @@ logged_bugs! {
     HistoryDamageServed, "history-damage-served": "damage to the history passes its checksum",
     HistoryExpiresEarly, "history-expires-early": "the history ages by a clock that runs ahead",
     HistoryUnsynced, "history-unsynced": "an image is saved before the history is durable",
-    HistoryNotOffered, "history-not-offered": "a page names the start of the tail, so a store before it is refused",
+    HistoryNotOffered, "history-not-offered": "pages come only from the tail, so a store before it is refused",
     ReplicaStopsReleases, "replica-stops-releases": "an absent replica holds the tail although there is a history",
 }
 

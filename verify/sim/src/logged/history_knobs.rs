@@ -20,7 +20,7 @@ impl HistoryKnobs {
     /// Half of the runs have a history. It would hide the bugs of the rules that hold without one. A move drops rows that no history
     /// has, so with `has_moves` stores keep their word.
     pub fn draw(seed: u64, has_moves: bool) -> Option<HistoryKnobs> {
-        let (rng, bug) = (&mut fastrand::Rng::with_seed(seed ^ 0x6869_7374_6f72_79), LoggedBug::injected());
+        let (rng, bug) = (&mut fastrand::Rng::with_seed(seed ^ 0x0068_6973_746f_7279), LoggedBug::injected());
         if !bug.map_or(rng.bool(), LoggedBug::needs_history) {
             return None;
         }

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_core::feed::{FeedReply, FeedRequest, FeedWrites};
+use seriatim_core::feed::{FeedError, FeedPosition, FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::{BeginOptions, ChangeSet, CommitError, CommitNumber, Snapshot, Status, StoreName, WritePointer};
 use seriatim_kv::logged::Io;
 use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Partition, Read, Step};
@@ -180,11 +180,16 @@ impl Io for SimIo {
         if matches!(&request, FeedRequest::Remap(_, remap) if remap.gains.is_some()) {
             self.stall_often().await;
         }
+        let after = if let FeedRequest::Follow(follow) = &request { follow.after } else { None };
         let result = self.send(Job::new(JobKind::Task, Call::Feed), Payload::Request(request)).await;
         self.stall().await;
         match result {
             Some(CallResult::Feed(Ok(FeedReply::Page(mut page)))) if LoggedBug::HistoryNotOffered.is_injected() => {
                 page.start = self.world.with(|world| world.reference.feed.start).await.min(page.last);
+                if after.is_some_and(|after| after.csn < page.start) {
+                    let start = FeedPosition { timeline: page.timeline, csn: page.start };
+                    return Err(FeedError::BeforeTail { start }.into());
+                }
                 Ok(FeedReply::Page(page))
             }
             Some(CallResult::Feed(reply)) => Ok(reply?),
