@@ -56,7 +56,7 @@ pub fn check_empty_except(directory: &Path, is_ignored: impl Fn(&str) -> bool) -
         // A mount point contains `lost+found`, and a failed restore leaves its mark.
         let name = entry.map_err(named)?.file_name();
         let name = name.to_string_lossy();
-        if is_ignored(&name) {
+        if is_ignored(&name) || seriatim_wal::is_empty_history(directory, &name) {
             continue;
         }
         if is_part(&name) {

@@ -9,6 +9,7 @@ mod memory;
 use std::io;
 
 pub(crate) use directory::HistoryDirectory;
+pub use directory::is_empty_history;
 pub use memory::MemoryHistory;
 
 /// The name of the folder in a data directory.

@@ -89,7 +89,7 @@ pub use error::{AppendError, ForeignReason, ImageFailed, OpenError, Poisoned, Sa
 pub use field::BLOCK_BYTES;
 pub use file_name::FileName;
 pub use group::{Digest, Fault, GROUP_HEADER_BYTES, Group, GroupHeader, Stamp};
-pub use history::{DiskSpace, HISTORY_DIRECTORY, HistoryFiles, MemoryHistory};
+pub use history::{DiskSpace, HISTORY_DIRECTORY, HistoryFiles, MemoryHistory, is_empty_history};
 pub use identity::{FORMAT_VERSION, SequencerId};
 pub use image::{ImageFile, ImageFileError};
 pub use inspection::{FoundImage, Inspection, SegmentFile, SegmentGroups, SegmentState};

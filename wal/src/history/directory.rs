@@ -15,6 +15,12 @@ use crate::storage::permissions::{create_private_directory, create_private_file}
 /// log would wait behind them.
 const WRITE_BACK_BYTES: usize = 64 << 10;
 
+/// Whether an entry of a data directory is a history's folder without files, as a new mount point is.
+pub fn is_empty_history(data: &Path, name: &str) -> bool {
+    let is_ignored = |entry: io::Result<fs::DirEntry>| entry.is_ok_and(|entry| entry.file_name() == "lost+found");
+    name == HISTORY_DIRECTORY && fs::read_dir(data.join(name)).is_ok_and(|mut entries| entries.all(is_ignored))
+}
+
 pub(crate) struct HistoryDirectory {
     data: PathBuf,
     path: PathBuf,
@@ -28,7 +34,16 @@ impl HistoryDirectory {
         HistoryDirectory { path: data.join(HISTORY_DIRECTORY), data }
     }
 
+    /// A copy of the data directory would have the same link, and its sequencer would cut the original's files.
+    fn refuse_link(&self) -> io::Result<()> {
+        match self.path.is_symlink() {
+            true => Err(io::Error::other("the folder is a link: remove it, and mount the other disk in its place")),
+            false => Ok(()),
+        }
+    }
+
     fn create_folder(&self) -> io::Result<()> {
+        self.refuse_link()?;
         if self.path.is_dir() {
             return Ok(());
         }
@@ -53,6 +68,7 @@ impl HistoryFiles for HistoryDirectory {
     }
 
     fn list(&self) -> io::Result<Vec<(String, u64)>> {
+        self.refuse_link()?;
         let entries = match fs::read_dir(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
@@ -110,12 +126,33 @@ impl HistoryFiles for HistoryDirectory {
     }
 
     fn space(&self) -> io::Result<DiskSpace> {
-        // The folder may be a mount point, or a link to another disk.
+        // The folder may be the mount point of another disk.
         let found = statvfs(&self.path).or_else(|_| statvfs(&self.data))?;
         Ok(DiskSpace { free_bytes: found.f_bavail * found.f_frsize, total_bytes: found.f_blocks * found.f_frsize })
     }
 
     fn blocks(&self) -> bool {
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn linked_folder_is_neither_listed_nor_written() {
+        let (data, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        std::os::unix::fs::symlink(other.path(), data.path().join(HISTORY_DIRECTORY)).unwrap();
+        let files = HistoryDirectory::of(data.path());
+        assert!(files.list().unwrap_err().to_string().contains("mount the other disk"));
+        assert!(files.write("file", 0, &[b"bytes"]).is_err());
+        assert_eq!(fs::read_dir(other.path()).unwrap().count(), 0);
+
+        fs::remove_file(data.path().join(HISTORY_DIRECTORY)).unwrap();
+        fs::create_dir_all(data.path().join("history/lost+found")).unwrap();
+        assert!(is_empty_history(data.path(), HISTORY_DIRECTORY));
+        files.write("file", 0, &[b"bytes"]).unwrap();
+        assert!(!is_empty_history(data.path(), HISTORY_DIRECTORY));
     }
 }

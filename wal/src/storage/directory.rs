@@ -93,7 +93,8 @@ impl Directory {
         }
         // A mount point has `lost+found`, and a first start may have crashed while writing the identity file.
         let allowed = ["lost+found", "identity.tmp", NETWORK_MARKER];
-        let foreign = listing.others.into_iter().find(|name| !allowed.contains(&name.as_str()));
+        let is_allowed = |name: &str| allowed.contains(&name) || crate::is_empty_history(&self.path, name);
+        let foreign = listing.others.into_iter().find(|name| !is_allowed(name));
         Ok(foreign.map(|name| self.path.join(name).display().to_string()))
     }
 
