@@ -624,7 +624,7 @@ impl<S: Storage> GroupCommit<S> {
             Some(Err(error)) => warn!("{error}: {}", error.source),
             None => {}
         }
-        if !self.log().wants_image(IMAGE_EVERY_BYTES) {
+        if !self.log().wants_image(IMAGE_EVERY_BYTES) && !self.run.history.wants_image {
             return;
         }
         self.start_image();
@@ -637,14 +637,16 @@ impl<S: Storage> GroupCommit<S> {
         let encode = move || {
             // No replay goes back behind this image, so the history must keep its entries through a crash by itself.
             if let Some(history) = history {
-                history.sync();
+                history.sync_for_image();
             }
             state.save_image()
         };
         match self.log.save_image(Box::new(encode)) {
-            Ok(()) | Err(SaveError::Busy | SaveError::NotNewer { .. }) => {}
+            Ok(()) | Err(SaveError::NotNewer { .. }) => {}
+            Err(SaveError::Busy) => return,
             Err(error) => warn!("cannot save an image: {error}"),
         }
+        self.run.history.note_image(self.published.csn());
     }
 
     /// Waits for an image under way, so that a server that is often restarted still gets one. Also syncs the history, which the

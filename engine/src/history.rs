@@ -21,10 +21,11 @@
 //! **Concurrency.** The owner of the group commit appends blocks, the writer moves them to files, and any thread may read. All three
 //! meet only in the catalog, whose mutex is never held during I/O. A block leaves the queue under the same lock under which its file
 //! grows, so a reader finds it in one of the two. Files only grow while a reader may use them. A reader that misses a removed file asks
-//! the catalog again. The writer's own mutex is taken first, and lets an image's thread sync between two passes of the writer.
+//! the catalog again. The writer's own mutex is taken first, and lets the owner sync at a stop. An image's thread only asks the writer
+//! for a sync, and waits for a limited time, because that thread also prepares the log's segments.
 //!
 //! **Durability.** Files are synced when they are full, at a stop, and before each image. So whatever a crash takes from the history
-//! is still in the log after the newest image, and replay records it again. After a failed write the block stays in the queue. After a
+//! is still in the log after the newest image, and replay records it again; only a sync that was too slow for the image can leave a gap. After a failed write the block stays in the queue. After a
 //! failed sync, or damage, a checksum fails at the next read. The history then starts after that block, and is never served across a gap.
 //!
 //! **Time.** Ages are in sequencer time, which passes only while a sequencer runs. So neither a wrong clock nor a pause of a week
@@ -61,6 +62,8 @@ use self::writer::Writer;
 
 /// The longest pause of the writer, which also watches the age of the files and the space on the disk.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How long an image waits for the sync of the history. The prepared segments last about that long under full load.
+const IMAGE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// What the threads of a history share.
 pub(crate) struct SharedHistory {
@@ -68,6 +71,8 @@ pub(crate) struct SharedHistory {
     catalog: Mutex<Catalog>,
     /// Wakes the writer's thread, which waits with the catalog's mutex.
     has_work: Condvar,
+    /// Wakes an image's thread, which waits with the catalog's mutex.
+    has_synced: Condvar,
     writer: Mutex<Writer>,
 }
 
@@ -77,10 +82,25 @@ impl SharedHistory {
     }
 
     /// Writes the queue, and makes all files durable. A failure is reported and leaves the history shorter after a crash.
-    pub(crate) fn sync(&self) {
+    fn sync(&self) {
         let mut writer = self.writer();
         writer.pass(self);
         writer.seal_all(self);
+    }
+
+    /// Has the writer sync, and waits for that unless the history's disk is slow or hangs.
+    pub(crate) fn sync_for_image(&self) {
+        if !self.files.blocks() {
+            return self.sync();
+        }
+        let mut catalog = self.catalog();
+        if catalog.feeds.is_empty() {
+            return;
+        }
+        catalog.syncs_asked += 1;
+        let asked = catalog.syncs_asked;
+        self.has_work.notify_one();
+        drop(self.has_synced.wait_timeout_while(catalog, IMAGE_WAIT_MAX, |catalog| catalog.syncs_done < asked));
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
@@ -89,7 +109,14 @@ impl SharedHistory {
 
     fn run_writer(&self) {
         loop {
-            self.writer().pass(self);
+            let sync_due = self.catalog().sync_due();
+            if let Some(asked) = sync_due {
+                self.sync();
+                self.catalog().syncs_done = asked;
+                self.has_synced.notify_all();
+            } else {
+                self.writer().pass(self);
+            }
             let is_idle = |catalog: &mut Catalog| !catalog.is_stopping && !catalog.has_work();
             let waited = self.has_work.wait_timeout_while(self.catalog(), PAUSE_MAX, is_idle);
             if waited.unwrap_or_else(PoisonError::into_inner).0.is_stopping {
@@ -116,7 +143,8 @@ impl History {
         let (catalog, next_serial) = opening::read_catalog(&*files);
         let settings = catalog.settings;
         let writer = Mutex::new(Writer::new(next_serial, settings));
-        let shared = SharedHistory { files, catalog: Mutex::new(catalog), has_work: Condvar::new(), writer };
+        let (has_work, has_synced) = (Condvar::new(), Condvar::new());
+        let shared = SharedHistory { files, catalog: Mutex::new(catalog), has_work, has_synced, writer };
         History { shared: Some(Arc::new(shared)), thread: None, settings }
     }
 

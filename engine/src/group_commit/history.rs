@@ -22,6 +22,8 @@ use crate::clock::Now;
 use crate::history::{Catalog, REPORTED_FOR_MS, earliest};
 
 const MAINTAIN_EVERY: Duration = Duration::from_millis(250);
+/// The longest time for which an entry stays in an open block: 1 hour.
+const TAKE_ALL_MS_MAX: u64 = 3_600_000;
 /// A repair that has not reported for this long no longer keeps entries from expiring.
 const REPAIR_LASTS: Duration = Duration::from_secs(60);
 
@@ -36,6 +38,12 @@ pub(super) struct HistoryWatch {
     given_up: BTreeMap<(FeedId, StoreName), Duration>,
     /// This run has logged a record about a history, which may not be published yet.
     has_logged: bool,
+    /// When the open blocks are next taken, although they could still grow.
+    take_all_at: Duration,
+    /// A replay would record entries again that have expired, unless an image covers them.
+    pub wants_image: bool,
+    /// The last commit of the last image that this run has started.
+    imaged_to: CommitNumber,
 }
 
 struct Repair {
@@ -44,6 +52,11 @@ struct Repair {
 }
 
 impl HistoryWatch {
+    pub fn note_image(&mut self, csn: CommitNumber) {
+        self.wants_image = false;
+        self.imaged_to = csn;
+    }
+
     /// For each feed, the lowest position of a store that is being repaired.
     fn pins(&self) -> BTreeMap<FeedId, CommitNumber> {
         let mut pins = BTreeMap::new();
@@ -108,6 +121,15 @@ impl<S: Storage> GroupCommit<S> {
         watch.wall_ms = now.wall_ms;
         watch.repairs.retain(|_, repair| now.monotonic < repair.reported_at + REPAIR_LASTS);
         watch.given_up.retain(|_, at| now.monotonic < *at + Duration::from_millis(REPORTED_FOR_MS));
+        if let Some(shared) = self.history.shared() {
+            watch.wants_image |= shared.catalog().last_of_expired_feeds().is_some_and(|last| last > watch.imaged_to);
+        }
+        // Only an entry in a file expires, and a consumer that is away may keep the entries of a quiet feed in the tail.
+        if now.monotonic >= watch.take_all_at {
+            watch.take_all_at =
+                now.monotonic + Duration::from_millis(self.history.settings().file_ms().min(TAKE_ALL_MS_MAX));
+            self.history.take_all_from(&mut self.published);
+        }
         let pins = watch.pins();
         let time = if self.is_following() { self.published.time() } else { now.sequencer };
         self.history.maintain(time, pins);
@@ -125,7 +147,7 @@ impl<S: Storage> GroupCommit<S> {
         let Some(shared) = self.history.shared().cloned() else { return };
         let Some(info) = self.published.feeds().list(Some(feed), 0).pop() else { return };
         let expired_to = shared.catalog().expired_to(feed);
-        for holder in info.holders.iter().filter(|holder| holder.released < info.start) {
+        for holder in info.holders.iter().filter(|holder| holder.released < info.start.max(expired_to)) {
             let HolderKind::Consumer(limits) = holder.kind else { continue };
             let lag = shared.catalog().least_lag(feed, holder.released);
             let is_passed = holder.released < expired_to || lag.bytes > limits.bytes || lag.age_ms > limits.age_ms;

@@ -79,6 +79,9 @@ pub(crate) struct Catalog {
     pub(super) is_failing: bool,
     /// When entries were last removed because the disk was nearly full.
     pub(super) gave_way_at: Option<SequencerTime>,
+    /// The syncs that images have asked for, and the last of them that the writer has made.
+    pub(super) syncs_asked: u64,
+    pub(super) syncs_done: u64,
     pub(super) is_stopping: bool,
 }
 
@@ -97,7 +100,13 @@ impl Catalog {
 
     /// Whether the writer should make a pass now. After a failure it pauses first.
     pub(super) fn has_work(&self) -> bool {
-        !self.is_failing && (self.has_new_settings || !self.queue.is_empty() || self.older.is_some())
+        let has_changes = self.has_new_settings || !self.queue.is_empty() || self.older.is_some();
+        self.sync_due().is_some() || (has_changes && !self.is_failing)
+    }
+
+    /// The number of the sync that an image waits for.
+    pub(super) fn sync_due(&self) -> Option<u64> {
+        (self.syncs_asked > self.syncs_done).then_some(self.syncs_asked)
     }
 
     pub(super) fn last_entries(&self) -> BTreeMap<FeedId, CommitNumber> {
@@ -140,12 +149,15 @@ impl Catalog {
         let feed = self.feeds.entry(id).or_default();
         feed.start = start;
         feed.last = start;
-        self.unused.extend(feed.files.drain(..).map(|file| Unused::of(&file)));
+        // The entries between these files and `start` may be in a file that is only unreadable for now.
+        let unreadable_at = self.unused.iter().filter(|file| file.id.feed == id).find_map(|file| file.unreadable_at);
+        self.unused.extend(feed.files.drain(..).map(|file| Unused { unreadable_at, ..Unused::of(&file) }));
         self.queue.retain(|queued| queued.feed != id);
         self.queue_bytes = self.queue.iter().map(|queued| queued.block.payload.len()).sum();
     }
 
     pub(super) fn remove_feed(&mut self, id: FeedId) {
+        self.unused.iter_mut().filter(|file| file.id.feed == id).for_each(|file| file.unreadable_at = None);
         self.restart(id, CommitNumber(0));
         self.feeds.remove(&id);
     }
@@ -197,6 +209,12 @@ impl Catalog {
     /// See [`FeedHistory::expired_to`].
     pub fn expired_to(&self, feed: FeedId) -> CommitNumber {
         self.feeds.get(&feed).map_or(CommitNumber(0), |feed| feed.expired_to)
+    }
+
+    /// The last entry of any feed whose entries have all expired for their age or size.
+    pub fn last_of_expired_feeds(&self) -> Option<CommitNumber> {
+        let expired = self.feeds.values().filter(|feed| feed.expired_to >= feed.last);
+        expired.map(|feed| feed.expired_to).max().filter(|_| !self.has_given_way())
     }
 
     /// Whether a feed's history was found damaged recently, or the files cannot be written.

@@ -15,10 +15,20 @@ impl FeedHistory {
 }
 
 impl Catalog {
-    /// The entry up to which this history should get a feed's older entries, if it lacks any that its limits have room for.
+    /// The older entries of a feed that this history should get, if it lacks any that its limits have room for. The range has the
+    /// last entry that it lacks, and the entries up to the end of that one's file.
     #[cfg(feature = "cluster")]
-    pub(super) fn wanted_up_to(&mut self, id: FeedId, tail_start: CommitNumber) -> Option<CommitNumber> {
-        let has_room = self.bytes() + self.settings.file_bytes() < self.settings.bytes_max;
+    pub(super) fn wanted(
+        &mut self,
+        id: FeedId,
+        tail_start: CommitNumber,
+    ) -> Option<std::ops::RangeInclusive<CommitNumber>> {
+        // The files before a damage serve nobody, and the fetched ones replace them.
+        let unserved = |feed: &FeedHistory| -> u64 {
+            feed.files.iter().filter(|file| file.after < feed.start).map(|file| file.bytes).sum()
+        };
+        let bytes = self.bytes() - self.feeds.get(&id).map_or(0, unserved);
+        let has_room = bytes + self.settings.file_bytes() < self.settings.bytes_max;
         if !has_room || self.is_failing || self.has_given_way() {
             return None;
         }
@@ -27,8 +37,9 @@ impl Catalog {
             self.restart(id, tail_start);
         }
         let feed = self.feeds.get(&id)?;
-        let is_old = feed.files.front().is_some_and(|oldest| self.age_ms(oldest.first_time) > self.settings.age_ms_max);
-        (feed.start > feed.expired_to && !is_old).then(|| feed.front())
+        let oldest = feed.files.iter().find(|file| file.after >= feed.start);
+        let is_old = oldest.is_some_and(|oldest| self.age_ms(oldest.first_time) > self.settings.age_ms_max);
+        (feed.start > feed.expired_to && !is_old).then(|| feed.start..=feed.front())
     }
 
     /// The file that has an entry, and the start of the feed's history.

@@ -41,7 +41,7 @@ impl HistorySettings {
     }
 
     /// The time after which a file takes no further block.
-    pub(super) fn file_ms(&self) -> u64 {
+    pub(crate) fn file_ms(&self) -> u64 {
         self.age_ms_max / FILES_MIN
     }
 

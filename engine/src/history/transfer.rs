@@ -77,6 +77,8 @@ struct Fetch {
     /// What has arrived. It starts at `place`.
     older: Older,
     place: Place,
+    /// The last entry that this history lacks. The source's files may have other boundaries, so one of them may not reach it.
+    lacking: CommitNumber,
     /// The members that have not been asked in vain.
     sources: Vec<MemberId>,
     /// When the first of them is asked, or given up if `is_asked`.
@@ -113,7 +115,7 @@ impl Transfers {
             match take_reply(rest, place) {
                 Some((starts_file, blocks)) if !blocks.is_empty() => {
                     fetch.prepend(blocks, now);
-                    if let Some(whole) = self.fetch.take_if(|fetch| starts_file && fetch.place.piece == WHOLE_ENTRY) {
+                    if let Some(whole) = self.fetch.take_if(|fetch| starts_file && fetch.extends_history()) {
                         history.catalog().older = Some(Arc::new(whole.older));
                         history.has_work.notify_one();
                         self.look_due = now + PAUSE;
@@ -179,10 +181,10 @@ impl Transfers {
         }
         let ids = feeds.ids().filter(|feed| !sources.is_empty() && !self.resting.contains_key(feed));
         ids.filter_map(|feed| feeds.list(Some(feed), 0).pop()).find_map(|info| {
-            let place =
-                Place { feed: info.feed, entry: catalog.wanted_up_to(info.feed, info.start)?, piece: WHOLE_ENTRY };
+            let (lacking, entry) = catalog.wanted(info.feed, info.start)?.into_inner();
+            let place = Place { feed: info.feed, entry, piece: WHOLE_ENTRY };
             let older = Older { feed: info.feed, timeline: info.timeline, blocks: VecDeque::new() };
-            Some(Fetch { older, place, sources: sources.to_vec(), due: now, is_asked: false })
+            Some(Fetch { older, place, lacking, sources: sources.to_vec(), due: now, is_asked: false })
         })
     }
 
@@ -200,6 +202,10 @@ impl Transfers {
 }
 
 impl Fetch {
+    fn extends_history(&self) -> bool {
+        self.place.piece == WHOLE_ENTRY && self.place.entry < self.lacking
+    }
+
     fn prepend(&mut self, blocks: Vec<(SequencerTime, HistoryBlock)>, now: Duration) {
         for (time, block) in blocks.into_iter().rev() {
             self.place = Place::of(self.place.feed, &block.range);

@@ -167,6 +167,28 @@ fn entries_expire_by_running_time_and_not_in_a_pause() {
 }
 
 #[test]
+fn expired_entries_do_not_come_back_from_the_log() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.write_released(3, 100);
+    (0..76).for_each(|_| node.pass_ms(DAY_MS / 24));
+    node.begin_as("a record after the expiry");
+    node.pass_ms(250);
+    node.log.finish_image();
+    assert_eq!(node.crash().read_after(0), Err(before(3)));
+}
+
+#[test]
+fn consumer_keeps_no_entry_in_the_tail_beyond_the_history() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.ask(hold("gone", None, None)).unwrap();
+    node.write_released(3, 100);
+    (0..70).for_each(|_| node.pass_ms(DAY_MS / 24));
+    assert_eq!((node.info().start.0, node.kind_of("gone")), (0, HolderKind::Consumer(HolderLimits::NONE)));
+    (0..6).for_each(|_| node.pass_ms(DAY_MS / 24));
+    assert_eq!((node.read_after(0), node.kind_of("gone")), (Err(before(3)), HolderKind::Dropped));
+}
+
+#[test]
 fn history_gives_way_before_the_disk_is_full() {
     let mut node = Node::with_history(FeedSettings::default());
     node.files().set_capacity_bytes(Some(40_000));
