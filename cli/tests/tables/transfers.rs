@@ -164,6 +164,12 @@ fn import_reports_a_total_and_takes_the_flags_it_names() {
     import("--decimal-mark comma --dry-run").prints(0, "note: line 6 (\"Total\") looks like a total");
     import("--decimal-mark comma --skip-footer 1").prints(0, "imported 2 rows");
     run_in(&home, "export --data db --format csv").prints(0, "t,counters,about,,7,\nt,counters,home,,1200,\n");
+
+    // A number of JSON has a decimal point, whatever the strings beside it have.
+    fs::write(home.path().join("in.jsonl"), "{\"k\":\"a\",\"v\":5.000}\n{\"k\":\"b\",\"v\":\"5.000\"}\n").unwrap();
+    run_in(&home, "import in.jsonl --data db --table u --key k --value v --kind counters --decimal-mark comma")
+        .prints(0, "");
+    run_in(&home, "export --data db --table u --format csv").prints(0, "u,counters,a,,5,\nu,counters,b,,5000,\n");
 }
 
 #[test]

@@ -79,7 +79,8 @@ impl<'a> Targets<'a> {
             .map_err(|error| (Part::Key, format!("{error}: use a shorter key")))?;
         let value = match table.is_counters() {
             true if !row.is_binary => {
-                counter::parse(&row.value, self.args.decimal_mark).map(|number| number.to_vec().into())
+                let mark = if row.is_number { Some(DecimalMark::Point) } else { self.args.decimal_mark };
+                counter::parse(&row.value, mark).map(|number| number.to_vec().into())
             }
             true if len != size_of::<i64>() => Err(format!("a counter has 8 bytes, not {len}: write it as a number")),
             false if let Some(why) = &row.refusal_as_text => Err(why.clone()),

@@ -35,6 +35,8 @@ pub enum Form {
     Bare,
     /// Text of which every byte counts.
     Exact,
+    /// A number of a spreadsheet, written with a decimal point.
+    Number,
     Null,
     /// No value, for this reason. That is an error only if the import needs the cell.
     Unusable(&'static str),

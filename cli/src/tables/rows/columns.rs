@@ -34,6 +34,8 @@ pub struct Row<'a> {
     pub value: Cow<'a, [u8]>,
     /// Whether the source has the value as bytes. Otherwise a counter is a decimal number.
     pub is_binary: bool,
+    /// Whether the source has the value as a number, whose decimal mark is a point in any country.
+    pub is_number: bool,
     /// Why the value is refused, unless it is a counter. Spaces around a number mean nothing, but those around a text may.
     pub refusal_as_text: Option<String>,
     /// Whether it has no key and no value, and only gives the kind of a table without rows.
@@ -69,6 +71,9 @@ pub trait Record {
     fn padded(&self, _at: usize) -> Option<&[u8]> {
         None
     }
+
+    /// As [`Row::is_number`].
+    fn is_number(&self, at: usize) -> bool;
 
     /// All fields, as a JSON object.
     fn object(&self) -> Result<Vec<u8>, Problem>;
@@ -209,8 +214,9 @@ impl Columns<'_> {
                 return Err(Problem(self.empty.place(), why.to_owned()));
             }
         };
-        each(Row { table, kind, key, value, is_binary, refusal_as_text, is_empty_table, origin: record.origin() })
-            .map_err(|(part, why)| {
+        let (is_number, origin) = (self.value().is_some_and(|at| record.is_number(at)), record.origin());
+        each(Row { table, kind, key, value, is_binary, is_number, refusal_as_text, is_empty_table, origin }).map_err(
+            |(part, why)| {
                 let field = match part {
                     Part::Table => Some(self.table),
                     Part::Kind => Some(self.kind),
@@ -219,7 +225,8 @@ impl Columns<'_> {
                     Part::None => None,
                 };
                 Problem(field.and_then(Field::place), why)
-            })
+            },
+        )
     }
 
     /// The bytes of a field, and whether they were hexadecimal.

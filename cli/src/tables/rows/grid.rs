@@ -140,6 +140,10 @@ impl Record for Line<'_> {
         text.filter(|text| text.trim().len() < text.len()).map(str::as_bytes)
     }
 
+    fn is_number(&self, at: usize) -> bool {
+        self.cells.all[at].form == Form::Number
+    }
+
     /// Every cell is a string: `007` and `1e5` may be names.
     fn object(&self) -> Result<Vec<u8>, Problem> {
         let mut object = Vec::with_capacity(2 * self.cells.bytes.len());

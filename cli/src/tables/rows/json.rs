@@ -193,6 +193,10 @@ impl Record for Object {
         }
     }
 
+    fn is_number(&self, at: usize) -> bool {
+        matches!(self.bytes[self.members[at].1.clone()].trim_ascii(), [b'-' | b'0'..=b'9', ..])
+    }
+
     fn object(&self) -> Result<Vec<u8>, Problem> {
         Ok(compact(&self.bytes))
     }

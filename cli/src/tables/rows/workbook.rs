@@ -66,11 +66,11 @@ impl Stored {
             ),
             Data::Empty => (String::new(), Form::Bare),
             Data::String(text) | Data::DateTimeIso(text) | Data::DurationIso(text) => (text, Form::Bare),
-            Data::Int(number) => (number.to_string(), Form::Bare),
+            Data::Int(number) => (number.to_string(), Form::Number),
             Data::Float(number) if number.abs() >= EXACT_BELOW => {
                 (number.to_string(), Form::Unusable("a number of over 15 digits may be rounded: enter it as text"))
             }
-            Data::Float(number) => (number.to_string(), Form::Bare),
+            Data::Float(number) => (number.to_string(), Form::Number),
             Data::Bool(truth) => (truth.to_string().to_uppercase(), Form::Bare),
             Data::DateTime(stored) => (date(&stored), Form::Bare),
             Data::Error(error) => (error.to_string(), Form::Unusable("the cell shows an error: correct its formula")),
