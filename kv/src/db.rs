@@ -297,7 +297,8 @@ impl Db {
     /// there. A program need not call this: it happens in the background.
     ///
     /// # Errors
-    /// [`Error::NotLogged`]; or the first failure of a store or of its replicas. The other stores have caught up then.
+    /// [`Error::NotLogged`]; or the first failure of a store. The other stores have caught up then. A replica that lacks entries is
+    /// a failure only if the feed has no history, or has the strict rule for replicas.
     pub fn catch_up(&self) -> Result<(), Error> {
         let driver = self.backend.logged("apply the feed")?;
         self.snapshot().and_then(|_| driver.catch_up())

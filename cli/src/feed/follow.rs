@@ -84,7 +84,8 @@ fn after_gap(error: &(dyn Error + 'static)) -> Option<&'static str> {
     Some(match error {
         FeedError::BeforeTail { .. } => "copy the tables again, or accept the gap and pass that position to --from",
         FeedError::Dropped { .. } => {
-            "run `seriatim feed remove-consumer` and copy the tables again, or accept the gap and pass that position to --from"
+            "pass your own last position to --from, unless it is before that one; otherwise run `seriatim feed \
+             remove-consumer` and copy the tables again, or accept the gap and pass that position to --from"
         }
         FeedError::Forked { .. } => {
             "undo the effects after that position and pass it to --from, or copy the tables again"

@@ -196,6 +196,10 @@ impl Blocking {
 }
 
 impl Io for Blocking {
+    fn is_ending(&self) -> bool {
+        self.is_stopping()
+    }
+
     async fn feed(&self, request: FeedRequest) -> Result<FeedReply, Error> {
         Ok(self.sequencer.feed(request)?)
     }

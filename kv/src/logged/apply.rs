@@ -92,7 +92,9 @@ impl Logged {
                 break;
             }
             self.watch_repair(io, store, released, FeedPosition { csn: lowest, ..end }).await;
-            if lowest >= end.csn || seen.take().is_some_and(|seen| lowest > seen) {
+            // A repair can take minutes, and its steps are kept.
+            let leaves_repair = io.is_ending() && self.is_in_repair(store);
+            if lowest >= end.csn || leaves_repair || seen.take().is_some_and(|seen| lowest > seen) {
                 return Ok(Applied { lowest, undone });
             }
             if lowest < after || entries.last().is_none_or(|last| last.csn <= lowest) {

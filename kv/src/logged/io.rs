@@ -39,6 +39,11 @@ pub trait Io {
     /// Reports the database as cleaned.
     async fn report_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), Error>;
 
+    /// Whether the process is ending, and so should leave long work to the next one.
+    fn is_ending(&self) -> bool {
+        false
+    }
+
     /// The number of a store that is not listed, which is the same at every call. Calls to it may fail with `Mismatch::Unlisted`.
     fn unlisted(&self, name: &StoreName) -> usize;
     /// The manifest of a store.

@@ -251,7 +251,9 @@ impl Logged {
         }
         for store in self.members() {
             let began = io.now();
-            if !self.maintenance.claim(store, duty, cause, began) {
+            // A repair can take minutes, and a commit must not wait for it.
+            let is_committer = matches!(cause, Cause::Backlog | Cause::Urgency);
+            if (is_committer && self.is_in_repair(store)) || !self.maintenance.claim(store, duty, cause, began) {
                 continue;
             }
             let (result, period) = match (duty, end) {

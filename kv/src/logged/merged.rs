@@ -213,6 +213,9 @@ impl<I: Io> Merged<'_, I> {
         let (Merged { logged, io, .. }, store) = (*self, self.logged.store_of(partition));
         let is_ahead = |released: FeedPosition| released.timeline == position.timeline && released.csn > position.csn;
         if !logged.released_by(store).is_some_and(is_ahead) {
+            logged.refresh_releases(io, store).await;
+        }
+        if !logged.released_by(store).is_some_and(is_ahead) {
             return false;
         }
         let Ok(end) = logged.refresh(io).await else { return false };

@@ -336,8 +336,8 @@ impl<I: Io> Mover<'_, I> {
         }
     }
 
-    /// Confirms a header on all replicas. A release of nothing has the sequencer record them. It may accept too few, since its history
-    /// repairs what they lack of the feed. But no history has the rows of a copy.
+    /// Confirms a header on all replicas. A release of nothing has the sequencer record them, and refuse too few even with a history,
+    /// which does not have the rows of a copy.
     async fn confirm(&self, info: &FeedInfo, store: usize, partition: Partition) -> Result<Confirmation, Halt> {
         let (db, holder) = (self.db, self.db.name_of(store));
         let confirmation = db.confirm(self.io, store, &[partition], db.holder(info, &holder)?.0).await?;

@@ -16,6 +16,7 @@ use super::io::Io;
 use super::{Logged, lock};
 
 const REPORT_EVERY: Duration = Duration::from_secs(2);
+const REFRESH_EVERY: Duration = Duration::from_secs(1);
 
 /// By the numbers of the stores.
 #[derive(Default)]
@@ -25,6 +26,7 @@ struct Watched {
     /// What the store had released when this process last asked.
     released: FeedPosition,
     under_way: Option<UnderWay>,
+    refresh_due: Duration,
 }
 
 struct UnderWay {
@@ -42,7 +44,8 @@ impl Logged {
             };
             if let Some(holder) = info.holders.iter().find(is_this) {
                 let released = FeedPosition { timeline: info.timeline, csn: holder.released };
-                lock(&self.repairs.0).entry(store).or_insert(Watched { released, under_way: None }).released = released;
+                let new = Watched { released, under_way: None, refresh_due: Duration::ZERO };
+                lock(&self.repairs.0).entry(store).or_insert(new).released = released;
             }
         }
     }
@@ -50,6 +53,20 @@ impl Logged {
     /// What a store is known to have released. Take it before reading the store: a healthy one is then never behind it.
     pub(super) fn released_by(&self, store: usize) -> Option<FeedPosition> {
         lock(&self.repairs.0).get(&store).map(|watched| watched.released)
+    }
+
+    /// Whether this process has begun to repair a store, and has not seen the end.
+    pub(super) fn is_in_repair(&self, store: usize) -> bool {
+        lock(&self.repairs.0).get(&store).is_some_and(|watched| watched.under_way.is_some())
+    }
+
+    /// Asks what the stores have released, unless that was done recently. A process that never commits learns it in no other way.
+    pub(super) async fn refresh_releases(&self, io: &impl Io, store: usize) {
+        if self.repairs.claim_refresh(store, io.now())
+            && let Ok((info, _)) = self.learn_map(io).await
+        {
+            self.note_releases(&info);
+        }
     }
 
     /// Notes the lowest position of a store's partitions. `released` is from [`Logged::released_by`].
@@ -80,6 +97,13 @@ impl Logged {
 }
 
 impl Repairs {
+    fn claim_refresh(&self, store: usize, now: Duration) -> bool {
+        let mut stores = lock(&self.0);
+        let Some(watched) = stores.get_mut(&store).filter(|watched| watched.refresh_due <= now) else { return false };
+        watched.refresh_due = now + REFRESH_EVERY;
+        true
+    }
+
     /// The position at which a store's repair began, if the caller is to report its progress or its end now.
     fn claim_report(&self, store: usize, at: CommitNumber, is_behind: bool, now: Duration) -> Option<CommitNumber> {
         let mut stores = lock(&self.0);

@@ -355,8 +355,9 @@ pub async fn verify(
             let member = logged.name_of(store);
             let (partitions, mut positions) = (map.partitions_in(&member), Vec::new());
             let mut problems = Vec::from_iter(checked.err());
+            let mut checked_from = None;
             for &partition in if problems.is_empty() { &partitions[..] } else { &[] } {
-                match logged.standing(io, store, partition).await {
+                match logged.standing_with_history(io, store, partition, &mut checked_from).await {
                     Ok((_, header)) => positions.push((partition, header.position.csn)),
                     Err(error @ Error::Mismatch(_)) => problems.push(error),
                     Err(error @ Error::Store(_)) => {

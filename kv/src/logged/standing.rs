@@ -62,6 +62,28 @@ impl Logged {
         Err(unsteady())
     }
 
+    /// As [`Logged::standing`], after reading all entries that the partition lacks: a history notices damage only when it is read.
+    /// The entries after `checked_from` have been read already.
+    pub(super) async fn standing_with_history(
+        &self,
+        io: &impl Io,
+        store: usize,
+        partition: Partition,
+        checked_from: &mut Option<CommitNumber>,
+    ) -> Result<(Header, Header), Error> {
+        let (stored, header) = self.standing(io, store, partition).await?;
+        let mut after = FeedPosition { timeline: header.timeline, csn: header.position.csn };
+        let until = checked_from.unwrap_or(self.end(io).await?.last);
+        while after.csn < until {
+            match self.fetch(io, after, None).await? {
+                Some((_, page)) if page.complete_to > after.csn => after.csn = page.complete_to,
+                _ => return self.standing(io, store, partition).await,
+            }
+        }
+        *checked_from = Some(until.min(header.position.csn));
+        Ok((stored, header))
+    }
+
     async fn has_moved(&self, io: &impl Io, store: usize, partition: Partition, error: &Error) -> bool {
         error.mismatch().is_some() && self.learn_map(io).await.is_ok() && self.store_of(partition) != store
     }

@@ -118,7 +118,9 @@ impl Servers {
                     let (counts, unproved) = confirm::wait(session, &before, replicas, wait, &mut None)?;
                     Ok(Round { replies, counts, unproved: Vec::from_iter(unproved), ended: Instant::now() })
                 })?;
-                sentinels.iter().filter(|_| round.counts.confirmed < replicas).for_each(|sentinels| sentinels.doubt());
+                // With a history the caller waits for no replica. A primary that has none may be a deposed one all the same.
+                let is_doubtful = round.counts.confirmed < replicas.max(1);
+                sentinels.iter().filter(|_| is_doubtful).for_each(|sentinels| sentinels.doubt());
                 Ok(round)
             }
             Route::Cluster(cluster) => cluster.in_turn(action, || cluster.confirm(action, calls, replicas, wait)),

@@ -54,6 +54,26 @@ fn old_copy_of_a_store_is_repaired_by_the_next_read() {
 }
 
 #[test]
+fn report_finds_damage_in_the_entries_that_a_store_lacks() {
+    let (bank, directory) = on_disk(|_| {});
+    let (db, copy) = (bank.open(), bank.b.replica());
+    (0..100).for_each(|key| put_large(&db, key));
+    db.catch_up().unwrap();
+    drop(db);
+    let Bank { sequencer, a, b } = bank;
+    drop(sequencer);
+    let file = std::fs::read_dir(directory.path().join("history")).unwrap().next().unwrap().unwrap().path();
+    let mut bytes = std::fs::read(&file).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    std::fs::write(&file, bytes).unwrap();
+
+    b.replace(copy);
+    let bank = Bank { sequencer: Embedded::open(directory.path(), &small()).unwrap(), a, b };
+    assert!(!bank.open().feed_report().unwrap().is_sound());
+}
+
+#[test]
 fn server_repairs_an_old_copy_from_its_files() {
     let (mut server, directory) = (Serving::start(), tempfile::tempdir().unwrap());
     server.replace(directory.path());
