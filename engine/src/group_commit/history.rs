@@ -147,7 +147,9 @@ impl<S: Storage> GroupCommit<S> {
         let Some(shared) = self.history.shared().cloned() else { return };
         let Some(info) = self.published.feeds().list(Some(feed), 0).pop() else { return };
         let expired_to = shared.catalog().expired_to(feed);
-        for holder in info.holders.iter().filter(|holder| holder.released < info.start.max(expired_to)) {
+        // A full disk does not pass a consumer whose entries the tail has. Their age does, since deleted values must go some day.
+        let kept_after = info.start.max(shared.catalog().aged_to(feed));
+        for holder in info.holders.iter().filter(|holder| holder.released < kept_after) {
             let HolderKind::Consumer(limits) = holder.kind else { continue };
             let lag = shared.catalog().least_lag(feed, holder.released);
             let is_passed = holder.released < expired_to || lag.bytes > limits.bytes || lag.age_ms > limits.age_ms;

@@ -50,6 +50,8 @@ pub(super) struct FeedHistory {
     pub last: CommitNumber,
     /// The last entry that this process has removed for its age, for its size, or for a full disk.
     pub expired_to: CommitNumber,
+    /// The last of these that was too old.
+    pub aged_to: CommitNumber,
     pub damaged_at: Option<SequencerTime>,
 }
 
@@ -209,6 +211,11 @@ impl Catalog {
     /// See [`FeedHistory::expired_to`].
     pub fn expired_to(&self, feed: FeedId) -> CommitNumber {
         self.feeds.get(&feed).map_or(CommitNumber(0), |feed| feed.expired_to)
+    }
+
+    /// See [`FeedHistory::aged_to`].
+    pub fn aged_to(&self, feed: FeedId) -> CommitNumber {
+        self.feeds.get(&feed).map_or(CommitNumber(0), |feed| feed.aged_to)
     }
 
     /// The last entry of any feed whose entries have all expired for their age or size.

@@ -33,6 +33,7 @@ impl Catalog {
         let Some(file) = oldest else {
             return if lacks_space { self.drop_all_for_space() } else { None };
         };
+        let has_aged = is_too_old(file.last_time);
         if lacks_space {
             self.note_giving_way();
         }
@@ -40,6 +41,9 @@ impl Catalog {
         feed.files.pop_front();
         feed.start = feed.start.max(file.last);
         feed.expired_to = file.last;
+        if has_aged {
+            feed.aged_to = file.last;
+        }
         Some(Unused::of(&file))
     }
 

@@ -189,6 +189,18 @@ fn consumer_keeps_no_entry_in_the_tail_beyond_the_history() {
 }
 
 #[test]
+fn full_disk_drops_no_consumer_whose_entries_the_tail_has() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.ask(hold("away", None, None)).unwrap();
+    node.files().set_capacity_bytes(Some(2_000));
+    node.write_released(5, 1_000);
+    node.save_image();
+    (0..4).for_each(|_| node.pass_ms(250));
+    assert_eq!((node.file_names(), node.kind_of("away")), (vec![], HolderKind::Consumer(HolderLimits::NONE)));
+    assert_eq!(node.read_after(0), Ok(vec![1, 2, 3, 4, 5]));
+}
+
+#[test]
 fn history_gives_way_before_the_disk_is_full() {
     let mut node = Node::with_history(FeedSettings::default());
     node.files().set_capacity_bytes(Some(40_000));

@@ -275,7 +275,10 @@ impl Reference {
                 ensure(staged[*index as usize] == *bytes, invariants::FEED, || format!("{tx} changes piece {index}"))?;
                 return self.check_tail();
             }
-            FeedRecord::DropConsumer { holder, released } if !feed.may_pass_consumers || *released >= feed.start.0 => {
+            // Only its age takes an entry from a consumer while the tail has it, and an ample history has no such entry.
+            FeedRecord::DropConsumer { holder, released }
+                if !feed.may_pass_consumers || (*released >= feed.start.0 && !feed.may_pass_replicas) =>
+            {
                 return violation(invariants::FEED_HISTORY, format!("{holder} is dropped at {released}"));
             }
             FeedRecord::GiveUpReplicas { holder, .. } if !feed.may_pass_replicas => {
