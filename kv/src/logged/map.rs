@@ -93,6 +93,10 @@ impl Map {
         (0..).zip(&self.places).filter(|(_, place)| *place == store).map(|(partition, _)| partition).collect()
     }
 
+    pub(super) fn is_only_store(&self, store: &StoreName) -> bool {
+        self.stores.iter().all(|member| member == store)
+    }
+
     /// Whether a store's copy of a partition is in service, or on its way there.
     pub(super) fn needs(&self, partition: Partition, store: &StoreName) -> bool {
         self.places[usize::from(partition)] == *store || self.is_moving(partition, store)

@@ -85,7 +85,7 @@ impl CheckedChange {
                 db.manifest_in(io, db.number_of(io, &store)).await?;
                 StoreChange::Add(store)
             }
-            _ if is_member && map.stores.len() == 1 => return Err(MoveError::LastStore(store).into()),
+            _ if map.is_only_store(&store) => return Err(MoveError::LastStore(store).into()),
             _ if is_member => StoreChange::Remove(store),
             _ => match at {
                 Some(at) if db.manifest_in(io, at).await? => StoreChange::Remove(store),
@@ -152,6 +152,12 @@ impl CheckedChange {
                 mover.moved.found.push(found);
             }
             let (_, map) = db.learn_map(io).await?;
+            // Another mover may have removed the other stores since the check. The remap below fails if one does so from here on.
+            if let StoreChange::Remove(store) = change
+                && map.is_only_store(store)
+            {
+                return Err(MoveError::LastStore(store.clone()).into());
+            }
             if map.change.as_ref() != Some(change) && !map.has_made(change) {
                 let mut begun = Map { change: Some(change.clone()), moving: None, ..Map::clone(&map) };
                 if let StoreChange::Add(store) = change {

@@ -164,6 +164,21 @@ fn unfit_change_is_refused_and_changes_nothing() {
     assert_eq!(refusal(db.add_store(&name("c"))), MoveError::TooFewPartitions(1));
 }
 
+/// Each of the two removals is fit when it is checked.
+#[test]
+fn last_store_stays_when_both_are_removed_at_once() {
+    let bank = Bank::new();
+    set(&bank.open(), 1).unwrap();
+    let mut other = Some(bank.open());
+    let mut remove_other = |_: &Moved| {
+        other.take().inspect(|other| drop(other.remove_store(&name("b")).unwrap()));
+        ControlFlow::Continue(())
+    };
+    let removed = bank.open().change_stores(&StoreChange::Remove(name("a")), &mut remove_other);
+    assert_eq!(refusal(removed), MoveError::LastStore(name("a")));
+    assert_eq!((sum(&bank.open()).unwrap(), bank.open().feed_report().unwrap().change), (60, None));
+}
+
 #[test]
 fn copy_that_differs_or_lacks_a_replica_stays_out_of_service() {
     let (bank, c) = (Bank::new(), Node::default());
