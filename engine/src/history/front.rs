@@ -1,6 +1,7 @@
 //! The part of the catalog that lets a member's history grow at its front; see `transfer.rs`.
 
 use seriatim_core::CommitNumber;
+#[cfg(feature = "cluster")]
 use seriatim_core::feed::FeedId;
 
 use super::catalog::{Catalog, FeedHistory, Unused};
