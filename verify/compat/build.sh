@@ -22,10 +22,15 @@ build() { # build COMMIT CARGO_OPTIONS...
             \( -not -path 'deps/*' -o -name '*.*' \) -not -name '*.o' -print0 |
             xargs -0 cp -p --parents --reflink=auto -t "../../$tree/target/debug") || rm -rf "$tree/target"
     fi
-    mkdir -p "$tree/compat"
-    git archive "$release" | tar -x -C "$tree" --exclude=compat
-    cp -pr verify/compat/Cargo.toml verify/compat/src "$tree/compat"
-    sed -i '/"compat"/!s/^members = \[/&"compat", /; s/^opt-level = 1/opt-level = 0/' "$tree/Cargo.toml"
+    mkdir -p "$tree"
+    git archive "$release" | tar -x -C "$tree" --anchored --exclude=compat
+    # The first two releases get the old programs from this tree. Later ones have their own.
+    if [ ! -d "$tree/verify/compat" ]; then
+        mkdir -p "$tree/compat"
+        cp -pr verify/compat/Cargo.toml verify/compat/src "$tree/compat"
+        sed -i '/"compat"/!s/^members = \[/&"compat", /' "$tree/Cargo.toml"
+    fi
+    sed -i 's/^opt-level = 1/opt-level = 0/' "$tree/Cargo.toml"
     (cd "$tree" && SERIATIM_REVISION=${release:0:12} cargo build --quiet --target-dir target "$@")
 }
 
