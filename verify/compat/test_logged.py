@@ -92,6 +92,7 @@ class StoredTables(Case):
         run(OLD, "tables", "export", "--data", copy, "--to", self.directory / "all.jsonl")
         run(OLD, "tables", "export", "--data", copy, "--to", self.directory / "all.csv")
         for name in ("jsonl", "csv"):
+            run(NEW, "tables", "init", "--data", self.directory / name)
             run(NEW, "tables", "import", self.directory / f"all.{name}", "--data", self.directory / name)
             shop.assert_whole(serve_tables(self, NEW, name))
         for _ in range(2):

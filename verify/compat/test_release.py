@@ -242,6 +242,8 @@ class Names(Case):
                 client.register_store("bern")
                 commit(client)
                 wait_until("the admin port shows the cluster", lambda: bool(json.loads(get(server, "/status")).get("cluster")))
+                if binary == NEW:
+                    wait_until("the admin port shows the store", lambda: "bern" in get(server, "/status"))
                 found = set(re.findall(r"^# TYPE .*", get(server, "/metrics"), re.M))
                 found |= {key for key, _ in leaves(json.loads(get(server, "/status")), "/status")}
                 for command in ("status", "cluster status", "tx ls", "invalid ls", "store ls", "ts get", "bench tx --count 9"):
