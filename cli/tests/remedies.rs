@@ -1,7 +1,7 @@
 //! Every command and flag that a message names exists, according to the help of the binary.
 //!
 //! A flag belongs to the command line in which it stands, or to a command that the message has named before it. Any other flag is a
-//! remedy for whoever reads the message, so every command that can print the message must have it.
+//! remedy for the reader of the message, so every command that can print the message must have it.
 
 mod help;
 mod literals;

@@ -112,7 +112,7 @@ mod tests {
             store.remove(&row, version).unwrap();
             assert_eq!(store.versions(&row, WritePointer::MAX, 1).unwrap(), Versions::default());
         }
-        // So many versions make a scan seek past the row.
+        // This number of versions makes a scan seek past the row.
         (1..=40).for_each(|version| store.put(&longest, WritePointer(version), None).unwrap());
         store.put(&[8], version, None).unwrap();
         let lengths = |start: &[u8], end: &[u8]| {
