@@ -4,7 +4,8 @@
 //! shows whether the store has lost its end, also after a power cut. Both halves are verified before either is changed.
 //! Nothing is written until both exist, so a half without data is an interrupted creation.
 //!
-//! The store of a logged database is synced only before a release, and the feed repairs what it loses beyond its bookmark.
+//! The store of a logged database is synced only before a release, and the feed repairs what it loses beyond its bookmark. The feed's
+//! history also repairs an older copy of such a store. The copy gets a new ID, because it will use the bookmarked positions again.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -12,6 +13,7 @@ use std::path::Path;
 use std::sync::PoisonError;
 use std::{panic, thread};
 
+use seriatim_core::feed::HistoryMode;
 use seriatim_core::{Published, StoreName, WritePointer};
 use seriatim_engine::{Embedded, Options, RecoveryReport, StartError};
 
@@ -25,8 +27,9 @@ use super::recovery::Verified;
 use crate::box_error::BoxError;
 use crate::coordinator::registry::Entries;
 use crate::identity::guard::check_before_start;
+use crate::store::memory::MemoryStore;
 use crate::store::partitions::Header;
-use crate::store::{Budget, Durability, Store};
+use crate::store::{Budget, Durability, Store, StoreError};
 
 const BOOKMARK_PREFIX: &str = "fjall/";
 const STORE_HAS_DATA: &str = "the store beside it has data";
@@ -44,13 +47,18 @@ pub(crate) fn open_database(directory: &Path, options: &Options) -> Result<(Fjal
     let (mut store, sequencer) = if has_log {
         let opened = Cell::new(None);
         let check = |state: &Published, report: &RecoveryReport| {
-            let store = Verified::new(&store_path)?;
-            check_halves(&store, &store_path, state, report, &log_path)?;
+            let mut store = Verified::new(&store_path)?;
+            if let Err(refusal) = check_halves(&store, &store_path, state, report, &log_path) {
+                if !is_repairable_copy(&store, &store_path, state)? {
+                    return Err(refusal.into());
+                }
+                tracing::warn!("{} is an older copy, and is repaired from the feed's history", store_path.display());
+                store.renew_id();
+            }
             // Only the store's rows show that the log has lost its end, as with a missing last segment.
             if let Some(rows) = reserved_rows(&store, &store_path) {
                 check_before_start(&rows, state)?;
-                let headers = headers_in(|start, end, limits| rows.scan(start, end, WritePointer::MAX, limits))?;
-                check_positions(&headers, state, &log_path)?;
+                check_positions(&previewed_headers(&rows)?, state, &log_path)?;
             }
             let store = open_store(store)?;
             // Without a preview, as on a full disk, at least the log is still unchanged.
@@ -92,6 +100,24 @@ pub(crate) fn open_database(directory: &Path, options: &Options) -> Result<(Fjal
 /// A store that was rebuilt has another ID, and starts its positions again.
 fn bookmark(mark: &Mark) -> StoreName {
     StoreName::bookmark(&format!("{BOOKMARK_PREFIX}{:016x}", mark.id)).expect("a short name")
+}
+
+fn previewed_headers(rows: &MemoryStore) -> Result<Vec<Header>, StoreError> {
+    headers_in(|start, end, limits| rows.scan(start, end, WritePointer::MAX, limits))
+}
+
+/// Whether a store that lacks its bookmarked position is an undamaged copy of this log's logged store, whose feed has a history.
+/// The first read finds out whether that history reaches back far enough.
+fn is_repairable_copy(store: &Verified, store_path: &Path, state: &Published) -> Result<bool, BoxError> {
+    let is_of_this_log = store.mark.is_some_and(|mark| state.stores().get(bookmark(&mark).as_str()).is_some());
+    let has_history = |feed| state.feeds().history_mode(feed).is_some_and(|mode| mode != HistoryMode::Off);
+    if !is_of_this_log || !state.feeds().ids().any(has_history) || store.has_records_after_damage()? {
+        return Ok(false);
+    }
+    match reserved_rows(store, store_path) {
+        Some(rows) => Ok(!previewed_headers(&rows)?.is_empty()),
+        None => Ok(false),
+    }
 }
 
 /// Refuses a log that a partition is ahead of: its next commits would reuse numbers. Only a position from before a restore may be.

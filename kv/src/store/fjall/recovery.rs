@@ -119,6 +119,21 @@ impl Verified {
             .map_or(Ok(()), |(content, mark)| content.require(mark.journal, position, reason))
     }
 
+    /// Whether valid records follow an invalid one in the active journal. [`Verified::repair`] would drop them.
+    #[cfg(feature = "embedded")]
+    pub fn has_records_after_damage(&self) -> Result<bool, OpenError> {
+        let Some(content) = &self.content else { return Ok(false) };
+        Ok(holds_record(&content.active().rest()?))
+    }
+
+    /// Makes the store's positions unrelated to those that a log has of it, from its next mark on.
+    #[cfg(feature = "embedded")]
+    pub fn renew_id(&mut self) {
+        if let Some(mark) = &mut self.mark {
+            mark.id = fastrand::u64(..);
+        }
+    }
+
     /// Drops a torn tail or an unfinished creation, makes the rest durable, and unlocks the directory for fjall.
     /// Returns the mark to write once fjall has opened it, and the fence of a logged store.
     pub fn repair(self) -> Result<(Mark, Option<fence::Inner>), OpenError> {

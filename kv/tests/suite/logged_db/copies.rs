@@ -17,7 +17,7 @@ use crate::support::name;
 use crate::support::serving::small;
 
 /// Copies a directory as an operator does, with all attributes, and over the files that are there.
-fn copy(from: &Path, to: &Path) {
+pub(super) fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-aT").args([from, to]).status().unwrap().success());
 }
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use seriatim_core::feed::{HolderKind, HolderLimits};
+use seriatim_core::feed::{HistoryMode, HolderKind, HolderLimits};
 use seriatim_kit::wait_until;
 use seriatim_kv::{Db, FeedSettings, FollowOptions, Mismatch, PartitionState};
 use seriatim_net::Embedded;
@@ -183,4 +183,35 @@ fn hidden_entry_does_not_age_an_idle_consumer_out() {
         follower.poll(Duration::from_millis(50)).unwrap().is_empty() && began.elapsed() > Duration::from_millis(800)
     });
     assert!(holder().bytes > 0, "a transaction that the consumer has not acknowledged stays");
+}
+
+#[cfg(feature = "fjall")]
+#[test]
+fn old_copy_of_an_embedded_store_is_repaired() {
+    let home = tempfile::tempdir().unwrap();
+    let [data, backup] = ["data", "backup"].map(|name| home.path().join(name));
+    let commit = |coins: &[u8]| {
+        let db = Db::open(&data).unwrap();
+        db.init_logged().unwrap();
+        coins.iter().for_each(|coins| set(&db, *coins).and_then(|()| db.catch_up()).unwrap());
+        sum(&db).unwrap()
+    };
+    let put_back = || {
+        std::fs::remove_dir_all(data.join("store")).unwrap();
+        super::copies::copy(&backup, &data.join("store"));
+    };
+    commit(&[1]);
+    super::copies::copy(&data.join("store"), &backup);
+    commit(&[2, 3, 4, 5]);
+    put_back();
+    assert_eq!([commit(&[]), commit(&[]), commit(&[6]), commit(&[])], [300, 300, 360, 360]);
+
+    let mut without_history = FeedSettings::default();
+    without_history.history.bytes_max = 0;
+    let db = Db::open(&data).unwrap();
+    db.set_feed_settings(without_history).unwrap();
+    wait_until("the history is off", || db.feed_report().unwrap().history.unwrap().mode == HistoryMode::Off);
+    drop(db);
+    put_back();
+    assert!(Db::open(&data).is_err());
 }
