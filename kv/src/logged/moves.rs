@@ -196,6 +196,8 @@ impl CheckedChange {
                 true => continue,
                 false => match db.standing(io, source, partition).await {
                     Ok(_) => continue,
+                    // Another mover has taken the partition elsewhere since `map` was read, and left this copy behind.
+                    Err(Error::Mismatch(_)) if db.store_of(partition) != source => continue,
                     // The change may not need this store.
                     Err(Error::Store(_)) => {
                         down.push(source);
