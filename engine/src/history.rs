@@ -48,11 +48,11 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use seriatim_core::feed::FeedId;
+use seriatim_core::feed::{FeedId, HolderKind, HolderLimits};
 use seriatim_core::{CommitNumber, Published, Recorded, SequencerTime};
 use seriatim_wal::HistoryFiles;
 
-pub(crate) use self::catalog::{Catalog, REPORTED_FOR_MS};
+pub(crate) use self::catalog::{Catalog, LimitedConsumer, REPORTED_FOR_MS};
 pub use self::read::HistoryRead;
 pub(crate) use self::read::{Located, earliest, locate};
 pub use self::settings::HistorySettings;
@@ -172,6 +172,7 @@ impl History {
     pub fn fit_to(&mut self, published: &mut Published) {
         let Some(shared) = self.shared.clone() else { return };
         self.cut_to(published);
+        self.note_consumers(published);
         let ends = shared.catalog().last_entries();
         published.record_all_from_now();
         self.take_all_from(published);
@@ -236,6 +237,27 @@ impl History {
         self.wake_writer();
     }
 
+    /// Keeps the entries of consumers whose own limits are longer than the history's. Call it before the time advances.
+    pub fn note_consumers(&self, published: &Published) {
+        let Some(shared) = &self.shared else { return };
+        let mut limited_consumers = Vec::new();
+        for info in published.feeds().list(None, 0) {
+            for holder in &info.holders {
+                // A consumer without a limit of its own may be away for as long as the history lasts.
+                if let HolderKind::Consumer(limits) = holder.kind
+                    && limits.age_ms != HolderLimits::NONE.age_ms
+                {
+                    limited_consumers.push(LimitedConsumer {
+                        feed: info.feed,
+                        released: holder.released,
+                        age_ms_max: limits.age_ms,
+                    });
+                }
+            }
+        }
+        shared.catalog().limited_consumers = limited_consumers;
+    }
+
     /// Tells the time, and the positions after which feeds must keep their entries for a repair.
     pub fn maintain(&mut self, now: SequencerTime, pins: BTreeMap<FeedId, CommitNumber>) {
         let Some(shared) = &self.shared else { return };
@@ -281,5 +303,35 @@ impl Drop for History {
             // A panic of the thread has been reported.
             drop(thread.join());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use seriatim_wal::MemoryHistory;
+
+    use super::*;
+
+    /// The thread that saves images also prepares the log's segments, so commits would stop with it.
+    #[test]
+    fn image_does_not_wait_for_a_writer_that_hangs() {
+        let files = MemoryHistory::default();
+        files.use_threads();
+        let mut history = History::open(Some(Arc::new(files)));
+        let shared = Arc::clone(history.shared().unwrap());
+        shared.catalog().restart(FeedId(1), CommitNumber(0));
+        let hanging = shared.writer();
+        history.wake_writer();
+        let (has_returned, returned) = mpsc::channel();
+        let for_image = Arc::clone(&shared);
+        std::thread::spawn(move || {
+            for_image.sync_for_image();
+            has_returned.send(())
+        });
+        let result = returned.recv_timeout(30 * IMAGE_WAIT_MAX);
+        drop(hanging);
+        assert_eq!(result, Ok(()));
     }
 }

@@ -124,6 +124,7 @@ impl<S: Storage> GroupCommit<S> {
         if let Some(shared) = self.history.shared() {
             watch.wants_image |= shared.catalog().last_of_expired_feeds().is_some_and(|last| last > watch.imaged_to);
         }
+        self.history.note_consumers(&self.published);
         // Only an entry in a file expires, and a consumer that is away may keep the entries of a quiet feed in the tail.
         if now.monotonic >= watch.take_all_at {
             watch.take_all_at =

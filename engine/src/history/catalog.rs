@@ -55,6 +55,15 @@ pub(super) struct FeedHistory {
     pub damaged_at: Option<SequencerTime>,
 }
 
+/// A consumer with an age limit of its own, which may be longer than the history's.
+#[derive(Clone, Copy)]
+pub(crate) struct LimitedConsumer {
+    pub feed: FeedId,
+    /// It needs the entries after this number.
+    pub released: CommitNumber,
+    pub age_ms_max: u64,
+}
+
 /// How far a position is behind the end of a history.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Lag {
@@ -77,6 +86,7 @@ pub(crate) struct Catalog {
     pub(super) now: SequencerTime,
     /// A store of each of these feeds is being repaired, and needs the entries after this number.
     pub(super) pins: BTreeMap<FeedId, CommitNumber>,
+    pub(super) limited_consumers: Vec<LimitedConsumer>,
     /// The last write, sync or removal has failed.
     pub(super) is_failing: bool,
     /// When entries were last removed because the disk was nearly full.

@@ -3,7 +3,7 @@
 use seriatim_core::feed::FeedId;
 use seriatim_wal::DiskSpace;
 
-use super::catalog::{Catalog, Unused};
+use super::catalog::{Catalog, LimitedConsumer, Unused};
 use super::file::HistoryFile;
 
 /// The history leaves a quarter of its file system free, or this much if that is less: 2 GiB. That is room for the log's next
@@ -26,14 +26,14 @@ impl Catalog {
         }
         let is_pinned = |file: &HistoryFile| self.pins.get(&file.id.feed).is_some_and(|pin| file.last > *pin);
         let is_due = |file: &&HistoryFile| {
-            !file.is_within_entry && (lacks_space || (!is_pinned(file) && (is_too_large || is_too_old(file.last_time))))
+            !file.is_within_entry && (lacks_space || (!is_pinned(file) && (is_too_large || self.has_aged(file))))
         };
         let oldest_of_each = self.feeds.values().filter_map(|feed| feed.files.front());
         let oldest = oldest_of_each.filter(is_due).min_by_key(|file| file.last_time).copied();
         let Some(file) = oldest else {
             return if lacks_space { self.drop_all_for_space() } else { None };
         };
-        let has_aged = is_too_old(file.last_time);
+        let has_aged = self.has_aged(&file);
         if lacks_space {
             self.note_giving_way();
         }
@@ -45,6 +45,13 @@ impl Catalog {
             feed.aged_to = file.last;
         }
         Some(Unused::of(&file))
+    }
+
+    /// Whether a file is older than the history's limit, and than the limit of every consumer that needs it.
+    fn has_aged(&self, file: &HistoryFile) -> bool {
+        let needs_file = |consumer: &&LimitedConsumer| consumer.feed == file.id.feed && consumer.released < file.last;
+        let limits = self.limited_consumers.iter().filter(needs_file).map(|consumer| consumer.age_ms_max);
+        self.age_ms(file.last_time) > limits.fold(self.settings.age_ms_max, u64::max)
     }
 
     /// Drops the blocks that the disk has no space for. Returns a file that has the first pieces of one of their entries.

@@ -188,6 +188,38 @@ fn consumer_keeps_no_entry_in_the_tail_beyond_the_history() {
     assert_eq!((node.read_after(0), node.kind_of("gone")), (Err(before(3)), HolderKind::Dropped));
 }
 
+/// Releases without a history have kept such a consumer's entries in the tail, however long its limit was.
+#[test]
+fn consumer_with_a_longer_limit_of_its_own_outlasts_the_history() {
+    let mut node = Node::with_history(FeedSettings::default());
+    let week = HolderLimits { age_ms: 7 * DAY_MS, ..HolderLimits::NONE };
+    node.write_released(2, 100);
+    node.ask(hold("weekly", Some(at(0)), Some(week))).unwrap();
+    (0..5 * 24).for_each(|_| node.pass_ms(DAY_MS / 24));
+    node.save_image();
+    let mut node = node.crash();
+    (0..24).for_each(|_| node.pass_ms(DAY_MS / 24));
+    assert_eq!((node.read_after(0), node.kind_of("weekly")), (Ok(vec![1, 2]), HolderKind::Consumer(week)));
+    (0..30).for_each(|_| node.pass_ms(DAY_MS / 24));
+    assert_eq!((node.file_names(), node.kind_of("weekly")), (vec![], HolderKind::Dropped));
+}
+
+#[test]
+fn shorter_history_keeps_the_entries_within_a_consumers_limit() {
+    let mut node = Node::with_history(FeedSettings::default());
+    let day = HolderLimits { age_ms: DAY_MS, ..HolderLimits::NONE };
+    node.write_released(2, 100);
+    node.ask(hold("daily", Some(at(0)), Some(day))).unwrap();
+    (0..5).for_each(|_| node.pass_ms(DAY_MS / 24));
+    let mut one_hour = FeedSettings::default();
+    one_hour.history.age_ms_max = DAY_MS / 24;
+    node.log.set_feed_settings(one_hour).unwrap();
+    // An image makes the writer look for expired files at once.
+    node.save_image();
+    node.pass_ms(250);
+    assert_eq!((node.read_after(0), node.kind_of("daily")), (Ok(vec![1, 2]), HolderKind::Consumer(day)));
+}
+
 #[test]
 fn full_disk_drops_no_consumer_whose_entries_the_tail_has() {
     let mut node = Node::with_history(FeedSettings::default());
@@ -245,6 +277,24 @@ fn missing_file_shortens_the_history_and_is_reported() {
     let mut node = node.crash();
     assert_eq!((node.read_after(0), node.read_after(3)), (Err(before(3)), Ok(vec![4, 5])));
     assert!(node.history().is_damaged);
+}
+
+#[test]
+fn file_that_one_start_cannot_read_serves_at_the_next() {
+    for unreadable in 0..3 {
+        let mut node = Node::with_history(limited(24 * 100));
+        node.write_released(3, 100);
+        node.save_image();
+        let file = node.file_names().remove(unreadable);
+        node.files().set_unreadable(Some(&file));
+        let mut node = node.crash();
+        node.write_released(2, 100);
+        assert!(node.read_after(0).is_err(), "file {unreadable}");
+
+        node.save_image();
+        node.files().set_unreadable(None);
+        assert_eq!(node.crash().read_after(0), Ok(vec![1, 2, 3, 4, 5]), "file {unreadable}");
+    }
 }
 
 #[test]

@@ -17,6 +17,8 @@ struct Folder {
     removed: BTreeMap<String, MemoryFile>,
     capacity_bytes: Option<u64>,
     write_error: Option<i32>,
+    unreadable: Option<String>,
+    uses_threads: bool,
 }
 
 #[derive(Clone, Default)]
@@ -56,6 +58,16 @@ impl MemoryHistory {
         self.folder().write_error = code;
     }
 
+    /// From now on reads of this file are refused, also after a power cut. With `None` all files can be read again.
+    pub fn set_unreadable(&self, name: Option<&str>) {
+        self.folder().unreadable = name.map(str::to_owned);
+    }
+
+    /// From now on these files count as a device that may block, so the engine gives them threads of their own.
+    pub fn use_threads(&self) {
+        self.folder().uses_threads = true;
+    }
+
     /// Inverts one byte of a file, if it has that byte.
     pub fn damage(&self, name: &str, offset: u64) {
         if let Some(byte) = self.folder().files.get_mut(name).and_then(|file| file.bytes.get_mut(offset as usize)) {
@@ -79,6 +91,9 @@ impl HistoryFiles for MemoryHistory {
 
     fn read(&self, name: &str, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let folder = self.folder();
+        if folder.unreadable.as_deref() == Some(name) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
         let file = folder.files.get(name).ok_or(io::ErrorKind::NotFound)?;
         let rest = file.bytes.get(offset as usize..).unwrap_or_default();
         Ok(rest[..len.min(rest.len())].to_vec())
@@ -133,6 +148,6 @@ impl HistoryFiles for MemoryHistory {
     }
 
     fn blocks(&self) -> bool {
-        false
+        self.folder().uses_threads
     }
 }
