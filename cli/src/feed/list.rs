@@ -200,7 +200,7 @@ impl Feed {
         let (name, confirmed) = (quoted(&store.name), store.replicas?.saturating_sub(store.absent_replicas?));
         Some(format!(
             "store {name} releases nothing while a replica does not confirm, so the tail grows until commits are refused: start \
-             the replica, and run `seriatim tables clean --once`. If it is gone for good, as after a failover, run \
+             the replica, and run `seriatim tables clean --once`, which says why a running replica does not confirm. If it is gone for good, as after a failover, run \
              `seriatim feed set-replicas {name} {confirmed}`"
         ))
     }

@@ -546,7 +546,8 @@ impl FeedLimit {
     fn remedy(self) -> &'static str {
         match self {
             FeedLimit::Holders => {
-                ": remove the consumers that are no longer used. Dropped ones count too, and `seriatim feed ls` lists them all"
+                ": remove the consumers that are no longer used. Dropped ones count too, and `seriatim feed ls` lists them \
+                 all; for an embedded database, stop its server and add `--data DIR`"
             }
             _ => "",
         }
