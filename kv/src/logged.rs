@@ -14,6 +14,7 @@
 //! | `cache.rs` | rows that were read, which the mirror keeps up to date |
 //! | `merged.rs`, `totals.rs` | the merged view |
 //! | `overflow.rs`, `room.rs` | a full store: reads past what it has refused, and the removal of deleted rows |
+//! | `dependency.rs` | the record of removals that rely on entries which a partition lacks |
 //! | `standing.rs` | partitions that look wrong, and their way onto a new timeline |
 //! | `apply.rs` | steps and releases |
 //! | `repair.rs` | stores that have fallen back |
@@ -34,6 +35,7 @@ mod collect;
 mod compare;
 pub(crate) mod conversion;
 mod copy;
+mod dependency;
 mod entry;
 mod follow;
 mod garbage;

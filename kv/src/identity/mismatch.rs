@@ -261,10 +261,10 @@ pub enum Mismatch {
         /// The start of the history, or of the tail if there is none.
         start: CommitNumber,
     },
-    /// A partition has entries that the feed lacks.
+    /// A partition has entries that the feed lacks, or has removed rows for such entries.
     #[error(
-        "partition {partition} of store {} is at commit {position}, but the feed ends at {last}: the sequencer is an older \
-         copy. Use the current data directory, or one made by `seriatim backup restore`",
+        "partition {partition} of store {} relies on commit {position}, but the feed ends at {last}: the sequencer is an older \
+         copy. Use the current data directory, or one made by `seriatim backup restore` from an archive that has that commit",
         name(store)
     )]
     PartitionAhead {
@@ -280,7 +280,8 @@ pub enum Mismatch {
     /// A partition is of another database, or of a history that the sequencer does not know.
     #[error(
         "partition {partition} of store {} is on timeline {timeline}, which is not in the history of the feed: correct the \
-         store's address, or use the right sequencer",
+         store's address, or use the right sequencer. If a copy of the sequencer's directory has served this store, go on with \
+         that copy",
         name(store)
     )]
     PartitionTimeline {

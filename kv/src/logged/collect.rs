@@ -10,17 +10,18 @@ use std::cmp;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use seriatim_core::feed::{PIECE_BYTES_MAX, Timeline};
-use seriatim_core::{CleanBound, Snapshot, WritePointer};
+use seriatim_core::{CleanBound, CommitNumber, Snapshot, WritePointer};
 
-use super::Logged;
 use super::entry::encode_folds;
 use super::garbage::{self, Item, Listed, Record};
 use super::io::Io;
+use super::merged::{StoredKind, stored_kinds};
+use super::{Logged, dependency, unsteady};
 use crate::cleaned::Cleaned;
 use crate::counter::rows::{self, Kind, all_of, key_row};
 use crate::error::Error;
 use crate::read::Reader;
-use crate::row::Table;
+use crate::shards::kinds;
 use crate::store::partitions::{Header, Partition, Position, Query, Reach, Read, Removal, Step};
 use crate::store::{PAGE_BYTES_MAX, PageLimits, is_reserved};
 
@@ -43,14 +44,15 @@ const FOLD_BYTES_MAX: usize = 64;
 pub(super) struct Basis {
     pub bounds: CleanBound,
     pub timeline: Timeline,
-    pub tables: Vec<Table>,
+    pub kinds: Vec<StoredKind>,
 }
 
 /// What the records of a range call for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Hidden,
-    Expired,
+    /// With the place of their table in [`Basis::kinds`].
+    Expired(usize),
     /// Their table has no time to live any more.
     Nothing,
 }
@@ -69,6 +71,8 @@ struct Job {
     purpose: Purpose,
     from: Position,
     records: Vec<Record>,
+    /// An entry that the removals rely on, and that neither the partition's position nor its bound covers.
+    dependency: Option<CommitNumber>,
 }
 
 /// The counter that an item asks to fold.
@@ -117,6 +121,11 @@ impl Basis {
         Step { partition, timeline: self.timeline, from, to: from, puts: Vec::new(), removals, bound }
     }
 
+    /// Whether a table's time to live was changed so recently that the bound of a step does not cover that change.
+    pub fn is_new(&self, kind: &StoredKind) -> bool {
+        kind.version > self.bounds.visible
+    }
+
     /// Whether a partition with this header accepts such a step.
     pub fn accepts(&self, header: Option<Header>, from: Position) -> bool {
         header.is_some_and(|header| header.timeline == self.timeline && header.position >= from)
@@ -125,10 +134,13 @@ impl Basis {
     fn cursors(&self, partitions: &[Partition], is_sweep: bool) -> Vec<Cursor> {
         let (visible, mut cursors) = (self.bounds.visible, Vec::new());
         let all = WritePointer(visible.0 + 1);
-        let of_tables = self.tables.iter().filter_map(|table| match table.expires() {
-            true => Some((Purpose::Expired, garbage::range(Some(table.prefix()), table.oldest_unexpired(visible)))),
-            false => is_sweep.then(|| (Purpose::Nothing, garbage::range(Some(table.prefix()), all))),
-        });
+        let of_tables =
+            self.kinds.iter().enumerate().filter_map(|(at, StoredKind { table, .. })| match table.expires() {
+                true => {
+                    Some((Purpose::Expired(at), garbage::range(Some(table.prefix()), table.oldest_unexpired(visible))))
+                }
+                false => is_sweep.then(|| (Purpose::Nothing, garbage::range(Some(table.prefix()), all))),
+            });
         for (purpose, (start, end)) in of_tables.chain([(Purpose::Hidden, garbage::range(None, all))]) {
             let cursor = |&partition| Cursor { partition, purpose, start: start.clone(), end: end.clone() };
             cursors.extend(partitions.iter().map(cursor));
@@ -142,8 +154,9 @@ impl Logged {
         let (mut bounds, snapshot) = (io.clean_bound().await?, io.snapshot().await?);
         // It is higher only if the sequencer was restored between the two.
         bounds.visible = bounds.visible.min(snapshot.settled());
-        let (timeline, tables) = (self.cover(io, &snapshot).await?, self.tables(io, &snapshot).await?);
-        Ok(Basis { bounds, timeline, tables })
+        let timeline = self.cover(io, &snapshot).await?;
+        let kinds = stored_kinds(self.reader(io, &snapshot)).await?;
+        Ok(Basis { bounds, timeline, kinds })
     }
 
     /// Takes the due records of a store. A sweep has folded all counters already, and takes any number of rounds.
@@ -172,6 +185,7 @@ impl Logged {
                 jobs.iter_mut().for_each(|job| job.records.retain(|record| !needs_fold(record)));
             }
             jobs.retain(|job| !job.records.is_empty());
+            self.note_dependencies(io, store, basis, &mut jobs).await?;
             cleaned.outdated += self.remove_adds(io, store, basis, &jobs).await?;
             let newest = newest_values(&jobs);
             let steps: Vec<_> = jobs.iter().map(|job| self.removals(basis, job, &newest)).collect();
@@ -212,11 +226,53 @@ impl Logged {
             let (mut records, next) = garbage::decode(answer.page, STEPS_PER_ROUND * self.settings.step_rows)?;
             // A restore may undo an entry that is partly applied, without taking the partition back.
             records.retain(|record| record.is_up_to(from.csn));
-            let job = |records| Job { partition: cursor.partition, purpose: cursor.purpose, from, records };
+            let job =
+                |records| Job { partition: cursor.partition, purpose: cursor.purpose, from, records, dependency: None };
             jobs.extend(batches(records, self.removals_max(), |record| record.items.len()).map(job));
             cursors.extend(next.map(|start| Cursor { start, ..cursor }));
         }
         Ok(jobs)
+    }
+
+    /// Values expire by the newest time to live of their table. If that is new, or a full store has not applied it, the job gets a
+    /// dependency.
+    async fn note_dependencies(
+        &self,
+        io: &impl Io,
+        store: usize,
+        basis: &Basis,
+        jobs: &mut [Job],
+    ) -> Result<(), Error> {
+        let (mut expiring, mut reads) = (Vec::new(), Vec::new());
+        for job in jobs {
+            let Purpose::Expired(at) = job.purpose else { continue };
+            let kind = &basis.kinds[at];
+            let query = Query::Row { row: kinds::row_of(&kind.table), at_most: WritePointer::MAX, limit: 1 };
+            reads.push(Read { partition: job.partition, query });
+            expiring.push((job, kind));
+        }
+        if reads.is_empty() {
+            return Ok(());
+        }
+        let mut last_entry = None;
+        for ((job, kind), answer) in expiring.into_iter().zip(io.read(store, &reads).await?) {
+            let stored = answer.page.rows.first().and_then(|found| found.versions.newest.first());
+            let is_covered = !basis.is_new(kind) && stored.is_some_and(|stored| stored.pointer >= kind.version);
+            match answer.header.filter(|header| is_covered && header.timeline == basis.timeline) {
+                // The step is refused if a failover has taken the kind away again.
+                Some(header) => job.from.csn = job.from.csn.max(header.position.csn),
+                None if last_entry.is_some() => job.dependency = last_entry,
+                None => {
+                    let end = self.end(io).await?;
+                    if end.timeline != basis.timeline {
+                        return Err(unsteady());
+                    }
+                    last_entry = Some(end.last);
+                    job.dependency = last_entry;
+                }
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn removals_max(&self) -> usize {
@@ -238,18 +294,25 @@ impl Logged {
                         _ => Reach::Below,
                     },
                     Purpose::Hidden => self.hooks().reach(item, Reach::Hidden),
-                    Purpose::Expired => Reach::UpTo,
+                    Purpose::Expired(_) => Reach::UpTo,
                     Purpose::Nothing => break,
                 };
                 removals.push(Removal { row: &item.row, version: item.version, reach });
             }
             removals.push(record.removal());
-            bound = bound.max(if job.purpose == Purpose::Expired { basis.bounds.visible } else { record.due });
+            bound = bound.max(match job.purpose {
+                Purpose::Expired(_) => basis.bounds.visible,
+                Purpose::Hidden | Purpose::Nothing => record.due,
+            });
         }
         // The newest value of a row does the work of its older versions, and a store finds rows faster in their order.
         removals.sort_unstable_by_key(|removal| (removal.row, cmp::Reverse(removal.version)));
         removals.dedup_by(|older, newer| older.row == newer.row && newer.reach == Reach::Below);
-        basis.step(job.partition, job.from, removals, bound)
+        let mut step = basis.step(job.partition, job.from, removals, bound);
+        if let Some(entry) = job.dependency {
+            dependency::record(&mut step, entry);
+        }
+        step
     }
 
     /// Removes the adds below the counters' plain versions in these records, and counts them.

@@ -48,6 +48,8 @@ pub enum LoggedBug {
     CopyOfLaggingSource,
     /// A copy keeps its header while it is emptied.
     DropKeepsHeader,
+    /// A store removes rows for a delete that it has not applied, and does not record that.
+    DependencyUnrecorded,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -132,6 +134,10 @@ impl Hooks {
     /// Hook for the position that each page of a copy's source must have reached.
     pub fn copied(self, first: FeedPosition) -> FeedPosition {
         if self.has(LoggedBug::CopyOfLaggingSource) { FeedPosition { csn: CommitNumber(0), ..first } } else { first }
+    }
+
+    pub fn records_dependency(self) -> bool {
+        !self.has(LoggedBug::DependencyUnrecorded)
     }
 
     pub fn empties_whole_copy(self) -> bool {

@@ -398,14 +398,27 @@ impl<I: Io> Source for Merged<'_, I> {
 
 /// The tables whose kind a source has.
 pub(super) async fn stored_tables(reader: Reader<'_, impl Source>) -> Result<Vec<Table>, Error> {
+    Ok(stored_kinds(reader).await?.into_iter().map(|kind| kind.table).collect())
+}
+
+/// A table, and the version of the row that has its kind.
+pub(super) struct StoredKind {
+    pub table: Table,
+    pub version: WritePointer,
+}
+
+/// As [`stored_tables`], with the versions.
+pub(super) async fn stored_kinds(reader: Reader<'_, impl Source>) -> Result<Vec<StoredKind>, Error> {
     let (snapshot, mut tables) = (reader.snapshot, Vec::new());
     let [first, end] = [kinds::TAG, kinds::TAG + 1].map(|tag| records::row(tag, &[]));
     let mut next = Some(first.clone());
     while let Some(start) = next {
         let page = reader.source.scan(&start, &end, snapshot.read_pointer, PageLimits::default()).await?;
         for Row { row, versions } in page.rows {
-            if let Some(Version { value: Some(kind), .. }) = reader.choose(&row, versions, WritePointer(0)).await? {
-                tables.push(Table::of_prefix(&row[first.len()..])?.with_stored_kind(&kind)?);
+            if let Some(Version { value: Some(kind), pointer }) = reader.choose(&row, versions, WritePointer(0)).await?
+            {
+                let table = Table::of_prefix(&row[first.len()..])?.with_stored_kind(&kind)?;
+                tables.push(StoredKind { table, version: pointer });
             }
         }
         next = page.next;

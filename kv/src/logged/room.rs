@@ -2,8 +2,8 @@
 //!
 //! A store takes entries in their order, so a delete waits behind the puts that the store has refused. But once every snapshot sees
 //! the delete, nobody reads the versions below it: a reader gets the tombstone from the feed, as it gets all that a partition lacks.
-//! So those versions can go before the store has the delete. The step raises the partition's bound to the delete, which keeps a
-//! restore from undoing it.
+//! So those versions can go before the store has the delete. The step records the delete's entry as the partition's dependency
+//! (`dependency.rs`), so a sequencer that has lost the delete refuses the partition.
 //!
 //! A refused put may be of a row that is deleted later. It takes room again when it is applied, and goes in the next pass.
 
@@ -13,11 +13,11 @@ use std::time::Duration;
 use seriatim_core::CommitNumber;
 use seriatim_core::feed::{FeedPosition, Timeline};
 
-use super::Logged;
 use super::apply::Applied;
 use super::collect::Basis;
 use super::entry::Decoded;
 use super::io::Io;
+use super::{Logged, dependency};
 use crate::error::Error;
 use crate::store::partitions::{Partition, Position, Query, Reach, Read, Removal};
 
@@ -37,6 +37,13 @@ pub(super) struct Pass {
     reached: CommitNumber,
     /// No further entry was due.
     is_complete: bool,
+}
+
+/// A delete that a store has not applied yet.
+struct Delete<'a> {
+    entry: CommitNumber,
+    /// Takes the versions that the delete hides.
+    removal: Removal<'a>,
 }
 
 impl Logged {
@@ -116,8 +123,14 @@ impl Logged {
         let due = &entries[..entries.iter().take_while(|entry| entry.tx <= basis.bounds.visible).count()];
         for &(partition, Position { csn, .. }) in &pass.positions {
             for some in deletes(due, partition, csn).chunks(self.removals_max()) {
-                let bound = some.iter().map(|removal| removal.version).max().expect("a chunk is not empty");
-                io.apply(store, &[basis.step(partition, Position { csn, writes: 0 }, some.to_vec(), bound)]).await?;
+                let bound = some.iter().map(|delete| delete.removal.version).max().expect("a chunk is not empty");
+                let last_entry = some.last().expect("a chunk is not empty").entry;
+                let removals = some.iter().map(|delete| delete.removal).collect();
+                let mut step = basis.step(partition, Position { csn, writes: 0 }, removals, bound);
+                if self.hooks().records_dependency() {
+                    dependency::record(&mut step, last_entry);
+                }
+                io.apply(store, &[step]).await?;
             }
         }
         pass.reached = due.last().map_or(pass.reached, |entry| entry.csn);
@@ -126,9 +139,14 @@ impl Logged {
     }
 }
 
-/// A removal for each row of a partition that the entries after `position` delete.
-fn deletes(entries: &[Arc<Decoded>], partition: Partition, position: CommitNumber) -> Vec<Removal<'_>> {
-    let writes = entries.iter().filter(|entry| entry.csn > position).flat_map(|entry| &entry.writes);
-    let tombstones = writes.filter(|write| write.partition == Some(partition) && write.value.is_none());
-    tombstones.map(|write| Removal { row: &write.row, version: write.version, reach: Reach::UpTo }).collect()
+/// The deletes of a partition's rows in the entries after `position`, in commit order.
+fn deletes(entries: &[Arc<Decoded>], partition: Partition, position: CommitNumber) -> Vec<Delete<'_>> {
+    let mut deletes = Vec::new();
+    for entry in entries.iter().filter(|entry| entry.csn > position) {
+        for write in entry.writes.iter().filter(|write| write.partition == Some(partition) && write.value.is_none()) {
+            let removal = Removal { row: &write.row, version: write.version, reach: Reach::UpTo };
+            deletes.push(Delete { entry: entry.csn, removal });
+        }
+    }
+    deletes
 }

@@ -14,11 +14,11 @@
 use std::time::Duration;
 
 use seriatim_core::feed::{FeedError, FeedPosition, Follow, Timeline};
-use seriatim_core::{CommitNumber, WritePointer};
+use seriatim_core::{CommitNumber, StoreName, WritePointer};
 
 use super::garbage::{self, Encoded, Listed};
 use super::io::{self, Io};
-use super::{ATTEMPTS_MAX, Logged, unsteady};
+use super::{ATTEMPTS_MAX, Logged, dependency, unsteady};
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::store::PageLimits;
@@ -27,6 +27,21 @@ use crate::store::partitions::{Answer, Header, Partition, Position, Query, Reach
 /// The looks at a partition before it is refused, and the pause between them.
 const LOOKS: usize = 3;
 const PAUSE: Duration = Duration::from_millis(10);
+
+/// Where a restore of the sequencer has ended a timeline.
+struct Fork {
+    /// The last entry that the restore has kept.
+    last: CommitNumber,
+    /// The settled pointer at the restore point.
+    settled: WritePointer,
+}
+
+impl Fork {
+    /// The error for a partition that has removed versions which the restored sequencer needs.
+    fn refusal(&self, store: StoreName, stored: &Header) -> Error {
+        Mismatch::CleanedBeyondRestore { store, collected: stored.bound, restored: self.settled }.into()
+    }
+}
 
 async fn read_in(io: &impl Io, store: usize, partition: Partition, query: Query) -> Result<Answer, Error> {
     let mut answers = io.read(store, &[Read { partition, query }]).await?;
@@ -91,55 +106,73 @@ impl Logged {
     /// One attempt at [`Logged::standing`]. `None` if the timeline changed meanwhile.
     async fn look(&self, io: &impl Io, number: usize, partition: Partition) -> Result<Option<(Header, Header)>, Error> {
         let (store, before) = (self.name_of(number), self.end(io).await?);
-        let Some(stored) = read_in(io, number, partition, Query::Header).await?.header.filter(|it| !it.is_draft())
-        else {
+        // A query for the header alone also makes a store check that it still talks to the primary.
+        let reads = [Query::Header, dependency::query()].map(|query| Read { partition, query });
+        let answer = io.read(number, &reads).await?.pop().expect("an answer for each read");
+        let Some(stored) = answer.header.filter(|header| !header.is_draft()) else {
             return Err(Mismatch::PartitionMissing { store, partition }.into());
         };
-        let (timeline, mut header) = (stored.undoing.unwrap_or(stored.timeline), stored);
+        let dependency = dependency::in_page(&answer.page);
+        let mut header = stored;
         if stored.timeline != before.timeline {
-            let follow = async |csn| {
-                let after = Some(FeedPosition { timeline, csn });
-                io::follow(io, Follow { after, bytes_max: 1, ..self.follow_request() }).await
-            };
-            let check_bound = |restored| -> Result<(), Error> {
-                if self.hooks().bound(&stored) <= restored {
-                    return Ok(());
-                }
-                Err(Mismatch::CleanedBeyondRestore { store: store.clone(), collected: stored.bound, restored }.into())
-            };
-            let csn = match follow(stored.position.csn).await {
-                // The partition has no undone entry. But a full store removes rows for deletes that it has not applied yet.
-                Ok(_) | Err(Error::Feed(FeedError::BeforeTail { .. })) => {
-                    match follow(CommitNumber(u64::MAX)).await {
-                        Err(Error::Feed(FeedError::Forked { settled, .. })) => check_bound(settled)?,
-                        Ok(_) | Err(Error::Feed(FeedError::Ahead { .. })) => {}
-                        Err(error) => return Err(error),
-                    }
-                    stored.position.csn
-                }
-                // The sequencer runs on an older copy of its directory, whose own commits may have these numbers by now.
-                Err(Error::Feed(FeedError::Ahead { end })) => {
-                    let (position, last) = (stored.position.csn, end.csn);
-                    return Err(Mismatch::PartitionAhead { store, partition, position, last }.into());
-                }
-                Err(Error::Feed(FeedError::Forked { at, settled })) => check_bound(settled).map(|()| at.csn)?,
-                Err(Error::Feed(FeedError::UnknownTimeline(_))) => {
-                    return Err(Mismatch::PartitionTimeline { store, partition, timeline }.into());
-                }
-                Err(error) => return Err(error),
+            self.check_dependency(io, (number, partition), &stored, dependency).await?;
+            let csn = match self.fork_before(io, (number, partition), &stored, stored.position.csn).await? {
+                None => stored.position.csn,
+                Some(fork) if self.hooks().bound(&stored) <= fork.settled => fork.last,
+                Some(fork) => return Err(fork.refusal(store, &stored)),
             };
             header =
                 Header { timeline: before.timeline, position: Position { csn, writes: 0 }, undoing: None, ..stored };
         }
         let (after, position) = (self.end(io).await?, header.position.csn);
+        let relied_on = position.max(dependency.unwrap_or_default());
         if after.timeline != before.timeline {
             Ok(None)
         } else if position < before.start {
             Err(Mismatch::PartitionBehind { store, partition, position, start: before.start }.into())
-        } else if position > after.last {
-            Err(Mismatch::PartitionAhead { store, partition, position, last: after.last }.into())
+        } else if relied_on > after.last {
+            Err(Mismatch::PartitionAhead { store, partition, position: relied_on, last: after.last }.into())
         } else {
             Ok(Some((stored, header)))
+        }
+    }
+
+    /// The restore that has undone an entry of a partition's timeline. `None` if the feed still has that entry.
+    async fn fork_before(
+        &self,
+        io: &impl Io,
+        (number, partition): (usize, Partition),
+        stored: &Header,
+        entry: CommitNumber,
+    ) -> Result<Option<Fork>, Error> {
+        let (store, timeline) = (self.name_of(number), stored.undoing.unwrap_or(stored.timeline));
+        let after = Some(FeedPosition { timeline, csn: entry });
+        match io::follow(io, Follow { after, bytes_max: 1, ..self.follow_request() }).await {
+            Ok(_) | Err(Error::Feed(FeedError::BeforeTail { .. })) => Ok(None),
+            Err(Error::Feed(FeedError::Forked { at, settled })) => Ok(Some(Fork { last: at.csn, settled })),
+            // The sequencer runs on an older copy of its directory, whose own commits may have these numbers by now.
+            Err(Error::Feed(FeedError::Ahead { end })) => {
+                Err(Mismatch::PartitionAhead { store, partition, position: entry, last: end.csn }.into())
+            }
+            Err(Error::Feed(FeedError::UnknownTimeline(_))) => {
+                Err(Mismatch::PartitionTimeline { store, partition, timeline }.into())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Refuses a partition of an earlier timeline that has removed rows for an entry which the feed no longer has.
+    async fn check_dependency(
+        &self,
+        io: &impl Io,
+        copy: (usize, Partition),
+        stored: &Header,
+        dependency: Option<CommitNumber>,
+    ) -> Result<(), Error> {
+        let Some(entry) = dependency else { return Ok(()) };
+        match self.fork_before(io, copy, stored, entry).await? {
+            Some(fork) => Err(fork.refusal(self.name_of(copy.0), stored)),
+            None => Ok(()),
         }
     }
 
@@ -194,6 +227,12 @@ impl Logged {
         }
         let timeline = header.timeline;
         let has_reached = |done: Position| move |now: &Header| now.timeline == timeline && now.position >= done;
+        // A late step of the old timeline may have recorded a dependency without changing the header. No further one is admitted now.
+        let fenced = read_in(io, store, partition, dependency::query()).await?;
+        if !fenced.header.as_ref().is_some_and(has_reached(header.position)) {
+            return Ok(fenced.header);
+        }
+        self.check_dependency(io, (store, partition), &header, dependency::in_page(&fenced.page)).await?;
         let (start, end) = garbage::range(None, WritePointer::MAX);
         let (mut next, limits) = (Some(start), PageLimits { versions: 1, ..PageLimits::default() });
         while let Some(start) = next {

@@ -8,7 +8,7 @@ use seriatim_core::{CleanBound, WritePointer};
 
 use super::collect::Basis;
 use super::io::Io;
-use super::{Logged, unsteady};
+use super::{Logged, dependency, unsteady};
 use crate::cleaned::Cleaned;
 use crate::counter::rows::key_row;
 use crate::error::Error;
@@ -81,6 +81,7 @@ impl Logged {
             return Err(unsteady());
         }
         let (mut removals, mut counters, mut bound) = (Vec::new(), BTreeSet::new(), WritePointer(0));
+        let mut uses_new_kind = false;
         for Row { row, versions } in &answer.page.rows {
             cleaned.rows += 1;
             if let Some(counter) = key_row(row) {
@@ -105,16 +106,22 @@ impl Logged {
                 older = Some(answer.page.rows.pop().map(|found| found.versions).unwrap_or_default());
             }
             let Some((version, is_tombstone)) = newest else { continue };
-            let table = basis.tables.iter().find(|table| table.holds(row));
-            let has_expired = table.is_some_and(|table| version < table.oldest_unexpired(visible));
+            let kind = basis.kinds.iter().find(|kind| kind.table.holds(row));
+            let expired_by = kind.filter(|kind| version < kind.table.oldest_unexpired(visible));
+            let has_expired = expired_by.is_some();
             if hidden > 0 || is_tombstone || has_expired {
                 removals.push(Removal { row, version, reach: if has_expired { Reach::UpTo } else { Reach::Hidden } });
                 bound = bound.max(if has_expired { visible } else { version });
+                uses_new_kind |= expired_by.is_some_and(|kind| basis.is_new(kind));
                 cleaned.outdated += hidden + u64::from(is_tombstone || has_expired);
             }
         }
         if !removals.is_empty() {
-            io.apply(self.store_of(partition), &[basis.step(partition, from, removals, bound)]).await?;
+            let mut step = basis.step(partition, from, removals, bound);
+            if uses_new_kind {
+                dependency::record(&mut step, from.csn);
+            }
+            io.apply(self.store_of(partition), &[step]).await?;
         }
         self.fold(io, &counters, visible).await?;
         Ok(answer.page.next)

@@ -160,6 +160,8 @@ pub enum Reach {
 ///
 /// It is refused if the partition is missing, on another timeline or below `from`. Otherwise, in this order: if the position is
 /// below `to`, the puts are written and the position becomes `to`; the removals are made, in their order; the header's bound rises to `bound`.
+///
+/// A step whose `to` is its `from` applies no entry. Its puts are written at any position, and also by a Redis that is full.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step<'a> {
     /// The partition.

@@ -125,6 +125,8 @@ fn steps_follow_their_rules(store: impl Store) {
     check(remove(5, Reach::Hidden), header(2), &[8, 7]);
     check(remove(7, Reach::Below), header(2), &[8, 7]);
     check(remove(8, Reach::Below), header(2), &[8]);
+    check(step(1, 1, &late, &[]), header(2), &[20, 8]);
+    check(remove(20, Reach::Only), header(2), &[8]);
     let bounded = Header { bound: WritePointer(HIGH), ..header(2) };
     check(Step { bound: bounded.bound, ..step(2, 2, &[], &[]) }, bounded, &[8]);
     check(step(1, 3, &late, &[removal(b"row", 20, Reach::Hidden)]), Header { position: position(3), ..bounded }, &[]);

@@ -238,6 +238,8 @@ logged_probes! {
     ReadFromHistory: "a page came from the history",
     ReplicasLeftBehind: "a release passed without all replicas",
     RepairReported: "a store that had lost released entries was repaired",
+    StoreFull: "a full store refused a step",
+    RemovedAhead: "a store removed rows for an entry that it lacked",
     ReplicaReplaced: "a replica was replaced by a new one",
     OldCopyPutBack: "an old copy of a store was put back",
     ReplicasGivenUp: "the history passed a replica",

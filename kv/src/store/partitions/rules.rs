@@ -25,7 +25,7 @@ impl Step<'_> {
         if header.timeline != self.timeline || header.position < self.from {
             return Ok(header);
         }
-        if header.position < self.to {
+        if header.position < self.to || self.from == self.to {
             self.puts.iter().for_each(|put| rows.put(put));
         }
         for &Removal { row, version, reach } in &self.removals {

@@ -105,7 +105,9 @@ const PUT: &str = with_admitted!(
         SELECT * FROM unnest((SELECT $3::bytea[]), (SELECT $4::bigint[]), (SELECT $5::bytea[]))
     )
     INSERT INTO seriatim_versions (logged_key, version, value)
-    SELECT * FROM put WHERE substr(key, 1, 2) = ANY(ARRAY(SELECT head FROM admitted WHERE is_new))
+    SELECT * FROM put WHERE substr(key, 1, 2) = ANY(ARRAY(
+        SELECT head FROM admitted WHERE is_new OR substr(terms, 9, 12) = substr(terms, 21, 12)
+    ))
     UNION ALL
     SELECT head, 0, substr(header, 1, 8) || greatest(substr(header, 9, 12), substr(terms, 21, 12))
         || greatest(substr(header, 21, 8), substr(terms, 33, 8)) || substr(header, 29)

@@ -119,10 +119,11 @@ local function step()
   local is_new = compare(header, 9, terms, 21, 12) < 0
   local bound = compare(header, 21, terms, 33, 8) < 0 and sub(terms, 33, 40) or sub(header, 21, 28)
   local after = sub(header, 1, 8) .. (is_new and sub(terms, 21, 32) or sub(header, 9, 20)) .. bound .. sub(header, 29)
-  local puts, removes = is_new and ranges > 6, ranges <= #ARGV
+  local applies_no_entry = sub(terms, 9, 20) == sub(terms, 21, 32)
+  local puts, removes = (is_new or applies_no_entry) and ranges > 6, ranges <= #ARGV
   if not (puts or removes) and after == header then return {header} end
   -- A partition that is undoing commits has a longer header. Its puts replace garbage records.
-  if not puts or #header > 28 then pass_if_full() end
+  if not puts or applies_no_entry or #header > 28 then pass_if_full() end
   if puts or removes then
     -- A script has no rollback. So each command that writes runs once without effect, and meets any refusal first, except for
     -- ZADD, which makes the first change.

@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use seriatim_core::feed::FeedError;
 use seriatim_core::{Snapshot, WritePointer};
-use seriatim_kv::store::partitions::{Query, Read, Step};
-use seriatim_kv::{Db, Error, FollowOptions, Follower, MemoryStore, Mismatch, Store, Version, backup};
+use seriatim_kv::{Db, Error, FollowOptions, Follower, MemoryStore, Version, backup};
 use seriatim_net::{Embedded, SavedState};
 use seriatim_wal::{DiskOptions, DiskStorage};
 use tempfile::TempDir;
 
 use super::failures::image_of;
 use super::restores::restore;
-use super::{Bank, assert_mismatch, set, sum};
+use super::{Bank, set};
 use crate::support::name;
 use crate::support::serving::{Serving, small};
 
@@ -149,23 +148,4 @@ fn running_program_stores_an_undone_kind_again() {
     add();
     assert_eq!(db.tables().unwrap(), std::slice::from_ref(&counters));
     serving.stop();
-}
-
-/// A full store removes rows for a delete before it has applied that delete, so its position says nothing of it.
-#[test]
-fn store_that_made_room_for_an_undone_delete_is_refused() {
-    let bank = Bank::new();
-    set(&bank.open(), 1).and_then(|()| bank.open().catch_up()).unwrap();
-    let image = image_of(&bank.sequencer);
-    let stuck = bank.a.replica();
-    set(&bank.open(), 2).unwrap();
-    let (partitions, bound) = (stuck.partitions().unwrap(), bank.sequencer.snapshot().read_pointer);
-    let header = partitions.read(&[Read { partition: 0, query: Query::Header }]).unwrap()[0].header.unwrap();
-    let (timeline, from) = (header.timeline, header.position);
-    let room = Step { partition: 0, timeline, from, to: from, puts: Vec::new(), removals: Vec::new(), bound };
-    partitions.apply(&[room]).unwrap();
-    bank.a.replace(stuck);
-
-    let (bank, _directory) = restore(bank, &image);
-    assert_mismatch!(sum(&bank.open()), Mismatch::CleanedBeyondRestore { .. });
 }

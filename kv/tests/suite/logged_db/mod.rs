@@ -2,6 +2,7 @@
 
 mod collections;
 mod copies;
+mod dependencies;
 mod failures;
 mod feed;
 mod forks;
@@ -55,6 +56,8 @@ struct NodeState {
     /// A replica that takes over just before the next confirmation.
     successor: Mutex<Option<Arc<MemoryStore>>>,
     refuses_steps: AtomicBool,
+    /// It refuses only the steps that apply entries.
+    is_full: AtomicBool,
     /// Another primary, which gets the steps and the new headers.
     rival: Mutex<Option<Arc<MemoryStore>>>,
     /// What happens while the next new header is on its way.
@@ -180,7 +183,8 @@ impl Partitions for Node {
     }
 
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        if self.0.refuses_steps.load(Ordering::SeqCst) {
+        let lacks_room = self.0.is_full.load(Ordering::SeqCst) && steps.iter().any(|step| step.from < step.to);
+        if lacks_room || self.0.refuses_steps.load(Ordering::SeqCst) {
             return Err(StoreError::Refused { action: "write", source: "injected".into() });
         }
         self.0.removals.fetch_add(steps.iter().map(|step| step.removals.len()).sum(), Ordering::SeqCst);

@@ -51,6 +51,8 @@ logged_bugs! {
         "a partition keeps its position across a restore",
     BoundUnrecorded, "bound-unrecorded", core = BoundIgnored:
         "a partition goes on after a restore, whatever it has removed",
+    DependencyUnrecorded, "dependency-unrecorded", core = DependencyUnrecorded:
+        "a full store removes rows for a delete that it has not applied, and does not record that",
     CacheIgnoresMirror, "cache-ignores-mirror", core = CacheIgnoresMirror:
         "the cache takes a row as it was read, although the mirror has a later version",
     CacheFromOld, "cache-from-old", core = CacheTakesOldSnapshots:
@@ -115,6 +117,6 @@ impl LoggedBug {
 
     /// Whether only a restore exposes it. Clusters are not restored.
     pub fn needs_restore(self) -> bool {
-        matches!(self, LoggedBug::TimelineIgnored | LoggedBug::BoundUnrecorded)
+        matches!(self, LoggedBug::TimelineIgnored | LoggedBug::BoundUnrecorded | LoggedBug::DependencyUnrecorded)
     }
 }

@@ -49,6 +49,8 @@ pub(crate) struct LoggedKnobs {
     pub restores: u32,
     /// Each waits until a store has removed versions that its backup needs.
     pub restores_late: bool,
+    /// Stores are sometimes too full to take entries, and always from a backup until its restore.
+    pub stores_fill: bool,
 }
 
 /// What a caller does next.
@@ -120,7 +122,10 @@ impl LoggedKnobs {
             rejoin_one_in: [3, 10, 60][rng.usize(..3)],
             watches_folds: false,
             restores: if is_restored { 1 + rng.u32(..3) / 2 } else { 0 },
-            restores_late: bug.map_or(rng.u8(..4) == 0, |bug| bug == LoggedBug::BoundUnrecorded),
+            restores_late: bug.map_or(rng.u8(..4) == 0, |bug| {
+                matches!(bug, LoggedBug::BoundUnrecorded | LoggedBug::DependencyUnrecorded)
+            }),
+            stores_fill: bug.map_or(seed % 5 == 2, |bug| bug == LoggedBug::DependencyUnrecorded),
         };
         if bug.map_or(rng.u8(..4) == 0, |bug| matches!(bug, LoggedBug::AddsRemovedEarly | LoggedBug::FoldReadsStore)) {
             logged.focus_on_counters(rng);

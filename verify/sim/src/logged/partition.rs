@@ -40,6 +40,15 @@ impl SentStep {
         let removals = step.removals.iter().map(|gone| (gone.row.into(), gone.version, gone.reach)).collect();
         SentStep { partition, timeline, from, to, puts, removals, bound }
     }
+
+    pub fn has_puts(&self) -> bool {
+        !self.puts.is_empty()
+    }
+
+    /// Whether a full store refuses it.
+    pub fn needs_room(&self) -> bool {
+        self.from < self.to && self.has_puts()
+    }
 }
 
 impl Contents {
@@ -55,14 +64,20 @@ impl Contents {
             return false;
         }
         if self.header.position < step.to || (LoggedBug::ToUnchecked.is_injected() && step.from < step.to) {
-            for (row, version, value) in &step.puts {
-                Rc::make_mut(&mut self.rows).entry(row.clone()).or_default().insert(*version, value.clone());
-            }
+            self.put_all(step);
             self.header.position = step.to;
+        } else if step.from == step.to {
+            self.put_all(step);
         }
         step.removals.iter().for_each(|(row, version, reach)| self.remove(row, *version, *reach));
         self.header.bound = self.header.bound.max(step.bound);
         true
+    }
+
+    fn put_all(&mut self, step: &SentStep) {
+        for (row, version, value) in &step.puts {
+            Rc::make_mut(&mut self.rows).entry(row.clone()).or_default().insert(*version, value.clone());
+        }
     }
 
     fn remove(&mut self, row: &[u8], version: WritePointer, reach: Reach) {

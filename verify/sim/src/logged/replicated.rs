@@ -83,6 +83,8 @@ pub(crate) struct Replicated {
     pub nodes: Vec<StoreNode>,
     /// The node that a client finds when it looks the primary up.
     pub primary: usize,
+    /// Until this time it refuses the steps that apply entries.
+    pub full_to_us: u64,
     writes: u64,
     /// An operator's copy of an earlier state.
     copy: Option<State>,
@@ -95,7 +97,7 @@ impl Replicated {
     pub fn new(replicas: usize) -> Replicated {
         let standing = |index| if index == 0 { Standing::Primary } else { Standing::Follows(0) };
         let nodes = (0..=replicas).map(|index| StoreNode::new(standing(index), State::default())).collect();
-        Replicated { nodes, primary: 0, writes: 0, copy: None }
+        Replicated { nodes, primary: 0, full_to_us: 0, writes: 0, copy: None }
     }
 
     /// Starts a new replica and retires an old one, as providers do in their maintenance. Returns false if there is none.

@@ -56,7 +56,7 @@ pub(crate) struct LoggedWorld {
     pub settled: FxHashMap<Timeline, WritePointer>,
     /// A partition is rightly refused for good, and so the database needs a restore of its stores.
     pub is_refused: bool,
-    /// A store has lost some of its writes.
+    /// A store has lost some of its writes, or a deposed primary has taken them.
     has_fallen_back: bool,
     /// A restore has taken the map back, so a partition may be in another store than it says.
     pub is_map_undone: bool,

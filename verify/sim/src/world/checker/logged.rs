@@ -114,6 +114,7 @@ impl World {
         let is_healed = self.phase != Phase::Safety;
         let is_justified = match error {
             Error::Transport(_) | Error::Store(StoreError::Doubtful { .. }) | Error::Begin(_) => true,
+            Error::Store(StoreError::Refused { .. }) => self.logged().knobs.stores_fill,
             Error::Refused(_) | Error::RefusalLost { .. } | Error::StoreRefused(StoreRefusal::NotHandedOut { .. }) => {
                 true
             }

@@ -85,6 +85,9 @@ impl World {
             (state.published.clone().next_snapshot().settled(), self.store.clone(), self.recorder.clone());
         let due = self.events + (self.rng.u64(..EVENTS_BETWEEN) >> self.rng.u32(..3));
         let logged = self.logged();
+        if logged.knobs.stores_fill {
+            logged.stores[0].full_to_us = u64::MAX;
+        }
         (logged.backup, logged.restore_due) =
             (Some(Backup { state, settled, reference: *reference, store, recorder }), due);
     }
@@ -100,6 +103,7 @@ impl World {
     }
 
     fn restore(&mut self, Backup { mut state, settled, reference, store, recorder }: Backup) -> CheckResult {
+        self.logged().stores[0].full_to_us = 0;
         self.crash(0)?;
         let Some(newest) = self.replay(Until::End) else { return Ok(()) };
         self.note("restore", &[("to", reference.csn()), ("from", self.reference.csn())]);

@@ -123,7 +123,15 @@ impl StoreLink {
     }
 
     pub async fn apply(&self, steps: Vec<SentStep>) -> Result<Vec<Option<Header>>, StoreError> {
-        self.call(move |world, target| steps.iter().map(|step| world.apply_step(target, step)).collect()).await
+        let serve = move |world: &mut World, target: Target| {
+            let is_refused = world.is_full(target.store) && steps.iter().any(SentStep::needs_room);
+            world.probes.hit_logged(LoggedProbe::StoreFull, is_refused);
+            if is_refused {
+                return Err(StoreError::Refused { action: "apply a step", source: "it is full".into() });
+            }
+            Ok(steps.iter().map(|step| world.apply_step(target, step)).collect())
+        };
+        self.call(serve).await?
     }
 
     pub async fn replace_header(
@@ -168,6 +176,19 @@ impl World {
         self.logged().stores[target.store].nodes[target.node].state()
     }
 
+    fn is_full(&mut self, store: usize) -> bool {
+        self.phase == Phase::Safety && self.now() < self.logged().stores[store].full_to_us
+    }
+
+    /// Makes one store too full to take entries, for a while.
+    fn fill_store(&mut self) {
+        let (until_us, count) = (self.now() + 4 * self.stall_us(), self.logged().stores.len());
+        let index = self.rng.usize(..count);
+        let store = &mut self.logged().stores[index];
+        store.full_to_us = store.full_to_us.max(until_us);
+        self.note("store full", &[("store", index as u64)]);
+    }
+
     fn store_delay_us(&mut self) -> u64 {
         self.net_delay() + self.think_us() / 16 + if self.is_unlucky() { self.stall_us() } else { 0 }
     }
@@ -198,7 +219,12 @@ impl World {
             return Some(before);
         }
         self.probes.hit_logged(LoggedProbe::StepWithinEntry, contents.header.position.writes > 0);
+        self.probes.hit_logged(LoggedProbe::RemovedAhead, step.from == step.to && step.has_puts());
         let header = contents.header;
+        // The new primary never gets the entries that a deposed one takes.
+        let logged = self.logged();
+        logged.has_fallen_back |=
+            header.position > before.position && target.node != logged.stores[target.store].primary;
         self.note_bound(Header { bound: step.bound, ..header });
         self.logged().stores[target.store]
             .write(target.node, |state| drop(state.partitions.insert(step.partition, contents)));
@@ -305,6 +331,9 @@ pub(super) async fn run_stores(world: Handle) -> CheckResult {
         }
         if has_faults && world.history_knobs().is_some() && world.once_in(20) {
             if world.rng.bool() { world.fail_history() } else { world.replace_in_store() }
+        }
+        if has_faults && world.logged().knobs.stores_fill && world.once_in(100) {
+            world.fill_store();
         }
         if has_faults && world.once_in(30 * one_in) {
             let dbs: Vec<usize> = world.logged().dbs.keys().copied().collect();

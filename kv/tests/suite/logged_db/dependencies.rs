@@ -1,0 +1,135 @@
+//! Stores that have removed rows, with a sequencer that has gone back to before the reason for those removals.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use seriatim_core::{BeginOptions, ChangeSet};
+use seriatim_kit::wait_until;
+use seriatim_kv::{Db, Error, Mismatch, Table};
+use seriatim_net::{Embedded, SavedState};
+use tempfile::TempDir;
+
+use super::copies::copy;
+use super::failures::image_of;
+use super::programs::forgetful;
+use super::restores::restore;
+use super::{Bank, accounts, assert_mismatch, set, sum};
+use crate::support::version_count;
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// A database, with a copy and an image of its sequencer from when the stores had applied everything.
+struct Saved {
+    bank: Bank,
+    image: SavedState,
+    /// Has the directories `data` and `copy`.
+    home: TempDir,
+}
+
+impl Saved {
+    fn after(fill: impl FnOnce(&Db) -> Result<(), Error>) -> Saved {
+        let home = tempfile::tempdir().unwrap();
+        let open = || Embedded::open(home.path().join("data"), &forgetful(50)).unwrap();
+        let bank = Bank::on(open());
+        bank.stop_appliers();
+        let db = bank.open();
+        fill(&db).and_then(|()| db.catch_up()).unwrap();
+        drop(db);
+        let (image, Bank { sequencer, a, b }) = (image_of(&bank.sequencer), bank);
+        drop(sequencer);
+        copy(&home.path().join("data"), &home.path().join("copy"));
+        Saved { bank: Bank { sequencer: open(), a, b }, image, home }
+    }
+
+    fn set_full(&self, is_full: bool) {
+        [&self.bank.a, &self.bank.b].iter().for_each(|store| store.0.is_full.store(is_full, Ordering::SeqCst));
+    }
+
+    /// Cleans until the stores have no version of any table.
+    fn await_removal(&self) {
+        let db = self.bank.open();
+        wait_until("the rows are removed", || {
+            // The visibility bound moves only while transactions end. A full store makes room once it has refused a step.
+            let tx = self.bank.sequencer.begin(&BeginOptions::default()).unwrap().first;
+            self.bank.sequencer.commit(tx, &ChangeSet::default()).unwrap();
+            drop(db.catch_up());
+            drop(db.collect_due());
+            version_count(&self.bank.a) + version_count(&self.bank.b) == 0
+        });
+    }
+
+    fn on_copy(&self) -> Bank {
+        let sequencer = Embedded::open(self.home.path().join("copy"), &forgetful(50)).unwrap();
+        Bank { sequencer, a: self.bank.a.clone(), b: self.bank.b.clone() }
+    }
+
+    /// The copy and the restored image both lack the commit for which the rows were removed. The current directory is the way out.
+    fn assert_only_current_directory_serves(self, count: impl Fn(&Db) -> Result<u32, Error>) {
+        self.set_full(false);
+        assert_mismatch!(count(&self.on_copy().open()), Mismatch::PartitionAhead { .. });
+        let current = Bank { sequencer: self.bank.sequencer.clone(), a: self.bank.a.clone(), b: self.bank.b.clone() };
+        let (restored, _directory) = restore(self.bank, &self.image);
+        assert_mismatch!(count(&restored.open()), Mismatch::CleanedBeyondRestore { .. });
+        assert_eq!(count(&current.open()).unwrap(), 0);
+    }
+}
+
+fn sessions(time_to_live: Duration) -> Table {
+    Table::new("sessions").with_time_to_live(time_to_live)
+}
+
+fn add_sessions(db: &Db, table: &Table) -> Result<(), Error> {
+    db.run(|tx| (0..60).try_for_each(|key| tx.put(table, &[key], b"")))
+}
+
+fn count_sessions(db: &Db) -> Result<u32, Error> {
+    let table = db.tables()?.remove(0);
+    db.snapshot()?.scan(&table, ..)?.map(|entry| entry.map(|_| 1)).sum()
+}
+
+#[test]
+fn full_store_that_made_room_for_a_lost_delete_is_refused() {
+    let saved = Saved::after(|db| set(db, 1));
+    saved.set_full(true);
+    saved.bank.open().run(|tx| (0..60).try_for_each(|key| tx.delete(&accounts(), &[key]))).unwrap();
+    saved.await_removal();
+    saved.assert_only_current_directory_serves(sum);
+}
+
+#[test]
+fn full_store_that_used_a_lost_time_to_live_is_refused() {
+    let saved = Saved::after(|db| add_sessions(db, &sessions(HOUR)));
+    saved.set_full(true);
+    saved.bank.open().alter_table(&sessions(Duration::from_millis(1))).unwrap();
+    saved.await_removal();
+    saved.assert_only_current_directory_serves(count_sessions);
+}
+
+/// Values that expire while nobody writes would have expired under the earlier sequencer too.
+#[test]
+fn mere_expiry_lets_a_store_go_on_with_an_earlier_sequencer() {
+    for is_copy in [true, false] {
+        let saved = Saved::after(|db| add_sessions(db, &sessions(Duration::from_millis(1))));
+        saved.await_removal();
+        let (bank, _directory) = match is_copy {
+            true => (saved.on_copy(), saved.home),
+            false => restore(saved.bank, &saved.image),
+        };
+        let db = bank.open();
+        assert_eq!(count_sessions(&db).unwrap(), 0);
+        assert_eq!(set(&db, 1).and_then(|()| sum(&db)).unwrap(), 60);
+    }
+}
+
+/// An idle database cannot tell a copy that was started by mistake from one that replaces the original.
+#[test]
+fn stores_that_a_copy_has_taken_over_stay_with_that_copy() {
+    let saved = Saved::after(|db| set(db, 1));
+    let copied = saved.on_copy();
+    assert_eq!(sum(&copied.open()).unwrap(), 60);
+    assert_mismatch!(sum(&saved.bank.open()), Mismatch::PartitionTimeline { .. });
+    assert_mismatch!(set(&saved.bank.open(), 2), Mismatch::PartitionTimeline { .. });
+    let refusal = sum(&saved.bank.open()).unwrap_err().to_string();
+    assert!(refusal.contains("go on with that copy"), "{refusal}");
+    assert_eq!(set(&copied.open(), 3).and_then(|()| sum(&copied.open())).unwrap(), 180);
+}
