@@ -40,6 +40,8 @@ struct NodeState {
     is_down: AtomicBool,
     /// Background threads cannot reach it, as if every process ended before its own had run.
     is_down_for_appliers: AtomicBool,
+    /// No replica is connected to it, so it knows of none.
+    has_no_replica: AtomicBool,
     /// Its replica is away, so nothing is released.
     is_unconfirmed: AtomicBool,
     /// A confirmation then takes all the time that it may.
@@ -200,6 +202,9 @@ impl Partitions for Node {
     fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError> {
         if let Some(successor) = self.0.successor.lock().unwrap().take() {
             self.replace(successor);
+        }
+        if self.0.has_no_replica.load(Ordering::SeqCst) {
+            return self.call(|rows| rows.confirm(partitions, replicas, wait));
         }
         let confirmed = u32::from(!self.0.is_unconfirmed.load(Ordering::SeqCst));
         self.0.unconfirmed_calls.fetch_add(usize::from(confirmed == 0 && !is_applier()), Ordering::SeqCst);

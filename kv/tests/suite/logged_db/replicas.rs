@@ -1,14 +1,15 @@
-//! How long programs wait for a replica that is absent.
+//! Which replicas count without a history, and how long programs wait for one that is absent.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use seriatim_core::feed::{FeedError, TailCause};
+use seriatim_core::feed::{FeedError, HolderKind, TailCause};
 use seriatim_kit::wait_until;
 use seriatim_kv::{Db, Error, PartitionState, RetryPolicy, RunOptions};
 
-use super::{Bank, accounts, set, tail_bytes};
-use crate::support::{last_error, once};
+use super::{Bank, Node, accounts, set, sum, tail_bytes};
+use crate::support::serving::embedded;
+use crate::support::{last_error, name, once};
 
 /// Less than the 3 s for which a release waits.
 const SOON: Duration = Duration::from_millis(2_500);
@@ -86,4 +87,27 @@ fn drop_applies_and_does_not_wait_for_a_replica() {
     assert!(began.elapsed() < SOON);
     let stores = bank.open().feed_report().unwrap().stores;
     assert!(stores.iter().flat_map(|store| &store.partitions).all(|it| it.state == PartitionState::Current));
+}
+
+#[test]
+fn replica_that_joins_an_idle_store_may_be_promoted() {
+    let bank = Bank { sequencer: embedded(), a: Node::default(), b: Node::default() };
+    bank.b.0.has_no_replica.store(true, Ordering::SeqCst);
+    let db = bank.open();
+    db.init_logged().unwrap();
+    let kind = || db.feed_report().unwrap().feed.holders.into_iter().find(|it| it.name == name("b")).unwrap().kind;
+    set(&db, 1).unwrap();
+    db.catch_up().unwrap();
+    assert_eq!((tail_bytes(&db), kind()), (0, HolderKind::Store { replicas: 0 }));
+
+    let replica = bank.b.replica();
+    bank.b.0.has_no_replica.store(false, Ordering::SeqCst);
+    wait_until("the replica is counted", || kind() == HolderKind::Store { replicas: 1 });
+    bank.b.0.has_no_replica.store(true, Ordering::SeqCst);
+    set(&db, 2).unwrap();
+    assert!(matches!(db.catch_up(), Err(Error::Feed(FeedError::ReplicasAbsent { .. }))));
+    drop(db);
+
+    bank.b.replace(replica);
+    assert_eq!(sum(&bank.open()).unwrap(), 120);
 }
