@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 /// The folder of each crate with its dependencies, those of its tests included. A crate is named after the last part of its
@@ -202,6 +203,20 @@ fn no_file_that_a_crate_can_include_is_a_private_key() {
             assert!(!text.contains("PRIVATE KEY-----\n"), "{}: generate the key when it is needed", path.display());
         }
     }
+}
+
+/// A key can also come from a string literal, a build script or a dependency.
+#[test]
+fn binary_contains_no_private_key() {
+    let binary = fs::File::open(env!("CARGO_BIN_EXE_seriatim")).unwrap();
+    let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=".contains(byte);
+    let (mut keys, mut follows_label) = (0, false);
+    for line in BufReader::new(binary).split(b'\n').map(Result::unwrap) {
+        let line = line.trim_ascii_end();
+        keys += usize::from(follows_label && line.len() >= 60 && line.iter().all(is_base64));
+        follows_label = line.ends_with(b"PRIVATE KEY-----");
+    }
+    assert_eq!(keys, 0, "the binary has private keys as PEM text: generate each when it is needed");
 }
 
 #[test]
