@@ -240,6 +240,23 @@ fn lagging_consumer_is_dropped_and_told_so() {
 }
 
 #[test]
+fn refusal_for_dropped_consumers_names_a_remedy_that_works() {
+    let mut node = Node::new(options(), FeedSettings::default());
+    let limits = Some(HolderLimits { age_ms: 100, bytes: 1_000 });
+    (1..HOLDERS_MAX).for_each(|number| _ = node.send(hold(&number.to_string(), None, limits)));
+    node.write(b"x").unwrap();
+    node.pass_ms(200);
+    node.write(b"x").unwrap();
+    let dropped = node.info().holders.iter().filter(|holder| holder.kind == HolderKind::Dropped).count();
+    assert_eq!(dropped, HOLDERS_MAX - 1);
+
+    let refusal = node.ask(hold("new", None, None)).unwrap_err().to_string();
+    assert!(["remove", "Dropped", "seriatim feed ls"].iter().all(|words| refusal.contains(words)), "{refusal}");
+    assert_eq!(node.ask(FeedRequest::RemoveHolder { feed: FEED, holder: name("1") }), DONE);
+    assert_eq!(node.ask(hold("new", None, None)), Ok(FeedReply::Held(at(2))));
+}
+
+#[test]
 fn consumer_survives_one_entry_of_any_size() {
     let mut node = Node::new(options(), FeedSettings::default());
     node.ask(hold("search", None, Some(HolderLimits { age_ms: 1_000, bytes: 2 * size(1) }))).unwrap();
