@@ -5,8 +5,10 @@ use std::path::Path;
 use std::{fs, thread};
 
 use serde_json::json;
+use seriatim_client::ClientOptions;
+use seriatim_client::tables::{FollowOptions, Tables};
 use seriatim_kit::{Port, Redis, Signal, TIMEOUT, installed, wait_until};
-use seriatim_kv::Db;
+use seriatim_kv::{Db, StoreName};
 use seriatim_net::{Embedded, Options, Tokens};
 use seriatim_wire::Role;
 
@@ -28,6 +30,22 @@ fn embedded_tables_outlast_a_kill_and_a_stop() {
     Ended::after(command("serve --data seriatim-tables --listen 127.0.0.1:0").current_dir(&home))
         .fails(1, "tables serve");
     assert_eq!(serve(&home, "").run("tables scan accounts").out(), "alice\t-5\nbob\t5\n");
+}
+
+#[test]
+fn consumer_of_embedded_tables_may_be_away_for_days() {
+    for (flags, days) in [("", 3u64), ("--feed-history-secs 432000 --feed-consumer-secs 345600", 4)] {
+        let home = tempfile::tempdir().unwrap();
+        let served = serve(&home, &format!("--data . {flags}"));
+        let db = Tables::open(&served.address, ClientOptions::default()).unwrap();
+        db.follow(FollowOptions { holder: StoreName::new("mailer").ok(), after: None }).unwrap();
+        drop(db);
+        served.stop();
+        let list = run(&format!("feed ls --data {} -o json", home.path().display())).ok();
+        let holders = list["feeds"][0]["holders"].as_array().unwrap();
+        let mailer = holders.iter().find(|holder| holder["name"] == "mailer").unwrap();
+        assert_eq!(mailer["age_ms_max"].as_u64(), Some(days * 24 * 3_600_000), "{flags}");
+    }
 }
 
 #[test]
