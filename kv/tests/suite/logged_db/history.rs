@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use super::{Bank, accounts, assert_mismatch, set, sharded, sum, tail_bytes};
 use crate::support::serving::{Serving, small};
-use crate::support::{name, once};
+use crate::support::{name, once, warnings_of};
 
 fn on_disk(change: impl FnOnce(&mut FeedSettings)) -> (Bank, TempDir) {
     let (directory, mut settings) = (tempfile::tempdir().unwrap(), FeedSettings::default());
@@ -130,6 +130,24 @@ fn absent_replica_neither_stops_nor_delays_commits() {
 
     bank.b.replace(replica);
     assert_eq!(sum(&bank.open()).unwrap(), expected, "after the promotion of that replica");
+}
+
+#[test]
+fn store_says_why_its_replica_does_not_confirm() {
+    const WHY: &str = "it has no append-only file";
+    for is_strict in [false, true] {
+        let (bank, _directory) = on_disk(|settings| settings.history.strict_replicas = is_strict);
+        bank.stop_appliers();
+        bank.b.set_unconfirmed(true);
+        *bank.b.0.why_unconfirmed.lock().unwrap() = Some(WHY.to_owned());
+        let db = bank.open();
+        let warnings = warnings_of(|| {
+            set(&db, 1).unwrap();
+            let refusal = db.catch_up().err().map(|error| error.to_string());
+            assert_eq!(refusal.as_ref().map(|text| text.contains(WHY)), is_strict.then_some(true), "{refusal:?}");
+        });
+        assert!(warnings.contains(&format!("store \"b\" does not confirm: {WHY}")), "{warnings}");
+    }
 }
 
 #[test]

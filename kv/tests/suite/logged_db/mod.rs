@@ -44,6 +44,8 @@ struct NodeState {
     has_no_replica: AtomicBool,
     /// Its replica is away, so nothing is released.
     is_unconfirmed: AtomicBool,
+    /// What the store says about that replica.
+    why_unconfirmed: Mutex<Option<String>>,
     /// A confirmation then takes all the time that it may.
     waits_for_replica: AtomicBool,
     /// The confirmations that failed outside the background threads, and those that are waiting in any thread.
@@ -217,6 +219,10 @@ impl Partitions for Node {
             self.0.waiting.fetch_sub(1, Ordering::SeqCst);
         }
         Ok(Confirmation { replicas: 1, confirmed, ..self.call(|rows| rows.confirm(partitions, replicas, wait))? })
+    }
+
+    fn why_unconfirmed(&self) -> Option<String> {
+        self.0.why_unconfirmed.lock().unwrap().clone()
     }
 
     fn syncs_slowly(&self) -> bool {

@@ -107,6 +107,7 @@ fn sync_refuses_fsync_off_and_unlogged_tables() {
     let Some(server) = Server::start() else { return };
     let (address, observer) = (server.address("tester"), server.store("tester"));
     assert_refused(connect(&address, Sync), "fsync is off");
+    assert_refused(connect(&address, Sync), "--accept-volatile");
     server.set("fsync", "on");
     let [writer, remover] = [(); 2].map(|()| PostgresStore::connect(&address, Sync).unwrap());
     put(&writer, 1).unwrap();
@@ -117,6 +118,7 @@ fn sync_refuses_fsync_off_and_unlogged_tables() {
     server.run("ALTER TABLE seriatim_versions SET UNLOGGED");
     server.set("fsync", "on");
     assert_refused(put(&writer, 2), "UNLOGGED");
+    assert_refused(put(&writer, 2), "--accept-volatile");
 }
 
 #[test]
