@@ -301,6 +301,7 @@ impl fmt::Display for Endpoint {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::logins::HasLogin;
 
     fn summary(text: &str) -> String {
         let Address { hosts, login, database, prefix, tls, service, warnings, .. } = Address::parse(text).unwrap();
@@ -343,6 +344,20 @@ mod tests {
         ] {
             assert_eq!(summary(address), expected, "{address}");
         }
+    }
+
+    #[test]
+    fn single_word_is_the_password_in_a_list_of_addresses() {
+        for list in ["sentinel://p@a;sentinel://p@b", "sentinel://p@a;sentinel://b", "sentinel://a;sentinel://p@b"] {
+            assert_eq!(summary(&format!("{list}?master_name=m")), "default:p@a:26379,b:26379/0 m :", "{list}");
+        }
+    }
+
+    #[test]
+    fn another_service_of_the_sentinels_is_another_store() {
+        let address = Address::parse("redis+sentinel://:p@a/m").unwrap();
+        assert!(address.of_same_store("redis+sentinel://:q@a/m").is_some());
+        assert!(address.of_same_store("redis+sentinel://:q@a/other").is_none());
     }
 
     #[test]

@@ -1,10 +1,13 @@
 //! Redis as teams run it: shared under prefixes, without `CONFIG`, with TLS, in a cluster, and under Sentinels.
 
+use std::os::unix::net::UnixStream;
 use std::process::Command;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
-use seriatim_kit::{Certificates, GroupPlan, Port, Redis, RedisGroup, installed, until, wait_until};
+use seriatim_kit::{
+    Certificates, GroupPlan, Link, Port, Proxy, Redis, RedisGroup, Unit, Way, installed, until, wait_until,
+};
 use seriatim_kv::Durability::{Process, Sync};
 use seriatim_kv::core::WritePointer;
 use seriatim_kv::store::partitions::{Partitions, Query, Reach, Read};
@@ -125,6 +128,41 @@ fn single_word_before_the_host_is_the_password() {
     server.run("CONFIG SET requirepass hunter2");
     with("hunter2").unwrap();
     assert_refused(with("anybody"), "authentication failed");
+}
+
+#[test]
+fn single_word_suits_redis_5_without_a_password() {
+    fn answer_as_redis_5(link: &Link, way: Way, bytes: &[u8]) -> std::io::Result<()> {
+        if bytes.starts_with(b"*3\r\n$4\r\nAUTH\r\n") {
+            link.send(Way::Reply, b"-ERR wrong number of arguments for 'auth' command\r\n")
+        } else if bytes.starts_with(b"*2\r\n$4\r\nAUTH\r\n") {
+            link.send(Way::Reply, b"-ERR Client sent AUTH, but no password is set\r\n")
+        } else {
+            link.send(way, bytes)
+        }
+    }
+    let Some(server) = RedisServer::start() else { return };
+    let socket = server.path("redis");
+    let proxy = Proxy::routing(Unit::Bytes, move || Ok((UnixStream::connect(&socket)?, answer_as_redis_5))).unwrap();
+    connect(&format!("redis://anybody@{}", proxy.address()), Process).unwrap();
+    assert_refused(connect(&format!("redis://app:hunter2@{}", proxy.address()), Process), "authentication failed");
+}
+
+/// OpenSSL 1.0.2 has this preference by default.
+#[test]
+fn tls_1_2_server_may_prefer_sha_512() {
+    let Some(program) = installed(&Redis::program(), Redis::PROGRAM) else { return };
+    let (certificates, port) = (Certificates::new().unwrap(), Port::reserve().unwrap());
+    let directory = tempfile::tempdir().unwrap();
+    let config = directory.path().join("openssl.cnf");
+    let sections = "openssl_conf=init\n[init]\nssl_conf=ssl\n[ssl]\nsystem_default=own\n[own]\n";
+    fs::write(&config, format!("{sections}SignatureAlgorithms=ECDSA+SHA512:ECDSA+SHA384\n")).unwrap();
+    let mut command = Command::new(program);
+    command.env("OPENSSL_CONF", config);
+    let settings = Redis::tls_settings(&certificates, port.address().port());
+    let settings = format!("{settings} --tls-protocols TLSv1.2 --tls-prefer-server-ciphers yes");
+    let _server = Redis::start(command, directory.path(), &settings).unwrap();
+    connect(&format!("rediss://{}?{}", port.address(), Redis::tls_options(&certificates)), Process).unwrap();
 }
 
 #[test]

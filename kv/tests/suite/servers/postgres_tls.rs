@@ -7,8 +7,8 @@ use std::{env, fs, thread};
 
 use seriatim_kit::{Certificates, Port};
 use seriatim_kv::Durability::Process;
-use seriatim_kv::PostgresStore;
 use seriatim_kv::store::postgres::query_rows;
+use seriatim_kv::{PostgresStore, StoreError};
 
 use super::{assert_refused, connect, put, read};
 use crate::partitions::{create, entry, pointers};
@@ -28,8 +28,14 @@ struct Harness {
 
 impl Harness {
     fn start() -> Option<Harness> {
+        Harness::with("")
+    }
+
+    /// Also makes a further set of the script's files.
+    fn with(set: &str) -> Option<Harness> {
         let (port, files) = (Port::reserve().unwrap(), Certificates::new().unwrap());
-        let made = Command::new("sh").args(["-c", FURTHER_FILES]).current_dir(files.directory()).output().unwrap();
+        let made =
+            Command::new("sh").args(["-c", FURTHER_FILES, "sh", set]).current_dir(files.directory()).output().unwrap();
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
         let server = Server::with_tls(port.address().port(), &files, RULES)?;
         let roles = ["either", "secure", "plain", "scram"];
@@ -50,6 +56,14 @@ impl Harness {
     fn present(&self, name: &str, key: &str) {
         self.server.set("ssl_key_file", key);
         self.server.set("ssl_cert_file", &format!("{name}.pem"));
+    }
+
+    /// Has the server present `NAME.pem`, and connects to `host` with `verify-full` and the CA file `CA.pem`.
+    fn verify(&self, name: &str, ca: &str, host: &str) -> Result<(), StoreError> {
+        println!("{name} with the CA file {ca}");
+        self.present(name, "server.key");
+        let address = self.address("either", &format!("sslmode=verify-full&sslrootcert=~/{ca}.pem"));
+        connect(&address.replace("localhost", host), Process)
     }
 
     #[track_caller]
@@ -177,6 +191,61 @@ fn old_style_certificate_needs_a_sound_chain() {
 }
 
 #[test]
+fn common_name_does_not_escape_name_constraints() {
+    let Some(it) = Harness::with("constraints") else { return };
+    for ca in ["ca", "constrained", "constrained-and-ca"] {
+        it.verify("constrained-named", ca, "elsewhere.test").unwrap();
+        for name in ["constrained-unnamed", "constrained-address"] {
+            assert_refused(it.verify(name, ca, "one.db.test"), "not valid for the name");
+        }
+    }
+    it.verify("wildcard", "constrained-and-ca", "one.db.test").unwrap();
+}
+
+#[test]
+fn trusted_certificate_issues_only_what_it_may() {
+    let Some(it) = Harness::with("issuers") else { return };
+    it.verify("new-self-signed", "new-self-signed", "localhost").unwrap();
+    for age in ["old", "new"] {
+        for ca in ["short", "old-root", "usage-root"] {
+            it.verify(&format!("{age}-by-{ca}"), ca, "localhost").unwrap();
+        }
+        for (issuer, ca) in [("no-authority", "no-authority"), ("below-short", "short")] {
+            assert_refused(it.verify(&format!("{age}-by-{issuer}"), ca, "localhost"), "unknown issuer");
+        }
+    }
+}
+
+#[test]
+fn key_that_only_signs_certificates_is_refused() {
+    let Some(it) = Harness::with("usages") else { return };
+    it.verify("signer-and-server", "ca", "localhost").unwrap();
+    assert_refused(it.verify("signer", "ca", "localhost"), "not for servers");
+    assert_refused(it.verify("signer-self-signed", "signer-self-signed", "localhost"), "not for servers");
+}
+
+#[test]
+fn each_curve_may_sign_with_sha_512() {
+    let Some(it) = Harness::with("sha512") else { return };
+    it.verify("sha512-by-p256", "ca", "localhost").unwrap();
+    it.verify("sha512-by-p384", "p384", "localhost").unwrap();
+}
+
+#[test]
+fn revocation_list_counts_only_within_its_scope() {
+    let Some(it) = Harness::with("scopes") else { return };
+    let with = |list: &str| format!("sslmode=require&sslrootcert=~/ca.pem&sslcrl=~/{list}.crl");
+    it.present("in-part-1", "server.key");
+    for list in ["empty", "servers", "part-1"] {
+        assert!(it.has_tls("either", &with(list)), "{list}");
+    }
+    for list in ["authorities", "part-2", "reasons", "delta", "unknown"] {
+        println!("{list}");
+        it.refuses("either", &with(list), "no revocation list is from");
+    }
+}
+
+#[test]
 fn revoked_certificate_is_refused() {
     let Some(it) = Harness::start() else { return };
     let with = |lists: &str| format!("sslmode=require&sslrootcert=~/ca.pem&{lists}");
@@ -256,6 +325,11 @@ fn default_files_and_system_roots_are_used() {
     run("tester", "sslmode=verify-ca", "other-ca.pem", "Ok(())");
     install("revoked.crl", "root.crl");
     run("tester", "sslmode=verify-ca", "other-ca.pem", "is revoked");
+    // The default list belongs to a CA file, so the system's authorities need no entry in the list.
+    install("namesake.crl", "root.crl");
+    run("either", "sslrootcert=system", "ca.pem", "Ok(())");
+    fs::remove_file(home.path().join(".postgresql/root.crt")).unwrap();
+    run("either", "sslmode=verify-full", "ca.pem", "Ok(())");
 }
 
 /// Proxies route by the first message of the handshake, which is not encrypted.

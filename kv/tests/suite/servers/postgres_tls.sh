@@ -24,6 +24,15 @@ list() {
     openssl ca -config config -gencrl -crldays 1 -cert "$issuer.pem" -keyfile "$issuer.key" -out "$name.crl" "$@"
 }
 
+# scoped NAME EXTENSION LINE...
+# A list of the kit's authority. The lines are the section `scope`, to which the extension may refer.
+scoped() {
+    name=$1 extension=$2
+    shift 2
+    printf '%s\n' '[extensions]' "$extension" '[scope]' "$@" | cat config - >scoped-config
+    list "$name" ca -config scoped-config -crlexts extensions
+}
+
 authority=basicConstraints=critical,CA:TRUE
 openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-521 -out p521.key
 openssl genpkey -algorithm RSA -out rsa.key
@@ -58,4 +67,52 @@ list revoked ca
 openssl crl -in revoked.crl -outform DER -out revoked.der
 cp revoked.crl "$(openssl crl -in revoked.crl -noout -hash).r0"
 for name in empty revoked; do cat middle.crl $name.crl >middle-and-$name.crl; done
+
+# Each file takes time to make, so a test names the further set that it needs.
+case ${1-} in
+constraints)
+    issue constrained-unnamed one.db.test server constrained basicConstraints=CA:FALSE
+    issue constrained-address one.db.test server constrained subjectAltName=IP:192.0.2.1
+    issue constrained-named server server constrained subjectAltName=DNS:elsewhere.test
+    for name in unnamed address named; do cat constrained.pem >>constrained-$name.pem; done
+    cat constrained.pem ca.pem >constrained-and-ca.pem
+    ;;
+issuers)
+    issuers='no-authority short below-short old-root usage-root'
+    for name in $issuers; do cp client.key "$name.key"; done
+    issue no-authority 'No CA' no-authority self basicConstraints=CA:FALSE
+    issue short 'Short CA' short self $authority,pathlen:0
+    issue below-short 'CA below the short CA' below-short short $authority
+    issue old-root 'Old CA' old-root self ''
+    issue usage-root 'CA by its key usage' usage-root self keyUsage=keyCertSign
+    for signer in $issuers; do
+        issue "old-by-$signer" localhost server "$signer" ''
+        issue "new-by-$signer" localhost server "$signer" subjectAltName=DNS:localhost
+    done
+    for age in old new; do cat below-short.pem >>$age-by-below-short.pem; done
+    issue new-self-signed localhost server self 'basicConstraints=CA:FALSE subjectAltName=DNS:localhost'
+    ;;
+usages)
+    issue signer localhost server ca "$authority keyUsage=keyCertSign,cRLSign"
+    issue signer-self-signed localhost server self "$authority keyUsage=keyCertSign,cRLSign"
+    issue signer-and-server localhost server ca "$authority keyUsage=keyCertSign,digitalSignature"
+    ;;
+sha512)
+    openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-384 -out p384.key
+    issue p384 'P-384 CA' p384 self $authority
+    issue sha512-by-p256 server server ca subjectAltName=DNS:localhost -sha512
+    issue sha512-by-p384 server server p384 subjectAltName=DNS:localhost -sha512
+    ;;
+scopes)
+    issue in-part-1 localhost server ca crlDistributionPoints=URI:http://lists.test/1
+    point=issuingDistributionPoint=critical,@scope
+    scoped authorities $point onlyCA=TRUE
+    scoped servers $point onlyuser=TRUE
+    scoped reasons $point onlysomereasons=keyCompromise
+    for part in 1 2; do scoped part-$part $point fullname=URI:http://lists.test/$part; done
+    scoped delta 2.5.29.27=critical,ASN1:INTEGER:1
+    scoped unknown 1.2.3.4=critical,ASN1:NULL
+    for name in servers part-1 part-2; do cat authorities.crl >>$name.crl; done
+    ;;
+esac
 chmod 644 ./*

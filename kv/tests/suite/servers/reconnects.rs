@@ -1,5 +1,6 @@
 //! Connections that are dropped on the way, refused by a full server, locked out by a new password, or led to a foreign server.
 
+use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::Command;
@@ -7,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::{fs, thread};
 
-use seriatim_kit::{Certificates, GroupPlan, Link, Port, Proxy, Redis, RedisGroup, Unit, installed, wait_until};
+use seriatim_kit::{Certificates, Fault, GroupPlan, Link, Port, Proxy, Redis, RedisGroup, Unit, installed, wait_until};
 use seriatim_kv::Durability::Process;
 use seriatim_kv::store::partitions::{Partitions, Query, Read};
 use seriatim_kv::{Db, PostgresStore, RedisStore, Store, StoreError};
@@ -36,7 +37,7 @@ impl Balancer {
             let (target, opened_in, now) = (current.lock().unwrap().clone(), now.load(SeqCst), Arc::clone(&now));
             let server: OwnedFd = match target.starts_with('/') {
                 true => UnixStream::connect(target)?.into(),
-                false => std::net::TcpStream::connect(target)?.into(),
+                false => TcpStream::connect(target)?.into(),
             };
             let pass = move |link: &Link, way, bytes: &[u8]| match now.load(SeqCst) == opened_in {
                 true => link.send(way, bytes),
@@ -215,6 +216,81 @@ fn groups_take_new_passwords_and_a_limit_of_clients() {
     thread::scope(|scope| {
         scope.spawn(|| check(None));
         check(Some(2));
+    });
+}
+
+/// Gives a store each address in turn, as its stores file would.
+/// After each change the store has to read on a new connection.
+fn reads_after_each_change(store: &impl Partitions, addresses: &[String]) {
+    let listed = Arc::new(Mutex::new(None::<String>));
+    let source = Arc::clone(&listed);
+    store.follow_login(Box::new(move || source.lock().unwrap().clone()));
+    for address in addresses {
+        *listed.lock().unwrap() = Some(address.clone());
+        store.reconnect();
+        assert_eq!(count(store).expect(address), PARTITIONS);
+    }
+}
+
+#[test]
+fn previous_password_is_tried_beside_a_silent_standby() {
+    let (port, certificates) = (Port::reserve().unwrap(), Certificates::new().unwrap());
+    let rules = "host all all all scram-sha-256";
+    let Some(server) = Server::with_tls(port.address().port(), &certificates, rules) else { return };
+    let role = server.new_role();
+    server.run(&format!("ALTER ROLE {role} PASSWORD 'first'"));
+    // A listener with a full backlog drops further connections, so the short `connect_timeout` applies.
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    socket2::SockRef::from(&listener).listen(0).unwrap();
+    let standby = listener.local_addr().unwrap();
+    let _queued = TcpStream::connect(standby).unwrap();
+    let address = format!("postgres://{role}:first@{},{standby}/postgres?connect_timeout=1", port.address());
+    let store = filled(PostgresStore::connect(&address, Process).unwrap());
+    reads_after_each_change(&store, &[address.replace("first", "second")]);
+}
+
+#[test]
+fn typo_does_not_displace_a_working_password_under_sentinels() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(group) = group(&directory, None) else { return };
+    group.ask(0, "ACL SETUSER app on >first ~* +@all").unwrap();
+    let address = group.address().replacen("://", "://app:first@", 1);
+    for (number, password) in ["first", RedisGroup::SENTINEL_PASSWORD].into_iter().enumerate() {
+        let address = format!("{address}key-prefix=case{number}");
+        reads_after_each_change(&redis(&address), &["typo", "second"].map(|new| address.replace(password, new)));
+    }
+}
+
+#[test]
+fn password_may_leave_the_stores_file_first() {
+    let Some(server) = RedisServer::start() else { return };
+    let address = format!("redis://:first@127.0.0.1:{}", server.listen());
+    server.run("CONFIG SET requirepass first");
+    reads_after_each_change(&redis(&address), &[address.replace(":first@", "")]);
+}
+
+#[test]
+fn dead_node_behind_a_proxy_does_not_throttle_other_shards() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(cluster) = group(&directory, Some(2)) else { return };
+    let [healthy, dead] = behind_balancers(&cluster);
+    let store = redis(&cluster.address());
+    let is_read = |partition: u16| store.read(&[Read { partition, query: Query::Header }]).is_ok();
+    dead.proxy.fault(Fault::Cut);
+    dead.cut_connections();
+    let (served, lost): (Vec<u16>, Vec<u16>) = (0..PARTITIONS).partition(|partition| is_read(*partition));
+
+    // The slow read keeps its turn until its connection is cut.
+    // A store with only one turn would make the other reads wait.
+    healthy.forget_connections();
+    let requests = healthy.proxy.requests();
+    thread::scope(|scope| {
+        let slow = scope.spawn(|| is_read(served[0]));
+        wait_until("the slow read is sent", || healthy.proxy.requests() > requests);
+        assert!(!is_read(lost[0]));
+        assert!(is_read(served[0]));
+        assert!(!slow.is_finished(), "the other reads have waited for the slow read");
+        healthy.cut_connections();
     });
 }
 

@@ -1,6 +1,7 @@
 //! Addresses as they are handed out, and as earlier releases read them.
 
 use super::*;
+use crate::store::logins::HasLogin;
 
 fn parse(text: &str) -> Address {
     assert!(syntax::is_address(text), "{text}");
@@ -123,6 +124,15 @@ fn errors_name_the_option_but_never_a_password() {
         let error = Address::parse(text).err().expect(text).source.to_string();
         assert!(error.contains(why) && !error.contains("hunter2"), "{text}: {error}");
     }
+}
+
+#[test]
+fn user_that_names_the_database_is_not_rotated() {
+    let is_same = |old: &str, new: &str| parse(old).of_same_store(new).is_some();
+    assert!(!is_same("postgres://blue:p@h", "postgres://green:p@h"));
+    assert!(is_same("postgres://blue:p@h", "postgres://blue:q@h"));
+    assert!(is_same("postgres://blue:p@h", "postgres://green:p@h/blue"));
+    assert!(is_same("postgres://blue:p@h/d", "postgres://green:p@h/d"));
 }
 
 #[test]
