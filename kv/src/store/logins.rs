@@ -22,7 +22,7 @@ pub(super) trait HasLogin: Sized {
 }
 
 pub(super) struct Logins<A> {
-    source: OnceLock<AddressSource>,
+    source: Arc<OnceLock<AddressSource>>,
     known: ArcSwap<Known<A>>,
 }
 
@@ -36,7 +36,20 @@ struct Known<A> {
 impl<A: HasLogin> Logins<A> {
     pub fn new(first: Arc<A>) -> Logins<A> {
         let known = Known { newest: first, has_worked: AtomicBool::new(false), previous: None };
-        Logins { source: OnceLock::new(), known: ArcSwap::from_pointee(known) }
+        Logins { source: Arc::default(), known: ArcSwap::from_pointee(known) }
+    }
+
+    /// The logins for servers with other passwords.
+    /// They follow the same source, and keep their own record of what has worked.
+    #[cfg(feature = "redis")]
+    pub fn for_other_servers(&self) -> Logins<A> {
+        Logins { source: Arc::clone(&self.source), ..Logins::new(Arc::clone(&self.known.load().newest)) }
+    }
+
+    /// Whether a failed login is followed by an attempt with an earlier login.
+    #[cfg(feature = "redis")]
+    pub fn has_fallback(&self) -> bool {
+        self.known.load().previous.is_some()
     }
 
     /// Takes later logins from `source`. Only the first call has an effect.

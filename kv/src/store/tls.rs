@@ -203,14 +203,23 @@ impl ServerCertVerifier for Verifier {
                     find_chain().ok_or(CertificateError::UnknownIssuer)?.verify(now)?;
                 }
                 (_, Some(webpki::Error::CaUsedAsEndEntity)) if trust.has_ca_file => {
-                    find_chain().ok_or(error)?.verify(now)?
+                    find_chain().ok_or_else(|| error.clone())?.verify(now)?
                 }
                 _ => return Err(error),
             }
             if self.checks_host {
                 host::verify(certificate, host)?;
+                // webpki has compared only the alternative names with the constraints, so no other name may count.
+                if find_chain().is_none_or(|chain| chain.has_name_constraints()) {
+                    return Err(error);
+                }
             }
         }
+        // webpki lets a trusted certificate issue anything, so the limits of such an issuer are checked here.
+        if trust.has_ca_file && chain::has_limited_anchor(certificate, intermediates, &trust.trusted) {
+            find_chain().ok_or(CertificateError::UnknownIssuer)?;
+        }
+        chain::check_key_usage(certificate)?;
         if let Some(lists) = &trust.revocations {
             let chain = find_chain().ok_or(CertificateError::UnknownRevocationStatus)?;
             revocation::check(&chain, lists, &self.algorithms, now)?;

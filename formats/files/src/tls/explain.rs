@@ -67,7 +67,9 @@ fn explain_certificate(error: &CertificateError) -> String {
             )
         }
         InvalidPurpose | InvalidPurposeContext { .. } => {
-            "the certificate is not for servers: issue one with extendedKeyUsage=serverAuth".to_owned()
+            "the certificate is not for servers: issue one with extendedKeyUsage=serverAuth and \
+             keyUsage=digitalSignature"
+                .to_owned()
         }
         UnsupportedSignatureAlgorithmContext { .. } | UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
             "the certificate's signature algorithm is unsupported or does not fit its authority's key: check the CA file, and \
@@ -76,7 +78,9 @@ fn explain_certificate(error: &CertificateError) -> String {
         }
         Revoked => "the certificate, or that of an authority above it, is revoked: give the server a new one".to_owned(),
         UnknownRevocationStatus => {
-            "no revocation list is from the certificate's issuer: add the list of each authority in its chain".to_owned()
+            "no revocation list is from the certificate's issuer and covers the certificate: add the complete \
+             list of each authority in its chain"
+                .to_owned()
         }
         ExpiredRevocationListContext { next_update, .. } => {
             format!("the revocation list expired at {}: replace it with a current one", date(*next_update))

@@ -22,7 +22,7 @@ impl HasLogin for Address {
     fn of_same_store(&self, text: &str) -> Option<Address> {
         let other = Address::parse(text).ok()?;
         let is_same = other.servers == self.servers
-            && other.config.get_dbname() == self.config.get_dbname()
+            && database(&other) == database(self)
             && other.config.get_options() == self.config.get_options()
             && other.schemas == self.schemas;
         is_same.then_some(other)
@@ -31,6 +31,11 @@ impl HasLogin for Address {
     fn has_same_login(&self, other: &Address) -> bool {
         self.config.get_user() == other.config.get_user() && self.config.get_password() == other.config.get_password()
     }
+}
+
+/// Without a database in the address, the server takes the database with the user's name.
+fn database(address: &Address) -> Option<&str> {
+    address.config.get_dbname().or(address.config.get_user())
 }
 
 /// Logs in to one server after the other, as far as the iterator is advanced.
@@ -49,6 +54,7 @@ pub(super) fn logins(address: &Address) -> impl Iterator<Item = Result<Login, Fa
 /// Connects to the first writable primary. If there is none, a read-only primary serves reads.
 pub(super) fn open(address: &Address, durability: Durability) -> Result<Session, Failure> {
     let (mut read_only, mut crowded, mut unsuitable, mut unreachable) = (None, None, None, None);
+    let mut silent = None;
     for login in logins(address) {
         match login.and_then(|login| Session::open(login, address, durability)) {
             Ok(session) if !session.is_read_only() => return Ok(session),
@@ -59,8 +65,14 @@ pub(super) fn open(address: &Address, durability: Durability) -> Result<Session,
             // The pool has to learn of a full primary, whatever the other hosts say.
             Err(failure) if is_crowded(&failure) => crowded = Some(failure),
             Err(failure) if failure.fault == Fault::Unavailable => unsuitable = Some(failure),
+            Err(failure) if failure.fault == Fault::TimedOut => silent = Some(failure),
             Err(failure) => unreachable = Some(failure),
         }
+    }
+    if silent.is_some() {
+        // Another host may have refused the password.
+        // A timeout must not hide that, or the previous password is not tried.
+        (unsuitable, unreachable) = (unsuitable.or(unreachable), silent);
     }
     let mut session =
         read_only.ok_or_else(|| crowded.unwrap_or_else(|| Failure::of_addresses(unsuitable, unreachable)))?;

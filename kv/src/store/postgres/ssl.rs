@@ -114,16 +114,18 @@ impl Ssl {
             None if self.key.is_some() => return Err("the TLS key has no certificate: name it with sslcert".into()),
             None => None,
         };
-        let revocations = if verify == Verify::Nothing { None } else { self.revocations()? };
+        let revocations = if verify == Verify::Nothing { None } else { self.revocations(roots.is_some())? };
         let mut config = Tls { verify, roots, revocations, identity }.config()?;
         (config.enable_sni, config.alpn_protocols) = (self.sends_name, vec![PROTOCOL.into()]);
         Ok(config)
     }
 
-    /// The files of revocation lists. `None` if the address names none, and the default file does not exist.
-    fn revocations(&self) -> Result<Option<Vec<PathBuf>>, BoxError> {
+    /// The files of revocation lists. `None` if the address names none, and there is no default file.
+    fn revocations(&self, has_ca_file: bool) -> Result<Option<Vec<PathBuf>>, BoxError> {
         let Some(directory) = &self.revocation_directory else {
-            return Ok(self.revocation_file.clone().or_else(|| default_file("root.crl")).map(|file| vec![file]));
+            // The default file belongs to a CA file, and has no lists of the system's authorities.
+            let default = || default_file("root.crl").filter(|_| has_ca_file);
+            return Ok(self.revocation_file.clone().or_else(default).map(|file| vec![file]));
         };
         let unreadable = |error| format!("cannot read the TLS revocation lists in {}: {error}", directory.display());
         let mut files = Vec::from_iter(self.revocation_file.clone());

@@ -13,7 +13,7 @@ use crate::store::unquoted;
 
 const INVALID: &str = "invalid address: use redis://USER:PASSWORD@HOST:PORT/DB, rediss:// for TLS, \
                        redis+sentinel://HOST:PORT,HOST:PORT/NAME or redis+unix:///PATH, and percent-encode the password";
-const DEFAULT_USER: &str = "default";
+pub(super) const DEFAULT_USER: &str = "default";
 const SENTINEL_PORT: u16 = 26379;
 /// Options that tune other clients, and mean nothing for what is stored or how it is protected.
 const TUNING: &str = "clientname connectiontimeout connecttimeout decoderesponses dialtimeout encoding family healthcheckinterval \
@@ -91,17 +91,19 @@ impl Address {
         };
         let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let separator = format!(";{scheme}:");
         match &earlier {
             Some(info) => address.add_server(info),
             None if kind == "unix" => return Err(INVALID.into()),
-            None if [query, fragment].iter().any(|end| end.contains(&format!(";{scheme}:"))) => {
+            None if [query, fragment].iter().any(|end| end.contains(&separator)) => {
                 return Err("invalid address: put the options of a list after the last address".into());
             }
             // Celery lists whole addresses.
-            None => rest.split(&format!(";{scheme}:")).try_for_each(|one| address.add_hosts(one, scheme))?,
+            None => rest.split(&separator).try_for_each(|one| address.add_hosts(one, scheme))?,
         }
         address.set_options(query, earlier.is_some())?;
-        let has_single_word = rest.rsplit_once('@').is_some_and(|(login, _)| !login.contains(':'));
+        let last_login = rest.rsplit(separator.as_str()).find_map(|listed| listed.rsplit_once('@'));
+        let has_single_word = last_login.is_some_and(|(login, _)| !login.contains(':'));
         if has_single_word && kind != "unix" && address.login.password.is_none() {
             // redis-cli takes the word for the password. Earlier releases sent nothing, which suits a server without a password.
             // Such a server still admits the client, because it takes any password that comes with the name of its default user.

@@ -16,6 +16,7 @@ use super::address::{Address, Endpoint, Service};
 use super::session::{Session, Terms, code};
 use super::transport::{Dialer, Transport, first_of};
 use crate::store::connections::{Connections, Failure, Request};
+use crate::store::logins::Logins;
 
 /// The atomics are hints, and relaxed.
 pub(super) struct Sentinels {
@@ -46,9 +47,9 @@ fn log_in(address: &Address, transport: &mut Transport) -> Result<(), Failure> {
     }
 }
 
-fn connect(dialer: &Dialer, host: &Endpoint) -> Result<Transport, Failure> {
+fn connect(dialer: &Dialer, logins: &Logins<Address>, host: &Endpoint) -> Result<Transport, Failure> {
     dialer.dial(host, |mut transport| {
-        dialer.logins.attempt(|address| log_in(address, &mut transport))?;
+        logins.attempt(|address| log_in(address, &mut transport))?;
         Ok(transport)
     })
 }
@@ -59,9 +60,11 @@ fn needs_password() -> Failure {
 
 impl Sentinels {
     pub fn new(terms: &Arc<Terms>) -> Sentinels {
+        // A login that a Sentinel accepts may have a wrong password for the servers, and the other way round.
+        let logins = Arc::new(terms.dialer.logins.for_other_servers());
         let pool = |host: &Endpoint| {
-            let (terms, host) = (Arc::clone(terms), host.clone());
-            Connections::unopened(1, move || connect(&terms.dialer, &host))
+            let (terms, logins, host) = (Arc::clone(terms), Arc::clone(&logins), host.clone());
+            Connections::unopened(1, move || connect(&terms.dialer, &logins, &host))
         };
         let (pools, (first, primary, asked)) =
             (terms.dialer.address.hosts.iter().map(pool).collect(), Default::default());

@@ -100,12 +100,19 @@ pub(super) struct Session {
     digest: Option<String>,
     /// Whether reads use `EVALSHA_RO`, because the server has denied `EVALSHA`, which needs the right to write the keys.
     is_reader: bool,
+    /// A reference that lasts as long as the connection; see [`Session::counted_by`].
+    _counted: Option<Arc<()>>,
 }
 
 impl Session {
     /// Connects to the first of the host's addresses that passes the checks.
     pub fn open(terms: &Terms, endpoint: &Endpoint) -> Result<Session, Failure> {
         terms.dialer.dial(endpoint, |transport| Session::check(transport, terms))
+    }
+
+    /// Adds one to the strong count of `counter` until the session ends.
+    pub fn counted_by(self, counter: &Arc<()>) -> Session {
+        Session { _counted: Some(Arc::clone(counter)), ..self }
     }
 
     /// Whether nothing has arrived since the last reply. It does not wait.
@@ -148,6 +155,7 @@ impl Session {
             has_waitaof: None,
             digest: None,
             is_reader: false,
+            _counted: None,
         };
         if let Err(failure) = session.ping() {
             // An empty server may be about to become logged.

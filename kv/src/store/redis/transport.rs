@@ -14,7 +14,7 @@ use rustls::{ClientConfig, ClientConnection};
 use seriatim_core::text::with_causes;
 use socket2::{SockAddr, Socket};
 
-use super::address::{Address, Endpoint, Login};
+use super::address::{Address, DEFAULT_USER, Endpoint, Login};
 use crate::box_error::BoxError;
 use crate::store::connections::{Connection, Failure, Fault, Request};
 use crate::store::logins::{HasLogin, Logins};
@@ -29,6 +29,9 @@ const BUFFER_BYTES: usize = 16 << 10;
 /// A wait for replicas occupies a connection for seconds, and must not hold up reads.
 const CONNECTIONS_MIN: usize = 2;
 
+/// The start of a full server's reply.
+const FULL: &str = "max number of clients";
+
 /// The cause of a failed connection to a server that may have too many. With TLS, such a server closes it without a word.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -41,6 +44,12 @@ impl Failure {
         described.crowded_if(self.source.is::<Crowded>())
     }
 
+    /// The same failure, but [`Crowded`] only if the server itself has said that it is full.
+    pub(super) fn crowded_only_by_reply(self) -> Failure {
+        let text = with_causes(&*self.source);
+        if self.source.is::<Crowded>() && !text.contains(FULL) { Failure::new(self.fault, text) } else { self }
+    }
+
     fn crowded_if(self, is_crowded: bool) -> Failure {
         if is_crowded { Failure::new(self.fault, Crowded(with_causes(&*self.source))) } else { self }
     }
@@ -48,7 +57,10 @@ impl Failure {
 
 impl HasLogin for Address {
     fn of_same_store(&self, text: &str) -> Option<Address> {
-        Address::parse(text).ok().filter(|other| other.hosts == self.hosts && other.tls.is_some() == self.tls.is_some())
+        let other = Address::parse(text).ok()?;
+        let [name, other_name] = [self, &other].map(|address| address.service.as_ref().map(|service| &service.name));
+        let is_same = other.hosts == self.hosts && other.tls.is_some() == self.tls.is_some() && other_name == name;
+        is_same.then_some(other)
     }
 
     fn has_same_login(&self, other: &Address) -> bool {
@@ -80,7 +92,18 @@ impl Dialer {
 
     /// Authenticates at a server, and selects the database.
     pub fn log_in(&self, transport: &mut Transport, database: i64) -> Result<(), Failure> {
-        self.logins.attempt(|address| transport.log_in(&address.login, database))
+        self.logins.attempt(|address| {
+            // A login without a password may send nothing, so only a command shows that the server still
+            // needs the earlier login.
+            if address.login.password.is_none()
+                && self.logins.has_fallback()
+                && let Value::ServerError(error) = transport.call(&cmd("PING"))?
+                && error.code() == "NOAUTH"
+            {
+                return Err(Failure::unavailable("authentication failed (NOAUTH)"));
+            }
+            transport.log_in(&address.login, database)
+        })
     }
 
     /// Returns what `check` makes of the first of a host's addresses that passes it.
@@ -162,6 +185,10 @@ fn handshake_failure(error: &io::Error) -> Failure {
     Failure::unavailable(why).crowded_if(is_closed(error))
 }
 
+fn is_error_with(reply: &Value, words: &str) -> bool {
+    matches!(reply, Value::ServerError(error) if error.to_string().contains(words))
+}
+
 fn is_closed(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
 }
@@ -185,10 +212,13 @@ impl Transport {
         if let Some(password) = &login.password {
             let mut reply = self.call(cmd("AUTH").arg(&login.user).arg(password))?;
             // Redis 5 has no user names.
-            if matches!(&reply, Value::ServerError(error) if error.to_string().contains("wrong number of arguments")) {
+            if is_error_with(&reply, "wrong number of arguments") {
                 reply = self.call(cmd("AUTH").arg(password))?;
             }
-            if let Value::ServerError(error) = reply {
+            // Later servers without a password admit their default user with any password, so Redis 5 is treated alike.
+            let is_admitted =
+                login.user.as_deref() == Some(DEFAULT_USER) && is_error_with(&reply, "no password is set");
+            if !is_admitted && let Value::ServerError(error) = reply {
                 // The text of the reply may quote the password.
                 return Err(Failure::unavailable(format!("authentication failed ({})", error.code())));
             }
@@ -203,9 +233,7 @@ impl Transport {
     pub fn call(&mut self, command: &Cmd) -> Result<Value, Failure> {
         match self.exchange([command])?.remove(0) {
             Value::ServerError(error) if error.code() == "DENIED" => Err(Failure::unavailable(RedisError::from(error))),
-            Value::ServerError(error)
-                if error.details().is_some_and(|why| why.starts_with("max number of clients")) =>
-            {
+            Value::ServerError(error) if error.details().is_some_and(|why| why.starts_with(FULL)) => {
                 Err(Failure::unavailable(Crowded(RedisError::from(error).to_string())))
             }
             reply => Ok(reply),

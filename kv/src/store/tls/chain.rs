@@ -44,11 +44,20 @@ impl<'a> Link<'a> {
         verify() == Some(true)
     }
 
+    fn is_self_issued(&self) -> bool {
+        self.fields.subject() == self.fields.issuer()
+    }
+
     /// Whether it may issue a certificate, with this many authorities between itself and the server.
     fn is_authority(&self, authorities_below: usize) -> bool {
-        let Ok(Some((_, constraints))) = self.fields.get_extension::<BasicConstraints>() else { return false };
-        let usage = self.fields.get_extension::<KeyUsage>();
-        let may_sign = usage.is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.key_cert_sign()));
+        let Ok(constraints) = self.fields.get_extension::<BasicConstraints>() else { return false };
+        let Ok(usage) = self.fields.get_extension::<KeyUsage>() else { return false };
+        let may_sign = usage.as_ref().is_none_or(|(_, usage)| usage.key_cert_sign());
+        let Some((_, constraints)) = constraints else {
+            // OpenSSL accepts a root without basic constraints if the root is version 1, or states its key usage.
+            let is_old_style = self.fields.extensions().is_none() || usage.is_some();
+            return self.is_trusted && self.is_self_issued() && is_old_style && may_sign;
+        };
         let is_near = constraints.path_len_constraint.is_none_or(|most| authorities_below <= most.into());
         constraints.ca && may_sign && is_near
     }
@@ -100,12 +109,14 @@ impl<'a> Chain<'a> {
         let mut links = vec![Link::new(certificate, trusted)?];
         while links.len() < LENGTH_MAX {
             let last = &links[links.len() - 1];
-            if last.is_trusted && last.fields.subject() == last.fields.issuer() {
+            if last.is_trusted && last.is_self_issued() {
                 break;
             }
+            // An authority that has signed its own new key does not lengthen the path.
+            let authorities_below = links[1..].iter().filter(|link| !link.is_self_issued()).count();
             let is_issuer = |issuer: &Link<'_>| {
                 issuer.fields.subject() == last.fields.issuer()
-                    && (issuer.is_trusted || issuer.is_authority(links.len() - 1))
+                    && issuer.is_authority(authorities_below)
                     && issuer.has_signed(last.der, algorithms)
             };
             let Some(at) = issuers.iter().position(is_issuer) else { break };
@@ -114,8 +125,45 @@ impl<'a> Chain<'a> {
         links.iter().any(|link| link.is_trusted).then_some(Chain(links))
     }
 
+    /// Whether an issuer limits the names of the certificates below.
+    pub fn has_name_constraints(&self) -> bool {
+        let mut extensions = self.0[1..].iter().filter_map(|issuer| issuer.fields.extensions()).flatten();
+        extensions.any(|extension| extension.extn_id == NameConstraints::OID)
+    }
+
     /// Checks the dates and the purposes of all its certificates. The host's name is left to the caller.
     pub fn verify(&self, now: UnixTime) -> Result<(), Error> {
         Ok(self.0.iter().try_for_each(|link| link.check_time(now).and_then(|()| link.check_extensions()))?)
     }
+}
+
+/// Whether the server's certificates name a trusted issuer that is no authority, or that limits the length of a chain.
+///
+/// A CA file may hold hundreds of certificates, so only the named issuers are parsed in full.
+pub(super) fn has_limited_anchor(
+    certificate: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    trusted: &[CertificateDer<'_>],
+) -> bool {
+    let mut issuers = Vec::from_iter(issuer_name(certificate));
+    issuers.extend(intermediates.iter().filter_map(issuer_name));
+    trusted.iter().any(|der| {
+        let Ok(anchor) = webpki::anchor_from_trusted_cert(der) else { return false };
+        let is_named = issuers.iter().any(|issuer| issuer[..] == anchor.subject[..]);
+        is_named && Link::new(der, trusted).is_some_and(|link| !link.is_authority(LENGTH_MAX))
+    })
+}
+
+/// `None` for a certificate that webpki does not read.
+fn issuer_name(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
+    Some(webpki::EndEntityCert::try_from(certificate).ok()?.issuer().to_vec())
+}
+
+/// A server's certificate that states its key usage has to allow a handshake. OpenSSL checks that, and webpki does not.
+pub(super) fn check_key_usage(certificate: &CertificateDer<'_>) -> Result<(), CertificateError> {
+    let certificate = Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    let usage = certificate.tbs_certificate().get_extension::<KeyUsage>().map_err(|_| CertificateError::BadEncoding)?;
+    let is_for_servers =
+        usage.is_none_or(|(_, usage)| usage.digital_signature() || usage.key_encipherment() || usage.key_agreement());
+    if is_for_servers { Ok(()) } else { Err(CertificateError::InvalidPurpose) }
 }

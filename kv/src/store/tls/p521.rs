@@ -1,6 +1,8 @@
 //! The curve P-521, for a server's signatures and for the key exchange. OpenSSL's clients have it, and ring does not.
 //!
 //! In TLS 1.2 a server uses a certificate only if the client offers its curve for the key exchange too.
+//! The signature scheme of P-521 there means SHA-512 with any curve.
+//! ring lacks that hash for P-256 and P-384, so this file verifies those signatures too.
 
 use std::sync::{Arc, LazyLock};
 
@@ -19,12 +21,16 @@ const SECRET_BYTES: usize = 66;
 static WITH_SHA256: &dyn SignatureVerificationAlgorithm = &Ecdsa::Sha256;
 static WITH_SHA384: &dyn SignatureVerificationAlgorithm = &Ecdsa::Sha384;
 static WITH_SHA512: &dyn SignatureVerificationAlgorithm = &Ecdsa::Sha512;
+static P256_WITH_SHA512: &dyn SignatureVerificationAlgorithm = &SmallerCurve::P256;
+static P384_WITH_SHA512: &dyn SignatureVerificationAlgorithm = &SmallerCurve::P384;
 
 /// The algorithms of ring, followed by those of this file.
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
     let of_ring = files::provider().signature_verification_algorithms;
     let mut mapping = of_ring.mapping.to_vec();
-    mapping.push((SignatureScheme::ECDSA_NISTP521_SHA512, std::slice::from_ref(&WITH_SHA512)));
+    // TLS 1.3 uses only the first algorithm of a scheme.
+    let with_sha512: &[_] = vec![WITH_SHA512, P256_WITH_SHA512, P384_WITH_SHA512].leak();
+    mapping.push((SignatureScheme::ECDSA_NISTP521_SHA512, with_sha512));
     // In TLS 1.2 a scheme names only the hash.
     for (scheme, algorithms) in &mut mapping {
         let further = match scheme {
@@ -34,7 +40,7 @@ static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
         };
         *algorithms = [algorithms, &[further][..]].concat().leak();
     }
-    let all = [of_ring.all, &[WITH_SHA256, WITH_SHA384, WITH_SHA512]].concat();
+    let all = [of_ring.all, &[WITH_SHA256, WITH_SHA384], with_sha512].concat();
     WebPkiSupportedAlgorithms { all: all.leak(), mapping: mapping.leak() }
 });
 
@@ -79,6 +85,43 @@ impl SignatureVerificationAlgorithm for Ecdsa {
             Ecdsa::Sha384 => alg_id::ECDSA_SHA384,
             Ecdsa::Sha512 => alg_id::ECDSA_SHA512,
         }
+    }
+}
+
+/// Signatures with SHA-512 by a key on one of these curves.
+#[derive(Debug)]
+enum SmallerCurve {
+    P256,
+    P384,
+}
+
+impl SignatureVerificationAlgorithm for SmallerCurve {
+    fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+        let hash = Sha512::digest(message).to_vec();
+        let verified = match self {
+            SmallerCurve::P256 => {
+                let key = p256::ecdsa::VerifyingKey::from_sec1_bytes(public_key).map_err(|_| InvalidSignature)?;
+                let signature = p256::ecdsa::Signature::from_der(signature).map_err(|_| InvalidSignature)?;
+                key.verify_prehash(&hash, &signature)
+            }
+            SmallerCurve::P384 => {
+                let key = p384::ecdsa::VerifyingKey::from_sec1_bytes(public_key).map_err(|_| InvalidSignature)?;
+                let signature = p384::ecdsa::Signature::from_der(signature).map_err(|_| InvalidSignature)?;
+                key.verify_prehash(&hash, &signature)
+            }
+        };
+        verified.map_err(|_| InvalidSignature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        match self {
+            SmallerCurve::P256 => alg_id::ECDSA_P256,
+            SmallerCurve::P384 => alg_id::ECDSA_P384,
+        }
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        alg_id::ECDSA_SHA512
     }
 }
 

@@ -5,8 +5,14 @@
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateRevocationListDer, UnixTime};
 use rustls::{CertificateError, Error};
+use x509_cert::TbsCertificate;
 use x509_cert::der::asn1::AnyRef;
+use x509_cert::der::oid::AssociatedOid;
+use x509_cert::der::oid::db::rfc5280::ID_CE_DELTA_CRL_INDICATOR;
 use x509_cert::der::{Decode, Encode, Tag, Tagged};
+use x509_cert::ext::Extension;
+use x509_cert::ext::pkix::name::DistributionPointName;
+use x509_cert::ext::pkix::{AuthorityKeyIdentifier, BasicConstraints, CrlDistributionPoints, IssuingDistributionPoint};
 use x509_cert::name::Name;
 use x509_cert::time::Time;
 
@@ -19,6 +25,10 @@ pub(super) struct RevocationList {
     next_update: Option<UnixTime>,
     /// The serial numbers of the revoked certificates, each as DER.
     serials: Vec<Vec<u8>>,
+    /// The certificates that the list is about. `None` for all certificates of the issuer.
+    scope: Option<IssuingDistributionPoint>,
+    /// Set for a list of changes since another list, and for a list with an unknown critical extension.
+    is_incomplete: bool,
 }
 
 impl RevocationList {
@@ -42,7 +52,48 @@ impl RevocationList {
                 serials.push(entry.first()?.to_der().ok()?);
             }
         }
-        Some(RevocationList { der, issuer, next_update, serials })
+        let extensions = match fields.next() {
+            Some(tagged) => Vec::<Extension>::from_der(tagged.value()).ok()?,
+            None => Vec::new(),
+        };
+        let (mut scope, mut is_incomplete) = (None, false);
+        for Extension { extn_id, critical, extn_value } in extensions {
+            if extn_id == IssuingDistributionPoint::OID {
+                scope = Some(IssuingDistributionPoint::from_der(extn_value.as_bytes()).ok()?);
+            } else if extn_id != AuthorityKeyIdentifier::OID {
+                is_incomplete |= critical || extn_id == ID_CE_DELTA_CRL_INDICATOR;
+            }
+        }
+        Some(RevocationList { der, issuer, next_update, serials, scope, is_incomplete })
+    }
+
+    /// Whether the list would name this certificate of its issuer after a revocation for any reason.
+    fn covers(&self, certificate: &TbsCertificate) -> bool {
+        !self.is_incomplete && self.scope.as_ref().is_none_or(|scope| is_in_scope(certificate, scope))
+    }
+}
+
+/// The rules of RFC 5280, section 6.3.3. As in libpq, an indirect list or a list for some reasons covers nothing.
+fn is_in_scope(certificate: &TbsCertificate, scope: &IssuingDistributionPoint) -> bool {
+    let constraints = certificate.get_extension::<BasicConstraints>().ok().flatten();
+    let is_authority = constraints.is_some_and(|(_, constraints)| constraints.ca);
+    let is_for_others = if is_authority { scope.only_contains_user_certs } else { scope.only_contains_ca_certs };
+    if is_for_others || scope.only_contains_attribute_certs || scope.indirect_crl || scope.only_some_reasons.is_some() {
+        return false;
+    }
+    let Some(partition) = &scope.distribution_point else { return true };
+    let Ok(Some((_, points))) = certificate.get_extension::<CrlDistributionPoints>() else { return false };
+    let complete = points.0.iter().filter(|point| point.reasons.is_none() && point.crl_issuer.is_none());
+    complete.filter_map(|point| point.distribution_point.as_ref()).any(|point| is_same_point(point, partition))
+}
+
+/// A distribution point may have several names, and any shared name identifies the point.
+fn is_same_point(point: &DistributionPointName, other: &DistributionPointName) -> bool {
+    match (point, other) {
+        (DistributionPointName::FullName(names), DistributionPointName::FullName(others)) => {
+            names.iter().any(|name| others.contains(name))
+        }
+        _ => point == other,
     }
 }
 
@@ -62,7 +113,8 @@ pub(super) fn check(
         if own.iter().any(|list| list.serials.contains(&serial)) {
             return Err(CertificateError::Revoked.into());
         }
-        let newest = own.iter().max_by_key(|list| list.next_update.map_or(u64::MAX, |it| it.as_secs()));
+        let covering = own.iter().filter(|list| list.covers(&certificate.fields));
+        let newest = covering.max_by_key(|list| list.next_update.map_or(u64::MAX, |it| it.as_secs()));
         let newest = newest.ok_or(CertificateError::UnknownRevocationStatus)?;
         if let Some(next_update) = newest.next_update.filter(|next_update| *next_update < time) {
             return Err(CertificateError::ExpiredRevocationListContext { time, next_update }.into());

@@ -115,8 +115,13 @@ impl Map {
         let place = self.nodes.iter().position(|node| node.endpoint == *endpoint).unwrap_or_else(|| {
             let limit = terms.dialer.connections_max();
             let (terms, to, ids) = (Arc::clone(terms), endpoint.clone(), Arc::clone(&self.ids));
+            let counter = Arc::new(());
             let open = move || {
-                let mut session = Session::open(&terms, &to)?;
+                // A proxy before a dead node closes new connections as a full node does, and a full node slows all
+                // shards down. So a closed connection means a full node only beside other sessions with the node.
+                let has_sessions = || Arc::strong_count(&counter) > 1;
+                let judge = |failure: Failure| if has_sessions() { failure } else { failure.crowded_only_by_reply() };
+                let mut session = Session::open(&terms, &to).map_err(judge)?.counted_by(&counter);
                 if Listing::ask(&mut session, &to)?.shares_node(&ids.load()) { Ok(session) } else { Err(foreign()) }
             };
             let sessions = Connections::unopened(SPARE_MAX, open).limited(limit);
