@@ -209,8 +209,8 @@ impl ServerCertVerifier for Verifier {
             }
             if self.checks_host {
                 host::verify(certificate, host)?;
-                // webpki has compared only the alternative names with the constraints, so no other name may count.
-                if find_chain().is_none_or(|chain| chain.has_name_constraints()) {
+                // webpki has compared only the alternative names with the constraints, and not the common name.
+                if !find_chain().is_some_and(|chain| chain.permits(host)) {
                     return Err(error);
                 }
             }

@@ -4,12 +4,14 @@
 //! certificate as an authority's. webpki reads neither, so their chains are checked here. It still verifies the signatures.
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::{CertificateError, Error};
 use x509_cert::der::asn1::{AnyRef, BitStringRef};
 use x509_cert::der::oid::AssociatedOid;
 use x509_cert::der::oid::db::rfc5280::ID_KP_SERVER_AUTH;
 use x509_cert::der::{Decode, Encode};
+use x509_cert::ext::pkix::constraints::name::GeneralSubtree;
+use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage, NameConstraints, SubjectAltName};
 use x509_cert::{Certificate, TbsCertificate};
 
@@ -125,16 +127,39 @@ impl<'a> Chain<'a> {
         links.iter().any(|link| link.is_trusted).then_some(Chain(links))
     }
 
-    /// Whether an issuer limits the names of the certificates below.
-    pub fn has_name_constraints(&self) -> bool {
-        let mut extensions = self.0[1..].iter().filter_map(|issuer| issuer.fields.extensions()).flatten();
-        extensions.any(|extension| extension.extn_id == NameConstraints::OID)
+    /// Whether the name constraints of all issuers allow a common name to stand for this host.
+    pub fn permits(&self, host: &ServerName<'_>) -> bool {
+        self.0[1..].iter().all(|issuer| match (issuer.fields.get_extension::<NameConstraints>(), host) {
+            (Ok(None), _) => true,
+            (Ok(Some((_, constraints))), ServerName::DnsName(name)) => is_permitted(name.as_ref(), &constraints),
+            _ => false,
+        })
     }
 
     /// Checks the dates and the purposes of all its certificates. The host's name is left to the caller.
     pub fn verify(&self, now: UnixTime) -> Result<(), Error> {
         Ok(self.0.iter().try_for_each(|link| link.check_time(now).and_then(|()| link.check_extensions()))?)
     }
+}
+
+fn is_permitted(host: &str, constraints: &NameConstraints) -> bool {
+    let host = host.trim_end_matches('.').to_ascii_lowercase();
+    // A domain with a leading dot stands only for the names below it.
+    let has_host = |domain: &String| {
+        domain.is_empty() || host == *domain || host.ends_with(&format!(".{}", domain.trim_start_matches('.')))
+    };
+    let permitted = domains(constraints.permitted_subtrees.as_deref());
+    let excluded = domains(constraints.excluded_subtrees.as_deref());
+    (permitted.is_empty() || permitted.iter().any(has_host)) && !excluded.iter().any(has_host)
+}
+
+/// The DNS names among the subtrees of a constraint, in lower case.
+fn domains(subtrees: Option<&[GeneralSubtree]>) -> Vec<String> {
+    let domain = |subtree: &GeneralSubtree| match &subtree.base {
+        GeneralName::DnsName(domain) => Some(domain.as_str().to_ascii_lowercase()),
+        _ => None,
+    };
+    subtrees.unwrap_or_default().iter().filter_map(domain).collect()
 }
 
 /// Whether the server's certificates name a trusted issuer that is no authority, or that limits the length of a chain.
@@ -161,7 +186,8 @@ fn issuer_name(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
 
 /// A server's certificate that states its key usage has to allow a handshake. OpenSSL checks that, and webpki does not.
 pub(super) fn check_key_usage(certificate: &CertificateDer<'_>) -> Result<(), CertificateError> {
-    let certificate = Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    // This parser is stricter than webpki's, which has accepted the certificate: it refuses a long serial number, for example.
+    let Ok(certificate) = Certificate::from_der(certificate) else { return Ok(()) };
     let usage = certificate.tbs_certificate().get_extension::<KeyUsage>().map_err(|_| CertificateError::BadEncoding)?;
     let is_for_servers =
         usage.is_none_or(|(_, usage)| usage.digital_signature() || usage.key_encipherment() || usage.key_agreement());

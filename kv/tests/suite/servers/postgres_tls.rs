@@ -195,6 +195,7 @@ fn common_name_does_not_escape_name_constraints() {
     let Some(it) = Harness::with("constraints") else { return };
     for ca in ["ca", "constrained", "constrained-and-ca"] {
         it.verify("constrained-named", ca, "elsewhere.test").unwrap();
+        it.verify("constrained-common", ca, "one.elsewhere.test").unwrap();
         for name in ["constrained-unnamed", "constrained-address"] {
             assert_refused(it.verify(name, ca, "one.db.test"), "not valid for the name");
         }

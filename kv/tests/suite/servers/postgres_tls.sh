@@ -74,7 +74,8 @@ constraints)
     issue constrained-unnamed one.db.test server constrained basicConstraints=CA:FALSE
     issue constrained-address one.db.test server constrained subjectAltName=IP:192.0.2.1
     issue constrained-named server server constrained subjectAltName=DNS:elsewhere.test
-    for name in unnamed address named; do cat constrained.pem >>constrained-$name.pem; done
+    issue constrained-common one.elsewhere.test server constrained basicConstraints=CA:FALSE
+    for name in unnamed address named common; do cat constrained.pem >>constrained-$name.pem; done
     cat constrained.pem ca.pem >constrained-and-ca.pem
     ;;
 issuers)
