@@ -53,17 +53,16 @@ fn restarted_member_is_behind_until_it_has_the_log() {
     cluster.commit(b"y");
 }
 
+/// After a restart a member has many such entries.
 #[test]
-fn restarted_member_is_behind_until_it_has_replayed_its_log() {
+fn member_is_behind_until_it_has_replayed_its_log() {
     let mut cluster = caught_up_cluster();
-    (0..20).for_each(|_| cluster.commit(b"x"));
-    cluster.until_all_have(&[b'x'; 20]);
-    cluster.kill(3);
-    cluster.restart(3);
     cluster.not_applying = Some(3);
+    (0..20).for_each(|_| cluster.commit(b"x"));
+    cluster.until("it counts as behind", |cluster| cluster.raft(3).check_caught_up() == Err(NotCaughtUp::Behind));
     for _ in 0..1000 {
         cluster.step();
-        assert_ne!(cluster.raft(3).check_caught_up(), Ok(()));
+        assert_eq!(cluster.raft(3).check_caught_up(), Err(NotCaughtUp::Behind));
     }
     cluster.not_applying = None;
     cluster.until("it has caught up", |cluster| cluster.raft(3).check_caught_up().is_ok());
