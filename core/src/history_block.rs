@@ -93,6 +93,14 @@ impl OpenBlock {
         OpenBlock { block, at_ms: 0, context: PointerContext::default() }
     }
 
+    /// The queue of a history counts only the length of a payload, so a block that ends early gives its spare memory back.
+    pub(crate) fn close(mut self) -> HistoryBlock {
+        if self.block.payload.len() < self.block.payload.capacity() / 2 {
+            self.block.payload.shrink_to_fit();
+        }
+        self.block
+    }
+
     pub(crate) fn push(&mut self, head: &Head<&str>, bytes: &[u8]) {
         let HistoryBlock { range, payload } = &mut self.block;
         put_varints(payload, [head.csn.0 - range.last.0, head.at_ms.wrapping_sub(self.at_ms)]);

@@ -46,6 +46,17 @@ struct Page {
     bytes: Vec<u8>,
 }
 
+impl Page {
+    /// Entries of one feed are usually alike, so a page that follows a full page of small pieces gets the same room at once.
+    /// Growing step by step would copy every piece again.
+    fn reserve_like(&mut self, full: &Page) {
+        if full.slots.len() > 1 {
+            self.slots.reserve_exact(full.slots.len());
+            self.bytes.reserve_exact(full.bytes.len().saturating_sub(self.bytes.len()));
+        }
+    }
+}
+
 /// A piece in a tail.
 pub(super) struct Piece<'t> {
     pub(super) head: &'t Head<Arc<str>>,
@@ -101,12 +112,16 @@ impl Tail {
                 page.bytes.extend_from_slice(&bytes);
             }
             full => {
-                if let Some(full) = full.and_then(Arc::get_mut) {
-                    full.slots.shrink_to_fit();
-                    full.bytes.shrink_to_fit();
+                let mut page = Page { slots: Vec::new(), bytes: bytes.into_owned() };
+                if let Some(full) = full {
+                    page.reserve_like(full);
+                    if let Some(full) = Arc::get_mut(full) {
+                        full.slots.shrink_to_fit();
+                        full.bytes.shrink_to_fit();
+                    }
                 }
-                let slots = vec![Slot { head, offset, start: 0, end: len }];
-                self.pages.push_back(Arc::new(Page { slots, bytes: bytes.into_owned() }));
+                page.slots.push(Slot { head, offset, start: 0, end: len });
+                self.pages.push_back(Arc::new(page));
             }
         }
     }

@@ -15,6 +15,8 @@ use crate::pointer::CommitNumber;
 
 /// A block is closed once it has this many bytes: 256 KiB.
 const BLOCK_BYTES: usize = 256 << 10;
+/// Up to this size a block takes only the memory that it needs: 8 KiB.
+const SMALL_BLOCK_BYTES: usize = 8 << 10;
 
 /// What has happened to a feed, for its history.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -53,6 +55,11 @@ impl Recorder {
         }
         let range = BlockRange { after, last: after, index: head.index, count: head.count };
         let open = self.open.entry(feed).or_insert_with(|| OpenBlock::new(range));
+        let payload = &mut open.block.payload;
+        // A block that has got this far is likely to fill. Growing it step by step would copy every entry again.
+        if payload.len() >= SMALL_BLOCK_BYTES && payload.capacity() < BLOCK_BYTES {
+            payload.reserve_exact(BLOCK_BYTES + SMALL_BLOCK_BYTES - payload.len());
+        }
         open.push(head, bytes);
         if is_alone || open.block.payload.len() >= BLOCK_BYTES {
             self.close(feed);
@@ -69,7 +76,7 @@ impl Recorder {
 
     fn close(&mut self, feed: FeedId) {
         if let Some(open) = self.open.remove(&feed) {
-            self.closed.push(Recorded::Block(feed, open.block));
+            self.closed.push(Recorded::Block(feed, open.close()));
         }
     }
 
@@ -113,7 +120,7 @@ impl Published {
                 feeds.get(*id).is_ok_and(|feed| feed.tail_start() > open.block.range.after)
             };
             let due = recorder.open.extract_if(.., has_left_tail);
-            recorder.closed.extend(due.map(|(id, open)| Recorded::Block(id, open.block)));
+            recorder.closed.extend(due.map(|(id, open)| Recorded::Block(id, open.close())));
         }
         std::mem::take(&mut recorder.closed)
     }
@@ -121,7 +128,7 @@ impl Published {
     /// All blocks, also those that could still grow.
     pub fn take_all_recorded(&mut self) -> Vec<Recorded> {
         let Recorder { open, closed, .. } = &mut self.feeds.recorder;
-        closed.extend(std::mem::take(open).into_iter().map(|(id, open)| Recorded::Block(id, open.block)));
+        closed.extend(std::mem::take(open).into_iter().map(|(id, open)| Recorded::Block(id, open.close())));
         std::mem::take(closed)
     }
 }

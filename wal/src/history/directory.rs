@@ -11,9 +11,9 @@ use super::{DiskSpace, HISTORY_DIRECTORY, HistoryFiles};
 use crate::storage::directory::sync_directory;
 use crate::storage::permissions::{create_private_directory, create_private_file};
 
-/// A write of this size starts its way to the disk at once. Otherwise the kernel would collect many megabytes, and a sync of the
-/// log would wait behind them.
-const WRITE_BACK_BYTES: usize = 64 << 10;
+/// A file starts its way to the disk each time that it has grown by 1 MiB. Otherwise the kernel would collect many megabytes, and a
+/// sync of the log would wait behind them. Smaller steps cost more requests to the disk.
+const WRITE_BACK_BYTES: u64 = 1 << 20;
 
 /// Whether an entry of a data directory is a history's folder without files, as a new mount point is.
 pub fn is_empty_history(data: &Path, name: &str) -> bool {
@@ -103,7 +103,8 @@ impl HistoryFiles for HistoryDirectory {
         for part in parts {
             file.write_all(part)?;
         }
-        if parts.iter().map(|part| part.len()).sum::<usize>() >= WRITE_BACK_BYTES {
+        let end = offset + parts.iter().map(|part| part.len() as u64).sum::<u64>();
+        if end / WRITE_BACK_BYTES > offset / WRITE_BACK_BYTES {
             // This starts writing the dirty pages, and evicts those that were written before, which are rarely read again.
             let _ = fadvise(&file, 0, None, Advice::DontNeed);
         }
