@@ -137,8 +137,11 @@ impl World {
             }
             Error::Mismatch(mismatch) => match **mismatch {
                 Mismatch::PartitionMissing { .. } => self.logged().is_map_undone,
-                Mismatch::PartitionBehind { position, .. } => {
-                    let is_justified = self.may_lose_released() && position < self.latest_start();
+                Mismatch::PartitionBehind { position, start, .. } => {
+                    // The error may be from before a restore. Its start was checked with the reply that had it.
+                    let was_restored = forks.is_some_and(|forks| forks < self.reference.feed.forks.len());
+                    let start = if was_restored { start } else { self.latest_start() };
+                    let is_justified = self.may_lose_released() && position < start;
                     self.probes.hit_logged(LoggedProbe::RefusedBeforeHistory, is_justified);
                     is_justified
                 }
