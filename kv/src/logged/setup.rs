@@ -335,6 +335,13 @@ impl Logged {
             return Err(Mismatch::Unregistered { registration }.into());
         }
         logged.inherit(&info);
+        if info.timeline != logged.manifest.first_timeline() {
+            // After a restore, snapshots judge expiry by the time of the restore point until a transaction ends. The stores may have
+            // removed only some of the values that have expired since. A program that cannot begin still reads.
+            if let Ok(begun) = io.begin().await {
+                drop(io.abort(begun.tx).await);
+            }
+        }
         Ok(Some(logged))
     }
 }

@@ -13,7 +13,7 @@ use super::copies::copy;
 use super::failures::image_of;
 use super::programs::forgetful;
 use super::restores::restore;
-use super::{Bank, accounts, assert_mismatch, set, sum};
+use super::{Bank, Node, accounts, assert_mismatch, set, sum};
 use crate::support::version_count;
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -47,6 +47,10 @@ impl Saved {
 
     /// Cleans until the stores have no version of any table.
     fn await_removal(&self) {
+        self.await_removal_in(&[&self.bank.a, &self.bank.b]);
+    }
+
+    fn await_removal_in(&self, stores: &[&Node]) {
         let db = self.bank.open();
         wait_until("the rows are removed", || {
             // The visibility bound moves only while transactions end. A full store makes room once it has refused a step.
@@ -54,7 +58,7 @@ impl Saved {
             self.bank.sequencer.commit(tx, &ChangeSet::default()).unwrap();
             drop(db.catch_up());
             drop(db.collect_due());
-            version_count(&self.bank.a) + version_count(&self.bank.b) == 0
+            stores.iter().all(|store| version_count(*store) == 0)
         });
     }
 
@@ -105,12 +109,15 @@ fn full_store_that_used_a_lost_time_to_live_is_refused() {
     saved.assert_only_current_directory_serves(count_sessions);
 }
 
-/// Values that expire while nobody writes would have expired under the earlier sequencer too.
+/// Values that expire while nobody writes would have expired under the earlier sequencer too. Only one store has removed its share,
+/// so a snapshot that took them for alive would see half of a transaction.
 #[test]
 fn mere_expiry_lets_a_store_go_on_with_an_earlier_sequencer() {
     for is_copy in [true, false] {
         let saved = Saved::after(|db| add_sessions(db, &sessions(Duration::from_millis(1))));
-        saved.await_removal();
+        saved.bank.b.0.refuses_steps.store(true, Ordering::SeqCst);
+        saved.await_removal_in(&[&saved.bank.a]);
+        saved.bank.b.0.refuses_steps.store(false, Ordering::SeqCst);
         let (bank, _directory) = match is_copy {
             true => (saved.on_copy(), saved.home),
             false => restore(saved.bank, &saved.image),
