@@ -1,15 +1,19 @@
 //! What the sequencer's history does for stores and consumers.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 use std::time::{Duration, Instant};
 
+use seriatim_core::CommitNumber;
 use seriatim_core::feed::{HistoryMode, HolderKind, HolderLimits};
 use seriatim_kit::wait_until;
+use seriatim_kv::store::partitions::{Partitions, Query, Read};
 use seriatim_kv::{Db, FeedSettings, FollowOptions, Mismatch, PartitionState};
 use seriatim_net::Embedded;
 use tempfile::TempDir;
 
-use super::{Bank, accounts, assert_mismatch, set, sharded, sum, tail_bytes};
+use super::{Bank, Node, accounts, assert_mismatch, set, sharded, sum, tail_bytes};
 use crate::support::serving::{Serving, small};
 use crate::support::{name, once, warnings_of};
 
@@ -28,6 +32,25 @@ fn put_large(db: &Db, key: u8) {
 fn are_all_current(db: &Db) -> bool {
     let stores = db.feed_report().unwrap().stores;
     stores.iter().flat_map(|store| &store.partitions).all(|partition| partition.state == PartitionState::Current)
+}
+
+/// The last entry that all partitions of a store have.
+fn position_of(node: &Node) -> CommitNumber {
+    let reads: Vec<_> = (0..16).map(|partition| Read { partition, query: Query::Header }).collect();
+    node.read(&reads).unwrap().into_iter().filter_map(|answer| Some(answer.header?.position.csn)).min().unwrap()
+}
+
+/// Each account has 2 coins, and the store `b` has fallen back by more than one step can repair.
+fn fallen_back() -> (Bank, TempDir) {
+    let (bank, directory) = on_disk(|_| {});
+    let db = bank.open();
+    set(&db, 1).and_then(|()| db.catch_up()).unwrap();
+    let copy = bank.b.replica();
+    (0..100).for_each(|key| put_large(&db, key));
+    set(&db, 2).and_then(|()| db.catch_up()).unwrap();
+    drop(db);
+    bank.b.replace(copy);
+    (bank, directory)
 }
 
 #[test]
@@ -54,6 +77,76 @@ fn old_copy_of_a_store_is_repaired_by_the_next_read() {
 }
 
 #[test]
+fn committer_leaves_a_store_in_repair_alone() {
+    let (bank, _directory) = fallen_back();
+    let (released, fallen_to) = (position_of(&bank.a), position_of(&bank.b));
+    bank.stop_appliers();
+    let db = bank.open();
+    // This read begins the repair, and cannot finish it.
+    bank.b.0.is_full.store(true, Ordering::SeqCst);
+    assert_eq!(sum(&db).unwrap(), 120);
+    bank.b.0.is_full.store(false, Ordering::SeqCst);
+
+    // More than the backlog at which a committer applies.
+    let (files, value) = (db.table("files"), vec![7; 30_000]);
+    db.run_with(once(), |tx| (0..80).try_for_each(|key| tx.put(&files, &[key], &value))).unwrap();
+    assert!(position_of(&bank.a) > released, "the committer applies to the other store");
+    assert_eq!(position_of(&bank.b), fallen_to, "the commit has waited for the repair");
+    drop(db);
+
+    assert_eq!(sum(&bank.open()).unwrap(), 120);
+    assert_eq!(position_of(&bank.b), position_of(&bank.a));
+}
+
+#[test]
+fn process_that_ends_leaves_a_repair_to_the_next() {
+    let (bank, _directory) = fallen_back();
+    let (released, fallen_to) = (position_of(&bank.a), position_of(&bank.b));
+    let (has_committed, is_held) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let (committed, held) = (Arc::clone(&has_committed), Arc::clone(&is_held));
+    // Holds the first step of the repair until the database closes. A store sees that only by the wake-up of the
+    // thread, so the commit's wake-up is used up first.
+    let hold = move || {
+        wait_until("the commit has returned", || committed.load(Ordering::SeqCst));
+        thread::park_timeout(Duration::ZERO);
+        held.store(true, Ordering::SeqCst);
+        thread::park_timeout(Duration::from_secs(60));
+    };
+    *bank.b.0.before_background_step.lock().unwrap() = Some(Box::new(hold));
+    let db = bank.open();
+    set(&db, 3).unwrap();
+    has_committed.store(true, Ordering::SeqCst);
+    wait_until("the repair has begun", || is_held.load(Ordering::SeqCst));
+    drop(db);
+    assert!(position_of(&bank.b) > fallen_to, "the step that was under way is kept");
+    assert!(position_of(&bank.b) < released, "the process has waited for the repair");
+
+    let next = bank.open();
+    assert_eq!(sum(&next).unwrap(), 180);
+    assert!(are_all_current(&next));
+}
+
+#[test]
+fn reader_that_opened_before_the_release_repairs() {
+    let (bank, _directory) = on_disk(|_| {});
+    bank.stop_appliers();
+    let writer = bank.open();
+    set(&writer, 1).and_then(|()| writer.catch_up()).unwrap();
+    let copy = bank.b.replica();
+    set(&writer, 2).unwrap();
+    // The reader learns only of releases that the copy has too.
+    let reader = bank.open();
+    drop(reader.snapshot().unwrap());
+    writer.catch_up().unwrap();
+    drop(writer);
+
+    bank.b.replace(copy);
+    assert!(!are_all_current(&reader));
+    assert_eq!(sum(&reader).unwrap(), 120);
+    assert!(are_all_current(&reader), "the reader has only covered the loss with its mirror");
+}
+
+#[test]
 fn report_finds_damage_in_the_entries_that_a_store_lacks() {
     let (bank, directory) = on_disk(|_| {});
     let (db, copy) = (bank.open(), bank.b.replica());
@@ -77,7 +170,7 @@ fn report_finds_damage_in_the_entries_that_a_store_lacks() {
 fn server_repairs_an_old_copy_from_its_files() {
     let (mut server, directory) = (Serving::start(), tempfile::tempdir().unwrap());
     server.replace(directory.path());
-    let store = super::Node::default();
+    let store = Node::default();
     let open = |server: &Serving| Db::sharded([(name("only"), store.clone())], server.client());
     let db = open(&server);
     db.init_logged().unwrap();

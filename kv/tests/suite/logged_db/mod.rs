@@ -65,7 +65,18 @@ struct NodeState {
     /// Another primary, which gets the steps and the new headers.
     rival: Mutex<Option<Arc<MemoryStore>>>,
     /// What happens while the next new header is on its way.
-    before_header: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+    before_header: Hook,
+    /// The same for the next read, and for the next step with entries from a background thread.
+    before_read: Hook,
+    before_background_step: Hook,
+}
+
+type Hook = Mutex<Option<Box<dyn FnOnce() + Send>>>;
+
+/// Runs a hook once. It may call the store itself.
+fn run_hook(hook: &Hook) {
+    let taken = hook.lock().unwrap().take();
+    taken.into_iter().for_each(|act| act());
 }
 
 impl Node {
@@ -178,6 +189,7 @@ impl Partitions for Node {
     }
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+        run_hook(&self.0.before_read);
         let answers = self.call(|rows| rows.read(reads))?;
         let versions = answers.iter().flat_map(|answer| &answer.page.rows).flat_map(|row| &row.versions.newest);
         let bytes = versions.filter(|_| !is_applier()).flat_map(|version| &version.value).map(Vec::len).sum();
@@ -187,7 +199,11 @@ impl Partitions for Node {
     }
 
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        let lacks_room = self.0.is_full.load(Ordering::SeqCst) && steps.iter().any(|step| step.from < step.to);
+        let has_entries = steps.iter().any(|step| step.from < step.to);
+        if has_entries && is_applier() {
+            run_hook(&self.0.before_background_step);
+        }
+        let lacks_room = has_entries && self.0.is_full.load(Ordering::SeqCst);
         if lacks_room || self.0.refuses_steps.load(Ordering::SeqCst) {
             return Err(StoreError::Refused { action: "write", source: "injected".into() });
         }
@@ -196,8 +212,7 @@ impl Partitions for Node {
     }
 
     fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
-        let before = self.0.before_header.lock().unwrap().take();
-        before.into_iter().for_each(|act| act());
+        run_hook(&self.0.before_header);
         self.write(|rows| rows.replace_header(partition, old, new))
     }
 

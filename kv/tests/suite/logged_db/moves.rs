@@ -180,6 +180,29 @@ fn last_store_stays_when_both_are_removed_at_once() {
 }
 
 #[test]
+fn check_passes_copies_that_another_mover_has_left() {
+    for is_dropped in [true, false] {
+        let bank = Bank::new();
+        let first = bank.open();
+        set(&first, 1).and_then(|()| first.catch_up()).unwrap();
+        drop(first);
+        let (other, b, old_copies) = (bank.open(), bank.b.clone(), bank.b.replica());
+        let overtake = move || {
+            assert_eq!(other.remove_store(&name("b")).unwrap().partitions, 8);
+            set(&other, 2).and_then(|()| other.catch_up()).unwrap();
+            if !is_dropped {
+                // As before the drops, or after a failover. The feed now starts after these copies.
+                b.replace(old_copies);
+            }
+        };
+        *bank.b.0.before_read.lock().unwrap() = Some(Box::new(overtake));
+        let plan = bank.open().plan_stores(&StoreChange::Remove(name("b"))).unwrap();
+        assert_eq!(plan.len(), 8, "the check has read the map before the other mover changed it");
+        assert_eq!(sum(&sharded(&bank.sequencer, &[("a", &bank.a)])).unwrap(), 120);
+    }
+}
+
+#[test]
 fn copy_that_differs_or_lacks_a_replica_stays_out_of_service() {
     let (bank, c) = (Bank::new(), Node::default());
     let db = bank.open_with(&c);
