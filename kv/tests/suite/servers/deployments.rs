@@ -368,3 +368,32 @@ fn sentinels_lead_to_the_primary_of_the_moment() {
     group.kill(0);
     assert_eq!(newest(&idle), 1);
 }
+
+/// A Sentinel that knows no other one, and names this server as the primary.
+fn lone_sentinel(primary: &RedisServer, directory: &tempfile::TempDir, port: &Port) -> Redis {
+    let config = directory.path().join("sentinel.conf");
+    fs::write(&config, "").unwrap();
+    let mut command = Command::new(installed(&Redis::program(), Redis::PROGRAM).unwrap());
+    command.arg(config).arg("--sentinel");
+    let sentinel = Redis::start(command, directory.path(), &format!("--port {}", port.address().port())).unwrap();
+    sentinel.ask(&["SENTINEL", "MONITOR", "main", "127.0.0.1", &primary.listen().to_string(), "2"]).unwrap();
+    sentinel
+}
+
+/// The first Sentinel is cut off together with the deposed primary. With a history, a release asks for no replica.
+#[test]
+fn primary_without_a_replica_leads_to_the_next_sentinel() {
+    let (Some(deposed), Some(promoted)) = (RedisServer::start(), RedisServer::start()) else { return };
+    create(&deposed.store()).apply(&[entry(1), entry(2)].concat()).unwrap();
+    create(&promoted.store()).apply(&entry(1)).unwrap();
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let ports = [(); 2].map(|()| Port::reserve().unwrap());
+    let _cut_off = lone_sentinel(&deposed, &directories[0], &ports[0]);
+    let _informed = lone_sentinel(&promoted, &directories[1], &ports[1]);
+    let address = format!("redis+sentinel://{},{}/main", ports[0].address(), ports[1].address());
+    let store = RedisStore::connect(&address, Process).unwrap();
+    assert_eq!(header_of(&store, 0), Some(header(2)));
+
+    assert_eq!(counts(&store, 0, BRIEFLY).unwrap(), (0, 0));
+    wait_until("the store leaves the deposed primary", || header_of(&store, 0) == Some(header(1)));
+}
