@@ -263,6 +263,76 @@ fn member_replaces_a_damaged_file_from_the_others() {
     assert!(folders[0].list().unwrap().iter().all(|(name, _)| *name != damaged));
 }
 
+/// The names and sizes of the files with entries, oldest first.
+fn files_in(folder: &MemoryHistory) -> Vec<(String, u64)> {
+    let mut files = folder.list().unwrap();
+    files.retain(|(name, _)| name != "settings");
+    files.sort();
+    files
+}
+
+/// The size of a history in which each of [`ENTRIES`] fills a file.
+const SMALL_HISTORY_BYTES: u64 = 24_000;
+/// The length of each entry, and the byte that it repeats.
+const ENTRIES: [(usize, u8); 4] = [(1_000, b'a'), (1_000, b'b'), (1_000, b'c'), (1_000, b'd')];
+
+impl Cluster {
+    fn limit_history(&mut self, place: usize, bytes_max: u64) {
+        let mut settings = FeedSettings::default();
+        settings.history.bytes_max = bytes_max;
+        self.members[place].pipeline.set_feed_settings(settings).unwrap();
+    }
+
+    /// Creates the feed, and waits until the files have [`ENTRIES`].
+    fn fill_history(&mut self) {
+        self.feed(create()).unwrap();
+        for (len, byte) in ENTRIES {
+            let entry = vec![byte; len];
+            self.write_released(&[&entry[..]]);
+        }
+        self.pass_ms(600);
+    }
+
+    /// Damages the first entry in the leader's folder, and lets the leader find that.
+    fn damage_first_entry(&mut self, folder: &MemoryHistory) {
+        folder.damage(&files_in(folder)[0].0, 50);
+        assert_eq!(self.feed(FeedRequest::Follow(after(0))), Err(FeedError::BeforeTail { start: at(1) }));
+    }
+}
+
+#[test]
+fn member_fetches_from_files_with_other_boundaries() {
+    let folders: [MemoryHistory; 3] = Default::default();
+    let mut cluster = Cluster::with_histories(&folders);
+    (1..3).for_each(|place| cluster.limit_history(place, SMALL_HISTORY_BYTES));
+    cluster.fill_history();
+    assert_eq!(folders.each_ref().map(|folder| files_in(folder).len()), [1, 4, 4]);
+
+    // The others' file that ends where the damaged one does lacks the damaged entry.
+    cluster.damage_first_entry(&folders[0]);
+    cluster.pass_ms(1_500);
+    assert_eq!(cluster.history().start, CommitNumber(0));
+    assert_eq!(cluster.whole_history(), ENTRIES);
+}
+
+#[test]
+fn member_at_its_size_limit_replaces_a_damaged_file() {
+    let folders: [MemoryHistory; 3] = Default::default();
+    let mut cluster = Cluster::with_histories(&folders);
+    (0..3).for_each(|place| cluster.limit_history(place, SMALL_HISTORY_BYTES));
+    cluster.fill_history();
+    // Nothing has to expire, but there is no room for a further file.
+    let stored_bytes = || files_in(&folders[0]).iter().map(|(_, bytes)| bytes).sum::<u64>();
+    let bytes_max = stored_bytes() + 50;
+    cluster.limit_history(0, bytes_max);
+
+    cluster.damage_first_entry(&folders[0]);
+    cluster.pass_ms(1_500);
+    assert_eq!(cluster.history().start, CommitNumber(0));
+    assert_eq!(cluster.whole_history(), ENTRIES);
+    assert!(stored_bytes() <= bytes_max);
+}
+
 #[test]
 fn feed_relies_on_its_history_after_the_last_upgrade() {
     let mut cluster = Cluster::with_histories(&Default::default());
