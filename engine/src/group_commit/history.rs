@@ -38,8 +38,8 @@ pub(super) struct HistoryWatch {
     given_up: BTreeMap<(FeedId, StoreName), Duration>,
     /// This run has logged a record about a history, which may not be published yet.
     has_logged: bool,
-    /// When the open blocks are next taken, although they could still grow.
-    take_all_at: Duration,
+    /// When the open blocks were last taken, although they could still grow.
+    all_taken_at: Option<Duration>,
     /// A replay would record entries again that have expired, unless an image covers them.
     pub wants_image: bool,
     /// The last commit of the last image that this run has started.
@@ -126,9 +126,9 @@ impl<S: Storage> GroupCommit<S> {
         }
         self.history.note_consumers(&self.published);
         // Only an entry in a file expires, and a consumer that is away may keep the entries of a quiet feed in the tail.
-        if now.monotonic >= watch.take_all_at {
-            watch.take_all_at =
-                now.monotonic + Duration::from_millis(self.history.settings().file_ms().min(TAKE_ALL_MS_MAX));
+        let take_all_every = Duration::from_millis(self.history.settings().file_ms().min(TAKE_ALL_MS_MAX));
+        if watch.all_taken_at.is_none_or(|taken_at| now.monotonic >= taken_at + take_all_every) {
+            watch.all_taken_at = Some(now.monotonic);
             self.history.take_all_from(&mut self.published);
         }
         let pins = watch.pins();

@@ -220,6 +220,20 @@ fn shorter_history_keeps_the_entries_within_a_consumers_limit() {
     assert_eq!((node.read_after(0), node.kind_of("daily")), (Ok(vec![1, 2]), HolderKind::Consumer(day)));
 }
 
+/// An embedded sequencer has run with the default settings by the time that it gets its own.
+#[test]
+fn entries_in_the_tail_age_by_settings_that_came_later() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.ask(hold("gone", None, None)).unwrap();
+    node.pass_ms(250);
+    let mut one_minute = FeedSettings::default();
+    one_minute.history.age_ms_max = 60_000;
+    node.log.set_feed_settings(one_minute).unwrap();
+    node.write_released(1, 100);
+    (0..70).for_each(|_| node.pass_ms(1_000));
+    assert_eq!((node.read_after(0), node.kind_of("gone")), (Err(before(1)), HolderKind::Dropped));
+}
+
 #[test]
 fn full_disk_drops_no_consumer_whose_entries_the_tail_has() {
     let mut node = Node::with_history(FeedSettings::default());
