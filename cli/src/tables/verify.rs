@@ -121,7 +121,9 @@ impl Partition {
             ),
             PartitionState::BeforeTail => (
                 "before the tail",
-                Some("the feed no longer has what it lacks: promote a newer replica, or use `seriatim tables restore`"),
+                Some(
+                    "the feed no longer has what it lacks: put a newer copy of the store back, promote a newer replica, or restore the database from a backup",
+                ),
             ),
             PartitionState::Ahead => {
                 ("ahead", Some("the sequencer is an older copy: start the right one, or use `seriatim tables restore`"))

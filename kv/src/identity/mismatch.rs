@@ -247,8 +247,8 @@ pub enum Mismatch {
     /// A partition lacks entries that its store has released.
     #[error(
         "partition {partition} of store {} is at commit {position}, but the feed's tail starts after {start}, and its history no \
-         earlier: the store is an older copy or a deposed primary. Use the current one, or restore it. If `seriatim status` shows \
-         the alarm history_incomplete, first wait until the leader has fetched its history",
+         earlier: the store is an older copy or a deposed primary. Use the current one, or restore it. If a cluster's `seriatim status` \
+         shows the alarm history_incomplete, first wait until the leader has fetched its history",
         name(store)
     )]
     PartitionBehind {

@@ -52,7 +52,10 @@ pub(crate) fn open_database(directory: &Path, options: &Options) -> Result<(Fjal
                 if !is_repairable_copy(&store, &store_path, state)? {
                     return Err(refusal.into());
                 }
-                tracing::warn!("{} is an older copy, and is repaired from the feed's history", store_path.display());
+                tracing::warn!(
+                    "{} is an older copy; the feed's history repairs it, if that reaches back far enough",
+                    store_path.display()
+                );
                 store.renew_id();
             }
             // Only the store's rows show that the log has lost its end, as with a missing last segment.
@@ -143,7 +146,7 @@ fn check_halves(
         return Err(missing(log_path, STORE_HAS_DATA));
     }
     if let Some(synced) = store.mark.and_then(|mark| state.stores().get(bookmark(&mark).as_str())) {
-        return store.require(synced.bound.0, "the log has commits whose records are invalid or missing from here on");
+        return store.require(synced.bound.0, "the log has commits whose records are invalid or missing from here on, as in an older copy that no history repairs");
     }
     // The bookmark is created after the store's mark.
     let is_of_store = |name: &StoreName| name.bookmark_text().is_some_and(|text| text.starts_with(BOOKMARK_PREFIX));

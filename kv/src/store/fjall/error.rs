@@ -3,13 +3,16 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// The remedy that loses nothing.
+const ONLY_THE_STORE: &str = "if the database is logged and its folder `log` is intact, first try a copy of the folder `store` alone, which the history repairs";
+
 /// Why a directory was not opened: the source of [`Error::Open`](crate::Error::Open) or
 /// [`StoreError::Refused`](crate::StoreError::Refused).
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
     /// Data that was durable is damaged or cut off. Nothing was changed.
-    #[error("{} is damaged at byte {offset}: {reason}: restore the database from a copy", file.display())]
+    #[error("{} is damaged at byte {offset}: {reason}: restore the database from a copy; {ONLY_THE_STORE}", file.display())]
     Damaged {
         /// The file.
         file: PathBuf,
@@ -19,7 +22,7 @@ pub enum OpenError {
         reason: &'static str,
     },
     /// A part of the database is gone. Nothing was changed.
-    #[error("{} is missing or empty, although {evidence}: put it back, or restore the database from a copy", file.display())]
+    #[error("{} is missing or empty, although {evidence}: put it back, or restore the database from a copy; {ONLY_THE_STORE}", file.display())]
     Missing {
         /// The file or directory.
         file: PathBuf,
