@@ -195,17 +195,19 @@ fn serve(args: &TableServerArgs) -> Outcome {
     Port::listen(&options, SequencerId(0)).map_err(|error| not_started(error, "--listen"))?;
     let admin = admin?;
 
+    // A new feed must not begin a history that the flags turn off.
+    let prepare_own = |db: Db| -> Result<Database, Box<dyn Error>> {
+        db.set_feed_settings(args.feeds.settings())?;
+        Database::prepare(db)
+    };
     let (Database { db, is_logged, is_new }, place) = match (&stores, directory) {
         (Some(stores), _) => (Database::connect(stores, &args.sequencer)?, "external stores"),
         (None, Some(directory)) => {
-            (Database::prepare(open_or_create(directory, &args.embedded_options())?)?, "an embedded store")
+            (prepare_own(open_or_create(directory, &args.embedded_options())?)?, "an embedded store")
         }
-        (None, None) => (Database::prepare(Db::in_memory()?)?, "memory"),
+        (None, None) => (prepare_own(Db::in_memory()?)?, "memory"),
     };
     directory.into_iter().for_each(check_directory);
-    if stores.is_none() {
-        db.set_feed_settings(args.feeds.settings())?;
-    }
     db.set_cache_bytes((args.cache_mb as usize) << 20);
     let mut server = TableServer::start(db, &options, args.limits())?;
     if args.no_busy_poll {
