@@ -261,7 +261,11 @@ fn take_all<'a, T>(
     rest: &mut &'a [u8],
     mut take: impl FnMut(&mut &'a [u8]) -> Result<T, EventError>,
 ) -> Result<Vec<T>, EventError> {
-    std::iter::from_fn(|| (!rest.is_empty()).then(|| take(rest))).collect()
+    let mut all = Vec::new();
+    while !rest.is_empty() {
+        all.push(take(rest)?);
+    }
+    Ok(all)
 }
 
 fn take_option<T>(
@@ -298,6 +302,7 @@ pub(crate) fn take_word(rest: &mut &[u8]) -> Result<u64, EventError> {
     Ok(u64::from_le_bytes(*word))
 }
 
+#[inline]
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
@@ -308,6 +313,7 @@ pub(crate) fn take_bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], EventError
     rest.split_off(..len).ok_or(EventError::TooShort)
 }
 
+#[inline]
 pub(crate) fn put_label(out: &mut Vec<u8>, label: Option<&str>) {
     put_bytes(out, label.unwrap_or_default().as_bytes());
 }

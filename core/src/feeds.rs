@@ -275,6 +275,7 @@ impl Feed {
     }
 
     /// Adds a piece. [`Feed::note_entries`] must follow the last one of a record.
+    #[inline(always)]
     pub(crate) fn push(&mut self, head: Head<&str>, bytes: Cow<'_, [u8]>) {
         self.tail.push(head, bytes);
     }

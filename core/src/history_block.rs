@@ -101,6 +101,7 @@ impl OpenBlock {
         self.block
     }
 
+    #[inline]
     pub(crate) fn push(&mut self, head: &Head<&str>, bytes: &[u8]) {
         let HistoryBlock { range, payload } = &mut self.block;
         put_varints(payload, [head.csn.0 - range.last.0, head.at_ms.wrapping_sub(self.at_ms)]);

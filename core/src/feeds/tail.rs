@@ -95,35 +95,42 @@ impl Tail {
     }
 
     /// Adds the next piece. Owned bytes become a page, so that the commit of a large entry copies only its last piece.
+    #[inline(always)]
     pub(super) fn push(&mut self, head: Head<&str>, bytes: Cow<'_, [u8]>) {
         let Head { csn, tx, at_ms, label, index, count } = head;
         let label = label.map(|label| {
             let before = self.pages.back().and_then(|page| page.slots.last()?.head.label.as_ref());
             before.filter(|before| ***before == *label).cloned().unwrap_or_else(|| label.into())
         });
-        let (head, offset, len) = (Head { csn, tx, at_ms, label, index, count }, self.end_offset, bytes.len() as u32);
+        let (offset, len) = (self.end_offset, bytes.len() as u32);
         (self.last, self.end_offset) = (csn, offset + piece_size(bytes.len()));
         self.note_peak(offset, index);
-        match self.pages.back_mut() {
-            Some(page) if self.end_offset - page.slots[0].offset <= PAGE_BYTES => {
+        let has_room = self.pages.back().is_some_and(|page| self.end_offset - page.slots[0].offset <= PAGE_BYTES);
+        let page = match self.pages.back_mut() {
+            Some(page) if has_room => {
                 let page = Arc::make_mut(page);
-                let start = page.bytes.len() as u32;
-                page.slots.push(Slot { head, offset, start, end: start + len });
                 page.bytes.extend_from_slice(&bytes);
+                page
             }
-            full => {
-                let mut page = Page { slots: Vec::new(), bytes: bytes.into_owned() };
-                if let Some(full) = full {
-                    page.reserve_like(full);
-                    if let Some(full) = Arc::get_mut(full) {
-                        full.slots.shrink_to_fit();
-                        full.bytes.shrink_to_fit();
-                    }
-                }
-                page.slots.push(Slot { head, offset, start: 0, end: len });
-                self.pages.push_back(Arc::new(page));
+            _ => self.begin_page(bytes.into_owned()),
+        };
+        let end = page.bytes.len() as u32;
+        page.slots.push(Slot { head: Head { csn, tx, at_ms, label, index, count }, offset, start: end - len, end });
+    }
+
+    /// Adds a page with the bytes of its first piece. The caller adds that piece's slot.
+    #[cold]
+    fn begin_page(&mut self, bytes: Vec<u8>) -> &mut Page {
+        let mut page = Page { slots: Vec::with_capacity(1), bytes };
+        if let Some(full) = self.pages.back_mut() {
+            page.reserve_like(full);
+            if let Some(full) = Arc::get_mut(full) {
+                full.slots.shrink_to_fit();
+                full.bytes.shrink_to_fit();
             }
         }
+        self.pages.push_back(Arc::new(page));
+        Arc::make_mut(self.pages.back_mut().expect("it was just added"))
     }
 
     /// Notes the newest piece. The newest entry is always the last peak.

@@ -45,6 +45,7 @@ impl Clone for Recorder {
 
 impl Recorder {
     /// Adds a piece of the entry that follows `after` in its feed.
+    #[inline(always)]
     pub(super) fn push(&mut self, feed: FeedId, after: CommitNumber, head: &Head<&str>, bytes: &[u8]) {
         if !self.is_on || self.known.get(&feed).is_some_and(|known| head.csn <= *known) {
             return;

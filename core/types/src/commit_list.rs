@@ -106,6 +106,7 @@ impl CommitList {
     ///
     /// # Panics
     /// If the list is empty.
+    #[inline]
     pub fn attach(&mut self, writes: &FeedWrites<'_>) {
         let start = self.pieces.len();
         self.pieces.extend_from_slice(writes.bytes);

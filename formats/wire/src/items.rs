@@ -149,6 +149,8 @@ fn take_plain_item<'a>(reader: &mut Reader<'a>) -> Option<(WritePointer, IdBytes
     Some((WritePointer(u64::from_le_bytes(*tx)), IdBytes::new(ids.as_chunks().0)))
 }
 
+// An item that is returned through memory is read back in wider words than it was written, which stalls the processor.
+#[inline(always)]
 pub(crate) fn take_commit_item<'a>(reader: &mut Reader<'a>) -> Result<CommitItem<'a>, DecodeError> {
     let tx = reader.pointer()?;
     let flags = reader.u8()?;

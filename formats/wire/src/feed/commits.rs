@@ -47,6 +47,8 @@ pub fn commit<'c, 'w, S: Into<Submission<'c>>>(
     frame.finish();
 }
 
+// For the same reason as `take_commit_item`.
+#[inline(always)]
 fn take_item<'a>(reader: &mut Reader<'a>) -> Result<(CommitItem<'a>, FeedWrites<'a>), DecodeError> {
     let item = items::take_commit_item(reader)?;
     let (feed, staged) = (take_feed(reader)?, reader.varint_u32("number of staged pieces")?);
@@ -62,7 +64,7 @@ pub struct CommitItems<'a> {
 
 impl<'a> CommitItems<'a> {
     pub(super) fn decode(body: &'a [u8]) -> Result<CommitItems<'a>, DecodeError> {
-        Ok(CommitItems { rest: Reader(body), left: Reader(body).count(take_item)? })
+        Ok(CommitItems { rest: Reader(body), left: Reader(body).count(|reader| take_item(reader).map(drop))? })
     }
 
     /// The first item in a body, and its length in bytes. `None` if there is no whole one.
@@ -89,6 +91,7 @@ impl<'a> CommitItems<'a> {
 impl<'a> Iterator for CommitItems<'a> {
     type Item = (CommitItem<'a>, FeedWrites<'a>);
 
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         self.left = self.left.checked_sub(1)?;
         take_item(&mut self.rest).ok()
