@@ -71,7 +71,7 @@ struct Job {
     purpose: Purpose,
     from: Position,
     records: Vec<Record>,
-    /// An entry that the removals rely on, and that neither the partition's position nor its bound covers.
+    /// An entry that the removals rely on, and that the partition lacks.
     dependency: Option<CommitNumber>,
 }
 
@@ -121,9 +121,10 @@ impl Basis {
         Step { partition, timeline: self.timeline, from, to: from, puts: Vec::new(), removals, bound }
     }
 
-    /// Whether a table's time to live was changed so recently that the bound of a step does not cover that change.
-    pub fn is_new(&self, kind: &StoredKind) -> bool {
-        kind.version > self.bounds.visible
+    /// Whether values may be removed by this kind's time to live. A restore may undo a recent change of the kind, so the removal waits
+    /// until the bound of its step covers that change.
+    pub fn may_expire_by(&self, kind: &StoredKind) -> bool {
+        kind.version <= self.bounds.visible
     }
 
     /// Whether a partition with this header accepts such a step.
@@ -134,13 +135,14 @@ impl Basis {
     fn cursors(&self, partitions: &[Partition], is_sweep: bool) -> Vec<Cursor> {
         let (visible, mut cursors) = (self.bounds.visible, Vec::new());
         let all = WritePointer(visible.0 + 1);
-        let of_tables =
-            self.kinds.iter().enumerate().filter_map(|(at, StoredKind { table, .. })| match table.expires() {
-                true => {
-                    Some((Purpose::Expired(at), garbage::range(Some(table.prefix()), table.oldest_unexpired(visible))))
-                }
-                false => is_sweep.then(|| (Purpose::Nothing, garbage::range(Some(table.prefix()), all))),
-            });
+        let of_tables = self.kinds.iter().enumerate().filter_map(|(at, kind)| {
+            let up_to = |end| garbage::range(Some(kind.table.prefix()), end);
+            match kind.table.expires() {
+                true if !self.may_expire_by(kind) => None,
+                true => Some((Purpose::Expired(at), up_to(kind.table.oldest_unexpired(visible)))),
+                false => is_sweep.then(|| (Purpose::Nothing, up_to(all))),
+            }
+        });
         for (purpose, (start, end)) in of_tables.chain([(Purpose::Hidden, garbage::range(None, all))]) {
             let cursor = |&partition| Cursor { partition, purpose, start: start.clone(), end: end.clone() };
             cursors.extend(partitions.iter().map(cursor));
@@ -234,7 +236,7 @@ impl Logged {
         Ok(jobs)
     }
 
-    /// Values expire by the newest time to live of their table. If that is new, or a full store has not applied it, the job gets a
+    /// Values expire by the newest time to live of their table. If a full store has not applied that yet, the job gets a
     /// dependency.
     async fn note_dependencies(
         &self,
@@ -257,12 +259,16 @@ impl Logged {
         let mut last_entry = None;
         for ((job, kind), answer) in expiring.into_iter().zip(io.read(store, &reads).await?) {
             let stored = answer.page.rows.first().and_then(|found| found.versions.newest.first());
-            let is_covered = !basis.is_new(kind) && stored.is_some_and(|stored| stored.pointer >= kind.version);
-            match answer.header.filter(|header| is_covered && header.timeline == basis.timeline) {
+            let stored = stored.and_then(|stored| kind.table.with_stored_kind(stored.value.as_ref()?).ok());
+            match answer.header.filter(|header| header.timeline == basis.timeline) {
+                // An applier sees to a partition that is not ready.
+                None => job.records.clear(),
                 // The step is refused if a failover has taken the kind away again.
-                Some(header) => job.from.csn = job.from.csn.max(header.position.csn),
-                None if last_entry.is_some() => job.dependency = last_entry,
-                None => {
+                Some(header) if stored.as_ref() == Some(&kind.table) => {
+                    job.from.csn = job.from.csn.max(header.position.csn)
+                }
+                Some(_) if last_entry.is_some() => job.dependency = last_entry,
+                Some(_) => {
                     let end = self.end(io).await?;
                     if end.timeline != basis.timeline {
                         return Err(unsteady());

@@ -8,7 +8,7 @@ use seriatim_core::{CleanBound, WritePointer};
 
 use super::collect::Basis;
 use super::io::Io;
-use super::{Logged, dependency, unsteady};
+use super::{Logged, unsteady};
 use crate::cleaned::Cleaned;
 use crate::counter::rows::key_row;
 use crate::error::Error;
@@ -81,7 +81,6 @@ impl Logged {
             return Err(unsteady());
         }
         let (mut removals, mut counters, mut bound) = (Vec::new(), BTreeSet::new(), WritePointer(0));
-        let mut uses_new_kind = false;
         for Row { row, versions } in &answer.page.rows {
             cleaned.rows += 1;
             if let Some(counter) = key_row(row) {
@@ -107,21 +106,16 @@ impl Logged {
             }
             let Some((version, is_tombstone)) = newest else { continue };
             let kind = basis.kinds.iter().find(|kind| kind.table.holds(row));
-            let expired_by = kind.filter(|kind| version < kind.table.oldest_unexpired(visible));
-            let has_expired = expired_by.is_some();
+            let has_expired =
+                kind.is_some_and(|kind| basis.may_expire_by(kind) && version < kind.table.oldest_unexpired(visible));
             if hidden > 0 || is_tombstone || has_expired {
                 removals.push(Removal { row, version, reach: if has_expired { Reach::UpTo } else { Reach::Hidden } });
                 bound = bound.max(if has_expired { visible } else { version });
-                uses_new_kind |= expired_by.is_some_and(|kind| basis.is_new(kind));
                 cleaned.outdated += hidden + u64::from(is_tombstone || has_expired);
             }
         }
         if !removals.is_empty() {
-            let mut step = basis.step(partition, from, removals, bound);
-            if uses_new_kind {
-                dependency::record(&mut step, from.csn);
-            }
-            io.apply(self.store_of(partition), &[step]).await?;
+            io.apply(self.store_of(partition), &[basis.step(partition, from, removals, bound)]).await?;
         }
         self.fold(io, &counters, visible).await?;
         Ok(answer.page.next)
