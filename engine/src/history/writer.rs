@@ -102,6 +102,11 @@ impl Writer {
     fn write_older(&mut self, history: &SharedHistory) -> Result<(), Failed> {
         let Some(older) = history.catalog().older.clone() else { return Ok(()) };
         let Older { feed, timeline, ref blocks } = *older;
+        // A start takes a file without a valid block for damaged if a later file exists, so a crash must not leave such a file.
+        let newest = history.catalog().newest_file(feed);
+        if let Some(newest) = newest {
+            seal(history, newest);
+        }
         let (time, first) = blocks.front().expect("a file has a block");
         let id = FileId { serial: self.next_serial, feed, timeline };
         let mut file = HistoryFile::starting_with(id, &Header::of(first, *time));
