@@ -31,7 +31,7 @@ build() { # build COMMIT CARGO_OPTIONS...
         sed -i '/"compat"/!s/^members = \[/&"compat", /' "$tree/Cargo.toml"
     fi
     sed -i 's/^opt-level = 1/opt-level = 0/' "$tree/Cargo.toml"
-    # With this tree's features of rustix, the copied builds of fjall and of all else that uses rustix stay valid.
+    # With this tree's features of rustix, more of the copied builds stay valid.
     sed -i '/^rustix = /s/"time"\]/"time", "use-libc-auxv"]/' "$tree/Cargo.toml"
     (cd "$tree" && SERIATIM_REVISION=${release:0:12} cargo build --quiet --target-dir target "$@")
 }
