@@ -4,7 +4,7 @@
 //! restored or an older copy of its directory is put back, the partition's position shows that. But a full store also removes rows
 //! for entries that it has refused: for a delete (`room.rs`), or for a shorter time to live (`collect.rs`). The same step then writes
 //! the commit number of that entry into a reserved row, the partition's *dependency*. `standing.rs` refuses a partition whose
-//! dependency is not in the feed.
+//! dependency is not in the feed. The entry that has changed a time to live is not known, so the feed's last entry stands for it.
 //!
 //! ```text
 //! FF×8 'd'   an empty value, whose version is the commit number
