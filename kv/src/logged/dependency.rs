@@ -21,7 +21,7 @@ use crate::store::{Page, PageLimits};
 const TAG: u8 = b'd';
 static ROW: LazyLock<Vec<u8>> = LazyLock::new(|| records::row(TAG, &[]));
 
-/// Makes a step that only removes record that it relies on an entry.
+/// Adds the partition's dependency on `entry` to a step. The step must apply no entry, so that a full store accepts the put.
 pub(super) fn record(step: &mut Step<'_>, entry: CommitNumber) {
     let version = WritePointer(entry.0);
     step.puts.push(Put { row: &ROW, version, value: Some(&[]) });
